@@ -9,8 +9,8 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .
-RUN cargo build --profile distribution --locked --package tidewire --features kerberos \
-    && install -D target/distribution/tidewire /out/tidewire
+RUN cargo build --release --locked --package tidewire --features kerberos \
+    && install -D target/release/tidewire /out/tidewire
 
 FROM debian:bookworm-slim
 # curl is for the health checks of existing Compose files.

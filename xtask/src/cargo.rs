@@ -68,8 +68,8 @@ pub(crate) fn run(name: &str, arguments: &[&str], variables: &[(&str, &str)]) ->
 pub(crate) enum Profile {
     /// With [`debug_options`].
     Debug,
-    /// Fully optimised, with Kerberos.
-    Distribution,
+    /// The profile `release`, with Kerberos.
+    Release,
 }
 
 /// Builds the binary with progress on stderr, unless `TIDEWIRE_BIN` names one, and returns its
@@ -80,7 +80,7 @@ pub(crate) fn build_binary(profile: Profile) -> Result<PathBuf> {
     }
     match profile {
         Profile::Debug => build_debug_binary(),
-        Profile::Distribution => build_distribution_binary(),
+        Profile::Release => build_release_binary(),
     }
 }
 
@@ -91,14 +91,10 @@ fn build_debug_binary() -> Result<PathBuf> {
     Ok(path)
 }
 
-fn build_distribution_binary() -> Result<PathBuf> {
+fn build_release_binary() -> Result<PathBuf> {
     prerequisites::require(&[KERBEROS_BUILD])?;
-    run(
-        "build",
-        &["build", "--package=tidewire", "--features=kerberos", "--profile=distribution"],
-        &[],
-    )?;
-    Ok(target().join("distribution/tidewire"))
+    run("build", &["build", "--package=tidewire", "--features=kerberos", "--release"], &[])?;
+    Ok(target().join("release/tidewire"))
 }
 
 fn debug_binary() -> PathBuf {

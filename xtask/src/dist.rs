@@ -44,7 +44,7 @@ pub(crate) fn run(arguments: DistArguments) -> Result<()> {
     let binary = match arguments.binary {
         Some(path) => Binary::inspect(&path)?,
         None if arguments.kerberos => {
-            Binary::inspect(&cargo::build_binary(cargo::Profile::Distribution)?)?
+            Binary::inspect(&cargo::build_binary(cargo::Profile::Release)?)?
         }
         None => Binary::build_portable(arguments.arch.map_or_else(Architecture::of_host, Ok)?)?,
     };

@@ -84,13 +84,12 @@ fn main() -> ExitCode {
     }
 }
 
-/// Measures the binary that is distributed, unless `TIDEWIRE_BIN` names another.
+/// Measures the release build, unless `TIDEWIRE_BIN` names another.
 fn bench(options: &[String]) -> Result<()> {
     downloads::default_servers()?;
-    let binary = cargo::build_binary(cargo::Profile::Distribution)?;
+    let binary = cargo::build_binary(cargo::Profile::Release)?;
     let binary = binary.to_string_lossy();
-    let mut arguments =
-        vec!["run", "--quiet", "--profile=distribution", "--package", "tidewire-bench", "--"];
+    let mut arguments = vec!["run", "--quiet", "--release", "--package", "tidewire-bench", "--"];
     arguments.extend(options.iter().map(String::as_str));
     cargo::run("bench", &arguments, &[("TIDEWIRE_BIN", &binary)])
 }

@@ -68,8 +68,7 @@ impl Binary {
         architecture.emulator()?;
         let target = format!("{}-unknown-linux-gnu", architecture.name());
         let target_option = format!("--target={target}.2.{OLDEST_GLIBC}");
-        let options =
-            ["--locked", "--profile=distribution", "--package=tidewire", "--features=vendored"];
+        let options = ["--locked", "--release", "--package=tidewire", "--features=vendored"];
         let zig_target = format!("{}-linux-gnu.2.{OLDEST_GLIBC}", architecture.name());
         let variables = [
             ("CC", concat!(env!("CARGO_MANIFEST_DIR"), "/src/dist/zig-cc.sh")),
@@ -81,7 +80,7 @@ impl Binary {
         ];
         cargo::run("build", &[&["zigbuild", &target_option], &options[..]].concat(), &variables)?;
 
-        let binary = Self::inspect(&cargo::target().join(target).join("distribution/tidewire"))?;
+        let binary = Self::inspect(&cargo::target().join(target).join("release/tidewire"))?;
         let needs = binary.further_needs.join(", ");
         ensure!(needs.is_empty(), "the binary needs more than glibc 2.{OLDEST_GLIBC}: {needs}");
         Ok(binary)
