@@ -287,24 +287,7 @@ impl Relations {
         }
         let Some(facts) = self.facts.remove(&message.oid) else { return Ok(false) };
         let table = facts.as_ref();
-        if table.is_none()
-            && !catalog.contains_key(&message.oid)
-            && options.tables.may_exclude_dropped(&name)
-        {
-            let reason = "changes are not replicated, because it has been dropped, and may have been a \
-                          partition of an excluded table";
-            self.skip(message, reason.to_owned(), false);
-            return Ok(true);
-        }
-
-        if table.is_none()
-            && catalog.get(&message.oid).is_none_or(|entry| entry.definition.is_none())
-            && options.tables.omits_generated()
-            && prepare::hides_any_column(message, &rule)
-        {
-            let reason = "changes were not replicated, because it has been dropped, and any of its \
-                          columns may have been generated from a hidden one";
-            self.skip(message, reason.to_owned(), true);
+        if table.is_none() && self.skips_dropped(message, &rule, &options.tables, catalog) {
             return Ok(true);
         }
 
@@ -364,6 +347,35 @@ impl Relations {
         }
         self.put(message.oid, RelationEntry::IncludedTable(included));
         Ok(true)
+    }
+
+    /// Skips a table that has been dropped, if the task knows too little of it to rule out that it
+    /// has hidden rows or values. Returns whether it did.
+    fn skips_dropped(
+        &mut self,
+        message: &RelationMessage<'_>,
+        rule: &TableRule,
+        tables: &TaskTables,
+        catalog: &Catalog,
+    ) -> bool {
+        let entry = catalog.get(&message.oid);
+        if entry.is_none() && tables.may_exclude_dropped(&message.table_name()) {
+            let reason = "changes are not replicated, because it has been dropped, and may have been a \
+                          partition of an excluded table";
+            self.skip(message, reason.to_owned(), false);
+            return true;
+        }
+
+        if entry.is_none_or(|entry| entry.definition.is_none())
+            && tables.omits_generated()
+            && prepare::hides_any_column(message, rule)
+        {
+            let reason = "changes were not replicated, because it has been dropped, and any of its \
+                          columns may have been generated from a hidden one";
+            self.skip(message, reason.to_owned(), true);
+            return true;
+        }
+        false
     }
 
     /// Prepares a table for rows that were read together with its `facts`, after all transactions
