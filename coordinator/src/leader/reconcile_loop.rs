@@ -88,6 +88,7 @@ impl Leader {
 
         // Without a quorum, another leader may be active and this state may be stale.
         if !may_renew(acked_ms, &self.timing, now.mono_ms) {
+            term.observed.restart_grace_period(now.mono_ms);
             return Vec::new();
         }
         let actions = reconcile(&state, &term.observed, now);

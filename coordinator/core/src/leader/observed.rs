@@ -7,6 +7,7 @@
 mod health;
 mod load;
 mod suspects;
+mod unavailable;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +15,7 @@ use tidewire_shared::version::Feature;
 use tidewire_shared::{Epoch, Fault, NodeName, ShardId, TaskId};
 
 use self::suspects::OwnerHistory;
+use self::unavailable::UnavailableNode;
 use super::action::{Action, Directive, WorkKind};
 use super::delay::ShardHealth;
 use super::files::Files;
@@ -68,6 +70,7 @@ pub struct Observed {
     pub(crate) sessions: BTreeMap<NodeName, Session>,
     pub(crate) health: BTreeMap<ShardId, ShardHealth>,
     owner_histories: BTreeMap<ShardId, OwnerHistory>,
+    unavailable_nodes: Vec<UnavailableNode>,
     released: BTreeMap<ShardId, Release>,
     pub(crate) prepared: BTreeMap<ShardId, (NodeName, u64)>,
     pub(crate) work: BTreeMap<(TaskId, WorkKind), WorkAttempts>,
@@ -94,6 +97,7 @@ impl Observed {
             sessions: BTreeMap::new(),
             health: BTreeMap::new(),
             owner_histories: BTreeMap::new(),
+            unavailable_nodes: Vec::new(),
             released: BTreeMap::new(),
             prepared: BTreeMap::new(),
             work: BTreeMap::new(),
@@ -127,16 +131,23 @@ impl Observed {
         task.may_run() && !self.files.holds(task)
     }
 
+    /// Gives every node the time to reconnect, as a new leader does. Call this for each round
+    /// without a quorum, because nodes then close their sessions and cannot register again.
+    pub fn restart_grace_period(&mut self, now_ms: u64) {
+        self.grace_from_ms = now_ms;
+    }
+
     /// Must be called before each reconciliation round. Restarts the grace period if the leader was
     /// stalled, and drops entries that the replicated state has made obsolete.
     pub fn tick(&mut self, state: &ClusterState, now_ms: u64) {
         if now_ms.saturating_sub(self.ticked_ms) > self.timing.frozen_tick_ms {
-            self.grace_from_ms = now_ms;
+            self.restart_grace_period(now_ms);
         }
         self.ticked_ms = now_ms;
 
         self.files.compare(state);
         self.update_health(state, now_ms);
+        self.update_unavailable_nodes(state, now_ms);
         self.update_suspects(state, now_ms);
 
         let longest_ms = self.timing.revoke_repeat_ms.max(self.timing.repeat_ms);

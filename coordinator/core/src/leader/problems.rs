@@ -51,7 +51,12 @@ impl Evidence<'_> {
         problems.extend(self.failed_checks());
         problems.extend(self.file_difference());
         problems.extend(self.delay());
-        problems.extend(self.streaming_reports().flat_map(|it| it.diagnosis.problems.clone()));
+        // The shards of a copy can have the same problem.
+        for problem in self.streaming_reports().flat_map(|report| &report.diagnosis.problems) {
+            if !problems.contains(problem) {
+                problems.push(problem.clone());
+            }
+        }
 
         match task.spec().as_ref() {
             TaskSpec::PostgresToKafka(spec) => {

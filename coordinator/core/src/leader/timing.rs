@@ -21,7 +21,8 @@ pub struct Timing {
     pub gone_after_close_ms: u64,
     /// A node is gone this long after its last heartbeat.
     pub gone_after_silence_ms: u64,
-    /// Grace period for nodes to reconnect after a leader election or a leader stall.
+    /// Grace period for nodes to reconnect after a leader election, a leader stall or the loss of
+    /// the quorum.
     pub leader_grace_ms: u64,
     /// How long a node's assignments remain valid, counted from when it sent an acknowledged
     /// heartbeat.

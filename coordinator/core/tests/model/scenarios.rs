@@ -179,6 +179,41 @@ fn leader_change_or_stall_moves_no_shards() {
 }
 
 #[test]
+fn owner_that_reconnects_last_after_a_lost_quorum_keeps_its_shard() {
+    let mut cluster = running(2);
+    for node in 0..2 {
+        cluster.disconnect(&sample::node(node));
+    }
+    for _ in 0..150 {
+        cluster.advance(100);
+        cluster.observed.tick(&cluster.state, cluster.now.mono_ms);
+        cluster.observed.restart_grace_period(cluster.now.mono_ms);
+    }
+
+    let number = cluster.owner_number();
+    cluster.with(number, |process| process.frozen = true);
+    cluster.steps(15);
+    cluster.with(number, |process| process.frozen = false);
+    cluster.steps(50);
+    assert_eq!((cluster.epoch(), cluster.phase()), (Epoch(1), Phase::Synchronizing));
+}
+
+#[test]
+fn error_of_a_lost_owner_names_the_drained_node() {
+    let mut cluster = running(2);
+    let owner = cluster.owner().expect("an owner");
+    let other = sample::node(1 - cluster.owner_number());
+    cluster.propose(CommandKind::DrainNode { node: other.clone(), cause: DrainCause::Asked });
+    cluster.kill(&owner);
+    cluster.steps(20);
+
+    let task = cluster.state.task(&cluster.task(0)).expect("the task");
+    let fault = cluster.observed.shard_fault(task, cluster.now.mono_ms).expect("an error");
+    assert!(fault.message.ends_with(&format!("; node {other} is drained")), "{fault}");
+    assert!(fault.remedy.text().contains(&format!("tidewire nodes resume {other}")), "{fault:?}");
+}
+
+#[test]
 fn node_lost_with_leader_is_replaced_after_grace_period() {
     let mut cluster = running(2);
     let owner = cluster.owner().expect("an owner");

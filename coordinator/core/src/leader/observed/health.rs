@@ -104,7 +104,8 @@ impl Observed {
                     None => "has sent no heartbeat to the current leader".to_owned(),
                 };
             let fault = Fault::new(FaultKind::NodeState, format!("node {node}"), message);
-            return Some(fault.remedy("restart it, or start another node with free capacity"));
+            let remedy = format!("restart node {node}, or start another node with free capacity");
+            return Some(self.explain_unavailable_nodes(fault.remedy(remedy)));
         }
         let unreported_since_ms = self.health.get(id).and_then(|it| it.unreported_since_ms);
         if let Some(node) = owner
@@ -121,8 +122,8 @@ impl Observed {
                 "cannot run because no node is connected"
             };
             let check = Remedy::run("check for full or drained nodes", "tidewire nodes list");
-            Fault::new(FaultKind::NodeState, format!("shard {}", id.index), message)
-                .remedy(Remedy::from("start a node").or(check))
+            let fault = Fault::new(FaultKind::NodeState, format!("shard {}", id.index), message);
+            self.explain_unavailable_nodes(fault.remedy(Remedy::from("start a node").or(check)))
         })
     }
 
