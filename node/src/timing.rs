@@ -52,6 +52,8 @@ pub(crate) struct Timing {
     pub(crate) withholding: Duration,
     /// How long the stream may wait while topics are read for the deletes of one truncate.
     pub(crate) truncate_read: Duration,
+    /// How long the rounds of a periodic job may keep failing before that is a problem of the task.
+    pub(crate) failing_job: Duration,
     /// The timeout of a commit. It is shorter than the 30 s after which the broker aborts the
     /// transaction.
     pub(crate) commit_timeout: Duration,
@@ -80,6 +82,7 @@ impl Timing {
             lost_standby: timer("lost_standby", 300),
             withholding: timer("withholding", 1_800),
             truncate_read: timer("truncate_read", 30),
+            failing_job: timer("failing_job", 30),
             commit_timeout: timer("commit_timeout", 25),
         }
     }

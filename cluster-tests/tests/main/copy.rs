@@ -10,6 +10,7 @@ mod damaged_logs;
 mod data_path;
 mod delivery;
 mod failback;
+mod failing_jobs;
 mod failover;
 mod first_start;
 mod groups;

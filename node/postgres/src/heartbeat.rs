@@ -151,8 +151,8 @@ fn object(table: &TableName) -> String {
     format!("heartbeat table {table}")
 }
 
-/// Writes heartbeats until the stream ends, reconnecting as needed. Calls `on_error` for the first
-/// of each run of consecutive failures.
+/// Writes heartbeats until the stream ends, reconnecting as needed. Calls `on_result` after each
+/// attempt.
 ///
 /// `stream_lsn` is the highest LSN received from the server.
 pub async fn run(
@@ -161,9 +161,9 @@ pub async fn run(
     heartbeat: HeartbeatMethod,
     stream_lsn: watch::Receiver<Lsn>,
     feedback: Feedback,
-    on_error: impl Fn(&Fault),
+    on_result: impl Fn(Result<(), Fault>),
 ) {
-    let mut reporter = FailureReporter { on_error, failing: false };
+    let mut reporter = FailureReporter { on_result, failing: false };
     match heartbeat {
         HeartbeatMethod::Message | HeartbeatMethod::Auto { .. } => {
             run_while_idle(source, schedule, &heartbeat, stream_lsn, &mut reporter).await
@@ -176,23 +176,17 @@ pub async fn run(
     }
 }
 
-/// Reports the first of each run of consecutive heartbeat failures.
+/// Reports the result of each heartbeat, and remembers whether the last one has failed.
 struct FailureReporter<T> {
-    on_error: T,
+    on_result: T,
     failing: bool,
 }
 
-impl<T: Fn(&Fault)> FailureReporter<T> {
+impl<T: Fn(Result<(), Fault>)> FailureReporter<T> {
     /// Records an attempt and returns whether it succeeded.
     fn record(&mut self, heartbeat: Result<(), Fault>) -> bool {
-        let failed = heartbeat.err();
-        if let Some(fault) = &failed {
-            tracing::warn!(%fault, "failed to write heartbeat");
-            if !self.failing {
-                (self.on_error)(fault);
-            }
-        }
-        self.failing = failed.is_some();
+        self.failing = heartbeat.is_err();
+        (self.on_result)(heartbeat);
         !self.failing
     }
 }
@@ -202,12 +196,15 @@ async fn run_while_idle(
     schedule: Schedule,
     method: &HeartbeatMethod,
     mut stream_lsn: watch::Receiver<Lsn>,
-    reporter: &mut FailureReporter<impl Fn(&Fault)>,
+    reporter: &mut FailureReporter<impl Fn(Result<(), Fault>)>,
 ) {
     let mut sql: Option<Sql> = None;
     loop {
         tokio::select! {
-            moved = stream_lsn.changed() => if moved.is_ok() { continue } else { return },
+            // After a failure, a busy stream does not put off the attempt that ends the failure.
+            moved = stream_lsn.changed(), if !reporter.failing => {
+                if moved.is_ok() { continue } else { return }
+            }
             () = sleep(schedule.interval) => {}
             () = schedule.requested.notified(), if !reporter.failing => {}
         }
@@ -242,7 +239,7 @@ impl RowWriter {
         source: Source,
         schedule: Schedule,
         stream_lsn: watch::Receiver<Lsn>,
-        reporter: &mut FailureReporter<impl Fn(&Fault)>,
+        reporter: &mut FailureReporter<impl Fn(Result<(), Fault>)>,
     ) {
         let mut sql: Option<Sql> = None;
         let mut ticks = interval(schedule.interval);

@@ -85,9 +85,7 @@ impl MergerLink {
 
 impl Backfills {
     /// Runs the task's snapshots, repairs and scheduled comparisons until the pipeline stops.
-    pub(crate) async fn run(self, link: MergerLink) {
-        let kill = &self.context.kill;
-        let _guard = kill.guard("snapshot");
+    pub(crate) async fn run(self, link: MergerLink) -> Result<(), Fault> {
         self.status.set_automation(&self.task);
 
         let settings = backfill::Settings {
@@ -111,8 +109,9 @@ impl Backfills {
         };
         tokio::select! {
             _ = work => {}
-            () = kill.tripped() => {}
+            () = self.context.kill.tripped() => {}
         }
+        Ok(())
     }
 
     /// Fetches the topics of other tasks from the leader in advance, if the task repairs truncates.

@@ -14,6 +14,7 @@ use tidewire_supervisor::fault_point;
 use tokio::time::Instant;
 
 use super::state::ShardContext;
+use crate::runtime::exit::RestartReason;
 
 /// The fault injection flag under which any backlog is read by SQL, also from a local server.
 const SMALL_BACKLOGS: &str = "small_backlogs";
@@ -84,10 +85,10 @@ impl Reporter {
             }
         }
 
-        // Rebuild the pipeline after a failed read, so that startup checks whether the source or
+        // Restart the pipeline after a failed read, so that startup checks whether the source or
         // the task's ownership has a problem too.
         if matches!(event, Event::Failed(_)) {
-            kill.rebuild();
+            kill.restart(RestartReason::FailedCatchUp);
         }
     }
 }

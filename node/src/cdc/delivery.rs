@@ -23,6 +23,7 @@ use super::monitor::WalEnd;
 use super::state::ShardContext;
 use crate::clock::now_ms;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, Writer};
+use crate::runtime::exit::RestartReason;
 use crate::runtime::meter::{CommitStats, Meter};
 use crate::runtime::pool::Pool;
 use crate::runtime::sink::{Outgoing, Sink};
@@ -378,7 +379,7 @@ impl RouteWriter for PostgresWriter {
             self.awaited_commit.notify_one();
         }
         if awaits_reconnect(position) {
-            self.context.kill.rebuild();
+            self.context.kill.restart(RestartReason::JoinedTable);
         }
         let lsn = position.lsn;
         let last_commit_ms =

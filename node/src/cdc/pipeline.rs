@@ -1,14 +1,15 @@
 //! The pipeline of a CDC shard.
 //!
 //! ```text
-//!      snapshot ─Chunk─┐
-//! source ─RawBatch─► decode ─ChangeBatch─► encode ─EncodedBatch─► produce ─► delivery thread ═► Kafka
-//!   ▲                                                                              │
-//!   └───────────── Feedback ◄── confirm ◄── Progress (durable positions) ◄─────────┘
+//!  backfills ─┐ ReaderEvent
+//!   monitors ─┤
+//!             ▼
+//!  source ─► decode ─ChangeBatch─► encode ─EncodedBatch─► produce ═► Kafka
+//!     ▲  RawBatch                                            │
+//!     └───────────────── Feedback: durable LSN ──────────────┘
 //! ```
 //!
-//! The stages are started in order from the sink to the source, and stopped in the opposite order.
-//! The first error trips the kill switch for all stages, and the shard restarts from the position
+//! The first part that ends the pipeline stops all others, and the shard restarts from the position
 //! stored in the target. Each queue holds at most two batches of about 1 MiB, and the producer's
 //! queue has a byte limit.
 
@@ -16,22 +17,22 @@ mod decode;
 mod encode;
 mod fetch;
 mod finish;
-mod produce;
+mod heartbeat;
 mod source;
 mod spool;
 mod truncate;
 
 use std::time::Duration;
 
-use actix::prelude::{ArbiterHandle, Recipient};
+use actix::prelude::{Arbiter, ArbiterHandle, Recipient};
 pub(super) use decode::DecodeInput;
 use decode::DecodeStage;
 use encode::EncodeStage;
 pub(super) use encode::Encoding;
 pub(super) use fetch::Fetcher;
 pub(super) use finish::Finish;
-use produce::ProduceStage;
-use source::{SourceActor, Stream};
+pub(super) use heartbeat::HeartbeatWriter;
+use source::SourceStage;
 use tidewire_cdc::stream::decode::Decoder;
 use tidewire_cdc::stream::encode::EncodedBatch;
 use tidewire_postgres::{ChangeReader, Source};
@@ -44,16 +45,15 @@ use super::backfill::{Backfills, MergerLink};
 use super::delivery::PostgresWriter;
 use super::monitor::SourceMonitor;
 use super::state::ShardContext;
-use crate::runtime::delivery::DeliveryThread;
+use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::monitor::TargetMonitor;
-use crate::runtime::pipeline::{Pipeline, spawn_delivery, spawn_thread};
+use crate::runtime::pipeline::Pipeline;
 use crate::runtime::pool::Pool;
-use crate::runtime::stage::{Batch, StageActor, forward};
+use crate::runtime::stage::{Batch, forward};
 
-/// Capacity of the channel to the delivery thread. One queued batch lets the thread continue
-/// without waiting for a wake-up.
-const CHANNEL_CAPACITY: usize = 1;
+/// The number of batches that can wait for the produce actor.
+const QUEUED_BATCHES: usize = 2;
 
 /// The components of a PostgreSQL pipeline.
 pub(crate) struct PostgresParts {
@@ -66,33 +66,33 @@ pub(crate) struct PostgresParts {
     pub(crate) encoding: Encoding,
     /// The interval of heartbeat records, if the task writes them.
     pub(crate) tick: Option<Duration>,
-    pub(crate) delivery: DeliveryThread<PostgresWriter>,
-    /// Recycles encoded batches from the delivery thread to the encode stage.
+    pub(crate) delivery: DeliveryParts<PostgresWriter>,
+    /// Recycles encoded batches from the produce actor to the encode stage.
     pub(crate) pool: Pool<Box<EncodedBatch>>,
     pub(crate) source_monitor: SourceMonitor,
     pub(crate) target_monitor: TargetMonitor,
-    /// Stops the target monitor when dropped with the pipeline.
-    pub(crate) target_monitor_guard: std::sync::mpsc::SyncSender<()>,
+    pub(crate) heartbeat: Option<HeartbeatWriter>,
     /// Set if the task fetches the TOAST values that updates omit.
     pub(crate) fetcher: Option<Fetcher>,
     pub(crate) finish: Finish,
 }
 
-/// Starts the stages, the delivery thread and the monitors of a CDC pipeline.
+/// Starts the parts of a CDC pipeline, from the target to the source. The parts that read rows run
+/// on the arbiter `source`, and those that convert them on `codec`. The monitors run beside the
+/// shard's supervisor, where no batch delays them.
 pub(crate) fn build_postgres(
     parts: PostgresParts,
     source: &ArbiterHandle,
     codec: &ArbiterHandle,
-) -> Result<Pipeline, Fault> {
+) -> Pipeline {
     let context = parts.context;
-    let kill = context.kill.clone();
+    let ShardContext { meter, kill, .. } = context.clone();
+    let mut pipeline = Pipeline::new(kill.clone());
     let changes = Pool::new();
-    let objects = parts.source_monitor.objects.clone();
-    let (sender, batches) = mpsc::channel(CHANNEL_CAPACITY);
-    let delivery_done = spawn_delivery(parts.delivery, batches)?;
-    spawn_thread("watch-target", move || parts.target_monitor.run())?;
 
-    let produce = StageActor::start("produce", source, &kill, ProduceStage { delivery: sender });
+    let (produce, batches) = mpsc::channel(QUEUED_BATCHES);
+    pipeline.spawn_produce(parts.delivery, batches);
+
     let encode = EncodeStage {
         encoding: parts.encoding,
         context: context.clone(),
@@ -100,7 +100,9 @@ pub(crate) fn build_postgres(
         output_pool: parts.pool,
         next: produce,
     };
-    let encode = StageActor::start("encode", codec, &kill, encode);
+    let encode = pipeline.spawn_stage("encode", codec, encode);
+
+    let objects = parts.source_monitor.objects.clone();
     let decode = DecodeStage::new(
         parts.decoder,
         parts.source,
@@ -111,31 +113,43 @@ pub(crate) fn build_postgres(
         context,
     );
     let view = decode.merger_view();
-    let decode = StageActor::start("decode", codec, &kill, decode);
+    let decode = pipeline.spawn_stage("decode", codec, decode);
     let link = MergerLink { events: decode.clone(), view };
-    actix_rt::spawn(parts.source_monitor.run(link.clone()));
-    let backfill_link = link.clone();
-    source.spawn_fn(move || drop(actix_rt::spawn(parts.backfills.run(backfill_link))));
+
+    pipeline.spawn_blocking(&meter, parts.target_monitor);
+    parts.source_monitor.spawn(&pipeline, &Arbiter::current(), &link);
+    let (backfills, backfill_link) = (parts.backfills, link.clone());
+    pipeline.spawn("backfills", source, async move || backfills.run(backfill_link).await);
     if let Some(interval) = parts.tick {
-        source.spawn(tick(interval, decode, kill.clone()));
+        let kill = kill.clone();
+        pipeline.spawn("tick", source, async move || tick(interval, decode, kill).await);
     }
-    let feedback = parts.finish.feedback.clone();
-    let closed = CancellationToken::new();
-    let (finish, close) = parts.finish.into_steps(closed.clone().drop_guard());
-    let stream = Stream { reader: parts.reader, feedback, closed };
-    SourceActor::start(source, &kill, stream, parts.fetcher, link);
-    Ok(Pipeline {
+
+    let finishing = CancellationToken::new();
+    if let Some(heartbeat) = parts.heartbeat {
+        let finishing = finishing.clone();
+        pipeline
+            .spawn("heartbeat", &Arbiter::current(), async move || heartbeat.run(finishing).await);
+    }
+
+    let stage = SourceStage {
+        reader: parts.reader,
+        fetcher: parts.fetcher,
+        feedback: parts.finish.feedback.clone(),
         kill,
-        delivery_done,
-        finish,
-        close,
-        _monitor_guards: vec![parts.target_monitor_guard],
-    })
+        closed: pipeline.closed(),
+    };
+    pipeline.spawn("source", source, async move || stage.run(link).await);
+    (pipeline.finish, pipeline.close) = parts.finish.into_steps(finishing);
+    pipeline
 }
 
 /// Sends an empty input at each `interval`, so that an idle stream still reaches the encoder.
-async fn tick(interval: Duration, decode: Recipient<Batch<DecodeInput>>, kill: KillSwitch) {
-    let _guard = kill.guard("tick");
+async fn tick(
+    interval: Duration,
+    decode: Recipient<Batch<DecodeInput>>,
+    kill: KillSwitch,
+) -> Result<(), Fault> {
     let ticks = async {
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
@@ -148,4 +162,5 @@ async fn tick(interval: Duration, decode: Recipient<Batch<DecodeInput>>, kill: K
         () = ticks => {}
         () = kill.tripped() => {}
     }
+    Ok(())
 }

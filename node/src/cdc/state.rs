@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::verify::{PeriodicCheck, RepairComparison};
 use crate::leader::Leader;
+use crate::runtime::exit::RestartReason;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::monitor::SharedLogEnds;
@@ -44,16 +45,16 @@ pub(super) struct State {
     /// The topics of tables that the stream has changes for, although the catalog may no longer
     /// have those tables. Each topic maps to the table that last needed it.
     pub(super) streamed_topics: BTreeMap<String, TableName>,
-    /// The last table in the stream that caused a rebuild of the pipeline.
+    /// The last table in the stream that caused a restart of the pipeline.
     last_unresolved: Option<TableName>,
     /// The topics that outbox rows have needed. A pinned outbox topic counts as needed too, so that
     /// its loss is reported.
     pub(super) routed_topics: BTreeSet<String>,
-    /// The running comparison of a repair or check. It outlives a rebuild, because a large table
-    /// can take longer to compare than the time between two rebuilds.
+    /// The running comparison of a repair or check. It outlives a restart, because a large table
+    /// can take longer to compare than the time between two restarts.
     pub(super) comparison: Option<RepairComparison>,
-    /// The scheduled comparison. It outlives a rebuild too, because it can take longer than the
-    /// time between two rebuilds.
+    /// The scheduled comparison. It outlives a restart too, because it can take longer than the
+    /// time between two restarts.
     pub(super) periodic_attempt: Option<Attempt>,
     /// The thread of the scheduled comparison, until it has a result.
     pub(super) periodic_check: Option<PeriodicCheck>,
@@ -70,7 +71,7 @@ pub(super) struct State {
 impl State {
     /// Records that a table in the stream needs a startup to resolve its topic. Returns `false` if
     /// the last startup was for the same table and topic, and so did not help.
-    pub(super) fn note_unresolved(&mut self, table: &TableName, topic: &str) -> bool {
+    fn note_unresolved(&mut self, table: &TableName, topic: &str) -> bool {
         let is_new_topic = self.streamed_topics.insert(topic.to_owned(), table.clone()).is_none();
         let last = self.last_unresolved.replace(table.clone());
         is_new_topic || last.as_ref() != Some(table)
@@ -93,6 +94,21 @@ impl State {
 }
 
 impl CdcState {
+    /// Notes the topic that the next startup has to resolve, if `reason` has one. Returns the
+    /// reason's error if an earlier restart for that topic has not helped.
+    pub(crate) fn prepare_restart(&self, reason: &RestartReason) -> Result<(), Fault> {
+        let (is_new, fault) = match reason {
+            RestartReason::StreamedTable { table, topic, fault } => {
+                (self.lock().note_unresolved(table, topic), fault)
+            }
+            RestartReason::OutboxTopic { topic, fault } => {
+                (self.lock().routed_topics.insert(topic.clone()), fault)
+            }
+            _ => return Ok(()),
+        };
+        if is_new { Ok(()) } else { Err(Fault::clone(fault)) }
+    }
+
     pub(super) fn log_ends(&self) -> SharedLogEnds {
         self.lock().log_ends.clone()
     }

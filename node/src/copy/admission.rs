@@ -17,6 +17,7 @@ use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, RetryClass};
 use super::slot::PartitionSlot;
 use super::state::CopyState;
 use crate::clock::differing_leader_time;
+use crate::runtime::exit::RestartReason;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 
@@ -119,7 +120,7 @@ impl Admission {
     }
 
     /// Decides whether a record is sent, is rejected or blocks its partition. Fails if the pipeline
-    /// has to be rebuilt first.
+    /// has to be restarted first.
     pub(super) fn check(
         &mut self,
         slot: &PartitionSlot,
@@ -153,7 +154,7 @@ impl Admission {
         }
         if bytes + HEADER_BYTES > self.capacity {
             self.state.lock().largest_record = bytes;
-            self.kill.rebuild();
+            self.kill.restart(RestartReason::LargeRecord);
             return Err(bad_record(slot, record.offset, "needs a larger producer queue"));
         }
 
@@ -208,11 +209,11 @@ impl Admission {
         self.state.lock().blocks.stop_at_record(&slot.topic, slot.partition, fault);
     }
 
-    /// Records that a probe has failed, and rebuilds the pipeline, whose producer is now unusable.
+    /// Records that a probe has failed, and restarts the pipeline, whose producer is now unusable.
     pub(super) fn on_oversized(&self, slot: &PartitionSlot, offset: i64) {
         let limit = self.topics[slot.target].limits.max_bytes();
         self.state.lock().oversized.insert((slot.topic.clone(), slot.partition, offset), limit);
-        self.kill.rebuild();
+        self.kill.restart(RestartReason::LargeRecord);
     }
 
     /// Reads a topic's limits again, because an operator may have raised them. Does so at most once

@@ -21,6 +21,7 @@ use super::read::Polled;
 use super::slot::PartitionSlot;
 use crate::clock::now_ms;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, Writer};
+use crate::runtime::exit::RestartReason;
 use crate::runtime::meter::{CommitStats, Meter};
 use crate::runtime::sink::Sink;
 
@@ -177,11 +178,11 @@ impl CopyWriter {
         outcome
     }
 
-    /// Requests a rebuild if a target partition may have been truncated. Does so only between
+    /// Requests a restart if a target partition may have been truncated. Does so only between
     /// transactions, because unacknowledged records could fill the truncated log again.
     fn restart_if_in_doubt(&self, writer: &Writer) {
         if writer.is_committed() && self.checks.maps.is_in_doubt() {
-            self.checks.admission.kill.rebuild();
+            self.checks.admission.kill.restart(RestartReason::TruncatedTarget);
         }
     }
 

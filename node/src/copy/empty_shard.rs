@@ -3,14 +3,15 @@
 
 use std::time::Duration;
 
+use actix::prelude::Arbiter;
 use tidewire_copy::Layout;
 use tidewire_delivery::obstacles::Side;
 use tidewire_kafka::Settings;
 use tidewire_shared::{Fault, FaultKind};
-use tokio::sync::oneshot;
 
 use super::listing::TopicListing;
 use crate::clock::now_ms;
+use crate::runtime::exit::RestartReason;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Pipeline;
@@ -29,31 +30,19 @@ pub(crate) struct EmptyShard {
 impl EmptyShard {
     pub(super) fn start(self) -> Pipeline {
         let kill = KillSwitch::new();
-        let (done, delivery_done) = oneshot::channel();
-        let switch = kill.clone();
-        actix_rt::spawn(async move {
-            let _guard = switch.guard("watch-source");
-            tokio::select! {
-                waited = self.wait_for_partitions() => match waited {
-                    Ok(()) => switch.rebuild(),
-                    Err(fault) => switch.trip(fault),
-                },
-                () = switch.tripped() => {}
-            }
+        let pipeline = Pipeline::new(kill.clone());
+        pipeline.spawn("source_topics", &Arbiter::current(), async move || {
+            let waited = tokio::select! {
+                waited = self.wait_for_partitions() => waited,
+                () = kill.tripped() => Ok(()),
+            };
             self.meter.update(|report| {
                 report.caught_up = false;
                 report.empty_shards.clear();
             });
-            drop(done);
+            waited.map(|()| kill.restart(RestartReason::SourceTopics))
         });
-
-        Pipeline {
-            kill,
-            delivery_done,
-            finish: Box::pin(async {}),
-            close: Box::pin(async {}),
-            _monitor_guards: Vec::new(),
-        }
+        pipeline
     }
 
     /// Polls the source's topic listing until a partition belongs to the shard. An outage of the

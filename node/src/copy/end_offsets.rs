@@ -18,6 +18,7 @@ use tidewire_shared::{Fault, FaultKind, TaskSpec, TopicId};
 use super::clients::{DetachedClient, source_settings};
 use super::state::CopyState;
 use crate::clock::ClockReading;
+use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::meter::Meter;
 use crate::runtime::monitor::topic_check_interval;
 use crate::runtime::target::blocking;
@@ -27,9 +28,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(4);
 /// Timeout of one offset request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
+static JOB: PeriodicJob =
+    PeriodicJob::new("source_offsets", "the lag may be larger than it is shown");
+
 /// Polls whenever records may be waiting. Never returns.
 pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter, state: &CopyState) {
     let TaskSpec::KafkaToKafka(task) = task else { return std::future::pending().await };
+    let reporter = meter.jobs.register(&JOB);
     let mut before = meter.report();
     let mut client = DetachedClient(None);
     let mut waiting = WaitingRecords::default();
@@ -46,12 +51,13 @@ pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter, state: &CopyState) {
             || waiting.since_ms().is_some()
             || is_stalled(&before, &now)
         {
-            match poll(task, &mut client, now.partitions.clone(), cut_over_ids).await {
-                Ok(poll) => report(&poll, &brokers, &mut waiting, meter, state),
-                Err(fault) => tracing::debug!(%fault, "could not fetch the source end offsets"),
+            let poll = poll(task, &mut client, now.partitions.clone(), cut_over_ids);
+            if let Some(poll) = reporter.run(poll).await {
+                report(&poll, &brokers, &mut waiting, meter, state);
             }
         } else {
             client = DetachedClient(None);
+            reporter.end_round(None);
         }
         before = now;
     }

@@ -1,10 +1,10 @@
-//! The thread that holds the detailed offset maps of a running shard, saves them, checks the target
+//! The part that holds the detailed offset maps of a running shard, saves them, checks the target
 //! against them, and synchronizes consumer groups with them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tidewire_copy::PartitionKey;
 use tidewire_copy::offset_map::{Detail, add_details, append, trim};
@@ -17,11 +17,18 @@ use super::groups::REQUEST_TIMEOUT;
 use super::groups::sync::GroupSync;
 use super::maps::{MapStore, Maps};
 use super::truncation::target_ends;
+use crate::runtime::jobs::{JobReporter, PeriodicJob};
 use crate::runtime::kill::KillSwitch;
+use crate::runtime::meter::Meter;
+use crate::runtime::monitor::TARGET_OFFSETS;
+use crate::runtime::periodic::{BlockingPart, RoundResult};
 use crate::timing::TIMING;
 
+static GROUP_SYNC: PeriodicJob =
+    PeriodicJob::new("group_sync", "consumer group offsets are not being synchronized");
+
 /// The newest points of each partition's offset map, indexed by slot (the partition's index in the
-/// shard). A point pairs a source offset with a target offset. The delivery thread adds the points
+/// shard). A point pairs a source offset with a target offset. The produce actor adds the points
 /// of each commit.
 #[derive(Clone)]
 pub(crate) struct RecentMaps {
@@ -60,57 +67,85 @@ impl RecentMaps {
     }
 }
 
-/// The inputs of the thread.
-pub(crate) struct MapKeeper {
-    pub(super) spec: KafkaTask,
-    pub(super) ids: (ClusterId, TaskId),
-    pub(super) target: ClusterClient,
+/// The offset maps of a shard, and where they are saved.
+pub(super) struct DetailedMaps {
+    spec: KafkaTask,
+    ids: (ClusterId, TaskId),
+    target: ClusterClient,
     /// The offset map of each partition, initially as of the start of the pipeline. The partitions
     /// have the same order as in `recent`.
-    pub(super) maps: Maps,
-    pub(super) recent: RecentMaps,
-    pub(super) groups: Option<GroupSync>,
-    pub(super) kill: KillSwitch,
-    /// Closed when the pipeline has ended.
-    pub(super) ended: Receiver<()>,
-}
-
-/// What the thread has read and written so far.
-struct Stored {
+    maps: Maps,
+    recent: RecentMaps,
     /// `None` until the saved points of the offset maps have been loaded from the store.
     store: Option<MapStore>,
     /// The last point of each map when it was last saved, or else when the pipeline started.
     saved: BTreeMap<PartitionKey, MapPoint>,
 }
 
+/// The part that keeps the maps. Its errors do not stop replication.
+pub(crate) struct MapKeeper {
+    maps: DetailedMaps,
+    target_offsets: JobReporter,
+    groups: Option<(GroupSync, JobReporter)>,
+    kill: KillSwitch,
+}
+
 impl MapKeeper {
-    /// Runs until the pipeline has ended. Blocks, so it needs a dedicated thread. Errors do not
-    /// stop replication.
-    pub(crate) fn run(mut self) {
-        let kill = self.kill.clone();
-        let _guard = kill.guard("watch-offsets");
-        let last_points =
-            self.maps.iter().filter_map(|(at, it)| Some((at.clone(), *it.map.points.last()?)));
-        let mut stored = Stored { store: None, saved: last_points.collect() };
-        let interval = TIMING.offset_map_round;
-        loop {
-            let is_last = self.ended.recv_timeout(interval) != Err(RecvTimeoutError::Timeout);
-            if let Err(fault) = self.save(&mut stored, is_last) {
-                tracing::debug!(%fault, "could not save the offset maps");
-            }
-            if is_last {
-                return;
-            }
-            if let Err(fault) = self.check_target_ends() {
-                tracing::debug!(%fault, "could not check the target's end offsets");
-            }
-            if let Some(mut groups) = self.groups.take() {
-                if let Err(fault) = self.synchronize(&mut groups, &mut stored) {
-                    groups.fail(&fault);
-                }
-                self.groups = Some(groups);
+    pub(super) fn new(
+        maps: DetailedMaps,
+        groups: Option<GroupSync>,
+        meter: &Meter,
+        kill: KillSwitch,
+    ) -> Self {
+        let groups = groups.map(|sync| (sync, meter.jobs.register(&GROUP_SYNC)));
+        Self { maps, target_offsets: meter.jobs.register(&TARGET_OFFSETS), groups, kill }
+    }
+}
+
+impl BlockingPart for MapKeeper {
+    const JOB: &'static PeriodicJob = &PeriodicJob::new(
+        "offset_maps",
+        "offset maps are not being saved, so translating offsets may have to read more records",
+    );
+
+    fn pause(&self) -> Duration {
+        TIMING.offset_map_round
+    }
+
+    fn round(&mut self) -> RoundResult {
+        let saved = self.maps.save(false);
+        self.target_offsets.run_blocking(|| self.maps.check_target_ends());
+        if let Some((sync, reporter)) = &mut self.groups {
+            reporter.begin_round();
+            match self.maps.synchronize(sync, &self.kill) {
+                Ok(()) => reporter.end_round(sync.faults()),
+                Err(fault) => reporter.end_round([fault]),
             }
         }
+        saved.map(|()| None)
+    }
+
+    fn close(&mut self) {
+        // The position records have the maps too, with less detail.
+        if let Err(fault) = self.maps.save(true) {
+            tracing::debug!(%fault, "could not save the last points of the offset maps");
+        }
+    }
+}
+
+impl DetailedMaps {
+    pub(super) fn new(
+        spec: KafkaTask,
+        ids: (ClusterId, TaskId),
+        target: ClusterClient,
+        maps: Maps,
+        recent: RecentMaps,
+    ) -> Self {
+        let saved = maps
+            .iter()
+            .filter_map(|(key, partition)| Some((key.clone(), *partition.map.points.last()?)))
+            .collect();
+        Self { spec, ids, target, maps, recent, store: None, saved }
     }
 
     /// Requests a restart if a target partition ends before its last copied record. Nothing else
@@ -118,23 +153,22 @@ impl MapKeeper {
     fn check_target_ends(&self) -> Result<(), Fault> {
         let ends = target_ends(&self.target.topics, &self.maps)?;
         if ends.iter().any(|(at, end)| *end < self.maps[at].target_end()) {
-            tracing::info!("a target partition ends before its last copy");
             self.recent.is_in_doubt.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    fn synchronize(&mut self, sync: &mut GroupSync, stored: &mut Stored) -> Result<(), Fault> {
-        let mut round = sync.begin(self.store(stored)?, &self.maps)?;
+    fn synchronize(&mut self, sync: &mut GroupSync, kill: &KillSwitch) -> Result<(), Fault> {
+        let store = open_store(&mut self.store, &self.spec, &self.ids, &mut self.maps)?;
+        let mut round = sync.begin(store, &self.maps)?;
         while let Some(mut groups) = sync.read(&mut round, &self.maps)? {
             if !groups.is_empty() {
                 // Update the maps after reading the groups' offsets. Otherwise, a group's offset
                 // could lie beyond the end of its map although the records have been copied.
                 self.catch_up();
-                let kill = &self.kill;
                 sync.translate(&mut round, &mut groups, &self.maps, &|| kill.is_tripped())?;
             }
-            if self.kill.is_tripped() || self.ended.try_recv() == Err(TryRecvError::Disconnected) {
+            if kill.is_tripped() {
                 return Ok(());
             }
             sync.commit(&mut round, &mut groups, &self.maps)?;
@@ -155,24 +189,12 @@ impl MapKeeper {
         }
     }
 
-    fn store<'s>(&mut self, stored: &'s mut Stored) -> Result<&'s MapStore, Fault> {
-        let store = match stored.store.take() {
-            Some(store) => store,
-            None => {
-                let store = MapStore::open(&self.spec, &self.ids.0, &self.ids.1)?;
-                store.load(&mut self.maps)?;
-                store
-            }
-        };
-        Ok(stored.store.insert(store))
-    }
-
     /// Saves the maps that have changed enough to be worth saving. If `is_last` is set, saves every
     /// map that has changed.
-    fn save(&mut self, stored: &mut Stored, is_last: bool) -> Result<(), Fault> {
+    fn save(&mut self, is_last: bool) -> Result<(), Fault> {
         self.catch_up();
         let changed = self.maps.iter().filter_map(|(at, partition)| {
-            let saved = *stored.saved.get(at)?;
+            let saved = *self.saved.get(at)?;
             let last = *partition.map.points.last()?;
             (saved != last && (is_last || Detail::is_worth_saving(saved, last)))
                 .then(|| (at.clone(), last))
@@ -181,7 +203,7 @@ impl MapKeeper {
         if changed.is_empty() {
             return Ok(());
         }
-        let store = self.store(stored)?;
+        let store = open_store(&mut self.store, &self.spec, &self.ids, &mut self.maps)?;
         let mut due: Vec<_> =
             self.maps.iter_mut().filter(|(at, _)| changed.contains_key(at)).collect();
         let names: Vec<_> = due.iter().map(|(at, it)| (it.target_topic.as_str(), at.1)).collect();
@@ -192,7 +214,25 @@ impl MapKeeper {
             trim(&mut partition.map, start.unwrap_or(0));
         }
         store.save(due.iter().map(|(at, partition)| (*at, &partition.map)))?;
-        stored.saved.append(&mut changed);
+        self.saved.append(&mut changed);
         Ok(())
     }
+}
+
+/// Returns the store in `open`. The first call opens it, and adds its saved points to `maps`.
+fn open_store<'s>(
+    open: &'s mut Option<MapStore>,
+    spec: &KafkaTask,
+    ids: &(ClusterId, TaskId),
+    maps: &mut Maps,
+) -> Result<&'s MapStore, Fault> {
+    let store = match open.take() {
+        Some(store) => store,
+        None => {
+            let store = MapStore::open(spec, &ids.0, &ids.1)?;
+            store.load(maps)?;
+            store
+        }
+    };
+    Ok(open.insert(store))
 }

@@ -12,10 +12,11 @@ use tidewire_copy::{
 };
 use tidewire_kafka::topics::{Changes, Config, KafkaAdmin};
 use tidewire_shared::documents::spec::{KafkaTask, SyncConfigs};
-use tidewire_shared::{Fault, FaultKind, RetryClass, counted};
+use tidewire_shared::{Fault, FaultKind, counted};
 
 use super::clients::unless_refused;
 use super::state::CopyState;
+use crate::runtime::jobs::{JobReporter, PeriodicJob};
 use crate::runtime::meter::Meter;
 
 /// Timeout of one admin request.
@@ -23,6 +24,17 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The delay above which the shard counts as having a backlog. Enabling compaction on a target
 /// topic is then deferred, because records without a key may still be waiting to be copied.
 const BACKLOG_DELAY_MS: u64 = 60_000;
+
+static CONFIG_SYNC: PeriodicJob = PeriodicJob::new(
+    "config_sync",
+    "topic configurations are not being synchronized to the target",
+);
+static SETTINGS_CHECK: PeriodicJob =
+    PeriodicJob::new("topic_settings", "the settings of the target topics are not being checked");
+static ACL_SYNC: PeriodicJob = PeriodicJob::new(
+    "acl_sync",
+    "ACLs are not fully synchronized, so consumers may be unable to read the target topics",
+);
 
 /// The topics of a copy task, with admin clients for both clusters.
 #[derive(Clone)]
@@ -65,8 +77,8 @@ impl CopiedTopics {
 
 /// Periodically synchronizes one kind of metadata for a whole task.
 pub(crate) trait MetadataSync: Send {
-    /// Returns the text that describes a failed synchronization in the log.
-    fn failure_message(&self) -> &'static str;
+    /// Returns the job under which the rounds are reported.
+    fn job(&self) -> &'static PeriodicJob;
 
     /// Compares the source with the target and updates the target.
     ///
@@ -75,30 +87,20 @@ pub(crate) trait MetadataSync: Send {
     fn synchronize(&mut self) -> Result<(), Fault>;
 }
 
-/// A [`MetadataSync`] and the last error logged for it.
+/// A [`MetadataSync`] whose rounds are reported to the shard.
 pub(crate) struct SyncRunner {
     inner: Box<dyn MetadataSync>,
-    last_error: Option<Fault>,
+    reporter: JobReporter,
 }
 
 impl SyncRunner {
-    pub(crate) fn new(inner: impl MetadataSync + 'static) -> Self {
-        Self { inner: Box::new(inner), last_error: None }
+    pub(crate) fn new(inner: impl MetadataSync + 'static, meter: &Meter) -> Self {
+        Self { reporter: meter.jobs.register(inner.job()), inner: Box::new(inner) }
     }
 
-    /// Synchronizes once. Errors do not stop replication; a permanent error is logged once in the
-    /// task log.
-    pub(crate) fn synchronize(&mut self, meter: &Meter) {
-        match self.inner.synchronize() {
-            Ok(()) => self.last_error = None,
-            Err(fault) if fault.retry_class() == RetryClass::Permanent => {
-                if self.last_error.as_ref() != Some(&fault) {
-                    meter.log().warn(&fault, self.inner.failure_message());
-                    self.last_error = Some(fault);
-                }
-            }
-            Err(fault) => tracing::debug!(%fault, "{}", self.inner.failure_message()),
-        }
+    /// Synchronizes once. Errors do not stop replication.
+    pub(crate) fn synchronize(&mut self) {
+        self.reporter.run_blocking(|| self.inner.synchronize());
     }
 }
 
@@ -140,8 +142,8 @@ impl ConfigSync {
 }
 
 impl MetadataSync for ConfigSync {
-    fn failure_message(&self) -> &'static str {
-        "topic configurations are not being synchronized to the target"
+    fn job(&self) -> &'static PeriodicJob {
+        &CONFIG_SYNC
     }
 
     /// Copies the source topics' configuration overrides to their target topics. Leaves a target
@@ -222,8 +224,8 @@ pub(crate) struct SettingsCheck {
 }
 
 impl MetadataSync for SettingsCheck {
-    fn failure_message(&self) -> &'static str {
-        "the settings of the target topics are not being checked"
+    fn job(&self) -> &'static PeriodicJob {
+        &SETTINGS_CHECK
     }
 
     fn synchronize(&mut self) -> Result<(), Fault> {
@@ -254,8 +256,8 @@ pub(crate) struct AclSync {
 const MAX_NEW_ACLS: usize = 10_000;
 
 impl MetadataSync for AclSync {
-    fn failure_message(&self) -> &'static str {
-        "ACLs are not fully synchronized, so consumers may be unable to read the target topics"
+    fn job(&self) -> &'static PeriodicJob {
+        &ACL_SYNC
     }
 
     fn synchronize(&mut self) -> Result<(), Fault> {

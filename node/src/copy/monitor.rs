@@ -2,20 +2,21 @@
 //! runs the configuration and ACL synchronization.
 
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use tidewire_copy::{Layout, SourceTopic, check_same_cluster, check_same_topic};
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_shared::{Fault, RetryClass, TopicId};
+use tidewire_shared::{Fault, TopicId};
 
 use super::clients::identify_confirmed;
 use super::metadata_sync::SyncRunner;
 use super::state::CopyState;
 use crate::lease::Lease;
-use crate::runtime::kill::KillSwitch;
+use crate::runtime::exit::{PipelineExit, RestartReason};
+use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::meter::Meter;
 use crate::runtime::monitor::topic_check_interval;
+use crate::runtime::periodic::{BlockingPart, RoundResult};
 use crate::timing::TIMING;
 
 /// A pipeline that runs for this long shows that its retried topics work, even if it has a backlog.
@@ -58,95 +59,100 @@ impl SourceIdentity {
 
 /// Monitors the source topics of one shard.
 pub(crate) struct SourceTopicsMonitor {
-    pub(crate) identity: SourceIdentity,
+    pub(super) identity: SourceIdentity,
     /// The topics and partitions that the shard copies.
-    pub(crate) layout: Layout,
+    pub(super) layout: Layout,
     /// The check of topic settings, and on the first shard, configuration and ACL synchronization.
-    pub(crate) metadata_syncs: Vec<SyncRunner>,
-    pub(crate) state: CopyState,
-    pub(crate) meter: Meter,
-    pub(crate) kill: KillSwitch,
+    pub(super) metadata_syncs: Vec<SyncRunner>,
+    pub(super) state: CopyState,
+    pub(super) meter: Meter,
     /// Tells whether the coordinators have a leader. Without a leader, the monitor postpones
     /// optional restarts of the shard, because the shard might be unable to start again.
-    pub(crate) lease: Lease,
-    /// Closed when the pipeline has ended.
-    pub(crate) ended: Receiver<()>,
+    pub(super) lease: Lease,
+    pub(super) timers: MonitorTimers,
+}
+
+/// When the monitor does what it does not do in every round.
+pub(super) struct MonitorTimers {
+    started: Instant,
+    discovery: Timer,
+    sync: Timer,
+}
+
+impl MonitorTimers {
+    pub(super) fn start() -> Self {
+        Self {
+            started: Instant::now(),
+            discovery: Timer::every(TIMING.topic_discovery),
+            // Synchronize in the first round, to record the baseline from which later removals are
+            // detected.
+            sync: Timer::immediately_then_every(TIMING.metadata_sync),
+        }
+    }
+}
+
+impl BlockingPart for SourceTopicsMonitor {
+    const JOB: &'static PeriodicJob =
+        &PeriodicJob::new("source_topics", "new topics and partitions would go unnoticed");
+
+    fn pause(&self) -> Duration {
+        topic_check_interval(self.identity.expected.len())
+    }
+
+    fn round(&mut self) -> RoundResult {
+        if self.retry_blocks() {
+            return Ok(Some(PipelineExit::Restart(RestartReason::BlockedTopics)));
+        }
+        self.poll().or_else(|fault| PipelineExit::if_permanent(fault).map(Some))
+    }
 }
 
 impl SourceTopicsMonitor {
-    /// Polls until the pipeline has ended. Blocks, so it needs a dedicated thread.
-    pub(crate) fn run(mut self) {
-        let _guard = self.kill.guard("watch-source");
-        let period = topic_check_interval(self.identity.expected.len());
-        let mut discovery_timer = Timer::every(TIMING.topic_discovery);
-        // Synchronize at the first poll to record the baseline from which later removals are
-        // detected.
-        let mut sync_timer = Timer::immediately_then_every(TIMING.metadata_sync);
-        let started = Instant::now();
-        while matches!(self.ended.recv_timeout(period), Err(RecvTimeoutError::Timeout)) {
-            self.retry_blocks(started.elapsed());
-            match self.poll(&mut discovery_timer, &mut sync_timer) {
-                Err(fault) if fault.retry_class() == RetryClass::Permanent => {
-                    return self.kill.trip(fault);
-                }
-                Err(fault) => tracing::debug!(%fault, "could not check the source topics"),
-                Ok(()) => {}
-            }
-        }
-    }
-
-    /// Restarts the shard with some of its blocked topics once they are due.
-    fn retry_blocks(&self, running: Duration) {
+    /// Releases some of the blocked topics once they are due for another attempt, and returns
+    /// whether it did.
+    fn retry_blocks(&self) -> bool {
+        let running = self.timers.started.elapsed();
         let has_worked = running >= CONFIRM_TIMEOUT || self.meter.is_pipeline_caught_up();
-        if !has_worked || self.kill.is_tripped() || !self.lease.has_leader() {
-            return;
+        if !has_worked || !self.lease.has_leader() {
+            return false;
         }
+
+        let mut is_due = false;
         self.state.update(&self.meter, |state| {
             state.blocks.confirm();
-            if state
-                .blocks
-                .retry_interval()
-                .is_some_and(|retry| running >= retry.min(TIMING.max_block_retry))
-            {
+            let interval = state.blocks.retry_interval();
+            is_due = interval.is_some_and(|retry| running >= retry.min(TIMING.max_block_retry));
+            if is_due {
                 state.blocks.retry();
-                self.kill.rebuild();
             }
         });
+        is_due
     }
 
-    fn poll(&mut self, discovery_timer: &mut Timer, sync_timer: &mut Timer) -> Result<(), Fault> {
+    fn poll(&mut self) -> RoundResult {
         self.identity.verify()?;
         let topics = &self.identity.topics;
         // Most polls find nothing, so try the cheap listing first. Confirm a change with the full
         // listing that startup uses.
-        if self.lease.has_leader()
-            && discovery_timer.tick()
-            && self.needs_rebuild(&topics.list_basic(REQUEST_TIMEOUT)?.described())?
-            && self.needs_rebuild(&topics.list(REQUEST_TIMEOUT)?.described())?
-        {
-            tracing::info!("found new topics or partitions to copy");
-            // Synchronize now, because the baseline is lost in the rebuild.
-            self.sync_metadata();
-            self.kill.rebuild();
-            return Ok(());
+        let has_grown = self.lease.has_leader()
+            && self.timers.discovery.tick()
+            && self.needs_restart(&topics.list_basic(REQUEST_TIMEOUT)?.described())?
+            && self.needs_restart(&topics.list(REQUEST_TIMEOUT)?.described())?;
+
+        // Synchronize before a restart too, because the baseline is lost in it.
+        if has_grown || self.timers.sync.tick() {
+            self.metadata_syncs.iter_mut().for_each(SyncRunner::synchronize);
         }
-        if sync_timer.tick() {
-            self.sync_metadata();
-        }
-        Ok(())
+        Ok(has_grown.then_some(PipelineExit::Restart(RestartReason::SourceTopics)))
     }
 
     /// Returns whether this topic list adds work for the shard or changes which shards are empty.
-    fn needs_rebuild(&self, topics: &[SourceTopic]) -> Result<bool, Fault> {
+    fn needs_restart(&self, topics: &[SourceTopic]) -> Result<bool, Fault> {
         let current = self.layout.refreshed(topics)?;
         // The set of empty shards matters because the non-empty shards share the rate limits, and
         // the first non-empty shard synchronizes the metadata.
         Ok(current.empty_shards() != self.layout.empty_shards()
             || current.has_more_than(&self.layout))
-    }
-
-    fn sync_metadata(&mut self) {
-        self.metadata_syncs.iter_mut().for_each(|it| it.synchronize(&self.meter));
     }
 }
 

@@ -1,15 +1,24 @@
-//! The pipeline of a copy shard: a reader thread, the delivery thread and the monitors.
-
-use tidewire_shared::Fault;
+//! The pipeline of a copy shard.
+//!
+//! ```text
+//! Kafka ═► read ─CopyBatch─► produce ═► Kafka
+//!                               │ RecentMaps
+//!                               ▼
+//!                           map keeper ═► consumer groups
+//! ```
+//!
+//! The reader feeds the produce actor directly, without decoding or encoding. Two monitors watch
+//! the topics of both clusters. Each part has a thread, because Kafka calls block.
 
 use super::delivery::CopyWriter;
 use super::empty_shard::EmptyShard;
 use super::map_keeper::MapKeeper;
 use super::monitor::SourceTopicsMonitor;
 use super::read::{ReadAhead, Reader};
-use crate::runtime::delivery::DeliveryThread;
+use super::schemas::SchemaSync;
+use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::monitor::TargetMonitor;
-use crate::runtime::pipeline::{Pipeline, spawn_delivery, spawn_thread};
+use crate::runtime::pipeline::Pipeline;
 
 /// The result of a copy shard's startup.
 pub(crate) enum CopyShard {
@@ -18,10 +27,10 @@ pub(crate) enum CopyShard {
 }
 
 impl CopyShard {
-    pub(crate) fn start(self) -> Result<Pipeline, Fault> {
+    pub(crate) fn start(self) -> Pipeline {
         match self {
             Self::Active(parts) => build_copy(*parts),
-            Self::Empty(shard) => Ok(shard.start()),
+            Self::Empty(shard) => shard.start(),
         }
     }
 }
@@ -29,29 +38,28 @@ impl CopyShard {
 /// The components of a copy pipeline.
 pub(crate) struct CopyParts {
     pub(crate) reader: Reader,
-    pub(crate) delivery: DeliveryThread<CopyWriter>,
+    pub(crate) delivery: DeliveryParts<CopyWriter>,
     pub(crate) source_monitor: SourceTopicsMonitor,
     pub(crate) target_monitor: TargetMonitor,
     pub(crate) map_keeper: MapKeeper,
-    /// Stop the monitors when dropped with the pipeline.
-    pub(crate) monitor_guards: Vec<std::sync::mpsc::SyncSender<()>>,
+    /// Set in the first shard of a task that copies schemas.
+    pub(crate) schema_sync: Option<SchemaSync>,
 }
 
-/// Starts a copy pipeline, in which the reader feeds the delivery thread directly, without decoding
-/// or encoding. Both are threads because Kafka calls block.
-fn build_copy(parts: CopyParts) -> Result<Pipeline, Fault> {
-    let kill = parts.delivery.kill.clone();
-    let (sender, batches) = ReadAhead::channel();
-    let delivery_done = spawn_delivery(parts.delivery, batches)?;
-    spawn_thread("watch-target", move || parts.target_monitor.run())?;
-    spawn_thread("watch-source", move || parts.source_monitor.run())?;
-    spawn_thread("watch-offsets", move || parts.map_keeper.run())?;
-    spawn_thread("read", move || parts.reader.run(sender))?;
-    Ok(Pipeline {
-        kill,
-        delivery_done,
-        finish: Box::pin(async {}),
-        close: Box::pin(async {}),
-        _monitor_guards: parts.monitor_guards,
-    })
+/// Starts the parts of a copy pipeline, from the target to the source.
+fn build_copy(parts: CopyParts) -> Pipeline {
+    let reader = parts.reader;
+    let meter = reader.meter.clone();
+    let pipeline = Pipeline::new(reader.kill.clone());
+
+    let (produce, batches) = ReadAhead::channel();
+    pipeline.spawn_produce(parts.delivery, batches);
+    pipeline.spawn_blocking(&meter, parts.target_monitor);
+    pipeline.spawn_blocking(&meter, parts.source_monitor);
+    pipeline.spawn_blocking(&meter, parts.map_keeper);
+    if let Some(schema_sync) = parts.schema_sync {
+        pipeline.spawn_blocking(&meter, schema_sync);
+    }
+    pipeline.spawn_thread("read", move || reader.run(produce));
+    pipeline
 }

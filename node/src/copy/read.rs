@@ -1,5 +1,5 @@
 //! The reader thread of a copy task, which owns the consumer and passes fetched records to the
-//! delivery thread.
+//! produce actor.
 //!
 //! The reader blocks while its read-ahead is full, and the client then stops fetching.
 
@@ -51,19 +51,20 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// Runs until the pipeline stops. Any error trips the kill switch.
-    pub(crate) fn run(mut self, mut next: ReadAhead) {
-        let _guard = self.kill.guard("read");
+    /// Runs until the pipeline stops, or until an error ends it.
+    pub(crate) fn run(mut self, mut next: ReadAhead) -> Result<(), Fault> {
         match self.read(&mut next) {
             Ok(()) => {}
-            // The delivery thread reports the unreadable batch, once the records before it are
+            // The produce actor reports the unreadable batch, once the records before it are
             // committed.
             Err(fault) if fault.kind == FaultKind::Decode => {
                 next.send(CopyBatch { unreadable: Some(fault), ..CopyBatch::default() });
                 block_on(self.kill.tripped());
             }
+            // End the pipeline before the queue closes, which the produce actor takes for a panic.
             Err(fault) => self.kill.trip(self.root_cause(fault)),
         }
+        Ok(())
     }
 
     /// Replaces a missing-offset error by its cause if the topic was recreated.
@@ -105,7 +106,7 @@ impl Reader {
 
             let metadata_requests = self.source.metadata_requests();
             let batch = CopyBatch { fetched, metadata_requests, end_offsets, unreadable: None };
-            // The delivery thread has exited and has already reported its reason.
+            // The produce actor has exited and has already reported its reason.
             if !next.send(batch) {
                 break;
             }

@@ -5,8 +5,7 @@
 //! subjects.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_copy::CopiedTopic;
@@ -17,15 +16,16 @@ use tidewire_registry::{Action, Progress, Registries, SampledTopic};
 use tidewire_shared::documents::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::metadata_sync::{MetadataSync, SyncRunner};
-use crate::runtime::meter::Meter;
+use crate::runtime::jobs::PeriodicJob;
+use crate::runtime::kill::KillSwitch;
+use crate::runtime::monitor::topic_check_interval;
+use crate::runtime::periodic::{BlockingPart, RoundResult};
+use crate::timing::TIMING;
 
 /// How many offsets are read at each end of a partition.
 const SAMPLED_OFFSETS: i64 = 50;
 const SAMPLED_PARTITIONS: usize = 8;
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-const SYNC_FAILURE: &str =
-    "schemas are not being copied, so consumers may be unable to decode the target topics";
 
 /// Which records of a topic are sampled.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -121,95 +121,65 @@ pub(super) fn sample(
     Ok(sampled.into_values().collect())
 }
 
-/// Copies new schemas while a task runs. It has its own thread, because a registry can take
-/// minutes.
-pub(super) struct SchemaSync {
-    rounds: SyncSender<()>,
-    /// Dropping it ends the current round.
-    _running: Arc<()>,
-}
-
-/// The part of [`SchemaSync`] that is on its thread.
-struct SchemaCopier {
+/// Copies new schemas while a task runs.
+pub(crate) struct SchemaSync {
     settings: Schemas,
     registries: Option<Registries>,
     source: Arc<KafkaAdmin>,
     topics: Vec<CopiedTopic>,
-    running: Weak<()>,
+    kill: KillSwitch,
+    has_run: bool,
 }
 
 impl SchemaSync {
-    pub(super) fn start(
+    pub(super) fn new(
         settings: Schemas,
         source: Arc<KafkaAdmin>,
         topics: Vec<CopiedTopic>,
-        meter: Meter,
+        kill: KillSwitch,
     ) -> Self {
-        let running = Arc::new(());
-        let (rounds, requested) = sync_channel(1);
-        let copier = SchemaCopier {
-            settings,
-            registries: None,
-            source,
-            topics,
-            running: Arc::downgrade(&running),
-        };
-        let mut runner = SyncRunner::new(copier);
-        std::thread::spawn(move || requested.iter().for_each(|()| runner.synchronize(&meter)));
-        Self { rounds, _running: running }
-    }
-}
-
-impl MetadataSync for SchemaSync {
-    fn failure_message(&self) -> &'static str {
-        SYNC_FAILURE
+        Self { settings, registries: None, source, topics, kill, has_run: false }
     }
 
     fn synchronize(&mut self) -> Result<(), Fault> {
-        match self.rounds.try_send(()) {
-            Ok(()) => {}
-            Err(TrySendError::Full(())) => {
-                tracing::debug!("the previous round of copying schemas has not ended");
+        let kill = &self.kill;
+        let progress = |_| {
+            if kill.is_tripped() {
+                return Err(Fault::new(FaultKind::Coordination, "the shard", "has stopped"));
             }
-            Err(TrySendError::Disconnected(())) => {
-                let fault =
-                    Fault::new(FaultKind::Internal, "thread that copies schemas", "has panicked");
-                return Err(fault.remedy("pause and resume the task, and report this as a bug"));
-            }
-        }
-        Ok(())
-    }
-}
-
-impl MetadataSync for SchemaCopier {
-    fn failure_message(&self) -> &'static str {
-        SYNC_FAILURE
-    }
-
-    fn synchronize(&mut self) -> Result<(), Fault> {
-        let progress = |_| match self.running.upgrade() {
-            Some(_) => Ok(()),
-            None => Err(Fault::new(FaultKind::Coordination, "the shard", "has stopped")),
+            Ok(())
         };
-        progress(String::new())?;
         let topics = sample(&self.source, &self.topics, Depth::Latest)?;
         let registries = self.registries.take().map_or_else(|| Registries::new(&self.settings), Ok);
-        let reports = registries.and_then(|registries| {
-            let registries = self.registries.insert(registries);
-            let shared = topic_names(&self.source)
-                .and_then(|names| registries.examine_shared(&names, Action::Copy, &progress));
-            Ok((registries.examine(&topics, Action::Copy, &progress)?, shared?))
-        });
-        // Nothing else shows that a registry is unreachable, so that is logged like a permanent
-        // error.
-        let (reports, shared) = reports.map_err(|fault| match fault.kind {
-            FaultKind::Coordination => fault,
-            _ => Fault { kind: FaultKind::TargetState, ..fault },
-        })?;
+        let registries = self.registries.insert(registries?);
+        let shared = topic_names(&self.source)
+            .and_then(|names| registries.examine_shared(&names, Action::Copy, &progress));
+        let reports = registries.examine(&topics, Action::Copy, &progress)?;
+        let shared = shared?;
+
         let mut results = topics.iter().zip(reports);
         results.try_for_each(|(topic, report)| {
             report?.problem(&topic.source, true).map_or(Ok(()), Err)
         })?;
         shared.shared_problem(true).map_or(Ok(()), Err)
+    }
+}
+
+impl BlockingPart for SchemaSync {
+    const JOB: &'static PeriodicJob = &PeriodicJob {
+        cause: "schema_sync",
+        consequence: "schemas are not being copied, so consumers may be unable to decode the \
+                      target topics",
+        // The first round copies every schema.
+        round_limit: Duration::from_secs(3600),
+    };
+
+    fn pause(&self) -> Duration {
+        if self.has_run { TIMING.metadata_sync } else { topic_check_interval(0) }
+    }
+
+    fn round(&mut self) -> RoundResult {
+        self.has_run = true;
+        self.synchronize().map(|()| None)
     }
 }

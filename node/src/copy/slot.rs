@@ -1,4 +1,4 @@
-//! The delivery thread's state for one of the consumer's slots.
+//! The produce actor's state for one of the consumer's slots.
 
 use tidewire_copy::offset_map::MapRecorder;
 use tidewire_copy::pass_through::SizeEstimate;

@@ -1,4 +1,5 @@
-//! The delivery thread, which owns the producer and decides when to commit.
+//! The work of the [produce actor](super::produce), which owns the producer and decides when to
+//! commit.
 //!
 //! The task's [`Sink`] makes records durable together with the position that covers them. A
 //! [`RouteWriter`] handles the batch type of each task kind. The rules for when to begin, commit
@@ -16,18 +17,17 @@ use tidewire_kafka::{Batch, Sent};
 use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{Bottleneck, Fault, FaultKind};
 use tidewire_supervisor::fault_point;
-use tokio::sync::mpsc;
 
-use super::kill::{KillSwitch, unexpected_exit};
+use super::kill::KillSwitch;
 use super::memory;
 use super::meter::Meter;
 use super::positions::StoredPosition;
 use super::sink::{Outgoing, Sink};
-use super::stage_timer::StageTimer;
+use super::stage_timer::{Busy, StageTimer};
 
 /// The pipeline fails if a full producer queue makes no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often the thread wakes up while no batches arrive.
+/// How often the actor wakes up while no batches arrive.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Converts the batches of one kind of source into records and positions.
@@ -95,29 +95,20 @@ pub(crate) struct BatchOutcome {
     pub(crate) commit_now: bool,
 }
 
-/// The inputs of the delivery thread.
-pub(crate) struct DeliveryThread<C> {
+/// The inputs of the produce actor.
+pub(crate) struct DeliveryParts<C> {
     pub(crate) route_writer: C,
     pub(crate) sink: Sink,
-    pub(crate) kill: KillSwitch,
     pub(crate) throttle: Throttle,
 }
 
-impl<C: RouteWriter> DeliveryThread<C> {
-    /// Runs until the pipeline stops. Any error trips the kill switch.
-    pub(crate) fn run(self, mut batches: mpsc::Receiver<C::Batch>) {
-        let kill = self.kill.clone();
-        let _guard = kill.guard("produce");
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-        let outcome = match runtime {
-            Ok(runtime) => runtime.block_on(DeliveryLoop::new(self).serve(&mut batches)),
-            Err(error) => Err(Fault::new(FaultKind::Internal, "producer thread", error)),
-        };
-        match outcome {
-            Ok(()) => kill.stop(),
-            Err(fault) => kill.trip(fault),
-        }
-    }
+/// What the produce actor waits for next.
+pub(super) enum Pause {
+    /// The next batch, for at most this long.
+    ForBatch(Duration),
+    /// The task's rate limit, for this long. The time counts as spent on the limit until the
+    /// [`Busy`] is dropped.
+    ForRateLimit(Duration, Busy),
 }
 
 /// Wraps the sink and tracks what has been sent since the last commit.
@@ -268,15 +259,16 @@ impl Writer {
     }
 }
 
-struct DeliveryLoop<C> {
+/// Writes batches, and commits them when it is due.
+pub(super) struct DeliveryLoop<C> {
     route_writer: C,
     writer: Writer,
     throttle: Throttle,
 }
 
 impl<C: RouteWriter> DeliveryLoop<C> {
-    fn new(delivery: DeliveryThread<C>) -> Self {
-        let DeliveryThread { route_writer, sink, kill, throttle } = delivery;
+    pub(super) fn new(parts: DeliveryParts<C>, kill: KillSwitch) -> Self {
+        let DeliveryParts { route_writer, sink, throttle } = parts;
         let now = Instant::now();
         let writer = Writer {
             sink,
@@ -292,49 +284,28 @@ impl<C: RouteWriter> DeliveryLoop<C> {
         Self { route_writer, writer, throttle }
     }
 
-    async fn serve(mut self, batches: &mut mpsc::Receiver<C::Batch>) -> Result<(), Fault> {
-        let kill = self.writer.kill.clone();
-        let result = loop {
-            match self.wait_for_throttle(&kill).await {
-                Ok(false) => {}
-                Ok(true) => continue,
-                Err(fault) => break Err(fault),
+    /// Commits the open transaction if that is due, and returns what to wait for next.
+    pub(super) fn commit_if_due(&mut self) -> Result<Pause, Fault> {
+        loop {
+            if let Some(pause) = self.pause_for_rate_limit()? {
+                return Ok(pause);
             }
-            let wait = match self.pace() {
-                Ok(Some(Pace::Commit)) => {
-                    if let Err(fault) = self.commit() {
-                        break Err(fault);
-                    }
-                    continue;
-                }
-                Ok(Some(Pace::Wait(wait))) => wait,
-                Ok(None) => IDLE_INTERVAL,
-                Err(fault) => break Err(fault),
-            };
-            let batch = tokio::select! {
-                biased;
-                () = kill.tripped() => break Ok(()),
-                batch = batches.recv() => batch,
-                () = tokio::time::sleep(wait) => {
-                    if let Err(fault) = self.idle() {
-                        break Err(fault);
-                    }
-                    continue;
-                }
-            };
-            // The kill switch is polled first, so a closed channel here is unexpected.
-            let Some(batch) = batch else { break Err(unexpected_exit("input")) };
-            if let Err(fault) = self.write_batch(batch) {
-                break Err(fault);
+            match self.pace()? {
+                Some(Pace::Commit) => self.commit()?,
+                Some(Pace::Wait(limit)) => return Ok(Pause::ForBatch(limit)),
+                None => return Ok(Pause::ForBatch(IDLE_INTERVAL)),
             }
-        };
+        }
+    }
 
-        if result.is_ok()
-            && self.writer.sink.is_needed_after(&kill, self.writer.is_committed())
+    /// Aborts the open transaction, or commits it if the next pipeline needs the producer.
+    /// `is_intact` is false after an error of the delivery itself.
+    pub(super) fn close(mut self, is_intact: bool) {
+        if is_intact
+            && self.writer.sink.is_needed_after(&self.writer.kill, self.writer.is_committed())
             && self.commit_before_restart()
         {
-            self.writer.sink.keep_producer();
-            return Ok(());
+            return self.writer.sink.keep_producer();
         }
         if let Some(open) = &self.writer.open {
             self.writer.allowance.abandon(open.since.elapsed());
@@ -342,7 +313,6 @@ impl<C: RouteWriter> DeliveryLoop<C> {
         }
         self.writer.sink.abandon();
         self.route_writer.abandoned(&self.writer.sink);
-        result
     }
 
     /// Commits the open transaction, because a producer cannot be used after an abort. Returns
@@ -357,12 +327,12 @@ impl<C: RouteWriter> DeliveryLoop<C> {
         self.writer.is_committed()
     }
 
-    /// Sleeps if the task's rate limits require it, and returns whether it did. Commits first so
-    /// that consumers are not blocked, unless that would split an atomic source transaction.
-    async fn wait_for_throttle(&mut self, kill: &KillSwitch) -> Result<bool, Fault> {
+    /// Returns a pause if the task's rate limits require one. Commits first so that consumers are
+    /// not blocked, unless that would split an atomic source transaction.
+    fn pause_for_rate_limit(&mut self) -> Result<Option<Pause>, Fault> {
         let wait = self.throttle.wait(self.writer.elapsed());
-        if wait.is_zero() || kill.is_tripped() {
-            return Ok(false);
+        if wait.is_zero() || self.writer.kill.is_tripped() {
+            return Ok(None);
         }
 
         // Count the commit as time spent on the rate limit, unless the commit is slower than the
@@ -375,12 +345,8 @@ impl<C: RouteWriter> DeliveryLoop<C> {
             self.commit()?;
         }
 
-        let _busy = self.writer.timer.busy(Bottleneck::RateLimit);
-        tokio::select! {
-            () = kill.tripped() => {}
-            () = tokio::time::sleep(wait.min(IDLE_INTERVAL)) => self.idle()?,
-        }
-        Ok(true)
+        let busy = self.writer.timer.busy(Bottleneck::RateLimit);
+        Ok(Some(Pause::ForRateLimit(wait.min(IDLE_INTERVAL), busy)))
     }
 
     /// Decides whether to commit the open transaction. Returns `None` if there is none.
@@ -407,7 +373,7 @@ impl<C: RouteWriter> DeliveryLoop<C> {
         Ok(waits)
     }
 
-    fn write_batch(&mut self, batch: C::Batch) -> Result<(), Fault> {
+    pub(super) fn write_batch(&mut self, batch: C::Batch) -> Result<(), Fault> {
         // Check the lease for each batch, not only when idle. With slow commits, batches can arrive
         // without an idle period for longer than the lease lasts.
         self.writer.sink.check_writable()?;
@@ -434,7 +400,7 @@ impl<C: RouteWriter> DeliveryLoop<C> {
     }
 
     /// Commits the position of an idle source when it is due.
-    fn idle(&mut self) -> Result<(), Fault> {
+    pub(super) fn idle(&mut self) -> Result<(), Fault> {
         self.writer.sink.check_writable()?;
         if self.route_writer.idle(&self.writer)? {
             self.writer.ensure_open()?;

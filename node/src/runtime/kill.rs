@@ -1,136 +1,97 @@
-//! The kill switch, which stops all stages of a pipeline and keeps the first error.
+//! The kill switch, which stops all parts of a pipeline and keeps the reason.
 
-use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use futures::FutureExt;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::Fault;
 use tokio_util::sync::CancellationToken;
 
-/// A stop signal shared by all stages of one pipeline.
-#[derive(Clone, Debug)]
-pub(crate) struct KillSwitch {
+use super::exit::{PipelineExit, RestartReason};
+
+/// A stop signal shared by all parts of one pipeline.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KillSwitch(Arc<Signal>);
+
+#[derive(Debug, Default)]
+struct Signal {
+    exit: Mutex<Option<PipelineExit>>,
+    /// Wakes the parts that are tasks.
     token: CancellationToken,
-    first: Arc<Mutex<Option<Fault>>>,
-    rebuild: Arc<AtomicBool>,
+    /// Wakes the parts that are threads.
+    condition: Condvar,
 }
 
 impl KillSwitch {
     pub(crate) fn new() -> Self {
-        Self { token: CancellationToken::new(), first: Arc::default(), rebuild: Arc::default() }
+        Self::default()
     }
 
-    /// Stops the pipeline with an error. Only the first error is kept, because later ones are its
-    /// consequences.
+    fn lock(&self) -> MutexGuard<'_, Option<PipelineExit>> {
+        self.0.exit.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends the pipeline. Only the first exit is kept, because later ones are its consequences.
+    pub(crate) fn end(&self, exit: PipelineExit) {
+        self.lock().get_or_insert(exit);
+        self.0.token.cancel();
+        self.0.condition.notify_all();
+    }
+
+    /// Ends the pipeline with an error.
     pub(crate) fn trip(&self, fault: Fault) {
-        if !self.token.is_cancelled() {
-            self.first.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(fault);
-        }
-        self.token.cancel();
+        self.end(PipelineExit::Failed(fault));
     }
 
-    /// Stops the pipeline without an error.
-    pub(crate) fn stop(&self) {
-        self.token.cancel();
+    /// Ends the pipeline, so that the shard starts a new one.
+    pub(crate) fn restart(&self, reason: RestartReason) {
+        self.end(PipelineExit::Restart(reason));
     }
 
-    /// Stops the pipeline and requests an immediate rebuild, for example because the task's tables
-    /// changed.
-    pub(crate) fn rebuild(&self) {
-        if !self.token.is_cancelled() {
-            self.rebuild.store(true, Ordering::Release);
-        }
-        self.token.cancel();
-    }
-
-    /// Returns whether the pipeline was stopped for a rebuild.
-    pub(crate) fn rebuild_requested(&self) -> bool {
-        self.rebuild.load(Ordering::Acquire) && self.fault().is_none()
+    /// Returns how the pipeline has ended, or `None` while it runs.
+    pub(crate) fn exit(&self) -> Option<PipelineExit> {
+        self.lock().clone()
     }
 
     /// Resolves once the pipeline has to stop.
     pub(crate) async fn tripped(&self) {
-        self.token.cancelled().await;
+        self.0.token.cancelled().await;
     }
 
     /// Whether the pipeline has to stop.
     pub(crate) fn is_tripped(&self) -> bool {
-        self.token.is_cancelled()
+        self.0.token.is_cancelled()
     }
 
-    /// The failure that stopped the pipeline, if one did.
-    pub(crate) fn fault(&self) -> Option<Fault> {
-        self.first.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Blocks the thread for `pause`, or until the pipeline has to stop. Returns whether it has to.
+    pub(crate) fn trips_within(&self, pause: Duration) -> bool {
+        let waited = self.0.condition.wait_timeout_while(self.lock(), pause, |exit| exit.is_none());
+        let (exit, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        exit.is_some()
     }
-
-    /// Runs a task that may end before the pipeline does, and stops the pipeline if it panics.
-    pub(crate) async fn trip_on_panic(self, stage: &'static str, task: impl Future<Output = ()>) {
-        if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-            self.trip(unexpected_exit(stage));
-        }
-    }
-
-    /// Returns a guard that trips the switch if a stage exits without reporting an error, as in a
-    /// panic.
-    pub(crate) fn guard(&self, stage: &'static str) -> PanicGuard {
-        PanicGuard { switch: self.clone(), stage }
-    }
-}
-
-/// Trips the kill switch when dropped. Has no effect if the pipeline is already stopping.
-#[derive(Debug)]
-pub(crate) struct PanicGuard {
-    switch: KillSwitch,
-    stage: &'static str,
-}
-
-impl Drop for PanicGuard {
-    fn drop(&mut self) {
-        self.switch.trip(unexpected_exit(self.stage));
-    }
-}
-
-/// Returns the error for a stage that exited without reporting one.
-pub(super) fn unexpected_exit(stage: &str) -> Fault {
-    let object = format!("{stage} stage of the pipeline");
-    Fault::new(FaultKind::Internal, object, "stopped without reporting an error")
-        .remedy("check the node's log for a panic and report it as a bug")
 }
 
 #[cfg(test)]
 mod tests {
+    use tidewire_shared::FaultKind;
+
     use super::*;
 
     #[test]
-    fn first_error_is_kept() {
-        let switch = KillSwitch::new();
-        switch.trip(Fault::new(FaultKind::Decode, "a", "first"));
-        switch.trip(Fault::new(FaultKind::Encode, "b", "second"));
-        assert_eq!(switch.fault().map(|f| f.object), Some("a".to_owned()));
-    }
-
-    #[tokio::test]
-    async fn auxiliary_task_stops_pipeline_only_if_it_panics() {
-        let switch = KillSwitch::new();
-        switch.clone().trip_on_panic("heartbeat", async {}).await;
-        assert!(!switch.is_tripped());
-
-        switch.clone().trip_on_panic("heartbeat", async { panic!("on purpose") }).await;
-        assert_eq!(switch.fault().map(|f| f.kind), Some(FaultKind::Internal));
+    fn first_exit_is_kept() {
+        let kill = KillSwitch::new();
+        kill.restart(RestartReason::TargetTopics);
+        kill.trip(Fault::new(FaultKind::Encode, "table", "a consequence"));
+        assert_eq!(kill.exit(), Some(PipelineExit::Restart(RestartReason::TargetTopics)));
     }
 
     #[test]
-    fn stage_panic_stops_pipeline() {
-        let switch = KillSwitch::new();
-        let guard = switch.guard("decode");
-        let outcome = std::thread::spawn(move || {
-            let _held = guard;
-            panic!("on purpose");
-        })
-        .join();
-        assert!(outcome.is_err());
-        assert!(switch.is_tripped());
-        assert_eq!(switch.fault().map(|f| f.kind), Some(FaultKind::Internal));
+    fn waiting_thread_is_woken() {
+        let kill = KillSwitch::new();
+        assert!(!kill.trips_within(Duration::ZERO));
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(|| kill.trips_within(Duration::from_secs(86_400)));
+            kill.end(PipelineExit::Stopped);
+            assert!(waiting.join().expect("no panic"));
+        });
     }
 }

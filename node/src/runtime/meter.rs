@@ -11,6 +11,7 @@ use tidewire_metrics::Latency;
 use tidewire_shared::status::report::{Counters, PositionHint, ShardPhase, ShardReport};
 use tidewire_shared::{Fault, FaultKind, Problem, TableActivity, TableOid, TaskName};
 
+use super::jobs::JobOutcomes;
 use super::stage_timer::StageTimer;
 use crate::clock::ClockReading;
 use crate::task_log::ShardLog;
@@ -23,6 +24,7 @@ pub(crate) struct Meter {
     task: TaskName,
     commit_latency: Latency,
     pub(crate) timer: StageTimer,
+    pub(crate) jobs: JobOutcomes,
 }
 
 #[derive(Debug)]
@@ -109,6 +111,7 @@ impl Meter {
         };
         Self {
             state: Arc::new(Mutex::new(state)),
+            jobs: JobOutcomes::new(log.clone()),
             log,
             task,
             commit_latency: Latency::default(),
@@ -175,6 +178,10 @@ impl Meter {
         }
         if report.phase == ShardPhase::Synchronizing {
             report.fault = state.obstacles.current(now).map(|fault| fault.of_task(&self.task));
+        }
+        // An error of the whole shard usually makes its jobs fail too, and says more.
+        if report.fault.is_none() {
+            report.problems.extend(self.jobs.problems(Instant::now()));
         }
         report.caught_up &= state.source_responsive && !state.obstacles.is_stalled(now);
         report.delay_ms = if report.caught_up { 0 } else { state.delay_ms(now) };

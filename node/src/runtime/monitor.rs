@@ -1,6 +1,5 @@
 //! Monitors the target topics and stops the pipeline if they no longer match what startup verified.
 
-use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -10,10 +9,13 @@ use tidewire_delivery::startup::PinPolicy;
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_kafka::{Isolation, TopicIdentity, topics};
 use tidewire_proto::position::v1::TopicPin;
-use tidewire_shared::{Fault, FaultKind, RetryClass, TopicId};
+use tidewire_shared::{Fault, FaultKind, TopicId};
 
+use super::exit::{PipelineExit, RestartReason};
+use super::jobs::{JobReporter, PeriodicJob};
 use super::kill::KillSwitch;
 use super::meter::Meter;
+use super::periodic::{BlockingPart, RoundResult};
 use crate::timing::TIMING;
 
 /// How often topic IDs are checked. This bounds how much can be written to a recreated topic.
@@ -25,6 +27,10 @@ const MAX_TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 const TOPIC_CHECKS_PER_SECOND: usize = 25;
 /// Timeout of one topic check.
 const TOPIC_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The poll of the target's end offsets, which reveals a truncated partition.
+pub(crate) static TARGET_OFFSETS: PeriodicJob =
+    PeriodicJob::new("target_offsets", "records that the target loses would go unnoticed");
 
 /// Returns the interval between topic ID checks. It grows with the topic count to keep large idle
 /// tasks cheap.
@@ -69,56 +75,54 @@ pub(crate) struct TargetMonitor {
     pub(crate) pins: Vec<topics::Identity>,
     /// Which topic changes the task tolerates.
     pub(crate) policy: PinPolicy,
-    /// Receives the polled end offsets.
-    pub(crate) log_ends: Option<SharedLogEnds>,
+    /// Receives the polled end offsets, if the route has them polled here.
+    pub(crate) log_ends: Option<(SharedLogEnds, JobReporter)>,
+    /// When the end offsets were last polled.
+    pub(crate) polled_at: Instant,
     pub(crate) meter: Meter,
     pub(crate) kill: KillSwitch,
-    /// Closed when the pipeline has ended.
-    pub(crate) ended: std::sync::mpsc::Receiver<()>,
 }
 
-impl TargetMonitor {
-    /// Polls until the pipeline has ended. Blocks, so it needs a dedicated thread.
-    pub(crate) fn run(self) {
-        let _guard = self.kill.guard("watch-target");
-        let period = topic_check_interval(self.pins.len());
-        // A healthy broker describes a few topics quickly, so small tasks use a shorter timeout.
-        let timeout = TOPIC_CHECK_TIMEOUT.min(period * 2);
+impl BlockingPart for TargetMonitor {
+    const JOB: &'static PeriodicJob =
+        &PeriodicJob::new("target_topics", "changes of the target topics would go unnoticed");
 
-        let mut polled_at = Instant::now();
-        while matches!(self.ended.recv_timeout(period), Err(RecvTimeoutError::Timeout)) {
-            match self.identity.check(&self.pins, self.policy, timeout) {
-                // Startup decides whether the other tables can continue without a deleted topic.
-                Err(fault)
-                    if fault.kind == FaultKind::TargetState
-                        && self.policy != PinPolicy::Mirrored =>
+    fn pause(&self) -> Duration {
+        topic_check_interval(self.pins.len())
+    }
+
+    fn round(&mut self) -> RoundResult {
+        // A healthy broker describes a few topics quickly, so small tasks use a shorter timeout.
+        let timeout = TOPIC_CHECK_TIMEOUT.min(self.pause() * 2);
+        // The target of a copy task is expected to grow with its source.
+        let is_copy = self.policy == PinPolicy::Mirrored;
+        let restart = Ok(Some(PipelineExit::Restart(RestartReason::TargetTopics)));
+        match self.identity.check(&self.pins, self.policy, timeout) {
+            // Startup decides whether the other tables can continue without a deleted topic.
+            Err(fault) if fault.kind == FaultKind::TargetState && !is_copy => restart,
+            // The producer has a longer timeout. Until it expires, report what the task is waiting
+            // for.
+            Err(fault) => PipelineExit::if_permanent(fault)
+                .map(Some)
+                .inspect_err(|fault| self.meter.set_obstacle(Side::Target, Some(fault.clone()))),
+            // Restart to pin the topic's new state.
+            Ok(true) if !is_copy => restart,
+            Ok(_) => {
+                self.meter.set_obstacle(Side::Target, None);
+                if let Some((log_ends, reporter)) = &self.log_ends
+                    && self.polled_at.elapsed() >= TIMING.end_offsets_poll
                 {
-                    return self.kill.rebuild();
+                    reporter.run_blocking(|| self.poll_ends(log_ends));
+                    self.polled_at = Instant::now();
                 }
-                Err(fault) if fault.retry_class() == RetryClass::Permanent => {
-                    return self.kill.trip(fault);
-                }
-                // The producer has a longer timeout. Until it expires, report what the task is
-                // waiting for.
-                Err(fault) => self.meter.set_obstacle(Side::Target, Some(fault)),
-                // Restart to pin the topic's new state. The target of a copy task is expected to
-                // grow with its source.
-                Ok(true) if self.policy != PinPolicy::Mirrored => return self.kill.rebuild(),
-                Ok(_) => {
-                    self.meter.set_obstacle(Side::Target, None);
-                    if polled_at.elapsed() >= TIMING.end_offsets_poll {
-                        if let Err(fault) = self.poll_ends() {
-                            tracing::debug!(%fault, "could not check the target's end offsets");
-                        }
-                        polled_at = Instant::now();
-                    }
-                }
+                Ok(None)
             }
         }
     }
+}
 
-    fn poll_ends(&self) -> Result<(), Fault> {
-        let Some(log_ends) = &self.log_ends else { return Ok(()) };
+impl TargetMonitor {
+    fn poll_ends(&self, log_ends: &SharedLogEnds) -> Result<(), Fault> {
         let mut partitions = Vec::new();
         for pin in &self.pins {
             partitions.extend((0..pin.partitions).map(|number| (pin.name.as_str(), number)));

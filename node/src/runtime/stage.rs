@@ -9,7 +9,8 @@ use std::future::Future;
 use actix::prelude::*;
 use tidewire_shared::Fault;
 
-use super::kill::{KillSwitch, PanicGuard};
+use super::kill::KillSwitch;
+use super::pipeline::Pipeline;
 
 /// One step of a pipeline, which processes a batch at a time.
 pub(crate) trait Stage: Unpin + 'static {
@@ -28,46 +29,30 @@ impl<T: 'static> Message for Batch<T> {
     type Result = ();
 }
 
-/// The number of batches that can wait for a stage. One keeps the stage busy; more would only use
-/// memory.
-const MAILBOX_CAPACITY: usize = 1;
+impl Pipeline {
+    /// Starts a stage as an actor on an arbiter, and returns the recipient of its batches.
+    pub(crate) fn spawn_stage<S: Stage + Send>(
+        &self,
+        name: &'static str,
+        arbiter: &ArbiterHandle,
+        stage: S,
+    ) -> Recipient<Batch<S::Batch>> {
+        let actor = StageActor { stage: Some(stage), kill: self.kill.clone() };
+        self.spawn_actor(name, arbiter, actor).recipient()
+    }
+}
 
-/// Runs a stage on an arbiter.
-pub(crate) struct StageActor<S: Stage> {
+struct StageActor<S: Stage> {
     /// `None` while a batch is being processed.
     stage: Option<S>,
     kill: KillSwitch,
-    _guard: PanicGuard,
-}
-
-impl<S: Stage + Send> StageActor<S> {
-    /// Starts the stage on an arbiter.
-    pub(crate) fn start(
-        name: &'static str,
-        arbiter: &ArbiterHandle,
-        kill: &KillSwitch,
-        stage: S,
-    ) -> Recipient<Batch<S::Batch>> {
-        let guard = kill.guard(name);
-        let kill = kill.clone();
-        Self::start_in_arbiter(arbiter, move |ctx| {
-            ctx.set_mailbox_capacity(MAILBOX_CAPACITY);
-            Self { stage: Some(stage), kill, _guard: guard }
-        })
-        .recipient()
-    }
 }
 
 impl<S: Stage> Actor for StageActor<S> {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        let kill = self.kill.clone();
-        ctx.spawn(
-            async move { kill.tripped().await }
-                .into_actor(self)
-                .map(|(), _, ctx: &mut Context<Self>| ctx.stop()),
-        );
+        stop_with_pipeline(self, self.kill.clone(), ctx);
     }
 }
 
@@ -95,6 +80,16 @@ impl<S: Stage> Handler<Batch<S::Batch>> for StageActor<S> {
     }
 }
 
+/// Makes an actor stop once the pipeline has ended.
+pub(super) fn stop_with_pipeline<A: Actor<Context = Context<A>>>(
+    actor: &A,
+    kill: KillSwitch,
+    context: &mut Context<A>,
+) {
+    let tripped = async move { kill.tripped().await };
+    context.spawn(tripped.into_actor(actor).map(|(), _, context: &mut Context<A>| context.stop()));
+}
+
 /// Sends a batch to the next stage and waits until it is accepted.
 ///
 /// Never returns if that stage has stopped. The stopped stage trips the kill switch with the cause,
@@ -110,6 +105,7 @@ mod tests {
     use tidewire_shared::FaultKind;
 
     use super::*;
+    use crate::runtime::exit::PipelineExit;
 
     struct Failing;
 
@@ -124,15 +120,16 @@ mod tests {
     #[test]
     fn sender_waits_for_cancellation_after_the_next_stage_fails() {
         System::new().block_on(async {
-            let kill = KillSwitch::new();
-            let next = StageActor::start("failing", &Arbiter::current(), &kill, Failing);
+            let pipeline = Pipeline::new(KillSwitch::new());
+            let next = pipeline.spawn_stage("failing", &Arbiter::current(), Failing);
             while next.send(Batch(())).await.is_ok() {}
             tokio::select! {
                 biased;
                 () = forward(&next, ()) => panic!("a stopped stage accepted a batch"),
-                () = kill.tripped() => {}
+                () = pipeline.kill.tripped() => {}
             }
-            assert_eq!(kill.fault().map(|fault| fault.kind), Some(FaultKind::Encode));
+            let exit = pipeline.join().await;
+            assert!(matches!(exit, PipelineExit::Failed(fault) if fault.kind == FaultKind::Encode));
         });
     }
 }

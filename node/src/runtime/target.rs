@@ -3,7 +3,6 @@
 //! blocking pool.
 
 use std::collections::BTreeSet;
-use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use prost::Message;
@@ -28,7 +27,7 @@ use super::catalog::CatalogLog;
 use super::data_path::PathChoice;
 use super::kill::KillSwitch;
 use super::meter::Meter;
-use super::monitor::{SharedLogEnds, TargetMonitor};
+use super::monitor::{SharedLogEnds, TARGET_OFFSETS, TargetMonitor};
 use super::positions::{
     PositionWriter, Provenance, StoredPosition, entry, report as report_position,
     standalone_record, tables_of,
@@ -415,7 +414,8 @@ impl TargetSide {
         claim: &PositionEntry<P>,
         written: &[SinkTopic],
         policy: PinPolicy,
-        (meter, kill, ended): (&Meter, &KillSwitch, Receiver<()>),
+        meter: &Meter,
+        kill: &KillSwitch,
     ) -> TargetMonitor {
         let written: BTreeSet<&str> = written.iter().map(|topic| topic.name.as_str()).collect();
         let pins = claim.topics.iter().filter(|pin| written.contains(pin.name.as_str()));
@@ -429,10 +429,13 @@ impl TargetSide {
             identity: client,
             pins: pins.map(identity).collect(),
             policy,
-            log_ends: self.log_ends.clone(),
+            log_ends: self
+                .log_ends
+                .clone()
+                .map(|ends| (ends, meter.jobs.register(&TARGET_OFFSETS))),
+            polled_at: Instant::now(),
             meter: meter.clone(),
             kill: kill.clone(),
-            ended,
         }
     }
 
@@ -510,7 +513,8 @@ fn as_of(record: &pb::PositionRecord) -> Option<i64> {
 pub(crate) async fn blocking<T: Send + 'static>(
     call: impl FnOnce() -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, Fault> {
-    match tokio::task::spawn_blocking(call).await {
+    let span = tracing::Span::current();
+    match tokio::task::spawn_blocking(move || span.in_scope(call)).await {
         Ok(outcome) => outcome,
         Err(error) => Err(Fault::new(FaultKind::Internal, "kafka call", error)),
     }

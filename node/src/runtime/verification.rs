@@ -93,7 +93,9 @@ pub(crate) fn spawn_runtime(
     work: impl AsyncFnOnce() -> Result<(), Fault> + Send + 'static,
     finish: impl FnOnce(Result<(), Fault>) + Send + 'static,
 ) -> Result<(), Fault> {
+    let span = tracing::Span::current();
     let run = move || {
+        let _entered = span.enter();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         finish(runtime.map_err(internal).and_then(|it| it.block_on(work())));
     };

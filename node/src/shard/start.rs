@@ -40,7 +40,7 @@ pub(super) struct ShardState {
     pub(super) copy: CopyState,
     listing: TopicListing,
     /// Stays empty unless this is a CDC shard.
-    cdc: CdcState,
+    pub(super) cdc: CdcState,
     other_tasks: OtherTasks,
     spare: SpareProducer,
 }
@@ -175,9 +175,7 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
 
         let (mut sequence, mut step) = self.begin(meter, is_retry)?;
         loop {
-            let shard = &self.assignment.shard;
-            let epoch = self.assignment.epoch;
-            tracing::debug!(%shard, %epoch, step = step_name(&step));
+            tracing::debug!(step = step_name(&step));
             let fact = match step {
                 Step::Stream(start) => {
                     let parts = self.route.into_parts(start, meter, self.lease).await?;
@@ -364,11 +362,7 @@ pub(crate) enum Parts {
 }
 
 /// Builds and starts a pipeline.
-pub(crate) fn build(
-    parts: Parts,
-    source: &ArbiterHandle,
-    codec: &ArbiterHandle,
-) -> Result<Pipeline, Fault> {
+pub(crate) fn build(parts: Parts, source: &ArbiterHandle, codec: &ArbiterHandle) -> Pipeline {
     match parts {
         Parts::Postgres(parts) => build_postgres(*parts, source, codec),
         Parts::Kafka(shard) => shard.start(),

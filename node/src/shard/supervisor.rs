@@ -7,6 +7,7 @@ use tidewire_shared::status::report::ShardReport;
 use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, RetryClass, TaskSpec};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 use super::ReportBoard;
 use super::backoff::Backoff;
@@ -20,6 +21,7 @@ use crate::leader::Leader;
 use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
 use crate::runtime::data_path::PathChoice;
+use crate::runtime::exit::{PipelineExit, RestartReason};
 use crate::runtime::lineage::LineageChecker;
 use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Pipeline;
@@ -61,8 +63,8 @@ pub(crate) struct Supervisor {
 enum AttemptOutcome {
     /// A stop was requested.
     Stopped,
-    /// The pipeline must be rebuilt, for example because the task's tables changed.
-    Rebuild,
+    /// The pipeline needs a new startup.
+    Restart(RestartReason),
     /// Another owner has a higher epoch.
     Superseded,
     /// The attempt failed. `made_progress` resets the backoff.
@@ -89,11 +91,18 @@ impl Supervisor {
         &self.meter
     }
 
+    /// Runs the shard in a span that gives each of its log lines the task, shard and epoch. The span
+    /// has the highest level, so that no filter hides it.
     pub(crate) async fn run(self) {
-        tokio::select! {
-            () = self.serve() => {}
-            () = end_offsets::monitor(&self.assignment.spec, &self.meter, &self.state.copy) => {}
-        }
+        let Assignment { spec, shard, epoch, .. } = &self.assignment;
+        let span = tracing::error_span!("shard", task = %spec.name(), %shard, %epoch);
+        let run = async {
+            tokio::select! {
+                () = self.serve() => {}
+                () = end_offsets::monitor(spec, &self.meter, &self.state.copy) => {}
+            }
+        };
+        run.instrument(span).await;
     }
 
     async fn serve(&self) {
@@ -116,7 +125,11 @@ impl Supervisor {
 
             match outcome {
                 AttemptOutcome::Stopped => return self.meter.log().info("stopped"),
-                AttemptOutcome::Rebuild => backoff.reset(),
+                AttemptOutcome::Restart(reason) => {
+                    tracing::info!("restarting the pipeline, because {reason}");
+                    self.meter.log().info(format!("restarting, because {reason}"));
+                    backoff.reset();
+                }
                 AttemptOutcome::Superseded => {
                     tracing::info!(%shard, epoch = %self.assignment.epoch, "superseded");
                     self.meter.log().info("superseded by an owner with a later epoch");
@@ -207,48 +220,45 @@ impl Supervisor {
         let source = self.context.arbiters.next();
         let codec = self.context.arbiters.next();
         let started_at = tokio::time::Instant::now();
-        let pipeline = match start::build(parts, &source, &codec) {
-            Ok(pipeline) => pipeline,
-            Err(fault) => return AttemptOutcome::Failed { fault, made_progress: false },
-        };
-
-        let kill = pipeline.kill.clone();
-        let fault = self.run_pipeline(pipeline).await;
+        let exit = self.run_pipeline(start::build(parts, &source, &codec)).await;
         let made_progress = self.meter.report().counters.records > before
             || started_at.elapsed() > STABLE_THRESHOLD;
 
-        match fault {
-            None if kill.rebuild_requested() && !self.stop.is_cancelled() => {
-                AttemptOutcome::Rebuild
-            }
-            None => AttemptOutcome::Stopped,
+        match exit {
             // Ignore an error during a requested stop, because the shard's next owner can fence a
             // pipeline that is finishing.
-            Some(_) if self.stop.is_cancelled() => AttemptOutcome::Stopped,
+            _ if self.stop.is_cancelled() => AttemptOutcome::Stopped,
+            PipelineExit::Stopped => AttemptOutcome::Stopped,
+            PipelineExit::Restart(reason) => match self.state.cdc.prepare_restart(&reason) {
+                Ok(()) => AttemptOutcome::Restart(reason),
+                Err(fault) => AttemptOutcome::Failed { fault, made_progress },
+            },
             // The next startup asks the coordinators whether this node still owns the shard.
-            Some(fault) => AttemptOutcome::Failed { fault, made_progress },
+            PipelineExit::Failed(fault) => AttemptOutcome::Failed { fault, made_progress },
         }
     }
 
-    /// Runs the pipeline until it fails or a stop is requested, then waits for it to shut down.
-    async fn run_pipeline(&self, mut pipeline: Pipeline) -> Option<Fault> {
+    /// Runs the pipeline until it ends or a stop is requested, then waits for it to shut down.
+    async fn run_pipeline(&self, mut pipeline: Pipeline) -> PipelineExit {
         let finish = async {
             self.stop.cancelled().await;
             pipeline.finish.as_mut().await;
         };
         tokio::select! {
             () = pipeline.kill.tripped() => {}
-            () = finish => pipeline.kill.stop(),
+            () = finish => pipeline.kill.end(PipelineExit::Stopped),
         }
-        let first = pipeline.kill.fault().map(|fault| self.meter.with_blocking_cause(fault));
+
+        let Some(PipelineExit::Failed(fault)) = pipeline.kill.exit() else {
+            return pipeline.join().await;
+        };
         // Report the error now, because shutdown can wait about 30 s for unresponsive brokers.
-        if let Some(fault) = first.clone()
-            && !self.stop.is_cancelled()
-        {
-            self.meter.set_retrying(self.explain(fault));
+        let fault = self.meter.with_blocking_cause(fault);
+        if !self.stop.is_cancelled() {
+            self.meter.set_retrying(self.explain(fault.clone()));
         }
-        let last = pipeline.join().await;
-        first.or_else(|| last.map(|fault| self.meter.with_blocking_cause(fault)))
+        pipeline.join().await;
+        PipelineExit::Failed(fault)
     }
 
     /// Adds the node's name, clock or addresses where they matter, and the task name to the

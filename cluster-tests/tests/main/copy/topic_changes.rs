@@ -122,10 +122,10 @@ fn empty_shards_use_no_capacity_until_they_get_partitions() -> Result<()> {
     wait_for_empty_shards(3)?;
 
     let node = task.cluster.member("node-1")?.pid;
-    until("only one shard has a delivery thread", || {
+    until("only one shard has a produce actor", || {
         let threads = std::fs::read_dir(format!("/proc/{node}/task"))?.flatten();
         let names = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("comm")));
-        anyhow::Ok(names.filter(|name| name.trim() == "deliver").count() == 1)
+        anyhow::Ok(names.filter(|name| name.trim() == "produce").count() == 1)
     });
 
     task.source.create_topic("clicks", 4, &[])?;

@@ -71,6 +71,23 @@ fn every_line_of_a_json_log_is_json() -> Result<()> {
 }
 
 #[test]
+fn log_line_of_a_shard_has_its_task_and_shard() -> Result<()> {
+    let mut task = CdcTask::named("json-spans").with("objects.0.tables: ['public.*']").create();
+    let machine = Machine::default();
+    machine.declare([&task.document]);
+    let _run = machine.run("--log-format json");
+    machine.catch_up("json-spans");
+
+    task.sql("CREATE TABLE u (id int PRIMARY KEY)");
+    until("the pipeline restarts", || machine.log().contains("new tables match the task"));
+    let log = machine.log();
+    let line = log.lines().find(|line| line.contains("new tables match the task")).unwrap();
+    let shard = &serde_json::from_str::<Value>(line)?["spans"][0];
+    assert!(shard["task"] == "json-spans" && shard["shard"].is_string(), "{line}");
+    Ok(())
+}
+
+#[test]
 fn variables_of_a_node_apply() -> Result<()> {
     let mut machine = Machine::default();
     machine.variables =

@@ -12,17 +12,23 @@ use tidewire_cdc::values::facts::TableFacts;
 use tidewire_postgres::snapshot::{exclusive_lock_faults, fence, visibility};
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::documents::spec::TableName;
-use tidewire_shared::{Fault, Lsn, RetryClass, TableOid};
+use tidewire_shared::{Fault, Lsn, TableOid};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::SourceMonitor;
 use crate::cdc::backfill::{MergerLink, flush_wal};
+use crate::runtime::exit::{RestartReason, TableChange};
+use crate::runtime::jobs::{JobReporter, PeriodicJob};
 
 /// The number of tables that one statement describes.
 const DESCRIBED_TABLES: usize = 500;
 
-pub(super) struct CatalogMonitor<'a> {
-    monitor: &'a SourceMonitor,
+static JOB: PeriodicJob =
+    PeriodicJob::new("source_catalog", "changes that the WAL does not carry would go unnoticed");
+
+pub(super) struct CatalogMonitor {
+    monitor: Arc<SourceMonitor>,
+    reporter: JobReporter,
     link: MergerLink,
     /// The names under which the stream delivers the published tables.
     names: HashMap<TableOid, TableName>,
@@ -34,7 +40,6 @@ pub(super) struct CatalogMonitor<'a> {
     sending: Option<AbortOnDropHandle<()>>,
     sending_restrictions: Option<AbortOnDropHandle<()>>,
     fence: Lsn,
-    last_error: Option<Fault>,
     /// The truncations of target topics that this pipeline has passed to the decode stage, and the
     /// fence of the latest one.
     truncations: BTreeMap<String, u64>,
@@ -49,13 +54,14 @@ enum Description {
     Excluded,
 }
 
-impl<'a> CatalogMonitor<'a> {
-    pub(super) fn new(monitor: &'a SourceMonitor, link: MergerLink) -> Self {
+impl CatalogMonitor {
+    pub(super) fn new(monitor: &Arc<SourceMonitor>, link: MergerLink) -> Self {
         let descriptions = HashMap::new();
         let locks = BTreeMap::new();
         let names = monitor.objects.publications.published();
         Self {
-            monitor,
+            monitor: Arc::clone(monitor),
+            reporter: monitor.context.meter.jobs.register(&JOB),
             link,
             names,
             descriptions,
@@ -63,34 +69,20 @@ impl<'a> CatalogMonitor<'a> {
             sending: None,
             sending_restrictions: None,
             fence: Lsn::ZERO,
-            last_error: None,
             truncations: BTreeMap::new(),
             truncations_fence: Lsn::ZERO,
         }
     }
 
-    /// Compares the catalog with the source once. An error is logged, and never stops the pipeline.
+    /// Compares the catalog with the source once. An error never stops the pipeline.
     /// `restrictions` come from a listing that has just been read, unless that has failed.
     pub(super) async fn poll(
         &mut self,
         sql: &mut Sql,
         restrictions: Option<&ReviewedRestrictions>,
     ) {
-        let error = self
-            .compare(sql, restrictions)
-            .await
-            .err()
-            .filter(|it| it.retry_class() != RetryClass::Connection);
-        if error != self.last_error
-            && let Some(fault) = error.as_ref()
-        {
-            self.monitor
-                .context
-                .meter
-                .log()
-                .warn(fault, "could not check the tables for changes that the WAL does not carry");
-        }
-        self.last_error = error;
+        let result = self.compare(sql, restrictions).await;
+        self.reporter.end_round(result.err());
     }
 
     /// Returns the task's tables that the catalog has forgotten since startup.
@@ -151,7 +143,7 @@ impl<'a> CatalogMonitor<'a> {
     /// fence is durable, so that the next pipeline repeats a warning that this one could not
     /// commit.
     fn add_truncations(&mut self, observation: &mut Observation, view: &MergerView) {
-        let SourceMonitor { context, feedback, objects, .. } = self.monitor;
+        let SourceMonitor { context, feedback, objects, .. } = &*self.monitor;
         let log_ends = context.state.log_ends();
         if feedback.flushed() >= self.truncations_fence {
             log_ends.lock().mark_reported(std::mem::take(&mut self.truncations));
@@ -213,7 +205,7 @@ impl<'a> CatalogMonitor<'a> {
     }
 
     fn has_gained_changelog(&self, table: &TableFacts) -> bool {
-        let SourceMonitor { task, objects, changelogs, .. } = self.monitor;
+        let SourceMonitor { task, objects, changelogs, .. } = &*self.monitor;
         let rule = self.names.get(&table.oid).and_then(|name| objects.tables().rule(name));
         !changelogs.contains(&table.oid)
             && rule.is_some_and(|rule| changelog::applies(task, rule, table))
@@ -237,8 +229,10 @@ impl<'a> CatalogMonitor<'a> {
                 catalog::storage(sql, oids, &self.monitor.objects.publications.names()).await?;
             for table in tables {
                 if self.has_gained_changelog(&table) {
-                    // Rebuild the pipeline, because only startup can begin a table's changelog.
-                    self.monitor.context.kill.rebuild();
+                    // Only startup can begin a table's changelog.
+                    let names = vec![table.name.to_string()];
+                    let reason = RestartReason::Tables(TableChange::ChangelogPossible, names);
+                    self.monitor.context.kill.restart(reason);
                 }
 
                 let oid = table.oid;

@@ -2,11 +2,13 @@
 //! compact although consumers need all of its records.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
 use tidewire_cdc::checks::topic_settings::{
     compactable_topics, compacts_topics, inherited_policy_problem,
 };
-use tidewire_cdc::stream::snapshot::ReaderEvent;
+use tidewire_cdc::stream::snapshot::{ReaderEvent, TaskTable};
 use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_delivery::new_topic::CLEANUP_POLICY;
 use tidewire_kafka::Settings;
@@ -16,6 +18,8 @@ use tidewire_shared::status::problem;
 
 use super::{DESCRIBE_TIMEOUT, SourceMonitor};
 use crate::cdc::backfill::MergerLink;
+use crate::runtime::jobs::PeriodicJob;
+use crate::runtime::periodic::{PeriodicPart, RoundResult};
 use crate::runtime::target::blocking;
 use crate::timing::TIMING;
 
@@ -26,57 +30,75 @@ pub(crate) struct CleanupPolicy {
     is_inherited: bool,
 }
 
-/// Polls the cleanup policies of the task's topics. Never returns. A topic that cannot be described
-/// keeps its last known policy, and the monitor of the target reports the error.
-pub(super) async fn watch(monitor: &SourceMonitor, link: &MergerLink) {
-    let SourceMonitor { task, objects, topics, .. } = monitor;
-    let tables = objects.task_tables();
-    let keys = tables
-        .iter()
-        .filter_map(|table| Some((table.name.clone(), objects.keys().get(&table.oid)?.clone())))
-        .collect();
-    let compactable = compactable_topics(task, objects.tables(), &keys);
+/// Polls the cleanup policies of the task's topics. A topic that cannot be described keeps its last
+/// known policy, and the monitor of the target reports the error.
+pub(super) struct PolicyMonitor {
+    monitor: Arc<SourceMonitor>,
+    link: MergerLink,
+    tables: Vec<TaskTable>,
+    /// The topics that lose nothing by compaction.
+    compactable: BTreeSet<String>,
+    policies: BTreeMap<String, CleanupPolicy>,
+}
 
-    let mut policies = BTreeMap::new();
-    loop {
-        match cleanup_policies(monitor.target.clone(), topics.clone()).await {
-            Ok(described) => policies.extend(described),
-            Err(fault) => {
-                tracing::debug!(%fault, "could not read the cleanup policies");
-                tokio::time::sleep(TIMING.metadata_sync).await;
-                continue;
-            }
-        }
+impl PolicyMonitor {
+    pub(super) fn new(monitor: &Arc<SourceMonitor>, link: MergerLink) -> Self {
+        let SourceMonitor { task, objects, .. } = &**monitor;
+        let tables = objects.task_tables();
+        let keys = tables
+            .iter()
+            .filter_map(|table| Some((table.name.clone(), objects.keys().get(&table.oid)?.clone())))
+            .collect();
+        let compactable = compactable_topics(task, objects.tables(), &keys);
+        Self { monitor: Arc::clone(monitor), link, tables, compactable, policies: BTreeMap::new() }
+    }
 
-        let inherited = policies.iter().filter(|(_, policy)| policy.is_inherited);
+    fn report_inherited_policies(&self) {
+        let SourceMonitor { task, context, .. } = &*self.monitor;
+        let inherited = self.policies.iter().filter(|(_, policy)| policy.is_inherited);
         let problems: Vec<_> = inherited
             .filter_map(|(topic, policy)| {
-                inherited_policy_problem(task, topic, &policy.value, &compactable)
+                inherited_policy_problem(task, topic, &policy.value, &self.compactable)
             })
             .collect();
-        monitor
-            .context
-            .meter
-            .set_problems("inherited_compaction", problem::topic_problems(&problems));
+        context.meter.set_problems("inherited_compaction", problem::topic_problems(&problems));
+    }
 
-        if compacts_topics(task) {
-            let state = link.view().tables;
-            for table in tables.iter().filter(|table| !table.is_outbox) {
-                let Some((policy, entry)) =
-                    policies.get(&table.topic).zip(state.catalog.get(&table.oid))
-                else {
-                    continue;
-                };
+    /// Tells the decode stage of each table whose topic has become compacted, or no longer is.
+    async fn send_changed_policies(&self) {
+        let state = self.link.view().tables;
+        for table in self.tables.iter().filter(|table| !table.is_outbox) {
+            let Some((policy, entry)) =
+                self.policies.get(&table.topic).zip(state.catalog.get(&table.oid))
+            else {
+                continue;
+            };
 
-                let is_compacted = policy.value == "compact";
-                if entry.is_topic_compacted != is_compacted {
-                    let event = TableEvent::TopicDescribed { is_compacted };
-                    link.send(ReaderEvent::Table(table.oid, event)).await;
-                }
+            let is_compacted = policy.value == "compact";
+            if entry.is_topic_compacted != is_compacted {
+                let event = TableEvent::TopicDescribed { is_compacted };
+                self.link.send(ReaderEvent::Table(table.oid, event)).await;
             }
         }
+    }
+}
 
-        tokio::time::sleep(TIMING.metadata_sync).await;
+impl PeriodicPart for PolicyMonitor {
+    const JOB: &'static PeriodicJob =
+        &PeriodicJob::new("cleanup_policies", "a change of a cleanup policy would go unnoticed");
+
+    fn pause(&self) -> Duration {
+        TIMING.metadata_sync
+    }
+
+    async fn round(&mut self) -> RoundResult {
+        let SourceMonitor { task, target, topics, .. } = &*self.monitor;
+        self.policies.extend(cleanup_policies(target.clone(), topics.clone()).await?);
+        self.report_inherited_policies();
+        if compacts_topics(task) {
+            self.send_changed_policies().await;
+        }
+        Ok(None)
     }
 }
 

@@ -4,6 +4,7 @@
 //! The WAL poll reads the primary's state and passes it to this monitor. The primary thus needs no
 //! further connection, and a host that does not answer delays nothing else.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_cdc::replication::topology::{CopyTracker, FailoverCheck};
@@ -16,11 +17,15 @@ use tokio::time::{Instant, timeout};
 
 use super::SourceMonitor;
 use crate::cdc::wal;
+use crate::runtime::jobs::{JobReporter, PeriodicJob};
 use crate::timing::TIMING;
 
 /// The number of missed inspections after which the failover verdict is removed from the shard's
 /// report.
 const MAX_MISSED: u32 = 3;
+
+static JOB: PeriodicJob =
+    PeriodicJob::new("source_hosts", "whether the task would survive a failover is unknown");
 
 /// The WAL poll's side of a [`HostMonitor`].
 pub(super) struct HostsLink {
@@ -28,15 +33,15 @@ pub(super) struct HostsLink {
     retained: watch::Receiver<u64>,
     interval: Duration,
     due: Instant,
+    reporter: JobReporter,
 }
 
 impl HostsLink {
     /// Starts an inspection if one is due. An error only leaves the verdict unknown.
     pub(super) async fn inspect_primary(&mut self, primary: &Sql, slot: &str) {
         if self.due <= Instant::now() {
-            match hosts::facts(primary, slot).await {
-                Ok(facts) => drop(self.primary.send_replace(facts)),
-                Err(fault) => tracing::warn!(%fault, "could not inspect the primary"),
+            if let Some(facts) = self.reporter.run(hosts::facts(primary, slot)).await {
+                self.primary.send_replace(facts);
             }
             self.due = Instant::now() + self.interval;
         }
@@ -48,8 +53,8 @@ impl HostsLink {
     }
 }
 
-pub(super) struct HostMonitor<'a> {
-    monitor: &'a SourceMonitor,
+pub(super) struct HostMonitor {
+    monitor: Arc<SourceMonitor>,
     hosts: Hosts,
     interval: Duration,
     primary: watch::Receiver<HostFacts>,
@@ -58,8 +63,8 @@ pub(super) struct HostMonitor<'a> {
     logged: Vec<Fault>,
 }
 
-impl<'a> HostMonitor<'a> {
-    pub(super) fn new(monitor: &'a SourceMonitor) -> (Self, HostsLink) {
+impl HostMonitor {
+    pub(super) fn new(monitor: &Arc<SourceMonitor>) -> (Self, HostsLink) {
         let interval = match monitor.task.source.hosts.len() {
             1 => TIMING.single_host_inspection,
             _ => TIMING.objects_poll,
@@ -72,14 +77,25 @@ impl<'a> HostMonitor<'a> {
             retained: retained_receiver,
             interval,
             due: Instant::now(),
+            reporter: monitor.context.meter.jobs.register(&JOB),
         };
         let hosts = Hosts::new(&monitor.source, &monitor.slot);
+        let monitor = Arc::clone(monitor);
         (Self { monitor, hosts, interval, primary, retained, logged: Vec::new() }, link)
     }
 
     /// Inspects the other hosts whenever the WAL poll sends the primary's state. Returns when the
-    /// `HostsLink` is dropped.
-    pub(super) async fn run(mut self) {
+    /// pipeline ends.
+    pub(super) async fn run(mut self) -> Result<(), Fault> {
+        let kill = self.monitor.context.kill.clone();
+        tokio::select! {
+            () = self.inspect_on_request() => {}
+            () = kill.tripped() => {}
+        }
+        Ok(())
+    }
+
+    async fn inspect_on_request(&mut self) {
         loop {
             match timeout(self.interval * MAX_MISSED, self.primary.changed()).await {
                 Ok(Ok(())) => self.inspect().await,
@@ -90,7 +106,7 @@ impl<'a> HostMonitor<'a> {
     }
 
     async fn inspect(&mut self) {
-        let SourceMonitor { task, context, .. } = self.monitor;
+        let SourceMonitor { task, context, .. } = &*self.monitor;
         let spec = &task.source;
         let primary = self.primary.borrow_and_update().clone();
         let mut topology = self.hosts.inspect_others(primary).await;
@@ -107,7 +123,7 @@ impl<'a> HostMonitor<'a> {
     }
 
     fn report_verdict(&mut self, topology: &Topology, copies: &CopyTracker) {
-        let SourceMonitor { task, slot, context, .. } = self.monitor;
+        let SourceMonitor { task, slot, context, .. } = &*self.monitor;
         let meter = &context.meter;
         let mut verdict =
             FailoverCheck { source: &task.source, slot, topology, copies: Some(copies) }.verdict();
@@ -134,7 +150,7 @@ impl<'a> HostMonitor<'a> {
     }
 }
 
-impl Drop for HostMonitor<'_> {
+impl Drop for HostMonitor {
     fn drop(&mut self) {
         self.withdraw_verdict();
     }

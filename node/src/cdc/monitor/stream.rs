@@ -1,5 +1,6 @@
 //! Polls the end of the WAL and the slot, and explains a stream that does not advance.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidewire_cdc::replication::reconnect::restart_on_disk;
@@ -9,12 +10,16 @@ use tidewire_postgres::slot::Walsender;
 use tidewire_postgres::{SlotServer, Source, Sql, server, slot};
 use tidewire_shared::documents::spec::WalState;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
+use tracing::Instrument;
 
 use super::SourceMonitor;
 use super::hosts::HostsLink;
 use super::wal_holder::WalHolder;
 use crate::cdc::wal;
 use crate::clock::now_ms;
+use crate::runtime::exit::PipelineExit;
+use crate::runtime::jobs::PeriodicJob;
+use crate::runtime::periodic::{PeriodicPart, RoundResult};
 
 /// How often the source's WAL end is polled. This bounds the staleness of the caught-up status.
 const WAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,10 +47,10 @@ struct Connections {
 }
 
 /// State kept between polls of the WAL and the slot.
-pub(super) struct WalTracker {
+struct WalTracker {
     hosts: HostsLink,
     /// Whether the slot has reached a limit whose policy is `drop_slot`.
-    pub(super) must_drop_slot: bool,
+    must_drop_slot: bool,
     wal: WalState,
     holder: WalHolder,
     /// The LSN at which the stream has been waiting for the server since `since`.
@@ -61,7 +66,7 @@ pub(super) struct WalTracker {
 }
 
 impl WalTracker {
-    pub(super) fn new(hosts: HostsLink) -> Self {
+    fn new(hosts: HostsLink) -> Self {
         Self {
             hosts,
             must_drop_slot: false,
@@ -76,44 +81,81 @@ impl WalTracker {
     }
 }
 
-impl SourceMonitor {
-    pub(super) async fn monitor_wal(&self, tracker: &mut WalTracker) {
-        let mut connections = Connections::default();
-        let mut polled_at = Instant::now();
-        self.context.meter.set_obstacle(Side::Source, None);
-        loop {
-            let result = self.report_if_slow(self.poll_wal(&mut connections, tracker)).await;
-            match &result {
-                Ok(obstacle) => {
-                    polled_at = Instant::now();
-                    self.context.meter.set_obstacle(Side::Source, obstacle.clone());
-                }
-                Err(fault) if polled_at.elapsed() >= POLL_FAILURE_THRESHOLD => {
-                    // Fail the pipeline if it reads from a standby. The standby keeps streaming
-                    // after its primary is gone, and only startup finds the next primary.
-                    if self.standby.is_some() {
-                        return self.context.kill.trip(fault.clone());
-                    }
-                    self.report_poll_failure(fault.clone());
-                }
-                Err(_) => {}
-            }
+/// Polls the WAL and the slot. It reconnects after connection errors, because the replication
+/// stream detects an outage of the source itself.
+pub(super) struct WalMonitor {
+    monitor: Arc<SourceMonitor>,
+    connections: Connections,
+    tracker: WalTracker,
+    /// When the last poll has succeeded.
+    polled_at: Instant,
+}
 
-            // Fail the pipeline if the server is shutting down. The server ends the other sessions,
-            // and then waits until the stream has been read and confirmed, which a rate limit or
-            // the target can delay indefinitely.
-            if result.is_err()
-                && let Err(fault) = self.slot_source().check_not_stopping().await
-            {
-                return self.context.kill.trip(fault);
-            }
-            if self.trip_if_permanent(result.map(drop), &mut connections) {
-                return;
-            }
-            tokio::time::sleep(WAL_POLL_INTERVAL).await;
+impl WalMonitor {
+    pub(super) fn new(monitor: &Arc<SourceMonitor>, hosts: HostsLink) -> Self {
+        monitor.context.meter.set_obstacle(Side::Source, None);
+        Self {
+            monitor: Arc::clone(monitor),
+            connections: Connections::default(),
+            tracker: WalTracker::new(hosts),
+            polled_at: Instant::now(),
         }
     }
 
+    /// Decides whether the error of a poll ends the pipeline.
+    async fn on_failure(&mut self, fault: Fault) -> Result<PipelineExit, Fault> {
+        let monitor = &self.monitor;
+        if self.tracker.must_drop_slot {
+            // This outlasts the pipeline, whose stream still holds the slot.
+            let SourceMonitor { slot, owner, .. } = &**monitor;
+            let dropping =
+                wal::drop_slot(monitor.slot_source().clone(), slot.clone(), owner.clone());
+            actix_rt::spawn(dropping.in_current_span());
+            return Ok(PipelineExit::Failed(fault));
+        }
+
+        if self.polled_at.elapsed() >= POLL_FAILURE_THRESHOLD {
+            // Fail the pipeline if it reads from a standby. The standby keeps streaming after its
+            // primary is gone, and only startup finds the next primary.
+            if monitor.standby.is_some() {
+                return Ok(PipelineExit::Failed(fault));
+            }
+            monitor.report_poll_failure(fault.clone());
+        }
+
+        // Fail the pipeline if the server is shutting down. The server ends the other sessions, and
+        // then waits until the stream has been read and confirmed, which a rate limit or the target
+        // can delay indefinitely.
+        if let Err(stopping) = monitor.slot_source().check_not_stopping().await {
+            return Ok(PipelineExit::Failed(stopping));
+        }
+        self.connections = Connections::default();
+        PipelineExit::if_permanent(fault)
+    }
+}
+
+impl PeriodicPart for WalMonitor {
+    const JOB: &'static PeriodicJob =
+        &PeriodicJob::new("source_wal", "the delay and the retained WAL are unknown");
+
+    fn pause(&self) -> Duration {
+        WAL_POLL_INTERVAL
+    }
+
+    async fn round(&mut self) -> RoundResult {
+        let poll = Box::pin(self.monitor.poll_wal(&mut self.connections, &mut self.tracker));
+        match self.monitor.report_if_slow(poll).await {
+            Ok(obstacle) => {
+                self.polled_at = Instant::now();
+                self.monitor.context.meter.set_obstacle(Side::Source, obstacle);
+                Ok(None)
+            }
+            Err(fault) => Box::pin(self.on_failure(fault)).await.map(Some),
+        }
+    }
+}
+
+impl SourceMonitor {
     /// Awaits a poll, and reports it while it hangs. Dropped packets cause an error only after the
     /// TCP timeout, which is too late for a failover.
     async fn report_if_slow<T>(&self, poll: impl Future<Output = T>) -> T {

@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use super::Truncates;
 use crate::cdc::publication::SourceObjects;
 use crate::cdc::state::ShardContext;
+use crate::runtime::exit::RestartReason;
 use crate::runtime::pool::Pool;
 use crate::runtime::stage::{Batch, Stage, forward};
 
@@ -125,6 +126,17 @@ impl DecodeStage {
         Ok(())
     }
 
+    /// Restarts the pipeline if `error` is about a table with a new topic, because only startup
+    /// resolves topics. The kill switch then cancels this stage. Returns any other error.
+    async fn restart_for_topic(&self, error: DecodeError) -> Fault {
+        let Some((table, topic)) = error.relation.clone().zip(error.new_topic.clone()) else {
+            return error.into();
+        };
+        let fault = Box::new(error.into());
+        self.context.kill.restart(RestartReason::StreamedTable { table: *table, topic, fault });
+        std::future::pending().await
+    }
+
     /// Looks up the requested table together with the new tables in `rest`, because one transaction
     /// may introduce thousands of tables.
     async fn look_up(&mut self, need: &TableLookup, rest: &[u8]) -> Result<(), Fault> {
@@ -193,14 +205,8 @@ impl Stage for DecodeStage {
             drop(busy);
 
             let fed = match fed {
-                Err(DecodeError { new_topic: Some(topic), relation: Some(table), .. })
-                    if self.context.state.lock().note_unresolved(&table, &topic) =>
-                {
-                    // Only startup resolves topics. The kill switch cancels this stage.
-                    self.context.kill.rebuild();
-                    return std::future::pending().await;
-                }
-                fed => fed?,
+                Ok(fed) => fed,
+                Err(error) => return Err(self.restart_for_topic(error).await),
             };
             bytes.advance(fed.consumed);
             for warning in self.decoder.take_warnings() {

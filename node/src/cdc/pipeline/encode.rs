@@ -3,16 +3,18 @@
 //! The encoder performs no I/O. This stage queries the schema registry on the encoder's behalf, and
 //! restarts the pipeline when an outbox row names a new topic.
 
-use actix::prelude::Recipient;
 use tidewire_cdc::stream::batch::ChangeBatch;
 use tidewire_cdc::stream::encode::{EncodeError, EncodedBatch, Encoder, Need, SchemaRequest};
 use tidewire_registry::Registry;
 use tidewire_shared::{Bottleneck, Fault};
+use tokio::sync::mpsc;
 
 use crate::cdc::state::ShardContext;
 use crate::clock::now_us;
+use crate::runtime::exit::RestartReason;
 use crate::runtime::pool::Pool;
-use crate::runtime::stage::{Batch, Stage, forward};
+use crate::runtime::produce::produce;
+use crate::runtime::stage::Stage;
 use crate::runtime::target::blocking;
 
 /// An encoder, with the schema registry and the topic names that are needed to answer its schema
@@ -29,7 +31,7 @@ pub(super) struct EncodeStage {
     /// Returns cleared change batches to the decode stage.
     pub(super) input_pool: Pool<Box<ChangeBatch>>,
     pub(super) output_pool: Pool<Box<EncodedBatch>>,
-    pub(super) next: Recipient<Batch<Box<EncodedBatch>>>,
+    pub(super) next: mpsc::Sender<Box<EncodedBatch>>,
     pub(super) context: ShardContext,
 }
 
@@ -42,14 +44,14 @@ impl Stage for EncodeStage {
         while let Err(error) = self.encoding.encoder.encode(&changes, now_us(), &mut encoded) {
             match error.need.as_deref() {
                 Some(Need::Schema(request)) => self.provide_schema(request, &error).await?,
-                Some(Need::Topic(topic))
-                    if self.context.state.lock().routed_topics.insert(topic.clone()) =>
-                {
+                Some(Need::Topic(topic)) => {
                     // Only startup resolves topics. The kill switch cancels this stage.
-                    self.context.kill.rebuild();
+                    let topic = topic.clone();
+                    let fault = Box::new(error.into());
+                    self.context.kill.restart(RestartReason::OutboxTopic { topic, fault });
                     return std::future::pending().await;
                 }
-                _ => return Err(error.into()),
+                None => return Err(error.into()),
             }
         }
         for warning in self.encoding.encoder.take_warnings() {
@@ -57,7 +59,7 @@ impl Stage for EncodeStage {
         }
         changes.clear();
         self.input_pool.put(changes);
-        forward(&self.next, encoded).await;
+        produce(&self.next, encoded).await;
         Ok(())
     }
 }

@@ -8,8 +8,7 @@ use std::time::Duration;
 use tidewire_cdc::values::facts::SlotFacts;
 use tidewire_postgres::{Feedback, Source, Sql, server, slot};
 use tidewire_shared::{Fault, Lsn};
-use tokio_util::sync::DropGuard;
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::sync::CancellationToken;
 
 use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Step;
@@ -29,20 +28,17 @@ pub(crate) struct Finish {
     pub(crate) slot: String,
     pub(crate) feedback: Feedback,
     pub(crate) meter: Meter,
-    /// The task that writes heartbeats to the source. It is aborted when dropped.
-    pub(crate) heartbeat: Option<AbortOnDropHandle<()>>,
 }
 
 impl Finish {
     /// Returns two steps: the first runs before a requested stop, and the second after any stop.
-    /// The second step holds `open_stream`. A failed step loses nothing: the slot then stays behind
+    /// The first step cancels `finishing`. A failed step loses nothing: the slot then stays behind
     /// the durable position.
-    pub(super) fn into_steps(mut self, open_stream: DropGuard) -> (Step, Step) {
-        let heartbeat = self.heartbeat.take();
+    pub(super) fn into_steps(self, finishing: CancellationToken) -> (Step, Step) {
         let before = Rc::new(self);
         let after = Rc::clone(&before);
         let before = async move {
-            drop(heartbeat);
+            finishing.cancel();
             let report = before.meter.report();
             let backlog = report.source_lsn.0.saturating_sub(before.feedback.flushed().0);
             if report.fault.is_none() {
@@ -56,7 +52,6 @@ impl Finish {
             if after.feedback.is_closing() {
                 attempt("the final position", after.confirm_final_position()).await;
             }
-            drop(open_stream);
         };
         (Box::pin(before), Box::pin(after))
     }

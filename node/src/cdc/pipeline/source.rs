@@ -6,59 +6,39 @@
 
 use std::convert::Infallible;
 
-use actix::prelude::*;
 use tidewire_postgres::{ChangeReader, Feedback};
 use tidewire_shared::Fault;
 use tokio_util::sync::CancellationToken;
 
 use super::{DecodeInput, Fetcher};
 use crate::cdc::backfill::MergerLink;
-use crate::runtime::kill::{KillSwitch, PanicGuard};
+use crate::runtime::exit::PipelineExit;
+use crate::runtime::kill::KillSwitch;
 use crate::runtime::stage::forward;
 
-/// The replication connection.
-pub(super) struct Stream {
+pub(super) struct SourceStage {
     pub(super) reader: ChangeReader,
+    /// Set if the task fetches the TOAST values that updates omit.
+    pub(super) fetcher: Option<Fetcher>,
     pub(super) feedback: Feedback,
+    pub(super) kill: KillSwitch,
     /// After a requested stop, the connection stays open for the last status update, until this
     /// token is cancelled.
     pub(super) closed: CancellationToken,
 }
 
-pub(super) struct SourceActor {
-    _guard: PanicGuard,
-}
-
-impl SourceActor {
-    pub(super) fn start(
-        arbiter: &ArbiterHandle,
-        kill: &KillSwitch,
-        stream: Stream,
-        fetcher: Option<Fetcher>,
-        link: MergerLink,
-    ) {
-        let guard = kill.guard("source");
-        let kill = kill.clone();
-        let read = async move {
-            let Stream { mut reader, feedback, closed } = stream;
-            tokio::select! {
-                Err(fault) = read(&mut reader, fetcher, link) => kill.trip(fault),
-                () = kill.tripped() => {}
-            }
-            if feedback.is_closing() && kill.fault().is_none() {
-                closed.cancelled().await;
-            }
-        };
-        Self::start_in_arbiter(arbiter, move |ctx| {
-            let actor = Self { _guard: guard };
-            ctx.spawn(read.into_actor(&actor).map(|(), _, ctx: &mut Context<Self>| ctx.stop()));
-            actor
-        });
+impl SourceStage {
+    pub(super) async fn run(mut self, link: MergerLink) -> Result<(), Fault> {
+        tokio::select! {
+            Err(fault) = read(&mut self.reader, self.fetcher, link) => return Err(fault),
+            () = self.kill.tripped() => {}
+        }
+        let has_failed = matches!(self.kill.exit(), Some(PipelineExit::Failed(_)));
+        if self.feedback.is_closing() && !has_failed {
+            self.closed.cancelled().await;
+        }
+        Ok(())
     }
-}
-
-impl Actor for SourceActor {
-    type Context = Context<Self>;
 }
 
 async fn read(

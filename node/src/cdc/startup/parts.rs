@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use tidewire_cdc::replication::progress::Progress;
@@ -19,7 +18,7 @@ use tidewire_delivery::startup::Start;
 use tidewire_delivery::throttle::Throttle;
 use tidewire_kafka::{Idempotence, TopicIdentity};
 use tidewire_postgres::ChangeReader;
-use tidewire_postgres::heartbeat::{self, HeartbeatMethod, Schedule};
+use tidewire_postgres::heartbeat::{HeartbeatMethod, Schedule};
 use tidewire_postgres::replication::TimelineGuard;
 use tidewire_registry::Registry;
 use tidewire_shared::documents::spec::{
@@ -28,7 +27,6 @@ use tidewire_shared::documents::spec::{
 };
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TablePositions};
 use tokio::sync::{Notify, watch};
-use tokio_util::task::AbortOnDropHandle;
 
 use super::policy;
 use super::source::OpenStream;
@@ -37,11 +35,11 @@ use crate::cdc::catch_up;
 use crate::cdc::dead_letters::DeadLetterReporter;
 use crate::cdc::delivery::{PostgresWriter, PostgresWriterParts};
 use crate::cdc::monitor::{SourceMonitor, WalEnd};
-use crate::cdc::pipeline::{Encoding, Fetcher, Finish, PostgresParts, Truncates};
+use crate::cdc::pipeline::{Encoding, Fetcher, Finish, HeartbeatWriter, PostgresParts, Truncates};
 use crate::cdc::state::{OtherTasks, ShardContext};
 use crate::cdc::verify::TruncateReader;
 use crate::lease::Lease;
-use crate::runtime::delivery::DeliveryThread;
+use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pool::Pool;
 use crate::runtime::target::{SinkTopic, TargetSide, step_out_of_order};
@@ -57,7 +55,7 @@ pub(super) struct PipelineBuilder<'a> {
 }
 
 impl PipelineBuilder<'_> {
-    /// Starts the source heartbeat and returns all pipeline components.
+    /// Returns all pipeline components.
     pub(super) async fn build(
         self,
         mut target: TargetSide,
@@ -70,7 +68,6 @@ impl PipelineBuilder<'_> {
         let pool = Pool::new();
         let (source_end, source_end_rx) = watch::channel(WalEnd::default());
         let (stream_lsn, stream_lsn_rx) = watch::channel(start.params.from);
-        let (target_monitor_guard, ended) = std::sync::mpsc::sync_channel(1);
 
         self.check_header_support(&target)?;
         let topics = self.sink_topics();
@@ -85,7 +82,9 @@ impl PipelineBuilder<'_> {
         let is_exact = task.delivery == Delivery::ExactlyOnce;
         let confirmable = progress.confirmable();
 
-        let (heartbeat, heartbeat_request) = self.start_heartbeat(&stream, stream_lsn_rx).unzip();
+        let heartbeat = self.heartbeat(&stream, stream_lsn_rx);
+        let heartbeat_request =
+            heartbeat.as_ref().map(|writer| Arc::clone(&writer.schedule.requested));
         let encoder = self.encoder(stream.server_version.clone(), found)?;
         let options = self.decoder_options(&stream, &encoder, table_positions);
         let schema_topic = task.schema_changes.as_ref().and_then(|it| self.topic_index(&it.topic));
@@ -115,7 +114,8 @@ impl PipelineBuilder<'_> {
             fetcher: self.fetcher(&stream, &options, heartbeat_request.clone()),
             decoder: Decoder::new(options),
             truncates,
-            finish: self.finish(&stream, heartbeat),
+            finish: self.finish(&stream),
+            heartbeat,
             backfills: self.backfills(&stream, &target, heartbeat_request.clone(), tables.clone()),
             reader: ChangeReader::new(stream.reader, catch_up).guarded_by(guard),
             encoding: self.encoding(encoder)?,
@@ -137,30 +137,19 @@ impl PipelineBuilder<'_> {
                 heartbeat_request,
                 context: context.clone(),
             },
-            target_monitor: self.target_monitor(&target, ended)?,
-            target_monitor_guard,
+            target_monitor: self.target_monitor(&target)?,
             pool,
-            delivery: DeliveryThread { route_writer, sink, kill: kill.clone(), throttle },
+            delivery: DeliveryParts { route_writer, sink, throttle },
             source: stream.source,
         })
     }
 
-    fn target_monitor(
-        &self,
-        target: &TargetSide,
-        ended: Receiver<()>,
-    ) -> Result<TargetMonitor, Fault> {
+    fn target_monitor(&self, target: &TargetSide) -> Result<TargetMonitor, Fault> {
         let ShardContext { meter, kill, state } = &self.context;
         let claim = &self.start.claim;
         state.log_ends().lock().watch(&claim.topics);
         let client = TopicIdentity::new(&target.settings)?;
-        Ok(target.monitor(
-            client,
-            claim,
-            &self.sink_topics(),
-            policy(self.task),
-            (meter, kill, ended),
-        ))
+        Ok(target.monitor(client, claim, &self.sink_topics(), policy(self.task), meter, kill))
     }
 
     /// Determines which tables have joined or need a snapshot, and starts reporting them.
@@ -285,13 +274,12 @@ impl PipelineBuilder<'_> {
         topics.map(|name| SinkTopic { name: name.clone(), compression: None }).collect()
     }
 
-    fn finish(&self, stream: &OpenStream, heartbeat: Option<AbortOnDropHandle<()>>) -> Finish {
+    fn finish(&self, stream: &OpenStream) -> Finish {
         Finish {
             source: stream.standby.as_ref().unwrap_or(&stream.source).clone(),
             slot: stream.slot.clone(),
             feedback: stream.feedback.clone(),
             meter: self.context.meter.clone(),
-            heartbeat,
         }
     }
 
@@ -431,15 +419,14 @@ impl PipelineBuilder<'_> {
         Ok(Encoding { encoder, registry, topics: self.tables.topics().to_vec() })
     }
 
-    /// Spawns the heartbeat task. Returns its handle and a notifier that requests an immediate
-    /// heartbeat, or `None` if heartbeats are off.
-    fn start_heartbeat(
+    /// Returns the writer of heartbeats, unless they are off.
+    fn heartbeat(
         &self,
         stream: &OpenStream,
         stream_lsn: watch::Receiver<Lsn>,
-    ) -> Option<(AbortOnDropHandle<()>, Arc<Notify>)> {
+    ) -> Option<HeartbeatWriter> {
         let config = &self.task.source.heartbeat;
-        let heartbeat_writer = match (config.mode, &stream.heartbeat) {
+        let method = match (config.mode, &stream.heartbeat) {
             (HeartbeatMode::Off, _) => return None,
             (_, Some(table)) => {
                 HeartbeatMethod::Table { table: table.clone(), slot: stream.slot.clone() }
@@ -448,21 +435,13 @@ impl PipelineBuilder<'_> {
             (_, None) => HeartbeatMethod::Message,
         };
 
-        let requested = Arc::new(Notify::new());
-        let schedule =
-            Schedule { interval: config.interval.duration(), requested: Arc::clone(&requested) };
-        let log = self.context.meter.log().clone();
-        let on_error = move |fault: &Fault| log.warn(fault, "could not write the heartbeat");
-
-        let heartbeats = heartbeat::run(
-            stream.source.clone(),
-            schedule,
-            heartbeat_writer,
+        Some(HeartbeatWriter {
+            source: stream.source.clone(),
+            schedule: Schedule { interval: config.interval.duration(), requested: Arc::default() },
+            method,
             stream_lsn,
-            stream.feedback.clone(),
-            on_error,
-        );
-        let heartbeats = self.context.kill.clone().trip_on_panic("heartbeat", Box::pin(heartbeats));
-        Some((AbortOnDropHandle::new(actix_rt::spawn(heartbeats)), requested))
+            feedback: stream.feedback.clone(),
+            context: self.context.clone(),
+        })
     }
 }

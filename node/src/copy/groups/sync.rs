@@ -38,9 +38,11 @@ const KEPT_TRANSLATIONS: usize = 10_000;
 /// point, the `pass` of its last point, and the start offset of the target partition.
 type Basis = (Option<MapPoint>, Option<i64>, Option<i64>);
 type Translations = BTreeMap<PartitionKey, (Basis, BTreeMap<i64, Translation>)>;
-/// The task log message about each group, by group name. The key `None` holds an error that is not
-/// specific to a group.
-type Messages = BTreeMap<Option<String>, String>;
+/// The task log message about each group, by group name.
+type Messages = BTreeMap<String, String>;
+/// The error of each group, by group name. The key `None` holds an error that is not specific to a
+/// group.
+type Faults = BTreeMap<Option<String>, Fault>;
 
 /// The state between rounds.
 pub(in crate::copy) struct GroupSync {
@@ -62,6 +64,8 @@ pub(in crate::copy) struct GroupSync {
     /// group whose offset stays in a range where the offset map lacks detail.
     translated: Translations,
     logged: Messages,
+    /// The errors of the last complete round.
+    faults: Faults,
 }
 
 /// The state of one round. For each batch, it calls [`GroupSync::read`], [`GroupSync::translate`]
@@ -76,6 +80,7 @@ pub(in crate::copy) struct Round {
     changed: Vec<Group>,
     translated: Translations,
     messages: Messages,
+    faults: Faults,
 }
 
 impl GroupSync {
@@ -97,6 +102,7 @@ impl GroupSync {
             renewed: None,
             translated: Translations::new(),
             logged: Messages::new(),
+            faults: Faults::new(),
         }
     }
 
@@ -162,8 +168,14 @@ impl GroupSync {
         for group in groups {
             if round.turn.contains(&group.name) || !offsets.is_current(&group) {
                 round.changed.push(group);
-            } else if let Some((name, text)) = self.logged.get_key_value(&Some(group.name)) {
-                round.messages.insert(name.clone(), text.clone());
+                continue;
+            }
+            if let Some(text) = self.logged.get(&group.name) {
+                round.messages.insert(group.name.clone(), text.clone());
+            }
+            let subject = Some(group.name);
+            if let Some(fault) = self.faults.get(&subject) {
+                round.faults.insert(subject, fault.clone());
             }
         }
 
@@ -194,7 +206,7 @@ impl GroupSync {
             .run(&mut lookups, is_cancelled, |translator, _, offset| translator.translate(offset));
         let fault =
             distribute(groups, &lookups, |offsets, result| offsets.translation = Some(*result));
-        round.messages.extend(fault.as_ref().and_then(error_text).map(|text| (None, text)));
+        round.faults.extend(fault.map(|fault| (None, fault)));
         round.keep(lookups);
         Ok(())
     }
@@ -208,8 +220,15 @@ impl GroupSync {
         let Some(offsets) = &mut self.offsets else { return Ok(()) };
         let mode = if self.renews { CommitMode::Renewal } else { CommitMode::Periodic };
         offsets.commit(groups, mode, |_| true)?;
-        let problem = |group: &Group| Some((Some(group.name.clone()), self.problem(group, maps)?));
-        round.messages.extend(groups.iter().filter_map(problem));
+        for group in groups {
+            round.messages.extend(self.notice(group, maps).map(|text| (group.name.clone(), text)));
+            // A group whose consumers have moved to the target needs no synchronization.
+            if let Some(fault) =
+                group.fault.clone().filter(|_| group.on_target != Membership::Active)
+            {
+                round.faults.insert(Some(group.name.clone()), fault);
+            }
+        }
         Ok(())
     }
 
@@ -222,17 +241,17 @@ impl GroupSync {
             self.renews = self.renewed.is_none_or(|it| it.elapsed() >= RENEWAL_INTERVAL);
         }
         self.translated = round.translated;
+        self.faults = round.faults;
         self.log(round.messages);
     }
 
-    /// Ends a round that has failed.
-    pub(in crate::copy) fn fail(&mut self, fault: &Fault) {
-        let mut messages = self.logged.clone();
-        messages.extend(error_text(fault).map(|text| (None, text)));
-        self.log(messages);
+    /// Returns the errors of the last complete round.
+    pub(in crate::copy) fn faults(&self) -> impl Iterator<Item = Fault> {
+        self.faults.values().cloned()
     }
 
-    fn problem(&self, group: &Group, maps: &Maps) -> Option<String> {
+    /// Returns what the task log has to say about a group, apart from a failure.
+    fn notice(&self, group: &Group, maps: &Maps) -> Option<String> {
         let copy_where = |has: fn(&PartitionOffsets) -> bool| {
             let (at, _) = group
                 .partitions
@@ -254,7 +273,8 @@ impl GroupSync {
         let inexact = copy_where(|offsets| {
             offsets.translation.is_some_and(|it| it.precision == Precision::Inexact)
         });
-        group.fault.as_ref().and_then(error_text).or_else(|| {
+        let in_use = group.fault.as_ref().filter(|_| group.on_target == Membership::Active);
+        in_use.and_then(error_text).or_else(|| {
             let copy = inexact?;
             Some(format!("cannot translate the offset of {kind} group {name} for topic {copy} exactly, so it may read records again"))
         })
@@ -263,7 +283,7 @@ impl GroupSync {
     /// Logs the messages of a round that the previous round did not have.
     fn log(&mut self, messages: Messages) {
         for (_, text) in
-            messages.iter().filter(|(subject, text)| self.logged.get(subject) != Some(text))
+            messages.iter().filter(|(subject, text)| self.logged.get(*subject) != Some(text))
         {
             self.meter.log().notice(text.as_str());
         }

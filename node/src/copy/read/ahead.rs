@@ -1,4 +1,4 @@
-//! The queue from the reader of a copy task to its delivery thread, bounded by the node's memory
+//! The queue from the reader of a copy task to its produce actor, bounded by the node's memory
 //! budget.
 
 use std::collections::VecDeque;
@@ -29,7 +29,7 @@ impl ReadAhead {
         (Self { sender, sizes: VecDeque::new(), memory: memory::share() }, receiver)
     }
 
-    /// Queues a batch. Returns `false` if the delivery thread has exited.
+    /// Queues a batch. Returns `false` if the produce actor has exited.
     pub(crate) fn send(&mut self, batch: CopyBatch) -> bool {
         self.sizes.push_back(batch.fetched.as_ref().map_or(0, Polled::memory_bytes));
         self.sender.blocking_send(batch).is_ok()
@@ -46,7 +46,7 @@ impl ReadAhead {
             if !self.memory.is_full() {
                 return true;
             }
-            // One more slot becomes free when the delivery thread takes a batch.
+            // One more slot becomes free when the produce actor takes a batch.
             if block_on(self.sender.reserve_many(free + 1)).is_err() {
                 return false;
             }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::mpsc::Receiver;
 
 use tidewire_copy::offset_map::{MapRecorder, is_current};
 use tidewire_copy::{
@@ -26,10 +25,10 @@ use crate::copy::clients::{Clients, ClusterClient, unless_refused};
 use crate::copy::codecs::TopicCodecs;
 use crate::copy::delivery::{Checks, CopyWriter};
 use crate::copy::groups::sync::GroupSync;
-use crate::copy::map_keeper::{MapKeeper, RecentMaps};
+use crate::copy::map_keeper::{DetailedMaps, MapKeeper, RecentMaps};
 use crate::copy::maps::{Maps, Resumed, open_maps};
 use crate::copy::metadata_sync::{AclSync, ConfigSync, CopiedTopics, SettingsCheck, SyncRunner};
-use crate::copy::monitor::{SourceIdentity, SourceTopicsMonitor};
+use crate::copy::monitor::{MonitorTimers, SourceIdentity, SourceTopicsMonitor};
 use crate::copy::pipeline::CopyParts;
 use crate::copy::read::{Reader, Source};
 use crate::copy::schemas::SchemaSync;
@@ -37,7 +36,7 @@ use crate::copy::slot::PartitionSlot;
 use crate::copy::state::CopyState;
 use crate::lease::Lease;
 use crate::runtime::data_path::PathChoice;
-use crate::runtime::delivery::DeliveryThread;
+use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::target::{REQUEST_TIMEOUT, SinkTopic, TargetSide, blocking, step_out_of_order};
@@ -101,10 +100,8 @@ impl PipelineBuilder<'_> {
 
         let unread = self.unread_partitions();
         let route_writer = CopyWriter::new(progress, slots, unread, checks, self.meter.clone());
-        let (target_guard, target_ended) = std::sync::mpsc::sync_channel(1);
-        let (source_guard, source_ended) = std::sync::mpsc::sync_channel(1);
-        let (groups_guard, groups_ended) = std::sync::mpsc::sync_channel(1);
-        let map_keeper = self.map_keeper(&target.settings, maps, recent, &kill, groups_ended);
+        let map_keeper = self.map_keeper(&target.settings, maps, recent, &kill);
+        let schema_sync = self.schema_sync(&kill);
 
         Ok(CopyParts {
             reader: Reader {
@@ -114,10 +111,9 @@ impl PipelineBuilder<'_> {
                 meter: self.meter.clone(),
                 kill: kill.clone(),
             },
-            delivery: DeliveryThread {
+            delivery: DeliveryParts {
                 route_writer,
                 sink,
-                kill: kill.clone(),
                 throttle: Throttle::new(&self.task.limits, self.layout.active_shards()),
             },
             target_monitor: target.monitor(
@@ -125,7 +121,8 @@ impl PipelineBuilder<'_> {
                 &self.start.claim,
                 &topics,
                 PinPolicy::Mirrored,
-                (self.meter, &kill, target_ended),
+                self.meter,
+                &kill,
             ),
             source_monitor: SourceTopicsMonitor {
                 identity,
@@ -133,12 +130,11 @@ impl PipelineBuilder<'_> {
                 meter: self.meter.clone(),
                 layout: self.layout,
                 state: self.state,
-                kill,
                 lease,
-                ended: source_ended,
+                timers: MonitorTimers::start(),
             },
             map_keeper,
-            monitor_guards: vec![target_guard, source_guard, groups_guard],
+            schema_sync,
         })
     }
 
@@ -342,27 +338,29 @@ impl PipelineBuilder<'_> {
         maps: Maps,
         recent: RecentMaps,
         kill: &KillSwitch,
-        ended: Receiver<()>,
     ) -> MapKeeper {
         let sync = self.task.sync_groups.clone();
         let source = ClusterClient::with(&self.source, &self.clients.source);
         let target = ClusterClient::with(target, &self.clients.target);
         let groups = (!sync.is_off())
             .then(|| GroupSync::new(sync, source, target.clone(), self.meter.clone()));
-        MapKeeper {
-            spec: self.task.clone(),
-            ids: self.ids.clone(),
-            target,
-            maps,
-            recent,
-            groups,
-            kill: kill.clone(),
-            ended,
-        }
+        let maps = DetailedMaps::new(self.task.clone(), self.ids.clone(), target, maps, recent);
+        MapKeeper::new(maps, groups, self.meter, kill.clone())
     }
 
-    /// Returns the synchronization of configurations, ACLs and schemas, which only the first shard
-    /// runs, and the check of the settings of those topics whose first partition the shard copies.
+    /// Returns the synchronization of schemas, which only the first shard runs.
+    fn schema_sync(&self, kill: &KillSwitch) -> Option<SchemaSync> {
+        let settings = self.task.schemas.as_deref().filter(|schemas| schemas.sync)?;
+        let topics = self.layout.topics().iter();
+        let topics = topics.filter(|topic| !self.layout.is_blocked(&topic.source.name, None));
+        let source = Arc::clone(&self.clients.source);
+        self.layout.is_first().then(|| {
+            SchemaSync::new(settings.clone(), source, topics.cloned().collect(), kill.clone())
+        })
+    }
+
+    /// Returns the synchronization of configurations and ACLs, which only the first shard runs, and
+    /// the check of the settings of those topics whose first partition the shard copies.
     fn metadata_syncs(&self) -> Vec<SyncRunner> {
         let topics = |is_wanted: &dyn Fn(&str) -> bool| CopiedTopics {
             source: Arc::clone(&self.clients.source),
@@ -376,12 +374,13 @@ impl PipelineBuilder<'_> {
                 .collect(),
         };
 
-        let check = SyncRunner::new(SettingsCheck {
+        let check = SettingsCheck {
             copied: topics(&|name| self.layout.copies(name, 0)),
             task: self.task.clone(),
             state: self.state.clone(),
             meter: self.meter.clone(),
-        });
+        };
+        let check = SyncRunner::new(check, self.meter);
         if !self.layout.is_first() {
             return vec![check];
         }
@@ -390,26 +389,16 @@ impl PipelineBuilder<'_> {
         let configs = self.task.sync_configs.enabled.then(|| {
             let sync = self.task.effective_sync();
             let meter = self.meter.clone();
-            SyncRunner::new(ConfigSync {
-                copied: copied.clone(),
-                sync,
-                meter,
-                previous: BTreeMap::new(),
-            })
+            let configs =
+                ConfigSync { copied: copied.clone(), sync, meter, previous: BTreeMap::new() };
+            SyncRunner::new(configs, self.meter)
         });
 
         let principal = self.task.target.security.principal();
-        let acls = self
-            .task
-            .sync_acls
-            .then(|| SyncRunner::new(AclSync { copied: copied.clone(), principal }));
+        let acls =
+            self.task.sync_acls.then(|| SyncRunner::new(AclSync { copied, principal }, self.meter));
 
-        let schemas = self.task.schemas.as_deref().filter(|it| it.sync).map(|settings| {
-            let CopiedTopics { source, topics, .. } = copied;
-            SyncRunner::new(SchemaSync::start(settings.clone(), source, topics, self.meter.clone()))
-        });
-
-        configs.into_iter().chain(acls).chain(schemas).chain([check]).collect()
+        configs.into_iter().chain(acls).chain([check]).collect()
     }
 }
 

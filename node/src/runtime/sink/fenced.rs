@@ -14,6 +14,7 @@ use tidewire_shared::{Fault, FaultKind};
 use tidewire_supervisor::fault_point;
 
 use crate::lease::Lease;
+use crate::runtime::exit::PipelineExit;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::positions::{PositionWriter, StoredPosition};
@@ -66,11 +67,12 @@ impl FencedSink {
     /// reason that leaves its output valid, and the restart may find no coordinator. A source can
     /// stay down for longer than the quorum lasts.
     pub(super) fn is_needed_after(&self, kill: &KillSwitch, is_committed: bool) -> bool {
-        match kill.fault() {
-            Some(fault) => {
+        match kill.exit() {
+            Some(PipelineExit::Failed(fault)) => {
                 matches!(fault.kind, FaultKind::SourceUnreachable | FaultKind::SourceBusy)
             }
-            None => kill.rebuild_requested() && (is_committed || !self.lease.has_leader()),
+            Some(PipelineExit::Restart(_)) => is_committed || !self.lease.has_leader(),
+            Some(PipelineExit::Stopped) | None => false,
         }
     }
 

@@ -95,6 +95,36 @@ fn reports_and_recovers_from_changed_password_and_revoked_privilege() {
     assert_eq!(task.verify_inserts(), 4);
 }
 
+#[test(guarantee = "A poll of the source that keeps failing is a problem until it succeeds")]
+fn poll_that_cannot_connect_is_a_problem() {
+    let cluster = TestCluster::with_flag("failing_job=1s");
+    let builder = with_own_role("unpolled", TABLE).cluster(cluster);
+    let mut task = builder.with("objects.0.tables: ['public.*']").start();
+    deliver(&mut task, 1..=3);
+    task.sql("ALTER ROLE unpolled CONNECTION LIMIT 0");
+
+    // The stream and the poll of the WAL keep their sessions.
+    until("the failing poll is a problem", || {
+        task.sql(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+             WHERE usename = 'unpolled' AND backend_type = 'client backend' AND query ~ 'pg_class'",
+        );
+        let status = task.status();
+        let mut problems = items(&status["problems"]);
+        problems.any(|problem| {
+            problem["cause"] == "source_tables" && problem.to_string().contains("53300")
+        })
+    });
+
+    task.sql("ALTER ROLE unpolled CONNECTION LIMIT -1; CREATE TABLE u (id int PRIMARY KEY)");
+    task.wait_for_log(&["restarting, because new tables match the task: public.u"]);
+    task.wait_for(|status| {
+        let mut problems = items(&status["problems"]);
+        status["phase"] == "Synchronizing"
+            && problems.all(|problem| problem["cause"] != "source_tables")
+    });
+}
+
 /// An exceeded connection limit falls under `retry.other`, not `retry.connection`.
 #[test]
 fn task_fails_when_its_retry_window_expires_and_can_be_resumed() {

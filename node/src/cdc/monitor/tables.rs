@@ -1,0 +1,227 @@
+//! Polls the task's publication and tables, and restarts the pipeline when they need updating.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tidewire_cdc::stream::snapshot::UnpublishedTable;
+use tidewire_kafka::topics::KafkaAdmin;
+use tidewire_postgres::{Sql, server};
+use tidewire_shared::documents::spec::TableName;
+use tidewire_shared::{Fault, Lsn, TableOid};
+
+use super::catalog::CatalogMonitor;
+use super::problems::Reported;
+use super::{DESCRIBE_TIMEOUT, SourceMonitor};
+use crate::cdc::backfill::MergerLink;
+use crate::runtime::exit::{PipelineExit, RestartReason, TableChange};
+use crate::runtime::jobs::PeriodicJob;
+use crate::runtime::periodic::{PeriodicPart, RoundResult};
+use crate::runtime::target::blocking;
+use crate::timing::TIMING;
+
+/// How long a restart, for example for new tables, is postponed while the stream has not reached
+/// its start LSN.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+/// The most tables for which query plans are kept. With more tables, planning for their actual
+/// number saves more than it costs.
+const MAX_TABLES_FOR_KEPT_PLANS: usize = 100;
+
+pub(super) struct TableMonitor {
+    monitor: Arc<SourceMonitor>,
+    /// The connection, which is opened again after an error.
+    sql: Option<Sql>,
+    tracker: ObjectTracker,
+    catalog: CatalogMonitor,
+    /// When the first round began.
+    started: Option<Instant>,
+}
+
+impl TableMonitor {
+    pub(super) fn new(monitor: &Arc<SourceMonitor>, link: MergerLink) -> Self {
+        let published = monitor.objects.publications.start_lsn();
+        Self {
+            monitor: Arc::clone(monitor),
+            sql: None,
+            tracker: ObjectTracker { published, ..ObjectTracker::default() },
+            catalog: CatalogMonitor::new(monitor, link),
+            started: None,
+        }
+    }
+
+    /// Whether the stream has reached its start LSN, or has had the time to. Without waiting for
+    /// that, a job that keeps replacing tables would leave the stream no time to advance.
+    fn has_streamed(&self, started: Instant) -> bool {
+        let SourceMonitor { objects, feedback, .. } = &*self.monitor;
+        let start = objects.publications.start_lsn();
+        feedback.flushed() > start
+            || feedback.waits_at().is_some_and(|lsn| lsn >= start)
+            || started.elapsed() >= RESTART_TIMEOUT
+    }
+}
+
+impl PeriodicPart for TableMonitor {
+    const JOB: &'static PeriodicJob = &PeriodicJob::new(
+        "source_tables",
+        "new tables and changes of the publication would go unnoticed",
+    );
+
+    fn pause(&self) -> Duration {
+        TIMING.objects_poll
+    }
+
+    async fn round(&mut self) -> RoundResult {
+        match self.started {
+            Some(started) => self.tracker.may_restart |= self.has_streamed(started),
+            None => self.started = Some(Instant::now()),
+        }
+
+        let Self { monitor, sql, tracker, catalog, .. } = self;
+        Box::pin(monitor.poll_objects(sql, tracker, catalog)).await.or_else(|fault| {
+            *sql = None;
+            PipelineExit::if_permanent(fault).map(Some)
+        })
+    }
+}
+
+impl SourceMonitor {
+    /// Checks the task's tables and publication. Restarts the pipeline if they need updating,
+    /// because only startup alters them.
+    async fn poll_objects(
+        &self,
+        open: &mut Option<Sql>,
+        tracker: &mut ObjectTracker,
+        catalog: &mut CatalogMonitor,
+    ) -> RoundResult {
+        let sql = self.source.reconnect(open).await?;
+        if self.objects.tables().names().count() <= MAX_TABLES_FOR_KEPT_PLANS {
+            sql.keep_plans().await?;
+        }
+
+        // Publish chunks before polling the catalog, so that one repair covers the first rows of a
+        // new chunk.
+        let chunk_faults = self.objects.publish_chunks(sql, &self.tables.durable().catalog).await?;
+        // A listing that fails must not keep the catalog from being compared.
+        let listing = self.objects.list_again(sql, &self.tables.durable()).await;
+        catalog.poll(sql, listing.as_ref().ok().map(|listing| &listing.restrictions)).await;
+        let forgotten = catalog.forgotten();
+
+        let end = server::flush_lsn(sql).await?;
+        let published: Vec<TableOid> = self.objects.publications.published().into_keys().collect();
+        if let Some(fault) =
+            self.objects.publications.detect_external_filter(sql, &published).await?
+        {
+            return Ok(Some(PipelineExit::Failed(fault)));
+        }
+        let departed = self
+            .objects
+            .publications
+            .compare(sql, self.objects.tables(), tracker.published, end)
+            .await?;
+        tracker.published = end;
+        let listing = listing?;
+        let leaving = self.objects.leaving_tables(&listing);
+        let mut appeared = self.objects.new_tables(&listing)?;
+        self.tables.set_restricted(listing.restricted_tables());
+        self.context.meter.set_problems("unrestricted_partition", listing.exposed_partitions());
+        self.tables.set_left_out(listing.left_out);
+        let returned = forgotten.iter().filter(|table| !departed.dropped.contains(table));
+        appeared.extend(returned.map(ToString::to_string));
+        // Startup knows a table only by its new name, so deliver its pending changes first.
+        let flushed = self.feedback.flushed();
+        let is_delivered =
+            |table: &String| flushed >= *tracker.renamed.entry(table.clone()).or_insert(end);
+        let renamed: Vec<String> = departed.renamed.into_iter().filter(is_delivered).collect();
+        let reshaped = self.objects.tables_with_stale_filters(sql).await?;
+        let publishable = self.recheck_deferred(sql, tracker, &departed.dropped).await?;
+        self.tables.remove(|table| departed.dropped.contains(&table.name));
+        self.report_problems(sql, &mut tracker.reported, departed.dropped, chunk_faults).await?;
+        if !tracker.may_restart {
+            return Ok(None);
+        }
+
+        let urgent = [
+            (departed.attached, TableChange::Attached),
+            (leaving, TableChange::Leaving),
+            (reshaped, TableChange::OutdatedEntry),
+        ];
+        let optional = [
+            (self.created_topics().await, TableChange::TopicCreated),
+            (appeared, TableChange::Matched),
+            (publishable, TableChange::Publishable),
+            (renamed, TableChange::Renamed),
+        ];
+        let is_urgent = urgent.iter().any(|(tables, _)| !tables.is_empty());
+        let mut changes = urgent.into_iter().chain(optional);
+        let Some((tables, change)) = changes.find(|(tables, _)| !tables.is_empty()) else {
+            return Ok(None);
+        };
+
+        // Postpone an optional restart while there is no leader. A startup needs the leader,
+        // whereas the running pipeline does not.
+        let reason = RestartReason::Tables(change, tables);
+        if !is_urgent && self.other_tasks.topics().await.is_err() {
+            tracing::info!("{reason}; the restart waits for a leader");
+            return Ok(None);
+        }
+        Ok(Some(PipelineExit::Restart(reason)))
+    }
+
+    /// Returns the topics that were missing at startup and exist now.
+    async fn created_topics(&self) -> Vec<String> {
+        let missing = self.objects.missing_topics.iter().filter(|(_, it)| !it.exists);
+        let missing: Vec<_> = missing.map(|(name, _)| name.clone()).collect();
+        if missing.is_empty() {
+            return missing;
+        }
+        let settings = self.target.clone();
+        let described = blocking(move || {
+            KafkaAdmin::new(&settings)?
+                .describe(&missing.iter().map(String::as_str).collect::<Vec<_>>(), DESCRIBE_TIMEOUT)
+        });
+        let described = described.await.unwrap_or_default().into_iter();
+        described.filter(|(_, topic)| matches!(topic, Ok(Some(_)))).map(|(name, _)| name).collect()
+    }
+
+    /// Reports why tables still have to wait, and returns those that can be published.
+    async fn recheck_deferred(
+        &self,
+        sql: &mut Sql,
+        tracker: &mut ObjectTracker,
+        dropped: &[TableName],
+    ) -> Result<Vec<String>, Fault> {
+        let mut waiting = self.objects.still_deferred(sql).await?;
+        let mut publishable = self.objects.deferred();
+        publishable.retain(|table| waiting.iter().all(|it| it.oid != table.oid));
+        waiting.extend(
+            self.objects.without_topic().into_iter().filter(|it| !dropped.contains(&it.name)),
+        );
+        for UnpublishedTable { fault, .. } in
+            waiting.iter().filter(|it| !tracker.waiting.contains(it))
+        {
+            self.context.meter.log().notice(format!(
+                "{fault}; the table waits until this is fixed, and its changes in the meantime are \
+                 not replicated: {}",
+                fault.remedy
+            ));
+        }
+        // A publishable table stays in the report until the next startup has published it.
+        self.tables.set_unpublished([waiting.as_slice(), &publishable].concat());
+        tracker.waiting = waiting;
+        Ok(publishable.iter().map(|table| table.name.to_string()).collect())
+    }
+}
+
+/// State kept between checks of the publication and its tables.
+#[derive(Default)]
+struct ObjectTracker {
+    /// The WAL end when the publication was last verified to be complete.
+    published: Lsn,
+    /// The tables that could not be published at the last check.
+    waiting: Vec<UnpublishedTable>,
+    /// Renamed tables, each with the WAL end at which it was first detected.
+    renamed: BTreeMap<String, Lsn>,
+    /// Whether the pipeline has run long enough to be restarted.
+    may_restart: bool,
+    reported: Reported,
+}
