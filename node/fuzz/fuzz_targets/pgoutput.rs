@@ -5,7 +5,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_shared::Lsn;
@@ -51,9 +51,9 @@ fuzz_target!(|bytes: &[u8]| {
         }
         batch.clear();
         match fed.need {
-            Some(need) => decoder.provide(need.oid, None),
-            None if fed.full => {}
-            None => break,
+            DecoderNeed::Table(need) => decoder.provide(need.oid, None),
+            DecoderNeed::NextBatch => {}
+            _ => break,
         }
     }
 });

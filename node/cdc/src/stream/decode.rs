@@ -18,7 +18,9 @@ mod rows;
 mod selection;
 
 pub use charset::Charset;
-pub use decoder::{Decoder, FeedOutcome, TableLookup, TruncateOutcome, TruncatedTable};
+pub use decoder::{
+    Decoder, DecoderNeed, FeedOutcome, TableLookup, TruncateOutcome, TruncatedTable,
+};
 pub use error::DecodeError;
 pub use lookahead::{Lookahead, Shortfall, ValueRequest};
 pub use options::Options;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder, Record};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{ColumnFacts, RelationKind, TableFacts, TypeFacts, UniqueKey};
@@ -109,11 +109,11 @@ fn decoded(options: Options, facts: &[TableFacts], bytes: &[u8]) -> Vec<ChangeBa
     while at < bytes.len() {
         let outcome = decoder.feed(&bytes[at..], &mut batch).expect("decodes");
         at += outcome.consumed;
-        if let Some(need) = outcome.need {
+        if let DecoderNeed::Table(need) = &outcome.need {
             let table_facts = facts.iter().find(|table| table.oid == need.oid);
             decoder.provide(need.oid, table_facts.cloned());
         }
-        if outcome.full {
+        if outcome.need == DecoderNeed::NextBatch {
             batches.push(std::mem::take(&mut batch));
         }
     }

@@ -1,7 +1,7 @@
 //! Tests the decoder with synthetic replication streams.
 
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{DecodeError, Decoder, Options};
+use tidewire_cdc::stream::decode::{DecodeError, Decoder, DecoderNeed, Options};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::change::{OldRow, Operation};
 use tidewire_cdc::values::facts::{TableFacts, UniqueKey};
@@ -142,21 +142,25 @@ fn each_relation_message_needs_one_lookup() {
     let mut decoder = Decoder::new(orders_only());
     let mut batch = ChangeBatch::new();
     let outcome = decoder.feed(&stream.bytes, &mut batch).expect("decodes");
-    let need = outcome.need.expect("requests a lookup");
+    let DecoderNeed::Table(need) = outcome.need else { panic!("requests no lookup") };
     assert_eq!((need.oid, need.schema.as_str(), need.name.as_str()), (OID, "public", "orders"));
     assert_eq!(outcome.consumed, stream.ends[1], "the Relation message is consumed");
     let again = decoder.feed(&stream.bytes[outcome.consumed..], &mut batch).expect("decodes");
-    assert_eq!((again.consumed, again.need), (0, Some(need)));
+    assert_eq!((again.consumed, again.need), (0, DecoderNeed::Table(need)));
 
     decoder.provide(OID, Some(orders()));
     let rest = decoder.feed(&stream.bytes[outcome.consumed..], &mut batch).expect("decodes");
-    assert_eq!((rest.consumed, rest.need), (stream.bytes.len() - outcome.consumed, None));
+    assert_eq!(
+        (rest.consumed, rest.need),
+        (stream.bytes.len() - outcome.consumed, DecoderNeed::Input)
+    );
     assert_eq!(batch.changes().len(), 1);
     assert_eq!(batch.relations()[0].key, vec![0]);
 
     let mut described_again = Stream::default();
     described_again.relation(OID, ("public", "orders"), 'd', &columns());
-    assert!(decoder.feed(&described_again.bytes, &mut batch).expect("decodes").need.is_some());
+    let outcome = decoder.feed(&described_again.bytes, &mut batch).expect("decodes");
+    assert!(matches!(outcome.need, DecoderNeed::Table(_)));
 }
 
 #[test]
@@ -339,10 +343,12 @@ fn batch_is_held_until_commit() {
     let mut stream = open_transaction();
     stream.insert(OID, &[text("1"), Cell::Null, Cell::Null]);
     let (mut decoder, mut batch) = (decoder(options), ChangeBatch::new());
-    assert!(decoder.feed(&stream.bytes, &mut batch).expect("decodes").held);
+    let outcome = decoder.feed(&stream.bytes, &mut batch).expect("decodes");
+    assert_eq!(outcome.need, DecoderNeed::RestOfTransaction);
     let mut end = Stream::default();
     end.commit(100, 150);
-    assert!(!decoder.feed(&end.bytes, &mut batch).expect("decodes").held);
+    let outcome = decoder.feed(&end.bytes, &mut batch).expect("decodes");
+    assert_ne!(outcome.need, DecoderNeed::RestOfTransaction);
     assert_eq!(batch.transactions()[0].size, 1);
 }
 

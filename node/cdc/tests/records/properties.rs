@@ -3,7 +3,7 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::values::change::{OldRow, Operation};
 use tidewire_shared::TableOid;
@@ -192,7 +192,7 @@ fn decoded(
     while at < bytes.len() {
         let outcome = decoder.feed(&bytes[at..available], &mut batch).expect("decodes");
         at += outcome.consumed;
-        if !outcome.full {
+        if outcome.need != DecoderNeed::NextBatch {
             available = bytes.len().min(available + steps.next().expect("cycle"));
             continue;
         }
@@ -231,7 +231,7 @@ fn decode_after_reconnect(
         at += outcome.consumed;
         collect_changes(&batch, &mut all);
         batch.clear();
-        if !outcome.full {
+        if outcome.need != DecoderNeed::NextBatch {
             return all;
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, ReaderEvent, TableShape};
 use tidewire_cdc::tables::table_rules::TaskTables;
@@ -97,12 +97,12 @@ impl Task {
             let mut batch = ChangeBatch::new();
             let fed = self.decoder.feed(bytes, &mut batch).expect("decodes");
             bytes = &bytes[fed.consumed..];
-            if fed.snapshot && batch.is_empty() {
+            if fed.need == DecoderNeed::SnapshotRows {
                 self.decoder.emit_snapshot(&mut batch).expect("emits");
             }
             self.state = batch.tables.clone().unwrap_or_else(|| Arc::clone(&self.state));
             self.batches.push(batch);
-            if !fed.snapshot && !fed.full {
+            if !matches!(fed.need, DecoderNeed::SnapshotRows | DecoderNeed::NextBatch) {
                 return;
             }
         }

@@ -3,7 +3,7 @@
 #![allow(dead_code, unreachable_pub, missing_docs)]
 
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::change::{Change, Value};
 use tidewire_cdc::values::facts::{
@@ -315,9 +315,9 @@ pub fn decode_all(decoder: &mut Decoder, bytes: &[u8]) -> Vec<ChangeBatch> {
     let mut at = 0;
     loop {
         let outcome = decoder.feed(&bytes[at..], &mut batch).expect("decodes");
-        assert_eq!(outcome.need, None);
+        assert!(!matches!(outcome.need, DecoderNeed::Table(_)), "{outcome:?}");
         at += outcome.consumed;
-        if outcome.full {
+        if outcome.need == DecoderNeed::NextBatch {
             batches.push(std::mem::take(&mut batch));
         } else {
             assert_eq!(at, bytes.len(), "whole frames");

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, Options, TableLookup};
+use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options, TableLookup};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_postgres::{Source, Sql, catalog};
@@ -123,7 +123,7 @@ async fn decode(source: &Source, slot: &str, publication: &str, options: Options
         loop {
             let fed = decoder.feed(rest, &mut batch).expect("decodes");
             rest = &rest[fed.consumed..];
-            let Some(need) = fed.need else { break };
+            let DecoderNeed::Table(need) = fed.need else { break };
             let found = catalog::for_change(&mut connection, &need, &[need.oid]).await;
             let (mut tables, types) = found.expect("catalog");
             decoder.provide_types(types);

@@ -7,7 +7,9 @@
 use actix::prelude::Recipient;
 use bytes::{Buf, Bytes};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{DecodeError, Decoder, TableLookup, TruncatedTable};
+use tidewire_cdc::stream::decode::{
+    DecodeError, Decoder, DecoderNeed, TableLookup, TruncatedTable,
+};
 use tidewire_cdc::stream::snapshot::{MergerView, OrderRequest, ReaderEvent};
 use tidewire_postgres::snapshot::KeyOrder;
 use tidewire_postgres::{RawBatch, Source, Sql, catalog};
@@ -213,29 +215,28 @@ impl Stage for DecodeStage {
                 self.context.meter.log().notice(warning);
             }
             self.publish_merger_view();
-            if let Some(need) = &fed.need {
-                self.look_up(need, &bytes).await?;
-            } else if let Some(request) = fed.order {
-                Box::pin(self.order_keys(request)).await?;
-            } else if !fed.truncated.is_empty() {
-                Box::pin(self.delete_rows(fed.truncated)).await?;
-            } else if fed.snapshot && self.batch.is_empty() {
-                self.decoder.emit_snapshot(&mut self.batch)?;
-                self.flush().await;
-            } else if fed.full || fed.snapshot {
-                self.flush().await;
-            } else if bytes.is_empty() {
-                if !fed.held {
+            match fed.need {
+                DecoderNeed::Table(lookup) => self.look_up(&lookup, &bytes).await?,
+                DecoderNeed::KeyOrder(request) => Box::pin(self.order_keys(request)).await?,
+                DecoderNeed::TruncatedRows(tables) => Box::pin(self.delete_rows(tables)).await?,
+                DecoderNeed::SnapshotRows => {
+                    self.decoder.emit_snapshot(&mut self.batch)?;
                     self.flush().await;
                 }
-                return Ok(());
-            } else if fed.consumed == 0 {
-                let remaining = bytes.len();
-                return Err(Fault::new(
-                    FaultKind::Decode,
-                    "replication stream",
-                    format!("the last {remaining} bytes of a batch are not a complete frame"),
-                ));
+                DecoderNeed::NextBatch => self.flush().await,
+                DecoderNeed::Input | DecoderNeed::RestOfTransaction if !bytes.is_empty() => {
+                    let remaining = bytes.len();
+                    return Err(Fault::new(
+                        FaultKind::Decode,
+                        "replication stream",
+                        format!("the last {remaining} bytes of a batch are not a complete frame"),
+                    ));
+                }
+                DecoderNeed::Input => {
+                    self.flush().await;
+                    return Ok(());
+                }
+                DecoderNeed::RestOfTransaction => return Ok(()),
             }
         }
     }

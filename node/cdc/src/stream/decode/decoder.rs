@@ -31,29 +31,34 @@ use crate::values::facts::{TableFacts, TypeFacts};
 use crate::values::pgoutput::{self, Message, RelationMessage};
 
 /// The outcome of one call to [`Decoder::feed`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FeedOutcome {
-    /// The number of input bytes consumed. Unless `need`, `order`, `truncated`, `full` or
-    /// `snapshot` is set, any remainder is an incomplete frame.
+    /// The number of input bytes consumed.
     pub consumed: usize,
-    /// Set if decoding needs a table's catalog metadata. Look it up, call [`Decoder::provide`],
-    /// then feed the remaining input.
-    pub need: Option<TableLookup>,
-    /// Set if decoding needs the order of some keys. Ask the server, call
-    /// [`Merger::provide_order`], then feed the remaining input. It takes precedence over
-    /// `snapshot`.
-    pub order: Option<OrderRequest>,
-    /// The tables whose rows the next message truncates. Commit the batch, pass their rows in the
-    /// topics to [`Decoder::delete_truncated`], call [`Decoder::finish_truncate`], then feed the
-    /// remaining input.
-    pub truncated: Vec<TruncatedTable>,
-    /// The batch is ready to encode. Feed the remaining input into the next batch.
-    pub full: bool,
-    /// The batch must not be encoded yet: it ends inside a transaction that must stay in one batch.
-    pub held: bool,
-    /// Snapshot rows belong here. Encode the batch, fill the next one with
-    /// [`Decoder::emit_snapshot`] and encode it, then feed the remaining input.
-    pub snapshot: bool,
+    /// What the caller has to do before it feeds the remaining input.
+    pub need: DecoderNeed,
+}
+
+/// What a [`Decoder`] needs in order to continue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DecoderNeed {
+    /// A table's catalog metadata. Look it up, and call [`Decoder::provide`].
+    Table(TableLookup),
+    /// The order of some keys. Ask the server, and call [`Merger::provide_order`].
+    KeyOrder(OrderRequest),
+    /// The rows of the tables that the next message truncates. Commit the batch, pass their rows in
+    /// the topics to [`Decoder::delete_truncated`], and call [`Decoder::finish_truncate`].
+    TruncatedRows(Vec<TruncatedTable>),
+    /// Snapshot rows belong here. Fill the empty batch with [`Decoder::emit_snapshot`], and encode
+    /// it.
+    SnapshotRows,
+    /// An empty batch, because this one is ready to encode.
+    NextBatch,
+    /// More input. The batch can be encoded, and any remaining input is an incomplete frame.
+    Input,
+    /// Like [`Self::Input`], but the batch must not be encoded yet: it ends inside a transaction
+    /// that must stay in one batch.
+    RestOfTransaction,
 }
 
 /// A request for a table's catalog metadata.
@@ -216,55 +221,73 @@ impl Decoder {
         bytes: &[u8],
         batch: &mut ChangeBatch,
     ) -> Result<FeedOutcome, DecodeError> {
-        let mut outcome = FeedOutcome::default();
         self.merger.note_position(self.current_lsn());
 
-        loop {
-            outcome.need = self.retry_pending()?;
-            if self.open.is_none() && self.resume.is_none() {
-                self.merger.apply_due_observation(self.lsn);
-            }
-
-            outcome.held = self.holds(batch);
-            outcome.full =
-                !outcome.held && (std::mem::take(&mut self.split_ended) || self.is_full(batch));
-            outcome.snapshot = self.due_chunk().is_some();
-            let rest = bytes.get(outcome.consumed..).unwrap_or_default();
-            if outcome.snapshot {
-                outcome.order = self.merger.chunk_order_request();
-            } else if !outcome.full && self.merger.needs_key_order() {
-                outcome.order = self.order_request(rest);
-            }
-
-            if outcome.need.is_some() || outcome.order.is_some() || outcome.full || outcome.snapshot
-            {
-                break;
+        let mut consumed = 0;
+        let need = loop {
+            let rest = bytes.get(consumed..).unwrap_or_default();
+            if let Some(need) = self.need_before(rest, batch)? {
+                break need;
             }
 
             match frames::next(rest) {
                 Next::Frame(frame, length) => {
                     if let Frame::XLogData { start, payload: payload @ [b'T', ..], .. } = frame {
-                        outcome.truncated = self.tables_to_clear(start, payload);
-                        if !outcome.truncated.is_empty() {
-                            break;
+                        let truncated = self.tables_to_clear(start, payload);
+                        if !truncated.is_empty() {
+                            break DecoderNeed::TruncatedRows(truncated);
                         }
                     }
                     self.frame(frame, batch)?;
-                    outcome.consumed += length;
+                    consumed += length;
                 }
-                Next::Partial => break,
+                Next::Partial if self.holds(batch) => break DecoderNeed::RestOfTransaction,
+                Next::Partial => break DecoderNeed::Input,
                 Next::Malformed(reason) => {
                     return Err(DecodeError::malformed(self.current_lsn(), reason));
                 }
             }
-        }
+        };
 
         self.write_end(batch);
-        Ok(outcome)
+        Ok(FeedOutcome { consumed, need })
     }
 
-    /// Supplies the catalog metadata requested by [`FeedOutcome::need`], or `None` if the table was
-    /// dropped. Metadata may also be supplied in advance. The table's next Relation message
+    /// Returns what the decoder needs before it can decode the first frame of `rest`, if anything.
+    #[inline]
+    fn need_before(
+        &mut self,
+        rest: &[u8],
+        batch: &ChangeBatch,
+    ) -> Result<Option<DecoderNeed>, DecodeError> {
+        let lookup = self.retry_pending()?;
+        if self.open.is_none() && self.resume.is_none() {
+            self.merger.apply_due_observation(self.lsn);
+        }
+        if let Some(lookup) = lookup {
+            return Ok(Some(DecoderNeed::Table(lookup)));
+        }
+
+        let is_full =
+            !self.holds(batch) && (std::mem::take(&mut self.split_ended) || self.is_full(batch));
+        if self.due_chunk().is_some() {
+            return Ok(Some(match self.merger.chunk_order_request() {
+                Some(request) => DecoderNeed::KeyOrder(request),
+                None if batch.is_empty() => DecoderNeed::SnapshotRows,
+                None => DecoderNeed::NextBatch,
+            }));
+        }
+        if is_full {
+            return Ok(Some(DecoderNeed::NextBatch));
+        }
+        if self.merger.needs_key_order() {
+            return Ok(self.order_request(rest).map(DecoderNeed::KeyOrder));
+        }
+        Ok(None)
+    }
+
+    /// Supplies the catalog metadata requested by [`DecoderNeed::Table`], or `None` if the table
+    /// was dropped. Metadata may also be supplied in advance. The table's next Relation message
     /// consumes it.
     pub fn provide(&mut self, oid: TableOid, facts: Option<TableFacts>) {
         if let Some(pending) = &mut self.pending {

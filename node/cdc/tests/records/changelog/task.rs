@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use tidewire_cdc::stream::batch::{BatchEnd, ChangeBatch};
-use tidewire_cdc::stream::decode::{Decoder, Options, TruncateOutcome, TruncatedTable};
+use tidewire_cdc::stream::decode::{
+    Decoder, DecoderNeed, Options, TruncateOutcome, TruncatedTable,
+};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::stream::snapshot::{Chunk, MergerView, ReaderEvent};
 use tidewire_cdc::tables::table_state::{TableEvent, TableStates};
@@ -164,20 +166,20 @@ impl Task {
         loop {
             let fed = self.decoder.feed(bytes, &mut batch).unwrap();
             bytes = &bytes[fed.consumed..];
-            if let Some(request) = fed.order {
+            if let DecoderNeed::KeyOrder(request) = fed.need {
                 let mut inside = request.keys.clone();
                 inside.retain(|key| is_within(key, &request.interval));
                 self.decoder.merger().provide_order(request, Some(inside));
                 continue;
             }
-            if fed.snapshot && batch.is_empty() {
+            if fed.need == DecoderNeed::SnapshotRows {
                 self.decoder.emit_snapshot(&mut batch).unwrap();
             }
             self.deliver(&std::mem::take(&mut batch));
-            if let Some(table) = fed.truncated.first() {
-                self.delete_rows(table);
-            } else if !fed.snapshot && !fed.full {
-                return;
+            match fed.need {
+                DecoderNeed::TruncatedRows(tables) => self.delete_rows(&tables[0]),
+                DecoderNeed::SnapshotRows | DecoderNeed::NextBatch => {}
+                _ => return,
             }
         }
     }

@@ -43,7 +43,7 @@ impl Decoder {
         self.merger.due(self.lsn)
     }
 
-    /// Fills the empty `batch` with rows of the chunk that [`super::FeedOutcome::snapshot`]
+    /// Fills the empty `batch` with rows of the chunk that [`super::DecoderNeed::SnapshotRows`]
     /// announced. Small tables share a batch, because each batch has a copy of the state of all
     /// tables.
     ///

@@ -114,8 +114,8 @@ impl Decoder {
         tables
     }
 
-    /// Appends the delete of a row of a [truncated](super::FeedOutcome::truncated) table. It takes
-    /// the next sequence number. Returns whether the batch is full.
+    /// Appends the delete of a row of a [truncated](super::DecoderNeed::TruncatedRows) table. It
+    /// takes the next sequence number. Returns whether the batch is full.
     ///
     /// # Errors
     /// Fails if no truncate of the table is next, or the row does not fit into a batch.
