@@ -220,7 +220,9 @@ impl Writer {
     /// Waits up to a second for space in a full queue. `stalled` is how long the queue has made no
     /// progress so far, and the result is its updated value.
     fn wait_for_capacity(&mut self, stalled: Duration) -> Result<Duration, Fault> {
-        if stalled >= STALL_TIMEOUT || self.kill.is_tripped() {
+        // If the next pipeline needs the producer, finish the batch so that it can be committed.
+        let is_abandoned = self.kill.is_tripped() && !self.sink.is_needed_after(&self.kill, false);
+        if stalled >= STALL_TIMEOUT || is_abandoned {
             let message = format!("is full and has made no progress for {} s", stalled.as_secs());
             return Err(Fault::new(FaultKind::TargetBusy, "producer queue", message).remedy(
                 "check that the target brokers are running and their replicas are in sync",

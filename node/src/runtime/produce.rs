@@ -134,3 +134,6 @@ pub(crate) async fn produce<T>(next: &mpsc::Sender<T>, batch: T) {
         std::future::pending().await
     }
 }
+
+#[cfg(test)]
+mod tests;

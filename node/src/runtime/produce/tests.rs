@@ -1,0 +1,335 @@
+//! Runs the produce actor between a scripted source and a producer without brokers.
+
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+use tidewire_delivery::pacing::Backlog;
+use tidewire_delivery::startup::PositionEntry;
+use tidewire_delivery::throttle::Throttle;
+use tidewire_kafka::producer::Lifecycle;
+use tidewire_kafka::{
+    Batch, EndReport, QueueStatus, Record, Sent, Settings, TopicHandle, Transactional,
+};
+use tidewire_shared::documents::spec::{Compression, DataPath, KafkaTarget, Limits};
+use tidewire_shared::status::report::{PositionHint, ShardReport};
+use tidewire_shared::{Epoch, KafkaPosition, ShardId, TopicId};
+
+use super::*;
+use crate::lease::Lease;
+use crate::runtime::delivery::{BatchOutcome, Writer};
+use crate::runtime::exit::{PipelineExit, RestartReason};
+use crate::runtime::meter::Meter;
+use crate::runtime::positions::PositionWriter;
+use crate::runtime::sink::{FencedSink, Outgoing, Sink};
+use crate::runtime::spare_producer::{Origin, SpareProducer};
+use crate::task_log::TaskLog;
+
+/// One step of writing a batch.
+enum Step {
+    Send(&'static str),
+    /// Another part ends the pipeline.
+    End(PipelineExit),
+    /// The queue is full for this many attempts to send a record.
+    FillQueue(u32),
+    Fail,
+}
+
+/// What the brokers would have.
+#[derive(Debug, Default)]
+struct Topic {
+    uncommitted: Vec<String>,
+    committed: Vec<String>,
+    refusals: u32,
+}
+
+#[derive(Debug)]
+struct FakeProducer(Arc<Mutex<Topic>>);
+
+const CLEAN_END: EndReport = EndReport { clean: true, outcome: Ok(()), end_requests: 1 };
+
+impl Transactional for FakeProducer {
+    fn init_while(&mut self, _: Duration, _: &dyn Fn() -> bool) -> Result<(), Fault> {
+        Ok(())
+    }
+
+    fn register_topic(&mut self, _: &str, _: Option<Compression>) -> TopicHandle {
+        Lifecycle::new("fake").handle(0)
+    }
+
+    fn begin(&mut self) -> Result<(), Fault> {
+        Ok(())
+    }
+
+    fn marked_offset(&self) -> Option<i64> {
+        Some(0)
+    }
+
+    fn enqueue(
+        &mut self,
+        _: &TopicHandle,
+        record: &Record<'_>,
+        is_position: bool,
+    ) -> Result<Sent, Fault> {
+        let mut topic = self.0.lock().unwrap();
+        if topic.refusals > 0 {
+            topic.refusals -= 1;
+            return Ok(Sent::Full);
+        }
+        if !is_position {
+            topic.uncommitted.push(String::from_utf8_lossy(record.value.unwrap()).into_owned());
+        }
+        Ok(Sent::Queued)
+    }
+
+    fn send_batch(&mut self, _: &TopicHandle, _: Batch) -> Result<(), Fault> {
+        unreachable!("the script sends single records")
+    }
+
+    fn wait_for_capacity(&mut self, _: Duration) -> Result<bool, Fault> {
+        std::thread::yield_now();
+        Ok(true)
+    }
+
+    fn flush(&mut self, _: Duration) -> Result<(), Fault> {
+        Ok(())
+    }
+
+    fn wait_for_delivery(&mut self, _: Duration) -> Result<(), Fault> {
+        Ok(())
+    }
+
+    fn queue(&self) -> &dyn QueueStatus {
+        self
+    }
+
+    fn commit(&mut self, _: Duration) -> EndReport {
+        let Topic { uncommitted, committed, .. } = &mut *self.0.lock().unwrap();
+        committed.append(uncommitted);
+        CLEAN_END
+    }
+
+    fn abort(&mut self, _: Duration) -> EndReport {
+        self.0.lock().unwrap().uncommitted.clear();
+        CLEAN_END
+    }
+
+    fn is_unusable(&self) -> bool {
+        false
+    }
+}
+
+impl QueueStatus for FakeProducer {
+    fn take_acknowledged(&self) -> Vec<(usize, Range<i64>)> {
+        Vec::new()
+    }
+
+    fn outstanding(&self) -> u32 {
+        0
+    }
+
+    fn bytes(&self) -> u64 {
+        0
+    }
+
+    fn partitions(&self) -> usize {
+        1
+    }
+
+    fn round_trip(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn oversized(&self) -> Option<usize> {
+        None
+    }
+}
+
+struct ScriptedWriter {
+    topic: Arc<Mutex<Topic>>,
+    kill: KillSwitch,
+    meter: Meter,
+}
+
+impl RouteWriter for ScriptedWriter {
+    type Batch = Vec<Step>;
+    type Position = KafkaPosition;
+
+    fn write_batch(
+        &mut self,
+        batch: Vec<Step>,
+        writer: &mut Writer,
+    ) -> Result<BatchOutcome, Fault> {
+        for step in batch {
+            match step {
+                Step::Send(value) => {
+                    let record = Record { value: Some(value.as_bytes()), ..Record::default() };
+                    writer.send(&Outgoing { topic: 0, record })?;
+                }
+                Step::End(exit) => self.kill.end(exit),
+                Step::FillQueue(refusals) => self.topic.lock().unwrap().refusals = refusals,
+                Step::Fail => return Err(fault(FaultKind::Encode)),
+            }
+        }
+        Ok(BatchOutcome::default())
+    }
+
+    fn meter(&self) -> &Meter {
+        &self.meter
+    }
+
+    fn backlog(&self) -> Backlog {
+        Backlog::Near
+    }
+
+    fn seal(&mut self) -> Result<Option<PositionEntry<KafkaPosition>>, Fault> {
+        let position = KafkaPosition::default();
+        Ok(Some(PositionEntry {
+            serial: 1,
+            epoch: Epoch(1),
+            claim: false,
+            position,
+            topics: vec![],
+        }))
+    }
+
+    fn committed(&mut self, _: Option<PositionHint>, _: &Writer) -> Result<(), Fault> {
+        Ok(())
+    }
+
+    fn idle(&mut self, _: &Writer) -> Result<bool, Fault> {
+        Ok(false)
+    }
+}
+
+fn fault(kind: FaultKind) -> Fault {
+    Fault::new(kind, "script", "has failed")
+}
+
+/// A pipeline with only a produce actor, on a node that has no leader.
+struct Shard {
+    pipeline: Pipeline,
+    batches: mpsc::Sender<Vec<Step>>,
+    topic: Arc<Mutex<Topic>>,
+    spare: SpareProducer,
+}
+
+/// How a [`Shard`] has ended.
+#[derive(Debug, PartialEq)]
+struct Ending {
+    exit: PipelineExit,
+    committed: Vec<String>,
+    keeps_producer: bool,
+}
+
+impl Shard {
+    fn start() -> Self {
+        let id = ShardId { task: "k3v9".parse().unwrap(), index: 0 };
+        let log = TaskLog::new().for_shard(&id, Epoch(1));
+        let meter = Meter::new("orders".parse().unwrap(), ShardReport::initial(id, Epoch(1)), log);
+        let (topic, spare) = (Arc::default(), SpareProducer::default());
+        let sink = sink(FakeProducer(Arc::clone(&topic)), &meter, &spare);
+
+        let kill = KillSwitch::new();
+        let pipeline = Pipeline::new(kill.clone());
+        let route_writer = ScriptedWriter { topic: Arc::clone(&topic), kill, meter };
+        let throttle = Throttle::new(&Limits::default(), 1);
+        let (batches, input) = mpsc::channel(1);
+        pipeline.spawn_produce(DeliveryParts { route_writer, sink, throttle }, input);
+        Self { pipeline, batches, topic, spare }
+    }
+
+    async fn until(&self, holds: impl Fn(&Topic) -> bool) {
+        while !holds(&self.topic.lock().unwrap()) {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Sends a last batch, and waits until it has ended the pipeline.
+    async fn end_with(self, batch: Vec<Step>) -> Ending {
+        assert!(self.batches.send(batch).await.is_ok());
+        self.pipeline.kill.tripped().await;
+        let exit = self.pipeline.join().await;
+
+        let topic = self.topic.lock().unwrap();
+        assert!(topic.uncommitted.is_empty(), "a transaction is still open: {topic:?}");
+        let keeps_producer = self.spare.take().is_some();
+        Ending { exit, committed: topic.committed.clone(), keeps_producer }
+    }
+}
+
+fn sink(mut producer: FakeProducer, meter: &Meter, spare: &SpareProducer) -> Sink {
+    let positions = PositionWriter {
+        topic: producer.topic("positions"),
+        topic_id: TopicId::UNKNOWN,
+        partition: 0,
+        key: "cluster/k3v9/0".to_owned(),
+        task: meter.task().clone(),
+        node: "node-1".parse().unwrap(),
+        lineage: None,
+        catalog: Default::default(),
+        log_ends: None,
+        provenance: Default::default(),
+    };
+    let target = KafkaTarget { brokers: vec!["kafka:9092".to_owned()], ..KafkaTarget::default() };
+    let settings = Settings::new(&target, Limits::default().record_bytes).unwrap();
+    Sink::Fenced(Box::new(FencedSink {
+        topics: vec![producer.topic("orders")],
+        producer: Box::new(producer),
+        positions,
+        meter: meter.clone(),
+        lease: Lease::default(),
+        origin: Origin { settings, path: DataPath::Batch },
+        spare: spare.clone(),
+    }))
+}
+
+fn ending(exit: PipelineExit, committed: &[&str], keeps_producer: bool) -> Ending {
+    Ending { exit, committed: committed.iter().map(ToString::to_string).collect(), keeps_producer }
+}
+
+#[tokio::test]
+async fn batch_is_committed_without_a_further_one_and_a_failing_batch_is_aborted() {
+    let shard = Shard::start();
+    assert!(shard.batches.send(vec![Step::Send("a")]).await.is_ok());
+    shard.until(|topic| topic.committed == ["a"]).await;
+
+    let failed = PipelineExit::Failed(fault(FaultKind::Encode));
+    assert_eq!(
+        shard.end_with(vec![Step::Send("b"), Step::Fail]).await,
+        ending(failed, &["a"], false)
+    );
+}
+
+#[tokio::test]
+async fn restart_without_a_leader_commits_and_keeps_the_producer() {
+    let restart = PipelineExit::Restart(RestartReason::SourceTopics);
+    let batch = vec![Step::Send("a"), Step::End(restart.clone())];
+    assert_eq!(Shard::start().end_with(batch).await, ending(restart, &["a"], true));
+}
+
+#[tokio::test]
+async fn stop_does_not_wait_for_a_full_queue() {
+    let stop = Step::End(PipelineExit::Stopped);
+    let batch = vec![Step::Send("a"), Step::FillQueue(u32::MAX), stop, Step::Send("b")];
+    assert_eq!(Shard::start().end_with(batch).await, ending(PipelineExit::Stopped, &[], false));
+}
+
+#[tokio::test]
+async fn producer_is_kept_if_the_source_disconnects_while_the_queue_is_full() {
+    let lost = PipelineExit::Failed(fault(FaultKind::SourceUnreachable));
+    let batch = vec![Step::Send("a"), Step::FillQueue(3), Step::End(lost.clone()), Step::Send("b")];
+    assert_eq!(Shard::start().end_with(batch).await, ending(lost, &["a", "b"], true));
+}
+
+#[tokio::test]
+async fn full_queue_holds_back_the_previous_stage() {
+    let shard = Shard::start();
+    assert!(shard.batches.send(vec![Step::FillQueue(u32::MAX), Step::Send("a")]).await.is_ok());
+    assert!(shard.batches.send(vec![Step::Send("b")]).await.is_ok());
+    shard.until(|topic| topic.refusals > 0).await;
+    assert_eq!(shard.batches.capacity(), 0);
+
+    shard.topic.lock().unwrap().refusals = 0;
+    shard.until(|topic| topic.committed == ["a", "b"]).await;
+    shard.pipeline.join().await;
+}
