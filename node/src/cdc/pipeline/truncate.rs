@@ -75,7 +75,13 @@ impl Truncates {
         tables: Vec<TruncatedTable>,
         state: Arc<TablePositions>,
     ) -> Result<TopicRows, Fault> {
-        let other_topics = self.other_tasks.last_known_topics().await?;
+        // An earlier list lacks the tasks that have started since. That is harmless only if each
+        // delete is also checked against the topic's writers.
+        let other_topics = if self.reader.task.snapshot.delete_foreign_rows {
+            self.other_tasks.topics().await?
+        } else {
+            self.other_tasks.last_known_topics().await?
+        };
         let reader = Arc::clone(&self.reader);
         let abandoned = CancellationToken::new();
         let _guard = abandoned.clone().drop_guard();

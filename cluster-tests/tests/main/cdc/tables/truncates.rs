@@ -113,6 +113,19 @@ fn changes_flow_if_the_topic_is_not_read_in_time() {
 }
 
 #[test]
+fn truncate_deletes_no_foreign_rows_while_the_other_tasks_are_unknown() {
+    let cluster = TestCluster::with_flag("truncate_read=1s");
+    let builder = loaded("reloaded-headless", TABLE).cluster(cluster);
+    let mut task = builder.with("snapshot.deleteForeignRows: true").start();
+    task.catch_up();
+
+    task.cluster.kill("c1").unwrap();
+    task.sql(RELOAD);
+    until("the new rows arrive", || events(&task, "c").len() == 20);
+    assert_eq!(events(&task, "d").len(), 0);
+}
+
+#[test]
 fn rows_arrive_although_the_topic_may_not_be_read() {
     let mut task = with_changelog("reloaded-unread").kafka(acl_broker()).create();
     task.kafka.allow_only(&task.name, &["Describe", "DescribeConfigs", "Write"]).unwrap();
