@@ -49,7 +49,7 @@ impl SourceMonitor {
         let shifted = self.objects.shifted_partitions(sql).await?;
 
         let meter = &self.context.meter;
-        meter.set_problems("child_tables", child_table_problem(children));
+        meter.set_problems("child_tables", child_table_problem(&self.task.objects, children));
         meter.set_problems("synchronous_standby", synchronous_standby_problem(&standbys));
         meter.set_problems("column_positions", shifted_partition_problems(&shifted));
         Ok(())

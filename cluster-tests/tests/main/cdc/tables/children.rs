@@ -68,6 +68,24 @@ fn unselected_inheritance_children_are_reported_and_not_published() {
 }
 
 #[test]
+fn new_child_in_another_schema_is_a_problem_until_it_is_excluded() {
+    let lines = "objects.0.tables: ['public.*']\nsnapshot: {mode: initial, onDrift: repair}";
+    let mut task =
+        CdcTask::named("inherit-later").with(crate::cdc::support::DEBEZIUM).with(lines).start();
+    task.catch_up();
+    task.sql("CREATE SCHEMA archive; CREATE TABLE archive.old () INHERITS (t)");
+    task.sql("INSERT INTO archive.old VALUES (1)");
+    task.wait_for(|status| status["problems"][0]["cause"] == "child_tables");
+
+    task.update("objects.0.exclude: [archive.old]");
+    task.wait_for_log(&["e2  streaming from"]);
+    // Only a poll notices this table, and that poll has looked for children too.
+    task.sql("CREATE TABLE polled (id int PRIMARY KEY)");
+    task.wait_for_log(&["table public.polled is published"]);
+    task.wait_for(|status| status["health"] == "healthy" && status["problemCount"] == 0);
+}
+
+#[test]
 fn selected_inheritance_child_is_delivered_with_and_without_its_parent() {
     let mut task =
         CdcTask::named("inherit-keyed").with("objects.0.tables: [public.t, public.child]").create();

@@ -2,7 +2,7 @@
 //! what happens to the rows of a partition that leaves its table.
 
 use tidewire_delivery::precheck::{Finding, combined, lines, listed};
-use tidewire_shared::documents::spec::OnDrift;
+use tidewire_shared::documents::spec::{ObjectRule, OnDrift};
 use tidewire_shared::{Problem, ProblemKind, Remedy};
 
 use super::{SourceInput, tables};
@@ -10,10 +10,15 @@ use crate::values::facts::{ChildTable, RelationKind, SourcePrecheck};
 use crate::values::identifier::qualified;
 
 /// Returns the problem of a running task whose tables have children that are not captured. Chunks
-/// are omitted, because their hypertable has an error of its own.
+/// are omitted, because their hypertable has an error of its own, and so are the children that
+/// `rules` exclude.
 #[must_use]
-pub fn child_table_problem(children: &[ChildTable]) -> Option<Problem> {
-    let tables: Vec<_> = children.iter().filter(|child| !child.is_chunk()).cloned().collect();
+pub fn child_table_problem(rules: &[ObjectRule], children: &[ChildTable]) -> Option<Problem> {
+    let mut tables = children.to_vec();
+    tables.retain(|child| {
+        let mut exclusions = rules.iter().flat_map(|rule| &rule.exclude);
+        !child.is_chunk() && !exclusions.any(|pattern| pattern.matches(&child.name) == Ok(true))
+    });
     uncaptured(&tables).into_problem(ProblemKind::LeftOut, "child tables")
 }
 
