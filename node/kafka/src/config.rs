@@ -169,6 +169,15 @@ impl Settings {
         )
     }
 
+    /// Returns the error for a topic on which the task's user lacks these operations.
+    pub(crate) fn lacks_rights(&self, operations: &[&str], topic: &str) -> Fault {
+        let user = self.principal.as_deref().unwrap_or("the task's user");
+        let message =
+            format!("{user} lacks {} on the cluster at {}", operations.join(", "), self.brokers);
+        Fault::new(self.side.denied(), format!("{} topic {topic}", self.side.as_str()), message)
+            .remedy(self.grant_remedy(operations, topic))
+    }
+
     /// Whether creating a client can wait for a token endpoint or a KDC.
     #[must_use]
     pub fn obtains_credentials(&self) -> bool {

@@ -189,7 +189,9 @@ impl CopyWriter {
     fn report_caught_up(&self, writer: &Writer) {
         let caught_up = self.behind == 0 && writer.is_committed();
         if caught_up {
-            self.meter.complete_until(now_ms());
+            let now_ms = now_ms();
+            self.meter.complete_until(now_ms);
+            self.checks.admission.state.lock().caught_up_at_ms = Some(now_ms);
         }
         self.meter.update(|report| report.caught_up = caught_up);
     }

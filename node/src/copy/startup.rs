@@ -1,5 +1,6 @@
 //! The startup steps of a Kafka copy task.
 
+mod denials;
 mod parts;
 mod returning;
 pub(super) mod rewind;

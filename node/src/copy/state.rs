@@ -29,6 +29,16 @@ pub(crate) struct State {
     /// The latest layout. Absent until the shard has a position, because a topic that is blocked on
     /// the first start would lose its configured start offsets.
     pub(super) layout: Option<Layout>,
+    /// The rights that the task's user lacks, by blocked source topic. Each error is reported in
+    /// place of the broker's refusal.
+    pub(super) missing_rights: BTreeMap<String, Fault>,
+    /// When each topic was last known to be complete on this node, in Unix milliseconds. The
+    /// position has that time only as of the last commit, and a quiet topic causes none.
+    complete_at_ms: BTreeMap<String, i64>,
+    /// The topics that the latest pipeline reads whole.
+    read_topics: Vec<String>,
+    /// When that pipeline was last caught up, in Unix milliseconds.
+    pub(super) caught_up_at_ms: Option<i64>,
     pub(super) tombstone_warnings: Vec<TopicProblem>,
     pub(super) setting_warnings: Vec<TopicProblem>,
     /// Whether the consumer may mistake a follower replica's end offset for the end of the
@@ -47,6 +57,35 @@ pub(crate) struct State {
 }
 
 impl State {
+    /// Notes up to when the previous pipeline has copied its topics, and that the next one reads
+    /// `topics` whole.
+    pub(super) fn begin_pipeline(&mut self, topics: Vec<String>) {
+        let previous = std::mem::replace(&mut self.read_topics, topics);
+        if let Some(caught_up_at_ms) = self.caught_up_at_ms.take() {
+            self.complete_at_ms.extend(previous.into_iter().map(|topic| (topic, caught_up_at_ms)));
+        }
+    }
+
+    /// Returns the earliest time at which a blocked topic was last known to be complete.
+    pub(super) fn blocked_as_of_ms(&self, position: &KafkaPosition) -> Option<i64> {
+        let times = self.blocks.reported().filter_map(|block| {
+            let recorded = position.topics.get(&block.topic)?.complete_at_ms;
+            Some(recorded.max(self.complete_at_ms.get(&block.topic).copied().unwrap_or(0)))
+        });
+        times.filter(|ms| *ms > 0).min()
+    }
+
+    /// Returns a problem as it is reported: with the missing rights if it is a refusal, and with
+    /// the task and the source topic in its commands. An error about a target topic is created
+    /// without the name of its source topic.
+    fn explain(&self, problem: &TopicProblem, task: &TaskName) -> TopicProblem {
+        let rights = self.missing_rights.get(&problem.topic);
+        let rights = rights.filter(|rights| problem.blocked && rights.kind == problem.fault.kind);
+        let fault = rights.unwrap_or(&problem.fault).clone();
+        let remedy = fault.remedy.of_task(task).of_topic(&problem.topic);
+        TopicProblem { fault: fault.remedy(remedy), ..problem.clone() }
+    }
+
     /// Adds the evidence of truncated logs to a position. Returns whether it must be committed.
     pub(super) fn record_truncations(
         &mut self,
@@ -104,9 +143,9 @@ impl CopyState {
         let state = &mut *self.lock();
         change(state);
         let warnings = state.tombstone_warnings.iter().chain(&state.setting_warnings);
-        let named = |problem| with_names(problem, meter.task());
+        let problems = state.blocks.reported().chain(warnings.take(WARNINGS_MAX));
         let problems: Vec<_> =
-            state.blocks.reported().chain(warnings.take(WARNINGS_MAX)).map(named).collect();
+            problems.map(|problem| state.explain(problem, meter.task())).collect();
         let mut before = Vec::new();
         meter.update(|report| {
             before = std::mem::replace(&mut report.topic_problems, problems.clone())
@@ -116,11 +155,4 @@ impl CopyState {
             meter.log().warn(fault, if *blocked { "blocked" } else { "the copy may differ" });
         }
     }
-}
-
-/// Fills the task name and the source topic into the commands of a problem's remedy. An error about
-/// a target topic is created without the name of its source topic.
-fn with_names(problem: &TopicProblem, task: &TaskName) -> TopicProblem {
-    let remedy = problem.fault.remedy.of_task(task).of_topic(&problem.topic);
-    TopicProblem { fault: problem.fault.clone().remedy(remedy), ..problem.clone() }
 }

@@ -91,8 +91,8 @@ impl Supervisor {
         &self.meter
     }
 
-    /// Runs the shard in a span that gives each of its log lines the task, shard and epoch. The span
-    /// has the highest level, so that no filter hides it.
+    /// Runs the shard in a span that gives each of its log lines the task, shard and epoch. The
+    /// span has the highest level, so that no filter hides it.
     pub(crate) async fn run(self) {
         let Assignment { spec, shard, epoch, .. } = &self.assignment;
         let span = tracing::error_span!("shard", task = %spec.name(), %shard, %epoch);

@@ -142,3 +142,34 @@ fn shorter_retention_and_expired_tombstones_cause_lasting_warnings() {
     let warning = task.wait_for_problem("longer than its delete.retention.ms");
     assert!(warning["topic"] == "keys" && warning["blocked"] == false, "{warning}");
 }
+
+#[test]
+fn revoked_rights_are_named_and_a_quiet_topic_keeps_its_delay() {
+    let source = acl_broker().clone();
+    let task = CopyTask::between(source, Broker::lease(), TestCluster::start(1, 1));
+    for topic in ["revoked.orders", "revoked.other"] {
+        fill(&task.source, topic, 1, 5);
+    }
+    task.start("shards: 1\ntopics: [{match: ['revoked.*']}]");
+    task.catch_up();
+
+    // A synchronization shows that the task has been caught up for a while without a commit.
+    let copied = std::time::Instant::now();
+    for value in ["7000", "8000", "9000"] {
+        task.source.alter_topic_config("revoked.other", &[("flush.ms", Some(value))]).unwrap();
+        until("the setting arrives", || {
+            let settings = task.target.config_overrides("revoked.other").unwrap();
+            settings.get("flush.ms").is_some_and(|copied| copied == value)
+        });
+    }
+
+    task.source.allow_only("revoked.orders", &["Describe"]).unwrap();
+    let problem = task.wait_for_problem("lacks Read, DescribeConfigs on the cluster at");
+    assert_mentions(&problem.to_string(), &["--operation Read --operation DescribeConfigs"]);
+    let status = task.wait_for(|status| status["phase"] == "Synchronizing");
+    let delay = std::time::Duration::from_millis(status["delayMs"].as_u64().unwrap());
+    assert!(delay + std::time::Duration::from_secs(2) < copied.elapsed(), "{status}");
+
+    task.source.allow_only("revoked.orders", &[]).unwrap();
+    task.wait_for(|status| status["problemCount"] == 0);
+}

@@ -2,8 +2,8 @@
 //!
 //! By default a node is declared gone 1 s after its session closes (process exit), or after 3 s
 //! without a heartbeat (freeze or network partition). A leader that is new, was stalled or has
-//! regained its quorum gives every node 3 s to reconnect. A false positive causes a short interruption but no data loss, because the old owner
-//! is fenced in Kafka.
+//! regained its quorum gives every node 3 s to reconnect. A false positive causes a short
+//! interruption but no data loss, because the old owner is fenced in Kafka.
 
 use super::session::Session;
 use super::timing::Timing;

@@ -9,7 +9,7 @@ use tidewire_copy::facts::{Setting, TopicSettings};
 use tidewire_shared::documents::spec::TopicRule;
 use tidewire_shared::{Fault, RetryClass, TopicId};
 
-use super::{KafkaAdmin, TopicResults, count};
+use super::{KafkaAdmin, Operation, TopicResults, count};
 use crate::ffi::{Config, DescribedTopic, MetadataScope, TopicMetadata};
 use crate::side::Side;
 
@@ -215,13 +215,46 @@ impl KafkaAdmin {
         let described =
             self.descriptions(names, timeout)?.into_iter().filter_map(|(_, result)| result.ok()?);
         let denied = described.filter(|topic| {
-            !topic.operations.is_empty() && !topic.operations.contains(&super::Operation::Write)
+            !topic.operations.is_empty() && !topic.operations.contains(&Operation::Write)
         });
         let error = crate::fault::KafkaError {
             code: Code::TopicAuthorizationFailed,
             text: "the task's user may not write to it".to_owned(),
         };
         Ok(denied.map(|topic| error.fault(format!("topic {}", topic.name))).collect())
+    }
+
+    /// Returns an error for each of the topics on which the user lacks a right that a copy needs.
+    /// The error names all those rights.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::config_overrides`].
+    pub fn missing_copy_rights(
+        &self,
+        names: &[&str],
+        timeout: Duration,
+    ) -> Result<BTreeMap<String, Fault>, Fault> {
+        let side = self.settings.side();
+        let access = if side == Side::Source { Operation::Read } else { Operation::Write };
+        let needed = [access, Operation::Describe, Operation::DescribeConfigs];
+
+        let mut faults = BTreeMap::new();
+        for (name, described) in self.descriptions(names, timeout)? {
+            let granted = match described {
+                // Brokers before 2.3 report no operations.
+                Ok(Some(topic)) if !topic.operations.is_empty() => topic.operations,
+                // Read and Write both imply Describe.
+                Err(fault) if fault.kind == side.denied() => Vec::new(),
+                _ => continue,
+            };
+            let missing = needed.iter().filter(|operation| !granted.contains(operation));
+            let missing: Vec<_> = missing.map(|operation| operation.as_str()).collect();
+            if !missing.is_empty() {
+                faults.insert(name.clone(), self.settings.lacks_rights(&missing, &name));
+            }
+        }
+        Ok(faults)
     }
 
     fn configs(

@@ -18,6 +18,7 @@ use tidewire_shared::{
     ClusterId, Fault, KafkaPosition, PartitionProgress, TaskId, TopicHold, counted,
 };
 
+use super::denials;
 use crate::clock::now_ms;
 use crate::copy::admission::{Admission, TargetTopic};
 use crate::copy::bad_records::BadRecords;
@@ -98,6 +99,7 @@ impl PipelineBuilder<'_> {
             counted(checks.admission.topics.len(), "topic")
         ));
 
+        denials::explain(&self.clients, &self.layout, &self.state, self.meter).await;
         let unread = self.unread_partitions();
         let route_writer = CopyWriter::new(progress, slots, unread, checks, self.meter.clone());
         let map_keeper = self.map_keeper(&target.settings, maps, recent, &kill);
@@ -193,14 +195,6 @@ impl PipelineBuilder<'_> {
         Ok(Checks { source: self.identity(), admission, bad_records, codecs, tombstones, maps })
     }
 
-    /// Returns the earliest time at which a blocked topic was recorded as complete.
-    fn blocked_as_of_ms(&self) -> Option<i64> {
-        let state = self.state.lock();
-        let recorded = &self.start.claim.position.topics;
-        let blocked = state.blocks.reported().filter_map(|it| recorded.get(&it.topic));
-        blocked.map(|topic| topic.complete_at_ms).filter(|ms| *ms > 0).min()
-    }
-
     /// Returns the recorded offsets of blocked, paused and cut-over partitions, so that their lag
     /// is still reported, and has their end offsets polled.
     fn unread_partitions(&self) -> Vec<PartitionProgress> {
@@ -226,7 +220,15 @@ impl PipelineBuilder<'_> {
                 });
             }
         }
-        self.meter.set_unread_partitions(has_blocked, self.blocked_as_of_ms());
+
+        let topics = self.layout.topics_of_shard().map(|topic| topic.source.name.clone());
+        let whole = topics.filter(|name| unread.iter().all(|partition| partition.topic != *name));
+        let as_of_ms = {
+            let mut state = self.state.lock();
+            state.begin_pipeline(whole.collect());
+            state.blocked_as_of_ms(&self.start.claim.position)
+        };
+        self.meter.set_unread_partitions(has_blocked, as_of_ms);
         unread
     }
 

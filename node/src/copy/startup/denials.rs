@@ -1,0 +1,54 @@
+//! Finds out which rights the task's user lacks on the topics that a refusal has blocked.
+
+use std::collections::BTreeMap;
+
+use tidewire_copy::Layout;
+use tidewire_shared::{Fault, FaultKind};
+
+use crate::copy::clients::Clients;
+use crate::copy::state::CopyState;
+use crate::runtime::meter::Meter;
+use crate::runtime::target::{REQUEST_TIMEOUT, blocking};
+
+/// Reports the missing rights in place of the brokers' refusals.
+pub(super) async fn explain(clients: &Clients, layout: &Layout, state: &CopyState, meter: &Meter) {
+    let sources = denied_topics(state, FaultKind::SourceDenied);
+    let denied_targets = denied_topics(state, FaultKind::TargetDenied);
+    if sources.is_empty() && denied_targets.is_empty() {
+        return;
+    }
+    let topics = layout.topics().iter().filter(|topic| denied_targets.contains(&topic.source.name));
+    let source_of: BTreeMap<_, _> =
+        topics.map(|topic| (topic.target.clone(), topic.source.name.clone())).collect();
+
+    let clients = clients.clone();
+    match blocking(move || missing_rights(&clients, &sources, &source_of)).await {
+        Ok(missing) => state.update(meter, |state| state.missing_rights = missing),
+        // The refusals themselves are still reported.
+        Err(fault) => tracing::debug!(%fault, "could not find out which rights are missing"),
+    }
+}
+
+/// Returns the source topics that an error of this kind has blocked.
+fn denied_topics(state: &CopyState, kind: FaultKind) -> Vec<String> {
+    let state = state.lock();
+    let denied = state.blocks.reported().filter(|block| block.fault.kind == kind);
+    denied.map(|block| block.topic.clone()).collect()
+}
+
+/// Returns the errors of `sources`, and of the target topics that are the keys of `source_of`, by
+/// source topic.
+fn missing_rights(
+    clients: &Clients,
+    sources: &[String],
+    source_of: &BTreeMap<String, String>,
+) -> Result<BTreeMap<String, Fault>, Fault> {
+    let sources: Vec<_> = sources.iter().map(String::as_str).collect();
+    let mut missing = clients.source.missing_copy_rights(&sources, REQUEST_TIMEOUT)?;
+
+    let targets: Vec<_> = source_of.keys().map(String::as_str).collect();
+    for (target, fault) in clients.target.missing_copy_rights(&targets, REQUEST_TIMEOUT)? {
+        missing.extend(source_of.get(&target).map(|source| (source.clone(), fault)));
+    }
+    Ok(missing)
+}
