@@ -118,7 +118,8 @@ pub(crate) fn build_postgres(
 
     pipeline.spawn_blocking(&meter, parts.target_monitor);
     parts.source_monitor.spawn(&pipeline, &Arbiter::current(), &link);
-    let (backfills, backfill_link) = (parts.backfills, link.clone());
+    let backfills = parts.backfills;
+    let backfill_link = link.clone();
     pipeline.spawn("backfills", source, async move || backfills.run(backfill_link).await);
     if let Some(interval) = parts.tick {
         let kill = kill.clone();
@@ -140,7 +141,9 @@ pub(crate) fn build_postgres(
         closed: pipeline.closed(),
     };
     pipeline.spawn("source", source, async move || stage.run(link).await);
-    (pipeline.finish, pipeline.close) = parts.finish.into_steps(finishing);
+    let (finish, close) = parts.finish.into_steps(finishing);
+    pipeline.finish = finish;
+    pipeline.close = close;
     pipeline
 }
 

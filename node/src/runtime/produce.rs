@@ -59,9 +59,10 @@ impl<W: RouteWriter> ProduceActor<W> {
         if let Some(timer) = self.idle.take() {
             context.cancel_future(timer);
         }
-        let Some(delivery) = self.delivery.as_mut().filter(|_| !self.kill.is_tripped()) else {
+        if self.kill.is_tripped() {
             return self.close(context, Ok(()));
-        };
+        }
+        let Some(delivery) = &mut self.delivery else { return };
 
         match work(delivery).and_then(|()| delivery.commit_if_due()) {
             Ok(Pause::ForBatch(limit)) => self.idle = Some(context.notify_later(Idle, limit)),

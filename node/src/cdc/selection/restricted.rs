@@ -25,7 +25,9 @@ impl Selection {
         let mut review = RestrictionReview::new(&self.rules, stored, &all, &listing.tables)?;
         // A managed publication lacks the tables that the task has not seen, so the stream cannot
         // show their former names.
-        if let Some(publication) = self.publications.first().filter(|_| self.is_managed()) {
+        if self.is_managed()
+            && let Some(publication) = self.publications.first()
+        {
             review = review.with_original_names(catalog::original_names(sql, publication).await?);
         }
         let reviewed = review.finish(&catalog::column_names(sql, &review.moved_tables()).await?);

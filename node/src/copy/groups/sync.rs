@@ -223,10 +223,10 @@ impl GroupSync {
         for group in groups {
             round.messages.extend(self.notice(group, maps).map(|text| (group.name.clone(), text)));
             // A group whose consumers have moved to the target needs no synchronization.
-            if let Some(fault) =
-                group.fault.clone().filter(|_| group.on_target != Membership::Active)
+            if group.on_target != Membership::Active
+                && let Some(fault) = &group.fault
             {
-                round.faults.insert(Some(group.name.clone()), fault);
+                round.faults.insert(Some(group.name.clone()), fault.clone());
             }
         }
         Ok(())
@@ -273,11 +273,15 @@ impl GroupSync {
         let inexact = copy_where(|offsets| {
             offsets.translation.is_some_and(|it| it.precision == Precision::Inexact)
         });
-        let in_use = group.fault.as_ref().filter(|_| group.on_target == Membership::Active);
-        in_use.and_then(error_text).or_else(|| {
-            let copy = inexact?;
-            Some(format!("cannot translate the offset of {kind} group {name} for topic {copy} exactly, so it may read records again"))
-        })
+        if group.on_target == Membership::Active
+            && let Some(in_use) = group.fault.as_ref().and_then(error_text)
+        {
+            return Some(in_use);
+        }
+        let copy = inexact?;
+        Some(format!(
+            "cannot translate the offset of {kind} group {name} for topic {copy} exactly, so it may read records again"
+        ))
     }
 
     /// Logs the messages of a round that the previous round did not have.
