@@ -1,9 +1,9 @@
 //! Node failure detection and lease timing, based on the leader's monotonic clock.
 //!
 //! By default a node is declared gone 1 s after its session closes (process exit), or after 3 s
-//! without a heartbeat (freeze or network partition). A leader that is new, was stalled or has
-//! regained its quorum gives every node 3 s to reconnect. A false positive causes a short
-//! interruption but no data loss, because the old owner is fenced in Kafka.
+//! without a heartbeat (freeze or network partition). A new leader gives every node 3 s to
+//! reconnect. A false positive causes a short interruption but no data loss, because the old owner
+//! is fenced in Kafka.
 
 use super::session::Session;
 use super::timing::Timing;
@@ -33,8 +33,7 @@ pub fn node_liveness(
         return if grace { NodeLiveness::Silent } else { NodeLiveness::Gone };
     };
     if let Some(closed_ms) = session.closed_ms {
-        let may_reconnect = grace && closed_ms <= grace_from_ms;
-        let gone = since(closed_ms) >= timing.gone_after_close_ms && !may_reconnect;
+        let gone = since(closed_ms) >= timing.gone_after_close_ms;
         return if gone { NodeLiveness::Gone } else { NodeLiveness::Silent };
     }
     let silence = since(session.last_heartbeat_ms);

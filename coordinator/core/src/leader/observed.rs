@@ -131,17 +131,19 @@ impl Observed {
         task.may_run() && !self.files.holds(task)
     }
 
-    /// Gives every node the time to reconnect, as a new leader does. Call this for each round
-    /// without a quorum, because nodes then close their sessions and cannot register again.
+    /// Gives the nodes without a session the time to reconnect, as a new leader does. Call this for
+    /// each round without a quorum, because nodes then close their sessions and cannot register
+    /// again.
     pub fn restart_grace_period(&mut self, now_ms: u64) {
         self.grace_from_ms = now_ms;
+        self.sessions.retain(|_, session| session.closed_ms.is_none());
     }
 
     /// Must be called before each reconciliation round. Restarts the grace period if the leader was
     /// stalled, and drops entries that the replicated state has made obsolete.
     pub fn tick(&mut self, state: &ClusterState, now_ms: u64) {
         if now_ms.saturating_sub(self.ticked_ms) > self.timing.frozen_tick_ms {
-            self.restart_grace_period(now_ms);
+            self.grace_from_ms = now_ms;
         }
         self.ticked_ms = now_ms;
 
