@@ -52,6 +52,26 @@ fn generated_column_that_the_task_never_sees_reveals_no_hidden_value() {
 }
 
 #[test]
+fn column_that_may_be_a_dropped_generated_one_is_repaired_under_its_new_name() {
+    let server = dedicated_postgres(V18, &[]);
+    let schema = format!("{TABLE}; ALTER TABLE t ADD gone int; ALTER TABLE t DROP gone");
+    let task = CdcTask::named("generated-doubt").server(&server).schema(&schema).with(DEBEZIUM);
+    let mut task = task.with(SNAPSHOTS).with("objects.0.columns.exclude: [note]").start();
+    task.insert(1..=1);
+    task.catch_up();
+
+    task.pause();
+    task.sql("ALTER TABLE t ADD draft text");
+    task.sql("UPDATE t SET draft = 'filled'");
+    task.sql("ALTER TABLE t RENAME draft TO title; INSERT INTO t VALUES (2)");
+    task.resume();
+    task.wait_for_log(&["may have been generated from a hidden one"]);
+    until("the repair delivers the value", || {
+        json_text(task.name()).contains(r#""title":"filled""#)
+    });
+}
+
+#[test]
 fn publication_of_an_earlier_release_gets_generated_columns() {
     let server = dedicated_postgres(V18, &[]);
     let mut task = CdcTask::named("generated-upgrade").server(&server).start();

@@ -287,7 +287,7 @@ impl Relations {
         }
         let Some(facts) = self.facts.remove(&message.oid) else { return Ok(false) };
         let table = facts.as_ref();
-        if table.is_none() && self.skips_dropped(message, &rule, &options.tables, catalog) {
+        if self.skips_unknown(message, &rule, table, &options.tables, catalog) {
             return Ok(true);
         }
 
@@ -349,29 +349,30 @@ impl Relations {
         Ok(true)
     }
 
-    /// Skips a table that has been dropped, if the task knows too little of it to rule out that it
-    /// has hidden rows or values. Returns whether it did.
-    fn skips_dropped(
+    /// Skips the changes of a table if later DDL has left too little evidence to rule out that they
+    /// have hidden rows or values. Returns whether it did. `table` is `None` if it has been
+    /// dropped.
+    fn skips_unknown(
         &mut self,
         message: &RelationMessage<'_>,
         rule: &TableRule,
+        table: Option<&TableFacts>,
         tables: &TaskTables,
         catalog: &Catalog,
     ) -> bool {
-        let entry = catalog.get(&message.oid);
-        if entry.is_none() && tables.may_exclude_dropped(&message.table_name()) {
+        if table.is_none()
+            && !catalog.contains_key(&message.oid)
+            && tables.may_exclude_dropped(&message.table_name())
+        {
             let reason = "changes are not replicated, because it has been dropped, and may have been a \
                           partition of an excluded table";
             self.skip(message, reason.to_owned(), false);
             return true;
         }
 
-        if entry.is_none_or(|entry| entry.definition.is_none())
-            && tables.omits_generated()
-            && prepare::hides_any_column(message, rule)
-        {
-            let reason = "changes were not replicated, because it has been dropped, and any of its \
-                          columns may have been generated from a hidden one";
+        if prepare::may_omit_ordinary_column(message, tables, rule, table, catalog) {
+            let reason = "changes were not replicated, because they have a column that no longer exists \
+                          under its name, and that may have been generated from a hidden one";
             self.skip(message, reason.to_owned(), true);
             return true;
         }

@@ -49,11 +49,34 @@ pub(in crate::stream::decode) fn without_generated<'a>(
     message
 }
 
-/// Whether `message` has a column that `rule` masks or leaves out.
-pub(in crate::stream::decode) fn hides_any_column(
+/// Whether [`without_generated`] may leave out a column that consumers need: one that has been
+/// renamed instead of dropped, or any column of a dropped table that the task has never read.
+pub(in crate::stream::decode) fn may_omit_ordinary_column(
     message: &RelationMessage<'_>,
+    tables: &TaskTables,
     rule: &TableRule,
+    table: Option<&TableFacts>,
+    catalog: &Catalog,
 ) -> bool {
+    if !tables.omits_generated() || !hides_any_column(message, rule) {
+        return false;
+    }
+    let definition = catalog.get(&message.oid).and_then(|entry| entry.definition.as_ref());
+    let Some(table) = table else { return definition.is_none() };
+
+    let unknown = unknown_columns(message, Some(table), definition);
+    let alignment = Alignment::new(message, table);
+    let mut ordinary = table.columns.iter().filter(|column| !column.generated);
+    !unknown.is_empty()
+        && ordinary.any(|column| match alignment.position(&column.name) {
+            Position::At(position) => unknown.contains(&message.columns[position].name),
+            Position::Ambiguous => true,
+            Position::Absent => false,
+        })
+}
+
+/// Whether `message` has a column that `rule` masks or leaves out.
+fn hides_any_column(message: &RelationMessage<'_>, rule: &TableRule) -> bool {
     message.columns.iter().any(|column| rule.hides(column.name))
 }
 
