@@ -65,6 +65,8 @@ pub struct Schedule {
     pub interval: Duration,
     /// Requests an immediate heartbeat. Ignored while heartbeats are failing.
     pub requested: Arc<Notify>,
+    /// Whether the last heartbeat before this schedule has failed.
+    pub is_failing: bool,
 }
 
 /// Writes one heartbeat message and returns its LSN.
@@ -163,7 +165,7 @@ pub async fn run(
     feedback: Feedback,
     on_result: impl Fn(Result<(), Fault>),
 ) {
-    let mut reporter = FailureReporter { on_result, failing: false };
+    let mut reporter = FailureReporter { on_result, failing: schedule.is_failing };
     match heartbeat {
         HeartbeatMethod::Message | HeartbeatMethod::Auto { .. } => {
             run_while_idle(source, schedule, &heartbeat, stream_lsn, &mut reporter).await

@@ -166,6 +166,11 @@ impl JobReporter {
         jobs.get_mut(self.job.cause).filter(|state| state.reporter == self.number).map(action)
     }
 
+    /// Whether the job's last round has failed, in this pipeline or an earlier one.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.with_state(|state| state.failure.is_some()) == Some(true)
+    }
+
     /// Begins a round, which becomes overdue unless it is ended.
     pub(crate) fn begin_round(&self) {
         self.with_state(|state| state.round_began = Some(Instant::now()));

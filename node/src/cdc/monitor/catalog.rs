@@ -81,6 +81,7 @@ impl CatalogMonitor {
         sql: &mut Sql,
         restrictions: Option<&ReviewedRestrictions>,
     ) {
+        self.reporter.begin_round();
         let result = self.compare(sql, restrictions).await;
         self.reporter.end_round(result.err());
     }

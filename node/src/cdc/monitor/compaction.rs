@@ -15,6 +15,7 @@ use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::Fault;
 use tidewire_shared::status::problem;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{DESCRIBE_TIMEOUT, SourceMonitor};
 use crate::cdc::backfill::MergerLink;
@@ -39,6 +40,8 @@ pub(super) struct PolicyMonitor {
     /// The topics that lose nothing by compaction.
     compactable: BTreeSet<String>,
     policies: BTreeMap<String, CleanupPolicy>,
+    /// Passes changed policies to the decode stage, which may be busy for a long time.
+    sending: Option<AbortOnDropHandle<()>>,
 }
 
 impl PolicyMonitor {
@@ -50,7 +53,14 @@ impl PolicyMonitor {
             .filter_map(|table| Some((table.name.clone(), objects.keys().get(&table.oid)?.clone())))
             .collect();
         let compactable = compactable_topics(task, objects.tables(), &keys);
-        Self { monitor: Arc::clone(monitor), link, tables, compactable, policies: BTreeMap::new() }
+        Self {
+            monitor: Arc::clone(monitor),
+            link,
+            tables,
+            compactable,
+            policies: BTreeMap::new(),
+            sending: None,
+        }
     }
 
     fn report_inherited_policies(&self) {
@@ -65,7 +75,13 @@ impl PolicyMonitor {
     }
 
     /// Tells the decode stage of each table whose topic has become compacted, or no longer is.
-    async fn send_changed_policies(&self) {
+    /// The next round repeats what is not sent now.
+    fn send_changed_policies(&mut self) {
+        if self.sending.as_ref().is_some_and(|sending| !sending.is_finished()) {
+            return;
+        }
+
+        let mut events = Vec::new();
         let state = self.link.view().tables;
         for table in self.tables.iter().filter(|table| !table.is_outbox) {
             let Some((policy, entry)) =
@@ -77,9 +93,16 @@ impl PolicyMonitor {
             let is_compacted = policy.value == "compact";
             if entry.is_topic_compacted != is_compacted {
                 let event = TableEvent::TopicDescribed { is_compacted };
-                self.link.send(ReaderEvent::Table(table.oid, event)).await;
+                events.push(ReaderEvent::Table(table.oid, event));
             }
         }
+
+        let link = self.link.clone();
+        self.sending = Some(AbortOnDropHandle::new(actix_rt::spawn(async move {
+            for event in events {
+                link.send(event).await;
+            }
+        })));
     }
 }
 
@@ -96,7 +119,7 @@ impl PeriodicPart for PolicyMonitor {
         self.policies.extend(cleanup_policies(target.clone(), topics.clone()).await?);
         self.report_inherited_policies();
         if compacts_topics(task) {
-            self.send_changed_policies().await;
+            self.send_changed_policies();
         }
         Ok(None)
     }

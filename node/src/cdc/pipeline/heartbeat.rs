@@ -24,8 +24,9 @@ pub(crate) struct HeartbeatWriter {
 impl HeartbeatWriter {
     /// Writes heartbeats until the pipeline ends, or until it is `finishing`.
     pub(super) async fn run(self, finishing: CancellationToken) -> Result<(), Fault> {
-        let Self { source, schedule, method, stream_lsn, feedback, context } = self;
+        let Self { source, mut schedule, method, stream_lsn, feedback, context } = self;
         let reporter = context.meter.jobs.register(&JOB);
+        schedule.is_failing = reporter.is_failing();
         let heartbeats = heartbeat::run(source, schedule, method, stream_lsn, feedback, |result| {
             reporter.end_round(result.err());
         });

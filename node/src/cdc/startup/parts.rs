@@ -437,7 +437,11 @@ impl PipelineBuilder<'_> {
 
         Some(HeartbeatWriter {
             source: stream.source.clone(),
-            schedule: Schedule { interval: config.interval.duration(), requested: Arc::default() },
+            schedule: Schedule {
+                interval: config.interval.duration(),
+                requested: Arc::default(),
+                is_failing: false,
+            },
             method,
             stream_lsn,
             feedback: stream.feedback.clone(),

@@ -166,16 +166,11 @@ impl GroupSync {
         }
 
         for group in groups {
-            if round.turn.contains(&group.name) || !offsets.is_current(&group) {
+            let has_failed = self.faults.contains_key(&Some(group.name.clone()));
+            if has_failed || round.turn.contains(&group.name) || !offsets.is_current(&group) {
                 round.changed.push(group);
-                continue;
-            }
-            if let Some(text) = self.logged.get(&group.name) {
-                round.messages.insert(group.name.clone(), text.clone());
-            }
-            let subject = Some(group.name);
-            if let Some(fault) = self.faults.get(&subject) {
-                round.faults.insert(subject, fault.clone());
+            } else if let Some(text) = self.logged.get(&group.name) {
+                round.messages.insert(group.name, text.clone());
             }
         }
 
