@@ -113,6 +113,22 @@ fn changes_flow_if_the_topic_is_not_read_in_time() {
 }
 
 #[test]
+fn delete_of_a_row_that_was_inserted_while_unlogged_breaks_the_changelog() {
+    let schema = format!("{TABLE}; {FULL}; CREATE PUBLICATION theirs FOR ALL TABLES");
+    let builder = loaded("once-unlogged", &schema);
+    let mut task = builder.with("source.publication: {mode: existing, name: theirs}").start();
+    wait_until_unwarned(&task);
+
+    task.pause();
+    task.sql("ALTER TABLE t SET UNLOGGED");
+    task.insert(21..=21);
+    task.sql("ALTER TABLE t SET LOGGED");
+    task.sql("DELETE FROM t WHERE id = 21");
+    task.resume();
+    wait_for_drift(&task, "t", "changelog_broken");
+}
+
+#[test]
 fn truncate_deletes_no_foreign_rows_while_the_other_tasks_are_unknown() {
     let cluster = TestCluster::with_flag("truncate_read=1s");
     let builder = loaded("reloaded-headless", TABLE).cluster(cluster);

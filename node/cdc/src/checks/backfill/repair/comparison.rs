@@ -104,13 +104,22 @@ impl<K> Differences<K> {
         };
 
         let Continuity { last_conflict_ms, last_orphan_ms } = self.continuity;
-        let orphan_ms = last_orphan_ms
-            .filter(|at_ms| self.may_have_lacked_rows(tables, table) && !may_be_compacted(*at_ms));
+        let is_compacted = tables.catalog.get(&table).is_some_and(|entry| entry.is_topic_compacted);
+        let has_all_records = !self.has_expired_records && (lag.is_some() || !is_compacted);
+        let may_have_lacked_rows = self.may_have_lacked_rows(tables, table, has_all_records);
+        let orphan_ms =
+            last_orphan_ms.filter(|at_ms| may_have_lacked_rows && !may_be_compacted(*at_ms));
         last_conflict_ms.max(orphan_ms)
     }
 
     /// Whether the stream may have delivered changes of rows that the topic never had.
-    fn may_have_lacked_rows(&self, tables: &TablePositions, table: TableOid) -> bool {
+    /// `has_all_records` is whether neither retention nor early compaction can have removed any.
+    fn may_have_lacked_rows(
+        &self,
+        tables: &TablePositions,
+        table: TableOid,
+        has_all_records: bool,
+    ) -> bool {
         let has_new_keys = self.extra > 0 && !tables.is_withheld(table);
         let replaces_snapshot = tables.changelog(table).is_some_and(|it| it.replaces_snapshot);
         tables.incomplete.contains(&table)
@@ -121,7 +130,9 @@ impl<K> Differences<K> {
                 | DriftCause::ChangesRejected
                 | DriftCause::ChangesSkipped
                 | DriftCause::RuleChanged => true,
-                DriftCause::Rewritten | DriftCause::ColumnChanged => has_new_keys,
+                // `SET LOGGED` rewrites a table, whose rows since `SET UNLOGGED` were not streamed.
+                DriftCause::Rewritten => has_new_keys || has_all_records,
+                DriftCause::ColumnChanged => has_new_keys,
                 _ => false,
             })
     }
