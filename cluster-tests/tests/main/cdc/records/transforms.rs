@@ -68,7 +68,7 @@ fn flattened_rows_are_verified() {
 fn outbox_events_reach_new_topics_once_across_a_node_kill() -> Result<()> {
     let schema = "CREATE TABLE t (id serial PRIMARY KEY, aggregatetype text, aggregateid text, payload jsonb)";
     let settings = "format: {type: debezium_json, keyEncoding: string, valueEncoding: string, heartbeats: {topic: outbox-beats, interval: 200ms}}
-        objects.0.topic: 'outbox-{route}'
+        objects.0.topic: 'by-route.{route}'
         objects.0.outbox: {}
         partition: by_record_key
         target.createTopics: {enabled: true, partitions: 1, replicationFactor: 1}";
@@ -90,14 +90,14 @@ fn outbox_events_reach_new_topics_once_across_a_node_kill() -> Result<()> {
     task.wait_settled(Some(&owner.name))?;
     task.catch_up();
 
-    assert_eq!(kafka().values("outbox-orders"), ["1", "2", "3", "1", "2", "3"]);
-    let payments = kafka().records("outbox-payments");
+    assert_eq!(kafka().values("by-route.orders"), ["1", "2", "3", "1", "2", "3"]);
+    let payments = kafka().records("by-route.payments");
     assert_eq!(Vec::from_iter(payments.iter().map(|it| it.header("id").unwrap())), ["7", "8", "9"]);
     assert_eq!(payments[0].key.as_deref(), Some(&b"1"[..]));
     until("a heartbeat is written", || !kafka().records("outbox-beats").is_empty());
     let verified = task.output("verify");
     assert!(verified.code != 0 && (verified.stdout + &verified.stderr).contains("outbox"));
-    assert_mentions(&task.run("tail"), &["outbox-payments"]);
+    assert_mentions(&task.run("tail"), &["by-route.payments"]);
     Ok(())
 }
 
