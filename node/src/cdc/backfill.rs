@@ -26,6 +26,7 @@ use tidewire_shared::documents::spec::{Limits, PostgresTask};
 use tidewire_shared::{Fault, Lsn, ShardReport, TableOid};
 use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
 use tokio::sync::{Notify, watch};
+use tokio_util::task::AbortOnDropHandle;
 
 use self::executor::Executor;
 use super::pipeline::DecodeInput;
@@ -69,6 +70,16 @@ pub(crate) struct MergerLink {
 impl MergerLink {
     pub(super) async fn send(&self, event: ReaderEvent) {
         forward(&self.events, DecodeInput::Snapshot(event)).await;
+    }
+
+    /// Sends `events` without waiting for the decode stage, which may be busy for a long time.
+    pub(super) fn send_in_background(&self, events: Vec<ReaderEvent>) -> AbortOnDropHandle<()> {
+        let link = self.clone();
+        AbortOnDropHandle::new(actix_rt::spawn(async move {
+            for event in events {
+                link.send(event).await;
+            }
+        }))
     }
 
     pub(super) fn view(&self) -> MergerView {

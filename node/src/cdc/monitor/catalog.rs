@@ -113,7 +113,8 @@ impl CatalogMonitor {
             self.add_truncations(&mut observation, &view);
             self.fence = observation.fence;
             is_waiting = !observation.is_empty();
-            self.sending = Some(self.send(ReaderEvent::Observed(Box::new(observation))));
+            let event = ReaderEvent::Observed(Box::new(observation));
+            self.sending = Some(self.link.send_in_background(vec![event]));
         }
         if is_waiting {
             flush_wal(
@@ -131,13 +132,9 @@ impl CatalogMonitor {
         if !changes.is_empty()
             && self.sending_restrictions.as_ref().is_none_or(AbortOnDropHandle::is_finished)
         {
-            self.sending_restrictions = Some(self.send(ReaderEvent::Restricted(changes.to_vec())));
+            let event = ReaderEvent::Restricted(changes.to_vec());
+            self.sending_restrictions = Some(self.link.send_in_background(vec![event]));
         }
-    }
-
-    fn send(&self, event: ReaderEvent) -> AbortOnDropHandle<()> {
-        let link = self.link.clone();
-        AbortOnDropHandle::new(actix_rt::spawn(async move { link.send(event).await }))
     }
 
     /// Adds the tables of newly truncated topics. A truncation counts as reported only once its

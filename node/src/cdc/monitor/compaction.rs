@@ -97,12 +97,7 @@ impl PolicyMonitor {
             }
         }
 
-        let link = self.link.clone();
-        self.sending = Some(AbortOnDropHandle::new(actix_rt::spawn(async move {
-            for event in events {
-                link.send(event).await;
-            }
-        })));
+        self.sending = Some(self.link.send_in_background(events));
     }
 }
 
