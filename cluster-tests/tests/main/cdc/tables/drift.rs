@@ -81,7 +81,7 @@ fn unstreamed_changes_leave_a_warning_until_they_are_repaired() {
     let task = CdcTask::named("drift")
         .schema(&format!("CREATE SCHEMA other; {}", String::from_iter(schema)));
     let task = task.with(DEBEZIUM).with(
-        "objects.0: {tables: ['public.*'], topic: 'drift-{table}'}
+        "objects.0: {tables: ['public.*'], topic: 'unstreamed.{table}'}
          target.createTopics: {enabled: true, partitions: 1, replicationFactor: 1}",
     );
     let mut task = task.start();
