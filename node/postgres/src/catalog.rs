@@ -12,7 +12,7 @@ use std::time::Duration;
 
 pub use charset::charset;
 use futures::future::try_join;
-pub use listing::{column_names, list, list_unlogged, list_with_unlogged, original_names};
+pub use listing::{column_names, list, list_unlogged, list_with_unlogged, unseen_names};
 pub use storage::{money_scale, storage, versions};
 use tidewire_cdc::checks::topic_settings::TableKeys;
 use tidewire_cdc::stream::decode::TableLookup;
@@ -108,7 +108,10 @@ fn columns_query(version_num: u32) -> String {
     format!(
         "SELECT attrelid, attname::text, atttypid, atttypmod, attnotnull, {generated}, {is_virtual}, \
            (SELECT pg_get_expr(d.adbin, 0) \
-            FROM pg_attrdef d WHERE d.adrelid = attrelid AND d.adnum = attnum AND NOT {generated}), attisdropped \
+            FROM pg_attrdef d WHERE d.adrelid = attrelid AND d.adnum = attnum AND NOT {generated}), attisdropped, \
+           CASE WHEN attisdropped AND age(xmin) BETWEEN 0 \
+             AND (SELECT max(age(catalog_xmin)) FROM pg_replication_slots) THEN xmin::text::oid END, \
+           attnum::int::oid \
          FROM pg_attribute WHERE attrelid = ANY ($1::oid[]) AND attnum > 0 ORDER BY attrelid, attnum"
     )
 }
@@ -250,6 +253,9 @@ async fn read(
         let Some(table) = tables.get_mut(&row.table_oid(0)?) else { continue };
         if row.value(8)? {
             table.dropped_columns.push(table.columns.len() + table.dropped_columns.len() + 1);
+            if let Some(dropped_by) = row.value::<Option<u32>>(9)? {
+                table.recent_drops.push((row.value(10)?, Xid(dropped_by)));
+            }
         } else {
             table.columns.push(column(&row, &types)?);
         }

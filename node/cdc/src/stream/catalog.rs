@@ -15,6 +15,7 @@ mod restriction_review;
 pub(crate) mod restrictions;
 mod rules;
 mod tracker;
+mod unseen_name;
 
 pub use layout::SchemaChange;
 pub use observation::{Observation, ObservedTable};
@@ -26,3 +27,4 @@ pub use restrictions::has_restrictions;
 pub use rules::compare_rule;
 pub(crate) use rules::has_other_effect;
 pub(crate) use tracker::{CatalogTracker, REPLACED};
+pub use unseen_name::{NameTraces, UnseenName};

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
+use tidewire_cdc::stream::catalog::{NameTraces, UnseenName};
 use tidewire_cdc::tables::objects::ListedTable;
-use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::Row;
 
@@ -57,24 +57,54 @@ pub async fn column_names(
     Ok(columns)
 }
 
-/// The former names of the tables that are newer than `publication`, as far as their primary keys
-/// show them: PostgreSQL calls the key `TABLE_pkey`, and keeps that name if the table is renamed.
+/// What the catalog shows of the former names of the tables that are newer than `publication`.
+///
+/// PostgreSQL calls a primary key `TABLE_pkey`, and keeps that name if the table is renamed. Other
+/// than that, only row versions tell of a former name. A table's row type is updated by a rename, a
+/// move or a new owner, of which the last two also update a dependency of the table.
 ///
 /// # Errors
 /// `SourceUnreachable` when the connection breaks.
-pub async fn original_names(
+pub async fn unseen_names(
     sql: &Sql,
     publication: &str,
-) -> Result<HashMap<TableOid, TableName>, Fault> {
+) -> Result<HashMap<TableOid, UnseenName>, Fault> {
     // A key's name of 60 bytes or more may have only the beginning of the table's name.
-    let statement = "SELECT c.oid, n.nspname::text, original FROM pg_constraint k \
-           JOIN pg_class c ON c.oid = k.conrelid JOIN pg_namespace n ON n.oid = c.relnamespace, \
-           substring(k.conname::text, '^(.+)_pkey[0-9]*$') AS original \
-         WHERE k.contype = 'p' AND original <> c.relname::text \
-           AND (octet_length(k.conname::text) < 60 OR strpos(c.relname::text, original) <> 1) \
+    let statement = "SELECT c.oid, n.nspname::text, c.relname::text, \
+           CASE WHEN octet_length(k.conname::text) < 60 OR strpos(c.relname::text, stem) <> 1 \
+             THEN stem END, \
+           (SELECT d.xmin = created.xmin FROM pg_depend d WHERE d.objid = k.oid \
+              AND d.classid = 'pg_constraint'::regclass LIMIT 1) IS TRUE, \
+           EXISTS (SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass \
+             AND d.objid = c.oid AND d.refclassid = 'pg_namespace'::regclass \
+             AND NOT d.xmin = created.xmin), \
+           NOT t.xmin = created.xmin AND NOT EXISTS (SELECT FROM pg_shdepend d \
+             WHERE d.dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) \
+               AND d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'o' \
+               AND d.xmin = t.xmin) \
+         FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+           JOIN pg_type t ON t.oid = c.reltype \
+           JOIN pg_depend created ON created.classid = 'pg_type'::regclass \
+             AND created.objid = t.oid AND created.deptype = 'i' \
+           LEFT JOIN pg_constraint k ON k.conrelid = c.oid AND k.contype = 'p', \
+           substring(k.conname::text, '^(.+)_pkey[0-9]*$') AS stem \
+         WHERE c.relkind IN ('r', 'p') \
            AND c.oid > (SELECT oid FROM pg_publication WHERE pubname = $1::text::name)";
-    let rows = sql.all(statement, &[&publication]).await?;
-    rows.iter().map(|row| Ok((row.table_oid(0)?, row.table_name(1)?))).collect()
+
+    let mut names = HashMap::new();
+    for row in sql.all(statement, &[&publication]).await? {
+        let traces = NameTraces {
+            name: row.table_name(1)?,
+            name_in_key: row.value(3)?,
+            is_key_original: row.value(4)?,
+            is_moved: row.value(5)?,
+            is_renamed: row.value(6)?,
+        };
+        if let Some(name) = traces.unseen_name() {
+            names.insert(row.table_oid(0)?, name);
+        }
+    }
+    Ok(names)
 }
 
 /// Lists the tables whose `relpersistence` is in the SQL list `persistence`.

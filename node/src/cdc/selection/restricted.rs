@@ -28,7 +28,7 @@ impl Selection {
         if self.is_managed()
             && let Some(publication) = self.publications.first()
         {
-            review = review.with_original_names(catalog::original_names(sql, publication).await?);
+            review = review.with_unseen_names(catalog::unseen_names(sql, publication).await?);
         }
         let reviewed = review.finish(&catalog::column_names(sql, &review.moved_tables()).await?);
 

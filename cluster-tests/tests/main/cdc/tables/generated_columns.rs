@@ -52,6 +52,28 @@ fn generated_column_that_the_task_never_sees_reveals_no_hidden_value() {
 }
 
 #[test]
+fn generated_column_whose_name_an_ordinary_one_has_taken_reveals_no_hidden_value() {
+    let server = dedicated_postgres(V18, &[]);
+    let task = CdcTask::named("generated-replaced").server(&server).with(DEBEZIUM);
+    let mut task = task.with(SNAPSHOTS).with("objects.0.columns.exclude: [note]").start();
+    task.insert(1..=1);
+    task.catch_up();
+
+    task.pause();
+    task.sql(ADD_COLUMN);
+    task.sql("INSERT INTO t VALUES (2, 'quiet')");
+    task.sql("ALTER TABLE t DROP loud, ADD loud text");
+    task.sql("INSERT INTO t VALUES (3, 'quiet', 'public')");
+    task.resume();
+    task.wait_for_log(&["may have been generated from a hidden one"]);
+    until("the repair delivers the skipped row", || {
+        let records = json_text(task.name());
+        records.contains(r#"{"id":2,"loud":null}"#) && records.contains(r#""loud":"public""#)
+    });
+    assert!(!json_text(task.name()).contains("QUIET"));
+}
+
+#[test]
 fn column_that_may_be_a_dropped_generated_one_is_repaired_under_its_new_name() {
     let server = dedicated_postgres(V18, &[]);
     let schema = format!("{TABLE}; ALTER TABLE t ADD gone int; ALTER TABLE t DROP gone");

@@ -107,6 +107,35 @@ fn table_that_is_created_and_renamed_during_a_pause_is_not_delivered() {
 }
 
 #[test]
+fn new_table_waits_if_it_was_renamed_or_moved_unseen_but_not_for_a_new_owner() {
+    let lines = "objects.0.exclude: [public.secrets, 'private.*']";
+    let mut task = start("unknown-names", "CREATE SCHEMA private", lines);
+    task.pause();
+    for statement in [
+        "CREATE TABLE secrets AS SELECT 'hidden' AS note",
+        "ALTER TABLE secrets RENAME TO renamed",
+        "CREATE TABLE private.moved (id int PRIMARY KEY)",
+        "ALTER TABLE private.moved SET SCHEMA public",
+        "CREATE TABLE draft (id int PRIMARY KEY)",
+        "ALTER TABLE draft RENAME TO harmless",
+        "CREATE TABLE handed_over (id int)",
+        "CREATE ROLE unknown_names_owner",
+        "ALTER TABLE handed_over OWNER TO unknown_names_owner",
+        "ALTER TABLE handed_over ADD PRIMARY KEY (id)",
+    ] {
+        task.sql(statement);
+    }
+    task.resume();
+    for name in ["renamed", "moved"] {
+        let table = wait_for_table(&task, name, |table| table["state"] == "waiting");
+        assert_mentions(&table.to_string(), &["before the task saw it"]);
+    }
+    for name in ["harmless", "handed_over"] {
+        wait_for_table(&task, name, |table| table["state"] == "streaming");
+    }
+}
+
+#[test]
 fn delivered_leaf_is_reported_until_it_has_the_filter_of_its_root() {
     let lines = "partitionedTables: leaves";
     let mut task = start("unfiltered-leaf", &format!("{EVENTS}; {PARTITION}"), lines);

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tidewire_shared::documents::spec::{MatchError, ObjectRule, TableName, try_filter};
 use tidewire_shared::{Fault, TableOid, TablePositions};
 
-use super::restrictions::{SelectedTable, is_narrowed, is_restricted};
+use super::UnseenName;
+use super::restrictions::{SelectedTable, is_narrowed, is_restricted, restricted_names};
 use crate::tables::objects::ListedTable;
 use crate::tables::table_state::RestrictionChange;
 
@@ -18,8 +19,8 @@ pub struct RestrictionReview<'a> {
     tables: BTreeMap<TableOid, &'a ListedTable>,
     /// The tables that would be delivered under their own names.
     selected: BTreeSet<TableOid>,
-    /// The names with which some tables were created, as far as the source shows them.
-    original_names: HashMap<TableOid, TableName>,
+    /// The names that some tables had before any listing saw them.
+    unseen_names: HashMap<TableOid, UnseenName>,
 }
 
 /// The result of a [`RestrictionReview`].
@@ -70,17 +71,19 @@ impl<'a> RestrictionReview<'a> {
 
         // DDL can come between the two listings. The task works with the names of the candidates.
         let tables = all.iter().chain(candidates).map(|table| (table.oid, table)).collect();
-        Ok(Self { rules, stored, tables, selected, original_names: HashMap::new() })
+        Ok(Self { rules, stored, tables, selected, unseen_names: HashMap::new() })
     }
 
-    /// Adds the names with which tables were created. They count as former names until a table has
-    /// joined the task, because it may have been renamed before any listing saw it.
+    /// Adds the names that tables had before any listing saw them. They count as former names until
+    /// a table has joined the task.
     #[must_use]
-    pub fn with_original_names(mut self, mut names: HashMap<TableOid, TableName>) -> Self {
-        names.retain(|oid, name| {
-            !self.stored.known.contains_key(oid) && is_restricted(self.rules, name)
+    pub fn with_unseen_names(mut self, mut names: HashMap<TableOid, UnseenName>) -> Self {
+        names.retain(|oid, name| match name {
+            _ if self.stored.known.contains_key(oid) => false,
+            UnseenName::Known(name) => is_restricted(self.rules, name),
+            UnseenName::Unknown => true,
         });
-        self.original_names = names;
+        self.unseen_names = names;
         self
     }
 
@@ -91,7 +94,9 @@ impl<'a> RestrictionReview<'a> {
         let tables = self.selected.iter().map(|oid| self.tables[oid]);
         tables
             .filter(|table| {
-                !self.former_names(table).is_empty() || !self.narrowed_ancestors(table).is_empty()
+                !self.former_names(table).is_empty()
+                    || !self.narrowed_ancestors(table).is_empty()
+                    || self.has_unknown_name(table)
             })
             .map(|table| table.oid)
             .collect()
@@ -147,7 +152,32 @@ impl<'a> RestrictionReview<'a> {
                 selected.check_name(self.rules, &root.name)?;
             }
         }
+        if self.has_unknown_name(table) {
+            selected.check_unknown_name(
+                self.rules,
+                self.stored,
+                self.possible_names().as_deref(),
+            )?;
+        }
         Ok(())
+    }
+
+    fn has_unknown_name(&self, table: &ListedTable) -> bool {
+        self.unseen_names.get(&table.oid) == Some(&UnseenName::Unknown)
+    }
+
+    /// Returns the restricted names that an unseen table may have had. A name is ruled out if it
+    /// still belongs to the table that the task has stored under it.
+    fn possible_names(&self) -> Option<Vec<TableName>> {
+        let mut names = restricted_names(self.rules)?;
+        names.retain(|name| {
+            !self.stored.restricted.iter().any(|(oid, stored)| {
+                stored.name == *name
+                    && !self.unseen_names.contains_key(oid)
+                    && self.tables.get(oid).is_some_and(|table| table.name == *name)
+            })
+        });
+        Some(names)
     }
 
     /// Returns the names of the tables above `table` whose entries filter or mask.
@@ -205,15 +235,18 @@ impl<'a> RestrictionReview<'a> {
         hierarchy(table).filter_map(|oid| Some(&self.tables.get(&oid)?.name)).collect()
     }
 
-    /// Returns the stored and original names of `table` and of the tables above it, except for
+    /// Returns the stored and unseen names of `table` and of the tables above it, except for
     /// those that still apply.
     fn former_names(&self, table: &ListedTable) -> Vec<&TableName> {
         let stored = hierarchy(table).filter_map(|oid| self.stored.restricted.get(&oid));
-        let original = hierarchy(table).filter_map(|oid| self.original_names.get(&oid));
+        let unseen = hierarchy(table).filter_map(|oid| match self.unseen_names.get(&oid)? {
+            UnseenName::Known(name) => Some(name),
+            UnseenName::Unknown => None,
+        });
         let present = self.present_names(table);
         stored
             .flat_map(|stored| &stored.restricted_as)
-            .chain(original)
+            .chain(unseen)
             .filter(|name| !present.contains(name))
             .collect()
     }

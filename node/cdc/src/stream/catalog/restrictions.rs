@@ -5,7 +5,8 @@
 //! edit of the document applies to the former names too.
 
 use tidewire_shared::documents::spec::{
-    ColumnChoice, Mask, MatchError, ObjectRule, TableName, quote_identifier, try_any, try_find,
+    ColumnChoice, Mask, MatchError, NamePattern, ObjectRule, TableName, TablePattern,
+    quote_identifier, try_any, try_find,
 };
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, TablePositions};
 
@@ -27,6 +28,30 @@ pub(crate) fn is_restricted(rules: &[ObjectRule], name: &TableName) -> bool {
 /// Whether the entry that selects this name filters or masks.
 pub(crate) fn is_narrowed(rules: &[ObjectRule], name: &TableName) -> bool {
     matches!(Restriction::of(rules, name), Ok(Some(Restriction::Narrowed(_))) | Err(_))
+}
+
+/// Returns the names that the document restricts, with one example for each pattern. Returns `None`
+/// if a pattern has no example.
+pub(super) fn restricted_names(rules: &[ObjectRule]) -> Option<Vec<TableName>> {
+    let mut names = Vec::new();
+    for rule in rules {
+        let mut patterns: Vec<_> = rule.exclude.iter().collect();
+        if narrows(rule) {
+            names.extend(rule.tables.iter().cloned());
+            patterns.extend(&rule.patterns);
+        }
+        for pattern in patterns {
+            names.push(example_of(pattern)?);
+        }
+    }
+    Some(names)
+}
+
+fn example_of(pattern: &TablePattern) -> Option<TableName> {
+    match &pattern.table {
+        NamePattern::Regex(regex) => TableName::displayed_as(&regex.example()?).next(),
+        table => Some(TableName { schema: pattern.schema.example()?, table: table.example()? }),
+    }
 }
 
 fn narrows(rule: &ObjectRule) -> bool {
@@ -82,6 +107,29 @@ impl SelectedTable<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Like [`Self::check`], for a table that may have had any of the `possible_names`, or any name
+    /// if that is `None`.
+    pub(crate) fn check_unknown_name(
+        &self,
+        rules: &[ObjectRule],
+        stored: &TablePositions,
+        possible_names: Option<&[TableName]>,
+    ) -> Result<(), Fault> {
+        let is_named = rules.iter().any(|rule| rule.tables.contains(self.name));
+        if is_named || possible_names.is_some_and(|names| self.check(rules, stored, names).is_ok())
+        {
+            return Ok(());
+        }
+        let name = self.name.quoted();
+        let message = "is not delivered, because it was renamed or moved before the task saw it, \
+                       and the document may restrict its former name";
+        let remedy =
+            Remedy::apply(format!("to deliver the table, list {name} by name in `tables`"))
+                .or(keep_out(&name));
+        let object = format!("table {}", self.name);
+        Err(Fault::new(FaultKind::SourceState, object, message).remedy(remedy))
     }
 
     /// Like [`Self::check`] for one name, but without an exception for a table that replaces
@@ -165,9 +213,7 @@ impl SelectedTable<'_> {
     /// name `other`.
     fn fault(&self, origin: &str, other: &TableName, widening: &Widening<'_>) -> Fault {
         let name = self.name.quoted();
-        let keep_out = format!(
-            "to keep the table out, add {name} to the `exclude` of the entry whose pattern matches it"
-        );
+        let keep_out = keep_out(&name);
         let deliver_rows = format!("to deliver all its rows, list {name} by name in `tables`");
         let (reason, remedy) = match widening {
             Widening::ExcludedRows => (
@@ -196,6 +242,12 @@ impl SelectedTable<'_> {
         let message = format!("{origin}, and {reason}");
         Fault::new(FaultKind::SourceState, format!("table {}", self.name), message).remedy(remedy)
     }
+}
+
+fn keep_out(table: &str) -> String {
+    format!(
+        "to keep the table out, add {table} to the `exclude` of the entry whose pattern matches it"
+    )
 }
 
 /// How much of a column's values an entry delivers. A greater variant reveals more.

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 pub(super) use columns::ColumnPolicy;
 pub use columns::encoding_state;
 pub(super) use exposure::{Exposure, check_types};
-pub(super) use generated::{may_omit_ordinary_column, without_generated};
+pub(super) use generated::{has_ambiguous_column, without_generated};
 pub(super) use keys::{KeyEvidence, Keys};
 use tidewire_shared::documents::spec::{MatchError, TableName, try_filter};
 pub use types::StreamType;

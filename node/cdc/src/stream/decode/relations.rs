@@ -287,7 +287,7 @@ impl Relations {
         }
         let Some(facts) = self.facts.remove(&message.oid) else { return Ok(false) };
         let table = facts.as_ref();
-        if self.skips_unknown(message, &rule, table, &options.tables, catalog) {
+        if self.skips_unknown(message, xid, &rule, table, &options.tables, catalog) {
             return Ok(true);
         }
 
@@ -355,6 +355,7 @@ impl Relations {
     fn skips_unknown(
         &mut self,
         message: &RelationMessage<'_>,
+        xid: Xid,
         rule: &TableRule,
         table: Option<&TableFacts>,
         tables: &TaskTables,
@@ -370,9 +371,9 @@ impl Relations {
             return true;
         }
 
-        if prepare::may_omit_ordinary_column(message, tables, rule, table, catalog) {
-            let reason = "changes were not replicated, because they have a column that no longer exists \
-                          under its name, and that may have been generated from a hidden one";
+        if prepare::has_ambiguous_column(message, xid, tables, rule, table, catalog) {
+            let reason = "changes were not replicated, because they have a column that may have been \
+                          dropped since, and that may have been generated from a hidden one";
             self.skip(message, reason.to_owned(), true);
             return true;
         }

@@ -50,6 +50,9 @@ pub struct TableFacts {
     pub unusable_key_schemas: Vec<String>,
     /// Attribute numbers of the dropped columns.
     pub dropped_columns: Vec<usize>,
+    /// The attribute numbers of the dropped columns that a slot may still have values of, each with
+    /// the transaction that dropped it.
+    pub recent_drops: Vec<(u32, Xid)>,
     /// Columns of the primary key if it is DEFERRABLE, else empty.
     pub deferrable_key: Vec<String>,
     /// The columns of the first unique index by name, even if it is partial or deferrable, or
@@ -88,6 +91,7 @@ impl Default for TableFacts {
             unordered_keys: Vec::new(),
             unusable_key_schemas: Vec::new(),
             dropped_columns: Vec::new(),
+            recent_drops: Vec::new(),
             deferrable_key: Vec::new(),
             first_unique_index: Vec::new(),
             lost_last_index: false,

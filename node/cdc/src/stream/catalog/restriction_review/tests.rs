@@ -38,7 +38,7 @@ struct Task {
     rules: Vec<ObjectRule>,
     state: TableStates,
     selects_leaves: bool,
-    original_names: HashMap<TableOid, TableName>,
+    unseen_names: HashMap<TableOid, UnseenName>,
     exposed: Vec<String>,
 }
 
@@ -48,7 +48,7 @@ impl Task {
             rules,
             state: TableStates::default(),
             selects_leaves: false,
-            original_names: HashMap::new(),
+            unseen_names: HashMap::new(),
             exposed: Vec::new(),
         }
     }
@@ -73,7 +73,7 @@ impl Task {
 
         let review = RestrictionReview::new(&self.rules, &self.state, &listed, &candidates)
             .unwrap()
-            .with_original_names(self.original_names.clone());
+            .with_unseen_names(self.unseen_names.clone());
         let moved = review.moved_tables().into_iter();
         let reviewed =
             review.finish(&moved.map(|oid| (oid, vec!["id".into(), "email".into()])).collect());
@@ -261,12 +261,30 @@ fn delivered_leaf_without_the_filter_of_its_root_continues_and_is_reported() {
 fn original_name_restricts_a_table_until_it_has_joined() {
     for rules in [excluding("secrets"), filtering("secrets")] {
         let mut task = Task::new(rules);
-        task.original_names = [1, 2].map(|oid| (TableOid(oid), name("secrets"))).into();
+        task.unseen_names =
+            [1, 2].map(|oid| (TableOid(oid), UnseenName::Known(name("secrets")))).into();
         task.join(2, "joined");
         assert_eq!(task.review(&[(1, "vault", &[]), (2, "joined", &[])]), ["vault"]);
 
         // The name is stored, so it outlasts the primary key that showed it.
-        task.original_names.clear();
+        task.unseen_names.clear();
         assert_eq!(task.review(&[(1, "vault", &[])]), ["vault"]);
     }
+}
+
+#[test]
+fn table_with_an_unknown_former_name_waits_if_that_can_have_been_restricted() {
+    for rules in [excluding("secrets"), excluding("secret*"), filtering("secrets")] {
+        let mut task = Task::new(rules);
+        task.unseen_names = [(TableOid(1), UnseenName::Unknown)].into();
+        assert_eq!(task.review(&[(1, "vault", &[]), (2, "orders", &[])]), ["vault"]);
+    }
+}
+
+#[test]
+fn unknown_former_name_is_not_one_that_another_table_has_kept() {
+    let mut task = Task::new(excluding("secrets"));
+    task.review(&[(1, "secrets", &[])]);
+    task.unseen_names = [(TableOid(2), UnseenName::Unknown)].into();
+    assert_eq!(task.review(&[(1, "secrets", &[]), (2, "orders", &[])]), NONE);
 }

@@ -1,8 +1,8 @@
 //! Leaves out the generated columns that a managed publication includes only to keep the
 //! application's updates working. Such a column can be computed from a hidden one.
 
-use tidewire_shared::Catalog;
 use tidewire_shared::positions::table_catalog::TableDefinition;
+use tidewire_shared::{Catalog, Xid};
 
 use super::alignment::{Alignment, Position};
 use crate::replication::publish::inserts_only;
@@ -49,10 +49,11 @@ pub(in crate::stream::decode) fn without_generated<'a>(
     message
 }
 
-/// Whether [`without_generated`] may leave out a column that consumers need: one that has been
-/// renamed instead of dropped, or any column of a dropped table that the task has never read.
-pub(in crate::stream::decode) fn may_omit_ordinary_column(
+/// Whether later DDL keeps [`without_generated`] from telling which columns of `message` were
+/// generated. `xid` is the transaction in which the server has sent the message.
+pub(in crate::stream::decode) fn has_ambiguous_column(
     message: &RelationMessage<'_>,
+    xid: Xid,
     tables: &TaskTables,
     rule: &TableRule,
     table: Option<&TableFacts>,
@@ -63,7 +64,16 @@ pub(in crate::stream::decode) fn may_omit_ordinary_column(
     }
     let definition = catalog.get(&message.oid).and_then(|entry| entry.definition.as_ref());
     let Some(table) = table else { return definition.is_none() };
+    may_have_renamed_column(message, table, definition)
+        || may_have_replaced_column(message, xid, table, definition)
+}
 
+/// Whether a column that counts as dropped may have been renamed instead.
+fn may_have_renamed_column(
+    message: &RelationMessage<'_>,
+    table: &TableFacts,
+    definition: Option<&TableDefinition>,
+) -> bool {
     let unknown = unknown_columns(message, Some(table), definition);
     let alignment = Alignment::new(message, table);
     let mut ordinary = table.columns.iter().filter(|column| !column.generated);
@@ -73,6 +83,31 @@ pub(in crate::stream::decode) fn may_omit_ordinary_column(
             Position::Ambiguous => true,
             Position::Absent => false,
         })
+}
+
+/// Whether a column of `message` may be a generated one that has been dropped since, and whose name
+/// a new ordinary column has taken.
+fn may_have_replaced_column(
+    message: &RelationMessage<'_>,
+    xid: Xid,
+    table: &TableFacts,
+    definition: Option<&TableDefinition>,
+) -> bool {
+    let defined = definition.map_or(&[][..], |definition| &definition.columns);
+    let first_suspect = table
+        .recent_drops
+        .iter()
+        .filter(|(_, dropped_by)| !dropped_by.precedes(xid))
+        .map(|(number, _)| *number)
+        .find(|number| {
+            !defined.iter().any(|column| column.number == *number && column.is_delivered)
+        });
+    let Some(dropped) = first_suspect else { return false };
+
+    table.numbered_columns().any(|(number, column)| {
+        let is_new = defined.iter().all(|defined| defined.number != number);
+        number > dropped && is_new && !column.generated && message.position(&column.name).is_some()
+    })
 }
 
 /// Whether `message` has a column that `rule` masks or leaves out.
