@@ -8,6 +8,7 @@ mod connector;
 mod earlier_position;
 mod edits;
 mod environment;
+mod exceptions;
 mod hosts;
 mod publication;
 mod records;
@@ -23,6 +24,7 @@ pub use child_tables::child_table_problem;
 pub use connector::needs_all_topics;
 pub use earlier_position::CdcSuccessor;
 pub use environment::MANAGED_SLOT_PREFIX;
+pub use exceptions::uncompared_table_problems;
 pub use publication::shifted_partition_problems;
 pub(crate) use source::limit_temp_files;
 pub use source::{

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_cdc::checks::assess::{ProblemKind, TableProblem};
 use tidewire_cdc::checks::precheck::{
     child_table_problem, shifted_partition_problems, synchronous_standby_problem,
+    uncompared_table_problems,
 };
 use tidewire_cdc::values::facts::ChildTable;
 use tidewire_postgres::{Sql, server};
@@ -52,6 +53,12 @@ impl SourceMonitor {
         meter.set_problems("child_tables", child_table_problem(&self.task.objects, children));
         meter.set_problems("synchronous_standby", synchronous_standby_problem(&standbys));
         meter.set_problems("column_positions", shifted_partition_problems(&shifted));
+
+        let durable = self.tables.durable();
+        let uncompared = self.objects.publications.observed().flat_map(|publication| {
+            uncompared_table_problems(publication, sql.version_num(), &durable.catalog)
+        });
+        meter.set_problems("uncompared_tables", uncompared);
         Ok(())
     }
 

@@ -216,7 +216,7 @@ impl Publications {
     }
 
     /// The publications that existed when they were last read.
-    pub(super) fn observed(&self) -> impl Iterator<Item = &PublicationFacts> {
+    pub(crate) fn observed(&self) -> impl Iterator<Item = &PublicationFacts> {
         self.list.iter().filter_map(|it| it.observed.as_ref())
     }
 

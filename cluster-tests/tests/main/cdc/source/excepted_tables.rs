@@ -96,3 +96,21 @@ fn scheduled_comparison_reports_the_rows_of_an_exception_that_the_task_never_saw
     let status = task.wait_for(|status| status["problems"][0]["cause"] == "unexplained");
     assert_mentions(&status["problems"].to_string(), &["1 missing row"]);
 }
+
+#[test]
+fn table_that_scheduled_comparisons_cannot_judge_is_a_problem() {
+    let server = dedicated_postgres("19.0.0", &[]);
+    // Without a snapshot, a missing row proves nothing.
+    let lines = format!(
+        "{DEBEZIUM}
+         target.createTopics: {{enabled: true, partitions: 1}}
+         snapshot: {{mode: never, verifyInterval: 1s}}"
+    );
+    let mut task = create("excepted-uncompared", &server, &lines);
+    task.sql("INSERT INTO t VALUES (100)");
+    task.launch("");
+    task.insert(1..=1);
+    task.wait_for(|status| {
+        items(&status["problems"]).any(|problem| problem["cause"] == "uncompared_tables")
+    });
+}

@@ -1,0 +1,41 @@
+//! Reports the tables for which nothing would reveal a temporary `EXCEPT` in the publication.
+//!
+//! PostgreSQL keeps no trace of an exception that has been removed, so only a comparison finds the
+//! changes that it kept back.
+
+use tidewire_shared::status::problem;
+use tidewire_shared::{Catalog, Fault, FaultKind, Problem, ProblemKind, Remedy};
+
+use crate::values::facts::PublicationFacts;
+
+/// The first version with `FOR ALL TABLES EXCEPT`.
+const EXCEPT_VERSION: u32 = 190_000;
+
+/// Returns a problem for the tables of `catalog` whose scheduled comparisons reach no verdict, if
+/// `publication` can have exceptions.
+#[must_use]
+pub fn uncompared_table_problems(
+    publication: &PublicationFacts,
+    version_num: u32,
+    catalog: &Catalog,
+) -> Vec<Problem> {
+    if version_num < EXCEPT_VERSION || !publication.all_tables {
+        return Vec::new();
+    }
+    let faults = catalog.values().filter_map(|entry| {
+        // An attempt that has failed or was interrupted is repeated soon.
+        let comparison =
+            entry.comparison.as_ref().filter(|state| state.unfinished_attempts == 0)?;
+        let obstacle = comparison.obstacle.as_ref()?;
+        let table = &entry.definition.as_ref()?.name;
+        let message = format!(
+            "is not compared with its topic, so a temporary EXCEPT in publication {} could lose \
+             its changes unnoticed: {obstacle}",
+            publication.name
+        );
+        let remedy = Remedy::from("use a publication that lists its tables or schemas");
+        let fault = Fault::new(FaultKind::SourceState, format!("table {table}"), message);
+        Some((table.clone(), fault.remedy(remedy)))
+    });
+    problem::of_tables(ProblemKind::Warning, faults)
+}
