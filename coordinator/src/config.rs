@@ -101,7 +101,8 @@ pub struct TimingConfig {
     pub propose_timeout: Period,
     /// How often nodes send heartbeats.
     pub heartbeat: Period,
-    /// Time after its session closes until a node is considered gone.
+    /// Time after its session closes until a node is considered gone. A quarter of it applies if a
+    /// connection without a proxy breaks, as when the node is killed.
     pub gone_after_close: Period,
     /// Time after its last heartbeat until a node is considered gone.
     pub gone_after_silence: Period,

@@ -95,6 +95,7 @@ impl Agent {
         let mut errors = LoggedErrors::default();
         while !ended.is_cancelled() {
             let endpoint = self.endpoint(&mut next);
+            let next_attempt = tokio::time::sleep(RETRY_INTERVAL);
             let session = tokio::select! {
                 outcome = control_stream::session(&mut self, &endpoint) => outcome,
                 () = ended.cancelled() => break,
@@ -118,7 +119,7 @@ impl Agent {
                             "the connection to the coordinator failed; retrying"
                         );
                     }
-                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    next_attempt.await;
                 }
             }
         }
@@ -136,8 +137,8 @@ impl Agent {
     }
 }
 
-/// Delay between attempts to find the leader. It is a small fraction of the time after which shards
-/// are reassigned.
+/// The least time between the starts of two attempts to find the leader. A node that loses its
+/// session therefore tries again at once.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a persistent connection error is logged.
 const REPEAT_LOG_INTERVAL: Duration = Duration::from_secs(30);

@@ -1,5 +1,6 @@
 //! Tracks the current Raft leader and the gRPC channel to it.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,11 +44,18 @@ impl Leader {
 
     /// Opens a channel to any coordinator.
     pub(crate) async fn connect(&self, endpoint: &str) -> Result<Channel, String> {
+        Ok(self.connect_with_local_address(endpoint).await?.0)
+    }
+
+    /// Like [`Self::connect`], but also returns the node's end of the connection.
+    pub(crate) async fn connect_with_local_address(
+        &self,
+        endpoint: &str,
+    ) -> Result<(Channel, Option<SocketAddr>), String> {
+        let connection = self.dialer.connect_with_local_address(endpoint);
         // A slow DNS lookup continues in the background, while the node tries the other
         // coordinators.
-        match tokio::time::timeout(CONNECT_TIMEOUT + LOOKUP_TIMEOUT, self.dialer.connect(endpoint))
-            .await
-        {
+        match tokio::time::timeout(CONNECT_TIMEOUT + LOOKUP_TIMEOUT, connection).await {
             Ok(connected) => connected.map_err(|it| format!("{}; {}", it.message, it.remedy)),
             Err(_) => {
                 Err(dns_problem(endpoint).unwrap_or_else(|| "cannot connect: timed out".to_owned()))

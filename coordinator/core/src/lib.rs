@@ -28,7 +28,7 @@ pub use leader::node_state::{NodeState, admit, node_state};
 pub use leader::observed::Observed;
 pub use leader::phase::phase_of;
 pub use leader::reconcile::reconcile;
-pub use leader::session::{Location, Session, ShardObservation, ShardPhase};
+pub use leader::session::{CloseCause, Location, Session, ShardObservation, ShardPhase};
 pub use leader::task_health::ObjectFault;
 pub use leader::timing::{Now, Timing};
 pub use state::alert::{AlertTransition, Alerts, Message, MessageKind, PushStatus};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use tidewire_coordinator_core::state::activity::Reading;
 use tidewire_coordinator_core::{
-    ClusterState, Command, CommandKind, DrainCause, Location, NodeRegistration, Rejection,
-    ShardObservation, admit, may_renew,
+    CloseCause, ClusterState, Command, CommandKind, DrainCause, Location, NodeRegistration,
+    Rejection, ShardObservation, admit, may_renew,
 };
 use tidewire_proto::convert::{ConvertError, optional, parsed};
 use tidewire_proto::node::v1::to_node::Message;
@@ -115,13 +115,13 @@ impl Leader {
     }
 
     /// Records that a session has closed. Does not affect a newer session of the same node.
-    pub(crate) fn close_session(&self, key: &SessionKey) {
+    pub(crate) fn close_session(&self, key: &SessionKey, cause: CloseCause) {
         let mut term = self.lock();
         let Some(term) = term.as_mut() else { return };
         if term.sessions.get(&key.node).is_some_and(|outbox| outbox.serial == key.serial) {
             term.sessions.remove(&key.node);
-            term.observed.session_closed(&key.node, key.instance, clock::mono_ms());
-            tracing::info!(node = %key.node, "session closed");
+            term.observed.session_closed(&key.node, key.instance, cause, clock::mono_ms());
+            tracing::info!(node = %key.node, ?cause, "session closed");
             self.wake();
         }
     }

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use tidewire_coordinator_core::leader::alert::AlertEvaluator;
 use tidewire_coordinator_core::leader::routes::RoundId;
 use tidewire_coordinator_core::state::activity::Activity;
-use tidewire_coordinator_core::{ClusterState, NodeLiveness, Observed, Task, Timing, WorkKind};
+use tidewire_coordinator_core::{
+    CloseCause, ClusterState, NodeLiveness, Observed, Task, Timing, WorkKind,
+};
 use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::{ToNode, WorkOrder};
 use tidewire_proto::task::v1::ShardReport;
@@ -117,7 +119,7 @@ impl Term {
             let is_known = state.node(node).is_some();
             if !is_known {
                 tracing::info!(%node, "node was removed and must register again");
-                observed.session_closed(node, outbox.instance, now_ms);
+                observed.session_closed(node, outbox.instance, CloseCause::Other, now_ms);
             }
             is_known
         });

@@ -2,6 +2,7 @@
 //! assignments.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidewire_proto::cluster_id::request_for;
@@ -38,7 +39,7 @@ const DEFAULT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Registers with a coordinator and runs the session until it ends or fails.
 pub(crate) async fn session(agent: &mut Agent, endpoint: &str) -> Result<SessionEnd, String> {
-    let channel = agent.leader.connect(endpoint).await?;
+    let (channel, local_address) = agent.leader.connect_with_local_address(endpoint).await?;
     let known = agent.cluster.borrow().clone();
     let expected_cluster = match known {
         Some(cluster) => Some(cluster),
@@ -47,7 +48,7 @@ pub(crate) async fn session(agent: &mut Agent, endpoint: &str) -> Result<Session
 
     let (out, outgoing) = mpsc::channel(OUTGOING_CAPACITY);
     let sent = VecDeque::from([(0, mono_ms())]);
-    send(&out, pb::from_node::Message::Register(registration(agent))).await?;
+    send(&out, pb::from_node::Message::Register(registration(agent, local_address))).await?;
     let mut request = request_for(expected_cluster.as_ref(), ReceiverStream::new(outgoing));
     request.metadata_mut().insert(version::METADATA_KEY, version::NEWEST.into());
     let opened = node_client(channel.clone()).session(request).await;
@@ -69,7 +70,7 @@ pub(crate) async fn session(agent: &mut Agent, endpoint: &str) -> Result<Session
     Box::pin(session.run(inbound, endpoint, channel)).await
 }
 
-fn registration(agent: &Agent) -> pb::Register {
+fn registration(agent: &Agent, local_address: Option<SocketAddr>) -> pb::Register {
     pb::Register {
         name: agent.config.name.to_string(),
         instance: agent.instance,
@@ -79,6 +80,7 @@ fn registration(agent: &Agent) -> pb::Register {
         pid: std::process::id(),
         rack: agent.config.rack.clone().unwrap_or_default(),
         ip_addresses: crate::addresses::local(),
+        local_address: local_address.map(|address| address.to_string()).unwrap_or_default(),
     }
 }
 

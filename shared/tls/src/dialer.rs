@@ -6,8 +6,9 @@
 use std::error::Error;
 use std::future::ready;
 use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use http::Uri;
@@ -153,15 +154,33 @@ impl Dialer {
     /// # Errors
     /// If `address` is invalid, the coordinator is unreachable or the handshake fails.
     pub async fn connect(&self, address: &str) -> Result<Channel, Fault> {
+        Ok(self.connect_with_local_address(address).await?.0)
+    }
+
+    /// Like [`Self::connect`], but also returns the local address of the channel's first connection.
+    ///
+    /// # Errors
+    /// See [`Self::connect`].
+    pub async fn connect_with_local_address(
+        &self,
+        address: &str,
+    ) -> Result<(Channel, Option<SocketAddr>), Fault> {
         let (endpoint, connector) = self.endpoint(address)?;
-        endpoint.connect_with_connector(connector).await.map_err(|error| {
+        let first_address = Arc::new(OnceLock::new());
+        let recorded = Arc::clone(&first_address);
+        let connector = connector.map_response(move |stream: Stream| {
+            recorded.get_or_init(|| local_address(&stream));
+            stream
+        });
+        let channel = endpoint.connect_with_connector(connector).await.map_err(|error| {
             let cause = causes(&error).last().unwrap_or(&error);
             cause.downcast_ref().cloned().unwrap_or_else(|| {
                 let message = format!("cannot connect: {cause}");
                 Fault::new(FaultKind::Coordination, format!("coordinator {address}"), message)
                     .remedy("check the address, and that the coordinator is running")
             })
-        })
+        })?;
+        Ok((channel, first_address.get().copied().flatten()))
     }
 
     fn endpoint(&self, address: &str) -> Result<(Endpoint, Connector), Fault> {
@@ -217,6 +236,13 @@ async fn connect(uri: Uri, tls: Option<ClientTls>, timeout: Duration) -> Result<
     };
     let timed_out = |_| io::Error::from(ErrorKind::TimedOut);
     tokio::time::timeout(timeout, handshakes).await.map_err(timed_out)?
+}
+
+fn local_address(stream: &Stream) -> Option<SocketAddr> {
+    match stream.inner() {
+        Either::Left(tcp) => tcp.local_addr().ok(),
+        Either::Right(tls) => tls.get_ref().0.local_addr().ok(),
+    }
 }
 
 fn host_of(uri: &Uri) -> &str {

@@ -1,9 +1,9 @@
 //! Node failure detection and lease timing, based on the leader's monotonic clock.
 //!
-//! By default a node is declared gone 1 s after its session closes (process exit), or after 3 s
-//! without a heartbeat (freeze or network partition). A new leader gives every node 3 s to
-//! reconnect. A false positive causes a short interruption but no data loss, because the old owner
-//! is fenced in Kafka.
+//! By default a node is declared gone 250 ms after its process has exited, 1 s after its session
+//! closes for another reason, or after 3 s without a heartbeat (freeze or network partition). A new
+//! leader gives every node 3 s to reconnect. A false positive causes a short interruption but no
+//! data loss, because the old owner is fenced in Kafka.
 
 use super::session::Session;
 use super::timing::Timing;
@@ -33,7 +33,13 @@ pub fn node_liveness(
         return if grace { NodeLiveness::Silent } else { NodeLiveness::Gone };
     };
     if let Some(closed_ms) = session.closed_ms {
-        let gone = since(closed_ms) >= timing.gone_after_close_ms;
+        // A live node closes its connection too if the leader has not been answering.
+        let wait_ms = if session.has_exited && !grace {
+            timing.gone_after_exit_ms()
+        } else {
+            timing.gone_after_close_ms
+        };
+        let gone = since(closed_ms) >= wait_ms;
         return if gone { NodeLiveness::Gone } else { NodeLiveness::Silent };
     }
     let silence = since(session.last_heartbeat_ms);
@@ -88,6 +94,7 @@ mod tests {
             opened_ms: 0,
             flapping_since_ms: 0,
             closed_ms,
+            has_exited: false,
             last_heartbeat_ms,
             shards: None,
         }
@@ -102,6 +109,16 @@ mod tests {
         let closed = session(10_000, Some(10_000));
         assert_eq!(liveness_at(Some(&closed), 10_999), NodeLiveness::Silent);
         assert_eq!(liveness_at(Some(&closed), 11_000), NodeLiveness::Gone);
+    }
+
+    #[test]
+    fn exited_process_is_gone_sooner_unless_the_leader_is_new_or_has_stalled() {
+        let exited = Session { has_exited: true, ..session(10_000, Some(10_000)) };
+        assert_eq!(liveness_at(Some(&exited), 10_249), NodeLiveness::Silent);
+        assert_eq!(liveness_at(Some(&exited), 10_250), NodeLiveness::Gone);
+
+        let after_stall = node_liveness(Some(&exited), 10_000, &Timing::default(), 10_999);
+        assert_eq!(after_stall, NodeLiveness::Silent);
     }
 
     #[test]

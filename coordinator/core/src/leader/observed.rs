@@ -23,7 +23,7 @@ use super::liveness::{NodeLiveness, lease_expired, node_liveness};
 use super::node_clock::NodeClock;
 use super::problems::ProblemHistory;
 use super::routes::{ProbeResult, RoundId, Routes};
-use super::session::{Location, Session, ShardObservation, ShardPhase};
+use super::session::{CloseCause, Location, Session, ShardObservation, ShardPhase};
 use super::timing::{STABLE_INTERVAL_MS, Timing};
 use crate::state::cluster::ClusterState;
 use crate::state::command::{Command, CommandKind};
@@ -214,6 +214,7 @@ impl Observed {
             opened_ms: now_ms,
             flapping_since_ms,
             closed_ms: None,
+            has_exited: false,
             last_heartbeat_ms: now_ms,
             shards: None,
         };
@@ -238,9 +239,18 @@ impl Observed {
     }
 
     /// Records that the session of this process has ended.
-    pub fn session_closed(&mut self, node: &NodeName, instance: u64, now_ms: u64) {
-        if let Some(session) = self.session_of(node, instance) {
-            session.closed_ms.get_or_insert(now_ms);
+    pub fn session_closed(
+        &mut self,
+        node: &NodeName,
+        instance: u64,
+        cause: CloseCause,
+        now_ms: u64,
+    ) {
+        if let Some(session) = self.session_of(node, instance)
+            && session.closed_ms.is_none()
+        {
+            session.closed_ms = Some(now_ms);
+            session.has_exited = cause == CloseCause::DirectConnectionLost;
         }
     }
 

@@ -36,10 +36,21 @@ pub struct Session {
     pub flapping_since_ms: u64,
     /// When the session closed.
     pub closed_ms: Option<u64>,
+    /// Whether the way in which it closed shows that the node's process has exited.
+    pub has_exited: bool,
     /// When the last heartbeat arrived, or when the session opened if none has.
     pub last_heartbeat_ms: u64,
     /// The shard reports in the latest heartbeat. `None` before the first heartbeat.
     pub shards: Option<BTreeMap<ShardId, ShardObservation>>,
+}
+
+/// Why a session has closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CloseCause {
+    /// Its connection broke, and led to the node's own socket rather than to a proxy.
+    DirectConnectionLost,
+    /// One side ended the session, or a proxy may have.
+    Other,
 }
 
 /// A node's latest report about a shard.

@@ -53,6 +53,14 @@ pub struct Timing {
     pub alert_clear_ms: u64,
 }
 
+impl Timing {
+    /// Returns how long after the exit of its process a node is gone. The wait lets a live node
+    /// reconnect if a firewall has reset its connection.
+    pub(crate) fn gone_after_exit_ms(&self) -> u64 {
+        self.gone_after_close_ms / 4
+    }
+}
+
 impl Default for Timing {
     fn default() -> Self {
         Self {

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use tidewire_coordinator_core::leader::routes::{ProbeResult, RoundId};
 use tidewire_coordinator_core::{
-    Action, ClusterState, Command, CommandKind, Directive, DrainCause, NodeRegistration, Now,
-    Observed, PositionHint, Shard, ShardObservation, ShardPhase, TaskAction, Timing, WorkKind,
-    admit, apply, check, check_step, reconcile,
+    Action, CloseCause, ClusterState, Command, CommandKind, Directive, DrainCause,
+    NodeRegistration, Now, Observed, PositionHint, Shard, ShardObservation, ShardPhase, TaskAction,
+    Timing, WorkKind, admit, apply, check, check_step, reconcile,
 };
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::precheck::PrecheckReport;
@@ -225,7 +225,12 @@ impl Cluster {
         if let Some(process) = self.processes.get_mut(name) {
             process.connected = false;
             process.inbox.clear();
-            self.observed.session_closed(name, process.instance, self.now.mono_ms);
+            self.observed.session_closed(
+                name,
+                process.instance,
+                CloseCause::Other,
+                self.now.mono_ms,
+            );
         }
     }
 

@@ -1,10 +1,11 @@
 //! `NodeService`: node control streams, work streams and shard ownership checks.
 
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::time::Duration;
 
 use tidewire_coordinator_core::{
-    Command, CommandKind, Location, NodeRegistration, Outcome, RejectionCode,
+    CloseCause, Command, CommandKind, Location, NodeRegistration, Outcome, RejectionCode,
 };
 use tidewire_proto::convert::{ConvertError, parsed};
 use tidewire_proto::node::v1::from_node::Message;
@@ -15,6 +16,7 @@ use tidewire_proto::node::v1::{
 };
 use tidewire_proto::transport::effective_code;
 use tidewire_shared::{Epoch, NodeName, ShardId};
+use tidewire_tls::ConnectionInfo;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -49,25 +51,30 @@ impl NodeService for Service {
 
         let supported = supported_version(request.metadata());
         let caller = Caller::of(&request);
+        let remote = request.extensions().get::<ConnectionInfo>().map(|info| info.remote);
         let mut messages = request.into_inner();
-        let (location, register) = match first_message(&mut messages).await?.message {
-            Some(Message::Register(register)) => {
-                let rack = Some(register.rack.clone()).filter(|it| !it.is_empty());
-                let ip_addresses = register.ip_addresses.clone();
-                (Location { rack, ip_addresses }, registration(register)?)
-            }
-            Some(_) | None => {
-                return Err(ConvertError::new("register", "must be the first message").into());
-            }
+        let Some(Message::Register(register)) = first_message(&mut messages).await?.message else {
+            return Err(ConvertError::new("register", "must be the first message").into());
         };
+        let is_direct =
+            remote.is_some_and(|remote| is_same_socket(&register.local_address, remote));
+        let location = Location {
+            rack: Some(register.rack.clone()).filter(|rack| !rack.is_empty()),
+            ip_addresses: register.ip_addresses.clone(),
+        };
+        let register = registration(register)?;
         caller.check_node(&register.name)?;
         let opened = leader.open_session(register, supported, location).await;
         let (key, inbox) = opened.map_err(|error| open_failed(&leader, error))?;
         tokio::spawn(async move {
+            let mut cause = CloseCause::Other;
             if let Err(status) = listen(&leader, &key, messages).await {
                 tracing::warn!(node = %key.node(), %status, "node session failed");
+                if is_direct && effective_code(&status) == Code::Unknown {
+                    cause = CloseCause::DirectConnectionLost;
+                }
             }
-            leader.close_session(&key);
+            leader.close_session(&key, cause);
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(inbox))))
     }
@@ -283,4 +290,12 @@ impl OwnershipQuery {
             Err(ProposeError::Unknown) => Err(error::unknown_outcome(object)),
         }
     }
+}
+
+/// Whether the address that a node reports for its end of a connection is the one that the
+/// coordinator sees. A listener on `[::]` sees an IPv4 address as a mapped one.
+fn is_same_socket(reported: &str, seen: SocketAddr) -> bool {
+    reported.parse().is_ok_and(|reported: SocketAddr| {
+        reported.port() == seen.port() && reported.ip().to_canonical() == seen.ip().to_canonical()
+    })
 }
