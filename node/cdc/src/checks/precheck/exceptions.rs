@@ -23,10 +23,7 @@ pub fn uncompared_table_problems(
         return Vec::new();
     }
     let faults = catalog.values().filter_map(|entry| {
-        // An attempt that has failed or was interrupted is repeated soon.
-        let comparison =
-            entry.comparison.as_ref().filter(|state| state.unfinished_attempts == 0)?;
-        let obstacle = comparison.obstacle.as_ref()?;
+        let obstacle = entry.comparison.as_ref()?.obstacle.as_ref()?;
         let table = &entry.definition.as_ref()?.name;
         let message = format!(
             "is not compared with its topic, so a temporary EXCEPT in publication {} could lose \
