@@ -5,6 +5,7 @@
 //! * [`batch`]: the arena that holds row changes.
 //! * [`transform`]: masks and outbox routing.
 //! * [`snapshot`]: delivery of existing rows within the stream.
+//! * [`tracker`]: the owner of the tables' states while the stream runs.
 //! * [`decode`]: conversion of the stream to relations and changes.
 //! * [`encode`]: record formats with their readers, keys and partitioning.
 //! * [`consumer`]: the definitions with which other systems read those records.
@@ -16,4 +17,5 @@ pub mod decode;
 pub mod encode;
 pub mod recovery;
 pub mod snapshot;
+pub mod tracker;
 pub mod transform;

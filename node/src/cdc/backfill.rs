@@ -16,7 +16,7 @@ pub(crate) use status::TableStatus;
 use tidewire_cdc::checks::backfill::{self, ComparisonRequest, IDLE_INTERVAL, withholding_events};
 use tidewire_cdc::replication::holder::Owner;
 use tidewire_cdc::stream::decode::{Charset, encoding_state};
-use tidewire_cdc::stream::snapshot::{MergerView, ReaderEvent};
+use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::tables::changelog::repairs_truncates;
 use tidewire_cdc::tables::table_rules::TableRule;
 use tidewire_delivery::startup::TopicPin;
@@ -62,18 +62,18 @@ pub(crate) struct Backfills {
 
 /// The connection to the decode stage.
 #[derive(Clone)]
-pub(crate) struct MergerLink {
+pub(crate) struct TrackerLink {
     pub(crate) events: Recipient<Batch<DecodeInput>>,
-    pub(crate) view: watch::Receiver<MergerView>,
+    pub(crate) view: watch::Receiver<TrackerView>,
 }
 
-impl MergerLink {
-    pub(super) async fn send(&self, event: ReaderEvent) {
-        forward(&self.events, DecodeInput::Snapshot(event)).await;
+impl TrackerLink {
+    pub(super) async fn send(&self, event: TrackerMessage) {
+        forward(&self.events, DecodeInput::Tracker(event)).await;
     }
 
     /// Sends `events` without waiting for the decode stage, which may be busy for a long time.
-    pub(super) fn send_in_background(&self, events: Vec<ReaderEvent>) -> AbortOnDropHandle<()> {
+    pub(super) fn send_in_background(&self, events: Vec<TrackerMessage>) -> AbortOnDropHandle<()> {
         let link = self.clone();
         AbortOnDropHandle::new(actix_rt::spawn(async move {
             for event in events {
@@ -82,7 +82,7 @@ impl MergerLink {
         }))
     }
 
-    pub(super) fn view(&self) -> MergerView {
+    pub(super) fn view(&self) -> TrackerView {
         self.view.borrow().clone()
     }
 
@@ -96,7 +96,7 @@ impl MergerLink {
 
 impl Backfills {
     /// Runs the task's snapshots, repairs and scheduled comparisons until the pipeline stops.
-    pub(crate) async fn run(self, link: MergerLink) -> Result<(), Fault> {
+    pub(crate) async fn run(self, link: TrackerLink) -> Result<(), Fault> {
         self.status.set_automation(&self.task);
 
         let settings = backfill::Settings {
@@ -135,7 +135,7 @@ impl Backfills {
 
     async fn comparison_input(
         &self,
-        link: &MergerLink,
+        link: &TrackerLink,
         request: ComparisonRequest,
     ) -> Result<RepairInput, Fault> {
         let other_topics = self.other_tasks.topics().await?;
@@ -168,11 +168,11 @@ fn delivered_lsn(report: &ShardReport) -> Lsn {
 
 /// Enforces the time limit for withholding a table's changes. This runs beside the reads, because
 /// any of their steps may be the one that takes too long. Never returns.
-async fn limit_withholding(link: &MergerLink) {
+async fn limit_withholding(link: &TrackerLink) {
     loop {
         let events = withholding_events(&link.view().tables, now_ms(), TIMING.withholding);
         for (table, event) in events {
-            link.send(ReaderEvent::Table(table, event)).await;
+            link.send(TrackerMessage::Table(table, event)).await;
         }
         tokio::time::sleep(IDLE_INTERVAL).await;
     }

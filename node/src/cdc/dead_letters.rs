@@ -75,7 +75,6 @@ mod tests {
             key_hash: 7,
             message: "record of 9 bytes is over the limit of 8".into(),
             remedy: "",
-            need: None,
         }))
     }
 

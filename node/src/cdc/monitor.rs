@@ -26,7 +26,7 @@ pub(crate) use self::compaction::cleanup_policies;
 use self::hosts::HostMonitor;
 use self::stream::WalMonitor;
 use self::tables::TableMonitor;
-use super::backfill::{MergerLink, TableStatus};
+use super::backfill::{TableStatus, TrackerLink};
 use super::publication::SourceObjects;
 use super::state::{OtherTasks, ShardContext};
 use crate::runtime::pipeline::Pipeline;
@@ -72,7 +72,7 @@ pub(crate) struct SourceMonitor {
 impl SourceMonitor {
     /// Starts the monitors. Those of the WAL and of the tables have separate connections, so that
     /// table locks cannot delay the poll of the WAL's end.
-    pub(super) fn spawn(self, pipeline: &Pipeline, arbiter: &ArbiterHandle, link: &MergerLink) {
+    pub(super) fn spawn(self, pipeline: &Pipeline, arbiter: &ArbiterHandle, link: &TrackerLink) {
         let monitor = Arc::new(self);
         let meter = &monitor.context.meter;
         let (hosts, hosts_link) = HostMonitor::new(&monitor);

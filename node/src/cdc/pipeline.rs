@@ -1,7 +1,7 @@
 //! The pipeline of a CDC shard.
 //!
 //! ```text
-//!  backfills ─┐ ReaderEvent
+//!  backfills ─┐ TrackerMessage
 //!   monitors ─┤
 //!             ▼
 //!  source ─► decode ─ChangeBatch─► encode ─EncodedBatch─► produce ═► Kafka
@@ -41,7 +41,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 pub(super) use truncate::Truncates;
 
-use super::backfill::{Backfills, MergerLink};
+use super::backfill::{Backfills, TrackerLink};
 use super::delivery::PostgresWriter;
 use super::monitor::SourceMonitor;
 use super::state::ShardContext;
@@ -112,9 +112,9 @@ pub(crate) fn build_postgres(
         encode,
         context,
     );
-    let view = decode.merger_view();
+    let view = decode.tracker_view();
     let decode = pipeline.spawn_stage("decode", codec, decode);
-    let link = MergerLink { events: decode.clone(), view };
+    let link = TrackerLink { events: decode.clone(), view };
 
     pipeline.spawn_blocking(&meter, parts.target_monitor);
     parts.source_monitor.spawn(&pipeline, &Arbiter::current(), &link);

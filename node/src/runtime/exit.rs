@@ -5,6 +5,9 @@ use std::fmt;
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, RetryClass};
 
+/// The result of one step of a part. `Ok(Some(_))` ends the pipeline.
+pub(crate) type PartResult = Result<Option<PipelineExit>, Fault>;
+
 /// The most tables that the description of a restart names.
 const MAX_NAMED_TABLES: usize = 5;
 

@@ -7,8 +7,8 @@
 use std::future::Future;
 
 use actix::prelude::*;
-use tidewire_shared::Fault;
 
+use super::exit::{PartResult, PipelineExit};
 use super::kill::KillSwitch;
 use super::pipeline::Pipeline;
 
@@ -17,8 +17,9 @@ pub(crate) trait Stage: Unpin + 'static {
     /// The input batch type.
     type Batch: Send + 'static;
 
-    /// Processes a batch and waits until the next stage has accepted the result.
-    fn run(&mut self, batch: Self::Batch) -> impl Future<Output = Result<(), Fault>>;
+    /// Processes a batch and waits until the next stage has accepted the result. An error ends the
+    /// pipeline.
+    fn run(&mut self, batch: Self::Batch) -> impl Future<Output = PartResult>;
 }
 
 /// The actor message that contains a batch.
@@ -63,21 +64,27 @@ impl<S: Stage> Handler<Batch<S::Batch>> for StageActor<S> {
         let Some(mut stage) = self.stage.take() else { return };
         let kill = self.kill.clone();
         let work = async move {
-            let outcome = tokio::select! {
-                outcome = stage.run(batch) => Some(outcome),
-                () = kill.tripped() => None,
-            };
-            (stage, outcome)
+            let continues = run_step(&kill, stage.run(batch)).await;
+            continues.then_some(stage)
         };
-        ctx.wait(work.into_actor(self).map(|(stage, outcome), actor, ctx| match outcome {
-            Some(Ok(())) => actor.stage = Some(stage),
+        ctx.wait(work.into_actor(self).map(|stage, actor, ctx| match stage {
+            Some(stage) => actor.stage = Some(stage),
             None => ctx.stop(),
-            Some(Err(fault)) => {
-                actor.kill.trip(fault);
-                ctx.stop();
-            }
         }));
     }
+}
+
+/// Runs one step of a part, unless the pipeline ends first. Returns whether the pipeline continues.
+pub(super) async fn run_step(kill: &KillSwitch, step: impl Future<Output = PartResult>) -> bool {
+    let result = tokio::select! {
+        result = step => result,
+        () = kill.tripped() => return false,
+    };
+    let Some(exit) = result.unwrap_or_else(|fault| Some(PipelineExit::Failed(fault))) else {
+        return true;
+    };
+    kill.end(exit);
+    false
 }
 
 /// Makes an actor stop once the pipeline has ended.
@@ -102,17 +109,16 @@ pub(crate) async fn forward<T: Send + 'static>(next: &Recipient<Batch<T>>, batch
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::FaultKind;
+    use tidewire_shared::{Fault, FaultKind};
 
     use super::*;
-    use crate::runtime::exit::PipelineExit;
 
     struct Failing;
 
     impl Stage for Failing {
         type Batch = ();
 
-        async fn run(&mut self, (): ()) -> Result<(), Fault> {
+        async fn run(&mut self, (): ()) -> PartResult {
             Err(Fault::new(FaultKind::Encode, "table", "cannot be encoded"))
         }
     }

@@ -92,7 +92,7 @@ pub async fn run<S: Steps>(settings: Settings<'_>, steps: S) {
 
 async fn wait_for_work<S: Steps>(session: &mut Session<'_, S>) {
     if !session.tables().pending.is_empty() {
-        return session.steps.wait_for_merger(POLL_INTERVAL).await;
+        return session.steps.wait_for_tracker(POLL_INTERVAL).await;
     }
 
     if session.settings.task.source.unchanged_values == UnchangedValues::Fetch {
@@ -100,5 +100,5 @@ async fn wait_for_work<S: Steps>(session: &mut Session<'_, S>) {
     } else {
         session.steps.disconnect();
     }
-    session.steps.wait_for_merger(IDLE_INTERVAL).await;
+    session.steps.wait_for_tracker(IDLE_INTERVAL).await;
 }

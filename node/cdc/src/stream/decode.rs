@@ -19,7 +19,7 @@ mod selection;
 
 pub use charset::Charset;
 pub use decoder::{
-    Decoder, DecoderNeed, FeedOutcome, TableLookup, TruncateOutcome, TruncatedTable,
+    Decoder, DecoderNeed, FeedOutcome, TableLookup, TopicRequest, TruncateOutcome, TruncatedTable,
 };
 pub use error::DecodeError;
 pub use lookahead::{Lookahead, Shortfall, ValueRequest};

@@ -24,7 +24,8 @@ mod writer;
 
 pub use dead_letter::DeadLetterTopic;
 pub use encoder::{EncodeConfig, EncodeContext, Encoder, Output, TopicLimits};
-pub use error::{EncodeError, Need};
+pub use error::{EncodeError, Encoded};
+use error::{Interruption, Need};
 pub use format::{AvroReader, SchemaRequest, Subject, reader, reader_for, source_text};
 pub(crate) use format::{column_name, fields, flattened_reader};
 pub use found::{FoundRecord, FoundRecords};

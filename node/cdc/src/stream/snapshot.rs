@@ -8,7 +8,8 @@
 //! * `roster`: which tables need a snapshot.
 //! * `changelogs`: which tables have a changelog, and what their topics already hold.
 //! * `page_order`: which tables need not be read in key order.
-//! * `merger`: the state machine that orders chunks, observations of the catalog and changes.
+//! * `merger`: the state machine that orders chunks among changes.
+//! * `rounds`, `neighbours`: the keys that change while a repair runs.
 //! * `tail`, `layout`, `tuple`: retained changes, and their application to a row.
 //! * `gaps`: the warnings for what a startup has accepted.
 //! * `status`: the state of each table, for operators.
@@ -18,8 +19,10 @@ mod chunk;
 mod gaps;
 mod layout;
 mod merger;
+mod neighbours;
 mod page_order;
 mod roster;
+mod rounds;
 mod status;
 mod tail;
 mod tuple;
@@ -29,14 +32,14 @@ pub use chunk::{
     Chunk, ChunkKind, ChunkLimits, ChunkRows, RepairKey, StaleRow, TableShape, scan_key,
 };
 pub use gaps::Gaps;
-pub use merger::{
-    ChunkReply, KeyInterval, Merger, MergerView, NeighbourKeys, OrderRequest, ReaderEvent,
-};
+pub use merger::{AttemptProgress, ChunkReply, KeyInterval, OrderRequest};
+pub use neighbours::NeighbourKeys;
 pub use page_order::PageOrder;
 pub use roster::{Roster, TaskTable, awaits_reconnect, loses_changes_of_open_writers};
 pub use status::{AutomaticRepairs, StatusBoard, UnpublishedTable};
 
 pub(crate) use layout::{SentColumns, layout_hash};
-pub(crate) use merger::{Admission, RepairRecord};
+pub(crate) use merger::{Merger, RepairRecord};
+pub(crate) use rounds::RepairRounds;
 pub(crate) use tail::StreamedChange;
 pub(crate) use tuple::{RowImages, write_value};

@@ -21,7 +21,7 @@ use serde_json::json;
 use tidewire_cdc::checks::backfill::{self, Settings};
 use tidewire_cdc::stream::encode::reader::Row;
 use tidewire_cdc::stream::encode::reader_for;
-use tidewire_cdc::stream::snapshot::ReaderEvent;
+use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_cdc::values::change::Operation;
@@ -91,7 +91,7 @@ struct World {
     source: Source,
     task: Task,
     /// The backfill's messages on their way to the merger.
-    mailbox: VecDeque<ReaderEvent>,
+    mailbox: VecDeque<TrackerMessage>,
     /// The key of the last [`Action::ReadEarly`].
     split: Option<u32>,
     fails_next_step: bool,
@@ -160,7 +160,7 @@ impl World {
             Action::FailTruncate => task.fails_next_truncate = true,
             Action::Send => {
                 let chunks =
-                    self.mailbox.iter().position(|it| matches!(it, ReaderEvent::Chunks(_)));
+                    self.mailbox.iter().position(|it| matches!(it, TrackerMessage::Chunks(_)));
                 let count = chunks.map_or(self.mailbox.len(), |at| at + 1);
                 self.mailbox.drain(..count).for_each(|event| task.handle(event));
             }

@@ -94,7 +94,7 @@ fn encode(config: EncodeConfig, batch: &ChangeBatch) -> EncodedBatch {
 
 fn try_encode(config: EncodeConfig, batch: &ChangeBatch) -> Result<EncodedBatch, EncodeError> {
     let mut out = EncodedBatch::new();
-    Encoder::new(config).expect("encoder").encode(batch, NOW_US, &mut out)?;
+    Encoder::new(config).expect("encoder").encode(batch, NOW_US, &mut out)?.require_complete()?;
     Ok(out)
 }
 

@@ -1,7 +1,7 @@
 //! Tests how each setting under `objects` affects the output.
 
 use serde_json::{Value, json};
-use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_cdc::tables::table_rules::TaskTables;
@@ -519,10 +519,10 @@ fn partition_without_own_rows_needs_no_topic() {
         let mut stream = open_transaction('d');
         stream.relation(TableOid(99), leaf, 'd', &columns('d'));
         change(&mut stream);
-        let error = decoder().feed(&stream.bytes, &mut Default::default()).expect_err("new topic");
-        assert_eq!(error.kind, FaultKind::SourceBusy);
-        assert!(error.message.contains("public.orders_1"), "{error}");
-        assert_eq!(error.new_topic.as_deref(), Some("public.orders_1"));
+        let fed = decoder().feed(&stream.bytes, &mut Default::default()).expect("decodes");
+        let DecoderNeed::Topic(request) = fed.need else { panic!("{fed:?}") };
+        assert_eq!(request.topic, "public.orders_1");
+        assert_eq!(request.fault().kind, FaultKind::SourceBusy);
     }
 }
 

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use tidewire_cdc::stream::batch::ChangeBatch;
 use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
-use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, ReaderEvent, TableShape};
+use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, TableShape};
+use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{ReplicaIdentity, TableFacts};
 use tidewire_cdc::values::visibility::Visibility;
@@ -79,7 +80,7 @@ impl Task {
         let state = Arc::clone(&options.table_positions);
         let decoder = Decoder::new(options);
         let mut task = Self { decoder, table, range, lsn: 100, batches: Vec::new(), state };
-        task.handle(ReaderEvent::Begin { attempt: 1, tables: vec![TABLE] });
+        task.handle(TrackerMessage::Begin { attempt: 1, tables: vec![TABLE] });
         task.describe(&columns());
         task
     }
@@ -108,8 +109,8 @@ impl Task {
         }
     }
 
-    fn handle(&mut self, event: ReaderEvent) {
-        self.decoder.merger().handle(event);
+    fn handle(&mut self, event: TrackerMessage) {
+        self.decoder.tracker().handle(event);
         self.feed(&[]);
     }
 
@@ -156,7 +157,7 @@ impl Task {
     }
 
     fn send(&mut self, chunk: Chunk) {
-        self.handle(ReaderEvent::Chunks(vec![chunk]));
+        self.handle(TrackerMessage::Chunks(vec![chunk]));
     }
 
     /// Sends the rows with these keys from a transaction that sees everything before `xmax`.
@@ -194,7 +195,7 @@ impl Task {
     }
 
     fn attempt_has_ended(&mut self) -> bool {
-        self.decoder.merger().view().emitted.is_none()
+        self.decoder.tracker().view().chunks.emitted.is_none()
     }
 }
 
@@ -346,7 +347,7 @@ fn changes_that_cannot_be_applied_end_the_attempt_without_rows() {
 #[test]
 fn changes_that_every_read_sees_are_not_retained() {
     let mut task = Task::new();
-    task.handle(ReaderEvent::Visible(Visibility::parse("10:10:").expect("valid")));
+    task.handle(TrackerMessage::Visible(Visibility::parse("10:10:").expect("valid")));
     let large = format!("1 2 {}", "x".repeat(1 << 20));
     (0..17).for_each(|_| task.update(9, None, &large));
     assert!(!task.attempt_has_ended());

@@ -10,22 +10,21 @@ use tidewire_cdc::checks::backfill::{
     ScanChunks, Source, StatusUpdate, Writer, dropped,
 };
 use tidewire_cdc::stream::decode::encoding_state;
-use tidewire_cdc::stream::snapshot::{
-    Chunk, ChunkLimits, MergerView, PageOrder, ReaderEvent, TaskTable,
-};
+use tidewire_cdc::stream::snapshot::{Chunk, ChunkLimits, PageOrder, TaskTable};
+use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::values::change::Address;
 use tidewire_cdc::values::visibility::Visibility;
 use tidewire_postgres::snapshot::{self, ScanOrder, SmallTables, TableReader, ValueLookup};
 use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, Scan, TableOid, TablePositions};
 use tokio::time::{Instant, sleep};
 
-use super::{Backfills, MergerLink, delivered_lsn};
+use super::{Backfills, TrackerLink, delivered_lsn};
 use crate::cdc::verify::{KeyFile, RepairComparison, RowEncoder, RowFormat};
 use crate::clock::now_ms;
 
 pub(super) struct Executor<'a> {
     backfills: &'a Backfills,
-    link: MergerLink,
+    link: TrackerLink,
     started: Instant,
     reader: Option<TableReader>,
     /// The small tables that are still to be read.
@@ -35,7 +34,7 @@ pub(super) struct Executor<'a> {
 }
 
 impl<'a> Executor<'a> {
-    pub(super) fn new(backfills: &'a Backfills, link: MergerLink) -> Self {
+    pub(super) fn new(backfills: &'a Backfills, link: TrackerLink) -> Self {
         Self {
             backfills,
             link,
@@ -79,15 +78,15 @@ fn out_of_order() -> Fault {
 }
 
 impl Pipeline for Executor<'_> {
-    fn view(&self) -> MergerView {
+    fn view(&self) -> TrackerView {
         self.link.view()
     }
 
-    async fn send(&mut self, event: ReaderEvent) {
+    async fn send(&mut self, event: TrackerMessage) {
         self.link.send(event).await;
     }
 
-    async fn wait_for_merger(&mut self, limit: Duration) {
+    async fn wait_for_tracker(&mut self, limit: Duration) {
         self.link.changed_within(limit).await;
     }
 

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use tidewire_cdc::checks::backfill::{
     POLL_INTERVAL, RETRY_INTERVAL, WRITER_REPORT_TIMEOUT, Writer,
 };
-use tidewire_cdc::stream::snapshot::ReaderEvent;
+use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_postgres::Sql;
 use tidewire_postgres::snapshot::{fence, has_rows, open_writers, visibility};
 use tidewire_shared::{Fault, Lsn, TableOid};
 use tokio::time::{Instant, sleep};
 
-use super::{Backfills, MergerLink};
+use super::{Backfills, TrackerLink};
 
 /// A table's state at the first check after it was published.
 struct FirstCheck {
@@ -24,7 +24,7 @@ struct FirstCheck {
 }
 
 /// Returns when all tables have joined.
-pub(super) async fn run(backfills: &Backfills, link: &MergerLink) {
+pub(super) async fn run(backfills: &Backfills, link: &TrackerLink) {
     let state = link.view().tables;
     let waiting = state.joining.iter().filter(|(_, reconnect_lsn)| **reconnect_lsn == Lsn::ZERO);
     let mut tables = waiting.map(|(table, _)| (*table, None)).collect::<BTreeMap<_, _>>();
@@ -49,7 +49,7 @@ pub(super) async fn run(backfills: &Backfills, link: &MergerLink) {
 /// Reports and removes the tables whose writers have ended.
 async fn poll(
     backfills: &Backfills,
-    link: &MergerLink,
+    link: &TrackerLink,
     sql: &Sql,
     tables: &mut BTreeMap<TableOid, Option<FirstCheck>>,
     started: Instant,
@@ -90,7 +90,8 @@ async fn poll(
         if backfills.must_reconnect && !joined.is_empty() { Some(fence(sql).await?) } else { None };
     for (table, has_rows) in joined {
         status.set_fault(table, None);
-        link.send(ReaderEvent::Table(table, TableEvent::Joined { has_rows, reconnect_lsn })).await;
+        link.send(TrackerMessage::Table(table, TableEvent::Joined { has_rows, reconnect_lsn }))
+            .await;
         if let Some(lsn) = reconnect_lsn {
             backfills.flush_wal(lsn);
         }

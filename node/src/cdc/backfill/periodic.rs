@@ -7,13 +7,14 @@ use std::time::Duration;
 use tidewire_cdc::checks::backfill::IDLE_INTERVAL;
 use tidewire_cdc::checks::backfill::periodic::{Attempt, Findings, Plan, is_busy};
 use tidewire_cdc::checks::verify::Caveat;
-use tidewire_cdc::stream::snapshot::{ReaderEvent, TaskTable};
+use tidewire_cdc::stream::snapshot::TaskTable;
+use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::objects::may_write_to;
 use tidewire_cdc::tables::table_state::{Finding, TableEvent};
 use tidewire_shared::TableOid;
 use tokio::time::sleep;
 
-use super::{Backfills, MergerLink, delivered_lsn};
+use super::{Backfills, TrackerLink, delivered_lsn};
 use crate::cdc::verify::PeriodicCheck;
 use crate::clock::{mono_ms, now_ms};
 use crate::timing::TIMING;
@@ -22,7 +23,7 @@ use crate::timing::TIMING;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs the scheduled comparisons. Returns only if the task has no schedule.
-pub(super) async fn run(backfills: &Backfills, link: &MergerLink, tables: &[TaskTable]) {
+pub(super) async fn run(backfills: &Backfills, link: &TrackerLink, tables: &[TaskTable]) {
     let runner = Runner { backfills, link };
     let Some(interval) = backfills.task.snapshot.verify_interval else { return runner.discard() };
 
@@ -40,7 +41,7 @@ pub(super) async fn run(backfills: &Backfills, link: &MergerLink, tables: &[Task
 
 struct Runner<'a> {
     backfills: &'a Backfills,
-    link: &'a MergerLink,
+    link: &'a TrackerLink,
 }
 
 impl Runner<'_> {
@@ -72,7 +73,9 @@ impl Runner<'_> {
 
         let mut attempt = Attempt::new(&request, now());
         for table in attempt.tables() {
-            self.link.send(ReaderEvent::Table(*table, TableEvent::ComparisonBegun(now_ms()))).await;
+            self.link
+                .send(TrackerMessage::Table(*table, TableEvent::ComparisonBegun(now_ms())))
+                .await;
         }
         let input = self.backfills.comparison_input(self.link, request).await;
         let check = input.and_then(|input| PeriodicCheck::start(permit, input, tables));
@@ -86,7 +89,7 @@ impl Runner<'_> {
         true
     }
 
-    /// Waits for the findings, and passes them to the merger.
+    /// Waits for the findings, and passes them to the tracker.
     async fn finish(&self) {
         let findings = loop {
             match self.poll() {
@@ -103,7 +106,7 @@ impl Runner<'_> {
                 finding = Finding::Failed(reason);
             }
             let event = TableEvent::ComparisonEnded(now_ms(), finding);
-            self.link.send(ReaderEvent::Table(table, event)).await;
+            self.link.send(TrackerMessage::Table(table, event)).await;
         }
     }
 

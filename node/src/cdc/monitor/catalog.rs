@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tidewire_cdc::stream::catalog::{Observation, ObservedTable, ReviewedRestrictions};
-use tidewire_cdc::stream::snapshot::{MergerView, ReaderEvent};
+use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::tables::changelog;
 use tidewire_cdc::tables::table_rules::TableMatch;
 use tidewire_cdc::tables::table_state::RestrictionChange;
@@ -16,7 +16,7 @@ use tidewire_shared::{Fault, Lsn, TableOid};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::SourceMonitor;
-use crate::cdc::backfill::{MergerLink, flush_wal};
+use crate::cdc::backfill::{TrackerLink, flush_wal};
 use crate::runtime::exit::{RestartReason, TableChange};
 use crate::runtime::jobs::{JobReporter, PeriodicJob};
 
@@ -29,7 +29,7 @@ static JOB: PeriodicJob =
 pub(super) struct CatalogMonitor {
     monitor: Arc<SourceMonitor>,
     reporter: JobReporter,
-    link: MergerLink,
+    link: TrackerLink,
     /// The names under which the stream delivers the published tables.
     names: HashMap<TableOid, TableName>,
     /// Each table with the version at which it was read.
@@ -55,7 +55,7 @@ enum Description {
 }
 
 impl CatalogMonitor {
-    pub(super) fn new(monitor: &Arc<SourceMonitor>, link: MergerLink) -> Self {
+    pub(super) fn new(monitor: &Arc<SourceMonitor>, link: TrackerLink) -> Self {
         let descriptions = HashMap::new();
         let locks = BTreeMap::new();
         let names = monitor.objects.publications.published();
@@ -113,7 +113,7 @@ impl CatalogMonitor {
             self.add_truncations(&mut observation, &view);
             self.fence = observation.fence;
             is_waiting = !observation.is_empty();
-            let event = ReaderEvent::Observed(Box::new(observation));
+            let event = TrackerMessage::Observed(Box::new(observation));
             self.sending = Some(self.link.send_in_background(vec![event]));
         }
         if is_waiting {
@@ -132,7 +132,7 @@ impl CatalogMonitor {
         if !changes.is_empty()
             && self.sending_restrictions.as_ref().is_none_or(AbortOnDropHandle::is_finished)
         {
-            let event = ReaderEvent::Restricted(changes.to_vec());
+            let event = TrackerMessage::Restricted(changes.to_vec());
             self.sending_restrictions = Some(self.link.send_in_background(vec![event]));
         }
     }
@@ -140,7 +140,7 @@ impl CatalogMonitor {
     /// Adds the tables of newly truncated topics. A truncation counts as reported only once its
     /// fence is durable, so that the next pipeline repeats a warning that this one could not
     /// commit.
-    fn add_truncations(&mut self, observation: &mut Observation, view: &MergerView) {
+    fn add_truncations(&mut self, observation: &mut Observation, view: &TrackerView) {
         let SourceMonitor { context, feedback, objects, .. } = &*self.monitor;
         let log_ends = context.state.log_ends();
         if feedback.flushed() >= self.truncations_fence {
@@ -174,7 +174,7 @@ impl CatalogMonitor {
         Ok(())
     }
 
-    async fn observe(&mut self, sql: &mut Sql, view: &MergerView) -> Result<Observation, Fault> {
+    async fn observe(&mut self, sql: &mut Sql, view: &TrackerView) -> Result<Observation, Fault> {
         let mut observation = Observation {
             visibility: visibility(sql).await?,
             rejected: self.monitor.tables.rejected(),

@@ -8,7 +8,8 @@ use std::time::Duration;
 use tidewire_cdc::checks::topic_settings::{
     compactable_topics, compacts_topics, inherited_policy_problem,
 };
-use tidewire_cdc::stream::snapshot::{ReaderEvent, TaskTable};
+use tidewire_cdc::stream::snapshot::TaskTable;
+use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_delivery::new_topic::CLEANUP_POLICY;
 use tidewire_kafka::Settings;
@@ -18,7 +19,7 @@ use tidewire_shared::status::problem;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{DESCRIBE_TIMEOUT, SourceMonitor};
-use crate::cdc::backfill::MergerLink;
+use crate::cdc::backfill::TrackerLink;
 use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::periodic::{PeriodicPart, RoundResult};
 use crate::runtime::target::blocking;
@@ -35,7 +36,7 @@ pub(crate) struct CleanupPolicy {
 /// known policy, and the monitor of the target reports the error.
 pub(super) struct PolicyMonitor {
     monitor: Arc<SourceMonitor>,
-    link: MergerLink,
+    link: TrackerLink,
     tables: Vec<TaskTable>,
     /// The topics that lose nothing by compaction.
     compactable: BTreeSet<String>,
@@ -45,7 +46,7 @@ pub(super) struct PolicyMonitor {
 }
 
 impl PolicyMonitor {
-    pub(super) fn new(monitor: &Arc<SourceMonitor>, link: MergerLink) -> Self {
+    pub(super) fn new(monitor: &Arc<SourceMonitor>, link: TrackerLink) -> Self {
         let SourceMonitor { task, objects, .. } = &**monitor;
         let tables = objects.task_tables();
         let keys = tables
@@ -93,7 +94,7 @@ impl PolicyMonitor {
             let is_compacted = policy.value == "compact";
             if entry.is_topic_compacted != is_compacted {
                 let event = TableEvent::TopicDescribed { is_compacted };
-                events.push(ReaderEvent::Table(table.oid, event));
+                events.push(TrackerMessage::Table(table.oid, event));
             }
         }
 

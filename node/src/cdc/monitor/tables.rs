@@ -13,7 +13,7 @@ use tidewire_shared::{Fault, Lsn, TableOid};
 use super::catalog::CatalogMonitor;
 use super::problems::Reported;
 use super::{DESCRIBE_TIMEOUT, SourceMonitor};
-use crate::cdc::backfill::MergerLink;
+use crate::cdc::backfill::TrackerLink;
 use crate::runtime::exit::{PipelineExit, RestartReason, TableChange};
 use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::periodic::{PeriodicPart, RoundResult};
@@ -38,7 +38,7 @@ pub(super) struct TableMonitor {
 }
 
 impl TableMonitor {
-    pub(super) fn new(monitor: &Arc<SourceMonitor>, link: MergerLink) -> Self {
+    pub(super) fn new(monitor: &Arc<SourceMonitor>, link: TrackerLink) -> Self {
         let published = monitor.objects.publications.start_lsn();
         Self {
             monitor: Arc::clone(monitor),

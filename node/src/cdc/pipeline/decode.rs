@@ -7,10 +7,9 @@
 use actix::prelude::Recipient;
 use bytes::{Buf, Bytes};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{
-    DecodeError, Decoder, DecoderNeed, TableLookup, TruncatedTable,
-};
-use tidewire_cdc::stream::snapshot::{MergerView, OrderRequest, ReaderEvent};
+use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, TableLookup, TruncatedTable};
+use tidewire_cdc::stream::snapshot::OrderRequest;
+use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_postgres::snapshot::KeyOrder;
 use tidewire_postgres::{RawBatch, Source, Sql, catalog};
 use tidewire_shared::{Bottleneck, Fault, FaultKind, RetryClass, TableOid};
@@ -19,7 +18,7 @@ use tokio::sync::watch;
 use super::Truncates;
 use crate::cdc::publication::SourceObjects;
 use crate::cdc::state::ShardContext;
-use crate::runtime::exit::RestartReason;
+use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::pool::Pool;
 use crate::runtime::stage::{Batch, Stage, forward};
 
@@ -30,13 +29,13 @@ const MAX_ORDER_TRIES: u32 = 3;
 /// The inputs of the decode stage.
 pub(crate) enum DecodeInput {
     Stream(RawBatch),
-    Snapshot(ReaderEvent),
+    Tracker(TrackerMessage),
     Tick,
 }
 
 pub(super) struct DecodeStage {
     decoder: Decoder,
-    merger_view: watch::Sender<MergerView>,
+    tracker_view: watch::Sender<TrackerView>,
     /// The output batch. It is flushed when it is full or the input is exhausted.
     batch: Box<ChangeBatch>,
     pool: Pool<Box<ChangeBatch>>,
@@ -61,7 +60,7 @@ impl DecodeStage {
         context: ShardContext,
     ) -> Self {
         Self {
-            merger_view: watch::Sender::new(decoder.merger().view()),
+            tracker_view: watch::Sender::new(decoder.tracker().view()),
             key_order: KeyOrder::new(decoder.charset().is_some()),
             decoder,
             batch: Box::default(),
@@ -75,14 +74,14 @@ impl DecodeStage {
         }
     }
 
-    /// Returns the snapshot state, which is updated as decoding proceeds.
-    pub(super) fn merger_view(&self) -> watch::Receiver<MergerView> {
-        self.merger_view.subscribe()
+    /// Returns the state of the tables, which is updated as decoding proceeds.
+    pub(super) fn tracker_view(&self) -> watch::Receiver<TrackerView> {
+        self.tracker_view.subscribe()
     }
 
-    fn publish_merger_view(&mut self) {
-        let now = self.decoder.merger().view();
-        self.merger_view.send_if_modified(|view| std::mem::replace(view, now) != *view);
+    fn publish_tracker_view(&mut self) {
+        let now = self.decoder.tracker().view();
+        self.tracker_view.send_if_modified(|view| std::mem::replace(view, now) != *view);
     }
 
     async fn flush(&mut self) {
@@ -101,7 +100,7 @@ impl DecodeStage {
     /// Writes a delete for each row that `tables` have in their topics.
     async fn delete_rows(&mut self, tables: Vec<TruncatedTable>) -> Result<(), Fault> {
         self.commit().await;
-        let state = self.decoder.merger().view().tables;
+        let state = self.decoder.tracker().view().tables;
         let busy = self.context.meter.timer.busy(Bottleneck::Truncate);
         let mut found = self.truncates.read_rows(&tables, state, &self.context.meter).await;
         drop(busy);
@@ -126,17 +125,6 @@ impl DecodeStage {
             self.decoder.finish_truncate(table, outcome);
         }
         Ok(())
-    }
-
-    /// Restarts the pipeline if `error` is about a table with a new topic, because only startup
-    /// resolves topics. The kill switch then cancels this stage. Returns any other error.
-    async fn restart_for_topic(&self, error: DecodeError) -> Fault {
-        let Some((table, topic)) = error.relation.clone().zip(error.new_topic.clone()) else {
-            return error.into();
-        };
-        let fault = Box::new(error.into());
-        self.context.kill.restart(RestartReason::StreamedTable { table: *table, topic, fault });
-        std::future::pending().await
     }
 
     /// Looks up the requested table together with the new tables in `rest`, because one transaction
@@ -183,7 +171,7 @@ impl DecodeStage {
                 }
             }
         };
-        self.decoder.merger().provide_order(request, inside);
+        self.decoder.tracker().provide_order(request, inside);
         Ok(())
     }
 }
@@ -191,30 +179,26 @@ impl DecodeStage {
 impl Stage for DecodeStage {
     type Batch = DecodeInput;
 
-    async fn run(&mut self, input: DecodeInput) -> Result<(), Fault> {
+    async fn run(&mut self, input: DecodeInput) -> PartResult {
         let mut bytes = match input {
             DecodeInput::Stream(raw) => raw.bytes,
             DecodeInput::Tick => Bytes::new(),
-            DecodeInput::Snapshot(event) => {
-                self.decoder.merger().handle(event);
+            DecodeInput::Tracker(message) => {
+                self.decoder.tracker().handle(message);
                 Bytes::new()
             }
         };
         self.decoder.limit_batches(self.context.meter.size_limit().reduced());
         loop {
             let busy = self.context.meter.timer.busy(Bottleneck::Processing);
-            let fed = self.decoder.feed(&bytes, &mut self.batch);
+            let fed = self.decoder.feed(&bytes, &mut self.batch)?;
             drop(busy);
 
-            let fed = match fed {
-                Ok(fed) => fed,
-                Err(error) => return Err(self.restart_for_topic(error).await),
-            };
             bytes.advance(fed.consumed);
             for warning in self.decoder.take_warnings() {
                 self.context.meter.log().notice(warning);
             }
-            self.publish_merger_view();
+            self.publish_tracker_view();
             match fed.need {
                 DecoderNeed::Table(lookup) => self.look_up(&lookup, &bytes).await?,
                 DecoderNeed::KeyOrder(request) => Box::pin(self.order_keys(request)).await?,
@@ -222,6 +206,15 @@ impl Stage for DecodeStage {
                 DecoderNeed::SnapshotRows => {
                     self.decoder.emit_snapshot(&mut self.batch)?;
                     self.flush().await;
+                }
+                DecoderNeed::Topic(request) => {
+                    let fault = Box::new(request.fault());
+                    let reason = RestartReason::StreamedTable {
+                        table: request.table,
+                        topic: request.topic,
+                        fault,
+                    };
+                    return Ok(Some(PipelineExit::Restart(reason)));
                 }
                 DecoderNeed::NextBatch => self.flush().await,
                 DecoderNeed::Input | DecoderNeed::RestOfTransaction if !bytes.is_empty() => {
@@ -234,9 +227,9 @@ impl Stage for DecodeStage {
                 }
                 DecoderNeed::Input => {
                     self.flush().await;
-                    return Ok(());
+                    return Ok(None);
                 }
-                DecoderNeed::RestOfTransaction => return Ok(()),
+                DecoderNeed::RestOfTransaction => return Ok(None),
             }
         }
     }

@@ -4,14 +4,14 @@
 //! restarts the pipeline when an outbox row names a new topic.
 
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::encode::{EncodeError, EncodedBatch, Encoder, Need, SchemaRequest};
+use tidewire_cdc::stream::encode::{EncodeError, Encoded, EncodedBatch, Encoder, SchemaRequest};
 use tidewire_registry::Registry;
 use tidewire_shared::{Bottleneck, Fault};
 use tokio::sync::mpsc;
 
 use crate::cdc::state::ShardContext;
 use crate::clock::now_us;
-use crate::runtime::exit::RestartReason;
+use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::pool::Pool;
 use crate::runtime::produce::produce;
 use crate::runtime::stage::Stage;
@@ -38,20 +38,20 @@ pub(super) struct EncodeStage {
 impl Stage for EncodeStage {
     type Batch = Box<ChangeBatch>;
 
-    async fn run(&mut self, mut changes: Box<ChangeBatch>) -> Result<(), Fault> {
+    async fn run(&mut self, mut changes: Box<ChangeBatch>) -> PartResult {
         let _busy = self.context.meter.timer.busy(Bottleneck::Processing);
         let mut encoded = self.output_pool.take();
-        while let Err(error) = self.encoding.encoder.encode(&changes, now_us(), &mut encoded) {
-            match error.need.as_deref() {
-                Some(Need::Schema(request)) => self.provide_schema(request, &error).await?,
-                Some(Need::Topic(topic)) => {
-                    // Only startup resolves topics. The kill switch cancels this stage.
-                    let topic = topic.clone();
-                    let fault = Box::new(error.into());
-                    self.context.kill.restart(RestartReason::OutboxTopic { topic, fault });
-                    return std::future::pending().await;
+        loop {
+            match self.encoding.encoder.encode(&changes, now_us(), &mut encoded)? {
+                Encoded::Complete => break,
+                Encoded::NeedsSchema(request, error) => {
+                    self.provide_schema(&request, &error).await?
                 }
-                None => return Err(error.into()),
+                Encoded::NeedsTopic(topic, error) => {
+                    let reason =
+                        RestartReason::OutboxTopic { topic, fault: Box::new(error.into()) };
+                    return Ok(Some(PipelineExit::Restart(reason)));
+                }
             }
         }
         for warning in self.encoding.encoder.take_warnings() {
@@ -60,7 +60,7 @@ impl Stage for EncodeStage {
         changes.clear();
         self.input_pool.put(changes);
         produce(&self.next, encoded).await;
-        Ok(())
+        Ok(None)
     }
 }
 

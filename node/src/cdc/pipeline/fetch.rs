@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::DecodeInput;
 use super::spool::{Spool, SpoolLimits};
-use crate::cdc::backfill::{MergerLink, flush_wal};
+use crate::cdc::backfill::{TrackerLink, flush_wal};
 use crate::runtime::meter::Meter;
 use crate::runtime::stage::forward;
 
@@ -97,7 +97,7 @@ impl Fetcher {
     pub(super) async fn run(
         mut self,
         stream: &mut ChangeReader,
-        link: MergerLink,
+        link: TrackerLink,
     ) -> Result<Infallible, Fault> {
         loop {
             while self.lookahead.wants_batch()
@@ -141,7 +141,7 @@ impl Fetcher {
 
     /// Looks up the values of `request`. Returns `None` if the table cannot be read, or DDL may
     /// have changed its values.
-    async fn fetch(&mut self, request: &ValueRequest, link: &MergerLink) -> Option<Chunk> {
+    async fn fetch(&mut self, request: &ValueRequest, link: &TrackerLink) -> Option<Chunk> {
         let table = request.table;
         if self.retry_at.get(&table).is_some_and(|at| *at > Instant::now()) {
             return None;

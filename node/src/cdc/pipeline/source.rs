@@ -11,7 +11,7 @@ use tidewire_shared::Fault;
 use tokio_util::sync::CancellationToken;
 
 use super::{DecodeInput, Fetcher};
-use crate::cdc::backfill::MergerLink;
+use crate::cdc::backfill::TrackerLink;
 use crate::runtime::exit::PipelineExit;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::stage::forward;
@@ -28,7 +28,7 @@ pub(super) struct SourceStage {
 }
 
 impl SourceStage {
-    pub(super) async fn run(mut self, link: MergerLink) -> Result<(), Fault> {
+    pub(super) async fn run(mut self, link: TrackerLink) -> Result<(), Fault> {
         tokio::select! {
             Err(fault) = read(&mut self.reader, self.fetcher, link) => return Err(fault),
             () = self.kill.tripped() => {}
@@ -44,7 +44,7 @@ impl SourceStage {
 async fn read(
     reader: &mut ChangeReader,
     fetcher: Option<Fetcher>,
-    link: MergerLink,
+    link: TrackerLink,
 ) -> Result<Infallible, Fault> {
     if let Some(fetcher) = fetcher {
         return Box::pin(fetcher.run(reader, link)).await;

@@ -6,7 +6,7 @@ use tidewire_cdc::checks::verify::EncodedRows;
 use tidewire_cdc::stream::batch::ChangeBatch;
 use tidewire_cdc::stream::decode::{Charset, Decoder, Options};
 use tidewire_cdc::stream::encode::{
-    DeadLetterTopic, EncodeConfig, EncodeContext, EncodedBatch, Encoder, Need, Output,
+    DeadLetterTopic, EncodeConfig, EncodeContext, Encoded, EncodedBatch, Encoder, Output,
 };
 use tidewire_cdc::stream::snapshot::Chunk;
 use tidewire_cdc::tables::relation::Relation;
@@ -74,18 +74,19 @@ impl RowEncoder {
         self.rows = self.decoder.decode_chunk(chunk, &mut self.changes)?;
         let changes = &self.changes;
         let (encoder, values) = &mut self.values;
-        encoder.encode(changes, 0, values)?;
+        encoder.encode(changes, 0, values)?.require_complete()?;
         let (encoder, addresses) = &mut self.addresses;
-        while let Err(error) = encoder.encode(changes, 0, addresses) {
-            let (Some(Need::Schema(request)), Some(registry)) =
-                (error.need.as_deref(), self.registry.clone())
-            else {
-                return Err(error.into());
+        loop {
+            let (request, error) = match encoder.encode(changes, 0, addresses)? {
+                Encoded::Complete => break,
+                Encoded::NeedsSchema(request, error) => (request, error),
+                Encoded::NeedsTopic(_, error) => return Err(error.into()),
             };
+            let registry = self.registry.clone().ok_or(error)?;
             let subject = self.key_subject.clone();
             let schema = Arc::clone(&request.schema);
             let schema = blocking(move || registry.id(&subject, &schema)).await?;
-            encoder.provide_schema(request, schema.id);
+            encoder.provide_schema(&request, schema.id);
         }
         let rows = EncodedRows { changes, values, addresses };
         Ok(self.decoder.chunk_relation().map(|relation| (relation, rows)))

@@ -24,7 +24,8 @@ use super::session::Session;
 use super::{Settings, StatusUpdate, Steps};
 use crate::checks::verify::{ChangelogScope, TableHistory};
 use crate::stream::catalog::has_predecessor;
-use crate::stream::snapshot::{MergerView, NeighbourKeys, ReaderEvent};
+use crate::stream::snapshot::NeighbourKeys;
+use crate::stream::tracker::{TrackerMessage, TrackerView};
 use crate::tables::table_state::TableEvent;
 
 /// The maximum number of tables in one comparison. Each table can keep a temporary file open.
@@ -93,7 +94,7 @@ impl Repairs {
             let pause = session.settings.repair_pause.max(now.saturating_sub(started));
             session.schedule.pause(table, now, pause);
         }
-        session.steps.send(ReaderEvent::Neighbours(Box::default())).await;
+        session.steps.send(TrackerMessage::Neighbours(Box::default())).await;
         true
     }
 
@@ -324,11 +325,11 @@ fn tables_in_topic(settings: &Settings<'_>, tables: &[TableOid]) -> BTreeSet<Tab
     all.iter().filter(|table| Some(&table.topic) == topic).map(|table| table.oid).collect()
 }
 
-/// Allows this round to write deletes. The merger starts to track the keys that the topic's tables
+/// Allows this round to write deletes. The tracker starts to track the keys that the topic's tables
 /// write, so that the round does not delete a key that another table writes meanwhile.
 async fn allow_deletes<S: Steps>(session: &mut Session<'_, S>, tables: &[TableOid]) {
     let keys = NeighbourKeys::of(tables_in_topic(&session.settings, tables));
-    session.steps.send(ReaderEvent::Neighbours(Box::new(keys))).await;
+    session.steps.send(TrackerMessage::Neighbours(Box::new(keys))).await;
 }
 
 /// Whether a table may have rows that its topic lacks.
@@ -355,7 +356,7 @@ fn restores_only_values(tables: &TablePositions, table: TableOid) -> bool {
 /// Describes a table whose round has just begun.
 fn describe(
     settings: &Settings<'_>,
-    view: &MergerView,
+    view: &TrackerView,
     table: TableOid,
     in_topic: &BTreeSet<TableOid>,
 ) -> ComparedTable {

@@ -10,7 +10,8 @@ use tidewire_shared::{DriftCause, Fault, FaultKind, Lsn, Remedy, TableOid, Table
 use super::schedule::Schedule;
 use super::{Mode, POLL_INTERVAL, Settings, StatusUpdate, Steps, WRITER_REPORT_TIMEOUT};
 use crate::stream::decode::Decoder;
-use crate::stream::snapshot::{Chunk, ChunkLimits, ChunkReply, ReaderEvent, TaskTable};
+use crate::stream::snapshot::{Chunk, ChunkLimits, ChunkReply, TaskTable};
+use crate::stream::tracker::TrackerMessage;
 use crate::tables::table_rules::TableRule;
 use crate::tables::table_state::TableEvent;
 
@@ -50,7 +51,7 @@ impl<'a, S: Steps> Session<'a, S> {
         }
     }
 
-    /// Returns the merger's state of the tables, which may not be durable yet.
+    /// Returns the tracker's state of the tables, which may not be durable yet.
     pub(super) fn tables(&self) -> Arc<TablePositions> {
         self.steps.view().tables
     }
@@ -59,9 +60,9 @@ impl<'a, S: Steps> Session<'a, S> {
         self.settings.rules.rule(&self.steps.table(table)?.name)
     }
 
-    /// Sends the merger an event that changes a table's state.
+    /// Sends the tracker an event that changes a table's state.
     pub(super) async fn apply(&mut self, table: TableOid, event: TableEvent<'static>) {
-        self.steps.send(ReaderEvent::Table(table, event)).await;
+        self.steps.send(TrackerMessage::Table(table, event)).await;
     }
 
     /// Reports an error, and sets when the table is tried again.
@@ -137,21 +138,21 @@ impl<'a, S: Steps> Session<'a, S> {
         self.fence = Lsn::ZERO;
 
         self.steps
-            .send(ReaderEvent::Begin { attempt: self.attempt, tables: tables.to_vec() })
+            .send(TrackerMessage::Begin { attempt: self.attempt, tables: tables.to_vec() })
             .await;
-        while self.steps.view().attempt != self.attempt {
-            self.steps.wait_for_merger(POLL_INTERVAL).await;
+        while self.steps.view().chunks.attempt != self.attempt {
+            self.steps.wait_for_tracker(POLL_INTERVAL).await;
         }
     }
 
-    /// Ends the attempt, and waits until the merger has handled all earlier messages.
+    /// Ends the attempt, and waits until the tracker has handled all earlier messages.
     pub(super) async fn end_attempt(&mut self) {
         self.begin_attempt(&[]).await;
     }
 
     /// Whether the merger still wants chunks of the attempt.
     pub(super) fn is_in_attempt(&self) -> bool {
-        self.steps.view().emitted.is_some()
+        self.steps.view().chunks.emitted.is_some()
     }
 
     /// Waits until a new transaction sees every change of `table` that has been streamed so far.
@@ -166,7 +167,7 @@ impl<'a, S: Steps> Session<'a, S> {
         let since = self.steps.now();
         loop {
             let open = writers.iter().find(|writer| !visibility.sees(writer.xid));
-            self.steps.send(ReaderEvent::Visible(visibility)).await;
+            self.steps.send(TrackerMessage::Visible(visibility)).await;
             let waited = self.steps.now().saturating_sub(since);
             let Some((writer, known)) = open.zip(self.steps.table(table)) else {
                 if waited >= WRITER_REPORT_TIMEOUT {
@@ -257,7 +258,7 @@ impl<'a, S: Steps> Session<'a, S> {
     pub(super) async fn send_chunks(&mut self, chunks: Vec<Chunk>) {
         self.sent += chunks.len() as u64;
         self.fence = chunks.iter().map(|chunk| chunk.fence).fold(self.fence, Lsn::max);
-        self.steps.send(ReaderEvent::Chunks(chunks)).await;
+        self.steps.send(TrackerMessage::Chunks(chunks)).await;
         self.steps.flush_wal(self.fence);
     }
 
@@ -265,7 +266,7 @@ impl<'a, S: Steps> Session<'a, S> {
     pub(super) async fn emit(&mut self, chunk: Chunk) -> ChunkReply {
         self.send_chunks(vec![chunk]).await;
         loop {
-            if let Some(reply) = self.steps.view().reply_to(self.sent) {
+            if let Some(reply) = self.steps.view().chunks.reply_to(self.sent) {
                 return reply;
             }
             self.wait_for_stream().await;
@@ -274,7 +275,7 @@ impl<'a, S: Steps> Session<'a, S> {
 
     /// Waits until `count` chunks have been emitted, or the attempt has ended.
     pub(super) async fn wait_for_emission(&mut self, count: u64) {
-        while self.steps.view().emitted.is_some_and(|emitted| emitted < count) {
+        while self.steps.view().chunks.emitted.is_some_and(|emitted| emitted < count) {
             self.wait_for_stream().await;
         }
     }
@@ -282,7 +283,7 @@ impl<'a, S: Steps> Session<'a, S> {
     /// Gives the stream time to reach the chunks that were sent.
     pub(super) async fn wait_for_stream(&mut self) {
         self.steps.flush_wal(self.fence);
-        self.steps.wait_for_merger(POLL_INTERVAL).await;
+        self.steps.wait_for_tracker(POLL_INTERVAL).await;
     }
 
     /// Fails if too many attempts in a row have delivered nothing.

@@ -7,7 +7,8 @@ use tidewire_shared::{Fault, RetryClass, RowKey, TableOid, TablePositions};
 
 use super::session::Session;
 use super::{StatusUpdate, Steps};
-use crate::stream::snapshot::{MergerView, PageOrder, ReaderEvent};
+use crate::stream::snapshot::PageOrder;
+use crate::stream::tracker::{TrackerMessage, TrackerView};
 use crate::tables::table_state::TableEvent;
 
 /// The number of tables whose definitions are read at once.
@@ -70,7 +71,9 @@ async fn scan<S: Steps>(
 ) -> Result<(), Fault> {
     let mut sent_before_last_read = 0;
     let mut sent_with_last_reread = 0;
-    while let MergerView { emitted: Some(emitted), tables, .. } = session.steps.view() {
+    while let TrackerView { chunks, tables, .. } = session.steps.view()
+        && let Some(emitted) = chunks.emitted
+    {
         if emitted > 1 && session.has_urgent_repair() {
             break;
         }
@@ -147,7 +150,7 @@ async fn send_small<S: Steps>(
 
     session.begin_attempt(&tables).await;
     let (writers, visibility) = session.steps.open_writers(&tables).await?;
-    session.steps.send(ReaderEvent::Visible(visibility)).await;
+    session.steps.send(TrackerMessage::Visible(visibility)).await;
 
     loop {
         let limits = session.next_limits().await;

@@ -12,7 +12,8 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, Scan, TableOid, TablePositions, Xid};
 
 use super::repair::{ComparisonRequest, KeyStore, Lookup, LookupResult, Mode, Outcomes};
-use crate::stream::snapshot::{Chunk, ChunkLimits, MergerView, PageOrder, ReaderEvent, TaskTable};
+use crate::stream::snapshot::{Chunk, ChunkLimits, PageOrder, TaskTable};
+use crate::stream::tracker::{TrackerMessage, TrackerView};
 use crate::values::change::Address;
 use crate::values::visibility::Visibility;
 
@@ -23,12 +24,12 @@ impl<S: Pipeline + Source + Comparisons> Steps for S {}
 
 /// The pipeline into which rows are merged, its status and its clocks.
 pub trait Pipeline {
-    /// Returns the latest state of the merger.
-    fn view(&self) -> MergerView;
-    /// Queues a message for the merger.
-    async fn send(&mut self, event: ReaderEvent);
+    /// Returns the latest state of the tracker.
+    fn view(&self) -> TrackerView;
+    /// Queues a message for the tracker.
+    async fn send(&mut self, event: TrackerMessage);
     /// Waits until the view changes, but no longer than `limit`.
-    async fn wait_for_merger(&mut self, limit: Duration);
+    async fn wait_for_tracker(&mut self, limit: Duration);
     /// Makes an idle stream advance to `fence`.
     fn flush_wal(&self, fence: Lsn);
     /// Returns the state of the tables as of the last commit.

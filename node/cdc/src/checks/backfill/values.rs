@@ -7,7 +7,8 @@ use tidewire_shared::{Fault, PartialRows, RetryClass, TableOid};
 
 use super::session::Session;
 use super::{POLL_INTERVAL, StatusUpdate, Steps};
-use crate::stream::snapshot::{ChunkKind, ReaderEvent};
+use crate::stream::snapshot::ChunkKind;
+use crate::stream::tracker::TrackerMessage;
 use crate::tables::table_state::TableEvent;
 
 /// Makes one attempt per table to read and deliver the rows whose last record lacks a TOAST value.
@@ -23,7 +24,7 @@ pub(super) async fn complete_rows<S: Steps>(session: &mut Session<'_, S>) -> boo
             Ok(()) => session.steps.report(StatusUpdate::Waiting(table, None)),
             Err(fault) if fault.retry_class() == RetryClass::Permanent => {
                 session.steps.report(StatusUpdate::Warning(fault, "could not read complete rows"));
-                session.steps.send(ReaderEvent::PartialRowsUnreadable(table)).await;
+                session.steps.send(TrackerMessage::PartialRowsUnreadable(table)).await;
             }
             Err(fault) => session.postpone(table, fault),
         }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::positions::position::InTransaction;
-use tidewire_shared::{Lsn, TableOid, Xid};
+use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
 
 use self::restrictions::SourceName;
 pub use self::truncate::{TruncateOutcome, TruncatedTable};
@@ -24,7 +24,8 @@ use super::hypertables::DescribedChunks;
 use super::relations::Relations;
 use super::{Charset, DecodeError, Options, StreamType};
 use crate::stream::batch::ChangeBatch;
-use crate::stream::snapshot::{Merger, OrderRequest};
+use crate::stream::snapshot::OrderRequest;
+use crate::stream::tracker::TableTracker;
 use crate::tables::relation::Relation;
 use crate::values::change::{Operation, Origin, Transaction, TransactionKind};
 use crate::values::facts::{TableFacts, TypeFacts};
@@ -44,7 +45,7 @@ pub struct FeedOutcome {
 pub enum DecoderNeed {
     /// A table's catalog metadata. Look it up, and call [`Decoder::provide`].
     Table(TableLookup),
-    /// The order of some keys. Ask the server, and call [`Merger::provide_order`].
+    /// The order of some keys. Ask the server, and call [`TableTracker::provide_order`].
     KeyOrder(OrderRequest),
     /// The rows of the tables that the next message truncates. Commit the batch, pass their rows in
     /// the topics to [`Decoder::delete_truncated`], and call [`Decoder::finish_truncate`].
@@ -52,6 +53,9 @@ pub enum DecoderNeed {
     /// Snapshot rows belong here. Fill the empty batch with [`Decoder::emit_snapshot`], and encode
     /// it.
     SnapshotRows,
+    /// A topic that only a new pipeline can resolve. The batch has been cleared, and the decoder
+    /// cannot continue.
+    Topic(TopicRequest),
     /// An empty batch, because this one is ready to encode.
     NextBatch,
     /// More input. The batch can be encoded, and any remaining input is an incomplete frame.
@@ -59,6 +63,27 @@ pub enum DecoderNeed {
     /// Like [`Self::Input`], but the batch must not be encoded yet: it ends inside a transaction
     /// that must stay in one batch.
     RestOfTransaction,
+}
+
+/// A change of a table that was created or renamed after the task had resolved its topics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicRequest {
+    /// The table.
+    pub table: TableName,
+    /// The topic that its rule names.
+    pub topic: String,
+    /// `final_lsn` of the change's transaction.
+    pub lsn: Lsn,
+}
+
+impl TopicRequest {
+    /// Returns the error that applies if a new pipeline does not resolve the topic either.
+    #[must_use]
+    pub fn fault(&self) -> Fault {
+        let Self { table, topic, lsn } = self;
+        let message = format!("maps to topic {topic}, which is new to the task");
+        Fault::new(FaultKind::SourceBusy, format!("table {table} at {lsn}"), message)
+    }
 }
 
 /// A request for a table's catalog metadata.
@@ -94,6 +119,8 @@ pub struct Decoder {
     chunks: DescribedChunks,
     /// A Relation message that is waiting for catalog metadata.
     pending: Option<PendingRelation>,
+    /// Set once a change has been left out for lack of its topic.
+    topic_request: Option<TopicRequest>,
     /// The relation of the last Relation message, until a change follows it.
     described: Option<(TableOid, TableName)>,
     warnings: Vec<String>,
@@ -110,7 +137,7 @@ pub struct Decoder {
     message_relation: Option<Arc<Relation>>,
     last_commit_time_us: i64,
     server_wal_end: Lsn,
-    merger: Merger,
+    tracker: TableTracker,
     snapshot_table: Option<snapshot::SnapshotTable>,
     /// The tables of the next message, a truncate, whose deletes have been attempted.
     cleared_tables: Vec<TableOid>,
@@ -195,6 +222,7 @@ impl Decoder {
             described: None,
             warnings: Vec::new(),
             pending: None,
+            topic_request: None,
             open: None,
             split_ended: false,
             resume: options.resume,
@@ -204,7 +232,7 @@ impl Decoder {
             message_relation: None,
             last_commit_time_us: 0,
             server_wal_end: Lsn::ZERO,
-            merger: Merger::new(std::mem::take(&mut options.table_positions)),
+            tracker: TableTracker::new(std::mem::take(&mut options.table_positions)),
             snapshot_table: None,
             cleared_tables: Vec::new(),
             options,
@@ -221,10 +249,14 @@ impl Decoder {
         bytes: &[u8],
         batch: &mut ChangeBatch,
     ) -> Result<FeedOutcome, DecodeError> {
-        self.merger.note_position(self.current_lsn());
+        self.tracker.merger.note_position(self.current_lsn());
 
         let mut consumed = 0;
         let need = loop {
+            if let Some(request) = &self.topic_request {
+                batch.clear();
+                return Ok(FeedOutcome { consumed, need: DecoderNeed::Topic(request.clone()) });
+            }
             let rest = bytes.get(consumed..).unwrap_or_default();
             if let Some(need) = self.need_before(rest, batch)? {
                 break need;
@@ -262,7 +294,7 @@ impl Decoder {
     ) -> Result<Option<DecoderNeed>, DecodeError> {
         let lookup = self.retry_pending()?;
         if self.open.is_none() && self.resume.is_none() {
-            self.merger.apply_due_observation(self.lsn);
+            self.tracker.apply_due_observation(self.lsn);
         }
         if let Some(lookup) = lookup {
             return Ok(Some(DecoderNeed::Table(lookup)));
@@ -271,7 +303,7 @@ impl Decoder {
         let is_full =
             !self.holds(batch) && (std::mem::take(&mut self.split_ended) || self.is_full(batch));
         if self.due_chunk().is_some() {
-            return Ok(Some(match self.merger.chunk_order_request() {
+            return Ok(Some(match self.tracker.chunk_order_request() {
                 Some(request) => DecoderNeed::KeyOrder(request),
                 None if batch.is_empty() => DecoderNeed::SnapshotRows,
                 None => DecoderNeed::NextBatch,
@@ -280,7 +312,7 @@ impl Decoder {
         if is_full {
             return Ok(Some(DecoderNeed::NextBatch));
         }
-        if self.merger.needs_key_order() {
+        if self.tracker.needs_key_order() {
             return Ok(self.order_request(rest).map(DecoderNeed::KeyOrder));
         }
         Ok(None)
@@ -355,8 +387,8 @@ impl Decoder {
     }
 
     fn write_end(&mut self, batch: &mut ChangeBatch) {
-        batch.tables = self.merger.take_changed().or_else(|| batch.tables.take());
-        batch.warned_tables.append(&mut self.merger.take_warned_tables());
+        batch.tables = self.tracker.take_changed().or_else(|| batch.tables.take());
+        batch.warned_tables.append(&mut self.tracker.take_warned_tables());
         let end = &mut batch.end;
         end.lsn = self.lsn;
         end.taken = self.taken;
@@ -496,7 +528,7 @@ impl Decoder {
         }
 
         self.last_commit_time_us = transaction.commit_time_us;
-        let durable = self.merger.tables().truncate_deletes;
+        let durable = self.tracker.tables().truncate_deletes;
         let truncate_deletes = if durable.final_lsn == final_lsn { durable.count } else { 0 };
         self.open = Some(OpenTransaction { truncate_deletes, ..OpenTransaction::new(transaction) });
         Ok(())
@@ -582,7 +614,7 @@ impl Decoder {
         };
         let refusal = self.restriction_of(message, source_name);
         if self.must_store_name(message, &actual, refusal.is_some()) {
-            restrictions::add_name(&mut self.merger, message.oid, &actual, actual.clone());
+            restrictions::add_name(&mut self.tracker, message.oid, &actual, actual.clone());
         }
         if let Some(reason) = refusal {
             let warning = self.needs_its_changes(message.oid).then_some(reason);
@@ -591,7 +623,7 @@ impl Decoder {
         }
 
         let xid = self.open.as_ref().map_or(Xid::INVALID, |open| open.transaction.xid);
-        let catalog = self.merger.catalog();
+        let catalog = self.tracker.catalog();
         if !self.relations.describe(message, &self.options, catalog, (at, xid), looked_up)? {
             let need = TableLookup {
                 oid: message.oid,

@@ -11,7 +11,7 @@ pub(super) const APPLY_WITH_OLD_COLUMNS: &str =
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct DecodeError {
-    /// `Decode`, `SourceHistory` or `Configuration`; `SourceBusy` if a table needs a new topic.
+    /// `Decode`, `SourceHistory` or `Configuration`.
     pub kind: FaultKind,
     /// `final_lsn` of the open transaction, or the end LSN of the last one.
     pub lsn: Lsn,
@@ -21,8 +21,6 @@ pub struct DecodeError {
     pub message: String,
     /// How to fix the error; may be empty.
     pub remedy: Remedy,
-    /// The topic that the task must resolve before it can decode further.
-    pub new_topic: Option<String>,
 }
 
 impl DecodeError {
@@ -31,7 +29,6 @@ impl DecodeError {
             kind: FaultKind::Decode,
             lsn,
             relation: None,
-            new_topic: None,
             message: message.into(),
             remedy: "check that no proxy between the node and PostgreSQL alters the replication \
                  stream"
@@ -44,7 +41,6 @@ impl DecodeError {
             kind: FaultKind::SourceHistory,
             lsn,
             relation: None,
-            new_topic: None,
             message: message.into(),
             remedy: "check whether the slot was moved or the publication was changed, because \
                  continuing would lose or duplicate changes"
@@ -64,18 +60,6 @@ impl DecodeError {
     /// Reports a rule of the task that cannot be applied.
     pub(super) fn from_fault(lsn: Lsn, fault: Fault) -> Self {
         Self { kind: fault.kind, ..Self::malformed(lsn, fault.message) }.remedy(fault.remedy)
-    }
-
-    /// Reports a table that was created or renamed after the task resolved its topics. The task
-    /// restarts and resolves them again without losing data.
-    pub(super) fn new_topic(lsn: Lsn, table: &TableName, topic: &str) -> Self {
-        Self {
-            kind: FaultKind::SourceBusy,
-            remedy: Remedy::default(),
-            new_topic: Some(topic.into()),
-            ..Self::malformed(lsn, format!("maps to topic {topic}, which is new to the task"))
-        }
-        .with_table(table)
     }
 
     pub(super) fn with_table(mut self, table: &TableName) -> Self {

@@ -13,7 +13,8 @@ use super::rows::Images;
 use super::selection::Selection;
 use super::{DecodeError, Options};
 use crate::stream::batch::ChangeBatch;
-use crate::stream::snapshot::{Merger, StreamedChange, layout_hash};
+use crate::stream::snapshot::{StreamedChange, layout_hash};
+use crate::stream::tracker::TableTracker;
 use crate::tables::relation::Relation;
 use crate::tables::table_rules::{TableMatch, TableRule, TaskTables};
 use crate::values::change::{Column, ColumnKind, Operation};
@@ -162,9 +163,9 @@ impl IncludedTable {
     /// Tells the catalog which columns are hidden. This happens at the table's first row, even if a
     /// filter drops that row.
     #[inline]
-    pub(super) fn note_hidden(&mut self, merger: &mut Merger) {
+    pub(super) fn note_hidden(&mut self, tracker: &mut TableTracker) {
         if let Some(hidden) = self.hidden.take() {
-            merger.note_hidden(self.relation.oid, hidden.into(), self.sent_columns());
+            tracker.note_hidden(self.relation.oid, hidden.into(), self.sent_columns());
         }
     }
 

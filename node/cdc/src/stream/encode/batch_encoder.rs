@@ -22,7 +22,7 @@ use super::partitioner::Partitioner;
 use super::rejection::Rejection;
 use super::row::Row;
 use super::writer::{RecordWriter, TablePlan};
-use super::{EncodeConfig, EncodeError, EncodedBatch, Output, SchemaRequest};
+use super::{EncodeConfig, EncodeError, EncodedBatch, Interruption, Output, SchemaRequest};
 use crate::stream::batch::ChangeBatch;
 use crate::stream::transform::Router;
 use crate::tables::relation::Relation;
@@ -36,7 +36,7 @@ pub(super) trait EncodeBatch: Debug + Send {
         batch: &ChangeBatch,
         now_us: i64,
         out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError>;
+    ) -> Result<(), Interruption>;
     fn provide_schema(&mut self, request: &SchemaRequest, id: u32);
     fn take_warnings(&mut self) -> Vec<String>;
 }
@@ -79,7 +79,7 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
         batch: &ChangeBatch,
         now_us: i64,
         out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError> {
+    ) -> Result<(), Interruption> {
         self.plan(batch)?;
         self.writer.format.begin_batch(now_us);
         out.next_ordinal = self.state.next_ordinal;
@@ -192,7 +192,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
     }
 
     /// Looks up or builds the plan for each relation in the batch.
-    fn plan(&mut self, batch: &ChangeBatch) -> Result<(), EncodeError> {
+    fn plan(&mut self, batch: &ChangeBatch) -> Result<(), Interruption> {
         self.batch_plans.clear();
         for decoded in batch.relations() {
             let known = self.plans.get(&decoded.oid).filter(|it| Arc::ptr_eq(&it.decoded, decoded));
@@ -223,7 +223,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         batch: &ChangeBatch,
         now_us: i64,
         out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError> {
+    ) -> Result<(), Interruption> {
         if self.can_divide(batch) {
             self.divide(batch, now_us, out)?;
         } else {
@@ -242,7 +242,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         &mut self,
         batch: &ChangeBatch,
         out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError> {
+    ) -> Result<(), Interruption> {
         let mut changes = batch.changes().iter().peekable();
         for (index, transaction) in (0..).zip(batch.transactions()) {
             self.writer.format.begin_transaction(transaction);
@@ -263,7 +263,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
             }
         }
         if let Some(change) = changes.next() {
-            return Err(orphaned_change(batch, change));
+            return Err(orphaned_change(batch, change).into());
         }
         Ok(())
     }
@@ -275,7 +275,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         transaction: &Transaction,
         change: &Change,
         out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError> {
+    ) -> Result<(), Interruption> {
         let plan = self
             .batch_plans
             .get(change.relation as usize)
@@ -344,7 +344,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         lsn: Lsn,
         counts: Option<&EventCounts>,
         out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError> {
+    ) -> Result<(), Interruption> {
         let Some(topic) = self.transaction_topic else { return Ok(()) };
         self.marker(&Marker::Boundary { transaction, lsn, counts }, topic, out)?;
         // Limit the LSN to `final_lsn`, because the record that ends a transaction has the LSN
@@ -369,10 +369,14 @@ impl<F: RecordFormat> BatchEncoder<F> {
         marker: &Marker<'_>,
         topic: u16,
         out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError> {
-        self.writer.marker(marker, topic, out).map_err(|rejection| EncodeError {
-            need: if let Rejection::Needs(need) = rejection { Some(need) } else { None },
-            ..internal(None, out.end.lsn, "a heartbeat or transaction record cannot be written")
+    ) -> Result<(), Interruption> {
+        self.writer.marker(marker, topic, out).map_err(|rejection| {
+            let message = "a heartbeat or transaction record cannot be written";
+            let error = Box::new(internal(None, out.end.lsn, message));
+            match rejection {
+                Rejection::Needs(need) => Interruption::Needs(need, error),
+                _ => Interruption::Failed(error),
+            }
         })
     }
 }
@@ -400,6 +404,5 @@ fn internal(table: Option<TableName>, lsn: Lsn, message: &str) -> EncodeError {
         key_hash: 0,
         message: message.to_owned(),
         remedy: "report this as a bug",
-        need: None,
     }
 }

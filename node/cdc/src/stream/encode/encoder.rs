@@ -10,7 +10,7 @@ use tidewire_shared::{Fault, FaultKind};
 use super::batch_encoder::{BatchEncoder, EncodeBatch};
 use super::dead_letter::DeadLetterTopic;
 use super::format::{CanalJson, DebeziumJson, DtsAvro, RecordFormat, ShareplexJson};
-use super::{EncodeError, EncodedBatch, FoundRecords, SchemaRequest};
+use super::{EncodeError, Encoded, EncodedBatch, FoundRecords, SchemaRequest};
 use crate::stream::batch::ChangeBatch;
 use crate::tables::table_rules::TaskTables;
 
@@ -151,7 +151,7 @@ impl Encoder {
         self.counts_changes
     }
 
-    /// Supplies the ID that an [`EncodeError::need`] asked for. The caller then encodes the batch
+    /// Supplies the ID that [`Encoded::NeedsSchema`] asked for. The caller then encodes the batch
     /// again.
     pub fn provide_schema(&mut self, request: &SchemaRequest, id: u32) {
         self.inner.provide_schema(request, id);
@@ -184,8 +184,12 @@ impl Encoder {
         batch: &ChangeBatch,
         now_us: i64,
         out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError> {
+    ) -> Result<Encoded, EncodeError> {
         out.clear();
-        self.inner.encode(batch, now_us, out).inspect_err(|_| out.clear())
+        let Err(interruption) = self.inner.encode(batch, now_us, out) else {
+            return Ok(Encoded::Complete);
+        };
+        out.clear();
+        interruption.into_result()
     }
 }

@@ -21,17 +21,63 @@ pub struct EncodeError {
     pub message: String,
     /// How to fix the error.
     pub remedy: &'static str,
-    /// What the caller must supply before it encodes the batch again, if that resolves the error.
-    pub need: Option<Box<Need>>,
+}
+
+/// The result of encoding a batch. Each request comes with the error that applies if it cannot be
+/// met. After a request, the output is empty, and the batch has to be encoded again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Encoded {
+    /// The output has all records of the batch.
+    Complete,
+    /// The ID of a schema, for [`Encoder::provide_schema`](super::Encoder::provide_schema).
+    NeedsSchema(SchemaRequest, EncodeError),
+    /// A topic that an outbox row is routed to. Only a new pipeline can resolve it.
+    NeedsTopic(String, EncodeError),
+}
+
+impl Encoded {
+    /// Turns a request into its error, for a caller that cannot meet it.
+    ///
+    /// # Errors
+    /// Unless the batch is complete.
+    pub fn require_complete(self) -> Result<(), EncodeError> {
+        match self {
+            Self::Complete => Ok(()),
+            Self::NeedsSchema(_, error) | Self::NeedsTopic(_, error) => Err(error),
+        }
+    }
 }
 
 /// What the encoder cannot find out without I/O.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Need {
-    /// The ID of a schema, for [`Encoder::provide_schema`](super::Encoder::provide_schema).
+pub(crate) enum Need {
     Schema(SchemaRequest),
-    /// A topic that an outbox row is routed to. Only a new pipeline can resolve it.
     Topic(String),
+}
+
+/// Why the encoding of a batch has ended early.
+#[derive(Debug)]
+pub(super) enum Interruption {
+    Failed(Box<EncodeError>),
+    Needs(Box<Need>, Box<EncodeError>),
+}
+
+impl From<EncodeError> for Interruption {
+    fn from(error: EncodeError) -> Self {
+        Self::Failed(Box::new(error))
+    }
+}
+
+impl Interruption {
+    pub(super) fn into_result(self) -> Result<Encoded, EncodeError> {
+        match self {
+            Self::Failed(error) => Err(*error),
+            Self::Needs(need, error) => Ok(match *need {
+                Need::Schema(request) => Encoded::NeedsSchema(request, *error),
+                Need::Topic(topic) => Encoded::NeedsTopic(topic, *error),
+            }),
+        }
+    }
 }
 
 impl EncodeError {

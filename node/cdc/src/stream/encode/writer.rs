@@ -13,7 +13,7 @@ use super::marker::{EventCounts, Marker};
 use super::partitioner::{Partitioner, key_hash};
 use super::rejection::Rejection;
 use super::row::Row;
-use super::{EncodeError, EncodedBatch, Record, Subject, TopicLimits};
+use super::{EncodeError, EncodedBatch, Interruption, Record, Subject, TopicLimits};
 use crate::stream::transform::Router;
 use crate::tables::relation::{Purpose, Relation};
 use crate::values::change::{Address, Change, Operation, RowDefect, TransactionKind};
@@ -74,7 +74,7 @@ impl<F: RecordFormat> RecordWriter<F> {
         plan: &TablePlan<F>,
         row: &Row<'_>,
         out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError> {
+    ) -> Result<(), Interruption> {
         match row.operation {
             Operation::Insert => out.counters.insert += 1,
             Operation::Update => out.counters.update += 1,
@@ -107,7 +107,7 @@ impl<F: RecordFormat> RecordWriter<F> {
         row: &Row<'_>,
         address: &Address,
         out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError> {
+    ) -> Result<(), Interruption> {
         let written = match row.operation {
             Operation::Delete => {
                 out.counters.delete += 1;
@@ -383,7 +383,7 @@ impl<F: RecordFormat> RecordWriter<F> {
         rejection: Rejection,
         row: &Row<'_>,
         out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError> {
+    ) -> Result<(), Interruption> {
         let (message, remedy) = rejection.explain(row.relation);
         let error = EncodeError {
             table: row.relation.name.clone(),
@@ -392,11 +392,10 @@ impl<F: RecordFormat> RecordWriter<F> {
             key_hash: key_hash(row.relation, row.image()),
             message,
             remedy,
-            need: None,
         };
         let dead_letters = match (rejection, &self.dead_letters) {
-            (Rejection::Needs(need), _) => return Err(EncodeError { need: Some(need), ..error }),
-            (Rejection::UnknownTopic, _) | (_, None) => return Err(error),
+            (Rejection::Needs(need), _) => return Err(Interruption::Needs(need, Box::new(error))),
+            (Rejection::UnknownTopic, _) | (_, None) => return Err(error.into()),
             (_, Some(dead_letters)) => dead_letters,
         };
         out.discard_partial_record();

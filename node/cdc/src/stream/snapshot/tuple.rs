@@ -89,12 +89,12 @@ impl<'a> RowImages<'a> {
     }
 
     /// Returns the tuple of a delete of the old row.
-    pub(super) fn old_tuple(&self) -> Vec<u8> {
+    pub(crate) fn old_tuple(&self) -> Vec<u8> {
         partial(if self.old_is_key { b'K' } else { b'O' }, self.old.iter().copied().map(known))
     }
 
     /// Returns the tuple of an insert of the new row.
-    pub(super) fn new_tuple(&self) -> Vec<u8> {
+    pub(crate) fn new_tuple(&self) -> Vec<u8> {
         partial(b'N', (0..self.new.len()).map(|index| known(self.new_value(index)?)))
     }
 

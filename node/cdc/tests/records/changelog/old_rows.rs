@@ -7,9 +7,8 @@ use serde_json::json;
 use tidewire_cdc::checks::verify::{Caveat, ChangelogScope, Continuity, Correction};
 use tidewire_cdc::stream::encode::reader::RowChange;
 use tidewire_cdc::stream::encode::reader_for;
-use tidewire_cdc::stream::snapshot::{
-    Chunk, ChunkKind, ChunkRows, NeighbourKeys, ReaderEvent, TableShape,
-};
+use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, NeighbourKeys, TableShape};
+use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_cdc::values::change::Operation;
@@ -40,14 +39,14 @@ fn repair(task: &mut Task, type_oid: u32, value: Option<&str>) {
     let heap = [Chunk { shape, rows, ..source.chunk(ChunkKind::Bounds, []) }];
 
     task.recover(&source);
-    task.handle(ReaderEvent::Table(TABLE, TableEvent::RepairBegun { only_values: false }));
-    task.handle(ReaderEvent::Neighbours(Box::new(NeighbourKeys::of([TABLE].into()))));
+    task.handle(TrackerMessage::Table(TABLE, TableEvent::RepairBegun { only_values: false }));
+    task.handle(TrackerMessage::Neighbours(Box::new(NeighbourKeys::of([TABLE].into()))));
     let (differences, _) = compare(task, &heap, &changelog());
     let kind =
         ChunkKind::Repair(differences.into_iter().map(|it| repair_key(lookup_key(it)).1).collect());
-    task.handle(ReaderEvent::Begin { attempt: 1, tables: vec![TABLE] });
-    task.handle(ReaderEvent::Chunks(vec![Chunk { kind, ..heap[0].clone() }]));
-    task.handle(ReaderEvent::RoundWritten(TABLE));
+    task.handle(TrackerMessage::Begin { attempt: 1, tables: vec![TABLE] });
+    task.handle(TrackerMessage::Chunks(vec![Chunk { kind, ..heap[0].clone() }]));
+    task.handle(TrackerMessage::RoundWritten(TABLE));
 }
 
 fn change(task: &Task, offset: usize) -> RowChange<'_> {

@@ -12,8 +12,9 @@ use tidewire_cdc::checks::backfill::{
 };
 use tidewire_cdc::checks::verify::Continuity;
 use tidewire_cdc::stream::snapshot::{
-    Chunk, ChunkKind, ChunkLimits, KeyInterval, MergerView, PageOrder, ReaderEvent, TaskTable,
+    Chunk, ChunkKind, ChunkLimits, KeyInterval, PageOrder, TaskTable,
 };
+use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::values::change::Address;
 use tidewire_cdc::values::visibility::Visibility;
 use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, Scan, TableOid, TablePositions};
@@ -74,15 +75,15 @@ impl<'w> ModelSteps<'w> {
 }
 
 impl Pipeline for ModelSteps<'_> {
-    fn view(&self) -> MergerView {
+    fn view(&self) -> TrackerView {
         self.world.borrow_mut().task.view()
     }
 
-    async fn send(&mut self, event: ReaderEvent) {
+    async fn send(&mut self, event: TrackerMessage) {
         self.world.borrow_mut().mailbox.push_back(event);
     }
 
-    async fn wait_for_merger(&mut self, limit: Duration) {
+    async fn wait_for_tracker(&mut self, limit: Duration) {
         self.now += limit;
         pause().await;
     }
@@ -117,7 +118,7 @@ impl Pipeline for ModelSteps<'_> {
     }
 
     async fn sleep(&mut self, duration: Duration) {
-        self.wait_for_merger(duration).await;
+        self.wait_for_tracker(duration).await;
         self.world.borrow_mut().task.commit();
     }
 }

@@ -7,7 +7,8 @@ use tidewire_cdc::stream::decode::{
     Decoder, DecoderNeed, Options, TruncateOutcome, TruncatedTable,
 };
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
-use tidewire_cdc::stream::snapshot::{Chunk, MergerView, ReaderEvent};
+use tidewire_cdc::stream::snapshot::Chunk;
+use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::tables::table_state::{TableEvent, TableStates};
 use tidewire_cdc::values::change::Identity;
 use tidewire_shared::documents::spec::{FormatKind, LsnMode};
@@ -105,7 +106,7 @@ impl Task {
         self.decoder.provide(TABLE, Some(table()));
         self.feed(&Stream::default().relation(TABLE, ("public", "t"), 'f', &self.columns).bytes);
         if self.observes_catalog {
-            self.handle(ReaderEvent::Observed(Box::default()));
+            self.handle(TrackerMessage::Observed(Box::default()));
         }
     }
 
@@ -143,12 +144,12 @@ impl Task {
         Arc::clone(&self.uncommitted.first().unwrap_or(&self.position).tables)
     }
 
-    pub(super) fn view(&mut self) -> MergerView {
-        self.decoder.merger().view()
+    pub(super) fn view(&mut self) -> TrackerView {
+        self.decoder.tracker().view()
     }
 
-    pub(super) fn handle(&mut self, event: ReaderEvent) {
-        self.decoder.merger().handle(event);
+    pub(super) fn handle(&mut self, event: TrackerMessage) {
+        self.decoder.tracker().handle(event);
         self.feed(&[]);
     }
 
@@ -169,7 +170,7 @@ impl Task {
             if let DecoderNeed::KeyOrder(request) = fed.need {
                 let mut inside = request.keys.clone();
                 inside.retain(|key| is_within(key, &request.interval));
-                self.decoder.merger().provide_order(request, Some(inside));
+                self.decoder.tracker().provide_order(request, Some(inside));
                 continue;
             }
             if fed.need == DecoderNeed::SnapshotRows {

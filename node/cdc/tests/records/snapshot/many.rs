@@ -18,7 +18,7 @@ fn two_tables(batch_changes: usize) -> (Task, Vec<Chunk>) {
             Arc::new(TablePositions { pending: [TABLE, OTHER].into(), ..Default::default() });
         options.batch_changes = batch_changes;
     });
-    task.handle(ReaderEvent::Begin { attempt: 2, tables: vec![TABLE, OTHER] });
+    task.handle(TrackerMessage::Begin { attempt: 2, tables: vec![TABLE, OTHER] });
     let whole = |rows: &[&str]| Chunk { kind: ChunkKind::Table, scanned: true, ..task.chunk(rows) };
     let facts = TableFacts { oid: OTHER, name: name("public", "u"), ..task.table.clone() };
     let shape = Arc::new(TableShape { columns: facts.columns.clone(), facts });
@@ -32,7 +32,7 @@ fn small_tables_share_a_batch_but_none_is_split() {
         let (mut task, chunks) = two_tables(batch_changes);
         task.update(10, None, "1 11 ~");
         task.batches.clear();
-        task.handle(ReaderEvent::Chunks(chunks));
+        task.handle(TrackerMessage::Chunks(chunks));
         let sizes = task.batches.iter().map(|it| it.changes().len()).filter(|size| *size > 0);
         assert_eq!(Vec::from_iter(sizes), expected);
         assert_eq!(task.emitted(), ["1 11 t", "2 2 t", "1 1 u"]);
@@ -51,7 +51,7 @@ fn small_table_that_cannot_be_merged_stays_pending_and_stops_no_other() {
     for change in [truncate, move_without_value] {
         let (mut task, chunks) = two_tables(1_000);
         change(&mut task);
-        task.handle(ReaderEvent::Chunks(chunks));
+        task.handle(TrackerMessage::Chunks(chunks));
         assert_eq!(task.emitted(), ["1 1 u"]);
         assert_eq!((&task.state.pending, task.state.scans.len()), (&[TABLE].into(), 0));
     }
@@ -68,7 +68,7 @@ fn later_range_may_have_the_earlier_snapshot() {
         visibility: Visibility::parse("11:11:").expect("valid"),
         ..task.chunk(&["1 11 a"])
     };
-    task.handle(ReaderEvent::Chunks(vec![first, task.chunk(&["2 2 b"])]));
+    task.handle(TrackerMessage::Chunks(vec![first, task.chunk(&["2 2 b"])]));
     assert_eq!(task.emitted(), ["1 11 a", "2 22 b"]);
 }
 
@@ -76,7 +76,7 @@ fn later_range_may_have_the_earlier_snapshot() {
 fn only_key_order_resolves_missing_values_and_returning_to_it_is_reported() {
     let mut task = Task::new();
     task.update(9, None, "1 1 a");
-    task.handle(ReaderEvent::Table(TABLE, TableEvent::Drifted(DriftCause::ValueMissing, "")));
+    task.handle(TrackerMessage::Table(TABLE, TableEvent::Drifted(DriftCause::ValueMissing, "")));
     let range = ScanRange { relation: OTHER, ..ScanRange::default() };
     task.send(Chunk { kind: ChunkKind::Bounds, range: range.clone(), ..task.chunk(&[]) });
     task.send(Chunk { range, ..task.chunk(&["1 1 a"]) });

@@ -16,7 +16,7 @@ fn change_that_a_read_may_have_seen_does_not_undo_a_later_one() {
     for is_announced in [false, true] {
         let mut task = Task::new();
         if is_announced {
-            task.handle(ReaderEvent::Visible(without_5()));
+            task.handle(TrackerMessage::Visible(without_5()));
         }
         task.update(5, None, "1 11 a");
         task.update(5, None, "2 21 ~");

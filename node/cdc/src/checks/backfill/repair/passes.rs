@@ -7,7 +7,8 @@ use tidewire_shared::{DriftCause, Fault, RetryClass, TableOid, TablePositions};
 use super::{Differences, KeyStore, Lookup, LookupKey, Pass};
 use crate::checks::backfill::session::Session;
 use crate::checks::backfill::{POLL_INTERVAL, StatusUpdate, Steps, dropped};
-use crate::stream::snapshot::{ChunkReply, ReaderEvent};
+use crate::stream::snapshot::ChunkReply;
+use crate::stream::tracker::TrackerMessage;
 use crate::tables::changelog::DeliveredRow;
 use crate::tables::table_state::TableEvent;
 
@@ -209,7 +210,7 @@ impl<'s, 'a, S: Steps> Passes<'s, 'a, S> {
                 .apply(self.table, TableEvent::Drifted(DriftCause::ChangesMissed, message))
                 .await;
         }
-        self.session.steps.send(ReaderEvent::RoundWritten(self.table)).await;
+        self.session.steps.send(TrackerMessage::RoundWritten(self.table)).await;
         self.session.end_attempt().await;
     }
 }

@@ -7,7 +7,8 @@ use super::super::relations::{IncludedTable, RelationEntry};
 use super::Decoder;
 use crate::stream::batch::ChangeBatch;
 use crate::stream::catalog::{SchemaChange, layout_of};
-use crate::stream::snapshot::{Merger, StreamedChange};
+use crate::stream::snapshot::StreamedChange;
+use crate::stream::tracker::TableTracker;
 use crate::tables::relation::Purpose;
 use crate::tables::table_state::TableEvent;
 use crate::values::change::{OldRow, Operation, Value};
@@ -19,7 +20,7 @@ pub(super) struct Record {
     pub(super) lsn: Lsn,
 }
 
-/// Tells the merger about the key, the layout and the missing TOAST values of the last change in
+/// Tells the tracker about the key, the layout and the missing TOAST values of the last change in
 /// `batch`, which came from the stream. `sent` has the change's operation and tuples if this change
 /// or an earlier record lacks a TOAST value.
 #[inline]
@@ -28,18 +29,18 @@ pub(super) fn note_change(
     sent: Option<(Operation, &[u8])>,
     table: &mut IncludedTable,
     options: &Options,
-    merger: &mut Merger,
+    tracker: &mut TableTracker,
     batch: &mut ChangeBatch,
 ) {
-    merger.neighbour_keys.note(table.relation.oid, batch);
+    tracker.neighbour_keys.note(table.relation.oid, batch);
     if matches!(table.relation.purpose, Purpose::Outbox(_)) {
-        merger.note_event(batch, &table.relation);
+        tracker.note_event(batch, &table.relation);
     }
     if !table.is_recorded {
-        note(record, table, options, merger, batch);
+        note(record, table, options, tracker, batch);
     }
     if let Some((operation, tuples)) = sent {
-        note_values(&table.streamed(record.xid, operation, tuples), table, options, merger, batch);
+        note_values(&table.streamed(record.xid, operation, tuples), table, options, tracker, batch);
     }
 }
 
@@ -50,18 +51,18 @@ pub(super) fn note(
     record: Record,
     table: &mut IncludedTable,
     options: &Options,
-    merger: &mut Merger,
+    tracker: &mut TableTracker,
     batch: &mut ChangeBatch,
 ) {
     if !std::mem::replace(&mut table.is_recorded, true) {
         let topics = options.tables.topics();
         let topic = topics.get(usize::from(table.relation.topic)).map_or("", String::as_str);
         let layout = layout_of(&table.relation, topic);
-        let before = merger.note_layout(&table.relation, &layout, record.xid);
-        table.note_hidden(merger);
+        let before = tracker.note_layout(&table.relation, &layout, record.xid);
+        table.note_hidden(tracker);
         let columns: Vec<_> = table.relation.columns.iter().map(|it| it.name.as_str()).collect();
         if let Some(message) = options.tables.exposure(&table.relation.name, &columns) {
-            merger.raise(table.relation.oid, DriftCause::ColumnExposed, &message);
+            tracker.raise(table.relation.oid, DriftCause::ColumnExposed, &message);
         }
         if options.announces_schemas && before.as_ref() != Some(&layout) {
             batch.schema_changes.push(SchemaChange::new(
@@ -74,14 +75,14 @@ pub(super) fn note(
     }
 }
 
-/// Tells the merger whether the last change in `batch` lacks a TOAST value, and whether its row
+/// Tells the tracker whether the last change in `batch` lacks a TOAST value, and whether its row
 /// must be read again. `streamed` is that change as the server sent it.
 #[inline(never)]
 fn note_values(
     streamed: &StreamedChange<'_>,
     table: &IncludedTable,
     options: &Options,
-    merger: &mut Merger,
+    tracker: &mut TableTracker,
     batch: &ChangeBatch,
 ) {
     let mut values = batch.changes.last().into_iter().flat_map(|it| batch.new_image(it).values());
@@ -90,12 +91,12 @@ fn note_values(
     // Fetching requires inserts among the table's operations, because the fetched row is delivered
     // as an insert.
     let is_fetched = options.fetches_values && table.operations.insert;
-    merger.track_partial_row(streamed, is_partial && is_fetched);
+    tracker.track_partial_row(streamed, is_partial && is_fetched);
     if is_partial && !is_fetched {
         if is_insert(batch, options.splits_key_changes) {
-            merger.note_missing_value(streamed.table);
+            tracker.note_missing_value(streamed.table);
         }
-        merger.apply(streamed.table, TableEvent::PlaceholderDelivered);
+        tracker.apply(streamed.table, TableEvent::PlaceholderDelivered);
     }
 }
 
@@ -121,13 +122,15 @@ impl Decoder {
     /// Takes the warnings for the task's log that decoding has produced since the last call.
     pub fn take_warnings(&mut self) -> Vec<String> {
         let mut warnings = std::mem::take(&mut self.warnings);
-        warnings.extend(self.merger.take_restarts().into_iter().filter_map(|(table, reason)| {
-            Some(format!(
-                "the snapshot of table {} starts over, and repeats rows, because {reason}",
-                self.options.names.get(&table)?
-            ))
-        }));
-        for (table, message) in self.merger.take_new_drift() {
+        warnings.extend(self.tracker.merger.take_restarts().into_iter().filter_map(
+            |(table, reason)| {
+                Some(format!(
+                    "the snapshot of table {} starts over, and repeats rows, because {reason}",
+                    self.options.names.get(&table)?
+                ))
+            },
+        ));
+        for (table, message) in self.tracker.take_new_drift() {
             let name =
                 self.options.names.get(&table).or_else(|| match self.relations.get(table)? {
                     RelationEntry::IncludedTable(included) => Some(&included.relation.name),
@@ -145,7 +148,7 @@ impl Decoder {
     pub(super) fn report_skipped(&mut self, oid: TableOid) {
         let Some(RelationEntry::Skipped(table)) = self.relations.get(oid) else { return };
         if table.has_topic {
-            self.merger.raise(oid, DriftCause::ChangesSkipped, &table.message);
+            self.tracker.raise(oid, DriftCause::ChangesSkipped, &table.message);
         } else if !std::mem::replace(&mut table.is_reported, true) {
             self.warnings.push(format!("table {}: {}", table.name, table.message));
         }

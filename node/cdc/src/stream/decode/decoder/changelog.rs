@@ -33,7 +33,7 @@ impl Decoder {
                 break;
             }
             match (row_change(frame, &mut self.relations), &mut request) {
-                (change, None) => request = Some(self.merger.order_request(&change?)?),
+                (change, None) => request = Some(self.tracker.order_request(&change?)?),
                 (_, Some(request)) if request.keys.len() >= MAX_KEYS_AHEAD => break,
                 (Some(change), Some(request)) => request.add(&change),
                 (None, Some(_)) => {}

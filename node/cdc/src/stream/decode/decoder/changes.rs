@@ -6,9 +6,9 @@ use tidewire_shared::{DriftCause, Lsn, TableOid, Xid};
 use super::super::relations::{IncludedTable, RelationEntry};
 use super::super::rows::{self, Images, REMOVE_WHERE_REMEDY, RowError};
 use super::super::{DecodeError, Options};
-use super::{Decoder, OpenTransaction, catalog, truncate};
+use super::{Decoder, OpenTransaction, TopicRequest, catalog, truncate};
 use crate::stream::batch::ChangeBatch;
-use crate::stream::snapshot::{Admission, Merger};
+use crate::stream::tracker::{Admission, TableTracker};
 use crate::stream::transform;
 use crate::tables::table_state::TableEvent;
 use crate::values::change::{Change, Operation, SnapshotPlace};
@@ -78,37 +78,39 @@ impl Decoder {
                 return Ok(());
             }
             RelationEntry::NewTopic(name, topic) => {
-                return Err(DecodeError::new_topic(at, name, topic));
+                self.topic_request =
+                    Some(TopicRequest { table: name.clone(), topic: topic.clone(), lsn: at });
+                return Ok(());
             }
         };
 
-        if self.merger.is_active() {
-            self.merger.observe(&included.streamed(xid, operation, rows.remaining()));
+        if self.tracker.is_merging() {
+            self.tracker.observe(&included.streamed(xid, operation, rows.remaining()));
         }
         if let Some((partition, _)) = partition {
-            self.merger.note_partition(oid, partition, xid);
+            self.tracker.note_partition(oid, partition, xid);
         }
 
         let Some(open) = &mut self.open else { return Ok(()) };
-        let admission = admit(&mut self.merger, included, xid, operation, rows);
+        let admission = admit(&mut self.tracker, included, xid, operation, rows);
         match copy(&admission, operation, rows, included, &self.options, batch) {
             Ok(Some((delivered, images))) => {
                 push(delivered, images, included, open, batch);
                 let record = catalog::Record { xid, lsn: at };
-                let streamed = (images.has_unchanged || self.merger.has_partial_rows())
+                let streamed = (images.has_unchanged || self.tracker.has_partial_rows())
                     .then(|| (operation, rows.remaining()));
                 catalog::note_change(
                     record,
                     streamed,
                     included,
                     &self.options,
-                    &mut self.merger,
+                    &mut self.tracker,
                     batch,
                 );
             }
             Ok(None) => {
                 batch.end.filtered += 1;
-                included.note_hidden(&mut self.merger);
+                included.note_hidden(&mut self.tracker);
             }
             Err(error) => {
                 let name = included.relation.name.clone();
@@ -132,7 +134,7 @@ impl Decoder {
         let RowError { reason, is_unfilterable } = error;
         if is_unfilterable && !self.options.tables.names_explicitly(name) {
             let message = format!("changes were not replicated: {reason}");
-            self.merger.raise(oid, DriftCause::ChangesSkipped, &message);
+            self.tracker.raise(oid, DriftCause::ChangesSkipped, &message);
             return Ok(());
         }
         let error = DecodeError::malformed(self.current_lsn(), reason).with_table(name);
@@ -153,7 +155,7 @@ impl Decoder {
         {
             let xid = open.transaction.xid;
             let included = included.variant_for_row(xid, operation, rows);
-            let admission = admit(&mut self.merger, included, xid, operation, rows);
+            let admission = admit(&mut self.tracker, included, xid, operation, rows);
             if let Ok(Some((operation, images))) =
                 copy(&admission, operation, rows, included, &self.options, batch)
             {
@@ -185,19 +187,19 @@ impl Decoder {
                 && !open.is_replaying
             {
                 let xid = open.transaction.xid;
-                self.merger.observe(&included.streamed(xid, Operation::Truncate, &[]));
-                self.merger.note_truncate(oid, included.operations);
-                if truncate::needs_deletes(included, &self.options, self.merger.tables())
+                self.tracker.observe(&included.streamed(xid, Operation::Truncate, &[]));
+                self.tracker.note_truncate(oid, included.operations);
+                if truncate::needs_deletes(included, &self.options, self.tracker.tables())
                     && !cleared.contains(&oid)
                 {
                     let reason = "a truncate could not become deletes";
-                    self.merger.apply(oid, TableEvent::ChangelogBroken(reason));
+                    self.tracker.apply(oid, TableEvent::ChangelogBroken(reason));
                 }
             }
 
             match entry {
                 RelationEntry::IncludedTable(included)
-                    if included.operations.truncate && !self.merger.is_withheld(oid) =>
+                    if included.operations.truncate && !self.tracker.is_withheld(oid) =>
                 {
                     push(Operation::Truncate, Images::NONE, included, open, batch);
                 }
@@ -207,7 +209,9 @@ impl Decoder {
                 RelationEntry::Heartbeat => {}
                 RelationEntry::NewTopic(..) if open.is_replaying => {}
                 RelationEntry::NewTopic(name, topic) => {
-                    return Err(DecodeError::new_topic(at, name, topic));
+                    self.topic_request =
+                        Some(TopicRequest { table: name.clone(), topic: topic.clone(), lsn: at });
+                    return Ok(());
                 }
             }
         }
@@ -217,14 +221,14 @@ impl Decoder {
 
 #[inline]
 fn admit(
-    merger: &mut Merger,
+    tracker: &mut TableTracker,
     table: &IncludedTable,
     xid: Xid,
     operation: Operation,
     rows: Rows<'_>,
 ) -> Admission {
-    if merger.has_changelog(table.relation.oid) {
-        merger.admit(&table.streamed(xid, operation, rows.remaining()))
+    if tracker.has_changelog(table.relation.oid) {
+        tracker.admit(&table.streamed(xid, operation, rows.remaining()))
     } else {
         Admission::Whole
     }

@@ -7,7 +7,7 @@ use tidewire_shared::{DriftCause, TableOid};
 use super::super::relations::RelationEntry;
 use super::Decoder;
 use crate::stream::catalog::restrictions::{SelectedTable, is_restricted};
-use crate::stream::snapshot::Merger;
+use crate::stream::tracker::TableTracker;
 use crate::tables::table_state::RestrictionChange;
 use crate::values::pgoutput::RelationMessage;
 
@@ -22,12 +22,12 @@ pub(super) enum SourceName<'a> {
 /// Adds a name that restricts `table`. A stored table keeps its own name, because the stream can be
 /// older than the last listing.
 pub(super) fn add_name(
-    merger: &mut Merger,
+    tracker: &mut TableTracker,
     table: TableOid,
     name: &TableName,
     restricted_as: TableName,
 ) {
-    let stored = merger.tables().restricted.get(&table);
+    let stored = tracker.tables().restricted.get(&table);
     let change = RestrictionChange {
         table,
         name: stored.map_or(name, |stored| &stored.name).clone(),
@@ -35,7 +35,7 @@ pub(super) fn add_name(
         lifted: Vec::new(),
         is_waiting: stored.is_some_and(|stored| stored.is_waiting),
     };
-    merger.change_restrictions(&[change]);
+    tracker.change_restrictions(&[change]);
 }
 
 impl Decoder {
@@ -52,7 +52,7 @@ impl Decoder {
             && !is_chunk
             && is_restricted(self.options.tables.rules(), &root.relation.name)
         {
-            add_name(&mut self.merger, partition, name, root.relation.name.clone());
+            add_name(&mut self.tracker, partition, name, root.relation.name.clone());
         }
     }
 
@@ -64,7 +64,7 @@ impl Decoder {
         source_name: SourceName<'_>,
     ) -> Option<String> {
         let rules = self.options.tables.rules();
-        let stored = self.merger.tables();
+        let stored = self.tracker.tables();
         let columns: Vec<_> = message.columns.iter().map(|column| column.name).collect();
         let table =
             SelectedTable { oid: message.oid, name: &message.table_name(), columns: &columns };
@@ -98,7 +98,7 @@ impl Decoder {
     /// Whether the topic of `table` would lack the changes that are left out now. It would not if
     /// the table has yet to join the task, or to get its first snapshot.
     pub(super) fn needs_its_changes(&self, table: TableOid) -> bool {
-        self.options.names.contains_key(&table) && !self.merger.tables().is_unread(table)
+        self.options.names.contains_key(&table) && !self.tracker.tables().is_unread(table)
     }
 
     /// Whether the rows that were read for the table in `message` must be left out. The table then
@@ -111,7 +111,7 @@ impl Decoder {
         let Some(reason) = self.restriction_of(message, SourceName::SinceStartup(actual)) else {
             return false;
         };
-        self.merger.raise(message.oid, DriftCause::ChangesSkipped, &reason);
+        self.tracker.raise(message.oid, DriftCause::ChangesSkipped, &reason);
         true
     }
 }

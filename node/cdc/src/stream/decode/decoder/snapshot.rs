@@ -11,7 +11,8 @@ use super::changelog::set_old_row;
 use super::changes::push;
 use super::{Decoder, OpenTransaction};
 use crate::stream::batch::ChangeBatch;
-use crate::stream::snapshot::{Chunk, ChunkKind, Merger, NeighbourKeys, RepairRecord, TableShape};
+use crate::stream::snapshot::{Chunk, ChunkKind, NeighbourKeys, RepairRecord, TableShape};
+use crate::stream::tracker::TableTracker;
 use crate::tables::table_rules::TaskTables;
 use crate::tables::table_state::TableEvent;
 use crate::values::change::{Change, Operation, SnapshotPlace, Transaction, TransactionKind};
@@ -29,9 +30,9 @@ struct RepairContext {
 }
 
 impl Decoder {
-    /// The snapshot state. After passing it an event, call [`Decoder::feed`], even without input.
-    pub fn merger(&mut self) -> &mut Merger {
-        &mut self.merger
+    /// The state of the tables. After passing it a message, call [`Decoder::feed`], even without input.
+    pub fn tracker(&mut self) -> &mut TableTracker {
+        &mut self.tracker
     }
 
     /// The chunk that can be emitted at the current position of the stream.
@@ -40,7 +41,7 @@ impl Decoder {
         if self.open.is_some() || self.resume.is_some() {
             return None;
         }
-        self.merger.due(self.lsn)
+        self.tracker.merger.due(self.lsn)
     }
 
     /// Fills the empty `batch` with rows of the chunk that [`super::DecoderNeed::SnapshotRows`]
@@ -56,7 +57,7 @@ impl Decoder {
             self.emit_chunk(batch)?;
         }
         self.write_end(batch);
-        batch.tables = Some(self.merger.view().tables);
+        batch.tables = Some(self.tracker.view().tables);
         Ok(())
     }
 
@@ -66,21 +67,22 @@ impl Decoder {
         let xid = chunk.visibility.xmax();
         let is_repair = matches!(chunk.kind, ChunkKind::Repair(_));
         let is_lookup = matches!(chunk.kind, ChunkKind::Lookup(_));
-        let mut open = self.snapshot_transaction(chunk, self.merger.begun_at().unwrap_or(self.lsn));
+        let mut open =
+            self.snapshot_transaction(chunk, self.tracker.merger.begun_at().unwrap_or(self.lsn));
         let mut table = self.take_snapshot_table(Arc::clone(&chunk.shape), xid)?;
 
-        let mut merger = std::mem::take(&mut self.merger);
+        let mut tracker = std::mem::take(&mut self.tracker);
         let first = batch.changes.len();
         let emitted = if is_repair {
-            self.emit_repairs(&mut merger, &mut table, &mut open, batch)
+            self.emit_repairs(&mut tracker, &mut table, &mut open, batch)
         } else if is_lookup {
-            merger.emit_partial_rows(|tuple| {
+            tracker.emit_partial_rows(|tuple| {
                 self.snapshot_row(Operation::Insert, tuple, &mut table, &mut open, batch)
             })
         } else {
-            let is_first = merger.tables().scans.get(&oid).is_none_or(|scan| scan.rows == 0);
-            let emitted = self.emit_rows(&mut merger, &mut table, &mut open, batch);
-            mark_places(oid, is_first, merger.tables(), &mut batch.changes[first..]);
+            let is_first = tracker.tables().scans.get(&oid).is_none_or(|scan| scan.rows == 0);
+            let emitted = self.emit_rows(&mut tracker, &mut table, &mut open, batch);
+            mark_places(oid, is_first, tracker.tables(), &mut batch.changes[first..]);
             emitted
         };
 
@@ -89,25 +91,25 @@ impl Decoder {
         {
             let record =
                 Record { xid: Xid(xid.0.wrapping_sub(1)), lsn: open.transaction.final_lsn };
-            note(record, table, &self.options, &mut merger, batch);
+            note(record, table, &self.options, &mut tracker, batch);
         }
-        self.merger = merger;
+        self.tracker = tracker;
         self.snapshot_table = Some(table);
         emitted
     }
 
     fn emit_rows(
         &self,
-        merger: &mut Merger,
+        tracker: &mut TableTracker,
         table: &mut SnapshotTable,
         open: &mut OpenTransaction,
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
-        let streamed = merger.tables().streamed_events.get(&table.0.facts.oid).cloned();
-        merger.emit(|tuple| {
+        let streamed = tracker.tables().streamed_events.get(&table.0.facts.oid).cloned();
+        tracker.emit(|tuple| {
             let count = batch.changes.len();
             self.snapshot_row(Operation::Insert, tuple, table, open, batch)?;
-            if streamed.as_ref().is_some_and(|it| Merger::is_streamed_event(it, batch)) {
+            if streamed.as_ref().is_some_and(|it| TableTracker::is_streamed_event(it, batch)) {
                 batch.changes.truncate(count);
             }
             Ok(!self.is_full(batch))
@@ -116,25 +118,25 @@ impl Decoder {
 
     fn emit_repairs(
         &self,
-        merger: &mut Merger,
+        tracker: &mut TableTracker,
         table: &mut SnapshotTable,
         open: &mut OpenTransaction,
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
         let mut repair = RepairContext {
-            neighbour_keys: std::mem::take(&mut merger.neighbour_keys),
-            has_unmasked_records: merger
+            neighbour_keys: std::mem::take(&mut tracker.neighbour_keys),
+            has_unmasked_records: tracker
                 .catalog()
                 .get(&table.0.facts.oid)
                 .is_some_and(|entry| entry.has_unmasked_records),
             has_whole_old_rows: true,
         };
-        let emitted = merger
+        let emitted = tracker
             .emit_repairs(|record| self.repair_record(record, &mut repair, table, open, batch));
-        merger.neighbour_keys = repair.neighbour_keys;
+        tracker.neighbour_keys = repair.neighbour_keys;
         if !repair.has_whole_old_rows {
             let reason = "a repair has left masked columns out of its old rows";
-            merger.apply(table.0.facts.oid, TableEvent::ChangelogBroken(reason));
+            tracker.apply(table.0.facts.oid, TableEvent::ChangelogBroken(reason));
         }
         emitted
     }
@@ -211,7 +213,7 @@ impl Decoder {
             &message,
             &shape.facts,
             tables,
-            self.merger.catalog(),
+            self.tracker.catalog(),
             at,
         )?;
         Ok((shape, included))

@@ -79,7 +79,7 @@ impl Decoder {
 
         open.lsn = lsn;
         open.is_replaying = false;
-        let state = self.merger.tables();
+        let state = self.tracker.tables();
         let mut tables = Vec::new();
         for oid in truncate.relations().filter(|oid| self.chunks.table_of(*oid) == *oid) {
             let Some(RelationEntry::IncludedTable(table)) = self.relations.get(oid) else {
@@ -105,7 +105,7 @@ impl Decoder {
         // The warning must be durable before the first delete, because a failover can still lose
         // the truncate.
         for TruncatedTable { relation, .. } in &tables {
-            self.merger.raise(
+            self.tracker.raise(
                 relation.oid,
                 DriftCause::Rewritten,
                 "was truncated, and `operations` omits truncate",
@@ -138,7 +138,7 @@ impl Decoder {
         let mut change = batch.changes[index];
 
         let may_predate_masks =
-            self.merger.catalog().get(&oid).is_some_and(|it| it.has_unmasked_records);
+            self.tracker.catalog().get(&oid).is_some_and(|it| it.has_unmasked_records);
         let is_whole = set_old_row(&mut change, row, &table.relation, may_predate_masks, batch)
             .map_err(|reason| DecodeError::configuration(lsn, &table.relation.name, reason))?;
         batch.changes[index] = change;
@@ -148,16 +148,16 @@ impl Decoder {
             Record { xid: open.transaction.xid, lsn },
             table,
             &self.options,
-            &mut self.merger,
+            &mut self.tracker,
             batch,
         );
         if !is_whole && table.relation.key.is_empty() {
             let message =
                 "a truncate has left masked columns out of its deletes, which then match no row";
-            self.merger.raise(oid, DriftCause::DeletesUnknown, message);
-        } else if !is_whole && !self.merger.tables().has_drift(oid, DriftCause::ChangelogBroken) {
+            self.tracker.raise(oid, DriftCause::DeletesUnknown, message);
+        } else if !is_whole && !self.tracker.tables().has_drift(oid, DriftCause::ChangelogBroken) {
             let reason = "a truncate has left masked columns out of its old rows";
-            self.merger.apply(oid, TableEvent::ChangelogBroken(reason));
+            self.tracker.apply(oid, TableEvent::ChangelogBroken(reason));
         }
         Ok(self.is_full(batch))
     }
@@ -166,7 +166,7 @@ impl Decoder {
     /// the batch is encoded.
     pub fn end_batch(&mut self, batch: &mut ChangeBatch) {
         if let Some(open) = &self.open {
-            self.merger.count_truncate_deletes(TruncateDeletes {
+            self.tracker.count_truncate_deletes(TruncateDeletes {
                 final_lsn: open.transaction.final_lsn,
                 count: open.truncate_deletes,
             });
@@ -179,13 +179,13 @@ impl Decoder {
     pub fn finish_truncate(&mut self, table: TableOid, outcome: TruncateOutcome) {
         self.cleared_tables.push(table);
         if let Some(end) = outcome.end {
-            self.merger
+            self.tracker
                 .apply(table, TableEvent::Truncated { end, is_empty: outcome.problem.is_none() });
         }
         if let Some(problem) = outcome.problem {
             let message = format!("may lack the deletes of a truncate, because {problem}");
-            self.merger.raise(table, DriftCause::ChangesMissed, &message);
-            self.merger
+            self.tracker.raise(table, DriftCause::ChangesMissed, &message);
+            self.tracker
                 .apply(table, TableEvent::ChangelogBroken("a truncate could not become deletes"));
         }
     }

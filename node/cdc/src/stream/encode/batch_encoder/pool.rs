@@ -9,7 +9,7 @@ use std::{iter, thread};
 use super::{BatchEncoder, orphaned_change};
 use crate::stream::batch::ChangeBatch;
 use crate::stream::encode::format::RecordFormat;
-use crate::stream::encode::{EncodeError, EncodedBatch};
+use crate::stream::encode::{EncodedBatch, Interruption};
 use crate::values::change::{Change, Transaction};
 
 /// The minimum number of rows for a thread. A smaller part saves less than the thread costs.
@@ -56,7 +56,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         batch: &ChangeBatch,
         now_us: i64,
         out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError> {
+    ) -> Result<(), Interruption> {
         let mut helpers = std::mem::take(&mut self.helpers);
         let size = batch.changes().len().div_ceil(helpers.len() + 1).max(MIN_PART_ROWS);
         let mut parts = batch.changes().chunks(size);
@@ -94,7 +94,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         batch: &ChangeBatch,
         part: &[Change],
         out: &mut EncodedBatch,
-    ) -> Result<(), EncodeError> {
+    ) -> Result<(), Interruption> {
         for chunk in part.chunk_by(|a, b| a.transaction == b.transaction) {
             let transaction =
                 batch.transaction(&chunk[0]).ok_or_else(|| orphaned_change(batch, &chunk[0]))?;

@@ -9,7 +9,7 @@ use tidewire_shared::{RowKey, Scan, ScanRange, TableOid};
 
 use super::{Attempt, Merger};
 use crate::stream::snapshot::{Chunk, ChunkKind, StreamedChange};
-use crate::tables::table_state::TableEvent;
+use crate::tables::table_state::{TableEvent, TableStates};
 
 type RowsByKey = BTreeMap<RowKey, Vec<u8>>;
 
@@ -87,18 +87,16 @@ fn has_final_range(checked_pages: u64) -> bool {
 }
 
 impl Merger {
-    /// Whether the changes of any table need [`Self::order_request`].
-    #[inline]
-    pub(crate) fn needs_key_order(&self) -> bool {
-        self.has_changelogs && self.tables.scans.keys().any(|it| self.tables.is_folding(*it))
-    }
-
     /// Returns what the server must answer before `change` is admitted.
-    pub(crate) fn order_request(&self, change: &StreamedChange<'_>) -> Option<OrderRequest> {
-        if !self.tables.is_folding(change.table) {
+    pub(crate) fn order_request(
+        &self,
+        states: &TableStates,
+        change: &StreamedChange<'_>,
+    ) -> Option<OrderRequest> {
+        if !states.is_folding(change.table) {
             return None;
         }
-        let scan = self.tables.scans.get(&change.table)?;
+        let scan = states.scans.get(&change.table)?;
         self.unanswered(
             &scan.range,
             Region::unread(Some(scan)),
@@ -107,73 +105,87 @@ impl Merger {
     }
 
     /// Returns what the server must answer before the [due](Self::due) chunk is emitted.
-    pub(crate) fn chunk_order_request(&self) -> Option<OrderRequest> {
-        let (chunk, region, rows) = self.unseen_rows()?;
+    pub(crate) fn chunk_order_request(&self, states: &TableStates) -> Option<OrderRequest> {
+        let (chunk, region, rows) = self.unseen_rows(states)?;
         self.unanswered(&chunk.range, region, rows.into_keys().collect())
     }
 
     /// Supplies the keys of `request` that are in its interval, or `None` if they cannot be
     /// ordered.
-    pub fn provide_order(&mut self, request: OrderRequest, inside: Option<BTreeSet<RowKey>>) {
+    pub(crate) fn provide_order(
+        &mut self,
+        states: &mut TableStates,
+        request: OrderRequest,
+        inside: Option<BTreeSet<RowKey>>,
+    ) {
         let table = request.range.relation;
-        self.key_orders.retain(|table, _| self.tables.is_folding(*table));
+        self.key_orders.retain(|table, _| states.is_folding(*table));
         match inside {
             Some(inside) => drop(self.key_orders.insert(table, OrderResponse { request, inside })),
-            None => self.start_over(table, "its keys could not be ordered"),
+            None => self.start_over(states, table, "its keys could not be ordered"),
         }
     }
 
     /// Returns whether the old and the new key of a change are unread.
-    pub(super) fn unread_keys(&mut self, change: &StreamedChange<'_>) -> [bool; 2] {
-        let Some(scan) = self.tables.scans.get(&change.table) else { return [true; 2] };
+    pub(crate) fn unread_keys(
+        &mut self,
+        states: &mut TableStates,
+        change: &StreamedChange<'_>,
+    ) -> [bool; 2] {
+        let Some(scan) = states.scans.get(&change.table) else { return [true; 2] };
         let region = Region::unread(Some(scan));
         let keys = change.keys(&scan.range.key);
         let is_unread = |key: RowKey| self.contains(&scan.range, &region, &key);
         if let Some([Some(old), Some(new)]) = keys.map(|keys| keys.map(is_unread)) {
             return [old, new];
         }
-        self.start_over(change.table, "a change does not contain its key");
+        self.start_over(states, change.table, "a change does not contain its key");
         [true; 2]
     }
 
     /// Returns the rows whose keys are in the oldest chunk's range, but which got those keys after
     /// the chunk was read. The changes of those rows were not delivered, and no later chunk covers
     /// their keys.
-    pub(super) fn folded_rows(&self) -> Vec<Vec<u8>> {
-        let Some((chunk, region, mut rows)) = self.unseen_rows() else { return Vec::new() };
+    pub(super) fn folded_rows(&self, states: &TableStates) -> Vec<Vec<u8>> {
+        let Some((chunk, region, mut rows)) = self.unseen_rows(states) else { return Vec::new() };
         rows.retain(|key, _| self.contains(&chunk.range, &region, key) == Some(true));
         rows.into_values().collect()
     }
 
     /// Returns the oldest chunk of a folding scan, the keys that the chunk covers, and the new rows
     /// that the chunk's read did not see. Returns `None` once the chunk's emission has begun.
-    fn unseen_rows(&self) -> Option<(&Chunk, Region, RowsByKey)> {
+    fn unseen_rows(&self, states: &TableStates) -> Option<(&Chunk, Region, RowsByKey)> {
         let Attempt { tail, chunks, emission, .. } = self.attempt.as_ref()?;
         let chunk = chunks.front()?;
         let table = chunk.table();
-        if emission.is_some() || !self.tables.is_folding(table) || chunk.range.key.is_empty() {
+        if emission.is_some() || !states.is_folding(table) || chunk.range.key.is_empty() {
             return None;
         }
         // If the tail cannot be applied, `start_emission` removes the table from the attempt.
         let patches = tail.patches(chunk)?;
         Some((
             chunk,
-            Region::read_by(chunk, self.tables.scans.get(&table)),
+            Region::read_by(chunk, states.scans.get(&table)),
             tail.new_rows(chunk, &patches),
         ))
     }
 
     /// Ends the attempt if changes cannot be folded into a scan that begins at this new range.
-    pub(super) fn prepare_folding(&mut self, table: TableOid, range: &ScanRange) {
-        if !self.tables.is_folding(table) {
+    pub(super) fn prepare_folding(
+        &mut self,
+        states: &mut TableStates,
+        table: TableOid,
+        range: &ScanRange,
+    ) {
+        if !states.is_folding(table) {
             return;
         }
-        if self.tables.has_records(table) {
-            self.apply(table, TableEvent::ScanDiscarded);
+        if states.has_records(table) {
+            self.discard_scan(states, table);
         } else if range.key.is_empty() {
-            self.apply(table, TableEvent::ScanDiscarded);
-            self.apply(table, TableEvent::ChangelogBroken("it cannot be read in key order"));
-            self.apply(table, TableEvent::ChangelogDisabled);
+            self.discard_scan(states, table);
+            states.apply(table, TableEvent::ChangelogBroken("it cannot be read in key order"));
+            states.apply(table, TableEvent::ChangelogDisabled);
         }
     }
 

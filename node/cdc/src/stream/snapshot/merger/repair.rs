@@ -6,10 +6,10 @@
 
 use std::borrow::Cow;
 
-use super::rounds::{KeyState, Round, TOO_MANY_KEYS};
 use super::{Attempt, ChunkReply, Emission, Merger};
+use crate::stream::snapshot::rounds::{KeyState, RepairRounds, Round, TOO_MANY_KEYS};
 use crate::stream::snapshot::{ChunkKind, RepairKey, StaleRow};
-use crate::tables::table_state::TableEvent;
+use crate::tables::table_state::{TableEvent, TableStates};
 
 /// A record of a repair.
 #[derive(Clone, Copy)]
@@ -116,9 +116,11 @@ impl Merger {
     /// has written the record.
     pub(crate) fn emit_repairs<E>(
         &mut self,
+        states: &mut TableStates,
+        rounds: &mut RepairRounds,
         write: impl FnMut(RepairRecord<'_>) -> Result<bool, E>,
     ) -> Result<(), E> {
-        self.start_emission();
+        self.start_emission(states);
         let Some(emission) = self.attempt.as_mut().and_then(Attempt::emission) else {
             return Ok(());
         };
@@ -126,22 +128,22 @@ impl Merger {
         let ChunkKind::Repair(keys) = &chunk.kind else { return Ok(()) };
 
         let mut output = Output { write, written: 0, deleted: 0, deferred: 0 };
-        match self.rounds.get_mut(&table).filter(|round| round.columns == chunk.range.key) {
+        match rounds.get_mut(table).filter(|round| round.columns == chunk.range.key) {
             Some(round) if round.has_overflowed() => {
-                self.tables.apply(table, TableEvent::ChangelogBroken(TOO_MANY_KEYS));
+                states.apply(table, TableEvent::ChangelogBroken(TOO_MANY_KEYS));
                 output.upsert(keys, emission)?;
             }
             Some(round) => {
-                let lists = self.tables.is_withheld(table) && round.listed_keys().is_none();
+                let lists = states.is_withheld(table) && round.listed_keys().is_none();
                 output.changelog(keys, emission, round, lists)?;
             }
             // A truncate or a change of the table's key columns has outdated the comparison.
-            None if self.tables.changelog(table).is_some() => output.deferred += 1,
+            None if states.changelog(table).is_some() => output.deferred += 1,
             None => output.upsert(keys, emission)?,
         }
 
         let Output { written, deleted, deferred, .. } = output;
-        self.apply(table, TableEvent::RepairAdvanced { written, deleted });
+        states.apply(table, TableEvent::RepairAdvanced { written, deleted });
         self.next_chunk(ChunkReply::Emitted { has_deferred_keys: deferred > 0 });
         Ok(())
     }

@@ -3,7 +3,7 @@
 
 use tidewire_shared::TableOid;
 
-use super::Merger;
+use super::TableTracker;
 use crate::stream::snapshot::{RowImages, StreamedChange};
 use crate::tables::table_state::TableEvent;
 use crate::values::change::Operation;
@@ -16,15 +16,15 @@ pub(crate) enum Admission {
     Nothing,
 }
 
-impl Merger {
+impl TableTracker {
     #[inline]
     pub(crate) fn has_changelog(&self, table: TableOid) -> bool {
-        self.has_changelogs && self.tables.changelog(table).is_some()
+        self.has_changelogs && self.states.changelog(table).is_some()
     }
 
     /// Whether a table's changes are folded into a repair.
     pub(crate) fn is_withheld(&self, table: TableOid) -> bool {
-        self.tables.is_withheld(table)
+        self.states.is_withheld(table)
     }
 
     /// Decides how much to deliver of a change to a table that [has a
@@ -37,10 +37,10 @@ impl Merger {
             self.apply(table, TableEvent::ChangelogBroken(reason));
         }
 
-        let [lacks_old, lacks_new] = if self.tables.is_folding(table) {
-            self.unread_keys(change)
+        let [lacks_old, lacks_new] = if self.states.is_folding(table) {
+            self.merger.unread_keys(&mut self.states, change)
         } else {
-            self.withheld_keys(change)
+            self.rounds.withheld_keys(&mut self.states, change)
         };
         let images = || RowImages::parse(change.tuples).unwrap_or_default();
         match (lacks_old, lacks_new) {

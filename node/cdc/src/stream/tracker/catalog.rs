@@ -6,22 +6,22 @@ use tidewire_shared::positions::table_catalog::{HiddenColumn, RecordLayout};
 use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{Catalog, DriftCause, Lsn, Resolution, TableOid, Xid};
 
-use super::Merger;
+use super::TableTracker;
 use crate::stream::catalog::{Observation, hidden};
 use crate::tables::relation::Relation;
 use crate::tables::table_state::{RestrictionChange, TableEvent};
 
-impl Merger {
+impl TableTracker {
     pub(crate) fn take_warned_tables(&mut self) -> Vec<TableOid> {
         self.observations.take_warned_tables()
     }
 
     pub(crate) fn catalog(&self) -> &Catalog {
-        &self.tables.catalog
+        &self.states.catalog
     }
 
     pub(crate) fn take_new_drift(&mut self) -> Vec<(TableOid, String)> {
-        self.tables.take_new_warnings()
+        self.states.take_new_warnings()
     }
 
     pub(super) fn observe_catalog(&mut self, observation: Observation) {
@@ -41,8 +41,8 @@ impl Merger {
     #[cold]
     fn apply_observation(&mut self, mut observation: Observation) {
         let gone = std::mem::take(&mut observation.gone);
-        self.tables.forget_restrictions(&observation.dropped_restricted);
-        for (table, drift) in self.observations.apply(observation, &mut self.tables) {
+        self.states.forget_restrictions(&observation.dropped_restricted);
+        for (table, drift) in self.observations.apply(observation, &mut self.states) {
             self.raise(table, drift.cause, &drift.message);
         }
         for table in gone {
@@ -58,7 +58,7 @@ impl Merger {
         xid: Xid,
     ) -> Option<RecordLayout> {
         let before = self.catalog().get(&relation.oid).and_then(|entry| entry.layout.clone());
-        for (table, drift) in self.observations.note_layout(relation, layout, xid, &mut self.tables)
+        for (table, drift) in self.observations.note_layout(relation, layout, xid, &mut self.states)
         {
             self.raise(table, drift.cause, &drift.message);
         }
@@ -73,8 +73,8 @@ impl Merger {
         columns: Vec<HiddenColumn>,
         sent: Vec<String>,
     ) {
-        if !sent.is_empty() || self.tables.catalog.contains_key(&table) {
-            self.tables.describe(table, |entry| {
+        if !sent.is_empty() || self.states.catalog.contains_key(&table) {
+            self.states.describe(table, |entry| {
                 hidden::merge(&mut entry.hidden, columns);
                 entry.sent_columns = sent;
             });
@@ -82,22 +82,22 @@ impl Merger {
     }
 
     pub(crate) fn change_restrictions(&mut self, changes: &[RestrictionChange]) {
-        self.tables.change_restrictions(changes);
+        self.states.change_restrictions(changes);
     }
 
     /// Records that transaction `xid` has a row in this partition.
     pub(crate) fn note_partition(&mut self, table: TableOid, partition: TableOid, xid: Xid) {
-        self.observations.note_partition(table, partition, xid, &mut self.tables);
+        self.observations.note_partition(table, partition, xid, &mut self.states);
     }
 
     /// Records a truncate in the stream. Even a truncate that is delivered raises a warning,
     /// because it can conceal a rewrite of the table's new file.
     pub(crate) fn note_truncate(&mut self, table: TableOid, operations: Operations) {
-        self.rounds.remove(&table);
-        if self.tables.is_folding(table) {
+        self.rounds.discard(table);
+        if self.states.is_folding(table) {
             self.apply(table, TableEvent::ScanDiscarded);
         }
-        if operations.delete && self.tables.has_records(table) {
+        if operations.delete && self.states.has_records(table) {
             let message = if operations.truncate {
                 "was truncated"
             } else {
@@ -108,16 +108,16 @@ impl Merger {
     }
 
     pub(crate) fn count_truncate_deletes(&mut self, deletes: TruncateDeletes) {
-        self.tables.count_truncate_deletes(deletes);
+        self.states.count_truncate_deletes(deletes);
     }
 
     /// Gives a table a warning.
     pub(crate) fn raise(&mut self, table: TableOid, cause: DriftCause, message: &str) {
-        if cause.policy().resolution == Resolution::Snapshot && self.tables.pending.contains(&table)
+        if cause.policy().resolution == Resolution::Snapshot && self.states.pending.contains(&table)
         {
-            self.leave_attempt(table);
-            if self.tables.scans.contains_key(&table) {
-                self.start_over(table, "DDL changed or added rows");
+            self.merger.leave_attempt(table);
+            if self.states.scans.contains_key(&table) {
+                self.merger.start_over(&mut self.states, table, "DDL changed or added rows");
             }
         }
         self.apply(table, TableEvent::Drifted(cause, message));

@@ -6,22 +6,21 @@
 
 use tidewire_shared::{DriftCause, PartialRows, RowKey, Scan, TableOid};
 
-use super::{Attempt, ChunkReply, Emission, Merger};
-use crate::stream::snapshot::tuple::RowImages;
-use crate::stream::snapshot::{ChunkKind, StreamedChange};
+use super::TableTracker;
+use crate::stream::snapshot::{RowImages, StreamedChange};
 use crate::values::change::Operation;
 
 /// The maximum total size of the keys of partial rows, which are part of every position record.
 /// Beyond this size, a table's keys are dropped, and a comparison has to find the rows.
 const MAX_KEY_BYTES: usize = 64 << 10;
 
-impl Merger {
+impl TableTracker {
     /// Records that an insert was delivered without an unchanged TOAST value.
     pub(crate) fn note_missing_value(&mut self, table: TableOid) {
         // A snapshot reads such a row again until its scan has ended.
         let can_reread = |scan: &Scan| !scan.scanned && !scan.range.key.is_empty();
-        let is_pending = self.tables.pending.contains(&table);
-        if is_pending && self.tables.scans.get(&table).is_none_or(can_reread) {
+        let is_pending = self.states.pending.contains(&table);
+        if is_pending && self.states.scans.get(&table).is_none_or(can_reread) {
             return;
         }
 
@@ -32,14 +31,14 @@ impl Merger {
     /// Whether any row waits to be read.
     #[inline]
     pub(crate) fn has_partial_rows(&self) -> bool {
-        !self.tables.partial_rows.is_empty()
+        !self.states.partial_rows.is_empty()
     }
 
     /// Updates the partial rows after a delivered change. `is_partial` is whether its record lacks
     /// a value that is to be fetched.
     #[inline(never)]
     pub(crate) fn track_partial_row(&mut self, change: &StreamedChange<'_>, is_partial: bool) {
-        let listed = self.tables.partial_rows.get(&change.table);
+        let listed = self.states.partial_rows.get(&change.table);
         if listed.is_none() && !is_partial {
             return;
         }
@@ -75,7 +74,7 @@ impl Merger {
         superseded: Option<RowKey>,
         added: Option<RowKey>,
     ) {
-        let by_table = self.tables.partial_rows_mut();
+        let by_table = self.states.partial_rows_mut();
         let count: usize = by_table.values().map(|rows| rows.keys.len()).sum();
         let is_full = added.as_ref().is_some_and(|key| count * key.size() > MAX_KEY_BYTES);
 
@@ -98,45 +97,9 @@ impl Merger {
 
     /// Leaves it to a repair to find a table's partial rows.
     pub(super) fn give_up_partial_rows(&mut self, table: TableOid) {
-        self.tables.partial_rows_mut().remove(&table);
+        self.states.partial_rows_mut().remove(&table);
         let message =
             "some rows were delivered without a TOASTed value, and have not been read again";
         self.raise(table, DriftCause::ValueMissing, message);
-    }
-
-    /// Passes those rows of the [due](Self::due) lookup to `write` that are still partial.
-    pub(crate) fn emit_partial_rows<E>(
-        &mut self,
-        mut write: impl FnMut(&[u8]) -> Result<(), E>,
-    ) -> Result<(), E> {
-        self.start_emission();
-        let emission = self.attempt.as_mut().and_then(Attempt::emission);
-        let Some(Emission { table, chunk, tail, patches }) = emission else { return Ok(()) };
-        let ChunkKind::Lookup(keys) = &chunk.kind else { return Ok(()) };
-
-        let rows = chunk.rows.by_key(patches.key());
-        let by_table = self.tables.partial_rows_mut();
-        if let Some(listed) = by_table.get_mut(&table)
-            && listed.columns == chunk.range.key
-        {
-            let changed = tail.keys(chunk, patches);
-            for key in keys {
-                if !listed.keys.contains(key) || patches.reread.contains(key) {
-                    continue;
-                }
-                match rows.get(key).and_then(|row| patches.apply(row, tail)) {
-                    Some(row) => write(&row)?,
-                    // A change that the chunk does not see has given the key to another partial
-                    // row.
-                    None if changed.contains(key) => continue,
-                    None => {}
-                }
-                listed.keys.remove(key);
-            }
-        }
-
-        by_table.retain(|_, rows| !rows.keys.is_empty());
-        self.next_chunk(ChunkReply::Emitted { has_deferred_keys: false });
-        Ok(())
     }
 }

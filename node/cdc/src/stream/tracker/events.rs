@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use sha2::{Digest as _, Sha256};
 use tidewire_shared::{DriftCause, RowKey, TableOid};
 
-use super::Merger;
+use super::TableTracker;
 use crate::stream::batch::ChangeBatch;
 use crate::tables::relation::{Purpose, Relation};
 use crate::values::change::Value;
@@ -43,20 +43,20 @@ fn is_beyond(key: &RowKey, upper: &RowKey) -> bool {
     number(key).zip(number(upper)).is_some_and(|(key, upper)| key > upper)
 }
 
-impl Merger {
+impl TableTracker {
     /// Remembers the batch's last change, which the stream has delivered, if a snapshot may read it
     /// too.
     #[inline(never)]
     pub(crate) fn note_event(&mut self, batch: &ChangeBatch, relation: &Relation) {
         // Under FOR ALL TABLES, a new table is streamed before it joins the task.
-        if !self.tables.pending.contains(&relation.oid)
-            && self.tables.known.contains_key(&relation.oid)
+        if !self.states.pending.contains(&relation.oid)
+            && self.states.known.contains_key(&relation.oid)
         {
             return;
         }
         let Some((table, key)) = last_event(batch) else { return };
         let column = &relation.columns[relation.key[0]];
-        let range = self.tables.scans.get(&table).map(|scan| &scan.range);
+        let range = self.states.scans.get(&table).map(|scan| &scan.range);
         let upper = range
             .filter(|range| range.key == [column.name.as_str()])
             .and_then(|range| range.upper.as_ref());
@@ -65,11 +65,11 @@ impl Merger {
         {
             return;
         }
-        if self.tables.streamed_events.get(&table).is_some_and(|it| it.len() >= MAX_EVENTS) {
+        if self.states.streamed_events.get(&table).is_some_and(|it| it.len() >= MAX_EVENTS) {
             let message = "received so many events during its snapshot that some may be repeated";
             return self.raise(table, DriftCause::EventsRepeated, message);
         }
-        self.tables.add_streamed_event(table, digest(&key));
+        self.states.add_streamed_event(table, digest(&key));
     }
 
     /// Whether the batch's last change, which a snapshot has read, is among its table's `streamed`

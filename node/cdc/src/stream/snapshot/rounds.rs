@@ -5,15 +5,15 @@
 //! others. From then on only those are withheld, each until the next round has written it. A
 //! restart withholds all again.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use tidewire_shared::{RowKey, TableOid};
 
-use super::Merger;
-use crate::stream::snapshot::StreamedChange;
+use super::StreamedChange;
 use crate::tables::changelog::{KeySet, WithheldKeys};
-use crate::tables::table_state::TableEvent;
+use crate::tables::table_state::{TableEvent, TableStates};
 use crate::values::facts::record_key;
 
 /// The memory for the keys of one table that change during a round.
@@ -99,10 +99,30 @@ impl fmt::Debug for Round {
     }
 }
 
-impl Merger {
-    pub(super) fn begin_round(&mut self, table: TableOid) {
+/// The running round of each table whose changelog is being repaired.
+#[derive(Debug, Default)]
+pub(crate) struct RepairRounds {
+    rounds: BTreeMap<TableOid, Round>,
+}
+
+impl RepairRounds {
+    /// Returns the keys that the next round of each table must write.
+    pub(crate) fn listed_keys(&self) -> BTreeMap<TableOid, WithheldKeys> {
+        let rounds = self.rounds.iter();
+        rounds.filter_map(|(table, round)| Some((*table, round.listed_keys()?))).collect()
+    }
+
+    pub(super) fn get_mut(&mut self, table: TableOid) -> Option<&mut Round> {
+        self.rounds.get_mut(&table)
+    }
+
+    pub(crate) fn discard(&mut self, table: TableOid) {
+        self.rounds.remove(&table);
+    }
+
+    pub(crate) fn begin(&mut self, states: &TableStates, table: TableOid) {
         let before = self.rounds.remove(&table).unwrap_or_default();
-        let entry = self.tables.catalog.get(&table).filter(|it| it.changelog.is_some());
+        let entry = states.catalog.get(&table).filter(|it| it.changelog.is_some());
         let Some(key) = entry.and_then(|entry| record_key(&entry.keys)) else { return };
 
         let columns = key.columns.clone();
@@ -111,21 +131,25 @@ impl Merger {
     }
 
     /// Ends a round that has written all its differences.
-    pub(super) fn end_round(&mut self, table: TableOid) {
+    pub(crate) fn end(&mut self, states: &mut TableStates, table: TableOid) {
         let Some(round) = self.rounds.remove(&table) else { return };
         let listed = round.unreleased().unwrap_or_else(|| Arc::new(round.changed));
-        if self.tables.is_withheld(table) && !listed.is_empty() {
+        if states.is_withheld(table) && !listed.is_empty() {
             let next = Round { columns: round.columns, listed: Some(listed), ..Round::default() };
             self.rounds.insert(table, next);
         } else {
-            self.apply(table, TableEvent::ChangelogCompleted);
+            states.apply(table, TableEvent::ChangelogCompleted);
         }
     }
 
     /// Takes note of a change, and returns whether its old and its new key are withheld.
-    pub(super) fn withheld_keys(&mut self, change: &StreamedChange<'_>) -> [bool; 2] {
+    pub(crate) fn withheld_keys(
+        &mut self,
+        states: &mut TableStates,
+        change: &StreamedChange<'_>,
+    ) -> [bool; 2] {
         let table = change.table;
-        let is_withheld = self.tables.is_withheld(table);
+        let is_withheld = states.is_withheld(table);
         let Some(round) = self.rounds.get_mut(&table).filter(|it| !it.has_overflowed()) else {
             return [is_withheld; 2];
         };
@@ -134,15 +158,15 @@ impl Merger {
             return [is_withheld; 2];
         };
 
-        let states = keys.map(|key| round.change(&key));
+        let key_states = keys.map(|key| round.change(&key));
         if round.has_overflowed() {
             let columns = std::mem::take(&mut round.columns);
             *round = Round { columns, bytes: round.bytes, ..Round::default() };
-            self.tables.apply(table, TableEvent::WithholdingAbandoned(TOO_MANY_KEYS));
+            states.apply(table, TableEvent::WithholdingAbandoned(TOO_MANY_KEYS));
             return [false; 2];
         }
         match round.listed {
-            Some(_) => states.map(|state| state == KeyState::Listed),
+            Some(_) => key_states.map(|state| state == KeyState::Listed),
             None => [is_withheld; 2],
         }
     }
