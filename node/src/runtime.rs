@@ -2,6 +2,7 @@
 //! neither the routes nor the modules that choose between them.
 
 pub(crate) mod assignment;
+pub(crate) mod blocking;
 mod catalog;
 pub(crate) mod data_path;
 pub(crate) mod delivery;
@@ -18,6 +19,7 @@ pub(crate) mod pipeline;
 pub(crate) mod pool;
 pub(crate) mod positions;
 pub(crate) mod produce;
+pub(crate) mod repeating;
 pub(crate) mod sink;
 pub(crate) mod spare_producer;
 pub(crate) mod stage;

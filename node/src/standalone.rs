@@ -20,7 +20,7 @@ pub use self::abandoned::{AbandonedSlot, abandoned_slots};
 pub use self::heartbeat::{Heartbeat, has_heartbeat};
 pub use self::predecessor::{FoundTask, predecessor};
 use crate::copy::clients::source_settings;
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 use crate::runtime::work_order::invalid;
 use crate::work_order::connection::APPLICATION_NAME;
 use crate::{addresses, work_order};

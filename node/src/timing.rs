@@ -54,6 +54,8 @@ pub(crate) struct Timing {
     pub(crate) truncate_read: Duration,
     /// How long the rounds of a periodic job may keep failing before that is a problem of the task.
     pub(crate) failing_job: Duration,
+    /// A limit on the time after which the round of any periodic job is overdue.
+    pub(crate) max_job_round: Duration,
     /// The timeout of a commit. It is shorter than the 30 s after which the broker aborts the
     /// transaction.
     pub(crate) commit_timeout: Duration,
@@ -83,6 +85,7 @@ impl Timing {
             withholding: timer("withholding", 1_800),
             truncate_read: timer("truncate_read", 30),
             failing_job: timer("failing_job", 30),
+            max_job_round: timer("max_job_round", u64::MAX),
             commit_timeout: timer("commit_timeout", 25),
         }
     }

@@ -66,6 +66,14 @@ impl FaultPoints {
         fs::write(self.file(&format!("{point}.delay")), duration).context("delay a fault point")
     }
 
+    /// Makes `point` take an `action`, such as `fail`, for as long as `during` runs.
+    pub fn while_set(&self, point: &str, action: &str, during: impl FnOnce()) -> Result<()> {
+        let file = self.file(&format!("{point}.{action}"));
+        fs::write(&file, []).context("set a fault point")?;
+        during();
+        fs::remove_file(file).context("clear a fault point")
+    }
+
     /// Resumes the process paused at `point`.
     pub fn release(&self, point: &str) -> Result<()> {
         fs::write(self.file(&format!("{point}.go")), []).context("release a fault point")

@@ -32,7 +32,7 @@ use tidewire_cdc::checks::precheck::MANAGED_SLOT_PREFIX;
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 use tokio::sync::{Notify, watch};
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::parameter::Parameter;
 use crate::replication::Feedback;
@@ -56,17 +56,6 @@ pub enum HeartbeatMethod {
         /// The slot name, which is the row's key.
         slot: String,
     },
-}
-
-/// When heartbeats are written.
-#[derive(Debug)]
-pub struct Schedule {
-    /// The idle time before a message is written, or the time between row updates.
-    pub interval: Duration,
-    /// Requests an immediate heartbeat. Ignored while heartbeats are failing.
-    pub requested: Arc<Notify>,
-    /// Whether the last heartbeat before this schedule has failed.
-    pub is_failing: bool,
 }
 
 /// Writes one heartbeat message and returns its LSN.
@@ -153,130 +142,118 @@ fn object(table: &TableName) -> String {
     format!("heartbeat table {table}")
 }
 
-/// Writes heartbeats until the stream ends, reconnecting as needed. Calls `on_result` after each
-/// attempt.
-///
-/// `stream_lsn` is the highest LSN received from the server.
-pub async fn run(
+/// Writes the heartbeats of one stream, and reconnects as needed.
+#[derive(Debug)]
+pub struct Heartbeats {
     source: Source,
-    schedule: Schedule,
-    heartbeat: HeartbeatMethod,
+    sql: Option<Sql>,
+    method: HeartbeatMethod,
+    /// The idle time before a message is written, or the time between row updates.
+    interval: Duration,
+    /// When the row is next updated.
+    row_due: Instant,
+    /// The highest LSN received from the server.
     stream_lsn: watch::Receiver<Lsn>,
-    feedback: Feedback,
-    on_result: impl Fn(Result<(), Fault>),
-) {
-    let mut reporter = FailureReporter { on_result, failing: schedule.is_failing };
-    match heartbeat {
-        HeartbeatMethod::Message | HeartbeatMethod::Auto { .. } => {
-            run_while_idle(source, schedule, &heartbeat, stream_lsn, &mut reporter).await
-        }
-        HeartbeatMethod::Table { table, slot } => {
-            let rows =
-                RowWriter { table, slot, feedback, received: (Lsn::ZERO, SystemTime::now()) };
-            rows.run(source, schedule, stream_lsn, &mut reporter).await;
-        }
-    }
-}
-
-/// Reports the result of each heartbeat, and remembers whether the last one has failed.
-struct FailureReporter<T> {
-    on_result: T,
-    failing: bool,
-}
-
-impl<T: Fn(Result<(), Fault>)> FailureReporter<T> {
-    /// Records an attempt and returns whether it succeeded.
-    fn record(&mut self, heartbeat: Result<(), Fault>) -> bool {
-        self.failing = heartbeat.is_err();
-        (self.on_result)(heartbeat);
-        !self.failing
-    }
-}
-
-async fn run_while_idle(
-    source: Source,
-    schedule: Schedule,
-    method: &HeartbeatMethod,
-    mut stream_lsn: watch::Receiver<Lsn>,
-    reporter: &mut FailureReporter<impl Fn(Result<(), Fault>)>,
-) {
-    let mut sql: Option<Sql> = None;
-    loop {
-        tokio::select! {
-            // After a failure, a busy stream does not put off the attempt that ends the failure.
-            moved = stream_lsn.changed(), if !reporter.failing => {
-                if moved.is_ok() { continue } else { return }
-            }
-            () = sleep(schedule.interval) => {}
-            () = schedule.requested.notified(), if !reporter.failing => {}
-        }
-        let write = async {
-            let sql = source.reconnect(&mut sql).await?;
-            sql.keep_plans().await?;
-            match method {
-                HeartbeatMethod::Auto { slot } if has_other_readers(sql, slot).await? => {
-                    commit_nothing(sql).await
-                }
-                _ => emit_message(sql).await.map(drop),
-            }
-        };
-        if !reporter.record(write.await) {
-            sql = None;
-        }
-    }
-}
-
-/// Maintains one slot's row in the heartbeat table.
-struct RowWriter {
-    table: TableName,
-    slot: String,
-    feedback: Feedback,
-    /// The stream's LSN at the last check, and when that value was first observed.
+    /// That LSN at the last heartbeat, and when its value was first observed.
     received: (Lsn, SystemTime),
+    feedback: Feedback,
+    /// Requests an immediate heartbeat. Ignored while heartbeats are failing.
+    pub requested: Arc<Notify>,
+    /// Whether the last heartbeat has failed.
+    pub is_failing: bool,
 }
 
-impl RowWriter {
-    async fn run(
-        mut self,
+impl Heartbeats {
+    /// Creates a writer that has not connected yet.
+    #[must_use]
+    pub fn new(
         source: Source,
-        schedule: Schedule,
+        method: HeartbeatMethod,
+        interval: Duration,
         stream_lsn: watch::Receiver<Lsn>,
-        reporter: &mut FailureReporter<impl Fn(Result<(), Fault>)>,
-    ) {
-        let mut sql: Option<Sql> = None;
-        let mut ticks = interval(schedule.interval);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while stream_lsn.has_changed().is_ok() {
+        feedback: Feedback,
+    ) -> Self {
+        Self {
+            source,
+            sql: None,
+            method,
+            interval,
+            row_due: Instant::now(),
+            stream_lsn,
+            received: (Lsn::ZERO, SystemTime::now()),
+            feedback,
+            requested: Arc::default(),
+            is_failing: false,
+        }
+    }
+
+    /// Waits until a heartbeat is due.
+    pub async fn wait(&mut self) {
+        if matches!(self.method, HeartbeatMethod::Table { .. }) {
             tokio::select! {
-                _ = ticks.tick() => {}
-                () = schedule.requested.notified(), if !reporter.failing => {}
+                () = sleep_until(self.row_due) => self.row_due = Instant::now() + self.interval,
+                () = self.requested.notified(), if !self.is_failing => {}
             }
-            let received = *stream_lsn.borrow();
-            if received != self.received.0 {
-                self.received = (received, SystemTime::now());
-            }
-            if !reporter.record(self.connect_and_write(&source, &mut sql).await) {
-                sql = None;
+            return;
+        }
+        loop {
+            tokio::select! {
+                // After a failure, a busy stream does not put off the attempt that ends the failure.
+                Ok(()) = self.stream_lsn.changed(), if !self.is_failing => {}
+                () = sleep(self.interval) => return,
+                () = self.requested.notified(), if !self.is_failing => return,
             }
         }
     }
 
-    async fn connect_and_write(&self, source: &Source, sql: &mut Option<Sql>) -> Result<(), Fault> {
-        let sql = source.reconnect(sql).await?;
+    /// Writes one heartbeat.
+    ///
+    /// # Errors
+    /// If the server cannot be reached, or refuses the statement.
+    pub async fn write(&mut self) -> Result<(), Fault> {
+        let received = *self.stream_lsn.borrow();
+        if received != self.received.0 {
+            self.received = (received, SystemTime::now());
+        }
+
+        let mut sql = self.sql.take();
+        let written = self.connect_and_write(&mut sql).await;
+        self.is_failing = written.is_err();
+        if written.is_ok() {
+            self.sql = sql;
+        }
+        written
+    }
+
+    async fn connect_and_write(&self, sql: &mut Option<Sql>) -> Result<(), Fault> {
+        let sql = self.source.reconnect(sql).await?;
+        if let HeartbeatMethod::Table { table, slot } = &self.method {
+            return self.write_row(sql, table, slot).await;
+        }
+        sql.keep_plans().await?;
+        match &self.method {
+            HeartbeatMethod::Auto { slot } if has_other_readers(sql, slot).await? => {
+                commit_nothing(sql).await
+            }
+            _ => emit_message(sql).await.map(drop),
+        }
+    }
+
+    async fn write_row(&self, sql: &Sql, table: &TableName, slot: &str) -> Result<(), Fault> {
         let statement = format!(
             "INSERT INTO {} AS h VALUES ($1, $2, $3, $4, now(), $5) ON CONFLICT (slot_name) DO UPDATE \
              SET revice_time = excluded.revice_time, revice_lsn = excluded.revice_lsn, \
              flushed_lsn = excluded.flushed_lsn, update_time = excluded.update_time, \
              dts_service_time = excluded.dts_service_time",
-            quote::table(&self.table)?
+            quote::table(table)?
         );
         let (received, at) = self.received;
         let received = received.to_string();
         let flushed = self.feedback.flushed().to_string();
         let at = millis(at);
         let now = millis(SystemTime::now());
-        let values: [&dyn Parameter; 5] = [&self.slot, &at, &received, &flushed, &now];
-        let written = sql.query_for(&object(&self.table), &statement, &values).await;
+        let values: [&dyn Parameter; 5] = [&slot, &at, &received, &flushed, &now];
+        let written = sql.query_for(&object(table), &statement, &values).await;
         written.map(|_| ()).map_err(|fault| match fault.kind {
             FaultKind::SourceState => {
                 fault.remedy("pause and resume the task to recreate the table if it was dropped")

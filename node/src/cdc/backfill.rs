@@ -11,7 +11,7 @@ mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::prelude::Recipient;
+use actix::prelude::{ArbiterHandle, Recipient};
 pub(crate) use status::TableStatus;
 use tidewire_cdc::checks::backfill::{self, ComparisonRequest, IDLE_INTERVAL, withholding_events};
 use tidewire_cdc::replication::holder::Owner;
@@ -29,11 +29,15 @@ use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::executor::Executor;
+use self::periodic::ScheduledComparisons;
 use super::pipeline::DecodeInput;
 use super::publication::SourceObjects;
 use super::state::{OtherTasks, ShardContext};
 use super::verify::RepairInput;
 use crate::clock::now_ms;
+use crate::runtime::exit::PartResult;
+use crate::runtime::pipeline::Pipeline;
+use crate::runtime::repeating::RepeatingPart;
 use crate::runtime::stage::{Batch, forward};
 use crate::timing::TIMING;
 
@@ -95,34 +99,19 @@ impl TrackerLink {
 }
 
 impl Backfills {
-    /// Runs the task's snapshots, repairs and scheduled comparisons until the pipeline stops.
-    pub(crate) async fn run(self, link: TrackerLink) -> Result<(), Fault> {
+    /// Starts the actors for the task's snapshots and repairs, and for its scheduled comparisons.
+    pub(super) fn spawn(self, pipeline: &Pipeline, arbiter: &ArbiterHandle, link: &TrackerLink) {
         self.status.set_automation(&self.task);
-
-        let settings = backfill::Settings {
-            task: &self.task,
-            rules: self.objects.tables(),
-            tables: &self.objects.task_tables(),
-            limits: self.limits,
-            charset: self.charset.as_ref(),
-            repair_pause: TIMING.automatic_repair,
-            has_small_inputs: fault_point::is_enabled(SMALL_INPUTS),
-        };
-        let reads = Box::pin(backfill::run(settings, Executor::new(&self, link.clone())));
-        let work = async {
-            tokio::join!(
-                join::run(&self, &link),
-                reads,
-                Box::pin(periodic::run(&self, &link, settings.tables)),
-                limit_withholding(&link),
-                self.ask_leader()
-            )
-        };
-        tokio::select! {
-            _ = work => {}
-            () = self.context.kill.tripped() => {}
+        let backfills = Arc::new(self);
+        if let Some(comparisons) = ScheduledComparisons::new(&backfills, link) {
+            pipeline.spawn_repeating("comparisons", arbiter, comparisons);
         }
-        Ok(())
+        pipeline.spawn_repeating("withholding", arbiter, WithholdingLimit { link: link.clone() });
+        pipeline.spawn_repeating(
+            "backfills",
+            arbiter,
+            TableReads { backfills, link: link.clone() },
+        );
     }
 
     /// Fetches the topics of other tasks from the leader in advance, if the task repairs truncates.
@@ -166,15 +155,45 @@ fn delivered_lsn(report: &ShardReport) -> Lsn {
     if report.caught_up { report.durable_lsn.max(report.source_lsn) } else { report.durable_lsn }
 }
 
+/// Reads the tables for snapshots and repairs, once they have joined the publication.
+struct TableReads {
+    backfills: Arc<Backfills>,
+    link: TrackerLink,
+}
+
+impl RepeatingPart for TableReads {
+    /// Lasts as long as the pipeline, because [`backfill::run`] chooses each next read itself.
+    async fn step(&mut self) -> PartResult {
+        let Self { backfills, link } = &*self;
+        let settings = backfill::Settings {
+            task: &backfills.task,
+            rules: backfills.objects.tables(),
+            tables: &backfills.objects.task_tables(),
+            limits: backfills.limits,
+            charset: backfills.charset.as_ref(),
+            repair_pause: TIMING.automatic_repair,
+            has_small_inputs: fault_point::is_enabled(SMALL_INPUTS),
+        };
+        let reads = Box::pin(backfill::run(settings, Executor::new(backfills, link.clone())));
+        tokio::join!(join::run(backfills, link), reads, backfills.ask_leader());
+        Ok(None)
+    }
+}
+
 /// Enforces the time limit for withholding a table's changes. This runs beside the reads, because
-/// any of their steps may be the one that takes too long. Never returns.
-async fn limit_withholding(link: &TrackerLink) {
-    loop {
-        let events = withholding_events(&link.view().tables, now_ms(), TIMING.withholding);
+/// any of their steps may be the one that takes too long.
+struct WithholdingLimit {
+    link: TrackerLink,
+}
+
+impl RepeatingPart for WithholdingLimit {
+    async fn step(&mut self) -> PartResult {
+        let events = withholding_events(&self.link.view().tables, now_ms(), TIMING.withholding);
         for (table, event) in events {
-            link.send(TrackerMessage::Table(table, event)).await;
+            self.link.send(TrackerMessage::Table(table, event)).await;
         }
         tokio::time::sleep(IDLE_INTERVAL).await;
+        Ok(None)
     }
 }
 

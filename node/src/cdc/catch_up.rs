@@ -59,7 +59,7 @@ struct Reporter {
 
 impl Reporter {
     fn report(&self, event: Event) {
-        let ShardContext { meter, kill, state } = &self.context;
+        let ShardContext { meter, kill, state, .. } = &self.context;
         meter.update(|report| report.reads_by_sql = matches!(event, Event::Began(_)));
         match &event {
             Event::Declined(StreamReason::Near) => {}

@@ -74,12 +74,12 @@ impl SourceMonitor {
     /// table locks cannot delay the poll of the WAL's end.
     pub(super) fn spawn(self, pipeline: &Pipeline, arbiter: &ArbiterHandle, link: &TrackerLink) {
         let monitor = Arc::new(self);
-        let meter = &monitor.context.meter;
+        let jobs = &monitor.context.meter.jobs;
         let (hosts, hosts_link) = HostMonitor::new(&monitor);
-        pipeline.spawn_periodic(arbiter, meter, WalMonitor::new(&monitor, hosts_link));
-        pipeline.spawn_periodic(arbiter, meter, TableMonitor::new(&monitor, link.clone()));
-        pipeline.spawn_periodic(arbiter, meter, PolicyMonitor::new(&monitor, link.clone()));
-        pipeline.spawn("hosts", arbiter, async move || Box::pin(hosts.run()).await);
+        pipeline.spawn_periodic(arbiter, jobs, WalMonitor::new(&monitor, hosts_link));
+        pipeline.spawn_periodic(arbiter, jobs, TableMonitor::new(&monitor, link.clone()));
+        pipeline.spawn_periodic(arbiter, jobs, PolicyMonitor::new(&monitor, link.clone()));
+        pipeline.spawn_periodic(arbiter, jobs, hosts);
     }
 
     fn slot_source(&self) -> &Source {

@@ -1,12 +1,13 @@
 //! The pipeline of a CDC shard.
 //!
 //! ```text
-//!  backfills ─┐ TrackerMessage
-//!   monitors ─┤
-//!             ▼
-//!  source ─► decode ─ChangeBatch─► encode ─EncodedBatch─► produce ═► Kafka
-//!     ▲  RawBatch                                            │
-//!     └───────────────── Feedback: durable LSN ──────────────┘
+//!     backfills ─┐
+//!   comparisons ─┤ TrackerMessage
+//!      monitors ─┤
+//!                ▼
+//!  source ───► decode ─ChangeBatch─► encode ─EncodedBatch─► produce ═► Kafka
+//!     ▲  RawBatch                                              │
+//!     └─────────────────── Feedback: durable LSN ──────────────┘
 //! ```
 //!
 //! The first part that ends the pipeline stops all others, and the shard restarts from the position
@@ -24,7 +25,7 @@ mod truncate;
 
 use std::time::Duration;
 
-use actix::prelude::{Arbiter, ArbiterHandle, Recipient};
+use actix::prelude::{Arbiter, ArbiterHandle};
 pub(super) use decode::DecodeInput;
 use decode::DecodeStage;
 use encode::EncodeStage;
@@ -32,13 +33,11 @@ pub(super) use encode::Encoding;
 pub(super) use fetch::Fetcher;
 pub(super) use finish::Finish;
 pub(super) use heartbeat::HeartbeatWriter;
-use source::SourceStage;
+use source::{SourceStage, Ticker};
 use tidewire_cdc::stream::decode::Decoder;
 use tidewire_cdc::stream::encode::EncodedBatch;
 use tidewire_postgres::{ChangeReader, Source};
-use tidewire_shared::Fault;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 pub(super) use truncate::Truncates;
 
 use super::backfill::{Backfills, TrackerLink};
@@ -46,11 +45,9 @@ use super::delivery::PostgresWriter;
 use super::monitor::SourceMonitor;
 use super::state::ShardContext;
 use crate::runtime::delivery::DeliveryParts;
-use crate::runtime::kill::KillSwitch;
 use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::pool::Pool;
-use crate::runtime::stage::{Batch, forward};
 
 /// The number of batches that can wait for the produce actor.
 const QUEUED_BATCHES: usize = 2;
@@ -116,54 +113,26 @@ pub(crate) fn build_postgres(
     let decode = pipeline.spawn_stage("decode", codec, decode);
     let link = TrackerLink { events: decode.clone(), view };
 
-    pipeline.spawn_blocking(&meter, parts.target_monitor);
+    let jobs = &meter.jobs;
+    pipeline.spawn_blocking(source, jobs, parts.target_monitor);
     parts.source_monitor.spawn(&pipeline, &Arbiter::current(), &link);
-    let backfills = parts.backfills;
-    let backfill_link = link.clone();
-    pipeline.spawn("backfills", source, async move || backfills.run(backfill_link).await);
+    parts.backfills.spawn(&pipeline, source, &link);
     if let Some(interval) = parts.tick {
-        let kill = kill.clone();
-        pipeline.spawn("tick", source, async move || tick(interval, decode, kill).await);
+        pipeline.spawn_repeating("tick", source, Ticker { interval, decode });
     }
-
-    let finishing = CancellationToken::new();
     if let Some(heartbeat) = parts.heartbeat {
-        let finishing = finishing.clone();
-        pipeline
-            .spawn("heartbeat", &Arbiter::current(), async move || heartbeat.run(finishing).await);
+        pipeline.spawn_periodic(&Arbiter::current(), jobs, heartbeat);
     }
 
     let stage = SourceStage {
         reader: parts.reader,
         fetcher: parts.fetcher,
+        link,
         feedback: parts.finish.feedback.clone(),
         kill,
         closed: pipeline.closed(),
     };
-    pipeline.spawn("source", source, async move || stage.run(link).await);
-    let (finish, close) = parts.finish.into_steps(finishing);
-    pipeline.finish = finish;
-    pipeline.close = close;
+    pipeline.spawn_repeating("source", source, stage);
+    (pipeline.finish, pipeline.close) = parts.finish.into_steps();
     pipeline
-}
-
-/// Sends an empty input at each `interval`, so that an idle stream still reaches the encoder.
-async fn tick(
-    interval: Duration,
-    decode: Recipient<Batch<DecodeInput>>,
-    kill: KillSwitch,
-) -> Result<(), Fault> {
-    let ticks = async {
-        let mut ticks = tokio::time::interval(interval);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-        loop {
-            ticks.tick().await;
-            forward(&decode, DecodeInput::Tick).await;
-        }
-    };
-    tokio::select! {
-        () = ticks => {}
-        () = kill.tripped() => {}
-    }
-    Ok(())
 }

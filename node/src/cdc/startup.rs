@@ -225,7 +225,12 @@ impl RouteStartup for PostgresStartup<'_> {
         let stream = source.stream(task, &start).await?;
         let from = start.params.from;
         let incarnation = start.claim.position.incarnation;
-        let context = ShardContext { meter: meter.clone(), kill: KillSwitch::new(), state };
+        let context = ShardContext {
+            meter: meter.clone(),
+            kill: KillSwitch::new(),
+            state,
+            size_limit: target.size_limit.clone(),
+        };
         let parts = PipelineBuilder { task, tables, topic_limits, start, context, other_tasks }
             .build(target, stream, found, lease)
             .await?;

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::verify::{PeriodicCheck, RepairComparison};
 use crate::leader::Leader;
+use crate::runtime::delivery::SharedSizeLimit;
 use crate::runtime::exit::RestartReason;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
@@ -33,6 +34,7 @@ pub(crate) struct ShardContext {
     /// Stops this pipeline. Each pipeline of the shard has its own kill switch.
     pub(crate) kill: KillSwitch,
     pub(crate) state: CdcState,
+    pub(crate) size_limit: SharedSizeLimit,
 }
 
 /// A shared handle to the state that outlives a pipeline on the same node. An owner on another node

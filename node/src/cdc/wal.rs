@@ -96,14 +96,14 @@ pub(crate) async fn drop_now(sql: &Sql, name: &str, owner: &Owner) -> Result<(),
     slot::drop(sql, name).await
 }
 
-/// Drops the stale copies of a managed slot, and removes them from `topology`. Returns a line about
-/// each.
+/// Drops the stale copies of a managed slot, and removes them from `topology`. Returns a log line or an
+/// error for each.
 pub(crate) async fn drop_stale_copies(
     hosts: &mut Hosts,
     topology: &mut Topology,
     copies: &CopyTracker,
     spec: &PostgresSource,
-) -> Vec<String> {
+) -> Vec<Result<String, Fault>> {
     if spec.slot != Managed::Managed {
         return Vec::new();
     }
@@ -120,7 +120,7 @@ pub(crate) async fn drop_stale_copies(
                     host.address
                 );
                 tracing::info!("{line}");
-                lines.push(line);
+                lines.push(Ok(line));
                 if let Some(inspected) =
                     topology.others.iter_mut().find(|it| it.address == host.address)
                 {
@@ -128,7 +128,7 @@ pub(crate) async fn drop_stale_copies(
                 }
             }
             Ok(false) => {}
-            Err(fault) => tracing::warn!(host.address, %fault, "could not drop a stale slot"),
+            Err(fault) => lines.push(Err(fault)),
         }
     }
     lines

@@ -34,8 +34,8 @@ use tidewire_shared::{
 
 use super::publication::SourceObjects;
 use super::selection::Selection;
+use crate::runtime::blocking::blocking;
 use crate::runtime::earlier_position::{Search, TaskOrigin};
-use crate::runtime::target::blocking;
 use crate::runtime::work_order::parse;
 
 /// The names of a task's slot and publication.

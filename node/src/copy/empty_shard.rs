@@ -11,10 +11,11 @@ use tidewire_shared::{Fault, FaultKind};
 
 use super::listing::TopicListing;
 use crate::clock::now_ms;
-use crate::runtime::exit::RestartReason;
+use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Pipeline;
+use crate::runtime::repeating::RepeatingPart;
 
 /// How often the shard looks for a newer listing. Most of these polls send no request.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,21 +28,24 @@ pub(crate) struct EmptyShard {
     pub(super) meter: Meter,
 }
 
+impl RepeatingPart for EmptyShard {
+    async fn step(&mut self) -> PartResult {
+        self.wait_for_partitions().await?;
+        Ok(Some(PipelineExit::Restart(RestartReason::SourceTopics)))
+    }
+
+    async fn close(self) {
+        self.meter.update(|report| {
+            report.caught_up = false;
+            report.empty_shards.clear();
+        });
+    }
+}
+
 impl EmptyShard {
     pub(super) fn start(self) -> Pipeline {
-        let kill = KillSwitch::new();
-        let pipeline = Pipeline::new(kill.clone());
-        pipeline.spawn("source_topics", &Arbiter::current(), async move || {
-            let waited = tokio::select! {
-                waited = self.wait_for_partitions() => waited,
-                () = kill.tripped() => Ok(()),
-            };
-            self.meter.update(|report| {
-                report.caught_up = false;
-                report.empty_shards.clear();
-            });
-            waited.map(|()| kill.restart(RestartReason::SourceTopics))
-        });
+        let pipeline = Pipeline::new(KillSwitch::new());
+        pipeline.spawn_repeating("source_topics", &Arbiter::current(), self);
         pipeline
     }
 

@@ -18,10 +18,10 @@ use tidewire_shared::{Fault, FaultKind, TaskSpec, TopicId};
 use super::clients::{DetachedClient, source_settings};
 use super::state::CopyState;
 use crate::clock::ClockReading;
+use crate::runtime::blocking::blocking;
 use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::meter::Meter;
 use crate::runtime::monitor::topic_check_interval;
-use crate::runtime::target::blocking;
 
 /// A shard or partition that commits nothing during one interval counts as stalled.
 const POLL_INTERVAL: Duration = Duration::from_secs(4);
@@ -57,7 +57,7 @@ pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter, state: &CopyState) {
             }
         } else {
             client = DetachedClient(None);
-            reporter.end_round(None);
+            reporter.run(async { Ok(()) }).await;
         }
         before = now;
     }

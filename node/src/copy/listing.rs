@@ -13,7 +13,7 @@ use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::{Fault, TaskId};
 
 use super::clients::DetachedClient;
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 use crate::timing::TIMING;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -17,11 +17,12 @@ use super::groups::REQUEST_TIMEOUT;
 use super::groups::sync::GroupSync;
 use super::maps::{MapStore, Maps};
 use super::truncation::target_ends;
+use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::{JobReporter, PeriodicJob};
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
 use crate::runtime::monitor::TARGET_OFFSETS;
-use crate::runtime::periodic::{BlockingPart, RoundResult};
+use crate::runtime::periodic::BlockingPart;
 use crate::timing::TIMING;
 
 static GROUP_SYNC: PeriodicJob =
@@ -112,15 +113,14 @@ impl BlockingPart for MapKeeper {
         TIMING.offset_map_round
     }
 
-    fn round(&mut self) -> RoundResult {
+    fn round(&mut self) -> PartResult {
         let saved = self.maps.save(false);
-        self.target_offsets.run_blocking(|| self.maps.check_target_ends());
+        self.target_offsets.run_blocking(|| self.maps.check_target_ends().err());
         if let Some((sync, reporter)) = &mut self.groups {
-            reporter.begin_round();
-            match self.maps.synchronize(sync, &self.kill) {
-                Ok(()) => reporter.end_round(sync.faults()),
-                Err(fault) => reporter.end_round([fault]),
-            }
+            reporter.run_blocking(|| match self.maps.synchronize(sync, &self.kill) {
+                Ok(()) => sync.faults().collect(),
+                Err(fault) => vec![fault],
+            });
         }
         saved.map(|()| None)
     }

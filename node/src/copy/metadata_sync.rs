@@ -100,7 +100,7 @@ impl SyncRunner {
 
     /// Synchronizes once. Errors do not stop replication.
     pub(crate) fn synchronize(&mut self) {
-        self.reporter.run_blocking(|| self.inner.synchronize());
+        self.reporter.run_blocking(|| self.inner.synchronize().err());
     }
 }
 

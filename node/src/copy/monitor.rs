@@ -12,11 +12,11 @@ use super::clients::identify_confirmed;
 use super::metadata_sync::SyncRunner;
 use super::state::CopyState;
 use crate::lease::Lease;
-use crate::runtime::exit::{PipelineExit, RestartReason};
+use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::meter::Meter;
 use crate::runtime::monitor::topic_check_interval;
-use crate::runtime::periodic::{BlockingPart, RoundResult};
+use crate::runtime::periodic::BlockingPart;
 use crate::timing::TIMING;
 
 /// A pipeline that runs for this long shows that its retried topics work, even if it has a backlog.
@@ -99,7 +99,7 @@ impl BlockingPart for SourceTopicsMonitor {
         topic_check_interval(self.identity.expected.len())
     }
 
-    fn round(&mut self) -> RoundResult {
+    fn round(&mut self) -> PartResult {
         if self.retry_blocks() {
             return Ok(Some(PipelineExit::Restart(RestartReason::BlockedTopics)));
         }
@@ -129,7 +129,7 @@ impl SourceTopicsMonitor {
         is_due
     }
 
-    fn poll(&mut self) -> RoundResult {
+    fn poll(&mut self) -> PartResult {
         self.identity.verify()?;
         let topics = &self.identity.topics;
         // Most polls find nothing, so try the cheap listing first. Confirm a change with the full

@@ -7,14 +7,16 @@
 //!                           map keeper ═► consumer groups
 //! ```
 //!
-//! The reader feeds the produce actor directly, without decoding or encoding. Two monitors watch
-//! the topics of both clusters. Each part has a thread, because Kafka calls block.
+//! The read actor feeds the produce actor directly, without decoding or encoding. Two monitors watch
+//! the topics of both clusters. Kafka calls block, so the actors make them on the blocking pool.
+
+use actix::prelude::ArbiterHandle;
 
 use super::delivery::CopyWriter;
 use super::empty_shard::EmptyShard;
 use super::map_keeper::MapKeeper;
 use super::monitor::SourceTopicsMonitor;
-use super::read::{ReadAhead, Reader};
+use super::read::{PartitionReader, ReadAhead, ReadStage};
 use super::schemas::SchemaSync;
 use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::monitor::TargetMonitor;
@@ -27,9 +29,9 @@ pub(crate) enum CopyShard {
 }
 
 impl CopyShard {
-    pub(crate) fn start(self) -> Pipeline {
+    pub(crate) fn start(self, arbiter: &ArbiterHandle) -> Pipeline {
         match self {
-            Self::Active(parts) => build_copy(*parts),
+            Self::Active(parts) => build_copy(*parts, arbiter),
             Self::Empty(shard) => shard.start(),
         }
     }
@@ -37,7 +39,7 @@ impl CopyShard {
 
 /// The components of a copy pipeline.
 pub(crate) struct CopyParts {
-    pub(crate) reader: Reader,
+    pub(crate) reader: PartitionReader,
     pub(crate) delivery: DeliveryParts<CopyWriter>,
     pub(crate) source_monitor: SourceTopicsMonitor,
     pub(crate) target_monitor: TargetMonitor,
@@ -46,20 +48,19 @@ pub(crate) struct CopyParts {
     pub(crate) schema_sync: Option<SchemaSync>,
 }
 
-/// Starts the parts of a copy pipeline, from the target to the source.
-fn build_copy(parts: CopyParts) -> Pipeline {
-    let reader = parts.reader;
-    let meter = reader.meter.clone();
-    let pipeline = Pipeline::new(reader.kill.clone());
+/// Starts the parts of a copy pipeline on `arbiter`, from the target to the source.
+fn build_copy(parts: CopyParts, arbiter: &ArbiterHandle) -> Pipeline {
+    let jobs = &parts.reader.meter.jobs;
+    let pipeline = Pipeline::new(parts.reader.kill.clone());
 
     let (produce, batches) = ReadAhead::channel();
     pipeline.spawn_produce(parts.delivery, batches);
-    pipeline.spawn_blocking(&meter, parts.target_monitor);
-    pipeline.spawn_blocking(&meter, parts.source_monitor);
-    pipeline.spawn_blocking(&meter, parts.map_keeper);
+    pipeline.spawn_blocking(arbiter, jobs, parts.target_monitor);
+    pipeline.spawn_blocking(arbiter, jobs, parts.source_monitor);
+    pipeline.spawn_blocking(arbiter, jobs, parts.map_keeper);
     if let Some(schema_sync) = parts.schema_sync {
-        pipeline.spawn_blocking(&meter, schema_sync);
+        pipeline.spawn_blocking(arbiter, jobs, schema_sync);
     }
-    pipeline.spawn_thread("read", move || reader.run(produce));
+    pipeline.spawn_repeating("read", arbiter, ReadStage::new(parts.reader, produce));
     pipeline
 }

@@ -1,7 +1,7 @@
-//! The reader thread of a copy task, which owns the consumer and passes fetched records to the
+//! The read actor of a copy task, which owns the consumer and passes fetched records to the
 //! produce actor.
 //!
-//! The reader blocks while its read-ahead is full, and the client then stops fetching.
+//! The actor waits while its read-ahead is full, and the client then stops fetching.
 
 mod ahead;
 mod source;
@@ -9,7 +9,6 @@ mod source;
 use std::time::{Duration, Instant};
 
 pub(crate) use ahead::ReadAhead;
-use futures::executor::block_on;
 pub(crate) use source::{Polled, Source};
 use tidewire_delivery::obstacles::Side;
 use tidewire_kafka::Unreachable;
@@ -17,8 +16,12 @@ use tidewire_shared::{Fault, FaultKind};
 
 use super::delivery::CopyBatch;
 use super::monitor::SourceIdentity;
+use crate::runtime::blocking::BlockingValue;
+use crate::runtime::delivery::SharedSizeLimit;
+use crate::runtime::exit::PartResult;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
+use crate::runtime::repeating::RepeatingPart;
 
 /// How long to wait for records before checking the kill switch.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
@@ -40,33 +43,54 @@ const END_OFFSETS_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_END_OFFSETS_INTERVAL: Duration = Duration::from_secs(5);
 const PER_PARTITION_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The first part of a copy's pipeline.
+pub(crate) struct ReadStage {
+    reader: BlockingValue<PartitionReader>,
+    next: ReadAhead,
+}
+
+impl ReadStage {
+    pub(crate) fn new(reader: PartitionReader, next: ReadAhead) -> Self {
+        Self { reader: BlockingValue::new(reader), next }
+    }
+}
+
+impl RepeatingPart for ReadStage {
+    async fn step(&mut self) -> PartResult {
+        self.next.wait_for_capacity().await;
+        match self.reader.call(PartitionReader::next_batch).await {
+            Ok(batch) => self.next.send(batch).await,
+            // The produce actor reports the unreadable batch, once the records before it are
+            // committed.
+            Err(fault) if fault.kind == FaultKind::Decode => {
+                self.next.send(CopyBatch { unreadable: Some(fault), ..CopyBatch::default() }).await;
+                std::future::pending().await
+            }
+            Err(fault) => return Err(self.reader.call(|reader| reader.root_cause(fault)).await),
+        }
+        Ok(None)
+    }
+
+    async fn close(self) {
+        self.reader.release(drop);
+    }
+}
+
 /// Reads the partitions of a shard.
-pub(crate) struct Reader {
+pub(crate) struct PartitionReader {
     pub(crate) source: Source,
     /// The number of assigned partitions. Their slots are numbered from 0.
     pub(crate) slots: usize,
     pub(crate) identity: SourceIdentity,
     pub(crate) meter: Meter,
+    pub(crate) size_limit: SharedSizeLimit,
     pub(crate) kill: KillSwitch,
+    /// When the end offsets were last reported.
+    pub(crate) reported_at: Instant,
+    pub(crate) broker_check: BrokerCheckTimer,
 }
 
-impl Reader {
-    /// Runs until the pipeline stops, or until an error ends it.
-    pub(crate) fn run(mut self, mut next: ReadAhead) -> Result<(), Fault> {
-        match self.read(&mut next) {
-            Ok(()) => {}
-            // The produce actor reports the unreadable batch, once the records before it are
-            // committed.
-            Err(fault) if fault.kind == FaultKind::Decode => {
-                next.send(CopyBatch { unreadable: Some(fault), ..CopyBatch::default() });
-                block_on(self.kill.tripped());
-            }
-            // End the pipeline before the queue closes, which the produce actor takes for a panic.
-            Err(fault) => self.kill.trip(self.root_cause(fault)),
-        }
-        Ok(())
-    }
-
+impl PartitionReader {
     /// Replaces a missing-offset error by its cause if the topic was recreated.
     fn root_cause(&self, fault: Fault) -> Fault {
         if fault.kind != FaultKind::SourceHistory {
@@ -78,15 +102,15 @@ impl Reader {
         }
     }
 
-    fn read(&mut self, next: &mut ReadAhead) -> Result<(), Fault> {
+    /// Blocks until there are records or end offsets to report. The batch is empty if the pipeline
+    /// has ended.
+    fn next_batch(&mut self) -> Result<CopyBatch, Fault> {
         let idle_period = IDLE_END_OFFSETS_INTERVAL
             + PER_PARTITION_INTERVAL * u32::try_from(self.slots).unwrap_or(u32::MAX);
-        let mut last_report = Instant::now();
-        let mut timer = BrokerCheckTimer { last_check: last_report };
 
-        while !self.kill.is_tripped() && next.wait_for_capacity() {
-            let fetched = self.source.poll(self.meter.size_limit().reduced(), POLL_TIMEOUT)?;
-            let due = timer.is_due(Instant::now());
+        while !self.kill.is_tripped() {
+            let fetched = self.source.poll(self.size_limit.get().reduced(), POLL_TIMEOUT)?;
+            let due = self.broker_check.is_due(Instant::now());
             if due || fetched.is_none() {
                 let refusal = self.source.refusal().filter(|(time, _)| *time >= REFUSAL_THRESHOLD);
                 self.meter.set_obstacle(Side::Fetch, refusal.map(|(_, fault)| fault.clone()));
@@ -95,23 +119,18 @@ impl Reader {
             }
 
             let period = if fetched.is_some() { END_OFFSETS_INTERVAL } else { idle_period };
-            let end_offsets = if last_report.elapsed() >= period {
-                last_report = Instant::now();
+            let end_offsets = if self.reported_at.elapsed() >= period {
+                self.reported_at = Instant::now();
                 self.end_offsets()
             } else if fetched.is_none() {
                 continue;
             } else {
                 Vec::new()
             };
-
             let metadata_requests = self.source.metadata_requests();
-            let batch = CopyBatch { fetched, metadata_requests, end_offsets, unreadable: None };
-            // The produce actor has exited and has already reported its reason.
-            if !next.send(batch) {
-                break;
-            }
+            return Ok(CopyBatch { fetched, metadata_requests, end_offsets, unreadable: None });
         }
-        Ok(())
+        Ok(CopyBatch::default())
     }
 
     fn end_offsets(&self) -> Vec<(usize, i64)> {
@@ -120,8 +139,8 @@ impl Reader {
 }
 
 /// Schedules checks for an unresponsive broker while records arrive from other brokers.
-struct BrokerCheckTimer {
-    last_check: Instant,
+pub(crate) struct BrokerCheckTimer {
+    pub(crate) last_check: Instant,
 }
 
 impl BrokerCheckTimer {

@@ -16,10 +16,11 @@ use tidewire_registry::{Action, Progress, Registries, SampledTopic};
 use tidewire_shared::documents::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind};
 
+use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::monitor::topic_check_interval;
-use crate::runtime::periodic::{BlockingPart, RoundResult};
+use crate::runtime::periodic::BlockingPart;
 use crate::timing::TIMING;
 
 /// How many offsets are read at each end of a partition.
@@ -178,7 +179,7 @@ impl BlockingPart for SchemaSync {
         if self.has_run { TIMING.metadata_sync } else { topic_check_interval(0) }
     }
 
-    fn round(&mut self) -> RoundResult {
+    fn round(&mut self) -> PartResult {
         self.has_run = true;
         self.synchronize().map(|()| None)
     }

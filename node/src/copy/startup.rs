@@ -37,9 +37,10 @@ use super::positions::final_positions;
 use super::state::CopyState;
 use crate::lease::Lease;
 use crate::runtime::assignment::{Assignment, RetiredShard};
+use crate::runtime::blocking::blocking;
 use crate::runtime::meter::Meter;
 use crate::runtime::startup::RouteStartup;
-use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
+use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide};
 use crate::runtime::writers::OwnerCheck;
 
 /// The source and target state of a copy shard during startup.

@@ -8,7 +8,7 @@ use tidewire_shared::{Fault, Predecessor};
 
 use super::clients::{ClusterClient, source_settings};
 use super::maps::CUTOVER;
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 
 /// Returns whether each record is about the task's source cluster, and a topic that the task copies
 /// to the same target topic.

@@ -24,8 +24,8 @@ use super::maps::{identify, returned_maps};
 use super::positions::latest_positions;
 use super::startup;
 use crate::runtime::assignment::{Assignment, generations};
+use crate::runtime::blocking::blocking;
 use crate::runtime::earlier_position::{Search, TaskOrigin};
-use crate::runtime::target::blocking;
 use crate::runtime::work_order::{first_shard, invalid, log_rewind, parse, stopped_assignment};
 use crate::task_log::TaskLog;
 

@@ -8,7 +8,7 @@ use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::watch::Watch;
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 
 /// The time after which a watch ends if no leader has stopped it. It is longer than any drill.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(900);

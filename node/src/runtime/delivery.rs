@@ -17,6 +17,7 @@ use tidewire_kafka::{Batch, Sent};
 use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{Bottleneck, Fault, FaultKind};
 use tidewire_supervisor::fault_point;
+use tokio::sync::watch;
 
 use super::kill::KillSwitch;
 use super::memory;
@@ -100,6 +101,23 @@ pub(crate) struct DeliveryParts<C> {
     pub(crate) route_writer: C,
     pub(crate) sink: Sink,
     pub(crate) throttle: Throttle,
+    pub(crate) size_limit: SharedSizeLimit,
+}
+
+/// The size of the transactions that the target has been able to commit. The earlier stages keep
+/// their batches below it. It outlasts a restart of the pipeline, because a transaction that is too
+/// large causes a restart.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedSizeLimit(watch::Sender<TransactionSizeLimit>);
+
+impl SharedSizeLimit {
+    pub(crate) fn get(&self) -> TransactionSizeLimit {
+        *self.0.borrow()
+    }
+
+    fn adjust(&self, change: impl FnOnce(&mut TransactionSizeLimit)) {
+        self.0.send_modify(change);
+    }
 }
 
 /// What the produce actor waits for next.
@@ -119,7 +137,7 @@ pub(crate) struct Writer {
     open: Option<OpenTransaction>,
     last_commit: Instant,
     timing: Timing,
-    allowance: TransactionSizeLimit,
+    size_limit: SharedSizeLimit,
     /// The producer queue's part of the node's memory budget.
     memory: MemoryShare<'static>,
     timer: StageTimer,
@@ -168,7 +186,8 @@ impl Writer {
             let outstanding = u64::from(self.sink.outstanding()).min(open.records);
             let in_flight_bytes = open.bytes / open.records.max(1) * outstanding;
             let remaining = MAX_COMMIT_INTERVAL.saturating_sub(open.since.elapsed());
-            if remaining.is_zero() || self.allowance.can_extend(open.bytes, in_flight_bytes) {
+            if remaining.is_zero() || self.size_limit.get().can_extend(open.bytes, in_flight_bytes)
+            {
                 return Ok(!remaining.is_zero());
             }
             // The pipeline is stopping, so do not commit a partial source transaction.
@@ -254,8 +273,7 @@ impl Writer {
         self.timing = Timing { last_commit: started.elapsed(), round_trip, partitions };
         self.memory.resize(0);
         let bytes = self.open.take().map_or(0, |open| open.bytes);
-        self.allowance.adjust(bytes, self.timing);
-        route_writer.meter().set_size_limit(self.allowance);
+        self.size_limit.adjust(|limit| limit.adjust(bytes, self.timing));
         self.last_commit = Instant::now();
         Ok(at)
     }
@@ -270,7 +288,7 @@ pub(super) struct DeliveryLoop<C> {
 
 impl<C: RouteWriter> DeliveryLoop<C> {
     pub(super) fn new(parts: DeliveryParts<C>, kill: KillSwitch) -> Self {
-        let DeliveryParts { route_writer, sink, throttle } = parts;
+        let DeliveryParts { route_writer, sink, throttle, size_limit } = parts;
         let now = Instant::now();
         let writer = Writer {
             sink,
@@ -279,7 +297,7 @@ impl<C: RouteWriter> DeliveryLoop<C> {
             open: None,
             last_commit: now,
             timing: Timing::default(),
-            allowance: route_writer.meter().size_limit(),
+            size_limit,
             memory: memory::share(),
             timer: route_writer.meter().timer.clone(),
         };
@@ -310,8 +328,7 @@ impl<C: RouteWriter> DeliveryLoop<C> {
             return self.writer.sink.keep_producer();
         }
         if let Some(open) = &self.writer.open {
-            self.writer.allowance.abandon(open.since.elapsed());
-            self.route_writer.meter().set_size_limit(self.writer.allowance);
+            self.writer.size_limit.adjust(|limit| limit.abandon(open.since.elapsed()));
         }
         self.writer.sink.abandon();
         self.route_writer.abandoned(&self.writer.sink);
@@ -355,7 +372,7 @@ impl<C: RouteWriter> DeliveryLoop<C> {
     fn pace(&mut self) -> Result<Option<Pace>, Fault> {
         let writer = &self.writer;
         let Some(open) = &writer.open else { return Ok(None) };
-        let full = writer.allowance.is_full(open.bytes);
+        let full = writer.size_limit.get().is_full(open.bytes);
         let since = writer.last_commit.elapsed();
         let pace = pace(full, since, writer.timing, self.route_writer.backlog());
         let waits = pace == Pace::Commit && self.must_defer_commit()?;

@@ -15,8 +15,8 @@ use tidewire_shared::documents::spec::{Delivery, KafkaTarget, Limits};
 use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{ClusterId, Fault, RetryClass, TaskId};
 
+use super::blocking::blocking;
 use super::positions::{StoredPosition, entry, parse_key};
-use super::target::blocking;
 use super::writers::Scan;
 
 /// Time allowed for the search. It outlasts a transaction that a dead node left open, and ends

@@ -9,9 +9,15 @@ use std::time::{Duration, Instant};
 
 use tidewire_shared::status::problem::ProblemKind;
 use tidewire_shared::{Fault, FaultKind, Problem, RetryClass};
+use tidewire_supervisor::fault_point;
 
 use crate::task_log::ShardLog;
 use crate::timing::TIMING;
+
+/// The actions with which a test makes the rounds of a job hang or fail.
+const HANG: &str = "hang";
+const FAIL: &str = "fail";
+const HANG_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Something that a shard does again and again beside delivering records.
 #[derive(Debug)]
@@ -80,6 +86,11 @@ impl JobOutcomes {
         JobReporter { outcomes: self.clone(), job, number: state.reporter }
     }
 
+    /// Whether the last round of a job has failed, in this pipeline or an earlier one.
+    pub(crate) fn is_failing(&self, job: &PeriodicJob) -> bool {
+        self.lock().get(job.cause).is_some_and(|state| state.failure.is_some())
+    }
+
     /// Returns a problem for each job that keeps failing or is overdue.
     pub(super) fn problems(&self, now: Instant) -> Vec<Problem> {
         self.lock().values().filter_map(|state| state.problem(now)).collect()
@@ -131,7 +142,7 @@ impl JobState {
     }
 
     fn overdue_fault(&self, now: Instant) -> Option<Fault> {
-        let limit = self.job.round_limit;
+        let limit = self.job.round_limit.min(TIMING.max_job_round);
         if now.saturating_duration_since(self.round_began?) < limit {
             return None;
         }
@@ -166,18 +177,13 @@ impl JobReporter {
         jobs.get_mut(self.job.cause).filter(|state| state.reporter == self.number).map(action)
     }
 
-    /// Whether the job's last round has failed, in this pipeline or an earlier one.
-    pub(crate) fn is_failing(&self) -> bool {
-        self.with_state(|state| state.failure.is_some()) == Some(true)
-    }
-
     /// Begins a round, which becomes overdue unless it is ended.
-    pub(crate) fn begin_round(&self) {
+    fn begin_round(&self) {
         self.with_state(|state| state.round_began = Some(Instant::now()));
     }
 
     /// Ends a round. It has succeeded if it has no `faults`.
-    pub(crate) fn end_round(&self, faults: impl IntoIterator<Item = Fault>) {
+    fn end_round(&self, faults: impl IntoIterator<Item = Fault>) {
         let faults = Vec::from_iter(faults);
         if let Some(fault) = faults.first() {
             tracing::debug!(job = self.job.cause, %fault, "a round has failed");
@@ -188,21 +194,36 @@ impl JobReporter {
         }
     }
 
-    /// Runs a round that blocks. Returns its value if it has succeeded.
-    pub(crate) fn run_blocking<T>(&self, round: impl FnOnce() -> Result<T, Fault>) -> Option<T> {
+    /// Runs a round that blocks, and returns its errors.
+    pub(crate) fn run_blocking<F: IntoIterator<Item = Fault>>(&self, round: impl FnOnce() -> F) {
         self.begin_round();
-        self.record(round())
+        while fault_point::is_set(self.job.cause, HANG) {
+            std::thread::sleep(HANG_POLL_INTERVAL);
+        }
+        match self.injected_fault() {
+            Some(fault) => self.end_round([fault]),
+            None => self.end_round(round()),
+        }
     }
 
     /// Runs a round. Returns its value if it has succeeded.
     pub(crate) async fn run<T>(&self, round: impl Future<Output = Result<T, Fault>>) -> Option<T> {
         self.begin_round();
-        self.record(round.await)
-    }
-
-    fn record<T>(&self, result: Result<T, Fault>) -> Option<T> {
+        while fault_point::is_set(self.job.cause, HANG) {
+            tokio::time::sleep(HANG_POLL_INTERVAL).await;
+        }
+        let result = match self.injected_fault() {
+            Some(fault) => Err(fault),
+            None => round.await,
+        };
         self.end_round(result.as_ref().err().cloned());
         result.ok()
+    }
+
+    fn injected_fault(&self) -> Option<Fault> {
+        fault_point::is_set(self.job.cause, FAIL).then(|| {
+            Fault::new(FaultKind::Internal, "fault point", "a test has made the round fail")
+        })
     }
 }
 

@@ -1,12 +1,11 @@
 //! The kill switch, which stops all parts of a pipeline and keeps the reason.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
 
 use tidewire_shared::Fault;
 use tokio_util::sync::CancellationToken;
 
-use super::exit::{PipelineExit, RestartReason};
+use super::exit::{PartResult, PipelineExit, RestartReason};
 
 /// A stop signal shared by all parts of one pipeline.
 #[derive(Clone, Debug, Default)]
@@ -14,11 +13,8 @@ pub(crate) struct KillSwitch(Arc<Signal>);
 
 #[derive(Debug, Default)]
 struct Signal {
-    exit: Mutex<Option<PipelineExit>>,
-    /// Wakes the parts that are tasks.
+    exit: OnceLock<PipelineExit>,
     token: CancellationToken,
-    /// Wakes the parts that are threads.
-    condition: Condvar,
 }
 
 impl KillSwitch {
@@ -26,15 +22,10 @@ impl KillSwitch {
         Self::default()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<PipelineExit>> {
-        self.0.exit.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Ends the pipeline. Only the first exit is kept, because later ones are its consequences.
     pub(crate) fn end(&self, exit: PipelineExit) {
-        self.lock().get_or_insert(exit);
+        self.0.exit.get_or_init(|| exit);
         self.0.token.cancel();
-        self.0.condition.notify_all();
     }
 
     /// Ends the pipeline with an error.
@@ -49,7 +40,7 @@ impl KillSwitch {
 
     /// Returns how the pipeline has ended, or `None` while it runs.
     pub(crate) fn exit(&self) -> Option<PipelineExit> {
-        self.lock().clone()
+        self.0.exit.get().cloned()
     }
 
     /// Resolves once the pipeline has to stop.
@@ -62,11 +53,16 @@ impl KillSwitch {
         self.0.token.is_cancelled()
     }
 
-    /// Blocks the thread for `pause`, or until the pipeline has to stop. Returns whether it has to.
-    pub(crate) fn trips_within(&self, pause: Duration) -> bool {
-        let waited = self.0.condition.wait_timeout_while(self.lock(), pause, |exit| exit.is_none());
-        let (exit, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        exit.is_some()
+    /// Runs one step of a part, unless the pipeline ends first. Returns whether the pipeline
+    /// continues.
+    pub(super) async fn run_step(&self, step: impl Future<Output = PartResult>) -> bool {
+        match self.0.token.run_until_cancelled(step).await {
+            Some(Ok(None)) => return true,
+            Some(Ok(Some(exit))) => self.end(exit),
+            Some(Err(fault)) => self.trip(fault),
+            None => {}
+        }
+        false
     }
 }
 
@@ -82,16 +78,5 @@ mod tests {
         kill.restart(RestartReason::TargetTopics);
         kill.trip(Fault::new(FaultKind::Encode, "table", "a consequence"));
         assert_eq!(kill.exit(), Some(PipelineExit::Restart(RestartReason::TargetTopics)));
-    }
-
-    #[test]
-    fn waiting_thread_is_woken() {
-        let kill = KillSwitch::new();
-        assert!(!kill.trips_within(Duration::ZERO));
-        std::thread::scope(|scope| {
-            let waiting = scope.spawn(|| kill.trips_within(Duration::from_secs(86_400)));
-            kill.end(PipelineExit::Stopped);
-            assert!(waiting.join().expect("no panic"));
-        });
     }
 }

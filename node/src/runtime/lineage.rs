@@ -13,8 +13,9 @@ use tidewire_shared::{ClusterId, Fault};
 use tokio::sync::Mutex;
 
 use super::assignment::Assignment;
+use super::blocking::blocking;
 use super::positions::parse_key;
-use super::target::{TargetSide, blocking, step_out_of_order};
+use super::target::{TargetSide, step_out_of_order};
 
 /// Time allowed for reading a whole positions topic.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(120);

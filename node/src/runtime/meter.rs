@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tidewire_delivery::obstacles::{Obstacles, Side};
-use tidewire_delivery::pacing::TransactionSizeLimit;
 use tidewire_metrics::Latency;
 use tidewire_shared::status::report::{Counters, PositionHint, ShardPhase, ShardReport};
 use tidewire_shared::{Fault, FaultKind, Problem, TableActivity, TableOid, TaskName};
@@ -57,9 +56,6 @@ struct State {
     /// The activity of each table, by OID. Unlike the tables of the report, it outlasts a restart
     /// of the pipeline.
     table_activity: BTreeMap<TableOid, TableActivity>,
-    /// The size limit of transactions. It outlasts a restart of the pipeline, because a transaction
-    /// that is too large causes a restart.
-    size_limit: TransactionSizeLimit,
 }
 
 /// The start of the current window for measuring records per second.
@@ -107,7 +103,6 @@ impl Meter {
             waiting_since: None,
             obstacles: Obstacles::default(),
             table_activity: BTreeMap::new(),
-            size_limit: TransactionSizeLimit::default(),
         };
         Self {
             state: Arc::new(Mutex::new(state)),
@@ -136,15 +131,6 @@ impl Meter {
     /// Returns the durations of the shard's commits.
     pub(crate) fn commit_latency(&self) -> &Latency {
         &self.commit_latency
-    }
-
-    /// Returns the size of the transactions that the target has been able to commit.
-    pub(crate) fn size_limit(&self) -> TransactionSizeLimit {
-        self.state().size_limit
-    }
-
-    pub(crate) fn set_size_limit(&self, limit: TransactionSizeLimit) {
-        self.state().size_limit = limit;
     }
 
     /// Replaces the problems that have this `cause`, and logs the new ones.

@@ -11,11 +11,11 @@ use tidewire_kafka::{Isolation, TopicIdentity, topics};
 use tidewire_proto::position::v1::TopicPin;
 use tidewire_shared::{Fault, FaultKind, TopicId};
 
-use super::exit::{PipelineExit, RestartReason};
+use super::exit::{PartResult, PipelineExit, RestartReason};
 use super::jobs::{JobReporter, PeriodicJob};
 use super::kill::KillSwitch;
 use super::meter::Meter;
-use super::periodic::{BlockingPart, RoundResult};
+use super::periodic::BlockingPart;
 use crate::timing::TIMING;
 
 /// How often topic IDs are checked. This bounds how much can be written to a recreated topic.
@@ -91,7 +91,7 @@ impl BlockingPart for TargetMonitor {
         topic_check_interval(self.pins.len())
     }
 
-    fn round(&mut self) -> RoundResult {
+    fn round(&mut self) -> PartResult {
         // A healthy broker describes a few topics quickly, so small tasks use a shorter timeout.
         let timeout = TOPIC_CHECK_TIMEOUT.min(self.pause() * 2);
         // The target of a copy task is expected to grow with its source.
@@ -112,7 +112,7 @@ impl BlockingPart for TargetMonitor {
                 if let Some((log_ends, reporter)) = &self.log_ends
                     && self.polled_at.elapsed() >= TIMING.end_offsets_poll
                 {
-                    reporter.run_blocking(|| self.poll_ends(log_ends));
+                    reporter.run_blocking(|| self.poll_ends(log_ends).err());
                     self.polled_at = Instant::now();
                 }
                 Ok(None)

@@ -3,33 +3,38 @@
 
 use std::time::Duration;
 
-use actix::prelude::*;
-use tidewire_shared::Fault;
+use actix::prelude::ArbiterHandle;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
-use super::exit::PipelineExit;
-use super::jobs::{JobReporter, PeriodicJob};
-use super::kill::KillSwitch;
-use super::meter::Meter;
+use super::blocking::BlockingValue;
+use super::exit::PartResult;
+use super::jobs::{JobOutcomes, JobReporter, PeriodicJob};
 use super::pipeline::Pipeline;
-use super::stage::stop_with_pipeline;
+use super::repeating::RepeatingPart;
 
-/// The result of a round. `Ok(Some(_))` ends the pipeline. An error does not, but is a problem of
+/// A part that works in rounds. The error of a round does not end the pipeline, but is a problem of
 /// the task once it lasts.
-pub(crate) type RoundResult = Result<Option<PipelineExit>, Fault>;
-
-/// A part whose rounds never block their thread. Its first round begins at once.
-pub(crate) trait PeriodicPart: Unpin + Send + 'static {
+pub(crate) trait PeriodicPart: Unpin + Send + Sized + 'static {
     /// The job under which the rounds are reported.
     const JOB: &'static PeriodicJob;
+    /// Whether the first round begins without a pause.
+    const STARTS_AT_ONCE: bool = true;
 
-    /// Returns the time between two rounds.
-    fn pause(&self) -> Duration;
+    /// Waits until the next round is due.
+    fn pause(&mut self) -> impl Future<Output = ()>;
 
     /// Runs one round. It is cancelled when the pipeline ends.
-    fn round(&mut self) -> impl Future<Output = RoundResult>;
+    fn round(&mut self) -> impl Future<Output = PartResult>;
+
+    /// Runs once the pipeline has ended.
+    fn close(self) -> impl Future<Output = ()> {
+        async {}
+    }
 }
 
-/// A part whose rounds block, as Kafka's admin calls do. Its first round begins after a pause.
+/// A periodic part whose rounds block, as Kafka's admin calls do. Its first round begins after a
+/// pause.
 pub(crate) trait BlockingPart: Send + 'static {
     /// The job under which the rounds are reported.
     const JOB: &'static PeriodicJob;
@@ -38,7 +43,7 @@ pub(crate) trait BlockingPart: Send + 'static {
     fn pause(&self) -> Duration;
 
     /// Runs one round.
-    fn round(&mut self) -> RoundResult;
+    fn round(&mut self) -> PartResult;
 
     /// Runs after the last round, once the pipeline can no longer write.
     fn close(&mut self) {}
@@ -49,85 +54,89 @@ impl Pipeline {
     pub(crate) fn spawn_periodic<P: PeriodicPart>(
         &self,
         arbiter: &ArbiterHandle,
-        meter: &Meter,
+        jobs: &JobOutcomes,
         part: P,
     ) {
-        let reporter = meter.jobs.register(P::JOB);
-        let actor = PeriodicActor { idle: Some((part, reporter)), kill: self.kill.clone() };
-        self.spawn_actor(P::JOB.cause, arbiter, actor);
+        let rounds = Rounds { part, reporter: jobs.register(P::JOB), is_due: P::STARTS_AT_ONCE };
+        self.spawn_repeating(P::JOB.cause, arbiter, rounds);
     }
 
-    /// Starts a periodic part on a thread of its own.
-    pub(crate) fn spawn_blocking<P: BlockingPart>(&self, meter: &Meter, mut part: P) {
-        let reporter = meter.jobs.register(P::JOB);
-        let kill = self.kill.clone();
-        let closed = self.closed();
-        self.spawn_thread(P::JOB.cause, move || {
-            while !kill.trips_within(part.pause()) {
-                if let Some(Some(exit)) = reporter.run_blocking(|| part.round()) {
-                    kill.end(exit);
-                }
-            }
-            futures::executor::block_on(closed.cancelled());
-            part.close();
-            Ok(())
-        });
-    }
-}
-
-struct PeriodicActor<P> {
-    /// `None` during a round.
-    idle: Option<(P, JobReporter)>,
-    kill: KillSwitch,
-}
-
-/// Tells a periodic actor that its pause has ended.
-#[derive(Message)]
-#[rtype(result = "()")]
-struct BeginRound;
-
-impl<P: PeriodicPart> Actor for PeriodicActor<P> {
-    type Context = Context<Self>;
-
-    fn started(&mut self, context: &mut Self::Context) {
-        stop_with_pipeline(self, self.kill.clone(), context);
-        context.notify(BeginRound);
-    }
-}
-
-impl<P: PeriodicPart> Handler<BeginRound> for PeriodicActor<P> {
-    type Result = ();
-
-    fn handle(&mut self, _: BeginRound, context: &mut Self::Context) {
-        let Some((mut part, reporter)) = self.idle.take() else { return };
-        let round = async move {
-            let exit = reporter.run(part.round()).await.flatten();
-            (part, reporter, exit)
+    /// Like [`Self::spawn_periodic`], for a part whose rounds run on the arbiter's blocking pool.
+    pub(crate) fn spawn_blocking<P: BlockingPart>(
+        &self,
+        arbiter: &ArbiterHandle,
+        jobs: &JobOutcomes,
+        part: P,
+    ) {
+        let part = OnBlockingPool {
+            pause: part.pause(),
+            part: BlockingValue::new(part),
+            closed: self.closed(),
         };
-        context.spawn(round.into_actor(self).map(|(part, reporter, exit), actor, context| {
-            if let Some(exit) = exit {
-                return actor.kill.end(exit);
-            }
-            context.notify_later(BeginRound, part.pause());
-            actor.idle = Some((part, reporter));
-        }));
+        self.spawn_periodic(arbiter, jobs, part);
+    }
+}
+
+struct Rounds<P> {
+    part: P,
+    reporter: JobReporter,
+    is_due: bool,
+}
+
+impl<P: PeriodicPart> RepeatingPart for Rounds<P> {
+    async fn step(&mut self) -> PartResult {
+        if !std::mem::take(&mut self.is_due) {
+            self.part.pause().await;
+        }
+        Ok(self.reporter.run(self.part.round()).await.flatten())
+    }
+
+    async fn close(self) {
+        self.part.close().await;
+    }
+}
+
+struct OnBlockingPool<P> {
+    part: BlockingValue<P>,
+    pause: Duration,
+    closed: CancellationToken,
+}
+
+impl<P: BlockingPart> PeriodicPart for OnBlockingPool<P> {
+    const JOB: &'static PeriodicJob = P::JOB;
+    const STARTS_AT_ONCE: bool = false;
+
+    async fn pause(&mut self) {
+        sleep(self.pause).await;
+    }
+
+    async fn round(&mut self) -> PartResult {
+        let (result, pause) = self.part.call(|part| (part.round(), part.pause())).await;
+        self.pause = pause;
+        result
+    }
+
+    async fn close(self) {
+        self.closed.cancelled().await;
+        self.part.release(|mut part| part.close());
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::status::report::ShardReport;
-    use tidewire_shared::{Epoch, FaultKind, ShardId};
+    use actix::prelude::{Arbiter, System};
+    use tidewire_shared::{Epoch, Fault, FaultKind, ShardId};
 
     use super::*;
-    use crate::runtime::exit::RestartReason;
+    use crate::runtime::exit::{PipelineExit, RestartReason};
+    use crate::runtime::kill::KillSwitch;
     use crate::task_log::TaskLog;
 
     static JOB: PeriodicJob = PeriodicJob::new("topic_check", "topics are not checked");
     const RESTART: PipelineExit = PipelineExit::Restart(RestartReason::TargetTopics);
 
     /// A part whose rounds have these results, from the last to the first. It then hangs.
-    struct Scripted(Vec<RoundResult>);
+    struct Scripted(Vec<PartResult>);
 
     impl Scripted {
         fn failing_before_a_restart() -> Self {
@@ -139,11 +148,9 @@ mod tests {
     impl PeriodicPart for Scripted {
         const JOB: &'static PeriodicJob = &JOB;
 
-        fn pause(&self) -> Duration {
-            Duration::ZERO
-        }
+        async fn pause(&mut self) {}
 
-        async fn round(&mut self) -> RoundResult {
+        async fn round(&mut self) -> PartResult {
             match self.0.pop() {
                 Some(result) => result,
                 None => std::future::pending().await,
@@ -158,35 +165,38 @@ mod tests {
             Duration::ZERO
         }
 
-        fn round(&mut self) -> RoundResult {
+        fn round(&mut self) -> PartResult {
             self.0.pop().expect("no round follows the exit")
         }
     }
 
-    fn exit_of(start: impl AsyncFnOnce(&Pipeline, &Meter)) -> PipelineExit {
+    fn exit_of(start: impl AsyncFnOnce(&Pipeline, &JobOutcomes)) -> PipelineExit {
         let shard = ShardId { task: "k3v9".parse().expect("a task's id"), index: 0 };
         let log = TaskLog::new().for_shard(&shard, Epoch(1));
-        let report = ShardReport::initial(shard, Epoch(1));
-        let meter = Meter::new("orders".parse().expect("a name"), report, log);
+        let jobs = JobOutcomes::new(log);
         System::new().block_on(async {
             let pipeline = Pipeline::new(KillSwitch::new());
-            start(&pipeline, &meter).await;
+            start(&pipeline, &jobs).await;
             pipeline.join().await
         })
     }
 
     #[test]
     fn rounds_continue_after_an_error_until_one_ends_the_pipeline() {
-        let of_actor = exit_of(async |pipeline, meter| {
+        let of_actor = exit_of(async |pipeline, jobs| {
             pipeline.spawn_periodic(
                 &Arbiter::current(),
-                meter,
+                jobs,
                 Scripted::failing_before_a_restart(),
             );
             pipeline.kill.tripped().await;
         });
-        let of_thread = exit_of(async |pipeline, meter| {
-            pipeline.spawn_blocking(meter, Scripted::failing_before_a_restart());
+        let of_thread = exit_of(async |pipeline, jobs| {
+            pipeline.spawn_blocking(
+                &Arbiter::current(),
+                jobs,
+                Scripted::failing_before_a_restart(),
+            );
             pipeline.kill.tripped().await;
         });
         assert_eq!([of_actor, of_thread], [RESTART, RESTART]);
@@ -194,9 +204,9 @@ mod tests {
 
     #[test]
     fn round_that_hangs_is_overdue_and_does_not_delay_a_stop() {
-        let exit = exit_of(async |pipeline, meter| {
-            pipeline.spawn_periodic(&Arbiter::current(), meter, Scripted(Vec::new()));
-            while meter.jobs.problems(std::time::Instant::now() + JOB.round_limit).is_empty() {
+        let exit = exit_of(async |pipeline, jobs| {
+            pipeline.spawn_periodic(&Arbiter::current(), jobs, Scripted(Vec::new()));
+            while jobs.problems(std::time::Instant::now() + JOB.round_limit).is_empty() {
                 tokio::task::yield_now().await;
             }
         });

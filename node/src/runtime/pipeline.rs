@@ -1,7 +1,7 @@
 //! Starts the parts of a pipeline, and waits for them to end.
 //!
-//! Every part runs in a tracing span below that of its shard. A part that returns an error or
-//! panics ends the pipeline, and every part stops once the pipeline has ended.
+//! Every part is an actor, which runs in a tracing span below that of its shard. A part that
+//! fails or panics ends the pipeline, and every part stops once the pipeline has ended.
 
 use std::pin::Pin;
 
@@ -10,6 +10,7 @@ use actix::prelude::{Actor, Addr, ArbiterHandle, Context};
 use tidewire_shared::{Fault, FaultKind};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::{Instrument, Span};
 
 use super::exit::PipelineExit;
@@ -58,71 +59,51 @@ impl Pipeline {
         self.closed.clone()
     }
 
-    /// Starts a part on an arbiter. The part must end soon after the kill switch has tripped.
-    pub(crate) fn spawn(
-        &self,
-        name: &'static str,
-        arbiter: &ArbiterHandle,
-        part: impl AsyncFnOnce() -> Result<(), Fault> + Send + 'static,
-    ) {
-        let running = RunningPart::new(name, &self.kill);
-        let token = self.tasks.token();
-        let span = part_span(name);
-        arbiter.spawn_fn(move || {
-            let task = async move {
-                running.end(part().await);
-                drop(token);
-            };
-            actix_rt::spawn(task.instrument(span));
-        });
-    }
-
-    /// Starts an actor on an arbiter, and returns its address.
-    pub(crate) fn spawn_actor<A: Actor<Context = Context<A>> + Send>(
+    /// Starts an actor on an arbiter, and returns its address. The actor must stop soon after the
+    /// kill switch has tripped.
+    pub(super) fn spawn_actor<A: Actor<Context = Context<A>> + Send>(
         &self,
         name: &'static str,
         arbiter: &ArbiterHandle,
         actor: A,
     ) -> Addr<A> {
         let (sender, mailbox) = channel(MAILBOX_CAPACITY);
-        self.spawn(name, arbiter, async move || {
-            Context::with_receiver(mailbox).into_future(actor).await;
-            Ok(())
+        let running = self.begin_part(name, &self.tasks);
+        arbiter.spawn_fn(move || {
+            actix_rt::spawn(running.run(Context::with_receiver(mailbox).into_future(actor)));
         });
         Addr::new(sender)
     }
 
-    /// Starts a part that blocks, on a thread of its own. [`Self::join`] does not wait for it,
-    /// because a request to an unreachable broker would then delay the shard's next owner.
-    pub(crate) fn spawn_thread(
+    /// Starts the actor that writes to the target. It blocks, so it gets a thread of its own.
+    pub(super) fn spawn_writer<F: Future<Output = ()>>(
         &self,
         name: &'static str,
-        part: impl FnOnce() -> Result<(), Fault> + Send + 'static,
+        actor: impl FnOnce() -> F + Send + 'static,
     ) {
-        let kill = self.kill.clone();
-        let span = part_span(name);
-        let run = move || span.in_scope(|| RunningPart::new(name, &kill).end(part()));
-        if let Err(error) = std::thread::Builder::new().name(name.to_owned()).spawn(run) {
-            self.kill.trip(Fault::new(FaultKind::Internal, format!("thread {name}"), error));
+        let running = self.begin_part(name, &self.writer);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        let thread = runtime.and_then(|runtime| {
+            let run = move || runtime.block_on(running.run(async { actor().await }));
+            std::thread::Builder::new().name(name.to_owned()).spawn(run)
+        });
+        if let Err(error) = thread {
+            tracing::error!(%error, "could not start the thread {name}");
         }
     }
 
-    /// Like [`Self::spawn_thread`], for the part that writes to the target. [`Self::join`] waits
-    /// for it first.
-    pub(super) fn spawn_writer(
-        &self,
-        name: &'static str,
-        part: impl FnOnce() -> Result<(), Fault> + Send + 'static,
-    ) {
-        let token = self.writer.token();
-        self.spawn_thread(name, move || {
-            let _token = token;
-            part()
-        });
+    fn begin_part(&self, name: &'static str, tracker: &TaskTracker) -> RunningPart {
+        RunningPart {
+            name,
+            // The span has the highest level, so that no filter hides it.
+            span: tracing::error_span!("part", part = name),
+            kill: self.kill.clone(),
+            _joined: tracker.token(),
+        }
     }
 
-    /// Stops the pipeline, unless it has ended already. Waits until it can no longer write and the
-    /// parts on arbiters have ended, and returns how it has ended.
+    /// Stops the pipeline, unless it has ended already. Waits until it can no longer write and all
+    /// actors have stopped, and returns how it has ended.
     pub(crate) async fn join(self) -> PipelineExit {
         let Self { kill, close, writer, tasks, close_on_drop, .. } = self;
         kill.end(PipelineExit::Stopped);
@@ -138,36 +119,24 @@ impl Pipeline {
     }
 }
 
-/// Returns the span of a part. It has the highest level, so that no filter hides it.
-fn part_span(name: &'static str) -> Span {
-    tracing::error_span!("part", part = name)
-}
-
-/// Ends the pipeline if it is dropped before its part has returned, as in a panic.
+/// A part that [`Pipeline::join`] waits for. No part stops before the pipeline has ended, so one that
+/// is dropped earlier has panicked or could not start, and ends the pipeline.
 struct RunningPart {
     name: &'static str,
+    span: Span,
     kill: KillSwitch,
-    has_returned: bool,
+    _joined: TaskTrackerToken,
 }
 
 impl RunningPart {
-    fn new(name: &'static str, kill: &KillSwitch) -> Self {
-        Self { name, kill: kill.clone(), has_returned: false }
-    }
-
-    fn end(mut self, result: Result<(), Fault>) {
-        self.has_returned = true;
-        if let Err(fault) = result {
-            self.kill.trip(fault);
-        }
+    async fn run(self, actor: impl Future<Output = ()>) {
+        actor.instrument(self.span.clone()).await;
     }
 }
 
 impl Drop for RunningPart {
     fn drop(&mut self) {
-        if !self.has_returned {
-            self.kill.trip(unexpected_exit(self.name));
-        }
+        self.kill.trip(unexpected_exit(self.name));
     }
 }
 
@@ -179,70 +148,4 @@ pub(super) fn unexpected_exit(part: &str) -> Fault {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::mpsc;
-
-    use actix::prelude::{Arbiter, System};
-
-    use super::*;
-    use crate::runtime::exit::RestartReason;
-
-    /// Runs the parts that `start` spawns until one of them ends the pipeline.
-    fn exit_of(start: impl FnOnce(&Pipeline)) -> PipelineExit {
-        System::new().block_on(async {
-            let pipeline = Pipeline::new(KillSwitch::new());
-            start(&pipeline);
-            pipeline.kill.tripped().await;
-            pipeline.join().await
-        })
-    }
-
-    fn fault() -> Fault {
-        Fault::new(FaultKind::Decode, "table", "cannot be decoded")
-    }
-
-    #[test]
-    fn error_of_a_part_ends_the_pipeline_but_its_success_does_not() {
-        let exit = exit_of(|pipeline| {
-            pipeline.spawn("heartbeat", &Arbiter::current(), async || Ok(()));
-            pipeline.spawn("decode", &Arbiter::current(), async || Err(fault()));
-        });
-        assert_eq!(exit, PipelineExit::Failed(fault()));
-    }
-
-    #[test]
-    fn panic_of_a_task_or_a_thread_ends_the_pipeline() {
-        let of_task = exit_of(|pipeline| {
-            pipeline.spawn("decode", &Arbiter::current(), async || panic!("on purpose"));
-        });
-        assert_eq!(of_task, PipelineExit::Failed(unexpected_exit("decode")));
-        let of_thread = exit_of(|pipeline| pipeline.spawn_thread("read", || panic!("on purpose")));
-        assert_eq!(of_thread, PipelineExit::Failed(unexpected_exit("read")));
-    }
-
-    #[test]
-    fn writer_ends_before_the_close_step_and_that_before_the_source() {
-        let (events, recorded) = mpsc::sync_channel(3);
-        let exit = System::new().block_on(async {
-            let mut pipeline = Pipeline::new(KillSwitch::new());
-            let (kill, of_writer) = (pipeline.kill.clone(), events.clone());
-            pipeline.spawn_writer("produce", move || {
-                futures::executor::block_on(kill.tripped());
-                of_writer.send("writer").expect("the test listens");
-                Ok(())
-            });
-            let (closed, of_source) = (pipeline.closed(), events.clone());
-            pipeline.spawn("source", &Arbiter::current(), async move || {
-                closed.cancelled().await;
-                of_source.send("source").expect("the test listens");
-                Ok(())
-            });
-            pipeline.close = Box::pin(async move { events.send("close").expect("listens") });
-
-            pipeline.kill.restart(RestartReason::TargetTopics);
-            pipeline.join().await
-        });
-        assert_eq!(exit, PipelineExit::Restart(RestartReason::TargetTopics));
-        assert_eq!(Vec::from_iter(recorded.try_iter()), ["writer", "close", "source"]);
-    }
-}
+mod tests;

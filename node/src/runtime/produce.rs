@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use actix::prelude::*;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::Fault;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -23,15 +23,10 @@ impl Pipeline {
     ) {
         let kill = self.kill.clone();
         self.spawn_writer("produce", move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-            let runtime = runtime
-                .map_err(|error| Fault::new(FaultKind::Internal, "producer thread", error))?;
-
             let delivery = Some(Box::new(DeliveryLoop::new(parts, kill.clone())));
             let mut context = Context::new();
             context.add_stream(ReceiverStream::new(batches));
-            runtime.block_on(context.into_future(ProduceActor { delivery, kill, idle: None }));
-            Ok(())
+            context.into_future(ProduceActor { delivery, kill, idle: None })
         });
     }
 }

@@ -8,7 +8,7 @@ use std::future::Future;
 
 use actix::prelude::*;
 
-use super::exit::{PartResult, PipelineExit};
+use super::exit::PartResult;
 use super::kill::KillSwitch;
 use super::pipeline::Pipeline;
 
@@ -53,7 +53,9 @@ impl<S: Stage> Actor for StageActor<S> {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        stop_with_pipeline(self, self.kill.clone(), ctx);
+        let kill = self.kill.clone();
+        let tripped = async move { kill.tripped().await };
+        ctx.spawn(tripped.into_actor(self).map(|(), _, ctx: &mut Context<Self>| ctx.stop()));
     }
 }
 
@@ -64,7 +66,7 @@ impl<S: Stage> Handler<Batch<S::Batch>> for StageActor<S> {
         let Some(mut stage) = self.stage.take() else { return };
         let kill = self.kill.clone();
         let work = async move {
-            let continues = run_step(&kill, stage.run(batch)).await;
+            let continues = kill.run_step(stage.run(batch)).await;
             continues.then_some(stage)
         };
         ctx.wait(work.into_actor(self).map(|stage, actor, ctx| match stage {
@@ -72,29 +74,6 @@ impl<S: Stage> Handler<Batch<S::Batch>> for StageActor<S> {
             None => ctx.stop(),
         }));
     }
-}
-
-/// Runs one step of a part, unless the pipeline ends first. Returns whether the pipeline continues.
-pub(super) async fn run_step(kill: &KillSwitch, step: impl Future<Output = PartResult>) -> bool {
-    let result = tokio::select! {
-        result = step => result,
-        () = kill.tripped() => return false,
-    };
-    let Some(exit) = result.unwrap_or_else(|fault| Some(PipelineExit::Failed(fault))) else {
-        return true;
-    };
-    kill.end(exit);
-    false
-}
-
-/// Makes an actor stop once the pipeline has ended.
-pub(super) fn stop_with_pipeline<A: Actor<Context = Context<A>>>(
-    actor: &A,
-    kill: KillSwitch,
-    context: &mut Context<A>,
-) {
-    let tripped = async move { kill.tripped().await };
-    context.spawn(tripped.into_actor(actor).map(|(), _, context: &mut Context<A>| context.stop()));
 }
 
 /// Sends a batch to the next stage and waits until it is accepted.
@@ -112,6 +91,7 @@ mod tests {
     use tidewire_shared::{Fault, FaultKind};
 
     use super::*;
+    use crate::runtime::exit::PipelineExit;
 
     struct Failing;
 

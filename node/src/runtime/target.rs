@@ -23,8 +23,10 @@ use tidewire_shared::{
 use tokio_util::sync::CancellationToken;
 
 use super::assignment::Assignment;
+use super::blocking::blocking;
 use super::catalog::CatalogLog;
 use super::data_path::PathChoice;
+use super::delivery::SharedSizeLimit;
 use super::kill::KillSwitch;
 use super::meter::Meter;
 use super::monitor::{SharedLogEnds, TARGET_OFFSETS, TargetMonitor};
@@ -64,6 +66,7 @@ pub(crate) struct TargetSide {
     /// Whether a later attempt may reuse `producer`, because its owner has been confirmed.
     pub(crate) is_confirmed: bool,
     pub(crate) spare: SpareProducer,
+    pub(crate) size_limit: SharedSizeLimit,
     /// Off for brokers before 0.11, which support neither idempotent producers nor headers.
     pub(crate) idempotence: Idempotence,
     pub(crate) positions: Option<Positions>,
@@ -104,6 +107,7 @@ impl TargetSide {
             producer: None,
             is_confirmed: false,
             spare: SpareProducer::default(),
+            size_limit: SharedSizeLimit::default(),
             idempotence: Idempotence::On,
             positions: None,
             read: None,
@@ -507,17 +511,6 @@ fn decode_record(record: &[u8], key: &str) -> Result<Option<pb::PositionRecord>,
 /// Returns the source time of a position. Earlier releases did not record it.
 fn as_of(record: &pb::PositionRecord) -> Option<i64> {
     (record.as_of_ms > 0).then_some(record.as_of_ms)
-}
-
-/// Runs a call on the blocking pool and converts a panic into an error.
-pub(crate) async fn blocking<T: Send + 'static>(
-    call: impl FnOnce() -> Result<T, Fault> + Send + 'static,
-) -> Result<T, Fault> {
-    let span = tracing::Span::current();
-    match tokio::task::spawn_blocking(move || span.in_scope(call)).await {
-        Ok(outcome) => outcome,
-        Err(error) => Err(Fault::new(FaultKind::Internal, "kafka call", error)),
-    }
 }
 
 pub(crate) fn step_out_of_order() -> Fault {

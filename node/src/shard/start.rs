@@ -25,6 +25,7 @@ use crate::copy::state::CopyState;
 use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
 use crate::runtime::data_path::PathChoice;
+use crate::runtime::delivery::SharedSizeLimit;
 use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::positions::StoredPosition;
@@ -43,6 +44,7 @@ pub(super) struct ShardState {
     pub(super) cdc: CdcState,
     other_tasks: OtherTasks,
     spare: SpareProducer,
+    size_limit: SharedSizeLimit,
 }
 
 impl ShardState {
@@ -57,6 +59,7 @@ impl ShardState {
                 request: ownership_request(assignment, context),
             },
             spare: SpareProducer::default(),
+            size_limit: SharedSizeLimit::default(),
         }
     }
 }
@@ -88,7 +91,7 @@ pub(super) async fn start(
 ) -> Result<Parts, StartError> {
     let cluster = context.cluster.borrow().clone().ok_or_else(no_cluster)?;
     let node = &context.node;
-    let ShardState { copy, listing, cdc, other_tasks, spare } = state;
+    let ShardState { copy, listing, cdc, other_tasks, .. } = state;
     let lease = context.lease.fresh_handle();
 
     // Box the large startup future so that its memory is freed while the pipeline runs.
@@ -103,7 +106,7 @@ pub(super) async fn start(
                 other_tasks.clone(),
             )?;
             let driver = StartupDriver { assignment, context, lease, route };
-            Box::pin(driver.run(meter, path, spare, is_retry)).await.map(Parts::Postgres)
+            Box::pin(driver.run(meter, path, state, is_retry)).await.map(Parts::Postgres)
         }
         TaskSpec::KafkaToKafka(task) => {
             let route = KafkaStartup::new(task, assignment, &cluster, node, copy.clone())?
@@ -111,7 +114,7 @@ pub(super) async fn start(
                 .reporting_quota_to(meter)
                 .sharing(listing.clone());
             let driver = StartupDriver { assignment, context, lease, route };
-            Box::pin(driver.run(meter, path, spare, is_retry)).await.map(Parts::Kafka)
+            Box::pin(driver.run(meter, path, state, is_retry)).await.map(Parts::Kafka)
         }
     }
 }
@@ -165,11 +168,12 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
         mut self,
         meter: &Meter,
         path: &PathChoice,
-        spare: &SpareProducer,
+        state: &ShardState,
         is_retry: bool,
     ) -> Result<E::Parts, StartError> {
         self.route.target().path = path.clone();
-        self.route.target().spare = spare.clone();
+        self.route.target().spare = state.spare.clone();
+        self.route.target().size_limit = state.size_limit.clone();
         self.route.target().settings.throttling = meter.timer.target_quota.clone();
         self.route.connect_ahead();
 
@@ -365,7 +369,7 @@ pub(crate) enum Parts {
 pub(crate) fn build(parts: Parts, source: &ArbiterHandle, codec: &ArbiterHandle) -> Pipeline {
     match parts {
         Parts::Postgres(parts) => build_postgres(*parts, source, codec),
-        Parts::Kafka(shard) => shard.start(),
+        Parts::Kafka(shard) => shard.start(source),
     }
 }
 

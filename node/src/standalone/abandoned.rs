@@ -12,7 +12,7 @@ use tidewire_shared::documents::spec::{Delivery, Managed, ReadFrom};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TaskSpec};
 
 use crate::cdc::succession::APPLICATION_NAME;
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 use crate::runtime::writers::{SCAN_TIMEOUT, Scan};
 
 /// A slot that no task of this cluster reads or would drop.

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock::now_ms;
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 
 const INTERVAL: Duration = Duration::from_secs(3);
 /// A process whose record does not change for this long is dead.

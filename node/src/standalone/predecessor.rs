@@ -9,9 +9,9 @@ use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{Fault, NodeName, Predecessor, TaskSpec};
 
+use crate::runtime::blocking::blocking;
 use crate::runtime::lineage;
 use crate::runtime::positions::parse_key;
-use crate::runtime::target::blocking;
 use crate::runtime::writers::{SCAN_TIMEOUT, Scan};
 use crate::{addresses, cdc, copy};
 

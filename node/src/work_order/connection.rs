@@ -14,7 +14,7 @@ use tidewire_shared::{Connection, Fault, NodeName};
 
 use crate::addresses;
 use crate::clock::now_ms;
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 use crate::runtime::work_order::invalid;
 
 /// Timeout of one broker request.

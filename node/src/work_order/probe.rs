@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::copy::clients::source_settings;
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 use crate::runtime::work_order::parse;
 
 /// The timeout of one login. A failover waits for two logins, so this is shorter than the timeouts

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::Semaphore;
 
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 
 /// How long a request waits for a free reader.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);

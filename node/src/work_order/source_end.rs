@@ -18,7 +18,7 @@ use crate::cdc::selection::Selection;
 use crate::cdc::startup::primary::Primary;
 use crate::cdc::work_order::{SourceNames, source};
 use crate::copy::clients::source_settings;
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 use crate::runtime::work_order::{first_shard, parse};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -40,6 +40,12 @@ pub fn delay(point: &str) {
     }
 }
 
+/// Returns whether a test has created the file `POINT.ACTION`, and not removed it yet.
+#[must_use]
+pub fn is_set(point: &str, action: &str) -> bool {
+    directory().is_some_and(|directory| directory.join(format!("{point}.{action}")).exists())
+}
+
 /// Lets a test cause a panic.
 ///
 /// # Panics

@@ -103,7 +103,7 @@ impl Pipeline for Executor<'_> {
     }
 
     fn transaction_bytes(&self) -> u64 {
-        self.backfills.context.meter.size_limit().bytes()
+        self.backfills.context.size_limit.get().bytes()
     }
 
     fn table(&self, table: TableOid) -> Option<TaskTable> {

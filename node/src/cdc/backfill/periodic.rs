@@ -2,6 +2,7 @@
 //! for a comparison.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_cdc::checks::backfill::IDLE_INTERVAL;
@@ -17,34 +18,53 @@ use tokio::time::sleep;
 use super::{Backfills, TrackerLink, delivered_lsn};
 use crate::cdc::verify::PeriodicCheck;
 use crate::clock::{mono_ms, now_ms};
+use crate::runtime::exit::PartResult;
+use crate::runtime::repeating::RepeatingPart;
 use crate::timing::TIMING;
 
 /// How often a running comparison learns how far the task has delivered, and whether to pause.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Runs the scheduled comparisons. Returns only if the task has no schedule.
-pub(super) async fn run(backfills: &Backfills, link: &TrackerLink, tables: &[TaskTable]) {
-    let runner = Runner { backfills, link };
-    let Some(interval) = backfills.task.snapshot.verify_interval else { return runner.discard() };
+pub(super) struct ScheduledComparisons {
+    backfills: Arc<Backfills>,
+    link: TrackerLink,
+    tables: Vec<TaskTable>,
+    interval: Duration,
+}
 
-    let plan = Plan { tables, interval: interval.duration(), first_retry: TIMING.automatic_repair };
-    loop {
-        if let Some(compared) = runner.compared_tables() {
-            backfills.status.set_compared(compared);
-            runner.finish().await;
+impl RepeatingPart for ScheduledComparisons {
+    async fn step(&mut self) -> PartResult {
+        let plan = Plan {
+            tables: &self.tables,
+            interval: self.interval,
+            first_retry: TIMING.automatic_repair,
+        };
+        if let Some(compared) = self.compared_tables() {
+            self.backfills.status.set_compared(compared);
+            self.finish().await;
             sleep(plan.pause()).await;
-        } else if !runner.start(&plan).await {
+        } else if !Box::pin(self.start(&plan)).await {
             sleep(IDLE_INTERVAL).await;
         }
+        Ok(None)
     }
 }
 
-struct Runner<'a> {
-    backfills: &'a Backfills,
-    link: &'a TrackerLink,
-}
+impl ScheduledComparisons {
+    /// Returns `None` if the task has no schedule, and then discards any earlier comparison.
+    pub(super) fn new(backfills: &Arc<Backfills>, link: &TrackerLink) -> Option<Self> {
+        let Some(interval) = backfills.task.snapshot.verify_interval else {
+            discard(backfills);
+            return None;
+        };
+        Some(Self {
+            backfills: Arc::clone(backfills),
+            link: link.clone(),
+            tables: backfills.objects.task_tables(),
+            interval: interval.duration(),
+        })
+    }
 
-impl Runner<'_> {
     fn compared_tables(&self) -> Option<BTreeSet<TableOid>> {
         let state = self.backfills.context.state.lock();
         state.periodic_attempt.as_ref().map(|attempt| attempt.tables().clone())
@@ -77,7 +97,7 @@ impl Runner<'_> {
                 .send(TrackerMessage::Table(*table, TableEvent::ComparisonBegun(now_ms())))
                 .await;
         }
-        let input = self.backfills.comparison_input(self.link, request).await;
+        let input = self.backfills.comparison_input(&self.link, request).await;
         let check = input.and_then(|input| PeriodicCheck::start(permit, input, tables));
 
         let mut state = self.backfills.context.state.lock();
@@ -97,7 +117,7 @@ impl Runner<'_> {
                 None => sleep(POLL_INTERVAL).await,
             }
         };
-        self.discard();
+        discard(&self.backfills);
 
         for (table, mut finding) in findings {
             if finding.is_difference()
@@ -136,14 +156,14 @@ impl Runner<'_> {
             Err(fault) => Some(fault.to_string()),
         }
     }
+}
 
-    fn discard(&self) {
-        self.backfills.status.set_compared(BTreeSet::new());
+fn discard(backfills: &Backfills) {
+    backfills.status.set_compared(BTreeSet::new());
 
-        let mut state = self.backfills.context.state.lock();
-        state.periodic_attempt = None;
-        state.periodic_check = None;
-    }
+    let mut state = backfills.context.state.lock();
+    state.periodic_attempt = None;
+    state.periodic_check = None;
 }
 
 fn now() -> Duration {

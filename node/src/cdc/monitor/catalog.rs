@@ -28,7 +28,7 @@ static JOB: PeriodicJob =
 
 pub(super) struct CatalogMonitor {
     monitor: Arc<SourceMonitor>,
-    reporter: JobReporter,
+    reporter: Arc<JobReporter>,
     link: TrackerLink,
     /// The names under which the stream delivers the published tables.
     names: HashMap<TableOid, TableName>,
@@ -61,7 +61,7 @@ impl CatalogMonitor {
         let names = monitor.objects.publications.published();
         Self {
             monitor: Arc::clone(monitor),
-            reporter: monitor.context.meter.jobs.register(&JOB),
+            reporter: Arc::new(monitor.context.meter.jobs.register(&JOB)),
             link,
             names,
             descriptions,
@@ -81,9 +81,8 @@ impl CatalogMonitor {
         sql: &mut Sql,
         restrictions: Option<&ReviewedRestrictions>,
     ) {
-        self.reporter.begin_round();
-        let result = self.compare(sql, restrictions).await;
-        self.reporter.end_round(result.err());
+        let reporter = Arc::clone(&self.reporter);
+        reporter.run(self.compare(sql, restrictions)).await;
     }
 
     /// Returns the task's tables that the catalog has forgotten since startup.

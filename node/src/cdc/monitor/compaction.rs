@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use tidewire_cdc::checks::topic_settings::{
     compactable_topics, compacts_topics, inherited_policy_problem,
@@ -20,9 +19,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{DESCRIBE_TIMEOUT, SourceMonitor};
 use crate::cdc::backfill::TrackerLink;
+use crate::runtime::blocking::blocking;
+use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::PeriodicJob;
-use crate::runtime::periodic::{PeriodicPart, RoundResult};
-use crate::runtime::target::blocking;
+use crate::runtime::periodic::PeriodicPart;
 use crate::timing::TIMING;
 
 /// A topic's `cleanup.policy`.
@@ -33,7 +33,7 @@ pub(crate) struct CleanupPolicy {
 }
 
 /// Polls the cleanup policies of the task's topics. A topic that cannot be described keeps its last
-/// known policy, and the monitor of the target reports the error.
+/// known policy.
 pub(super) struct PolicyMonitor {
     monitor: Arc<SourceMonitor>,
     link: TrackerLink,
@@ -106,33 +106,51 @@ impl PeriodicPart for PolicyMonitor {
     const JOB: &'static PeriodicJob =
         &PeriodicJob::new("cleanup_policies", "a change of a cleanup policy would go unnoticed");
 
-    fn pause(&self) -> Duration {
-        TIMING.metadata_sync
+    async fn pause(&mut self) {
+        tokio::time::sleep(TIMING.metadata_sync).await;
     }
 
-    async fn round(&mut self) -> RoundResult {
+    async fn round(&mut self) -> PartResult {
         let SourceMonitor { task, target, topics, .. } = &*self.monitor;
-        self.policies.extend(cleanup_policies(target.clone(), topics.clone()).await?);
+        let described = cleanup_policies(target.clone(), topics.clone()).await?;
+        self.policies.extend(described.policies);
         self.report_inherited_policies();
         if compacts_topics(task) {
             self.send_changed_policies();
         }
-        Ok(None)
+        described.first_fault.map_or(Ok(None), Err)
     }
+}
+
+/// The cleanup policies of some topics.
+#[derive(Default)]
+pub(crate) struct DescribedPolicies {
+    pub(crate) policies: BTreeMap<String, CleanupPolicy>,
+    /// The error of the first topic that could not be described.
+    first_fault: Option<Fault>,
 }
 
 /// Returns `cleanup.policy` for those of `topics` whose brokers report it.
 pub(crate) async fn cleanup_policies(
     settings: Settings,
     topics: BTreeSet<String>,
-) -> Result<BTreeMap<String, CleanupPolicy>, Fault> {
-    let described = blocking(move || {
+) -> Result<DescribedPolicies, Fault> {
+    let answers = blocking(move || {
         let names: Vec<_> = topics.iter().map(String::as_str).collect();
         KafkaAdmin::new(&settings)?.setting_of(&names, CLEANUP_POLICY, DESCRIBE_TIMEOUT)
     });
-    let policies = described.await?.into_iter().filter_map(|(topic, setting)| {
-        let setting = setting.ok()???;
-        Some((topic, CleanupPolicy { value: setting.value, is_inherited: !setting.is_override }))
-    });
-    Ok(policies.collect())
+
+    let mut described = DescribedPolicies::default();
+    for (topic, answer) in answers.await? {
+        match answer.map(Option::flatten) {
+            Ok(Some(setting)) => {
+                let policy =
+                    CleanupPolicy { value: setting.value, is_inherited: !setting.is_override };
+                described.policies.insert(topic, policy);
+            }
+            Ok(None) => {}
+            Err(fault) => described.first_fault = described.first_fault.or(Some(fault)),
+        }
+    }
+    Ok(described)
 }

@@ -17,7 +17,9 @@ use tokio::time::{Instant, timeout};
 
 use super::SourceMonitor;
 use crate::cdc::wal;
+use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::{JobReporter, PeriodicJob};
+use crate::runtime::periodic::PeriodicPart;
 use crate::timing::TIMING;
 
 /// The number of missed inspections after which the failover verdict is removed from the shard's
@@ -84,44 +86,6 @@ impl HostMonitor {
         (Self { monitor, hosts, interval, primary, retained, logged: Vec::new() }, link)
     }
 
-    /// Inspects the other hosts whenever the WAL poll sends the primary's state. Returns when the
-    /// pipeline ends.
-    pub(super) async fn run(mut self) -> Result<(), Fault> {
-        let kill = self.monitor.context.kill.clone();
-        tokio::select! {
-            () = self.inspect_on_request() => {}
-            () = kill.tripped() => {}
-        }
-        Ok(())
-    }
-
-    async fn inspect_on_request(&mut self) {
-        loop {
-            match timeout(self.interval * MAX_MISSED, self.primary.changed()).await {
-                Ok(Ok(())) => self.inspect().await,
-                Ok(Err(_)) => return,
-                Err(_) => self.withdraw_verdict(),
-            }
-        }
-    }
-
-    async fn inspect(&mut self) {
-        let SourceMonitor { task, context, .. } = &*self.monitor;
-        let spec = &task.source;
-        let primary = self.primary.borrow_and_update().clone();
-        let mut topology = self.hosts.inspect_others(primary).await;
-        context.state.lock().slot_copies.observe(&topology, self.interval, TIMING.stale_slot_copy);
-        let copies = context.state.lock().slot_copies.clone();
-
-        for line in wal::drop_stale_copies(&mut self.hosts, &mut topology, &copies, spec).await {
-            context.meter.log().info(line);
-        }
-        let home = topology.slot_host(spec.read_from);
-        let others = topology.hosts().filter(|host| Some(*host) != home);
-        self.retained.send_replace(others.map(HostFacts::retained_bytes).max().unwrap_or(0));
-        self.report_verdict(&topology, &copies);
-    }
-
     fn report_verdict(&mut self, topology: &Topology, copies: &CopyTracker) {
         let SourceMonitor { task, slot, context, .. } = &*self.monitor;
         let meter = &context.meter;
@@ -147,6 +111,46 @@ impl HostMonitor {
 
     fn withdraw_verdict(&self) {
         self.monitor.context.meter.update(|report| report.source_failover = None);
+    }
+}
+
+impl PeriodicPart for HostMonitor {
+    const JOB: &'static PeriodicJob =
+        &PeriodicJob::new("slot_copies", "a stale copy of the slot may retain WAL on another host");
+    const STARTS_AT_ONCE: bool = false;
+
+    /// Waits until the WAL poll sends the primary's state.
+    async fn pause(&mut self) {
+        loop {
+            match timeout(self.interval * MAX_MISSED, self.primary.changed()).await {
+                Ok(Ok(())) => return,
+                // The WAL poll has stopped with the pipeline.
+                Ok(Err(_)) => std::future::pending().await,
+                Err(_) => self.withdraw_verdict(),
+            }
+        }
+    }
+
+    async fn round(&mut self) -> PartResult {
+        let SourceMonitor { task, context, .. } = &*self.monitor;
+        let spec = &task.source;
+        let primary = self.primary.borrow_and_update().clone();
+        let mut topology = self.hosts.inspect_others(primary).await;
+        context.state.lock().slot_copies.observe(&topology, self.interval, TIMING.stale_slot_copy);
+        let copies = context.state.lock().slot_copies.clone();
+
+        let mut result = Ok(None);
+        for dropped in wal::drop_stale_copies(&mut self.hosts, &mut topology, &copies, spec).await {
+            match dropped {
+                Ok(line) => context.meter.log().info(line),
+                Err(fault) => result = Err(fault),
+            }
+        }
+        let home = topology.slot_host(spec.read_from);
+        let others = topology.hosts().filter(|host| Some(*host) != home);
+        self.retained.send_replace(others.map(HostFacts::retained_bytes).max().unwrap_or(0));
+        self.report_verdict(&topology, &copies);
+        result
     }
 }
 

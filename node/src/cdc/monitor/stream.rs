@@ -17,9 +17,9 @@ use super::hosts::HostsLink;
 use super::wal_holder::WalHolder;
 use crate::cdc::wal;
 use crate::clock::now_ms;
-use crate::runtime::exit::PipelineExit;
+use crate::runtime::exit::{PartResult, PipelineExit};
 use crate::runtime::jobs::PeriodicJob;
-use crate::runtime::periodic::{PeriodicPart, RoundResult};
+use crate::runtime::periodic::PeriodicPart;
 
 /// How often the source's WAL end is polled. This bounds the staleness of the caught-up status.
 const WAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -138,11 +138,11 @@ impl PeriodicPart for WalMonitor {
     const JOB: &'static PeriodicJob =
         &PeriodicJob::new("source_wal", "the delay and the retained WAL are unknown");
 
-    fn pause(&self) -> Duration {
-        WAL_POLL_INTERVAL
+    async fn pause(&mut self) {
+        tokio::time::sleep(WAL_POLL_INTERVAL).await;
     }
 
-    async fn round(&mut self) -> RoundResult {
+    async fn round(&mut self) -> PartResult {
         let poll = Box::pin(self.monitor.poll_wal(&mut self.connections, &mut self.tracker));
         match self.monitor.report_if_slow(poll).await {
             Ok(obstacle) => {

@@ -14,10 +14,10 @@ use super::catalog::CatalogMonitor;
 use super::problems::Reported;
 use super::{DESCRIBE_TIMEOUT, SourceMonitor};
 use crate::cdc::backfill::TrackerLink;
-use crate::runtime::exit::{PipelineExit, RestartReason, TableChange};
+use crate::runtime::blocking::blocking;
+use crate::runtime::exit::{PartResult, PipelineExit, RestartReason, TableChange};
 use crate::runtime::jobs::PeriodicJob;
-use crate::runtime::periodic::{PeriodicPart, RoundResult};
-use crate::runtime::target::blocking;
+use crate::runtime::periodic::PeriodicPart;
 use crate::timing::TIMING;
 
 /// How long a restart, for example for new tables, is postponed while the stream has not reached
@@ -66,11 +66,11 @@ impl PeriodicPart for TableMonitor {
         "new tables and changes of the publication would go unnoticed",
     );
 
-    fn pause(&self) -> Duration {
-        TIMING.objects_poll
+    async fn pause(&mut self) {
+        tokio::time::sleep(TIMING.objects_poll).await;
     }
 
-    async fn round(&mut self) -> RoundResult {
+    async fn round(&mut self) -> PartResult {
         match self.started {
             Some(started) => self.tracker.may_restart |= self.has_streamed(started),
             None => self.started = Some(Instant::now()),
@@ -92,7 +92,7 @@ impl SourceMonitor {
         open: &mut Option<Sql>,
         tracker: &mut ObjectTracker,
         catalog: &mut CatalogMonitor,
-    ) -> RoundResult {
+    ) -> PartResult {
         let sql = self.source.reconnect(open).await?;
         if self.objects.tables().names().count() <= MAX_TABLES_FOR_KEPT_PLANS {
             sql.keep_plans().await?;
@@ -145,8 +145,10 @@ impl SourceMonitor {
             (leaving, TableChange::Leaving),
             (reshaped, TableChange::OutdatedEntry),
         ];
+        // An error of the target must not delay a restart for another reason.
+        let created = self.created_topics().await;
         let optional = [
-            (self.created_topics().await, TableChange::TopicCreated),
+            (created.clone().unwrap_or_default(), TableChange::TopicCreated),
             (appeared, TableChange::Matched),
             (publishable, TableChange::Publishable),
             (renamed, TableChange::Renamed),
@@ -154,7 +156,7 @@ impl SourceMonitor {
         let is_urgent = urgent.iter().any(|(tables, _)| !tables.is_empty());
         let mut changes = urgent.into_iter().chain(optional);
         let Some((tables, change)) = changes.find(|(tables, _)| !tables.is_empty()) else {
-            return Ok(None);
+            return created.map(|_| None);
         };
 
         // Postpone an optional restart while there is no leader. A startup needs the leader,
@@ -168,19 +170,23 @@ impl SourceMonitor {
     }
 
     /// Returns the topics that were missing at startup and exist now.
-    async fn created_topics(&self) -> Vec<String> {
+    async fn created_topics(&self) -> Result<Vec<String>, Fault> {
         let missing = self.objects.missing_topics.iter().filter(|(_, it)| !it.exists);
         let missing: Vec<_> = missing.map(|(name, _)| name.clone()).collect();
         if missing.is_empty() {
-            return missing;
+            return Ok(missing);
         }
         let settings = self.target.clone();
         let described = blocking(move || {
             KafkaAdmin::new(&settings)?
                 .describe(&missing.iter().map(String::as_str).collect::<Vec<_>>(), DESCRIBE_TIMEOUT)
         });
-        let described = described.await.unwrap_or_default().into_iter();
-        described.filter(|(_, topic)| matches!(topic, Ok(Some(_)))).map(|(name, _)| name).collect()
+        // The table of a topic that cannot be described keeps waiting, which is its problem.
+        let described = described.await?.into_iter();
+        Ok(described
+            .filter(|(_, topic)| matches!(topic, Ok(Some(_))))
+            .map(|(name, _)| name)
+            .collect())
     }
 
     /// Reports why tables still have to wait, and returns those that can be published.

@@ -188,7 +188,7 @@ impl Stage for DecodeStage {
                 Bytes::new()
             }
         };
-        self.decoder.limit_batches(self.context.meter.size_limit().reduced());
+        self.decoder.limit_batches(self.context.size_limit.get().reduced());
         loop {
             let busy = self.context.meter.timer.busy(Bottleneck::Processing);
             let fed = self.decoder.feed(&bytes, &mut self.batch)?;

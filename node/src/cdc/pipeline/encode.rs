@@ -11,11 +11,11 @@ use tokio::sync::mpsc;
 
 use crate::cdc::state::ShardContext;
 use crate::clock::now_us;
+use crate::runtime::blocking::blocking;
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::pool::Pool;
 use crate::runtime::produce::produce;
 use crate::runtime::stage::Stage;
-use crate::runtime::target::blocking;
 
 /// An encoder, with the schema registry and the topic names that are needed to answer its schema
 /// requests.

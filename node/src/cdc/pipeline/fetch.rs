@@ -5,7 +5,6 @@
 //! decoder then requests that their rows be read again.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,11 +19,9 @@ use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::DecodeInput;
 use super::spool::{Spool, SpoolLimits};
 use crate::cdc::backfill::{TrackerLink, flush_wal};
 use crate::runtime::meter::Meter;
-use crate::runtime::stage::forward;
 
 /// How long a change may wait for its transaction to become visible.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -93,12 +90,12 @@ impl Fetcher {
         }
     }
 
-    /// Forwards the stream until it fails.
-    pub(super) async fn run(
-        mut self,
+    /// Returns the next frames of the stream, with the values that they omit.
+    pub(super) async fn next(
+        &mut self,
         stream: &mut ChangeReader,
-        link: TrackerLink,
-    ) -> Result<Infallible, Fault> {
+        link: &TrackerLink,
+    ) -> Result<RawBatch, Fault> {
         loop {
             while self.lookahead.wants_batch()
                 && let Some(batch) = self.spool.pop().await?
@@ -107,10 +104,10 @@ impl Fetcher {
             }
             if let Some(bytes) = self.lookahead.pop() {
                 self.invisible_since = None;
-                forward(&link.events, DecodeInput::Stream(RawBatch { bytes })).await;
+                return Ok(RawBatch { bytes });
             } else if let Some(request) = self.lookahead.request() {
                 let _busy = self.meter.timer.busy(Bottleneck::ValueLookups);
-                match self.fetch(&request, &link).await {
+                match self.fetch(&request, link).await {
                     Some(response) => self.settle(&request, &response, stream).await?,
                     None => self.lookahead.give_up(&request),
                 }

@@ -28,17 +28,18 @@ pub(crate) struct Finish {
     pub(crate) slot: String,
     pub(crate) feedback: Feedback,
     pub(crate) meter: Meter,
+    /// Cancelled when a stop is requested.
+    pub(crate) finishing: CancellationToken,
 }
 
 impl Finish {
     /// Returns two steps: the first runs before a requested stop, and the second after any stop.
-    /// The first step cancels `finishing`. A failed step loses nothing: the slot then stays behind
-    /// the durable position.
-    pub(super) fn into_steps(self, finishing: CancellationToken) -> (Step, Step) {
+    /// A failed step loses nothing: the slot then stays behind the durable position.
+    pub(super) fn into_steps(self) -> (Step, Step) {
         let before = Rc::new(self);
         let after = Rc::clone(&before);
         let before = async move {
-            finishing.cancel();
+            before.finishing.cancel();
             let report = before.meter.report();
             let backlog = report.source_lsn.0.saturating_sub(before.feedback.flushed().0);
             if report.fault.is_none() {

@@ -1,41 +1,31 @@
-//! Writes heartbeats to the source, and reports whether that works.
+//! The part that writes heartbeats to the source.
 
-use tidewire_postgres::heartbeat::{self, HeartbeatMethod, Schedule};
-use tidewire_postgres::{Feedback, Source};
-use tidewire_shared::{Fault, Lsn};
-use tokio::sync::watch;
+use tidewire_postgres::heartbeat::Heartbeats;
 use tokio_util::sync::CancellationToken;
 
-use crate::cdc::state::ShardContext;
+use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::PeriodicJob;
-
-static JOB: PeriodicJob = PeriodicJob::new("heartbeat", "heartbeats are not being written");
+use crate::runtime::periodic::PeriodicPart;
 
 pub(crate) struct HeartbeatWriter {
-    pub(crate) source: Source,
-    pub(crate) schedule: Schedule,
-    pub(crate) method: HeartbeatMethod,
-    /// The highest LSN received from the server.
-    pub(crate) stream_lsn: watch::Receiver<Lsn>,
-    pub(crate) feedback: Feedback,
-    pub(crate) context: ShardContext,
+    pub(crate) heartbeats: Heartbeats,
+    /// Cancelled before a requested stop, so that the slot can confirm the last heartbeat.
+    pub(crate) finishing: CancellationToken,
 }
 
-impl HeartbeatWriter {
-    /// Writes heartbeats until the pipeline ends, or until it is `finishing`.
-    pub(super) async fn run(self, finishing: CancellationToken) -> Result<(), Fault> {
-        let Self { source, mut schedule, method, stream_lsn, feedback, context } = self;
-        let reporter = context.meter.jobs.register(&JOB);
-        schedule.is_failing = reporter.is_failing();
-        let heartbeats = heartbeat::run(source, schedule, method, stream_lsn, feedback, |result| {
-            reporter.end_round(result.err());
-        });
-        tokio::select! {
-            biased;
-            () = finishing.cancelled() => {}
-            () = context.kill.tripped() => {}
-            () = Box::pin(heartbeats) => {}
+impl PeriodicPart for HeartbeatWriter {
+    const JOB: &'static PeriodicJob =
+        &PeriodicJob::new("heartbeat", "heartbeats are not being written");
+    const STARTS_AT_ONCE: bool = false;
+
+    async fn pause(&mut self) {
+        self.heartbeats.wait().await;
+    }
+
+    async fn round(&mut self) -> PartResult {
+        match self.finishing.run_until_cancelled(Box::pin(self.heartbeats.write())).await {
+            Some(written) => written.map(|()| None),
+            None => std::future::pending().await,
         }
-        Ok(())
     }
 }

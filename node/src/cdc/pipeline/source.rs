@@ -1,25 +1,27 @@
-//! The source stage, which reads the replication stream and forwards complete frames.
+//! The parts that feed the decode stage: the replication stream, and the ticks of an idle stream.
 //!
-//! It receives no messages and runs until the stream fails or the pipeline stops. It does not read
-//! while the next stage is busy, so backpressure reaches the socket. A separate Tokio task keeps
-//! sending status updates.
+//! The stream is not read while the next stage is busy, so backpressure reaches the socket. A
+//! separate Tokio task keeps sending status updates.
 
-use std::convert::Infallible;
+use std::time::Duration;
 
+use actix::prelude::Recipient;
 use tidewire_postgres::{ChangeReader, Feedback};
-use tidewire_shared::Fault;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::{DecodeInput, Fetcher};
 use crate::cdc::backfill::TrackerLink;
-use crate::runtime::exit::PipelineExit;
+use crate::runtime::exit::{PartResult, PipelineExit};
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::stage::forward;
+use crate::runtime::repeating::RepeatingPart;
+use crate::runtime::stage::{Batch, forward};
 
 pub(super) struct SourceStage {
     pub(super) reader: ChangeReader,
     /// Set if the task fetches the TOAST values that updates omit.
     pub(super) fetcher: Option<Fetcher>,
+    pub(super) link: TrackerLink,
     pub(super) feedback: Feedback,
     pub(super) kill: KillSwitch,
     /// After a requested stop, the connection stays open for the last status update, until this
@@ -27,29 +29,36 @@ pub(super) struct SourceStage {
     pub(super) closed: CancellationToken,
 }
 
-impl SourceStage {
-    pub(super) async fn run(mut self, link: TrackerLink) -> Result<(), Fault> {
-        tokio::select! {
-            Err(fault) = read(&mut self.reader, self.fetcher, link) => return Err(fault),
-            () = self.kill.tripped() => {}
-        }
+impl RepeatingPart for SourceStage {
+    async fn step(&mut self) -> PartResult {
+        let batch = match &mut self.fetcher {
+            Some(fetcher) => Box::pin(fetcher.next(&mut self.reader, &self.link)).await?,
+            None => self.reader.next().await?,
+        };
+        forward(&self.link.events, DecodeInput::Stream(batch)).await;
+        Ok(None)
+    }
+
+    async fn close(self) {
+        drop(self.fetcher);
         let has_failed = matches!(self.kill.exit(), Some(PipelineExit::Failed(_)));
         if self.feedback.is_closing() && !has_failed {
             self.closed.cancelled().await;
         }
-        Ok(())
     }
 }
 
-async fn read(
-    reader: &mut ChangeReader,
-    fetcher: Option<Fetcher>,
-    link: TrackerLink,
-) -> Result<Infallible, Fault> {
-    if let Some(fetcher) = fetcher {
-        return Box::pin(fetcher.run(reader, link)).await;
-    }
-    loop {
-        forward(&link.events, DecodeInput::Stream(reader.next().await?)).await;
+/// Sends an empty input at each interval, so that an idle stream still reaches the encoder.
+pub(super) struct Ticker {
+    pub(super) interval: Duration,
+    pub(super) decode: Recipient<Batch<DecodeInput>>,
+}
+
+impl RepeatingPart for Ticker {
+    async fn step(&mut self) -> PartResult {
+        let next = Instant::now() + self.interval;
+        forward(&self.decode, DecodeInput::Tick).await;
+        sleep_until(next).await;
+        Ok(None)
     }
 }

@@ -15,7 +15,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::rand::SystemRandom;
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 
 /// The size at which the spool starts a new file. A file is deleted once all its batches have been
 /// taken.

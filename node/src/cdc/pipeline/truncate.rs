@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cdc::state::OtherTasks;
 use crate::cdc::verify::{TopicRows, TruncateReader};
+use crate::runtime::blocking::blocking;
 use crate::runtime::meter::Meter;
-use crate::runtime::target::blocking;
 use crate::timing::TIMING;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -11,7 +11,7 @@ use tidewire_registry::AvroDecoder;
 use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::{Fault, PgPosition};
 
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 
 const READ_TIMEOUT: Duration = Duration::from_mins(10);
 

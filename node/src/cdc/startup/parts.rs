@@ -18,7 +18,7 @@ use tidewire_delivery::startup::Start;
 use tidewire_delivery::throttle::Throttle;
 use tidewire_kafka::{Idempotence, TopicIdentity};
 use tidewire_postgres::ChangeReader;
-use tidewire_postgres::heartbeat::{HeartbeatMethod, Schedule};
+use tidewire_postgres::heartbeat::{HeartbeatMethod, Heartbeats};
 use tidewire_postgres::replication::TimelineGuard;
 use tidewire_registry::Registry;
 use tidewire_shared::documents::spec::{
@@ -27,6 +27,7 @@ use tidewire_shared::documents::spec::{
 };
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TablePositions};
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
 use super::policy;
 use super::source::OpenStream;
@@ -41,6 +42,7 @@ use crate::cdc::verify::TruncateReader;
 use crate::lease::Lease;
 use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::monitor::TargetMonitor;
+use crate::runtime::periodic::PeriodicPart;
 use crate::runtime::pool::Pool;
 use crate::runtime::target::{SinkTopic, TargetSide, step_out_of_order};
 
@@ -82,9 +84,10 @@ impl PipelineBuilder<'_> {
         let is_exact = task.delivery == Delivery::ExactlyOnce;
         let confirmable = progress.confirmable();
 
-        let heartbeat = self.heartbeat(&stream, stream_lsn_rx);
+        let finish = self.finish(&stream);
+        let heartbeat = self.heartbeat(&stream, stream_lsn_rx, finish.finishing.clone());
         let heartbeat_request =
-            heartbeat.as_ref().map(|writer| Arc::clone(&writer.schedule.requested));
+            heartbeat.as_ref().map(|writer| Arc::clone(&writer.heartbeats.requested));
         let encoder = self.encoder(stream.server_version.clone(), found)?;
         let options = self.decoder_options(&stream, &encoder, table_positions);
         let schema_topic = task.schema_changes.as_ref().and_then(|it| self.topic_index(&it.topic));
@@ -114,7 +117,7 @@ impl PipelineBuilder<'_> {
             fetcher: self.fetcher(&stream, &options, heartbeat_request.clone()),
             decoder: Decoder::new(options),
             truncates,
-            finish: self.finish(&stream),
+            finish,
             heartbeat,
             backfills: self.backfills(&stream, &target, heartbeat_request.clone(), tables.clone()),
             reader: ChangeReader::new(stream.reader, catch_up).guarded_by(guard),
@@ -139,13 +142,18 @@ impl PipelineBuilder<'_> {
             },
             target_monitor: self.target_monitor(&target)?,
             pool,
-            delivery: DeliveryParts { route_writer, sink, throttle },
+            delivery: DeliveryParts {
+                route_writer,
+                sink,
+                throttle,
+                size_limit: context.size_limit.clone(),
+            },
             source: stream.source,
         })
     }
 
     fn target_monitor(&self, target: &TargetSide) -> Result<TargetMonitor, Fault> {
-        let ShardContext { meter, kill, state } = &self.context;
+        let ShardContext { meter, kill, state, .. } = &self.context;
         let claim = &self.start.claim;
         state.log_ends().lock().watch(&claim.topics);
         let client = TopicIdentity::new(&target.settings)?;
@@ -276,6 +284,7 @@ impl PipelineBuilder<'_> {
 
     fn finish(&self, stream: &OpenStream) -> Finish {
         Finish {
+            finishing: CancellationToken::new(),
             source: stream.standby.as_ref().unwrap_or(&stream.source).clone(),
             slot: stream.slot.clone(),
             feedback: stream.feedback.clone(),
@@ -424,6 +433,7 @@ impl PipelineBuilder<'_> {
         &self,
         stream: &OpenStream,
         stream_lsn: watch::Receiver<Lsn>,
+        finishing: CancellationToken,
     ) -> Option<HeartbeatWriter> {
         let config = &self.task.source.heartbeat;
         let method = match (config.mode, &stream.heartbeat) {
@@ -435,17 +445,15 @@ impl PipelineBuilder<'_> {
             (_, None) => HeartbeatMethod::Message,
         };
 
-        Some(HeartbeatWriter {
-            source: stream.source.clone(),
-            schedule: Schedule {
-                interval: config.interval.duration(),
-                requested: Arc::default(),
-                is_failing: false,
-            },
+        let interval = config.interval.duration();
+        let mut heartbeats = Heartbeats::new(
+            stream.source.clone(),
             method,
+            interval,
             stream_lsn,
-            feedback: stream.feedback.clone(),
-            context: self.context.clone(),
-        })
+            stream.feedback.clone(),
+        );
+        heartbeats.is_failing = self.context.meter.jobs.is_failing(HeartbeatWriter::JOB);
+        Some(HeartbeatWriter { heartbeats, finishing })
     }
 }

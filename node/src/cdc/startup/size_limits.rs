@@ -9,7 +9,8 @@ use tidewire_kafka::topics::{Changes, KafkaAdmin, TopicResults};
 use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::{Fault, FaultKind, RetryClass};
 
-use crate::runtime::target::{REQUEST_TIMEOUT, blocking};
+use crate::runtime::blocking::blocking;
+use crate::runtime::target::REQUEST_TIMEOUT;
 
 /// Raises the limits that are too low, and updates `described`. Returns a line for the task log if
 /// the brokers refuse.

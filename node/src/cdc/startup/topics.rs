@@ -18,7 +18,8 @@ use tidewire_shared::{Fault, FaultKind, PgPosition, Remedy, RetryClass, TablePos
 
 use super::{existing, policy};
 use crate::cdc::publication::MissingTopic;
-use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
+use crate::runtime::blocking::blocking;
+use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide};
 use crate::runtime::writers::OwnerCheck;
 
 /// The topics of a task at startup.

@@ -17,7 +17,7 @@ use tidewire_shared::documents::spec::{PostgresTask, RecordKey, SnapshotMarker};
 use tidewire_shared::{Fault, Lsn, TablePositions};
 
 use super::Mode;
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 
 /// The settings and state that determine how a table's rows are encoded as records.
 #[derive(Clone, Copy)]

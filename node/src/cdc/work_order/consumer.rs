@@ -46,7 +46,7 @@ pub(crate) async fn define(
     let mut policies = BTreeMap::new();
     if consumer == Consumer::Flink && changelog::is_enabled(task) {
         let settings = Settings::new(&task.target, task.limits.record_bytes)?;
-        policies = cleanup_policies(settings, topics.collect()).await?;
+        policies = cleanup_policies(settings, topics.collect()).await?.policies;
     }
 
     let mut definitions = Vec::new();

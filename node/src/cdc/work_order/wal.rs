@@ -24,7 +24,13 @@ pub(crate) async fn measure(
     let mut hosts = Hosts::new(&source, &name);
     let mut topology = hosts.inspect(&source.connect().await?).await?;
     topology.check_slot_is_known(spec.source.read_from)?;
-    wal::drop_stale_copies(&mut hosts, &mut topology, &CopyTracker::default(), &spec.source).await;
+    let copies = CopyTracker::default();
+    // A copy that remains counts towards the retained WAL, and the next measurement tries again.
+    for dropped in wal::drop_stale_copies(&mut hosts, &mut topology, &copies, &spec.source).await {
+        if let Err(fault) = dropped {
+            tracing::warn!(%fault, "could not drop a stale slot");
+        }
+    }
 
     let mut measurement = pb::WalWeighed {
         node: node.to_string(),

@@ -7,8 +7,9 @@ use tidewire_shared::{Fault, FaultKind};
 
 use crate::copy::clients::Clients;
 use crate::copy::state::CopyState;
+use crate::runtime::blocking::blocking;
 use crate::runtime::meter::Meter;
-use crate::runtime::target::{REQUEST_TIMEOUT, blocking};
+use crate::runtime::target::REQUEST_TIMEOUT;
 
 /// Reports the missing rights in place of the brokers' refusals.
 pub(super) async fn explain(clients: &Clients, layout: &Layout, state: &CopyState, meter: &Meter) {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use tidewire_copy::offset_map::{MapRecorder, is_current};
 use tidewire_copy::{
@@ -31,16 +32,17 @@ use crate::copy::maps::{Maps, Resumed, open_maps};
 use crate::copy::metadata_sync::{AclSync, ConfigSync, CopiedTopics, SettingsCheck, SyncRunner};
 use crate::copy::monitor::{MonitorTimers, SourceIdentity, SourceTopicsMonitor};
 use crate::copy::pipeline::CopyParts;
-use crate::copy::read::{Reader, Source};
+use crate::copy::read::{BrokerCheckTimer, PartitionReader, Source};
 use crate::copy::schemas::SchemaSync;
 use crate::copy::slot::PartitionSlot;
 use crate::copy::state::CopyState;
 use crate::lease::Lease;
+use crate::runtime::blocking::blocking;
 use crate::runtime::data_path::PathChoice;
 use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::meter::Meter;
-use crate::runtime::target::{REQUEST_TIMEOUT, SinkTopic, TargetSide, blocking, step_out_of_order};
+use crate::runtime::target::{REQUEST_TIMEOUT, SinkTopic, TargetSide, step_out_of_order};
 
 /// Assembles the reader, the delivery and the monitors.
 pub(super) struct PipelineBuilder<'a> {
@@ -106,7 +108,10 @@ impl PipelineBuilder<'_> {
         let schema_sync = self.schema_sync(&kill);
 
         Ok(CopyParts {
-            reader: Reader {
+            reader: PartitionReader {
+                size_limit: target.size_limit.clone(),
+                reported_at: Instant::now(),
+                broker_check: BrokerCheckTimer { last_check: Instant::now() },
                 source,
                 slots: count,
                 identity: identity.clone(),
@@ -116,6 +121,7 @@ impl PipelineBuilder<'_> {
             delivery: DeliveryParts {
                 route_writer,
                 sink,
+                size_limit: target.size_limit.clone(),
                 throttle: Throttle::new(&self.task.limits, self.layout.active_shards()),
             },
             target_monitor: target.monitor(

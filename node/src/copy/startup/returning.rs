@@ -7,7 +7,7 @@ use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition, counte
 
 use super::KafkaStartup;
 use crate::copy::maps::{MapStore, identify, returned_maps};
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 
 impl KafkaStartup<'_> {
     /// Skips the records that an earlier task copied in the opposite direction before its cutover.

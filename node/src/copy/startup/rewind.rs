@@ -20,7 +20,8 @@ use super::{KafkaStartup, bounds, layout};
 use crate::copy::clients::source_settings;
 use crate::copy::state::CopyState;
 use crate::runtime::assignment::{Assignment, RetiredShard};
-use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide, blocking};
+use crate::runtime::blocking::blocking;
+use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide};
 
 /// A stopped shard and its latest position.
 struct StoppedShard<'a> {

@@ -12,7 +12,7 @@ use crate::copy::clients::ClusterClient;
 use crate::copy::groups::lookup::Clusters;
 use crate::copy::maps::{MapStore, MappedPartition, Maps};
 use crate::copy::truncation::{TargetOffsets, remaining_maps, target_ends};
-use crate::runtime::target::blocking;
+use crate::runtime::blocking::blocking;
 
 /// How long to wait before checking an apparent truncation again. Before Kafka 2.2, a new leader
 /// reports an earlier high watermark until its followers have fetched.

@@ -1,6 +1,7 @@
 //! Runs the produce actor between a scripted source and a producer without brokers.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tidewire_delivery::pacing::Backlog;
@@ -12,16 +13,18 @@ use tidewire_kafka::{
 };
 use tidewire_shared::documents::spec::{Compression, DataPath, KafkaTarget, Limits};
 use tidewire_shared::status::report::{PositionHint, ShardReport};
-use tidewire_shared::{Epoch, KafkaPosition, ShardId, TopicId};
+use tidewire_shared::{Epoch, FaultKind, KafkaPosition, ShardId, TopicId};
 
 use super::*;
 use crate::lease::Lease;
 use crate::runtime::delivery::{BatchOutcome, Writer};
-use crate::runtime::exit::{PipelineExit, RestartReason};
+use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::meter::Meter;
 use crate::runtime::positions::PositionWriter;
+use crate::runtime::repeating::RepeatingPart;
 use crate::runtime::sink::{FencedSink, Outgoing, Sink};
 use crate::runtime::spare_producer::{Origin, SpareProducer};
+use crate::runtime::stage::{self, Stage, forward};
 use crate::task_log::TaskLog;
 
 /// One step of writing a batch.
@@ -234,7 +237,10 @@ impl Shard {
         let route_writer = ScriptedWriter { topic: Arc::clone(&topic), kill, meter };
         let throttle = Throttle::new(&Limits::default(), 1);
         let (batches, input) = mpsc::channel(1);
-        pipeline.spawn_produce(DeliveryParts { route_writer, sink, throttle }, input);
+        pipeline.spawn_produce(
+            DeliveryParts { route_writer, sink, throttle, size_limit: Default::default() },
+            input,
+        );
         Self { pipeline, batches, topic, spare }
     }
 
@@ -332,4 +338,123 @@ async fn full_queue_holds_back_the_previous_stage() {
     shard.topic.lock().unwrap().refusals = 0;
     shard.until(|topic| topic.committed == ["a", "b"]).await;
     shard.pipeline.join().await;
+}
+
+/// Where a scripted part sends its batches.
+enum Next {
+    Stage(Recipient<stage::Batch<Vec<Step>>>),
+    Produce(mpsc::Sender<Vec<Step>>),
+}
+
+impl Next {
+    async fn send(&self, batch: Vec<Step>) -> PartResult {
+        match self {
+            Self::Stage(stage) => forward(stage, batch).await,
+            Self::Produce(batches) => produce(batches, batch).await,
+        }
+        Ok(None)
+    }
+}
+
+/// A stage that passes its batches on unchanged.
+impl Stage for Next {
+    type Batch = Vec<Step>;
+
+    async fn run(&mut self, batch: Vec<Step>) -> PartResult {
+        self.send(batch).await
+    }
+}
+
+/// What a [`ScriptedSource`] reads: a batch, or the end of the pipeline.
+type Read = Result<Vec<Step>, PipelineExit>;
+
+struct ScriptedSource {
+    reads: mpsc::Receiver<Read>,
+    accepted: Arc<AtomicUsize>,
+    next: Next,
+}
+
+impl RepeatingPart for ScriptedSource {
+    async fn step(&mut self) -> PartResult {
+        match self.reads.recv().await.expect("the test outlasts the pipeline") {
+            Ok(batch) => self.next.send(batch).await?,
+            Err(PipelineExit::Failed(fault)) => return Err(fault),
+            Err(exit) => return Ok(Some(exit)),
+        };
+        self.accepted.fetch_add(1, Ordering::Relaxed);
+        Ok(None)
+    }
+}
+
+/// A [`Shard`] with a source and the stages of a route.
+struct Route {
+    shard: Shard,
+    reads: mpsc::Sender<Read>,
+    accepted: Arc<AtomicUsize>,
+    stages: usize,
+}
+
+/// Runs `test` with the stages of a copy, and with those of a PostgreSQL task.
+fn for_both_routes(test: impl AsyncFn(Route)) {
+    for names in [&[][..], &["encode", "decode"]] {
+        System::new().block_on(async {
+            let shard = Shard::start();
+            let mut next = Next::Produce(shard.batches.clone());
+            for name in names {
+                next = Next::Stage(shard.pipeline.spawn_stage(name, &Arbiter::current(), next));
+            }
+            let (reads, receiver) = mpsc::channel(100);
+            let accepted = Arc::<AtomicUsize>::default();
+            let source = ScriptedSource { reads: receiver, accepted: Arc::clone(&accepted), next };
+            shard.pipeline.spawn_repeating("source", &Arbiter::current(), source);
+            test(Route { shard, reads, accepted, stages: names.len() }).await;
+        });
+    }
+}
+
+#[test]
+fn source_ends_a_route_with_its_reason_after_a_commit() {
+    let restart = PipelineExit::Restart(RestartReason::SourceTopics);
+    for exit in [restart, PipelineExit::Stopped, PipelineExit::Failed(fault(FaultKind::Decode))] {
+        for_both_routes(async |Route { shard, reads, .. }| {
+            assert!(reads.send(Ok(vec![Step::Send("a")])).await.is_ok());
+            shard.until(|topic| topic.committed == ["a"]).await;
+            assert!(reads.send(Err(exit.clone())).await.is_ok());
+            shard.pipeline.kill.tripped().await;
+            assert_eq!(shard.pipeline.join().await, exit);
+        });
+    }
+}
+
+#[test]
+fn failing_producer_stops_a_route_whose_queues_are_full() {
+    for_both_routes(async |Route { shard, reads, .. }| {
+        assert!(
+            reads.send(Ok(vec![Step::FillQueue(1_000), Step::Send("a"), Step::Fail])).await.is_ok()
+        );
+        while reads.try_send(Ok(vec![Step::Send("b")])).is_ok() {}
+        shard.pipeline.kill.tripped().await;
+        assert_eq!(shard.pipeline.join().await, PipelineExit::Failed(fault(FaultKind::Encode)));
+        assert!(shard.topic.lock().unwrap().committed.is_empty());
+    });
+}
+
+#[test]
+fn full_queue_holds_back_the_source_of_a_route_and_loses_nothing() {
+    for_both_routes(async |Route { shard, reads, accepted, stages }| {
+        assert!(reads.send(Ok(vec![Step::FillQueue(u32::MAX), Step::Send("a")])).await.is_ok());
+        for _ in 0..50 {
+            assert!(reads.send(Ok(vec![Step::Send("b")])).await.is_ok());
+        }
+        // The produce actor has one batch and one more in its queue, and each stage holds one.
+        let held = 2 + stages;
+        shard.until(|_| accepted.load(Ordering::Relaxed) >= held).await;
+        let refusals = shard.topic.lock().unwrap().refusals;
+        shard.until(|topic| topic.refusals > 0 && topic.refusals.abs_diff(refusals) > 1_000).await;
+        assert_eq!(accepted.load(Ordering::Relaxed), held);
+
+        shard.topic.lock().unwrap().refusals = 0;
+        shard.until(|topic| topic.committed.len() == 51).await;
+        assert_eq!(shard.pipeline.join().await, PipelineExit::Stopped);
+    });
 }
