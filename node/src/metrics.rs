@@ -58,12 +58,12 @@ impl Source for NodeStatus {
     }
 
     fn collect(&self, scrape: &mut Scrape) {
-        let meters = self.board.all();
-        scrape.add(node::NODE_SHARDS, [], meters.len());
+        let statuses = self.board.all();
+        scrape.add(node::NODE_SHARDS, [], statuses.len());
         scrape.add(node::NODE_CAPACITY, [], u64::from(self.capacity));
-        for meter in meters {
-            let report = meter.report();
-            let labels = [meter.task().as_str(), &report.shard.index.to_string()];
+        for status in statuses {
+            let report = status.report();
+            let labels = [status.task().as_str(), &report.shard.index.to_string()];
             let started = report.phase != ShardPhase::Initializing;
             scrape.add(
                 node::SHARD_DELAY,
@@ -71,7 +71,7 @@ impl Source for NodeStatus {
                 started.then(|| Duration::from_millis(report.delay_ms)),
             );
             scrape.add(node::SHARD_RECORDS, labels, report.counters.records);
-            scrape.add_histogram(node::SHARD_COMMIT_DURATION, labels, meter.commit_latency());
+            scrape.add_histogram(node::SHARD_COMMIT_DURATION, labels, status.commit_latency());
         }
     }
 }

@@ -17,7 +17,7 @@ use tidewire_shared::status::report::ShardReport;
 use tidewire_shared::{Acknowledgement, Epoch, Fault, ShardId, TaskId, TaskSpec};
 
 use crate::runtime::assignment::{Assignment, generations, rank, shard_id, unreadable};
-use crate::runtime::meter::Meter;
+use crate::runtime::status::StatusRecorder;
 
 /// A shard command from the leader.
 #[derive(Clone, Debug)]
@@ -90,46 +90,46 @@ impl Command {
 
 /// The current reports of all shards on this node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ReportBoard(Arc<Mutex<BTreeMap<ShardId, Meter>>>);
+pub(crate) struct ReportBoard(Arc<Mutex<BTreeMap<ShardId, StatusRecorder>>>);
 
 impl ReportBoard {
-    fn meters(&self) -> MutexGuard<'_, BTreeMap<ShardId, Meter>> {
+    fn statuses(&self) -> MutexGuard<'_, BTreeMap<ShardId, StatusRecorder>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns a snapshot of every report.
     pub(crate) fn reports(&self) -> Vec<ShardReport> {
-        self.meters().values().map(Meter::report).collect()
+        self.statuses().values().map(StatusRecorder::report).collect()
     }
 
-    /// Returns the meter of every shard.
-    pub(crate) fn all(&self) -> Vec<Meter> {
-        self.meters().values().cloned().collect()
+    /// Returns the status of every shard.
+    pub(crate) fn all(&self) -> Vec<StatusRecorder> {
+        self.statuses().values().cloned().collect()
     }
 
-    pub(crate) fn put(&self, shard: ShardId, meter: Meter) {
-        self.meters().insert(shard, meter);
+    pub(crate) fn put(&self, shard: ShardId, status: StatusRecorder) {
+        self.statuses().insert(shard, status);
     }
 
     /// Removes a shard, unless it already runs on this node under a later epoch.
     pub(crate) fn remove(&self, shard: &ShardId, epoch: Epoch) {
-        let mut meters = self.meters();
-        if meters.get(shard).is_some_and(|meter| meter.report().epoch <= epoch) {
-            meters.remove(shard);
+        let mut statuses = self.statuses();
+        if statuses.get(shard).is_some_and(|status| status.report().epoch <= epoch) {
+            statuses.remove(shard);
         }
     }
 
     /// Passes the coordinators' acknowledgement of a position to the shard that reported it.
     pub(crate) fn mark_persisted(&self, ack: &pb::Kept) {
         let Ok(shard) = shard_id(&ack.task_id, ack.shard) else { return };
-        if let Some(meter) = self.meters().get(&shard)
-            && meter.report().epoch == Epoch(ack.epoch)
+        if let Some(status) = self.statuses().get(&shard)
+            && status.report().epoch == Epoch(ack.epoch)
         {
-            meter.mark_persisted(ack.serial);
+            status.mark_persisted(ack.serial);
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.meters().is_empty()
+        self.statuses().is_empty()
     }
 }

@@ -44,9 +44,18 @@ impl DelayProxy {
         round_trip: Duration,
     ) -> Result<(PostgresAddress, Self)> {
         let socket = SocketAddr::new(server.host.parse()?, server.port);
-        let proxy = Self::serve(free_listener()?, socket, round_trip)?;
-        let (host, port) = (proxy.address.ip().to_string(), proxy.address.port());
-        Ok((PostgresAddress { host, port, ..server.clone() }, proxy))
+        let (address, proxy) = Self::in_front_of_socket(socket, round_trip)?;
+        let host = address.ip().to_string();
+        Ok((PostgresAddress { host, port: address.port(), ..server.clone() }, proxy))
+    }
+
+    /// Like [`Self::in_front_of`], for any server.
+    pub fn in_front_of_socket(
+        server: SocketAddr,
+        round_trip: Duration,
+    ) -> Result<(SocketAddr, Self)> {
+        let proxy = Self::serve(free_listener()?, server, round_trip)?;
+        Ok((proxy.address, proxy))
     }
 
     fn serve(listener: TcpListener, server: SocketAddr, round_trip: Duration) -> Result<Self> {

@@ -12,6 +12,8 @@ mod incidents;
 mod leader;
 mod lost_coordinators;
 mod membership;
+mod node_sessions;
+mod periodic_jobs;
 mod precheck;
 mod restore;
 mod rolling_upgrade;

@@ -59,27 +59,27 @@ struct Reporter {
 
 impl Reporter {
     fn report(&self, event: Event) {
-        let ShardContext { meter, kill, state, .. } = &self.context;
-        meter.update(|report| report.reads_by_sql = matches!(event, Event::Began(_)));
+        let ShardContext { telemetry, kill, state, .. } = &self.context;
+        telemetry.status.update(|report| report.reads_by_sql = matches!(event, Event::Began(_)));
         match &event {
             Event::Declined(StreamReason::Near) => {}
             Event::Declined(reason) => {
                 if state.lock().declined.replace(*reason) != Some(*reason) {
-                    meter.log().info(format!("the backlog is streamed, because {reason}"));
+                    telemetry.log.info(format!("the backlog is streamed, because {reason}"));
                 }
             }
             Event::Began(backlog) => {
                 state.lock().declined = None;
                 let size = ByteSize(*backlog).rounded();
-                meter.log().info(format!("reading a backlog of {size} of WAL by SQL"));
+                telemetry.log.info(format!("reading a backlog of {size} of WAL by SQL"));
             }
             Event::Ended(lsn, reason) => {
-                meter.log().info(format!("streaming again from {lsn}, because {reason}"));
+                telemetry.log.info(format!("streaming again from {lsn}, because {reason}"));
             }
             Event::Refused(fault) | Event::Failed(fault) => {
                 let seconds = self.suspension.as_secs();
                 state.lock().streams_until = Some(Instant::now() + self.suspension);
-                meter.log().notice(format!(
+                telemetry.log.notice(format!(
                     "could not read the backlog by SQL, and will not try again for {seconds} s: {fault}"
                 ));
             }
@@ -95,6 +95,6 @@ impl Reporter {
 
 impl Drop for Reporter {
     fn drop(&mut self) {
-        self.context.meter.update(|report| report.reads_by_sql = false);
+        self.context.telemetry.status.update(|report| report.reads_by_sql = false);
     }
 }

@@ -24,9 +24,10 @@ use super::state::ShardContext;
 use crate::clock::now_ms;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, Writer};
 use crate::runtime::exit::RestartReason;
-use crate::runtime::meter::{CommitStats, Meter};
 use crate::runtime::pool::Pool;
 use crate::runtime::sink::{Outgoing, Sink};
+use crate::runtime::status::CommitStats;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// How long a reading of the source's WAL end stays valid. It is polled every second.
 const WAL_END_MAX_AGE_MS: i64 = 2_500;
@@ -174,14 +175,14 @@ impl PostgresWriter {
         let has_output = records > 0 || batch.tables.is_some();
         // Output counts as progress only once it is committed.
         if has_advanced && !has_output && writer.is_committed() {
-            self.context.meter.mark_progress();
+            self.context.telemetry.status.mark_progress();
         }
 
         if !has_output && end.inside.is_some() && end.inside == inside_before {
             return Ok(false);
         }
         if !has_output && end.inside.is_none() && inside_before.is_none() {
-            self.context.meter.update(|report| {
+            self.context.telemetry.status.update(|report| {
                 report.counters.transactions += end.transactions;
                 report.counters.filtered += end.filtered;
             });
@@ -189,7 +190,7 @@ impl PostgresWriter {
             // example after a catalog comparison.
             if end.last_commit_time_us > self.complete_until_us && !self.progress.has_unsealed() {
                 self.complete_until_us = end.last_commit_time_us;
-                self.context.meter.complete_until(end.last_commit_time_us / 1_000);
+                self.context.telemetry.status.complete_until(end.last_commit_time_us / 1_000);
             }
             let is_urgent = end.reply_requested || self.feedback.is_closing();
             return Ok(self.progress.keepalive(end.lsn, is_urgent, writer.elapsed()));
@@ -244,7 +245,7 @@ impl PostgresWriter {
 
     fn log_dead_letters(&mut self) {
         if let Some(line) = self.dead_letters.take_summary(Instant::now()) {
-            self.context.meter.log().notice(line);
+            self.context.telemetry.log.notice(line);
         }
     }
 
@@ -258,7 +259,7 @@ impl PostgresWriter {
         }
         let confirmed = self.progress.confirm(self.persisted)?.lsn();
         self.feedback.report(confirmed);
-        self.context.meter.update(|report| report.confirmed_lsn = confirmed);
+        self.context.telemetry.status.update(|report| report.confirmed_lsn = confirmed);
         Ok(())
     }
 
@@ -271,9 +272,9 @@ impl PostgresWriter {
         let caught_up = is_fresh && writer.is_committed() && !inside && self.received >= source_end;
         let newest = source_end.max(self.server_end);
         if caught_up {
-            self.context.meter.complete_until(at_ms);
+            self.context.telemetry.status.complete_until(at_ms);
         }
-        self.context.meter.update(|report| {
+        self.context.telemetry.status.update(|report| {
             report.caught_up = caught_up;
             report.source_lsn = newest;
         });
@@ -326,8 +327,8 @@ impl RouteWriter for PostgresWriter {
         Ok(BatchOutcome { bytes, rows, commit_now })
     }
 
-    fn meter(&self) -> &Meter {
-        &self.context.meter
+    fn telemetry(&self) -> &ShardTelemetry {
+        &self.context.telemetry
     }
 
     fn backlog(&self) -> Backlog {
@@ -348,7 +349,7 @@ impl RouteWriter for PostgresWriter {
     fn split_transaction(&mut self) {
         let Some(inside) = self.progress.accepted().position().inside else { return };
         self.split_lsn = Some(inside.final_lsn);
-        self.context.meter.log().notice(format!(
+        self.context.telemetry.log.notice(format!(
             "transaction {} (commit at {}) is taking longer than {} s to write; consumers will \
              receive it in parts",
             inside.xid,
@@ -390,8 +391,8 @@ impl RouteWriter for PostgresWriter {
             counters: pending.counters,
             duration: writer.commit_duration(),
         };
-        self.context.meter.add_table_activity(pending.activity);
-        self.context.meter.record_commit(&durable, |report| report.durable_lsn = lsn);
+        self.context.telemetry.status.add_table_activity(pending.activity);
+        self.context.telemetry.status.record_commit(&durable, |report| report.durable_lsn = lsn);
         self.dead_letters.record(pending.counters.dead_letters, pending.first_error);
         self.log_dead_letters();
         self.unpersisted.push_back((self.progress.serial(), lsn));

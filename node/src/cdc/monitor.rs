@@ -74,7 +74,7 @@ impl SourceMonitor {
     /// table locks cannot delay the poll of the WAL's end.
     pub(super) fn spawn(self, pipeline: &Pipeline, arbiter: &ArbiterHandle, link: &TrackerLink) {
         let monitor = Arc::new(self);
-        let jobs = &monitor.context.meter.jobs;
+        let jobs = &monitor.context.telemetry.jobs;
         let (hosts, hosts_link) = HostMonitor::new(&monitor);
         pipeline.spawn_periodic(arbiter, jobs, WalMonitor::new(&monitor, hosts_link));
         pipeline.spawn_periodic(arbiter, jobs, TableMonitor::new(&monitor, link.clone()));

@@ -83,7 +83,7 @@ pub(crate) fn build_postgres(
     codec: &ArbiterHandle,
 ) -> Pipeline {
     let context = parts.context;
-    let ShardContext { meter, kill, .. } = context.clone();
+    let ShardContext { telemetry, kill, .. } = context.clone();
     let mut pipeline = Pipeline::new(kill.clone());
     let changes = Pool::new();
 
@@ -113,7 +113,7 @@ pub(crate) fn build_postgres(
     let decode = pipeline.spawn_stage("decode", codec, decode);
     let link = TrackerLink { events: decode.clone(), view };
 
-    let jobs = &meter.jobs;
+    let jobs = &telemetry.jobs;
     pipeline.spawn_blocking(source, jobs, parts.target_monitor);
     parts.source_monitor.spawn(&pipeline, &Arbiter::current(), &link);
     parts.backfills.spawn(&pipeline, source, &link);

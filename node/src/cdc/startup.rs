@@ -34,10 +34,10 @@ use super::state::{CdcState, OtherTasks, ShardContext};
 use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::meter::Meter;
 use crate::runtime::monitor::SharedLogEnds;
 use crate::runtime::startup::RouteStartup;
 use crate::runtime::target::TargetSide;
+use crate::runtime::telemetry::ShardTelemetry;
 use crate::runtime::writers::OwnerCheck;
 
 /// The source and target state of a PostgreSQL shard during startup.
@@ -196,8 +196,8 @@ impl RouteStartup for PostgresStartup<'_> {
         self.source.ensure_publication().await
     }
 
-    async fn find_start(&mut self, meter: &Meter) -> Result<Fact<PgPosition>, Fault> {
-        self.source.ensure_slot(meter).await
+    async fn find_start(&mut self, telemetry: &ShardTelemetry) -> Result<Fact<PgPosition>, Fault> {
+        self.source.ensure_slot(telemetry).await
     }
 
     async fn take_source(&mut self) -> Result<Fact<PgPosition>, Fault> {
@@ -217,7 +217,7 @@ impl RouteStartup for PostgresStartup<'_> {
     async fn into_parts(
         self,
         start: Start<PgPosition>,
-        meter: &Meter,
+        telemetry: &ShardTelemetry,
         lease: Lease,
     ) -> Result<Self::Parts, Fault> {
         let Self { task, source, target, tables, topic_limits, state, other_tasks, .. } = self;
@@ -226,7 +226,7 @@ impl RouteStartup for PostgresStartup<'_> {
         let from = start.params.from;
         let incarnation = start.claim.position.incarnation;
         let context = ShardContext {
-            meter: meter.clone(),
+            telemetry: telemetry.clone(),
             kill: KillSwitch::new(),
             state,
             size_limit: target.size_limit.clone(),
@@ -238,7 +238,7 @@ impl RouteStartup for PostgresStartup<'_> {
             0 => String::new(),
             times => format!(", incarnation {times} of the source after a rewind"),
         };
-        meter.log().info(format!("streaming from {from}{suffix}"));
+        telemetry.log.info(format!("streaming from {from}{suffix}"));
         Ok(Box::new(parts))
     }
 }

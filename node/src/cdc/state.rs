@@ -19,8 +19,8 @@ use crate::leader::Leader;
 use crate::runtime::delivery::SharedSizeLimit;
 use crate::runtime::exit::RestartReason;
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::meter::Meter;
 use crate::runtime::monitor::SharedLogEnds;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// How long the stream waits for the leader's list of other tasks' topics before it reuses the last
 /// list.
@@ -30,7 +30,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(crate) struct ShardContext {
     /// The shard's report and its task log.
-    pub(crate) meter: Meter,
+    pub(crate) telemetry: ShardTelemetry,
     /// Stops this pipeline. Each pipeline of the shard has its own kill switch.
     pub(crate) kill: KillSwitch,
     pub(crate) state: CdcState,

@@ -19,7 +19,7 @@ use super::state::CopyState;
 use crate::clock::differing_leader_time;
 use crate::runtime::exit::RestartReason;
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::meter::Meter;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// The timeout of one admin request. It is short, because a transaction may be open.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,7 +90,7 @@ pub(super) struct Admission {
     pub(super) codec: Option<Codec>,
     pub(super) limits_byte_rate: bool,
     pub(super) state: CopyState,
-    pub(super) meter: Meter,
+    pub(super) telemetry: ShardTelemetry,
     pub(super) kill: KillSwitch,
 }
 
@@ -245,8 +245,8 @@ impl Admission {
         match self.alter(&topic.copied, violation, changes.collect()) {
             Ok(Some(limits)) => {
                 let reason = topic.limits.explain(violation, &topic.copied.target);
-                self.meter
-                    .log()
+                self.telemetry
+                    .log
                     .notice(format!("changed {name} of a target topic, because a record {reason}"));
                 self.topics[index].limits = limits;
                 Ok(true)
@@ -254,7 +254,7 @@ impl Admission {
             Err(fault) if fault.retry_class() != RetryClass::Permanent => Err(fault),
             refused => {
                 if let Err(fault) = refused {
-                    self.meter.log().warn(&fault, &format!("could not change {name}"));
+                    self.telemetry.log.warn(&fault, &format!("could not change {name}"));
                 }
                 self.topics[index].fixed.insert(name);
                 Ok(false)

@@ -7,8 +7,8 @@ use tidewire_shared::{Counters, Fault};
 
 use super::slot::PartitionSlot;
 use crate::runtime::delivery::Writer;
-use crate::runtime::meter::Meter;
 use crate::runtime::sink::Outgoing;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// The number of bad records that are all logged. After that, a bad record is logged only when the
 /// total reaches a power of two.
@@ -20,7 +20,7 @@ pub(super) struct BadRecords {
     /// Index of the dead-letter topic in the sink, if there is one.
     pub(super) dead_letter_topic: usize,
     pub(super) count: u64,
-    pub(super) meter: Meter,
+    pub(super) telemetry: ShardTelemetry,
 }
 
 impl BadRecords {
@@ -49,7 +49,7 @@ impl BadRecords {
                     headers: record.headers.iter().collect(),
                 };
                 for (key, value) in
-                    rejected.dead_letters(self.meter.task().as_str(), &fault.message)
+                    rejected.dead_letters(self.telemetry.status.task().as_str(), &fault.message)
                 {
                     let record = Record {
                         key: Some(key.as_bytes()),
@@ -65,7 +65,7 @@ impl BadRecords {
 
         self.count += 1;
         if self.count <= LOGGED_MAX || self.count.is_power_of_two() {
-            self.meter.log().notice(format!("{action}: {fault}"));
+            self.telemetry.log.notice(format!("{action}: {fault}"));
         }
         Ok(true)
     }

@@ -10,7 +10,7 @@ use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::slot::PartitionSlot;
-use crate::runtime::meter::Meter;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// The timeout for sampling codecs. It is short, because a transaction may be open.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,7 +56,7 @@ impl TopicCodecs {
         &mut self,
         fetched: &Fetched,
         slots: &[PartitionSlot],
-        meter: &Meter,
+        telemetry: &ShardTelemetry,
     ) {
         for (_, index, name) in self.failed.extract_if(.., |(at, ..)| *at <= Instant::now()) {
             self.pending.insert(index, name);
@@ -82,7 +82,7 @@ impl TopicCodecs {
                 Err(fault) => {
                     let effect =
                         format!("the codec of {name} is unknown, so its copy is not compressed");
-                    meter.log().warn(&fault, &effect);
+                    telemetry.log.warn(&fault, &effect);
                     self.failed.push((Instant::now() + RETRY_INTERVAL, index, name));
                 }
             }

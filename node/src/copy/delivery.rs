@@ -22,8 +22,9 @@ use super::slot::PartitionSlot;
 use crate::clock::now_ms;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, Writer};
 use crate::runtime::exit::RestartReason;
-use crate::runtime::meter::{CommitStats, Meter};
 use crate::runtime::sink::Sink;
+use crate::runtime::status::CommitStats;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// A copy task enters catch-up mode after lagging behind its partition ends for this long.
 const CATCH_UP_THRESHOLD: Duration = Duration::from_millis(250);
@@ -41,7 +42,7 @@ pub(super) struct Checks {
     pub(super) maps: RecentMaps,
 }
 
-/// A batch from the reader thread.
+/// A batch from the read actor.
 #[derive(Default)]
 pub(crate) struct CopyBatch {
     /// The fetched records, or `None` if the batch only updates end offsets.
@@ -74,7 +75,7 @@ pub(crate) struct CopyWriter {
     verified: u64,
     /// The highest metadata request count of any batch.
     requests: u64,
-    meter: Meter,
+    telemetry: ShardTelemetry,
     pending: Pending,
     /// When the current batch arrived, in Unix milliseconds.
     batch_ms: i64,
@@ -100,7 +101,7 @@ impl CopyWriter {
         slots: Vec<PartitionSlot>,
         unread: Vec<PartitionProgress>,
         checks: Checks,
-        meter: Meter,
+        telemetry: ShardTelemetry,
     ) -> Self {
         let behind = slots.len();
         let behind_since = (behind > 0).then(Instant::now);
@@ -116,7 +117,7 @@ impl CopyWriter {
             stopped_by: None,
             verified: 0,
             requests: 0,
-            meter,
+            telemetry,
             pending,
             batch_ms: 0,
             progress_changed: false,
@@ -125,7 +126,7 @@ impl CopyWriter {
         };
 
         // Startup has just read the end offsets, so discard those reported earlier.
-        route_writer.meter.update(|report| report.partitions.clear());
+        route_writer.telemetry.status.update(|report| report.partitions.clear());
         route_writer.report_partitions();
         route_writer.watch_tombstones();
         route_writer.report_tombstones();
@@ -155,7 +156,7 @@ impl CopyWriter {
         self.checks
             .admission
             .state
-            .update(&self.meter, |state| state.tombstone_warnings = warnings);
+            .update(&self.telemetry, |state| state.tombstone_warnings = warnings);
     }
 
     /// Passes the target offsets to the recorders, and fails if a log was truncated. The next
@@ -190,10 +191,10 @@ impl CopyWriter {
         let caught_up = self.behind == 0 && writer.is_committed();
         if caught_up {
             let now_ms = now_ms();
-            self.meter.complete_until(now_ms);
+            self.telemetry.status.complete_until(now_ms);
             self.checks.admission.state.lock().caught_up_at_ms = Some(now_ms);
         }
-        self.meter.update(|report| report.caught_up = caught_up);
+        self.telemetry.status.update(|report| report.caught_up = caught_up);
     }
 
     /// Reports partition progress at a limited rate, because there may be thousands of partitions.
@@ -213,7 +214,7 @@ impl CopyWriter {
             durable: self.progress.durable(number).unwrap_or_default(),
         });
         let mut partitions: Vec<_> = partitions.chain(self.unread.iter().cloned()).collect();
-        self.meter.update(|report| {
+        self.telemetry.status.update(|report| {
             // Keep later end offsets that were polled separately while the reader was blocked on
             // the target.
             merge_end_offsets(&mut partitions, &report.partitions);
@@ -255,8 +256,8 @@ impl RouteWriter for CopyWriter {
         Ok(outcome)
     }
 
-    fn meter(&self) -> &Meter {
-        &self.meter
+    fn telemetry(&self) -> &ShardTelemetry {
+        &self.telemetry
     }
 
     fn backlog(&self) -> Backlog {
@@ -318,7 +319,7 @@ impl RouteWriter for CopyWriter {
     fn committed(&mut self, at: Option<PositionHint>, writer: &Writer) -> Result<(), Fault> {
         let pending = std::mem::take(&mut self.pending);
         if pending.counters.restamped > 0 && !std::mem::replace(&mut self.logged_restamped, true) {
-            self.meter.log().notice(
+            self.telemetry.log.notice(
                 "some records have the timestamp 0, which librdkafka cannot write; they \
                  get the time of copying instead and are counted in counters.restamped",
             );
@@ -334,7 +335,7 @@ impl RouteWriter for CopyWriter {
             counters: pending.counters,
             duration: writer.commit_duration(),
         };
-        self.meter.record_commit(&durable, |_| ());
+        self.telemetry.status.record_commit(&durable, |_| ());
         self.progress_changed = true;
         self.report_partitions_if_due();
         self.report_caught_up(writer);

@@ -13,9 +13,9 @@ use super::listing::TopicListing;
 use crate::clock::now_ms;
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::repeating::RepeatingPart;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// How often the shard looks for a newer listing. Most of these polls send no request.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ pub(crate) struct EmptyShard {
     pub(super) layout: Layout,
     pub(super) source: Settings,
     pub(super) listing: TopicListing,
-    pub(super) meter: Meter,
+    pub(super) telemetry: ShardTelemetry,
 }
 
 impl RepeatingPart for EmptyShard {
@@ -35,7 +35,7 @@ impl RepeatingPart for EmptyShard {
     }
 
     async fn close(self) {
-        self.meter.update(|report| {
+        self.telemetry.status.update(|report| {
             report.caught_up = false;
             report.empty_shards.clear();
         });
@@ -54,7 +54,7 @@ impl EmptyShard {
     /// restarts the shard, which then reads its credentials again.
     async fn wait_for_partitions(&self) -> Result<(), Fault> {
         self.set_outage(None);
-        self.meter.set_obstacle(Side::Target, None);
+        self.telemetry.set_obstacle(Side::Target, None);
 
         let mut version = self.listing.version();
         let mut layout = self.layout.clone();
@@ -81,13 +81,13 @@ impl EmptyShard {
     }
 
     fn set_outage(&self, fault: Option<Fault>) {
-        self.meter.set_source_responsive(fault.is_none());
-        self.meter.set_obstacle(Side::Source, fault);
+        self.telemetry.status.set_source_responsive(fault.is_none());
+        self.telemetry.set_obstacle(Side::Source, fault);
     }
 
     fn report_caught_up(&self, layout: &Layout) {
-        self.meter.complete_until(now_ms());
-        self.meter.update(|report| {
+        self.telemetry.status.complete_until(now_ms());
+        self.telemetry.status.update(|report| {
             report.caught_up = true;
             report.empty_shards = layout.empty_shards();
         });

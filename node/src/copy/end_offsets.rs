@@ -20,8 +20,8 @@ use super::state::CopyState;
 use crate::clock::ClockReading;
 use crate::runtime::blocking::blocking;
 use crate::runtime::jobs::PeriodicJob;
-use crate::runtime::meter::Meter;
 use crate::runtime::monitor::topic_check_interval;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// A shard or partition that commits nothing during one interval counts as stalled.
 const POLL_INTERVAL: Duration = Duration::from_secs(4);
@@ -32,19 +32,19 @@ static JOB: PeriodicJob =
     PeriodicJob::new("source_offsets", "the lag may be larger than it is shown");
 
 /// Polls whenever records may be waiting. Never returns.
-pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter, state: &CopyState) {
+pub(crate) async fn monitor(task: &TaskSpec, telemetry: &ShardTelemetry, state: &CopyState) {
     let TaskSpec::KafkaToKafka(task) = task else { return std::future::pending().await };
-    let reporter = meter.jobs.register(&JOB);
-    let mut before = meter.report();
+    let reporter = telemetry.jobs.register(&JOB);
+    let mut before = telemetry.status.report();
     let mut client = DetachedClient(None);
     let mut waiting = WaitingRecords::default();
     let brokers = task.source.brokers.join(",");
     loop {
         let cut_over_topics = state.lock().cut_over_ids.len();
         tokio::time::sleep(POLL_INTERVAL.max(topic_check_interval(cut_over_topics))).await;
-        let now = meter.report();
+        let now = telemetry.status.report();
         let cut_over_ids = state.lock().cut_over_ids.clone();
-        let has_unread = meter.has_unread_partitions() || !cut_over_ids.is_empty();
+        let has_unread = telemetry.status.has_unread_partitions() || !cut_over_ids.is_empty();
         let may_miss_records = state.lock().trusts_followers && before.position == now.position;
         if has_unread
             || may_miss_records
@@ -53,7 +53,7 @@ pub(crate) async fn monitor(task: &TaskSpec, meter: &Meter, state: &CopyState) {
         {
             let poll = poll(task, &mut client, now.partitions.clone(), cut_over_ids);
             if let Some(poll) = reporter.run(poll).await {
-                report(&poll, &brokers, &mut waiting, meter, state);
+                report(&poll, &brokers, &mut waiting, telemetry, state);
             }
         } else {
             client = DetachedClient(None);
@@ -145,10 +145,10 @@ fn report(
     poll: &Poll,
     brokers: &str,
     waiting: &mut WaitingRecords,
-    meter: &Meter,
+    telemetry: &ShardTelemetry,
     state: &CopyState,
 ) {
-    meter.update(|report| {
+    telemetry.status.update(|report| {
         merge_end_offsets(&mut report.partitions, &poll.partitions);
         let deleted = report.partitions.iter_mut().filter(|it| poll.deleted.contains(&it.topic));
         deleted.for_each(|partition| partition.source = partition.durable);
@@ -176,8 +176,11 @@ fn report(
     let ends = ends.collect::<Vec<_>>();
 
     let now = ClockReading::now().monotonic_ms;
-    meter.set_obstacle(Side::Source, waiting.observe(&ends, meter.is_pipeline_caught_up(), now));
-    meter.set_waiting_since(waiting.since_ms());
+    telemetry.set_obstacle(
+        Side::Source,
+        waiting.observe(&ends, telemetry.status.is_pipeline_caught_up(), now),
+    );
+    telemetry.status.set_waiting_since(waiting.since_ms());
 }
 
 /// Raises each partition's end offset to the observed one if that is later.

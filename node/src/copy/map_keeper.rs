@@ -20,9 +20,9 @@ use super::truncation::target_ends;
 use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::{JobReporter, PeriodicJob};
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::meter::Meter;
 use crate::runtime::monitor::TARGET_OFFSETS;
 use crate::runtime::periodic::BlockingPart;
+use crate::runtime::telemetry::ShardTelemetry;
 use crate::timing::TIMING;
 
 static GROUP_SYNC: PeriodicJob =
@@ -95,11 +95,11 @@ impl MapKeeper {
     pub(super) fn new(
         maps: DetailedMaps,
         groups: Option<GroupSync>,
-        meter: &Meter,
+        telemetry: &ShardTelemetry,
         kill: KillSwitch,
     ) -> Self {
-        let groups = groups.map(|sync| (sync, meter.jobs.register(&GROUP_SYNC)));
-        Self { maps, target_offsets: meter.jobs.register(&TARGET_OFFSETS), groups, kill }
+        let groups = groups.map(|sync| (sync, telemetry.jobs.register(&GROUP_SYNC)));
+        Self { maps, target_offsets: telemetry.jobs.register(&TARGET_OFFSETS), groups, kill }
     }
 }
 

@@ -17,7 +17,7 @@ use tidewire_shared::{Fault, FaultKind, counted};
 use super::clients::unless_refused;
 use super::state::CopyState;
 use crate::runtime::jobs::{JobReporter, PeriodicJob};
-use crate::runtime::meter::Meter;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// Timeout of one admin request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -94,8 +94,8 @@ pub(crate) struct SyncRunner {
 }
 
 impl SyncRunner {
-    pub(crate) fn new(inner: impl MetadataSync + 'static, meter: &Meter) -> Self {
-        Self { reporter: meter.jobs.register(inner.job()), inner: Box::new(inner) }
+    pub(crate) fn new(inner: impl MetadataSync + 'static, telemetry: &ShardTelemetry) -> Self {
+        Self { reporter: telemetry.jobs.register(inner.job()), inner: Box::new(inner) }
     }
 
     /// Synchronizes once. Errors do not stop replication.
@@ -108,7 +108,7 @@ impl SyncRunner {
 pub(crate) struct ConfigSync {
     pub(crate) copied: CopiedTopics,
     pub(crate) sync: SyncConfigs,
-    pub(crate) meter: Meter,
+    pub(crate) telemetry: ShardTelemetry,
     /// Each source topic's configuration at the previous poll.
     pub(crate) previous: BTreeMap<String, Config>,
 }
@@ -155,7 +155,7 @@ impl MetadataSync for ConfigSync {
         let target_names: Vec<&str> = topics.iter().map(|it| it.target.as_str()).collect();
         let desired = source.config_overrides(&source_names, REQUEST_TIMEOUT)?;
         let present = target.config_overrides(&target_names, REQUEST_TIMEOUT)?;
-        let has_backlog = self.meter.report().delay_ms > BACKLOG_DELAY_MS;
+        let has_backlog = self.telemetry.status.report().delay_ms > BACKLOG_DELAY_MS;
 
         let mut changes = Vec::new();
         let mut observed = BTreeMap::new();
@@ -220,7 +220,7 @@ pub(crate) struct SettingsCheck {
     pub(crate) copied: CopiedTopics,
     pub(crate) task: KafkaTask,
     pub(crate) state: CopyState,
-    pub(crate) meter: Meter,
+    pub(crate) telemetry: ShardTelemetry,
 }
 
 impl MetadataSync for SettingsCheck {
@@ -239,7 +239,7 @@ impl MetadataSync for SettingsCheck {
                 target,
             ));
         }
-        self.state.update(&self.meter, |state| state.setting_warnings = warnings);
+        self.state.update(&self.telemetry, |state| state.setting_warnings = warnings);
         Ok(())
     }
 }

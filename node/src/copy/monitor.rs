@@ -14,9 +14,9 @@ use super::state::CopyState;
 use crate::lease::Lease;
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::jobs::PeriodicJob;
-use crate::runtime::meter::Meter;
 use crate::runtime::monitor::topic_check_interval;
 use crate::runtime::periodic::BlockingPart;
+use crate::runtime::telemetry::ShardTelemetry;
 use crate::timing::TIMING;
 
 /// A pipeline that runs for this long shows that its retried topics work, even if it has a backlog.
@@ -65,7 +65,7 @@ pub(crate) struct SourceTopicsMonitor {
     /// The check of topic settings, and on the first shard, configuration and ACL synchronization.
     pub(super) metadata_syncs: Vec<SyncRunner>,
     pub(super) state: CopyState,
-    pub(super) meter: Meter,
+    pub(super) telemetry: ShardTelemetry,
     /// Tells whether the coordinators have a leader. Without a leader, the monitor postpones
     /// optional restarts of the shard, because the shard might be unable to start again.
     pub(super) lease: Lease,
@@ -112,13 +112,14 @@ impl SourceTopicsMonitor {
     /// whether it did.
     fn retry_blocks(&self) -> bool {
         let running = self.timers.started.elapsed();
-        let has_worked = running >= CONFIRM_TIMEOUT || self.meter.is_pipeline_caught_up();
+        let has_worked =
+            running >= CONFIRM_TIMEOUT || self.telemetry.status.is_pipeline_caught_up();
         if !has_worked || !self.lease.has_leader() {
             return false;
         }
 
         let mut is_due = false;
-        self.state.update(&self.meter, |state| {
+        self.state.update(&self.telemetry, |state| {
             state.blocks.confirm();
             let interval = state.blocks.retry_interval();
             is_due = interval.is_some_and(|retry| running >= retry.min(TIMING.max_block_retry));

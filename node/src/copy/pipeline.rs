@@ -50,7 +50,7 @@ pub(crate) struct CopyParts {
 
 /// Starts the parts of a copy pipeline on `arbiter`, from the target to the source.
 fn build_copy(parts: CopyParts, arbiter: &ArbiterHandle) -> Pipeline {
-    let jobs = &parts.reader.meter.jobs;
+    let jobs = &parts.reader.telemetry.jobs;
     let pipeline = Pipeline::new(parts.reader.kill.clone());
 
     let (produce, batches) = ReadAhead::channel();

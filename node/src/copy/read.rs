@@ -20,8 +20,8 @@ use crate::runtime::blocking::BlockingValue;
 use crate::runtime::delivery::SharedSizeLimit;
 use crate::runtime::exit::PartResult;
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::meter::Meter;
 use crate::runtime::repeating::RepeatingPart;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// How long to wait for records before checking the kill switch.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
@@ -82,7 +82,7 @@ pub(crate) struct PartitionReader {
     /// The number of assigned partitions. Their slots are numbered from 0.
     pub(crate) slots: usize,
     pub(crate) identity: SourceIdentity,
-    pub(crate) meter: Meter,
+    pub(crate) telemetry: ShardTelemetry,
     pub(crate) size_limit: SharedSizeLimit,
     pub(crate) kill: KillSwitch,
     /// When the end offsets were last reported.
@@ -113,8 +113,8 @@ impl PartitionReader {
             let due = self.broker_check.is_due(Instant::now());
             if due || fetched.is_none() {
                 let refusal = self.source.refusal().filter(|(time, _)| *time >= REFUSAL_THRESHOLD);
-                self.meter.set_obstacle(Side::Fetch, refusal.map(|(_, fault)| fault.clone()));
-                self.meter.set_source_responsive(self.source.is_responsive());
+                self.telemetry.set_obstacle(Side::Fetch, refusal.map(|(_, fault)| fault.clone()));
+                self.telemetry.status.set_source_responsive(self.source.is_responsive());
                 check_outage(self.source.outage(fetched.is_some()))?;
             }
 

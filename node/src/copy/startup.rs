@@ -38,9 +38,9 @@ use super::state::CopyState;
 use crate::lease::Lease;
 use crate::runtime::assignment::{Assignment, RetiredShard};
 use crate::runtime::blocking::blocking;
-use crate::runtime::meter::Meter;
 use crate::runtime::startup::RouteStartup;
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide};
+use crate::runtime::telemetry::ShardTelemetry;
 use crate::runtime::writers::OwnerCheck;
 
 /// The source and target state of a copy shard during startup.
@@ -105,8 +105,8 @@ impl<'a> KafkaStartup<'a> {
     }
 
     /// Lets the shard's report say that a quota of the source throttles it.
-    pub(crate) fn reporting_quota_to(mut self, meter: &Meter) -> Self {
-        self.source.throttling = meter.timer.source_quota.clone();
+    pub(crate) fn reporting_quota_to(mut self, telemetry: &ShardTelemetry) -> Self {
+        self.source.throttling = telemetry.timer.source_quota.clone();
         self
     }
 
@@ -116,15 +116,15 @@ impl<'a> KafkaStartup<'a> {
     }
 
     /// Closes all clients of a shard that has nothing to copy. `serial` identifies its claim.
-    fn into_empty_shard(self, serial: u64, meter: &Meter) -> EmptyShard {
+    fn into_empty_shard(self, serial: u64, telemetry: &ShardTelemetry) -> EmptyShard {
         let Self { layout, source, listing, mut target, clients, .. } = self;
-        target.report_claim(serial, meter);
+        target.report_claim(serial, telemetry);
         target.is_confirmed = false;
         tokio::task::spawn_blocking(move || drop((target, clients)));
         listing.close_own_client();
 
-        meter.log().info("waiting for partitions");
-        EmptyShard { layout, source, listing, meter: meter.clone() }
+        telemetry.log.info("waiting for partitions");
+        EmptyShard { layout, source, listing, telemetry: telemetry.clone() }
     }
 
     async fn clients(&mut self) -> Result<Clients, Fault> {
@@ -459,7 +459,7 @@ impl RouteStartup for KafkaStartup<'_> {
         Ok(Fact::SourcePrepared)
     }
 
-    async fn find_start(&mut self, _meter: &Meter) -> Result<Fact<KafkaPosition>, Fault> {
+    async fn find_start(&mut self, _meter: &ShardTelemetry) -> Result<Fact<KafkaPosition>, Fault> {
         self.initial_position().await
     }
 
@@ -495,7 +495,7 @@ impl RouteStartup for KafkaStartup<'_> {
     async fn into_parts(
         mut self,
         start: Start<KafkaPosition>,
-        meter: &Meter,
+        telemetry: &ShardTelemetry,
         lease: Lease,
     ) -> Result<Self::Parts, Fault> {
         // Check the position as well as the layout, because the partitions of deleted and cut-over
@@ -503,13 +503,13 @@ impl RouteStartup for KafkaStartup<'_> {
         let mut recorded = start.claim.position.topics.values();
         if self.layout.is_shard_empty() && recorded.all(|topic| topic.partitions.is_empty()) {
             return Ok(CopyShard::Empty(Box::new(
-                self.into_empty_shard(start.claim.serial, meter),
+                self.into_empty_shard(start.claim.serial, telemetry),
             )));
         }
 
         let clients = self.clients().await?;
         self.listing.lend(&clients.source);
-        meter.update(|report| report.empty_shards = self.layout.other_empty_shards());
+        telemetry.status.update(|report| report.empty_shards = self.layout.other_empty_shards());
         let parts = parts::PipelineBuilder {
             task: self.task,
             ids: (self.cluster, self.task_id),
@@ -519,7 +519,7 @@ impl RouteStartup for KafkaStartup<'_> {
             facts: self.facts,
             replicated: self.replicated,
             start,
-            meter,
+            telemetry,
             state: self.state,
         };
         parts.build(self.target, lease).await.map(|parts| CopyShard::Active(Box::new(parts)))

@@ -10,7 +10,7 @@ use tidewire_shared::{
 };
 
 use crate::runtime::assignment::Assignment;
-use crate::runtime::meter::Meter;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// The most warnings that a shard reports, because every heartbeat carries them.
 const WARNINGS_MAX: usize = 100;
@@ -121,9 +121,9 @@ impl CopyState {
 
     /// Handles the error that ended an attempt. Returns whether the shard can restart at once,
     /// without the topic or partition that the error names.
-    pub(crate) fn confine(&self, fault: &Fault, meter: &Meter) -> bool {
+    pub(crate) fn confine(&self, fault: &Fault, telemetry: &ShardTelemetry) -> bool {
         let mut is_confined = false;
-        self.update(meter, |State { blocks, layout, .. }| {
+        self.update(telemetry, |State { blocks, layout, .. }| {
             is_confined = layout.as_ref().is_some_and(|layout| blocks.confine(fault, layout));
         });
         is_confined
@@ -139,20 +139,20 @@ impl CopyState {
     }
 
     /// Changes the state, then reports its problems and logs the new ones.
-    pub(super) fn update(&self, meter: &Meter, change: impl FnOnce(&mut State)) {
+    pub(super) fn update(&self, telemetry: &ShardTelemetry, change: impl FnOnce(&mut State)) {
         let state = &mut *self.lock();
         change(state);
         let warnings = state.tombstone_warnings.iter().chain(&state.setting_warnings);
         let problems = state.blocks.reported().chain(warnings.take(WARNINGS_MAX));
         let problems: Vec<_> =
-            problems.map(|problem| state.explain(problem, meter.task())).collect();
+            problems.map(|problem| state.explain(problem, telemetry.status.task())).collect();
         let mut before = Vec::new();
-        meter.update(|report| {
+        telemetry.status.update(|report| {
             before = std::mem::replace(&mut report.topic_problems, problems.clone())
         });
         for TopicProblem { blocked, fault, .. } in problems.iter().filter(|it| !before.contains(it))
         {
-            meter.log().warn(fault, if *blocked { "blocked" } else { "the copy may differ" });
+            telemetry.log.warn(fault, if *blocked { "blocked" } else { "the copy may differ" });
         }
     }
 }

@@ -21,10 +21,10 @@ use tokio::sync::watch;
 
 use super::kill::KillSwitch;
 use super::memory;
-use super::meter::Meter;
 use super::positions::StoredPosition;
 use super::sink::{Outgoing, Sink};
 use super::stage_timer::{Busy, StageTimer};
+use super::telemetry::ShardTelemetry;
 
 /// The pipeline fails if a full producer queue makes no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -45,8 +45,8 @@ pub(crate) trait RouteWriter: Send + 'static {
         writer: &mut Writer,
     ) -> Result<BatchOutcome, Fault>;
 
-    /// Returns the meter of the shard.
-    fn meter(&self) -> &Meter;
+    /// Returns the handles through which the shard is reported on.
+    fn telemetry(&self) -> &ShardTelemetry;
 
     /// Returns how far delivery lags behind the source.
     fn backlog(&self) -> Backlog;
@@ -299,7 +299,7 @@ impl<C: RouteWriter> DeliveryLoop<C> {
             timing: Timing::default(),
             size_limit,
             memory: memory::share(),
-            timer: route_writer.meter().timer.clone(),
+            timer: route_writer.telemetry().timer.clone(),
         };
         Self { route_writer, writer, throttle }
     }
@@ -359,7 +359,7 @@ impl<C: RouteWriter> DeliveryLoop<C> {
         // the rate.
         let is_limit_slower = self.writer.commit_duration() <= wait + Duration::from_secs(1);
         let _limited = is_limit_slower.then(|| self.writer.timer.busy(Bottleneck::RateLimit));
-        self.route_writer.meter().mark_progress();
+        self.route_writer.telemetry().status.mark_progress();
         if !self.must_defer_commit()? {
             self.commit()?;
         }

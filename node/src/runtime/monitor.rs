@@ -14,8 +14,8 @@ use tidewire_shared::{Fault, FaultKind, TopicId};
 use super::exit::{PartResult, PipelineExit, RestartReason};
 use super::jobs::{JobReporter, PeriodicJob};
 use super::kill::KillSwitch;
-use super::meter::Meter;
 use super::periodic::BlockingPart;
+use super::telemetry::ShardTelemetry;
 use crate::timing::TIMING;
 
 /// How often topic IDs are checked. This bounds how much can be written to a recreated topic.
@@ -79,7 +79,7 @@ pub(crate) struct TargetMonitor {
     pub(crate) log_ends: Option<(SharedLogEnds, JobReporter)>,
     /// When the end offsets were last polled.
     pub(crate) polled_at: Instant,
-    pub(crate) meter: Meter,
+    pub(crate) telemetry: ShardTelemetry,
     pub(crate) kill: KillSwitch,
 }
 
@@ -102,13 +102,13 @@ impl BlockingPart for TargetMonitor {
             Err(fault) if fault.kind == FaultKind::TargetState && !is_copy => restart,
             // The producer has a longer timeout. Until it expires, report what the task is waiting
             // for.
-            Err(fault) => PipelineExit::if_permanent(fault)
-                .map(Some)
-                .inspect_err(|fault| self.meter.set_obstacle(Side::Target, Some(fault.clone()))),
+            Err(fault) => PipelineExit::if_permanent(fault).map(Some).inspect_err(|fault| {
+                self.telemetry.set_obstacle(Side::Target, Some(fault.clone()))
+            }),
             // Restart to pin the topic's new state.
             Ok(true) if !is_copy => restart,
             Ok(_) => {
-                self.meter.set_obstacle(Side::Target, None);
+                self.telemetry.set_obstacle(Side::Target, None);
                 if let Some((log_ends, reporter)) = &self.log_ends
                     && self.polled_at.elapsed() >= TIMING.end_offsets_poll
                 {

@@ -15,8 +15,8 @@ use tidewire_shared::{
 };
 
 use super::catalog::{CatalogLog, store_inline, unstored_restrictions_problem};
-use super::meter::Meter;
 use super::monitor::SharedLogEnds;
+use super::telemetry::ShardTelemetry;
 use crate::clock::now_ms;
 
 /// How long a position record waits for space in the producer's queue.
@@ -66,14 +66,14 @@ impl StoredPosition for KafkaPosition {
 pub(crate) fn report<P: StoredPosition>(
     entry: &PositionEntry<P>,
     (task, node): (&TaskName, &NodeName),
-    meter: &Meter,
+    telemetry: &ShardTelemetry,
 ) -> PositionHint {
     let hint =
         PositionHint { topic_id: TopicId::UNKNOWN, partition: 0, offset: 0, serial: entry.serial };
-    let record = standalone_record(entry, (task, node), meter.as_of());
+    let record = standalone_record(entry, (task, node), telemetry.status.as_of());
     let problem = unstored_restrictions_problem(record.unstored_restrictions);
-    meter.set_problems("unstored_restrictions", problem);
-    meter.update(|report| {
+    telemetry.set_problems("unstored_restrictions", problem);
+    telemetry.status.update(|report| {
         report.record = record.bytes;
         report.position = Some(hint);
     });
@@ -120,7 +120,7 @@ impl Provenance {
 
 impl PositionWriter {
     /// Adds a position record and the changes to its catalog to the open transaction. See
-    /// [`Meter::as_of`] for `as_of`.
+    /// [`ShardTelemetry::as_of`] for `as_of`.
     pub(crate) fn send<P: StoredPosition>(
         &mut self,
         producer: &mut dyn Transactional,

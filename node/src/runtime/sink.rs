@@ -110,7 +110,7 @@ impl Sink {
     ) -> Result<(), Fault> {
         match self {
             Self::Fenced(sink) => {
-                sink.positions.send(&mut *sink.producer, entry, sink.meter.as_of())
+                sink.positions.send(&mut *sink.producer, entry, sink.telemetry.status.as_of())
             }
             Self::Leased(_) => Ok(()),
         }
@@ -133,7 +133,7 @@ impl Sink {
     pub(crate) fn persisted_serial(&self, durable: u64) -> u64 {
         match self {
             Self::Fenced(_) => durable,
-            Self::Leased(sink) => sink.meter.persisted_serial().min(durable),
+            Self::Leased(sink) => sink.telemetry.status.persisted_serial().min(durable),
         }
     }
 

@@ -3,9 +3,9 @@
 use tidewire_delivery::startup::{Fact, PinPolicy, Start};
 use tidewire_shared::Fault;
 
-use super::meter::Meter;
 use super::positions::StoredPosition;
 use super::target::TargetSide;
+use super::telemetry::ShardTelemetry;
 use crate::lease::Lease;
 
 /// The startup steps that are specific to one task kind.
@@ -33,7 +33,10 @@ pub(crate) trait RouteStartup: Sized {
         stored: Option<Self::Position>,
     ) -> Result<Fact<Self::Position>, Fault>;
     async fn prepare_source(&mut self) -> Result<Fact<Self::Position>, Fault>;
-    async fn find_start(&mut self, meter: &Meter) -> Result<Fact<Self::Position>, Fault>;
+    async fn find_start(
+        &mut self,
+        telemetry: &ShardTelemetry,
+    ) -> Result<Fact<Self::Position>, Fault>;
     async fn take_source(&mut self) -> Result<Fact<Self::Position>, Fault>;
     async fn verify_source(
         &mut self,
@@ -47,7 +50,7 @@ pub(crate) trait RouteStartup: Sized {
     async fn into_parts(
         self,
         start: Start<Self::Position>,
-        meter: &Meter,
+        telemetry: &ShardTelemetry,
         lease: Lease,
     ) -> Result<Self::Parts, Fault>;
 }

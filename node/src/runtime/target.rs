@@ -28,7 +28,6 @@ use super::catalog::CatalogLog;
 use super::data_path::PathChoice;
 use super::delivery::SharedSizeLimit;
 use super::kill::KillSwitch;
-use super::meter::Meter;
 use super::monitor::{SharedLogEnds, TARGET_OFFSETS, TargetMonitor};
 use super::positions::{
     PositionWriter, Provenance, StoredPosition, entry, report as report_position,
@@ -36,6 +35,7 @@ use super::positions::{
 };
 use super::sink::{FencedSink, LeasedSink, Sink};
 use super::spare_producer::{Origin, Spare, SpareProducer};
+use super::telemetry::ShardTelemetry;
 use super::writers::written_topic;
 use crate::lease::Lease;
 
@@ -287,12 +287,12 @@ impl TargetSide {
     pub(crate) async fn persist_claim<P: StoredPosition>(
         &self,
         claim: &PositionEntry<P>,
-        meter: &Meter,
+        telemetry: &ShardTelemetry,
     ) -> EndVerdict {
-        meter.set_resumed_as_of(self.as_of);
-        report_position(claim, (&self.task, &self.node), meter);
+        telemetry.status.set_resumed_as_of(self.as_of);
+        report_position(claim, (&self.task, &self.node), telemetry);
         let mut since = Instant::now();
-        while meter.persisted_serial() < claim.serial {
+        while telemetry.status.persisted_serial() < claim.serial {
             tokio::time::sleep(CLAIM_POLL_INTERVAL).await;
             if since.elapsed() > CLAIM_LOG_INTERVAL {
                 tracing::info!(
@@ -377,12 +377,12 @@ impl TargetSide {
     }
 
     /// Reports the location of the committed claim with this serial, if there are transactions.
-    pub(crate) fn report_claim(&self, serial: u64, meter: &Meter) {
+    pub(crate) fn report_claim(&self, serial: u64, telemetry: &ShardTelemetry) {
         let offset = self.producer.as_ref().and_then(|producer| producer.marked_offset());
         if let Some((offset, read)) = offset.zip(self.read.as_ref()) {
             let hint =
                 PositionHint { topic_id: read.topic_id, partition: read.partition, offset, serial };
-            meter.update(|report| report.position = Some(hint));
+            telemetry.status.update(|report| report.position = Some(hint));
         }
     }
 
@@ -392,20 +392,27 @@ impl TargetSide {
         serial: u64,
         topics: &[SinkTopic],
         delivery: Delivery,
-        (meter, lease, kill): (&Meter, Lease, &KillSwitch),
+        (telemetry, lease, kill): (&ShardTelemetry, Lease, &KillSwitch),
     ) -> Result<Sink, Fault> {
-        meter.set_resumed_as_of(self.as_of);
+        telemetry.status.set_resumed_as_of(self.as_of);
         match delivery {
             Delivery::ExactlyOnce => {
-                self.fenced_sink(serial, topics, meter, lease).map(Sink::Fenced)
+                self.fenced_sink(serial, topics, telemetry, lease).map(Sink::Fenced)
             }
             Delivery::AtLeastOnce => {
                 let producer = self.plain_producer(topics).await?;
                 let task = self.task.clone();
                 let node = self.node.clone();
-                let meter = meter.clone();
+                let telemetry = telemetry.clone();
                 let kill = kill.clone();
-                Ok(Sink::Leased(Box::new(LeasedSink { producer, task, node, meter, lease, kill })))
+                Ok(Sink::Leased(Box::new(LeasedSink {
+                    producer,
+                    task,
+                    node,
+                    telemetry,
+                    lease,
+                    kill,
+                })))
             }
         }
     }
@@ -418,7 +425,7 @@ impl TargetSide {
         claim: &PositionEntry<P>,
         written: &[SinkTopic],
         policy: PinPolicy,
-        meter: &Meter,
+        telemetry: &ShardTelemetry,
         kill: &KillSwitch,
     ) -> TargetMonitor {
         let written: BTreeSet<&str> = written.iter().map(|topic| topic.name.as_str()).collect();
@@ -436,9 +443,9 @@ impl TargetSide {
             log_ends: self
                 .log_ends
                 .clone()
-                .map(|ends| (ends, meter.jobs.register(&TARGET_OFFSETS))),
+                .map(|ends| (ends, telemetry.jobs.register(&TARGET_OFFSETS))),
             polled_at: Instant::now(),
-            meter: meter.clone(),
+            telemetry: telemetry.clone(),
             kill: kill.clone(),
         }
     }
@@ -447,10 +454,10 @@ impl TargetSide {
         &mut self,
         serial: u64,
         topics: &[SinkTopic],
-        meter: &Meter,
+        telemetry: &ShardTelemetry,
         lease: Lease,
     ) -> Result<Box<FencedSink>, Fault> {
-        self.report_claim(serial, meter);
+        self.report_claim(serial, telemetry);
         let mut producer = self.producer.take().ok_or_else(step_out_of_order)?;
         let positions = self.writer(&mut *producer)?;
         let topics =
@@ -459,7 +466,7 @@ impl TargetSide {
             producer,
             topics,
             positions,
-            meter: meter.clone(),
+            telemetry: telemetry.clone(),
             lease,
             origin: self.producer_origin(),
             spare: self.spare.clone(),

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::Command;
 use super::supervisor::{NodeContext, Supervisor};
 use crate::runtime::assignment::Assignment;
-use crate::runtime::meter::Meter;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// Capacity of the queue of leader commands, of which each shard gets a few.
 pub(crate) const COMMAND_CAPACITY: usize = 256;
@@ -30,7 +30,7 @@ struct RunningShard {
     /// Cancelled once the shard has stopped and has no writes in flight.
     ended: CancellationToken,
     revoked: bool,
-    meter: Meter,
+    telemetry: ShardTelemetry,
 }
 
 impl RunningShard {
@@ -93,7 +93,7 @@ impl Manager {
         let stop = CancellationToken::new();
         let ended = CancellationToken::new();
         let supervisor = Supervisor::new(assignment, self.context.clone(), stop.clone());
-        let meter = supervisor.meter().clone();
+        let telemetry = supervisor.telemetry().clone();
         let outbox = self.outbox.clone();
         let id = shard.clone();
         let done = ended.clone().drop_guard();
@@ -102,12 +102,12 @@ impl Manager {
                 previous.ended.cancelled().await;
                 // Send the previous epoch's final report only if the queue has room. Only the
                 // task's totals depend on it, so it must not delay the start.
-                drop(outbox.try_send(released(&id, previous.epoch, Some(&previous.meter))));
+                drop(outbox.try_send(released(&id, previous.epoch, Some(&previous.telemetry))));
             }
             supervisor.run().await;
             drop(done);
         });
-        self.running.insert(shard, RunningShard { epoch, stop, ended, revoked: false, meter });
+        self.running.insert(shard, RunningShard { epoch, stop, ended, revoked: false, telemetry });
     }
 
     /// Stops the shard and sends `Released` once it has no writes in flight.
@@ -122,28 +122,32 @@ impl Manager {
         };
         let outbox = self.outbox.clone();
         let board = self.context.board.clone();
-        let meter = self
+        let telemetry = self
             .running
             .get(&shard)
             .filter(|running| running.epoch == epoch)
-            .map(|running| running.meter.clone());
+            .map(|running| running.telemetry.clone());
         actix_rt::spawn(async move {
             if let Some(ended) = stopping {
                 ended.cancelled().await;
                 board.remove(&shard, epoch);
             }
             tracing::info!(%shard, %epoch, "released");
-            drop(outbox.send(released(&shard, epoch, meter.as_ref())).await);
+            drop(outbox.send(released(&shard, epoch, telemetry.as_ref())).await);
         });
     }
 }
 
 /// Reports that a shard has stopped, with its final report if it ran here under this epoch.
-fn released(shard: &ShardId, epoch: Epoch, meter: Option<&Meter>) -> pb::from_node::Message {
+fn released(
+    shard: &ShardId,
+    epoch: Epoch,
+    telemetry: Option<&ShardTelemetry>,
+) -> pb::from_node::Message {
     pb::from_node::Message::Released(pb::Released {
         task_id: shard.task.to_string(),
         shard: shard.index,
         epoch: epoch.0,
-        report: meter.map(|meter| meter.report().into()),
+        report: telemetry.map(|telemetry| telemetry.status.report().into()),
     })
 }

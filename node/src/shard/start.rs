@@ -26,11 +26,11 @@ use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
 use crate::runtime::data_path::PathChoice;
 use crate::runtime::delivery::SharedSizeLimit;
-use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::positions::StoredPosition;
 use crate::runtime::spare_producer::SpareProducer;
 use crate::runtime::startup::RouteStartup;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// Delay between ownership requests while the coordinators are unreachable.
 const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(300);
@@ -84,7 +84,7 @@ impl From<Fault> for StartError {
 pub(super) async fn start(
     assignment: &Assignment,
     context: &NodeContext,
-    meter: &Meter,
+    telemetry: &ShardTelemetry,
     state: &ShardState,
     path: &PathChoice,
     is_retry: bool,
@@ -106,15 +106,15 @@ pub(super) async fn start(
                 other_tasks.clone(),
             )?;
             let driver = StartupDriver { assignment, context, lease, route };
-            Box::pin(driver.run(meter, path, state, is_retry)).await.map(Parts::Postgres)
+            Box::pin(driver.run(telemetry, path, state, is_retry)).await.map(Parts::Postgres)
         }
         TaskSpec::KafkaToKafka(task) => {
             let route = KafkaStartup::new(task, assignment, &cluster, node, copy.clone())?
                 .in_rack(context.rack.as_deref())
-                .reporting_quota_to(meter)
+                .reporting_quota_to(telemetry)
                 .sharing(listing.clone());
             let driver = StartupDriver { assignment, context, lease, route };
-            Box::pin(driver.run(meter, path, state, is_retry)).await.map(Parts::Kafka)
+            Box::pin(driver.run(telemetry, path, state, is_retry)).await.map(Parts::Kafka)
         }
     }
 }
@@ -166,7 +166,7 @@ struct StartupDriver<'a, E> {
 impl<E: RouteStartup> StartupDriver<'_, E> {
     async fn run(
         mut self,
-        meter: &Meter,
+        telemetry: &ShardTelemetry,
         path: &PathChoice,
         state: &ShardState,
         is_retry: bool,
@@ -174,28 +174,28 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
         self.route.target().path = path.clone();
         self.route.target().spare = state.spare.clone();
         self.route.target().size_limit = state.size_limit.clone();
-        self.route.target().settings.throttling = meter.timer.target_quota.clone();
+        self.route.target().settings.throttling = telemetry.timer.target_quota.clone();
         self.route.connect_ahead();
 
-        let (mut sequence, mut step) = self.begin(meter, is_retry)?;
+        let (mut sequence, mut step) = self.begin(telemetry, is_retry)?;
         loop {
             tracing::debug!(step = step_name(&step));
             let fact = match step {
                 Step::Stream(start) => {
-                    let parts = self.route.into_parts(start, meter, self.lease).await?;
-                    meter.update(|report| report.data_path = path.kind());
-                    meter.set_synchronizing();
+                    let parts = self.route.into_parts(start, telemetry, self.lease).await?;
+                    telemetry.status.update(|report| report.data_path = path.kind());
+                    telemetry.status.set_synchronizing();
                     return Ok(parts);
                 }
                 Step::Stop(stop) => return Err(self.stop(stop).await),
                 step => self
-                    .execute(step, meter)
+                    .execute(step, telemetry)
                     .await
                     .unwrap_or_else(|fault| sequence.on_failure(fault)),
             };
 
             for line in self.route.take_log_lines() {
-                meter.log().info(line);
+                telemetry.log.info(line);
             }
             step = sequence.step(fact);
         }
@@ -203,7 +203,11 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
 
     /// Creates the state machine. A position from an earlier attempt on this node takes precedence
     /// over the older one in the assignment.
-    fn begin(&mut self, meter: &Meter, is_retry: bool) -> Result<InitialState<E::Position>, Fault> {
+    fn begin(
+        &mut self,
+        telemetry: &ShardTelemetry,
+        is_retry: bool,
+    ) -> Result<InitialState<E::Position>, Fault> {
         let assignment = self.assignment;
         let shard = assignment.shard.clone();
         let epoch = assignment.epoch;
@@ -211,14 +215,15 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
         let brokers = self.route.target().settings.brokers().to_owned();
         match assignment.spec.delivery() {
             Delivery::ExactlyOnce => {
-                let hint = meter.report().position.or(assignment.hint);
+                let hint = telemetry.status.report().position.or(assignment.hint);
                 let remembered = hint.map_or(PriorProgress::Nothing, PriorProgress::Position);
                 let begin = if is_retry { FencedStartup::retry } else { FencedStartup::begin };
                 let (sequence, step) = begin(shard, epoch, remembered, policy, brokers);
                 Ok((StartupSequence::Fenced(sequence), step))
             }
             Delivery::AtLeastOnce => {
-                let written = Some(meter.report().record).filter(|record| !record.is_empty());
+                let written =
+                    Some(telemetry.status.report().record).filter(|record| !record.is_empty());
                 let stored = written.as_ref().unwrap_or(&assignment.record);
                 let stored = self.route.target().load_stored_position(stored)?;
                 if let Some(stored) = &stored {
@@ -234,7 +239,7 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
     async fn execute(
         &mut self,
         step: Step<E::Position>,
-        meter: &Meter,
+        telemetry: &ShardTelemetry,
     ) -> Result<Fact<E::Position>, Fault> {
         match step {
             Step::InitProducer => {
@@ -256,7 +261,7 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
                 self.route.target().is_confirmed = false;
                 let ownership = self.confirm().await;
                 if ownership == Ownership::Unreachable && self.route.target().reuse_producer() {
-                    meter.log().info("the coordinators are unavailable; reusing the producer");
+                    telemetry.log.info("the coordinators are unavailable; reusing the producer");
                     return Ok(Fact::ProducerReused);
                 }
                 Ok(Fact::Ownership(ownership))
@@ -266,13 +271,13 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
                 self.route.verify_topics(stored).await
             }
             Step::PrepareSource => self.route.prepare_source().await,
-            Step::FindStart => self.route.find_start(meter).await,
+            Step::FindStart => self.route.find_start(telemetry).await,
             Step::CommitClaim(entry) => {
                 fault_point::reach("before_claim");
                 let target = self.route.target();
                 let ended = match self.assignment.spec.delivery() {
                     Delivery::ExactlyOnce => target.commit_claim(entry).await,
-                    Delivery::AtLeastOnce => Ok(target.persist_claim(&entry, meter).await),
+                    Delivery::AtLeastOnce => Ok(target.persist_claim(&entry, telemetry).await),
                 };
                 fault_point::reach("after_claim");
                 ended.map(Fact::ClaimEnded)

@@ -23,8 +23,8 @@ use crate::runtime::assignment::Assignment;
 use crate::runtime::data_path::PathChoice;
 use crate::runtime::exit::{PipelineExit, RestartReason};
 use crate::runtime::lineage::LineageChecker;
-use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Pipeline;
+use crate::runtime::telemetry::ShardTelemetry;
 use crate::task_log::{RepeatLimiter, TaskLog};
 
 /// The resources that all shards of a node share.
@@ -55,7 +55,7 @@ pub(crate) struct Supervisor {
     assignment: Assignment,
     context: NodeContext,
     stop: CancellationToken,
-    meter: Meter,
+    telemetry: ShardTelemetry,
     state: ShardState,
 }
 
@@ -82,13 +82,13 @@ impl Supervisor {
     ) -> Self {
         let log = context.log.for_shard(&assignment.shard, assignment.epoch);
         let report = ShardReport::initial(assignment.shard.clone(), assignment.epoch);
-        let meter = Meter::new(assignment.spec.name().clone(), report, log);
+        let telemetry = ShardTelemetry::new(assignment.spec.name().clone(), report, log);
         let state = ShardState::new(&assignment, &context);
-        Self { assignment, context, stop, meter, state }
+        Self { assignment, context, stop, telemetry, state }
     }
 
-    pub(crate) fn meter(&self) -> &Meter {
-        &self.meter
+    pub(crate) fn telemetry(&self) -> &ShardTelemetry {
+        &self.telemetry
     }
 
     /// Runs the shard in a span that gives each of its log lines the task, shard and epoch. The
@@ -99,7 +99,7 @@ impl Supervisor {
         let run = async {
             tokio::select! {
                 () = self.serve() => {}
-                () = end_offsets::monitor(spec, &self.meter, &self.state.copy) => {}
+                () = end_offsets::monitor(spec, &self.telemetry, &self.state.copy) => {}
             }
         };
         run.instrument(span).await;
@@ -107,8 +107,8 @@ impl Supervisor {
 
     async fn serve(&self) {
         let shard = &self.assignment.shard;
-        self.context.board.put(shard.clone(), self.meter.clone());
-        self.meter.log().info(format!("assigned to {}", self.context.node));
+        self.context.board.put(shard.clone(), self.telemetry.status.clone());
+        self.telemetry.log.info(format!("assigned to {}", self.context.node));
 
         let mut backoff = Backoff::new(self.assignment.spec.retry());
         let mut is_retry = false;
@@ -119,26 +119,26 @@ impl Supervisor {
             if matches!(outcome, AttemptOutcome::Failed { .. })
                 && let Some(reason) = path.fall_back(&self.assignment.spec)
             {
-                self.meter.log().info(format!("using librdkafka: {reason}"));
+                self.telemetry.log.info(format!("using librdkafka: {reason}"));
                 continue;
             }
 
             match outcome {
-                AttemptOutcome::Stopped => return self.meter.log().info("stopped"),
+                AttemptOutcome::Stopped => return self.telemetry.log.info("stopped"),
                 AttemptOutcome::Restart(reason) => {
                     tracing::info!("restarting the pipeline, because {reason}");
-                    self.meter.log().info(format!("restarting, because {reason}"));
+                    self.telemetry.log.info(format!("restarting, because {reason}"));
                     backoff.reset();
                 }
                 AttemptOutcome::Superseded => {
                     tracing::info!(%shard, epoch = %self.assignment.epoch, "superseded");
-                    self.meter.log().info("superseded by an owner with a later epoch");
+                    self.telemetry.log.info("superseded by an owner with a later epoch");
                     self.context.board.remove(shard, self.assignment.epoch);
                     return;
                 }
                 AttemptOutcome::Failed { fault, .. }
                     if fault.retry_class() == RetryClass::Permanent
-                        && self.state.copy.confine(&fault, &self.meter) =>
+                        && self.state.copy.confine(&fault, &self.telemetry) =>
                 {
                     backoff.reset()
                 }
@@ -173,8 +173,8 @@ impl Supervisor {
         let clock = i64::try_from(mono_ms()).unwrap_or(i64::MAX);
         let Some((wait, window)) = backoff.next_delay(&fault, clock) else {
             tracing::error!(%task, %shard, kind = ?fault.kind, %fault, remedy = %fault.remedy, "the shard has failed");
-            self.meter.log().error(&fault, "failed");
-            self.meter.set_failed(fault);
+            self.telemetry.log.error(&fault, "failed");
+            self.telemetry.status.set_failed(fault);
             return false;
         };
 
@@ -183,11 +183,11 @@ impl Supervisor {
             let in_a_row =
                 if times > 1 { format!(", {times} times in a row") } else { String::new() };
             let action = format!("trying again in {} ms{in_a_row}", wait.as_millis());
-            self.meter.log().warn(&fault, &action);
+            self.telemetry.log.warn(&fault, &action);
         }
 
-        self.meter.set_retrying(fault);
-        self.meter.update(|report| {
+        self.telemetry.status.set_retrying(fault);
+        self.telemetry.status.update(|report| {
             report.retry = Some(window.shifted(now_ms() - clock));
             report.restarts += 1;
         });
@@ -200,8 +200,14 @@ impl Supervisor {
 
     /// Runs the startup sequence and then the pipeline, once.
     async fn attempt(&self, path: &PathChoice, is_retry: bool) -> AttemptOutcome {
-        let start =
-            start::start(&self.assignment, &self.context, &self.meter, &self.state, path, is_retry);
+        let start = start::start(
+            &self.assignment,
+            &self.context,
+            &self.telemetry,
+            &self.state,
+            path,
+            is_retry,
+        );
         let started = tokio::select! {
             // A shard that was revoked before it started must not fence its next owner.
             biased;
@@ -216,12 +222,12 @@ impl Supervisor {
             }
         };
 
-        let before = self.meter.report().counters.records;
+        let before = self.telemetry.status.report().counters.records;
         let source = self.context.arbiters.next();
         let codec = self.context.arbiters.next();
         let started_at = tokio::time::Instant::now();
         let exit = self.run_pipeline(start::build(parts, &source, &codec)).await;
-        let made_progress = self.meter.report().counters.records > before
+        let made_progress = self.telemetry.status.report().counters.records > before
             || started_at.elapsed() > STABLE_THRESHOLD;
 
         match exit {
@@ -253,9 +259,9 @@ impl Supervisor {
             return pipeline.join().await;
         };
         // Report the error now, because shutdown can wait about 30 s for unresponsive brokers.
-        let fault = self.meter.with_blocking_cause(fault);
+        let fault = self.telemetry.status.with_blocking_cause(fault);
         if !self.stop.is_cancelled() {
-            self.meter.set_retrying(self.explain(fault.clone()));
+            self.telemetry.status.set_retrying(self.explain(fault.clone()));
         }
         pipeline.join().await;
         PipelineExit::Failed(fault)
@@ -282,7 +288,7 @@ impl Drop for Supervisor {
         if std::thread::panicking() {
             let object = format!("shard {}", self.assignment.shard);
             let fault = Fault::new(FaultKind::Internal, object, "its supervisor panicked");
-            self.meter.set_failed(
+            self.telemetry.status.set_failed(
                 fault.remedy("check the node's log for the panic and report it as a bug"),
             );
         }

@@ -60,7 +60,7 @@ impl<'a> Executor<'a> {
     /// once it has finished.
     fn poll_comparison(&self) -> Option<Result<Outcomes<KeyFile>, Fault>> {
         let Backfills { context, status, .. } = self.backfills;
-        let report = context.meter.report();
+        let report = context.telemetry.status.report();
 
         let mut state = context.state.lock();
         let Some(comparison) = &mut state.comparison else { return Some(Ok(Vec::new())) };
@@ -99,7 +99,7 @@ impl Pipeline for Executor<'_> {
     }
 
     fn dead_letters(&self) -> u64 {
-        self.backfills.context.meter.report().counters.dead_letters
+        self.backfills.context.telemetry.status.report().counters.dead_letters
     }
 
     fn transaction_bytes(&self) -> u64 {
@@ -112,7 +112,7 @@ impl Pipeline for Executor<'_> {
 
     fn report(&self, update: StatusUpdate) {
         let status = &self.backfills.status;
-        let log = self.backfills.context.meter.log();
+        let log = &self.backfills.context.telemetry.log;
         match update {
             StatusUpdate::Waiting(table, fault) => status.set_fault(table, fault),
             StatusUpdate::Reading(table) => status.set_reading(table),

@@ -72,7 +72,8 @@ impl ScheduledComparisons {
 
     /// Whether a comparison may start now, if one is due.
     fn may_start(&self) -> bool {
-        self.link.view().observations > 0 && !is_busy(&self.backfills.context.meter.report())
+        self.link.view().observations > 0
+            && !is_busy(&self.backfills.context.telemetry.status.report())
     }
 
     /// Starts a comparison if one is due and may start. Returns whether one has begun; if not, no
@@ -131,7 +132,7 @@ impl ScheduledComparisons {
     }
 
     fn poll(&self) -> Option<Findings> {
-        let report = self.backfills.context.meter.report();
+        let report = self.backfills.context.telemetry.status.report();
         let is_busy = is_busy(&report);
         let observations = self.link.view().observations;
 

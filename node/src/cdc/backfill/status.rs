@@ -8,13 +8,13 @@ use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::{Fault, PgPosition, Repair, RepairFailure, TableOid, TablePositions};
 
 use crate::clock::mono_ms;
-use crate::runtime::meter::Meter;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// A shared handle to the status of a pipeline's tables.
 #[derive(Clone)]
 pub(crate) struct TableStatus {
     state: Arc<Mutex<State>>,
-    meter: Meter,
+    telemetry: ShardTelemetry,
 }
 
 struct State {
@@ -27,10 +27,10 @@ struct State {
 
 impl TableStatus {
     /// Reports `board`. `claim` is the position that the pipeline starts from.
-    pub(crate) fn new(board: StatusBoard, claim: &PgPosition, meter: Meter) -> Self {
+    pub(crate) fn new(board: StatusBoard, claim: &PgPosition, telemetry: ShardTelemetry) -> Self {
         let logged = claim.tables.clone().unwrap_or_default();
         let state = State { board, logged, rejected: claim.rejected_tables.clone() };
-        let status = Self { state: Arc::new(Mutex::new(state)), meter };
+        let status = Self { state: Arc::new(Mutex::new(state)), telemetry };
         status.update(|_| true);
         status
     }
@@ -45,7 +45,7 @@ impl TableStatus {
         if change(board) {
             let tables = board.reports(mono_ms());
             let request = board.durable.last_request;
-            self.meter.update(|report| {
+            self.telemetry.status.update(|report| {
                 report.tables = tables;
                 report.snapshot_request = request;
             });
@@ -97,7 +97,7 @@ impl TableStatus {
                 } else {
                     "a table's repair is delayed"
                 };
-                self.meter.log().warn(&fault, context);
+                self.telemetry.log.warn(&fault, context);
                 board.faults.insert(table, fault);
                 true
             }
@@ -172,7 +172,7 @@ impl TableStatus {
         self.update(|board| {
             let started = std::mem::replace(&mut board.durable, Arc::clone(now));
             for TaskTable { oid, name, .. } in &board.tables {
-                let log = self.meter.log();
+                let log = &self.telemetry.log;
                 let was_joining = [&before, &started].iter().any(|it| it.joining.contains_key(oid));
                 if was_joining && !now.joining.contains_key(oid) {
                     let lsn = position.lsn;

@@ -61,7 +61,7 @@ impl CatalogMonitor {
         let names = monitor.objects.publications.published();
         Self {
             monitor: Arc::clone(monitor),
-            reporter: Arc::new(monitor.context.meter.jobs.register(&JOB)),
+            reporter: Arc::new(monitor.context.telemetry.jobs.register(&JOB)),
             link,
             names,
             descriptions,
@@ -151,7 +151,7 @@ impl CatalogMonitor {
                 continue;
             }
             self.truncations_fence = observation.fence;
-            context.meter.log().notice(format!(
+            context.telemetry.log.notice(format!(
                 "topic {topic} has lost records: a partition's log was truncated, as after an \
                  unclean leader election"
             ));

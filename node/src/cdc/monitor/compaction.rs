@@ -72,7 +72,7 @@ impl PolicyMonitor {
                 inherited_policy_problem(task, topic, &policy.value, &self.compactable)
             })
             .collect();
-        context.meter.set_problems("inherited_compaction", problem::topic_problems(&problems));
+        context.telemetry.set_problems("inherited_compaction", problem::topic_problems(&problems));
     }
 
     /// Tells the decode stage of each table whose topic has become compacted, or no longer is.

@@ -79,7 +79,7 @@ impl HostMonitor {
             retained: retained_receiver,
             interval,
             due: Instant::now(),
-            reporter: monitor.context.meter.jobs.register(&JOB),
+            reporter: monitor.context.telemetry.jobs.register(&JOB),
         };
         let hosts = Hosts::new(&monitor.source, &monitor.slot);
         let monitor = Arc::clone(monitor);
@@ -88,11 +88,11 @@ impl HostMonitor {
 
     fn report_verdict(&mut self, topology: &Topology, copies: &CopyTracker) {
         let SourceMonitor { task, slot, context, .. } = &*self.monitor;
-        let meter = &context.meter;
+        let telemetry = &context.telemetry;
         let mut verdict =
             FailoverCheck { source: &task.source, slot, topology, copies: Some(copies) }.verdict();
         verdict.problems =
-            verdict.problems.into_iter().map(|it| it.of_task(meter.task())).collect();
+            verdict.problems.into_iter().map(|it| it.of_task(telemetry.status.task())).collect();
 
         for problem in verdict.problems.iter().filter(|it| !self.logged.contains(it)) {
             let Fault { object, message, .. } = problem;
@@ -101,16 +101,16 @@ impl HostMonitor {
                 verdict.survives
             );
             match verdict.survives {
-                Survival::No => meter.log().notice(line),
-                Survival::Yes | Survival::Unknown => meter.log().info(line),
+                Survival::No => telemetry.log.notice(line),
+                Survival::Yes | Survival::Unknown => telemetry.log.info(line),
             }
         }
         self.logged.clone_from(&verdict.problems);
-        meter.update(|report| report.source_failover = Some(verdict));
+        telemetry.status.update(|report| report.source_failover = Some(verdict));
     }
 
     fn withdraw_verdict(&self) {
-        self.monitor.context.meter.update(|report| report.source_failover = None);
+        self.monitor.context.telemetry.status.update(|report| report.source_failover = None);
     }
 }
 
@@ -142,7 +142,7 @@ impl PeriodicPart for HostMonitor {
         let mut result = Ok(None);
         for dropped in wal::drop_stale_copies(&mut self.hosts, &mut topology, &copies, spec).await {
             match dropped {
-                Ok(line) => context.meter.log().info(line),
+                Ok(line) => context.telemetry.log.info(line),
                 Err(fault) => result = Err(fault),
             }
         }

@@ -49,16 +49,16 @@ impl SourceMonitor {
         let standbys = server::synchronous_standby_names(sql).await?;
         let shifted = self.objects.shifted_partitions(sql).await?;
 
-        let meter = &self.context.meter;
-        meter.set_problems("child_tables", child_table_problem(&self.task.objects, children));
-        meter.set_problems("synchronous_standby", synchronous_standby_problem(&standbys));
-        meter.set_problems("column_positions", shifted_partition_problems(&shifted));
+        let telemetry = &self.context.telemetry;
+        telemetry.set_problems("child_tables", child_table_problem(&self.task.objects, children));
+        telemetry.set_problems("synchronous_standby", synchronous_standby_problem(&standbys));
+        telemetry.set_problems("column_positions", shifted_partition_problems(&shifted));
 
         let durable = self.tables.durable();
         let uncompared = self.objects.publications.observed().flat_map(|publication| {
             uncompared_table_problems(publication, sql.version_num(), &durable.catalog)
         });
-        meter.set_problems("uncompared_tables", uncompared);
+        telemetry.set_problems("uncompared_tables", uncompared);
         Ok(())
     }
 
@@ -78,12 +78,12 @@ impl SourceMonitor {
             (table.to_string(), fault.remedy(remedy))
         });
         let mismatches = problem::of_tables(problem::ProblemKind::Warning, mismatches);
-        self.context.meter.set_problems("partition_identity", mismatches);
+        self.context.telemetry.set_problems("partition_identity", mismatches);
 
         let line = |it: &TableProblem| format!("table {} {}; {}", it.table, it.message, it.remedy);
         let lines: BTreeSet<_> = of_kind(ProblemKind::BreaksWrites).map(line).collect();
         for line in lines.difference(&reported.identities) {
-            self.context.meter.log().notice(line.clone());
+            self.context.telemetry.log.notice(line.clone());
         }
         reported.identities = lines;
 
@@ -101,7 +101,7 @@ impl SourceMonitor {
     fn log_dropped_tables(&self, reported: &mut Reported, dropped: Vec<TableName>) {
         for table in dropped {
             if reported.dropped.insert(table.clone()) {
-                self.context.meter.log().notice(format!(
+                self.context.telemetry.log.notice(format!(
                     "table {table} was dropped; the task delivers the changes made while it was \
                      published and continues without it"
                 ));

@@ -93,7 +93,7 @@ pub(super) struct WalMonitor {
 
 impl WalMonitor {
     pub(super) fn new(monitor: &Arc<SourceMonitor>, hosts: HostsLink) -> Self {
-        monitor.context.meter.set_obstacle(Side::Source, None);
+        monitor.context.telemetry.set_obstacle(Side::Source, None);
         Self {
             monitor: Arc::clone(monitor),
             connections: Connections::default(),
@@ -147,7 +147,7 @@ impl PeriodicPart for WalMonitor {
         match self.monitor.report_if_slow(poll).await {
             Ok(obstacle) => {
                 self.polled_at = Instant::now();
-                self.monitor.context.meter.set_obstacle(Side::Source, obstacle);
+                self.monitor.context.telemetry.set_obstacle(Side::Source, obstacle);
                 Ok(None)
             }
             Err(fault) => Box::pin(self.on_failure(fault)).await.map(Some),
@@ -171,7 +171,7 @@ impl SourceMonitor {
 
     fn report_poll_failure(&self, fault: Fault) {
         let message = format!("cannot read the end of the WAL: {}", fault.message);
-        self.context.meter.set_obstacle(Side::Source, Some(Fault { message, ..fault }));
+        self.context.telemetry.set_obstacle(Side::Source, Some(Fault { message, ..fault }));
     }
 
     /// Returns the obstacle that holds back the stream, if one is visible.
@@ -210,8 +210,13 @@ impl SourceMonitor {
         if let Some(slot) = slot {
             self.check_retention(&slot, decodable, tracker)?;
             tracker.holder.poll(primary, &slot, decodable, &self.task.source.wal_budget).await;
-            self.context.meter.update(|report| report.wal_holder = tracker.holder.fault());
-            self.context.meter.set_problems("wal_holder_unknown", tracker.holder.failed_lookup());
+            self.context
+                .telemetry
+                .status
+                .update(|report| report.wal_holder = tracker.holder.fault());
+            self.context
+                .telemetry
+                .set_problems("wal_holder_unknown", tracker.holder.failed_lookup());
 
             let before = tracker.slot.replace(slot.clone());
             if let Some(restart) = before.and_then(|before| restart_on_disk(&before, &slot)) {
@@ -228,7 +233,7 @@ impl SourceMonitor {
         }
         self.check_stall(decodable, tracker);
         self.flush_partial_record(end).await;
-        if self.context.meter.quiet_time() < IDLE_THRESHOLD {
+        if self.context.telemetry.status.quiet_time() < IDLE_THRESHOLD {
             return Ok(None);
         }
         if decodable < end && self.feedback.waits_at() >= Some(decodable) {
@@ -262,7 +267,7 @@ impl SourceMonitor {
         let budget = self.task.source.effective_wal_budget();
         let retained = slot.retained_bytes(end);
         let on_any_host = retained.max(tracker.hosts.retained_by_copies());
-        self.context.meter.update(|report| {
+        self.context.telemetry.status.update(|report| {
             report.wal_retained_bytes = on_any_host;
             report.predicted_failover_ms = TAKEOVER_MS + retained / DECODE_BYTES_PER_MS;
         });
@@ -272,13 +277,13 @@ impl SourceMonitor {
             tracker.wal,
             state,
             on_any_host,
-            self.context.meter.log(),
+            &self.context.telemetry.log,
         );
         tracker.wal = state;
-        self.context.meter.set_problems("wal_unreserved", wal::invalidation_problem(slot));
-        let durable = self.context.meter.report().durable_lsn;
+        self.context.telemetry.set_problems("wal_unreserved", wal::invalidation_problem(slot));
+        let durable = self.context.telemetry.status.report().durable_lsn;
         let durable = durable.max(slot.confirmed_flush.unwrap_or_default());
-        self.context.meter.timer.set_undelivered_wal(end.0.saturating_sub(durable.0));
+        self.context.telemetry.timer.set_undelivered_wal(end.0.saturating_sub(durable.0));
 
         let reason = wal::slot_drop_reason(slot, &budget, retained, durable);
         tracker.must_drop_slot = reason.is_some();
@@ -300,7 +305,7 @@ impl SourceMonitor {
         match slot::walsender(sql, &self.slot).await? {
             Walsender::Decoding if self.feedback.waits_at().is_some() => {
                 self.feedback.mark_server_busy();
-                self.context.meter.mark_progress();
+                self.context.telemetry.status.mark_progress();
                 return Ok(None);
             }
             Walsender::Locked(pid) => {

@@ -123,7 +123,7 @@ impl SourceMonitor {
         let leaving = self.objects.leaving_tables(&listing);
         let mut appeared = self.objects.new_tables(&listing)?;
         self.tables.set_restricted(listing.restricted_tables());
-        self.context.meter.set_problems("unrestricted_partition", listing.exposed_partitions());
+        self.context.telemetry.set_problems("unrestricted_partition", listing.exposed_partitions());
         self.tables.set_left_out(listing.left_out);
         let returned = forgotten.iter().filter(|table| !departed.dropped.contains(table));
         appeared.extend(returned.map(ToString::to_string));
@@ -205,7 +205,7 @@ impl SourceMonitor {
         for UnpublishedTable { fault, .. } in
             waiting.iter().filter(|it| !tracker.waiting.contains(it))
         {
-            self.context.meter.log().notice(format!(
+            self.context.telemetry.log.notice(format!(
                 "{fault}; the table waits until this is fixed, and its changes in the meantime are \
                  not replicated: {}",
                 fault.remedy

@@ -101,8 +101,8 @@ impl DecodeStage {
     async fn delete_rows(&mut self, tables: Vec<TruncatedTable>) -> Result<(), Fault> {
         self.commit().await;
         let state = self.decoder.tracker().view().tables;
-        let busy = self.context.meter.timer.busy(Bottleneck::Truncate);
-        let mut found = self.truncates.read_rows(&tables, state, &self.context.meter).await;
+        let busy = self.context.telemetry.timer.busy(Bottleneck::Truncate);
+        let mut found = self.truncates.read_rows(&tables, state, &self.context.telemetry).await;
         drop(busy);
 
         while let Ok(rows) = &mut found
@@ -166,7 +166,7 @@ impl DecodeStage {
                 Err(Fault { kind, .. }) => {
                     let notice =
                         format!("the server could not order the keys of a snapshot: {kind:?}");
-                    self.context.meter.log().notice(notice);
+                    self.context.telemetry.log.notice(notice);
                     break None;
                 }
             }
@@ -190,13 +190,13 @@ impl Stage for DecodeStage {
         };
         self.decoder.limit_batches(self.context.size_limit.get().reduced());
         loop {
-            let busy = self.context.meter.timer.busy(Bottleneck::Processing);
+            let busy = self.context.telemetry.timer.busy(Bottleneck::Processing);
             let fed = self.decoder.feed(&bytes, &mut self.batch)?;
             drop(busy);
 
             bytes.advance(fed.consumed);
             for warning in self.decoder.take_warnings() {
-                self.context.meter.log().notice(warning);
+                self.context.telemetry.log.notice(warning);
             }
             self.publish_tracker_view();
             match fed.need {

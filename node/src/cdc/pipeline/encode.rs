@@ -39,7 +39,7 @@ impl Stage for EncodeStage {
     type Batch = Box<ChangeBatch>;
 
     async fn run(&mut self, mut changes: Box<ChangeBatch>) -> PartResult {
-        let _busy = self.context.meter.timer.busy(Bottleneck::Processing);
+        let _busy = self.context.telemetry.timer.busy(Bottleneck::Processing);
         let mut encoded = self.output_pool.take();
         loop {
             match self.encoding.encoder.encode(&changes, now_us(), &mut encoded)? {
@@ -55,7 +55,7 @@ impl Stage for EncodeStage {
             }
         }
         for warning in self.encoding.encoder.take_warnings() {
-            self.context.meter.log().notice(warning);
+            self.context.telemetry.log.notice(warning);
         }
         changes.clear();
         self.input_pool.put(changes);
@@ -72,7 +72,7 @@ impl EncodeStage {
         request: &SchemaRequest,
         change: &EncodeError,
     ) -> Result<(), Fault> {
-        let _busy = self.context.meter.timer.busy(Bottleneck::SchemaRegistry);
+        let _busy = self.context.telemetry.timer.busy(Bottleneck::SchemaRegistry);
         let Encoding { encoder, registry, topics } = &mut self.encoding;
         let topic = topics.get(usize::from(request.subject.topic));
         let is_key = request.subject.is_key;
@@ -83,7 +83,7 @@ impl EncodeStage {
             .await
             .map_err(|fault| change.explain(fault))?;
         if is_key && schema.is_new_version {
-            self.context.meter.log().notice(format!(
+            self.context.telemetry.log.notice(format!(
                 "the keys of topic {topic} have a new schema, whose ID is part of the key: rows \
                  can move to other partitions, and compaction keeps their earlier keys"
             ));

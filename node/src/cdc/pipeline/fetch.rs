@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::spool::{Spool, SpoolLimits};
 use crate::cdc::backfill::{TrackerLink, flush_wal};
-use crate::runtime::meter::Meter;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// How long a change may wait for its transaction to become visible.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ pub(crate) struct Fetcher {
     publications: Vec<String>,
     feedback: Feedback,
     heartbeat_request: Option<Arc<Notify>>,
-    meter: Meter,
+    telemetry: ShardTelemetry,
     reader: Option<TableReader>,
     /// The definition of each table, with the version at which it was read.
     definitions: HashMap<TableOid, (String, ObservedTable)>,
@@ -71,7 +71,7 @@ impl Fetcher {
         publications: Vec<String>,
         feedback: Feedback,
         heartbeat_request: Option<Arc<Notify>>,
-        meter: Meter,
+        telemetry: ShardTelemetry,
     ) -> Self {
         let memory = if fault_point::is_enabled(SMALL_INPUTS) { 0 } else { SPOOL_LIMITS.memory };
         Self {
@@ -82,7 +82,7 @@ impl Fetcher {
             publications,
             feedback,
             heartbeat_request,
-            meter,
+            telemetry,
             reader: None,
             definitions: HashMap::new(),
             retry_at: HashMap::new(),
@@ -106,7 +106,7 @@ impl Fetcher {
                 self.invisible_since = None;
                 return Ok(RawBatch { bytes });
             } else if let Some(request) = self.lookahead.request() {
-                let _busy = self.meter.timer.busy(Bottleneck::ValueLookups);
+                let _busy = self.telemetry.timer.busy(Bottleneck::ValueLookups);
                 match self.fetch(&request, link).await {
                     Some(response) => self.settle(&request, &response, stream).await?,
                     None => self.lookahead.give_up(&request),
@@ -128,11 +128,11 @@ impl Fetcher {
             self.received_at = Instant::now();
             // Reading to the end of a large transaction is not a stall.
             if !self.lookahead.wants_batch() {
-                self.meter.mark_progress();
+                self.telemetry.status.mark_progress();
             }
         }
         if let Err(fault) = self.spool.push(bytes).await {
-            self.meter.log().warn(&fault, "could not read further ahead for TOASTed values");
+            self.telemetry.log.warn(&fault, "could not read further ahead for TOASTed values");
         }
     }
 
@@ -150,8 +150,8 @@ impl Fetcher {
                     self.reader = None;
                 }
                 if self.retry_at.insert(table, Instant::now() + RETRY_INTERVAL).is_none() {
-                    self.meter
-                        .log()
+                    self.telemetry
+                        .log
                         .warn(&fault, "could not fetch TOASTed values; complete rows follow");
                 }
                 return None;

@@ -10,8 +10,8 @@ use tidewire_postgres::{Feedback, Source, Sql, server, slot};
 use tidewire_shared::{Fault, Lsn};
 use tokio_util::sync::CancellationToken;
 
-use crate::runtime::meter::Meter;
 use crate::runtime::pipeline::Step;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// How long each of the two steps may delay a stop. During the first step, the pipeline delivers as
 /// usual.
@@ -27,7 +27,7 @@ pub(crate) struct Finish {
     pub(crate) source: Source,
     pub(crate) slot: String,
     pub(crate) feedback: Feedback,
-    pub(crate) meter: Meter,
+    pub(crate) telemetry: ShardTelemetry,
     /// Cancelled when a stop is requested.
     pub(crate) finishing: CancellationToken,
 }
@@ -40,7 +40,7 @@ impl Finish {
         let after = Rc::clone(&before);
         let before = async move {
             before.finishing.cancel();
-            let report = before.meter.report();
+            let report = before.telemetry.status.report();
             let backlog = report.source_lsn.0.saturating_sub(before.feedback.flushed().0);
             if report.fault.is_none() {
                 before.feedback.prepare_to_close();

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cdc::state::OtherTasks;
 use crate::cdc::verify::{TopicRows, TruncateReader};
 use crate::runtime::blocking::blocking;
-use crate::runtime::meter::Meter;
+use crate::runtime::telemetry::ShardTelemetry;
 use crate::timing::TIMING;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,7 +41,7 @@ impl Truncates {
         &mut self,
         tables: &[TruncatedTable],
         state: Arc<TablePositions>,
-        meter: &Meter,
+        telemetry: &ShardTelemetry,
     ) -> Result<TopicRows, String> {
         let limit = TIMING.truncate_read;
         let too_slow = || Err(format!("its topic was not read within {limit:?}"));
@@ -56,7 +56,7 @@ impl Truncates {
                     Ok(rows) => return Ok(rows),
                     Err(fault) => fault,
                 };
-                meter.log().warn(&fault, "could not read the rows that a truncate deletes");
+                telemetry.log.warn(&fault, "could not read the rows that a truncate deletes");
                 if fault.retry_class() == RetryClass::Permanent {
                     return Err(format!("its topic could not be read: {fault}"));
                 }

@@ -66,15 +66,16 @@ impl PipelineBuilder<'_> {
         lease: Lease,
     ) -> Result<PostgresParts, Fault> {
         let Self { task, start, context, .. } = &self;
-        let ShardContext { meter, kill, .. } = context;
+        let ShardContext { telemetry, kill, .. } = context;
         let pool = Pool::new();
         let (source_end, source_end_rx) = watch::channel(WalEnd::default());
         let (stream_lsn, stream_lsn_rx) = watch::channel(start.params.from);
 
         self.check_header_support(&target)?;
         let topics = self.sink_topics();
-        let sink =
-            target.sink(start.claim.serial, &topics, task.delivery, (meter, lease, kill)).await?;
+        let sink = target
+            .sink(start.claim.serial, &topics, task.delivery, (telemetry, lease, kill))
+            .await?;
 
         let (table_positions, tables) = self.table_state(&stream, &target);
         let progress =
@@ -153,11 +154,11 @@ impl PipelineBuilder<'_> {
     }
 
     fn target_monitor(&self, target: &TargetSide) -> Result<TargetMonitor, Fault> {
-        let ShardContext { meter, kill, state, .. } = &self.context;
+        let ShardContext { telemetry, kill, state, .. } = &self.context;
         let claim = &self.start.claim;
         state.log_ends().lock().watch(&claim.topics);
         let client = TopicIdentity::new(&target.settings)?;
-        Ok(target.monitor(client, claim, &self.sink_topics(), policy(self.task), meter, kill))
+        Ok(target.monitor(client, claim, &self.sink_topics(), policy(self.task), telemetry, kill))
     }
 
     /// Determines which tables have joined or need a snapshot, and starts reporting them.
@@ -196,7 +197,7 @@ impl PipelineBuilder<'_> {
         let names = stream.objects.publications.published();
         for (table, message) in positions.take_new_warnings() {
             if let Some(name) = names.get(&table) {
-                self.context.meter.log().notice(format!("table {name}: {message}"));
+                self.context.telemetry.log.notice(format!("table {name}: {message}"));
             }
         }
 
@@ -218,7 +219,7 @@ impl PipelineBuilder<'_> {
             board.listed_topics = self.tables.topics().to_vec();
         }
         board.can_repair = gaps.can_repair;
-        (positions, TableStatus::new(board, claim, self.context.meter.clone()))
+        (positions, TableStatus::new(board, claim, self.context.telemetry.clone()))
     }
 
     fn backfills(
@@ -288,7 +289,7 @@ impl PipelineBuilder<'_> {
             source: stream.standby.as_ref().unwrap_or(&stream.source).clone(),
             slot: stream.slot.clone(),
             feedback: stream.feedback.clone(),
-            meter: self.context.meter.clone(),
+            telemetry: self.context.telemetry.clone(),
         }
     }
 
@@ -305,7 +306,7 @@ impl PipelineBuilder<'_> {
                 stream.objects.publications.names().into_iter().map(str::to_owned).collect(),
                 stream.feedback.clone(),
                 heartbeat_request,
-                self.context.meter.clone(),
+                self.context.telemetry.clone(),
             )
         })
     }
@@ -453,7 +454,7 @@ impl PipelineBuilder<'_> {
             stream_lsn,
             stream.feedback.clone(),
         );
-        heartbeats.is_failing = self.context.meter.jobs.is_failing(HeartbeatWriter::JOB);
+        heartbeats.is_failing = self.context.telemetry.jobs.is_failing(HeartbeatWriter::JOB);
         Some(HeartbeatWriter { heartbeats, finishing })
     }
 }

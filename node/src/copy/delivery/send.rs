@@ -31,7 +31,7 @@ impl CopyWriter {
         writer: &mut Writer,
         outcome: &mut BatchOutcome,
     ) -> Result<(), Fault> {
-        self.checks.codecs.sample_pending(fetched, &self.slots, &self.meter);
+        self.checks.codecs.sample_pending(fetched, &self.slots, &self.telemetry);
         for item in fetched {
             match item {
                 _ if self.stopped_by.is_some() => break,

@@ -19,7 +19,7 @@ use super::offsets::{CommitMode, GroupOffsets, THREADS, outage_of};
 use super::requests::Listing;
 use crate::copy::clients::ClusterClient;
 use crate::copy::maps::{MapStore, Maps};
-use crate::runtime::meter::Meter;
+use crate::runtime::telemetry::ShardTelemetry;
 use crate::task_log;
 use crate::timing::TIMING;
 
@@ -49,7 +49,7 @@ pub(in crate::copy) struct GroupSync {
     sync: SyncGroups,
     source: ClusterClient,
     target: ClusterClient,
-    meter: Meter,
+    telemetry: ShardTelemetry,
     offsets: Option<GroupOffsets>,
     /// The source's groups that only a full listing shows, and the time of that listing.
     other_types: Option<(Instant, Listing)>,
@@ -88,13 +88,13 @@ impl GroupSync {
         sync: SyncGroups,
         source: ClusterClient,
         target: ClusterClient,
-        meter: Meter,
+        telemetry: ShardTelemetry,
     ) -> Self {
         Self {
             sync,
             source,
             target,
-            meter,
+            telemetry,
             offsets: None,
             other_types: None,
             last_turn: None,
@@ -284,7 +284,7 @@ impl GroupSync {
         for (_, text) in
             messages.iter().filter(|(subject, text)| self.logged.get(*subject) != Some(text))
         {
-            self.meter.log().notice(text.as_str());
+            self.telemetry.log.notice(text.as_str());
         }
         self.logged = messages;
     }

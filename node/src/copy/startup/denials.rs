@@ -8,11 +8,16 @@ use tidewire_shared::{Fault, FaultKind};
 use crate::copy::clients::Clients;
 use crate::copy::state::CopyState;
 use crate::runtime::blocking::blocking;
-use crate::runtime::meter::Meter;
 use crate::runtime::target::REQUEST_TIMEOUT;
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// Reports the missing rights in place of the brokers' refusals.
-pub(super) async fn explain(clients: &Clients, layout: &Layout, state: &CopyState, meter: &Meter) {
+pub(super) async fn explain(
+    clients: &Clients,
+    layout: &Layout,
+    state: &CopyState,
+    telemetry: &ShardTelemetry,
+) {
     let sources = denied_topics(state, FaultKind::SourceDenied);
     let denied_targets = denied_topics(state, FaultKind::TargetDenied);
     if sources.is_empty() && denied_targets.is_empty() {
@@ -24,7 +29,7 @@ pub(super) async fn explain(clients: &Clients, layout: &Layout, state: &CopyStat
 
     let clients = clients.clone();
     match blocking(move || missing_rights(&clients, &sources, &source_of)).await {
-        Ok(missing) => state.update(meter, |state| state.missing_rights = missing),
+        Ok(missing) => state.update(telemetry, |state| state.missing_rights = missing),
         // The refusals themselves are still reported.
         Err(fault) => tracing::debug!(%fault, "could not find out which rights are missing"),
     }

@@ -41,8 +41,8 @@ use crate::runtime::blocking::blocking;
 use crate::runtime::data_path::PathChoice;
 use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::meter::Meter;
 use crate::runtime::target::{REQUEST_TIMEOUT, SinkTopic, TargetSide, step_out_of_order};
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// Assembles the reader, the delivery and the monitors.
 pub(super) struct PipelineBuilder<'a> {
@@ -54,7 +54,7 @@ pub(super) struct PipelineBuilder<'a> {
     pub(super) facts: Vec<PartitionFacts>,
     pub(super) replicated: BTreeSet<String>,
     pub(super) start: Start<KafkaPosition>,
-    pub(super) meter: &'a Meter,
+    pub(super) telemetry: &'a ShardTelemetry,
     pub(super) state: CopyState,
 }
 
@@ -82,7 +82,7 @@ impl PipelineBuilder<'_> {
         }
         let serial = self.start.claim.serial;
         let sink = target
-            .sink(serial, &topics, self.task.delivery, (self.meter, lease.clone(), &kill))
+            .sink(serial, &topics, self.task.delivery, (self.telemetry, lease.clone(), &kill))
             .await?;
 
         let slots = self.slots(&topics, &maps)?;
@@ -95,15 +95,15 @@ impl PipelineBuilder<'_> {
         }
 
         let count = slots.len();
-        self.meter.log().info(format!(
+        self.telemetry.log.info(format!(
             "copying {} of {}",
             counted(count, "partition"),
             counted(checks.admission.topics.len(), "topic")
         ));
 
-        denials::explain(&self.clients, &self.layout, &self.state, self.meter).await;
+        denials::explain(&self.clients, &self.layout, &self.state, self.telemetry).await;
         let unread = self.unread_partitions();
-        let route_writer = CopyWriter::new(progress, slots, unread, checks, self.meter.clone());
+        let route_writer = CopyWriter::new(progress, slots, unread, checks, self.telemetry.clone());
         let map_keeper = self.map_keeper(&target.settings, maps, recent, &kill);
         let schema_sync = self.schema_sync(&kill);
 
@@ -115,7 +115,7 @@ impl PipelineBuilder<'_> {
                 source,
                 slots: count,
                 identity: identity.clone(),
-                meter: self.meter.clone(),
+                telemetry: self.telemetry.clone(),
                 kill: kill.clone(),
             },
             delivery: DeliveryParts {
@@ -129,13 +129,13 @@ impl PipelineBuilder<'_> {
                 &self.start.claim,
                 &topics,
                 PinPolicy::Mirrored,
-                self.meter,
+                self.telemetry,
                 &kill,
             ),
             source_monitor: SourceTopicsMonitor {
                 identity,
                 metadata_syncs: self.metadata_syncs(),
-                meter: self.meter.clone(),
+                telemetry: self.telemetry.clone(),
                 layout: self.layout,
                 state: self.state,
                 lease,
@@ -183,7 +183,7 @@ impl PipelineBuilder<'_> {
             limits_byte_rate: self.task.limits.bytes_per_second.0 > 0,
             is_strict: self.state.lock().blocks.is_rechecking(),
             state: self.state.clone(),
-            meter: self.meter.clone(),
+            telemetry: self.telemetry.clone(),
             kill: kill.clone(),
         };
 
@@ -191,7 +191,7 @@ impl PipelineBuilder<'_> {
             policy: self.task.on_bad_record.clone(),
             dead_letter_topic: sink_topics.len(),
             count: 0,
-            meter: self.meter.clone(),
+            telemetry: self.telemetry.clone(),
         };
 
         let Start { claim, params } = &self.start;
@@ -234,7 +234,7 @@ impl PipelineBuilder<'_> {
             state.begin_pipeline(whole.collect());
             state.blocked_as_of_ms(&self.start.claim.position)
         };
-        self.meter.set_unread_partitions(has_blocked, as_of_ms);
+        self.telemetry.status.set_unread_partitions(has_blocked, as_of_ms);
         unread
     }
 
@@ -351,9 +351,9 @@ impl PipelineBuilder<'_> {
         let source = ClusterClient::with(&self.source, &self.clients.source);
         let target = ClusterClient::with(target, &self.clients.target);
         let groups = (!sync.is_off())
-            .then(|| GroupSync::new(sync, source, target.clone(), self.meter.clone()));
+            .then(|| GroupSync::new(sync, source, target.clone(), self.telemetry.clone()));
         let maps = DetailedMaps::new(self.task.clone(), self.ids.clone(), target, maps, recent);
-        MapKeeper::new(maps, groups, self.meter, kill.clone())
+        MapKeeper::new(maps, groups, self.telemetry, kill.clone())
     }
 
     /// Returns the synchronization of schemas, which only the first shard runs.
@@ -386,9 +386,9 @@ impl PipelineBuilder<'_> {
             copied: topics(&|name| self.layout.copies(name, 0)),
             task: self.task.clone(),
             state: self.state.clone(),
-            meter: self.meter.clone(),
+            telemetry: self.telemetry.clone(),
         };
-        let check = SyncRunner::new(check, self.meter);
+        let check = SyncRunner::new(check, self.telemetry);
         if !self.layout.is_first() {
             return vec![check];
         }
@@ -396,15 +396,17 @@ impl PipelineBuilder<'_> {
         let copied = topics(&|name| !self.layout.is_blocked(name, None));
         let configs = self.task.sync_configs.enabled.then(|| {
             let sync = self.task.effective_sync();
-            let meter = self.meter.clone();
+            let telemetry = self.telemetry.clone();
             let configs =
-                ConfigSync { copied: copied.clone(), sync, meter, previous: BTreeMap::new() };
-            SyncRunner::new(configs, self.meter)
+                ConfigSync { copied: copied.clone(), sync, telemetry, previous: BTreeMap::new() };
+            SyncRunner::new(configs, self.telemetry)
         });
 
         let principal = self.task.target.security.principal();
-        let acls =
-            self.task.sync_acls.then(|| SyncRunner::new(AclSync { copied, principal }, self.meter));
+        let acls = self
+            .task
+            .sync_acls
+            .then(|| SyncRunner::new(AclSync { copied, principal }, self.telemetry));
 
         configs.into_iter().chain(acls).chain([check]).collect()
     }

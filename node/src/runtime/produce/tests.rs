@@ -19,12 +19,12 @@ use super::*;
 use crate::lease::Lease;
 use crate::runtime::delivery::{BatchOutcome, Writer};
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
-use crate::runtime::meter::Meter;
 use crate::runtime::positions::PositionWriter;
 use crate::runtime::repeating::RepeatingPart;
 use crate::runtime::sink::{FencedSink, Outgoing, Sink};
 use crate::runtime::spare_producer::{Origin, SpareProducer};
 use crate::runtime::stage::{self, Stage, forward};
+use crate::runtime::telemetry::ShardTelemetry;
 use crate::task_log::TaskLog;
 
 /// One step of writing a batch.
@@ -150,7 +150,7 @@ impl QueueStatus for FakeProducer {
 struct ScriptedWriter {
     topic: Arc<Mutex<Topic>>,
     kill: KillSwitch,
-    meter: Meter,
+    telemetry: ShardTelemetry,
 }
 
 impl RouteWriter for ScriptedWriter {
@@ -176,8 +176,8 @@ impl RouteWriter for ScriptedWriter {
         Ok(BatchOutcome::default())
     }
 
-    fn meter(&self) -> &Meter {
-        &self.meter
+    fn telemetry(&self) -> &ShardTelemetry {
+        &self.telemetry
     }
 
     fn backlog(&self) -> Backlog {
@@ -228,13 +228,14 @@ impl Shard {
     fn start() -> Self {
         let id = ShardId { task: "k3v9".parse().unwrap(), index: 0 };
         let log = TaskLog::new().for_shard(&id, Epoch(1));
-        let meter = Meter::new("orders".parse().unwrap(), ShardReport::initial(id, Epoch(1)), log);
+        let telemetry =
+            ShardTelemetry::new("orders".parse().unwrap(), ShardReport::initial(id, Epoch(1)), log);
         let (topic, spare) = (Arc::default(), SpareProducer::default());
-        let sink = sink(FakeProducer(Arc::clone(&topic)), &meter, &spare);
+        let sink = sink(FakeProducer(Arc::clone(&topic)), &telemetry, &spare);
 
         let kill = KillSwitch::new();
         let pipeline = Pipeline::new(kill.clone());
-        let route_writer = ScriptedWriter { topic: Arc::clone(&topic), kill, meter };
+        let route_writer = ScriptedWriter { topic: Arc::clone(&topic), kill, telemetry };
         let throttle = Throttle::new(&Limits::default(), 1);
         let (batches, input) = mpsc::channel(1);
         pipeline.spawn_produce(
@@ -263,13 +264,13 @@ impl Shard {
     }
 }
 
-fn sink(mut producer: FakeProducer, meter: &Meter, spare: &SpareProducer) -> Sink {
+fn sink(mut producer: FakeProducer, telemetry: &ShardTelemetry, spare: &SpareProducer) -> Sink {
     let positions = PositionWriter {
         topic: producer.topic("positions"),
         topic_id: TopicId::UNKNOWN,
         partition: 0,
         key: "cluster/k3v9/0".to_owned(),
-        task: meter.task().clone(),
+        task: telemetry.status.task().clone(),
         node: "node-1".parse().unwrap(),
         lineage: None,
         catalog: Default::default(),
@@ -282,7 +283,7 @@ fn sink(mut producer: FakeProducer, meter: &Meter, spare: &SpareProducer) -> Sin
         topics: vec![producer.topic("orders")],
         producer: Box::new(producer),
         positions,
-        meter: meter.clone(),
+        telemetry: telemetry.clone(),
         lease: Lease::default(),
         origin: Origin { settings, path: DataPath::Batch },
         spare: spare.clone(),

@@ -16,9 +16,9 @@ use tidewire_supervisor::fault_point;
 use crate::lease::Lease;
 use crate::runtime::exit::PipelineExit;
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::meter::Meter;
 use crate::runtime::positions::{PositionWriter, StoredPosition};
 use crate::runtime::spare_producer::{Origin, SpareProducer};
+use crate::runtime::telemetry::ShardTelemetry;
 use crate::timing::TIMING;
 
 /// The timeout of an abort. It is short, because aborting only unblocks consumers earlier than the
@@ -31,7 +31,7 @@ pub(crate) struct FencedSink {
     /// The task's topics, in the encoder's index order.
     pub(crate) topics: Vec<TopicHandle>,
     pub(crate) positions: PositionWriter,
-    pub(crate) meter: Meter,
+    pub(crate) telemetry: ShardTelemetry,
     pub(crate) lease: Lease,
     pub(in crate::runtime) origin: Origin,
     pub(crate) spare: SpareProducer,

@@ -15,8 +15,8 @@ use tidewire_supervisor::fault_point;
 
 use crate::lease::Lease;
 use crate::runtime::kill::KillSwitch;
-use crate::runtime::meter::Meter;
 use crate::runtime::positions::{StoredPosition, report};
+use crate::runtime::telemetry::ShardTelemetry;
 
 /// How long a commit waits for acknowledgements.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(25);
@@ -29,7 +29,7 @@ pub(crate) struct LeasedSink {
     pub(crate) producer: PlainProducer,
     pub(crate) task: TaskName,
     pub(crate) node: NodeName,
-    pub(crate) meter: Meter,
+    pub(crate) telemetry: ShardTelemetry,
     pub(crate) lease: Lease,
     pub(crate) kill: KillSwitch,
 }
@@ -55,7 +55,7 @@ impl LeasedSink {
     ) -> Result<PositionHint, Fault> {
         self.wait_for_delivery()?;
         fault_point::reach("after_flush");
-        Ok(report(entry, (&self.task, &self.node), &self.meter))
+        Ok(report(entry, (&self.task, &self.node), &self.telemetry))
     }
 
     pub(super) fn abandon(&mut self) {

@@ -17,8 +17,8 @@ use tidewire_shared::{Fault, FaultKind, PgPosition, Remedy, TablePositions};
 use tokio::time::Instant;
 
 use super::SourceSide;
-use crate::runtime::meter::Meter;
 use crate::runtime::target::step_out_of_order;
+use crate::runtime::telemetry::ShardTelemetry;
 use crate::timing::TIMING;
 
 /// How often the open transactions that block slot creation are reported.
@@ -26,10 +26,13 @@ const SLOT_WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 impl SourceSide {
     /// Finds the slot, or creates it if it is managed. Called only at the first start. Reports
-    /// blocking transactions through `meter`.
-    pub(crate) async fn ensure_slot(&mut self, meter: &Meter) -> Result<Fact<PgPosition>, Fault> {
+    /// blocking transactions through `telemetry`.
+    pub(crate) async fn ensure_slot(
+        &mut self,
+        telemetry: &ShardTelemetry,
+    ) -> Result<Fact<PgPosition>, Fault> {
         let facts = server::facts(self.sql().await?).await?;
-        let origin = self.find_or_create_slot(meter).await?;
+        let origin = self.find_or_create_slot(telemetry).await?;
         let mut position = first_position(&FirstSlot {
             server: &facts,
             expected: ExpectedSlot::new(&self.slot, &self.spec),
@@ -51,7 +54,7 @@ impl SourceSide {
         Ok(Fact::StartFound(position))
     }
 
-    async fn find_or_create_slot(&self, meter: &Meter) -> Result<SlotOrigin, Fault> {
+    async fn find_or_create_slot(&self, telemetry: &ShardTelemetry) -> Result<SlotOrigin, Fault> {
         let name = &self.slot;
         let primary = self.sql.as_ref().ok_or_else(step_out_of_order)?;
         let server = SlotServer::find(&self.source, primary, name).await?;
@@ -77,7 +80,7 @@ impl SourceSide {
         }
 
         let on_blocked = |fault: &Fault| {
-            meter.set_startup_blocked_by(fault);
+            telemetry.set_startup_blocked_by(fault);
             true
         };
         let server = SlotServer::for_new_slot(&self.source, primary, name).await?;

@@ -13,17 +13,15 @@ use tidewire_shared::{Fault, FaultKind, Problem, TableActivity, TableOid, TaskNa
 use super::jobs::JobOutcomes;
 use super::stage_timer::StageTimer;
 use crate::clock::ClockReading;
-use crate::task_log::ShardLog;
 
 /// A shared handle to the current report of one shard under one epoch.
 #[derive(Clone, Debug)]
-pub(crate) struct Meter {
+pub(crate) struct StatusRecorder {
     state: Arc<Mutex<State>>,
-    log: ShardLog,
     task: TaskName,
     commit_latency: Latency,
-    pub(crate) timer: StageTimer,
-    pub(crate) jobs: JobOutcomes,
+    timer: StageTimer,
+    jobs: JobOutcomes,
 }
 
 #[derive(Debug)]
@@ -85,8 +83,13 @@ pub(crate) struct CommitStats {
     pub(crate) duration: Duration,
 }
 
-impl Meter {
-    pub(crate) fn new(task: TaskName, report: ShardReport, log: ShardLog) -> Self {
+impl StatusRecorder {
+    pub(super) fn new(
+        task: TaskName,
+        report: ShardReport,
+        timer: StageTimer,
+        jobs: JobOutcomes,
+    ) -> Self {
         let rate = Rate { since: Instant::now(), records: report.counters.records };
         let state = State {
             report,
@@ -106,21 +109,15 @@ impl Meter {
         };
         Self {
             state: Arc::new(Mutex::new(state)),
-            jobs: JobOutcomes::new(log.clone()),
-            log,
+            jobs,
             task,
             commit_latency: Latency::default(),
-            timer: StageTimer::new(),
+            timer,
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns the shard's handle to the task log.
-    pub(crate) fn log(&self) -> &ShardLog {
-        &self.log
     }
 
     /// Returns the name of the shard's task.
@@ -133,20 +130,13 @@ impl Meter {
         &self.commit_latency
     }
 
-    /// Replaces the problems that have this `cause`, and logs the new ones.
-    pub(crate) fn set_problems(&self, cause: &str, found: impl IntoIterator<Item = Problem>) {
-        let found: Vec<_> = found.into_iter().map(|problem| problem.caused_by(cause)).collect();
-        let earlier: Vec<_> = {
-            let problems = &mut self.state().report.problems;
-            let earlier = problems.extract_if(.., |problem| problem.cause == cause).collect();
-            problems.extend(found.iter().cloned());
-            problems.sort_by(|a, b| a.cause.cmp(&b.cause));
-            earlier
-        };
-
-        for problem in found.iter().filter(|problem| !earlier.contains(problem)) {
-            self.log.notice(format!("{problem}. To fix: {}", problem.remedy.of_task(&self.task)));
-        }
+    /// Replaces the problems that have this `cause`, and returns the former ones.
+    pub(super) fn replace_problems(&self, cause: &str, found: &[Problem]) -> Vec<Problem> {
+        let problems = &mut self.state().report.problems;
+        let earlier = problems.extract_if(.., |problem| problem.cause == cause).collect();
+        problems.extend_from_slice(found);
+        problems.sort_by(|a, b| a.cause.cmp(&b.cause));
+        earlier
     }
 
     /// Returns a snapshot of the report with the current delay, rate and obstacle.
@@ -286,21 +276,14 @@ impl Meter {
         report.retry = None;
     }
 
-    /// Sets or clears what holds back the data of a streaming pipeline without stopping it. The
-    /// task is degraded meanwhile. Logs the obstacle only when its object changes.
-    pub(crate) fn set_obstacle(&self, side: Side, fault: Option<Fault>) {
-        let is_new = self.state().obstacles.set(side, fault.clone());
-        if is_new && let Some(fault) = fault {
-            self.log.warn(&fault.of_task(&self.task), "waiting");
-        }
+    /// Sets or clears an obstacle. Returns whether its object is new.
+    pub(super) fn set_obstacle(&self, side: Side, fault: Option<Fault>) -> bool {
+        self.state().obstacles.set(side, fault)
     }
 
-    /// Reports an error that blocks startup. Logs it only when its object changes.
-    pub(crate) fn set_startup_blocked_by(&self, fault: &Fault) {
-        let before = self.state().report.fault.replace(fault.clone());
-        if before.is_none_or(|before| before.object != fault.object) {
-            self.log.warn(fault, "waiting");
-        }
+    /// Replaces the shard's error, and returns the former one.
+    pub(super) fn replace_fault(&self, fault: Fault) -> Option<Fault> {
+        self.state().report.fault.replace(fault)
     }
 
     /// Adds the error that was blocking the pipeline to a `TargetBusy` error, which is usually just
@@ -411,7 +394,7 @@ mod tests {
     use crate::clock::now_ms;
     use crate::task_log::TaskLog;
 
-    fn meter() -> Meter {
+    fn status() -> StatusRecorder {
         let task = "k3v9".parse().expect("a task's id");
         let shard = ShardId { task, index: 0 };
         let log = TaskLog::new().for_shard(&shard, Epoch(1));
@@ -419,158 +402,164 @@ mod tests {
             phase: ShardPhase::Synchronizing,
             ..ShardReport::initial(shard, Epoch(1))
         };
-        Meter::new("orders".parse().expect("a name"), report, log)
+        StatusRecorder::new(
+            "orders".parse().expect("a name"),
+            report,
+            StageTimer::new(),
+            JobOutcomes::new(log),
+        )
     }
 
-    fn record(meter: &Meter, age_ms: i64) {
+    fn record(status: &StatusRecorder, age_ms: i64) {
         let last_commit_ms = Some(now_ms() - age_ms);
         let commit = CommitStats { last_commit_ms, ..CommitStats::default() };
-        meter.record_commit(&commit, |report| report.durable_lsn = Lsn(1));
+        status.record_commit(&commit, |report| report.durable_lsn = Lsn(1));
     }
 
     #[test]
     fn delay_is_age_of_last_record_until_caught_up() {
-        let meter = meter();
-        record(&meter, 60_000);
-        assert!((60_000..70_000).contains(&meter.report().delay_ms));
-        meter.update(|report| report.caught_up = true);
-        assert_eq!(meter.report().delay_ms, 0);
+        let status = status();
+        record(&status, 60_000);
+        assert!((60_000..70_000).contains(&status.report().delay_ms));
+        status.update(|report| report.caught_up = true);
+        assert_eq!(status.report().delay_ms, 0);
     }
 
     #[test]
     fn not_caught_up_while_source_is_unresponsive() {
-        let meter = meter();
-        meter.update(|report| report.caught_up = true);
-        meter.complete_until(now_ms() - 4_000);
-        meter.set_source_responsive(false);
-        meter.complete_until(now_ms());
-        let snapshot = meter.report();
+        let status = status();
+        status.update(|report| report.caught_up = true);
+        status.complete_until(now_ms() - 4_000);
+        status.set_source_responsive(false);
+        status.complete_until(now_ms());
+        let snapshot = status.report();
         assert!(!snapshot.caught_up && snapshot.delay_ms >= 4_000, "{snapshot:?}");
-        meter.set_source_responsive(true);
-        let snapshot = meter.report();
+        status.set_source_responsive(true);
+        let snapshot = status.report();
         assert!(snapshot.caught_up && snapshot.delay_ms == 0, "{snapshot:?}");
     }
 
     #[test]
     fn old_record_on_idle_source_adds_no_delay() {
-        let meter = meter();
-        record(&meter, 3_600_000);
-        meter.complete_until(now_ms() - 2_000);
+        let status = status();
+        record(&status, 3_600_000);
+        status.complete_until(now_ms() - 2_000);
         assert!(
-            (2_000..10_000).contains(&meter.report().delay_ms),
+            (2_000..10_000).contains(&status.report().delay_ms),
             "counts from when the shard was last complete"
         );
     }
 
-    fn commit_without_timestamp(meter: &Meter) {
-        meter.record_commit(&CommitStats::default(), |_| ());
+    fn commit_without_timestamp(status: &StatusRecorder) {
+        status.record_commit(&CommitStats::default(), |_| ());
     }
 
     #[test]
     fn delay_without_timestamps_counts_from_last_catch_up() {
-        let meter = meter();
-        meter.complete_until(now_ms() - 60_000);
-        commit_without_timestamp(&meter);
-        assert!((60_000..70_000).contains(&meter.report().delay_ms));
-        record(&meter, -3_600_000);
-        assert!(meter.report().delay_ms < 10_000, "future timestamps are clamped to now");
+        let status = status();
+        status.complete_until(now_ms() - 60_000);
+        commit_without_timestamp(&status);
+        assert!((60_000..70_000).contains(&status.report().delay_ms));
+        record(&status, -3_600_000);
+        assert!(status.report().delay_ms < 10_000, "future timestamps are clamped to now");
     }
 
     #[test]
     fn delay_uses_resume_position_until_first_commit() {
-        let meter = meter();
-        assert!(meter.report().delay_ms < 1_000 && meter.as_of().is_none(), "not streaming yet");
+        let status = status();
+        assert!(status.report().delay_ms < 1_000 && status.as_of().is_none(), "not streaming yet");
         let an_hour_ago = now_ms() - 3_600_000;
-        meter.set_resumed_as_of(Some(an_hour_ago));
-        assert!(meter.report().delay_ms < 1_000, "within the grace period");
-        meter.state().owned_since -= STARTUP_GRACE_MS + 1;
-        assert!(meter.report().delay_ms >= 3_600_000, "startup outlasted the grace period");
-        meter.set_synchronizing();
-        let as_of = meter.as_of().expect("known");
+        status.set_resumed_as_of(Some(an_hour_ago));
+        assert!(status.report().delay_ms < 1_000, "within the grace period");
+        status.state().owned_since -= STARTUP_GRACE_MS + 1;
+        assert!(status.report().delay_ms >= 3_600_000, "startup outlasted the grace period");
+        status.set_synchronizing();
+        let as_of = status.as_of().expect("known");
         assert!(as_of.abs_diff(an_hour_ago) < 1_000, "for the next owner");
-        assert!(meter.report().delay_ms < 1_000, "streaming restarts the grace period");
-        meter.state().streaming_since =
+        assert!(status.report().delay_ms < 1_000, "streaming restarts the grace period");
+        status.state().streaming_since =
             Some(ClockReading::now().monotonic_ms - STARTUP_GRACE_MS - 1);
-        assert!((3_600_000..3_610_000).contains(&meter.report().delay_ms));
-        record(&meter, 60_000);
-        assert!((60_000..70_000).contains(&meter.report().delay_ms));
+        assert!((3_600_000..3_610_000).contains(&status.report().delay_ms));
+        record(&status, 60_000);
+        assert!((60_000..70_000).contains(&status.report().delay_ms));
     }
 
     #[test]
     fn delay_falls_back_to_start_of_streaming() {
-        let meter = meter();
-        meter.state().streaming_since = Some(ClockReading::now().monotonic_ms - 60_000);
-        commit_without_timestamp(&meter);
-        assert!((60_000..70_000).contains(&meter.report().delay_ms));
+        let status = status();
+        status.state().streaming_since = Some(ClockReading::now().monotonic_ms - 60_000);
+        commit_without_timestamp(&status);
+        assert!((60_000..70_000).contains(&status.report().delay_ms));
     }
 
     #[test]
     fn blocking_error_is_reported_without_replacing_retry_error() {
-        let meter = meter();
+        let status = status();
         let unreachable = || Some(Fault::new(FaultKind::TargetUnreachable, "k1:9092", "refused"));
-        meter.set_obstacle(Side::Target, unreachable());
-        assert_eq!(meter.report().fault, unreachable());
+        status.set_obstacle(Side::Target, unreachable());
+        assert_eq!(status.report().fault, unreachable());
         // The blocking error replaces the kind of only `TargetBusy` errors.
         let ended =
-            |kind| meter.with_blocking_cause(Fault::new(kind, "producer", "timed out")).kind;
+            |kind| status.with_blocking_cause(Fault::new(kind, "producer", "timed out")).kind;
         assert_eq!(ended(FaultKind::TargetBusy), FaultKind::TargetUnreachable);
         assert_eq!(ended(FaultKind::SourceBusy), FaultKind::SourceBusy);
-        meter.set_obstacle(
+        status.set_obstacle(
             Side::Target,
             Some(Fault::new(FaultKind::TargetBusy, "topic t", "lacks replicas")),
         );
-        let explained = meter.with_blocking_cause(unreachable().expect("an error"));
+        let explained = status.with_blocking_cause(unreachable().expect("an error"));
         assert_eq!(
             (explained.kind, explained.message.as_str()),
             (FaultKind::TargetUnreachable, "refused; meanwhile: topic t: lacks replicas")
         );
-        meter.set_obstacle(Side::Target, None);
-        assert_eq!(meter.report().fault, None);
+        status.set_obstacle(Side::Target, None);
+        assert_eq!(status.report().fault, None);
         assert_eq!(ended(FaultKind::TargetBusy), FaultKind::TargetBusy);
-        meter.update(|report| (report.phase, report.fault) = (ShardPhase::Retrying, unreachable()));
-        meter.set_obstacle(Side::Target, None);
-        assert_eq!(meter.report().fault, unreachable());
+        status
+            .update(|report| (report.phase, report.fault) = (ShardPhase::Retrying, unreachable()));
+        status.set_obstacle(Side::Target, None);
+        assert_eq!(status.report().fault, unreachable());
     }
 
     #[test]
     fn caught_up_flag_of_a_hung_pipeline_expires() {
-        let meter = meter();
-        meter.update(|report| report.caught_up = true);
-        meter.complete_until(now_ms());
-        assert_eq!(meter.report().fault, None);
-        let later = meter.report_at(ClockReading::now().monotonic_ms + STALL_THRESHOLD_MS);
+        let status = status();
+        status.update(|report| report.caught_up = true);
+        status.complete_until(now_ms());
+        assert_eq!(status.report().fault, None);
+        let later = status.report_at(ClockReading::now().monotonic_ms + STALL_THRESHOLD_MS);
         assert!(later.fault.is_some() && !later.caught_up && later.delay_ms > 0, "{later:?}");
     }
 
     #[test]
     fn waiting_records_count_although_the_pipeline_is_caught_up() {
-        let meter = meter();
+        let status = status();
         let partition =
             PartitionProgress { topic: "orders".to_owned(), partition: 0, source: 55, durable: 5 };
-        meter.update(|report| (report.caught_up, report.partitions) = (true, vec![partition]));
-        meter.set_waiting_since(Some(ClockReading::now().monotonic_ms - 60_000));
-        let report = meter.report();
+        status.update(|report| (report.caught_up, report.partitions) = (true, vec![partition]));
+        status.set_waiting_since(Some(ClockReading::now().monotonic_ms - 60_000));
+        let report = status.report();
         assert!(!report.caught_up && report.delay_ms >= 60_000, "{report:?}");
-        meter.update(|report| report.partitions[0].durable = 55);
-        assert_eq!((meter.report().caught_up, meter.report().delay_ms), (true, 0));
+        status.update(|report| report.partitions[0].durable = 55);
+        assert_eq!((status.report().caught_up, status.report().delay_ms), (true, 0));
     }
 
     #[test]
     fn wall_clock_adjustment_does_not_change_delay() {
         let before = ClockReading { wall_ms: 1_000_000_000, monotonic_ms: 50_000 };
-        let meter = meter();
+        let status = status();
         for hours in [-2, 0, 2_i64] {
             let wall_ms = before.wall_ms + hours * 3_600_000 + 10_000;
             let after = ClockReading { wall_ms, monotonic_ms: before.monotonic_ms + 10_000 };
             // The shard was complete 2 s earlier, and its last record was 5 s old.
-            meter.state().complete_until = Some(before.to_monotonic(before.wall_ms - 2_000));
-            meter.state().last_commit = Some(before.to_monotonic(before.wall_ms - 5_000));
+            status.state().complete_until = Some(before.to_monotonic(before.wall_ms - 2_000));
+            status.state().last_commit = Some(before.to_monotonic(before.wall_ms - 5_000));
             assert_eq!(
-                meter.state().delay_ms(after.monotonic_ms),
+                status.state().delay_ms(after.monotonic_ms),
                 12_000,
                 "clock adjusted by {hours} h"
             );
-            let as_of = meter.state().own_as_of().expect("known");
+            let as_of = status.state().own_as_of().expect("known");
             assert_eq!(
                 after.to_wall(as_of),
                 after.wall_ms - 12_000,
