@@ -198,7 +198,8 @@ impl Heartbeats {
         }
         loop {
             tokio::select! {
-                // After a failure, a busy stream does not put off the attempt that ends the failure.
+                // After a failure, a busy stream does not put off the attempt that ends the
+                // failure.
                 Ok(()) = self.stream_lsn.changed(), if !self.is_failing => {}
                 () = sleep(self.interval) => return,
                 () = self.requested.notified(), if !self.is_failing => return,

@@ -96,8 +96,8 @@ pub(crate) async fn drop_now(sql: &Sql, name: &str, owner: &Owner) -> Result<(),
     slot::drop(sql, name).await
 }
 
-/// Drops the stale copies of a managed slot, and removes them from `topology`. Returns a log line or an
-/// error for each.
+/// Drops the stale copies of a managed slot, and removes them from `topology`. Returns a log line
+/// or an error for each.
 pub(crate) async fn drop_stale_copies(
     hosts: &mut Hosts,
     topology: &mut Topology,

@@ -7,8 +7,9 @@
 //!                           map keeper ═► consumer groups
 //! ```
 //!
-//! The read actor feeds the produce actor directly, without decoding or encoding. Two monitors watch
-//! the topics of both clusters. Kafka calls block, so the actors make them on the blocking pool.
+//! The read actor feeds the produce actor directly, without decoding or encoding. Two monitors
+//! watch the topics of both clusters. Kafka calls block, so the actors make them on the blocking
+//! pool.
 
 use actix::prelude::ArbiterHandle;
 
@@ -19,6 +20,7 @@ use super::monitor::SourceTopicsMonitor;
 use super::read::{PartitionReader, ReadAhead, ReadStage};
 use super::schemas::SchemaSync;
 use crate::runtime::delivery::DeliveryParts;
+use crate::runtime::kill::KillSwitch;
 use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pipeline::Pipeline;
 
@@ -39,6 +41,7 @@ impl CopyShard {
 
 /// The components of a copy pipeline.
 pub(crate) struct CopyParts {
+    pub(crate) kill: KillSwitch,
     pub(crate) reader: PartitionReader,
     pub(crate) delivery: DeliveryParts<CopyWriter>,
     pub(crate) source_monitor: SourceTopicsMonitor,
@@ -51,7 +54,7 @@ pub(crate) struct CopyParts {
 /// Starts the parts of a copy pipeline on `arbiter`, from the target to the source.
 fn build_copy(parts: CopyParts, arbiter: &ArbiterHandle) -> Pipeline {
     let jobs = &parts.reader.telemetry.jobs;
-    let pipeline = Pipeline::new(parts.reader.kill.clone());
+    let pipeline = Pipeline::new(parts.kill);
 
     let (produce, batches) = ReadAhead::channel();
     pipeline.spawn_produce(parts.delivery, batches);

@@ -19,11 +19,10 @@ use super::monitor::SourceIdentity;
 use crate::runtime::blocking::BlockingValue;
 use crate::runtime::delivery::SharedSizeLimit;
 use crate::runtime::exit::PartResult;
-use crate::runtime::kill::KillSwitch;
 use crate::runtime::repeating::RepeatingPart;
 use crate::runtime::telemetry::ShardTelemetry;
 
-/// How long to wait for records before checking the kill switch.
+/// How long one poll waits for records. An idle reader releases its memory after that time.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// The pipeline fails, and the task shows as retrying, once the source or one of its brokers has
 /// been unreachable for this long.
@@ -59,7 +58,8 @@ impl RepeatingPart for ReadStage {
     async fn step(&mut self) -> PartResult {
         self.next.wait_for_capacity().await;
         match self.reader.call(PartitionReader::next_batch).await {
-            Ok(batch) => self.next.send(batch).await,
+            Ok(Some(batch)) => self.next.send(batch).await,
+            Ok(None) => {}
             // The produce actor reports the unreadable batch, once the records before it are
             // committed.
             Err(fault) if fault.kind == FaultKind::Decode => {
@@ -69,10 +69,6 @@ impl RepeatingPart for ReadStage {
             Err(fault) => return Err(self.reader.call(|reader| reader.root_cause(fault)).await),
         }
         Ok(None)
-    }
-
-    async fn close(self) {
-        self.reader.release(drop);
     }
 }
 
@@ -84,7 +80,6 @@ pub(crate) struct PartitionReader {
     pub(crate) identity: SourceIdentity,
     pub(crate) telemetry: ShardTelemetry,
     pub(crate) size_limit: SharedSizeLimit,
-    pub(crate) kill: KillSwitch,
     /// When the end offsets were last reported.
     pub(crate) reported_at: Instant,
     pub(crate) broker_check: BrokerCheckTimer,
@@ -102,35 +97,31 @@ impl PartitionReader {
         }
     }
 
-    /// Blocks until there are records or end offsets to report. The batch is empty if the pipeline
-    /// has ended.
-    fn next_batch(&mut self) -> Result<CopyBatch, Fault> {
+    /// Polls the source once. Returns `None` if there are neither records nor end offsets to
+    /// report.
+    fn next_batch(&mut self) -> Result<Option<CopyBatch>, Fault> {
+        let fetched = self.source.poll(self.size_limit.get().reduced(), POLL_TIMEOUT)?;
+        let due = self.broker_check.is_due(Instant::now());
+        if due || fetched.is_none() {
+            let refusal = self.source.refusal().filter(|(time, _)| *time >= REFUSAL_THRESHOLD);
+            self.telemetry.set_obstacle(Side::Fetch, refusal.map(|(_, fault)| fault.clone()));
+            self.telemetry.status.set_source_responsive(self.source.is_responsive());
+            check_outage(self.source.outage(fetched.is_some()))?;
+        }
+
         let idle_period = IDLE_END_OFFSETS_INTERVAL
             + PER_PARTITION_INTERVAL * u32::try_from(self.slots).unwrap_or(u32::MAX);
-
-        while !self.kill.is_tripped() {
-            let fetched = self.source.poll(self.size_limit.get().reduced(), POLL_TIMEOUT)?;
-            let due = self.broker_check.is_due(Instant::now());
-            if due || fetched.is_none() {
-                let refusal = self.source.refusal().filter(|(time, _)| *time >= REFUSAL_THRESHOLD);
-                self.telemetry.set_obstacle(Side::Fetch, refusal.map(|(_, fault)| fault.clone()));
-                self.telemetry.status.set_source_responsive(self.source.is_responsive());
-                check_outage(self.source.outage(fetched.is_some()))?;
-            }
-
-            let period = if fetched.is_some() { END_OFFSETS_INTERVAL } else { idle_period };
-            let end_offsets = if self.reported_at.elapsed() >= period {
-                self.reported_at = Instant::now();
-                self.end_offsets()
-            } else if fetched.is_none() {
-                continue;
-            } else {
-                Vec::new()
-            };
-            let metadata_requests = self.source.metadata_requests();
-            return Ok(CopyBatch { fetched, metadata_requests, end_offsets, unreadable: None });
-        }
-        Ok(CopyBatch::default())
+        let period = if fetched.is_some() { END_OFFSETS_INTERVAL } else { idle_period };
+        let end_offsets = if self.reported_at.elapsed() >= period {
+            self.reported_at = Instant::now();
+            self.end_offsets()
+        } else if fetched.is_none() {
+            return Ok(None);
+        } else {
+            Vec::new()
+        };
+        let metadata_requests = self.source.metadata_requests();
+        Ok(Some(CopyBatch { fetched, metadata_requests, end_offsets, unreadable: None }))
     }
 
     fn end_offsets(&self) -> Vec<(usize, i64)> {

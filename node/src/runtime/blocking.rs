@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tidewire_shared::{Fault, FaultKind};
+use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::Span;
 
@@ -19,12 +20,15 @@ fn spawn_in_span<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -
     spawn_blocking(move || span.in_scope(call))
 }
 
-/// A value whose methods run on the blocking pool, one at a time.
-pub(crate) struct BlockingValue<T>(Arc<Mutex<Option<T>>>);
+/// A value whose methods run on the blocking pool, one at a time. It is dropped there too.
+pub(crate) struct BlockingValue<T: Send + 'static> {
+    value: Arc<Mutex<Option<T>>>,
+    close: fn(&mut T),
+}
 
 impl<T: Send + 'static> BlockingValue<T> {
     pub(crate) fn new(value: T) -> Self {
-        Self(Arc::new(Mutex::new(Some(value))))
+        Self { value: Arc::new(Mutex::new(Some(value))), close: |_| () }
     }
 
     /// Calls a method of the value, and passes on its panic. The call continues if the future is
@@ -33,7 +37,7 @@ impl<T: Send + 'static> BlockingValue<T> {
         &self,
         method: impl FnOnce(&mut T) -> R + Send + 'static,
     ) -> R {
-        let value = Arc::clone(&self.0);
+        let value = Arc::clone(&self.value);
         let call = spawn_in_span(move || {
             value.lock().unwrap_or_else(PoisonError::into_inner).as_mut().map(method)
         });
@@ -45,12 +49,26 @@ impl<T: Send + 'static> BlockingValue<T> {
         }
     }
 
-    /// Passes the value to `close` once any running call has returned. Nothing waits for that,
-    /// because a request to an unreachable broker would then delay the shard's next owner.
-    pub(crate) fn release(self, close: impl FnOnce(T) + Send + 'static) {
+    /// Calls a last method of the value once any running call has returned, and drops the value.
+    /// Nothing waits for that, because a request to an unreachable broker would then delay the
+    /// shard's next owner.
+    pub(crate) fn close_with(mut self, close: fn(&mut T)) {
+        self.close = close;
+    }
+}
+
+impl<T: Send + 'static> Drop for BlockingValue<T> {
+    fn drop(&mut self) {
+        // The arbiter's runtime is gone if the node is shutting down.
+        if Handle::try_current().is_err() {
+            return;
+        }
+        let value = Arc::clone(&self.value);
+        let close = self.close;
         spawn_in_span(move || {
-            let value = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-            value.map(close)
+            if let Some(mut value) = value.lock().unwrap_or_else(PoisonError::into_inner).take() {
+                close(&mut value);
+            }
         });
     }
 }

@@ -96,7 +96,7 @@ impl<P: PeriodicPart> RepeatingPart for Rounds<P> {
     }
 }
 
-struct OnBlockingPool<P> {
+struct OnBlockingPool<P: BlockingPart> {
     part: BlockingValue<P>,
     pause: Duration,
     closed: CancellationToken,
@@ -118,7 +118,7 @@ impl<P: BlockingPart> PeriodicPart for OnBlockingPool<P> {
 
     async fn close(self) {
         self.closed.cancelled().await;
-        self.part.release(|mut part| part.close());
+        self.part.close_with(P::close);
     }
 }
 

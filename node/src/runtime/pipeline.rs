@@ -119,8 +119,8 @@ impl Pipeline {
     }
 }
 
-/// A part that [`Pipeline::join`] waits for. No part stops before the pipeline has ended, so one that
-/// is dropped earlier has panicked or could not start, and ends the pipeline.
+/// A part that [`Pipeline::join`] waits for. No part stops before the pipeline has ended, so one
+/// that is dropped earlier has panicked or could not start, and ends the pipeline.
 struct RunningPart {
     name: &'static str,
     span: Span,

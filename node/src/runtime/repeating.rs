@@ -1,5 +1,5 @@
-//! A generic actor for the parts that no other part sends anything to: those that read a source, and
-//! those that work in rounds. It tells itself to take the next step.
+//! A generic actor for the parts that no other part sends anything to: those that read a source,
+//! and those that work in rounds. It tells itself to take the next step.
 
 use actix::prelude::*;
 

@@ -18,6 +18,6 @@ pub struct RestrictedTable {
     /// table itself, or of a table that it has been a partition of.
     pub restricted_as: Vec<TableName>,
     /// Whether only those names kept the table from being delivered at the last listing of the
-    /// source.
+    /// source. A table that waits without another name than its own has had an unknown one.
     pub is_waiting: bool,
 }

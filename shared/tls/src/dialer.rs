@@ -157,7 +157,8 @@ impl Dialer {
         Ok(self.connect_with_local_address(address).await?.0)
     }
 
-    /// Like [`Self::connect`], but also returns the local address of the channel's first connection.
+    /// Like [`Self::connect`], but also returns the local address of the channel's first
+    /// connection.
     ///
     /// # Errors
     /// See [`Self::connect`].

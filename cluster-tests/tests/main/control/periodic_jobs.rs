@@ -5,12 +5,15 @@ use std::collections::BTreeSet;
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::mock_registry::MockRegistry;
 
+use crate::broker_admin::BrokerAdmin as _;
+
 const FLAGS: &str = "failing_job=1s,max_job_round=2s";
 
 const POSTGRES_JOBS: &[&str] = &[
     "source_wal",
     "source_tables",
     "source_catalog",
+    "missing_topics",
     "source_hosts",
     "slot_copies",
     "heartbeat",
@@ -58,7 +61,7 @@ fn disrupt_in_turn(task: &impl Task, jobs: &[&str]) -> Result<()> {
 #[test]
 fn each_job_of_a_postgres_task_is_a_problem_while_it_fails_or_hangs() -> Result<()> {
     let builder = CdcTask::named("disrupted-jobs").cluster(TestCluster::with_flag(FLAGS));
-    let mut task = builder.with("source.heartbeat.interval: 1s").start();
+    let mut task = builder.with("source.heartbeat: {mode: table, interval: 1s}").start();
     disrupt_in_turn(&task, POSTGRES_JOBS)?;
 
     task.insert(1..=3);
@@ -75,6 +78,8 @@ fn each_job_of_a_copy_is_a_problem_while_it_fails_or_hangs() -> Result<()> {
         TestCluster::with_flag(FLAGS),
     );
     task.source.create_topic("disrupted-jobs", 1, &[])?;
+    // A source without ACLs would make their synchronization fail.
+    task.source.allow("User:ANONYMOUS", "ALL", "disrupted-jobs")?;
     task.start(&format!(
         "shards: 1
          topics: [{{match: [disrupted-jobs], rename: 'copied-{{topic}}'}}]

@@ -1,9 +1,9 @@
 //! Owns the state of a task's tables while the stream runs.
 //!
 //! The decoder reports what the stream shows, and backfills and monitors send a
-//! [`TrackerMessage`]. The tracker applies both to the tables' states and catalog entries, and tells
-//! the merger when a table's chunks are outdated. Each batch carries the state if it has changed, so
-//! that it is committed together with the records that it describes.
+//! [`TrackerMessage`]. The tracker applies both to the tables' states and catalog entries, and
+//! tells the merger when a table's chunks are outdated. Each batch carries the state if it has
+//! changed, so that it is committed together with the records that it describes.
 
 mod catalog;
 mod changelog;

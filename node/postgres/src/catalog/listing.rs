@@ -73,8 +73,7 @@ pub async fn unseen_names(
     let statement = "SELECT c.oid, n.nspname::text, c.relname::text, \
            CASE WHEN octet_length(k.conname::text) < 60 OR strpos(c.relname::text, stem) <> 1 \
              THEN stem END, \
-           (SELECT d.xmin = created.xmin FROM pg_depend d WHERE d.objid = k.oid \
-              AND d.classid = 'pg_constraint'::regclass LIMIT 1) IS TRUE, \
+           (k.xmin = created.xmin) IS TRUE, \
            EXISTS (SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass \
              AND d.objid = c.oid AND d.refclassid = 'pg_namespace'::regclass \
              AND NOT d.xmin = created.xmin), \

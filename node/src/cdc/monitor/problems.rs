@@ -56,7 +56,7 @@ impl SourceMonitor {
 
         let durable = self.tables.durable();
         let uncompared = self.objects.publications.observed().flat_map(|publication| {
-            uncompared_table_problems(publication, sql.version_num(), &durable.catalog)
+            uncompared_table_problems(&self.task, publication, sql.version_num(), &durable.catalog)
         });
         telemetry.set_problems("uncompared_tables", uncompared);
         Ok(())

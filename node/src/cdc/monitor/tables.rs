@@ -16,7 +16,7 @@ use super::{DESCRIBE_TIMEOUT, SourceMonitor};
 use crate::cdc::backfill::TrackerLink;
 use crate::runtime::blocking::blocking;
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason, TableChange};
-use crate::runtime::jobs::PeriodicJob;
+use crate::runtime::jobs::{JobReporter, PeriodicJob};
 use crate::runtime::periodic::PeriodicPart;
 use crate::timing::TIMING;
 
@@ -27,12 +27,18 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// number saves more than it costs.
 const MAX_TABLES_FOR_KEPT_PLANS: usize = 100;
 
+static MISSING_TOPICS: PeriodicJob = PeriodicJob::new(
+    "missing_topics",
+    "a table would keep waiting after its topic has been created",
+);
+
 pub(super) struct TableMonitor {
     monitor: Arc<SourceMonitor>,
     /// The connection, which is opened again after an error.
     sql: Option<Sql>,
     tracker: ObjectTracker,
     catalog: CatalogMonitor,
+    missing_topics: JobReporter,
     /// When the first round began.
     started: Option<Instant>,
 }
@@ -45,6 +51,7 @@ impl TableMonitor {
             sql: None,
             tracker: ObjectTracker { published, ..ObjectTracker::default() },
             catalog: CatalogMonitor::new(monitor, link),
+            missing_topics: monitor.context.telemetry.jobs.register(&MISSING_TOPICS),
             started: None,
         }
     }
@@ -76,11 +83,13 @@ impl PeriodicPart for TableMonitor {
             None => self.started = Some(Instant::now()),
         }
 
-        let Self { monitor, sql, tracker, catalog, .. } = self;
-        Box::pin(monitor.poll_objects(sql, tracker, catalog)).await.or_else(|fault| {
-            *sql = None;
-            PipelineExit::if_permanent(fault).map(Some)
-        })
+        let Self { monitor, sql, tracker, catalog, missing_topics, .. } = self;
+        Box::pin(monitor.poll_objects(sql, tracker, catalog, missing_topics)).await.or_else(
+            |fault| {
+                *sql = None;
+                PipelineExit::if_permanent(fault).map(Some)
+            },
+        )
     }
 }
 
@@ -92,6 +101,7 @@ impl SourceMonitor {
         open: &mut Option<Sql>,
         tracker: &mut ObjectTracker,
         catalog: &mut CatalogMonitor,
+        missing_topics: &JobReporter,
     ) -> PartResult {
         let sql = self.source.reconnect(open).await?;
         if self.objects.tables().names().count() <= MAX_TABLES_FOR_KEPT_PLANS {
@@ -145,10 +155,9 @@ impl SourceMonitor {
             (leaving, TableChange::Leaving),
             (reshaped, TableChange::OutdatedEntry),
         ];
-        // An error of the target must not delay a restart for another reason.
-        let created = self.created_topics().await;
+        let created = missing_topics.run(self.created_topics()).await;
         let optional = [
-            (created.clone().unwrap_or_default(), TableChange::TopicCreated),
+            (created.unwrap_or_default(), TableChange::TopicCreated),
             (appeared, TableChange::Matched),
             (publishable, TableChange::Publishable),
             (renamed, TableChange::Renamed),
@@ -156,7 +165,7 @@ impl SourceMonitor {
         let is_urgent = urgent.iter().any(|(tables, _)| !tables.is_empty());
         let mut changes = urgent.into_iter().chain(optional);
         let Some((tables, change)) = changes.find(|(tables, _)| !tables.is_empty()) else {
-            return created.map(|_| None);
+            return Ok(None);
         };
 
         // Postpone an optional restart while there is no leader. A startup needs the leader,

@@ -116,8 +116,8 @@ impl PipelineBuilder<'_> {
                 slots: count,
                 identity: identity.clone(),
                 telemetry: self.telemetry.clone(),
-                kill: kill.clone(),
             },
+            kill: kill.clone(),
             delivery: DeliveryParts {
                 route_writer,
                 sink,

@@ -114,6 +114,9 @@ fn new_table_waits_if_it_was_renamed_or_moved_unseen_but_not_for_a_new_owner() {
     for statement in [
         "CREATE TABLE secrets AS SELECT 'hidden' AS note",
         "ALTER TABLE secrets RENAME TO renamed",
+        "CREATE TABLE secrets (id int PRIMARY KEY)",
+        "ALTER TABLE secrets RENAME TO vault",
+        "ALTER INDEX secrets_pkey RENAME TO vault_pkey",
         "CREATE TABLE private.moved (id int PRIMARY KEY)",
         "ALTER TABLE private.moved SET SCHEMA public",
         "CREATE TABLE draft (id int PRIMARY KEY)",
@@ -126,7 +129,7 @@ fn new_table_waits_if_it_was_renamed_or_moved_unseen_but_not_for_a_new_owner() {
         task.sql(statement);
     }
     task.resume();
-    for name in ["renamed", "moved"] {
+    for name in ["renamed", "vault", "moved"] {
         let table = wait_for_table(&task, name, |table| table["state"] == "waiting");
         assert_mentions(&table.to_string(), &["before the task saw it"]);
     }

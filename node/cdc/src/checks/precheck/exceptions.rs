@@ -3,6 +3,7 @@
 //! PostgreSQL keeps no trace of an exception that has been removed, so only a comparison finds the
 //! changes that it kept back.
 
+use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::status::problem;
 use tidewire_shared::{Catalog, Fault, FaultKind, Problem, ProblemKind, Remedy};
 
@@ -15,11 +16,15 @@ const EXCEPT_VERSION: u32 = 190_000;
 /// `publication` can have exceptions.
 #[must_use]
 pub fn uncompared_table_problems(
+    task: &PostgresTask,
     publication: &PublicationFacts,
     version_num: u32,
     catalog: &Catalog,
 ) -> Vec<Problem> {
-    if version_num < EXCEPT_VERSION || !publication.all_tables {
+    if version_num < EXCEPT_VERSION
+        || !publication.all_tables
+        || task.snapshot.verify_interval.is_none()
+    {
         return Vec::new();
     }
     let faults = catalog.values().filter_map(|entry| {

@@ -162,8 +162,15 @@ impl<'a> RestrictionReview<'a> {
         Ok(())
     }
 
+    /// Whether `table` or a table above it has had an unknown name. Later DDL can erase the traces
+    /// of that, so a table that waits without another stored name counts too.
     fn has_unknown_name(&self, table: &ListedTable) -> bool {
-        self.unseen_names.get(&table.oid) == Some(&UnseenName::Unknown)
+        let has_traces =
+            hierarchy(table).any(|oid| self.unseen_names.get(&oid) == Some(&UnseenName::Unknown));
+        let is_remembered = self.stored.restricted.get(&table.oid).is_some_and(|stored| {
+            stored.is_waiting && stored.restricted_as.iter().all(|name| *name == stored.name)
+        });
+        is_remembered || (has_traces && !self.stored.known.contains_key(&table.oid))
     }
 
     /// Returns the restricted names that an unseen table may have had. A name is ruled out if it
@@ -219,8 +226,9 @@ impl<'a> RestrictionReview<'a> {
             names.iter().copied().filter(|name| !before.contains(name)).cloned().collect();
         let lifted: Vec<_> = before.iter().filter(|name| !names.contains(name)).cloned().collect();
 
-        let is_outdated = stored
-            .is_some_and(|stored| stored.name != table.name || stored.is_waiting != is_waiting);
+        let is_outdated = stored.map_or(is_waiting, |stored| {
+            stored.name != table.name || stored.is_waiting != is_waiting
+        });
         (is_outdated || !added.is_empty() || !lifted.is_empty()).then(|| RestrictionChange {
             table: table.oid,
             name: table.name.clone(),

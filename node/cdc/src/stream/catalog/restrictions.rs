@@ -123,8 +123,8 @@ impl SelectedTable<'_> {
             return Ok(());
         }
         let name = self.name.quoted();
-        let message = "is not delivered, because it was renamed or moved before the task saw it, \
-                       and the document may restrict its former name";
+        let message = "is not delivered, because it seems to have been renamed or moved before the \
+                       task saw it, and the document may restrict its former name";
         let remedy =
             Remedy::apply(format!("to deliver the table, list {name} by name in `tables`"))
                 .or(keep_out(&name));

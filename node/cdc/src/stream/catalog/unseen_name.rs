@@ -9,7 +9,7 @@ pub struct NameTraces {
     pub name: TableName,
     /// The table's name within the default name of its primary key.
     pub name_in_key: Option<String>,
-    /// Whether the primary key was created together with the table.
+    /// Whether the primary key is unchanged since the transaction that created the table.
     pub is_key_original: bool,
     /// Whether the table has changed its schema since the transaction that created it.
     pub is_moved: bool,

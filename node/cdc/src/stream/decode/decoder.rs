@@ -5,6 +5,7 @@ mod catalog;
 mod changelog;
 mod changes;
 mod messages;
+mod needs;
 mod restrictions;
 mod snapshot;
 mod truncate;
@@ -15,8 +16,9 @@ use std::sync::Arc;
 
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::positions::position::InTransaction;
-use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
+use tidewire_shared::{Lsn, TableOid, Xid};
 
+pub use self::needs::{DecoderNeed, FeedOutcome, TableLookup, TopicRequest};
 use self::restrictions::SourceName;
 pub use self::truncate::{TruncateOutcome, TruncatedTable};
 use super::frames::{self, Frame, Next};
@@ -24,82 +26,11 @@ use super::hypertables::DescribedChunks;
 use super::relations::Relations;
 use super::{Charset, DecodeError, Options, StreamType};
 use crate::stream::batch::ChangeBatch;
-use crate::stream::snapshot::OrderRequest;
 use crate::stream::tracker::TableTracker;
 use crate::tables::relation::Relation;
 use crate::values::change::{Operation, Origin, Transaction, TransactionKind};
 use crate::values::facts::{TableFacts, TypeFacts};
 use crate::values::pgoutput::{self, Message, RelationMessage};
-
-/// The outcome of one call to [`Decoder::feed`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FeedOutcome {
-    /// The number of input bytes consumed.
-    pub consumed: usize,
-    /// What the caller has to do before it feeds the remaining input.
-    pub need: DecoderNeed,
-}
-
-/// What a [`Decoder`] needs in order to continue.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DecoderNeed {
-    /// A table's catalog metadata. Look it up, and call [`Decoder::provide`].
-    Table(TableLookup),
-    /// The order of some keys. Ask the server, and call [`TableTracker::provide_order`].
-    KeyOrder(OrderRequest),
-    /// The rows of the tables that the next message truncates. Commit the batch, pass their rows in
-    /// the topics to [`Decoder::delete_truncated`], and call [`Decoder::finish_truncate`].
-    TruncatedRows(Vec<TruncatedTable>),
-    /// Snapshot rows belong here. Fill the empty batch with [`Decoder::emit_snapshot`], and encode
-    /// it.
-    SnapshotRows,
-    /// A topic that only a new pipeline can resolve. The batch has been cleared, and the decoder
-    /// cannot continue.
-    Topic(TopicRequest),
-    /// An empty batch, because this one is ready to encode.
-    NextBatch,
-    /// More input. The batch can be encoded, and any remaining input is an incomplete frame.
-    Input,
-    /// Like [`Self::Input`], but the batch must not be encoded yet: it ends inside a transaction
-    /// that must stay in one batch.
-    RestOfTransaction,
-}
-
-/// A change of a table that was created or renamed after the task had resolved its topics.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicRequest {
-    /// The table.
-    pub table: TableName,
-    /// The topic that its rule names.
-    pub topic: String,
-    /// `final_lsn` of the change's transaction.
-    pub lsn: Lsn,
-}
-
-impl TopicRequest {
-    /// Returns the error that applies if a new pipeline does not resolve the topic either.
-    #[must_use]
-    pub fn fault(&self) -> Fault {
-        let Self { table, topic, lsn } = self;
-        let message = format!("maps to topic {topic}, which is new to the task");
-        Fault::new(FaultKind::SourceBusy, format!("table {table} at {lsn}"), message)
-    }
-}
-
-/// A request for a table's catalog metadata.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TableLookup {
-    /// The table's OID.
-    pub oid: TableOid,
-    /// The table's schema at the time of the change.
-    pub schema: String,
-    /// The table's name at the time of the change.
-    pub name: String,
-    /// The ID of the transaction that wrote the change.
-    pub xid: Xid,
-    /// Column types that are not known yet, for [`Decoder::provide_types`].
-    pub types: Vec<StreamType>,
-}
 
 /// The maximum number of row messages in a transaction that [`Options::hold`] keeps in one batch.
 const HOLD_CHANGES: u64 = 1_000;

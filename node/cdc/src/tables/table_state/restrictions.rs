@@ -45,7 +45,7 @@ impl TableStates {
 
             let after =
                 RestrictedTable { name: name.clone(), restricted_as, is_waiting: *is_waiting };
-            if after.restricted_as.is_empty() {
+            if after.restricted_as.is_empty() && !after.is_waiting {
                 self.forget_restrictions(&[*table]);
             } else if before != Some(&after) {
                 Arc::make_mut(&mut self.stored_mut().restricted).insert(*table, after);

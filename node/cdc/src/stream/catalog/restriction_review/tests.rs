@@ -278,7 +278,20 @@ fn table_with_an_unknown_former_name_waits_if_that_can_have_been_restricted() {
         let mut task = Task::new(rules);
         task.unseen_names = [(TableOid(1), UnseenName::Unknown)].into();
         assert_eq!(task.review(&[(1, "vault", &[]), (2, "orders", &[])]), ["vault"]);
+
+        // A new owner erases the traces of the rename.
+        task.unseen_names.clear();
+        assert_eq!(task.review(&[(1, "vault", &[])]), ["vault"]);
+        task.rules[0].tables.push(name("vault"));
+        assert_eq!(task.review(&[(1, "vault", &[])]), NONE);
     }
+}
+
+#[test]
+fn selected_leaf_waits_if_its_root_has_had_an_unknown_name() {
+    let mut task = Task { selects_leaves: true, ..Task::new(filtering("events")) };
+    task.unseen_names = [(TableOid(1), UnseenName::Unknown)].into();
+    assert_eq!(task.review(&[(1, "renamed", &[]), (2, "part", &[1])]), ["part"]);
 }
 
 #[test]

@@ -30,7 +30,8 @@ struct RepairContext {
 }
 
 impl Decoder {
-    /// The state of the tables. After passing it a message, call [`Decoder::feed`], even without input.
+    /// The state of the tables. After passing it a message, call [`Decoder::feed`], even without
+    /// input.
     pub fn tracker(&mut self) -> &mut TableTracker {
         &mut self.tracker
     }

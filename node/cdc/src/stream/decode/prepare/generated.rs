@@ -65,7 +65,7 @@ pub(in crate::stream::decode) fn has_ambiguous_column(
     let definition = catalog.get(&message.oid).and_then(|entry| entry.definition.as_ref());
     let Some(table) = table else { return definition.is_none() };
     may_have_renamed_column(message, table, definition)
-        || may_have_replaced_column(message, xid, table, definition)
+        || may_have_replaced_column(message, xid, rule, table, definition)
 }
 
 /// Whether a column that counts as dropped may have been renamed instead.
@@ -90,6 +90,7 @@ fn may_have_renamed_column(
 fn may_have_replaced_column(
     message: &RelationMessage<'_>,
     xid: Xid,
+    rule: &TableRule,
     table: &TableFacts,
     definition: Option<&TableDefinition>,
 ) -> bool {
@@ -100,7 +101,10 @@ fn may_have_replaced_column(
         .filter(|(_, dropped_by)| !dropped_by.precedes(xid))
         .map(|(number, _)| *number)
         .find(|number| {
-            !defined.iter().any(|column| column.number == *number && column.is_delivered)
+            // Of the known columns, only a generated one is selected by the rule and not delivered.
+            defined.iter().find(|column| column.number == *number).is_none_or(|column| {
+                !column.is_delivered && rule.includes_column(&column.name) != Ok(false)
+            })
         });
     let Some(dropped) = first_suspect else { return false };
 
