@@ -5,8 +5,6 @@ use std::collections::BTreeSet;
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::mock_registry::MockRegistry;
 
-use crate::broker_admin::BrokerAdmin as _;
-
 const FLAGS: &str = "failing_job=1s,max_job_round=2s";
 
 const POSTGRES_JOBS: &[&str] = &[
