@@ -8,7 +8,7 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::startup::lost_positions_remedy;
 use tidewire_proto::position::v1::PositionRecord;
-use tidewire_shared::{Fault, FaultKind, PositionHint, TopicId};
+use tidewire_shared::{Fault, FaultKind, PositionHint, Remedy, TopicId};
 
 use super::TOPIC;
 use crate::config::{Isolation, Settings};
@@ -231,10 +231,21 @@ impl Log<'_> {
             "timed out at offset {reached} of {end}: a transaction is still open, or reading is \
              slow"
         );
-        match self.client.last_error() {
-            Some(cause) => partition_error(&cause, self.partition),
-            None => Fault::new(FaultKind::TargetBusy, object(self.partition), message),
+        if let Some(cause) = self.client.last_error() {
+            return partition_error(&cause, self.partition);
         }
+
+        let command = "kafka-transactions.sh --bootstrap-server BROKER";
+        let partition = format!("--topic {TOPIC} --partition {}", self.partition);
+        let remedy = Remedy::run(
+            "if this repeats, check whether the transaction hangs",
+            format!("{command} find-hanging {partition} --max-transaction-timeout 1"),
+        )
+        .then(Remedy::run(
+            "only if it is listed as hanging, abort it",
+            format!("{command} abort {partition} --start-offset {reached}"),
+        ));
+        Fault::new(FaultKind::TargetBusy, object(self.partition), message).remedy(remedy)
     }
 }
 
