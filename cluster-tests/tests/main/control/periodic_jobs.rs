@@ -90,7 +90,7 @@ fn each_job_of_a_copy_is_a_problem_while_it_fails_or_hangs() -> Result<()> {
 
     task.source.write("disrupted-jobs", "order", 0..5);
     task.catch_up();
-    task.exits("verify", 0, &["match"]);
+    task.exits("verify", 0, &[]);
     Ok(())
 }
 

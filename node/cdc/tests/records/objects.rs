@@ -454,18 +454,16 @@ fn patterns_match_dropped_tables_in_stream() {
         let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
         decoder.provide(OID, Some(orders('d')));
         let mut batch = Default::default();
-        decoder.feed(&stream.bytes, &mut batch).map(|_| batch.changes().len())
+        match decoder.feed(&stream.bytes, &mut batch).expect("decodes").need {
+            DecoderNeed::Topic(request) => Err(request.topic),
+            _ => Ok(batch.changes().len()),
+        }
     };
     assert_eq!(decoded(rule(&["ord*"], &[], "all"), "all"), Ok(3));
     assert_eq!(decoded(rule(&["ord*"], &["orders"], "all"), "all"), Ok(0));
     assert_eq!(decoded(rule(&["*x"], &[], "all"), "all"), Ok(0));
-    let error = decoded(rule(&["*"], &[], "cdc.{database}.{table}"), "all").expect_err("new topic");
-    assert_eq!(
-        error.kind,
-        FaultKind::SourceBusy,
-        "the task restarts to resolve its topics: {error}"
-    );
-    assert!(error.message.contains("cdc.shop.orders"), "{error}");
+    let templated = rule(&["*"], &[], "cdc.{database}.{table}");
+    assert_eq!(decoded(templated, "all"), Err("cdc.shop.orders".to_owned()));
 }
 
 #[test]
