@@ -183,11 +183,12 @@ pub fn binary() -> Result<PathBuf> {
     built_program("tidewire")
 }
 
-/// Returns the newer of the debug and release builds of a program of the workspace.
+/// Returns the newest build of a program of the workspace. `cargo x` moves its debug build to
+/// `fault-points`.
 pub fn built_program(name: &str) -> Result<PathBuf> {
     let target = env::var_os("CARGO_TARGET_DIR")
         .map_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target"), PathBuf::from);
-    ["debug", "release"]
+    ["debug", "fault-points", "release"]
         .iter()
         .map(|profile| target.join(profile).join(name))
         .filter_map(|path| Some((fs::metadata(&path).ok()?.modified().ok()?, path)))

@@ -217,7 +217,8 @@ impl Settings {
 
     pub(super) fn delivers(&self, operation: &str) -> bool {
         let (format, listed) = (&self.document["format"], &self.rule()["operations"]);
-        let drops_deletes = format["flatten"]["deletes"] == "drop" && format["tombstones"] == false;
+        let has_tombstones = format["tombstones"] != false && self.has_record_keys();
+        let drops_deletes = format["flatten"]["deletes"] == "drop" && !has_tombstones;
         (listed.is_null() || items(listed).any(|it| it == operation))
             && !(operation == "delete" && drops_deletes)
     }
