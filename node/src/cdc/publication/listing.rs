@@ -86,10 +86,12 @@ impl SourceObjects {
     /// same name.
     fn recreated_tables(&self, listed: &[ListedTable]) -> Vec<String> {
         let published = self.publications.published();
-        let names: BTreeSet<&TableName> = published.values().collect();
+        let names: BTreeSet<&TableName> =
+            published.values().filter(|name| self.tables.rule(name).is_some()).collect();
         let is_recreated = |now: &ListedTable| {
             names.contains(&now.name)
-                && !published.contains_key(&now.oid)
+                // A publication of the user also has tables that the task has not selected.
+                && published.get(&now.oid).is_none_or(|former| self.tables.rule(former).is_none())
                 && !self.tables.names_explicitly(&now.name)
         };
         listed.iter().filter(|now| is_recreated(now)).map(|now| now.name.to_string()).collect()

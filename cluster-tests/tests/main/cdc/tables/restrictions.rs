@@ -153,6 +153,21 @@ fn delivered_leaf_is_reported_until_it_has_the_filter_of_its_root() {
 }
 
 #[test]
+fn excluded_table_of_an_existing_publication_replaces_a_delivered_one() {
+    let schema = format!(
+        "CREATE TABLE orders (id int PRIMARY KEY, note text); INSERT INTO orders VALUES (1, 'old');
+         CREATE TABLE tmp (LIKE orders INCLUDING ALL); INSERT INTO tmp VALUES (2, 'new');
+         {ALL_TABLES}"
+    );
+    let lines = format!("objects.0.exclude: [public.tmp]\n{THEIRS}");
+    let mut task = start("swapped-theirs", &schema, &lines);
+    task.sql("DROP TABLE orders; ALTER TABLE tmp RENAME TO orders");
+    until("the new table is delivered", || json_text(task.name()).contains(r#""note":"new""#));
+    task.wait_for(|status| status["health"] == "healthy" && status["problemCount"] == 0);
+    assert_topic_equals(&mut task, "orders");
+}
+
+#[test]
 fn table_that_only_the_stream_shows_as_excluded_is_not_delivered() {
     let lines = format!("objects.0.exclude: [public.secrets]\n{THEIRS}");
     let mut task = start("streamed-secrets", ALL_TABLES, &lines);
