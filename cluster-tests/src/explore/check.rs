@@ -64,6 +64,9 @@ impl Run<'_> {
                 &self.settings,
                 &mut self.past.visibility,
             )?;
+            for (name, ids) in source::moved_ids(&mut task.client)? {
+                self.past.ids.entry(name).or_default().extend(ids);
+            }
             for mut table in source::tables(&mut task.client, &self.settings)? {
                 table.is_selected &= !task.restrictions.is_excluded(table.oid);
                 tables

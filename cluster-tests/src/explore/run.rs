@@ -298,7 +298,12 @@ impl<'e> Run<'e> {
         self.settle()?;
         // A repair would remove the warning.
         comparisons::check_explained(&self.cluster.task(task)?)?;
-        let report = serde_json::from_str(&self.command(task, line)?.stdout).unwrap_or_default();
+        let report: Value =
+            serde_json::from_str(&self.command(task, line)?.stdout).unwrap_or_default();
+        // If the command has timed out, its repair can be between a moved row's delete and insert.
+        if report.is_null() {
+            self.settle()?;
+        }
         self.eventually(|run| run.check_verdicts(&report))
     }
 

@@ -156,3 +156,16 @@ pub(super) fn tables(client: &mut Client, settings: &Settings) -> Result<Vec<Tab
     }
     Ok(tables)
 }
+
+/// Returns the IDs of the rows of each table that has been moved out of the schema `public`.
+pub(super) fn moved_ids(client: &mut Client) -> Result<Vec<(String, Vec<String>)>> {
+    let query = "SELECT oid::regclass::text FROM pg_class WHERE relkind IN ('r', 'p')
+         AND relnamespace = to_regnamespace('vault') AND relname ~ '^[tup]_[0-9]+$'";
+    let mut moved = Vec::new();
+    for table in client.query(query, &[])? {
+        let name: String = table.get(0);
+        let rows = client.query(&format!("SELECT id::text FROM {name}"), &[])?;
+        moved.push((name, rows.iter().filter_map(|row| row.get(0)).collect()));
+    }
+    Ok(moved)
+}
