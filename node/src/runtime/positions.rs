@@ -120,7 +120,7 @@ impl Provenance {
 
 impl PositionWriter {
     /// Adds a position record and the changes to its catalog to the open transaction. See
-    /// [`ShardTelemetry::as_of`] for `as_of`.
+    /// `StatusRecorder::as_of` for `as_of`.
     pub(crate) fn send<P: StoredPosition>(
         &mut self,
         producer: &mut dyn Transactional,
