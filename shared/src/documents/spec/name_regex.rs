@@ -8,6 +8,10 @@ use std::hash::{Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 
 use fancy_regex::{Expr, Regex, RegexBuilder};
+use regex_automata::hybrid::dfa::DFA;
+use regex_automata::nfa::thompson;
+use regex_automata::util::start;
+use regex_automata::{Anchored, MatchKind};
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Class, Hir, HirKind};
 use serde::{Deserialize, Serialize};
@@ -63,6 +67,31 @@ impl NameRegex {
     pub fn matches(&self, name: &str) -> Result<bool, MatchError> {
         let regex = self.compiled().map_err(|it| self.error(name, MatchFailure::Invalid(it)))?;
         regex.is_match(name).map_err(|_| self.error(name, MatchFailure::TooComplex))
+    }
+
+    /// Whether the expression may match a name that ends with `suffix`. Returns `true` if that
+    /// cannot be decided, as with look-around.
+    #[must_use]
+    pub fn may_end_with(&self, suffix: &str) -> bool {
+        self.rejects_suffix(suffix) != Some(true)
+    }
+
+    /// Reads `suffix` backwards with the reversed expression.
+    fn rejects_suffix(&self, suffix: &str) -> Option<bool> {
+        let automaton = DFA::builder()
+            .configure(DFA::config().match_kind(MatchKind::All))
+            .thompson(
+                thompson::Config::new().reverse(true).nfa_size_limit(Some(COMPILED_BYTES_MAX)),
+            )
+            .build(&format!("^(?:{})$", self.text))
+            .ok()?;
+        let mut cache = automaton.create_cache();
+        let at_end = start::Config::new().anchored(Anchored::Yes);
+        let mut state = automaton.start_state(&mut cache, &at_end).ok()?;
+        for byte in suffix.bytes().rev() {
+            state = automaton.next_state(&mut cache, state, byte).ok()?;
+        }
+        Some(state.is_dead())
     }
 
     /// If the expression matches `name`, returns `template` with each `{GROUP}` replaced by the
@@ -328,5 +357,15 @@ mod tests {
     fn example_is_a_matching_topic_name() {
         assert_eq!(regex(r"^(eu|us)\.[^.]+-\d{2}.*$").example().as_deref(), Some("eu.x-00x"));
         assert_eq!(regex(r"\s").example(), None);
+    }
+
+    #[test]
+    fn suffix_is_ruled_out_only_if_no_match_can_end_with_it() {
+        for text in [r"a\.(b\.id|c\.mail)", r"(?i)^.*\.MAIL$", ".*x.*", r"(?!a).*\.id"] {
+            assert!(regex(text).may_end_with(".mail"), "{text}");
+        }
+        for text in [r"a\.b\.id", r".*\.email", r".*\.mail_\d+", "ail"] {
+            assert!(!regex(text).may_end_with(".mail"), "{text}");
+        }
     }
 }

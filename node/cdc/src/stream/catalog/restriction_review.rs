@@ -7,7 +7,7 @@ use tidewire_shared::documents::spec::{MatchError, ObjectRule, TableName, try_fi
 use tidewire_shared::{Fault, TableOid, TablePositions};
 
 use super::UnseenName;
-use super::restrictions::{SelectedTable, is_narrowed, is_restricted, restricted_names};
+use super::restrictions::{PossibleNames, SelectedTable, is_narrowed, is_restricted};
 use crate::tables::objects::ListedTable;
 use crate::tables::table_state::RestrictionChange;
 
@@ -106,6 +106,7 @@ impl<'a> RestrictionReview<'a> {
     #[must_use]
     pub fn finish(&self, columns: &HashMap<TableOid, Vec<String>>) -> ReviewedRestrictions {
         let mut reviewed = ReviewedRestrictions::default();
+        let possible_names = PossibleNames::new(self.rules, &self.taken_names());
         for oid in self.moved_tables() {
             let table = self.tables[&oid];
             let columns: Vec<_> =
@@ -113,7 +114,7 @@ impl<'a> RestrictionReview<'a> {
             let selected = SelectedTable { oid, name: &table.name, columns: &columns };
             let ancestors = self.narrowed_ancestors(table);
             let by_ancestors = selected.check_ancestors(self.rules, self.stored, &ancestors);
-            match (by_ancestors, self.check_former_names(table, &selected)) {
+            match (by_ancestors, self.check_former_names(table, &selected, &possible_names)) {
                 (Ok(()), Ok(())) => {}
                 (Err(fault), Ok(())) if selected.is_being_delivered(self.stored) => {
                     reviewed.exposed_partitions.push((table.name.clone(), fault));
@@ -139,6 +140,7 @@ impl<'a> RestrictionReview<'a> {
         &self,
         table: &ListedTable,
         selected: &SelectedTable<'_>,
+        possible_names: &PossibleNames<'_>,
     ) -> Result<(), Fault> {
         let former_names = self.former_names(table);
         selected.check(self.rules, self.stored, former_names.iter().copied())?;
@@ -153,11 +155,7 @@ impl<'a> RestrictionReview<'a> {
             }
         }
         if self.has_unknown_name(table) {
-            selected.check_unknown_name(
-                self.rules,
-                self.stored,
-                self.possible_names().as_deref(),
-            )?;
+            selected.check_unknown_name(self.rules, self.stored, possible_names)?;
         }
         Ok(())
     }
@@ -173,18 +171,14 @@ impl<'a> RestrictionReview<'a> {
         is_remembered || (has_traces && !self.stored.known.contains_key(&table.oid))
     }
 
-    /// Returns the restricted names that an unseen table may have had. A name is ruled out if it
-    /// still belongs to the table that the task has stored under it.
-    fn possible_names(&self) -> Option<Vec<TableName>> {
-        let mut names = restricted_names(self.rules)?;
-        names.retain(|name| {
-            !self.stored.restricted.iter().any(|(oid, stored)| {
-                stored.name == *name
-                    && !self.unseen_names.contains_key(oid)
-                    && self.tables.get(oid).is_some_and(|table| table.name == *name)
-            })
+    /// Returns the restricted names that still belong to the tables that the task has stored under
+    /// them. No unseen table can have had one of these.
+    fn taken_names(&self) -> BTreeSet<&TableName> {
+        let kept = self.stored.restricted.iter().filter(|(oid, stored)| {
+            !self.unseen_names.contains_key(oid)
+                && self.tables.get(oid).is_some_and(|table| table.name == stored.name)
         });
-        Some(names)
+        kept.map(|(_, stored)| &stored.name).collect()
     }
 
     /// Returns the names of the tables above `table` whose entries filter or mask.

@@ -4,8 +4,10 @@
 //! stores, by OID, the names under which each table was restricted. It stores no rule, so that an
 //! edit of the document applies to the former names too.
 
+use std::collections::BTreeSet;
+
 use tidewire_shared::documents::spec::{
-    ColumnChoice, Mask, MatchError, NamePattern, ObjectRule, TableName, TablePattern,
+    ColumnChoice, Mask, MatchError, NamePattern, NameRegex, ObjectRule, TableName, TablePattern,
     quote_identifier, try_any, try_find,
 };
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, TablePositions};
@@ -30,27 +32,38 @@ pub(crate) fn is_narrowed(rules: &[ObjectRule], name: &TableName) -> bool {
     matches!(Restriction::of(rules, name), Ok(Some(Restriction::Narrowed(_))) | Err(_))
 }
 
-/// Returns the names that the document restricts, with one example for each pattern. Returns `None`
-/// if a pattern has no example.
-pub(super) fn restricted_names(rules: &[ObjectRule]) -> Option<Vec<TableName>> {
-    let mut names = Vec::new();
-    for rule in rules {
-        let mut patterns: Vec<_> = rule.exclude.iter().collect();
-        if narrows(rule) {
-            names.extend(rule.tables.iter().cloned());
-            patterns.extend(&rule.patterns);
-        }
-        for pattern in patterns {
-            names.push(example_of(pattern)?);
-        }
-    }
-    Some(names)
+/// The restricted names that a table may have had before any listing saw it.
+pub(super) struct PossibleNames<'a> {
+    /// The names that the document spells out.
+    exact: Vec<TableName>,
+    /// The restrictions of patterns. No listing can rule out every name that a pattern matches.
+    of_patterns: Vec<Restriction<'a>>,
 }
 
-fn example_of(pattern: &TablePattern) -> Option<TableName> {
-    match &pattern.table {
-        NamePattern::Regex(regex) => TableName::displayed_as(&regex.example()?).next(),
-        table => Some(TableName { schema: pattern.schema.example()?, table: table.example()? }),
+impl<'a> PossibleNames<'a> {
+    /// Collects the names that `rules` restrict, except for those that are `taken` by other tables.
+    pub(super) fn new(rules: &'a [ObjectRule], taken: &BTreeSet<&TableName>) -> Self {
+        let mut names = Self { exact: Vec::new(), of_patterns: Vec::new() };
+        for rule in rules {
+            names.add(&rule.exclude, Restriction::Excluded);
+            if narrows(rule) {
+                names.exact.extend(rule.tables.iter().cloned());
+                names.add(&rule.patterns, Restriction::Narrowed(rule));
+            }
+        }
+        names.exact.retain(|name| !taken.contains(name));
+        names
+    }
+
+    fn add(&mut self, patterns: &[TablePattern], restriction: Restriction<'a>) {
+        for pattern in patterns {
+            match (&pattern.schema, &pattern.table) {
+                (NamePattern::Exact(schema), NamePattern::Exact(table)) => {
+                    self.exact.push(TableName { schema: schema.clone(), table: table.clone() });
+                }
+                _ => self.of_patterns.push(restriction),
+            }
+        }
     }
 }
 
@@ -59,6 +72,7 @@ fn narrows(rule: &ObjectRule) -> bool {
 }
 
 /// How the document restricts one name.
+#[derive(Clone, Copy)]
 enum Restriction<'a> {
     /// An `exclude` matches the name, and no other entry selects it.
     Excluded,
@@ -109,16 +123,15 @@ impl SelectedTable<'_> {
         Ok(())
     }
 
-    /// Like [`Self::check`], for a table that may have had any of the `possible_names`, or any name
-    /// if that is `None`.
-    pub(crate) fn check_unknown_name(
+    /// Like [`Self::check`], for a table that may have had any of the `possible` names.
+    pub(super) fn check_unknown_name(
         &self,
         rules: &[ObjectRule],
         stored: &TablePositions,
-        possible_names: Option<&[TableName]>,
+        possible: &PossibleNames<'_>,
     ) -> Result<(), Fault> {
-        let is_named = rules.iter().any(|rule| rule.tables.contains(self.name));
-        if is_named || possible_names.is_some_and(|names| self.check(rules, stored, names).is_ok())
+        if self.check(rules, stored, &possible.exact).is_ok()
+            && !try_any(&possible.of_patterns, |before| self.may_widen(rules, stored, *before))?
         {
             return Ok(());
         }
@@ -171,22 +184,51 @@ impl SelectedTable<'_> {
         rules: &[ObjectRule],
         other: &TableName,
     ) -> Result<Option<Widening<'_>>, MatchError> {
+        let Some(before) = Restriction::of(rules, other)? else { return Ok(None) };
+        self.compare(rules, before, |rule, column| Disclosure::of(rule, other, column))
+    }
+
+    /// Whether the table would deliver more than `before` allows for some name.
+    fn may_widen(
+        &self,
+        rules: &[ObjectRule],
+        stored: &TablePositions,
+        before: Restriction<'_>,
+    ) -> Result<bool, MatchError> {
+        if !self.has_delivered_name(stored) {
+            let widening =
+                self.compare(rules, before, |rule, column| Ok(Disclosure::least(rule, column)))?;
+            return Ok(widening.is_some());
+        }
+        // An expression such as `.*secret.*` hides every column under some name, and would
+        // otherwise stop each table that dbt rebuilds.
+        let widening =
+            self.compare(rules, before, |rule, column| Disclosure::of(rule, self.name, column))?;
+        Ok(!matches!(widening, None | Some(Widening::ExcludedRows)))
+    }
+
+    /// Compares the table's present entry with `before`. `disclosed_before` returns how much of a
+    /// column the former entry delivered.
+    fn compare(
+        &self,
+        rules: &[ObjectRule],
+        before: Restriction<'_>,
+        disclosed_before: impl Fn(&ObjectRule, &str) -> Result<Disclosure, MatchError>,
+    ) -> Result<Option<Widening<'_>>, MatchError> {
         // An entry that lists the table by name is the user's decision about this very name.
         let rule = ObjectRule::find(rules, self.name)?;
         let Some(rule) = rule.filter(|rule| !rule.tables.contains(self.name)) else {
             return Ok(None);
         };
 
-        let before = match Restriction::of(rules, other)? {
-            None => return Ok(None),
-            Some(Restriction::Excluded) => return Ok(Some(Widening::ExcludedRows)),
-            Some(Restriction::Narrowed(before)) => before,
+        let Restriction::Narrowed(before) = before else {
+            return Ok(Some(Widening::ExcludedRows));
         };
         if !before.filter.is_empty() && before.filter != rule.filter {
             return Ok(Some(Widening::FilteredRows));
         }
         for column in self.columns {
-            if Disclosure::of(rule, self.name, column)? > Disclosure::of(before, other, column)? {
+            if Disclosure::of(rule, self.name, column)? > disclosed_before(before, column)? {
                 return Ok(Some(Widening::HiddenColumn(column)));
             }
         }
@@ -266,11 +308,39 @@ impl Disclosure {
         if !rule.columns.selects(table, column)? {
             return Ok(Self::Nothing);
         }
-        Ok(match try_find(&rule.masks, |mask| mask.selects(table, column))? {
-            None => Self::Whole,
-            Some(Mask { truncate: Some(length), .. }) => Self::Prefix(*length),
-            Some(Mask { hash: Some(_), .. }) => Self::Digest,
-            Some(_) => Self::Nothing,
-        })
+        let mask = try_find(&rule.masks, |mask| mask.selects(table, column))?;
+        Ok(mask.map_or(Self::Whole, Self::of_mask))
+    }
+
+    /// Returns the least that `rule` can deliver of a column, whatever the name of its table.
+    fn least(rule: &ObjectRule, column: &str) -> Self {
+        let choice = &rule.columns;
+        let is_listed = |names: &[String]| names.iter().any(|name| name == column);
+        let may_match = |expressions: &[NameRegex]| {
+            expressions.iter().any(|regex| regex.may_end_with(&format!(".{column}")))
+        };
+        let includes_all = choice.include.is_empty() && choice.include_matching.is_empty();
+        let is_included = includes_all || is_listed(&choice.include);
+        if !is_included || is_listed(&choice.exclude) || may_match(&choice.exclude_matching) {
+            return Self::Nothing;
+        }
+        let mut least = Self::Whole;
+        for mask in &rule.masks {
+            if is_listed(&mask.columns) {
+                return least.min(Self::of_mask(mask));
+            }
+            if may_match(&mask.matching) {
+                least = least.min(Self::of_mask(mask));
+            }
+        }
+        least
+    }
+
+    fn of_mask(mask: &Mask) -> Self {
+        match mask {
+            Mask { truncate: Some(length), .. } => Self::Prefix(*length),
+            Mask { hash: Some(_), .. } => Self::Digest,
+            _ => Self::Nothing,
+        }
     }
 }

@@ -14,7 +14,7 @@ fn name(table: &str) -> TableName {
 fn glob(table: &str) -> TablePattern {
     TablePattern {
         schema: NamePattern::Exact("public".into()),
-        table: NamePattern::Glob(table.into()),
+        table: NamePattern::name_or_glob(table),
     }
 }
 
@@ -300,4 +300,36 @@ fn unknown_former_name_is_not_one_that_another_table_has_kept() {
     task.review(&[(1, "secrets", &[])]);
     task.unseen_names = [(TableOid(2), UnseenName::Unknown)].into();
     assert_eq!(task.review(&[(1, "secrets", &[]), (2, "orders", &[])]), NONE);
+}
+
+#[test]
+fn no_single_name_rules_out_a_pattern() {
+    let listing = |table| ObjectRule { tables: vec![name(table)], ..ObjectRule::default() };
+    for restricting in [excluding("comp*"), filtering("comp*")] {
+        for rules in [restricting.clone(), [restricting, vec![listing("company")]].concat()] {
+            let mut task = Task::new(rules);
+            task.review(&[(1, "company", &[])]);
+            task.unseen_names = [(TableOid(2), UnseenName::Unknown)].into();
+            assert_eq!(task.review(&[(1, "company", &[]), (2, "vault", &[])]), ["vault"]);
+        }
+    }
+}
+
+#[test]
+fn table_with_an_unknown_former_name_waits_if_an_expression_can_have_hidden_its_column() {
+    for (expression, waits) in [
+        (r"public\.(staff|users)\.email", true),
+        (".*secret.*", true),
+        (r"public\.users\.phone", false),
+        (r".*\.email", false),
+    ] {
+        let mask = json!({"matching": [expression], "replace": "*"});
+        let mut task = Task::new(vec![masking("*", mask)]);
+        task.unseen_names = [(TableOid(2), UnseenName::Unknown)].into();
+        assert_eq!(!task.review(&[(2, "members", &[])]).is_empty(), waits, "{expression}");
+
+        task.deliver(1, "orders");
+        task.unseen_names = [(TableOid(3), UnseenName::Unknown)].into();
+        assert_eq!(task.review(&[(3, "orders", &[])]), NONE, "it replaces a delivered table");
+    }
 }
