@@ -24,6 +24,9 @@ use crate::runtime::telemetry::ShardTelemetry;
 
 /// How long one poll waits for records. An idle reader releases its memory after that time.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long the actor reads within one call on the blocking pool. The client makes no progress
+/// between two calls, so a call for each batch would slow a copy on a busy machine.
+const STEP_DURATION: Duration = Duration::from_millis(200);
 /// The pipeline fails, and the task shows as retrying, once the source or one of its brokers has
 /// been unreachable for this long.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,32 +46,26 @@ const IDLE_END_OFFSETS_INTERVAL: Duration = Duration::from_secs(5);
 const PER_PARTITION_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The first part of a copy's pipeline.
-pub(crate) struct ReadStage {
-    reader: BlockingValue<PartitionReader>,
-    next: ReadAhead,
-}
+pub(crate) struct ReadStage(BlockingValue<(PartitionReader, ReadAhead)>);
 
 impl ReadStage {
     pub(crate) fn new(reader: PartitionReader, next: ReadAhead) -> Self {
-        Self { reader: BlockingValue::new(reader), next }
+        Self(BlockingValue::new((reader, next)))
     }
 }
 
 impl RepeatingPart for ReadStage {
     async fn step(&mut self) -> PartResult {
-        self.next.wait_for_capacity().await;
-        match self.reader.call(PartitionReader::next_batch).await {
-            Ok(Some(batch)) => self.next.send(batch).await,
-            Ok(None) => {}
-            // The produce actor reports the unreadable batch, once the records before it are
-            // committed.
-            Err(fault) if fault.kind == FaultKind::Decode => {
-                self.next.send(CopyBatch { unreadable: Some(fault), ..CopyBatch::default() }).await;
-                std::future::pending().await
-            }
-            Err(fault) => return Err(self.reader.call(|reader| reader.root_cause(fault)).await),
+        let Err(fault) = self.0.call(|(reader, next)| reader.read_into(next)).await else {
+            return Ok(None);
+        };
+        if fault.kind != FaultKind::Decode {
+            return Err(self.0.call(|(reader, _)| reader.root_cause(fault)).await);
         }
-        Ok(None)
+        // The produce actor reports the unreadable batch, once the records before it are committed.
+        let unreadable = CopyBatch { unreadable: Some(fault), ..CopyBatch::default() };
+        self.0.call(|(_, next)| next.send(unreadable)).await;
+        std::future::pending().await
     }
 }
 
@@ -95,6 +92,17 @@ impl PartitionReader {
             Err(reason) if reason.kind == FaultKind::SourceHistory => reason,
             _ => fault,
         }
+    }
+
+    /// Passes batches to `next` for about [`STEP_DURATION`].
+    fn read_into(&mut self, next: &mut ReadAhead) -> Result<(), Fault> {
+        let started = Instant::now();
+        while started.elapsed() < STEP_DURATION && next.wait_for_capacity() {
+            if let Some(batch) = self.next_batch()? {
+                next.send(batch);
+            }
+        }
+        Ok(())
     }
 
     /// Polls the source once. Returns `None` if there are neither records nor end offsets to

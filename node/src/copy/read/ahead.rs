@@ -3,13 +3,13 @@
 
 use std::collections::VecDeque;
 
+use futures::executor::block_on;
 use tidewire_delivery::memory::MemoryShare;
 use tokio::sync::mpsc;
 
 use super::Polled;
 use crate::copy::delivery::CopyBatch;
 use crate::runtime::memory;
-use crate::runtime::produce::produce;
 
 /// Maximum number of queued batches. Small batches, as under a rate limit, reach this limit before
 /// the queue's memory limit.
@@ -29,22 +29,27 @@ impl ReadAhead {
         (Self { sender, sizes: VecDeque::new(), memory: memory::share() }, receiver)
     }
 
-    pub(super) async fn send(&mut self, batch: CopyBatch) {
+    /// Queues a batch, and blocks until there is room for it.
+    pub(super) fn send(&mut self, batch: CopyBatch) {
         self.sizes.push_back(batch.fetched.as_ref().map_or(0, Polled::memory_bytes));
-        produce(&self.sender, batch).await;
+        // The produce actor stops only after it has ended the pipeline.
+        self.sender.blocking_send(batch).ok();
     }
 
-    /// Waits while the queue is over its share of the budget.
-    pub(super) async fn wait_for_capacity(&mut self) {
-        loop {
+    /// Blocks while the queue is over its share of the budget. Returns `false` if the produce actor
+    /// has stopped.
+    pub(super) fn wait_for_capacity(&mut self) -> bool {
+        while !self.sender.is_closed() {
             let free = self.sender.capacity();
             let received = self.sizes.len().saturating_sub(MAX_BATCHES - free);
             self.sizes.drain(..received);
             self.memory.resize(self.sizes.iter().sum());
-            // One more slot becomes free when the produce actor takes a batch.
-            if !self.memory.is_full() || self.sender.reserve_many(free + 1).await.is_err() {
-                return;
+            if !self.memory.is_full() {
+                return true;
             }
+            // One more slot becomes free when the produce actor takes a batch.
+            block_on(self.sender.reserve_many(free + 1)).ok();
         }
+        false
     }
 }
