@@ -128,6 +128,14 @@ impl CdcTask {
         self.client = self.address.connect().unwrap();
     }
 
+    /// Returns the `transactional.id` of the task's producer.
+    #[must_use]
+    pub fn transactional_id(&self) -> String {
+        let cluster_id = self.cluster.query("cluster status")["clusterId"].take();
+        let task_id = self.status()["id"].take();
+        format!("tidewire-{}-{}-0", cluster_id.as_str().unwrap(), task_id.as_str().unwrap())
+    }
+
     /// Waits until the task has a WAL sender, and returns its PID.
     pub fn walsender(&mut self) -> u32 {
         let query = "SELECT active_pid FROM pg_replication_slots WHERE slot_name = $1::text::name";

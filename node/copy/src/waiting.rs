@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use tidewire_delivery::hanging::BlockingTransaction;
 use tidewire_shared::{Fault, FaultKind, Remedy, TopicHold, counted};
 
 /// How long a partition that is being read may stay at one offset before it is overdue. An ordinary
@@ -91,12 +92,8 @@ impl PartitionEnds<'_> {
         let Self { brokers, topic, partition, durable, stable, .. } = self;
         let lag = self.high - durable;
         let resume = format!("tidewire task resume <task> --topic {topic}");
-        let transactions = |action: &str| {
-            format!(
-                "kafka-transactions.sh --bootstrap-server {brokers} {action} --topic {topic} \
-                 --partition {partition}"
-            )
-        };
+        let transaction =
+            BlockingTransaction { brokers, topic, partition: *partition, start_offset: *stable };
         let held = |state| {
             let message = format!("is {state}, and partition {partition} has a lag of {lag}");
             Fault::new(FaultKind::SourceState, format!("source topic {topic}"), message)
@@ -121,14 +118,9 @@ impl PartitionEnds<'_> {
             ))
             .remedy(
                 Remedy::from("make its producer commit or abort")
-                    .or(Remedy::run(
-                        "if the producer is gone, check whether the transaction hangs",
-                        transactions("find-hanging"),
-                    ))
-                    .then(Remedy::run(
-                        "only if it is listed as hanging, abort it",
-                        format!("{} --start-offset {stable}", transactions("abort")),
-                    )),
+                    .or(transaction
+                        .find("if the producer is gone, check whether the transaction hangs"))
+                    .then(transaction.abort("only if it is listed as hanging, abort it")),
             ),
             None => stuck(format!("delivers no records at offset {durable}, with a lag of {lag}"))
                 .remedy(

@@ -16,10 +16,12 @@
 //! * [`send_queue`]: the order of batches in flight.
 //! * [`throttle`], [`memory`]: rate limits, and the memory budget of a node.
 //! * [`obstacles`], [`waits`]: what keeps a shard from delivering, and what it spends its time on.
+//! * [`hanging`]: how to end a transaction that its coordinator has forgotten.
 //! * [`log_ends`]: whether a target partition has lost records.
 //! * [`isolation`]: the servers from which a drill has cut the node off.
 
 pub mod facts;
+pub mod hanging;
 pub mod isolation;
 pub mod leased;
 pub mod lineage;

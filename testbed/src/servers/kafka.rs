@@ -23,6 +23,8 @@ pub const V2_8: &str = "2.8.2";
 pub const V3_9: &str = "3.9.1";
 /// An older release without ZooKeeper.
 pub const V4_1: &str = "4.1.0";
+/// A release that writes no transaction marker to a partition without a leader (KAFKA-20734).
+pub const V4_4: &str = "4.4.0";
 
 /// Options for [`Kafka::start`].
 #[derive(Clone, Debug)]
@@ -267,6 +269,13 @@ impl Kafka {
         crate::process::run(command.args(arguments.split_whitespace())).map(drop)
     }
 
+    /// Runs `kafka-transactions.sh` with arguments that are separated by spaces, and returns its
+    /// output.
+    pub fn transactions_tool(&self, arguments: &str) -> Result<String> {
+        let mut command = self.classes().program("org.apache.kafka.tools.TransactionsCommand");
+        crate::process::run(command.args(arguments.split_whitespace()))
+    }
+
     /// Returns the path of a partition's first log segment on the first broker.
     #[must_use]
     pub fn log_file(&self, topic: &str, partition: u32) -> PathBuf {
@@ -311,7 +320,8 @@ impl Kafka {
         }
     }
 
-    /// Stops a broker with a controlled shutdown, which transfers partition leadership first.
+    /// Stops a broker with a controlled shutdown, which transfers partition leadership first. A
+    /// transaction can then hang in a partition without another replica: see [`V4_4`].
     pub fn stop_broker(&self, broker: usize) {
         let stopped = self.brokers().get_mut(broker).and_then(Option::take);
         if let Some(mut process) = stopped {

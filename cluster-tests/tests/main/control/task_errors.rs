@@ -136,7 +136,7 @@ fn oversized_record_fails_task_until_limit_is_raised() -> Result<()> {
 fn task_recovers_from_broker_and_database_outages() -> Result<()> {
     let mut source = dedicated_postgres(POSTGRES_VERSION, &[]);
     let mut task = disruptable("outages", 1, 1).server(&source).start();
-    task.kafka.stop_broker(0);
+    task.kafka.kill_broker(0);
     task.insert(1..=100);
     wait_for_retry(&task, &["TargetUnreachable", "target.brokers"]);
     task.kafka.restart_broker(0)?;

@@ -49,7 +49,7 @@ fn status_reflects_open_transaction_and_frozen_source() {
 #[test(guarantee = "A copy continues after a broker outage, and reports its lag meanwhile")]
 fn reports_lag_while_target_is_down() {
     let task = start(CopyTask::new(1), "retry.connection: 20m");
-    task.target.stop_broker(0);
+    task.target.kill_broker(0);
     task.source.write("orders", "orders", 10..20);
     task.wait_for(|status| status["error"].to_string().contains("target broker"));
     task.wait_for(|status| lag(status) == 10);

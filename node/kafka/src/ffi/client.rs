@@ -40,6 +40,11 @@ unsafe impl Send for Client {}
 unsafe impl Sync for Client {}
 
 impl Client {
+    /// Returns the addresses with which the client was created.
+    pub(crate) fn bootstrap_brokers(&self) -> std::borrow::Cow<'_, str> {
+        self.bootstrap_brokers.to_string_lossy()
+    }
+
     /// Creates a client, which connects in the background.
     pub(crate) fn new(
         kind: Kind,

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_delivery::facts::TopicFacts;
+use tidewire_delivery::hanging::BlockingTransaction;
 use tidewire_delivery::startup::lost_positions_remedy;
 use tidewire_proto::position::v1::PositionRecord;
-use tidewire_shared::{Fault, FaultKind, PositionHint, Remedy, TopicId};
+use tidewire_shared::{Fault, FaultKind, PositionHint, TopicId};
 
 use super::TOPIC;
 use crate::config::{Isolation, Settings};
@@ -235,16 +236,19 @@ impl Log<'_> {
             return partition_error(&cause, self.partition);
         }
 
-        let command = "kafka-transactions.sh --bootstrap-server BROKER";
-        let partition = format!("--topic {TOPIC} --partition {}", self.partition);
-        let remedy = Remedy::run(
-            "if this repeats, check whether the transaction hangs",
-            format!("{command} find-hanging {partition} --max-transaction-timeout 1"),
-        )
-        .then(Remedy::run(
-            "only if it is listed as hanging, abort it",
-            format!("{command} abort {partition} --start-offset {reached}"),
-        ));
+        let transaction = BlockingTransaction {
+            brokers: &self.client.bootstrap_brokers(),
+            topic: TOPIC,
+            partition: self.partition,
+            start_offset: reached,
+        };
+        let remedy =
+            transaction
+                .find("if this repeats, check whether the transaction hangs")
+                .then(transaction.abort(
+                "only if it is listed as hanging, abort it. If the transaction was committed in \
+                 other partitions, its records are then delivered again",
+            ));
         Fault::new(FaultKind::TargetBusy, object(self.partition), message).remedy(remedy)
     }
 }

@@ -59,10 +59,7 @@ fn foreign_use_of_transactional_id_preserves_exactly_once() {
     let kafka = Broker::lease();
     let mut task = CdcTask::named("outsider").workload().kafka(&kafka).start();
     kafka.create_topic("outsider-own", 1, &[]).unwrap();
-    let (cluster, status) = (cluster().query("cluster status"), task.status());
-    let [cluster_id, task_id] =
-        [&cluster["clusterId"], &status["id"]].map(|it| it.as_str().unwrap());
-    let id = format!("tidewire-{cluster_id}-{task_id}-0");
+    let id = task.transactional_id();
     task.prove_under_load(|task| {
         for _ in 0..2 {
             let before = restarts(&task.status());

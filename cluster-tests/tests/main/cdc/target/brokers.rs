@@ -4,6 +4,7 @@ use std::net::TcpListener;
 
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::KafkaOptions;
+use tidewire_testbed::servers::kafka::V4_4;
 
 use crate::cdc::support::{V17, deliver, restarts, switch_wal, while_writing};
 
@@ -81,7 +82,7 @@ fn wal_alert_fires_while_target_is_down() {
     );
     let mut task = task.start();
     deliver(&mut task, 1..=1);
-    task.kafka.stop_broker(0);
+    task.kafka.kill_broker(0);
     task.insert(2..=2);
     task.wait("Retrying");
     switch_wal(&mut task, 4);
@@ -90,4 +91,37 @@ fn wal_alert_fires_while_target_is_down() {
     assert!(status["walRetainedBytes"].as_u64() > Some(40 << 20), "{status}");
     task.kafka.restart_broker(0).unwrap();
     assert_eq!(task.verify_inserts(), 2);
+}
+
+/// The transaction is aborted while its partition of the positions topic has no leader.
+#[test]
+fn printed_commands_end_a_transaction_that_hangs_in_the_positions_topic() -> Result<()> {
+    const POSITIONS: &str = "__tidewire_positions";
+    let settings = ["default.replication.factor", "min.insync.replicas"];
+    let settings = settings.map(|key| (key.to_owned(), "1".to_owned())).into();
+    let kafka = Broker::start(KafkaOptions { brokers: 3, settings, ..KafkaOptions::of(V4_4) });
+    kafka.create_topic(POSITIONS, 1, &[("cleanup.policy", "compact")])?;
+    let task = CdcTask::named("hanging").kafka(&kafka).cluster(TestCluster::start(1, 1));
+    let mut task = task.start();
+    deliver(&mut task, 1..=1);
+    let transactional_id = task.transactional_id();
+
+    task.cluster.points.arm("before_end_txn")?;
+    task.insert(2..=2);
+    faults::wait_blocked_at(&task, "before_end_txn")?;
+    let leader = kafka.leader_of(POSITIONS, 0)?;
+    kafka.stop_broker(leader);
+    drop(Writer::start(&kafka, "none", Some(&transactional_id))?);
+    kafka.restart_broker(leader)?;
+    task.cluster.points.release("before_end_txn")?;
+
+    let status = task.wait_for_error("Retrying", &["a transaction is still open"]);
+    let [find, abort] = commands(&status["error"])[..] else { panic!("{status}") };
+    let run =
+        |line: &str| kafka.transactions_tool(line.trim_start_matches("kafka-transactions.sh"));
+    until("the transaction is listed", || run(find).map(|listed| listed.contains(POSITIONS)));
+    run(abort)?;
+    task.catch_up();
+    assert_eq!(task.ids(), [1, 2]);
+    Ok(())
 }
