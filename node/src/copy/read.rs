@@ -24,9 +24,10 @@ use crate::runtime::telemetry::ShardTelemetry;
 
 /// How long one poll waits for records. An idle reader releases its memory after that time.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long the actor reads within one call on the blocking pool. The client makes no progress
-/// between two calls, so a call for each batch would slow a copy on a busy machine.
-const STEP_DURATION: Duration = Duration::from_millis(200);
+/// How long the actor reads within one call on the blocking pool. Each call wakes two more threads,
+/// which slows a busy copy and takes CPU time from an idle one. A call ends early if the produce
+/// actor stops.
+const STEP_DURATION: Duration = Duration::from_secs(5);
 /// The pipeline fails, and the task shows as retrying, once the source or one of its brokers has
 /// been unreachable for this long.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
