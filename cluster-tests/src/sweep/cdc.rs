@@ -82,10 +82,13 @@ impl<'a> Fixture<'a> {
     }
 
     fn on(run: &'a Run<'a>, mut client: Client) -> Result<Self> {
+        for publication in client.query("SELECT quote_ident(pubname) FROM pg_publication", &[])? {
+            client.batch_execute(&format!("DROP PUBLICATION {}", publication.get::<_, &str>(0)))?;
+        }
         client.batch_execute(&format!(
             "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
              WHERE database = current_database() AND NOT active;
-             DROP PUBLICATION IF EXISTS theirs; DROP TABLE IF EXISTS t, u, v CASCADE;
+             DROP TABLE IF EXISTS t, u, v CASCADE;
              DROP SCHEMA IF EXISTS _timescaledb_catalog, _timescaledb_internal, timescaledb_information
              CASCADE; {TABLE}"
         ))?;
