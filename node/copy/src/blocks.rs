@@ -134,6 +134,12 @@ impl Blocks {
         self.rechecked.clear();
     }
 
+    /// Whether a block of this source topic is being retried.
+    #[must_use]
+    pub fn is_retrying(&self, topic: &str) -> bool {
+        self.retrying.iter().any(|block| block.topic == topic)
+    }
+
     /// Returns the blocks to report.
     pub fn reported(&self) -> impl Iterator<Item = &TopicProblem> {
         self.active.iter().chain(&self.retrying)

@@ -1,17 +1,18 @@
 //! The validated Kafka settings of a task's source or target, which both data paths use.
 
+mod denials;
 mod properties;
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
+pub(crate) use denials::AclTarget;
 pub(crate) use properties::Properties;
 use tidewire_shared::documents::spec::{
     Compression, KafkaSecurity, KafkaSource, KafkaTarget, Sasl,
 };
-use tidewire_shared::errors::remedy::shell_word;
-use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, Secret};
+use tidewire_shared::{ByteSize, Fault, FaultKind, Secret};
 
 use crate::security::{self, Secrets, TlsSettings};
 use crate::side::Side;
@@ -152,30 +153,6 @@ impl Settings {
     #[must_use]
     pub fn brokers(&self) -> &str {
         &self.brokers
-    }
-
-    /// Returns the remedy that grants the task's user these operations on a topic.
-    pub(crate) fn grant_remedy(&self, operations: &[&str], topic: &str) -> Remedy {
-        let principal = shell_word(self.principal.as_deref().unwrap_or("User:USER"));
-        let command = format!(
-            "kafka-acls.sh --bootstrap-server {} --add --allow-principal {principal} --operation {} \
-             --topic {topic}",
-            self.brokers,
-            operations.join(" --operation ")
-        );
-        Remedy::run(
-            format!("grant the task's user {} on the topic", operations.join(", ")),
-            command,
-        )
-    }
-
-    /// Returns the error for a topic on which the task's user lacks these operations.
-    pub(crate) fn lacks_rights(&self, operations: &[&str], topic: &str) -> Fault {
-        let user = self.principal.as_deref().unwrap_or("the task's user");
-        let message =
-            format!("{user} lacks {} on the cluster at {}", operations.join(", "), self.brokers);
-        Fault::new(self.side.denied(), format!("{} topic {topic}", self.side.as_str()), message)
-            .remedy(self.grant_remedy(operations, topic))
     }
 
     /// Whether creating a client can wait for a token endpoint or a KDC.

@@ -155,9 +155,11 @@ fn classify(code: &str) -> (FaultKind, Remedy) {
              free storage, and that source.hosts names the primary",
         ),
         "3D000" => (FaultKind::SourceState, "specify an existing database"),
-        "53300" => {
-            (FaultKind::SourceBusy, "raise max_connections or max_wal_senders, or close sessions")
-        }
+        "53300" => (
+            FaultKind::SourceBusy,
+            "close sessions, or raise the limit: max_connections, max_wal_senders, or the \
+             CONNECTION LIMIT of the role or the database",
+        ),
         "53400" => (FaultKind::SourceBusy, "raise max_replication_slots or drop unused slots"),
         // A WAL segment can be missing briefly after a promotion. If it is gone permanently, the
         // next slot check reports the slot as lost.

@@ -1,7 +1,7 @@
 //! What a copy shard learns in one pipeline and needs in the next: blocked topics, warnings, and
 //! records that need special handling.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_copy::{Blocks, Layout, PartitionKey};
@@ -31,7 +31,7 @@ pub(crate) struct State {
     pub(super) layout: Option<Layout>,
     /// The rights that the task's user lacks, by blocked source topic. Each error is reported in
     /// place of the broker's refusal.
-    pub(super) missing_rights: BTreeMap<String, Fault>,
+    missing_rights: BTreeMap<String, Fault>,
     /// When each topic was last known to be complete on this node, in Unix milliseconds. The
     /// position has that time only as of the last commit, and a quiet topic causes none.
     complete_at_ms: BTreeMap<String, i64>,
@@ -75,6 +75,13 @@ impl State {
         times.filter(|ms| *ms > 0).min()
     }
 
+    /// Replaces the missing rights. A topic that is being retried keeps its error until the retry
+    /// has succeeded, even if the rights have been granted.
+    pub(super) fn set_missing_rights(&mut self, missing: BTreeMap<String, Fault>) {
+        self.missing_rights.retain(|topic, _| self.blocks.is_retrying(topic));
+        self.missing_rights.extend(missing);
+    }
+
     /// Returns a problem as it is reported: with the missing rights if it is a refusal, and with
     /// the task and the source topic in its commands. An error about a target topic is created
     /// without the name of its source topic.
@@ -103,6 +110,10 @@ impl State {
         self.truncated_maps.retain(|at, _| !layout.copies(&at.0, at.1));
         self.blocks.mark_diverged(position) || has_truncations
     }
+}
+
+fn blocked_topics(problems: &[TopicProblem]) -> BTreeSet<&str> {
+    problems.iter().filter(|problem| problem.blocked).map(|problem| &*problem.topic).collect()
 }
 
 impl CopyState {
@@ -138,7 +149,7 @@ impl CopyState {
         }
     }
 
-    /// Changes the state, then reports its problems and logs the new ones.
+    /// Changes the state, then reports its problems and logs those that have begun or ended.
     pub(super) fn update(&self, telemetry: &ShardTelemetry, change: impl FnOnce(&mut State)) {
         let state = &mut *self.lock();
         change(state);
@@ -153,6 +164,9 @@ impl CopyState {
         for TopicProblem { blocked, fault, .. } in problems.iter().filter(|it| !before.contains(it))
         {
             telemetry.log.warn(fault, if *blocked { "blocked" } else { "the copy may differ" });
+        }
+        for topic in blocked_topics(&before).difference(&blocked_topics(&problems)) {
+            telemetry.log.info(format!("topic {topic} is no longer blocked"));
         }
     }
 }

@@ -122,6 +122,10 @@ impl JobState {
         new
     }
 
+    fn has_logged_failure(&self) -> bool {
+        self.failure.iter().flat_map(Failure::notable).next().is_some()
+    }
+
     fn problem(&self, now: Instant) -> Option<Problem> {
         if !self.is_running {
             return None;
@@ -187,6 +191,8 @@ impl JobReporter {
         let faults = Vec::from_iter(faults);
         if let Some(fault) = faults.first() {
             tracing::debug!(job = self.job.cause, %fault, "a round has failed");
+        } else if self.with_state(|state| state.has_logged_failure()) == Some(true) {
+            self.outcomes.log.info(format!("job {} works again", self.job.cause));
         }
         let new = self.with_state(|state| state.end_round(faults, Instant::now()));
         for fault in new.iter().flatten() {

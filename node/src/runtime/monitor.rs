@@ -30,7 +30,7 @@ const TOPIC_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The poll of the target's end offsets, which reveals a truncated partition.
 pub(crate) static TARGET_OFFSETS: PeriodicJob =
-    PeriodicJob::new("target_offsets", "records that the target loses would go unnoticed");
+    PeriodicJob::new("target_offsets", "a loss of records in the target would go unnoticed");
 
 /// Returns the interval between topic ID checks. It grows with the topic count to keep large idle
 /// tasks cheap.

@@ -89,7 +89,6 @@ impl Manager {
             return;
         }
         let previous = self.running.remove(&shard).inspect(|running| running.stop.cancel());
-        tracing::info!(%shard, %epoch, task = %assignment.spec.name(), "assigned");
         let stop = CancellationToken::new();
         let ended = CancellationToken::new();
         let supervisor = Supervisor::new(assignment, self.context.clone(), stop.clone());

@@ -108,6 +108,7 @@ impl Supervisor {
     async fn serve(&self) {
         let shard = &self.assignment.shard;
         self.context.board.put(shard.clone(), self.telemetry.status.clone());
+        tracing::info!("assigned");
         self.telemetry.log.info(format!("assigned to {}", self.context.node));
 
         let mut backoff = Backoff::new(self.assignment.spec.retry());

@@ -190,8 +190,9 @@ pub enum FaultKind {
     /// The target rejected the password, mechanism or certificate.
     /// Fix: Correct the credentials.
     TargetLogin,
-    /// An environment variable or file is missing on the node, or its clock is wrong.
-    /// Fix: Provide it on every node. A [wrong clock](../guides/failover.md#wrong-clocks) is
+    /// An environment variable or file is missing on the node, its clock is wrong, or no node can
+    /// run the shard.
+    /// Fix: Provide it on every node, or restart or resume a node. A [wrong clock](../guides/failover.md#wrong-clocks) is
     /// retried for longer.
     NodeState,
 }

@@ -164,7 +164,8 @@ fn revoked_rights_are_named_and_a_quiet_topic_keeps_its_delay() {
     }
 
     task.source.allow_only("revoked.orders", &["Describe"]).unwrap();
-    let problem = task.wait_for_problem("lacks Read, DescribeConfigs on the cluster at");
+    let problem =
+        task.wait_for_problem("lacks Read, DescribeConfigs on this topic, in the cluster");
     assert_mentions(&problem.to_string(), &["--operation Read --operation DescribeConfigs"]);
     let status = task.wait_for(|status| status["phase"] == "Synchronizing");
     let delay = std::time::Duration::from_millis(status["delayMs"].as_u64().unwrap());
@@ -172,4 +173,5 @@ fn revoked_rights_are_named_and_a_quiet_topic_keeps_its_delay() {
 
     task.source.allow_only("revoked.orders", &[]).unwrap();
     task.wait_for(|status| status["problemCount"] == 0);
+    task.wait_for_log(&["topic revoked.orders is no longer blocked"]);
 }

@@ -26,13 +26,32 @@ fn group_that_cannot_be_synchronized_is_a_problem() {
     task.target.allow_group("User:ann", "READ", "stale-billing").unwrap();
     task.source.commit("stale-billing", "orders", 3, "");
     let status = task.wait_for(|status| problem_of(status, "group_sync").is_some());
-    assert_mentions(&problem_of(&status, "group_sync").unwrap(), &["stale-billing"]);
+    assert_mentions(
+        &problem_of(&status, "group_sync").unwrap(),
+        &["--operation Read --group stale-billing"],
+    );
 
     task.target.allow_group("User:ANONYMOUS", "ALL", "stale-billing").unwrap();
     task.wait_for(|status| status["problemCount"] == 0);
     until("the offset is translated", || {
         !task.target.group_offsets("stale-billing", "stale-groups.orders").unwrap().is_empty()
     });
+    task.wait_for_log(&["job group_sync works again"]);
+}
+
+#[test]
+fn missing_rights_on_a_target_topic_include_those_of_group_synchronization() {
+    let task = start("unread-groups", "syncGroups: {match: ['unread-*']}");
+    let copy = "unread-groups.orders";
+    task.target.allow_only(copy, &["Write", "Describe", "DescribeConfigs"]).unwrap();
+    task.source.commit("unread-billing", "orders", 3, "");
+    let status = task.wait_for(|status| problem_of(status, "group_sync").is_some());
+    let problem = problem_of(&status, "group_sync").unwrap();
+    assert_mentions(&problem, &["--operation Read --topic unread-groups.orders"]);
+
+    task.target.allow_only(copy, &["Describe"]).unwrap();
+    task.source.write("orders", "order", 5..6);
+    task.wait_for_problem("lacks Write, Read, DescribeConfigs on this topic");
 }
 
 #[test]

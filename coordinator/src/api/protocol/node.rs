@@ -69,7 +69,7 @@ impl NodeService for Service {
         tokio::spawn(async move {
             let mut cause = CloseCause::Other;
             if let Err(status) = listen(&leader, &key, messages).await {
-                tracing::warn!(node = %key.node(), %status, "node session failed");
+                tracing::warn!(node = %key.node(), error = status.message(), "node session failed");
                 if is_direct && effective_code(&status) == Code::Unknown {
                     cause = CloseCause::DirectConnectionLost;
                 }

@@ -1,6 +1,6 @@
 //! Reads and alters the committed offsets of consumer groups (Kafka 0.10.2 or later).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -9,8 +9,10 @@ use tidewire_copy::{Membership, PartitionKey};
 use tidewire_shared::{Fault, FaultKind};
 
 use super::KafkaAdmin;
+use crate::config::AclTarget;
 use crate::fault::KafkaError;
 use crate::ffi::{Client, Element, Kind, Partitions};
+use crate::side::Side;
 
 /// The time limit of a request's first attempt. It doubles with each further attempt.
 const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -254,19 +256,35 @@ impl KafkaAdmin {
         let errors = self.ask_coordinator(group, operation, timeout, |client, timeout| {
             request(client, &list, timeout)
         })?;
-        let first_error = errors.into_iter().flatten().next();
-        first_error.map_or(Ok(()), |error| Err(self.group_fault(group, operation, &error)))
+        match errors.into_iter().flatten().next() {
+            None => Ok(()),
+            Some(error) if error.code == Code::TopicAuthorizationFailed => {
+                let topics: BTreeSet<_> = offsets.iter().map(|offset| &*offset.topic).collect();
+                Err(self.topic_denial(group, &Vec::from_iter(topics)))
+            }
+            Some(error) => Err(self.group_fault(group, operation, &error)),
+        }
+    }
+
+    /// Returns the error for a group with offsets in `topics`, some of which the user may not read.
+    fn topic_denial(&self, group: &str, topics: &[&str]) -> Fault {
+        let settings = &self.settings;
+        let message = settings.describe_denial(&["Read"], "a topic of this group");
+        Fault::new(settings.side().denied(), format!("consumer group {group}"), message)
+            .remedy(settings.grant_on(&["Read"], AclTarget::Topic, topics))
     }
 
     fn group_fault(&self, group: &str, operation: &str, error: &KafkaError) -> Fault {
         let side = self.settings.side();
         let object = format!("consumer group {group}");
         match error.code {
-            Code::GroupAuthorizationFailed | Code::TopicAuthorizationFailed => {
-                error.fault_at(side, object).remedy(format!(
-                    "grant the task's user {operation} on the group, and Read on its topics"
-                ))
+            // Offsets are also written to the target, which needs Read. Read implies Describe.
+            Code::GroupAuthorizationFailed => {
+                let is_written = side == Side::Target && operation == "Describe";
+                let needed = if is_written { "Read" } else { operation };
+                Fault { object, ..self.settings.lacks_rights(&[needed], AclTarget::Group, group) }
             }
+            Code::TopicAuthorizationFailed => self.topic_denial(group, &["TOPIC"]),
             // A non-member can commit offsets only for an empty group.
             Code::UnknownMemberId
             | Code::IllegalGeneration

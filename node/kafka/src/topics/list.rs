@@ -10,6 +10,7 @@ use tidewire_shared::documents::spec::TopicRule;
 use tidewire_shared::{Fault, RetryClass, TopicId};
 
 use super::{KafkaAdmin, Operation, TopicResults, count};
+use crate::config::AclTarget;
 use crate::ffi::{Config, DescribedTopic, MetadataScope, TopicMetadata};
 use crate::side::Side;
 
@@ -224,8 +225,8 @@ impl KafkaAdmin {
         Ok(denied.map(|topic| error.fault(format!("topic {}", topic.name))).collect())
     }
 
-    /// Returns an error for each of the topics on which the user lacks a right that a copy needs.
-    /// The error names all those rights.
+    /// Returns an error for each of the topics on which the user lacks one of the `access` rights,
+    /// Describe or DescribeConfigs. The error names all that are missing.
     ///
     /// # Errors
     ///
@@ -233,11 +234,11 @@ impl KafkaAdmin {
     pub fn missing_copy_rights(
         &self,
         names: &[&str],
+        access: &[Operation],
         timeout: Duration,
     ) -> Result<BTreeMap<String, Fault>, Fault> {
         let side = self.settings.side();
-        let access = if side == Side::Source { Operation::Read } else { Operation::Write };
-        let needed = [access, Operation::Describe, Operation::DescribeConfigs];
+        let needed = [access, &[Operation::Describe, Operation::DescribeConfigs]].concat();
 
         let mut faults = BTreeMap::new();
         for (name, described) in self.descriptions(names, timeout)? {
@@ -251,7 +252,10 @@ impl KafkaAdmin {
             let missing = needed.iter().filter(|operation| !granted.contains(operation));
             let missing: Vec<_> = missing.map(|operation| operation.as_str()).collect();
             if !missing.is_empty() {
-                faults.insert(name.clone(), self.settings.lacks_rights(&missing, &name));
+                faults.insert(
+                    name.clone(),
+                    self.settings.lacks_rights(&missing, AclTarget::Topic, &name),
+                );
             }
         }
         Ok(faults)

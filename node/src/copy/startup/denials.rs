@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use tidewire_copy::Layout;
+use tidewire_kafka::topics::Operation;
+use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::copy::clients::Clients;
@@ -13,6 +15,7 @@ use crate::runtime::telemetry::ShardTelemetry;
 
 /// Reports the missing rights in place of the brokers' refusals.
 pub(super) async fn explain(
+    task: &KafkaTask,
     clients: &Clients,
     layout: &Layout,
     state: &CopyState,
@@ -27,9 +30,15 @@ pub(super) async fn explain(
     let source_of: BTreeMap<_, _> =
         topics.map(|topic| (topic.target.clone(), topic.source.name.clone())).collect();
 
+    // Committing a group's offsets needs Read on their topics.
+    let target_access: &[_] = if task.sync_groups.is_off() {
+        &[Operation::Write]
+    } else {
+        &[Operation::Write, Operation::Read]
+    };
     let clients = clients.clone();
-    match blocking(move || missing_rights(&clients, &sources, &source_of)).await {
-        Ok(missing) => state.update(telemetry, |state| state.missing_rights = missing),
+    match blocking(move || missing_rights(&clients, &sources, &source_of, target_access)).await {
+        Ok(missing) => state.update(telemetry, |state| state.set_missing_rights(missing)),
         // The refusals themselves are still reported.
         Err(fault) => tracing::debug!(%fault, "could not find out which rights are missing"),
     }
@@ -48,12 +57,16 @@ fn missing_rights(
     clients: &Clients,
     sources: &[String],
     source_of: &BTreeMap<String, String>,
+    target_access: &[Operation],
 ) -> Result<BTreeMap<String, Fault>, Fault> {
     let sources: Vec<_> = sources.iter().map(String::as_str).collect();
-    let mut missing = clients.source.missing_copy_rights(&sources, REQUEST_TIMEOUT)?;
+    let mut missing =
+        clients.source.missing_copy_rights(&sources, &[Operation::Read], REQUEST_TIMEOUT)?;
 
     let targets: Vec<_> = source_of.keys().map(String::as_str).collect();
-    for (target, fault) in clients.target.missing_copy_rights(&targets, REQUEST_TIMEOUT)? {
+    for (target, fault) in
+        clients.target.missing_copy_rights(&targets, target_access, REQUEST_TIMEOUT)?
+    {
         missing.extend(source_of.get(&target).map(|source| (source.clone(), fault)));
     }
     Ok(missing)

@@ -101,7 +101,7 @@ impl PipelineBuilder<'_> {
             counted(checks.admission.topics.len(), "topic")
         ));
 
-        denials::explain(&self.clients, &self.layout, &self.state, self.telemetry).await;
+        denials::explain(self.task, &self.clients, &self.layout, &self.state, self.telemetry).await;
         let unread = self.unread_partitions();
         let route_writer = CopyWriter::new(progress, slots, unread, checks, self.telemetry.clone());
         let map_keeper = self.map_keeper(&target.settings, maps, recent, &kill);

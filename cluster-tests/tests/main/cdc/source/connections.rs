@@ -112,7 +112,7 @@ fn poll_that_cannot_connect_is_a_problem() {
         let status = task.status();
         let mut problems = items(&status["problems"]);
         problems.any(|problem| {
-            problem["cause"] == "source_tables" && problem.to_string().contains("53300")
+            problem["cause"] == "source_tables" && problem.to_string().contains("CONNECTION LIMIT")
         })
     });
 

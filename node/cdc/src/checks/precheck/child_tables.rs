@@ -94,7 +94,7 @@ fn uncaptured(children: &[ChildTable]) -> Finding {
             (
                 format!("{name} inherits from {parent} and is not selected"),
                 format!(
-                    "add '{}' to objects[].tables, or a pattern that matches it",
+                    "add '{}' to objects[].tables, or to objects[].exclude to leave it out",
                     name.replace('\'', "''")
                 )
                 .into(),
