@@ -67,6 +67,9 @@ struct Keyed {
     partitions: Vec<KeyInPartition>,
     /// A record in the window left the key equal to the source.
     matched: bool,
+    /// A record in the window left the key equal to the source, except for a column that no record
+    /// carries. This is the outcome of that state.
+    undetermined: Outcome,
     /// A change in the window moved the row in the heap, so the scan can see it twice or never.
     moved: bool,
 }
@@ -89,8 +92,8 @@ struct KeyInPartition {
     patched: bool,
     /// The last record lacks a value that the source row has.
     lacks_value: bool,
-    /// The version at the start of the window and whether it matches, once the window is reached.
-    at_window_start: Option<(Version, bool)>,
+    /// The version at the start of the window and its outcome, once the window is reached.
+    at_window_start: Option<(Version, Outcome)>,
 }
 
 /// Counts the copies of one row of a table without a key.
@@ -361,7 +364,7 @@ impl Keyed {
         let state = &mut self.partitions[index];
         let source = self.source.as_deref();
         if event.in_window && state.at_window_start.is_none() {
-            state.at_window_start = Some((state.version(), state.compare(source).is_none()));
+            state.at_window_start = Some((state.version(), state.compare(source)));
         }
 
         state.position = event.position.unwrap_or(state.position);
@@ -386,7 +389,13 @@ impl Keyed {
             }
         };
 
-        self.matched |= event.in_window && state.compare(source).is_none();
+        if event.in_window {
+            match state.compare(source) {
+                None => self.matched = true,
+                outcome @ Some((Mismatch::Unverified, _)) => self.undetermined = outcome,
+                Some(_) => {}
+            }
+        }
         if event.effect == Effect::Delete { previous } else { None }
     }
 
@@ -405,13 +414,22 @@ impl Keyed {
             return Some((Mismatch::Unverified, None));
         }
         let source = self.source.as_deref();
-        let at_window_start = self.partitions.iter().map(|state| {
-            state
-                .at_window_start
-                .unwrap_or_else(|| (state.version(), state.compare(source).is_none()))
+        let first_states = self.partitions.iter().map(|state| {
+            state.at_window_start.unwrap_or_else(|| (state.version(), state.compare(source)))
         });
-        if self.matched || at_window_start.max().is_some_and(|(_, matches)| matches) {
+        let first_outcome = first_states
+            .max_by_key(|(version, outcome)| (*version, outcome.is_none()))
+            .map(|(_, outcome)| outcome);
+        if self.matched || first_outcome == Some(None) {
             return None;
+        }
+        // The scan may have read a state that the records describe only in part. The later states
+        // of the key then prove nothing.
+        if let Some(outcome @ Some((Mismatch::Unverified, _))) = first_outcome {
+            return outcome;
+        }
+        if self.undetermined.is_some() {
+            return self.undetermined;
         }
         let Some(latest) = self.latest() else {
             return Some((Mismatch::Missing, None));

@@ -348,3 +348,22 @@ fn delete_without_a_key_leaves_the_row_under_its_former_key() {
         keyless.expect(&[row("2", "b", "2")], &records, [0, 0, 0, 1]);
     }
 }
+
+#[test]
+fn state_that_the_records_describe_only_in_part_proves_no_difference() {
+    // The window begins before or after the row has taken the key 2.
+    for window in [2, 3] {
+        let fixture = Fixture { window, ..Fixture::new(FormatKind::DebeziumJson) };
+        let records = fixture.deliver(|s| {
+            s.insert(OID, &row("1", "large", "1"));
+            for (old, new) in [("1", "2"), ("2", "3")] {
+                s.update(OID, Some((b'K', &key_only(old))), &toasted(new, "1"));
+            }
+        });
+        let tally = fixture.compare(&[row("2", "large", "1")], &records);
+        assert_eq!(tally.verdict(), (Verdict::Inconclusive, vec![Caveat::Unverified]), "{window}");
+
+        let tally = fixture.compare(&[row("2", "large", "9")], &records);
+        assert_eq!(tally.verdict().0, Verdict::Differs, "a column that the records have differs");
+    }
+}
