@@ -120,6 +120,8 @@ fn check_existing(
 ) -> Vec<Problem> {
     let name = &copied.target;
     let mut problems = record_problems(context.task, name, original, copy);
+    problems
+        .extend(original.and_then(|original| longer_retention(context.task, name, original, copy)));
     let needed = copy.number("min.insync.replicas").unwrap_or(1);
     if needed > i64::from(copy.replicas) {
         problems.push(Problem::fail(
@@ -231,6 +233,39 @@ fn retention(
         problems.push(Problem::warn(what, alter(task, topic, &format!("{name}={needed}"))));
     }
     problems
+}
+
+/// Reports a target topic that keeps records for longer than its source, unless the document sets
+/// its retention. No record is lost by that, so it is no problem of a running task.
+fn longer_retention(
+    task: &KafkaTask,
+    topic: &str,
+    original: &CopyTopicFacts,
+    copy: &CopyTopicFacts,
+) -> Option<Problem> {
+    let source = original.setting(RETENTION)?;
+    let source_ms = original.number(RETENTION).filter(|ms| *ms >= 0 && deletes(original))?;
+    let target_ms = copy.number(RETENTION).filter(|ms| *ms < 0 || *ms > source_ms)?;
+    if is_settled(task, RETENTION, source) {
+        return None;
+    }
+
+    let what = format!(
+        "{topic} keeps records for longer ({}) than the source ({})",
+        format_duration(target_ms),
+        format_duration(source_ms)
+    );
+    let remedy = if source.is_override && task.sync_configs.enabled {
+        "to copy each topic's own retention.ms, set syncConfigs.exclude to a list without it, such \
+         as [message.timestamp.type]"
+            .to_owned()
+    } else {
+        format!(
+            "to give new topics the source's retention, set retention.ms: {source_ms} in \
+             newTopics.configs. Change an existing topic yourself"
+        )
+    };
+    Some(Problem::warn(what, remedy))
 }
 
 /// Reports past or future timestamps that the source accepts but the target rejects. Since Kafka
@@ -355,6 +390,7 @@ fn check_planned(
             ..problem
         },
     ));
+    problems.extend(longer_retention(task, name, original, &predicted));
     problems
 }
 

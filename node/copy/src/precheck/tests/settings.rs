@@ -8,6 +8,7 @@ cases![
     compaction_mismatch_is_reported,
     synced_settings_may_differ,
     shorter_target_retention_warns,
+    longer_target_retention_warns_unless_the_document_decides,
     stricter_timestamp_limits_warn,
     min_isr_above_replication_factor_fails,
     new_topic_retains_as_much_as_its_source,
@@ -67,7 +68,22 @@ fn synced_settings_may_differ(check: &Check) {
 fn shorter_target_retention_warns(check: &Check) {
     check.only(CONFIGS, Warn, with(&[("retention.ms", "-1")], &[])).runs("retention.ms=-1");
     check.only(CONFIGS, Warn, with(&[], &[("retention.ms", "7200000")])).finds("(2h)");
-    check.passes(with(&[], &[("retention.ms", "-1")]));
+}
+
+fn longer_target_retention_warns_unless_the_document_decides(check: &Check) {
+    let item = check.only(CONFIGS, Warn, with(&[], &[("retention.ms", "-1")]));
+    item.finds("for longer (unlimited) than the source (7d)");
+    let item = check.only(CONFIGS, Warn, |it| planned(it, "retention.ms", "3600000"));
+    item.finds("for longer (7d) than the source (1h)");
+
+    check.item(CONFIGS, Pass, |it| {
+        planned(it, "retention.ms", "3600000");
+        it.task.sync_configs.exclude = vec!["message.timestamp.type".to_owned()];
+    });
+    check.item(CONFIGS, Pass, |it| {
+        planned(it, "retention.ms", "3600000");
+        it.task.new_topics.configs.insert("retention.ms".to_owned(), "-1".to_owned());
+    });
 }
 
 fn stricter_timestamp_limits_warn(check: &Check) {
