@@ -5,7 +5,7 @@ mod schemas;
 
 use serde::Serialize;
 use tidewire_proto::verify::v1 as pb;
-use tidewire_shared::Remedy;
+use tidewire_shared::{Remedy, counted};
 
 use super::Table;
 use partitions::PartitionView;
@@ -36,6 +36,7 @@ pub(crate) struct VerificationView {
 }
 
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct TableView {
     table: String,
     topic: String,
@@ -45,6 +46,7 @@ struct TableView {
     extra: u64,
     different: u64,
     unverified: u64,
+    stray_records: u64,
     columns: Vec<String>,
     keys: Vec<KeyView>,
     reasons: Vec<ReasonView>,
@@ -102,6 +104,7 @@ impl From<pb::Comparison> for TableView {
             extra: comparison.extra,
             different: comparison.different,
             unverified: comparison.unverified,
+            stray_records: comparison.stray_records,
             columns: comparison.columns,
             keys: comparison.keys.into_iter().map(key).collect(),
             reasons: comparison.reasons.into_iter().map(Into::into).collect(),
@@ -197,6 +200,9 @@ impl TableView {
         // A key may contain control characters.
         let keys = self.keys.iter().map(|it| format!("  {}: {}", it.kind, it.key.escape_debug()));
         let reasons = self.reasons.iter().map(ReasonView::lines);
-        columns.chain(keys).chain(reasons).collect()
+        let stray_records = (self.stray_records > 0).then(|| {
+            format!("  stray: {} in another format", counted(self.stray_records, "record"))
+        });
+        columns.chain(keys).chain(stray_records).chain(reasons).collect()
     }
 }

@@ -352,6 +352,7 @@ impl Run<'_> {
             extra,
             different,
             unverified,
+            stray_records: tally.stray_records,
             columns: columns.into_iter().collect(),
             keys: keys.into_iter().map(|(mismatch, key)| mismatched_key(mismatch, key)).collect(),
             reasons: reasons

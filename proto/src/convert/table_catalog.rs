@@ -20,7 +20,7 @@ map_message!(CatalogEntry => pb::CatalogEntry {
 });
 map_message!(ComparisonState => pb::ComparisonState {
     attempted_at_ms, matched_at_ms, obstacle, unfinished_attempts, is_attempt_valid, has_all_rows,
-    accepts_difference, is_repair_requested,
+    accepts_difference, is_repair_requested, accepts_stray_records,
 });
 map_message!(TableInTopic => pb::TableInTopic { table, topic, similar_columns });
 map_message!(RuleDigest => pb::RuleDigest { rows, columns, has_all_changes });

@@ -500,6 +500,7 @@ fn comparisons_and_reasons_for_dead_letters_are_read() {
         has_all_rows: true,
         accepts_difference: true,
         is_repair_requested: true,
+        accepts_stray_records: false,
     });
     let entry = CatalogEntry { comparison, ..Default::default() };
     assert_catalog_entry("0.6.0/position-catalog-comparison.binpb", &entry);

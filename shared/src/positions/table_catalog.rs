@@ -96,6 +96,8 @@ pub struct ComparisonState {
     pub accepts_difference: bool,
     /// Whether the user has asked for a repair since the last [`DriftCause::Unexplained`].
     pub is_repair_requested: bool,
+    /// Whether the user has dismissed [`DriftCause::StrayRecords`].
+    pub accepts_stray_records: bool,
 }
 
 /// A table and the topic that has its records.

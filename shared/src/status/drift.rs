@@ -95,6 +95,8 @@ pub enum DriftCause {
     ColumnCopied,
     /// A scheduled comparison has found a difference that no other cause explains.
     Unexplained,
+    /// A scheduled comparison has found records that are not in the task's format.
+    StrayRecords,
 }
 
 /// How a warning with a given [`DriftCause`] is handled.
@@ -186,6 +188,7 @@ impl DriftCause {
             | Self::ChangelogBroken
             | Self::TopicShared
             | Self::TopicExpires
+            | Self::StrayRecords
             | Self::ColumnCopied
             | Self::ColumnExposed => warns(Resolution::Dismissal, Automation::Manual),
         }

@@ -180,6 +180,11 @@ impl Advice<'_> {
             self.then_dismiss(Remedy::apply(
                 "hide that column too, or exclude the table and delete its topic",
             ))
+        } else if table.has_only_drift(DriftCause::StrayRecords) {
+            self.then_dismiss(format!(
+                "find out what else writes to topic {}, and let consumers skip its records",
+                table.topic
+            ))
         } else if table.has_drift(DriftCause::TopicExpires) {
             Remedy::from(format!("set cleanup.policy=compact on topic {}", table.topic))
                 .or(self.accept())

@@ -3,7 +3,10 @@
 use tidewire_cluster_tests::commands;
 use tidewire_cluster_tests::prelude::*;
 
-use super::{assert_topic_equals, first_difference, table_status, wait_for_drift, wait_for_table};
+use super::{
+    assert_matches, assert_topic_equals, first_difference, table_status, wait_for_drift,
+    wait_for_table,
+};
 use crate::cdc::support::DEBEZIUM;
 
 const KEYS: &str = "objects.0: {tables: ['public.*']}
@@ -90,4 +93,28 @@ fn scheduled_comparison_reports_altered_rows_and_only_a_request_repairs_them() {
     assert_topic_equals(&mut task, "t");
     next_match(&task, "t", &first_match);
     task.wait_for(|status| status["problems"][0].is_null());
+}
+
+#[test]
+fn stray_record_is_reported_until_it_is_dismissed_and_the_rest_is_compared() {
+    let schema = format!("{TABLE}; INSERT INTO t SELECT g, 'x' FROM generate_series(1, 3) g");
+    let builder = CdcTask::named("compared-stray").schema(&schema).with(DEBEZIUM).with(KEYS);
+    let mut task = builder.with("snapshot.verifyInterval: 1s").start();
+    last_match(&task, "t");
+    let topic = table_status(&task.status(), "t")["topic"].as_str().unwrap().to_owned();
+    task.kafka.send(&topic, &[ProducerRecord::value("hello")]);
+
+    let status = task.wait_for(|status| status["problems"][0]["cause"] == "stray_records");
+    assert_mentions(&status["problems"][0].to_string(), &["1 record in another format"]);
+    assert_eq!(assert_matches(&task, "")[0]["strayRecords"], 1);
+    let [dismiss] = commands(&status["problems"][0])[..] else { panic!("{status}") };
+    task.cluster.run(dismiss.trim_start_matches("tidewire "));
+    let running_match = next_match(&task, "t", &last_match(&task, "t"));
+    next_match(&task, "t", &running_match);
+    assert_eq!(task.status()["problemCount"], 0);
+
+    // The repair of a truncated table has to delete rows.
+    task.sql("TRUNCATE t; INSERT INTO t VALUES (4, 'x')");
+    task.exits("verify --repair --yes", 0, &[]);
+    assert_eq!(assert_matches(&task, "")[0]["rows"], 1);
 }

@@ -167,15 +167,20 @@ fn extra_row_is_found_behind_the_open_transaction_of_another_producer() -> Resul
 #[test]
 fn rows_that_take_each_others_keys_without_their_values_are_no_difference() {
     let task = CdcTask::named("verified-swapping").schema(TOASTED).with(DEBEZIUM);
-    let mut task = task.with("unchangedValues: placeholder").start();
-    task.sql("INSERT INTO t SELECT g, 'x', repeat(md5(g::text), 375) FROM generate_series(1, 20) g");
+    let mut task = task.with("source.unchangedValues: placeholder").start();
+    task.sql(
+        "INSERT INTO t SELECT g, 'x', repeat(md5(g::text), 375) FROM generate_series(1, 20) g",
+    );
     let mut client = task.address.connect().unwrap();
     let take_next_key = |_| {
-        let statement = "UPDATE t SET id = (SELECT max(id) + 1 FROM t) WHERE id = (SELECT min(id) FROM t)";
+        let statement =
+            "UPDATE t SET id = (SELECT max(id) + 1 FROM t) WHERE id = (SELECT min(id) FROM t)";
         client.batch_execute(statement).unwrap();
     };
     while_writing(take_next_key, || {
-        until("every row has a new key", || task.texts("SELECT (min(id) > 20)::text FROM t") == ["true"]);
+        until("every row has a new key", || {
+            task.texts("SELECT (min(id) > 20)::text FROM t") == ["true"]
+        });
         for _ in 0..3 {
             assert_inconclusive(&task, "", "never delivered");
         }

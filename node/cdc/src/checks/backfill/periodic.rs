@@ -224,7 +224,11 @@ impl Evidence {
                 let reason = "the topic has extra rows that another table or writer may have left";
                 return Finding::Inconclusive(reason.to_owned());
             }
-            Verdict::Match => return Finding::Match,
+            // Another task may have another format.
+            Verdict::Match if tally.caveats.contains(&Caveat::SharedTopic) => {
+                return Finding::Match { stray_records: 0 };
+            }
+            Verdict::Match => return Finding::Match { stray_records: tally.stray_records },
             // Only differing values count. Retention may have removed the records of missing rows,
             // and also the delete of an extra row in another partition.
             Verdict::Differs if has_expired_records && tally.different > 0 => {

@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use tidewire_shared::documents::spec::{FlattenedDelete, Format, FormatKind, TableName};
+use tidewire_shared::documents::spec::{Encoding, FlattenedDelete, Format, FormatKind, TableName};
 
 use super::entry::{Effect, Entry, Event, NOT_CARRIED, PositionFilter, cell, wide_hash};
 use super::history::TableHistory;
@@ -23,6 +23,8 @@ use crate::values::facts::ReplicaIdentity;
 /// The maximum length of a key's text in a report, which bounds the memory per key.
 const LABEL_BYTES_MAX: usize = 200;
 const UNPARSABLE: &str = "its record cannot be read back, as with a value over 16 MiB";
+/// The size of a value above which a reader may fail to parse a record that the task has written.
+const READABLE_BYTES_MAX: usize = 16 << 20;
 const CLOCK_SKEW_MS: i64 = 2_000;
 
 /// A committed record of the topic.
@@ -55,8 +57,8 @@ pub struct EncodedRows<'a> {
     pub addresses: &'a EncodedBatch,
 }
 
-/// A result of parsing a record. The first finding of each record is a change, a tombstone or
-/// unreadable.
+/// A result of parsing a record. The first finding of each record is a change, a tombstone, a
+/// stray record or unreadable.
 enum Finding {
     /// A change, and whether a tombstone may repeat it.
     Change {
@@ -73,9 +75,12 @@ enum Finding {
     UnreadableTombstone {
         partition: u32,
     },
+    /// A record that the task may have written, but that cannot be parsed.
     Unreadable {
         partition: u32,
     },
+    /// A record that is not in the task's format. It may come between a delete and its tombstone.
+    Stray,
     Entry(Entry),
     Caveat {
         table: usize,
@@ -166,6 +171,7 @@ pub struct Collector {
     /// The partitions whose last record is a delete that a tombstone may repeat.
     after_delete: HashSet<u32>,
     pub(super) has_unreadable: bool,
+    pub(super) stray_records: u64,
     /// The positions of the inserts that lack columns. If such an insert is half of a key change,
     /// it inherits the missing columns from the old row.
     pub(super) partial_inserts: PositionFilter,
@@ -189,6 +195,7 @@ impl Collector {
             exclusive,
             after_delete: HashSet::new(),
             has_unreadable: false,
+            stray_records: 0,
             partial_inserts: PositionFilter::default(),
         }
     }
@@ -377,6 +384,7 @@ impl Collector {
                 self.after_delete.remove(&partition);
                 self.has_unreadable = true;
             }
+            Finding::Stray => self.stray_records += 1,
             Finding::Entry(entry) => {
                 if let Some(Event { effect: Effect::Insert, position: Some(position), .. }) =
                     entry.event
@@ -422,7 +430,15 @@ impl Collector {
             return out.push(self.tombstone(event, record));
         };
         let Some(change) = self.reader.change(value) else {
-            return out.push(Finding::Unreadable { partition });
+            if self.may_be_own(value) {
+                return out.push(Finding::Unreadable { partition });
+            }
+            out.push(Finding::Stray);
+            if let (RowIdentity::Address, Some(key)) = (self.identity, key) {
+                let event = Event { effect: Effect::Replace, ..event };
+                out.push(Finding::Entry(Entry::new(0, wide_hash((partition, key)), Some(event))));
+            }
+            return;
         };
 
         let expects_tombstone =
@@ -437,6 +453,13 @@ impl Collector {
                 out.push(Finding::Caveat { table, caveat: Caveat::KeyNotCarried });
             }
         }
+    }
+
+    /// Whether the task may have written a value that cannot be parsed. Avro that is still binary
+    /// has a schema which the registry has lost.
+    fn may_be_own(&self, value: &[u8]) -> bool {
+        let [_, encoding] = self.format.debezium.encodings();
+        value.len() > READABLE_BYTES_MAX || (encoding == Encoding::Avro && value.starts_with(&[0]))
     }
 
     /// Whether a record under a table's name may be of a table with another key, which had that
@@ -556,17 +579,7 @@ impl Collector {
         rows: [&Row<'_>; 2],
     ) -> Option<Entry> {
         let table = &self.tables[index];
-        let mut entry = Entry {
-            table: index,
-            key: 0,
-            event,
-            cells: Vec::new(),
-            old_cells: Vec::new(),
-            values: Vec::new(),
-            label: String::new(),
-            locator: Vec::new(),
-            record_key: None,
-        };
+        let mut entry = Entry::new(index, 0, event);
 
         if table.needs_old_rows && event.is_some_and(|event| event.effect != Effect::Delete) {
             entry.values = table.values(rows).map(|it| it.flatten().map(str::to_owned)).collect();

@@ -40,6 +40,21 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// Creates an entry without values.
+    pub(super) fn new(table: usize, key: u128, event: Option<Event>) -> Self {
+        Self {
+            table,
+            key,
+            event,
+            cells: Vec::new(),
+            old_cells: Vec::new(),
+            values: Vec::new(),
+            label: String::new(),
+            locator: Vec::new(),
+            record_key: None,
+        }
+    }
+
     /// Returns the entry's bucket. Each `depth` divides the keys independently of the others.
     #[must_use]
     pub fn bucket(&self, depth: u32) -> usize {
@@ -77,6 +92,8 @@ pub(super) enum Effect {
     Insert,
     Update,
     Delete,
+    /// A stray record replaces the row of any table at its address.
+    Replace,
 }
 
 /// Returns the cell for a value. `None` is a value that the record does not carry, and `Some(None)`

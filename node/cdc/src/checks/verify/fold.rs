@@ -88,6 +88,8 @@ struct KeyInPartition {
     has_foreign_key: bool,
     /// See [`Event::has_other_column`].
     has_other_column: bool,
+    /// A stray record with the row's key follows the row's last record.
+    is_replaced: bool,
     /// The last update kept values of earlier records.
     patched: bool,
     /// The last record lacks a value that the source row has.
@@ -137,6 +139,9 @@ impl Fold {
 
     /// Adds the next entry of the current bucket.
     pub fn add(&mut self, entry: Entry) {
+        if let Some(event) = entry.event.filter(|event| event.effect == Effect::Replace) {
+            return self.replace(entry.key, event);
+        }
         let Entry {
             table: index,
             key,
@@ -207,6 +212,15 @@ impl Fold {
         self.bucket_bytes += (state.partitions.len() - partitions) * partition_bytes;
         if let Some((position, row)) = event.position.zip(deleted) {
             self.keep_old_row(position, row);
+        }
+    }
+
+    /// Applies a stray record to the rows that have its key. One in the window is left to the next
+    /// comparison.
+    fn replace(&mut self, key: u128, event: Event) {
+        let tables = self.keyed.get_mut(&key).into_iter().flatten();
+        for state in tables.flat_map(|table| &mut table.partitions) {
+            state.is_replaced |= !event.in_window;
         }
     }
 
@@ -337,6 +351,7 @@ impl Fold {
         let unreadable = self.collected.has_unreadable.then_some(Caveat::Unreadable);
         let tallies = self.collected.tables.drain(..).map(|mut table| {
             table.tally.caveats.extend(unreadable);
+            table.tally.stray_records = self.collected.stray_records;
             table.tally
         });
         Some(tallies.collect())
@@ -369,6 +384,7 @@ impl Keyed {
 
         state.position = event.position.unwrap_or(state.position);
         state.offset = event.offset;
+        state.is_replaced = false;
         state.record_key = record_key;
         state.has_foreign_key = event.has_foreign_key;
         state.has_other_column = event.has_other_column;
@@ -380,7 +396,7 @@ impl Keyed {
 
         let previous = state.row.take();
         state.row = match (event.effect, &previous) {
-            (Effect::Delete, _) => None,
+            (Effect::Delete | Effect::Replace, _) => None,
             (Effect::Insert, _) => Some(FoldedRow { cells, inserted_at: event.position }),
             (Effect::Update, None) => Some(FoldedRow { cells, inserted_at: None }),
             (Effect::Update, Some(previous)) => {
@@ -495,6 +511,7 @@ impl KeyInPartition {
             (None, None) => return None,
             (Some(_), None) => return Some((Mismatch::Missing, None)),
             (None, Some(_)) => return Some((Mismatch::Extra, None)),
+            (Some(_), Some(_)) if self.is_replaced => return Some((Mismatch::Different, None)),
             (Some(source), Some(target)) => (source, &target.cells),
         };
         let mut outcome = None;

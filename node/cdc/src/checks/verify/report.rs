@@ -39,7 +39,7 @@ pub enum Verdict {
 /// A circumstance that limits what a comparison proves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Caveat {
-    /// The topic has records that are not in the task's format.
+    /// The topic has records that the task may have written, but that cannot be parsed.
     Unreadable,
     /// Records of the table lack a column of its current key.
     KeyNotCarried,
@@ -71,9 +71,10 @@ impl Caveat {
     pub fn explain(self) -> (&'static str, Remedy) {
         match self {
             Self::Unreadable => (
-                "the topic has records that are not in the task's format, or have a value over \
-                 16 MiB",
-                "use a topic that only this task writes to".into(),
+                "the topic has records that cannot be parsed: with a value over 16 MiB, with an \
+                 unknown Avro schema, or tombstones with an unknown key",
+                "restore the schemas in the registry, or compare what consumers have stored \
+                 instead".into(),
             ),
             Self::KeyNotCarried => (
                 "earlier records lack a column of the table's current key",
@@ -177,6 +178,8 @@ pub struct Tally {
     pub different: u64,
     /// See [`Mismatch::Unverified`].
     pub unverified: u64,
+    /// The records of the topic that are not in the task's format, and so belong to no table.
+    pub stray_records: u64,
     /// The unverified rows that cannot be encoded, or whose records cannot be parsed.
     pub rejected: u64,
     /// The reason for the first `rejected` row. It has no row values.

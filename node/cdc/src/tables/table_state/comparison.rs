@@ -3,7 +3,7 @@
 //! warning has interrupted the comparison.
 
 use tidewire_shared::positions::table_catalog::ComparisonState;
-use tidewire_shared::{DriftCause, TableOid};
+use tidewire_shared::{DriftCause, TableOid, counted};
 
 use super::TableStates;
 
@@ -11,7 +11,10 @@ use super::TableStates;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// Every row matches.
-    Match,
+    Match {
+        /// The records of the topic that are not in the task's format.
+        stray_records: u64,
+    },
     /// The topic differs from the table.
     Differs {
         /// The rows that only the table has.
@@ -78,7 +81,16 @@ impl TableStates {
         }
 
         match finding {
-            Finding::Match => {
+            Finding::Match { stray_records } => {
+                self.remove_warnings(table, |cause| {
+                    cause == DriftCause::StrayRecords && stray_records == 0
+                });
+                if stray_records > 0 && !state.accepts_stray_records {
+                    let records = counted(stray_records, "record");
+                    let message =
+                        format!("its topic has {records} in another format than the task's");
+                    self.raise(table, DriftCause::StrayRecords, &message);
+                }
                 state.matched_at_ms = Some(now_ms);
                 state.has_all_rows = true;
                 state.accepts_difference = false;

@@ -116,6 +116,10 @@ impl TableStates {
             self.edit_comparison(table, |state| state.accepts_difference = true);
         }
 
+        if self.has_drift(table, DriftCause::StrayRecords) {
+            self.edit_comparison(table, |state| state.accepts_stray_records = true);
+        }
+
         self.stored_mut().incomplete.remove(&table);
         self.edit_existing(table, |entry| {
             entry.accepts_placeholders |= entry.has_drift(DriftCause::ValueOmitted);

@@ -308,15 +308,32 @@ fn snapshot_markers_are_inserts() {
 }
 
 #[test]
-fn foreign_record_prevents_a_match() {
+fn stray_record_is_counted_and_differs_only_if_it_replaces_a_row() {
     for fixture in FORMATS.map(Fixture::new) {
-        let mut records = fixture.deliver(|s| {
-            s.insert(OID, &row("1", "a", "1"));
-        });
-        records.push(Delivered { value: Some(b"{}".to_vec()), ..records[0].clone() });
-        let verdict = fixture.compare(&[row("1", "a", "1")], &records).verdict();
-        assert_eq!(verdict, (Verdict::Inconclusive, vec![Caveat::Unreadable]));
+        let source = [row("1", "a", "1")];
+        let mut records = fixture.deliver(|s| _ = s.insert(OID, &source[0]));
+        let own = records[0].clone();
+        let stray = Delivered { value: Some(b"hello".to_vec()), ..own.clone() };
+        for key in [None, Some(b"other".to_vec())] {
+            records.push(Delivered { key, ..stray.clone() });
+        }
+        assert_eq!(fixture.expect(&source, &records, [0; 4]).stray_records, 2);
+        fixture.expect(&[row("1", "b", "1")], &records, [0, 0, 1, 0]);
+
+        records.push(stray);
+        fixture.expect(&source, &records, [0, 0, 1, 0]);
+        records.push(own);
+        assert_eq!(fixture.expect(&source, &records, [0; 4]).stray_records, 3);
     }
+}
+
+#[test]
+fn record_that_may_be_the_tasks_own_prevents_a_match_if_it_cannot_be_parsed() {
+    let fixture = Fixture::new(FormatKind::DtsAvro);
+    let mut records = fixture.deliver(|s| _ = s.insert(OID, &row("1", "a", "1")));
+    records.push(Delivered { value: Some(vec![0xff; 17 << 20]), ..records[0].clone() });
+    let verdict = fixture.compare(&[row("1", "a", "1")], &records).verdict();
+    assert_eq!(verdict, (Verdict::Inconclusive, vec![Caveat::Unreadable]));
 }
 
 #[test]

@@ -12,6 +12,7 @@ const A: TableOid = TableOid(1);
 const B: TableOid = TableOid(2);
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 86_400_000;
+const MATCH: Finding = Finding::Match { stray_records: 0 };
 const DIFFERS: Finding = Finding::Differs { missing: 1, extra: 0, different: 2 };
 const REWRITTEN: TableEvent<'_> = TableEvent::Drifted(DriftCause::Rewritten, "");
 
@@ -81,12 +82,12 @@ fn longest_unchecked_table_goes_first_and_a_restart_repeats_nothing() {
     let mut task = Task::new(&["a", "b"]);
     task.apply(A, TableEvent::SnapshotRequested);
     assert_eq!(task.due(0), [B]);
-    task.compare(B, 0, Finding::Match);
+    task.compare(B, 0, MATCH);
     assert_eq!(task.due(1), []);
 
     task.apply(A, TableEvent::SnapshotFinished);
     assert_eq!(task.due(1), [A]);
-    task.compare(A, 1, Finding::Match);
+    task.compare(A, 1, MATCH);
     assert_eq!(task.due(DAY_MS - 1), []);
     assert_eq!(task.due(2 * DAY_MS), [B]);
 }
@@ -101,7 +102,7 @@ fn comparison_that_never_ends_backs_off_and_starves_no_table() {
             task.apply(A, TableEvent::ComparisonBegun(now_ms));
             attempts.push(minute);
         } else if task.due(now_ms) == [B] {
-            task.compare(B, now_ms, Finding::Match);
+            task.compare(B, now_ms, MATCH);
         }
     }
 
@@ -113,7 +114,7 @@ fn comparison_that_never_ends_backs_off_and_starves_no_table() {
 #[test]
 fn clock_that_was_ahead_does_not_stop_comparisons() {
     let mut task = Task::new(&["a"]);
-    task.compare(A, 400 * DAY_MS, Finding::Match);
+    task.compare(A, 400 * DAY_MS, MATCH);
     assert_eq!(task.due(400 * DAY_MS - MINUTE_MS), []);
     assert_eq!(task.due(DAY_MS), [A]);
 }
@@ -121,8 +122,8 @@ fn clock_that_was_ahead_does_not_stop_comparisons() {
 #[test]
 fn shared_topic_is_read_once_for_its_tables() {
     let mut task = Task::new(&["all", "all"]);
-    task.compare(A, 0, Finding::Match);
-    task.compare(B, MINUTE_MS, Finding::Match);
+    task.compare(A, 0, MATCH);
+    task.compare(B, MINUTE_MS, MATCH);
     assert_eq!(task.due(DAY_MS), [A, B]);
 }
 
@@ -151,7 +152,7 @@ fn difference_stays_a_warning_until_a_requested_repair() {
 
 #[test]
 fn warning_that_came_and_went_invalidates_the_comparison() {
-    for finding in [DIFFERS, Finding::Match] {
+    for finding in [DIFFERS, MATCH] {
         let mut task = Task::new(&["a"]);
         task.apply(A, TableEvent::ComparisonBegun(0));
         task.apply(A, REWRITTEN);
@@ -175,7 +176,7 @@ fn dismissal_or_missing_snapshot_explains_a_difference_until_a_match() {
         assert_eq!(task.warnings(), []);
         assert!(task.states.comparison(A).unwrap().obstacle.is_some());
 
-        task.compare(A, 1, Finding::Match);
+        task.compare(A, 1, MATCH);
         task.compare(A, 2, DIFFERS);
         assert_eq!(task.warnings(), [DriftCause::Unexplained]);
     }
