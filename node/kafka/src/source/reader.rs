@@ -13,6 +13,8 @@ use crate::config::Settings;
 const ASSIGN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a scan waits for records before checking for cancellation.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
+/// A scan fails if the brokers send neither a record nor the end of a partition for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A consumer that reads the committed records in one offset range per partition.
 ///
@@ -130,7 +132,7 @@ impl PartitionReader {
 ///
 /// # Errors
 ///
-/// See [`Consumer::assign`] and [`Consumer::next`].
+/// If fetches keep failing. See also [`Consumer::assign`] and [`Consumer::next`].
 pub fn scan(
     settings: &Settings,
     from: &[SourcePartition],
@@ -145,8 +147,16 @@ pub fn scan(
     let mut reader = PartitionReader::with_limits(settings, scan_limits())?;
     reader.follow(from)?;
     let started = Instant::now();
+    let mut fetched_at = started;
     while done.len() < from.len() && started.elapsed() < timeout && !is_cancelled() {
-        let Some(fetched) = reader.next(POLL_TIMEOUT)? else { continue };
+        let Some(fetched) = reader.next(POLL_TIMEOUT)? else {
+            if fetched_at.elapsed() >= STALL_TIMEOUT {
+                return Err(reader
+                    .unreachable()
+                    .map_or_else(|| stalled(settings), |outage| outage.fault));
+            }
+            continue;
+        };
         for item in &fetched {
             let slot = item.slot();
             if !done.contains(&slot) && !wants_more(slot, item) {
@@ -154,8 +164,16 @@ pub fn scan(
                 reader.finish(slot);
             }
         }
+        fetched_at = Instant::now();
     }
     Ok(done)
+}
+
+fn stalled(settings: &Settings) -> Fault {
+    let object = format!("cluster {}", settings.brokers());
+    let message = format!("has answered no fetch for {} s", STALL_TIMEOUT.as_secs());
+    Fault::new(settings.side().busy(), object, message)
+        .remedy("check the leaders of the partitions, and try again")
 }
 
 /// Returns small prefetch limits, because a scan usually needs only a few records.

@@ -48,3 +48,20 @@ fn ranges_end_at_their_offset_even_if_it_has_no_record() {
     });
     assert_eq!((finished, offsets), (Ok([0, 1].into()), vec![(1, 0), (1, 1)]));
 }
+
+#[test]
+fn scan_fails_before_its_timeout_if_every_fetch_fails() {
+    use rdkafka::mocking::MockCluster;
+    use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
+
+    let cluster = MockCluster::new(1).unwrap();
+    cluster.create_topic("orders", 1, 1).unwrap();
+    let disconnects = [RDKafkaRespErr::RD_KAFKA_RESP_ERR__TRANSPORT; 10_000];
+    cluster.request_errors(RDKafkaApiKey::Fetch, &disconnects);
+    let brokers = [cluster.bootstrap_servers()];
+    let settings = tidewire_kafka::Settings::for_inspection(&brokers, &Default::default()).unwrap();
+
+    let timeout = std::time::Duration::from_secs(100);
+    let finished = scan(&settings, &[from("orders", 0, 0)], timeout, &|| false, |_, _| false);
+    assert_ne!(finished.unwrap_err().retry_class(), tidewire_shared::RetryClass::Permanent);
+}
