@@ -111,12 +111,24 @@ impl Check<'_> {
 
             exclude_large_tables(&mut run, &mut tables).await?;
             let mut evidence = self.compare(&mut run, &topic, &mut tables).await?;
-            for table in tables {
+            for mut table in tables {
+                if self.has_new_key(&table) {
+                    exclude(&mut table, "its key has changed since its last record");
+                }
                 let evidence = evidence.remove(&table.oid).unwrap_or_default();
                 findings.insert(table.oid, finding(table, &evidence)?);
             }
         }
         Ok(findings)
+    }
+
+    /// Whether the table's rows have another key than its records. Only the table's next record
+    /// causes the warning about that.
+    fn has_new_key(&self, table: &Table) -> bool {
+        let layout = self.state.catalog.get(&table.oid).and_then(|entry| entry.layout.as_ref());
+        layout.zip(table.relation.as_ref()).is_some_and(|(layout, relation)| {
+            !relation.key.iter().map(|at| &relation.columns[*at].out_name).eq(&layout.key)
+        })
     }
 
     /// Compares `tables` with their topic, and returns the evidence about each table's differences.

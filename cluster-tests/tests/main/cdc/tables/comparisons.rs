@@ -118,3 +118,17 @@ fn stray_record_is_reported_until_it_is_dismissed_and_the_rest_is_compared() {
     task.exits("verify --repair --yes", 0, &[]);
     assert_eq!(assert_matches(&task, "")[0]["rows"], 1);
 }
+
+#[test]
+fn new_key_that_no_record_has_yet_is_no_unexplained_difference() {
+    let schema = format!("{TABLE}; INSERT INTO t SELECT g, g FROM generate_series(1, 3) g");
+    let builder = CdcTask::named("compared-rekeyed").schema(&schema).with(DEBEZIUM).with(KEYS);
+    let mut task = builder.with("snapshot.verifyInterval: 1s").start();
+    last_match(&task, "t");
+
+    task.sql("ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (note)");
+    wait_for_table(&task, "t", |table| {
+        assert!(!table["drift"].to_string().contains("unexplained"), "{table}");
+        table["comparison"]["obstacle"].to_string().contains("its key has changed")
+    });
+}
