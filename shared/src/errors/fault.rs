@@ -192,8 +192,8 @@ pub enum FaultKind {
     TargetLogin,
     /// An environment variable or file is missing on the node, its clock is wrong, or no node can
     /// run the shard.
-    /// Fix: Provide it on every node, or restart or resume a node. A [wrong clock](../guides/failover.md#wrong-clocks) is
-    /// retried for longer.
+    /// Fix: Provide it on every node, or restart or resume a node. A
+    /// [wrong clock](../guides/failover.md#wrong-clocks) is retried for longer.
     NodeState,
 }
 

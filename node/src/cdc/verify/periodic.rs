@@ -111,12 +111,15 @@ impl Check<'_> {
 
             exclude_large_tables(&mut run, &mut tables).await?;
             let mut evidence = self.compare(&mut run, &topic, &mut tables).await?;
-            for mut table in tables {
-                if self.has_new_key(&table) {
-                    exclude(&mut table, "its key has changed since its last record");
+            for table in tables {
+                let oid = table.oid;
+                let has_new_key = self.has_new_key(&table);
+                let mut finding = finding(table, &evidence.remove(&oid).unwrap_or_default())?;
+                if has_new_key && finding.is_difference() {
+                    finding =
+                        Finding::Inconclusive("its key has changed since its last record".into());
                 }
-                let evidence = evidence.remove(&table.oid).unwrap_or_default();
-                findings.insert(table.oid, finding(table, &evidence)?);
+                findings.insert(oid, finding);
             }
         }
         Ok(findings)
