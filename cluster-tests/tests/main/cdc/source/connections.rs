@@ -112,7 +112,10 @@ fn poll_that_cannot_connect_is_a_problem() {
         let status = task.status();
         let mut problems = items(&status["problems"]);
         problems.any(|problem| {
-            problem["cause"] == "source_tables" && problem.to_string().contains("CONNECTION LIMIT")
+            let text = problem.to_string();
+            problem["cause"] == "source_tables"
+                && text.contains("53300")
+                && text.contains("CONNECTION LIMIT")
         })
     });
 

@@ -25,6 +25,15 @@ fn next_match(task: &CdcTask, table: &str, earlier: &Value) -> Value {
     wait_for_table(task, table, |it| is_new(&it["comparison"]["matchedAt"]))["comparison"]["matchedAt"].take()
 }
 
+/// Starts a task that compares a table of three rows every second, and waits for the first match.
+fn start_matched(name: &str) -> CdcTask {
+    let schema = format!("{TABLE}; INSERT INTO t SELECT g, g FROM generate_series(1, 3) g");
+    let builder = CdcTask::named(name).schema(&schema).with(DEBEZIUM).with(KEYS);
+    let task = builder.with("snapshot.verifyInterval: 1s").start();
+    last_match(&task, "t");
+    task
+}
+
 /// Changes row 1 and removes row 2, in the topic only.
 fn alter_topic(task: &CdcTask, topic: &str) {
     let source = json!({"db": task.name, "schema": "public", "table": "t"});
@@ -97,10 +106,7 @@ fn scheduled_comparison_reports_altered_rows_and_only_a_request_repairs_them() {
 
 #[test]
 fn stray_record_is_reported_until_it_is_dismissed_and_the_rest_is_compared() {
-    let schema = format!("{TABLE}; INSERT INTO t SELECT g, 'x' FROM generate_series(1, 3) g");
-    let builder = CdcTask::named("compared-stray").schema(&schema).with(DEBEZIUM).with(KEYS);
-    let mut task = builder.with("snapshot.verifyInterval: 1s").start();
-    last_match(&task, "t");
+    let mut task = start_matched("compared-stray");
     let topic = table_status(&task.status(), "t")["topic"].as_str().unwrap().to_owned();
     task.kafka.send(&topic, &[ProducerRecord::value("hello")]);
 
@@ -121,10 +127,7 @@ fn stray_record_is_reported_until_it_is_dismissed_and_the_rest_is_compared() {
 
 #[test]
 fn new_key_that_no_record_has_yet_is_no_unexplained_difference() {
-    let schema = format!("{TABLE}; INSERT INTO t SELECT g, g FROM generate_series(1, 3) g");
-    let builder = CdcTask::named("compared-rekeyed").schema(&schema).with(DEBEZIUM).with(KEYS);
-    let mut task = builder.with("snapshot.verifyInterval: 1s").start();
-    last_match(&task, "t");
+    let mut task = start_matched("compared-rekeyed");
 
     task.sql("ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (note)");
     wait_for_table(&task, "t", |table| {
