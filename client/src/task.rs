@@ -1,10 +1,14 @@
 //! Values derived from a task's status.
 
+use std::collections::BTreeMap;
+
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, each};
 use tidewire_proto::position::v1::Backlog;
 use tidewire_proto::task::v1 as wire;
-use tidewire_shared::{ByteSize, Counters, Phase, SourceFailover, TableReport, TopicProblem};
+use tidewire_shared::{
+    ByteSize, Counters, Phase, SourceFailover, TableReport, TopicProblem, TopicVerdict,
+};
 
 use crate::{Admin, Client};
 
@@ -117,4 +121,13 @@ pub fn topic_problems(task: &pb::Task) -> Result<Vec<TopicProblem>, ConvertError
     });
     problems.dedup();
     Ok(problems)
+}
+
+/// Returns the verdict on each source topic of a copy that has been compared.
+///
+/// # Errors
+/// If a verdict is invalid.
+pub fn topic_verdicts(task: &pb::Task) -> Result<BTreeMap<String, TopicVerdict>, ConvertError> {
+    let verdicts = task.topic_verdicts.iter();
+    verdicts.map(|(topic, verdict)| Ok((topic.clone(), verdict.clone().try_into()?))).collect()
 }

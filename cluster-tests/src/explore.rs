@@ -11,6 +11,7 @@ mod history;
 mod names;
 mod restrictions;
 mod run;
+mod sabotage;
 mod script;
 mod selection;
 mod servers;
@@ -29,6 +30,7 @@ use anyhow::Result;
 pub use self::documents::unexplored_keys;
 use self::files::Installation;
 use self::run::Run;
+use self::sabotage::Saboteur;
 pub use self::script::Script;
 use self::script::Verb;
 use self::servers::SharedServers;
@@ -80,8 +82,7 @@ pub enum Invariant {
     /// Applying the shortest document of a task changes nothing.
     #[strum(to_string = "14: the shortest document defines the same task")]
     SameTask,
-    /// No history alters a topic, so a scheduled comparison finds no difference without a known
-    /// cause.
+    /// A comparison finds no difference without a known cause in a topic that nobody has altered.
     #[strum(to_string = "15: no difference is unexplained")]
     Explained,
     /// A task that is failed or degraded lists a problem.
@@ -97,6 +98,12 @@ pub enum Invariant {
     /// No topic that a task has created is compacted only because that is the brokers' default.
     #[strum(to_string = "19: no topic inherits compaction")]
     OwnCleanupPolicy,
+    /// Each act of a saboteur is a problem within the time that the manual states.
+    #[strum(to_string = "20: sabotage is a problem in time")]
+    Noticed,
+    /// The commands of that problem end it.
+    #[strum(to_string = "21: the remedy of sabotage works")]
+    Remedied,
 }
 
 /// A broken invariant.
@@ -175,6 +182,9 @@ impl Explorer {
         let result = if script.has(Verb::Install) {
             let mut installation = Installation::create(&self.binary, servers.kafka, &name)?;
             steps.try_for_each(|step| installation.step(step))
+        } else if script.has(Verb::Sabotage) {
+            let mut saboteur = Saboteur::start(&self.binary, servers, &name, script)?;
+            steps.try_for_each(|step| saboteur.step(step))
         } else {
             let mut run = Run::start(&self.binary, servers, name.clone(), script)?;
             steps.try_for_each(|step| run.step(step)).and_then(|()| {

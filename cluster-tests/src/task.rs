@@ -119,6 +119,26 @@ pub trait Task {
         find(&status).unwrap()
     }
 
+    /// Waits until the task has a problem with this `cause`, and returns the problem.
+    #[track_caller]
+    fn wait_for_cause(&self, cause: &str) -> Value {
+        let find = |status: &Value| {
+            items(&status["problems"]).find(|problem| problem["cause"] == cause).cloned()
+        };
+        find(&self.wait_for(|status| find(status).is_some())).unwrap()
+    }
+
+    /// Runs those commands of a problem's remedy that have one of these `words`.
+    #[track_caller]
+    fn follow_remedy(&self, problem: &Value, words: &[&str]) {
+        let mut commands = crate::commands(problem);
+        commands.retain(|command| command.split(' ').any(|word| words.contains(&word)));
+        assert!(!commands.is_empty(), "no {words:?} in {problem}");
+        for command in commands {
+            self.cluster().run(command.trim_start_matches("tidewire "));
+        }
+    }
+
     /// Waits until the task's log has all of `fragments`.
     #[track_caller]
     fn wait_for_log(&self, fragments: &[&str]) {

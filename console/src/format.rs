@@ -12,7 +12,7 @@ const ABSENT: &str = "—";
 /// The style of a status word. All other words are neutral.
 #[rustfmt::skip]
 const TONES: [(&str, &[&str]); 4] = [
-    ("good", &["Synchronizing", "healthy", "streaming", "ready", "leader", "passed", "usable", "delivered", "match", "taken", "resolved", "quiet", "valid", "granted", "translated", "moved", "cut_over", "INSERT"]),
+    ("good", &["Synchronizing", "healthy", "streaming", "ready", "leader", "passed", "usable", "delivered", "match", "matched", "sampled", "taken", "resolved", "quiet", "valid", "granted", "translated", "moved", "cut_over", "INSERT"]),
     ("busy", &["Prechecking", "Initializing", "Modifying", "snapshotting", "draining", "checking", "preparing", "recovering", "verifying", "learner", "Ready", "UPDATE"]),
     ("warn", &["Retrying", "degraded", "waiting", "silent", "warn", "warning", "pending", "inconclusive", "incomplete", "expired", "repeated", "stale", "outdated", "untranslatable", "not_synchronized", "cutting_over"]),
     ("bad", &["Failed", "PrecheckFailed", "failed", "gone", "unreachable", "firing", "fired", "differs", "refused", "error", "missing", "DELETE"]),

@@ -15,6 +15,7 @@ mod activity;
 mod audit;
 pub(crate) mod certificates;
 mod cluster_id_check;
+mod comparisons;
 mod dispatch;
 mod drill;
 mod failback;

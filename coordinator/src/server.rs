@@ -263,6 +263,7 @@ fn start_tasks(
         supervisor.watch("idle-wal", leader().monitor_idle_wal()),
         supervisor.watch("lost-slots", recover_lost_slots(leader())),
         supervisor.watch("failback", leader().translate_offsets_back()),
+        supervisor.watch("comparisons", leader().compare_copies()),
         supervisor.watch("indicators", leader().record_indicators()),
         supervisor.watch("activity", leader().replicate_activity()),
         supervisor.watch("audit-log", leader().log_audit_entries()),

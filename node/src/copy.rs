@@ -6,6 +6,7 @@ pub(crate) mod clean_up;
 pub(crate) mod clients;
 mod codecs;
 pub(crate) mod cutover;
+mod deletions;
 mod delivery;
 mod empty_shard;
 pub(crate) mod end_offsets;

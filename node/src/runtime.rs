@@ -26,6 +26,7 @@ pub(crate) mod stage_timer;
 pub(crate) mod startup;
 pub(crate) mod status;
 pub(crate) mod target;
+pub(crate) mod target_logs;
 pub(crate) mod telemetry;
 pub(crate) mod verification;
 pub(crate) mod work_order;

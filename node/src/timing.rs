@@ -40,6 +40,14 @@ pub(crate) struct Timing {
     pub(crate) metadata_sync: Duration,
     /// The minimum interval between polls of the target's end offsets.
     pub(crate) end_offsets_poll: Duration,
+    /// The minimum interval between polls of the target's start offsets and last stable offsets.
+    pub(crate) target_log_poll: Duration,
+    /// How long a transaction may be open in a target partition before that is a problem. The
+    /// brokers end the task's own transactions within 40 s.
+    pub(crate) open_transaction: Duration,
+    /// The minimum interval between polls of the source's statistics. A session can take as long to
+    /// report its changes.
+    pub(crate) statistics_poll: Duration,
     /// A limit on the growing interval after which a blocked partition is tried again.
     pub(crate) max_block_retry: Duration,
     /// How long the copy of a slot may stand still before it counts as stale. Patroni advances its
@@ -80,6 +88,9 @@ impl Timing {
             metadata_sync: polling(58),
             end_offsets_poll: polling(8),
             max_block_retry: polling(u64::MAX),
+            target_log_poll: timer("target_log_poll", 30),
+            open_transaction: timer("open_transaction", 55),
+            statistics_poll: timer("statistics_poll", 60),
             stale_slot_copy: timer("stale_slot_copy", 300),
             lost_standby: timer("lost_standby", 300),
             withholding: timer("withholding", 1_800),

@@ -43,7 +43,7 @@ pub use positions::table_position::{
 pub use positions::topic_id::TopicId;
 pub use positions::xid::Xid;
 pub use status::bottleneck::{Bottleneck, DelayCause};
-pub use status::drift::{Automation, Drift, DriftCause, Repair, RepairFailure, Resolution};
+pub use status::drift::{Drift, DriftCause, DriftClass, Repair, RepairFailure, Resolution};
 pub use status::health::Health;
 pub use status::phase::{Desired, Phase};
 pub use status::problem::{Problem, ProblemKind};
@@ -55,3 +55,4 @@ pub use status::table_report::{
     ComparisonStatus, SnapshotProgress, SnapshotRequest, TableActivity, TableReport, TableState,
 };
 pub use status::topic_hold::TopicHold;
+pub use status::verdict::{TopicVerdict, VerdictKind};

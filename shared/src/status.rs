@@ -11,3 +11,4 @@ pub mod report;
 pub mod table_report;
 mod table_warning;
 pub mod topic_hold;
+pub mod verdict;

@@ -8,8 +8,8 @@ use std::fmt;
 
 use crate::documents::connection::{Connection, Endpoint};
 use crate::documents::spec::{
-    CreateTopics, KafkaSecurity, NamePattern, ObjectRule, PartitionedTables, PostgresTask, Sasl,
-    TaskSpec, Tls,
+    CreateTopics, KafkaSecurity, KafkaTask, NamePattern, ObjectRule, PartitionedTables,
+    PostgresTask, Sasl, TaskSpec, Tls,
 };
 
 /// The version of release 0.1.0, which reports none.
@@ -143,6 +143,8 @@ impl Feature {
         Self { version: 6, name: "`tidewire task dismiss` for a copy" };
     /// Setting `publish_generated_columns` on the managed publications of an earlier release.
     pub const GENERATED_COLUMNS: Self = Self { version: 7, name: "publishing generated columns" };
+    /// The commands that store the verdicts of a copy, its scheduled comparisons, and their key.
+    pub const COPY_VERDICTS: Self = Self { version: 7, name: "`verifyInterval` of a copy" };
 }
 
 impl fmt::Display for Feature {
@@ -189,10 +191,12 @@ impl TaskSpec {
                 let is_extended = patterns
                     .clone()
                     .any(|it| matches!(it, NamePattern::Regex(regex) if regex.is_extended()));
+                let has_interval = !KafkaTask::is_default_verify_interval(&task.verify_interval);
                 of_kafka(&task.source.security)
                     .max(has_options.then_some(Feature::COPY_OPTIONS))
                     .max(is_extended.then_some(Feature::MIGRATION))
                     .max(task.schemas.as_ref().map(|_| Feature::SCHEMAS))
+                    .max(has_interval.then_some(Feature::COPY_VERDICTS))
             }
         };
 

@@ -36,7 +36,7 @@ use crate::output::history::{HistoryView, history_table};
 use crate::output::indicators::{IndicatorsView, indicators_table};
 use crate::output::leftovers::{LeftoversView, leftovers_table};
 use crate::output::precheck::{PrecheckView, precheck_table};
-use crate::output::task::{TaskView, state_table, tables, task_list, task_table};
+use crate::output::task::{TaskView, state_table, tables, task_list, task_table, verdicts};
 use crate::output::{Format, print, print_json, progress, warn, write};
 
 /// Timeout for prechecks and deletions, which contact servers that may be slow or unreachable.
@@ -233,6 +233,7 @@ async fn describe(client: &Client, name: &TaskName, format: Format) -> Result<()
         let parts = [
             Some(task_table(&view, wide)),
             tables::activity_table(&view),
+            verdicts::verdict_table(&view),
             Some(history_table(&history)),
             Some(document),
         ];

@@ -18,6 +18,7 @@ mod position;
 pub(super) mod problems;
 pub(crate) mod tables;
 mod topics;
+pub(crate) mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,6 +83,9 @@ pub(crate) struct TaskView {
     /// The state of each topic that is paused or cut over. Absent like `topic_problems`.
     #[serde(skip_serializing_if = "Option::is_none")]
     held_topics: Option<BTreeMap<String, String>>,
+    /// The verdict on each source topic that has been compared. Absent like `topic_problems`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verdicts: Option<BTreeMap<String, verdicts::VerdictView>>,
 }
 
 /// How a task compares with its file.
@@ -211,6 +215,9 @@ impl TryFrom<pb::Task> for TaskView {
         let tables = tidewire_client::task::tables(&task)?.into_iter();
         let tables = tables.map(|table| TableView::new(table, &task.name, delivery)).collect();
         let is_copy = matches!(spec, Some(TaskSpec::KafkaToKafka(_)));
+        let verdicts = tidewire_client::task::topic_verdicts(&task)?.into_iter();
+        let verdicts =
+            is_copy.then(|| verdicts.map(|(topic, verdict)| (topic, verdict.into())).collect());
         let topic_problems = is_copy.then_some(tidewire_client::task::topic_problems(&task)?);
         let alerts = task.alerts.iter().cloned().map(AlertView::try_from);
 
@@ -258,6 +265,7 @@ impl TryFrom<pb::Task> for TaskView {
             alerts: alerts.collect::<Result<_, _>>()?,
             tables: Some(tables),
             topic_problems,
+            verdicts,
             held_topics: is_copy.then(|| task.held_topics.into_iter().collect()),
         })
     }
@@ -391,6 +399,7 @@ pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
     paragraphs.extend(problems::paragraphs(&task.problems.entries, &task.name, wide));
 
     paragraphs.extend(task.tables.iter().flat_map(|it| tables::paragraphs(it, &task.name)));
+    paragraphs.extend(verdicts::summary(task));
     paragraphs.extend(task.held_topics.iter().flat_map(|it| topics::render_held(it, &task.name)));
     if task.shards.len() > 1 {
         paragraphs.push(shard_table(&task.shards));
@@ -436,7 +445,13 @@ fn shard_table(shards: &[ShardView]) -> String {
 impl TaskView {
     /// Converts an item of a task list, for which the coordinator sends no tables.
     pub(crate) fn listed(task: pb::Task) -> Result<Self, ConvertError> {
-        Ok(Self { tables: None, topic_problems: None, held_topics: None, ..task.try_into()? })
+        Ok(Self {
+            tables: None,
+            topic_problems: None,
+            held_topics: None,
+            verdicts: None,
+            ..task.try_into()?
+        })
     }
 
     fn is_copy(&self) -> bool {

@@ -67,7 +67,7 @@ impl KafkaRounds {
         let mut load = Load::start(&task.source, seed)?;
         let security =
             format!("source.security: {}\ntarget.security: {}", source.security, target.security);
-        let document = task.document("shards: 6\nlimits: {recordBytes: 4MiB}");
+        let document = task.document("shards: 6\nverifyInterval: 5s\nlimits: {recordBytes: 4MiB}");
         task.cluster.apply_and_start(document.with(&security).with(round::data_path(seed)))?;
 
         let mut outcomes = Vec::new();
@@ -90,6 +90,7 @@ impl KafkaRounds {
         let topics: Vec<_> = topics.iter().map(String::as_str).collect();
         let brokers = (&*task.source, &*task.target);
         let proof = copy::compare(&task.cluster, brokers, &topics, str::to_owned, CATCH_UP_TIMEOUT)
+            .and_then(|proof| round::check_no_difference(&task).map(|()| proof))
             .context("prove");
         let proof = proof.map(|proof| Verdict { holds: proof.holds(), report: proof.to_string() });
         Ok(Round { outcomes, proof, elapsed: start.elapsed() })

@@ -85,6 +85,7 @@ impl PostgresRounds {
         let task = CdcTask::named(&format!("chaos-{seed}")).cluster(cluster).kafka(&self.kafka);
         let task =
             task.with(&format!("target.security: {}", self.security)).with(round::data_path(seed));
+        let task = task.with("snapshot.verifyInterval: 5s");
         let (mut source, mut task) = Source::start(postgres, task.format(*format), promoted)?;
         task.catch_up_timeout = CATCH_UP_TIMEOUT;
         let companions = others.iter().map(|format| Companion::start(&task, *format));
@@ -112,6 +113,7 @@ impl PostgresRounds {
 
         let proof = snapshot
             .check(&task)
+            .and_then(|()| round::check_no_difference(&task))
             .and_then(|()| proof(&mut task, *format, &companions))
             .context("prove");
         Ok(Round { outcomes, proof, elapsed: start.elapsed() })

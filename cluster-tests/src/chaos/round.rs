@@ -138,7 +138,8 @@ pub(super) fn inject_all<S: FaultTarget>(
         thread::sleep(Duration::from_millis(random.random_range(500..3_000)));
         let records_before = task.stable_records()?;
         let started = Instant::now();
-        let error = inject(task, *fault).err().map(|error| format!("{error:#}"));
+        let injected = inject(task, *fault).and_then(|()| check_no_difference(task));
+        let error = injected.err().map(|error| format!("{error:#}"));
         outcomes.push(FaultOutcome {
             fault: *fault,
             records_before,
@@ -148,6 +149,14 @@ pub(super) fn inject_all<S: FaultTarget>(
         outcomes.last().into_iter().for_each(&mut *on_fault);
     }
     Ok(outcomes)
+}
+
+/// Fails if a scheduled comparison has found a difference, which no fault may cause.
+pub(super) fn check_no_difference(task: &impl FaultTarget) -> Result<()> {
+    let status = task.cluster().poll(&format!("task get {}", task.name()), |_| true)?;
+    let difference = crate::items(&status["problems"])
+        .find(|problem| problem["cause"] == "differs" || problem["cause"] == "unexplained");
+    difference.map_or(Ok(()), |problem| Err(anyhow::anyhow!("a comparison reports {problem}")))
 }
 
 /// Injects a fault that applies to both CDC and copy tasks.

@@ -200,6 +200,9 @@ impl Script {
         if seed.is_multiple_of(4) {
             return super::files::draw(&mut random);
         }
+        if seed % 8 == 7 {
+            return super::sabotage::draw(&mut random);
+        }
         documents::draw(&mut random, &mut script).unwrap();
         documents::fit_to_server(&mut script, major);
         // Another server than the default is one that the developer has chosen.

@@ -92,6 +92,21 @@ pub(super) enum Verb {
     /// Lets a database refuse connections, or Kafka if the step has no side.
     Down,
     Up,
+    /// Starts a task of the route `postgres` or `kafka`, whose topics the script will damage. Only
+    /// such a script has the following steps, each with the number of a table or topic.
+    Sabotage,
+    /// Leaves the node's polling intervals as they are in a release.
+    ReleaseTimers,
+    /// Makes the node compare only samples.
+    Sample,
+    /// Deletes the older half of the target topic's records.
+    Purge,
+    /// Appends an outdated record with the key of a current one.
+    Overwrite,
+    /// Appends a record that the source does not have.
+    Add,
+    /// Makes the node lose a table's changes without knowing it.
+    DropChanges,
 }
 
 impl Script {

@@ -25,7 +25,7 @@ impl Explorer {
             let ranges: Vec<_> = starts.map(|start| start..end.min(start + size)).collect();
             let without = |ranges: &[std::ops::Range<usize>]| {
                 let steps = failure.1.steps.iter().enumerate().filter(|(at, step)| {
-                    matches!(step.verb, Verb::Start | Verb::Install)
+                    matches!(step.verb, Verb::Start | Verb::Install | Verb::Sabotage)
                         || !ranges.iter().any(|range| range.contains(at))
                 });
                 match self.run(&Script { steps: steps.map(|(_, step)| step.clone()).collect() }) {

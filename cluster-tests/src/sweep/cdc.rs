@@ -50,6 +50,9 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cdc-restricted-rename", tables::rename_of_an_excluded_table),
     Scenario::new("cdc-new-chunk", tables::new_chunk).on_own_cluster(),
     Scenario::new("cdc-scheduled-comparison", tables::scheduled_comparison).on_own_cluster(),
+    Scenario::new("cdc-sample", tables::sample)
+        .with_flags("short_intervals,few_compared_records,target_log_poll=2s,statistics_poll=2s"),
+    Scenario::new("cdc-replaced-keyless", tables::replaced_without_a_key).on_own_cluster(),
     Scenario::new("cdc-consumer", consumer),
     Scenario::new("cdc-takeover", takeover),
     Scenario::new("cdc-takeover-start", start_after_takeover),

@@ -1,6 +1,7 @@
 //! The scenarios of Kafka to Kafka. A record's value is its source offset.
 
 mod migration;
+mod verdicts;
 
 use std::ops::Range;
 
@@ -27,6 +28,10 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("copy-wait", wait_until_caught_up),
     Scenario::new("copy-rewind", rewind),
     Scenario::new("copy-verify", verify).on_own_cluster(),
+    Scenario::new("copy-scheduled-comparison", verdicts::scheduled_comparison)
+        .with_flags("short_intervals,comparison_retry=1s,target_log_poll=2s"),
+    Scenario::new("copy-sample", verdicts::sample)
+        .with_flags("short_intervals,comparison_retry=1s,few_compared_records"),
     GROUPS,
     Scenario::new("copy-cutover", cutover),
     Scenario::new("copy-cutover-unused", cutover_of_unused_topic),

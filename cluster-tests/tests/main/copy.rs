@@ -30,6 +30,7 @@ mod status;
 mod streams;
 mod topic_changes;
 mod translate;
+mod verdicts;
 mod verify;
 
 use tidewire_cluster_tests::prelude::*;

@@ -100,7 +100,10 @@ fn ddl_reveals_nothing_and_no_topic_inherits_compaction() -> Result<()> {
         include_str!("explore/replace.txt"),
         include_str!("explore/compacting.txt"),
     ];
-    let scripts = scripts.into_iter().map(str::parse).collect::<Result<Vec<Script>>>()?;
+    run_clean(&scripts.into_iter().map(str::parse).collect::<Result<Vec<_>>>()?)
+}
+
+fn run_clean(scripts: &[Script]) -> Result<()> {
     let explorer = &Explorer::start(binary()?);
     for scripts in scripts.chunks(4) {
         thread::scope(|scope| {
@@ -114,6 +117,24 @@ fn ddl_reveals_nothing_and_no_topic_inherits_compaction() -> Result<()> {
         });
     }
     Ok(())
+}
+
+#[test(guarantee = "Damage to a topic of either route soon is a problem, whose commands end it")]
+fn every_act_of_a_saboteur_is_noticed() -> Result<()> {
+    let acts = "purge 1\noverwrite 2\nadd 3";
+    let scripts =
+        [format!("sabotage postgres\n{acts}\ndrop-changes 4"), format!("sabotage kafka\n{acts}")];
+    run_clean(&scripts.iter().map(|script| script.parse()).collect::<Result<Vec<_>>>()?)
+}
+
+#[test]
+fn samples_show_every_act_of_a_saboteur() -> Result<()> {
+    let acts = "purge 1\noverwrite 2\nadd 3";
+    let scripts = [
+        format!("sample\nsabotage postgres\n{acts}\ndrop-changes 4"),
+        format!("sample\nsabotage kafka\ninsert\n{acts}"),
+    ];
+    run_clean(&scripts.iter().map(|script| script.parse()).collect::<Result<Vec<_>>>()?)
 }
 
 fn explore(seeds: impl IntoIterator<Item = u64>) -> Result<()> {

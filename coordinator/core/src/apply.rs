@@ -153,6 +153,14 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         CommandKind::RecordTables { task, summary } => {
             Ok(activity::record_tables(state, task, summary))
         }
+        CommandKind::RecordVerdicts { task, began_at_ms, results } => {
+            Ok(activity::edit_verdicts(state, task, |verdicts| {
+                verdicts.record(results, *began_at_ms, at_ms)
+            }))
+        }
+        CommandKind::RemoveVerdicts { task, topics } => {
+            Ok(activity::edit_verdicts(state, task, |verdicts| verdicts.remove(topics, at_ms)))
+        }
         CommandKind::DeleteSecret { name } => vault::delete(state, name),
         CommandKind::RecordAction { .. } => Ok(Outcome::Done),
         CommandKind::RecordClusters { task, clusters } => {

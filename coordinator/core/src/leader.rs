@@ -5,6 +5,7 @@
 
 pub mod action;
 pub mod alert;
+pub mod comparisons;
 pub mod delay;
 pub mod drill;
 pub mod files;

@@ -55,3 +55,4 @@ pub use state::task::revision::{
 pub use state::task::shard::{Assignment, Checkpoint, PositionHint, Shard, SpecRevisions};
 pub use state::task::{Failure, PrecheckState, Task};
 pub use state::vault::Sealed;
+pub use state::verdicts::{CopyVerdicts, TopicResult};

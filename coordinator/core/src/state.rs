@@ -25,6 +25,7 @@ pub mod table_summary;
 pub mod task;
 pub mod token;
 pub mod vault;
+pub mod verdicts;
 
 pub(crate) mod collections;
 mod spec_text;

@@ -3,15 +3,16 @@
 use std::collections::HashMap;
 
 use tidewire_coordinator_core::{
-    ClusterState, DelayBasis, Leftovers, Node, Observed, Outcome, Shard, TableSummary, TableWork,
-    Task, allowed_actions, immutable_keys, node_state, phase_of, settled_phase,
+    ClusterState, CopyVerdicts, DelayBasis, Leftovers, Node, Observed, Outcome, Shard,
+    TableSummary, TableWork, Task, allowed_actions, immutable_keys, node_state, phase_of,
+    settled_phase,
 };
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1::Alert;
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
 use tidewire_shared::version::Feature;
-use tidewire_shared::{AlertRule, Phase, ShardId, TableReport, TaskId, TopicHold};
+use tidewire_shared::{AlertRule, Phase, ShardId, TableReport, TaskId, TopicHold, TopicVerdict};
 
 use super::task::rewindable;
 use crate::clock;
@@ -66,7 +67,7 @@ fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> 
     }
 }
 
-/// Like [`task()`], but includes all problems, the immutable keys and held topics, and the tables
+/// Like [`task()`], but includes all problems, the immutable keys, held topics and verdicts, and the tables
 /// and topic problems in the shard reports.
 pub(crate) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Term) -> pb::Task {
     let mut view = task_with_problems(state, stored, term);
@@ -76,6 +77,11 @@ pub(crate) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Term)
     let holds = state.topic_holds(stored.name()).iter();
     view.held_topics =
         holds.map(|(topic, hold)| (topic.clone(), hold.as_str().to_owned())).collect();
+    for (topic, verdict) in state.verdicts(stored.id()).into_iter().flat_map(CopyVerdicts::iter) {
+        let remedy = verdict.remedy.of_task(stored.name());
+        view.topic_verdicts
+            .insert(topic.clone(), TopicVerdict { remedy, ..verdict.clone() }.into());
+    }
     let table = |table: &TableReport| {
         let fault = table.fault.clone().map(|fault| fault.of_task(stored.name()));
         TableReport { fault, ..table.clone() }.into()
@@ -155,6 +161,7 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &Term) -> pb::Tas
             is_held: status.is_held,
         }),
         held_topics: HashMap::new(),
+        topic_verdicts: HashMap::new(),
         immutable_keys: Vec::new(),
         shards,
         alerts: task_alerts(state, task, term),

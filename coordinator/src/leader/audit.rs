@@ -86,7 +86,9 @@ impl Access {
             Work::DefineConsumer(order) => ("describe tables", &order.spec),
             Work::Compare(order) => ("compare", &order.spec),
             // Only a verification's first order is audited. Later orders poll or cancel it.
-            Work::Verify(order) => ("verify", &order.start.as_ref()?.spec),
+            Work::Verify(order) => {
+                ("verify", &order.start.as_ref().filter(|start| !start.is_scheduled)?.spec)
+            }
             Work::Cutover(order) => ("inspect for cutover", &order.task.as_ref()?.spec),
             Work::Translate(order) => ("look up offsets", &order.task.as_ref()?.spec),
             Work::Failback(order) => ("translate offsets", &order.reverse.as_ref()?.spec),

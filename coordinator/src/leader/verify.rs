@@ -7,6 +7,7 @@ use tidewire_coordinator_core::{Task, phase_of};
 use tidewire_proto::node::v1::{Verify, VerifyStart};
 use tidewire_proto::task::v1::ShardReport;
 use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
+use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{Fault, FaultKind, NodeName, Phase, Remedy, TableReport, TaskId, TopicHold};
 
 use super::neighbours::other_topics;
@@ -25,6 +26,7 @@ pub(crate) struct Verification {
     node: NodeName,
     task: TaskId,
     revision: u64,
+    began_at_ms: i64,
 }
 
 impl Verification {
@@ -62,25 +64,58 @@ impl Verification {
         tables: &[TableReport],
         request: VerifyTaskRequest,
     ) -> Result<Self, WorkError> {
-        let pending = tables.iter().filter(|it| it.snapshot.is_some() || !it.published);
-        let state = leader.handle().state();
-        let cut_over =
-            state.topic_holds(task.name()).iter().filter(|(_, hold)| **hold != TopicHold::Paused);
+        let pending = tables.iter().filter(|table| table.snapshot.is_some() || !table.published);
         let start = VerifyStart {
-            spec: Some(leader.resolve_spec(task.spec())?),
-            task_id: task.id().to_string(),
             request: Some(request),
             pending_tables: pending.map(|table| table.oid).collect(),
             table_topics: tables.iter().map(|table| table.topic.clone()).collect(),
-            other_topics: other_topics(&state, task),
+            ..VerifyStart::default()
+        };
+        Box::pin(Self::begin(leader, task, start)).await
+    }
+
+    /// Starts a comparison of a copy's topics that samples the large ones.
+    pub(super) async fn start_scheduled(
+        leader: Leader,
+        task: &Task,
+        request: VerifyTaskRequest,
+    ) -> Result<Self, WorkError> {
+        let start =
+            VerifyStart { request: Some(request), is_scheduled: true, ..VerifyStart::default() };
+        Box::pin(Self::begin(leader, task, start)).await
+    }
+
+    /// Adds the task to `start`, and sends the order.
+    async fn begin(leader: Leader, task: &Task, start: VerifyStart) -> Result<Self, WorkError> {
+        let state = leader.handle().state();
+        let cut_over =
+            state.topic_holds(task.name()).iter().filter(|(_, hold)| **hold != TopicHold::Paused);
+        let mut other_topics = other_topics(&state, task);
+        // The override lets tasks of other clusters write to any of the topics.
+        if start.is_scheduled && task.waivers().overrides(CheckItem::TOPIC_COLLISION) {
+            other_topics.push("*".to_owned());
+        }
+        let start = VerifyStart {
+            spec: Some(leader.resolve_spec(task.spec())?),
+            task_id: task.id().to_string(),
+            other_topics,
             shards: copy_shards(task),
             cut_over_topics: cut_over.map(|(topic, _)| topic.clone()).collect(),
+            ..start
         };
+        let began_at_ms = clock::wall_ms();
         let id = rand::random();
         let order = Verify { id, start: Some(start), ..Verify::default() };
-        let started = in_time(leader.run_order(order)).await?;
+        let started = in_time(Box::pin(send_start(&leader, task, order))).await?;
         let node = started.node.parse().map_err(|_| WorkError::ResponseLost)?;
-        Ok(Self { leader, id, node, task: task.id().clone(), revision: task.revision() })
+        Ok(Self {
+            leader,
+            id,
+            node,
+            task: task.id().clone(),
+            revision: task.revision(),
+            began_at_ms,
+        })
     }
 
     /// Returns the node's progress, and the comparisons that finished since the last call.
@@ -102,6 +137,12 @@ impl Verification {
         self.send(Verify { delivered_lsn, ..Verify::default() }).await
     }
 
+    /// Stores the verdicts on the copied topics in an update, except those that may soon be known.
+    pub(crate) async fn record(&self, update: &VerifyTaskResponse) {
+        let topics = update.topics.iter().filter(|topic| !topic.is_transient).cloned().collect();
+        self.leader.record_verdicts(&self.task, self.began_at_ms, topics).await;
+    }
+
     /// Stops the verification without waiting for the node to notice that the polls have ended.
     pub(crate) async fn cancel(self) {
         drop(self.send(Verify { cancel: true, ..Verify::default() }).await);
@@ -114,6 +155,25 @@ impl Verification {
             response => response,
         }
     }
+}
+
+/// Sends the first order of a verification. The owner of a CDC task gets it if possible, because
+/// only the owner can store the verdicts.
+async fn send_start(
+    leader: &Leader,
+    task: &Task,
+    order: Verify,
+) -> Result<VerifyTaskResponse, WorkError> {
+    let owner = task.shards().find_map(|(_, shard)| Some(&shard.assignment()?.node));
+    if let Some(owner) = owner
+        && task.spec().as_postgres().is_some()
+    {
+        match Box::pin(leader.run_order_on(owner, order.clone())).await {
+            Err(WorkError::NoNode | WorkError::Unsupported(_)) => {}
+            response => return response,
+        }
+    }
+    Box::pin(leader.run_order(order)).await
 }
 
 async fn in_time<T>(order: impl Future<Output = Result<T, WorkError>>) -> Result<T, WorkError> {

@@ -9,9 +9,10 @@ use std::collections::BTreeSet;
 pub use clients::{AclResource, ClusterAcls, acl_findings, retention_finding, setting_differences};
 pub use groups::{GroupChecks, share_warning, unsupported_client};
 use tidewire_shared::documents::spec::TopicRule;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, counted};
 
 use super::offset_map::Count;
+use super::verify::copy_again;
 
 /// The topics that Kafka and Tidewire keep in every cluster.
 const INTERNAL_TOPICS: [&str; 4] =
@@ -55,6 +56,20 @@ impl Finding {
     #[must_use]
     pub fn truncated(topic: &str, partition: u32, fault: Fault) -> Self {
         Self { name: format!("truncated:{topic}/{partition}"), fault, records: None }
+    }
+
+    /// Returns the finding for a partition whose target has deleted at least this many `records`
+    /// too early, beginning with the copy of source offset `first`.
+    #[must_use]
+    pub fn deleted(topic: &str, partition: u32, first: i64, records: u64) -> Self {
+        let object = format!("the copy of topic {topic}, partition {partition}");
+        let message = format!(
+            "has lost at least {} at its beginning, which its retention does not explain",
+            counted(records, "record")
+        );
+        let remedy = copy_again(topic, &[(partition, first)].into());
+        let fault = Fault::new(FaultKind::TargetState, object, message).remedy(remedy);
+        Self { name: format!("purged:{topic}/{partition}"), fault, records: None }
     }
 
     /// Returns the finding for a target that cannot be checked for lost records.

@@ -35,6 +35,10 @@ impl Span {
             .map(|(start, end)| Self { start: *start, end: *end })
     }
 
+    pub(super) fn start(self) -> MapPoint {
+        self.start
+    }
+
     pub(super) fn source(self) -> Range<i64> {
         self.start.source..self.end.source
     }
@@ -47,11 +51,11 @@ impl Span {
         self.end.copied - self.start.copied
     }
 
-    fn skipped(self) -> i64 {
+    pub(super) fn skipped(self) -> i64 {
         self.end.skipped - self.start.skipped
     }
 
-    fn foreign(self) -> i64 {
+    pub(super) fn foreign(self) -> i64 {
         self.end.foreign - self.start.foreign
     }
 
@@ -62,6 +66,11 @@ impl Span {
     /// Whether both logs got the same committed records.
     pub(super) fn is_plain(self) -> bool {
         self.skipped() == 0 && self.foreign() == 0 && !self.is_rewound()
+    }
+
+    /// Whether every offset of both logs has a copied record.
+    pub(super) fn is_dense(self) -> bool {
+        self.fills(self.source()) && self.fills(self.target())
     }
 
     /// Whether every one of these offsets of the span has a copied record.
@@ -132,15 +141,14 @@ pub fn add_details(map: &mut OffsetMap, earlier: &OffsetMap) {
 #[must_use]
 pub fn invert(map: &OffsetMap) -> OffsetMap {
     let last = map.points.last().copied().unwrap_or_default();
-    let inverted =
-        map.points.iter().filter(|point| point.pass == last.pass).map(|point| MapPoint {
-            pass: 0,
-            source: point.target,
-            target: point.source,
-            skipped: point.foreign,
-            foreign: point.skipped,
-            ..*point
-        });
+    let inverted = map.last_pass().iter().map(|point| MapPoint {
+        pass: 0,
+        source: point.target,
+        target: point.source,
+        skipped: point.foreign,
+        foreign: point.skipped,
+        ..*point
+    });
     OffsetMap {
         points: Arc::new(inverted.collect()),
         has_unmapped_past: map.has_unmapped_past || last.pass > 0,

@@ -1,10 +1,11 @@
 //! Finds the schema IDs and GUIDs that records refer to, and reports those that the target's
 //! registry does not resolve like the source's.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use tidewire_delivery::precheck::listed;
+use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::cutover::Finding;
@@ -175,6 +176,9 @@ pub struct SchemaReport {
     pub refusal: Option<Fault>,
     /// Describes each subject whose compatibility level differs, or could not be compared.
     pub levels: Vec<String>,
+    /// The versions of each target subject that are live there, and soft-deleted on the source. Only
+    /// a cutover looks for them.
+    pub undeleted: BTreeMap<String, BTreeSet<i32>>,
 }
 
 impl SchemaReport {
@@ -196,6 +200,7 @@ impl SchemaReport {
         self.different.retain(|name| !other.different.contains(name));
         self.pending.retain(|name| !other.pending.contains(name));
         self.levels.retain(|level| !other.levels.contains(level));
+        self.undeleted.retain(|subject, _| !other.undeleted.contains_key(subject));
     }
 
     /// Returns the warning about [`Self::levels`]. They decide which schemas producers can
@@ -272,6 +277,26 @@ impl Finding {
         let object = format!("the records of {}", listed(topics, ", "));
         let fault = Fault::new(FaultKind::TargetState, object, message).remedy(remedy);
         Self { name: "foreign:schemas".to_owned(), fault, records: None }
+    }
+
+    /// Returns the finding for `versions` of a subject that only the source has soft-deleted.
+    /// `urls` are those of the versions in the target's registry.
+    #[must_use]
+    pub fn undeleted_schemas(
+        subject: &str,
+        versions: &BTreeSet<i32>,
+        urls: impl Iterator<Item = String>,
+    ) -> Self {
+        let numbers: Vec<_> = versions.iter().map(ToString::to_string).collect();
+        let message = format!(
+            "still has version {}, which the source has soft-deleted, so producers may use it",
+            listed(&numbers, ", ")
+        );
+        let commands = urls.map(|url| format!("curl -X DELETE {}", shell_word(&url)));
+        let remedy = Remedy::from("soft-delete it in the target's registry too").commands(commands);
+        let object = format!("target subject {}", subject.escape_debug());
+        let fault = Fault::new(FaultKind::TargetState, object, message).remedy(remedy);
+        Self { name: format!("undeleted:{subject}"), fault, records: None }
     }
 
     /// Returns the finding for schemas that cannot be compared.

@@ -6,10 +6,12 @@
 //! difference.
 
 mod cursor;
+mod sample;
 mod start;
 mod tally;
 #[cfg(test)]
 mod tests;
+mod topic;
 
 use std::collections::HashMap;
 
@@ -21,7 +23,9 @@ use start::find_common_start;
 use tally::Tally;
 
 pub use cursor::Log;
+pub use sample::{ForeignWatch, PartitionSample, SAMPLE_BYTES, SampleRange, deleted_copies};
 pub use tally::{Difference, Outcome};
+pub use topic::{DoubtKind, PartitionDoubt, TopicFinding, TopicTally, copy_again};
 
 /// The number of records per side that a search for a common record keeps in memory. The search
 /// succeeds if the gap is shorter than this on at least one side.
@@ -47,6 +51,11 @@ pub struct Allowances {
     pub target_is_compacted: bool,
     /// Whether producers have moved to the target.
     pub is_cut_over: bool,
+    /// Whether other producers may write anywhere in the target.
+    pub has_other_writers: bool,
+    /// Whether the logs continue after the compared ranges. Their last records then need not
+    /// correspond, and a later record may replace any record of a compacted topic.
+    pub is_excerpt: bool,
 }
 
 /// Compares two logs up to their ends. The source's end must have been read after the target's.

@@ -1,7 +1,19 @@
-//! The commands that find and end a hanging transaction: one that is open in a partition, although
-//! its coordinator has completed it. No producer and no timeout ends such a transaction.
+//! The commands that end a transaction which holds back a partition's consumers.
+//!
+//! A *hanging* transaction is open in a partition, although its coordinator has completed it. No
+//! producer and no timeout ends such a transaction.
 
-use tidewire_shared::Remedy;
+use tidewire_shared::errors::remedy::shell_word;
+use tidewire_shared::{Fault, FaultKind, Problem, ProblemKind, Remedy};
+
+/// The producer of an open transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TransactionOwner {
+    /// The ID that the brokers have given the producer.
+    pub producer_id: i64,
+    /// Its `transactional.id`, if a coordinator has an open transaction for it and lists that.
+    pub transactional_id: Option<String>,
+}
 
 /// The oldest open transaction of a partition.
 #[derive(Clone, Copy, Debug)]
@@ -17,6 +29,45 @@ pub struct BlockingTransaction<'a> {
 }
 
 impl BlockingTransaction<'_> {
+    /// Returns the problem of a transaction in a target topic. `owner` is `None` if the brokers do
+    /// not say whose transaction it is.
+    #[must_use]
+    pub fn problem(&self, owner: Option<&TransactionOwner>) -> Problem {
+        let Self { brokers, topic, partition, start_offset } = self;
+        let if_hanging = self
+            .find("check whether the transaction hangs")
+            .then(self.abort("only if it is listed as hanging, abort it"));
+        let (producer, abort) = match owner {
+            Some(TransactionOwner { producer_id, transactional_id: Some(id) }) => {
+                let command = format!(
+                    "kafka-transactions.sh --bootstrap-server {brokers} forceTerminateTransaction \
+                     --transactionalId {}",
+                    shell_word(id)
+                );
+                (
+                    format!("producer {producer_id} (transactional.id {})", id.escape_debug()),
+                    Remedy::run("abort it with the tools of Kafka 4.1 or later", command),
+                )
+            }
+            Some(TransactionOwner { producer_id, .. }) => {
+                (format!("producer {producer_id}"), if_hanging)
+            }
+            None => {
+                let find = Remedy::run("find the producer", self.command("describe-producers"));
+                ("another producer".to_owned(), find.then(if_hanging))
+            }
+        };
+
+        let message = format!(
+            "has an open transaction of {producer} at offset {start_offset}, so read_committed \
+             consumers get no later record"
+        );
+        let object = format!("target topic {topic}, partition {partition}");
+        let remedy = Remedy::from("make the producer commit or abort").or(abort);
+        let fault = Fault::new(FaultKind::TargetBusy, object, message).remedy(remedy);
+        Problem::new(ProblemKind::PartlyBlocked, fault)
+    }
+
     /// Returns the step that lists the transaction if it hangs. Kafka's tool would otherwise list
     /// it only after 15 minutes.
     #[must_use]

@@ -17,7 +17,9 @@
 //! * [`throttle`], [`memory`]: rate limits, and the memory budget of a node.
 //! * [`obstacles`], [`waits`]: what keeps a shard from delivering, and what it spends its time on.
 //! * [`hanging`]: how to end a transaction that its coordinator has forgotten.
-//! * [`log_ends`]: whether a target partition has lost records.
+//! * [`log_ends`]: whether a target partition has lost records, or got those of another producer.
+//! * [`log_watch`]: whether it has deleted records too early, or stays behind an open transaction.
+//! * [`signals`]: when such an observation starts a comparison.
 //! * [`isolation`]: the servers from which a drill has cut the node off.
 
 pub mod facts;
@@ -26,6 +28,7 @@ pub mod isolation;
 pub mod leased;
 pub mod lineage;
 pub mod log_ends;
+pub mod log_watch;
 pub mod memory;
 pub mod new_topic;
 pub mod obstacles;
@@ -33,6 +36,7 @@ pub mod pacing;
 pub mod precheck;
 pub mod record_batch;
 pub mod send_queue;
+pub mod signals;
 pub mod startup;
 pub mod succession;
 pub mod throttle;

@@ -1,6 +1,7 @@
-//! Notices target partitions whose logs have become shorter, for shards that keep no offset maps.
+//! Notices target partitions whose logs have become shorter, or longer than the shard has made them,
+//! for shards that keep no offset maps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use tidewire_shared::TopicId;
@@ -9,7 +10,13 @@ use super::startup::TopicPin;
 
 /// The known end offsets of a shard's target partitions.
 #[derive(Debug, Default)]
-pub struct LogEnds(BTreeMap<String, Topic>);
+pub struct LogEnds {
+    topics: BTreeMap<String, Topic>,
+    /// The number of transactions that have ended.
+    transactions: u64,
+    /// The topics with offsets that are not the shard's, since they were last taken.
+    foreign: BTreeSet<String>,
+}
 
 #[derive(Debug, Default)]
 struct Topic {
@@ -27,6 +34,21 @@ struct End {
     polled: i64,
     /// The end that the previous poll fell short of.
     missed: Option<i64>,
+    /// The offset below which no further foreign record is reported. `None` until this owner has
+    /// seen the log.
+    explained: Option<i64>,
+    /// The transaction of the last acknowledged record, whose marker takes one more offset.
+    transaction: Option<u64>,
+    /// The end that the previous poll exceeded.
+    exceeded: Option<i64>,
+}
+
+impl End {
+    /// Returns the end of the log without foreign records, while `transaction` is open.
+    fn own_end(&self, transaction: u64) -> Option<i64> {
+        let marker = i64::from(self.transaction.is_some_and(|last| last != transaction));
+        Some(self.explained?.max(self.acknowledged + marker))
+    }
 }
 
 /// What a position record keeps about a topic, for the shard's next owner.
@@ -42,7 +64,7 @@ impl LogEnds {
     /// Returns what is known about the topic with this name and ID.
     #[must_use]
     pub fn stored(&self, name: &str, id: TopicId) -> StoredEnds {
-        let Some(topic) = self.0.get(name).filter(|topic| topic.id == id) else {
+        let Some(topic) = self.topics.get(name).filter(|topic| topic.id == id) else {
             return StoredEnds::default();
         };
         let ends = topic.partitions.iter();
@@ -53,7 +75,7 @@ impl LogEnds {
     /// Adopts a result of [`Self::stored`], unless this owner already watches the topic.
     pub fn restore(&mut self, name: &str, id: TopicId, stored: StoredEnds) {
         let end = |(partition, acknowledged)| (partition, End { acknowledged, ..End::default() });
-        self.0.entry(name.to_owned()).or_insert_with(|| Topic {
+        self.topics.entry(name.to_owned()).or_insert_with(|| Topic {
             id,
             partitions: stored.offsets.into_iter().map(end).collect(),
             truncations: stored.is_truncated.into(),
@@ -63,32 +85,55 @@ impl LogEnds {
 
     /// Watches these topics from now on. A recreated topic starts without known ends.
     pub fn watch(&mut self, pins: &[TopicPin]) {
-        let mut before = std::mem::take(&mut self.0);
+        let mut before = std::mem::take(&mut self.topics);
         for pin in pins {
             let known = before.remove(&pin.name).filter(|topic| topic.id == pin.id);
-            self.0.insert(pin.name.clone(), Topic { id: pin.id, ..known.unwrap_or_default() });
+            self.topics.insert(pin.name.clone(), Topic { id: pin.id, ..known.unwrap_or_default() });
         }
     }
 
     /// Notes the offsets of written records. They are negative if the broker did not report them.
-    pub fn acknowledge(&mut self, topic: &str, partition: u32, offsets: Range<i64>) {
+    pub fn acknowledge(&mut self, name: &str, partition: u32, offsets: Range<i64>) {
         if offsets.start < 0 {
             return;
         }
-        let Some(topic) = self.0.get_mut(topic) else { return };
+        let Some(topic) = self.topics.get_mut(name) else { return };
         let end = topic.partitions.entry(partition).or_default();
+        if end.own_end(self.transactions).is_some_and(|own_end| offsets.start > own_end) {
+            self.foreign.insert(name.to_owned());
+        }
         if offsets.start < end.acknowledged {
             topic.truncations += 1;
             *end = End::default();
         }
         end.acknowledged = offsets.end;
+        end.explained = Some(offsets.end);
+        end.transaction = Some(self.transactions);
     }
 
-    /// Notes a polled high watermark. A value below the known end counts as a truncation only if
-    /// the next poll confirms it, because records may have been written since the request.
-    pub fn observe(&mut self, topic: &str, partition: u32, polled: i64) {
-        let Some(topic) = self.0.get_mut(topic) else { return };
+    /// Notes that the acknowledged records get a commit marker or an abort marker.
+    pub fn end_transaction(&mut self) {
+        self.transactions += 1;
+    }
+
+    /// Takes the topics in which offsets have appeared that the shard has not written.
+    pub fn take_foreign(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.foreign)
+    }
+
+    /// Notes a polled high watermark. A value below or above the known end counts only if the next
+    /// poll confirms it, because the shard may have been writing during the request.
+    pub fn observe(&mut self, name: &str, partition: u32, polled: i64) {
+        let Some(topic) = self.topics.get_mut(name) else { return };
         let end = topic.partitions.entry(partition).or_default();
+        end.explained.get_or_insert(polled);
+        let exceeded = end.own_end(self.transactions).filter(|own_end| polled > *own_end);
+        if exceeded.is_some() && exceeded == end.exceeded {
+            self.foreign.insert(name.to_owned());
+            end.explained = Some(polled);
+        }
+        end.exceeded = exceeded;
+
         let expected = end.acknowledged.max(end.polled);
         if polled < expected && end.missed == Some(expected) {
             topic.truncations += 1;
@@ -103,14 +148,14 @@ impl LogEnds {
     /// truncations.
     #[must_use]
     pub fn unreported(&self) -> BTreeMap<String, u64> {
-        let truncated = self.0.iter().filter(|(_, topic)| topic.truncations > topic.reported);
+        let truncated = self.topics.iter().filter(|(_, topic)| topic.truncations > topic.reported);
         truncated.map(|(name, topic)| (name.clone(), topic.truncations)).collect()
     }
 
     /// Marks a result of [`Self::unreported`] as reported.
     pub fn mark_reported(&mut self, truncations: BTreeMap<String, u64>) {
         for (name, count) in truncations {
-            self.0.entry(name).and_modify(|topic| topic.reported = count);
+            self.topics.entry(name).and_modify(|topic| topic.reported = count);
         }
     }
 }
@@ -172,5 +217,28 @@ mod tests {
             assert_eq!(ends.unreported().len(), truncations);
             ends.mark_reported(ends.unreported());
         }
+    }
+
+    #[test]
+    fn only_offsets_beyond_own_records_and_markers_are_foreign() {
+        let mut ends = LogEnds::default();
+        ends.restore("t", TopicId::UNKNOWN, StoredEnds::default());
+        for offsets in [7..10, 11..12] {
+            ends.acknowledge("t", 0, offsets);
+            ends.end_transaction();
+        }
+        let mut is_foreign_at = |polled| {
+            ends.observe("t", 0, polled);
+            !ends.take_foreign().is_empty()
+        };
+        assert_eq!(
+            [13, 13, 14, 14, 14, 14].map(&mut is_foreign_at),
+            [false, false, false, true, false, false]
+        );
+
+        ends.acknowledge("t", 0, 14..15);
+        assert!(ends.take_foreign().is_empty());
+        ends.acknowledge("t", 0, 16..17);
+        assert_eq!(ends.take_foreign().len(), 1);
     }
 }

@@ -10,6 +10,7 @@
 //! * [`Fallback`]: notes that a task needs librdkafka instead.
 //! * [`ShareGroups`]: sends the requests about share groups, over the same kind of connection.
 //! * [`client_acls`]: lists ACLs, and tells a refusal from an empty list.
+//! * [`transaction_owner`]: finds the producer of an open transaction.
 
 mod acls;
 mod cluster;
@@ -18,6 +19,7 @@ mod fallback;
 mod fetcher;
 mod io_thread;
 mod share_groups;
+mod transactions;
 mod writer;
 
 pub use acls::client_acls;
@@ -25,4 +27,5 @@ pub use fallback::Fallback;
 pub use fetcher::Fetcher;
 pub use share_groups::ShareGroups;
 pub use share_groups::describe::SharePartition;
+pub use transactions::transaction_owner;
 pub use writer::BatchProducer;

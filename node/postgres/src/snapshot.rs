@@ -28,8 +28,8 @@ mod values;
 mod visibility;
 
 pub use activity::{
-    count_rows, end_predecessor_reads, estimate_rows, exclusive_lock_faults, fence, has_rows,
-    lock_faults, open_writers,
+    count_changes, count_rows, end_predecessor_reads, estimate_rows, exclusive_lock_faults, fence,
+    has_rows, lock_faults, open_writers,
 };
 pub use key_order::KeyOrder;
 pub use plan::ScanOrder;

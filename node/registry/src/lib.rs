@@ -18,6 +18,7 @@ use http::{Http, Response};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
+pub use subjects::version_url;
 use tidewire_copy::schemas::SchemaName;
 use tidewire_shared::documents::spec::SchemaRegistry;
 use tidewire_shared::{Fault, FaultKind};

@@ -213,6 +213,13 @@ impl Registry {
     }
 }
 
+/// Returns the URL of a subject's version in the registry at `registry_url`.
+#[must_use]
+pub fn version_url(registry_url: &str, subject: &str, version: i32) -> String {
+    let path = path_of(&Version { subject: subject.to_owned(), version });
+    format!("{}{path}", registry_url.trim_end_matches('/'))
+}
+
 fn path_of(Version { subject, version }: &Version) -> String {
     format!("/subjects/{}/versions/{version}", escaped(subject))
 }

@@ -73,6 +73,8 @@ pub struct Registries {
     /// The versions that the source has soft-deleted, and whose import has an unknown outcome.
     /// Each moves to `deleted` once the target returns it.
     deleted_if_imported: BTreeSet<Version>,
+    /// Whether reports have [`SchemaReport::undeleted`], which takes further requests.
+    finds_undeleted: bool,
 }
 
 /// The result of looking up a source schema in the target's registry.
@@ -110,7 +112,14 @@ impl Registries {
             switched: BTreeSet::new(),
             deleted: Vec::new(),
             deleted_if_imported: BTreeSet::new(),
+            finds_undeleted: false,
         })
+    }
+
+    /// Makes the reports list the versions that only the source has soft-deleted.
+    #[must_use]
+    pub fn finding_undeleted(self) -> Self {
+        Self { finds_undeleted: true, ..self }
     }
 
     /// Returns the report of each topic, or the permanent error that concerns it.
@@ -267,6 +276,13 @@ impl Registries {
         for (copy, subject) in &subjects {
             progress()?;
             state.report.levels.extend(self.examine_level(subject, copy, action)?);
+            if self.finds_undeleted {
+                let versions = self.undeleted_versions(subject, copy)?;
+                state
+                    .report
+                    .undeleted
+                    .extend((!versions.is_empty()).then(|| (copy.clone(), versions)));
+            }
         }
 
         // Do not report a GUID as missing if an equal schema is due to be copied under its ID.
@@ -280,6 +296,25 @@ impl Registries {
             }
         }
         Ok(report)
+    }
+
+    /// Returns the versions that the source's `subject` has soft-deleted, and that are live in its
+    /// `copy` under the same ID.
+    fn undeleted_versions(&self, subject: &str, copy: &str) -> Result<BTreeSet<i32>, Fault> {
+        let deleted =
+            &self.source.versions(subject, true)? - &self.source.versions(subject, false)?;
+        let mut undeleted = BTreeSet::new();
+        if deleted.is_empty() {
+            return Ok(undeleted);
+        }
+        for &version in deleted.intersection(&self.target.versions(copy, false)?) {
+            let [original, copied] =
+                [subject, copy].map(|name| Version { subject: name.to_owned(), version });
+            if self.source.id_of(&original)? == self.target.id_of(&copied)? {
+                undeleted.insert(version);
+            }
+        }
+        Ok(undeleted)
     }
 
     /// Soft-deletes the imported versions that the source has soft-deleted, and ends the mode

@@ -33,7 +33,7 @@ use self::periodic::ScheduledComparisons;
 use super::pipeline::DecodeInput;
 use super::publication::SourceObjects;
 use super::state::{OtherTasks, ShardContext};
-use super::verify::RepairInput;
+use super::verify::{RepairInput, RequestedDifferences};
 use crate::clock::now_ms;
 use crate::runtime::exit::PartResult;
 use crate::runtime::pipeline::Pipeline;
@@ -90,6 +90,13 @@ impl TrackerLink {
         self.view.borrow().clone()
     }
 
+    /// Waits until this many observations of the catalog have taken effect.
+    pub(super) async fn wait_for_observations(&mut self, count: u64) {
+        while self.view.borrow_and_update().observations < count {
+            self.changed_within(IDLE_INTERVAL).await;
+        }
+    }
+
     async fn changed_within(&mut self, limit: Duration) {
         // The sender has been dropped, so the pipeline is stopping. Wait to be cancelled.
         if let Ok(Err(_)) = tokio::time::timeout(limit, self.view.changed()).await {
@@ -99,13 +106,15 @@ impl TrackerLink {
 }
 
 impl Backfills {
-    /// Starts the actors for the task's snapshots and repairs, and for its scheduled comparisons.
+    /// Starts the actors for the task's snapshots and repairs, and for the results of comparisons.
     pub(super) fn spawn(self, pipeline: &Pipeline, arbiter: &ArbiterHandle, link: &TrackerLink) {
         self.status.set_automation(&self.task);
         let backfills = Arc::new(self);
         if let Some(comparisons) = ScheduledComparisons::new(&backfills, link) {
             pipeline.spawn_repeating("comparisons", arbiter, comparisons);
         }
+        let requests = RequestedDifferences::new(backfills.owner.shard.clone(), link.clone());
+        pipeline.spawn_repeating("verifications", arbiter, requests);
         pipeline.spawn_repeating("withholding", arbiter, WithholdingLimit { link: link.clone() });
         pipeline.spawn_repeating(
             "backfills",

@@ -231,7 +231,8 @@ impl PostgresWriter {
         Ok(false)
     }
 
-    /// Notes the target offsets of the records, which reveal a truncated log.
+    /// Notes the target offsets of a transaction's records, which reveal a truncated log and other
+    /// producers.
     fn take_acknowledged(&self, sink: &Sink) {
         let log_ends = self.context.state.log_ends();
         let mut log_ends = log_ends.lock();
@@ -241,6 +242,7 @@ impl PostgresWriter {
                 log_ends.acknowledge(topic, partition, offsets);
             }
         }
+        log_ends.end_transaction();
     }
 
     fn log_dead_letters(&mut self) {

@@ -5,6 +5,7 @@ mod catalog;
 mod compaction;
 mod hosts;
 mod problems;
+mod statistics;
 mod stream;
 mod tables;
 mod wal_holder;

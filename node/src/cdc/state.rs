@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidewire_cdc::checks::backfill::periodic::Attempt;
+use tidewire_cdc::checks::backfill::periodic::{Attempt, ChangeCounts};
 use tidewire_cdc::replication::catch_up::StreamReason;
 use tidewire_cdc::replication::topology::CopyTracker;
 use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_delivery::signals::SignalQueue;
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
-use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::TableName;
+use tidewire_shared::{Fault, TableOid};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -60,6 +61,11 @@ pub(super) struct State {
     pub(super) periodic_attempt: Option<Attempt>,
     /// The thread of the scheduled comparison, until it has a result.
     pub(super) periodic_check: Option<PeriodicCheck>,
+    /// The changes of each table at the last poll of the source's statistics, and when that was.
+    pub(super) change_counts: BTreeMap<TableOid, ChangeCounts>,
+    pub(super) statistics_polled_at: Option<Instant>,
+    /// The signals that those statistics have raised.
+    pub(super) table_signals: SignalQueue<TableOid>,
     /// The end of the pause after an error in reading a backlog by SQL.
     pub(super) streams_until: Option<Instant>,
     /// The last logged reason for streaming a backlog instead of reading it by SQL.

@@ -15,12 +15,16 @@ mod heap;
 mod item_file;
 mod periodic;
 mod repair;
+mod requests;
+mod sample;
 mod scan;
 mod spill;
+mod table;
 mod target;
 mod topic;
 mod truncate;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,13 +32,14 @@ use std::time::Duration;
 pub(crate) use encode::{RowEncoder, RowFormat};
 pub(crate) use periodic::PeriodicCheck;
 pub(crate) use repair::{KeyFile, RepairComparison, RepairInput};
+pub(crate) use requests::RequestedDifferences;
+use requests::VerdictWriter;
+use table::Table;
 use target::{Target, Window};
 use tidewire_cdc::checks::backfill::Mode;
-use tidewire_cdc::checks::verify::{
-    Caveat, Mismatch, TableHistory, Tally, Verdict, format_obstacle,
-};
+use tidewire_cdc::checks::backfill::periodic::{GROUP_ROWS_MAX, GROUP_TOPICS_MAX};
+use tidewire_cdc::checks::verify::{Caveat, KeyFilter, format_obstacle};
 use tidewire_cdc::tables::objects::{TopicNames, may_write_to};
-use tidewire_cdc::tables::relation::Relation;
 use tidewire_cdc::tables::table_rules::TableRule;
 use tidewire_cdc::values::facts::ChildTable;
 use tidewire_kafka::Settings;
@@ -55,9 +60,6 @@ use crate::runtime::verification::{self, Verification};
 use crate::runtime::work_order::first_shard;
 
 const WAIT_INTERVAL: Duration = Duration::from_millis(50);
-/// The most topics that are compared together, and the most rows and records that they may have.
-const GROUP_TOPICS_MAX: usize = 200;
-const GROUP_ROWS_MAX: u64 = 200_000;
 
 /// Starts a verification. Fails at once if this node lacks the task's secrets, so that the leader
 /// can try another.
@@ -93,6 +95,8 @@ pub(crate) fn start(
             objects,
             encoding: Arc::new(TablePositions { money_scale, ..TablePositions::default() }),
             mode: Mode::Verify,
+            keys: RefCell::default(),
+            verdicts: VerdictWriter::of(&shard, id),
         };
 
         Box::pin(run.compare_all(&settings)).await.map_err(|fault| match fault.kind {
@@ -118,46 +122,25 @@ struct Run<'a> {
     /// `money`, and so reports a difference if the task delivers another number of places.
     encoding: Arc<TablePositions>,
     mode: Mode,
+    /// The keys that are compared.
+    keys: RefCell<KeyFilter>,
+    /// Stores the results of `task verify`, if this node runs the task.
+    verdicts: Option<VerdictWriter>,
 }
 
 /// The tables to compare, by topic.
 type TablesByTopic = BTreeMap<String, Vec<Table>>;
-
-/// A table to compare.
-struct Table {
-    name: TableName,
-    oid: TableOid,
-    /// The table's index in the collector, once it is added.
-    index: Option<usize>,
-    tally: Option<Tally>,
-    caveats: Vec<Caveat>,
-    /// Why the table cannot be compared at all.
-    obstacle: Option<Fault>,
-    /// The table as it was scanned.
-    relation: Option<Arc<Relation>>,
-    /// The table's history, which only a repair or a check knows.
-    history: TableHistory,
-}
 
 impl Run<'_> {
     async fn compare_all(&mut self, settings: &Settings) -> Result<(), Fault> {
         let by_topic = self.select()?;
         self.verification.set_total(by_topic.values().map(Vec::len).sum());
         let target = Target::new(settings)?;
-        let mut group = TablesByTopic::new();
-        let mut group_rows = 0;
         let sizes = self.sizes(&target, &by_topic).await?;
-        for (topic, tables) in by_topic {
-            // A topic of unknown size is compared by itself.
-            let rows = sizes.get(&topic).copied().unwrap_or(GROUP_ROWS_MAX + 1);
-            if group.len() == GROUP_TOPICS_MAX || group_rows + rows > GROUP_ROWS_MAX {
-                self.report(&target, std::mem::take(&mut group)).await?;
-                group_rows = 0;
-            }
-            group.insert(topic, tables);
-            group_rows += rows;
+        for group in into_groups(by_topic, &sizes) {
+            self.report(&target, group).await?;
         }
-        self.report(&target, group).await
+        Ok(())
     }
 
     /// Estimates the rows and records of each topic that can be compared, if there are several.
@@ -183,6 +166,10 @@ impl Run<'_> {
 
     /// Compares some topics together, and publishes the result of each table.
     async fn report(&mut self, target: &Target<'_>, mut group: TablesByTopic) -> Result<(), Fault> {
+        let state = match &self.verdicts {
+            Some(verdicts) => Some(verdicts.begin(group.values_mut().flatten()).await),
+            None => None,
+        };
         let names = comparable(&group);
         if !names.is_empty() {
             self.wait_for_delivery().await?;
@@ -191,10 +178,14 @@ impl Run<'_> {
             let tables = group.values_mut().filter(|tables| is_comparable(tables));
             self.compare(target, &windows, tables, &mut |_, _| Ok(())).await?;
         }
-        for (topic, tables) in group {
-            tables
-                .into_iter()
-                .for_each(|table| self.verification.report(self.result(&topic, table)));
+
+        if let Some((verdicts, state)) = self.verdicts.as_ref().zip(state) {
+            verdicts.end(group.values().flatten(), &state).await;
+        }
+        for (topic, tables) in &group {
+            for table in tables {
+                self.verification.report(table.report(topic, &self.task.name));
+            }
         }
         Ok(())
     }
@@ -249,20 +240,25 @@ impl Run<'_> {
         let has_namesake = in_topic.iter().filter(|it| **it == own).nth(1).is_some();
         let is_exclusive = in_topic.len() == 1 && !self.has_other_task(topic);
 
-        let obstacle = format_obstacle(&self.task.format, rule, is_exclusive)
+        let chosen = format_obstacle(&self.task.format, rule, is_exclusive)
             .map(|(why, remedy)| (why, remedy.into()))
-            .or_else(|| match oid {
-                None => Some(("the table is not published", later)),
-                Some(oid) if self.order.pending_tables.contains(&oid.0) => {
-                    Some(("the table is waiting, or its snapshot has not finished", later))
-                }
-                // The decoder would also filter out every row of the scan.
-                Some(_) if !rule.operations.insert => Some(Caveat::OperationsFiltered.explain()),
-                Some(_) if has_namesake && self.mode != Mode::Verify => {
-                    Some(Caveat::SharedTopic.explain())
-                }
-                Some(_) => None,
+            // The decoder would also filter out every row of the scan.
+            .or_else(|| (!rule.operations.insert).then(|| Caveat::OperationsFiltered.explain()))
+            .or_else(|| {
+                (has_namesake && self.mode != Mode::Verify).then(|| Caveat::SharedTopic.explain())
             });
+        let is_pending = oid.is_some_and(|oid| self.order.pending_tables.contains(&oid.0));
+        let obstacle = match chosen {
+            Some((why, remedy)) => Some((FaultKind::Configuration, why, remedy)),
+            None if oid.is_none() => {
+                Some((FaultKind::SourceState, "the table is not published", later))
+            }
+            None if is_pending => {
+                let why = "the table is waiting, or its snapshot has not finished";
+                Some((FaultKind::SourceBusy, why, later))
+            }
+            None => None,
+        };
 
         let all_operations = rule.operations.update && rule.operations.delete;
         let caveats = [
@@ -271,16 +267,11 @@ impl Run<'_> {
         ];
 
         Table {
-            name: name.clone(),
-            oid: oid.unwrap_or_default(),
-            index: None,
-            tally: None,
             caveats: caveats.into_iter().flatten().collect(),
-            obstacle: obstacle.map(|(why, remedy)| {
-                Fault::new(FaultKind::SourceState, format!("table {name}"), why).remedy(remedy)
+            obstacle: obstacle.map(|(kind, why, remedy)| {
+                Fault::new(kind, format!("table {name}"), why).remedy(remedy)
             }),
-            relation: None,
-            history: TableHistory::default(),
+            ..Table::new(name.clone(), oid.unwrap_or_default())
         }
     }
 
@@ -319,50 +310,27 @@ impl Run<'_> {
         }
         Ok(())
     }
+}
 
-    fn result(&self, topic: &str, table: Table) -> pb::Comparison {
-        let reason = |message: &str, remedy: &Remedy| pb::InconclusiveReason {
-            message: message.to_owned(),
-            remedy: remedy.of_task(&self.task.name).text().to_owned(),
-        };
-        let mut result = pb::Comparison {
-            source: table.name.to_string(),
-            topic: topic.to_owned(),
-            verdict: pb::Verdict::Inconclusive.into(),
-            reasons: table.obstacle.iter().map(|it| reason(&it.to_string(), &it.remedy)).collect(),
-            ..pb::Comparison::default()
-        };
-
-        if table.obstacle.is_some() {
-            return result;
-        }
-        let Some(mut tally) = table.tally else { return result };
-        tally.caveats.extend(table.caveats);
-        let (verdict, reasons) = tally.verdict();
-        result.set_verdict(match verdict {
-            Verdict::Match => pb::Verdict::Match,
-            Verdict::Differs => pb::Verdict::Differs,
-            Verdict::Inconclusive => pb::Verdict::Inconclusive,
-        });
-
-        let Tally { rows, missing, extra, different, unverified, columns, keys, .. } = tally;
-        pb::Comparison {
-            rows,
-            missing,
-            extra,
-            different,
-            unverified,
-            stray_records: tally.stray_records,
-            columns: columns.into_iter().collect(),
-            keys: keys.into_iter().map(|(mismatch, key)| mismatched_key(mismatch, key)).collect(),
-            reasons: reasons
-                .into_iter()
-                .map(Caveat::explain)
-                .map(|(why, remedy)| reason(why, &remedy))
-                .collect(),
-            ..result
+/// Divides topics into the groups that are compared together, given their rows and records. A topic
+/// of unknown size is compared by itself.
+fn into_groups(topics: TablesByTopic, sizes: &HashMap<String, u64>) -> Vec<TablesByTopic> {
+    let mut groups = Vec::<TablesByTopic>::new();
+    let mut group_rows = 0;
+    for (topic, tables) in topics {
+        let rows = sizes.get(&topic).copied().unwrap_or(GROUP_ROWS_MAX + 1);
+        group_rows += rows;
+        match groups.last_mut() {
+            Some(group) if group.len() < GROUP_TOPICS_MAX && group_rows <= GROUP_ROWS_MAX => {
+                group.insert(topic, tables);
+            }
+            _ => {
+                groups.push([(topic, tables)].into());
+                group_rows = rows;
+            }
         }
     }
+    groups
 }
 
 fn is_comparable(tables: &[Table]) -> bool {
@@ -383,14 +351,4 @@ fn output_name(name: &TableName, rule: &TableRule) -> TableName {
         schema: rule.rename.schema.as_ref().unwrap_or(&name.schema).clone(),
         table: rule.rename.table.as_ref().unwrap_or(&name.table).clone(),
     }
-}
-
-fn mismatched_key(mismatch: Mismatch, key: String) -> pb::MismatchedKey {
-    let kind = match mismatch {
-        Mismatch::Missing => "missing",
-        Mismatch::Extra => "extra",
-        Mismatch::Different => "different",
-        Mismatch::Unverified => "unverified",
-    };
-    pb::MismatchedKey { kind: kind.to_owned(), key }
 }

@@ -1,13 +1,15 @@
 //! The part that holds the detailed offset maps of a running shard, saves them, checks the target
 //! against them, and synchronizes consumer groups with them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidewire_copy::PartitionKey;
 use tidewire_copy::offset_map::{Detail, add_details, append, trim};
+use tidewire_copy::verify::ForeignWatch;
+use tidewire_delivery::signals::{Signal, SignalWaits};
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{ClusterId, Fault, MapPoint, OffsetMap, TaskId};
@@ -16,7 +18,8 @@ use super::clients::ClusterClient;
 use super::groups::REQUEST_TIMEOUT;
 use super::groups::sync::GroupSync;
 use super::maps::{MapStore, Maps};
-use super::truncation::target_ends;
+use super::truncation::{TargetOffsets, target_ends};
+use crate::clock::mono_ms;
 use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::{JobReporter, PeriodicJob};
 use crate::runtime::kill::KillSwitch;
@@ -88,6 +91,9 @@ pub(crate) struct MapKeeper {
     maps: DetailedMaps,
     target_offsets: JobReporter,
     groups: Option<(GroupSync, JobReporter)>,
+    /// The watch of each partition for the records of other producers.
+    foreign: BTreeMap<PartitionKey, ForeignWatch>,
+    telemetry: ShardTelemetry,
     kill: KillSwitch,
 }
 
@@ -99,7 +105,42 @@ impl MapKeeper {
         kill: KillSwitch,
     ) -> Self {
         let groups = groups.map(|sync| (sync, telemetry.jobs.register(&GROUP_SYNC)));
-        Self { maps, target_offsets: telemetry.jobs.register(&TARGET_OFFSETS), groups, kill }
+        let foreign =
+            maps.maps.iter().map(|(at, mapped)| (at.clone(), ForeignWatch::new(&mapped.map)));
+        Self {
+            foreign: foreign.collect(),
+            maps,
+            target_offsets: telemetry.jobs.register(&TARGET_OFFSETS),
+            groups,
+            telemetry: telemetry.clone(),
+            kill,
+        }
+    }
+
+    /// Raises a signal for each target topic in which other producers have written, and asks the
+    /// leader to compare the topics whose signals are due.
+    fn report_suspicions(&mut self, ends: &TargetOffsets) {
+        let DetailedMaps { maps, spec, .. } = &self.maps;
+        let signals = &mut self.telemetry.target_logs.lock().signals;
+        for ((at, mapped), watch) in maps.iter().zip(self.foreign.values_mut()) {
+            if ends.get(at).is_some_and(|end| watch.observe(&mapped.map, *end)) {
+                signals.raise(mapped.target_topic.clone(), Signal::ForeignRecords);
+            }
+        }
+
+        let waits = SignalWaits {
+            first: TIMING.automatic_repair,
+            longest: spec.verify_interval.duration(),
+        };
+        let due = signals.take_due(waits, Duration::from_millis(mono_ms()));
+        let due: BTreeSet<_> = due.into_iter().map(|(topic, _)| topic).collect();
+        let suspected = maps.iter().filter(|(_, mapped)| due.contains(&mapped.target_topic));
+        let suspected: BTreeSet<_> = suspected.map(|((topic, _), _)| topic).collect();
+        self.telemetry.status.update(|report| {
+            for topic in suspected {
+                *report.suspected_topics.entry(topic.clone()).or_default() += 1;
+            }
+        });
     }
 }
 
@@ -115,7 +156,10 @@ impl BlockingPart for MapKeeper {
 
     fn round(&mut self) -> PartResult {
         let saved = self.maps.save(false);
-        self.target_offsets.run_blocking(|| self.maps.check_target_ends().err());
+        let mut ends = TargetOffsets::new();
+        self.target_offsets
+            .run_blocking(|| self.maps.check_target_ends().map(|polled| ends = polled).err());
+        self.report_suspicions(&ends);
         if let Some((sync, reporter)) = &mut self.groups {
             reporter.run_blocking(|| match self.maps.synchronize(sync, &self.kill) {
                 Ok(()) => sync.faults().collect(),
@@ -150,12 +194,13 @@ impl DetailedMaps {
 
     /// Requests a restart if a target partition ends before its last copied record. Nothing else
     /// reveals the truncation of an idle partition. The startup confirms and reports the loss.
-    fn check_target_ends(&self) -> Result<(), Fault> {
+    /// Returns the high watermarks.
+    fn check_target_ends(&self) -> Result<TargetOffsets, Fault> {
         let ends = target_ends(&self.target.topics, &self.maps)?;
         if ends.iter().any(|(at, end)| *end < self.maps[at].target_end()) {
             self.recent.is_in_doubt.store(true, Ordering::Relaxed);
         }
-        Ok(())
+        Ok(ends)
     }
 
     fn synchronize(&mut self, sync: &mut GroupSync, kill: &KillSwitch) -> Result<(), Fault> {

@@ -1,27 +1,27 @@
 //! Compares the partitions of a copy task with their targets, one at a time.
 
+mod partition;
 mod schemas;
 mod verdict;
 
 use std::cell::RefCell;
 
+use partition::Partition;
 use schemas::ReadTopics;
-use tidewire_copy::offset_map::foreign_ranges;
 use tidewire_copy::schemas::Sample;
-use tidewire_copy::verify::{Allowances, compare};
-use tidewire_copy::{CopiedTopic, MIN_COMPACTION_LAG, compacts, rule_of};
-use tidewire_kafka::Isolation;
-use tidewire_kafka::topics::{Config, OffsetSpec};
+use tidewire_copy::verify::{DoubtKind, PartitionDoubt, TopicFinding, TopicTally};
+use tidewire_copy::{CopiedTopic, rule_of};
+use tidewire_kafka::topics::Config;
 use tidewire_proto::node::v1::{CopyTask, VerifyStart};
 use tidewire_proto::verify::v1 as pb;
-use tidewire_shared::documents::spec::{ExistingData, KafkaStart, KafkaTask};
-use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, RetryClass};
-use verdict::{Evidence, inconclusive};
+use tidewire_shared::documents::spec::NamePattern;
+use tidewire_shared::{ClusterId, Fault, RetryClass};
+use verdict::inconclusive;
 
 use super::clients::ClusterClient;
 use super::groups::REQUEST_TIMEOUT;
-use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset};
-use super::maps::{TaskMaps, copied_range};
+use super::inspection::{InspectedTask, Selection, TopicPositions};
+use super::maps::TaskMaps;
 use super::partition_log::ClusterReader;
 use crate::clock::now_ms;
 use crate::runtime::verification::{self, Verification};
@@ -33,26 +33,47 @@ pub(crate) fn start(
     id: u64,
     order: VerifyStart,
 ) -> Result<pb::VerifyTaskResponse, Fault> {
-    let VerifyStart { spec, task_id, request, shards, cut_over_topics, .. } = order;
+    let VerifyStart {
+        spec,
+        task_id,
+        request,
+        shards,
+        cut_over_topics,
+        other_topics,
+        is_scheduled,
+        ..
+    } = order;
     let task = InspectedTask::new(cluster, Some(CopyTask { spec, task_id, shards }))?;
-    verification::start(id, async move |verification: &Verification| {
+    let selection = Selection::new(request.unwrap_or_default().topics);
+    let compare = async move |verification: &Verification| {
         verification.progress("reading the task's positions".to_owned())?;
         let progress = |activity| verification.progress(activity);
         let copied = task.copied()?;
         let mut run = Run {
             source: ClusterReader::new(&task.source.settings, &progress),
             target: ClusterReader::new(&task.target.settings, &progress),
-            maps: task.maps(&copied, |_| true)?,
+            maps: task.maps(&copied, |topic| selection.includes(topic))?,
             copied,
             task: &task,
             sample: RefCell::default(),
             read: ReadTopics::default(),
             cut_over_topics,
+            other_topics: other_topics
+                .iter()
+                .map(|topic| NamePattern::parse_topic(topic))
+                .collect(),
+            is_scheduled,
             verification,
         };
-        run.compare_all(&Selection::new(request.unwrap_or_default().topics))
-            .map_err(|it| it.of_task(&task.spec.name))
-    })
+        let result =
+            if is_scheduled { run.compare_listed(&selection) } else { run.compare_all(&selection) };
+        result.map_err(|fault| fault.of_task(&task.spec.name))
+    };
+    if is_scheduled {
+        verification::start_scheduled(id, compare)
+    } else {
+        verification::start(id, compare)
+    }
 }
 
 struct Run<'a> {
@@ -60,6 +81,10 @@ struct Run<'a> {
     copied: TopicPositions,
     maps: TaskMaps,
     cut_over_topics: Vec<String>,
+    /// The target topics to which other tasks may write.
+    other_topics: Vec<NamePattern>,
+    /// Whether nobody has requested the comparison, so that it stays within a budget.
+    is_scheduled: bool,
     source: ClusterReader<'a>,
     target: ClusterReader<'a>,
     verification: &'a Verification,
@@ -70,6 +95,11 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
+    /// Compares the records of those selected topics that the source still has.
+    fn compare_listed(&mut self, selection: &Selection) -> Result<(), Fault> {
+        self.task.layout(selection)?.topics().iter().try_for_each(|topic| self.compare_topic(topic))
+    }
+
     fn compare_all(&mut self, selection: &Selection) -> Result<(), Fault> {
         self.verification.progress("listing the source topics".to_owned())?;
         let layout = self.task.layout(selection)?;
@@ -113,119 +143,72 @@ impl Run<'_> {
     fn compare_topic(&mut self, topic: &CopiedTopic) -> Result<(), Fault> {
         let configs = config(&self.task.source, &topic.source.name)
             .and_then(|source| Ok((source, config(&self.task.target, &topic.target)?)));
-        for partition in 0..topic.source.partitions {
-            let subject = subject(&topic.source.name, topic.target.clone(), partition);
-            let configs = configs.as_ref().map_err(Clone::clone);
-            let result =
-                configs.and_then(|configs| self.compare_partition(topic, partition, configs));
+        let mut tally = TopicTally::default();
+        for number in 0..topic.source.partitions {
+            let subject = subject(&topic.source.name, topic.target.clone(), number);
+            let result = configs.as_ref().map_err(Clone::clone).and_then(|(source, target)| {
+                let partition = Partition { topic, number, source, target };
+                self.compare_partition(&partition, subject.clone(), &mut tally)
+            });
             self.verification.check()?;
-            self.verification.report(match result {
-                Ok(evidence) => evidence.evaluate(subject, &self.task.spec),
+            match result {
+                Ok(()) => {}
                 // Fail the whole verification, because every further partition would wait for the
                 // same timeout.
                 Err(fault) if fault.retry_class() == RetryClass::Connection => return Err(fault),
                 Err(fault) => {
                     let fault = fault.of_task(&self.task.spec.name);
                     self.read.mark_incomplete(topic, &fault);
-                    inconclusive(subject, &fault.to_string(), &fault.remedy)
+                    self.verification.report(inconclusive(
+                        subject,
+                        &fault.to_string(),
+                        &fault.remedy,
+                    ));
+                    tally.add_doubt(PartitionDoubt::new(
+                        DoubtKind::Transient,
+                        fault.to_string(),
+                        fault.remedy,
+                    ));
                 }
-            });
+            }
         }
+
         self.read.add(topic, self.sample.take());
+        let TopicFinding { mut verdict, differences, is_transient } =
+            tally.finish(&topic.source.name, now_ms());
+        verdict.is_accepted |= differences == 0 && !self.task.spec.has_schedule();
+        self.verification.report_topic(pb::ComparedTopic {
+            topic: topic.source.name.clone(),
+            verdict: Some(verdict.into()),
+            differences,
+            is_transient,
+        });
         Ok(())
     }
 
     fn compare_partition(
         &mut self,
-        topic: &CopiedTopic,
-        partition: u32,
-        (source_config, target_config): &(Config, Config),
-    ) -> Result<Evidence, Fault> {
-        let InspectedTask { spec, source, target, .. } = self.task;
-        let from = [(topic.source.name.as_str(), partition)];
-        let to = [(topic.target.as_str(), partition)];
-        let is_recreated = || self.copied[&topic.source.name].id.differs_from(topic.source.id);
-        let copied = match copied_offset(&self.copied, &topic.source.name, partition) {
-            Some(offset) if !is_recreated() => offset,
-            _ => {
-                let fault =
-                    Fault::new(FaultKind::SourceState, "the partition", "has not been copied");
-                let remedy = Remedy::run("see the task's status", "tidewire task get <task>")
-                    .then("verify again once it is being copied");
-                return Err(fault.remedy(remedy));
+        partition: &Partition<'_>,
+        subject: pb::Comparison,
+        tally: &mut TopicTally,
+    ) -> Result<(), Fault> {
+        let spec = &self.task.spec;
+        let parts = if self.is_scheduled {
+            self.compare_within_budget(partition, tally)?
+        } else {
+            let evidence = self.compare_whole(partition, &self.logs(partition)?)?;
+            self.verification.report(evidence.evaluate(subject, spec));
+            vec![evidence]
+        };
+
+        for evidence in parts {
+            match evidence.doubt(spec) {
+                Some(doubt) => tally.add_doubt(doubt),
+                None => tally.add(partition.number, &evidence.outcome),
             }
-        };
-
-        let (target_ends, is_held_back) = target.topics.stable_ends(&to)?;
-        let source_end =
-            source.topics.all_offsets(&from, OffsetSpec::Latest(Isolation::Committed))?[0];
-        let source_low = source.topics.all_offsets(&from, OffsetSpec::Earliest)?[0];
-        let target_low = target.topics.all_offsets(&to, OffsetSpec::Earliest)?[0];
-
-        let is_compacted =
-            |config: &Config| config.get("cleanup.policy").is_some_and(|it| compacts(it));
-        let is_cut_over = self.cut_over_topics.contains(&topic.source.name);
-        let map =
-            self.maps.partitions.get(&(topic.source.name.clone(), partition)).map(|it| &it.map);
-        let first = map.filter(|map| !map.has_unmapped_past).and_then(|map| map.points.first());
-        let is_target_trimmed = target_low > first.map_or(0, |first| first.target);
-        let may_start_late = spec.start != KafkaStart::Earliest && !is_target_trimmed;
-
-        let allowed = Allowances {
-            // After a cutover, expect the target to have all source records, because nothing will
-            // copy those that reach the source later.
-            copied: if is_cut_over { source_end } else { copied },
-            target_starts_earlier: source_low > 0 || spec.existing_data == ExistingData::Append,
-            start: first.map_or(if may_start_late { i64::MAX } else { 0 }, |first| first.source),
-            is_target_trimmed,
-            expired_before: retention(target_config, "retention.ms")
-                .map(|limit| now_ms().saturating_sub(limit)),
-            source_is_compacted: is_compacted(source_config),
-            target_is_compacted: is_compacted(target_config),
-            is_cut_over,
-        };
-
-        let is_restamped =
-            target_config.get("message.timestamp.type").is_some_and(|it| it == "LogAppendTime");
-        let mut source = self.source.open(from[0], source_low..source_end)?;
-        let mut target = self.target.open(to[0], target_low..target_ends[0])?;
-        source.ignores_timestamps = is_restamped;
-        target.ignores_timestamps = is_restamped;
-        let expects_producers = is_cut_over || self.maps.once_cut_over.contains(&topic.source.name);
-        target.foreign = match map {
-            Some(map) if expects_producers => foreign_ranges(map),
-            _ => Vec::new(),
-        };
-
-        if spec.schemas.is_some() {
-            source.schemas = Some((&self.sample, source_low..source_end));
-            // Also collect the schemas of the copied records on the target, whose originals the
-            // source may have deleted.
-            target.schemas = map.and_then(copied_range).map(|offsets| (&self.sample, offsets));
         }
-
-        let points = map.map(|it| it.points.as_slice()).unwrap_or_default();
-        let outcome = compare(source, target, points, allowed)?;
-
-        let size_limit = retention(target_config, "retention.bytes");
-        let is_full = size_limit.is_some_and(|limit| self.target.bytes >= limit.unsigned_abs());
-        let is_compacted_early = compaction_lag(spec, source_config)
-            .is_some_and(|lag| outcome.newest_compacted > Some(now_ms().saturating_sub(lag)));
-        let has_backlog = copied < source_end;
-        Ok(Evidence { outcome, is_held_back, is_full, has_backlog, is_compacted_early })
+        Ok(())
     }
-}
-
-/// Returns for how long the copy must retain a replaced record, if at all.
-fn compaction_lag(task: &KafkaTask, source: &Config) -> Option<i64> {
-    let chosen = task.new_topics.configs.get(MIN_COMPACTION_LAG);
-    chosen.or_else(|| source.get(MIN_COMPACTION_LAG))?.parse().ok().filter(|lag| *lag > 0)
-}
-
-/// Returns a retention setting, if it is limited and the topic's `cleanup.policy` applies it.
-fn retention(config: &Config, name: &str) -> Option<i64> {
-    config.get("cleanup.policy").filter(|policy| policy.contains("delete"))?;
-    config.get(name)?.parse().ok().filter(|limit| *limit >= 0)
 }
 
 fn subject(source: &str, target: String, partition: u32) -> pb::Comparison {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_delivery::log_ends::{LogEnds, StoredEnds};
 use tidewire_delivery::obstacles::Side;
+use tidewire_delivery::signals::Signal;
 use tidewire_delivery::startup::PinPolicy;
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_kafka::{Isolation, TopicIdentity, topics};
@@ -15,6 +16,7 @@ use super::exit::{PartResult, PipelineExit, RestartReason};
 use super::jobs::{JobReporter, PeriodicJob};
 use super::kill::KillSwitch;
 use super::periodic::BlockingPart;
+use super::target_logs::LogPoll;
 use super::telemetry::ShardTelemetry;
 use crate::timing::TIMING;
 
@@ -78,7 +80,8 @@ pub(crate) struct TargetMonitor {
     /// Receives the polled end offsets, if the route has them polled here.
     pub(crate) log_ends: Option<(SharedLogEnds, JobReporter)>,
     /// When the end offsets were last polled.
-    pub(crate) polled_at: Instant,
+    pub(crate) polled_at: Option<Instant>,
+    pub(crate) log_polls: JobReporter,
     pub(crate) telemetry: ShardTelemetry,
     pub(crate) kill: KillSwitch,
 }
@@ -109,12 +112,7 @@ impl BlockingPart for TargetMonitor {
             Ok(true) if !is_copy => restart,
             Ok(_) => {
                 self.telemetry.set_obstacle(Side::Target, None);
-                if let Some((log_ends, reporter)) = &self.log_ends
-                    && self.polled_at.elapsed() >= TIMING.end_offsets_poll
-                {
-                    reporter.run_blocking(|| self.poll_ends(log_ends).err());
-                    self.polled_at = Instant::now();
-                }
+                self.poll_offsets();
                 Ok(None)
             }
         }
@@ -122,20 +120,38 @@ impl BlockingPart for TargetMonitor {
 }
 
 impl TargetMonitor {
-    fn poll_ends(&self, log_ends: &SharedLogEnds) -> Result<(), Fault> {
+    fn poll_offsets(&mut self) {
         let mut partitions = Vec::new();
         for pin in &self.pins {
             partitions.extend((0..pin.partitions).map(|number| (pin.name.as_str(), number)));
         }
+
+        if let Some((log_ends, reporter)) = &self.log_ends
+            && self.polled_at.is_none_or(|at| at.elapsed() >= TIMING.end_offsets_poll)
+        {
+            reporter.run_blocking(|| self.poll_ends(&partitions, log_ends).err());
+            self.polled_at = Some(Instant::now());
+        }
+        if self.telemetry.target_logs.is_due() {
+            let target = self.identity.topics();
+            let poll = LogPoll { target, partitions: &partitions, telemetry: &self.telemetry };
+            self.log_polls.run_blocking(|| poll.run().err());
+        }
+    }
+
+    fn poll_ends(&self, partitions: &[(&str, u32)], log_ends: &SharedLogEnds) -> Result<(), Fault> {
         let latest = OffsetSpec::Latest(Isolation::Uncommitted);
-        let ends = self.identity.topics().all_offsets(&partitions, latest)?;
+        let ends = self.identity.topics().all_offsets(partitions, latest)?;
         let mut log_ends = log_ends.lock();
         // Discard the offsets once this pipeline has stopped: the next one may already watch a new
         // topic of the same name.
         if !self.kill.is_tripped() {
-            for ((topic, partition), end) in partitions.into_iter().zip(ends) {
-                log_ends.observe(topic, partition, end);
+            for ((topic, partition), end) in partitions.iter().zip(ends) {
+                log_ends.observe(topic, *partition, end);
             }
+        }
+        for topic in log_ends.take_foreign() {
+            self.telemetry.target_logs.lock().signals.raise(topic, Signal::ForeignRecords);
         }
         Ok(())
     }

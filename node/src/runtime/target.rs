@@ -35,6 +35,7 @@ use super::positions::{
 };
 use super::sink::{FencedSink, LeasedSink, Sink};
 use super::spare_producer::{Origin, Spare, SpareProducer};
+use super::target_logs::TARGET_LOGS;
 use super::telemetry::ShardTelemetry;
 use super::writers::written_topic;
 use crate::lease::Lease;
@@ -444,7 +445,8 @@ impl TargetSide {
                 .log_ends
                 .clone()
                 .map(|ends| (ends, telemetry.jobs.register(&TARGET_OFFSETS))),
-            polled_at: Instant::now(),
+            polled_at: None,
+            log_polls: telemetry.jobs.register(&TARGET_LOGS),
             telemetry: telemetry.clone(),
             kill: kill.clone(),
         }

@@ -7,6 +7,7 @@ use tidewire_shared::{Fault, Problem, TaskName};
 use super::jobs::JobOutcomes;
 use super::stage_timer::StageTimer;
 use super::status::StatusRecorder;
+use super::target_logs::TargetLogs;
 use crate::task_log::ShardLog;
 
 /// The status and the log of one shard under one epoch. Its methods write to both.
@@ -16,6 +17,7 @@ pub(crate) struct ShardTelemetry {
     pub(crate) log: ShardLog,
     pub(crate) timer: StageTimer,
     pub(crate) jobs: JobOutcomes,
+    pub(crate) target_logs: TargetLogs,
 }
 
 impl ShardTelemetry {
@@ -23,7 +25,7 @@ impl ShardTelemetry {
         let timer = StageTimer::new();
         let jobs = JobOutcomes::new(log.clone());
         let status = StatusRecorder::new(task, report, timer.clone(), jobs.clone());
-        Self { status, log, timer, jobs }
+        Self { status, log, timer, jobs, target_logs: TargetLogs::default() }
     }
 
     /// Replaces the problems that have this `cause`, and logs the new ones.

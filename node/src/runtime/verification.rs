@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tidewire_proto::node::v1::Verify;
-use tidewire_proto::verify::v1::{Comparison, VerifyTaskResponse};
+use tidewire_proto::verify::v1::{ComparedTopic, Comparison, VerifyTaskResponse};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -22,6 +22,8 @@ const MAX_SLEEP: Duration = Duration::from_millis(250);
 
 /// Limits the memory, threads and files that verifications take from replication.
 static THREADS: Semaphore = Semaphore::const_new(2);
+/// The same for the comparisons that the leader schedules, which leave the others their threads.
+static SCHEDULED_THREADS: Semaphore = Semaphore::const_new(1);
 static RUNNING: Mutex<BTreeMap<u64, Verification>> = Mutex::new(BTreeMap::new());
 
 /// The state that a verification's thread shares with the leader's polls.
@@ -51,11 +53,31 @@ pub(crate) fn start(
         )
         .remedy("wait for another `tidewire task verify` command to finish")
     })?;
-    let verification = spawn(permit, compare)?;
+    Ok(register(id, spawn(permit, compare)?))
+}
+
+/// Like [`start`], for a comparison that nobody has requested.
+pub(crate) fn start_scheduled(
+    id: u64,
+    compare: impl AsyncFnOnce(&Verification) -> Result<(), Fault> + Send + 'static,
+) -> Result<VerifyTaskResponse, Fault> {
+    let permit = SCHEDULED_THREADS.try_acquire().map_err(|_| {
+        Fault::new(
+            FaultKind::TargetBusy,
+            "comparison",
+            "waits for an earlier one that has not ended",
+        )
+        .remedy("see the node's log")
+    })?;
+    Ok(register(id, spawn(permit, compare)?))
+}
+
+/// Lets the leader poll a verification.
+fn register(id: u64, verification: Verification) -> VerifyTaskResponse {
     let mut running = lock(&RUNNING);
     running.retain(|_, other| other.check().is_ok());
     running.insert(id, verification);
-    Ok(VerifyTaskResponse::default())
+    VerifyTaskResponse::default()
 }
 
 /// Runs `compare` on a new thread that holds `permit`. The comparison stops unless the caller
@@ -120,7 +142,8 @@ pub(crate) fn poll(order: &Verify) -> Result<VerifyTaskResponse, Fault> {
         running.insert(order.id, verification.clone());
     }
     let comparisons = std::mem::take(&mut state.update.comparisons);
-    let update = VerifyTaskResponse { comparisons, ..state.update.clone() };
+    let topics = std::mem::take(&mut state.update.topics);
+    let update = VerifyTaskResponse { comparisons, topics, ..state.update.clone() };
     state.fault.take().map_or(Ok(update), Err)
 }
 
@@ -186,6 +209,11 @@ impl Verification {
     /// Publishes a result.
     pub(crate) fn report(&self, comparison: Comparison) {
         lock(&self.0).update.comparisons.push(comparison);
+    }
+
+    /// Publishes the verdict on a copied topic.
+    pub(crate) fn report_topic(&self, topic: ComparedTopic) {
+        lock(&self.0).update.topics.push(topic);
     }
 
     /// Publishes warnings.

@@ -26,6 +26,7 @@ map_message!(TopicProblem => pb::TopicProblem {
 map_message!(TableReport => pb::TableReport {
     oid, name where non_empty, state, published, fault, incomplete, snapshot, drift, repairable, repair,
     repair_activity, topic, activity, has_broken_changelog, will_be_repaired, comparison,
+    verdict,
 });
 map_message!(ComparisonStatus => pb::ComparisonStatus { matched_at_ms, obstacle, is_running });
 map_message!(DelayCause => pb::DelayCause { bottleneck, percent, is_growing, remaining_ms });
@@ -75,6 +76,7 @@ impl From<ShardReport> for pb::ShardReport {
             delay_cause: report.delay_cause.map(Into::into),
             wal_holder: report.wal_holder.map(Into::into),
             problems: report.problems.into_iter().map(Into::into).collect(),
+            suspected_topics: report.suspected_topics.into_iter().collect(),
             position_partition: position.partition,
             position_offset: position.offset,
             position_topic_id_high: position.topic_id_high,
@@ -119,6 +121,7 @@ impl TryFrom<pb::ShardReport> for ShardReport {
             delay_cause: optional("delay_cause", report.delay_cause)?,
             wal_holder: optional("wal_holder", report.wal_holder)?,
             problems: each("problems", report.problems)?,
+            suspected_topics: report.suspected_topics.into_iter().collect(),
             partitions: each("partitions", report.partitions)?,
             tables: each("tables", report.tables)?,
             snapshot_request: report.snapshot_request,

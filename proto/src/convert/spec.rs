@@ -360,8 +360,15 @@ map_message!(KafkaTask => pb::KafkaTask {
     sync_configs = SyncConfigs::default(),
     sync_groups, sync_acls, schemas, new_topics, on_bad_record,
     shards = Shards::Auto,
+    verify_interval as verify_interval_ms,
     delivery, data_path, retry, limits, alerts,
 } prepare keep_compression_by_default);
+
+// The `verifyInterval` of a copy is the only period whose default differs from 0.
+map_value!(Period => Option<u64>,
+    |interval| (interval != KafkaTask::default_verify_interval()).then_some(interval.0),
+    |wire, _| Some(wire.map_or_else(KafkaTask::default_verify_interval, Period))
+);
 
 map_message!(Schemas => pb::Schemas { source, target, sync });
 map_value!(Schemas => Box<pb::Schemas>,

@@ -7,9 +7,13 @@ use tidewire_shared::positions::table_catalog::{
     PartitionOffsets, RecordLayout, RuleDigest, TableDefinition, TableInTopic, TypeFacts,
     UniqueKey,
 };
-use tidewire_shared::{CatalogEntry, Drift, DriftCause, Repair, RepairFailure, TableOid, Xid};
+use tidewire_shared::{
+    CatalogEntry, Drift, DriftCause, Repair, RepairFailure, TableOid, TopicVerdict, VerdictKind,
+    Xid,
+};
 
-use super::mapping::{map_message, map_value};
+use super::mapping::{map_message, map_value, message_conversions};
+use super::{Decoder, Mapped};
 use crate::position::v1 as pb;
 
 map_message!(CatalogEntry => pb::CatalogEntry {
@@ -18,10 +22,7 @@ map_message!(CatalogEntry => pb::CatalogEntry {
     accepts_placeholders, accepts_shared_topic, changelog, former_names, truncate_offsets, rule,
     has_unmasked_records, is_topic_compacted, published_as, comparison,
 });
-map_message!(ComparisonState => pb::ComparisonState {
-    attempted_at_ms, matched_at_ms, obstacle, unfinished_attempts, is_attempt_valid, has_all_rows,
-    accepts_difference, is_repair_requested, accepts_stray_records,
-});
+map_message!(TopicVerdict => pb::TopicVerdict { kind, at_ms, reason, remedy, is_accepted });
 map_message!(TableInTopic => pb::TableInTopic { table, topic, similar_columns });
 map_message!(RuleDigest => pb::RuleDigest { rows, columns, has_all_changes });
 map_message!(FormerName => pb::FormerName { destination, key });
@@ -47,7 +48,7 @@ map_message!(Drift => pb::Drift { cause, message });
 map_message!(Repair => pb::Repair { running, outdated, written, deleted, failure, only_values });
 map_message!(RepairFailure => pb::RepairFailure { message, remedy });
 
-map_value!(DriftCause => String,
+map_value!(DriftCause, VerdictKind => String,
     |cause| cause.as_str().to_owned(),
     |name, _| Some(name.parse().unwrap_or_default())
 );
@@ -81,4 +82,56 @@ impl pb::CatalogRecord {
     pub fn new(table: TableOid, entry: &CatalogEntry) -> Self {
         Self { table: table.0, entry: Some(entry.clone().into()) }
     }
+}
+
+impl Mapped<pb::ComparisonState> for ComparisonState {
+    fn encode(self) -> pb::ComparisonState {
+        pb::ComparisonState {
+            verdict: self.verdict.map(Into::into),
+            matched_at_ms: self.matched_at_ms,
+            attempted_at_ms: self.attempted_at_ms,
+            unfinished_attempts: self.unfinished_attempts,
+            is_attempt_valid: self.is_attempt_valid,
+            has_all_rows: self.has_all_rows,
+            has_deleted_records: self.has_deleted_records,
+            accepts_difference: self.accepts_difference,
+            accepts_unknown: self.accepts_unknown,
+            accepts_stray_records: self.accepts_stray_records,
+            obstacle: None,
+            is_repair_requested: false,
+        }
+    }
+
+    fn decode(wire: pb::ComparisonState, decoder: &mut Decoder) -> Option<Self> {
+        let verdict = match wire.verdict {
+            Some(verdict) => Some(decoder.field("verdict", verdict)?),
+            None => verdict_of_release_0_6(&wire),
+        };
+        Some(Self {
+            verdict,
+            matched_at_ms: wire.matched_at_ms,
+            attempted_at_ms: wire.attempted_at_ms,
+            unfinished_attempts: wire.unfinished_attempts,
+            is_attempt_valid: wire.is_attempt_valid,
+            has_all_rows: wire.has_all_rows,
+            has_deleted_records: wire.has_deleted_records,
+            accepts_difference: wire.accepts_difference,
+            accepts_unknown: wire.accepts_unknown,
+            accepts_stray_records: wire.accepts_stray_records,
+        })
+    }
+}
+message_conversions!(ComparisonState => pb::ComparisonState);
+
+/// Returns what the last comparison of release 0.6.0 has shown. That release did not store whether
+/// the document had chosen an obstacle, so only the next comparison can make it a problem.
+fn verdict_of_release_0_6(wire: &pb::ComparisonState) -> Option<TopicVerdict> {
+    if let Some(obstacle) = &wire.obstacle {
+        return Some(TopicVerdict {
+            at_ms: wire.attempted_at_ms,
+            ..TopicVerdict::uncompared(obstacle)
+        });
+    }
+    let matched_at_ms = wire.matched_at_ms.filter(|at_ms| Some(*at_ms) == wire.attempted_at_ms)?;
+    Some(TopicVerdict::new(VerdictKind::Matched, matched_at_ms, "all rows"))
 }

@@ -33,6 +33,16 @@ impl From<&TablePositions> for pb::TablePositions {
             catalog: Vec::new(),
             restricted: Vec::new(),
             departed: tables.departed.clone(),
+            departed_offsets: tables
+                .departed_offsets
+                .iter()
+                .map(|(destination, offsets)| {
+                    (
+                        *destination,
+                        pb::PartitionOffsets { offsets: offsets.clone().into_iter().collect() },
+                    )
+                })
+                .collect(),
             money_scale: tables.money_scale,
             gap: encode_gap(tables.gap).into(),
             partial_rows: tables.partial_rows.iter().map(encode_partial_rows).collect(),
@@ -84,6 +94,11 @@ impl TryFrom<pb::TablePositions> for TablePositions {
                 tables.restricted.into_iter().map(decode_restricted).collect::<Result<_, _>>()?,
             ),
             departed: tables.departed,
+            departed_offsets: tables
+                .departed_offsets
+                .into_iter()
+                .map(|(destination, stored)| (destination, stored.offsets.into_iter().collect()))
+                .collect(),
             former_tables: super::each("former_tables", tables.former_tables)?,
             truncate_deletes: TruncateDeletes {
                 final_lsn: Lsn(tables.truncate_lsn),

@@ -14,7 +14,7 @@ use tidewire_shared::{
     CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, Gap, InTransaction, KafkaPosition, Lsn,
     MapPoint, OffsetMap, PartialRows, PartitionPosition, PgPosition, PublicationMark, Repair,
     RepairFailure, RestrictedTable, RowKey, Scan, ScanRange, ShardId, TableOid, TablePositions,
-    TopicId, TopicPosition, Xid,
+    TopicId, TopicPosition, TopicVerdict, VerdictKind, Xid,
 };
 
 fn common_fields() -> PositionRecord {
@@ -454,6 +454,16 @@ fn topics_of_present_and_former_tables_are_read() {
 }
 
 #[test]
+fn offsets_of_a_departed_table_are_read() {
+    let departed_offsets = [(7, [(5, 6)].into())].into();
+    let tables = TablePositions { departed_offsets, ..Default::default() };
+    let postgres = v1::PgPosition { tables: Some((&tables).into()), ..Default::default() };
+    let record = PositionRecord { postgres: Some(postgres), ..PositionRecord::default() };
+    let stored = read("0.7.0/position-departed-offsets.binpb", &record).postgres.expect("position");
+    assert_eq!(PgPosition::try_from(stored).expect("valid").tables, Some(Arc::new(tables)));
+}
+
+#[test]
 fn similar_columns_of_a_former_table_are_read() {
     let similar_columns = vec!["email".into()];
     let table = TableInTopic { table: "public.t".into(), topic: "t".into(), similar_columns };
@@ -490,8 +500,26 @@ fn restricted_tables_and_truncatable_columns_are_read() {
 }
 
 #[test]
-fn comparisons_and_reasons_for_dead_letters_are_read() {
+fn verdict_is_read() {
+    let verdict = TopicVerdict {
+        remedy: "repair".into(),
+        is_accepted: true,
+        ..TopicVerdict::new(VerdictKind::Differs, 5, "1 missing row")
+    };
     let comparison = Some(ComparisonState {
+        verdict: Some(verdict),
+        has_deleted_records: true,
+        accepts_unknown: true,
+        accepts_stray_records: true,
+        ..Default::default()
+    });
+    let entry = CatalogEntry { comparison, ..Default::default() };
+    assert_catalog_entry("0.7.0/position-catalog-verdict.binpb", &entry);
+}
+
+#[test]
+fn comparisons_and_reasons_for_dead_letters_are_read() {
+    let comparison = Some(v1::ComparisonState {
         attempted_at_ms: Some(1),
         matched_at_ms: Some(2),
         obstacle: Some("too large".into()),
@@ -500,10 +528,24 @@ fn comparisons_and_reasons_for_dead_letters_are_read() {
         has_all_rows: true,
         accepts_difference: true,
         is_repair_requested: true,
-        accepts_stray_records: false,
+        ..Default::default()
     });
-    let entry = CatalogEntry { comparison, ..Default::default() };
-    assert_catalog_entry("0.6.0/position-catalog-comparison.binpb", &entry);
+    let entry = Some(v1::CatalogEntry { comparison, ..Default::default() });
+    let table = Some(v1::CatalogRecord { table: 16_400, entry });
+    let record = PositionRecord { table, ..PositionRecord::default() };
+    let stored = read("0.6.0/position-catalog-comparison.binpb", &record).table.expect("table");
+    let expected = ComparisonState {
+        verdict: Some(TopicVerdict { at_ms: Some(1), ..TopicVerdict::uncompared("too large") }),
+        attempted_at_ms: Some(1),
+        matched_at_ms: Some(2),
+        unfinished_attempts: 3,
+        is_attempt_valid: true,
+        has_all_rows: true,
+        accepts_difference: true,
+        ..Default::default()
+    };
+    let entry = CatalogEntry::try_from(stored.entry.expect("entry")).expect("valid");
+    assert_eq!(entry.comparison, Some(expected));
 
     let postgres = v1::PgPosition {
         rejected_tables: vec![7],

@@ -69,7 +69,7 @@ impl Shortener<'_> {
             let stored = read(&Cursor::root(&Node::of(default), &Report::default()), key)?;
             return Some(written(&stored));
         }
-        if key.get(OR_NONE).is_some() {
+        if key.get(OR_NONE).is_some() && key["default"].is_null() {
             return Some(NONE.into());
         }
         self.default_of_rule(at)

@@ -25,7 +25,8 @@ pub const ONLY_WITH: &str = "x-only-with";
 pub const INLINE_ONLY: &str = "x-inline-only";
 /// Schema keyword: a sibling key that must be set together with this one.
 pub const NEEDS: &str = "x-needs";
-/// Schema keyword: present if the keyword [`NONE`] leaves the key unset.
+/// Schema keyword: present if the keyword [`NONE`] leaves the key unset, or sets it to 0 if it has
+/// a default.
 pub const OR_NONE: &str = "x-or-none";
 /// The value that turns off the default of an optional key.
 pub const NONE: &str = "none";

@@ -43,3 +43,12 @@ pub struct OffsetMap {
     /// are already swapped to fit this task.
     pub returned_until: Option<i64>,
 }
+
+impl OffsetMap {
+    /// Returns the points since the last rewind to an earlier source offset.
+    #[must_use]
+    pub fn last_pass(&self) -> &[MapPoint] {
+        let pass = self.points.last().map_or(0, |last| last.pass);
+        &self.points[self.points.partition_point(|point| point.pass < pass)..]
+    }
+}

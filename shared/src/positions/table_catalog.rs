@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::status::drift::{Drift, DriftCause, Repair};
-use crate::{TableOid, Xid};
+use crate::{TableOid, TopicVerdict, Xid};
 
 /// The entries of a task's tables, by OID.
 pub type Catalog = BTreeMap<TableOid, Arc<CatalogEntry>>;
@@ -72,30 +72,34 @@ pub struct CatalogEntry {
     pub is_topic_compacted: bool,
     /// The table's name and topic at the last startup. Release 0.5.0 did not store them.
     pub published_as: Option<TableInTopic>,
-    /// The state of the table's scheduled comparisons. Release 0.5.0 did not store it.
+    /// The state of the table's comparisons. Release 0.5.0 did not store it.
     pub comparison: Option<ComparisonState>,
 }
 
-/// The scheduled comparisons of a table with its topic. Times are in Unix milliseconds.
+/// The verdict on a table's topic, and the schedule of its comparisons. Times are in Unix
+/// milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ComparisonState {
-    /// When the last attempt ended, or when it began if it has not ended. `None` makes a comparison
-    /// due at once.
-    pub attempted_at_ms: Option<i64>,
+    /// The last verdict.
+    pub verdict: Option<TopicVerdict>,
     /// When the topic was last found to match.
     pub matched_at_ms: Option<i64>,
-    /// Why the last attempt could not tell whether the topic matches.
-    pub obstacle: Option<String>,
+    /// When the last scheduled attempt ended, or when it began if it has not ended. `None` makes a
+    /// comparison due at once.
+    pub attempted_at_ms: Option<i64>,
     /// The number of attempts in a row that have failed or have not ended.
     pub unfinished_attempts: u32,
     /// Whether an attempt has begun, and nothing has invalidated it since.
     pub is_attempt_valid: bool,
     /// Whether a snapshot, a repair or a match has shown that the topic got all rows.
     pub has_all_rows: bool,
+    /// Whether records were deleted before the topic's retention allowed it, since the last repair
+    /// or match.
+    pub has_deleted_records: bool,
     /// Whether the user has dismissed a difference since the last repair or match.
     pub accepts_difference: bool,
-    /// Whether the user has asked for a repair since the last [`DriftCause::Unexplained`].
-    pub is_repair_requested: bool,
+    /// Whether the user has dismissed an unknown verdict.
+    pub accepts_unknown: bool,
     /// Whether the user has dismissed [`DriftCause::StrayRecords`].
     pub accepts_stray_records: bool,
 }

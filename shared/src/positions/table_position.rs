@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use crate::positions::lsn::Lsn;
 use crate::positions::table_catalog::{
-    Catalog, Changelog, ComparisonState, TableDefinition, TableInTopic,
+    Catalog, Changelog, ComparisonState, PartitionOffsets, TableDefinition, TableInTopic,
 };
-use crate::status::drift::{DriftCause, Repair};
-use crate::{RestrictedTables, TableOid};
+use crate::status::drift::{DriftCause, DriftClass, Repair};
+use crate::{RestrictedTables, TableOid, TopicVerdict};
 
 /// The state of a shard's tables. It is committed together with the records that it covers.
 ///
@@ -38,6 +38,9 @@ pub struct TablePositions {
     /// Hashes of the most recent pairs of table name and topic under which records were written,
     /// but which no table uses any more. Oldest first.
     pub departed: Vec<u32>,
+    /// For those of `departed` whose table had no key, its `truncate_offsets`. The next table with
+    /// that name and topic takes them.
+    pub departed_offsets: BTreeMap<u32, PartitionOffsets>,
     /// The decimal places of delivered `money` values. `None` for a task from release 0.2.0 or
     /// earlier, which delivers two.
     pub money_scale: Option<u32>,
@@ -124,10 +127,36 @@ impl TablePositions {
         self.catalog.get(&table)?.changelog
     }
 
-    /// Returns the state of a table's scheduled comparisons.
+    /// Returns the state of a table's comparisons.
     #[must_use]
     pub fn comparison(&self, table: TableOid) -> Option<&ComparisonState> {
         self.catalog.get(&table)?.comparison.as_ref()
+    }
+
+    /// Returns the last verdict on a table's topic.
+    #[must_use]
+    pub fn verdict(&self, table: TableOid) -> Option<&TopicVerdict> {
+        self.comparison(table)?.verdict.as_ref()
+    }
+
+    /// Whether a table has a warning that explains a difference from its topic.
+    #[must_use]
+    pub fn explains_difference(&self, table: TableOid) -> bool {
+        self.drift(table)
+            .any(|cause| cause != DriftCause::Unexplained && cause.implies_difference())
+    }
+
+    /// Returns the offsets of a table's last truncate, or no offsets if a warning may concern
+    /// records before that truncate.
+    #[must_use]
+    pub fn offsets_after_truncate(&self, table: TableOid) -> PartitionOffsets {
+        let concerns_earlier_records = self
+            .drift(table)
+            .any(|cause| cause != DriftCause::Rewritten && cause.class() == DriftClass::MayDiffer);
+        match self.catalog.get(&table) {
+            Some(entry) if !concerns_earlier_records => entry.truncate_offsets.clone(),
+            _ => PartitionOffsets::new(),
+        }
     }
 
     /// Whether a table has no snapshot, repair or warning that would explain a difference from its
@@ -137,7 +166,7 @@ impl TablePositions {
         self.catalog.contains_key(&table)
             && self.snapshot_phase(table) == SnapshotPhase::Complete
             && self.repair_phase(table) != RepairPhase::Running
-            && !self.drift(table).any(DriftCause::implies_difference)
+            && !self.explains_difference(table)
     }
 
     /// Whether changes to a table's unread rows get no record of their own, because its snapshot

@@ -93,46 +93,55 @@ pub enum DriftCause {
     TopicExpires,
     /// A new column is delivered that looks like a copy of a masked or excluded one.
     ColumnCopied,
-    /// A scheduled comparison has found a difference that no other cause explains.
+    /// A comparison has found a difference that no other cause explains.
     Unexplained,
-    /// A scheduled comparison has found records that are not in the task's format.
+    /// A comparison has found records that are not in the task's format.
     StrayRecords,
 }
 
-/// How a warning with a given [`DriftCause`] is handled.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DriftPolicy {
-    /// The weakest action that removes the warning.
-    pub resolution: Resolution,
-    /// The strongest action that the task takes without a user's request.
-    pub automation: Automation,
-    /// Whether the task is degraded, because changes are known to be missing.
-    pub degrades_task: bool,
+/// What a warning means for its topic. The class alone decides what removes the warning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "snake_case")]
+pub enum DriftClass {
+    /// The topic may have missing, different or extra rows.
+    MayDiffer,
+    /// The topic may have missing or different rows, but no extra ones.
+    MayLackRows,
+    /// Records lack TOAST values. A comparison takes those from earlier records, and so cannot
+    /// disprove this.
+    LacksValues,
+    /// A condition lasts, and the warning ends with it.
+    Ongoing,
+    /// Consumers may have missed or misread something that no new record corrects.
+    Lost,
+    /// The topic may have values that the document was meant to hide.
+    Revealed,
 }
 
-/// The ways to remove a warning. Each variant also removes the warnings that the earlier variants
-/// remove.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// What can remove a warning, besides the dismissal that removes any.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Resolution {
-    /// Restoring TOAST values. The topic has the right rows.
+    /// A comparison of all rows that finds no difference.
+    Match,
+    /// Restoring TOAST values.
     Values,
-    /// Delivering all rows again. The topic has no extra ones.
+    /// Delivering all rows again.
     Snapshot,
     /// A repair, which also deletes extra rows.
     Repair,
-    /// The user's dismissal.
-    Dismissal,
 }
 
-/// What a task does about a warning by itself. Each variant includes the earlier variants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Automation {
-    /// Nothing.
-    Manual,
-    /// The task removes the warning if a comparison finds no difference.
-    Check,
-    /// With `onDrift: repair`, the task repairs the table.
-    Full,
+impl DriftClass {
+    /// Whether `resolution` removes the warnings of this class.
+    #[must_use]
+    pub fn is_resolved_by(self, resolution: Resolution) -> bool {
+        match self {
+            Self::MayDiffer => matches!(resolution, Resolution::Match | Resolution::Repair),
+            Self::MayLackRows => resolution != Resolution::Values,
+            Self::LacksValues => resolution != Resolution::Match,
+            Self::Ongoing | Self::Lost | Self::Revealed => false,
+        }
+    }
 }
 
 impl DriftCause {
@@ -145,53 +154,60 @@ impl DriftCause {
         self.into()
     }
 
-    /// Returns how a warning with this cause is handled.
+    /// Returns the class of the warnings with this cause.
     #[must_use]
-    pub fn policy(self) -> DriftPolicy {
-        let warns =
-            |resolution, automation| DriftPolicy { resolution, automation, degrades_task: false };
-        let repairable = warns(Resolution::Repair, Automation::Full);
+    pub fn class(self) -> DriftClass {
         match self {
-            Self::ValueMissing => warns(Resolution::Values, Automation::Full),
-            // No check runs, because it would fill an omitted column from the key's previous record
-            // and find no difference. No automatic repair runs, because each new update could omit
-            // a value again.
-            Self::ValueOmitted => warns(Resolution::Values, Automation::Manual),
-            Self::ColumnChanged | Self::PartitionAttached => {
-                warns(Resolution::Snapshot, Automation::Full)
-            }
             Self::Rewritten
             | Self::PartitionRemoved
             | Self::Replaced
+            | Self::ChangesSkipped
             | Self::KeyChanged
             | Self::EarlierKeys
             | Self::RecordsLost
             | Self::ChangesMissed
+            | Self::ChangesRejected
+            | Self::KeysMoved
+            | Self::Recovery
+            | Self::SourceReplaced
+            | Self::ChangesWithheld
             | Self::RuleChanged
-            | Self::ChangesRejected => repairable,
-            Self::ChangesSkipped | Self::Recovery | Self::SourceReplaced => {
-                DriftPolicy { degrades_task: true, ..repairable }
-            }
-            // No automatic repair starts, because changes are withheld only when the table already
-            // has a repair.
-            Self::ChangesWithheld => {
-                DriftPolicy { degrades_task: true, ..warns(Resolution::Repair, Automation::Manual) }
-            }
-            // Moving most rows to other partitions is the user's decision.
-            Self::KeysMoved => warns(Resolution::Repair, Automation::Check),
-            // Only the user removes this warning, because it is the evidence of an unknown fault.
-            Self::Unexplained => warns(Resolution::Repair, Automation::Manual),
+            | Self::Unexplained => DriftClass::MayDiffer,
+            Self::ColumnChanged | Self::PartitionAttached => DriftClass::MayLackRows,
+            Self::ValueMissing | Self::ValueOmitted => DriftClass::LacksValues,
+            Self::TopicShared | Self::TopicExpires | Self::StrayRecords => DriftClass::Ongoing,
             Self::MoneyScale
             | Self::EventsRepeated
             | Self::DeletesUnknown
             | Self::ChunkCompressed
-            | Self::ChangelogBroken
-            | Self::TopicShared
-            | Self::TopicExpires
-            | Self::StrayRecords
-            | Self::ColumnCopied
-            | Self::ColumnExposed => warns(Resolution::Dismissal, Automation::Manual),
+            | Self::ChangelogBroken => DriftClass::Lost,
+            Self::ColumnExposed | Self::ColumnCopied => DriftClass::Revealed,
         }
+    }
+
+    /// Whether `onDrift: repair` starts a repair for a warning with this cause.
+    #[must_use]
+    pub fn starts_repair(self) -> bool {
+        let needs_request = [
+            // Each new update could omit a value again.
+            Self::ValueOmitted,
+            // Changes are withheld only when the table already has a repair.
+            Self::ChangesWithheld,
+            // Moving most rows to other partitions is the user's decision.
+            Self::KeysMoved,
+            // A repair would destroy the evidence of an unknown fault.
+            Self::Unexplained,
+        ];
+        self.is_resolved_by(Resolution::Repair) && !needs_request.contains(&self)
+    }
+
+    /// Whether the task is degraded, because changes are known to be missing.
+    #[must_use]
+    pub fn degrades_task(self) -> bool {
+        matches!(
+            self,
+            Self::ChangesSkipped | Self::Recovery | Self::SourceReplaced | Self::ChangesWithheld
+        )
     }
 
     /// Whether a comparison may find missing, extra or different rows because of this.
@@ -209,13 +225,13 @@ impl DriftCause {
     /// Whether the topic may have values that the document was meant to hide.
     #[must_use]
     pub fn reveals_values(self) -> bool {
-        matches!(self, Self::ColumnExposed | Self::ColumnCopied)
+        self.class() == DriftClass::Revealed
     }
 
     /// Whether `resolution` removes a warning with this cause.
     #[must_use]
     pub fn is_resolved_by(self, resolution: Resolution) -> bool {
-        self.policy().resolution <= resolution
+        self.class().is_resolved_by(resolution)
     }
 }
 

@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::objects::{of_tables, table_problems, topic_problems};
+pub use self::objects::{of_tables, table_problems, topic_problems, verdict_problems};
 use crate::documents::spec::{WalBudget, WalState};
 use crate::{ByteSize, Fault, FaultKind, Remedy};
 

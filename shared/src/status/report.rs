@@ -1,5 +1,7 @@
 //! Shard status reports, which nodes send with each heartbeat.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::documents::spec::DataPath;
@@ -74,6 +76,9 @@ pub struct ShardReport {
     pub wal_holder: Option<Fault>,
     /// The problems that the node has found in the source's settings and catalog.
     pub problems: Vec<Problem>,
+    /// How often this owner has asked for a comparison of each source topic. Empty unless this is a
+    /// copy shard.
+    pub suspected_topics: BTreeMap<String, u64>,
 }
 
 impl ShardReport {
@@ -109,6 +114,7 @@ impl ShardReport {
             delay_cause: None,
             wal_holder: None,
             problems: Vec::new(),
+            suspected_topics: BTreeMap::new(),
         }
     }
 }

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::errors::fault::Fault;
 use crate::status::drift::{Drift, Repair};
+use crate::status::verdict::TopicVerdict;
 
 /// What a task is doing with a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, strum::IntoStaticStr)]
@@ -66,6 +67,9 @@ pub struct TableReport {
     pub will_be_repaired: bool,
     /// The results of the table's scheduled comparisons. `None` if the task has no such schedule.
     pub comparison: Option<ComparisonStatus>,
+    /// Whether the topic is known to be right. `None` if the table is not published, or the node
+    /// runs a release before 0.7.0.
+    pub verdict: Option<TopicVerdict>,
 }
 
 /// What the scheduled comparisons of a table with its topic have shown. A difference is a
@@ -125,6 +129,7 @@ impl TableReport {
             has_broken_changelog: false,
             will_be_repaired: false,
             comparison: None,
+            verdict: None,
         }
     }
 
@@ -132,6 +137,12 @@ impl TableReport {
     #[must_use]
     pub fn has_left(&self) -> bool {
         self.state == TableState::LeftOut && self.oid == crate::TableOid::INVALID.0
+    }
+
+    /// Whether the table has something that a dismissal removes or accepts.
+    #[must_use]
+    pub fn is_dismissible(&self) -> bool {
+        !self.drift.is_empty() || self.verdict.as_ref().is_some_and(TopicVerdict::is_problem)
     }
 
     /// Whether a repair is queued or running.

@@ -4,7 +4,7 @@ use std::hash::Hash;
 
 use crate::errors::remedy::{Remedy, shell_word};
 use crate::status::drift::{DriftCause, RepairFailure, Resolution};
-use crate::{Fault, FaultKind, TableReport};
+use crate::{Fault, FaultKind, TableReport, VerdictKind};
 
 impl TableReport {
     /// Describes the table's drift, with the command that resolves it in `task`.
@@ -41,7 +41,24 @@ impl TableReport {
         let names_topic = self.has_drift(DriftCause::TopicExpires) || self.has_left_with_values();
         let topic = names_topic.then_some(&self.topic);
         let repair = [self.repairable, self.will_be_repaired, self.is_being_repaired()];
-        (&self.drift, repair, self.repair_failure(), topic)
+        let remedies = [self.difference_remedy(), self.comparison_remedy()];
+        (&self.drift, repair, self.repair_failure(), remedies, topic)
+    }
+
+    /// Returns the steps that a difference needs instead of a plain repair, if there are any.
+    fn difference_remedy(&self) -> Option<&Remedy> {
+        let verdict =
+            self.verdict.as_ref().filter(|verdict| verdict.kind == VerdictKind::Differs)?;
+        (!verdict.remedy.is_empty()).then_some(&verdict.remedy)
+    }
+
+    /// Returns the steps after which a comparison can remove the table's warnings.
+    fn comparison_remedy(&self) -> Option<&Remedy> {
+        let verdict =
+            self.verdict.as_ref().filter(|verdict| verdict.kind == VerdictKind::Unknown)?;
+        let can_match =
+            self.drift.iter().all(|drift| drift.cause.is_resolved_by(Resolution::Match));
+        (can_match && verdict.is_problem() && !self.is_being_repaired()).then_some(&verdict.remedy)
     }
 
     fn has_drift(&self, cause: DriftCause) -> bool {
@@ -109,6 +126,9 @@ impl Advice<'_> {
             .or(self.dismiss("accept placeholders from now on"));
         }
 
+        if let Some(comparison) = table.comparison_remedy() {
+            remedy = remedy.or(comparison);
+        }
         if table.has_drift(DriftCause::ColumnExposed) {
             remedy = Remedy::from("move that entry of objects before the pattern").then(remedy);
         }
@@ -148,6 +168,8 @@ impl Advice<'_> {
             self.for_dead_letters()
         } else if table.will_be_repaired {
             "wait, because the task repairs the table by itself".into()
+        } else if let Some(remedy) = table.difference_remedy() {
+            remedy.clone().then(self.repair()).or(self.accept())
         } else if table.has_drift(DriftCause::Unexplained) {
             self.show_keys("list the keys that differ, and find out what else writes to the topic")
                 .then(self.repair())

@@ -67,6 +67,7 @@ pub fn kafka_task() -> KafkaTask {
         sync_configs: Default::default(),
         sync_groups: Default::default(),
         sync_acls: false,
+        verify_interval: KafkaTask::default_verify_interval(),
         schemas: None,
         shards: Default::default(),
         delivery: Default::default(),

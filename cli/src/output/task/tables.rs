@@ -1,13 +1,12 @@
 //! JSON and text output for the tables of a CDC task.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Drift, Fault, SnapshotProgress, TableReport, TableState};
 
 use super::TaskView;
+use super::verdicts::VerdictView;
 use crate::output::{Table, duration, or_dash, time};
 use crate::terminal::escape_line;
 
@@ -18,7 +17,7 @@ const SHOWN_MAX: usize = 10;
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct TableView {
-    name: String,
+    pub(super) name: String,
     topic: Option<String>,
     /// The number of inserts. Like the next three fields, it covers only the task's current owner.
     inserts: Option<u64>,
@@ -37,6 +36,8 @@ pub(super) struct TableView {
     repair: Option<RepairProgress>,
     /// Null unless the task compares its tables on a schedule.
     comparison: Option<ComparisonView>,
+    /// Null if the table is not published.
+    pub(super) verdict: Option<VerdictView>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -45,17 +46,6 @@ struct ComparisonView {
     matched_at: Option<String>,
     obstacle: Option<String>,
     running: bool,
-}
-
-impl ComparisonView {
-    fn describe(&self) -> String {
-        let matched_at = self.matched_at.as_deref().unwrap_or("never");
-        match &self.obstacle {
-            _ if self.running => format!("{matched_at} (being compared)"),
-            Some(obstacle) => format!("{matched_at} (cannot be compared: {obstacle})"),
-            None => matched_at.to_owned(),
-        }
-    }
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -130,6 +120,7 @@ impl TableView {
             snapshot: snapshot.map(Into::into),
             drift,
             repair,
+            verdict: table.verdict.map(Into::into),
             comparison: table.comparison.map(|status| ComparisonView {
                 matched_at: status.matched_at_ms.and_then(time),
                 obstacle: status.obstacle,
@@ -167,16 +158,11 @@ pub(crate) fn activity_table(task: &TaskView) -> Option<String> {
         .column("INSERTS", |it| or_dash(it.inserts))
         .column("UPDATES", |it| or_dash(it.updates))
         .column("DELETES", |it| or_dash(it.deletes))
-        .column("LAST-CHANGE", |it| or_dash(it.last_change_at.as_ref()))
-        .column_if(
-            tables.iter().any(|table| table.comparison.is_some()),
-            "LAST-MATCHED",
-            |table| or_dash(table.comparison.as_ref().map(ComparisonView::describe)),
-        );
+        .column("LAST-CHANGE", |it| or_dash(it.last_change_at.as_ref()));
     Some(table.render())
 }
 
-/// Renders the snapshots, repairs and comparisons of the tables. What is wrong with them is in the
+/// Renders the snapshots and repairs of the tables. What is wrong with them is in the
 /// list of problems.
 pub(super) fn paragraphs(tables: &[TableView], task: &str) -> Vec<String> {
     let mut paragraphs = Vec::new();
@@ -196,8 +182,6 @@ pub(super) fn paragraphs(tables: &[TableView], task: &str) -> Vec<String> {
             "repair of table {name}: {activity}; {written} written, {deleted} deleted"
         ));
     }
-
-    paragraphs.extend(count_comparisons(tables, task));
     paragraphs
 }
 
@@ -243,28 +227,4 @@ fn progress_table(tables: &[TableView], task: &str) -> Option<String> {
         ));
     }
     Some(text)
-}
-
-/// Counts the tables by the result of their last scheduled comparison. A later warning outdates a
-/// match.
-fn count_comparisons(tables: &[TableView], task: &str) -> Option<String> {
-    let mut counts = BTreeMap::<_, usize>::new();
-    for table in tables {
-        let result = match &table.comparison {
-            None => continue,
-            Some(_) if table.warning.is_some() => "with a problem",
-            Some(ComparisonView { obstacle: Some(_), .. }) => "not comparable",
-            Some(ComparisonView { matched_at: Some(_), .. }) => "matched",
-            Some(_) => "not yet compared",
-        };
-        *counts.entry(result).or_default() += 1;
-    }
-
-    let counts: Vec<_> = counts.iter().map(|(result, count)| format!("{count} {result}")).collect();
-    (!counts.is_empty()).then(|| {
-        format!(
-            "tables compared with their topics: {}; see `tidewire task describe {task}`",
-            counts.join(", ")
-        )
-    })
 }

@@ -309,7 +309,7 @@ fn table_json_is_stable_and_absent_from_lists() {
     let json = serde_json::to_value(TaskView::try_from(degraded()).expect("a task")).expect("json");
     let expected = serde_json::json!({
         "name": "public.items", "state": "snapshotting", "error": null, "warning": null,
-        "drift": [], "repair": null, "comparison": null,
+        "drift": [], "repair": null, "comparison": null, "verdict": null,
         "topic": null, "inserts": null, "updates": null, "deletes": null, "lastChangeAt": null,
         "snapshot": {"rows": 250, "estimatedRows": 1000, "percent": 25, "remainingMs": 61200},
     });

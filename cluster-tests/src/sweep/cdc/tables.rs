@@ -103,26 +103,69 @@ pub(super) fn new_chunk(run: &Run<'_>) -> Result<()> {
 
 /// A request that fails must not pass for a difference, and must not end the schedule.
 pub(super) fn scheduled_comparison(run: &Run<'_>) -> Result<()> {
+    compare(run, 1, "matched")
+}
+
+pub(super) fn sample(run: &Run<'_>) -> Result<()> {
+    compare(run, 6, "sampled")
+}
+
+fn compare(run: &Run<'_>, inserts: usize, result: &str) -> Result<()> {
     let mut fixture = Fixture::new(run)?;
-    fixture.insert(Some('r'))?;
+    for _ in 0..inserts {
+        fixture.insert(Some('r'))?;
+    }
     run.repeat(|| run.start(fixture.document("snapshot: {mode: initial, verifyInterval: 1s}")?))?;
     run.repeat(|| run.catch_up())?;
     run.rounds(|| {
         // The first comparison may have begun before the step.
-        run.step(|| wait_for_match(run).and_then(|()| wait_for_match(run)))?;
+        run.step(|| wait_for_next(run, result).and_then(|()| wait_for_next(run, result)))?;
         fixture.finish()
     })
 }
 
-fn wait_for_match(run: &Run<'_>) -> Result<()> {
+fn wait_for_next(run: &Run<'_>, result: &str) -> Result<()> {
     let table = || -> Result<Value> { Ok(run.lane.cluster.task(run.name)?["tables"][0].clone()) };
-    let matched_at = || -> Result<Value> { Ok(table()?["comparison"]["matchedAt"].clone()) };
-    let earlier = matched_at()?;
-    let has_matched = || matched_at().map(|at| at.is_string() && at != earlier);
-    let waited = wait::within(DELIVERY_TIMEOUT, "the table has matched", has_matched);
+    let earlier = table()?["verdict"]["at"].take();
+    let is_new = |verdict: &Value| verdict["result"] == result && verdict["at"] != earlier;
+    let waited = wait::within(DELIVERY_TIMEOUT, "the table is compared", || {
+        table().map(|table| is_new(&table["verdict"]))
+    });
 
     let status = table()?;
     ensure!(items(&status["drift"]).next().is_none(), "a false difference: {status}");
     waited.map_err(|error| anyhow::Error::from(NoAnswer(error.to_string())))?;
     Ok(())
+}
+
+/// Consumers end up with only the rows of the new table, unless that has a warning.
+pub(super) fn replaced_without_a_key(run: &Run<'_>) -> Result<()> {
+    let create = |id: i32| {
+        format!(
+            "DROP TABLE t; CREATE TABLE t (id int); ALTER TABLE t REPLICA IDENTITY FULL;
+             INSERT INTO t VALUES ({id})"
+        )
+    };
+    let mut fixture = Fixture::new(run)?;
+    fixture.client.batch_execute(&create(1))?;
+    let lines = format!(
+        "objects.0: {{tables: ['public.*'], topic: {}}}\nsnapshot: {{mode: initial, onDrift: repair}}",
+        fixture.topic
+    );
+    run.repeat(|| run.start(fixture.document(&lines)?))?;
+    run.repeat(|| run.catch_up())?;
+
+    let mut statements = create(2);
+    run.step(|| {
+        fixture.client.batch_execute(&std::mem::take(&mut statements))?;
+        let changes = wait::within(DELIVERY_TIMEOUT, "the new row arrives", || {
+            let changes = fixture.changes()?;
+            anyhow::Ok(changes.contains(&"r2".to_owned()).then_some(changes))
+        });
+        let changes = changes.map_err(|error| NoAnswer(error.to_string()))?;
+        let has_warning =
+            run.lane.cluster.task(run.name)?["problems"].to_string().contains("replaced");
+        ensure!(changes == ["r1", "d1", "r2"] || has_warning, "the topic has {changes:?}");
+        Ok(())
+    })
 }

@@ -114,6 +114,26 @@ fn avro_consumer_moves_to_another_registry_unless_an_id_conflicts() -> Result<()
 }
 
 #[test]
+fn version_that_only_the_source_has_soft_deleted_blocks_the_cutover() -> Result<()> {
+    let (old, new, task) = (MockRegistry::start()?, MockRegistry::start()?, CopyTask::new(1));
+    task.source.create_topic("orders", 1, &[])?;
+    produce(&task.source, &old.url, "orders", &["a"])?;
+    register(&old.url, "orders-value", &schema(&["a", "b"]))?;
+    task.start(&with_schemas("orders", &old.url, &new.url, true));
+    until("the schemas are copied", || new.state().schemas.len() == 2);
+    task.catch_up();
+
+    old.state().deleted.insert(("orders-value".to_owned(), 2));
+    let (findings, report) = blocking_findings(&task, "--dry-run");
+    assert_eq!(findings, json!({"undeleted:orders-value": null}));
+    let [delete] = commands(&report["findings"][0])[..] else { panic!("{report}") };
+    process::run(std::process::Command::new("sh").args(["-c", delete]))?;
+    assert_eq!(new.state().deleted, old.state().deleted);
+    task.run("cutover --dry-run");
+    Ok(())
+}
+
+#[test]
 fn rare_record_type_and_compatibility_levels_reach_the_target() -> Result<()> {
     let (old, new, task) = (MockRegistry::start()?, MockRegistry::start()?, CopyTask::new(1));
     let subjects = ["shop.Order", "shop.Refund", "shop.Unused", "other-value"];

@@ -23,11 +23,7 @@ fn allows_for_compaction_and_retention_and_names_the_first_difference() {
     source.delete_records("expired", 0, 4).unwrap();
     target.delete_records("trimmed", 0, 3).unwrap();
     assert_eq!(verify("expired", 0)[0]["unverified"], 4);
-    assert_eq!(
-        verify("trimmed", 4)[0]["result"],
-        "inconclusive",
-        "retention would keep these records"
-    );
+    assert_eq!(verify("trimmed", 1)[0]["missing"], 3, "retention would keep these records");
     target.alter_topic_config("trimmed", &[("retention.ms", Some("1"))]).unwrap();
     assert_eq!(verify("trimmed", 0)[0]["unverified"], 3);
     assert!(verify("compacted", 0)[1]["records"].as_u64() > Some(0));

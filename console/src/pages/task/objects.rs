@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_proto::task::v1::PartitionProgress;
-use tidewire_shared::{TableReport, TableState};
+use tidewire_shared::{TableReport, TableState, TopicVerdict};
 
 use super::Header;
 use crate::context::{Context, Page};
@@ -33,7 +33,7 @@ pub(super) fn rank(table: &TableReport) -> Option<u8> {
         TableState::Waiting => Some(2),
         TableState::Streaming => {
             let has_work = table.snapshot.is_some() || table.is_being_repaired();
-            (table.incomplete || !table.drift.is_empty() || has_work).then_some(3)
+            (table.incomplete || table.is_dismissible() || has_work).then_some(3)
         }
     }
 }
@@ -42,7 +42,6 @@ pub(super) fn rank(table: &TableReport) -> Option<u8> {
 /// last.
 pub(super) fn sort_tables(cx: &Context, tables: &mut [TableReport]) -> Headings {
     let by_state = |table: &TableReport| rank(table).unwrap_or(u8::MAX);
-    let matched_at_ms = |table: &TableReport| table.comparison.as_ref()?.matched_at_ms;
 
     tables.sort_by_key(by_state);
     Columns::new(&cx.uri, tables)
@@ -52,7 +51,7 @@ pub(super) fn sort_tables(cx: &Context, tables: &mut [TableReport]) -> Headings 
         .number("Updates", |table| table.activity.map(|counts| counts.updates))
         .number("Deletes", |table| table.activity.map(|counts| counts.deletes))
         .time("Last change", |table| table.activity.map_or(0, |counts| counts.last_change_ms))
-        .time("Last matched", |table| matched_at_ms(table).unwrap_or(0))
+        .text("Verdict", |table| table.verdict.as_ref().map_or("", |verdict| verdict.kind.as_str()))
         .unseen("Actions")
         .headings()
 }
@@ -85,6 +84,8 @@ struct Partition<'a> {
     lag: i64,
     node: &'a str,
     has_problem: bool,
+    /// The verdict on the whole topic.
+    verdict: Option<&'a TopicVerdict>,
 }
 
 pub(crate) async fn partitions(cx: Arc<Context>) -> Page {
@@ -93,13 +94,16 @@ pub(crate) async fn partitions(cx: Arc<Context>) -> Page {
     let with_problems: BTreeSet<_> =
         page.task.problems().iter().flat_map(|problem| &problem.names).collect();
 
+    let verdicts = tidewire_client::task::topic_verdicts(&page.task)?;
+
     let mut partitions = Vec::new();
     for shard in &page.task.shards {
         let reported = shard.report.iter().flat_map(|report| &report.partitions);
         partitions.extend(reported.filter(|it| search.matches(&[&it.topic])).map(|progress| {
             let lag = progress.source.saturating_sub(progress.durable).max(0);
             let has_problem = with_problems.contains(&progress.topic);
-            Partition { progress, lag, node: &shard.node, has_problem }
+            let verdict = verdicts.get(&progress.topic);
+            Partition { progress, lag, node: &shard.node, has_problem, verdict }
         }));
     }
     partitions.sort_by_key(|it| (Reverse(it.lag), &it.progress.topic, it.progress.partition));
@@ -113,6 +117,7 @@ pub(crate) async fn partitions(cx: Arc<Context>) -> Page {
         .number("Lag", |row| row.lag)
         .unseen("Relative lag")
         .text("Node", |row| row.node)
+        .text("Verdict", |row| row.verdict.map_or("", |verdict| verdict.kind.as_str()))
         .unseen("Actions")
         .headings();
     let partitions = Paged::new(partitions, cx.params.number("page"));

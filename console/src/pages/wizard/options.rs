@@ -135,6 +135,7 @@ fn copy() -> (Vec<Group>, Group) {
         field("syncGroups.exclude", "Consumer groups to skip", List),
         field("syncConfigs.enabled", "Synchronize topic configurations", Checkbox),
         field("syncAcls", "Synchronize ACLs", Checkbox),
+        field("verifyInterval", "Compare each topic with its copy every", Text),
     ];
     let advanced = [
         field("schemas.source.url", "Schema registry of the source", Text),

@@ -1,5 +1,5 @@
-//! Applies updates of the task totals, logs and table summaries, and dismissals of rejected
-//! records.
+//! Applies updates of the task totals, logs, table summaries and verdicts, and the dismissals of
+//! a copy.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use crate::state::activity::ActivityUpdate;
 use crate::state::cluster::ClusterState;
 use crate::state::outcome::{ApplyResult, Outcome, Rejection};
 use crate::state::table_summary::TableSummary;
+use crate::state::verdicts::CopyVerdicts;
 
 /// Stores the update, except for tasks that were removed after it was proposed.
 pub(crate) fn record(state: &mut ClusterState, update: &ActivityUpdate) -> Outcome {
@@ -18,7 +19,8 @@ pub(crate) fn record(state: &mut ClusterState, update: &ActivityUpdate) -> Outco
     Outcome::Done
 }
 
-/// Stores the task's current total of rejected records, so that only later ones are a problem.
+/// Stores the task's current total of rejected records, so that only later ones are a problem, and
+/// accepts its verdicts.
 pub(crate) fn dismiss_rejected(state: &mut ClusterState, task: &TaskId) -> ApplyResult {
     if !state.tasks.contains_key(task) {
         return Err(Rejection::no_task(task));
@@ -26,7 +28,24 @@ pub(crate) fn dismiss_rejected(state: &mut ClusterState, task: &TaskId) -> Apply
 
     let total = state.activity.task_totals(task).rejected_records();
     state.dismissed_records.insert(task.clone(), total);
+    if let Some(verdicts) = state.verdicts.get_mut(task) {
+        verdicts.dismiss();
+    }
     Ok(Outcome::Done)
+}
+
+/// Changes the verdicts of a copy, unless the task was removed after the command was proposed.
+pub(crate) fn edit_verdicts(
+    state: &mut ClusterState,
+    task: &TaskId,
+    change: impl FnOnce(&mut CopyVerdicts),
+) -> Outcome {
+    if state.tasks.contains_key(task) {
+        let mut verdicts = state.verdicts(task).cloned().unwrap_or_default();
+        change(&mut verdicts);
+        state.verdicts.insert_mut(task.clone(), verdicts);
+    }
+    Outcome::Done
 }
 
 /// Stores the summary, unless its task was removed after it was proposed.

@@ -189,6 +189,8 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
         CommandKind::RegisterNode { .. }
         | CommandKind::RecordBackup { .. }
         | CommandKind::RecordTables { .. }
+        | CommandKind::RecordVerdicts { .. }
+        | CommandKind::RemoveVerdicts { .. }
         | CommandKind::RecordLeftovers { .. }
         | CommandKind::RecordPrecheck { .. }
         | CommandKind::RecordClusters { .. }

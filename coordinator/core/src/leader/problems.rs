@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tidewire_shared::documents::spec::{BadCopyRecord, KafkaTask, PostgresTask};
 use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
 use tidewire_shared::status::precheck::{CheckItem, PrecheckReport};
-use tidewire_shared::status::problem::{table_problems, topic_problems};
+use tidewire_shared::status::problem::{table_problems, topic_problems, verdict_problems};
 use tidewire_shared::{
     Bottleneck, Desired, Fault, FaultKind, Phase, Problem, ProblemKind, Remedy, Survival, TaskSpec,
 };
@@ -21,6 +21,7 @@ use super::session::{ShardObservation, ShardPhase};
 use crate::state::cluster::ClusterState;
 use crate::state::task::Task;
 use crate::state::task::lifecycle::settled_phase;
+use crate::state::verdicts::CopyVerdicts;
 
 /// What the leader knows about one task.
 #[derive(Debug)]
@@ -76,6 +77,8 @@ impl Evidence<'_> {
             TaskSpec::KafkaToKafka(spec) => {
                 problems.extend(topic_problems(observed.topic_problems(task, now_ms)));
                 problems.extend(self.uncopied_records(spec));
+                let verdicts = self.state.verdicts(task.id()).into_iter();
+                problems.extend(verdict_problems(verdicts.flat_map(CopyVerdicts::iter)));
             }
         }
 

@@ -108,7 +108,7 @@ impl Observed {
     fn table_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
         let tables = self.tables(task, now_ms).iter().filter(|it| it.state != TableState::LeftOut);
         let faults = tables.filter_map(|table| {
-            let lacks_changes = table.drift.iter().any(|it| it.cause.policy().degrades_task);
+            let lacks_changes = table.drift.iter().any(|it| it.cause.degrades_task());
             let warning = || if lacks_changes { table.warning(task.name().as_str()) } else { None };
             Some((table, table.fault.clone().or_else(warning)?))
         });

@@ -26,6 +26,7 @@ use super::task::removed::{Leftovers, RemovedTask};
 use super::task::shard::Shard;
 use super::token::Tokens;
 use super::vault::Sealed;
+use super::verdicts::CopyVerdicts;
 
 /// The complete replicated state. See [`super::stored`] before changing a field at any depth.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +65,9 @@ pub struct ClusterState {
     /// [`StateV12`](super::stored::StateV12).
     #[serde(skip)]
     pub(crate) dismissed_records: BTreeMap<TaskId, u64>,
+    /// The verdicts of each copy. Stored by [`StateV13`](super::stored::StateV13).
+    #[serde(skip)]
+    pub(crate) verdicts: SharedMap<TaskId, CopyVerdicts>,
 }
 
 impl ClusterState {
@@ -71,6 +75,12 @@ impl ClusterState {
     #[must_use]
     pub fn table_summary(&self, task: &TaskId) -> Option<&TableSummary> {
         self.table_summaries.get(task).map(Arc::as_ref)
+    }
+
+    /// Returns the verdicts on a copy's topics, if any has been compared.
+    #[must_use]
+    pub fn verdicts(&self, task: &TaskId) -> Option<&CopyVerdicts> {
+        self.verdicts.get(task)
     }
 
     /// Returns how many records a copy has skipped or turned into dead letters since the last

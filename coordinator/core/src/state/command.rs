@@ -26,6 +26,7 @@ use super::task::indicators::Indicators;
 use super::task::shard::Checkpoint;
 use super::token::TokenCommand;
 use super::vault::{Resealed, Sealed};
+use super::verdicts::TopicResult;
 
 /// A Raft log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -411,10 +412,26 @@ pub enum CommandKind {
         name: TaskName,
     },
     /// Accepts that a copy's target lacks the records that the task has not been able to write so
-    /// far.
+    /// far, and accepts the verdicts that are problems.
     DismissRejectedRecords {
         /// The task.
         task: TaskId,
+    },
+    /// Stores the results of a comparison of a copy's topics.
+    RecordVerdicts {
+        /// The task.
+        task: TaskId,
+        /// When the comparison began, in Unix milliseconds.
+        began_at_ms: i64,
+        /// The results, by source topic.
+        results: BTreeMap<String, TopicResult>,
+    },
+    /// Removes the verdicts on topics that were rewound or have left a copy.
+    RemoveVerdicts {
+        /// The task.
+        task: TaskId,
+        /// The source topics.
+        topics: BTreeSet<String>,
     },
 }
 

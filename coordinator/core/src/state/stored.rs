@@ -39,6 +39,7 @@ use super::task::shard::{Assignment, Checkpoint, Shard};
 use super::task::{Failure, PrecheckState, Task};
 use super::token::Tokens;
 use super::vault::Sealed;
+use super::verdicts::CopyVerdicts;
 
 /// Format 5: the state before it held secrets and Kafka cluster IDs.
 #[derive(Debug, Serialize, Deserialize)]
@@ -68,10 +69,26 @@ pub struct StateV8 {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateV10(ClusterState, BTreeMap<TaskId, Arc<TableSummary>>);
 
-/// Format 12: adds the dismissed records of copies. Written at cluster version 6, and as format 13
-/// at version 7.
+/// Format 12: adds the dismissed records of copies. Written at cluster version 6.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateV12(StateV10, BTreeMap<TaskId, u64>);
+
+/// Format 13: adds the verdicts of copies. Written at cluster version 7.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StateV13(StateV12, SharedMap<TaskId, CopyVerdicts>);
+
+impl From<StateV13> for ClusterState {
+    fn from(StateV13(older, verdicts): StateV13) -> Self {
+        Self { verdicts, ..older.into() }
+    }
+}
+
+impl From<ClusterState> for StateV13 {
+    fn from(mut state: ClusterState) -> Self {
+        let verdicts = mem::take(&mut state.verdicts);
+        Self(state.into(), verdicts)
+    }
+}
 
 impl From<StateV12> for ClusterState {
     fn from(StateV12(older, dismissed_records): StateV12) -> Self {
@@ -187,6 +204,8 @@ struct ClusterStateV5 {
     table_summaries: BTreeMap<TaskId, Arc<TableSummary>>,
     #[serde(skip)]
     dismissed_records: BTreeMap<TaskId, u64>,
+    #[serde(skip)]
+    verdicts: SharedMap<TaskId, CopyVerdicts>,
 }
 
 #[derive(Serialize, Deserialize)]

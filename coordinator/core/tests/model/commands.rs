@@ -9,7 +9,7 @@ use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptes
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use tidewire_coordinator_core::state::alert::{ResolveReason, TransitionKind};
-use tidewire_coordinator_core::state::stored::{StateV7, StateV12};
+use tidewire_coordinator_core::state::stored::{StateV7, StateV13};
 use tidewire_coordinator_core::{
     AlertTransition, Checkpoint, CheckpointReport, ClusterState, Command, CommandKind, DrainCause,
     NodeRegistration, Outcome, PositionHint, PushStatus, Rejection, Sealed, Shard, Task,
@@ -401,7 +401,7 @@ fn bootstrap() -> Command {
 
 /// Passes the state through the newest format.
 fn store_and_load(state: &ClusterState) -> ClusterState {
-    bincode_round_trip(&StateV12::from(state.clone())).into()
+    bincode_round_trip(&StateV13::from(state.clone())).into()
 }
 
 pub(crate) fn bincode_round_trip<T: serde::Serialize + serde::de::DeserializeOwned>(

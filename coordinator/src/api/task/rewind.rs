@@ -1,6 +1,7 @@
 //! `RewindTask`: changes the positions from which a stopped task resumes. A node moves the
 //! positions, and the Raft log records the caller and the result.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,6 +106,9 @@ async fn rewind_stopped(
             }
 
             stopped.store_positions(&done.kept, &object).await?;
+            if task.spec().as_copy().is_some() {
+                leader.remove_verdicts(&id, rewound_topics(&state, &id, &request)).await;
+            }
             let kind = CommandKind::RecordMove { task: id.clone(), moved: moved.clone() };
             let failed = done.failed;
             if let Some(fault) = failed {
@@ -118,6 +122,22 @@ async fn rewind_stopped(
         }
     }
     Ok(pb::RewindTaskResponse { task: Some(view_task(&leader, &id, &object)?), moved })
+}
+
+/// Returns the topics that a rewind of a copy concerns. A place without a topic stands for all that
+/// have a verdict.
+fn rewound_topics(
+    state: &ClusterState,
+    task: &TaskId,
+    request: &pb::RewindTaskRequest,
+) -> BTreeSet<String> {
+    let mut topics: BTreeSet<_> = request.places.iter().map(|place| place.topic.clone()).collect();
+    if topics.remove("")
+        && let Some(verdicts) = state.verdicts(task)
+    {
+        topics.extend(verdicts.iter().map(|(topic, _)| topic.clone()));
+    }
+    topics
 }
 
 /// Records the positions moved before an error. Omits the request ID so that a retry moves the

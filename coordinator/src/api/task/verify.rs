@@ -63,6 +63,9 @@ pub(crate) async fn run(
     tokio::spawn(async move {
         loop {
             let update = verification.poll().await.map_err(|error| work_failed(&object, error));
+            if let Ok(update) = &update {
+                verification.record(update).await;
+            }
             let is_last = !update.as_ref().is_ok_and(|update| !update.done);
             if sender.send(update).await.is_err() || is_last {
                 return verification.cancel().await;

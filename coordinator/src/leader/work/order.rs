@@ -86,7 +86,7 @@ orders! {
     // task waits for an upgraded node.
     pb::WeighWal: Work::WeighWal => WalWeighed(pb::WalWeighed), needs |_| None;
     pb::Verify: Work::Verify => Verify(VerifyTaskResponse),
-        needs |it| it.start.as_ref().and_then(|start| of_spec(&start.spec)).max(Some(Feature::VERIFY));
+        needs |it| it.start.as_ref().and_then(of_verification).max(Some(Feature::VERIFY));
     pb::Cutover: Work::Cutover => Cutover(pb::CutoverFacts),
         needs |it| of_copy(&it.task).max(Some(Feature::OFFSET_MAPS));
     pb::Translate: Work::Translate => Translate(TranslateOffsetsResponse),
@@ -105,6 +105,10 @@ orders! {
 
 fn of_spec(spec: &Option<wire::TaskSpec>) -> Option<Feature> {
     TaskSpec::try_from(spec.clone()?).ok()?.newest_feature()
+}
+
+fn of_verification(start: &pb::VerifyStart) -> Option<Feature> {
+    of_spec(&start.spec).max(start.is_scheduled.then_some(Feature::COPY_VERDICTS))
 }
 
 fn of_copy(task: &Option<pb::CopyTask>) -> Option<Feature> {

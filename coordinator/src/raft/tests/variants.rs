@@ -57,7 +57,7 @@ fn variants_of_stored_enums_are_only_appended() {
         shared_drill::{DrillFault},
         revocation::{MemberName},
         token::{Role, TokenCommand},
-        shared::{Desired, FaultKind, Health, Phase, SecretRef, TaskSpec, TopicHold},
+        shared::{Desired, FaultKind, Health, Phase, SecretRef, TaskSpec, TopicHold, VerdictKind},
         precheck::{CheckResult, WaiverKind},
         channel::{MailSecurity, Shape, ChannelTransport},
         connection::{Endpoint},

@@ -9,23 +9,29 @@
 //! * `collect` reduces rows and records to [`Entry`] values, which the caller stores in buckets.
 //! * `fold` replays the entries of one bucket at a time and counts the differences.
 //! * `continuity` finds the invalid records of a changelog.
-//! * `report` decides what the counts prove.
+//! * `report` decides what the counts prove, and `evidence` what follows for the table's verdict.
+//! * `sample` restricts all this to some keys, and [`ranges`] chooses where those come from.
 
 mod collect;
 mod continuity;
 mod difference;
 mod entry;
+mod evidence;
 mod fold;
 mod history;
 mod identity;
 mod parallel;
+pub mod ranges;
 mod report;
+mod sample;
 
 pub use collect::{Collector, EncodedRows, TopicRecord};
 pub use continuity::Continuity;
 pub use difference::{Correction, Difference};
 pub use entry::{BUCKETS, Entry};
+pub use evidence::Evidence;
 pub use fold::Fold;
 pub use history::{ChangelogScope, TableHistory};
 pub use identity::RowIdentity;
 pub use report::{Caveat, Mismatch, Tally, Verdict, format_obstacle};
+pub use sample::{KeyFilter, KeyList};

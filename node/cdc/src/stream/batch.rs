@@ -96,6 +96,11 @@ impl ChangeBatch {
         self.changes.is_empty()
     }
 
+    /// Removes the changes but keeps the position, so that a test can cause a loss.
+    pub fn discard_changes(&mut self) {
+        self.changes.clear();
+    }
+
     /// Clears the batch, retaining a bounded amount of its capacity.
     pub fn clear(&mut self) {
         self.bytes.clear();

@@ -40,6 +40,8 @@ pub enum TrackerMessage {
     /// An event that a reader reports for this table, such as a drop, or the start or end of a
     /// comparison.
     Table(TableOid, TableEvent<'static>),
+    /// Several such events, which change the state of all tables once.
+    Tables(Vec<(TableOid, TableEvent<'static>)>),
     /// A comparison of the catalog with the source.
     Observed(Box<Observation>),
     /// What a listing of the source shows about the restricted tables. Unlike an observation, it
@@ -116,6 +118,9 @@ impl TableTracker {
             TrackerMessage::Visible(visibility) => self.merger.expect(visibility),
             TrackerMessage::Chunks(chunks) => self.merger.push(chunks),
             TrackerMessage::Table(table, event) => self.apply(table, event),
+            TrackerMessage::Tables(events) => {
+                events.into_iter().for_each(|(table, event)| self.apply(table, event));
+            }
             TrackerMessage::Observed(observation) => self.observe_catalog(*observation),
             TrackerMessage::Restricted(changes) => self.change_restrictions(&changes),
             TrackerMessage::PartialRowsUnreadable(table) => self.give_up_partial_rows(table),

@@ -6,6 +6,8 @@
 
 mod changelog;
 mod comparison;
+mod finding;
+mod replacement;
 mod restrictions;
 mod warnings;
 
@@ -16,11 +18,11 @@ use std::sync::Arc;
 use tidewire_shared::positions::table_catalog::{PartitionOffsets, TableInTopic};
 use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{
-    CatalogEntry, DriftCause, Gap, Lsn, PartialRows, RepairFailure, Resolution, Scan, ScanRange,
-    TableOid, TablePositions,
+    CatalogEntry, DriftCause, Gap, Lsn, PartialRows, RepairFailure, RepairPhase, Resolution, Scan,
+    ScanRange, SnapshotPhase, TableOid, TablePositions,
 };
 
-pub use self::comparison::Finding;
+pub use self::finding::{Comparer, Coverage, Doubt, Finding, RowDifferences};
 pub use self::restrictions::RestrictionChange;
 use crate::values::facts::record_key;
 
@@ -82,19 +84,19 @@ pub enum TableEvent<'a> {
         /// Whether the topic is compacted, without expiry.
         is_compacted: bool,
     },
+    /// Its topic no longer has the rows of the table that it has replaced.
+    PredecessorRemoved,
     /// The user has dismissed its warnings.
     Dismissed,
-    /// A check begins: a comparison that writes nothing, and can only remove the table's warnings.
-    CheckBegun,
-    /// The comparison of [`Self::CheckBegun`] has ended.
-    Checked {
-        /// Whether it found no difference.
-        is_equal: bool,
+    /// A comparison that writes nothing begins at this time, in Unix milliseconds.
+    ComparisonBegun(Comparer, i64),
+    /// That comparison has ended at this time, in Unix milliseconds.
+    ComparisonEnded(Comparer, i64, Finding),
+    /// A signal suggests that its topic is wrong.
+    Suspected {
+        /// Whether the topic has deleted records that its retention should have kept.
+        has_deleted_records: bool,
     },
-    /// A scheduled comparison begins at this time, in Unix milliseconds.
-    ComparisonBegun(i64),
-    /// A scheduled comparison has ended at this time, in Unix milliseconds.
-    ComparisonEnded(i64, Finding),
     /// A repair has found rows that cannot be encoded. The text replaces that of the warning about
     /// dead letters.
     RowsRejected(String),
@@ -120,6 +122,8 @@ pub enum TableEvent<'a> {
     },
     /// The table's repair has ended.
     RepairEnded(Result<(), RepairFailure>),
+    /// The repair that has just ended gets its verdict at this time, in Unix milliseconds.
+    RepairJudged(i64),
 
     /// The table gets a changelog from this startup on.
     ChangelogEnabled,
@@ -152,6 +156,8 @@ pub struct TableStates {
     stored: Arc<TablePositions>,
     /// The tables whose check has begun since their last drift.
     checks: BTreeSet<TableOid>,
+    /// The latest `task verify` that has begun on each table since its last drift.
+    requests: BTreeMap<TableOid, u64>,
     /// The tables whose repair has begun since a record last lacked a TOAST value.
     without_placeholders: BTreeSet<TableOid>,
     /// The warnings that have not been logged yet.
@@ -190,8 +196,8 @@ impl TableStates {
         std::mem::take(&mut self.new_warnings)
     }
 
-    /// Applies `event` to the state of `table`, and invalidates a scheduled comparison that the
-    /// event interrupts.
+    /// Applies `event` to the state of `table`, and invalidates the comparisons that the event
+    /// interrupts.
     pub fn apply(&mut self, table: TableOid, event: TableEvent<'_>) {
         let interrupts = matches!(
             event,
@@ -199,9 +205,11 @@ impl TableStates {
         );
         self.transition(table, event);
 
-        let is_compared = self.comparison(table).is_some_and(|state| state.is_attempt_valid);
-        if is_compared && (interrupts || !self.is_settled(table)) {
-            self.edit_comparison(table, |state| state.is_attempt_valid = false);
+        let is_read =
+            matches!(self.snapshot_phase(table), SnapshotPhase::Joining | SnapshotPhase::Pending)
+                || self.repair_phase(table) == RepairPhase::Running;
+        if interrupts || is_read {
+            self.interrupt_comparisons(table);
         }
     }
 
@@ -260,13 +268,18 @@ impl TableStates {
                 self.note_cleanup_policy(table, is_compacted)
             }
             TableEvent::RecordsExpired => self.note_expired_records(table),
+            TableEvent::PredecessorRemoved => self.note_removed_predecessor(table),
             TableEvent::Dismissed => self.dismiss(table),
-            TableEvent::CheckBegun => drop(self.checks.insert(table)),
-            TableEvent::Checked { is_equal } => self.end_check(table, is_equal),
-            TableEvent::ComparisonBegun(now_ms) => self.begin_comparison(table, now_ms),
-            TableEvent::ComparisonEnded(now_ms, finding) => {
-                self.end_comparison(table, now_ms, finding)
+            TableEvent::ComparisonBegun(comparer, now_ms) => {
+                self.begin_comparison(table, comparer, now_ms)
             }
+            TableEvent::ComparisonEnded(comparer, now_ms, finding) => {
+                self.end_comparison(table, comparer, now_ms, finding)
+            }
+            TableEvent::Suspected { has_deleted_records } => {
+                self.suspect(table, has_deleted_records)
+            }
+            TableEvent::RepairJudged(now_ms) => self.note_repaired(table, now_ms),
             TableEvent::RowsRejected(message) => self.note_rejected_rows(table, message),
             TableEvent::RepairQueued { is_confirmed } => self.queue_repair(table, is_confirmed),
             TableEvent::RepairBegun { only_values } => self.begin_repair(table, only_values),
@@ -399,6 +412,7 @@ impl TableStates {
 
     fn leave_destination(&mut self, table: TableOid) {
         self.note_former(table);
+        self.keep_truncate_offsets(table);
         let stored = self.stored_mut();
         stored.joining.remove(&table);
         stored.incomplete.remove(&table);
@@ -417,6 +431,7 @@ impl TableStates {
     /// that returns, as after SET UNLOGGED and SET LOGGED, joins like a new table.
     fn forget(&mut self, table: TableOid) {
         self.note_former(table);
+        self.keep_truncate_offsets(table);
         let stored = self.stored_mut();
         let known = Arc::make_mut(&mut stored.known).remove(&table);
         stored.partial_rows.remove(&table);

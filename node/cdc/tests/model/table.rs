@@ -3,13 +3,16 @@
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 
-use tidewire_cdc::tables::table_state::{TableEvent, TableStates};
+use tidewire_cdc::tables::table_state::{
+    Comparer, Finding, RowDifferences, TableEvent, TableStates,
+};
 use tidewire_shared::{
-    Automation, DriftCause, RepairFailure, RepairPhase, Resolution, ScanRange, SnapshotPhase,
-    TableOid, TablePositions,
+    DriftCause, RepairFailure, RepairPhase, Resolution, ScanRange, SnapshotPhase, TableOid,
+    TablePositions,
 };
 
 const TABLE: TableOid = TableOid(1);
+const CHECK_BEGUN: TableEvent<'_> = TableEvent::ComparisonBegun(Comparer::Check, 0);
 
 /// How a topic differs from its table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -133,7 +136,7 @@ impl World {
         self.reading = Some(reading);
         match reading {
             Reading::Snapshot => self.apply(TableEvent::ScanBegun(ScanRange::default())),
-            Reading::Check => self.apply(TableEvent::CheckBegun),
+            Reading::Check => self.apply(CHECK_BEGUN),
             Reading::Repair | Reading::Values => {
                 self.apply(TableEvent::RepairBegun { only_values: reading == Reading::Values });
                 // A repair that was already queued keeps its kind.
@@ -153,10 +156,15 @@ impl World {
             Reading::Values => (repaired, &[Placeholder]),
             Reading::Check => {
                 if self.announces_late {
-                    self.apply(TableEvent::CheckBegun);
+                    self.apply(CHECK_BEGUN);
                 }
                 let is_equal = self.defects.difference(&self.unseen).all(|it| *it == Placeholder);
-                (TableEvent::Checked { is_equal }, &[])
+                let finding = if is_equal {
+                    Finding::all_match(1)
+                } else {
+                    Finding::Differs(RowDifferences { different: 1, ..RowDifferences::default() })
+                };
+                (TableEvent::ComparisonEnded(Comparer::Check, 0, finding), &[])
             }
         };
         self.apply(event);
@@ -216,11 +224,10 @@ fn model_detects_a_check_that_is_older_than_its_warning() {
     assert!(explore(true).is_err());
 }
 
-/// The page has the description of each event, and the policy supplies the other columns.
+/// The page has the description of each event, and the cause supplies the other columns.
 #[test]
 fn table_of_warnings_is_current() {
-    const HEADING: &str =
-        "| `cause` | Event | Removed by | Without a request |\n|---|---|---|---|\n";
+    const HEADING: &str = "| `cause` | Event | Class |\n|---|---|---|\n";
     let page = expect_test::expect_file!["../../../../docs/guides/repair.md"];
     let text = page.data();
     let (before, rest) = text.split_once(HEADING).unwrap();
@@ -230,19 +237,11 @@ fn table_of_warnings_is_current() {
         let start = format!("| `{}` | ", cause.as_str());
         let cells = rows.lines().find_map(|line| line.strip_prefix(&start));
         let (event, _) = cells.expect(&start).split_once(" |").unwrap();
-        let policy = cause.policy();
-        let resolution = match policy.resolution {
-            Resolution::Values | Resolution::Snapshot => "Snapshot or repair",
-            Resolution::Repair => "Repair",
-            Resolution::Dismissal => "Dismissal",
-        };
-        let health = if policy.degrades_task { "; `degraded` until then" } else { "" };
-        let automation = match policy.automation {
-            Automation::Manual => "Nothing",
-            Automation::Check => "Check",
-            Automation::Full => "Check or `onDrift`",
-        };
-        format!("{start}{event} | {resolution}{health} | {automation} |\n")
+        let class = <&str>::from(cause.class()).replace('_', " ");
+        let is_manual = cause.is_resolved_by(Resolution::Repair) && !cause.starts_repair();
+        let repair = if is_manual { "; no automatic repair" } else { "" };
+        let health = if cause.degrades_task() { "; `degraded`" } else { "" };
+        format!("{start}{event} | {class}{repair}{health} |\n")
     };
     let rows = String::from_iter(DriftCause::ALL.iter().map(row));
     page.assert_eq(&format!("{before}{HEADING}{rows}\n{after}"));

@@ -76,7 +76,7 @@ pub fn trim(map: &mut OffsetMap, target_start: i64) {
 fn is_implied(span: Span) -> bool {
     match span.copied() {
         0 => span.is_plain(),
-        _ => span.fills(span.source()) && span.fills(span.target()),
+        _ => span.is_dense(),
     }
 }
 

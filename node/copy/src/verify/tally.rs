@@ -26,6 +26,8 @@ pub struct Outcome {
     /// The records in `allowed_in_source` whose copies were deleted before `retention.ms` had
     /// passed.
     pub deleted_early: u64,
+    /// The source offset of the first of those.
+    pub first_deleted_early: Option<i64>,
     /// The latest timestamp among the source records whose absence only the target's compaction can
     /// explain.
     pub newest_compacted: Option<i64>,
@@ -36,6 +38,25 @@ pub struct Outcome {
     /// Whether each side begins with records that the other is missing. Retention can explain that
     /// for only one side.
     pub has_distinct_starts: bool,
+}
+
+impl Outcome {
+    /// Returns the outcome of a partition whose target has deleted this many copies too early,
+    /// beginning with that of source offset `first`.
+    #[must_use]
+    pub fn of_deletion(first: i64, count: u64) -> Self {
+        let first_difference = Some(Difference { source: Some(first), target: None });
+        Self { missing: count, first_difference, ..Self::default() }
+    }
+
+    /// Counts the records in `deleted_early` as missing.
+    pub fn refuse_early_deletions(&mut self) {
+        if let Some(first) = self.first_deleted_early.take() {
+            self.allowed_in_source -= self.deleted_early;
+            self.missing += std::mem::take(&mut self.deleted_early);
+            self.first_difference = Some(Difference { source: Some(first), target: None });
+        }
+    }
 }
 
 /// The offsets of a record that is missing, extra or different.
@@ -155,7 +176,10 @@ impl Tally {
             true
         } else {
             // The records of a compacted topic must be explained by their keys.
-            self.outcome.deleted_early += u64::from(!target_is_compacted);
+            if !target_is_compacted {
+                self.outcome.deleted_early += 1;
+                self.outcome.first_deleted_early.get_or_insert(record.offset);
+            }
             !target_is_compacted
         };
         if target_is_compacted && !is_allowed {
@@ -166,7 +190,9 @@ impl Tally {
     }
 
     pub(super) fn only_in_target(&mut self, record: &LogRecord) {
-        let is_foreign = record.is_foreign || (self.is_last_gap && self.allowed.is_cut_over);
+        let is_foreign = record.is_foreign
+            || self.allowed.has_other_writers
+            || (self.is_last_gap && self.allowed.is_cut_over);
         self.target.supersede(record);
         if is_foreign {
             self.source.supersede(record);
@@ -195,6 +221,15 @@ impl Tally {
         let extra = std::mem::take(&mut self.target.in_gap);
         let different = missing.min(extra);
         self.outcome.different += different;
+        if self.is_last_gap && self.allowed.is_excerpt {
+            // The range of one side has merely ended first.
+            let gap = self.outcome.matched;
+            for side in [&mut self.source, &mut self.target] {
+                side.first.take_if(|first| first.gap == gap && different == 0);
+                side.allowed += std::mem::take(&mut side.pending).len() as u64;
+            }
+            return;
+        }
         self.outcome.missing += missing - different;
         self.outcome.extra += extra - different;
     }

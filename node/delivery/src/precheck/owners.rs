@@ -29,6 +29,7 @@ impl Output {
     pub fn check(&self, writers: &Writers, predecessors: &[ShardId]) -> CheckItem {
         let mut owners = Vec::new();
         let mut former = Vec::new();
+        let mut deleted = Vec::new();
         for other in &writers.others {
             let is_same_source = !self.source.differs_from(&other.source)
                 && (self.source.shares_host_with(&other.source) != Some(false)
@@ -37,6 +38,8 @@ impl Output {
             if !writers.is_owner(other) {
                 if !is_same_source && !shared.is_empty() {
                     former.push(format!("{other} has written to {}", listed(&shared, ", ")));
+                } else if self.misses_changes_after(other) && !shared.is_empty() {
+                    deleted.push(format!("{other} has written to {}", listed(&shared, ", ")));
                 }
                 continue;
             }
@@ -60,10 +63,24 @@ impl Output {
                 "consumers will find that task's records in these topics too",
                 prefix_remedy(&self.source),
             )
+        } else if owners.is_empty() && !deleted.is_empty() {
+            Finding::warn(
+                lines(&deleted),
+                "rows that were deleted from the source since that task ended stay in these topics",
+                "set snapshot.deleteForeignRows: true, so that a repair can delete those rows, or \
+                 delete the topics",
+            )
         } else {
             collision_finding(&owners, prefix_remedy(&self.source))
         };
         finding.item(CheckItem::TOPIC_COLLISION)
+    }
+
+    /// Whether `other` is a deleted task of a database, whose slot this task does not continue.
+    fn misses_changes_after(&self, other: &Writer) -> bool {
+        other.is_deleted
+            && matches!(self.source, SourceIdentity::Postgres { .. })
+            && self.slot != Some(other.shard.slot_name())
     }
 
     fn new_topics_of(&self, other: &Writer, writers: &Writers) -> Vec<String> {

@@ -77,6 +77,7 @@ const FETCHED_PARTITIONS: Field =
 const FETCHED_TOPICS: Field =
     Array(&[Before(13, &Text), Since(13, &UUID), FETCHED_PARTITIONS, TAGS]);
 const START_OFFSETS: Field = Array(&[INT, LONG, INT, Since(1, &LONG), ERROR, Text, TAGS]);
+const ACTIVE_PRODUCERS: Field = Array(&[LONG, INT, INT, LONG, INT, LONG, TAGS]);
 const VERSION_TAGS: Field = Tags(&[FEATURES, &[LONG], FEATURES, &[Fixed(1)]]);
 
 api!(ApiVersions: ApiVersionsRequest => ApiVersionsResponse.throttle_time_ms,
@@ -105,6 +106,10 @@ api!(ListOffsets: ListOffsetsRequest => ListOffsetsResponse.throttle_time_ms,
     [THROTTLE, Array(&[Text, Array(&[INT, ERROR, LONG, LONG, INT])])]);
 api!(DescribeAcls: DescribeAclsRequest => DescribeAclsResponse.throttle_time_ms,
     [THROTTLE, ERROR, Text, Array(&[Fixed(1), Text, Fixed(1), Array(&[Text, Text, Fixed(2)])])]);
+api!(DescribeProducers: DescribeProducersRequest => DescribeProducersResponse.throttle_time_ms,
+    [THROTTLE, Array(&[Text, Array(&[INT, ERROR, Text, ACTIVE_PRODUCERS, TAGS]), TAGS]), TAGS]);
+api!(ListTransactions: ListTransactionsRequest => ListTransactionsResponse.throttle_time_ms,
+    [THROTTLE, ERROR, Array(&[Text]), Array(&[Text, LONG, Text, TAGS]), TAGS]);
 api!(ListGroups: ListGroupsRequest => ListGroupsResponse.throttle_time_ms,
     [THROTTLE, ERROR, Array(&[Text, Text, Text, Text, TAGS]), TAGS]);
 api!(AlterShareGroupOffsets:

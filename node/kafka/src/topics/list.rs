@@ -170,7 +170,11 @@ impl KafkaAdmin {
     }
 
     /// Returns the effective values of `keys`. A whole configuration takes about 7 kB per topic.
-    pub(crate) fn selected_configs(
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::config_overrides`].
+    pub fn selected_configs(
         &self,
         names: &[&str],
         keys: &[&str],

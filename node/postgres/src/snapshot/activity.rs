@@ -193,6 +193,21 @@ pub async fn estimate_rows(
     Ok(estimates)
 }
 
+/// Returns the rows that the server's statistics count as inserted, updated or deleted in each of
+/// `relations`. They include the rows of transactions that were rolled back.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn count_changes(
+    sql: &Sql,
+    relations: &[TableOid],
+) -> Result<BTreeMap<TableOid, u64>, Fault> {
+    let statement = "SELECT id, pg_stat_get_tuples_inserted(id) + pg_stat_get_tuples_updated(id) \
+         + pg_stat_get_tuples_deleted(id) FROM unnest($1::oid[]) AS id";
+    let rows = sql.all(statement, &[&oid_array(relations)]).await?;
+    rows.iter().map(|row| Ok((row.table_oid(0)?, row.value::<i64>(1)?.unsigned_abs()))).collect()
+}
+
 /// Terminates the open transactions of the shard's earlier owners. A node that froze while it was
 /// receiving a chunk would otherwise keep its table lock.
 ///

@@ -1,7 +1,7 @@
 //! Runs the comparisons of `snapshot.verifyInterval` beside snapshots and repairs, which never wait
 //! for a comparison.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +11,10 @@ use tidewire_cdc::checks::verify::Caveat;
 use tidewire_cdc::stream::snapshot::TaskTable;
 use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::objects::may_write_to;
-use tidewire_cdc::tables::table_state::{Finding, TableEvent};
-use tidewire_shared::TableOid;
+use tidewire_cdc::tables::table_state::{Comparer, Doubt, Finding, TableEvent};
+use tidewire_delivery::signals::{Signal, SignalWaits};
+use tidewire_postgres::snapshot::estimate_rows;
+use tidewire_shared::{TableOid, VerdictKind};
 use tokio::time::sleep;
 
 use super::{Backfills, TrackerLink, delivered_lsn};
@@ -43,8 +45,11 @@ impl RepeatingPart for ScheduledComparisons {
             self.backfills.status.set_compared(compared);
             self.finish().await;
             sleep(plan.pause()).await;
-        } else if !Box::pin(self.start(&plan)).await {
-            sleep(IDLE_INTERVAL).await;
+        } else {
+            self.pass_signals().await;
+            if !Box::pin(self.start(&plan)).await {
+                sleep(IDLE_INTERVAL).await;
+            }
         }
         Ok(None)
     }
@@ -70,6 +75,41 @@ impl ScheduledComparisons {
         state.periodic_attempt.as_ref().map(|attempt| attempt.tables().clone())
     }
 
+    /// Makes the tables due whose signals have waited long enough. This happens only between two
+    /// comparisons, because a running one may have missed the cause.
+    async fn pass_signals(&self) {
+        let context = &self.backfills.context;
+        let waits = SignalWaits { first: TIMING.automatic_repair, longest: self.interval };
+        let of_topics = context.telemetry.target_logs.lock().signals.take_due(waits, now());
+        let mut signals = context.state.lock().table_signals.take_due(waits, now());
+        for (topic, signal) in of_topics {
+            let tables = self.tables.iter().filter(|table| table.topic == topic);
+            signals.extend(tables.map(|table| (table.oid, signal)));
+        }
+
+        let events = signals.into_iter().map(|(table, signal)| {
+            tracing::info!(%table, ?signal, "a signal makes a comparison due");
+            (table, TableEvent::Suspected { has_deleted_records: signal == Signal::DeletedRecords })
+        });
+        let events: Vec<_> = events.collect();
+        if !events.is_empty() {
+            self.link.send(TrackerMessage::Tables(events)).await;
+        }
+    }
+
+    /// Returns the estimated rows of the `due` tables. If the source does not answer, shortens `due`
+    /// to one topic, whose comparison then reports the error.
+    async fn estimate_rows(&self, due: &mut Vec<Vec<TableOid>>) -> BTreeMap<TableOid, u64> {
+        if due.len() > 1
+            && let Ok(sql) = self.backfills.source.connect().await
+            && let Ok(rows) = estimate_rows(&sql, &due.concat()).await
+        {
+            return rows;
+        }
+        due.truncate(1);
+        BTreeMap::new()
+    }
+
     /// Whether a comparison may start now, if one is due.
     fn may_start(&self) -> bool {
         self.link.view().observations > 0
@@ -79,7 +119,7 @@ impl ScheduledComparisons {
     /// Starts a comparison if one is due and may start. Returns whether one has begun; if not, no
     /// request was sent to any server.
     async fn start(&self, plan: &Plan<'_>) -> bool {
-        if plan.due(&self.link.view().tables, now_ms()).is_none() || !self.may_start() {
+        if plan.due(&self.link.view().tables, now_ms()).is_empty() || !self.may_start() {
             return false;
         }
 
@@ -87,17 +127,17 @@ impl ScheduledComparisons {
         // checked again afterwards.
         let Some(permit) = PeriodicCheck::wait_for_turn().await else { return false };
         let tables = self.link.view().tables;
-        let Some(request) = plan.due(&tables, now_ms()) else { return false };
-        if !self.may_start() {
+        let mut due = plan.due(&tables, now_ms());
+        if due.is_empty() || !self.may_start() {
             return false;
         }
 
+        let rows = self.estimate_rows(&mut due).await;
+        let request = plan.request(&tables, &due, &rows);
         let mut attempt = Attempt::new(&request, now());
-        for table in attempt.tables() {
-            self.link
-                .send(TrackerMessage::Table(*table, TableEvent::ComparisonBegun(now_ms())))
-                .await;
-        }
+        let begun = TableEvent::ComparisonBegun(Comparer::Schedule, now_ms());
+        let events = attempt.tables().iter().map(|table| (*table, begun.clone()));
+        self.link.send(TrackerMessage::Tables(events.collect())).await;
         let input = self.backfills.comparison_input(&self.link, request).await;
         let check = input.and_then(|input| PeriodicCheck::start(permit, input, tables));
 
@@ -120,14 +160,28 @@ impl ScheduledComparisons {
         };
         discard(&self.backfills);
 
-        for (table, mut finding) in findings {
+        let mut events = Vec::new();
+        for (oid, mut finding) in findings {
             if finding.is_difference()
-                && let Some(reason) = self.other_writer(table).await
+                && let Some(table) = self.backfills.status.table(oid)
             {
-                finding = Finding::Failed(reason);
+                match self.other_writer(&table.topic).await {
+                    Some(doubt) => finding = Finding::Failed(doubt),
+                    None => self.reset_signals(&table),
+                }
             }
-            let event = TableEvent::ComparisonEnded(now_ms(), finding);
-            self.link.send(TrackerMessage::Table(table, event)).await;
+            events.push((oid, TableEvent::ComparisonEnded(Comparer::Schedule, now_ms(), finding)));
+        }
+        self.link.send(TrackerMessage::Tables(events)).await;
+    }
+
+    /// Ends the backoff of a table's signals once it newly differs.
+    fn reset_signals(&self, table: &TaskTable) {
+        let context = &self.backfills.context;
+        let state = self.link.view().tables;
+        if state.verdict(table.oid).is_none_or(|verdict| verdict.kind != VerdictKind::Differs) {
+            context.telemetry.target_logs.lock().signals.reset(&table.topic);
+            context.state.lock().table_signals.reset(&table.oid);
         }
     }
 
@@ -146,15 +200,15 @@ impl ScheduledComparisons {
         attempt.poll(now(), is_busy, observations)
     }
 
-    /// Checks whether another task may have begun to write to a table's topic during the
-    /// comparison. If so, or if the check fails, returns the reason to report.
-    async fn other_writer(&self, table: TableOid) -> Option<String> {
-        let topic = self.backfills.status.table(table)?.topic;
+    /// Checks whether another task may have begun to write to a topic during the comparison. If so,
+    /// or if the check fails, returns the reason to report.
+    async fn other_writer(&self, topic: &str) -> Option<Doubt> {
         match self.backfills.other_tasks.last_known_topics().await {
-            Ok(others) => {
-                may_write_to(&others, &topic).then(|| Caveat::SharedTopic.explain().0.to_owned())
-            }
-            Err(fault) => Some(fault.to_string()),
+            Ok(others) => may_write_to(&others, topic).then(|| {
+                let (reason, remedy) = Caveat::SharedTopic.explain();
+                Doubt::new(reason, remedy)
+            }),
+            Err(fault) => Some(Doubt::new(fault.to_string(), fault.remedy)),
         }
     }
 }

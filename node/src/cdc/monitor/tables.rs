@@ -146,6 +146,7 @@ impl SourceMonitor {
         let publishable = self.recheck_deferred(sql, tracker, &departed.dropped).await?;
         self.tables.remove(|table| departed.dropped.contains(&table.name));
         self.report_problems(sql, &mut tracker.reported, departed.dropped, chunk_faults).await?;
+        self.poll_statistics(sql).await?;
         if !tracker.may_restart {
             return Ok(None);
         }

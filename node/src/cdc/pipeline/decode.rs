@@ -13,6 +13,7 @@ use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_postgres::snapshot::KeyOrder;
 use tidewire_postgres::{RawBatch, Source, Sql, catalog};
 use tidewire_shared::{Bottleneck, Fault, FaultKind, RetryClass, TableOid};
+use tidewire_supervisor::fault_point;
 use tokio::sync::watch;
 
 use super::Truncates;
@@ -85,6 +86,9 @@ impl DecodeStage {
     }
 
     async fn flush(&mut self) {
+        if fault_point::is_set("decoded_changes", "drop") {
+            self.batch.discard_changes();
+        }
         let empty = self.pool.take();
         forward(&self.next, std::mem::replace(&mut self.batch, empty)).await;
     }

@@ -39,8 +39,12 @@ impl<'a> DeleteCheck<'a> {
             None => self.writers.insert(writers::read(self.target, cluster, &shard.task)?),
         };
         let find = || writers.foreign_records(topic, self.task.replaces_debezium());
-        if self.foreign.entry(topic.to_owned()).or_insert_with(find).contains(partition, offset) {
-            *correction = Correction::Keep(Caveat::ForeignRow);
+        let foreign = self.foreign.entry(topic.to_owned()).or_insert_with(find);
+        if foreign.contains(partition, offset) {
+            *correction = Correction::Keep(match foreign {
+                ForeignRecords::Before(_) => Caveat::EarlierRow,
+                ForeignRecords::Anywhere => Caveat::ForeignRow,
+            });
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use tidewire_cdc::checks::verify::{Caveat, Difference};
+use tidewire_cdc::checks::verify::{Caveat, Difference, KeyFilter};
 use tidewire_postgres::hypertables::has_compressed_chunks;
 use tidewire_postgres::snapshot::{TableReader, open_writers};
 use tidewire_shared::documents::spec::TableName;
@@ -56,8 +56,9 @@ impl Run<'_> {
 
         self.wait_for_delivery().await?;
         let topics = group.iter_mut().map(|comparison| &mut comparison.topic).collect();
-        TopicComparison::read_all(topics, target, self.task, &|it| self.verification.progress(it))?;
-        group.into_iter().try_for_each(|comparison| self.fold(comparison, accept))
+        let progress = |activity| self.verification.progress(activity);
+        TopicComparison::read_all(topics, target, self.task, self.keys.get_mut(), &progress)?;
+        group.into_iter().try_for_each(|comparison| self.fold(comparison, target, accept))
     }
 
     fn begin<'a>(
@@ -80,6 +81,9 @@ impl Run<'_> {
             Mode::Check => topic.collector.for_repair(),
             Mode::Repair => topic.collector.for_repair().restoring_values(),
         };
+        if matches!(*self.keys.borrow(), KeyFilter::Listing(_)) {
+            topic.collector = topic.collector.locating_deletes();
+        }
         if self.verification.is_paced() {
             topic.collector = topic.collector.with_threads(1);
         }
@@ -96,6 +100,7 @@ impl Run<'_> {
         // Other errors are ignored here, because the remaining tables get them again when they are
         // read one by one.
         if unread.len() > 1
+            && !self.is_sample()
             && let Err(fault) = self.scan_small(group, &mut unread).await
             && concerns_all_tables(&fault)
         {
@@ -174,10 +179,34 @@ impl Run<'_> {
         Ok(open.is_empty())
     }
 
-    fn fold(&self, comparison: Comparison<'_>, accept: Accept<'_>) -> Result<(), Fault> {
+    fn is_sample(&self) -> bool {
+        !matches!(*self.keys.borrow(), KeyFilter::All)
+    }
+
+    /// Whether a table's records in one partition can end its rows in another.
+    fn has_rows_across_partitions(&self, topic: &TopicComparison, table: &Table) -> bool {
+        // Debezium's format has one truncate record for all partitions.
+        let has_truncates = self.task.format.debezium.debezium_version.is_some()
+            && self.objects.tables().rule(&table.name).is_some_and(|rule| rule.operations.truncate);
+        topic.window.partitions() > 1 && (has_truncates || topic.collector.moves_rows())
+    }
+
+    fn fold(
+        &self,
+        comparison: Comparison<'_>,
+        target: &Target<'_>,
+        accept: Accept<'_>,
+    ) -> Result<(), Fault> {
         let Comparison { topic, tables } = comparison;
-        if topic.has_expired_records {
-            tables.iter_mut().for_each(|table| table.caveats.push(Caveat::Retention));
+        let is_trimmed = topic.has_expired_records;
+        let keeps_all_keys = is_trimmed && target.keeps_all_keys(&topic.window.topic);
+        for table in tables.iter_mut() {
+            let is_early = is_trimmed && (keeps_all_keys || table.history.has_deleted_records);
+            let is_partial = (is_trimmed && !is_early) || self.is_sample();
+            let is_unordered = is_partial && self.has_rows_across_partitions(&topic, table);
+            table.caveats.extend(is_trimmed.then_some(Caveat::Retention));
+            table.caveats.extend(is_early.then_some(Caveat::EarlyDeletion));
+            table.caveats.extend(is_unordered.then_some(Caveat::PartialOrder));
         }
 
         let mut accept = |difference: Difference| {

@@ -1,6 +1,9 @@
 //! Reads the heap of a table on a thread of its own, so that the server works while rows are
 //! compared.
 
+use std::sync::Arc;
+
+use tidewire_cdc::checks::backfill::{Lookup, LookupKey};
 use tidewire_cdc::stream::decode::Charset;
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkLimits};
 use tidewire_cdc::tables::table_rules::TableRule;
@@ -18,6 +21,18 @@ pub(super) struct Heap {
     pub(super) oid: TableOid,
     pub(super) limits: ChunkLimits,
     pub(super) rule: Option<TableRule>,
+    pub(super) rows: RowSelection,
+}
+
+/// The rows of a table that are read.
+#[derive(Clone, Default)]
+pub(super) enum RowSelection {
+    #[default]
+    All,
+    /// Only the first chunk, which describes the table.
+    Definition,
+    /// The rows that have these keys, of which there is at least one.
+    Keys { columns: Vec<String>, keys: Arc<[LookupKey]> },
 }
 
 /// The rows of a table that one transaction has read.
@@ -64,11 +79,25 @@ impl Heap {
     async fn send_chunks(&self, sender: &Sender) -> Result<(), Fault> {
         let publications: Vec<_> = self.publications.iter().map(String::as_str).collect();
         let mut reader = TableReader::open(&self.source, &publications).await?;
-        reader.configure(ScanOrder::Heap, self.rule.as_ref());
+        let is_lookup = matches!(self.rows, RowSelection::Keys { .. });
+        reader.configure(
+            if is_lookup { ScanOrder::Lookup } else { ScanOrder::Heap },
+            self.rule.as_ref(),
+        );
         reader.start(self.oid, None);
+        let mut next_key = 0;
         while let Ok(place) = sender.reserve().await {
-            let chunk = reader.next(self.limits).await?;
-            let is_last = chunk.is_none() || reader.is_scanned();
+            let (chunk, is_complete) = match &self.rows {
+                RowSelection::All => (reader.next(self.limits).await?, reader.is_scanned()),
+                RowSelection::Definition => (reader.next(self.limits).await?, true),
+                RowSelection::Keys { columns, keys } => {
+                    let lookup = Lookup { columns, keys: &keys[next_key..] };
+                    let found = reader.look_up(lookup, self.limits).await?;
+                    next_key += found.as_ref().map_or(0, |found| found.consumed);
+                    (found.map(|found| found.chunk), next_key == keys.len())
+                }
+            };
+            let is_last = chunk.is_none() || is_complete;
             place.send(Ok(HeapChunk { chunk, charset: reader.charset().cloned(), is_last }));
             if is_last {
                 break;

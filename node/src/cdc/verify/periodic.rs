@@ -1,20 +1,21 @@
-//! Checks the tables of one topic for `snapshot.verifyInterval`, slowly and on a thread of its own.
+//! Compares tables for `snapshot.verifyInterval`, slowly and on a thread of its own.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
-use tidewire_cdc::checks::backfill::periodic::{Evidence, Findings, MAX_RECORDS, MAX_ROWS};
-use tidewire_cdc::checks::verify::{Caveat, Difference};
+use tidewire_cdc::checks::backfill::periodic::{Findings, MAX_RECORDS, MAX_ROWS};
+use tidewire_cdc::checks::verify::{Caveat, Difference, Evidence};
 use tidewire_cdc::stream::snapshot::ChunkLimits;
 use tidewire_cdc::tables::table_state::Finding;
 use tidewire_postgres::snapshot::estimate_rows;
-use tidewire_shared::{Fault, FaultKind, Lsn, RetryClass, TableOid, TablePositions};
+use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, TablePositions, VerdictKind};
 use tidewire_supervisor::fault_point;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 use super::foreign::DeleteCheck;
-use super::repair::{RepairInput, ended, too_large, try_result};
-use super::{Run, Table, Target, is_comparable};
+use super::repair::{RepairInput, ended, try_result};
+use super::{Run, Table, TablesByTopic, Target, Window, comparable, into_groups, is_comparable};
 use crate::runtime::verification::{self, Verification};
 
 /// The rows or records that a check processes between two pauses. One such slice takes a few
@@ -46,8 +47,11 @@ impl PeriodicCheck {
         let verification =
             verification::spawn(permit, async move |verification: &Verification| {
                 verification.pace();
-                let check = Check { verification, input: &input, state: &state };
-                drop(sender.send(check.confirmed_findings().await));
+                let findings = match ScheduledRun::new(verification, &input, &state) {
+                    Ok(run) => Box::pin(run.confirmed_findings()).await,
+                    Err(fault) => Err(fault),
+                };
+                drop(sender.send(findings));
                 Ok(())
             })?;
         Ok(Self { verification, result })
@@ -72,152 +76,196 @@ impl Drop for PeriodicCheck {
     }
 }
 
-struct Check<'a> {
-    verification: &'a Verification,
-    input: &'a RepairInput,
-    state: &'a TablePositions,
+/// One scheduled comparison.
+pub(super) struct ScheduledRun<'a> {
+    pub(super) run: Run<'a>,
+    pub(super) input: &'a RepairInput,
+    /// The state of the task's tables when the comparison began.
+    pub(super) state: &'a TablePositions,
+    pub(super) target: Target<'a>,
+    deletes: DeleteCheck<'a>,
 }
 
-impl Check<'_> {
+impl<'a> ScheduledRun<'a> {
+    fn new(
+        verification: &'a Verification,
+        input: &'a RepairInput,
+        state: &'a TablePositions,
+    ) -> Result<Self, Fault> {
+        Ok(Self {
+            run: input.run(verification),
+            input,
+            state,
+            target: Target::new(&input.target)?.in_slices_of(SLICE.rows),
+            deletes: DeleteCheck::new(&input.task, &input.owner, &input.target),
+        })
+    }
+
     /// Compares again before a difference becomes a warning. While a topic is read, compaction can
     /// remove a record whose successor is beyond the end of the read.
-    async fn confirmed_findings(&self) -> Result<Findings, Fault> {
+    async fn confirmed_findings(mut self) -> Result<Findings, Fault> {
         let mut findings = Box::pin(self.findings(&|_| true)).await?;
+        let state = self.state;
         let is_suspect = |table: TableOid| {
-            let state = self.state.comparison(table).cloned().unwrap_or_default();
-            findings
-                .get(&table)
-                .is_some_and(|it| it.is_difference() && it.known_cause(&state).is_none())
+            let state = state.comparison(table).cloned().unwrap_or_default();
+            matches!(findings.get(&table), Some(Finding::Differs(differences))
+                if !differences.is_sample && differences.known_cause(&state).is_none())
         };
         if findings.keys().copied().any(is_suspect) {
+            // Another task may have written its first position since the writers were read.
+            let RepairInput { task, owner, target, .. } = self.input;
+            self.deletes = DeleteCheck::new(task, owner, target);
             let repeated = Box::pin(self.findings(&is_suspect)).await?;
             findings.extend(repeated);
         }
         Ok(findings)
     }
 
-    async fn findings(&self, is_wanted: &dyn Fn(TableOid) -> bool) -> Result<Findings, Fault> {
-        let requested = &self.input.request.tables;
-        let mut run = self.input.run(self.verification);
+    async fn findings(&mut self, is_wanted: &dyn Fn(TableOid) -> bool) -> Result<Findings, Fault> {
+        let mut topics = self.select(is_wanted)?;
         let mut findings = Findings::new();
-        for (topic, mut tables) in run.select()? {
-            tables.retain(|table| requested.contains_key(&table.oid) && is_wanted(table.oid));
-            for table in &mut tables {
-                table.history.clone_from(&requested[&table.oid].history);
-                if table.caveats.contains(&Caveat::OperationsFiltered) {
-                    exclude(table, Caveat::OperationsFiltered.explain().0);
-                }
-            }
+        for (topic, tables) in self.take_large_topics(&mut topics).await? {
+            findings.extend(Box::pin(self.sample(&topic, &tables)).await?);
+        }
 
-            exclude_large_tables(&mut run, &mut tables).await?;
-            let mut evidence = self.compare(&mut run, &topic, &mut tables).await?;
-            for table in tables {
-                let oid = table.oid;
-                let has_new_key = self.has_new_key(&table);
-                let mut finding = finding(table, &evidence.remove(&oid).unwrap_or_default())?;
-                if has_new_key && finding.is_difference() {
-                    finding =
-                        Finding::Inconclusive("its key has changed since its last record".into());
+        let sizes = self.run.sizes(&self.target, &topics).await?;
+        let mut groups = into_groups(topics, &sizes);
+        while let Some(group) = groups.pop() {
+            let mut compared = group.clone();
+            self.target.set_max_records(max_records());
+            let result = self.compare(&mut compared, None).await;
+            let is_too_large = self.target.has_exceeded_limit()
+                || compared.values().flatten().any(|table| table.is_too_large);
+            self.run.verification.check()?;
+
+            match result {
+                // One topic must not keep the others from being compared.
+                _ if group.len() > 1 && (is_too_large || result.is_err()) => {
+                    groups.extend(group.into_iter().map(|topic| [topic].into()));
                 }
-                findings.insert(oid, finding);
+                _ if is_too_large => {
+                    for (topic, tables) in group {
+                        findings.extend(Box::pin(self.sample(&topic, &tables)).await?);
+                    }
+                }
+                Ok(found) => findings.extend(found),
+                Err(fault) => {
+                    let tables = group.values().flatten();
+                    findings.extend(tables.map(|table| (table.oid, fault.clone().into())));
+                }
             }
         }
         Ok(findings)
     }
 
-    /// Whether the table's rows have another key than its records. Only the table's next record
-    /// causes the warning about that.
-    fn has_new_key(&self, table: &Table) -> bool {
-        let layout = self.state.catalog.get(&table.oid).and_then(|entry| entry.layout.as_ref());
-        layout.zip(table.relation.as_ref()).is_some_and(|(layout, relation)| {
-            !relation.key.iter().map(|at| &relation.columns[*at].out_name).eq(&layout.key)
-        })
+    /// Returns the wanted tables of the request, with their history.
+    fn select(&self, is_wanted: &dyn Fn(TableOid) -> bool) -> Result<TablesByTopic, Fault> {
+        let requested = &self.input.request.tables;
+        let mut topics = self.run.select()?;
+        for tables in topics.values_mut() {
+            tables.retain(|table| requested.contains_key(&table.oid) && is_wanted(table.oid));
+            for table in tables {
+                table.history.clone_from(&requested[&table.oid].history);
+                if table.caveats.contains(&Caveat::OperationsFiltered) && table.obstacle.is_none() {
+                    let (reason, remedy) = Caveat::OperationsFiltered.explain();
+                    let object = format!("table {}", table.name);
+                    let fault = Fault::new(FaultKind::Configuration, object, reason);
+                    table.obstacle = Some(fault.remedy(remedy));
+                }
+            }
+        }
+        topics.retain(|_, tables| !tables.is_empty());
+        Ok(topics)
     }
 
-    /// Compares `tables` with their topic, and returns the evidence about each table's differences.
-    /// Stores in each table either its `tally`, or the `obstacle` that prevented its comparison.
-    async fn compare(
-        &self,
-        run: &mut Run<'_>,
-        topic: &str,
-        tables: &mut Vec<Table>,
-    ) -> Result<BTreeMap<TableOid, Evidence>, Fault> {
+    /// Removes the topics that are too large by the server's statistics, or were too large last
+    /// time. Reading enforces the limits too.
+    async fn take_large_topics(
+        &mut self,
+        topics: &mut TablesByTopic,
+    ) -> Result<TablesByTopic, Fault> {
+        let estimates = self.estimate_rows(topics.values().flatten()).await?;
+        let large = topics.extract_if(.., |topic, tables| {
+            let rows = tables.iter().filter_map(|table| estimates.get(&table.oid).copied());
+            let was_sampled = tables.iter().any(|table| {
+                self.state
+                    .verdict(table.oid)
+                    .is_some_and(|verdict| verdict.kind == VerdictKind::Sampled)
+            });
+            let has_many_offsets = || {
+                self.target
+                    .open(&[topic])
+                    .iter()
+                    .flatten()
+                    .any(|window| window.offsets > max_records())
+            };
+            is_comparable(tables)
+                && (rows.clone().max() > Some(MAX_ROWS)
+                    || rows.sum::<u64>() > MAX_RECORDS
+                    || (was_sampled && has_many_offsets()))
+        });
+        Ok(large.collect())
+    }
+
+    pub(super) async fn estimate_rows(
+        &mut self,
+        tables: impl Iterator<Item = &Table>,
+    ) -> Result<BTreeMap<TableOid, u64>, Fault> {
+        let oids: Vec<_> = tables.map(|table| table.oid).collect();
+        estimate_rows(self.run.source.reconnect(&mut self.run.sql).await?, &oids).await
+    }
+
+    /// Compares some topics together, and returns the finding of each table. With `ranges`, only
+    /// those offsets of the partitions are read.
+    pub(super) async fn compare(
+        &mut self,
+        group: &mut TablesByTopic,
+        ranges: Option<&[Range<i64>]>,
+    ) -> Result<Findings, Fault> {
         let mut evidence = BTreeMap::<TableOid, Evidence>::new();
-        if !is_comparable(tables) {
-            return Ok(evidence);
+        let names = comparable(group);
+        if !names.is_empty() {
+            self.run.wait_for_delivery().await?;
+            let mut windows = self.target.open(&names)?;
+            for window in &mut windows {
+                self.check_partitions(window, &group[&window.topic])?;
+                if let Some(ranges) = ranges {
+                    window.restrict_to(ranges);
+                }
+            }
+
+            let rules = self.input.objects.tables();
+            let mut accept = |table: &Table, mut difference: Difference| -> Result<(), Fault> {
+                let topic = rules.rule(&table.name).map(|rule| rules.topic_of(rule));
+                self.deletes.apply(topic.ok_or_else(ended)?, &mut difference.correction)?;
+                evidence.entry(table.oid).or_default().add(&difference);
+                Ok(())
+            };
+            let tables = group.values_mut().filter(|tables| is_comparable(tables));
+            self.run.compare(&self.target, &windows, tables, &mut accept).await?;
         }
 
-        let RepairInput { task, owner, target, .. } = self.input;
-        let cluster = Target::new(target)?.in_slices_of(SLICE.rows).reading_at_most(max_records());
-        run.wait_for_delivery().await?;
-        let windows = cluster.open(&[topic])?;
-        let window = windows.first().ok_or_else(ended)?;
+        let findings = group.values().flatten().map(|table| {
+            let evidence = evidence.remove(&table.oid).unwrap_or_default();
+            (table.oid, table.finding(&evidence, Some(self.state)))
+        });
+        Ok(findings.collect())
+    }
 
+    fn check_partitions(&self, window: &Window, tables: &[Table]) -> Result<(), Fault> {
         let mut entries = tables.iter().filter_map(|table| self.state.catalog.get(&table.oid));
         if entries.any(|entry| ![0, window.partitions()].contains(&entry.topic_partitions)) {
             let message = "has another number of partitions than the task writes to";
-            return Err(Fault::new(FaultKind::TargetBusy, format!("topic {topic}"), message));
+            return Err(Fault::new(
+                FaultKind::TargetBusy,
+                format!("topic {}", window.topic),
+                message,
+            ));
         }
-
-        let mut deletes = DeleteCheck::new(task, owner, target);
-        let mut accept = |table: &Table, mut difference: Difference| -> Result<(), Fault> {
-            deletes.apply(topic, &mut difference.correction)?;
-            evidence.entry(table.oid).or_default().add(&difference);
-            Ok(())
-        };
-        if let Err(fault) = run.compare(&cluster, &windows, [&mut *tables], &mut accept).await {
-            for table in tables {
-                table.obstacle.get_or_insert_with(|| fault.clone());
-            }
-        }
-        Ok(evidence)
+        Ok(())
     }
-}
-
-/// Excludes the tables that are too large by the server's statistics, so that they are not read at
-/// all. The scan enforces the limit too.
-async fn exclude_large_tables(run: &mut Run<'_>, tables: &mut [Table]) -> Result<(), Fault> {
-    if !is_comparable(tables) {
-        return Ok(());
-    }
-
-    let oids: Vec<_> = tables.iter().map(|table| table.oid).collect();
-    let estimates = estimate_rows(run.source.reconnect(&mut run.sql).await?, &oids).await?;
-    let mut total_rows = 0;
-    for table in tables.iter_mut().filter(|table| table.obstacle.is_none()) {
-        let Some(&rows) = estimates.get(&table.oid) else { continue };
-        if rows > MAX_ROWS {
-            table.obstacle = Some(too_large(format!("table {}", table.name), MAX_ROWS, "rows"));
-        } else if total_rows + rows > MAX_RECORDS {
-            exclude(table, &format!("the tables of its topic have more than {MAX_RECORDS} rows"));
-        } else {
-            total_rows += rows;
-        }
-    }
-    Ok(())
 }
 
 fn max_records() -> u64 {
     if fault_point::is_enabled("few_compared_records") { 10 } else { MAX_RECORDS }
-}
-
-fn exclude(table: &mut Table, reason: &str) {
-    if table.obstacle.is_none() {
-        table.obstacle =
-            Some(Fault::new(FaultKind::SourceState, format!("table {}", table.name), reason));
-    }
-}
-
-fn finding(table: Table, evidence: &Evidence) -> Result<Finding, Fault> {
-    Ok(match table.obstacle {
-        Some(fault) if fault.retry_class() == RetryClass::Permanent => {
-            Finding::Inconclusive(fault.to_string())
-        }
-        Some(fault) => Finding::Failed(fault.to_string()),
-        None => {
-            let mut tally = table.tally.ok_or_else(ended)?;
-            tally.caveats.extend(table.caveats);
-            evidence.finding(tally)
-        }
-    })
 }

@@ -1,13 +1,16 @@
 //! Compares tables for a repair or a check, and keeps the keys that differ in temporary files.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidewire_cdc::checks::backfill::periodic::MAX_RECORDS;
 use tidewire_cdc::checks::backfill::{
     ComparisonRequest, Differences, KeyStore, LookupKey, Outcomes, Pass,
 };
-use tidewire_cdc::checks::verify::{Caveat, ChangelogScope, Correction, Difference};
+use tidewire_cdc::checks::verify::{Caveat, ChangelogScope, Correction, Difference, Evidence};
 use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::tables::table_state::Finding;
 use tidewire_kafka::Settings;
 use tidewire_postgres::Source;
 use tidewire_proto::node::v1::VerifyStart;
@@ -22,9 +25,6 @@ use super::item_file::{ItemFile, ItemWriter};
 use super::{Mode, Run, Table, Target};
 use crate::cdc::publication::SourceObjects;
 use crate::runtime::verification::{self, Verification};
-
-/// The rows of a table, and the offsets of its topic, beyond which a check is given up.
-pub(super) const CHECK_ROWS_MAX: u64 = 1_000_000;
 
 /// The repairs of a node compare one at a time, which bounds their memory.
 static THREADS: Semaphore = Semaphore::const_new(1);
@@ -61,6 +61,8 @@ impl RepairInput {
             objects: self.objects.clone(),
             encoding: Arc::clone(&self.encoding),
             mode: self.request.mode,
+            keys: RefCell::default(),
+            verdicts: None,
         }
     }
 }
@@ -150,6 +152,7 @@ struct Collected {
     keys: ItemWriter<(Pass, LookupKey)>,
     extra: u64,
     missing: u64,
+    evidence: Evidence,
     /// Why an extra row in the topic is not deleted, and the remedy.
     kept_extra: Option<(&'static str, Remedy)>,
 }
@@ -162,6 +165,7 @@ impl Collected {
         difference: Difference,
     ) -> Result<(), Fault> {
         let Some(relation) = table.relation.as_ref() else { return Ok(()) };
+        self.evidence.add(&difference);
         self.extra += u64::from(difference.correction.is_for_extra_row());
         self.missing += u64::from(difference.correction == Correction::Write);
 
@@ -234,7 +238,12 @@ impl Collected {
             refusal(&format!("its topic's extra rows were not deleted, because {why}"), remedy)
         });
         let keys = self.keys.finish()?;
+        let proven = match table.finding(&self.evidence, None) {
+            Finding::Differs(differences) => Some(differences),
+            _ => None,
+        };
         Ok(Differences {
+            proven,
             columns,
             continuity: tally.continuity,
             missing: self.missing,
@@ -259,8 +268,10 @@ pub(super) fn no_key(table: &TableName) -> Fault {
 }
 
 pub(super) fn too_large(object: String, limit: u64, unit: &str) -> Fault {
-    let message = format!("has more than {limit} {unit}, so it is compared only on request");
-    Fault::new(FaultKind::SourceState, object, message)
+    let message = format!("has more than {limit} {unit}, so it is compared whole only on request");
+    let remedy =
+        Remedy::run("compare it, since a match removes warnings", "tidewire task verify <task>");
+    Fault::new(FaultKind::SourceState, object, message).remedy(remedy)
 }
 
 async fn compare(verification: &Verification, input: RepairInput) -> Result<RepairOutcomes, Fault> {
@@ -291,8 +302,8 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
         for window in &mut windows {
             window.skip_to(first_offsets);
         }
-        if mode == Mode::Check && windows.iter().any(|it| it.offsets > CHECK_ROWS_MAX) {
-            return Err(too_large(format!("topic {topic}"), CHECK_ROWS_MAX, "offsets"));
+        if mode == Mode::Check && windows.iter().any(|it| it.offsets > MAX_RECORDS) {
+            return Err(too_large(format!("topic {topic}"), MAX_RECORDS, "offsets"));
         }
         let mut collected = BTreeMap::<TableOid, Collected>::new();
         let mut deletes = DeleteCheck::new(task, &input.owner, target);

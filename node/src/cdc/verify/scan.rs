@@ -12,7 +12,7 @@ use tidewire_shared::{Fault, FaultKind, ScanRange, counted};
 use super::encode::{RowEncoder, RowFormat};
 use super::heap::{Chunks, Heap, HeapChunk};
 use super::periodic::SLICE;
-use super::repair::{CHECK_ROWS_MAX, no_key, too_large};
+use super::repair::{no_key, too_large};
 use super::spill::Spill;
 use super::{Mode, Run, Table, WAIT_INTERVAL, Window};
 use crate::runtime::verification::internal;
@@ -42,7 +42,6 @@ impl Run<'_> {
             encoding: &self.encoding,
             mode: self.mode,
         };
-        let max_rows = if self.verification.is_paced() { MAX_ROWS } else { CHECK_ROWS_MAX };
 
         let mut entries = Vec::new();
         let mut rows = 0;
@@ -66,19 +65,20 @@ impl Run<'_> {
 
             if relation.rekeyed(&self.task.format.debezium)?.is_some() {
                 let message = "has Debezium's record key, which need not identify a row";
-                return Err(Fault::new(FaultKind::SourceState, format!("table {name}"), message)
+                return Err(Fault::new(FaultKind::Configuration, format!("table {name}"), message)
                     .remedy("compare what consumers have stored instead"));
             }
             match self.mode {
                 Mode::Repair if relation.key.is_empty() => return Err(no_key(name)),
-                Mode::Check if rows > max_rows => {
-                    return Err(too_large(format!("table {name}"), max_rows, "rows"));
+                Mode::Check if rows > MAX_ROWS => {
+                    table.is_too_large = true;
+                    return Err(too_large(format!("table {name}"), MAX_ROWS, "rows"));
                 }
                 _ => {}
             }
             if self.task.format.debezium.flatten.is_some() && relation.key.is_empty() {
                 let message = "has no key, so flattened rows do not show which row they replace";
-                return Err(Fault::new(FaultKind::SourceState, format!("table {name}"), message)
+                return Err(Fault::new(FaultKind::Configuration, format!("table {name}"), message)
                     .remedy("add a primary key"));
             }
 
@@ -100,6 +100,7 @@ impl Run<'_> {
             let database = &self.task.source.database;
             let index = *table.index.get_or_insert_with(|| collector.add_table(database, relation));
             collector.add_rows(index, encoded, &mut entries);
+            entries.retain(|entry| self.keys.borrow_mut().admits(entry));
             entries.drain(..).try_for_each(|entry| spill.push(&entry))?;
             rows += chunk.len() as u64;
             self.throttle(rows, started).await?;
@@ -129,6 +130,7 @@ impl Run<'_> {
             oid: table.oid,
             limits: self.chunk_limits(),
             rule: self.objects.tables().rule(&table.name).cloned(),
+            rows: table.rows.clone(),
         }
     }
 

@@ -1,10 +1,12 @@
 //! Reads the offsets and the committed records of topics for a verification.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use tidewire_cdc::checks::verify::TopicRecord;
+use tidewire_delivery::log_watch::{RETENTION_SETTINGS, minimum_retention_ms};
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{
     Fetched, Isolation, PartitionReader, Settings, SourcePartition, SourceRecord,
@@ -31,6 +33,15 @@ pub(super) struct Target<'a> {
     /// The most records that one read may return. Offsets do not bound them usefully, because those
     /// also count transaction markers and compacted records.
     max_records: u64,
+    /// What the last read has returned.
+    last_read: Cell<ReadTotals>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct ReadTotals {
+    records: u64,
+    /// The size of their keys and values.
+    bytes: u64,
 }
 
 /// A topic, and the offsets at which the window of its comparison starts.
@@ -38,9 +49,14 @@ pub(super) struct Target<'a> {
 pub(super) struct Window {
     pub(super) topic: String,
     starts: Vec<i64>,
+    /// The log start offset of each partition.
+    log_starts: Vec<i64>,
     /// The offset at which reading begins in each partition. A partition without an entry is read
     /// from its start.
     first_offsets: PartitionOffsets,
+    /// The offset at which reading ends in each partition. A partition without an entry is read to
+    /// its end.
+    last_offsets: PartitionOffsets,
     /// The number of offsets before the window, which is an upper bound on the number of records
     /// there.
     pub(super) offsets: u64,
@@ -61,6 +77,17 @@ impl Window {
                 starts.iter().map(|(partition, end)| end.abs_diff(self.first_offset(*partition)));
             self.offsets = self.offsets.min(unread.sum());
         }
+    }
+
+    /// Returns the offsets that each partition had when the window was opened.
+    pub(super) fn logs(&self) -> Vec<Range<i64>> {
+        self.log_starts.iter().zip(&self.starts).map(|(start, end)| *start..*end).collect()
+    }
+
+    /// Leaves the records outside a range of each partition unread.
+    pub(super) fn restrict_to(&mut self, ranges: &[Range<i64>]) {
+        self.first_offsets = (0..).zip(ranges.iter().map(|range| range.start)).collect();
+        self.last_offsets = (0..).zip(ranges.iter().map(|range| range.end)).collect();
     }
 
     fn first_offset(&self, partition: u32) -> i64 {
@@ -88,6 +115,7 @@ impl<'a> Target<'a> {
             topics: KafkaAdmin::new(settings)?,
             slice_records: usize::MAX,
             max_records: u64::MAX,
+            last_read: Cell::default(),
         })
     }
 
@@ -95,8 +123,29 @@ impl<'a> Target<'a> {
         Self { slice_records, ..self }
     }
 
-    pub(super) fn reading_at_most(self, max_records: u64) -> Self {
-        Self { max_records, ..self }
+    /// Limits the records of each further read.
+    pub(super) fn set_max_records(&mut self, max_records: u64) {
+        self.max_records = max_records;
+        self.last_read.take();
+    }
+
+    /// Whether the last read was given up, because the topics have too many records.
+    pub(super) fn has_exceeded_limit(&self) -> bool {
+        self.last_read.get().records > self.max_records
+    }
+
+    /// Returns the size of the keys and values that the last read has returned.
+    pub(super) fn read_bytes(&self) -> u64 {
+        self.last_read.get().bytes
+    }
+
+    /// Whether a topic is known to have no retention that deletes records.
+    pub(super) fn keeps_all_keys(&self, topic: &str) -> bool {
+        let described =
+            self.topics.selected_configs(&[topic], &RETENTION_SETTINGS, REQUEST_TIMEOUT);
+        described.into_iter().flatten().any(|(_, settings)| {
+            matches!(settings, Ok(Some(settings)) if minimum_retention_ms(&settings) == i64::MAX)
+        })
     }
 
     /// Starts a window at the current end of each topic. The last stable offset can be much
@@ -106,6 +155,7 @@ impl<'a> Target<'a> {
         let mut windows: Vec<_> = topics.iter().map(empty).collect();
         for Log { topic, offsets, .. } in self.logs(topics)? {
             windows[topic].starts.push(offsets.end);
+            windows[topic].log_starts.push(offsets.start);
             windows[topic].offsets += offsets.end.abs_diff(offsets.start);
         }
         Ok(windows)
@@ -130,13 +180,18 @@ impl<'a> Target<'a> {
             )
         });
         let mut reader = PartitionReader::open(self.settings, POLL_TIMEOUT)?;
-        reader.assign(&from.collect::<Vec<_>>(), logs.iter().map(|log| log.offsets.end))?;
+        let ends =
+            logs.iter().map(|log| match windows[log.topic].last_offsets.get(&log.partition) {
+                Some(last) => log.offsets.end.min(*last).max(log.offsets.start),
+                None => log.offsets.end,
+            });
+        reader.assign(&from.collect::<Vec<_>>(), ends)?;
 
         let remaining =
             |reader: &PartitionReader| -> i64 { reader.unread().map(|it| it.end - it.start).sum() };
         let total = remaining(&reader);
         let mut advanced_at = Instant::now();
-        let mut records_read = 0;
+        self.last_read.take();
         while let before @ 1.. = remaining(&reader) {
             let percent = (total - before) * 100 / total;
             let topic = reader.first_unread_slot().map_or("", |slot| topics[logs[slot].topic]);
@@ -159,8 +214,8 @@ impl<'a> Target<'a> {
                 });
             }
 
-            records_read += by_topic.values().map(|records| records.len() as u64).sum::<u64>();
-            if records_read > self.max_records {
+            self.count(by_topic.values().flatten());
+            if self.has_exceeded_limit() {
                 return Err(too_large(format!("topic {topic}"), self.max_records, "records"));
             }
 
@@ -178,6 +233,16 @@ impl<'a> Target<'a> {
             }
         }
         Ok(logs.iter().filter(|log| log.offsets.start > first(log)).map(|log| log.topic).collect())
+    }
+
+    fn count<'r>(&self, records: impl Iterator<Item = &'r TopicRecord<'r>>) {
+        let mut totals = self.last_read.get();
+        for record in records {
+            totals.records += 1;
+            totals.bytes +=
+                record.key.iter().chain(&record.value).map(|bytes| bytes.len() as u64).sum::<u64>();
+        }
+        self.last_read.set(totals);
     }
 
     fn logs(&self, topics: &[&str]) -> Result<Vec<Log>, Fault> {

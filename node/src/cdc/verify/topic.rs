@@ -2,7 +2,7 @@
 //! their tables.
 
 use tidewire_cdc::checks::verify::{
-    Collector, Difference, Entry, Fold, RowIdentity, Tally, TopicRecord,
+    Collector, Difference, Entry, Fold, KeyFilter, RowIdentity, Tally, TopicRecord,
 };
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_registry::AvroDecoder;
@@ -62,11 +62,12 @@ impl TopicComparison {
         }
     }
 
-    /// Reads the topics of `group` up to their ends.
+    /// Reads the topics of `group` up to their ends, and keeps the entries that `keys` admits.
     pub(super) fn read_all(
         mut group: Vec<&mut Self>,
         target: &Target<'_>,
         task: &PostgresTask,
+        keys: &mut KeyFilter,
         progress: Progress<'_>,
     ) -> Result<(), Fault> {
         for Self { neighbours, collector, .. } in &mut group {
@@ -81,7 +82,10 @@ impl TopicComparison {
         let trimmed = target.read(&windows, progress, |topic, records| {
             let Self { collector, spill, .. } = &mut *group[topic];
             add_records(collector, &mut avro, records, &mut entries)?;
-            entries.drain(..).try_for_each(|entry| spill.push(&entry))
+            entries
+                .drain(..)
+                .filter(|entry| keys.admits(entry))
+                .try_for_each(|entry| spill.push(&entry))
         })?;
 
         for topic in trimmed {

@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use tidewire_cdc::checks::verify::{Caveat, Correction, Difference};
+use tidewire_cdc::checks::backfill::periodic::GROUP_TOPICS_MAX;
+use tidewire_cdc::checks::verify::{Caveat, Correction, Difference, KeyFilter};
 use tidewire_cdc::replication::holder::Owner;
 use tidewire_cdc::stream::catalog::has_predecessor;
 use tidewire_cdc::stream::decode::TruncatedTable;
@@ -19,9 +20,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::foreign::DeleteCheck;
 use super::item_file::{ItemFile, ItemWriter};
+use super::output_name;
 use super::target::{Progress, Target, Window};
 use super::topic::TopicComparison;
-use super::{GROUP_TOPICS_MAX, output_name};
 
 /// The rows that truncated tables still have in their topics.
 pub(crate) struct TopicRows {
@@ -89,6 +90,7 @@ impl TruncateReader {
                 comparisons.iter_mut().collect(),
                 &target,
                 &self.task,
+                &mut KeyFilter::All,
                 &check,
             )?;
 

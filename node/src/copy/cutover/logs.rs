@@ -7,6 +7,7 @@ use tidewire_copy::cutover::Finding;
 use tidewire_copy::{lost_copies, recorded_divergence};
 use tidewire_shared::Fault;
 
+use crate::copy::deletions::early_deletions;
 use crate::copy::groups::lookup::Clusters;
 use crate::copy::inspection::{TopicPositions, copied_offset};
 use crate::copy::maps::Maps;
@@ -52,5 +53,14 @@ fn new_losses(
         let fault = lost_copies(topic, *number, &partition.target_topic, &partition.map, next)?;
         Some(Finding::truncated(topic, *number, fault))
     });
-    Ok(findings.collect())
+    let mut findings: Vec<_> = findings.collect();
+
+    if let Some(source) = clusters.from {
+        for ((topic, number), deletion) in
+            early_deletions(&source.topics, &clusters.to.topics, maps.iter())?
+        {
+            findings.push(Finding::deleted(&topic, number, deletion.first, deletion.records));
+        }
+    }
+    Ok(findings)
 }

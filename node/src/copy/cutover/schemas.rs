@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tidewire_copy::CopiedTopic;
 use tidewire_copy::cutover::Finding;
 use tidewire_copy::schemas::SchemaReport;
-use tidewire_registry::{Action, Registries};
+use tidewire_registry::{Action, Registries, version_url};
 use tidewire_shared::documents::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind};
 
@@ -43,12 +43,15 @@ impl SchemaInspection<'_> {
             return Vec::new();
         };
         let mut findings = Vec::new();
-        let result = Registries::new(settings).and_then(|mut registries| {
-            let checked = self.check(settings, &mut registries, &mut findings, warnings);
-            let unlocks = settings.sync && !self.stopped.is_empty();
-            let unlocked = if unlocks { registries.make_writable(&self.stopped) } else { Ok(()) };
-            checked.and(unlocked)
-        });
+        let result = Registries::new(settings).map(Registries::finding_undeleted).and_then(
+            |mut registries| {
+                let checked = self.check(settings, &mut registries, &mut findings, warnings);
+                let unlocks = settings.sync && !self.stopped.is_empty();
+                let unlocked =
+                    if unlocks { registries.make_writable(&self.stopped) } else { Ok(()) };
+                checked.and(unlocked)
+            },
+        );
         findings.extend(result.err().map(|fault| Finding::unchecked_schemas(&fault)));
         findings
     }
@@ -103,6 +106,7 @@ impl SchemaInspection<'_> {
                 shared.omit(report);
             }
             warnings.extend(result.iter().filter_map(|report| pending_warning(report, name)));
+            findings.extend(result.iter().flat_map(|report| undeleted_findings(report, settings)));
             let problem = result.map_or_else(Some, |report| report.problem(name, settings.sync));
             findings.extend(problem.map(|fault| Finding::schemas(name, fault)));
         }
@@ -110,6 +114,7 @@ impl SchemaInspection<'_> {
         let shared = shared?;
         warnings.extend(pending_warning(&shared, "shared subjects"));
         warnings.extend(shared.level_warning());
+        findings.extend(undeleted_findings(&shared, settings));
         findings.extend(shared.shared_problem(settings.sync).map(Finding::shared_schemas));
 
         if !unread.is_empty() {
@@ -119,6 +124,15 @@ impl SchemaInspection<'_> {
         }
         Ok(())
     }
+}
+
+fn undeleted_findings(report: &SchemaReport, settings: &Schemas) -> Vec<Finding> {
+    let findings = report.undeleted.iter().map(|(subject, versions)| {
+        let urls =
+            versions.iter().map(|version| version_url(&settings.target.url, subject, *version));
+        Finding::undeleted_schemas(subject, versions, urls)
+    });
+    findings.collect()
 }
 
 fn pending_warning(report: &SchemaReport, owner: &str) -> Option<String> {

@@ -1,17 +1,17 @@
 //! Turns the counts of a partition's comparison into its verdict.
 
-use tidewire_copy::verify::Outcome;
+use tidewire_copy::verify::DoubtKind::{Chosen, Lasting, Transient};
+use tidewire_copy::verify::{Outcome, PartitionDoubt};
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::Remedy;
 use tidewire_shared::documents::spec::{Delivery, ExistingData, KafkaTask};
 
 /// A finished comparison, with the circumstances that limit what it proves.
+#[derive(Default)]
 pub(super) struct Evidence {
     pub(super) outcome: Outcome,
     /// Whether an open transaction hides records of the target.
     pub(super) is_held_back: bool,
-    /// Whether the target is large enough for its `retention.bytes` to have deleted records.
-    pub(super) is_full: bool,
     /// Whether the source has offsets that were not copied yet.
     pub(super) has_backlog: bool,
     /// Whether the target has compacted records that the source may not compact yet.
@@ -44,50 +44,50 @@ impl Evidence {
             ..subject
         };
         match self.doubt(task) {
-            Some((reason, remedy)) => inconclusive(counted, reason, remedy),
+            Some(doubt) => inconclusive(counted, &doubt.reason, doubt.remedy),
             None => counted,
         }
     }
 
-    /// Returns why the counts prove nothing, with a remedy.
-    fn doubt(&self, task: &KafkaTask) -> Option<(&'static str, Remedy)> {
+    /// Returns why the counts prove nothing, if so.
+    pub(super) fn doubt(&self, task: &KafkaTask) -> Option<PartitionDoubt> {
         let Outcome { matched, missing, extra, different, .. } = self.outcome;
         Some(if self.is_held_back && missing > 0 && extra + different == 0 {
-            (
+            PartitionDoubt::new(
+                Transient,
                 "an open transaction hides the end of the target partition",
-                "verify again once it has ended".into(),
+                "verify again once it has ended",
             )
         } else if task.delivery == Delivery::AtLeastOnce && extra > 0 && missing + different == 0 {
-            (
+            PartitionDoubt::new(
+                Chosen,
                 "the extra records may be duplicates, which at_least_once allows",
-                "use delivery: exactly_once".into(),
+                "use delivery: exactly_once",
             )
         } else if self.outcome.first_difference.is_some() {
             return None;
-        } else if self.outcome.deleted_early > 0 && !self.is_full {
-            (
-                "the target's first records were deleted, which its retention does not explain",
-                Remedy::from("find out who deleted the records")
-                    .then("to copy them again, rewind the topic"),
-            )
         } else if self.is_compacted_early {
-            (
+            PartitionDoubt::new(
+                Lasting,
                 "the target lacks replaced records that the source retains under its min.compaction.lag.ms",
                 Remedy::from("give the target topic the source's min.compaction.lag.ms")
                     .then("to copy the records again, rewind the topic"),
             )
         } else if self.outcome.is_incomplete {
-            (
+            PartitionDoubt::new(
+                Transient,
                 "only one side has compacted a large number of keys",
-                "verify again once both are compacted".into(),
+                "verify again once both are compacted",
             )
         } else if matched == 0 && (self.has_backlog || self.outcome.allowed_in_source > 0) {
-            (
+            PartitionDoubt::new(
+                if self.has_backlog { Transient } else { Chosen },
                 "the target has none of the source's records",
-                "verify again after records have been copied".into(),
+                "verify again after records have been copied",
             )
         } else if self.outcome.has_distinct_starts && task.existing_data != ExistingData::Append {
-            (
+            PartitionDoubt::new(
+                Lasting,
                 "each side begins with records that the other is missing, which retention does not explain",
                 Remedy::run(
                     "check the task's history for a rewind",

@@ -251,7 +251,12 @@ prop_compose! {
         let snapshot = progress.map(|(rows, estimated_rows, remaining_ms)| {
             SnapshotProgress { rows, estimated_rows, remaining_ms }
         });
-        TableReport { state, published, fault, incomplete, snapshot, ..TableReport::streaming(oid, name) }
+        let verdict = published.then(|| tidewire_shared::TopicVerdict {
+            is_accepted: incomplete,
+            remedy: "repair it".into(),
+            ..tidewire_shared::TopicVerdict::new(tidewire_shared::VerdictKind::Differs, oid.into(), &name)
+        });
+        TableReport { state, published, fault, incomplete, snapshot, verdict, ..TableReport::streaming(oid, name) }
     }
 }
 
@@ -283,6 +288,7 @@ prop_compose! {
                 problems: vec![fault],
             }),
             empty_shards: vec![index],
+            suspected_topics: [(task, delay_ms)].into(),
             delay_cause: Some(tidewire_shared::DelayCause {
                 bottleneck: tidewire_shared::Bottleneck::TargetQuota,
                 percent: restarts,

@@ -9,10 +9,11 @@ use super::{
     DataPath, Delivery, KafkaSecurity, KafkaTarget, Limits, MatchError, NamePattern, Retry,
     SchemaRegistry, try_any, try_find,
 };
+use crate::Period;
 use crate::documents::alert::AlertRule;
 use crate::documents::schema::{
     Brokers, CopyTarget, Offsets, Property, Timestamp, Topic, TopicPattern, TopicRename, allowed,
-    inline_only, non_empty,
+    inline_only, non_empty, or_none, zero_or_between,
 };
 use crate::id::{ConnectionName, TaskName};
 
@@ -60,6 +61,14 @@ pub struct KafkaTask {
     /// The schema registries of the two clusters, if records name their schemas by ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schemas: Option<Box<Schemas>>,
+    /// How often each topic, or a sample of it, is compared with its copy. `none` or 0 turns these
+    /// comparisons off.
+    #[serde(default = "KafkaTask::default_verify_interval")]
+    #[serde(skip_serializing_if = "KafkaTask::is_default_verify_interval")]
+    #[schemars(!skip_serializing_if)]
+    #[schemars(transform = zero_or_between((Period::from_secs(1), Period::from_mins(525_600))))]
+    #[schemars(transform = or_none())]
+    pub verify_interval: Period,
     /// Number of shards, which limits how many nodes can share the task.
     #[serde(default)]
     pub shards: Shards,
@@ -83,6 +92,22 @@ pub struct KafkaTask {
 }
 
 impl KafkaTask {
+    /// Returns the default of `verifyInterval`, which is a week.
+    #[must_use]
+    pub fn default_verify_interval() -> Period {
+        Period::from_mins(7 * 24 * 60)
+    }
+
+    pub(crate) fn is_default_verify_interval(interval: &Period) -> bool {
+        *interval == Self::default_verify_interval()
+    }
+
+    /// Whether the task's topics are compared without a request.
+    #[must_use]
+    pub fn has_schedule(&self) -> bool {
+        !self.verify_interval.duration().is_zero()
+    }
+
     /// Returns the size above which records are not copied. The default of `limits.recordBytes`
     /// does not apply to a copy, because the source has already limited its records.
     #[must_use]

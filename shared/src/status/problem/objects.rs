@@ -6,7 +6,10 @@ use std::collections::{BTreeMap, HashMap};
 use super::{Problem, ProblemKind};
 use crate::documents::spec::{Delivery, PostgresTask};
 use crate::status::table_warning::table_flags;
-use crate::{DriftCause, Fault, FaultKind, Remedy, TableReport, TableState, TopicProblem};
+use crate::{
+    DriftCause, Fault, FaultKind, Remedy, TableReport, TableState, TopicProblem, TopicVerdict,
+    VerdictKind,
+};
 
 /// The most tables that one suggested command names.
 const TABLES_PER_COMMAND: usize = 20;
@@ -38,6 +41,15 @@ pub fn table_problems(
         Some(undelivered_rows(task, table, flags))
     }));
 
+    for group in by_unknown_verdict(tables) {
+        problems.extend(with_shared_commands(&group, |table, flags| {
+            let dismissal = format!("tidewire task dismiss {} {flags}", task.name);
+            let object = format!("table {}", table.name);
+            let problem = table.verdict.as_ref()?.problem(object, dismissal)?;
+            Some(Problem { names: vec![table.name.clone()], ..problem })
+        }));
+    }
+
     let (groups, singles): (Vec<_>, _) =
         problems.into_iter().partition(|problem| problem.names.len() > 1);
     let mut problems = merge_equal(singles, "table");
@@ -55,6 +67,35 @@ fn by_warning(tables: &[TableReport]) -> Vec<Vec<&TableReport>> {
     let mut groups: Vec<_> = groups.into_values().collect();
     groups.sort_by_key(|group| group.first().map(|table| table.oid));
     groups
+}
+
+/// Groups the tables whose verdicts are unknown for the same reason. Leaves out those whose
+/// warnings already say that the topic may differ.
+fn by_unknown_verdict(tables: &[TableReport]) -> Vec<Vec<&TableReport>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for table in tables {
+        if let Some(verdict) = &table.verdict
+            && verdict.kind == VerdictKind::Unknown
+            && verdict.is_problem()
+            && !table.drift.iter().any(|drift| drift.cause.implies_difference())
+        {
+            groups.entry((&verdict.reason, verdict.remedy.text())).or_default().push(table);
+        }
+    }
+    groups.into_values().collect()
+}
+
+/// Returns the problems that follow from the verdicts on a copy's source topics.
+#[must_use]
+pub fn verdict_problems<'a>(
+    verdicts: impl Iterator<Item = (&'a String, &'a TopicVerdict)>,
+) -> Vec<Problem> {
+    let problems = verdicts.filter_map(|(topic, verdict)| {
+        let dismissal = "tidewire task dismiss <task>".to_owned();
+        let problem = verdict.problem(format!("topic {topic}"), dismissal)?;
+        Some(Problem { names: vec![topic.clone()], ..problem })
+    });
+    merge_equal(problems.collect(), "topic")
 }
 
 /// Returns the problems of the topics of a copy. Several shards may have reported the same one.

@@ -3,6 +3,7 @@
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
+use tidewire_shared::Period;
 use tidewire_shared::documents::spec::{
     BadCopyRecord, Compression, ExistingData, KafkaSource, KafkaStart, KafkaTarget, KafkaTask,
     NamePattern, NewTopics, Schemas, Shards, StartOffset, SyncConfigs, SyncGroups, TopicChange,
@@ -99,6 +100,10 @@ prop_compose! {
         (enabled, exclude) in (any::<bool>(), vec("[a-z.]{1,9}", 0..3)),
         (sync_groups, sync_acls, new_topics, schemas) in
             (sync_groups(), any::<bool>(), new_topics(), option::of(schemas())),
+        verify_interval in prop_oneof![
+            Just(KafkaTask::default_verify_interval()),
+            (0..3_u64).prop_map(Period::from_secs),
+        ],
         on_bad_record in prop_oneof![
             Just(BadCopyRecord::Stop),
             Just(BadCopyRecord::Skip),
@@ -120,7 +125,7 @@ prop_compose! {
             },
             sync_configs: SyncConfigs { enabled, exclude },
             name, display_name, start, existing_data, topics, sync_groups, sync_acls, new_topics,
-            schemas, on_bad_record, shards, delivery, data_path, retry, limits, alerts,
+            schemas, on_bad_record, shards, delivery, data_path, retry, limits, alerts, verify_interval,
         }
     }
 }

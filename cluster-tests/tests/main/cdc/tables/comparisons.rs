@@ -2,6 +2,8 @@
 
 use tidewire_cluster_tests::commands;
 use tidewire_cluster_tests::prelude::*;
+use tidewire_testbed::servers::KafkaOptions;
+use tidewire_testbed::wait;
 
 use super::{
     assert_matches, assert_topic_equals, first_difference, table_status, wait_for_drift,
@@ -46,7 +48,7 @@ fn alter_topic(task: &CdcTask, topic: &str) {
 }
 
 #[test]
-fn size_limit_of_a_compared_topic_counts_records_and_not_offsets() {
+fn topic_is_sampled_above_a_limit_of_records_and_not_of_offsets() {
     // The flag lowers the limit to 10 records.
     let cluster = TestCluster::with_flag("few_compared_records");
     let builder = CdcTask::named("compared-large").cluster(cluster);
@@ -61,9 +63,8 @@ fn size_limit_of_a_compared_topic_counts_records_and_not_offsets() {
     next_match(&task, "t", &running_match);
 
     task.insert(9..=11);
-    let table = wait_for_table(&task, "t", |table| {
-        table["comparison"]["obstacle"].to_string().contains("more than 10 records")
-    });
+    let table = wait_for_table(&task, "t", |table| table["verdict"]["result"] == "sampled");
+    assert_mentions(&table["verdict"]["reason"].to_string(), &["11 keys"]);
     assert_eq!(items(&table["drift"]).count(), 0, "{table}");
 }
 
@@ -83,7 +84,7 @@ fn scheduled_comparison_reports_altered_rows_and_only_a_request_repairs_them() {
     }
     assert_eq!(last_match(&task, "t"), first_match);
 
-    let topic = table_status(&task.status(), "t")["topic"].as_str().unwrap().to_owned();
+    let topic = topic_of(&task);
     alter_topic(&task, &topic);
     assert!(first_difference(&mut task, "t").is_some());
     task.update("snapshot.verifyInterval: 1s");
@@ -96,18 +97,135 @@ fn scheduled_comparison_reports_altered_rows_and_only_a_request_repairs_them() {
     }
     assert_eq!(task.kafka.records(&topic).len(), 5);
 
-    let status = task.wait_for(|status| status["problems"][0]["cause"] == "unexplained");
-    let repair = commands(&status["problems"][0]).into_iter().find(|it| it.contains("--repair"));
-    task.cluster.exits(repair.unwrap().trim_start_matches("tidewire"), 0, &[]);
+    task.follow_remedy(&task.wait_for_cause("unexplained"), &["--repair"]);
     assert_topic_equals(&mut task, "t");
     next_match(&task, "t", &first_match);
     task.wait_for(|status| status["problems"][0].is_null());
 }
 
+/// Waits until the task has no problem and `t` has matched.
+fn wait_until_matched(task: &CdcTask) {
+    task.wait_for(|status| {
+        status["problemCount"] == 0 && table_status(status, "t")["verdict"]["result"] == "matched"
+    });
+}
+
+fn topic_of(task: &CdcTask) -> String {
+    table_status(&task.status(), "t")["topic"].as_str().unwrap().to_owned()
+}
+
+#[test(
+    guarantee = "Rows that were deleted between two tasks are a problem, whose commands delete \
+                 them"
+)]
+fn rows_that_a_deleted_task_has_left_are_reported_and_removed() {
+    let mut task = start_matched("compared-recreated");
+    task.run("delete --yes --wait");
+    task.sql("DELETE FROM t WHERE id < 3");
+    let (_, report) = task.cluster.precheck(&task.document);
+    let collision = report.iter().find(|item| item["name"] == "topic_collision").unwrap();
+    assert_eq!(collision["result"], "warn", "{collision}");
+    assert_mentions(&collision.to_string(), &["stay in these topics", "deleteForeignRows"]);
+
+    task.launch("--ack topic_collision");
+    let problem = task.wait_for_cause("unexplained");
+    assert_mentions(&problem.to_string(), &["2 extra rows", "snapshot.deleteForeignRows: true"]);
+    task.update("snapshot.deleteForeignRows: true");
+    task.catch_up();
+    task.follow_remedy(&problem, &["--repair"]);
+    assert_topic_equals(&mut task, "t");
+    wait_until_matched(&task);
+}
+
+#[test]
+fn compacted_topic_that_a_short_retention_has_emptied_is_reported_and_repaired() -> Result<()> {
+    let schema = format!("{TABLE}; INSERT INTO t SELECT g, 'x' FROM generate_series(1, 100) g");
+    let settings = vec![
+        ("log.retention.check.interval.ms".into(), "200".into()),
+        ("log.initial.task.delay.ms".into(), "0".into()),
+    ];
+    let kafka = Broker::start(KafkaOptions { settings, ..KafkaOptions::default() });
+    let builder =
+        CdcTask::named("compared-emptied").kafka(&kafka).schema(&schema).with(DEBEZIUM).with(KEYS);
+    let builder = builder.cluster(TestCluster::with_flag("target_log_poll=1s"));
+    let mut task = builder.with("target.createTopics: {enabled: true, partitions: 1, configs: {cleanup.policy: compact}}").start();
+    wait_until_matched(&task);
+
+    let topic = topic_of(&task);
+    kafka.alter_topic_config(
+        &topic,
+        &[("cleanup.policy", Some("delete")), ("retention.ms", Some("1"))],
+    )?;
+    until("the topic is empty", || kafka.records(&topic).is_empty());
+    kafka.alter_topic_config(
+        &topic,
+        &[("cleanup.policy", Some("compact")), ("retention.ms", None)],
+    )?;
+
+    let problem = task.wait_for_cause("unexplained");
+    assert_mentions(&problem.to_string(), &["100 missing rows"]);
+    task.follow_remedy(&problem, &["--repair"]);
+    assert_topic_equals(&mut task, "t");
+    task.wait_for(|status| table_status(status, "t")["verdict"]["result"] == "matched");
+    Ok(())
+}
+
+#[test]
+fn warning_of_a_reloaded_table_of_over_a_million_rows_ends() {
+    let builder = CdcTask::named("compared-million").kafka(&Broker::lease()).with(KEYS);
+    let mut task = builder
+        .with("objects.0: {tables: ['public.*'], operations: [insert, update, delete, truncate]}")
+        .start();
+    task.insert(0..=0);
+    task.catch_up();
+    task.sql("TRUNCATE t; INSERT INTO t SELECT generate_series(1, 1001000)");
+    wait::within(Duration::from_secs(600), "the table matches", || {
+        let status = task.status();
+        table_status(&status, "t")["verdict"]["reason"] == "1001000 rows"
+            && status["problemCount"] == 0
+    })
+    .unwrap();
+}
+
+#[test(guarantee = "A table that cannot be compared is a problem until that is dismissed")]
+fn unknown_verdict_is_a_problem_that_is_dismissed_for_good() {
+    let schema = "CREATE TABLE t (id int); ALTER TABLE t REPLICA IDENTITY FULL;
+        INSERT INTO t SELECT generate_series(1, 20)";
+    let builder = CdcTask::named("compared-unknown").schema(schema).with(DEBEZIUM).with(KEYS);
+    let builder = builder.cluster(TestCluster::with_flag("few_compared_records"));
+    let task = builder.with("snapshot.verifyInterval: 1s").start();
+
+    let problem = task.wait_for_cause("unknown");
+    assert_mentions(&problem.to_string(), &["has no key for a sample"]);
+    task.follow_remedy(&problem, &["dismiss"]);
+    let dismissed_at = table_status(&task.status(), "t")["verdict"]["at"].clone();
+    let status = task.wait_for(|status| table_status(status, "t")["verdict"]["at"] != dismissed_at);
+    assert_eq!(status["problemCount"], 0, "{status}");
+}
+
+#[test]
+fn task_verify_writes_the_verdict_of_a_task_without_a_schedule() {
+    let schema = format!("{TABLE}; INSERT INTO t SELECT g, 'x' FROM generate_series(1, 3) g");
+    let builder = CdcTask::named("compared-on-request").schema(&schema).with(DEBEZIUM).with(KEYS);
+    let task = builder.with("snapshot.verifyInterval: none").start();
+    task.catch_up();
+    let status = task.status();
+    assert_eq!(table_status(&status, "t")["verdict"]["result"], "unknown");
+    assert_eq!(status["problemCount"], 0, "{status}");
+
+    assert_matches(&task, "");
+    wait_until_matched(&task);
+    alter_topic(&task, &topic_of(&task));
+    task.exits("verify", 1, &[]);
+    task.follow_remedy(&task.wait_for_cause("unexplained"), &["--repair"]);
+    wait_until_matched(&task);
+    assert_mentions(&task.run("describe"), &["VERDICT", "after a repair wrote 2"]);
+}
+
 #[test]
 fn stray_record_is_reported_until_it_is_dismissed_and_the_rest_is_compared() {
     let mut task = start_matched("compared-stray");
-    let topic = table_status(&task.status(), "t")["topic"].as_str().unwrap().to_owned();
+    let topic = topic_of(&task);
     task.kafka.send(&topic, &[ProducerRecord::value("hello")]);
 
     let status = task.wait_for(|status| status["problems"][0]["cause"] == "stray_records");

@@ -78,6 +78,60 @@ fn each_copy_of_a_row_without_a_key_is_deleted() {
     assert_eq!((deletes.len(), twins.count()), (41, 2));
 }
 
+const KEYLESS: &str = "CREATE TABLE t (id int, note text); ALTER TABLE t REPLICA IDENTITY FULL";
+
+/// Replaces `t` as dbt does, and waits until the new table's rows have arrived without a warning.
+fn rebuild(task: &mut CdcTask, note: &str) {
+    task.sql(&format!(
+        "CREATE TABLE t__dbt_tmp AS SELECT generate_series(1, 20) id, '{note}' note;
+         ALTER TABLE t__dbt_tmp REPLICA IDENTITY FULL;
+         ALTER TABLE t RENAME TO t__dbt_backup; ALTER TABLE t__dbt_tmp RENAME TO t;
+         DROP TABLE t__dbt_backup"
+    ));
+    until("the new rows arrive", || {
+        events(task, "r").iter().filter(|event| event["after"]["note"] == note).count() == 20
+    });
+    wait_until_unwarned(task);
+}
+
+#[test(guarantee = "Consumers of a table without a key learn that it was replaced")]
+fn rows_of_a_replaced_table_without_a_key_are_deleted() {
+    let objects = "objects.0: {tables: ['public.*'], topic: rebuilt}";
+    let mut task = loaded("rebuilt", KEYLESS).with(objects).start();
+    task.catch_up();
+    let first_load = task.kafka.end_offsets(&task.name).unwrap().written;
+    rebuild(&mut task, "second");
+
+    // The next night, retention has removed the first table's records.
+    for (partition, end) in first_load {
+        task.kafka.delete_records(&task.name, partition, end).unwrap();
+    }
+    rebuild(&mut task, "third");
+    let deletes = events(&task, "d");
+    let count = |note: &str| deletes.iter().filter(|event| event["before"]["note"] == note).count();
+    assert_eq!(["first", "second", "third"].map(count), [20, 20, 0]);
+}
+
+#[test]
+fn replaced_table_without_a_key_gets_a_truncate_if_those_are_delivered() {
+    let objects = "objects.0: {tables: ['public.*'], topic: rebuilt-truncate, \
+                   operations: [insert, update, delete, truncate]}";
+    let mut task = loaded("rebuilt-truncate", KEYLESS).with(objects).start();
+    task.catch_up();
+    rebuild(&mut task, "second");
+
+    for partition in 0..2 {
+        let mut records = task.kafka.records(&task.name);
+        records.retain(|record| record.partition == partition);
+        let mut notes: Vec<_> =
+            records.iter().map(|record| record.json()["after"]["note"].take()).collect();
+        notes.dedup();
+        notes.retain(|note| note != "first" && note != "second");
+        assert_eq!(notes, [Value::Null], "one truncate in partition {partition}");
+    }
+    assert_eq!(assert_matches(&task, "")[0]["rows"], 20);
+}
+
 #[test]
 fn reload_reads_no_record_before_the_previous_truncate() {
     let mut task = with_changelog("reloaded-again").start();

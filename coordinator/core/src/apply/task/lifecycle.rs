@@ -314,6 +314,7 @@ pub(crate) fn remove(
     state.clusters.remove_mut(id);
     state.table_summaries.remove(id);
     state.dismissed_records.remove(id);
+    state.verdicts.remove_mut(id);
     state.activity.retain_tasks(|task| task != id);
     if let Some(task) = state.tasks.get(id).cloned() {
         state.tasks.remove_mut(id);

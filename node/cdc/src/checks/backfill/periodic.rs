@@ -1,6 +1,7 @@
-//! Decides when tables are checked under `snapshot.verifyInterval`, and what such a check proves
+//! Decides when tables are compared under `snapshot.verifyInterval`, and when a result is final
 //! (docs/adr/0065-compare-tables-on-a-schedule.md).
 
+mod statistics;
 #[cfg(test)]
 mod tests;
 
@@ -12,18 +13,21 @@ use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
 use tidewire_shared::{Fault, ShardReport, TableOid, TablePositions, TableReport};
 
+pub use self::statistics::ChangeCounts;
 use super::{ComparedTable, ComparisonRequest, Mode};
-use crate::checks::verify::{
-    Caveat, Correction, Difference, Mismatch, TableHistory, Tally, Verdict,
-};
+use crate::checks::verify::TableHistory;
 use crate::stream::catalog::has_predecessor;
 use crate::stream::snapshot::TaskTable;
-use crate::tables::table_state::Finding;
+use crate::tables::table_state::{Doubt, Finding};
 
-/// The maximum number of rows in a table that is compared.
+/// The maximum number of rows in a table that is compared whole without a request.
 pub const MAX_ROWS: u64 = 2_000_000;
-/// The maximum number of records in a topic that is compared.
+/// The maximum number of records in a topic that is compared whole without a request.
 pub const MAX_RECORDS: u64 = 5_000_000;
+/// The maximum number of topics that are compared together.
+pub const GROUP_TOPICS_MAX: usize = 200;
+/// The maximum number of rows and records in such a group, unless it has only one topic.
+pub const GROUP_ROWS_MAX: u64 = 200_000;
 
 /// The maximum number of tables in one comparison, which reads their topic once. The catalog
 /// entries of these tables are written together.
@@ -38,7 +42,7 @@ const MAX_WAIT: Duration = Duration::from_secs(600);
 const BACKOFF_FACTOR: u32 = 4;
 /// The number of observations of the catalog that must follow a difference before the difference is
 /// final. Two of these observations may have begun before the difference was found.
-const OBSERVATIONS: u32 = 3;
+pub const OBSERVATIONS: u32 = 3;
 
 /// The result for each table of a comparison.
 pub type Findings = BTreeMap<TableOid, Finding>;
@@ -70,43 +74,71 @@ impl Plan<'_> {
         (self.interval / 10).min(MAX_PAUSE)
     }
 
-    /// Returns the comparison of the due table whose last attempt is the oldest. Other tables of
-    /// its topic are included after half of their wait, so that the topic is not read for each of
+    /// Returns the tables that are due, by topic, beginning with the oldest attempt. Other tables of
+    /// such a topic are included after half of their wait, so that the topic is not read for each of
     /// them.
     #[must_use]
-    pub fn due(&self, state: &TablePositions, now_ms: i64) -> Option<ComparisonRequest> {
+    pub fn due(&self, state: &TablePositions, now_ms: i64) -> Vec<Vec<TableOid>> {
         // A time in the future counts by its distance, so a wrong clock at most doubles the wait.
         let age = |table: TableOid| {
-            let at_ms = state.comparison(table).and_then(|it| it.attempted_at_ms);
+            let at_ms = state.comparison(table).and_then(|state| state.attempted_at_ms);
             at_ms.map_or(Duration::MAX, |at_ms| Duration::from_millis(now_ms.abs_diff(at_ms)))
         };
         let is_due = |table: TableOid, divisor: u32| {
             age(table) >= self.wait(state, table) / divisor && state.is_settled(table)
         };
-        let due = self.tables.iter().filter(|table| is_due(table.oid, 1));
-        let topic = &due.min_by_key(|table| Reverse(age(table.oid)))?.topic;
 
-        let in_topic: Vec<_> = self
-            .tables
-            .iter()
-            .filter(|table| table.topic == *topic)
-            .map(|table| table.oid)
-            .collect();
-        let mut chosen: Vec<_> =
-            in_topic.iter().copied().filter(|table| is_due(*table, 2)).collect();
-        chosen.sort_by_key(|table| Reverse(age(*table)));
+        let mut by_topic = BTreeMap::<&str, Vec<TableOid>>::new();
+        for table in self.tables.iter().filter(|table| is_due(table.oid, 2)) {
+            by_topic.entry(&table.topic).or_default().push(table.oid);
+        }
+        let mut topics: Vec<_> = by_topic.into_values().collect();
+        topics.retain(|tables| tables.iter().any(|table| is_due(*table, 1)));
+        for tables in &mut topics {
+            tables.sort_by_cached_key(|table| Reverse(age(*table)));
+            tables.truncate(MAX_TABLES);
+        }
+        topics.sort_by_cached_key(|tables| Reverse(age(tables[0])));
+        topics.truncate(GROUP_TOPICS_MAX);
+        topics
+    }
 
-        let describe = |table: TableOid| {
-            let has_predecessor = has_predecessor(state, table, in_topic.iter().copied());
-            let history = TableHistory { has_predecessor, ..TableHistory::default() };
-            (table, ComparedTable { only_values: false, history })
-        };
-        Some(ComparisonRequest {
+    /// Returns the comparison of the first of the `due` topics, and of the next ones that are small
+    /// enough to share it. `rows` has the estimated size of their tables.
+    #[must_use]
+    pub fn request(
+        &self,
+        state: &TablePositions,
+        due: &[Vec<TableOid>],
+        rows: &BTreeMap<TableOid, u64>,
+    ) -> ComparisonRequest {
+        let mut chosen = BTreeSet::<TableOid>::new();
+        let mut total_rows = 0;
+        for tables in due {
+            total_rows += tables.iter().filter_map(|table| rows.get(table)).sum::<u64>();
+            let is_full = total_rows > GROUP_ROWS_MAX || chosen.len() + tables.len() > MAX_TABLES;
+            if is_full && !chosen.is_empty() {
+                break;
+            }
+            chosen.extend(tables);
+        }
+
+        let mut by_topic = BTreeMap::<&str, Vec<TableOid>>::new();
+        for table in self.tables {
+            by_topic.entry(&table.topic).or_default().push(table.oid);
+        }
+        let tables = self.tables.iter().filter(|table| chosen.contains(&table.oid)).map(|table| {
+            let in_topic = by_topic[table.topic.as_str()].iter().copied();
+            let has_predecessor = has_predecessor(state, table.oid, in_topic);
+            let history = TableHistory { has_predecessor, ..TableHistory::of(state, table.oid) };
+            (table.oid, ComparedTable { only_values: false, history })
+        });
+        ComparisonRequest {
             mode: Mode::Check,
-            tables: chosen.into_iter().take(MAX_TABLES).map(describe).collect(),
+            tables: tables.collect(),
             doubtful_tables: Vec::new(),
             first_offsets: PartitionOffsets::new(),
-        })
+        }
     }
 
     fn wait(&self, state: &TablePositions, table: TableOid) -> Duration {
@@ -149,7 +181,8 @@ impl Attempt {
     /// Stores the result of the comparison. A difference becomes final only after the task has
     /// looked for DDL and dead letters that explain the difference.
     pub fn finish(&mut self, result: Result<Findings, Fault>, observations: u64) {
-        let findings = result.unwrap_or_else(|fault| self.failed(&fault.to_string()));
+        let findings =
+            result.unwrap_or_else(|fault| self.failed(Doubt::new(fault.to_string(), fault.remedy)));
         if findings.values().any(Finding::is_difference) {
             self.awaited_observations = OBSERVATIONS;
         }
@@ -173,79 +206,11 @@ impl Attempt {
                 return None;
             }
         };
-        (now.saturating_sub(self.worked_at) >= MAX_WAIT).then(|| self.failed(reason))
+        (now.saturating_sub(self.worked_at) >= MAX_WAIT)
+            .then(|| self.failed(Doubt::unfinished(reason)))
     }
 
-    fn failed(&self, reason: &str) -> Findings {
-        self.tables.iter().map(|table| (*table, Finding::Failed(reason.to_owned()))).collect()
-    }
-}
-
-/// Counts the keys that a check has listed for one table.
-#[derive(Debug, Default)]
-pub struct Evidence {
-    listed: Tally,
-    /// Whether the topic has an extra row that may be of another table or writer.
-    has_foreign_rows: bool,
-}
-
-impl Evidence {
-    /// Counts one key.
-    pub fn add(&mut self, difference: &Difference) {
-        if matches!(difference.correction, Correction::Keep(_)) {
-            self.has_foreign_rows = true;
-            return;
-        }
-
-        match difference.mismatch {
-            Mismatch::Missing => self.listed.missing += 1,
-            Mismatch::Extra => self.listed.extra += 1,
-            Mismatch::Different => self.listed.different += 1,
-            Mismatch::Unverified => self.listed.unverified += 1,
-        }
-    }
-
-    /// Returns what the check proves. `tally` has the rows that were not listed, and all caveats.
-    #[must_use]
-    pub fn finding(&self, mut tally: Tally) -> Finding {
-        if let Some(reason) = &tally.first_rejection {
-            return Finding::Inconclusive(format!("a row cannot be encoded: {reason}"));
-        }
-
-        tally.missing += self.listed.missing;
-        tally.extra += self.listed.extra;
-        tally.different += self.listed.different;
-        tally.unverified += self.listed.unverified;
-
-        let has_expired_records = tally.caveats.contains(&Caveat::Retention);
-        let (verdict, reasons) = tally.verdict();
-        let caveat = match verdict {
-            Verdict::Match if self.has_foreign_rows => {
-                let reason = "the topic has extra rows that another table or writer may have left";
-                return Finding::Inconclusive(reason.to_owned());
-            }
-            // Another task may have another format.
-            Verdict::Match if tally.caveats.contains(&Caveat::SharedTopic) => {
-                return Finding::Match { stray_records: 0 };
-            }
-            Verdict::Match => return Finding::Match { stray_records: tally.stray_records },
-            // Only differing values count. Retention may have removed the records of missing rows,
-            // and also the delete of an extra row in another partition.
-            Verdict::Differs if has_expired_records && tally.different > 0 => {
-                return Finding::Differs { missing: 0, extra: 0, different: tally.different };
-            }
-            _ if has_expired_records => Caveat::Retention,
-            Verdict::Differs => {
-                let Tally { missing, extra, different, .. } = tally;
-                return Finding::Differs { missing, extra, different };
-            }
-            Verdict::Inconclusive => reasons.first().copied().unwrap_or(Caveat::Unverified),
-        };
-
-        let reason = caveat.explain().0.to_owned();
-        match caveat {
-            Caveat::Truncated | Caveat::OpenWriter | Caveat::Unverified => Finding::Failed(reason),
-            _ => Finding::Inconclusive(reason),
-        }
+    fn failed(&self, doubt: Doubt) -> Findings {
+        self.tables.iter().map(|table| (*table, Finding::Failed(doubt.clone()))).collect()
     }
 }

@@ -13,8 +13,7 @@ use std::time::Duration;
 
 use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::{
-    DriftCause, Fault, RepairFailure, RepairPhase, Resolution, RetryClass, SnapshotPhase, TableOid,
-    TablePositions,
+    Fault, RepairFailure, RepairPhase, RetryClass, SnapshotPhase, TableOid, TablePositions,
 };
 
 pub use self::comparison::{ComparedTable, ComparisonRequest, Differences, Mode, Outcomes};
@@ -26,7 +25,7 @@ use crate::checks::verify::{ChangelogScope, TableHistory};
 use crate::stream::catalog::has_predecessor;
 use crate::stream::snapshot::NeighbourKeys;
 use crate::stream::tracker::{TrackerMessage, TrackerView};
-use crate::tables::table_state::TableEvent;
+use crate::tables::table_state::{Comparer, Finding, TableEvent};
 
 /// The maximum number of tables in one comparison. Each table can keep a temporary file open.
 const MAX_TABLES: usize = 64;
@@ -108,7 +107,8 @@ impl Repairs {
         let mut ready = Vec::new();
         for table in tables {
             if mode == Mode::Check {
-                session.apply(table, TableEvent::CheckBegun).await;
+                let now_ms = session.steps.unix_ms();
+                session.apply(table, TableEvent::ComparisonBegun(Comparer::Check, now_ms)).await;
                 ready.push(table);
                 continue;
             }
@@ -162,7 +162,7 @@ impl Repairs {
                 if in_topic.len() == 1
                     && (mode == Mode::Check || self.automatic.contains(table)) =>
             {
-                offsets_after_truncate(&view.tables, *table)
+                view.tables.offsets_after_truncate(*table)
             }
             _ => PartitionOffsets::new(),
         };
@@ -190,8 +190,11 @@ impl Repairs {
         if mode == Mode::Check {
             // A check that has a transient error is repeated.
             if !outcome.as_ref().is_err_and(is_transient) {
-                let is_equal = outcome.is_ok_and(|differences| differences.is_empty());
-                session.apply(table, TableEvent::Checked { is_equal }).await;
+                let finding = outcome.map_or_else(Finding::from, |found| found.finding());
+                let now_ms = session.steps.unix_ms();
+                session
+                    .apply(table, TableEvent::ComparisonEnded(Comparer::Check, now_ms, finding))
+                    .await;
             }
             return;
         }
@@ -240,6 +243,7 @@ impl Repairs {
         session.schedule.end_repair(table, result.is_err());
         session.steps.report(StatusUpdate::Waiting(table, None));
         session.apply(table, TableEvent::RepairEnded(result)).await;
+        session.apply(table, TableEvent::RepairJudged(session.steps.unix_ms())).await;
         session.end_attempt().await;
     }
 
@@ -337,18 +341,6 @@ fn may_lack_rows(tables: &TablePositions, table: TableOid) -> bool {
     tables.snapshot_phase(table) != SnapshotPhase::Complete || tables.drift(table).next().is_some()
 }
 
-/// Returns the end offsets of a table's topic at the table's last truncate. Returns no offsets if a
-/// warning may concern records before that truncate.
-fn offsets_after_truncate(tables: &TablePositions, table: TableOid) -> PartitionOffsets {
-    let is_unrelated = |cause: DriftCause| {
-        cause == DriftCause::Rewritten || cause.policy().resolution != Resolution::Repair
-    };
-    match tables.catalog.get(&table) {
-        Some(entry) if tables.drift(table).all(is_unrelated) => entry.truncate_offsets.clone(),
-        _ => PartitionOffsets::new(),
-    }
-}
-
 fn restores_only_values(tables: &TablePositions, table: TableOid) -> bool {
     tables.repair(table).is_some_and(|repair| repair.running && repair.only_values)
 }
@@ -373,7 +365,7 @@ fn describe(
     let history = TableHistory {
         changelog: tables.changelog(table).is_some().then_some(scope),
         has_predecessor: has_predecessor(tables, table, in_topic.iter().copied()),
-        has_new_rule: tables.has_drift(table, DriftCause::RuleChanged),
+        ..TableHistory::of(tables, table)
     };
     ComparedTable { only_values: restores_only_values(tables, table), history }
 }

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidewire_shared::documents::spec::PostgresTask;
-use tidewire_shared::{Automation, RepairPhase, SnapshotPhase, TableOid, TablePositions};
+use tidewire_shared::{
+    DriftCause, RepairPhase, Resolution, SnapshotPhase, TableOid, TablePositions,
+};
 
 use super::{Mode, RETRY_INTERVAL};
 use crate::stream::snapshot::AutomaticRepairs;
@@ -133,9 +135,7 @@ impl Schedule {
             return Vec::new();
         }
 
-        let has_drift = |table: &TableOid| {
-            tables.drift(*table).any(|cause| cause.policy().automation == Automation::Full)
-        };
+        let has_drift = |table: &TableOid| tables.drift(*table).any(DriftCause::starts_repair);
         self.is_within_limit.retain(|table, _| has_drift(table));
 
         let needs_count = |table: &TableOid| {
@@ -198,7 +198,7 @@ impl Schedule {
         } else if self.automatic_at.get(&table).is_some_and(|at| *at > now) {
             false
         } else if mode == Mode::Check {
-            tables.drift(table).any(|cause| cause.policy().automation >= Automation::Check)
+            tables.drift(table).any(|cause| cause.is_resolved_by(Resolution::Match))
                 && !tables.catalog[&table].is_checked
         } else {
             self.repairs_by_itself(tables, table)

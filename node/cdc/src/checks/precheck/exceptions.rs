@@ -12,8 +12,8 @@ use crate::values::facts::PublicationFacts;
 /// The first version with `FOR ALL TABLES EXCEPT`.
 const EXCEPT_VERSION: u32 = 190_000;
 
-/// Returns a problem for the tables of `catalog` whose scheduled comparisons reach no verdict, if
-/// `publication` can have exceptions.
+/// Returns a problem for the tables of `catalog` whose difference or unknown verdict is accepted,
+/// if `publication` can have exceptions.
 #[must_use]
 pub fn uncompared_table_problems(
     task: &PostgresTask,
@@ -28,7 +28,9 @@ pub fn uncompared_table_problems(
         return Vec::new();
     }
     let faults = catalog.values().filter_map(|entry| {
-        let obstacle = entry.comparison.as_ref()?.obstacle.as_ref()?;
+        let verdict = entry.comparison.as_ref()?.verdict.as_ref()?;
+        let obstacle =
+            (verdict.is_accepted && verdict.at_ms.is_some()).then_some(&verdict.reason)?;
         let table = &entry.definition.as_ref()?.name;
         let message = format!(
             "is not compared with its topic, so a temporary EXCEPT in publication {} could lose \

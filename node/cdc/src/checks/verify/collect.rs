@@ -163,6 +163,8 @@ pub struct Collector {
     pub(super) repairs: bool,
     /// Whether a row differs if its last record lacks a TOAST value.
     pub(super) restores_values: bool,
+    /// Whether deletes say which row they remove, so that a sample can look for it.
+    locates_deletes: bool,
     pub(super) tables: Vec<Table>,
     /// Indexes into `tables`, by the names that records use. See [`Self::add_neighbour`].
     by_name: HashMap<String, Vec<usize>>,
@@ -190,6 +192,7 @@ impl Collector {
             threads: 1,
             repairs: false,
             restores_values: false,
+            locates_deletes: false,
             tables: Vec::new(),
             by_name: HashMap::new(),
             exclusive,
@@ -223,6 +226,18 @@ impl Collector {
     #[must_use]
     pub fn restoring_values(self) -> Self {
         Self { restores_values: true, ..self }
+    }
+
+    /// Makes the entries of deletes locate their rows too.
+    #[must_use]
+    pub fn locating_deletes(self) -> Self {
+        Self { locates_deletes: true, ..self }
+    }
+
+    /// Whether a record in one partition can end a row that another partition has.
+    #[must_use]
+    pub fn moves_rows(&self) -> bool {
+        self.identity == RowIdentity::Columns
     }
 
     /// Whether a delete removes the row of any table at its address, as a tombstone does.
@@ -599,18 +614,21 @@ impl Collector {
             _ => wide_hash((partition, &table.key, key.as_ref()?)),
         };
 
-        if event.is_none_or(|event| event.effect != Effect::Delete) {
+        let writes_row = event.is_none_or(|event| event.effect != Effect::Delete);
+        if writes_row {
             entry.cells = table.values([rows[0]]).map(cell).collect();
-            // A record from before its key gained a column is still identified by its address.
-            let has_address = self.exclusive && self.deletes_by_address() && record_key.is_some();
-            if event.is_some()
-                && (key.is_some() || has_address)
-                && !table.locating_columns.is_empty()
-            {
-                let text = |name: &String| value(rows, name).flatten().map(str::to_owned);
-                entry.locator = table.locating_columns.iter().map(text).collect();
-                entry.record_key = record_key.map(<[u8]>::to_vec);
-            }
+        }
+        // A record from before its key gained a column is still identified by its address.
+        let has_address = self.exclusive && self.deletes_by_address() && record_key.is_some();
+        let is_located = if self.locates_deletes {
+            key.is_some()
+        } else {
+            writes_row && (key.is_some() || has_address)
+        };
+        if event.is_some() && is_located && !table.locating_columns.is_empty() {
+            let text = |name: &String| value(rows, name).flatten().map(str::to_owned);
+            entry.locator = table.locating_columns.iter().map(text).collect();
+            entry.record_key = record_key.map(<[u8]>::to_vec);
         }
 
         if self.show_keys {

@@ -1,5 +1,7 @@
 //! What the running task tells a comparison about a table's records.
 
+use tidewire_shared::{DriftCause, TableOid, TablePositions};
+
 use crate::tables::changelog::WithheldKeys;
 
 /// The facts that the records themselves do not show.
@@ -12,6 +14,22 @@ pub struct TableHistory {
     /// Whether the table's rule was edited. A record then counts as different if it has a column
     /// that the rule no longer delivers.
     pub has_new_rule: bool,
+    /// Whether the topic has deleted records that its retention should have kept.
+    pub has_deleted_records: bool,
+}
+
+impl TableHistory {
+    /// Returns the facts that every kind of comparison needs.
+    #[must_use]
+    pub fn of(tables: &TablePositions, table: TableOid) -> Self {
+        Self {
+            has_new_rule: tables.has_drift(table, DriftCause::RuleChanged),
+            has_deleted_records: tables
+                .comparison(table)
+                .is_some_and(|state| state.has_deleted_records),
+            ..Self::default()
+        }
+    }
 }
 
 /// What a comparison must know about a table that has a changelog.

@@ -47,13 +47,20 @@ pub enum Caveat {
     Truncated,
     /// The topic does not begin at offset 0.
     Retention,
+    /// The topic's retention does not explain why it does not begin at offset 0.
+    EarlyDeletion,
+    /// Only a part of each partition was read, and a record in one partition can end a row of
+    /// another.
+    PartialOrder,
     /// Inserts, updates or deletes are not replicated.
     OperationsFiltered,
     /// Another table or task may write records under the same table name.
     SharedTopic,
     /// Another table of the topic has used the record key of a row.
     SharedKey,
-    /// A row's last record predates the task, or another task has written to the topic.
+    /// A row's last record predates the task.
+    EarlierRow,
+    /// Another task has written to the topic.
     ForeignRow,
     /// A transaction that wrote to the table stayed open, so the scan may be older than the window.
     OpenWriter,
@@ -88,6 +95,15 @@ impl Caveat {
                 Remedy::run("deliver the rows again", "tidewire task snapshot <task>")
                     .then("verify before those records expire"),
             ),
+            Self::EarlyDeletion => (
+                "records were deleted from the topic before its retention had passed",
+                Remedy::run("deliver the missing rows", "tidewire task verify <task> --repair"),
+            ),
+            Self::PartialOrder => (
+                "only a part of the topic was read, and under `keyChange: keep` or with truncate \
+                 records the rest can explain a difference",
+                "compare what consumers have stored instead".into(),
+            ),
             Self::OperationsFiltered => (
                 "the task does not replicate all inserts, updates and deletes",
                 "add insert, update and delete to `operations` if the topic must equal the \
@@ -102,7 +118,7 @@ impl Caveat {
                  one can remove a row of the other",
                 "give the table its own topic".into(),
             ),
-            Self::ForeignRow => (
+            Self::EarlierRow | Self::ForeignRow => (
                 "the extra rows predate this task, or another task has written to the topic",
                 Remedy::apply(
                     "if no consumer needs the rows of other writers, set snapshot.deleteForeignRows: true",
@@ -234,6 +250,11 @@ impl Tally {
         })
     }
 
+    /// Whether retention explains missing rows.
+    pub(super) fn has_expired_records(&self) -> bool {
+        self.caveats.contains(&Caveat::Retention) && !self.caveats.contains(&Caveat::EarlyDeletion)
+    }
+
     /// Returns the verdict and, if it is inconclusive, the reasons. A caveat that can only cause
     /// differences does not weaken a match.
     #[must_use]
@@ -242,7 +263,12 @@ impl Tally {
         let applies = |caveat: &Caveat| match caveat {
             Caveat::Unreadable | Caveat::KeyNotCarried | Caveat::Truncated => true,
             // Removing the oldest records cannot add a row or change a value.
-            Caveat::Retention => differences == self.missing && differences + self.unverified > 0,
+            Caveat::Retention => {
+                self.has_expired_records()
+                    && differences == self.missing
+                    && differences + self.unverified > 0
+            }
+            Caveat::EarlyDeletion => false,
             Caveat::ChildRows | Caveat::SharedKey => differences == 0,
             _ => differences > 0,
         };

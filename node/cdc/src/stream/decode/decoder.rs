@@ -6,12 +6,13 @@ mod changelog;
 mod changes;
 mod messages;
 mod needs;
+mod replacement;
 mod restrictions;
 mod snapshot;
 mod truncate;
 mod verify;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use tidewire_shared::documents::spec::TableName;
@@ -72,6 +73,9 @@ pub struct Decoder {
     snapshot_table: Option<snapshot::SnapshotTable>,
     /// The tables of the next message, a truncate, whose deletes have been attempted.
     cleared_tables: Vec<TableOid>,
+    replacement: Option<Box<replacement::Replacement>>,
+    /// The tables for which [`Self::remove_predecessor`] has been called.
+    examined_replacements: BTreeSet<TableOid>,
 }
 
 #[derive(Debug)]
@@ -166,6 +170,8 @@ impl Decoder {
             tracker: TableTracker::new(std::mem::take(&mut options.table_positions)),
             snapshot_table: None,
             cleared_tables: Vec::new(),
+            replacement: None,
+            examined_replacements: BTreeSet::new(),
             options,
         }
     }
@@ -221,7 +227,7 @@ impl Decoder {
     fn need_before(
         &mut self,
         rest: &[u8],
-        batch: &ChangeBatch,
+        batch: &mut ChangeBatch,
     ) -> Result<Option<DecoderNeed>, DecodeError> {
         let lookup = self.retry_pending()?;
         if self.open.is_none() && self.resume.is_none() {
@@ -233,7 +239,13 @@ impl Decoder {
 
         let is_full =
             !self.holds(batch) && (std::mem::take(&mut self.split_ended) || self.is_full(batch));
-        if self.due_chunk().is_some() {
+        if let Some(chunk) = self.due_chunk() {
+            if batch.is_empty()
+                && self.follows_replacement(chunk)
+                && let Some(need) = self.remove_predecessor(batch)?
+            {
+                return Ok(Some(need));
+            }
             return Ok(Some(match self.tracker.chunk_order_request() {
                 Some(request) => DecoderNeed::KeyOrder(request),
                 None if batch.is_empty() => DecoderNeed::SnapshotRows,

@@ -61,6 +61,7 @@ pub fn carry_over(
         catalog: Arc::new(remainders.chain(entries).collect()),
         restricted: Arc::new(carried_restrictions(before, listed)),
         departed,
+        departed_offsets: before.departed_offsets.clone(),
         streamed_events: with_new_oids(&before.streamed_events, &new_oids),
         scans: BTreeMap::new(),
         partial_rows: with_new_oids(&before.partial_rows, &new_oids),

@@ -8,8 +8,8 @@ use tidewire_shared::documents::spec::{
 };
 use tidewire_shared::positions::table_catalog::TableInTopic;
 use tidewire_shared::{
-    Automation, ComparisonStatus, DriftCause, Fault, FaultKind, RepairPhase, Resolution,
-    SnapshotPhase, SnapshotProgress, TableOid, TablePositions, TableReport, TableState,
+    ComparisonStatus, DriftCause, Fault, FaultKind, RepairPhase, Resolution, SnapshotPhase,
+    SnapshotProgress, TableOid, TablePositions, TableReport, TableState, TopicVerdict, VerdictKind,
 };
 
 use super::{Roster, TaskTable};
@@ -51,7 +51,7 @@ impl AutomaticRepairs {
     /// Whether a warning with this `cause` starts a repair. `is_within_limit` is whether the table
     /// has at most `snapshot.maxRepairRows` rows.
     pub(crate) fn covers(self, cause: DriftCause, is_within_limit: bool) -> bool {
-        (self.repairs_drift && is_within_limit && cause.policy().automation == Automation::Full)
+        (self.repairs_drift && is_within_limit && cause.starts_repair())
             || (self.fetches_values && cause.is_resolved_by(Resolution::Values))
     }
 }
@@ -237,6 +237,7 @@ impl StatusBoard {
             && !table.is_outbox
             && record_key(&entry.keys).is_some();
 
+        let verdict = self.verdict(oid);
         TableReport {
             oid: oid.0,
             name: table.name.to_string(),
@@ -255,7 +256,8 @@ impl StatusBoard {
             drift: entry.drift.clone(),
             repairable,
             will_be_repaired: repairable && self.will_be_repaired(oid),
-            comparison: self.has_schedule.then(|| self.comparison(oid)),
+            comparison: self.has_schedule.then(|| self.comparison(oid, &verdict)),
+            verdict: Some(verdict),
             repair: entry.repair.clone(),
             repair_activity: match self.repair_activities.get(&oid) {
                 Some(activity) if is_repairing => activity.clone(),
@@ -275,19 +277,36 @@ impl StatusBoard {
                 .any(|it| self.automatic_repairs.covers(it, is_within_limit))
     }
 
-    fn comparison(&self, table: TableOid) -> ComparisonStatus {
-        let state = self.durable.comparison(table);
-        let obstacle = if self.durable.snapshot_phase(table) == SnapshotPhase::Incomplete {
-            Some("the table has rows that were never delivered".to_owned())
-        } else if self.durable.drift(table).any(DriftCause::implies_difference) {
-            Some("the table has a warning, and is compared again when that has ended".to_owned())
-        } else {
-            state.and_then(|state| state.obstacle.clone())
-        };
+    fn verdict(&self, table: TableOid) -> TopicVerdict {
+        let stored = self.durable.verdict(table);
+        match stored.filter(|verdict| verdict.at_ms.is_some()) {
+            Some(verdict) if verdict.kind == VerdictKind::Unknown => TopicVerdict {
+                is_accepted: verdict.is_accepted || !self.has_schedule,
+                ..verdict.clone()
+            },
+            Some(verdict) if verdict.kind == VerdictKind::Differs => verdict.clone(),
+            _ if let Some(reason) = self.obstacle(table) => TopicVerdict::uncompared(reason),
+            _ => stored.cloned().unwrap_or_else(|| TopicVerdict::initial(self.has_schedule)),
+        }
+    }
 
+    /// Returns the problem of a table that keeps it from being compared.
+    fn obstacle(&self, table: TableOid) -> Option<&'static str> {
+        if self.durable.snapshot_phase(table) == SnapshotPhase::Incomplete {
+            Some("the table has rows that were never delivered")
+        } else if self.durable.explains_difference(table) {
+            Some("the table has a warning, and is compared again when that has ended")
+        } else {
+            None
+        }
+    }
+
+    fn comparison(&self, table: TableOid, verdict: &TopicVerdict) -> ComparisonStatus {
+        let is_unmatched = matches!(verdict.kind, VerdictKind::Differs | VerdictKind::Unknown);
+        let reason = (is_unmatched && verdict.at_ms.is_some()).then_some(verdict.reason.as_str());
         ComparisonStatus {
-            matched_at_ms: state.and_then(|state| state.matched_at_ms),
-            obstacle,
+            matched_at_ms: self.durable.comparison(table).and_then(|state| state.matched_at_ms),
+            obstacle: self.obstacle(table).or(reason).map(str::to_owned),
             is_running: self.compared.contains(&table),
         }
     }

@@ -2,9 +2,9 @@
 //! a new warning makes outdated.
 
 use tidewire_shared::documents::spec::Operations;
-use tidewire_shared::positions::table_catalog::{HiddenColumn, RecordLayout};
+use tidewire_shared::positions::table_catalog::{HiddenColumn, PartitionOffsets, RecordLayout};
 use tidewire_shared::positions::table_position::TruncateDeletes;
-use tidewire_shared::{Catalog, DriftCause, Lsn, Resolution, TableOid, Xid};
+use tidewire_shared::{Catalog, DriftCause, DriftClass, Lsn, TableOid, Xid};
 
 use super::TableTracker;
 use crate::stream::catalog::{Observation, hidden};
@@ -111,10 +111,13 @@ impl TableTracker {
         self.states.count_truncate_deletes(deletes);
     }
 
+    pub(crate) fn offsets_of_predecessor(&self, table: TableOid) -> PartitionOffsets {
+        self.states.offsets_of_predecessor(table)
+    }
+
     /// Gives a table a warning.
     pub(crate) fn raise(&mut self, table: TableOid, cause: DriftCause, message: &str) {
-        if cause.policy().resolution == Resolution::Snapshot && self.states.pending.contains(&table)
-        {
+        if cause.class() == DriftClass::MayLackRows && self.states.pending.contains(&table) {
             self.merger.leave_attempt(table);
             if self.states.scans.contains_key(&table) {
                 self.merger.start_over(&mut self.states, table, "DDL changed or added rows");

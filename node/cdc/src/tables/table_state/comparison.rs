@@ -1,120 +1,252 @@
-//! Records the start and the result of a table's scheduled comparison with its topic. A difference
-//! becomes a warning only if it has no known cause, and no restart, truncate, repair or other
-//! warning has interrupted the comparison.
+//! Turns the result of any comparison into a table's verdict, and into the warnings that follow from
+//! it. A result counts only if no truncate, snapshot, repair or warning has interrupted the
+//! comparison.
 
 use tidewire_shared::positions::table_catalog::ComparisonState;
-use tidewire_shared::{DriftCause, TableOid, counted};
+use tidewire_shared::status::verdict::MAX_FAILED_COMPARISONS;
+use tidewire_shared::{
+    DriftCause, Remedy, Repair, Resolution, TableOid, TopicVerdict, VerdictKind, counted,
+};
 
 use super::TableStates;
+use super::finding::{Comparer, Coverage, Doubt, Finding, RowDifferences};
 
-/// The result of a scheduled comparison for one table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
-    /// Every row matches.
-    Match {
-        /// The records of the topic that are not in the task's format.
-        stray_records: u64,
-    },
-    /// The topic differs from the table.
-    Differs {
-        /// The rows that only the table has.
-        missing: u64,
-        /// The rows that only the topic has.
-        extra: u64,
-        /// The rows that have other values in the topic.
-        different: u64,
-    },
-    /// There is no verdict, for a reason that is likely to last.
-    Inconclusive(String),
-    /// There is no verdict, for a reason that may end soon.
-    Failed(String),
-}
-
-impl Finding {
-    /// Whether the topic differs from the table.
-    #[must_use]
-    pub fn is_difference(&self) -> bool {
-        matches!(self, Self::Differs { .. })
-    }
-
-    /// Returns why this difference is to be expected of a table in this `state`, if it is.
-    #[must_use]
-    pub fn known_cause(&self, state: &ComparisonState) -> Option<&'static str> {
-        let only_lacks_rows = matches!(self, Self::Differs { extra: 0, different: 0, .. });
-        if state.accepts_difference {
-            Some("a warning about the table was dismissed")
-        } else if only_lacks_rows && !state.has_all_rows {
-            Some("the task has no record of a snapshot or a repair of the table")
-        } else {
-            None
-        }
-    }
-}
+const INTERRUPTED: &str = "a restart, a truncate, a repair or a warning interrupted the comparison";
 
 impl TableStates {
-    /// Records the start of a scheduled comparison. The attempt is counted as unfinished in
-    /// advance, because a restart may keep it from ending.
-    pub(super) fn begin_comparison(&mut self, table: TableOid, now_ms: i64) {
+    pub(super) fn begin_comparison(&mut self, table: TableOid, comparer: Comparer, now_ms: i64) {
+        match comparer {
+            Comparer::Schedule => self.begin_attempt(table, now_ms),
+            Comparer::Check => drop(self.checks.insert(table)),
+            Comparer::Request(id) => drop(self.requests.insert(table, id)),
+        }
+    }
+
+    /// Counts a scheduled attempt as unfinished in advance, because a restart may keep it from
+    /// ending.
+    fn begin_attempt(&mut self, table: TableOid, now_ms: i64) {
+        let keeps_restarting = self.comparison(table).is_some_and(|state| {
+            state.is_attempt_valid && state.unfinished_attempts >= MAX_FAILED_COMPARISONS
+        });
+        if keeps_restarting {
+            self.note_doubt(table, now_ms, Doubt::unfinished(INTERRUPTED));
+        }
         self.edit_comparison(table, |state| {
-            if state.is_attempt_valid {
-                state.obstacle =
-                    Some("a restart of the task interrupted the comparison".to_owned());
-            }
             state.attempted_at_ms = Some(now_ms);
             state.unfinished_attempts = state.unfinished_attempts.saturating_add(1);
             state.is_attempt_valid = true;
         });
     }
 
-    pub(super) fn end_comparison(&mut self, table: TableOid, now_ms: i64, mut finding: Finding) {
-        let mut state = self.comparison(table).cloned().unwrap_or_default();
-        if !state.is_attempt_valid {
-            let reason = "a restart, a truncate, a repair or a warning interrupted the comparison";
-            finding = Finding::Failed(reason.to_owned());
+    /// Discards the results of the table's running comparisons.
+    pub(super) fn interrupt_comparisons(&mut self, table: TableOid) {
+        self.checks.remove(&table);
+        self.requests.remove(&table);
+        if self.comparison(table).is_some_and(|state| state.is_attempt_valid) {
+            self.edit_comparison(table, |state| state.is_attempt_valid = false);
         }
+    }
 
-        state.is_attempt_valid = false;
-        state.attempted_at_ms = Some(now_ms);
-        state.obstacle = None;
-        if !matches!(finding, Finding::Failed(_)) {
-            state.unfinished_attempts = 0;
-        }
+    pub(super) fn end_comparison(
+        &mut self,
+        table: TableOid,
+        comparer: Comparer,
+        now_ms: i64,
+        finding: Finding,
+    ) {
+        let finding = match comparer {
+            Comparer::Schedule => self.end_attempt(table, now_ms, finding),
+            Comparer::Check if self.checks.remove(&table) => {
+                self.edit_existing(table, |entry| entry.is_checked = true);
+                finding
+            }
+            Comparer::Request(id) if self.requests.get(&table) == Some(&id) => {
+                self.requests.remove(&table);
+                finding
+            }
+            Comparer::Check | Comparer::Request(_) => return,
+        };
 
         match finding {
-            Finding::Match { stray_records } => {
-                self.remove_warnings(table, |cause| {
-                    cause == DriftCause::StrayRecords && stray_records == 0
-                });
-                if stray_records > 0 && !state.accepts_stray_records {
-                    let records = counted(stray_records, "record");
-                    let message =
-                        format!("its topic has {records} in another format than the task's");
-                    self.raise(table, DriftCause::StrayRecords, &message);
-                }
-                state.matched_at_ms = Some(now_ms);
-                state.has_all_rows = true;
-                state.accepts_difference = false;
-            }
-            Finding::Differs { missing, extra, different } => {
-                let rows =
-                    list_rows([(missing, "missing"), (extra, "extra"), (different, "different")]);
-                if let Some(cause) = finding.known_cause(&state) {
-                    state.obstacle = Some(format!("the topic has {rows}, but {cause}"));
-                } else {
-                    // The table is compared again as soon as its warning has ended.
-                    state.attempted_at_ms = None;
-                    state.is_repair_requested = false;
-                    let message = format!(
-                        "a scheduled comparison found {rows} in its topic, with no known cause"
-                    );
-                    self.raise(table, DriftCause::Unexplained, &message);
+            Finding::Agrees { coverage, stray_records } => {
+                self.note_agreement(table, now_ms, coverage);
+                if let Some(count) = stray_records {
+                    self.note_stray_records(table, count);
                 }
             }
-            Finding::Inconclusive(reason) | Finding::Failed(reason) => {
-                state.obstacle = Some(reason)
+            Finding::Differs(differences) => self.note_differences(table, now_ms, differences),
+            Finding::Inconclusive(doubt) => self.note_doubt(table, now_ms, doubt),
+            Finding::Failed(_) => {}
+        }
+    }
+
+    /// Ends a scheduled attempt, and returns the finding that counts.
+    fn end_attempt(&mut self, table: TableOid, now_ms: i64, mut finding: Finding) -> Finding {
+        let state = self.comparison(table).cloned().unwrap_or_default();
+        if !state.is_attempt_valid {
+            finding = Finding::Failed(Doubt::unfinished(INTERRUPTED));
+        }
+        self.edit_comparison(table, |state| {
+            state.is_attempt_valid = false;
+            state.attempted_at_ms = Some(now_ms);
+            if !matches!(finding, Finding::Failed(_)) {
+                state.unfinished_attempts = 0;
+            }
+        });
+
+        match finding {
+            Finding::Failed(doubt) if state.unfinished_attempts >= MAX_FAILED_COMPARISONS => {
+                Finding::Inconclusive(doubt)
+            }
+            finding => finding,
+        }
+    }
+
+    fn note_agreement(&mut self, table: TableOid, now_ms: i64, coverage: Coverage) {
+        let Coverage::All { has_expired_records, .. } = coverage else {
+            let verdict = TopicVerdict::new(VerdictKind::Sampled, now_ms, coverage.describe());
+            return self.set_verdict(table, verdict);
+        };
+
+        self.remove_disproved_warnings(table, has_expired_records);
+        self.set_verdict(
+            table,
+            TopicVerdict::new(VerdictKind::Matched, now_ms, coverage.describe()),
+        );
+        self.edit_comparison(table, |state| {
+            state.matched_at_ms = Some(now_ms);
+            state.attempted_at_ms = Some(now_ms);
+            note_all_rows(state);
+        });
+    }
+
+    /// Removes the warnings that a match disproves. An incomplete table stays incomplete, because a
+    /// cancelled snapshot may have left placeholders.
+    fn remove_disproved_warnings(&mut self, table: TableOid, has_expired_records: bool) {
+        let Some(entry) = self.catalog.get(&table) else { return };
+        // Only a check looks for the invalid records of a changelog.
+        if entry.changelog.is_some() && !entry.is_checked {
+            return;
+        }
+
+        // For a table without a key, a comparison only counts identical rows. It does not compare
+        // partitions, record keys or excluded columns, so the warnings about those remain.
+        let is_keyless = entry.layout.as_ref().is_some_and(|layout| layout.key.is_empty());
+        if has_expired_records {
+            self.note_expired_records(table);
+        }
+        self.remove_warnings(table, |cause| match cause {
+            DriftCause::KeyChanged | DriftCause::KeysMoved | DriftCause::RuleChanged => !is_keyless,
+            _ => cause.is_resolved_by(Resolution::Match),
+        });
+    }
+
+    fn note_stray_records(&mut self, table: TableOid, count: u64) {
+        self.remove_warnings(table, |cause| cause == DriftCause::StrayRecords && count == 0);
+        if count > 0 && !self.comparison(table).is_some_and(|state| state.accepts_stray_records) {
+            let records = counted(count, "record");
+            let message = format!("its topic has {records} in another format than the task's");
+            self.raise(table, DriftCause::StrayRecords, &message);
+        }
+    }
+
+    fn note_differences(&mut self, table: TableOid, now_ms: i64, differences: RowDifferences) {
+        let state = self.comparison(table).cloned().unwrap_or_default();
+        let rows = differences.describe();
+        let mut verdict =
+            TopicVerdict::new(VerdictKind::Differs, now_ms, format!("the topic has {rows}"));
+        let mut cause = "with no known cause";
+        if differences.has_earlier_rows {
+            cause = "and the records of extra rows predate the task";
+            verdict.remedy = Remedy::apply(
+                "if no consumer needs the rows of earlier writers, set snapshot.deleteForeignRows: true",
+            );
+        } else if state.has_deleted_records {
+            cause = "after records were deleted before their retention had passed";
+        }
+
+        match differences.known_cause(&state) {
+            _ if self.explains_difference(table) => {}
+            Some(known_cause) => {
+                verdict.reason = format!("{}, but {known_cause}", verdict.reason);
+                verdict.is_accepted = true;
+            }
+            None => {
+                let message = format!("a comparison found {rows} in its topic, {cause}");
+                self.raise(table, DriftCause::Unexplained, &message);
+                self.edit_existing(table, |entry| entry.is_checked = true);
             }
         }
-        self.edit_comparison(table, |stored| *stored = state);
+        self.set_verdict(table, verdict);
+    }
+
+    fn note_doubt(&mut self, table: TableOid, now_ms: i64, doubt: Doubt) {
+        let is_dismissed = self
+            .comparison(table)
+            .is_some_and(|state| state.accepts_unknown || state.accepts_difference);
+        let verdict = TopicVerdict {
+            remedy: doubt.remedy,
+            is_accepted: doubt.is_chosen || is_dismissed,
+            ..TopicVerdict::new(VerdictKind::Unknown, now_ms, doubt.reason)
+        };
+        self.set_verdict(table, verdict);
+    }
+
+    /// Records the verdict of a repair that has just ended, if it has corrected the whole table.
+    pub(super) fn note_repaired(&mut self, table: TableOid, now_ms: i64) {
+        let Some(&Repair {
+            running: false,
+            failure: None,
+            only_values: false,
+            written,
+            deleted,
+            ..
+        }) = self.repair(table)
+        else {
+            return;
+        };
+        if self.is_settled(table) && !self.has_drift(table, DriftCause::Unexplained) {
+            let reason = format!("all rows, after a repair wrote {written} and deleted {deleted}");
+            self.set_verdict(table, TopicVerdict::new(VerdictKind::Matched, now_ms, reason));
+        }
+    }
+
+    /// Makes a scheduled comparison due at once.
+    pub(super) fn suspect(&mut self, table: TableOid, has_deleted_records: bool) {
+        self.edit_comparison(table, |state| {
+            state.attempted_at_ms = None;
+            state.has_deleted_records |= has_deleted_records;
+            state.accepts_difference &= !has_deleted_records;
+        });
+    }
+
+    /// Replaces a verdict that no longer describes the topic, and makes a comparison due.
+    pub(super) fn outdate_verdict(&mut self, table: TableOid) {
+        if self.verdict(table).is_some_and(|verdict| verdict.at_ms.is_some()) {
+            self.edit_comparison(table, |state| {
+                state.verdict =
+                    Some(TopicVerdict::uncompared("not compared since its last warning"));
+                state.attempted_at_ms = None;
+            });
+        }
+    }
+
+    /// Accepts a verdict that is a problem.
+    pub(super) fn accept_verdict(&mut self, table: TableOid) {
+        if self.verdict(table).is_some_and(TopicVerdict::is_problem) {
+            self.edit_comparison(table, |state| {
+                if let Some(verdict) = &mut state.verdict {
+                    verdict.is_accepted = true;
+                    state.accepts_unknown |= verdict.kind == VerdictKind::Unknown;
+                }
+            });
+        }
+    }
+
+    fn set_verdict(&mut self, table: TableOid, verdict: TopicVerdict) {
+        if self.verdict(table).is_none_or(|earlier| verdict.replaces(earlier)) {
+            self.edit_comparison(table, |state| state.verdict = Some(verdict));
+        }
     }
 
     pub(super) fn edit_comparison(
@@ -126,16 +258,9 @@ impl TableStates {
     }
 }
 
-/// Returns a text such as `1 missing row and 2 extra rows`.
-fn list_rows(counts: [(u64, &str); 3]) -> String {
-    let phrase = |(count, kind): (u64, &str)| match count {
-        0 => None,
-        1 => Some(format!("1 {kind} row")),
-        _ => Some(format!("{count} {kind} rows")),
-    };
-    let phrases: Vec<_> = counts.into_iter().filter_map(phrase).collect();
-    match phrases.as_slice() {
-        [first, second, third] => format!("{first}, {second} and {third}"),
-        fewer => fewer.join(" and "),
-    }
+/// Records that the topic is known to have all rows of its table.
+pub(super) fn note_all_rows(state: &mut ComparisonState) {
+    state.has_all_rows = true;
+    state.has_deleted_records = false;
+    state.accepts_difference = false;
 }

@@ -2,14 +2,12 @@
 //! a warning can remove it.
 
 use tidewire_shared::{
-    Automation, Drift, DriftCause, Repair, RepairFailure, RepairPhase, Resolution, TableOid,
+    Drift, DriftCause, DriftClass, Repair, RepairFailure, RepairPhase, Resolution, TableOid,
+    VerdictKind,
 };
 
 use super::TableStates;
-
-fn is_checkable(cause: DriftCause) -> bool {
-    cause.policy().automation >= Automation::Check
-}
+use super::comparison::note_all_rows;
 
 impl TableStates {
     /// Adds a warning, and outdates the running comparisons that could remove it.
@@ -28,7 +26,10 @@ impl TableStates {
             self.edit_existing(table, |entry| entry.truncate_offsets.clear());
         }
 
-        self.checks.remove(&table);
+        self.interrupt_comparisons(table);
+        if cause != DriftCause::Unexplained && !self.differs(table) {
+            self.outdate_verdict(table);
+        }
         let is_new = !self.has_drift(table, cause);
         let outdates_repair = self.repair_phase(table) != RepairPhase::Idle
             && self.repair(table).is_some_and(|repair| !repair.outdated);
@@ -39,7 +40,10 @@ impl TableStates {
         self.edit(table, |entry| {
             // If an earlier check has left a warning in place, the new warning gets no further
             // check.
-            entry.is_checked &= entry.drift.iter().any(|it| is_checkable(it.cause));
+            entry.is_checked &= entry.drift.iter().any(|drift| {
+                drift.cause != DriftCause::Unexplained
+                    && drift.cause.is_resolved_by(Resolution::Match)
+            });
             entry.repair.take_if(|repair| is_new && repair.failure.is_some());
             if let Some(repair) = &mut entry.repair {
                 repair.outdated = repair.running || repair.failure.is_some();
@@ -75,9 +79,12 @@ impl TableStates {
     }
 
     pub(super) fn note_cleanup_policy(&mut self, table: TableOid, is_compacted: bool) {
-        if is_compacted {
+        if is_compacted && self.has_drift(table, DriftCause::TopicExpires) {
+            self.suspect(table, false);
             self.remove_warnings(table, |cause| cause == DriftCause::TopicExpires);
-        } else if self.catalog.get(&table).is_some_and(|entry| entry.is_topic_compacted) {
+        } else if !is_compacted
+            && self.catalog.get(&table).is_some_and(|entry| entry.is_topic_compacted)
+        {
             let message =
                 "its topic has another cleanup.policy than compact now, so unchanged rows expire";
             self.add_warning(table, DriftCause::TopicExpires, message);
@@ -88,7 +95,7 @@ impl TableStates {
     /// Warns a table that needs a repair that its missed deletes cannot be known, because retention
     /// has removed records. Consumers may hold an extra row that the topic no longer shows.
     pub(super) fn note_expired_records(&mut self, table: TableOid) {
-        if self.drift(table).any(|it| it.policy().resolution == Resolution::Repair) {
+        if self.drift(table).any(|cause| cause.class() == DriftClass::MayDiffer) {
             let message = "retention has removed records from its topic, so the deletes that \
                            it has missed cannot be known";
             self.add_warning(table, DriftCause::DeletesUnknown, message);
@@ -120,6 +127,7 @@ impl TableStates {
             self.edit_comparison(table, |state| state.accepts_stray_records = true);
         }
 
+        self.accept_verdict(table);
         self.stored_mut().incomplete.remove(&table);
         self.edit_existing(table, |entry| {
             entry.accepts_placeholders |= entry.has_drift(DriftCause::ValueOmitted);
@@ -130,32 +138,8 @@ impl TableStates {
         self.give_up_repair(table);
     }
 
-    /// Ends a check. If no row differs, removes the warnings that a check can disprove. An
-    /// incomplete table stays incomplete, because a cancelled snapshot may have left placeholders.
-    pub(super) fn end_check(&mut self, table: TableOid, is_equal: bool) {
-        if !self.checks.remove(&table) {
-            return;
-        }
-        self.edit_existing(table, |entry| entry.is_checked = true);
-        // For a table without a key, a check only counts identical rows. It does not compare
-        // partitions, record keys or excluded columns, so the warnings about those remain.
-        let layout = self.catalog.get(&table).and_then(|entry| entry.layout.as_ref());
-        let is_keyless = layout.is_some_and(|layout| layout.key.is_empty());
-        if is_equal {
-            self.remove_warnings(table, |cause| match cause {
-                DriftCause::KeyChanged | DriftCause::KeysMoved | DriftCause::RuleChanged => {
-                    !is_keyless
-                }
-                _ => is_checkable(cause),
-            });
-        }
-    }
-
     pub(super) fn queue_repair(&mut self, table: TableOid, is_confirmed: bool) {
         self.edit_existing(table, |entry| entry.repair = Some(Repair::queued()));
-        if is_confirmed && self.has_drift(table, DriftCause::Unexplained) {
-            self.edit_comparison(table, |state| state.is_repair_requested = true);
-        }
 
         let mut warnings = self.catalog.get(&table).into_iter().flat_map(|entry| &entry.drift);
         let unconfirmed = warnings.find(|it| it.cause == DriftCause::SourceReplaced).cloned();
@@ -191,16 +175,11 @@ impl TableStates {
             let done = if repair.only_values { Resolution::Values } else { Resolution::Repair };
             if done == Resolution::Repair {
                 self.stored_mut().incomplete.remove(&table);
-                self.edit_comparison(table, |state| {
-                    state.has_all_rows = true;
-                    state.accepts_difference = false;
-                });
+                self.edit_comparison(table, note_all_rows);
             }
 
-            let is_requested = self.comparison(table).is_some_and(|it| it.is_repair_requested);
             self.remove_warnings(table, |cause| match cause {
                 DriftCause::ValueOmitted => !has_placeholders,
-                DriftCause::Unexplained if !is_requested => false,
                 _ => !repair.outdated && cause.is_resolved_by(done),
             });
         }
@@ -212,6 +191,9 @@ impl TableStates {
     fn add_warning(&mut self, table: TableOid, cause: DriftCause, message: &str) {
         if self.has_drift(table, cause) {
             return;
+        }
+        if cause.implies_difference() {
+            self.interrupt_comparisons(table);
         }
         self.new_warnings.push((table, message.to_owned()));
         self.edit(table, |entry| entry.drift.push(Drift { cause, message: message.to_owned() }));
@@ -226,5 +208,14 @@ impl TableStates {
             entry.drift.retain(|it| !is_resolved(it.cause));
             entry.has_unmasked_records &= !is_resolved(DriftCause::RuleChanged);
         });
+        if self.differs(table) && !self.drift(table).any(DriftCause::implies_difference) {
+            self.outdate_verdict(table);
+        }
+    }
+
+    /// Whether the table's verdict is a difference that nobody has accepted.
+    fn differs(&self, table: TableOid) -> bool {
+        self.verdict(table)
+            .is_some_and(|verdict| verdict.kind == VerdictKind::Differs && !verdict.is_accepted)
     }
 }

@@ -68,6 +68,7 @@ const RULES: &[(&str, Mutability)] = &[
     ("syncConfigs", Mutable),
     ("syncGroups", Mutable),
     ("syncAcls", Mutable),
+    ("verifyInterval", Mutable),
     ("schemas", Mutable),
     // Applies only to topics that are copied for the first time.
     ("existingData", Mutable),
@@ -203,6 +204,7 @@ pub(super) fn copy_sample() -> KafkaTask {
         existing_data: ExistingData::Append,
         topics: vec![tidewire_samples::topic_rule(&["orders"], "{topic}")],
         sync_acls: true,
+        verify_interval: tidewire_shared::Period::from_secs(1),
         schemas: Some(tidewire_samples::schemas("https://r1", "https://r2").into()),
         data_path: tidewire_shared::documents::spec::DataPath::Batch,
         on_bad_record: BadCopyRecord::Skip,

@@ -2,29 +2,46 @@
 
 use std::sync::Arc;
 
-use tidewire_shared::DriftCause;
 use tidewire_shared::documents::spec::TableName;
+use tidewire_shared::{DriftCause, VerdictKind};
 
 use super::*;
-use crate::tables::table_state::{TableEvent, TableStates};
+use crate::checks::verify::{Caveat, Correction, Difference, Evidence, Mismatch, Tally};
+use crate::tables::table_state::Comparer::{Check, Request, Schedule};
+use crate::tables::table_state::{Coverage, RowDifferences, TableEvent, TableStates};
 
 const A: TableOid = TableOid(1);
 const B: TableOid = TableOid(2);
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 86_400_000;
-const MATCH: Finding = Finding::Match { stray_records: 0 };
-const DIFFERS: Finding = Finding::Differs { missing: 1, extra: 0, different: 2 };
+const MATCH: Finding = Finding::all_match(3);
+const SAMPLED: Finding =
+    Finding::Agrees { coverage: Coverage::Sample { keys: 1, bytes: 9 }, stray_records: None };
+const DIFFERS: Finding = differs(1, 2);
 const REWRITTEN: TableEvent<'_> = TableEvent::Drifted(DriftCause::Rewritten, "");
+
+const fn differs(missing: u64, different: u64) -> Finding {
+    Finding::Differs(RowDifferences {
+        missing,
+        extra: 0,
+        different,
+        has_earlier_rows: false,
+        is_sample: false,
+    })
+}
 
 /// A task that compares daily, and restarts after every event.
 struct Task {
     tables: Vec<TaskTable>,
+    /// The size of each table.
+    rows: u64,
     states: TableStates,
 }
 
 impl Task {
     fn without_snapshot(topics: &[&str]) -> Self {
-        let mut task = Self { tables: Vec::new(), states: TableStates::default() };
+        let mut task =
+            Self { tables: Vec::new(), rows: GROUP_ROWS_MAX, states: TableStates::default() };
         for (oid, topic) in (1..).zip(topics) {
             task.states.describe(TableOid(oid), |entry| entry.has_records = true);
             task.tables.push(TaskTable {
@@ -55,7 +72,10 @@ impl Task {
     fn request(&self, now_ms: i64) -> Option<ComparisonRequest> {
         let [interval, first_retry] =
             [DAY_MS, MINUTE_MS].map(|ms| Duration::from_millis(ms.unsigned_abs()));
-        Plan { tables: &self.tables, interval, first_retry }.due(&self.states, now_ms)
+        let plan = Plan { tables: &self.tables, interval, first_retry };
+        let rows = self.tables.iter().map(|table| (table.oid, self.rows)).collect();
+        let due = plan.due(&self.states, now_ms);
+        (!due.is_empty()).then(|| plan.request(&self.states, &due, &rows))
     }
 
     fn due(&self, now_ms: i64) -> Vec<TableOid> {
@@ -63,8 +83,8 @@ impl Task {
     }
 
     fn compare(&mut self, table: TableOid, now_ms: i64, finding: Finding) {
-        self.apply(table, TableEvent::ComparisonBegun(now_ms));
-        self.apply(table, TableEvent::ComparisonEnded(now_ms, finding));
+        self.apply(table, TableEvent::ComparisonBegun(Schedule, now_ms));
+        self.apply(table, TableEvent::ComparisonEnded(Schedule, now_ms, finding));
     }
 
     fn repair(&mut self) {
@@ -74,6 +94,12 @@ impl Task {
 
     fn warnings(&self) -> Vec<DriftCause> {
         self.states.drift(A).collect()
+    }
+
+    /// Returns the kind of the verdict, and whether it is a problem.
+    fn verdict(&self) -> (VerdictKind, bool) {
+        let verdict = self.states.verdict(A).unwrap();
+        (verdict.kind, verdict.is_problem())
     }
 }
 
@@ -99,7 +125,7 @@ fn comparison_that_never_ends_backs_off_and_starves_no_table() {
     for minute in 0..1_000 {
         let now_ms = minute * MINUTE_MS;
         if task.due(now_ms) == [A] {
-            task.apply(A, TableEvent::ComparisonBegun(now_ms));
+            task.apply(A, TableEvent::ComparisonBegun(Schedule, now_ms));
             attempts.push(minute);
         } else if task.due(now_ms) == [B] {
             task.compare(B, now_ms, MATCH);
@@ -107,7 +133,7 @@ fn comparison_that_never_ends_backs_off_and_starves_no_table() {
     }
 
     assert_eq!(attempts, [0, 2, 6, 22, 86, 342]);
-    assert!(task.states.comparison(A).unwrap().obstacle.is_some());
+    assert_eq!(task.verdict(), (VerdictKind::Unknown, true));
     assert_eq!(task.states.comparison(B).unwrap().matched_at_ms, Some(MINUTE_MS));
 }
 
@@ -128,36 +154,81 @@ fn shared_topic_is_read_once_for_its_tables() {
 }
 
 #[test]
-fn difference_stays_a_warning_until_a_requested_repair() {
+fn small_topics_share_a_comparison() {
+    let mut task = Task::new(&["a", "b", "c"]);
+    task.rows = GROUP_ROWS_MAX / 2;
+    assert_eq!(task.due(0), [A, B]);
+}
+
+#[test]
+fn signal_makes_a_table_due_and_is_no_problem() {
     let mut task = Task::new(&["a"]);
-    task.apply(A, TableEvent::ChangelogEnabled);
+    task.compare(A, 0, MATCH);
+    task.apply(A, TableEvent::Suspected { has_deleted_records: true });
+    assert_eq!(task.due(1), [A]);
+    assert_eq!((task.verdict(), task.warnings()), ((VerdictKind::Matched, false), vec![]));
+}
+
+#[test]
+fn difference_stays_until_a_match_or_a_repair() {
+    let mut task = Task::new(&["a"]);
     task.compare(A, 0, DIFFERS);
-    assert_eq!(task.warnings(), [DriftCause::Unexplained]);
     assert!(
         task.states.catalog[&A].drift[0].message.contains("1 missing row and 2 different rows")
     );
     assert_eq!(task.states.repair(A), None);
 
-    task.apply(A, REWRITTEN);
-    task.repair();
-    task.states.apply(A, TableEvent::CheckBegun);
-    task.apply(A, TableEvent::Checked { is_equal: true });
-    assert_eq!(task.warnings(), [DriftCause::Unexplained]);
+    for weaker in [SAMPLED, Finding::Inconclusive(Doubt::default())] {
+        task.compare(A, 1, weaker);
+        assert_eq!(task.verdict(), (VerdictKind::Differs, true));
+        assert_eq!(task.warnings(), [DriftCause::Unexplained]);
+    }
+    task.compare(A, 2, MATCH);
+    assert_eq!((task.verdict(), task.warnings()), ((VerdictKind::Matched, false), vec![]));
 
-    task.apply(A, TableEvent::RepairQueued { is_confirmed: true });
+    task.compare(A, 3, DIFFERS);
     task.repair();
-    assert_eq!(task.warnings(), []);
-    assert_eq!(task.due(1), [A]);
+    assert_eq!((task.verdict(), task.warnings()), ((VerdictKind::Unknown, false), vec![]));
+    assert_eq!(task.due(4), [A]);
+}
+
+#[test]
+fn match_of_any_comparer_removes_a_warning_and_a_sample_does_not() {
+    for comparer in [Schedule, Check, Request(7)] {
+        let mut task = Task::new(&["a"]);
+        task.apply(A, REWRITTEN);
+        for (finding, warnings) in [(SAMPLED, 1), (MATCH, 0)] {
+            task.states.apply(A, TableEvent::ComparisonBegun(comparer, 0));
+            task.apply(A, TableEvent::ComparisonEnded(comparer, 0, finding));
+            assert_eq!(task.warnings().len(), warnings, "{comparer:?}");
+        }
+        assert_eq!(task.verdict(), (VerdictKind::Matched, false));
+    }
+}
+
+#[test]
+fn unknown_verdict_is_a_problem_unless_it_was_chosen_or_once_dismissed() {
+    let unknown = |is_chosen| Finding::Inconclusive(Doubt { is_chosen, ..Doubt::default() });
+    let mut task = Task::new(&["a"]);
+    task.compare(A, 0, unknown(true));
+    assert_eq!(task.verdict(), (VerdictKind::Unknown, false));
+    task.compare(A, 1, unknown(false));
+    assert_eq!(task.verdict(), (VerdictKind::Unknown, true));
+
+    task.apply(A, TableEvent::Dismissed);
+    task.compare(A, 2, MATCH);
+    task.compare(A, 3, unknown(false));
+    assert_eq!(task.verdict(), (VerdictKind::Unknown, false));
 }
 
 #[test]
 fn warning_that_came_and_went_invalidates_the_comparison() {
     for finding in [DIFFERS, MATCH] {
         let mut task = Task::new(&["a"]);
-        task.apply(A, TableEvent::ComparisonBegun(0));
+        task.apply(A, TableEvent::ComparisonBegun(Schedule, 0));
         task.apply(A, REWRITTEN);
         task.repair();
-        task.apply(A, TableEvent::ComparisonEnded(0, finding));
+        task.apply(A, TableEvent::ComparisonEnded(Schedule, 0, finding));
 
         assert_eq!(task.warnings(), []);
         assert_eq!(task.states.comparison(A).unwrap().matched_at_ms, None);
@@ -172,9 +243,9 @@ fn dismissal_or_missing_snapshot_explains_a_difference_until_a_match() {
     dismissed.apply(A, TableEvent::Dismissed);
 
     for mut task in [dismissed, Task::without_snapshot(&["a"])] {
-        task.compare(A, 0, Finding::Differs { missing: 1, extra: 0, different: 0 });
+        task.compare(A, 0, differs(1, 0));
         assert_eq!(task.warnings(), []);
-        assert!(task.states.comparison(A).unwrap().obstacle.is_some());
+        assert_eq!(task.verdict(), (VerdictKind::Differs, false));
 
         task.compare(A, 1, MATCH);
         task.compare(A, 2, DIFFERS);

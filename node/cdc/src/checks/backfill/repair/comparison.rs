@@ -9,6 +9,7 @@ use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::{DriftCause, Fault, FaultKind, Remedy, TableOid, TablePositions};
 
 use crate::checks::verify::{Continuity, TableHistory};
+use crate::tables::table_state::{Doubt, Finding, RowDifferences};
 
 /// What a comparison is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,12 +75,23 @@ pub struct Differences<K> {
     pub rejected_rows: Option<String>,
     /// The invalid records, if the table has a changelog.
     pub continuity: Continuity,
+    /// The differences that are proven. Concurrent changes can add to `keys`.
+    pub proven: Option<RowDifferences>,
 }
 
 impl<K> Differences<K> {
     /// Whether the topic is known to equal the table.
     pub(super) fn is_empty(&self) -> bool {
         self.count == 0 && self.is_complete && self.leftover.is_none()
+    }
+
+    /// Returns the result of a check.
+    pub(super) fn finding(&self) -> Finding {
+        match self.proven {
+            _ if self.is_empty() => Finding::all_match(self.shared),
+            Some(differences) => Finding::Differs(differences),
+            None => Finding::Failed(Doubt::unfinished("some rows could not be compared")),
+        }
     }
 
     /// Whether the comparison is about to remove warnings although retention has removed records.

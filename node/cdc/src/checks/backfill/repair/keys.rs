@@ -110,6 +110,22 @@ impl LookupKey {
         Ok(Self { values, delivered, is_extra: true })
     }
 
+    /// Returns the key that a record has, given its values in the terms of the format. Returns `None`
+    /// if no row can be looked up with them.
+    #[must_use]
+    pub fn of_record(
+        format: &Format,
+        relation: &Relation,
+        locator: &[Option<String>],
+    ) -> Option<Self> {
+        let values = locator.iter().zip(&relation.key).map(|(value, at)| {
+            let column = &relation.columns[*at];
+            let text = value.as_deref().filter(|text| !cannot_hold(column, text))?;
+            source_text(format, column, text).map(Some)
+        });
+        values.collect::<Option<_>>().map(Self::new)
+    }
+
     /// Returns the pass that writes the key of a difference.
     #[must_use]
     pub fn pass(&self) -> Pass {

@@ -52,9 +52,12 @@ impl Decoder {
     /// # Errors
     /// Fails if the table cannot be replicated as configured.
     pub fn emit_snapshot(&mut self, batch: &mut ChangeBatch) -> Result<(), DecodeError> {
-        let is_table = |chunk: &Chunk| chunk.kind == ChunkKind::Table;
         self.emit_chunk(batch)?;
-        while !self.is_full(batch) && self.due_chunk().is_some_and(is_table) {
+        while !self.is_full(batch)
+            && self.due_chunk().is_some_and(|chunk| {
+                chunk.kind == ChunkKind::Table && !self.follows_replacement(chunk)
+            })
+        {
             self.emit_chunk(batch)?;
         }
         self.write_end(batch);
@@ -184,13 +187,13 @@ impl Decoder {
     /// Returns the transaction under which a chunk's rows are delivered. Its LSN is one byte before
     /// the stream's position. No commit record starts there, so the rows sort between the
     /// transactions around them.
-    fn snapshot_transaction(&self, chunk: &Chunk, begun_at: Lsn) -> OpenTransaction {
+    pub(super) fn snapshot_transaction(&self, chunk: &Chunk, begun_at: Lsn) -> OpenTransaction {
         let kind = TransactionKind::Snapshot { xid: chunk.visibility.xmax(), begun_at };
         let lsn = Lsn(self.lsn.0.saturating_sub(1));
         OpenTransaction::new(Transaction::new(kind, lsn, chunk.read_at_us, self.previous_commit))
     }
 
-    fn take_snapshot_table(
+    pub(super) fn take_snapshot_table(
         &mut self,
         shape: Arc<TableShape>,
         xid: Xid,

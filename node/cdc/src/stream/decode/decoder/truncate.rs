@@ -18,6 +18,7 @@ use super::Decoder;
 use super::catalog::{Record, note};
 use super::changelog::set_old_row;
 use super::changes::append;
+use super::replacement::Replacement;
 use crate::stream::batch::ChangeBatch;
 use crate::tables::changelog::DeliveredRow;
 use crate::tables::relation::{Purpose, Relation};
@@ -126,11 +127,16 @@ impl Decoder {
         batch: &mut ChangeBatch,
     ) -> Result<bool, DecodeError> {
         let lsn = self.current_lsn();
-        let (Some(RelationEntry::IncludedTable(table)), Some(open)) =
-            (self.relations.get(oid), &mut self.open)
-        else {
-            return Err(DecodeError::malformed(lsn, "delete without a truncate of its table"));
-        };
+        let (table, open) =
+            if let Some(Replacement { table, open }) = self.replacement.as_deref_mut() {
+                (table, open)
+            } else if let Some(RelationEntry::IncludedTable(table)) = self.relations.get(oid)
+                && let Some(open) = &mut self.open
+            {
+                (table, open)
+            } else {
+                return Err(DecodeError::malformed(lsn, "delete without a truncate of its table"));
+            };
 
         let index = batch.changes.len();
         open.truncate_deletes += 1;
@@ -177,6 +183,9 @@ impl Decoder {
     /// Records the outcome of a table's deletes, so that decoding can continue past the truncate
     /// message. If rows may remain in the topic, an ordinary repair follows.
     pub fn finish_truncate(&mut self, table: TableOid, outcome: TruncateOutcome) {
+        if self.replacement.take().is_some() {
+            return self.finish_replacement(table, outcome);
+        }
         self.cleared_tables.push(table);
         if let Some(end) = outcome.end {
             self.tracker

@@ -1,0 +1,69 @@
+//! JSON and text output for the verdicts on a task's tables or copied topics.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use tidewire_shared::{TopicVerdict, VerdictKind};
+
+use super::TaskView;
+use crate::output::{Table, or_dash, time};
+
+/// JSON view of a verdict.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct VerdictView {
+    #[serde(skip)]
+    kind: VerdictKind,
+    pub(super) result: &'static str,
+    /// Null if there has been no comparison.
+    pub(super) at: Option<String>,
+    pub(super) reason: String,
+    /// Whether `differs` or `unknown` is no problem.
+    accepted: bool,
+}
+
+impl From<TopicVerdict> for VerdictView {
+    fn from(TopicVerdict { kind, at_ms, reason, is_accepted, .. }: TopicVerdict) -> Self {
+        Self {
+            kind,
+            result: kind.as_str(),
+            at: at_ms.and_then(time),
+            reason,
+            accepted: is_accepted,
+        }
+    }
+}
+
+impl TaskView {
+    /// Returns the name and the verdict of each table or copied topic.
+    fn all_verdicts(&self) -> Vec<(&String, &VerdictView)> {
+        let tables = self.tables.iter().flatten();
+        let of_tables = tables.filter_map(|table| Some((&table.name, table.verdict.as_ref()?)));
+        of_tables.chain(self.verdicts.iter().flatten()).collect()
+    }
+}
+
+/// Counts the verdicts, such as `verdicts: 7 matched, 1 differs`. Returns `None` before the first
+/// comparison.
+pub(super) fn summary(task: &TaskView) -> Option<String> {
+    let verdicts = task.all_verdicts();
+    verdicts.iter().find(|(_, verdict)| verdict.at.is_some())?;
+
+    let mut counts = BTreeMap::<_, usize>::new();
+    for (_, verdict) in verdicts {
+        *counts.entry(verdict.kind).or_default() += 1;
+    }
+    let counts: Vec<_> =
+        counts.iter().map(|(kind, count)| format!("{count} {}", kind.as_str())).collect();
+    Some(format!("verdicts: {}; see `tidewire task describe {}`", counts.join(", "), task.name))
+}
+
+/// Renders every verdict. Returns `None` if the task has none.
+pub(crate) fn verdict_table(task: &TaskView) -> Option<String> {
+    let verdicts = task.all_verdicts();
+    let table = Table::of(&verdicts)
+        .column(if task.tables.is_some() { "TABLE" } else { "TOPIC" }, |(name, _)| *name)
+        .column("VERDICT", |(_, verdict)| verdict.result)
+        .column("AT", |(_, verdict)| or_dash(verdict.at.as_ref()))
+        .column("REASON", |(_, verdict)| &verdict.reason);
+    (!verdicts.is_empty()).then(|| table.render())
+}

@@ -1,0 +1,149 @@
+//! The verdicts on the topics of a copy (docs/adr/0069-keep-one-verdict-for-each-topic.md).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use tidewire_shared::{TopicVerdict, VerdictKind};
+
+/// The result of comparing one copied topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicResult {
+    /// What the comparison has shown.
+    pub verdict: TopicVerdict,
+    /// The number of missing, extra and different records that it found.
+    pub differences: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct StoredTopic {
+    result: TopicResult,
+    /// When the topic was last compared, even if that has left the verdict unchanged.
+    compared_at_ms: i64,
+    /// The number of differences that a user has dismissed since the last match.
+    accepted_differences: u64,
+    /// Whether a user has dismissed an unknown verdict.
+    accepts_unknown: bool,
+}
+
+/// The verdicts of one copy, by source topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyVerdicts {
+    topics: BTreeMap<String, StoredTopic>,
+    /// When verdicts were last removed. The result of a comparison that began earlier is outdated.
+    removed_at_ms: i64,
+}
+
+impl CopyVerdicts {
+    /// Returns each source topic that has been compared, with its verdict.
+    pub fn iter(&self) -> impl Iterator<Item = (&String, &TopicVerdict)> {
+        self.topics.iter().map(|(name, topic)| (name, &topic.result.verdict))
+    }
+
+    /// Returns when a topic was last compared, in Unix milliseconds.
+    #[must_use]
+    pub fn compared_at_ms(&self, topic: &str) -> Option<i64> {
+        self.topics.get(topic).map(|topic| topic.compared_at_ms)
+    }
+
+    /// Stores the results of a comparison that ran from `began_at_ms` to `now_ms`.
+    pub(crate) fn record(
+        &mut self,
+        results: &BTreeMap<String, TopicResult>,
+        began_at_ms: i64,
+        now_ms: i64,
+    ) {
+        if (began_at_ms..=now_ms).contains(&self.removed_at_ms) {
+            return;
+        }
+        for (name, result) in results {
+            let topic = self.topics.entry(name.clone()).or_default();
+            topic.compared_at_ms = now_ms;
+            if result.verdict.replaces(&topic.result.verdict) {
+                topic.replace(result.clone());
+            }
+        }
+    }
+
+    pub(crate) fn remove(&mut self, topics: &BTreeSet<String>, now_ms: i64) {
+        self.topics.retain(|name, _| !topics.contains(name));
+        self.removed_at_ms = now_ms;
+    }
+
+    /// Accepts the verdicts that are problems.
+    pub(crate) fn dismiss(&mut self) {
+        for topic in self.topics.values_mut().filter(|topic| topic.result.verdict.is_problem()) {
+            topic.result.verdict.is_accepted = true;
+            topic.accepts_unknown |= topic.result.verdict.kind == VerdictKind::Unknown;
+            topic.accepted_differences = topic.accepted_differences.max(topic.result.differences);
+        }
+    }
+}
+
+impl StoredTopic {
+    fn replace(&mut self, mut result: TopicResult) {
+        match result.verdict.kind {
+            VerdictKind::Matched => self.accepted_differences = 0,
+            VerdictKind::Sampled => {}
+            VerdictKind::Differs => {
+                result.verdict.is_accepted |= result.differences <= self.accepted_differences;
+            }
+            VerdictKind::Unknown => result.verdict.is_accepted |= self.accepts_unknown,
+        }
+        self.result = result;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use VerdictKind::{Differs, Matched, Sampled, Unknown};
+
+    use super::*;
+
+    /// Records a result, and returns the kind of the topic's problem.
+    fn compare(
+        verdicts: &mut CopyVerdicts,
+        kind: VerdictKind,
+        differences: u64,
+    ) -> Option<VerdictKind> {
+        let result = TopicResult { verdict: TopicVerdict::new(kind, 20, ""), differences };
+        verdicts.record(&[("t".to_owned(), result)].into(), 10, 20);
+        verdicts.iter().find(|(_, verdict)| verdict.is_problem()).map(|(_, verdict)| verdict.kind)
+    }
+
+    #[test]
+    fn only_a_match_disproves_a_difference() {
+        let verdicts = &mut CopyVerdicts::default();
+        assert_eq!(compare(verdicts, Differs, 3), Some(Differs));
+        assert_eq!(compare(verdicts, Sampled, 0), Some(Differs));
+        assert_eq!(compare(verdicts, Unknown, 0), Some(Differs));
+        assert_eq!(compare(verdicts, Matched, 0), None);
+    }
+
+    #[test]
+    fn dismissed_difference_returns_when_it_grows_or_follows_a_match() {
+        let verdicts = &mut CopyVerdicts::default();
+        compare(verdicts, Differs, 3);
+        verdicts.dismiss();
+        assert_eq!(compare(verdicts, Sampled, 0), None);
+        assert_eq!(compare(verdicts, Differs, 3), None);
+        assert_eq!(compare(verdicts, Differs, 4), Some(Differs));
+        compare(verdicts, Matched, 0);
+        assert_eq!(compare(verdicts, Differs, 1), Some(Differs));
+    }
+
+    #[test]
+    fn unknown_is_dismissed_for_good() {
+        let verdicts = &mut CopyVerdicts::default();
+        assert_eq!(compare(verdicts, Unknown, 0), Some(Unknown));
+        verdicts.dismiss();
+        compare(verdicts, Matched, 0);
+        assert_eq!(compare(verdicts, Unknown, 0), None);
+    }
+
+    #[test]
+    fn comparison_that_overlaps_a_rewind_is_discarded() {
+        let verdicts = &mut CopyVerdicts::default();
+        verdicts.remove(&["t".to_owned()].into(), 15);
+        assert_eq!(compare(verdicts, Differs, 3), None);
+    }
+}

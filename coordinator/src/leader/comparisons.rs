@@ -1,0 +1,230 @@
+//! Has the topics of copies compared on a schedule, and stores the verdicts of all their
+//! comparisons.
+//!
+//! This is a work order instead of a part of a shard, because a topic can span several shards.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tidewire_coordinator_core::leader::comparisons::{ComparisonIntervals, ComparisonSchedule};
+use tidewire_coordinator_core::{
+    ClusterState, Command, CommandKind, CopyVerdicts, Task, TopicResult,
+};
+use tidewire_proto::verify::v1::{ComparedTopic, VerifyTaskRequest};
+use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
+use tidewire_shared::version::Feature;
+use tidewire_shared::{Epoch, Remedy, TaskId, TopicVerdict, VerdictKind};
+use tidewire_supervisor::fault_point;
+use tokio::time::{Instant, sleep};
+
+use super::{Leader, Verification, WorkError};
+use crate::clock;
+
+/// The pause between two searches for topics that are due.
+const ROUND_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a topic waits after its first comparison that fails.
+const FIRST_RETRY: Duration = Duration::from_secs(60);
+/// Regular comparisons pause this many times as long as the last one took.
+const PAUSE_FACTOR: u32 = 3;
+/// The most results in one Raft command.
+const MAX_RESULTS: usize = 200;
+
+impl Leader {
+    /// Compares the topics that are due, until the coordinator stops. One comparison runs in the
+    /// cluster at a time. Idle while this coordinator is not the leader.
+    pub(crate) async fn compare_copies(self) {
+        let mut schedules = BTreeMap::<TaskId, ComparisonSchedule>::new();
+        let mut resumes_at = Instant::now();
+        loop {
+            sleep(ROUND_INTERVAL).await;
+            let state = self.handle.state();
+            if !self.is_leader() || !state.allows(Feature::COPY_VERDICTS) {
+                schedules.clear();
+                continue;
+            }
+
+            schedules.retain(|task, _| state.task(task).is_some());
+            let started = Instant::now();
+            let mut has_compared = false;
+            for task in state.tasks().filter(|task| task.spec().as_copy().is_some()) {
+                let schedule = schedules.entry(task.id().clone()).or_default();
+                let Some(due) = self.due_topics(task.id(), schedule).await else { continue };
+                if schedule.is_suspected(&due[0]) || started >= resumes_at {
+                    Box::pin(self.compare_topics(task.id(), due, schedule)).await;
+                    has_compared = true;
+                }
+            }
+            if has_compared {
+                resumes_at = Instant::now() + started.elapsed() * PAUSE_FACTOR;
+            }
+        }
+    }
+
+    /// Returns the topics of a task that are due, if there are any. Removes the verdicts on topics
+    /// that the task no longer has.
+    async fn due_topics(
+        &self,
+        id: &TaskId,
+        schedule: &mut ComparisonSchedule,
+    ) -> Option<Vec<String>> {
+        let state = self.handle.state();
+        let task = state.task(id)?;
+        let spec = task.spec().as_copy()?;
+        let topics = self.reported_topics(&state, task, schedule)?;
+
+        let verdicts = state.verdicts(id);
+        let compared = verdicts.into_iter().flat_map(CopyVerdicts::iter).map(|(topic, _)| topic);
+        let departed = compared.filter(|topic| !topics.all.contains(*topic));
+        self.remove_verdicts(id, departed.cloned().collect()).await;
+
+        let first_retry = fault_point::timer("comparison_retry").unwrap_or(FIRST_RETRY);
+        let intervals = ComparisonIntervals {
+            regular_ms: spec.verify_interval.0,
+            first_retry_ms: u64::try_from(first_retry.as_millis()).unwrap_or(u64::MAX),
+        };
+        let due = schedule.due(&topics.comparable, verdicts, intervals, clock::wall_ms());
+        (spec.has_schedule() && !due.is_empty()).then_some(due)
+    }
+
+    /// Returns the topics that a task's shards report, and passes their suspicions to `schedule`.
+    /// Returns `None` unless all shards stream without a backlog.
+    fn reported_topics(
+        &self,
+        state: &ClusterState,
+        task: &Task,
+        schedule: &mut ComparisonSchedule,
+    ) -> Option<ReportedTopics> {
+        let term = self.lock();
+        let term = term.as_ref()?;
+        let now_ms = clock::mono_ms();
+        if !task.may_run() || !term.observed.is_streaming(task, now_ms) {
+            return None;
+        }
+
+        let blocks = term.observed.topic_problems(task, now_ms).filter(|problem| problem.blocked);
+        let mut idle: BTreeSet<_> = blocks.map(|problem| problem.topic.clone()).collect();
+        idle.extend(state.topic_holds(task.name()).keys().cloned());
+        let mut all = idle.clone();
+        for (id, shard) in task.shards() {
+            let report = term.report(&shard.assignment()?.node, &id)?;
+            // A topic that is not read counts towards the delay, but is no backlog.
+            let is_behind = report.delay_ms >= BEHIND_THRESHOLD_MS && idle.is_empty();
+            if report.epoch != shard.epoch().0 || is_behind {
+                return None;
+            }
+            all.extend(report.partitions.iter().map(|partition| partition.topic.clone()));
+            for (topic, count) in &report.suspected_topics {
+                schedule.note_suspicions(topic, &id, Epoch(report.epoch), *count);
+            }
+        }
+        Some(ReportedTopics { comparable: &all - &idle, all })
+    }
+
+    async fn compare_topics(
+        &self,
+        id: &TaskId,
+        topics: Vec<String>,
+        schedule: &mut ComparisonSchedule,
+    ) {
+        let began_at_ms = clock::wall_ms();
+        let mut compared = Vec::new();
+        let error = self.run_comparison(id, &topics, &mut compared).await.err();
+
+        let now_ms = clock::wall_ms();
+        let retry = Remedy::run("try again", "tidewire task verify <task>");
+        let (reason, remedy) = match error {
+            Some(WorkError::Failed(fault)) => (fault.to_string(), fault.remedy),
+            Some(error) => (error.to_string(), retry),
+            None => ("the source no longer lists it".to_owned(), retry),
+        };
+        let unknown =
+            TopicVerdict { remedy, ..TopicVerdict::new(VerdictKind::Unknown, now_ms, reason) };
+        let finished: BTreeSet<_> = compared.iter().map(|topic| topic.topic.clone()).collect();
+        let unfinished = topics.into_iter().filter(|topic| !finished.contains(topic));
+        compared.extend(unfinished.map(|topic| ComparedTopic {
+            topic,
+            verdict: Some(unknown.clone().into()),
+            differences: 0,
+            is_transient: true,
+        }));
+
+        compared.retain(|ComparedTopic { topic, is_transient, .. }| {
+            if *is_transient {
+                return schedule.fail(topic, now_ms);
+            }
+            schedule.succeed(topic);
+            true
+        });
+        self.record_verdicts(id, began_at_ms, compared).await;
+    }
+
+    /// Has a node compare `topics`, and adds each result to `compared`.
+    async fn run_comparison(
+        &self,
+        id: &TaskId,
+        topics: &[String],
+        compared: &mut Vec<ComparedTopic>,
+    ) -> Result<(), WorkError> {
+        let state = self.handle.state();
+        let Some(task) = state.task(id) else { return Ok(()) };
+        let request = VerifyTaskRequest { topics: topics.to_vec(), ..VerifyTaskRequest::default() };
+        let verification = Verification::start_scheduled(self.clone(), task, request).await?;
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let update = verification.poll().await?;
+            compared.extend(update.topics);
+            if update.done {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Stores the verdicts of a comparison of a copy that began at `began_at_ms`.
+    pub(super) async fn record_verdicts(
+        &self,
+        task: &TaskId,
+        began_at_ms: i64,
+        topics: Vec<ComparedTopic>,
+    ) {
+        let now_ms = clock::wall_ms();
+        let results = topics.into_iter().filter_map(|compared| {
+            let verdict =
+                TopicVerdict { at_ms: Some(now_ms), ..compared.verdict?.try_into().ok()? };
+            Some((compared.topic, TopicResult { verdict, differences: compared.differences }))
+        });
+        for results in results.collect::<Vec<_>>().chunks(MAX_RESULTS) {
+            let results = results.iter().cloned().collect();
+            self.edit_verdicts(CommandKind::RecordVerdicts {
+                task: task.clone(),
+                began_at_ms,
+                results,
+            })
+            .await;
+        }
+    }
+
+    /// Removes the verdicts on source topics of a copy, which are then due for a comparison.
+    pub(crate) async fn remove_verdicts(&self, task: &TaskId, topics: BTreeSet<String>) {
+        if !topics.is_empty() {
+            self.edit_verdicts(CommandKind::RemoveVerdicts { task: task.clone(), topics }).await;
+        }
+    }
+
+    /// Proposes a command, if the cluster version allows it. A proposal fails only if leadership is
+    /// lost, and the next leader then finds the topics that are still due or suspected.
+    async fn edit_verdicts(&self, kind: CommandKind) {
+        if self.handle.state().allows(Feature::COPY_VERDICTS)
+            && let Err(error) = self.handle.propose(Command::internal(clock::wall_ms(), kind)).await
+        {
+            tracing::warn!(%error, "could not store the verdicts of a copy");
+        }
+    }
+}
+
+/// The source topics of a running copy.
+struct ReportedTopics {
+    all: BTreeSet<String>,
+    /// Those that are not blocked, paused or cut over.
+    comparable: BTreeSet<String>,
+}

@@ -1,0 +1,96 @@
+//! Decides what a comparison proves about a table, if nobody is there to interpret its counts.
+
+use super::difference::{Correction, Difference};
+use super::report::{Caveat, Mismatch, Tally, Verdict};
+use crate::tables::table_state::{Coverage, Doubt, Finding, RowDifferences};
+
+/// Counts the keys that a comparison has listed for one table.
+#[derive(Debug, Default)]
+pub struct Evidence {
+    listed: Tally,
+    /// Whether the last record of an extra row predates the task.
+    has_earlier_rows: bool,
+    /// Why an extra row may be of another table or writer.
+    foreign_rows: Option<Caveat>,
+}
+
+impl Evidence {
+    /// Counts one key.
+    pub fn add(&mut self, difference: &Difference) {
+        match difference.correction {
+            Correction::Keep(Caveat::EarlierRow) => self.has_earlier_rows = true,
+            Correction::Keep(caveat) => return self.foreign_rows = Some(caveat),
+            _ => {}
+        }
+        self.listed.count(difference.mismatch, 1, String::new());
+    }
+
+    /// Returns what the comparison proves. `tally` has the rows that were not listed, and all
+    /// caveats.
+    #[must_use]
+    pub fn finding(&self, mut tally: Tally) -> Finding {
+        if let Some(reason) = &tally.first_rejection {
+            let remedy = "correct that row, or raise limits.recordBytes if it exceeds that";
+            let reason = format!("a row cannot be encoded: {reason}");
+            return Finding::Inconclusive(Doubt::new(reason, remedy));
+        }
+
+        tally.missing += self.listed.missing;
+        tally.extra += self.listed.extra;
+        tally.different += self.listed.different;
+        tally.unverified += self.listed.unverified;
+        let lacks_first_records = tally.caveats.contains(&Caveat::Retention);
+        let has_expired_records = tally.has_expired_records();
+        if has_expired_records {
+            let missing = std::mem::take(&mut tally.missing);
+            tally.count(Mismatch::Unverified, missing, String::new());
+        }
+        // A child table has a verdict or a problem of its own.
+        tally.caveats.retain(|caveat| ![Caveat::Retention, Caveat::ChildRows].contains(caveat));
+
+        let Tally { rows, missing, extra, different, unverified, .. } = tally;
+        let (verdict, reasons) = tally.verdict();
+        let coverage = match (verdict, reasons.first().or(self.foreign_rows.as_ref())) {
+            (Verdict::Differs, _) => {
+                let has_earlier_rows = self.has_earlier_rows;
+                let differences = RowDifferences {
+                    missing,
+                    extra,
+                    different,
+                    has_earlier_rows,
+                    is_sample: false,
+                };
+                return Finding::Differs(differences);
+            }
+            (_, None) => Coverage::All { rows, has_expired_records: lacks_first_records },
+            (_, Some(Caveat::Unverified)) if rows > unverified => {
+                Coverage::Determined { compared: rows - unverified, rows, has_expired_records }
+            }
+            (_, Some(Caveat::Unverified)) if has_expired_records => {
+                return doubt(Caveat::Retention);
+            }
+            (_, Some(caveat)) => return doubt(*caveat),
+        };
+
+        // Another task may have another format.
+        let is_shared = tally.caveats.contains(&Caveat::SharedTopic);
+        Finding::Agrees {
+            coverage,
+            stray_records: Some(if is_shared { 0 } else { tally.stray_records }),
+        }
+    }
+}
+
+fn doubt(caveat: Caveat) -> Finding {
+    let (reason, remedy) = caveat.explain();
+    let doubt = Doubt::new(reason, remedy);
+    match caveat {
+        Caveat::Truncated | Caveat::OpenWriter | Caveat::Unverified => Finding::Failed(doubt),
+        Caveat::Retention
+        | Caveat::PartialOrder
+        | Caveat::OperationsFiltered
+        | Caveat::SharedTopic
+        | Caveat::SharedKey => Finding::Inconclusive(Doubt { is_chosen: true, ..doubt }),
+        _ => Finding::Inconclusive(doubt),
+    }
+}

@@ -1,0 +1,97 @@
+//! Empties the topic of a table without a key that has replaced another, as a truncate does.
+//!
+//! This happens when the first chunk of its snapshot is due, because the stream has then passed the
+//! earlier table's last change. The chunk is read again afterwards, since it may lack rows that the
+//! stream has delivered meanwhile.
+
+use std::sync::Arc;
+
+use tidewire_shared::{DriftCause, Lsn, TableOid};
+
+use super::super::DecodeError;
+use super::super::relations::IncludedTable;
+use super::super::rows::Images;
+use super::changes::push;
+use super::{Decoder, DecoderNeed, OpenTransaction, TruncateOutcome, TruncatedTable};
+use crate::stream::batch::ChangeBatch;
+use crate::stream::snapshot::Chunk;
+use crate::tables::relation::Purpose;
+use crate::tables::table_state::TableEvent;
+use crate::values::change::Operation;
+
+/// A table whose predecessor's rows are being deleted, and the transaction of those deletes.
+#[derive(Debug)]
+pub(super) struct Replacement {
+    pub(super) table: IncludedTable,
+    pub(super) open: OpenTransaction,
+}
+
+impl Decoder {
+    /// Whether `chunk` begins the snapshot of a table that has replaced another.
+    #[inline]
+    pub(super) fn follows_replacement(&self, chunk: &Chunk) -> bool {
+        let table = chunk.table();
+        let state = self.tracker.tables();
+        state.has_drift(table, DriftCause::Replaced)
+            && state.pending.contains(&table)
+            && !state.scans.contains_key(&table)
+            && !self.examined_replacements.contains(&table)
+    }
+
+    /// Removes the earlier rows from the topic of the due chunk, if necessary. Returns what the
+    /// decoder needs for that. `batch` is empty.
+    #[cold]
+    pub(super) fn remove_predecessor(
+        &mut self,
+        batch: &mut ChangeBatch,
+    ) -> Result<Option<DecoderNeed>, DecodeError> {
+        let Some(chunk) = self.due_chunk() else { return Ok(None) };
+        let oid = chunk.table();
+        let mut open = self.snapshot_transaction(chunk, self.lsn);
+        // The records must sort before the snapshot's rows.
+        open.lsn = Lsn(open.lsn.0.saturating_sub(1));
+        open.transaction.final_lsn = open.lsn;
+        let (_, table) =
+            self.take_snapshot_table(Arc::clone(&chunk.shape), chunk.visibility.xmax())?;
+        self.examined_replacements.insert(oid);
+
+        let Some(mut table) = table.filter(|table| self.may_remove_predecessor(table)) else {
+            return Ok(None);
+        };
+        self.tracker.merger.leave_attempt(oid);
+        if table.operations.truncate {
+            push(Operation::Truncate, Images::NONE, &mut table, &mut open, batch);
+            self.tracker.apply(oid, TableEvent::PredecessorRemoved);
+            return Ok(Some(DecoderNeed::NextBatch));
+        }
+
+        let since = self.tracker.offsets_of_predecessor(oid);
+        let truncated = TruncatedTable { relation: Arc::clone(&table.relation), since };
+        self.replacement = Some(Box::new(Replacement { table, open }));
+        Ok(Some(DecoderNeed::TruncatedRows(vec![truncated])))
+    }
+
+    fn may_remove_predecessor(&self, table: &IncludedTable) -> bool {
+        let IncludedTable { relation, operations, .. } = table;
+        let can_delete = self.options.repairs_truncates
+            && self.options.truncate_deletes_after.is_some()
+            && operations.delete
+            && matches!(relation.rekeyed(&self.options.tables.format().debezium), Ok(None));
+        relation.key.is_empty()
+            && relation.purpose == Purpose::Table
+            && (operations.truncate || can_delete)
+            && !self.tracker.tables().has_drift(relation.oid, DriftCause::SourceReplaced)
+    }
+
+    /// Records the outcome of the deletes. The table keeps its warning if rows may remain.
+    pub(super) fn finish_replacement(&mut self, table: TableOid, outcome: TruncateOutcome) {
+        if let Some(problem) = outcome.problem {
+            self.warnings.push(format!("rows of a replaced table may remain, because {problem}"));
+            return;
+        }
+        if let Some(end) = outcome.end {
+            self.tracker.apply(table, TableEvent::Truncated { end, is_empty: true });
+        }
+        self.tracker.apply(table, TableEvent::PredecessorRemoved);
+    }
+}

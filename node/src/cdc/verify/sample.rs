@@ -1,0 +1,244 @@
+//! Compares a part of a topic that is too large to be read whole without a request.
+
+use std::collections::{BTreeMap, HashSet};
+use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
+
+use tidewire_cdc::checks::backfill::LookupKey;
+use tidewire_cdc::checks::backfill::periodic::Findings;
+use tidewire_cdc::checks::verify::ranges::{
+    PROBE_OFFSETS, newest_ranges, older_ranges, sample_offsets,
+};
+use tidewire_cdc::checks::verify::{Caveat, KeyFilter, KeyList};
+use tidewire_cdc::tables::table_state::{Coverage, Doubt, Finding, RowDifferences};
+use tidewire_postgres::snapshot::count_rows;
+use tidewire_shared::documents::spec::Managed;
+use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
+
+use super::heap::RowSelection;
+use super::periodic::ScheduledRun;
+use super::repair::ended;
+use super::{Table, TablesByTopic};
+
+/// The keys in some ranges of a topic, with the tables prepared to look them up.
+struct SampledKeys {
+    topic: TablesByTopic,
+    hashes: HashSet<u128>,
+    counts: BTreeMap<TableOid, u64>,
+    /// The size of the records in the ranges.
+    bytes: u64,
+    /// Whether those records only insert rows.
+    has_only_inserts: bool,
+}
+
+impl ScheduledRun<'_> {
+    /// Returns the finding of each of a topic's `tables`. Fails only if the comparison is cancelled.
+    pub(super) async fn sample(
+        &mut self,
+        topic: &str,
+        tables: &[Table],
+    ) -> Result<Findings, Fault> {
+        self.target.set_max_records(u64::MAX);
+        let result = Box::pin(self.try_to_sample(topic, tables)).await;
+        self.run.keys.take();
+        self.run.verification.check()?;
+        Ok(result.unwrap_or_else(|fault| {
+            tables.iter().map(|table| (table.oid, fault.clone().into())).collect()
+        }))
+    }
+
+    async fn try_to_sample(&mut self, topic: &str, tables: &[Table]) -> Result<Findings, Fault> {
+        let logs = self.target.open(&[topic])?.pop().ok_or_else(ended)?.logs();
+        let probe = self.list_keys(topic, tables, &newest_ranges(&logs, PROBE_OFFSETS)).await?;
+        let offsets = sample_offsets(probe.bytes);
+
+        let newest = newest_ranges(&logs, offsets);
+        let keys = self.list_keys(topic, tables, &newest).await?;
+        let mut findings = self.compare_to_end(&keys, &newest).await?;
+        if keys.has_only_inserts && !findings.values().any(Finding::is_difference) {
+            let older = older_ranges(&logs, &newest, offsets, RandomState::new().hash_one(topic));
+            for (table, finding) in self.sample_older(topic, tables, &older).await? {
+                findings.entry(table).and_modify(|newest| newest.add_sample(finding));
+            }
+        }
+
+        for table in tables.iter().filter(|table| table.obstacle.is_none()) {
+            let finding = findings.get_mut(&table.oid).ok_or_else(ended)?;
+            if finding.is_difference() {
+                continue;
+            }
+            if let Some(differences) = self.count_missing_rows(topic, table).await? {
+                *finding = Finding::Differs(differences);
+            } else if table.history.has_deleted_records {
+                let reason = "records were deleted from its topic, and a sample cannot show whether rows are missing";
+                *finding = Finding::Inconclusive(Doubt::unfinished(reason));
+            }
+        }
+        Ok(findings)
+    }
+
+    /// Compares older records. If they differ, later records may have replaced them. Those are read
+    /// only if nothing suggests that the table gets updates or deletes.
+    async fn sample_older(
+        &mut self,
+        topic: &str,
+        tables: &[Table],
+        ranges: &[Range<i64>],
+    ) -> Result<Findings, Fault> {
+        let keys = self.list_keys(topic, tables, ranges).await?;
+        if !keys.has_only_inserts {
+            return Ok(Findings::new());
+        }
+        let findings = self.compare_keys(&keys, ranges).await?;
+        if !findings.values().any(Finding::is_difference) {
+            return Ok(findings);
+        }
+        let rest: Vec<_> = ranges.iter().map(|range| range.start..i64::MAX).collect();
+        self.compare_to_end(&keys, &rest).await
+    }
+
+    /// Compares `keys` with records that reach the end of the topic, and confirms a difference by a
+    /// second comparison.
+    async fn compare_to_end(
+        &mut self,
+        keys: &SampledKeys,
+        ranges: &[Range<i64>],
+    ) -> Result<Findings, Fault> {
+        let findings = self.compare_keys(keys, ranges).await?;
+        if findings.values().any(Finding::is_difference) {
+            return self.compare_keys(keys, ranges).await;
+        }
+        Ok(findings)
+    }
+
+    async fn compare_keys(
+        &mut self,
+        keys: &SampledKeys,
+        ranges: &[Range<i64>],
+    ) -> Result<Findings, Fault> {
+        self.run.keys.replace(KeyFilter::Only(keys.hashes.clone()));
+        let mut findings = Box::pin(self.compare(&mut keys.topic.clone(), Some(ranges))).await?;
+        for (table, finding) in &mut findings {
+            match finding {
+                Finding::Agrees { coverage, stray_records } => {
+                    *coverage = Coverage::Sample { keys: keys.counts[table], bytes: keys.bytes };
+                    stray_records.take_if(|count| *count == 0);
+                }
+                Finding::Differs(differences) => differences.is_sample = true,
+                Finding::Inconclusive(_) | Finding::Failed(_) => {}
+            }
+        }
+        Ok(findings)
+    }
+
+    async fn list_keys(
+        &mut self,
+        topic: &str,
+        tables: &[Table],
+        ranges: &[Range<i64>],
+    ) -> Result<SampledKeys, Fault> {
+        let described =
+            tables.iter().map(|table| Table { rows: RowSelection::Definition, ..table.clone() });
+        let mut listed: TablesByTopic = [(topic.to_owned(), described.collect())].into();
+        self.run.keys.replace(KeyFilter::Listing(KeyList::default()));
+        Box::pin(self.compare(&mut listed, Some(ranges))).await?;
+        let KeyFilter::Listing(list) = self.run.keys.take() else { return Err(ended()) };
+
+        let mut hashes = HashSet::new();
+        let mut counts = BTreeMap::new();
+        let mut prepared = Vec::new();
+        for (table, listed) in tables.iter().zip(listed.into_values().flatten()) {
+            let (Some(index), Some(relation), None) =
+                (listed.index, &listed.relation, &listed.obstacle)
+            else {
+                prepared.push(listed);
+                continue;
+            };
+            let mut keys = Vec::new();
+            for ((_, hash), locator) in list.locators.range((index, 0)..=(index, u128::MAX)) {
+                if let Some(key) = LookupKey::of_record(&self.input.task.format, relation, locator)
+                {
+                    hashes.insert(*hash);
+                    keys.push(key);
+                }
+            }
+
+            counts.insert(table.oid, keys.len() as u64);
+            let columns: Vec<_> =
+                relation.key.iter().map(|at| relation.columns[*at].name.clone()).collect();
+            let obstacle =
+                keys.is_empty().then(|| without_keys(table, !columns.is_empty(), tables.len() > 1));
+            let rows = RowSelection::Keys { columns, keys: keys.into() };
+            prepared.push(Table { rows, obstacle, ..table.clone() });
+        }
+        Ok(SampledKeys {
+            topic: [(topic.to_owned(), prepared)].into(),
+            hashes,
+            counts,
+            bytes: self.target.read_bytes(),
+            has_only_inserts: !list.has_changes,
+        })
+    }
+
+    /// Finds out whether a table has more rows than its topic has offsets. No sample of a topic shows
+    /// the rows that it never got. The rows are counted only if the server's statistics suggest that.
+    async fn count_missing_rows(
+        &mut self,
+        topic: &str,
+        table: &Table,
+    ) -> Result<Option<RowDifferences>, Fault> {
+        let has_all_rows = self.input.task.source.publication == Managed::Managed
+            && self
+                .input
+                .objects
+                .tables()
+                .rule(&table.name)
+                .is_some_and(|rule| rule.filter.is_none());
+        let estimate = self.estimate_rows([table].into_iter()).await?.remove(&table.oid);
+        if !has_all_rows || estimate <= Some(self.possible_rows(topic, table)?) {
+            return Ok(None);
+        }
+
+        let sql = self.run.source.reconnect(&mut self.run.sql).await?;
+        // A count that exceeds the time limit leaves the result of the sample as it is.
+        let Ok(rows) = count_rows(sql, table.oid, &table.name, i64::MAX.unsigned_abs()).await
+        else {
+            return Ok(None);
+        };
+        self.run.wait_for_delivery().await?;
+        let missing = rows.saturating_sub(self.possible_rows(topic, table)?);
+        Ok((missing > 0).then(|| RowDifferences {
+            missing,
+            is_sample: true,
+            ..RowDifferences::default()
+        }))
+    }
+
+    /// Returns the most rows that a topic can have, including those that its retention has removed.
+    fn possible_rows(&self, topic: &str, table: &Table) -> Result<u64, Fault> {
+        let window = self.target.open(&[topic])?.pop().ok_or_else(ended)?;
+        if table.history.has_deleted_records || self.target.keeps_all_keys(topic) {
+            return Ok(window.offsets);
+        }
+        Ok(window.logs().iter().map(|log| log.end.unsigned_abs()).sum())
+    }
+}
+
+/// Returns the obstacle of a table none of whose keys is in a sample.
+fn without_keys(table: &Table, has_key: bool, has_neighbours: bool) -> Fault {
+    let object = format!("table {}", table.name);
+    let is_shared = has_neighbours || table.caveats.contains(&Caveat::SharedTopic);
+    let (kind, message) = match (has_key, is_shared) {
+        (false, _) => {
+            (FaultKind::SourceState, "is too large to be read whole, and has no key for a sample")
+        }
+        (true, true) => {
+            (FaultKind::Configuration, "has no record in the sample of its shared topic")
+        }
+        (true, false) => {
+            (FaultKind::SourceState, "has no record in the sample whose key can be looked up")
+        }
+    };
+    Fault::new(kind, object, message)
+        .remedy(Remedy::run("compare all rows", "tidewire task verify <task>"))
+}

@@ -1,0 +1,77 @@
+//! Finds the copies that a target has deleted before its retention allowed it, without reading any
+//! record.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidewire_copy::PartitionKey;
+use tidewire_copy::verify::deleted_copies;
+use tidewire_delivery::log_watch::{RETENTION_SETTINGS, minimum_retention_ms};
+use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
+use tidewire_shared::Fault;
+
+use super::groups::REQUEST_TIMEOUT;
+use super::maps::MappedPartition;
+use crate::clock::now_ms;
+
+/// How far the brokers' clocks may be ahead of the node's.
+const CLOCK_SKEW_MS: i64 = 60_000;
+
+/// The records of one partition that the source still has, and whose copies are gone.
+pub(super) struct Deletion {
+    /// The source offset of the first.
+    pub(super) first: i64,
+    /// A lower bound of their number.
+    pub(super) records: u64,
+}
+
+/// Returns the early deletions in some `partitions`.
+pub(super) fn early_deletions<'m>(
+    source: &KafkaAdmin,
+    target: &KafkaAdmin,
+    partitions: impl Iterator<Item = (&'m PartitionKey, &'m MappedPartition)>,
+) -> Result<BTreeMap<PartitionKey, Deletion>, Fault> {
+    let partitions: Vec<_> = partitions.collect();
+    let names: Vec<_> =
+        partitions.iter().map(|(at, mapped)| (mapped.target_topic.as_str(), at.1)).collect();
+    let starts = target.all_offsets(&names, OffsetSpec::Earliest)?;
+    let trimmed = partitions.into_iter().zip(starts);
+    let trimmed: Vec<_> =
+        trimmed.filter(|((_, mapped), start)| deleted_copies(&mapped.map, 0, *start) > 0).collect();
+
+    let topics: BTreeSet<_> =
+        trimmed.iter().map(|((_, mapped), _)| mapped.target_topic.as_str()).collect();
+    let mut retention = BTreeMap::new();
+    for (topic, settings) in
+        target.selected_configs(&Vec::from_iter(topics), &RETENTION_SETTINGS, REQUEST_TIMEOUT)?
+    {
+        retention.insert(topic, minimum_retention_ms(&settings?.unwrap_or_default()));
+    }
+
+    let mut deletions = BTreeMap::new();
+    for ((at, mapped), start) in trimmed {
+        let retention_ms = retention[&mapped.target_topic];
+        if retention_ms > CLOCK_SKEW_MS
+            && let Some(young) = first_retained(source, at, retention_ms - CLOCK_SKEW_MS)?
+            && let records @ 1.. = deleted_copies(&mapped.map, young, start)
+        {
+            let first =
+                mapped.map.last_pass().first().map_or(young, |point| young.max(point.source));
+            deletions.insert(at.clone(), Deletion { first, records });
+        }
+    }
+    Ok(deletions)
+}
+
+/// Returns the first source offset whose record is younger than `age_ms`.
+fn first_retained(
+    source: &KafkaAdmin,
+    (topic, partition): &PartitionKey,
+    age_ms: i64,
+) -> Result<Option<i64>, Fault> {
+    let since_ms = now_ms().saturating_sub(age_ms);
+    if since_ms <= 0 {
+        return Ok(source.all_offsets(&[(topic, *partition)], OffsetSpec::Earliest)?.pop());
+    }
+    let found = source.offsets_for_times(&[(topic, *partition, since_ms)], REQUEST_TIMEOUT)?.pop();
+    Ok(found.transpose()?.flatten())
+}

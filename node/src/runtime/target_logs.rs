@@ -1,0 +1,172 @@
+//! Polls the start offsets and the last stable offsets of a shard's target partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tidewire_delivery::hanging::BlockingTransaction;
+use tidewire_delivery::log_watch::{
+    LogWatch, RETENTION_SETTINGS, RetainedRecords, minimum_retention_ms,
+};
+use tidewire_delivery::signals::{Signal, SignalQueue};
+use tidewire_kafka::Isolation;
+use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
+use tidewire_kafka_batch::transaction_owner;
+use tidewire_shared::Fault;
+
+use super::jobs::PeriodicJob;
+use super::telemetry::ShardTelemetry;
+use crate::clock::ClockReading;
+use crate::timing::TIMING;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most open transactions that a shard reports. Each costs a connection to every broker.
+const MAX_TRANSACTIONS: usize = 5;
+
+pub(super) static TARGET_LOGS: PeriodicJob = PeriodicJob::new(
+    "target_logs",
+    "deleted records and open transactions in the target would go unnoticed",
+);
+
+/// A shared handle to what a shard has seen of its target's logs. It outlasts a pipeline.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TargetLogs(Arc<Mutex<WatchedLogs>>);
+
+#[derive(Debug, Default)]
+pub(crate) struct WatchedLogs {
+    /// The signals of each target topic.
+    pub(crate) signals: SignalQueue<String>,
+    partitions: BTreeMap<(String, u32), LogWatch>,
+    polled_at: Option<Instant>,
+}
+
+impl TargetLogs {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, WatchedLogs> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.lock().polled_at.is_none_or(|at| at.elapsed() >= TIMING.target_log_poll)
+    }
+}
+
+/// One poll of some target partitions.
+pub(super) struct LogPoll<'a> {
+    pub(super) target: &'a KafkaAdmin,
+    pub(super) partitions: &'a [(&'a str, u32)],
+    pub(super) telemetry: &'a ShardTelemetry,
+}
+
+/// The offsets of one partition, and what is known about it.
+struct PolledLog<'a> {
+    topic: &'a str,
+    partition: u32,
+    start: i64,
+    stable: i64,
+    end: i64,
+    watch: LogWatch,
+}
+
+impl<'a> LogPoll<'a> {
+    /// Raises the signals and reports the problems that the partitions' offsets show.
+    pub(super) fn run(&self) -> Result<(), Fault> {
+        let shared = &self.telemetry.target_logs;
+        shared.lock().polled_at = Some(Instant::now());
+        let mut logs = self.poll_offsets()?;
+        self.report_transactions(&mut logs);
+        let result = self.find_deletions(&mut logs);
+
+        let watches =
+            logs.into_iter().map(|log| ((log.topic.to_owned(), log.partition), log.watch));
+        shared.lock().partitions = watches.collect();
+        result
+    }
+
+    fn poll_offsets(&self) -> Result<Vec<PolledLog<'a>>, Fault> {
+        let Self { target, partitions, .. } = *self;
+        let starts = target.all_offsets(partitions, OffsetSpec::Earliest)?;
+        // The end is read first, so that a later transaction does not seem to hold back records.
+        let ends = target.all_offsets(partitions, OffsetSpec::Latest(Isolation::Uncommitted))?;
+        let stable = target.all_offsets(partitions, OffsetSpec::Latest(Isolation::Committed))?;
+
+        let mut watches = std::mem::take(&mut self.telemetry.target_logs.lock().partitions);
+        let logs = partitions.iter().enumerate().map(|(index, &(topic, partition))| PolledLog {
+            topic,
+            partition,
+            start: starts[index],
+            stable: stable[index],
+            end: ends[index],
+            watch: watches.remove(&(topic.to_owned(), partition)).unwrap_or_default(),
+        });
+        Ok(logs.collect())
+    }
+
+    fn report_transactions(&self, logs: &mut [PolledLog<'_>]) {
+        let settings = self.target.settings();
+        let now_ms = ClockReading::now().monotonic_ms;
+        let mut problems = Vec::new();
+        for log in logs {
+            let held_ms = log.watch.observe_stable(log.stable, log.end, now_ms);
+            let held = held_ms.map(|ms| Duration::from_millis(ms.unsigned_abs()));
+            if held >= Some(TIMING.open_transaction) && problems.len() < MAX_TRANSACTIONS {
+                let transaction = BlockingTransaction {
+                    brokers: settings.brokers(),
+                    topic: log.topic,
+                    partition: log.partition,
+                    start_offset: log.stable,
+                };
+                // Without the producer, the problem has the command that finds it.
+                let owner = transaction_owner(settings, transaction).ok().flatten();
+                problems.push(transaction.problem(owner.as_ref()));
+            }
+        }
+        self.telemetry.set_problems("target_transaction", problems);
+    }
+
+    fn find_deletions(&self, logs: &mut [PolledLog<'_>]) -> Result<(), Fault> {
+        let now = ClockReading::now();
+        let due =
+            logs.iter_mut().filter(|log| log.watch.needs_renewal(log.start, now.monotonic_ms));
+        let due: Vec<_> = due.collect();
+        if due.is_empty() {
+            return Ok(());
+        }
+
+        let retention = self.retention(due.iter().map(|log| log.topic).collect())?;
+        let timed = due.iter().filter_map(|log| {
+            let age_ms = RetainedRecords::max_age_ms(retention[log.topic])?;
+            (age_ms < now.wall_ms).then_some((log.topic, log.partition, now.wall_ms - age_ms))
+        });
+        let timed: Vec<_> = timed.collect();
+        let found = self.target.offsets_for_times(&timed, REQUEST_TIMEOUT)?;
+        let partitions = timed.iter().map(|(topic, partition, _)| (*topic, *partition));
+        let first_young: BTreeMap<_, _> = partitions.zip(found).collect();
+
+        for log in due {
+            let retention_ms = retention[log.topic];
+            let first_offset = match first_young.get(&(log.topic, log.partition)) {
+                Some(Ok(offset)) => offset.unwrap_or(log.end),
+                None if RetainedRecords::max_age_ms(retention_ms).is_some() => log.start,
+                // Brokers before 0.10.1 cannot look up a time.
+                Some(Err(_)) | None => i64::MAX,
+            };
+            let retained = RetainedRecords { first_offset, retention_ms };
+            if log.watch.renew(log.start, retained, now.monotonic_ms) {
+                let signals = &mut self.telemetry.target_logs.lock().signals;
+                signals.raise(log.topic.to_owned(), Signal::DeletedRecords);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the minimum retention of each topic. A topic that hides its settings guarantees none.
+    fn retention(&self, topics: BTreeSet<&'_ str>) -> Result<BTreeMap<String, i64>, Fault> {
+        let names = Vec::from_iter(topics);
+        let settings =
+            self.target.selected_configs(&names, &RETENTION_SETTINGS, REQUEST_TIMEOUT)?;
+        let retention = settings.into_iter().map(|(topic, settings)| {
+            (topic, minimum_retention_ms(&settings.ok().flatten().unwrap_or_default()))
+        });
+        Ok(retention.collect())
+    }
+}
