@@ -29,7 +29,7 @@ const TARGET_DEADLINE: Duration = Duration::from_secs(120);
 const SOURCE_DEADLINE: Duration = Duration::from_secs(240);
 const SHORT_TIMERS: &str = "short_intervals,target_log_poll=3s,statistics_poll=3s";
 /// How long a new owner takes to poll everything once.
-const FIRST_POLL_TIME: Duration = Duration::from_secs(12);
+const FIRST_POLL_TIME: Duration = Duration::from_secs(10);
 
 pub(super) fn draw(random: &mut StdRng) -> Script {
     let mut script = Script::default();
@@ -127,6 +127,8 @@ impl<'e> Saboteur<'e> {
             }
             Verb::Purge | Verb::Overwrite | Verb::Add | Verb::DropChanges => {
                 self.damage(*verb, argument.parse().context("the number of a table or topic")?)?;
+                // A remedy restarts the task.
+                self.wait_for_first_polls()?;
             }
             _ => bail!("{verb} is no step of a saboteur"),
         }

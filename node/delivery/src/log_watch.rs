@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::new_topic::CLEANUP_POLICY;
+use crate::signals::Signal;
 
 /// The topic settings that [`minimum_retention_ms`] needs.
 pub const RETENTION_SETTINGS: [&str; 3] = [CLEANUP_POLICY, "retention.ms", "retention.bytes"];
@@ -63,17 +64,26 @@ impl LogWatch {
         })
     }
 
-    /// Replaces the retained records. Returns whether the log has deleted some of the earlier ones.
+    /// Replaces the retained records. Returns a signal if the log has deleted some of the earlier
+    /// ones, or if that is unknown but likely.
     ///
-    /// A shorter retention explains that, but is not adopted at once. Someone may have set it only
-    /// to empty the topic.
-    pub fn renew(&mut self, start: i64, retained: RetainedRecords, now_ms: i64) -> bool {
+    /// A shorter retention explains a deletion, but is not adopted at once. Someone may have set it
+    /// only to empty the topic.
+    pub fn renew(&mut self, start: i64, retained: RetainedRecords, now_ms: i64) -> Option<Signal> {
         let earlier = self.retained.filter(|(_, at_ms)| now_ms - at_ms < VALIDITY_MS);
-        if earlier.is_some_and(|(earlier, _)| retained.retention_ms < earlier.retention_ms) {
-            return false;
+        let earlier = earlier.map(|(earlier, _)| earlier);
+        if earlier.is_some_and(|earlier| retained.retention_ms < earlier.retention_ms) {
+            return None;
         }
+
+        let was_kept_for_good =
+            self.retained.is_some_and(|(last, _)| last.retention_ms == i64::MAX);
         self.retained = Some((retained, now_ms));
-        earlier.is_some_and(|(earlier, _)| start > earlier.first_offset)
+        if earlier.is_some_and(|earlier| start > earlier.first_offset) {
+            return Some(Signal::DeletedRecords);
+        }
+        (start > 0 && retained.retention_ms == i64::MAX && !was_kept_for_good)
+            .then_some(Signal::MissingStart)
     }
 
     /// Notes the last `stable` offset and the `end` of the log. Returns for how long one transaction
@@ -97,11 +107,11 @@ mod tests {
     #[test]
     fn only_the_deletion_of_young_records_is_noticed() {
         let mut watch = LogWatch::default();
-        assert!(!watch.renew(0, retained(40, WEEK_MS), 0));
+        assert_eq!(watch.renew(0, retained(40, WEEK_MS), 0), None);
         assert!(!watch.needs_renewal(40, 1));
         assert!(watch.needs_renewal(60, 1));
-        assert!(watch.renew(60, retained(60, WEEK_MS), 1));
-        assert!(!watch.renew(90, retained(90, WEEK_MS), VALIDITY_MS + 1));
+        assert_eq!(watch.renew(60, retained(60, WEEK_MS), 1), Some(Signal::DeletedRecords));
+        assert_eq!(watch.renew(90, retained(90, WEEK_MS), VALIDITY_MS + 1), None);
     }
 
     #[test]
@@ -109,9 +119,16 @@ mod tests {
         for (later, now_ms, is_noticed) in [(WEEK_MS, 2, true), (1_000, VALIDITY_MS, false)] {
             let mut watch = LogWatch::default();
             watch.renew(0, retained(0, WEEK_MS), 0);
-            assert!(!watch.renew(100, retained(i64::MAX, 1_000), 1));
-            assert_eq!(watch.renew(100, retained(100, later), now_ms), is_noticed);
+            assert_eq!(watch.renew(100, retained(i64::MAX, 1_000), 1), None);
+            assert_eq!(watch.renew(100, retained(100, later), now_ms).is_some(), is_noticed);
         }
+    }
+
+    #[test]
+    fn missing_start_of_a_topic_without_retention_is_noticed_once() {
+        let mut watch = LogWatch::default();
+        let signals = [0, RENEWAL_MS].map(|now_ms| watch.renew(9, retained(9, i64::MAX), now_ms));
+        assert_eq!(signals, [Some(Signal::MissingStart), None]);
     }
 
     #[test]

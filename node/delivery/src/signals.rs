@@ -13,6 +13,9 @@ pub enum Signal {
     ForeignRecords,
     /// The topic has deleted records that its retention should have kept.
     DeletedRecords,
+    /// The topic keeps its records for good, but lacks its first ones. They may have been deleted
+    /// long ago.
+    MissingStart,
     /// The source counts changes of a table that delivers none.
     UndeliveredChanges,
 }

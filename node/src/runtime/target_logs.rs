@@ -8,7 +8,7 @@ use tidewire_delivery::hanging::BlockingTransaction;
 use tidewire_delivery::log_watch::{
     LogWatch, RETENTION_SETTINGS, RetainedRecords, minimum_retention_ms,
 };
-use tidewire_delivery::signals::{Signal, SignalQueue};
+use tidewire_delivery::signals::SignalQueue;
 use tidewire_kafka::Isolation;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka_batch::transaction_owner;
@@ -151,9 +151,9 @@ impl<'a> LogPoll<'a> {
                 Some(Err(_)) | None => i64::MAX,
             };
             let retained = RetainedRecords { first_offset, retention_ms };
-            if log.watch.renew(log.start, retained, now.monotonic_ms) {
+            if let Some(signal) = log.watch.renew(log.start, retained, now.monotonic_ms) {
                 let signals = &mut self.telemetry.target_logs.lock().signals;
-                signals.raise(log.topic.to_owned(), Signal::DeletedRecords);
+                signals.raise(log.topic.to_owned(), signal);
             }
         }
         Ok(())

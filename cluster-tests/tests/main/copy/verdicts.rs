@@ -41,7 +41,7 @@ fn deleted_copies_are_a_problem_until_they_are_copied_again() -> Result<()> {
 #[test]
 fn copy_that_is_made_again_with_append_has_a_problem_until_that_is_dismissed() {
     let task = start_matched();
-    task.run("delete --yes --wait");
+    task.run("delete --yes");
     let document = task.document("shards: 1\nexistingData: append");
     task.cluster.apply(document, "--start --wait");
     task.catch_up();

@@ -135,11 +135,10 @@ impl TopicTally {
 /// Returns the steps that copy partitions of a topic again, each from a source offset.
 #[must_use]
 pub fn copy_again(topic: &str, offsets: &BTreeMap<u32, i64>) -> Remedy {
-    let places =
-        offsets.iter().map(|(partition, offset)| format!("--to {topic}/{partition}={offset}"));
+    let places = offsets.iter().map(|(partition, offset)| format!("{topic}/{partition}={offset}"));
     Remedy::from("copy the records again, which repeats all later ones too").commands([
         format!("tidewire task pause <task> --topic {topic} --wait"),
-        format!("tidewire task rewind <task> {} --yes", places.collect::<Vec<_>>().join(" ")),
+        format!("tidewire task rewind <task> --to {} --yes", places.collect::<Vec<_>>().join(",")),
         format!("tidewire task resume <task> --topic {topic}"),
     ])
 }

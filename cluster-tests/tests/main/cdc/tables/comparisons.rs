@@ -120,14 +120,14 @@ fn topic_of(task: &CdcTask) -> String {
 )]
 fn rows_that_a_deleted_task_has_left_are_reported_and_removed() {
     let mut task = start_matched("compared-recreated");
-    task.run("delete --yes --wait");
+    task.run("delete --yes");
     task.sql("DELETE FROM t WHERE id < 3");
     let (_, report) = task.cluster.precheck(&task.document);
     let collision = report.iter().find(|item| item["name"] == "topic_collision").unwrap();
     assert_eq!(collision["result"], "warn", "{collision}");
     assert_mentions(&collision.to_string(), &["stay in these topics", "deleteForeignRows"]);
 
-    task.launch("--ack topic_collision");
+    task.launch("--acknowledge topic_collision");
     let problem = task.wait_for_cause("unexplained");
     assert_mentions(&problem.to_string(), &["2 extra rows", "snapshot.deleteForeignRows: true"]);
     task.update("snapshot.deleteForeignRows: true");

@@ -156,7 +156,7 @@ impl Coverage {
                 format!(
                     "the {} in {} of its records",
                     counted(keys, "key"),
-                    ByteSize(bytes).rounded()
+                    ByteSize(bytes.next_multiple_of(1 << 10)).rounded()
                 )
             }
         }
