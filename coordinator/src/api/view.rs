@@ -67,8 +67,8 @@ fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> 
     }
 }
 
-/// Like [`task()`], but includes all problems, the immutable keys, held topics and verdicts, and the tables
-/// and topic problems in the shard reports.
+/// Like [`task()`], but includes all problems, the immutable keys, held topics and verdicts, and
+/// the tables and topic problems in the shard reports.
 pub(crate) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Term) -> pb::Task {
     let mut view = task_with_problems(state, stored, term);
     if stored.has_run() {

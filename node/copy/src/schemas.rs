@@ -176,8 +176,8 @@ pub struct SchemaReport {
     pub refusal: Option<Fault>,
     /// Describes each subject whose compatibility level differs, or could not be compared.
     pub levels: Vec<String>,
-    /// The versions of each target subject that are live there, and soft-deleted on the source. Only
-    /// a cutover looks for them.
+    /// The versions of each target subject that are live there, and soft-deleted on the source.
+    /// Only a cutover looks for them.
     pub undeleted: BTreeMap<String, BTreeSet<i32>>,
 }
 

@@ -1,5 +1,5 @@
-//! Notices target partitions whose logs have become shorter, or longer than the shard has made them,
-//! for shards that keep no offset maps.
+//! Notices target partitions whose logs have become shorter, or longer than the shard has made
+//! them, for shards that keep no offset maps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

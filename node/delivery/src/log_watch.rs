@@ -1,5 +1,5 @@
-//! Notices from offsets alone that a target partition has deleted records too early, or that an open
-//! transaction holds back its consumers. Times are in milliseconds of a monotonic clock.
+//! Notices from offsets alone that a target partition has deleted records too early, or that an
+//! open transaction holds back its consumers. Times are in milliseconds of a monotonic clock.
 
 use std::collections::BTreeMap;
 
@@ -38,8 +38,8 @@ pub struct RetainedRecords {
 }
 
 impl RetainedRecords {
-    /// Returns the age below which records are retained. Returns `None` if the retention is too short
-    /// to rely on.
+    /// Returns the age below which records are retained. Returns `None` if the retention is too
+    /// short to rely on.
     #[must_use]
     pub fn max_age_ms(retention_ms: i64) -> Option<i64> {
         (retention_ms >= 2 * VALIDITY_MS).then(|| retention_ms - VALIDITY_MS)
@@ -86,8 +86,8 @@ impl LogWatch {
             .then_some(Signal::MissingStart)
     }
 
-    /// Notes the last `stable` offset and the `end` of the log. Returns for how long one transaction
-    /// has kept them apart.
+    /// Notes the last `stable` offset and the `end` of the log. Returns for how long one
+    /// transaction has kept them apart.
     pub fn observe_stable(&mut self, stable: i64, end: i64, now_ms: i64) -> Option<i64> {
         self.held_back.take_if(|(offset, _)| *offset != stable || stable >= end);
         (stable < end).then(|| now_ms - self.held_back.get_or_insert((stable, now_ms)).1)

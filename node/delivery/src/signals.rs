@@ -1,4 +1,5 @@
-//! Cheap signs that a topic may be wrong. A signal starts a comparison, and is no problem by itself.
+//! Cheap signs that a topic may be wrong. A signal starts a comparison, and is no problem by
+//! itself.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -29,7 +29,7 @@ mod visibility;
 
 pub use activity::{
     count_changes, count_rows, end_predecessor_reads, estimate_rows, exclusive_lock_faults, fence,
-    has_rows, lock_faults, open_writers,
+    has_rows, has_updates_or_deletes, lock_faults, open_writers,
 };
 pub use key_order::KeyOrder;
 pub use plan::ScanOrder;

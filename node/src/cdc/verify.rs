@@ -208,8 +208,8 @@ impl Run<'_> {
             .map(|(oid, name)| (name, oid))
             .collect();
         let mut output_names = HashMap::<_, Vec<_>>::new();
-        for (name, rule) in tables.iter() {
-            output_names.entry(rule.topic).or_default().push(output_name(name, rule));
+        for (_, rule) in tables.iter() {
+            output_names.entry(rule.topic).or_default().push(rule.out_name());
         }
 
         let requested: HashSet<_> = requested.iter().collect();
@@ -236,7 +236,7 @@ impl Run<'_> {
         let later = Remedy::run("check that the table is streaming", "tidewire task get <task>")
             .then("verify again");
         let topic = self.objects.tables().topic_of(rule);
-        let own = output_name(name, rule);
+        let own = rule.out_name();
         let has_namesake = in_topic.iter().filter(|it| **it == own).nth(1).is_some();
         let is_exclusive = in_topic.len() == 1 && !self.has_other_task(topic);
 
@@ -343,12 +343,4 @@ fn comparable(topics: &TablesByTopic) -> Vec<&str> {
         .filter(|(_, tables)| is_comparable(tables))
         .map(|(topic, _)| topic.as_str())
         .collect()
-}
-
-/// Returns the schema and the table name that records use.
-fn output_name(name: &TableName, rule: &TableRule) -> TableName {
-    TableName {
-        schema: rule.rename.schema.as_ref().unwrap_or(&name.schema).clone(),
-        table: rule.rename.table.as_ref().unwrap_or(&name.table).clone(),
-    }
 }

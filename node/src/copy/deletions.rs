@@ -7,7 +7,7 @@ use tidewire_copy::PartitionKey;
 use tidewire_copy::verify::deleted_copies;
 use tidewire_delivery::log_watch::{RETENTION_SETTINGS, minimum_retention_ms};
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, RetryClass};
 
 use super::groups::REQUEST_TIMEOUT;
 use super::maps::MappedPartition;
@@ -44,7 +44,12 @@ pub(super) fn early_deletions<'m>(
     for (topic, settings) in
         target.selected_configs(&Vec::from_iter(topics), &RETENTION_SETTINGS, REQUEST_TIMEOUT)?
     {
-        retention.insert(topic, minimum_retention_ms(&settings?.unwrap_or_default()));
+        let settings = match settings {
+            // A retention that the user may not see guarantees nothing.
+            Err(fault) if fault.retry_class() == RetryClass::Permanent => None,
+            settings => settings?,
+        };
+        retention.insert(topic, minimum_retention_ms(&settings.unwrap_or_default()));
     }
 
     let mut deletions = BTreeMap::new();

@@ -159,7 +159,8 @@ impl<'a> LogPoll<'a> {
         Ok(())
     }
 
-    /// Returns the minimum retention of each topic. A topic that hides its settings guarantees none.
+    /// Returns the minimum retention of each topic. A topic that hides its settings guarantees
+    /// none.
     fn retention(&self, topics: BTreeSet<&'_ str>) -> Result<BTreeMap<String, i64>, Fault> {
         let names = Vec::from_iter(topics);
         let settings =

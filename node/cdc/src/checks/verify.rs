@@ -13,6 +13,7 @@
 //! * `sample` restricts all this to some keys, and [`ranges`] chooses where those come from.
 
 mod collect;
+mod collected_table;
 mod continuity;
 mod difference;
 mod entry;

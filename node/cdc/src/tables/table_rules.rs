@@ -14,7 +14,7 @@ use super::filter::Condition;
 use super::objects::{
     self, ExcludedPartitions, ListedTable, ResolvedTable, ShadowedPatterns, TopicNames,
 };
-use super::relation::{OutboxRoute, Purpose};
+use super::relation::{OutboxRoute, Purpose, Relation};
 
 /// The replication settings of one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +85,15 @@ impl TableRule {
             filter_text: rule.filter.clone(),
             objects: Arc::clone(&tables.rules),
         })
+    }
+
+    /// Returns the schema and the table name that records use.
+    #[must_use]
+    pub fn out_name(&self) -> TableName {
+        TableName {
+            schema: self.rename.schema.as_ref().unwrap_or(&self.table.schema).clone(),
+            table: self.rename.table.as_ref().unwrap_or(&self.table.table).clone(),
+        }
     }
 
     /// Returns the output name of the source column `name`.
@@ -436,6 +445,16 @@ impl TaskTables {
             Some(ResolvedTable { name: name.clone(), rule, topic })
         });
         objects::collisions(&self.rules, &self.database, &resolved.collect::<Vec<_>>())
+    }
+
+    /// Whether another table's records have the same name in the same topic.
+    #[must_use]
+    pub fn has_namesake(&self, relation: &Relation) -> bool {
+        self.iter().any(|(name, rule)| {
+            rule.topic == relation.topic
+                && *name != relation.name
+                && rule.out_name() == relation.out_name
+        })
     }
 
     /// Returns the settings of `table`, or `None` if it was not resolved.

@@ -119,12 +119,13 @@ impl TopicTally {
         let bound = if self.is_sample { "at least " } else { "" };
         let reason = format!("its copy has {bound}{}", counts.join(" and "));
 
+        let verify = format!("tidewire task verify <task> --topic {topic}");
         let remedy = if self.first_missing.is_empty() {
-            let verify = format!("tidewire task verify <task> --topic {topic}");
-            Remedy::run(
-                "find the first extra record, and stop whatever else writes to the copy",
-                verify,
-            )
+            Remedy::run("find the first extra record", verify)
+                .then("unless a rewind has repeated it, stop whatever else writes to the copy")
+        } else if self.is_sample {
+            Remedy::run("look for earlier differences, which updates these steps", verify)
+                .then(copy_again(topic, &self.first_missing))
         } else {
             copy_again(topic, &self.first_missing)
         };

@@ -208,6 +208,20 @@ pub async fn count_changes(
     rows.iter().map(|row| Ok((row.table_oid(0)?, row.value::<i64>(1)?.unsigned_abs()))).collect()
 }
 
+/// Whether the server's statistics count an update or a delete in `tables` or their partitions.
+///
+/// # Errors
+/// `SourceUnreachable` if the connection fails.
+pub async fn has_updates_or_deletes(sql: &Sql, tables: &[TableOid]) -> Result<bool, Fault> {
+    let leaves = partitions::leaves(sql.timescale, "w.id");
+    let statement = format!(
+        "SELECT t.id FROM unnest($1::oid[]) AS w(id) \
+         CROSS JOIN LATERAL (SELECT w.id UNION {leaves}) AS t(id) \
+         WHERE pg_stat_get_tuples_updated(t.id) + pg_stat_get_tuples_deleted(t.id) > 0 LIMIT 1"
+    );
+    Ok(!sql.all(&statement, &[&oid_array(tables)]).await?.is_empty())
+}
+
 /// Terminates the open transactions of the shard's earlier owners. A node that froze while it was
 /// receiving a chunk would otherwise keep its table lock.
 ///

@@ -97,8 +97,8 @@ impl ScheduledComparisons {
         }
     }
 
-    /// Returns the estimated rows of the `due` tables. If the source does not answer, shortens `due`
-    /// to one topic, whose comparison then reports the error.
+    /// Returns the estimated rows of the `due` tables. If the source does not answer, shortens
+    /// `due` to one topic, whose comparison then reports the error.
     async fn estimate_rows(&self, due: &mut Vec<Vec<TableOid>>) -> BTreeMap<TableOid, u64> {
         if due.len() > 1
             && let Ok(sql) = self.backfills.source.connect().await

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidewire_cdc::checks::verify::Caveat;
 use tidewire_cdc::stream::decode::{TruncateOutcome, TruncatedTable};
 use tidewire_shared::{Fault, RetryClass, TableOid, TablePositions};
 use tokio::sync::Notify;
@@ -106,11 +107,17 @@ impl Truncates {
             let end = ends.get(&relation.topic).cloned();
             let outcome = match &found {
                 Ok(rows) => {
-                    let problem =
-                        rows.caveats.get(&relation.oid).map(|it| it.explain().0.to_owned());
-                    TruncateOutcome { end, problem }
+                    let caveat = rows.caveats.get(&relation.oid).copied();
+                    let problem = caveat.map(|caveat| caveat.explain().0.to_owned());
+                    TruncateOutcome {
+                        end,
+                        problem,
+                        is_only_expiry: caveat == Some(Caveat::Retention),
+                    }
                 }
-                Err(why) => TruncateOutcome { end, problem: Some(why.clone()) },
+                Err(why) => {
+                    TruncateOutcome { end, problem: Some(why.clone()), is_only_expiry: false }
+                }
             };
             (relation.oid, outcome)
         };

@@ -22,8 +22,8 @@ use tidewire_postgres::heartbeat::{HeartbeatMethod, Heartbeats};
 use tidewire_postgres::replication::TimelineGuard;
 use tidewire_registry::Registry;
 use tidewire_shared::documents::spec::{
-    BadRecord, Delivery, HeartbeatMode, Limits, PartitionPolicy, PostgresTask, UnchangedValues,
-    UnpublishableTables,
+    BadRecord, Delivery, HeartbeatMode, Limits, OnDrift, PartitionPolicy, PostgresTask,
+    UnchangedValues, UnpublishableTables,
 };
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TablePositions};
 use tokio::sync::{Notify, watch};
@@ -321,6 +321,7 @@ impl PipelineBuilder<'_> {
         options.hold = encoder.needs_transaction_size() || self.task.atomic;
         options.splits_key_changes = encoder.splits_key_changes();
         options.fetches_values = self.task.source.unchanged_values == UnchangedValues::Fetch;
+        options.repairs_drift = self.task.snapshot.on_drift == OnDrift::Repair;
         options.repairs_truncates = changelog::repairs_truncates(self.task);
 
         // Write no deletes for a truncate if the task is atomic or writes transaction metadata. The

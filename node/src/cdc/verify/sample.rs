@@ -5,13 +5,13 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 
 use tidewire_cdc::checks::backfill::LookupKey;
-use tidewire_cdc::checks::backfill::periodic::Findings;
+use tidewire_cdc::checks::backfill::periodic::{Findings, MAX_RECORDS};
 use tidewire_cdc::checks::verify::ranges::{
     PROBE_OFFSETS, newest_ranges, older_ranges, sample_offsets,
 };
 use tidewire_cdc::checks::verify::{Caveat, KeyFilter, KeyList};
 use tidewire_cdc::tables::table_state::{Coverage, Doubt, Finding, RowDifferences};
-use tidewire_postgres::snapshot::count_rows;
+use tidewire_postgres::snapshot::{count_rows, has_updates_or_deletes};
 use tidewire_shared::documents::spec::Managed;
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 
@@ -32,7 +32,8 @@ struct SampledKeys {
 }
 
 impl ScheduledRun<'_> {
-    /// Returns the finding of each of a topic's `tables`. Fails only if the comparison is cancelled.
+    /// Returns the finding of each of a topic's `tables`. Fails only if the comparison is
+    /// cancelled.
     pub(super) async fn sample(
         &mut self,
         topic: &str,
@@ -57,7 +58,7 @@ impl ScheduledRun<'_> {
         let mut findings = self.compare_to_end(&keys, &newest).await?;
         if keys.has_only_inserts && !findings.values().any(Finding::is_difference) {
             let older = older_ranges(&logs, &newest, offsets, RandomState::new().hash_one(topic));
-            for (table, finding) in self.sample_older(topic, tables, &older).await? {
+            for (table, finding) in self.sample_older(topic, tables, &older, &logs).await? {
                 findings.entry(table).and_modify(|newest| newest.add_sample(finding));
             }
         }
@@ -78,12 +79,13 @@ impl ScheduledRun<'_> {
     }
 
     /// Compares older records. If they differ, later records may have replaced them. Those are read
-    /// only if nothing suggests that the table gets updates or deletes.
+    /// only if they are few, or if the tables seem to get nothing but inserts.
     async fn sample_older(
         &mut self,
         topic: &str,
         tables: &[Table],
         ranges: &[Range<i64>],
+        logs: &[Range<i64>],
     ) -> Result<Findings, Fault> {
         let keys = self.list_keys(topic, tables, ranges).await?;
         if !keys.has_only_inserts {
@@ -93,20 +95,27 @@ impl ScheduledRun<'_> {
         if !findings.values().any(Finding::is_difference) {
             return Ok(findings);
         }
-        let rest: Vec<_> = ranges.iter().map(|range| range.start..i64::MAX).collect();
-        self.compare_to_end(&keys, &rest).await
+
+        let rest = ranges.iter().zip(logs).map(|(range, log)| log.end.abs_diff(range.start));
+        let oids: Vec<_> = tables.iter().map(|table| table.oid).collect();
+        let sql = self.run.source.reconnect(&mut self.run.sql).await?;
+        if rest.sum::<u64>() > MAX_RECORDS && has_updates_or_deletes(sql, &oids).await? {
+            return Ok(Findings::new());
+        }
+        self.compare_to_end(&keys, ranges).await
     }
 
-    /// Compares `keys` with records that reach the end of the topic, and confirms a difference by a
-    /// second comparison.
+    /// Compares `keys` with all records from the start of `ranges` on, and confirms a difference by
+    /// a second comparison.
     async fn compare_to_end(
         &mut self,
         keys: &SampledKeys,
         ranges: &[Range<i64>],
     ) -> Result<Findings, Fault> {
-        let findings = self.compare_keys(keys, ranges).await?;
+        let ranges: Vec<_> = ranges.iter().map(|range| range.start..i64::MAX).collect();
+        let findings = self.compare_keys(keys, &ranges).await?;
         if findings.values().any(Finding::is_difference) {
-            return self.compare_keys(keys, ranges).await;
+            return self.compare_keys(keys, &ranges).await;
         }
         Ok(findings)
     }
@@ -166,8 +175,13 @@ impl ScheduledRun<'_> {
             counts.insert(table.oid, keys.len() as u64);
             let columns: Vec<_> =
                 relation.key.iter().map(|at| relation.columns[*at].name.clone()).collect();
-            let obstacle =
-                keys.is_empty().then(|| without_keys(table, !columns.is_empty(), tables.len() > 1));
+            let obstacle = if !keys.is_empty() {
+                None
+            } else if self.target.read_bytes() == 0 && self.has_expired_records(topic, table)? {
+                Some(expired(table))
+            } else {
+                Some(without_keys(table, !columns.is_empty(), tables.len() > 1))
+            };
             let rows = RowSelection::Keys { columns, keys: keys.into() };
             prepared.push(Table { rows, obstacle, ..table.clone() });
         }
@@ -180,8 +194,9 @@ impl ScheduledRun<'_> {
         })
     }
 
-    /// Finds out whether a table has more rows than its topic has offsets. No sample of a topic shows
-    /// the rows that it never got. The rows are counted only if the server's statistics suggest that.
+    /// Finds out whether a table has more rows than its topic has offsets. No sample of a topic
+    /// shows the rows that it never got. The rows are counted only if the server's statistics
+    /// suggest that.
     async fn count_missing_rows(
         &mut self,
         topic: &str,
@@ -214,14 +229,28 @@ impl ScheduledRun<'_> {
         }))
     }
 
+    /// Whether a topic lacks its first records, and its retention explains that.
+    fn has_expired_records(&self, topic: &str, table: &Table) -> Result<bool, Fault> {
+        let logs = self.target.open(&[topic])?.pop().ok_or_else(ended)?.logs();
+        Ok(logs.iter().any(|log| log.start > 0)
+            && !table.history.has_deleted_records
+            && !self.target.keeps_all_keys(topic))
+    }
+
     /// Returns the most rows that a topic can have, including those that its retention has removed.
     fn possible_rows(&self, topic: &str, table: &Table) -> Result<u64, Fault> {
         let window = self.target.open(&[topic])?.pop().ok_or_else(ended)?;
-        if table.history.has_deleted_records || self.target.keeps_all_keys(topic) {
+        if !self.has_expired_records(topic, table)? {
             return Ok(window.offsets);
         }
         Ok(window.logs().iter().map(|log| log.end.unsigned_abs()).sum())
     }
+}
+
+/// Returns the obstacle of a table whose records have all expired.
+fn expired(table: &Table) -> Fault {
+    let (reason, remedy) = Caveat::Retention.explain();
+    Fault::new(FaultKind::Configuration, format!("table {}", table.name), reason).remedy(remedy)
 }
 
 /// Returns the obstacle of a table none of whose keys is in a sample.

@@ -63,7 +63,8 @@ impl Table {
             let fault = self.obstacle.clone().unwrap_or_else(ended);
             let is_of_table = fault.object == format!("table {}", self.name);
             return Finding::from(Fault {
-                // The problem names the table, and lists tables together if their reasons are equal.
+                // The problem names the table, and lists tables together if their reasons are
+                // equal.
                 object: if is_of_table { "the table".to_owned() } else { fault.object.clone() },
                 ..fault
             });

@@ -9,7 +9,6 @@ use tidewire_registry::AvroDecoder;
 use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::{PostgresTask, TableName};
 
-use super::output_name;
 use super::spill::Spill;
 use super::target::{Progress, Target, Window};
 
@@ -49,9 +48,9 @@ impl TopicComparison {
         let identity =
             RowIdentity::of(&task.format, task.partition, task.key_change, has_partition_by);
 
-        let neighbours = in_topic.into_iter().map(|(name, rule)| {
+        let neighbours = in_topic.into_iter().map(|(_, rule)| {
             let database = rule.rename.database.as_ref().unwrap_or(&task.source.database);
-            (database.clone(), output_name(name, rule))
+            (database.clone(), rule.out_name())
         });
         Self {
             window,

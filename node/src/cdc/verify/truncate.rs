@@ -10,7 +10,6 @@ use tidewire_cdc::stream::catalog::has_predecessor;
 use tidewire_cdc::stream::decode::TruncatedTable;
 use tidewire_cdc::tables::changelog::DeliveredRow;
 use tidewire_cdc::tables::objects::may_write_to;
-use tidewire_cdc::tables::relation::Relation;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_kafka::Settings;
 use tidewire_shared::documents::spec::{PostgresTask, TableName};
@@ -20,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::foreign::DeleteCheck;
 use super::item_file::{ItemFile, ItemWriter};
-use super::output_name;
 use super::target::{Progress, Target, Window};
 use super::topic::TopicComparison;
 
@@ -67,7 +65,7 @@ impl TruncateReader {
         let mut by_topic = BTreeMap::<&str, Vec<_>>::new();
         for table @ TruncatedTable { relation, .. } in tables {
             let topic = self.topic(relation.topic);
-            if may_write_to(other_topics, topic) || self.has_namesake(relation) {
+            if may_write_to(other_topics, topic) || self.rules.has_namesake(relation) {
                 found.caveats.insert(relation.oid, Caveat::SharedTopic);
             } else {
                 by_topic.entry(topic).or_default().push(table);
@@ -117,15 +115,6 @@ impl TruncateReader {
         &self.rules.topics()[usize::from(index)]
     }
 
-    /// Whether another table's records have the same name in the same topic.
-    fn has_namesake(&self, relation: &Relation) -> bool {
-        self.rules.iter().any(|(name, rule)| {
-            rule.topic == relation.topic
-                && *name != relation.name
-                && output_name(name, rule) == relation.out_name
-        })
-    }
-
     fn begin(
         &self,
         tables: &[&TruncatedTable],
@@ -172,7 +161,7 @@ impl Found {
         check: Progress<'_>,
     ) -> Result<(), Fault> {
         let topic = comparison.window.topic.clone();
-        let expiry = comparison.has_expired_records.then_some(Caveat::Retention);
+        let has_expired_records = comparison.has_expired_records;
         let tallies = comparison.fold(check, &mut |mut difference: Difference| {
             let relation = &tables[difference.table].relation;
             let copies = difference.copies;
@@ -187,8 +176,10 @@ impl Found {
 
         for (table, tally) in tables.iter().zip(tallies) {
             let mut unreadable = [Caveat::Unreadable, Caveat::KeyNotCarried].into_iter();
-            if let Some(caveat) = unreadable.find(|it| tally.caveats.contains(it)).or(expiry) {
+            if let Some(caveat) = unreadable.find(|it| tally.caveats.contains(it)) {
                 self.caveats.insert(table.relation.oid, caveat);
+            } else if has_expired_records {
+                self.caveats.entry(table.relation.oid).or_insert(Caveat::Retention);
             }
         }
         Ok(())

@@ -29,8 +29,12 @@ pub(super) fn findings(
             None => drop(unmarked.insert(at.clone(), partition.clone())),
         }
     }
-    match new_losses(clusters, copied, &unmarked) {
-        Ok(losses) => findings.extend(losses),
+    let checked = new_losses(clusters, copied, &unmarked).and_then(|losses| {
+        findings.extend(losses);
+        deletions(clusters, &unmarked)
+    });
+    match checked {
+        Ok(deletions) => findings.extend(deletions),
         Err(fault) => findings.push(Finding::unchecked_target(&fault)),
     }
     findings
@@ -53,14 +57,14 @@ fn new_losses(
         let fault = lost_copies(topic, *number, &partition.target_topic, &partition.map, next)?;
         Some(Finding::truncated(topic, *number, fault))
     });
-    let mut findings: Vec<_> = findings.collect();
+    Ok(findings.collect())
+}
 
-    if let Some(source) = clusters.from {
-        for ((topic, number), deletion) in
-            early_deletions(&source.topics, &clusters.to.topics, maps.iter())?
-        {
-            findings.push(Finding::deleted(&topic, number, deletion.first, deletion.records));
-        }
-    }
-    Ok(findings)
+fn deletions(clusters: Clusters<'_>, maps: &Maps) -> Result<Vec<Finding>, Fault> {
+    let Some(source) = clusters.from else { return Ok(Vec::new()) };
+    let deletions = early_deletions(&source.topics, &clusters.to.topics, maps.iter())?;
+    let findings = deletions.into_iter().map(|((topic, number), deletion)| {
+        Finding::deleted(&topic, number, deletion.first, deletion.records)
+    });
+    Ok(findings.collect())
 }

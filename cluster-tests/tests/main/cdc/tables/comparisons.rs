@@ -127,7 +127,7 @@ fn rows_that_a_deleted_task_has_left_are_reported_and_removed() {
     assert_eq!(collision["result"], "warn", "{collision}");
     assert_mentions(&collision.to_string(), &["stay in these topics", "deleteForeignRows"]);
 
-    task.launch("--acknowledge topic_collision");
+    task.launch("--ignore topic_collision");
     let problem = task.wait_for_cause("unexplained");
     assert_mentions(&problem.to_string(), &["2 extra rows", "snapshot.deleteForeignRows: true"]);
     task.update("snapshot.deleteForeignRows: true");
@@ -201,6 +201,29 @@ fn unknown_verdict_is_a_problem_that_is_dismissed_for_good() {
     let dismissed_at = table_status(&task.status(), "t")["verdict"]["at"].clone();
     let status = task.wait_for(|status| table_status(status, "t")["verdict"]["at"] != dismissed_at);
     assert_eq!(status["problemCount"], 0, "{status}");
+}
+
+#[test]
+fn large_table_whose_records_have_all_expired_is_no_problem() -> Result<()> {
+    let schema = format!("{TABLE}; INSERT INTO t SELECT g, 'x' FROM generate_series(1, 20) g");
+    let builder = CdcTask::named("compared-expired").schema(&schema).with(DEBEZIUM).with(KEYS);
+    let builder = builder.cluster(TestCluster::with_flag("few_compared_records"));
+    let builder = builder.with(
+        "target.createTopics: {enabled: true, partitions: 1, configs: {retention.ms: '600000'}}",
+    );
+    let mut task = builder.with("snapshot.verifyInterval: none").start();
+    task.catch_up();
+    let topic = topic_of(&task);
+    for (partition, end) in task.kafka.end_offsets(&topic)?.written {
+        task.kafka.delete_records(&topic, partition, end)?;
+    }
+    task.sql("UPDATE pg_class SET reltuples = 3e6 WHERE oid = 't'::regclass");
+
+    task.update("snapshot.verifyInterval: 1s");
+    let table = wait_for_table(&task, "t", |table| table["verdict"]["at"].is_string());
+    assert_mentions(&table["verdict"]["reason"].to_string(), &["retention has removed"]);
+    assert_eq!(task.status()["problemCount"], 0);
+    Ok(())
 }
 
 #[test]

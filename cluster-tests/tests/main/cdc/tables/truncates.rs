@@ -80,8 +80,8 @@ fn each_copy_of_a_row_without_a_key_is_deleted() {
 
 const KEYLESS: &str = "CREATE TABLE t (id int, note text); ALTER TABLE t REPLICA IDENTITY FULL";
 
-/// Replaces `t` as dbt does, and waits until the new table's rows have arrived without a warning.
-fn rebuild(task: &mut CdcTask, note: &str) {
+/// Replaces `t` as dbt does, and waits until the new table's rows have arrived.
+fn replace(task: &mut CdcTask, note: &str) {
     task.sql(&format!(
         "CREATE TABLE t__dbt_tmp AS SELECT generate_series(1, 20) id, '{note}' note;
          ALTER TABLE t__dbt_tmp REPLICA IDENTITY FULL;
@@ -91,6 +91,10 @@ fn rebuild(task: &mut CdcTask, note: &str) {
     until("the new rows arrive", || {
         events(task, "r").iter().filter(|event| event["after"]["note"] == note).count() == 20
     });
+}
+
+fn rebuild(task: &mut CdcTask, note: &str) {
+    replace(task, note);
     wait_until_unwarned(task);
 }
 
@@ -110,6 +114,29 @@ fn rows_of_a_replaced_table_without_a_key_are_deleted() {
     let deletes = events(&task, "d");
     let count = |note: &str| deletes.iter().filter(|event| event["before"]["note"] == note).count();
     assert_eq!(["first", "second", "third"].map(count), [20, 20, 0]);
+}
+
+#[test]
+fn expired_rows_of_a_replaced_table_are_reported_once() {
+    let objects = "objects.0: {tables: ['public.*'], topic: rebuilt-expired}";
+    let mut task = loaded("rebuilt-expired", KEYLESS).with(objects).start();
+    task.catch_up();
+    task.kafka.delete_records(&task.name, 0, 1).unwrap();
+    replace(&mut task, "second");
+    task.wait_for_cause("deletes_unknown");
+    rebuild(&mut task, "third");
+}
+
+#[test]
+fn replaced_table_gets_no_truncate_if_drift_only_warns() {
+    let objects = "objects.0: {tables: ['public.*'], topic: rebuilt-warned, \
+                   operations: [insert, update, delete, truncate]}";
+    let mut task =
+        loaded("rebuilt-warned", KEYLESS).with(objects).with("snapshot.onDrift: warn").start();
+    task.catch_up();
+    replace(&mut task, "second");
+    task.wait_for_cause("replaced");
+    assert_eq!(events(&task, "t").len(), 0);
 }
 
 #[test]

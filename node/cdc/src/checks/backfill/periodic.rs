@@ -74,9 +74,9 @@ impl Plan<'_> {
         (self.interval / 10).min(MAX_PAUSE)
     }
 
-    /// Returns the tables that are due, by topic, beginning with the oldest attempt. Other tables of
-    /// such a topic are included after half of their wait, so that the topic is not read for each of
-    /// them.
+    /// Returns the tables that are due, by topic, beginning with the oldest attempt. Other tables
+    /// of such a topic are included after half of their wait, so that the topic is not read for
+    /// each of them.
     #[must_use]
     pub fn due(&self, state: &TablePositions, now_ms: i64) -> Vec<Vec<TableOid>> {
         // A time in the future counts by its distance, so a wrong clock at most doubles the wait.

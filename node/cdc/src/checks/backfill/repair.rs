@@ -141,6 +141,7 @@ impl Repairs {
         tables: &[TableOid],
     ) -> Result<(), Fault> {
         let in_topic = tables_in_topic(&session.settings, tables);
+        session.wait_for_snapshot_commits(&in_topic).await;
         let mut doubtful_tables: Vec<_> = in_topic.iter().copied().collect();
         doubtful_tables
             .retain(|other| !tables.contains(other) && may_lack_rows(&session.tables(), *other));

@@ -1,6 +1,7 @@
 //! What all reads share: attempts, the wait for open writers, rate limits, and the merger's
 //! replies.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -148,6 +149,16 @@ impl<'a, S: Steps> Session<'a, S> {
     /// Ends the attempt, and waits until the tracker has handled all earlier messages.
     pub(super) async fn end_attempt(&mut self) {
         self.begin_attempt(&[]).await;
+    }
+
+    /// Waits until the topic has all rows of those snapshots of `tables` that have finished. A
+    /// comparison waits only for an LSN, which a snapshot does not advance.
+    pub(super) async fn wait_for_snapshot_commits(&mut self, tables: &BTreeSet<TableOid>) {
+        while (self.steps.durable().pending.intersection(tables))
+            .any(|table| !self.tables().pending.contains(table))
+        {
+            self.steps.sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Whether the merger still wants chunks of the attempt.

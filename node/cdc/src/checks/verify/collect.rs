@@ -7,13 +7,14 @@ use std::collections::{HashMap, HashSet};
 
 use tidewire_shared::documents::spec::{Encoding, FlattenedDelete, Format, FormatKind, TableName};
 
+use super::collected_table::{CollectedTable, value};
 use super::entry::{Effect, Entry, Event, NOT_CARRIED, PositionFilter, cell, wide_hash};
 use super::history::TableHistory;
 use super::identity::RowIdentity;
 use super::parallel;
-use super::report::{Caveat, Tally};
+use super::report::Caveat;
 use crate::stream::batch::ChangeBatch;
-use crate::stream::encode::reader::{Position, RecordReader, Row, RowChange};
+use crate::stream::encode::reader::{RecordReader, Row, RowChange};
 use crate::stream::encode::{EncodedBatch, column_name, flattened_reader, reader_for};
 use crate::tables::relation::Relation;
 use crate::values::change::{Operation, Value};
@@ -25,7 +26,6 @@ const LABEL_BYTES_MAX: usize = 200;
 const UNPARSABLE: &str = "its record cannot be read back, as with a value over 16 MiB";
 /// The size of a value above which a reader may fail to parse a record that the task has written.
 const READABLE_BYTES_MAX: usize = 16 << 20;
-const CLOCK_SKEW_MS: i64 = 2_000;
 
 /// A committed record of the topic.
 #[derive(Clone, Copy, Debug)]
@@ -95,63 +95,6 @@ enum Finding {
 /// The partition and the key of a record.
 type RecordAddress<'a> = (u32, Option<&'a [u8]>);
 
-#[derive(Debug, Default)]
-pub(super) struct Table {
-    /// Whether all source rows of the table were added. Otherwise only the topic's records show
-    /// which keys the table has.
-    pub(super) is_scanned: bool,
-    /// The column names that records use.
-    pub(super) columns: Vec<String>,
-    /// The key among those columns; empty without one.
-    pub(super) key: Vec<String>,
-    /// For a repair, the names of [`Relation::locating_columns`].
-    locating_columns: Vec<String>,
-    /// The offset of the last truncate in each partition.
-    truncated_at: HashMap<u32, i64>,
-    /// The timestamp and the LSN of the last truncate, if that is one record for all partitions. A
-    /// truncate locks the table exclusively, so every other change of the table is wholly before or
-    /// after the truncate.
-    last_truncate: Option<(i64, u64)>,
-    pub(super) history: TableHistory,
-    /// Whether its deletes need the whole row of the topic.
-    needs_old_rows: bool,
-    /// The source names of `columns`.
-    pub(super) source_columns: Vec<String>,
-    pub(super) tally: Tally,
-}
-
-impl Table {
-    /// Returns the [`value`] of each column.
-    fn values<'r, const N: usize>(
-        &self,
-        rows: [&'r Row<'r>; N],
-    ) -> impl Iterator<Item = Option<Option<&'r str>>> {
-        self.columns.iter().enumerate().map(move |(index, name)| {
-            // A search would take quadratic time for the usual record, which has all columns in
-            // order.
-            let in_order = rows[0].get(index).filter(|(column, _)| column == name);
-            in_order.map(|(_, it)| it.as_deref()).or_else(|| value(rows, name))
-        })
-    }
-
-    /// Whether a record has a column that an edit of the rule may have excluded.
-    fn rejects_a_column_of(&self, change: &RowChange<'_>) -> bool {
-        let mut names = change.after.iter().chain(&change.before).map(|(name, _)| name);
-        self.history.has_new_rule && names.any(|name| !self.columns.iter().any(|own| name == own))
-    }
-
-    /// Whether a truncate follows `event`.
-    pub(super) fn is_truncated(&self, event: Event) -> bool {
-        // Compare the timestamps too. If the task has moved to another server, a record that
-        // follows the truncate can have a lower LSN than the truncate.
-        let precedes = |((timestamp, truncate), (_, lsn)): ((i64, u64), Position)| {
-            lsn < truncate && event.timestamp <= timestamp.saturating_add(CLOCK_SKEW_MS)
-        };
-        self.truncated_at.get(&event.partition).is_some_and(|at| event.offset < *at)
-            || self.last_truncate.zip(event.position).is_some_and(precedes)
-    }
-}
-
 /// Turns the rows of a topic's tables, and then the topic's records, into entries.
 #[derive(Debug)]
 pub struct Collector {
@@ -165,7 +108,7 @@ pub struct Collector {
     pub(super) restores_values: bool,
     /// Whether deletes say which row they remove, so that a sample can look for it.
     locates_deletes: bool,
-    pub(super) tables: Vec<Table>,
+    pub(super) tables: Vec<CollectedTable>,
     /// Indexes into `tables`, by the names that records use. See [`Self::add_neighbour`].
     by_name: HashMap<String, Vec<usize>>,
     /// Whether the topic has a single table, to which tombstones therefore belong.
@@ -273,12 +216,12 @@ impl Collector {
         let locating = if self.repairs { relation.locating_columns() } else { Vec::new() };
         let locating_columns = locating.into_iter().map(|at| columns[at].clone()).collect();
         let source_columns = relation.columns.iter().map(|it| it.name.clone()).collect();
-        self.tables.push(Table {
+        self.tables.push(CollectedTable {
             columns,
             source_columns,
             key,
             locating_columns,
-            ..Table::default()
+            ..CollectedTable::default()
         });
         index
     }
@@ -325,7 +268,7 @@ impl Collector {
         let count = if self.identity == RowIdentity::Address { 1 } else { usize::MAX };
         let first = self.tables.len();
         for key in distinct_keys.into_iter().take(count) {
-            self.tables.push(Table { key, ..Table::default() });
+            self.tables.push(CollectedTable { key, ..CollectedTable::default() });
         }
         self.by_name.insert(name, (first..self.tables.len()).collect());
     }
@@ -501,7 +444,7 @@ impl Collector {
             return false;
         }
         if let Some(serde_json::Value::Object(key)) = key.map(payload) {
-            let is_key_of = |table: &Table| {
+            let is_key_of = |table: &CollectedTable| {
                 key.len() == table.key.len() && table.key.iter().all(|name| key.contains_key(name))
             };
             return !is_key_of(own) && others.any(is_key_of);
@@ -647,10 +590,4 @@ fn label(names: &[String], values: impl Iterator<Item = Option<impl AsRef<str>>>
     let mut label = parts.collect::<Vec<_>>().join(", ");
     label.truncate(label.floor_char_boundary(LABEL_BYTES_MAX));
     label
-}
-
-/// Returns a column's value from the first row that carries it. The inner `None` is NULL.
-fn value<'r, const N: usize>(rows: [&'r Row<'_>; N], name: &str) -> Option<Option<&'r str>> {
-    let column = rows.into_iter().flatten().find(|(column, _)| column == name);
-    column.map(|(_, value)| value.as_deref())
 }

@@ -85,7 +85,9 @@ fn doubt(caveat: Caveat) -> Finding {
     let (reason, remedy) = caveat.explain();
     let doubt = Doubt::new(reason, remedy);
     match caveat {
-        Caveat::Truncated | Caveat::OpenWriter | Caveat::Unverified => Finding::Failed(doubt),
+        Caveat::Truncated | Caveat::OpenWriter => Finding::Failed(doubt),
+        // If no row stays verifiable, the cause is a choice such as placeholders, or has a warning.
+        Caveat::Unverified => Finding::Failed(Doubt { is_chosen: true, ..doubt }),
         Caveat::Retention
         | Caveat::PartialOrder
         | Caveat::OperationsFiltered

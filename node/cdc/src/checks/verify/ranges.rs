@@ -18,13 +18,12 @@ pub fn sample_offsets(probed_bytes: u64) -> u64 {
     (SAMPLE_BYTES * PROBE_OFFSETS / probed_bytes.max(1)).min(SAMPLE_OFFSETS)
 }
 
-/// Divides `offsets` among the ends of `logs`. Each range includes the records that are still to
-/// come.
+/// Divides `offsets` among the ends of `logs`.
 #[must_use]
 pub fn newest_ranges(logs: &[Range<i64>], offsets: u64) -> Vec<Range<i64>> {
     // A partition's last offset is a transaction marker.
     let length = share(logs, offsets).max(2);
-    logs.iter().map(|log| (log.end - length).max(log.start)..i64::MAX).collect()
+    logs.iter().map(|log| (log.end - length).max(log.start)..log.end).collect()
 }
 
 /// Divides `offsets` among the parts of `logs` before the `newest` ranges. `seed` chooses where.
@@ -57,7 +56,7 @@ mod tests {
     fn successive_seeds_cover_every_offset_within_the_budget() {
         let logs = [10..105, 7..7, 0..12];
         let newest = newest_ranges(&logs, 40);
-        assert_eq!(newest.iter().map(|range| range.start).collect::<Vec<_>>(), [85, 7, 0]);
+        assert_eq!(newest, [85..105, 7..7, 0..12]);
 
         let older: Vec<_> = (0..5).map(|seed| older_ranges(&logs, &newest, 40, seed)).collect();
         let first: Vec<_> = older.iter().map(|ranges| ranges[0].clone()).collect();

@@ -35,6 +35,8 @@ pub struct Options {
     pub splits_key_changes: bool,
     /// Whether a row is read again after it was delivered without a TOAST value.
     pub fetches_values: bool,
+    /// Whether `snapshot.onDrift` lets the task remove rows from a topic without a request.
+    pub repairs_drift: bool,
     /// See [`repairs_truncates`](crate::tables::changelog::repairs_truncates).
     pub repairs_truncates: bool,
     /// The LSN after which a truncate that is not delivered can become deletes, or `None` if no
@@ -80,6 +82,7 @@ impl Options {
             catalog_lsn: start,
             splits_key_changes: false,
             fetches_values: false,
+            repairs_drift: false,
             repairs_truncates: false,
             truncate_deletes_after: Some(Lsn::ZERO),
             announces_schemas: false,

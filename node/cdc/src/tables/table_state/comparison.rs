@@ -1,5 +1,5 @@
-//! Turns the result of any comparison into a table's verdict, and into the warnings that follow from
-//! it. A result counts only if no truncate, snapshot, repair or warning has interrupted the
+//! Turns the result of any comparison into a table's verdict, and into the warnings that follow
+//! from it. A result counts only if no truncate, snapshot, repair or warning has interrupted the
 //! comparison.
 
 use tidewire_shared::positions::table_catalog::ComparisonState;
@@ -62,6 +62,10 @@ impl TableStates {
             }
             Comparer::Request(id) if self.requests.get(&table) == Some(&id) => {
                 self.requests.remove(&table);
+                // Only the schedule confirms a difference, and looks for earlier writers.
+                if finding.is_difference() {
+                    self.suspect(table, false);
+                }
                 finding
             }
             Comparer::Check | Comparer::Request(_) => return,
@@ -163,6 +167,11 @@ impl TableStates {
             );
         } else if state.has_deleted_records {
             cause = "after records were deleted before their retention had passed";
+        } else if let Some(earlier) = &state.verdict
+            && earlier.kind == VerdictKind::Differs
+            && differences.extra > 0
+        {
+            verdict.remedy.clone_from(&earlier.remedy);
         }
 
         match differences.known_cause(&state) {
@@ -213,6 +222,10 @@ impl TableStates {
 
     /// Makes a scheduled comparison due at once.
     pub(super) fn suspect(&mut self, table: TableOid, has_deleted_records: bool) {
+        // A running comparison would take the deletion for retention.
+        if has_deleted_records {
+            self.interrupt_comparisons(table);
+        }
         self.edit_comparison(table, |state| {
             state.attempted_at_ms = None;
             state.has_deleted_records |= has_deleted_records;

@@ -241,6 +241,9 @@ impl Comparisons for ModelSteps<'_> {
     }
 
     async fn start_comparison(&mut self, request: ComparisonRequest) -> Result<(), Fault> {
+        let is_committing =
+            self.durable().pending.contains(&TABLE) && !self.view().tables.pending.contains(&TABLE);
+        assert!(!is_committing, "the topic lacks the last rows of the snapshot");
         self.comparison = Some(request);
         Ok(())
     }

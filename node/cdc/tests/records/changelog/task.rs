@@ -204,7 +204,8 @@ impl Task {
             self.deliver(&batch);
         }
         let end = Some([(0, self.topic.len().try_into().unwrap())].into());
-        self.decoder.finish_truncate(TABLE, TruncateOutcome { end, problem });
+        self.decoder
+            .finish_truncate(TABLE, TruncateOutcome { end, problem, is_only_expiry: false });
     }
 
     fn deliver(&mut self, batch: &ChangeBatch) {

@@ -19,8 +19,8 @@ impl ChangeCounts {
         Self { counted, delivered, uncounted: 0, has_undelivered: false }
     }
 
-    /// Notes the next totals. Returns whether earlier changes are still undelivered, and the task has
-    /// delivered nothing since.
+    /// Notes the next totals. Returns whether earlier changes are still undelivered, and the task
+    /// has delivered nothing since.
     pub fn observe(&mut self, counted: u64, delivered: u64) -> bool {
         let newly_counted = counted.saturating_sub(self.counted).saturating_sub(self.uncounted);
         let newly_delivered = delivered.saturating_sub(self.delivered);

@@ -207,6 +207,38 @@ fn match_of_any_comparer_removes_a_warning_and_a_sample_does_not() {
 }
 
 #[test]
+fn requested_difference_keeps_the_remedy_and_makes_a_scheduled_comparison_due() {
+    let extra = RowDifferences { extra: 2, ..RowDifferences::default() };
+    let mut task = Task::new(&["a"]);
+    task.compare(A, 0, Finding::Differs(RowDifferences { has_earlier_rows: true, ..extra }));
+    assert_eq!(task.due(1), []);
+
+    task.states.apply(A, TableEvent::ComparisonBegun(Request(7), 1));
+    task.apply(A, TableEvent::ComparisonEnded(Request(7), 1, Finding::Differs(extra)));
+    assert!(task.states.verdict(A).unwrap().remedy.text().contains("deleteForeignRows"));
+    assert_eq!(task.due(2), [A]);
+}
+
+#[test]
+fn comparison_that_began_before_records_were_deleted_is_discarded() {
+    let mut task = Task::new(&["a"]);
+    task.states.apply(A, TableEvent::ComparisonBegun(Request(7), 0));
+    task.states.apply(A, TableEvent::Suspected { has_deleted_records: true });
+    task.apply(A, TableEvent::ComparisonEnded(Request(7), 0, MATCH));
+    assert!(task.states.comparison(A).unwrap().has_deleted_records);
+}
+
+#[test]
+fn table_whose_rows_all_stay_unverified_is_no_problem() {
+    let mut task = Task::new(&["a"]);
+    for now_ms in 0..3 {
+        let tally = Tally { rows: 2, unverified: 2, ..Tally::default() };
+        task.compare(A, now_ms, Evidence::default().finding(tally));
+    }
+    assert_eq!(task.verdict(), (VerdictKind::Unknown, false));
+}
+
+#[test]
 fn unknown_verdict_is_a_problem_unless_it_was_chosen_or_once_dismissed() {
     let unknown = |is_chosen| Finding::Inconclusive(Doubt { is_chosen, ..Doubt::default() });
     let mut task = Task::new(&["a"]);

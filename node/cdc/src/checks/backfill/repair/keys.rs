@@ -110,8 +110,8 @@ impl LookupKey {
         Ok(Self { values, delivered, is_extra: true })
     }
 
-    /// Returns the key that a record has, given its values in the terms of the format. Returns `None`
-    /// if no row can be looked up with them.
+    /// Returns the key that a record has, given its values in the terms of the format. Returns
+    /// `None` if no row can be looked up with them.
     #[must_use]
     pub fn of_record(
         format: &Format,

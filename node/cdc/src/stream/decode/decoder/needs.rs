@@ -25,8 +25,8 @@ pub enum DecoderNeed {
     Table(TableLookup),
     /// The order of some keys. Ask the server, and call [`TableTracker::provide_order`].
     KeyOrder(OrderRequest),
-    /// The rows of the tables that are truncated or replaced here. Commit the batch, pass their rows in
-    /// the topics to [`Decoder::delete_truncated`], and call [`Decoder::finish_truncate`].
+    /// The rows of the tables that are truncated or replaced here. Commit the batch, pass their
+    /// rows in the topics to [`Decoder::delete_truncated`], and call [`Decoder::finish_truncate`].
     TruncatedRows(Vec<TruncatedTable>),
     /// Snapshot rows belong here. Fill the empty batch with [`Decoder::emit_snapshot`], and encode
     /// it.

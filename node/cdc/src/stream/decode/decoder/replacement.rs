@@ -77,15 +77,20 @@ impl Decoder {
             && self.options.truncate_deletes_after.is_some()
             && operations.delete
             && matches!(relation.rekeyed(&self.options.tables.format().debezium), Ok(None));
-        relation.key.is_empty()
+        self.options.repairs_drift
+            && relation.key.is_empty()
             && relation.purpose == Purpose::Table
             && (operations.truncate || can_delete)
+            && !self.options.tables.has_namesake(relation)
             && !self.tracker.tables().has_drift(relation.oid, DriftCause::SourceReplaced)
     }
 
-    /// Records the outcome of the deletes. The table keeps its warning if rows may remain.
+    /// Records the outcome of the deletes. The table keeps its warning if rows may remain in the
+    /// topic. Expired rows remain only with consumers, which no later attempt can change.
     pub(super) fn finish_replacement(&mut self, table: TableOid, outcome: TruncateOutcome) {
-        if let Some(problem) = outcome.problem {
+        if outcome.is_only_expiry {
+            self.tracker.apply(table, TableEvent::RecordsExpired);
+        } else if let Some(problem) = outcome.problem {
             self.warnings.push(format!("rows of a replaced table may remain, because {problem}"));
             return;
         }

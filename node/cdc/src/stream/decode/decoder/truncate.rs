@@ -42,6 +42,8 @@ pub struct TruncateOutcome {
     pub end: Option<PartitionOffsets>,
     /// Why some of its rows may not have been deleted.
     pub problem: Option<String>,
+    /// Whether the only such rows are those whose records have expired.
+    pub is_only_expiry: bool,
 }
 
 /// Whether a truncate of `table` should become deletes. No deletes are needed while the table's
