@@ -105,8 +105,8 @@ pub(crate) enum TaskCommand {
     /// Remove the warnings of a running task's tables without repairing them, and cancel their
     /// repairs.
     ///
-    /// For a copy, accept the loss of the records that it has skipped or turned into dead letters
-    /// so far.
+    /// For a copy, accept the verdicts on its topics. Without --topic, also accept the loss of the
+    /// records that it has skipped or turned into dead letters so far.
     #[command(after_help = "Examples: one table; all tables
   tidewire task dismiss orders --table staging
   tidewire task dismiss orders")]

@@ -29,7 +29,8 @@ pub(crate) struct VerifyArgs {
 pub(crate) struct DismissArgs {
     /// Task name.
     pub(crate) name: TaskName,
-    /// A table of the task, as TABLE or SCHEMA.TABLE; can be repeated. Defaults to all tables.
-    #[arg(long = "table", value_name = "TABLE")]
+    /// A table of the task, as TABLE or SCHEMA.TABLE; or a source topic of a copy; can be repeated.
+    /// Defaults to all.
+    #[arg(long = "table", visible_alias = "topic", value_name = "NAME")]
     pub(crate) tables: Vec<String>,
 }

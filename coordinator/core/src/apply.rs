@@ -161,6 +161,9 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         CommandKind::RemoveVerdicts { task, topics } => {
             Ok(activity::edit_verdicts(state, task, |verdicts| verdicts.remove(topics, at_ms)))
         }
+        CommandKind::DismissVerdicts { task, topics } => {
+            Ok(activity::edit_verdicts(state, task, |verdicts| verdicts.dismiss(Some(topics))))
+        }
         CommandKind::DeleteSecret { name } => vault::delete(state, name),
         CommandKind::RecordAction { .. } => Ok(Outcome::Done),
         CommandKind::RecordClusters { task, clusters } => {

@@ -40,7 +40,7 @@ pub(crate) struct ShardContext {
 
 /// A shared handle to the state that outlives a pipeline on the same node. An owner on another node
 /// rediscovers all of this state by itself.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct CdcState(Arc<Mutex<State>>);
 
 #[derive(Default)]
@@ -102,6 +102,10 @@ impl State {
 }
 
 impl CdcState {
+    pub(crate) fn new(log_ends: SharedLogEnds) -> Self {
+        Self(Arc::new(Mutex::new(State { log_ends, ..State::default() })))
+    }
+
     /// Notes the topic that the next startup has to resolve, if `reason` has one. Returns the
     /// reason's error if an earlier restart for that topic has not helped.
     pub(crate) fn prepare_restart(&self, reason: &RestartReason) -> Result<(), Fault> {

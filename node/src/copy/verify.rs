@@ -6,7 +6,7 @@ mod verdict;
 
 use std::cell::RefCell;
 
-use partition::Partition;
+use partition::{Partition, sample_bytes};
 use schemas::ReadTopics;
 use tidewire_copy::schemas::Sample;
 use tidewire_copy::verify::{DoubtKind, PartitionDoubt, TopicFinding, TopicTally};
@@ -15,7 +15,7 @@ use tidewire_kafka::topics::Config;
 use tidewire_proto::node::v1::{CopyTask, VerifyStart};
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::documents::spec::NamePattern;
-use tidewire_shared::{ClusterId, Fault, RetryClass};
+use tidewire_shared::{ClusterId, Fault, OffsetMap, RetryClass};
 use verdict::inconclusive;
 
 use super::clients::ClusterClient;
@@ -25,6 +25,9 @@ use super::maps::TaskMaps;
 use super::partition_log::ClusterReader;
 use crate::clock::now_ms;
 use crate::runtime::verification::{self, Verification};
+
+/// A budget that no topic exceeds.
+const UNLIMITED_BYTES: u64 = 1 << 60;
 
 /// Starts a verification. Fails at once if this node lacks the task's secrets, so that the leader
 /// can try another.
@@ -194,11 +197,19 @@ impl Run<'_> {
     ) -> Result<(), Fault> {
         let spec = &self.task.spec;
         let parts = if self.is_scheduled {
-            self.compare_within_budget(partition, tally)?
+            self.compare_within_budget(partition, sample_bytes(), tally)?
         } else {
             let evidence = self.compare_whole(partition, &self.logs(partition)?)?;
             self.verification.report(evidence.evaluate(subject, spec));
-            vec![evidence]
+            // The report counts the effects of rewinds and skipped records, but the verdict does
+            // not.
+            if evidence.outcome.first_difference.is_some()
+                && self.map(partition).is_some_and(OffsetMap::has_rewinds_or_skips)
+            {
+                self.compare_within_budget(partition, UNLIMITED_BYTES, tally)?
+            } else {
+                vec![evidence]
+            }
         };
 
         for evidence in parts {

@@ -15,6 +15,7 @@ use tidewire_kafka_batch::transaction_owner;
 use tidewire_shared::Fault;
 
 use super::jobs::PeriodicJob;
+use super::monitor::SharedLogEnds;
 use super::telemetry::ShardTelemetry;
 use crate::clock::ClockReading;
 use crate::timing::TIMING;
@@ -28,9 +29,14 @@ pub(super) static TARGET_LOGS: PeriodicJob = PeriodicJob::new(
     "deleted records and open transactions in the target would go unnoticed",
 );
 
-/// A shared handle to what a shard has seen of its target's logs. It outlasts a pipeline.
+/// A shared handle to what a shard has seen of its target's logs. It outlasts a pipeline, and an
+/// epoch if the same node has the next one.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct TargetLogs(Arc<Mutex<WatchedLogs>>);
+pub(crate) struct TargetLogs {
+    /// Stays empty for a copy, which has offset maps instead.
+    pub(crate) ends: SharedLogEnds,
+    watched: Arc<Mutex<WatchedLogs>>,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct WatchedLogs {
@@ -42,7 +48,7 @@ pub(crate) struct WatchedLogs {
 
 impl TargetLogs {
     pub(crate) fn lock(&self) -> MutexGuard<'_, WatchedLogs> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn is_due(&self) -> bool {

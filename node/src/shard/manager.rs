@@ -1,7 +1,7 @@
 //! Starts and stops shard supervisors on the leader's commands. At most one supervisor runs per
 //! shard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::{Epoch, ShardId};
@@ -11,15 +11,20 @@ use tokio_util::sync::CancellationToken;
 use super::Command;
 use super::supervisor::{NodeContext, Supervisor};
 use crate::runtime::assignment::Assignment;
+use crate::runtime::target_logs::TargetLogs;
 use crate::runtime::telemetry::ShardTelemetry;
 
 /// Capacity of the queue of leader commands, of which each shard gets a few.
 pub(crate) const COMMAND_CAPACITY: usize = 256;
+/// The most stopped shards whose knowledge of their target is kept for their next epoch.
+const MAX_STOPPED_SHARDS: usize = 256;
 
 /// Holds the supervisors of this node.
 pub(crate) struct Manager {
     context: NodeContext,
     running: BTreeMap<ShardId, RunningShard>,
+    /// The shards that have stopped last, oldest first.
+    stopped: VecDeque<StoppedShard>,
     outbox: mpsc::Sender<pb::from_node::Message>,
 }
 
@@ -40,9 +45,17 @@ impl RunningShard {
     }
 }
 
+/// What a shard has seen of its target. With it, the next epoch notices what other clients have
+/// done there in between.
+struct StoppedShard {
+    shard: ShardId,
+    epoch: Epoch,
+    target_logs: TargetLogs,
+}
+
 impl Manager {
     pub(crate) fn new(context: NodeContext, outbox: mpsc::Sender<pb::from_node::Message>) -> Self {
-        Self { context, running: BTreeMap::new(), outbox }
+        Self { context, running: BTreeMap::new(), stopped: VecDeque::new(), outbox }
     }
 
     /// Handles commands until the node shuts down, then stops every shard.
@@ -67,7 +80,13 @@ impl Manager {
     }
 
     fn handle(&mut self, command: Command) {
-        self.running.retain(|_, running| !(running.revoked && running.ended.is_cancelled()));
+        let ended = self
+            .running
+            .extract_if(.., |_, running| running.revoked && running.ended.is_cancelled());
+        for (shard, running) in ended.collect::<Vec<_>>() {
+            self.note_stopped(shard, &running);
+        }
+
         match command {
             Command::Run(assignment) => self.assign(*assignment),
             Command::Stop(shard, epoch) => self.revoke(shard, epoch),
@@ -80,6 +99,21 @@ impl Manager {
         }
     }
 
+    fn note_stopped(&mut self, shard: ShardId, running: &RunningShard) {
+        if self.stopped.len() == MAX_STOPPED_SHARDS {
+            self.stopped.pop_front();
+        }
+        let target_logs = running.telemetry.target_logs.clone();
+        self.stopped.push_back(StoppedShard { shard, epoch: running.epoch, target_logs });
+    }
+
+    /// Returns what is known about a shard's target, unless another node may have written to it.
+    fn take_target_logs(&mut self, shard: &ShardId, epoch: Epoch) -> Option<TargetLogs> {
+        let index = self.stopped.iter().position(|stopped| stopped.shard == *shard)?;
+        let stopped = self.stopped.remove(index)?;
+        (stopped.epoch.next() == epoch).then_some(stopped.target_logs)
+    }
+
     /// Starts the shard once its previous supervisor on this node has exited. Ignores stale and
     /// repeated epochs.
     fn assign(&mut self, assignment: Assignment) {
@@ -88,10 +122,17 @@ impl Manager {
         if self.running.get(&shard).is_some_and(|running| running.epoch >= epoch) {
             return;
         }
-        let previous = self.running.remove(&shard).inspect(|running| running.stop.cancel());
+        let previous = self.running.remove(&shard);
+        if let Some(previous) = &previous {
+            previous.stop.cancel();
+            self.note_stopped(shard.clone(), previous);
+        }
+
+        let target_logs = self.take_target_logs(&shard, epoch).unwrap_or_default();
         let stop = CancellationToken::new();
         let ended = CancellationToken::new();
-        let supervisor = Supervisor::new(assignment, self.context.clone(), stop.clone());
+        let supervisor =
+            Supervisor::new(assignment, self.context.clone(), stop.clone(), target_logs);
         let telemetry = supervisor.telemetry().clone();
         let outbox = self.outbox.clone();
         let id = shard.clone();

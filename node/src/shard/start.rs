@@ -26,6 +26,7 @@ use crate::lease::Lease;
 use crate::runtime::assignment::Assignment;
 use crate::runtime::data_path::PathChoice;
 use crate::runtime::delivery::SharedSizeLimit;
+use crate::runtime::monitor::SharedLogEnds;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::positions::StoredPosition;
 use crate::runtime::spare_producer::SpareProducer;
@@ -48,11 +49,15 @@ pub(super) struct ShardState {
 }
 
 impl ShardState {
-    pub(super) fn new(assignment: &Assignment, context: &NodeContext) -> Self {
+    pub(super) fn new(
+        assignment: &Assignment,
+        context: &NodeContext,
+        log_ends: SharedLogEnds,
+    ) -> Self {
         Self {
             copy: CopyState::new(assignment),
             listing: context.listings.of_task(&assignment.shard.task),
-            cdc: CdcState::default(),
+            cdc: CdcState::new(log_ends),
             other_tasks: OtherTasks {
                 known_topics: tokio::sync::watch::Sender::new(None),
                 leader: context.leader.clone(),

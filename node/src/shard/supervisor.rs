@@ -24,6 +24,7 @@ use crate::runtime::data_path::PathChoice;
 use crate::runtime::exit::{PipelineExit, RestartReason};
 use crate::runtime::lineage::LineageChecker;
 use crate::runtime::pipeline::Pipeline;
+use crate::runtime::target_logs::TargetLogs;
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::task_log::{RepeatLimiter, TaskLog};
 
@@ -79,11 +80,15 @@ impl Supervisor {
         assignment: Assignment,
         context: NodeContext,
         stop: CancellationToken,
+        target_logs: TargetLogs,
     ) -> Self {
         let log = context.log.for_shard(&assignment.shard, assignment.epoch);
         let report = ShardReport::initial(assignment.shard.clone(), assignment.epoch);
-        let telemetry = ShardTelemetry::new(assignment.spec.name().clone(), report, log);
-        let state = ShardState::new(&assignment, &context);
+        let state = ShardState::new(&assignment, &context, target_logs.ends.clone());
+        let telemetry = ShardTelemetry {
+            target_logs,
+            ..ShardTelemetry::new(assignment.spec.name().clone(), report, log)
+        };
         Self { assignment, context, stop, telemetry, state }
     }
 

@@ -149,7 +149,7 @@ fn section(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
         match (at.has(name), applies(key, schema, at.node)) {
             // A key that has a default cannot be turned off by leaving it unset.
             (true, true) if is_turned_off(&at.key(name), key) => {
-                values.extend((!key["default"].is_null()).then(|| (name.to_owned(), json!(0))));
+                values.extend((!key["default"].is_null()).then(|| (name.to_owned(), json!("0s"))));
             }
             (true, true) => {
                 let value = read_key(&at.key(name), key);

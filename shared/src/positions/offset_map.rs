@@ -45,6 +45,12 @@ pub struct OffsetMap {
 }
 
 impl OffsetMap {
+    /// Whether the copy has repeated or left out records on purpose.
+    #[must_use]
+    pub fn has_rewinds_or_skips(&self) -> bool {
+        self.points.last().is_some_and(|last| last.pass > 0 || last.skipped > 0)
+    }
+
     /// Returns the points since the last rewind to an earlier source offset.
     #[must_use]
     pub fn last_pass(&self) -> &[MapPoint] {

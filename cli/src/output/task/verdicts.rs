@@ -33,6 +33,17 @@ impl From<TopicVerdict> for VerdictView {
     }
 }
 
+impl VerdictView {
+    /// Returns the result, and says so if a difference is no problem.
+    fn label(&self) -> &'static str {
+        if self.kind == VerdictKind::Differs && self.accepted {
+            "differs (accepted)"
+        } else {
+            self.result
+        }
+    }
+}
+
 impl TaskView {
     /// Returns the name and the verdict of each table or copied topic.
     fn all_verdicts(&self) -> Vec<(&String, &VerdictView)> {
@@ -42,7 +53,7 @@ impl TaskView {
     }
 }
 
-/// Counts the verdicts, such as `verdicts: 7 matched, 1 differs`. Returns `None` before the first
+/// Counts the verdicts, such as `verdicts: matched 7, differs 1`. Returns `None` before the first
 /// comparison.
 pub(super) fn summary(task: &TaskView) -> Option<String> {
     let verdicts = task.all_verdicts();
@@ -50,19 +61,19 @@ pub(super) fn summary(task: &TaskView) -> Option<String> {
 
     let mut counts = BTreeMap::<_, usize>::new();
     for (_, verdict) in verdicts {
-        *counts.entry(verdict.kind).or_default() += 1;
+        *counts.entry((verdict.kind, verdict.label())).or_default() += 1;
     }
     let counts: Vec<_> =
-        counts.iter().map(|(kind, count)| format!("{count} {}", kind.as_str())).collect();
-    Some(format!("verdicts: {}; see `tidewire task describe {}`", counts.join(", "), task.name))
+        counts.iter().map(|((_, label), count)| format!("{label} {count}")).collect();
+    Some(format!("verdicts: {}", counts.join(", ")))
 }
 
 /// Renders every verdict. Returns `None` if the task has none.
 pub(crate) fn verdict_table(task: &TaskView) -> Option<String> {
     let verdicts = task.all_verdicts();
     let table = Table::of(&verdicts)
-        .column(if task.tables.is_some() { "TABLE" } else { "TOPIC" }, |(name, _)| *name)
-        .column("VERDICT", |(_, verdict)| verdict.result)
+        .column(if task.is_copy() { "TOPIC" } else { "TABLE" }, |(name, _)| *name)
+        .column("VERDICT", |(_, verdict)| verdict.label())
         .column("AT", |(_, verdict)| or_dash(verdict.at.as_ref()))
         .column("REASON", |(_, verdict)| &verdict.reason);
     (!verdicts.is_empty()).then(|| table.render())

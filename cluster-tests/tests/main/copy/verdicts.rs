@@ -28,12 +28,17 @@ fn deleted_copies_are_a_problem_until_they_are_copied_again() -> Result<()> {
 
     let problem = task.wait_for_cause("differs");
     assert_mentions(&problem.to_string(), &["60 missing records"]);
-    assert_eq!(blocking_findings(&task, "--dry-run").0, json!({"purged:orders/0": null}));
+    assert_eq!(
+        blocking_findings(&task, "--dry-run").0,
+        json!({"differs:orders": null, "purged:orders/0": null})
+    );
 
     task.follow_remedy(&problem, &COPY_AGAIN);
     task.catch_up();
     assert_eq!(task.target.values("orders")[40..], task.source.values("orders"));
     assert_eq!(wait_for_verdict(&task, "sampled")["problemCount"], 0);
+    task.exits("verify", 1, &[]);
+    assert_eq!(wait_for_verdict(&task, "sampled")["problemCount"], 0, "the repeats are no problem");
     task.run("cutover --dry-run");
     Ok(())
 }
@@ -50,7 +55,11 @@ fn copy_that_is_made_again_with_append_has_a_problem_until_that_is_dismissed() {
     task.exits("verify", 1, &[]);
     let problem = task.wait_for_cause("differs");
     assert_mentions(&problem.to_string(), &["100 extra records"]);
+    assert_eq!(blocking_findings(&task, "--dry-run").0, json!({"differs:orders": null}));
+    task.exits("dismiss --topic order", 4, &["has no verdict"]);
     task.follow_remedy(&problem, &["dismiss"]);
+    assert_mentions(&task.run("describe"), &["TOPIC", "differs (accepted)"]);
+    task.run("cutover --dry-run");
     task.exits("verify", 1, &[]);
     assert_eq!(wait_for_verdict(&task, "differs")["problemCount"], 0);
 }

@@ -112,7 +112,7 @@ pub(crate) async fn snapshot(cx: Arc<Context>) -> Page {
 }
 
 /// Repairs one table or all tables. With the parameter `dismiss`, removes the tables' warnings
-/// instead or, for a copy task, the problem that reports rejected records.
+/// instead or, for a copy task, the problems of its verdicts and rejected records.
 pub(crate) async fn repair(cx: Arc<Context>) -> Page {
     cx.require("RepairTask")?;
     let page = Header::fetch(&cx).await?;
@@ -124,8 +124,8 @@ pub(crate) async fn repair(cx: Arc<Context>) -> Page {
         (
             "Dismiss",
             [
-                "The problem is removed until the task rejects another record.",
-                "Nothing is written, so the target still lacks these records.",
+                "The problems are removed until the task rejects another record, or a difference grows.",
+                "Nothing is written, so any differences stay in the target.",
             ],
         )
     } else if dismiss {
@@ -147,7 +147,10 @@ pub(crate) async fn repair(cx: Arc<Context>) -> Page {
     };
 
     let (subject, back_url) = if is_copy {
-        ("the rejected records", page.url.clone())
+        (
+            if table.is_empty() { "the rejected records and all verdicts" } else { table },
+            page.url.clone(),
+        )
     } else {
         (if table.is_empty() { "all tables" } else { table }, format!("{}/tables", page.url))
     };

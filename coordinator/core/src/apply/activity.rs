@@ -29,7 +29,7 @@ pub(crate) fn dismiss_rejected(state: &mut ClusterState, task: &TaskId) -> Apply
     let total = state.activity.task_totals(task).rejected_records();
     state.dismissed_records.insert(task.clone(), total);
     if let Some(verdicts) = state.verdicts.get_mut(task) {
-        verdicts.dismiss();
+        verdicts.dismiss(None);
     }
     Ok(Outcome::Done)
 }

@@ -60,6 +60,7 @@ fn append_task_history(state: &mut ClusterState, entry: &AuditEntry, command: &C
         | CommandKind::RequestSnapshot { task, .. }
         | CommandKind::RequestRepair { task, .. }
         | CommandKind::DismissRejectedRecords { task }
+        | CommandKind::DismissVerdicts { task, .. }
         | CommandKind::HoldTopics { task, .. }
         | CommandKind::Waive { task, .. } => task,
         CommandKind::TaskFailed { shard, .. }
@@ -97,6 +98,13 @@ fn event(kind: &CommandKind) -> Option<TaskEvent> {
     })
 }
 
+fn describe_drain(cause: DrainCause) -> String {
+    match cause {
+        DrainCause::Asked => "drain".into(),
+        DrainCause::Leaving => "leave".into(),
+    }
+}
+
 fn describe_reshard(state: &ClusterState, id: &TaskId) -> String {
     let counts = state.task(id).map(|task| (task.shard_count(), task.spec().shards()));
     let (old, new) = counts.unwrap_or_default();
@@ -115,12 +123,7 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
             ("cluster".into(), format!("raise version to {version}"))
         }
         CommandKind::ForgetNode { node } => (format!("node {node}"), "forget".into()),
-        CommandKind::DrainNode { node, cause: DrainCause::Asked } => {
-            (format!("node {node}"), "drain".into())
-        }
-        CommandKind::DrainNode { node, cause: DrainCause::Leaving } => {
-            (format!("node {node}"), "leave".into())
-        }
+        CommandKind::DrainNode { node, cause } => (format!("node {node}"), describe_drain(*cause)),
         CommandKind::ResumeNode { node } => (format!("node {node}"), "resume".into()),
         CommandKind::CreateTask { spec, .. } => (format!("task {}", spec.name()), "create".into()),
         CommandKind::SetDesired { task: id, action } => (task(id), action.to_string()),
@@ -178,6 +181,9 @@ fn describe(state: &ClusterState, kind: &CommandKind) -> Option<(String, String)
         ),
         CommandKind::DismissRejectedRecords { task: id } => {
             (task(id), "dismiss rejected records".to_owned())
+        }
+        CommandKind::DismissVerdicts { task: id, topics } => {
+            (task(id), format!("dismiss the verdicts on {}", bounded_list(topics.iter(), ", ")))
         }
         CommandKind::HoldTopics { task: id, topics, hold, notes } => {
             (task(id), describe_hold(*hold, topics.iter(), notes))

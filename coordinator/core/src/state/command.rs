@@ -433,6 +433,13 @@ pub enum CommandKind {
         /// The source topics.
         topics: BTreeSet<String>,
     },
+    /// Accepts the verdicts on some topics of a copy, if they are problems.
+    DismissVerdicts {
+        /// The task.
+        task: TaskId,
+        /// The source topics.
+        topics: BTreeSet<String>,
+    },
 }
 
 /// The position of one shard, as its owner reported it.

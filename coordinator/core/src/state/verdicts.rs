@@ -69,9 +69,14 @@ impl CopyVerdicts {
         self.removed_at_ms = now_ms;
     }
 
-    /// Accepts the verdicts that are problems.
-    pub(crate) fn dismiss(&mut self) {
-        for topic in self.topics.values_mut().filter(|topic| topic.result.verdict.is_problem()) {
+    /// Accepts the verdicts that are problems, on the topics with these `names` or else on all.
+    pub(crate) fn dismiss(&mut self, names: Option<&BTreeSet<String>>) {
+        for (name, topic) in &mut self.topics {
+            if !topic.result.verdict.is_problem()
+                || names.is_some_and(|names| !names.contains(name))
+            {
+                continue;
+            }
             topic.result.verdict.is_accepted = true;
             topic.accepts_unknown |= topic.result.verdict.kind == VerdictKind::Unknown;
             topic.accepted_differences = topic.accepted_differences.max(topic.result.differences);
@@ -123,7 +128,9 @@ mod tests {
     fn dismissed_difference_returns_when_it_grows_or_follows_a_match() {
         let verdicts = &mut CopyVerdicts::default();
         compare(verdicts, Differs, 3);
-        verdicts.dismiss();
+        verdicts.dismiss(Some(&["other".to_owned()].into()));
+        assert_eq!(compare(verdicts, Sampled, 0), Some(Differs));
+        verdicts.dismiss(Some(&["t".to_owned()].into()));
         assert_eq!(compare(verdicts, Sampled, 0), None);
         assert_eq!(compare(verdicts, Differs, 3), None);
         assert_eq!(compare(verdicts, Differs, 4), Some(Differs));
@@ -135,7 +142,7 @@ mod tests {
     fn unknown_is_dismissed_for_good() {
         let verdicts = &mut CopyVerdicts::default();
         assert_eq!(compare(verdicts, Unknown, 0), Some(Unknown));
-        verdicts.dismiss();
+        verdicts.dismiss(None);
         compare(verdicts, Matched, 0);
         assert_eq!(compare(verdicts, Unknown, 0), None);
     }

@@ -5,7 +5,9 @@ mod plan;
 
 use std::time::Duration;
 
-use tidewire_coordinator_core::{CommandKind, Task, TaskAction, allowed_actions, settled_phase};
+use tidewire_coordinator_core::{
+    CommandKind, CopyVerdicts, Task, TaskAction, allowed_actions, settled_phase,
+};
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse, Stage};
 use tidewire_proto::node::v1::{Cutover, CutoverFacts};
 use tidewire_shared::{TaskId, TopicHold};
@@ -16,7 +18,7 @@ use crate::api::context::{propose, request_id, resolve, with_term, work_failed};
 use crate::clock;
 use crate::error::{self, task_not_found};
 use crate::leader::{Leader, WorkError};
-use plan::{Situation, Step, explain, prepare_findings};
+use plan::{Situation, Step, differences, explain, prepare_findings};
 
 /// How long a step waits for the shards to restart without the stopped topics.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,6 +56,9 @@ pub(crate) async fn step(
     let mut facts = inspect(&leader, task, &request, translated.clone())
         .await
         .map_err(|it| work_failed(&object, it))?;
+    let verdicts = state.verdicts(&id).into_iter().flat_map(CopyVerdicts::iter);
+    let verdicts = verdicts.filter(|(topic, _)| holds.get(*topic) != Some(&TopicHold::CutOver));
+    facts.findings.extend(differences(verdicts, &facts.partitions));
     prepare_findings(&mut facts.findings, &request, task.name());
     let spec = state.resolve(task.spec()).map_err(|it| error::rejected(&it))?;
     let situation = Situation {

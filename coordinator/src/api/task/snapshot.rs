@@ -26,11 +26,8 @@ struct TableRequest {
 }
 
 impl TableRequest {
-    /// Whether this request dismisses the records that a copy's target has rejected. A copy has no
-    /// tables, so that is the only dismissal that applies to it.
-    fn dismisses_rejected_records(&self, task: &Task) -> bool {
-        let is_dismissal = matches!(self.work, TableWork::Repair) && self.cancel;
-        is_dismissal && self.tables.is_empty() && task.spec().as_copy().is_some()
+    fn is_dismissal(&self) -> bool {
+        self.work == TableWork::Repair && self.cancel
     }
 
     fn command(&self, task: &Task, tables: BTreeMap<u32, String>) -> CommandKind {
@@ -68,8 +65,8 @@ async fn record(leader: &Leader, request: TableRequest) -> Result<(pb::Task, Vec
     let state = leader.handle().state();
     let (task, object) = find_task(&state, &request.name)?;
 
-    if request.dismisses_rejected_records(task) {
-        let command = CommandKind::DismissRejectedRecords { task: task.id().clone() };
+    if request.is_dismissal() && task.spec().as_copy().is_some() {
+        let command = copy_dismissal(&state, task, request.tables)?;
         propose(leader, request_id, command, &object).await?;
         return Ok((view_task(leader, task.id(), &object)?, Vec::new()));
     }
@@ -91,6 +88,29 @@ async fn record(leader: &Leader, request: TableRequest) -> Result<(pb::Task, Vec
         }
     };
     Ok((view_task(leader, task.id(), &object)?, tables))
+}
+
+/// Returns the command that dismisses the verdicts on some `topics` of a copy. Without topics, it
+/// dismisses all verdicts and the rejected records.
+fn copy_dismissal(
+    state: &ClusterState,
+    task: &Task,
+    topics: Vec<String>,
+) -> Result<CommandKind, Status> {
+    let id = task.id().clone();
+    if topics.is_empty() {
+        return Ok(CommandKind::DismissRejectedRecords { task: id });
+    }
+
+    let verdicts = state.verdicts(&id);
+    for topic in &topics {
+        if verdicts.and_then(|verdicts| verdicts.compared_at_ms(topic)).is_none() {
+            let describe = format!("tidewire task describe {}", task.name());
+            let remedy = Remedy::run("list the source topics that have one", describe);
+            return Err(error::refused(&format!("topic {topic}"), "has no verdict", remedy));
+        }
+    }
+    Ok(CommandKind::DismissVerdicts { task: id, topics: topics.into_iter().collect() })
 }
 
 /// Checks that the task accepts the request, and returns the named tables by OID.
@@ -125,7 +145,7 @@ fn select(
     let tables = with_term(leader, |term| reported_tables(&term.observed, task))??;
     let mut found = Vec::new();
     for name in names {
-        if work == TableWork::Repair && cancel {
+        if request.is_dismissal() {
             found.extend(find_dismissible(&tables, name, task.name())?);
         } else {
             found.push(find_published(&tables, name, task.name())?);

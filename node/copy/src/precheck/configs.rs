@@ -77,8 +77,7 @@ pub fn setting_warnings(
 /// Differences between source and target that no setting can prevent.
 const NOT_PRESERVED: &str = "offsets can differ, and timestamp 0 becomes the current time";
 
-const DIFFER: &str =
-    "the target topics would differ from the source in more than offsets and zero timestamps";
+const DIFFER: &str = "the target topics would differ from their sources";
 
 const FAILS: &str = "the target topics would reject or remove records";
 

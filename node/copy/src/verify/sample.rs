@@ -43,8 +43,7 @@ impl PartitionSample<'_> {
     /// Whether the logs fit into the budget, and no rewind or skipped record makes them differ.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        let last = self.last();
-        self.fits(&self.source, &self.target, self.records()) && last.pass == 0 && last.skipped == 0
+        self.fits(&self.source, &self.target, self.records()) && !self.map.has_rewinds_or_skips()
     }
 
     /// Returns the ranges to compare. `seed` chooses one of them.
@@ -55,7 +54,10 @@ impl PartitionSample<'_> {
         let first = spans.iter().find_map(|span| self.first_readable(*span, 0));
 
         let near_end = self.last().source - length;
-        let newest = spans.iter().find_map(|span| self.first_readable(*span, near_end));
+        let mut last_spans =
+            spans.iter().filter(|span| span.start().skipped == self.last().skipped);
+        let newest = last_spans.find_map(|span| self.first_readable(*span, near_end));
+        let oldest = first.filter(|first| first.source >= near_end);
         let foreign = spans.iter().rev().filter(|span| span.foreign() > 0);
         let foreign = foreign.filter_map(|span| self.first_readable(*span, 0)).take(2);
         let wanted = first.map(|first| {
@@ -67,8 +69,11 @@ impl PartitionSample<'_> {
             self.first_readable(*span, offset).or_else(|| self.first_readable(*span, 0))
         });
 
-        let mut starts: Vec<_> =
-            foreign.chain(random).chain([newest.unwrap_or_else(|| self.last())]).collect();
+        let mut starts: Vec<_> = foreign
+            .chain(random)
+            .chain(oldest)
+            .chain([newest.unwrap_or_else(|| self.last())])
+            .collect();
         starts.sort_unstable();
         let mut ranges = Vec::<SampleRange>::new();
         for start in starts {
@@ -252,6 +257,9 @@ mod tests {
             is_excerpt: true
         }));
         assert!(ranges.iter().all(|range| !range.source.contains(&505)));
+
+        let ranges = PartitionSample { bytes: 1 << 60, ..sample(&map, 0) }.ranges(0);
+        assert_eq!([&ranges[0].source, &ranges.last().unwrap().source], [&(0..505), &(506..900)]);
     }
 
     #[test]

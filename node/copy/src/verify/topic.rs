@@ -57,6 +57,7 @@ pub struct TopicTally {
     /// The first source offset of each partition whose copy is missing or different.
     first_missing: BTreeMap<u32, i64>,
     is_sample: bool,
+    has_rewinds_or_skips: bool,
     doubt: Option<PartitionDoubt>,
 }
 
@@ -73,8 +74,9 @@ impl TopicTally {
     }
 
     /// Notes that a partition was compared only in part.
-    pub fn note_sample(&mut self) {
+    pub fn note_sample(&mut self, has_rewinds_or_skips: bool) {
         self.is_sample = true;
+        self.has_rewinds_or_skips |= has_rewinds_or_skips;
     }
 
     /// Adds an inconclusive comparison.
@@ -101,6 +103,10 @@ impl TopicTally {
                 at_ms: Some(now_ms),
                 ..TopicVerdict::uncompared("the sample has no record that both sides still have")
             },
+            _ if self.has_rewinds_or_skips => {
+                let reason = format!("{records}, without those that were rewound or skipped");
+                TopicVerdict::new(VerdictKind::Sampled, now_ms, reason)
+            }
             _ => TopicVerdict::new(VerdictKind::Sampled, now_ms, format!("a sample of {records}")),
         };
 

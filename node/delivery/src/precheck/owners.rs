@@ -1,6 +1,8 @@
 //! Extends the precheck item `topic_collision` with the other writers of a task's topics that are
 //! known only from their position records.
 
+use std::collections::BTreeSet;
+
 use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_shared::{Fault, Remedy, ShardId, TopicId};
 
@@ -29,7 +31,7 @@ impl Output {
     pub fn check(&self, writers: &Writers, predecessors: &[ShardId]) -> CheckItem {
         let mut owners = Vec::new();
         let mut former = Vec::new();
-        let mut deleted = Vec::new();
+        let mut deleted = BTreeSet::new();
         for other in &writers.others {
             let is_same_source = !self.source.differs_from(&other.source)
                 && (self.source.shares_host_with(&other.source) != Some(false)
@@ -39,7 +41,10 @@ impl Output {
                 if !is_same_source && !shared.is_empty() {
                     former.push(format!("{other} has written to {}", listed(&shared, ", ")));
                 } else if self.misses_changes_after(other) && !shared.is_empty() {
-                    deleted.push(format!("{other} has written to {}", listed(&shared, ", ")));
+                    deleted.insert(format!(
+                        "the deleted {other} has written to {}",
+                        listed(&shared, ", ")
+                    ));
                 }
                 continue;
             }
@@ -65,7 +70,7 @@ impl Output {
             )
         } else if owners.is_empty() && !deleted.is_empty() {
             Finding::warn(
-                lines(&deleted),
+                lines(&Vec::from_iter(deleted)),
                 "rows that were deleted from the source since that task ended stay in these topics",
                 "set snapshot.deleteForeignRows: true, so that a repair can delete those rows, or \
                  delete the topics",

@@ -81,12 +81,13 @@ impl Run<'_> {
     pub(super) fn compare_within_budget(
         &mut self,
         partition: &Partition<'_>,
+        topic_bytes: u64,
         tally: &mut TopicTally,
     ) -> Result<Vec<Evidence>, Fault> {
         let seed = RandomState::new().hash_one(partition.number);
-        let parts = self.compare_parts(partition, seed, tally)?;
+        let parts = self.compare_parts(partition, topic_bytes, seed, tally)?;
         if parts.iter().any(|part| part.outcome.first_difference.is_some()) {
-            return self.compare_parts(partition, seed, tally);
+            return self.compare_parts(partition, topic_bytes, seed, tally);
         }
         Ok(parts)
     }
@@ -94,6 +95,7 @@ impl Run<'_> {
     fn compare_parts(
         &mut self,
         partition: &Partition<'_>,
+        topic_bytes: u64,
         seed: u64,
         tally: &mut TopicTally,
     ) -> Result<Vec<Evidence>, Fault> {
@@ -103,13 +105,13 @@ impl Run<'_> {
             map: &map,
             source: logs.source.clone(),
             target: logs.target.clone(),
-            bytes: sample_bytes() / u64::from(partition.topic.source.partitions),
+            bytes: topic_bytes / u64::from(partition.topic.source.partitions),
         };
         if sample.is_whole() {
             return Ok(vec![self.compare_whole(partition, &logs)?]);
         }
 
-        tally.note_sample();
+        tally.note_sample(map.has_rewinds_or_skips());
         let InspectedTask { source, target, .. } = self.task;
         let mapped = self.maps.partitions.get_key_value(&partition.key());
         let deletions = early_deletions(&source.topics, &target.topics, mapped.into_iter())?;
@@ -213,7 +215,7 @@ impl Run<'_> {
         Evidence { outcome, is_held_back: logs.is_held_back, has_backlog, is_compacted_early }
     }
 
-    fn map(&self, partition: &Partition<'_>) -> Option<&OffsetMap> {
+    pub(super) fn map(&self, partition: &Partition<'_>) -> Option<&OffsetMap> {
         self.maps.partitions.get(&partition.key()).map(|mapped| &mapped.map)
     }
 
@@ -231,7 +233,7 @@ impl Run<'_> {
     }
 }
 
-fn sample_bytes() -> u64 {
+pub(super) fn sample_bytes() -> u64 {
     if fault_point::is_enabled("few_compared_records") { 40_000 } else { SAMPLE_BYTES }
 }
 

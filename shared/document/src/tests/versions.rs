@@ -86,6 +86,16 @@ fn defaults_follow_the_other_keys() {
 }
 
 #[test]
+fn none_turns_off_the_comparisons_of_a_copy() {
+    let copy = "{apiVersion: tidewire/v2, kind: kafka_to_kafka, name: copy, \
+                source: {brokers: [a:1]}, target: {brokers: [b:1]}, topics: [{all: true}]}";
+    assert!(parse_task(copy).as_copy().unwrap().has_schedule());
+    let task = parse_task(&copy.replace("topics:", "verifyInterval: none, topics:"));
+    assert!(!task.as_copy().unwrap().has_schedule());
+    assert_eq!(task_of(&Document::shortest(&task)), Some(task));
+}
+
+#[test]
 fn dead_letter_topic_is_named_like_the_topics_of_the_tables() {
     for (edited, value, expected) in [
         ("name", json!("renamed"), Some("shop.dead-letters")),

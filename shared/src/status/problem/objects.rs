@@ -91,7 +91,7 @@ pub fn verdict_problems<'a>(
     verdicts: impl Iterator<Item = (&'a String, &'a TopicVerdict)>,
 ) -> Vec<Problem> {
     let problems = verdicts.filter_map(|(topic, verdict)| {
-        let dismissal = "tidewire task dismiss <task>".to_owned();
+        let dismissal = format!("tidewire task dismiss <task> --topic {topic}");
         let problem = verdict.problem(format!("topic {topic}"), dismissal)?;
         Some(Problem { names: vec![topic.clone()], ..problem })
     });

@@ -166,7 +166,7 @@ fn compacted_topic_that_a_short_retention_has_emptied_is_reported_and_repaired()
     assert_mentions(&problem.to_string(), &["100 missing rows"]);
     task.follow_remedy(&problem, &["--repair"]);
     assert_topic_equals(&mut task, "t");
-    task.wait_for(|status| table_status(status, "t")["verdict"]["result"] == "matched");
+    wait_until_matched(&task);
     Ok(())
 }
 
@@ -224,6 +224,18 @@ fn large_table_whose_records_have_all_expired_is_no_problem() -> Result<()> {
     assert_mentions(&table["verdict"]["reason"].to_string(), &["retention has removed"]);
     assert_eq!(task.status()["problemCount"], 0);
     Ok(())
+}
+
+#[test]
+fn records_that_others_write_during_a_pause_are_noticed() {
+    let schema = format!("{TABLE}; INSERT INTO t SELECT g, 'x' FROM generate_series(1, 3) g");
+    let task = CdcTask::named("compared-paused").schema(&schema).with(DEBEZIUM).with(KEYS).start();
+    last_match(&task, "t");
+    let topic = topic_of(&task);
+    task.pause();
+    alter_topic(&task, &topic);
+    task.resume();
+    task.wait_for_cause("unexplained");
 }
 
 #[test]

@@ -100,6 +100,7 @@ fn applies_the_rules_of_the_task_and_explains_impossible_comparisons() {
     task.sql("UPDATE t SET note = note");
     assert_matches(&task, "");
     let end = kafka().records(name).last().unwrap().offset;
+    kafka().alter_topic_config(name, &[("retention.ms", Some("600000"))]).unwrap();
     kafka().delete_records(name, 0, end).unwrap();
     assert_inconclusive(&task, "", "retention");
 

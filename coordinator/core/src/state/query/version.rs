@@ -35,9 +35,9 @@ impl CommandKind {
             Self::RecordBackup { .. } => Some(Feature::RECORD_BACKUP),
             Self::RenameTask { .. } => Some(Feature::RENAME),
             Self::DismissRejectedRecords { .. } => Some(Feature::DISMISS_RECORDS),
-            Self::RecordVerdicts { .. } | Self::RemoveVerdicts { .. } => {
-                Some(Feature::COPY_VERDICTS)
-            }
+            Self::RecordVerdicts { .. }
+            | Self::RemoveVerdicts { .. }
+            | Self::DismissVerdicts { .. } => Some(Feature::COPY_VERDICTS),
             Self::RecordTables { .. } => Some(Feature::TABLE_SUMMARIES),
             Self::TaskAwaitsAcknowledgement { .. } => Some(Feature::ACKNOWLEDGEMENTS),
             Self::Bootstrap { .. }

@@ -1,10 +1,9 @@
 //! Decides the next step of a cutover.
 //!
 //! ```text
-//!   copying ─► producers stopped? ─► drained, consumers idle? ─► cutting over ─► groups translated?
-//!      ▲                                                             │                  │
-//!      └──────────────────── the source has grown ◄──────────────────┘              cut over
-//! ```
+//!   copying ─► producers stopped? ─► drained, consumers idle? ─► cutting over ─► groups
+//! translated?      ▲                                                             │
+//! │      └──────────────────── the source has grown ◄──────────────────┘              cut over ```
 //!
 //! Topics are stopped before the last translation, so that their shards cannot overwrite its
 //! result.
@@ -22,7 +21,7 @@ use tidewire_proto::cutover::v1::{
 use tidewire_proto::node::v1::CutoverFacts;
 use tidewire_shared::{Fault, TopicHold, TopicProblem, counted};
 
-pub(super) use findings::{explain, prepare_findings};
+pub(super) use findings::{differences, explain, prepare_findings};
 
 /// Everything that a step depends on.
 pub(super) struct Situation<'a> {

@@ -181,7 +181,7 @@ impl TableStates {
                 verdict.is_accepted = true;
             }
             None => {
-                let message = format!("a comparison found {rows} in its topic, {cause}");
+                let message = format!("a comparison with its topic found {rows}, {cause}");
                 self.raise(table, DriftCause::Unexplained, &message);
                 self.edit_existing(table, |entry| entry.is_checked = true);
             }

@@ -86,7 +86,7 @@ impl TableStates {
             && self.catalog.get(&table).is_some_and(|entry| entry.is_topic_compacted)
         {
             let message =
-                "its topic has another cleanup.policy than compact now, so unchanged rows expire";
+                "the cleanup.policy of its topic is no longer compact, so unchanged rows expire";
             self.add_warning(table, DriftCause::TopicExpires, message);
         }
         self.edit_existing(table, |entry| entry.is_topic_compacted = is_compacted);
@@ -95,7 +95,13 @@ impl TableStates {
     /// Warns a table that needs a repair that its missed deletes cannot be known, because retention
     /// has removed records. Consumers may hold an extra row that the topic no longer shows.
     pub(super) fn note_expired_records(&mut self, table: TableOid) {
-        if self.drift(table).any(|cause| cause.class() == DriftClass::MayDiffer) {
+        // If someone has deleted the records, the task has missed nothing.
+        let was_purged = self.comparison(table).is_some_and(|state| state.has_deleted_records);
+        let may_miss_deletes = self.drift(table).any(|cause| {
+            cause.class() == DriftClass::MayDiffer
+                && !(was_purged && cause == DriftCause::Unexplained)
+        });
+        if may_miss_deletes {
             let message = "retention has removed records from its topic, so the deletes that \
                            it has missed cannot be known";
             self.add_warning(table, DriftCause::DeletesUnknown, message);

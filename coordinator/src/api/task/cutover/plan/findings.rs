@@ -6,7 +6,9 @@ use tidewire_proto::cutover::v1::{CutOverTaskRequest, Finding, Group, GroupState
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::documents::spec::glob_matches;
 use tidewire_shared::errors::remedy::shell_word;
-use tidewire_shared::{Fault, FaultKind, Remedy, TaskName, TopicHold, counted};
+use tidewire_shared::{
+    Fault, FaultKind, Remedy, TaskName, TopicHold, TopicVerdict, VerdictKind, counted,
+};
 
 use super::{Situation, lag};
 
@@ -222,6 +224,28 @@ impl Situation<'_> {
 
         warnings
     }
+}
+
+/// Returns a finding for each topic of `partitions` whose verdict is a difference that nobody has
+/// dismissed.
+pub(in crate::api::task::cutover) fn differences<'a>(
+    verdicts: impl Iterator<Item = (&'a String, &'a TopicVerdict)>,
+    partitions: &[Partition],
+) -> Vec<Finding> {
+    let topics: BTreeSet<_> = partitions.iter().map(|partition| &partition.topic).collect();
+    let mut findings = Vec::new();
+    for (topic, verdict) in verdicts.filter(|(topic, _)| topics.contains(topic)) {
+        if verdict.kind == VerdictKind::Differs && verdict.is_problem() {
+            let fault = topic_fault(topic, &format!("differs, because {}", verdict.reason))
+                .remedy(verdict.remedy.clone());
+            findings.push(Finding {
+                name: format!("differs:{topic}"),
+                fault: Some(fault.into()),
+                ..Finding::default()
+            });
+        }
+    }
+    findings
 }
 
 /// Marks the findings that the request accepts, and puts the task's name into their commands.
