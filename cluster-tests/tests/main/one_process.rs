@@ -170,11 +170,12 @@ fn copy_is_reloaded_stays_paused_and_continues_without_its_data_directory() -> R
     let mut run = machine.run("");
     wait_for_more(&kafka, "copied");
     machine.exits("task pause copy", 0);
-    for (text, logged) in [("shards: [", "tasks.yaml:"), ("shards: 2", "task copy stays Paused")] {
+    for (text, logged) in [("shards: [", "tasks.yaml:"), ("shards: 2", "take revision 2")] {
         machine.write("tasks.yaml", format!("{document}{text}"));
         process::signal(run.pid(), Signal::HUP)?;
         until(logged, || machine.log().contains(logged));
     }
+    until("the task stays paused", || machine.log().contains("task copy stays Paused"));
     machine.exits("task resume copy --wait", 0);
     machine.catch_up("copy");
 

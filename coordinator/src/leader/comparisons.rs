@@ -145,8 +145,8 @@ impl Leader {
         compared.extend(unfinished.map(|topic| ComparedTopic {
             topic,
             verdict: Some(unknown.clone().into()),
-            differences: 0,
             is_transient: true,
+            ..ComparedTopic::default()
         }));
 
         compared.retain(|ComparedTopic { topic, is_transient, .. }| {
@@ -191,7 +191,8 @@ impl Leader {
         let results = topics.into_iter().filter_map(|compared| {
             let verdict =
                 TopicVerdict { at_ms: Some(now_ms), ..compared.verdict?.try_into().ok()? };
-            Some((compared.topic, TopicResult { verdict, differences: compared.differences }))
+            let ComparedTopic { topic, differences, has_losses, .. } = compared;
+            Some((topic, TopicResult { verdict, differences, has_losses }))
         });
         for results in results.collect::<Vec<_>>().chunks(MAX_RESULTS) {
             let results = results.iter().cloned().collect();

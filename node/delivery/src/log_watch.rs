@@ -51,16 +51,25 @@ impl RetainedRecords {
 pub struct LogWatch {
     /// The retained records, and when they were looked up.
     retained: Option<(RetainedRecords, i64)>,
+    /// When the retained records were first looked up.
+    first_lookup_ms: Option<i64>,
     /// A last stable offset below the end of the log, and when it was first seen.
     held_back: Option<(i64, i64)>,
 }
 
 impl LogWatch {
-    /// Whether the partition needs [`Self::renew`], given its log `start` offset.
+    /// Whether the partition needs [`Self::renew`], given its log `start` offset. A retention that
+    /// guarantees nothing is looked up more often at first, because it may be a temporary one.
     #[must_use]
     pub fn needs_renewal(&self, start: i64, now_ms: i64) -> bool {
         self.retained.is_none_or(|(retained, at_ms)| {
-            start > retained.first_offset || now_ms - at_ms >= RENEWAL_MS
+            let wait_ms = match self.first_lookup_ms {
+                Some(first_ms) if retained.first_offset == i64::MAX => {
+                    (at_ms - first_ms).min(RENEWAL_MS)
+                }
+                _ => RENEWAL_MS,
+            };
+            start > retained.first_offset || now_ms - at_ms >= wait_ms
         })
     }
 
@@ -79,6 +88,7 @@ impl LogWatch {
         let was_kept_for_good =
             self.retained.is_some_and(|(last, _)| last.retention_ms == i64::MAX);
         self.retained = Some((retained, now_ms));
+        self.first_lookup_ms.get_or_insert(now_ms);
         if earlier.is_some_and(|earlier| start > earlier.first_offset) {
             return Some(Signal::DeletedRecords);
         }
@@ -129,6 +139,19 @@ mod tests {
         let mut watch = LogWatch::default();
         let signals = [0, RENEWAL_MS].map(|now_ms| watch.renew(9, retained(9, i64::MAX), now_ms));
         assert_eq!(signals, [Some(Signal::MissingStart), None]);
+    }
+
+    #[test]
+    fn short_retention_at_the_first_poll_is_looked_up_again_soon() {
+        let mut watch = LogWatch::default();
+        let mut lookups = Vec::new();
+        for now_ms in (0..100).step_by(10) {
+            if watch.needs_renewal(9, now_ms) {
+                watch.renew(9, retained(i64::MAX, 1), now_ms);
+                lookups.push(now_ms);
+            }
+        }
+        assert_eq!(lookups, [0, 10, 20, 40, 80]);
     }
 
     #[test]

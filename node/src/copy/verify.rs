@@ -177,13 +177,14 @@ impl Run<'_> {
         }
 
         self.read.add(topic, self.sample.take());
-        let TopicFinding { mut verdict, differences, is_transient } =
+        let TopicFinding { mut verdict, differences, has_losses, is_transient } =
             tally.finish(&topic.source.name, now_ms());
         verdict.is_accepted |= differences == 0 && !self.task.spec.has_schedule();
         self.verification.report_topic(pb::ComparedTopic {
             topic: topic.source.name.clone(),
             verdict: Some(verdict.into()),
             differences,
+            has_losses,
             is_transient,
         });
         Ok(())

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tidewire_cluster_tests::prelude::*;
 use tidewire_testbed::servers::mock_registry::MockRegistry;
 
-const FLAGS: &str = "failing_job=1s,max_job_round=2s";
+const FLAGS: &str = "failing_job=1s,max_job_round=2s,target_log_poll=1s";
 
 const POSTGRES_JOBS: &[&str] = &[
     "source_wal",
@@ -18,6 +18,7 @@ const POSTGRES_JOBS: &[&str] = &[
     "cleanup_policies",
     "target_topics",
     "target_offsets",
+    "target_logs",
 ];
 
 const COPY_JOBS: &[&str] = &[
@@ -25,6 +26,7 @@ const COPY_JOBS: &[&str] = &[
     "source_offsets",
     "target_topics",
     "target_offsets",
+    "target_logs",
     "topic_settings",
     "offset_maps",
     "group_sync",

@@ -120,7 +120,8 @@ fn inherited_retention_is_copied_or_blocks_and_so_do_unreadable_acls() -> Result
     target.delete_records("existing", 0, 1)?;
     target.alter_topic_config("existing", &[(LAG, Some(WEEK))])?;
     assert_mentions(&task.exits("verify --topic existing", 4, &[]).stdout, &[LAG]);
-    assert_eq!(task.query("cutover --dry-run --accept unchecked:acls")["result"], "ready");
+    let cutover = "cutover --dry-run --accept unchecked:acls --accept purged:existing/0";
+    assert_eq!(task.query(cutover)["result"], "ready");
     Ok(())
 }
 

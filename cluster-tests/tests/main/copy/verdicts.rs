@@ -55,11 +55,10 @@ fn copy_that_is_made_again_with_append_has_a_problem_until_that_is_dismissed() {
     task.exits("verify", 1, &[]);
     let problem = task.wait_for_cause("differs");
     assert_mentions(&problem.to_string(), &["100 extra records"]);
-    assert_eq!(blocking_findings(&task, "--dry-run").0, json!({"differs:orders": null}));
+    assert_mentions(&task.query("cutover --dry-run").to_string(), &["100 extra records"]);
     task.exits("dismiss --topic order", 4, &["has no verdict"]);
     task.follow_remedy(&problem, &["dismiss"]);
     assert_mentions(&task.run("describe"), &["TOPIC", "differs (accepted)"]);
-    task.run("cutover --dry-run");
     task.exits("verify", 1, &[]);
     assert_eq!(wait_for_verdict(&task, "differs")["problemCount"], 0);
 }

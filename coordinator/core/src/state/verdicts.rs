@@ -12,6 +12,8 @@ pub struct TopicResult {
     pub verdict: TopicVerdict,
     /// The number of missing, extra and different records that it found.
     pub differences: u64,
+    /// Whether some of those are missing or different, instead of extra.
+    pub has_losses: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +39,14 @@ impl CopyVerdicts {
     /// Returns each source topic that has been compared, with its verdict.
     pub fn iter(&self) -> impl Iterator<Item = (&String, &TopicVerdict)> {
         self.topics.iter().map(|(name, topic)| (name, &topic.result.verdict))
+    }
+
+    /// Returns the topics whose verdict is a difference that nobody has dismissed.
+    pub fn differences(&self) -> impl Iterator<Item = (&String, &TopicResult)> {
+        let results = self.topics.iter().map(|(name, topic)| (name, &topic.result));
+        results.filter(|(_, result)| {
+            result.verdict.kind == VerdictKind::Differs && result.verdict.is_problem()
+        })
     }
 
     /// Returns when a topic was last compared, in Unix milliseconds.
@@ -110,7 +120,11 @@ mod tests {
         kind: VerdictKind,
         differences: u64,
     ) -> Option<VerdictKind> {
-        let result = TopicResult { verdict: TopicVerdict::new(kind, 20, ""), differences };
+        let result = TopicResult {
+            verdict: TopicVerdict::new(kind, 20, ""),
+            differences,
+            has_losses: false,
+        };
         verdicts.record(&[("t".to_owned(), result)].into(), 10, 20);
         verdicts.iter().find(|(_, verdict)| verdict.is_problem()).map(|(_, verdict)| verdict.kind)
     }

@@ -18,7 +18,7 @@ use crate::api::context::{propose, request_id, resolve, with_term, work_failed};
 use crate::clock;
 use crate::error::{self, task_not_found};
 use crate::leader::{Leader, WorkError};
-use plan::{Situation, Step, differences, explain, prepare_findings};
+use plan::{Situation, Step, add_differences, explain, prepare_findings};
 
 /// How long a step waits for the shards to restart without the stopped topics.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,9 +56,9 @@ pub(crate) async fn step(
     let mut facts = inspect(&leader, task, &request, translated.clone())
         .await
         .map_err(|it| work_failed(&object, it))?;
-    let verdicts = state.verdicts(&id).into_iter().flat_map(CopyVerdicts::iter);
-    let verdicts = verdicts.filter(|(topic, _)| holds.get(*topic) != Some(&TopicHold::CutOver));
-    facts.findings.extend(differences(verdicts, &facts.partitions));
+    let differences = state.verdicts(&id).into_iter().flat_map(CopyVerdicts::differences);
+    let is_copied = |topic: &String| holds.get(topic) != Some(&TopicHold::CutOver);
+    add_differences(&mut facts, differences.filter(|(topic, _)| is_copied(topic)));
     prepare_findings(&mut facts.findings, &request, task.name());
     let spec = state.resolve(task.spec()).map_err(|it| error::rejected(&it))?;
     let situation = Situation {

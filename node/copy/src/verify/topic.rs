@@ -43,6 +43,8 @@ pub struct TopicFinding {
     pub verdict: TopicVerdict,
     /// The number of missing, extra and different records.
     pub differences: u64,
+    /// Whether some of those are missing or different.
+    pub has_losses: bool,
     /// Whether the verdict is unknown for a reason that may end soon.
     pub is_transient: bool,
 }
@@ -111,7 +113,12 @@ impl TopicTally {
         };
 
         let may_end_soon = self.doubt.is_some_and(|doubt| doubt.kind == DoubtKind::Transient);
-        TopicFinding { verdict, differences, is_transient: may_end_soon && differences == 0 }
+        TopicFinding {
+            verdict,
+            differences,
+            has_losses: differences > self.extra,
+            is_transient: may_end_soon && differences == 0,
+        }
     }
 
     fn difference(&self, topic: &str, now_ms: i64) -> TopicVerdict {

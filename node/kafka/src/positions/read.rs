@@ -242,13 +242,15 @@ impl Log<'_> {
             partition: self.partition,
             start_offset: reached,
         };
-        let remedy =
-            transaction
-                .find("if this repeats, check whether the transaction hangs")
-                .then(transaction.abort(
-                "only if it is listed as hanging, abort it. If the transaction was committed in \
-                 other partitions, its records are then delivered again",
-            ));
+        let in_targets = "if it is listed, run that command for each target topic too, and first \
+                          abort what it lists of the same producer. The task's next commit would \
+                          deliver those records twice";
+        let abort = "only if it is listed as hanging, abort it. If the transaction was committed \
+                     in other partitions, its records are then delivered again";
+        let remedy = transaction
+            .find("if this repeats, check whether the transaction hangs")
+            .then(in_targets)
+            .then(transaction.abort(abort));
         Fault::new(FaultKind::TargetBusy, object(self.partition), message).remedy(remedy)
     }
 }

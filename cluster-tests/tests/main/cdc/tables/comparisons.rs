@@ -166,7 +166,7 @@ fn compacted_topic_that_a_short_retention_has_emptied_is_reported_and_repaired()
     assert_mentions(&problem.to_string(), &["100 missing rows"]);
     task.follow_remedy(&problem, &["--repair"]);
     assert_topic_equals(&mut task, "t");
-    wait_until_matched(&task);
+    wait_for_table(&task, "t", |table| table["verdict"]["result"] == "matched");
     Ok(())
 }
 

@@ -93,7 +93,8 @@ fn wal_alert_fires_while_target_is_down() {
     assert_eq!(task.verify_inserts(), 2);
 }
 
-/// The transaction is aborted while its partition of the positions topic has no leader.
+/// The transaction is aborted while its partition of the positions topic has no leader, nor has one
+/// of the three partitions of its target topic.
 #[test]
 fn printed_commands_end_a_transaction_that_hangs_in_the_positions_topic() -> Result<()> {
     const POSITIONS: &str = "__tidewire_positions";
@@ -102,12 +103,12 @@ fn printed_commands_end_a_transaction_that_hangs_in_the_positions_topic() -> Res
     let kafka = Broker::start(KafkaOptions { brokers: 3, settings, ..KafkaOptions::of(V4_4) });
     kafka.create_topic(POSITIONS, 1, &[("cleanup.policy", "compact")])?;
     let task = CdcTask::named("hanging").kafka(&kafka).cluster(TestCluster::start(1, 1));
-    let mut task = task.start();
+    let mut task = task.partitions(3).start();
     deliver(&mut task, 1..=1);
     let transactional_id = task.transactional_id();
 
     task.cluster.points.arm("before_end_txn")?;
-    task.insert(2..=2);
+    task.sql("INSERT INTO t SELECT generate_series(2, 30)");
     faults::wait_blocked_at(&task, "before_end_txn")?;
     let leader = kafka.leader_of(POSITIONS, 0)?;
     kafka.stop_broker(leader);
@@ -120,8 +121,19 @@ fn printed_commands_end_a_transaction_that_hangs_in_the_positions_topic() -> Res
     let run =
         |line: &str| kafka.transactions_tool(line.trim_start_matches("kafka-transactions.sh"));
     until("the transaction is listed", || run(find).map(|listed| listed.contains(POSITIONS)));
+    let in_target = run(&find.replace(&format!("{POSITIONS} --partition 0"), "hanging"))?;
+    let row = in_target.lines().find(|line| line.starts_with("hanging")).unwrap();
+    let [_, partition, _, _, _, offset, ..] = row.split_whitespace().collect::<Vec<_>>()[..] else {
+        panic!("{in_target}")
+    };
+    let brokers = kafka.bootstrap();
+    run(&format!(
+        "--bootstrap-server {brokers} abort --topic hanging --partition {partition} --start-offset {offset}"
+    ))?;
     run(abort)?;
-    task.catch_up();
-    assert_eq!(task.ids(), [1, 2]);
+
+    let mut ids = task.ids();
+    ids.sort_unstable();
+    assert_eq!(ids, Vec::from_iter(1..=30));
     Ok(())
 }

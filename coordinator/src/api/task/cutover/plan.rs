@@ -21,7 +21,7 @@ use tidewire_proto::cutover::v1::{
 use tidewire_proto::node::v1::CutoverFacts;
 use tidewire_shared::{Fault, TopicHold, TopicProblem, counted};
 
-pub(super) use findings::{differences, explain, prepare_findings};
+pub(super) use findings::{add_differences, explain, prepare_findings};
 
 /// Everything that a step depends on.
 pub(super) struct Situation<'a> {

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use tidewire_coordinator_core::TopicResult;
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, Finding, Group, GroupState, Partition};
+use tidewire_proto::node::v1::CutoverFacts;
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::documents::spec::glob_matches;
 use tidewire_shared::errors::remedy::shell_word;
-use tidewire_shared::{
-    Fault, FaultKind, Remedy, TaskName, TopicHold, TopicVerdict, VerdictKind, counted,
-};
+use tidewire_shared::{Fault, FaultKind, Remedy, TaskName, TopicHold, counted};
 
 use super::{Situation, lag};
 
@@ -226,26 +226,23 @@ impl Situation<'_> {
     }
 }
 
-/// Returns a finding for each topic of `partitions` whose verdict is a difference that nobody has
-/// dismissed.
-pub(in crate::api::task::cutover) fn differences<'a>(
-    verdicts: impl Iterator<Item = (&'a String, &'a TopicVerdict)>,
-    partitions: &[Partition],
-) -> Vec<Finding> {
-    let topics: BTreeSet<_> = partitions.iter().map(|partition| &partition.topic).collect();
-    let mut findings = Vec::new();
-    for (topic, verdict) in verdicts.filter(|(topic, _)| topics.contains(topic)) {
-        if verdict.kind == VerdictKind::Differs && verdict.is_problem() {
-            let fault = topic_fault(topic, &format!("differs, because {}", verdict.reason))
-                .remedy(verdict.remedy.clone());
-            findings.push(Finding {
-                name: format!("differs:{topic}"),
-                fault: Some(fault.into()),
-                ..Finding::default()
-            });
+/// Adds the `differences` of the inspected topics to `facts`. Extra records are only a warning,
+/// because they are usually those of a producer that has moved early.
+pub(in crate::api::task::cutover) fn add_differences<'a>(
+    facts: &mut CutoverFacts,
+    differences: impl Iterator<Item = (&'a String, &'a TopicResult)>,
+) {
+    let topics: BTreeSet<_> = facts.partitions.iter().map(|partition| &partition.topic).collect();
+    for (topic, result) in differences.filter(|(topic, _)| topics.contains(topic)) {
+        let message = format!("differs, because {}", result.verdict.reason);
+        let fault = topic_fault(topic, &message).remedy(result.verdict.remedy.clone());
+        if result.has_losses {
+            let name = format!("differs:{topic}");
+            facts.findings.push(Finding { name, fault: Some(fault.into()), ..Finding::default() });
+        } else {
+            facts.warnings.push(fault.to_string());
         }
     }
-    findings
 }
 
 /// Marks the findings that the request accepts, and puts the task's name into their commands.

@@ -229,6 +229,20 @@ fn comparison_that_began_before_records_were_deleted_is_discarded() {
 }
 
 #[test]
+fn repair_of_a_purged_topic_leaves_no_warning_about_deletes() {
+    for (has_deleted_records, expected) in
+        [(true, vec![]), (false, vec![DriftCause::DeletesUnknown])]
+    {
+        let mut task = Task::new(&["a"]);
+        task.apply(A, TableEvent::Suspected { has_deleted_records });
+        task.compare(A, 0, differs(1, 0));
+        task.apply(A, TableEvent::RecordsExpired);
+        task.repair();
+        assert_eq!(task.warnings(), expected);
+    }
+}
+
+#[test]
 fn table_whose_rows_all_stay_unverified_is_no_problem() {
     let mut task = Task::new(&["a"]);
     for now_ms in 0..3 {
