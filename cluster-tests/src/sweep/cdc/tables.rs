@@ -149,7 +149,7 @@ pub(super) fn replaced_without_a_key(run: &Run<'_>) -> Result<()> {
     let mut fixture = Fixture::new(run)?;
     fixture.client.batch_execute(&create(1))?;
     let lines = format!(
-        "objects.0: {{tables: ['public.*'], topic: {}}}\nsnapshot: {{mode: initial, onDrift: repair}}",
+        "objects.0: {{tables: ['public.*'], topic: {}}}\nsnapshot: {{mode: initial, method: auto, onDrift: repair}}",
         fixture.topic
     );
     run.repeat(|| run.start(fixture.document(&lines)?))?;
@@ -163,9 +163,16 @@ pub(super) fn replaced_without_a_key(run: &Run<'_>) -> Result<()> {
             anyhow::Ok(changes.contains(&"r2".to_owned()).then_some(changes))
         });
         let changes = changes.map_err(|error| NoAnswer(error.to_string()))?;
-        let has_warning =
-            run.lane.cluster.task(run.name)?["problems"].to_string().contains("replaced");
-        ensure!(changes == ["r1", "d1", "r2"] || has_warning, "the topic has {changes:?}");
+        ensure!(changes == ["r1", "d1", "r2"] || was_warned(run), "the topic has {changes:?}");
         Ok(())
     })
+}
+
+/// Whether the task has said that it could not delete the rows of a replaced table.
+fn was_warned(run: &Run<'_>) -> bool {
+    let is_logged = || {
+        let log = run.lane.cluster.cli_ok(&["task", "logs", run.name]);
+        log.map(|log| log.contains("rows of a replaced table may remain"))
+    };
+    wait::within(DELIVERY_TIMEOUT, "the task warns", is_logged).is_ok()
 }
