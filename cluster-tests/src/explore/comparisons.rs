@@ -47,6 +47,8 @@ fn count_matches(status: &Value, since: Timestamp) -> Result<usize> {
             && table["state"] == "streaming"
             && table["error"].is_null()
             && table["comparison"].is_object()
+            // Records that describe some rows only in part never lead to a match.
+            && table["verdict"]["result"] != "sampled"
     };
 
     let mut matched = 0;
