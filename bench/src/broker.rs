@@ -22,7 +22,8 @@ pub(crate) enum Distance {
 
 /// Starts a broker. The proxy of a far broker must be kept for as long as the broker is used.
 pub(crate) fn start(distance: Distance) -> Result<(Kafka, Option<DelayProxy>)> {
-    start_with(KafkaOptions::default(), distance)
+    // The testbed's heap is too small for thousands of partitions.
+    start_with(KafkaOptions { java: vec!["-Xmx2g".to_owned()], ..Default::default() }, distance)
 }
 
 /// Like [`start`], with other options.

@@ -1,19 +1,19 @@
-//! Measures a copy task with a thousand idle topics and one busy topic.
+//! Measures a copy task with many idle topics and one busy topic.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::document::Document;
-use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
+use tidewire_testbed::servers::kafka::Kafka;
 
-use crate::broker;
+use crate::broker::{self, Distance};
 use crate::copy::{self, RECORD_BYTES, TOPIC};
 use crate::report::{ResultTable, step};
 use crate::usage;
 
 const PARTITIONS: u32 = 3;
-const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Delay between task startup and the idle measurement.
 const SETTLE_INTERVAL: Duration = Duration::from_secs(20);
 /// Duration of the idle measurement.
@@ -31,8 +31,7 @@ struct Fixture {
 /// Copies `topics` idle topics together with a busy one, then the busy one alone.
 pub(crate) fn measure(topics: usize) -> Result<ResultTable> {
     step(&format!("creating {topics} topics"));
-    let (source, target) =
-        (Kafka::start(KafkaOptions::default())?, Kafka::start(KafkaOptions::default())?);
+    let (source, target) = (broker::start(Distance::Local)?.0, broker::start(Distance::Local)?.0);
     source.create_topic(TOPIC, copy::PARTITIONS, &[])?;
     broker::create_topics(&source, (0..topics).map(|topic| format!("idle-{topic}")), PARTITIONS)?;
     let cluster = Cluster::start(ClusterOptions { nodes: 1, ..ClusterOptions::default() })?;

@@ -94,7 +94,7 @@ fn interrupt(cluster: &mut Cluster, reader: &mut Reader, fault: Fault) -> Result
 
 /// Consumes for `time` and returns the longest gap between two records, in seconds.
 #[allow(clippy::cast_precision_loss)]
-fn longest_gap(reader: &mut Reader, time: Duration) -> Result<f64> {
+pub(crate) fn longest_gap(reader: &mut Reader, time: Duration) -> Result<f64> {
     let (started, mut longest) = (Instant::now(), 0);
     let mut last: Option<i64> = None;
     while started.elapsed() < time {

@@ -28,6 +28,7 @@ mod idle;
 mod idle_tasks;
 mod interruption;
 mod latency;
+mod many_tables;
 mod peers;
 mod repair;
 mod report;
@@ -55,6 +56,8 @@ enum Measurement {
     Snapshot,
     /// Many tables, random keys, distance, documents and a large transaction.
     Shapes,
+    /// The node's instructions for each row of a snapshot and of a backlog. Needs Valgrind.
+    Instructions,
     /// Time and node memory for a verification and a repair, compared with a snapshot.
     Repair,
     /// Backlog throughput with `unchangedValues: fetch`, compared with placeholders.
@@ -65,6 +68,8 @@ enum Measurement {
     Comparison,
     /// Latency and broker CPU with a topic per table.
     Tables,
+    /// Startup, idle CPU, latency, pauses, comparisons and memory of a task with many tables.
+    ManyTables,
     /// Delivery gap when the owning node is killed, frozen or drained.
     Interruption,
     /// Delivery time and node memory for one very large transaction.
@@ -75,7 +80,7 @@ enum Measurement {
     CopyInterruption,
     /// Synchronizing 1,000 consumer groups on 1,000 partitions.
     Groups,
-    /// Overhead of a copy task with a thousand idle topics and one busy topic.
+    /// Overhead of a copy task with many idle topics and one busy topic.
     Idle,
     /// Threads, connections and CPU of 100 idle tasks of each kind.
     IdleTasks,
@@ -109,9 +114,17 @@ struct Arguments {
     /// Shapes to measure (comma-separated) [default: all]
     #[arg(long, value_delimiter = ',')]
     shape: Vec<shapes::Shape>,
-    /// A build of an earlier release, which then runs the shapes, the tables and the idle tasks too
+    /// A build of release 0.6.0 or later, which then runs the shapes, the instructions, the tables
+    /// and the idle tasks too
     #[arg(long, value_name = "PATH")]
     baseline: Option<PathBuf>,
+    /// The program of xataio/pgstream, which then runs the shapes that have one table. Needs
+    /// Debian's postgresql-15-wal2json
+    #[arg(long, value_name = "PATH")]
+    pgstream: Option<PathBuf>,
+    /// Keep the profiles of the instructions measurement there, for callgrind_annotate
+    #[arg(long, value_name = "DIRECTORY")]
+    profiles: Option<PathBuf>,
     /// Number of rows in the large transaction
     #[arg(long, default_value_t = 10_000_000)]
     transaction_rows: u64,
@@ -134,7 +147,13 @@ struct Arguments {
     /// Numbers of tables that have a topic each (comma-separated)
     #[arg(long, value_delimiter = ',', default_values = ["200", "1000"])]
     tables: Vec<u32>,
-    /// Commits per second to those tables, and during a scheduled comparison
+    /// Numbers of tables in the measurement of many tables (comma-separated)
+    #[arg(long, value_delimiter = ',', default_values = ["100", "10000", "50000"])]
+    task_tables: Vec<u32>,
+    /// Number of idle topics beside the busy one of a copy
+    #[arg(long, default_value_t = 5_000)]
+    idle_topics: usize,
+    /// Commits per second to the tables that have a topic each, and during a scheduled comparison
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..))]
     commits_per_second: u32,
     /// The dataPath of PostgreSQL tasks
@@ -159,6 +178,19 @@ impl Arguments {
 
     fn shapes(&self) -> &[shapes::Shape] {
         if self.shape.is_empty() { shapes::Shape::value_variants() } else { &self.shape }
+    }
+
+    /// Returns the tools that run a shape beside the build under measurement.
+    fn other_readers(&self, shape: shapes::Shape) -> Vec<shapes::Reader<'_>> {
+        let mut readers = Vec::from_iter(self.baseline.as_deref().map(shapes::Reader::Baseline));
+        if shape.suits_pgstream() {
+            readers.extend(self.pgstream.as_deref().map(shapes::Reader::Pgstream));
+        }
+        if self.peers {
+            readers.push(shapes::Reader::Debezium);
+            readers.extend(shape.omits_values().then_some(shapes::Reader::DebeziumWithReselect));
+        }
+        readers
     }
 
     fn copy_cases(&self) -> &[copy::Case] {
@@ -211,11 +243,12 @@ fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
             with_servers(&|it| snapshot::measure(it, *key, rows, rounds, peers))
         }),
         Measurement::Shapes => arguments.shapes().iter().try_for_each(|shape| {
-            let baseline = arguments.baseline.as_deref().map(shapes::Reader::Baseline);
-            let others = Vec::from_iter(
-                baseline.into_iter().chain(peers.then_some(shapes::Reader::Debezium)),
-            );
+            let others = arguments.other_readers(*shape);
             with_servers(&|it| shapes::measure(it, *shape, &others, rounds))
+        }),
+        Measurement::Instructions => with_servers(&|servers| {
+            let Arguments { baseline, profiles, .. } = arguments;
+            shapes::instructions::measure(servers, baseline.as_deref(), profiles.as_deref(), rounds)
         }),
         Measurement::Repair => with_servers(&|it| repair::measure(it, rows, rounds)),
         Measurement::Fetch => with_servers(&|it| fetch::with_omitted_values(it, rows / 20, rounds))
@@ -225,6 +258,12 @@ fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
         Measurement::Tables => arguments.tables.iter().try_for_each(|&tables| {
             let load = tables::Load { tables, commits_per_second, rounds };
             with_servers(&|it| tables::measure(it, load, arguments.baseline.as_deref(), peers))
+        }),
+        Measurement::ManyTables => arguments.task_tables.iter().try_for_each(|&tables| {
+            on_topologies(&|topology| {
+                let measure = |servers: &Servers| many_tables::measure(servers, tables);
+                report::medians(rounds, || topology.with_servers(data_path, measure))
+            })
         }),
         Measurement::Interruption => with_servers(&|it| interruption::measure(it, rounds)),
         Measurement::Transaction => on_topologies(&|topology| {
@@ -237,7 +276,9 @@ fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
         }),
         Measurement::CopyInterruption => print(copy_interruption::measure(rounds)),
         Measurement::Groups => print(groups::measure(arguments.topics_per_group, rounds)),
-        Measurement::Idle => print(report::medians(rounds, || idle::measure(1_000))),
+        Measurement::Idle => {
+            print(report::medians(rounds, || idle::measure(arguments.idle_topics)))
+        }
         Measurement::IdleTasks => print(idle_tasks::measure(arguments.baseline.as_deref(), rounds)),
         Measurement::Restarts => with_servers(&restarts::measure),
         Measurement::Scale => print(report::medians(rounds, scale::measure)),

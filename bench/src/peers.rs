@@ -43,12 +43,12 @@ pub(crate) fn create_slot(sql: &mut Client, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Drops a slot and its publication, once its walsender has exited.
+/// Drops a slot once its walsender has exited, and the publication of the same name.
 pub(crate) fn drop_slot(sql: &mut Client, name: &str) -> Result<()> {
     let statement = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
         WHERE slot_name = $1 AND NOT active";
     wait::until("the slot is inactive", || anyhow::Ok(sql.execute(statement, &[&name])? == 1))?;
-    Ok(sql.batch_execute(&format!("DROP PUBLICATION {name}"))?)
+    Ok(sql.batch_execute(&format!("DROP PUBLICATION IF EXISTS {name}"))?)
 }
 
 impl Baseline {

@@ -24,8 +24,7 @@ pub(crate) struct Servers {
 const ROLES: &str = "
     CREATE ROLE shop_owner;
     CREATE ROLE tidewire LOGIN REPLICATION PASSWORD 'bench' IN ROLE shop_owner;
-    CREATE ROLE baseline LOGIN REPLICATION PASSWORD 'bench' IN ROLE shop_owner;
-    GRANT CREATE ON DATABASE shop TO tidewire, baseline;
+    GRANT CREATE ON DATABASE shop TO tidewire;
     ALTER ROLE tidewire SET temp_file_limit = '2GB';
 
     CREATE FUNCTION set_owner() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
@@ -35,8 +34,7 @@ const ROLES: &str = "
     CREATE EVENT TRIGGER set_owner ON ddl_command_end WHEN TAG IN ('CREATE TABLE')
       EXECUTE FUNCTION set_owner()";
 
-/// Returns the address with the login of a task. The role `baseline` has the same password, and
-/// lacks the `temp_file_limit`, as after the script of release 0.5.0.
+/// Returns the address with the login of a task.
 pub(crate) fn as_task(address: &PostgresAddress) -> PostgresAddress {
     PostgresAddress { user: "tidewire".into(), password: "bench".into(), ..address.clone() }
 }

@@ -1,5 +1,7 @@
 //! Measures databases of several shapes, with the document and the role of `tidewire init`.
 
+pub(crate) mod instructions;
+mod pgstream;
 mod shape;
 mod topics;
 
@@ -15,6 +17,7 @@ use tidewire_testbed::servers::connect::{Connect, DebeziumConnector};
 use tidewire_testbed::servers::postgres::PostgresAddress;
 use tidewire_testbed::wait;
 
+use self::pgstream::Pgstream;
 pub(crate) use self::shape::Shape;
 use self::shape::{Database, Work};
 use self::topics::{Arrival, Topics};
@@ -25,20 +28,12 @@ use crate::{Servers, peers, usage};
 /// The name of the task and of the connector, and the prefix of their topics.
 const NAME: &str = "shape";
 
-/// What `tidewire init` of release 0.5.0 sets up.
-pub(crate) const BASELINE_KEYS: &str = "
-    apiVersion: tidewire/v1
-    source.user: baseline
-    source.unchangedValues: fetch
-    target.compression: gzip
-    target.createTopics: {enabled: true, compactAfter: 7d, raiseSizeLimit: true}
-    limits.recordBytes: 8MB
-    onBadRecord.deadLetterTopic: shop.dead-letters
-    format: {type: debezium_json, decimal: string, extensionTypes: true, lsn: rising}
-    snapshot.method: auto
-    snapshot.onDrift: repair
-    snapshot.maxRepairRows: 1000000
-    unpublishableTables: leave_out";
+/// Makes Debezium look up the values that an update omits.
+const RESELECT: [(&str, &str); 3] = [
+    ("post.processors", "reselect"),
+    ("reselect.type", "io.debezium.processors.reselect.ReselectColumnsPostProcessor"),
+    ("reselect.reselect.null.values", "false"),
+];
 
 /// A tool under measurement.
 #[derive(Clone, Copy, Debug)]
@@ -47,9 +42,12 @@ pub(crate) enum Reader<'a> {
         /// A document key that differs from the common ones.
         setting: Option<&'static str>,
     },
-    /// The binary of release 0.5.0.
+    /// The binary of an earlier release.
     Baseline(&'a Path),
     Debezium,
+    /// Debezium with the same values in its records as Tidewire.
+    DebeziumWithReselect,
+    Pgstream(&'a Path),
 }
 
 impl Reader<'_> {
@@ -57,8 +55,10 @@ impl Reader<'_> {
         match self {
             Self::Tidewire { setting: None } => "tidewire".to_owned(),
             Self::Tidewire { setting: Some(setting) } => format!("tidewire, {setting}"),
-            Self::Baseline(_) => "tidewire 0.5.0".to_owned(),
+            Self::Baseline(_) => "baseline".to_owned(),
             Self::Debezium => peers::DEBEZIUM.title.to_owned(),
+            Self::DebeziumWithReselect => format!("{}, reselect", peers::DEBEZIUM.title),
+            Self::Pgstream(_) => "pgstream, at least once, uncompressed".to_owned(),
         }
     }
 }
@@ -111,6 +111,18 @@ pub(crate) fn measure(
     })
 }
 
+/// Returns the README's document for all tables, with these further `keys`.
+fn document(servers: &Servers, source: &PostgresAddress, keys: &str) -> Document {
+    Document::cdc(NAME, &as_task(source), &servers.kafka.bootstrap())
+        .without("source.tls")
+        .v2()
+        .with(&format!(
+            "objects: [{{tables: ['public.*'], topic: '{NAME}.{{schema}}.{{table}}'}}]
+             snapshot.verifyInterval: none
+             {keys}"
+        ))
+}
+
 struct Bench<'a> {
     servers: &'a Servers,
     source: &'a PostgresAddress,
@@ -137,8 +149,10 @@ impl Bench<'_> {
         let stored_before = self.topics.stored_megabytes(&self.servers.kafka)?;
         let Run { started, arrival, peak_mib, busiest_thread } = match reader {
             Reader::Tidewire { setting } => self.tidewire(None, setting.unwrap_or_default())?,
-            Reader::Baseline(binary) => self.tidewire(Some(binary), BASELINE_KEYS)?,
-            Reader::Debezium => self.debezium()?,
+            Reader::Baseline(binary) => self.tidewire(Some(binary), "")?,
+            Reader::Debezium => self.debezium(&[])?,
+            Reader::DebeziumWithReselect => self.debezium(&RESELECT)?,
+            Reader::Pgstream(program) => self.pgstream(program)?,
         };
         Ok([
             (arrival.last - arrival.first).as_secs_f64(),
@@ -152,32 +166,23 @@ impl Bench<'_> {
     }
 
     fn tidewire(&mut self, binary: Option<&Path>, keys: &str) -> Result<Run> {
-        // The baseline has no scheduled comparisons, and rejects their key.
-        let schedule = if binary.is_some() { "" } else { "snapshot.verifyInterval: none" };
         let binary = binary.map(Path::to_owned);
         let cluster = Cluster::start(ClusterOptions { binary, ..ClusterOptions::of(1, 1) })?;
         let mode = if self.database.work == Work::Snapshot { "initial" } else { "new_tables" };
-        let document = Document::cdc(NAME, &as_task(self.source), &self.servers.kafka.bootstrap())
-            .without("source.tls")
-            .v2()
-            .with(&format!(
-                "objects: [{{tables: ['public.*'], topic: '{NAME}.{{schema}}.{{table}}'}}]
-                 snapshot.mode: {mode}
-                 {schedule}
-                 {keys}"
-            ));
+        let document =
+            document(self.servers, self.source, keys).with(&format!("snapshot.mode: {mode}"));
         let node = cluster.member("node-1")?.pid;
 
         let mut started = Instant::now();
         cluster.cli_ok(&["task", "apply", "-f", &cluster.document(document)?, "--start"])?;
-        if let Work::Backlog(statements) | Work::Live(statements) = self.database.work {
-            let is_backlog = matches!(self.database.work, Work::Backlog(_));
+        if self.database.work != Work::Snapshot {
+            let is_backlog = self.database.work == Work::Backlog;
             cluster.wait(NAME, "caught-up", wait::TIMEOUT)?;
             if is_backlog {
                 cluster.cli_ok(&["task", "pause", NAME])?;
                 cluster.wait(NAME, "Paused", wait::TIMEOUT)?;
             }
-            started = self.write(statements)?;
+            started = self.write_changes()?;
             if is_backlog {
                 cluster.cli_ok(&["task", "resume", NAME])?;
             }
@@ -187,28 +192,42 @@ impl Bench<'_> {
         Ok(run)
     }
 
-    fn debezium(&mut self) -> Result<Run> {
+    fn debezium(&mut self, properties: &[(&str, &str)]) -> Result<Run> {
         self.sql.batch_execute(&format!("CREATE PUBLICATION {NAME} FOR ALL TABLES"))?;
         self.sql.execute("SELECT pg_create_logical_replication_slot($1, 'pgoutput')", &[&NAME])?;
         let mut started = match self.database.work {
-            Work::Backlog(statements) => self.write(statements)?,
-            Work::Snapshot | Work::Live(_) => Instant::now(),
+            Work::Backlog => self.write_changes()?,
+            Work::Snapshot | Work::Live => Instant::now(),
         };
 
         let mode = if self.database.work == Work::Snapshot { "initial" } else { "no_data" };
         let own = [("snapshot.mode", mode), ("table.include.list", "public.*")];
-        let properties = &[&peers::TUNED[..], &own].concat();
+        let properties = &[&peers::TUNED[..], &own, properties].concat();
         let connector =
             DebeziumConnector { name: NAME, postgres: self.source, tables: &[], properties };
         let mut connect = Connect::start(&self.servers.kafka, &[connector])?;
-        if let Work::Live(statements) = self.database.work {
+        if self.database.work == Work::Live {
             peers::wait_for_walsender(&mut self.sql, &mut connect)?;
-            started = self.write(statements)?;
+            started = self.write_changes()?;
         }
         let run = self.finish(started, connect.pid())?;
         drop(connect);
         peers::drop_slot(&mut self.sql, NAME)?;
         Ok(run)
+    }
+
+    fn pgstream(&mut self, program: &Path) -> Result<Run> {
+        Pgstream::create_slot(&mut self.sql)?;
+        let started = self.write_changes()?;
+        let pgstream =
+            Pgstream::start(program, self.database.work, self.source, &self.servers.kafka)?;
+        let arrival = self.topics.wait()?;
+        // A snapshot's process exits by itself, and its usage is then unknown.
+        let pid = pgstream.process.pid();
+        let peak_mib = usage::peak_mib(pid).unwrap_or(f64::NAN);
+        drop(pgstream);
+        peers::drop_slot(&mut self.sql, NAME)?;
+        Ok(Run { started, arrival, peak_mib, busiest_thread: f64::NAN })
     }
 
     fn finish(&self, started: Instant, pid: u32) -> Result<Run> {
@@ -218,6 +237,10 @@ impl Bench<'_> {
             peak_mib: usage::peak_mib(pid)?,
             busiest_thread: usage::busiest_thread_share(pid)?,
         })
+    }
+
+    fn write_changes(&mut self) -> Result<Instant> {
+        self.write(&Vec::from_iter(self.database.statements.iter().map(String::as_str)))
     }
 
     /// Runs statements whose page visits do not count. Returns when the last had committed.

@@ -14,7 +14,6 @@ use crate::backlog::rate;
 use crate::latency::{JIT_WARM_UP, MEASURED, debezium_delays, read_for, under_load, warm_up};
 use crate::peers::{TUNED, wait_for_walsender};
 use crate::report::{ResultTable, quantile, row_of_medians, step};
-use crate::shapes::BASELINE_KEYS;
 use crate::{Servers, task, usage};
 
 const WRITERS: u32 = 4;
@@ -23,8 +22,6 @@ const PARTITIONS: u32 = 3;
 const OBSERVED_TOPICS: usize = 50;
 /// The topic prefix, and the name of Debezium's slot and publication.
 const NAME: &str = "shop";
-/// Undoes the keys of the baseline that need a snapshot, as `tidewire/v2` does by itself.
-const WITHOUT_SNAPSHOT: &str = "snapshot: {mode: never}";
 
 /// Long enough for a new node to connect to every partition.
 const NODE_WARM_UP: Duration = Duration::from_secs(10);
@@ -69,20 +66,13 @@ pub(crate) fn measure(
     let objects =
         format!("objects: [{{tables: ['public.*'], topic: '{NAME}.{{schema}}.{{table}}'}}]");
     let document = task::document(servers, &task).with(&objects);
-    let earlier = document
-        .clone()
-        .without("snapshot.verifyInterval")
-        .with(BASELINE_KEYS)
-        .with(WITHOUT_SNAPSHOT);
-    let mut releases = vec![(task.title(), None, document)];
-    releases.extend(
-        baseline.map(|binary| ("tidewire 0.5.0".to_owned(), Some(binary.to_owned()), earlier)),
-    );
+    let mut releases = vec![(task.title(), None)];
+    releases.extend(baseline.map(|binary| ("baseline".to_owned(), Some(binary.to_owned()))));
 
     let one_round = |release: usize, warm_up_time| -> Result<Vec<Figures>> {
-        let (title, binary, document) = releases[release].clone();
+        let (title, binary) = releases[release].clone();
         let cluster = Cluster::start(ClusterOptions { binary, ..ClusterOptions::of(1, 1) })?;
-        cluster.apply_and_start(document)?;
+        cluster.apply_and_start(&document)?;
         let tool = Tool { title: &title, pid: cluster.member("node-1")?.pid, warm_up_time };
         let figures = run(servers, &tables, Load { rounds: 1, ..load }, &tool)?;
         cluster.cli_ok(&["task", "delete", &task.name(), "--yes"])?;

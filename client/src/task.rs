@@ -32,6 +32,11 @@ pub fn data_path(shard: &pb::Shard) -> Option<&'static str> {
     }
 }
 
+/// Returns what a shard is doing, if it is starting.
+pub fn startup_step(shard: &pb::Shard) -> Option<&str> {
+    shard.report.as_ref().map(|report| report.startup_step.as_str()).filter(|step| !step.is_empty())
+}
+
 /// Returns whether a shard is reading a backlog by SQL instead of streaming.
 pub fn reads_by_sql(shard: &pb::Shard) -> bool {
     shard.report.as_ref().is_some_and(|report| report.reads_by_sql)

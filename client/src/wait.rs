@@ -15,7 +15,7 @@ use tonic::Status;
 
 use self::catch_up::CatchUp;
 use crate::Failure;
-use crate::task::reports;
+use crate::task::{reports, startup_step};
 
 /// The time between two readings of the task's status.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -164,6 +164,8 @@ impl Wait {
 
         if let Some(fault) = &task.error {
             format!("{}: {} {}", fault.kind, fault.object, fault.message)
+        } else if let Some(step) = task.shards.iter().find_map(startup_step) {
+            format!("the task is {step}")
         } else if self.condition.awaits_data()
             && let Some(snapshots) = pending_snapshots(task)
         {

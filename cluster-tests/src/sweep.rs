@@ -47,6 +47,11 @@ impl Scenario {
         self.with_flags("short_intervals")
     }
 
+    /// Makes even a small task store its position in parts.
+    const fn with_split_positions(self) -> Self {
+        self.with_flags("short_intervals,small_inputs")
+    }
+
     const fn with_flags(self, flags: &'static str) -> Self {
         Self { own_cluster: Some(flags), ..self }
     }

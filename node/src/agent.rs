@@ -7,6 +7,7 @@
 mod certificate;
 mod cluster_id;
 mod control_stream;
+mod heartbeats;
 mod work;
 
 use std::collections::BTreeMap;

@@ -25,6 +25,7 @@ pub(crate) mod stage;
 pub(crate) mod stage_timer;
 pub(crate) mod startup;
 pub(crate) mod status;
+pub(crate) mod table_reports;
 pub(crate) mod target;
 pub(crate) mod target_logs;
 pub(crate) mod telemetry;

@@ -13,7 +13,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_proto::convert::each;
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::status::report::ShardReport;
 use tidewire_shared::{Acknowledgement, Epoch, Fault, ShardId, TaskId, TaskSpec};
 
 use crate::runtime::assignment::{Assignment, generations, rank, shard_id, unreadable};
@@ -58,6 +57,7 @@ impl Command {
             stores_acknowledgements: assign.stores_acknowledgements,
             may_read_by_sql: assign.may_read_by_sql,
             may_publish_generated: assign.may_publish_generated,
+            may_split_positions: assign.may_split_positions,
             needs_own_topics: assign.needs_own_topics,
             paused_topics: assign.paused_topics,
             cut_over_topics: assign.cut_over_topics,
@@ -97,14 +97,14 @@ impl ReportBoard {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a snapshot of every report.
-    pub(crate) fn reports(&self) -> Vec<ShardReport> {
-        self.statuses().values().map(StatusRecorder::report).collect()
-    }
-
     /// Returns the status of every shard.
     pub(crate) fn all(&self) -> Vec<StatusRecorder> {
         self.statuses().values().cloned().collect()
+    }
+
+    /// Like [`Self::all`], by shard.
+    pub(crate) fn by_shard(&self) -> BTreeMap<ShardId, StatusRecorder> {
+        self.statuses().clone()
     }
 
     pub(crate) fn put(&self, shard: ShardId, status: StatusRecorder) {
@@ -114,7 +114,7 @@ impl ReportBoard {
     /// Removes a shard, unless it already runs on this node under a later epoch.
     pub(crate) fn remove(&self, shard: &ShardId, epoch: Epoch) {
         let mut statuses = self.statuses();
-        if statuses.get(shard).is_some_and(|status| status.report().epoch <= epoch) {
+        if statuses.get(shard).is_some_and(|status| status.epoch() <= epoch) {
             statuses.remove(shard);
         }
     }
@@ -123,7 +123,7 @@ impl ReportBoard {
     pub(crate) fn mark_persisted(&self, ack: &pb::Kept) {
         let Ok(shard) = shard_id(&ack.task_id, ack.shard) else { return };
         if let Some(status) = self.statuses().get(&shard)
-            && status.report().epoch == Epoch(ack.epoch)
+            && status.epoch() == Epoch(ack.epoch)
         {
             status.mark_persisted(ack.serial);
         }

@@ -10,6 +10,7 @@ pub mod restricted_table;
 pub mod rewind;
 pub mod table_catalog;
 pub mod table_oid;
+pub mod table_pages;
 pub mod table_position;
 pub mod topic_id;
 pub mod xid;

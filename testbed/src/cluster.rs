@@ -459,6 +459,16 @@ impl Cluster {
         self.restart(name)
     }
 
+    /// Like [`Self::restart`], under a tool such as a profiler, which gets the member's command
+    /// line after its own `arguments`.
+    pub fn restart_under(&mut self, name: &str, tool: &Path, arguments: &[&str]) -> Result<()> {
+        let launch = self.launch(name)?;
+        let program = std::mem::replace(&mut launch.program, tool.to_owned());
+        let leading = arguments.iter().map(ToString::to_string);
+        launch.arguments.splice(..0, leading.chain([program.display().to_string()]));
+        self.restart(name)
+    }
+
     /// Leaves the cluster running, and returns the PID of `tidewire dev` and the cluster's
     /// directory. Fails if members were restarted, because `tidewire dev` would not stop them.
     pub fn detach(self) -> Result<(u32, PathBuf)> {

@@ -49,7 +49,7 @@ pub(crate) async fn run(channel: Channel, name: String, running: Arc<AtomicU32>)
             _ = timer.tick() => {
                 sequence += 1;
                 let shards = shards.iter().map(|(id, epoch)| report(id, *epoch, sequence)).collect();
-                send(from_node::Message::Heartbeat(pb::Heartbeat { sequence, shards, sent_at_ms: None })).await?;
+                send(from_node::Message::Heartbeat(pb::Heartbeat { sequence, shards, ..Default::default() })).await?;
                 continue;
             }
         };

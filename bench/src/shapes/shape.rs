@@ -20,10 +20,19 @@ const DOCUMENT_UPDATES: &str = "DO $$ BEGIN FOR t IN 0..999 LOOP \
 const SCATTERED_UPDATES: &str = "DO $$ BEGIN FOR t IN 1..100000 LOOP SET LOCAL synchronous_commit = off; \
     UPDATE orders SET amount = t WHERE id = abs(hashint4(t) % 25000) + 1; \
     COMMIT; END LOOP; END $$";
-/// Repeats the first 100 rows in each transaction.
-const INSERTS: &str = "DO $$ BEGIN FOR t IN 1..10000 LOOP SET LOCAL synchronous_commit = off; \
-    INSERT INTO orders SELECT nextval('ids'), customer_id, amount, status, note, payload FROM first_rows; \
-    COMMIT; END LOOP; END $$";
+/// Prepares a session for [`inserts`].
+pub(super) const INSERT_PREPARATION: &str = "CREATE SEQUENCE ids START 1000001; \
+    CREATE TEMP TABLE first_rows AS TABLE orders ORDER BY id LIMIT 100";
+
+/// Returns a statement that inserts `rows` rows, by repeating the first 100 in each transaction.
+pub(super) fn inserts(rows: u32) -> String {
+    format!(
+        "DO $$ BEGIN FOR t IN 1..{rows} / 100 LOOP SET LOCAL synchronous_commit = off; \
+         INSERT INTO orders \
+         SELECT nextval('ids'), customer_id, amount, status, note, payload FROM first_rows; \
+         COMMIT; END LOOP; END $$"
+    )
+}
 
 /// A kind of database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -59,10 +68,10 @@ pub(crate) enum Shape {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Work {
     Snapshot,
-    /// Statements that run while the tool is stopped.
-    Backlog(&'static [&'static str]),
-    /// Statements that run while it streams.
-    Live(&'static [&'static str]),
+    /// The statements run while the tool is stopped.
+    Backlog,
+    /// The statements run while it streams.
+    Live,
 }
 
 pub(super) struct Table {
@@ -85,18 +94,31 @@ pub(super) struct Database {
     /// Runs after the tables are filled.
     preparation: &'static str,
     pub(super) work: Work,
+    /// The changes of a run.
+    pub(super) statements: Vec<String>,
     pub(super) round_trip: Option<Duration>,
     /// Document keys, with each of which Tidewire is measured too.
     pub(super) settings: &'static [&'static str],
 }
 
 impl Shape {
+    /// Whether the changes omit values that are stored out of line.
+    pub(crate) fn omits_values(self) -> bool {
+        matches!(self, Self::Documents | Self::Scattered)
+    }
+
+    /// Whether the shape has only the table `orders`, because pgstream writes only one topic.
+    pub(crate) fn suits_pgstream(self) -> bool {
+        self.database().tables.len() == 1
+    }
+
     pub(super) fn database(self) -> Database {
         let serial = Database {
             tables: vec![Table::new("orders", MILLION)],
             key: Key::Bigint,
             preparation: "",
             work: Work::Snapshot,
+            statements: Vec::new(),
             round_trip: None,
             settings: &[],
         };
@@ -118,27 +140,31 @@ impl Shape {
             Self::Documents => Database {
                 tables: vec![Table { records: 100_000, ..Table::new("orders", 5_000) }],
                 preparation: DOCUMENTS,
-                work: Work::Backlog(&[DOCUMENT_UPDATES]),
+                work: Work::Backlog,
+                statements: vec![DOCUMENT_UPDATES.into()],
                 ..serial
             },
             Self::Scattered => Database {
                 tables: vec![Table { records: 100_000, ..Table::new("orders", 25_000) }],
                 preparation: DOCUMENTS,
-                work: Work::Backlog(&[SCATTERED_UPDATES]),
+                work: Work::Backlog,
+                statements: vec![SCATTERED_UPDATES.into()],
                 ..serial
             },
             Self::Inserts => Database {
                 tables: vec![Table { records: MILLION, ..Table::new("orders", 100) }],
-                preparation: "CREATE SEQUENCE ids START 101; CREATE TEMP TABLE first_rows AS TABLE orders",
-                work: Work::Backlog(&[INSERTS]),
+                preparation: INSERT_PREPARATION,
+                work: Work::Backlog,
+                statements: vec![inserts(MILLION)],
                 ..serial
             },
             Self::Transaction => Database {
                 tables: vec![Table::new("orders", MILLION), Table::new("other", 1)],
-                work: Work::Live(&[
-                    "UPDATE orders SET amount = amount + 1",
-                    "UPDATE other SET amount = 1",
-                ]),
+                work: Work::Live,
+                statements: vec![
+                    "UPDATE orders SET amount = amount + 1".into(),
+                    "UPDATE other SET amount = 1".into(),
+                ],
                 ..serial
             },
         }

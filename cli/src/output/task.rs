@@ -124,6 +124,8 @@ struct ShardView {
     data_path: Option<&'static str>,
     /// Whether a backlog is being read by SQL instead of streamed.
     reads_by_sql: bool,
+    /// What the shard is doing. Null unless it is starting.
+    startup_step: Option<String>,
 }
 
 /// WAL retained by the task's slot, compared with its budget.
@@ -297,6 +299,7 @@ impl ShardView {
             retry: report.map(RetryView::of).transpose()?.flatten(),
             data_path: tidewire_client::task::data_path(shard),
             reads_by_sql: tidewire_client::task::reads_by_sql(shard),
+            startup_step: tidewire_client::task::startup_step(shard).map(str::to_owned),
         })
     }
 
@@ -359,6 +362,9 @@ pub(crate) fn task_table(task: &TaskView, wide: bool) -> String {
     let mut text = state_table(task, wide);
     if let Some(file) = &task.file {
         text.push_str(&format!("\n\nfile: {}", file.location));
+    }
+    if let Some(step) = task.shards.iter().find_map(|shard| shard.startup_step.as_ref()) {
+        text.push_str(&format!("\n\nstarting: {step}"));
     }
     let paths: BTreeSet<_> = task.shards.iter().filter_map(|shard| shard.data_path).collect();
     if !paths.is_empty() {

@@ -25,8 +25,10 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("copy-start-offsets-librdkafka", start_at_offsets),
     Scenario::new("copy-start-stop", stop_at_existing_data),
     Scenario::new("copy-resume", resume),
+    Scenario::new("copy-resume-split", resume).with_split_positions(),
     Scenario::new("copy-wait", wait_until_caught_up),
     Scenario::new("copy-rewind", rewind),
+    Scenario::new("copy-rewind-split", rewind).with_split_positions(),
     Scenario::new("copy-verify", verify).on_own_cluster(),
     Scenario::new("copy-scheduled-comparison", verdicts::scheduled_comparison)
         .with_flags("short_intervals,comparison_retry=1s,target_log_poll=2s"),

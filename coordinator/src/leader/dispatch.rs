@@ -129,6 +129,7 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
                 stores_acknowledgements: state.allows(Feature::ACKNOWLEDGEMENTS),
                 may_read_by_sql: state.allows(Feature::CATCH_UP),
                 may_publish_generated: state.allows(Feature::GENERATED_COLUMNS),
+                may_split_positions: state.allows(Feature::SPLIT_POSITIONS),
                 needs_own_topics: state
                     .task(&shard.task)
                     .is_some_and(|task| !task.waivers().overrides(CheckItem::TOPIC_COLLISION)),

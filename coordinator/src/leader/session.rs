@@ -10,6 +10,7 @@ use tidewire_coordinator_core::{
 use tidewire_proto::convert::{ConvertError, optional, parsed};
 use tidewire_proto::node::v1::to_node::Message;
 use tidewire_proto::node::v1::{Heartbeat, Kept, Lease, Registered, Released, ToNode};
+use tidewire_proto::task::v1::ShardReport as WireReport;
 use tidewire_shared::{Epoch, NodeName, ShardId, ShardReport};
 use tokio::sync::mpsc;
 
@@ -88,6 +89,7 @@ impl Leader {
             cluster_id: cluster,
             heartbeat_interval_ms: self.timing.heartbeat_ms,
             lease_ms: self.timing.lease_ms,
+            accepts_table_changes: true,
         };
         let (sender, inbox) = mpsc::channel(OUTBOX_MAX);
         let first = ToNode { message: Some(Message::Registered(registered)) };
@@ -140,13 +142,18 @@ impl Leader {
         let mut reports = BTreeMap::new();
         let mut observations = BTreeMap::new();
         let mut readings = Vec::new();
-        for (index, mut wire) in heartbeat.shards.into_iter().enumerate() {
-            let report = ShardReport::try_from(wire.clone())
-                .map_err(|error| error.within(&format!("shards[{index}]")))?;
+        let mut partial_reports = Vec::new();
+        for (index, mut wire) in (0..).zip(heartbeat.shards) {
             // Only the observation keeps the tables and topic problems, so that listing tasks does
             // not copy them.
-            wire.tables = Vec::new();
-            wire.topic_problems = Vec::new();
+            let tables = std::mem::take(&mut wire.tables);
+            let topic_problems = std::mem::take(&mut wire.topic_problems);
+            let whole = WireReport { tables, topic_problems, ..wire.clone() };
+            let report = ShardReport::try_from(whole)
+                .map_err(|error| error.within(&format!("shards[{index}]")))?;
+            if let Some(changes) = heartbeat.table_changes.get(&index) {
+                partial_reports.push((report.shard.clone(), &changes.indexes));
+            }
             reports.insert(report.shard.clone(), wire);
             let reading = Reading {
                 epoch: report.epoch,
@@ -167,6 +174,16 @@ impl Leader {
         let Some(outbox) = term.sessions.get(&key.node).filter(|it| it.serial == key.serial) else {
             return Ok(false);
         };
+        for (shard, indexes) in partial_reports {
+            let report = observations.get_mut(&shard);
+            report
+                .and_then(|report| {
+                    term.observed.complete_tables(&key.node, &shard, report, indexes)
+                })
+                .ok_or_else(|| {
+                    ConvertError::new("table_changes", "do not fit the last heartbeat")
+                })?;
+        }
         let state = self.handle.state();
 
         if may_renew(acked_ms, &self.timing, now_ms) {

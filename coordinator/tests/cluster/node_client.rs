@@ -220,7 +220,7 @@ async fn send_heartbeats(state: Arc<NodeState>, to_leader: mpsc::Sender<FromNode
             counters: Some(task_pb::Counters::default()),
             ..task_pb::ShardReport::default()
         });
-        let heartbeat = Heartbeat { sequence, shards: reports.collect(), sent_at_ms: None };
+        let heartbeat = Heartbeat { sequence, shards: reports.collect(), ..Default::default() };
         let message = FromNode { message: Some(Message::Heartbeat(heartbeat)) };
         if to_leader.send(message).await.is_err() {
             return;

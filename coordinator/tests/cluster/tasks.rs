@@ -226,7 +226,7 @@ async fn heartbeat_over_4_mib_renews_the_lease() {
     let heartbeat = from_node::Message::Heartbeat(Heartbeat {
         sequence: 1,
         shards: vec![report],
-        sent_at_ms: None,
+        ..Default::default()
     });
     outbound.send(FromNode { message: Some(heartbeat) }).await.expect("sent");
     loop {

@@ -19,7 +19,7 @@ pub use configs::setting_warnings;
 pub use earlier_position::CopySuccessor;
 use tidewire_delivery::facts::OtherTask;
 use tidewire_delivery::precheck::exactly_once::ExactlyOnceFacts;
-use tidewire_delivery::precheck::{Finding, auth, lines, listed, network, topics};
+use tidewire_delivery::precheck::{Finding, auth, lines, listed, network, task_size, topics};
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{Fault, Remedy, TopicId};
@@ -93,6 +93,9 @@ impl CopyContext<'_> {
             items.push(permissions::source(self).item("source_rights"));
         }
         items.push(matches::topics_match(self).item("topics_match"));
+        let partitions = self.copies.iter().map(|copy| copy.source.partitions as usize).sum();
+        let size = task_size::check(partitions, "partitions");
+        items.extend(size.map(|finding| finding.item("task_size")));
         if self.facts.listed.is_ok() {
             items.push(start::position(self).item("start_position"));
         }

@@ -3,25 +3,26 @@
 //! A position is durable once its record is committed in the same transaction as the records that
 //! it covers. A restart resumes exactly there.
 
-use tidewire_delivery::startup::{PositionEntry, SourcePartition, TopicPin};
-use tidewire_shared::{Epoch, Fault, FaultKind, KafkaPosition, PartitionPosition, TopicId};
+use std::collections::BTreeSet;
+
+use tidewire_delivery::startup::{PositionEntry, SourcePartition};
+use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition, TopicId};
 
 use super::layout::Layout;
 
 /// The progress of one shard under one owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyProgress {
-    epoch: Epoch,
-    /// Serial of the latest position record written.
-    serial: u64,
-    pins: Vec<TopicPin>,
-    /// The durable position, including every partition that the shard has ever copied.
-    durable: KafkaPosition,
+    /// The sealed position, or else the durable one. It includes every partition that the shard has
+    /// ever copied.
+    entry: PositionEntry<KafkaPosition>,
+    is_sealed: bool,
     /// The partitions being consumed, indexed by slot.
     slots: Vec<Slot>,
+    /// The slots that the next position record updates. For the first record, these are all slots.
+    changed_slots: BTreeSet<usize>,
     /// Whether the position has changed since the latest position record.
     dirty: bool,
-    sealed: Option<PositionEntry<KafkaPosition>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +33,8 @@ struct Slot {
     target: String,
     partition: u32,
     at: PartitionPosition,
+    /// The offset below which all records are durable, if the position has the partition.
+    durable: Option<i64>,
 }
 
 impl CopyProgress {
@@ -50,6 +53,7 @@ impl CopyProgress {
                 target: copied.map(|copied| copied.target.clone()).unwrap_or_default(),
                 partition: start.partition,
                 at: PartitionPosition { next: start.offset, leader_epoch: start.leader_epoch },
+                durable: claim.position.of(&start.topic, start.partition).map(|at| at.next),
             }
         };
 
@@ -66,13 +70,16 @@ impl CopyProgress {
         durable.cluster = layout.cluster().cloned().or(durable.cluster);
 
         Self {
-            epoch: claim.epoch,
-            serial: claim.serial,
-            pins: claim.topics.clone(),
-            durable,
+            entry: PositionEntry {
+                claim: false,
+                position: durable,
+                topics: claim.topics.clone(),
+                ..*claim
+            },
+            is_sealed: false,
             slots: starts.iter().map(slot).collect(),
+            changed_slots: (0..starts.len()).collect(),
             dirty: cleared || unrecorded,
-            sealed: None,
         }
     }
 
@@ -120,79 +127,84 @@ impl CopyProgress {
             return Err(backward_error(at.next, next));
         }
         self.dirty |= next > at.next;
-        *at = at.advanced_to(PartitionPosition { next, leader_epoch });
+        let advanced = at.advanced_to(PartitionPosition { next, leader_epoch });
+        if std::mem::replace(at, advanced) != advanced {
+            self.changed_slots.insert(slot);
+        }
         Ok(())
     }
 
     /// Returns the offset below which all of the slot's records are durable.
     #[must_use]
     pub fn durable(&self, slot: usize) -> Option<i64> {
-        let slot = self.slots.get(slot)?;
-        let durable = self.durable.of(&slot.topic, slot.partition);
-        durable.map(|position| position.next)
+        self.slots.get(slot)?.durable
     }
 
-    /// Returns the position record to commit, or `None` if nothing has changed.
+    /// Returns the slots that the sealed position has updated, or that the next one will update.
+    #[must_use]
+    pub fn changed_slots(&self) -> &BTreeSet<usize> {
+        &self.changed_slots
+    }
+
+    /// Seals the position record to commit, and returns it for additions. Returns `None` if nothing
+    /// has changed.
     ///
     /// # Errors
     /// [`FaultKind::Internal`] if the previous record is not committed yet.
-    pub fn seal(&mut self) -> Result<Option<PositionEntry<KafkaPosition>>, Fault> {
-        if self.sealed.is_some() {
+    pub fn seal(&mut self) -> Result<Option<&mut PositionEntry<KafkaPosition>>, Fault> {
+        if self.is_sealed {
             return Err(internal("sealed a position before the previous one was committed"));
         }
         if !self.dirty {
             return Ok(None);
         }
 
-        let serial =
-            self.serial.checked_add(1).ok_or_else(|| internal("position serial overflowed"))?;
-        let mut position = self.durable.clone();
-        for slot in &self.slots {
-            let topic = match position.topics.get_mut(&slot.topic) {
-                Some(topic) => topic,
-                None => position.topics.entry(slot.topic.clone()).or_default(),
-            };
+        for slot in self.changed_slots.iter().map(|number| &self.slots[*number]) {
+            let topic = self.entry.position.topics.entry(slot.topic.clone()).or_default();
             if slot.id.is_known() {
                 topic.id = slot.id;
             }
             topic.target.get_or_insert_with(|| slot.target.clone());
             topic.partitions.insert(slot.partition, slot.at);
         }
-
-        let entry = PositionEntry {
-            serial,
-            epoch: self.epoch,
-            claim: false,
-            position,
-            topics: self.pins.clone(),
-        };
-        self.sealed = Some(entry.clone());
-        Ok(Some(entry))
+        self.is_sealed = true;
+        self.reseal().map(Some)
     }
 
-    /// Gives the sealed position the next serial, so that it can be written again in its
-    /// transaction.
+    /// Returns the position record that is sealed, and not committed yet.
+    #[must_use]
+    pub fn sealed(&self) -> Option<&PositionEntry<KafkaPosition>> {
+        self.is_sealed.then_some(&self.entry)
+    }
+
+    /// Gives the sealed position the next serial, so that it can be changed and written again in
+    /// its transaction.
     ///
     /// # Errors
     /// [`FaultKind::Internal`] if nothing was sealed.
-    pub fn reseal(&mut self) -> Result<u64, Fault> {
-        let entry = self.sealed.as_mut().ok_or_else(|| internal("has no sealed position"))?;
-        entry.serial =
-            entry.serial.checked_add(1).ok_or_else(|| internal("position serial overflowed"))?;
-        Ok(entry.serial)
+    pub fn reseal(&mut self) -> Result<&mut PositionEntry<KafkaPosition>, Fault> {
+        if !self.is_sealed {
+            return Err(internal("has no sealed position"));
+        }
+        let serial = self.entry.serial.checked_add(1);
+        self.entry.serial = serial.ok_or_else(|| internal("position serial overflowed"))?;
+        Ok(&mut self.entry)
     }
 
-    /// Marks the sealed position as durable.
+    /// Marks the sealed position as durable. Nothing may have been accepted since it was sealed.
     ///
     /// # Errors
     /// [`FaultKind::Internal`] if nothing was sealed.
     pub fn committed(&mut self) -> Result<&KafkaPosition, Fault> {
-        let entry =
-            self.sealed.take().ok_or_else(|| internal("committed without a sealed position"))?;
-        self.serial = entry.serial;
-        self.durable = entry.position;
+        if !std::mem::take(&mut self.is_sealed) {
+            return Err(internal("committed without a sealed position"));
+        }
+        for number in std::mem::take(&mut self.changed_slots) {
+            let slot = &mut self.slots[number];
+            slot.durable = Some(slot.at.next);
+        }
         self.dirty = false;
-        Ok(&self.durable)
+        Ok(&self.entry.position)
     }
 }
 

@@ -284,7 +284,7 @@ fn changed_target_name_stops_the_copy() {
     let topics = Vec::new();
     let claim = PositionEntry { serial: 4, epoch: Epoch(2), claim: true, position, topics };
     let mut progress = CopyProgress::resume(&claim, &layout, &starts);
-    let sealed = progress.seal().expect("sealed").expect("there is something to record");
+    let sealed = progress.seal().expect("sealed").cloned().expect("there is something to record");
     assert_eq!(sealed.position.topics["orders"].target.as_deref(), Some("far.orders"));
 }
 
@@ -366,7 +366,7 @@ fn seal_uses_the_next_serial() {
     let mut progress = progress();
     assert_eq!(progress.seal().expect("nothing wrong"), None);
     progress.accept(0, 25, Some(3)).expect("forward");
-    let entry = progress.seal().expect("sealed").expect("something moved");
+    let entry = progress.seal().expect("sealed").cloned().expect("something moved");
     assert_eq!((entry.serial, entry.claim, next(&entry.position, "orders", 0)), (5, false, 25));
     progress.committed().expect("was sealed");
     assert_eq!(progress.seal().expect("nothing wrong"), None);
@@ -377,7 +377,7 @@ fn leader_epoch_applies_only_to_its_record() {
     let mut progress = progress();
     let mut at = |next, leader_epoch| {
         progress.accept(0, next, leader_epoch).expect("forward");
-        let entry = progress.seal().expect("sealed").expect("something moved");
+        let entry = progress.seal().expect("sealed").cloned().expect("something moved");
         progress.committed().expect("was sealed");
         let at = entry.position.of("orders", 0).expect("a position");
         (at.next, at.leader_epoch)
@@ -388,7 +388,7 @@ fn leader_epoch_applies_only_to_its_record() {
     progress.accept(0, 28, None).expect("same offset");
     progress.accept(0, 29, Some(5)).expect("forward");
     progress.accept(0, 29, None).expect("same offset");
-    let entry = progress.seal().expect("sealed").expect("something moved");
+    let entry = progress.seal().expect("sealed").cloned().expect("something moved");
     assert_eq!(entry.position.of("orders", 0).expect("a position").leader_epoch, Some(5));
 }
 

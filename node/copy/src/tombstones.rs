@@ -4,7 +4,7 @@
 //! for longer can miss it, and the deleted key then stays in the target topic. Nothing in the log
 //! shows this, so the position records when each topic was last complete.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use tidewire_delivery::startup::SourcePartition;
@@ -17,6 +17,9 @@ use super::layout::Layout;
 /// topic. Renewals are at least [`MIN_RENEWAL_MS`] apart.
 const RENEWALS_PER_RETENTION: i64 = 4;
 const MIN_RENEWAL_MS: i64 = 10_000;
+/// How often a shard that commits anyway renews the recorded time of an idle topic that is not
+/// compacted. The topic may become compacted later.
+const UNCOMPACTED_RENEWAL_MS: i64 = 3_600_000;
 
 /// Tracks for how long each partition of a shard has been behind.
 #[derive(Debug)]
@@ -36,6 +39,7 @@ struct WatchedTopic {
     has_blocked_partition: bool,
     recorded_ms: i64,
     is_missed: bool,
+    is_miss_recorded: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -86,13 +90,15 @@ impl TombstoneWatch {
                 config.get("cleanup.policy").is_some_and(|policy| compacts(policy))
             });
             let mut known = recorded.into_iter().flat_map(|it| it.partitions.keys());
+            let is_missed = recorded.is_some_and(|topic| topic.missed_tombstones);
             watch.topics.push(WatchedTopic {
                 name: name.clone(),
                 slots: first..watch.partitions.len(),
                 retention_ms: config.and_then(|it| it.get("delete.retention.ms")?.parse().ok()),
                 has_blocked_partition: known.any(|it| layout.is_blocked(name, Some(*it))),
                 recorded_ms,
-                is_missed: recorded.is_some_and(|it| it.missed_tombstones),
+                is_missed,
+                is_miss_recorded: is_missed,
             });
         }
         watch
@@ -110,16 +116,23 @@ impl TombstoneWatch {
             if behind_ms > Some(retention_ms) {
                 is_due |= !std::mem::replace(&mut topic.is_missed, true);
             }
-            let renewal_ms = (retention_ms / RENEWALS_PER_RETENTION).max(MIN_RENEWAL_MS);
-            is_due |= topic.complete_at_ms(&self.partitions) - topic.recorded_ms > renewal_ms;
+            is_due |= topic.needs_renewal(&self.partitions);
         }
         is_due
     }
 
-    /// Adds the current state to a position that is about to be committed.
-    pub fn record(&mut self, position: &mut KafkaPosition) {
+    /// Adds the current state of some topics to a position that is about to be committed: of the
+    /// `changed` topics, and of those whose recorded state is outdated. Adds the latter to
+    /// `changed`.
+    pub fn record(&mut self, position: &mut KafkaPosition, changed: &mut BTreeSet<String>) {
         for topic in &mut self.topics {
+            if topic.is_missed != topic.is_miss_recorded || topic.needs_renewal(&self.partitions) {
+                changed.insert(topic.name.clone());
+            } else if !changed.contains(&topic.name) {
+                continue;
+            }
             topic.recorded_ms = topic.complete_at_ms(&self.partitions);
+            topic.is_miss_recorded = topic.is_missed;
             if let Some(recorded) = position.topics.get_mut(&topic.name) {
                 recorded.complete_at_ms = topic.recorded_ms;
                 recorded.missed_tombstones = topic.is_missed;
@@ -152,6 +165,13 @@ impl TombstoneWatch {
 }
 
 impl WatchedTopic {
+    fn needs_renewal(&self, partitions: &[Completeness]) -> bool {
+        let renewal_ms = self.retention_ms.map_or(UNCOMPACTED_RENEWAL_MS, |retention_ms| {
+            (retention_ms / RENEWALS_PER_RETENTION).max(MIN_RENEWAL_MS)
+        });
+        self.complete_at_ms(partitions) - self.recorded_ms > renewal_ms
+    }
+
     fn complete_at_ms(&self, partitions: &[Completeness]) -> i64 {
         if self.has_blocked_partition && self.recorded_ms != 0 {
             return self.recorded_ms;
@@ -202,7 +222,7 @@ mod tests {
             for step in 1..100 {
                 watch.observe(step * 10_000, |_| step * read_per_step..step * 10 + 5);
             }
-            watch.record(&mut position);
+            watch.record(&mut position, &mut BTreeSet::from(["t".to_owned()]));
             assert_eq!(self::watch(&position, "compact", 0).warnings().count(), warnings);
         }
     }
@@ -211,7 +231,12 @@ mod tests {
     fn idle_topic_renews_its_recorded_time() {
         let (mut position, mut watch) = (complete_at(1), watch(&complete_at(1), "compact", 1));
         assert!(!watch.observe(20_000, |_| 5..5) && watch.observe(30_000, |_| 5..5));
-        watch.record(&mut position);
-        assert_eq!(position, complete_at(30_000));
+        let mut changed = BTreeSet::new();
+        watch.record(&mut position, &mut changed);
+        assert_eq!((&position, changed.len()), (&complete_at(30_000), 1));
+
+        watch.observe(40_000, |_| 5..5);
+        watch.record(&mut position, &mut BTreeSet::new());
+        assert_eq!(position, complete_at(30_000), "the commit of another topic renews nothing");
     }
 }

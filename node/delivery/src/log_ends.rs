@@ -16,6 +16,8 @@ pub struct LogEnds {
     transactions: u64,
     /// The topics with offsets that are not the shard's, since they were last taken.
     foreign: BTreeSet<String>,
+    /// The topics whose [`StoredEnds`] may have changed, since they were last taken.
+    changed: BTreeSet<String>,
 }
 
 #[derive(Debug, Default)]
@@ -109,6 +111,12 @@ impl LogEnds {
         end.acknowledged = offsets.end;
         end.explained = Some(offsets.end);
         end.transaction = Some(self.transactions);
+        self.changed.insert(name.to_owned());
+    }
+
+    /// Takes the topics for which [`Self::stored`] may return something else than before.
+    pub fn take_changed(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.changed)
     }
 
     /// Notes that the acknowledged records get a commit marker or an abort marker.
@@ -135,6 +143,9 @@ impl LogEnds {
         end.exceeded = exceeded;
 
         let expected = end.acknowledged.max(end.polled);
+        if polled != expected {
+            self.changed.insert(name.to_owned());
+        }
         if polled < expected && end.missed == Some(expected) {
             topic.truncations += 1;
             *end = End { polled, ..End::default() };
@@ -155,6 +166,7 @@ impl LogEnds {
     /// Marks a result of [`Self::unreported`] as reported.
     pub fn mark_reported(&mut self, truncations: BTreeMap<String, u64>) {
         for (name, count) in truncations {
+            self.changed.insert(name.clone());
             self.topics.entry(name).and_modify(|topic| topic.reported = count);
         }
     }

@@ -6,6 +6,7 @@ pub mod earlier_position;
 pub mod exactly_once;
 pub mod network;
 pub mod owners;
+pub mod task_size;
 pub mod topics;
 
 use std::collections::HashSet;

@@ -12,7 +12,7 @@ mod link;
 mod router;
 mod state;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
@@ -60,6 +60,7 @@ pub struct BatchProducer {
     sequences: Sequences,
     /// The name and codec of each topic.
     topics: Vec<(String, Codec)>,
+    topic_indexes: HashMap<String, usize>,
     accumulator: Accumulator,
     compression: CompressionQueue,
     /// The partitions that the open transaction has queued a batch for.
@@ -90,6 +91,7 @@ impl BatchProducer {
             session: Session::default(),
             sequences: Sequences::default(),
             topics: Vec::new(),
+            topic_indexes: HashMap::new(),
             accumulator: Accumulator::new(settings),
             partitions: BTreeSet::new(),
             bytes_since_wake: 0,
@@ -214,7 +216,7 @@ impl Transactional for BatchProducer {
     }
 
     fn register_topic(&mut self, name: &str, compression: Option<Compression>) -> TopicHandle {
-        let index = self.topics.iter().position(|(known, _)| known == name).unwrap_or_else(|| {
+        let index = *self.topic_indexes.entry(name.to_owned()).or_insert_with(|| {
             let compression =
                 compression.unwrap_or_else(|| self.shared.connector.settings.compression());
             self.topics.push((name.to_owned(), Codec::named(compression).unwrap_or(Codec::Lz4)));

@@ -5,6 +5,7 @@
 //! position that follows another shard's open transaction.
 
 mod catalog;
+mod parts;
 mod read;
 mod scan;
 mod section;
@@ -13,14 +14,17 @@ mod topic;
 
 use std::time::{Duration, Instant};
 
-pub use catalog::{add_catalog_range, catalog_key, close_catalog_ranges, restriction_key};
+pub use catalog::{
+    PositionDetails, add_catalog_range, catalog_key, close_catalog_ranges, restriction_key,
+};
+pub use parts::{PartKind, PositionParts, parse_part_key, part_key, pin_part};
 use prost::Message;
 pub use read::PositionRead;
 pub use scan::ScannedPosition;
 pub use section::Section;
 pub use show::{ShownPosition, show};
 use tidewire_delivery::facts::TopicFacts;
-use tidewire_proto::position::v1::{PgPosition, PositionRecord};
+use tidewire_proto::position::v1::{PgPosition, PositionRecord, SplitPosition};
 pub use tidewire_shared::documents::topic_name::POSITIONS as TOPIC;
 use tidewire_shared::{Fault, PositionHint};
 pub use topic::partition_of;
@@ -41,6 +45,8 @@ pub const FORMER_PREFIX: &str = "former/";
 /// Longest useful timeout for [`Positions::read`]. Another shard's transaction ends within the
 /// transaction timeout, and brokers check for expired transactions every 10 seconds.
 pub const READ_TIMEOUT: Duration = Duration::from_millis(TRANSACTION_TIMEOUT_MS as u64 + 15_000);
+/// How often a position is read before its parts count as lost.
+const READ_ATTEMPTS: u32 = 3;
 
 /// The validated positions topic of a target cluster.
 #[derive(Clone, Debug)]
@@ -92,14 +98,15 @@ impl Positions {
         partition_of(ordinal, self.facts.partitions)
     }
 
-    /// Reads the latest committed record for `key`. Call this after InitProducerId, which ends the
-    /// previous owner's open transaction, so that it waits only for other shards' transactions.
+    /// Reads the latest committed record for `key`, with its catalog and its parts. Call this after
+    /// InitProducerId, which ends the previous owner's open transaction, so that it waits only for
+    /// other shards' transactions.
     ///
     /// # Errors
     ///
     /// `TargetHistory` if no committed record from the hint's offset onward has at least the hint's
-    /// serial, the hint refers to another topic, or a record cannot be decoded. `TargetBusy` if a
-    /// transaction stays open for `timeout`.
+    /// serial, the hint refers to another topic, a part is missing, or a record cannot be decoded.
+    /// `TargetBusy` if a transaction stays open for `timeout`.
     pub fn read(
         &self,
         key: &str,
@@ -107,11 +114,18 @@ impl Positions {
         hint: Option<&PositionHint>,
         timeout: Duration,
     ) -> Result<PositionRead, Fault> {
-        read::read(&self.settings, &self.facts, key, partition, hint, timeout)
+        // If the shard is running, compaction can remove a part after its position was read.
+        for _ in 0..READ_ATTEMPTS {
+            let read = read::read(&self.settings, &self.facts, key, partition, hint, timeout)?;
+            if let Some(read) = read {
+                return Ok(read);
+            }
+        }
+        Err(read::history_error(partition, format!("is missing parts of position {key}")))
     }
 
-    /// Fences the producer of a deleted shard and writes tombstones for its position and its
-    /// catalog. The source and the topics of a PostgreSQL shard stay under [`FORMER_PREFIX`].
+    /// Fences the producer of a deleted shard and writes tombstones for its position, its parts and
+    /// its catalog. The source and the topics of a PostgreSQL shard stay under [`FORMER_PREFIX`].
     ///
     /// # Errors
     ///
@@ -132,8 +146,8 @@ impl Positions {
             .filter(|stored_key| catalog::shard_of(stored_key) == Some(key));
         let topic = producer.topic(TOPIC);
         producer.begin()?;
-        if let Some(value) = stored.iter().find(|it| it.key == key).and_then(former_writer) {
-            let key = format!("{FORMER_PREFIX}{key}");
+        let last = stored.iter().find(|record| record.key == key);
+        for (key, value) in last.map(former_writer).unwrap_or_default() {
             let key = Some(key.as_bytes());
             let record = Record { partition, key, value: Some(&value), ..Record::default() };
             producer.send_waiting(&topic, &record, timeout)?;
@@ -146,11 +160,26 @@ impl Positions {
     }
 }
 
-/// Returns the record to keep for a deleted PostgreSQL shard. Of the position, only the system ID
-/// remains, because a position can hold the keys of rows.
-fn former_writer(last: &ScannedPosition) -> Option<Vec<u8>> {
-    let mut record = PositionRecord::decode(last.value.as_slice()).ok()?;
-    let system_id = record.postgres.as_ref()?.system_id;
-    record.postgres = Some(PgPosition { system_id, ..PgPosition::default() });
-    Some(record.encode_to_vec())
+/// Returns the keys and values to keep for a deleted PostgreSQL shard. Of the position, only the
+/// system ID remains, because a position can hold the keys of rows.
+fn former_writer(last: &ScannedPosition) -> Vec<(String, Vec<u8>)> {
+    let Ok(mut record) = PositionRecord::decode(last.value.as_slice()) else { return Vec::new() };
+    let Some(PgPosition { system_id, .. }) = record.postgres.take() else { return Vec::new() };
+    let postgres = Some(PgPosition { system_id, ..PgPosition::default() });
+    let key = format!("{FORMER_PREFIX}{}", last.key);
+    if !last.is_split {
+        return vec![(key, PositionRecord { postgres, ..record }.encode_to_vec())];
+    }
+
+    let mut parts = PositionParts::default();
+    for pin in std::mem::take(&mut record.topics) {
+        parts.set(PartKind::TargetTopic, &pin.name.clone(), &pin_part(pin));
+    }
+    record.split = Some(SplitPosition { postgres, kafka: None, checksum: parts.checksum() });
+    let mut records: Vec<_> = parts
+        .take_unwritten()
+        .filter_map(|(name, value)| Some((part_key(&key, &name), value?.to_vec())))
+        .collect();
+    records.push((key, record.encode_to_vec()));
+    records
 }

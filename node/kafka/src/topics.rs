@@ -7,13 +7,13 @@ mod manage;
 mod offsets;
 mod tuning;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 pub use groups::GroupOffset;
 pub use list::Listing;
-pub use manage::Outcomes;
+pub use manage::{CreationProgress, Outcomes};
 pub use offsets::OffsetSpec;
 use rdkafka::types::RDKafkaErrorCode as Code;
 pub use tidewire_copy::facts::Operation;
@@ -109,6 +109,8 @@ pub struct KafkaAdmin {
     group_client: Mutex<Option<Arc<Client>>>,
     settings: Settings,
     leader_timeout: Duration,
+    /// Earlier results of [`Self::describe`], by name.
+    known_topics: BTreeMap<String, TopicFacts>,
 }
 
 impl KafkaAdmin {
@@ -122,7 +124,17 @@ impl KafkaAdmin {
         let client = settings.client(Kind::Producer, &settings.admin())?;
         let group_client = Mutex::default();
         let settings = settings.clone();
-        Ok(Self { client, group_client, settings, leader_timeout: offsets::LEADER_TIMEOUT })
+        let leader_timeout = offsets::LEADER_TIMEOUT;
+        Ok(Self { client, group_client, settings, leader_timeout, known_topics: BTreeMap::new() })
+    }
+
+    /// Makes [`Self::describe`] repeat these results for the topics that still have the same ID and
+    /// number of partitions. The brokers take much longer for a topic's configuration than for its
+    /// metadata.
+    #[must_use]
+    pub fn with_known_topics(self, topics: impl IntoIterator<Item = TopicFacts>) -> Self {
+        let known_topics = topics.into_iter().map(|topic| (topic.name.clone(), topic)).collect();
+        Self { known_topics, ..self }
     }
 
     /// Returns the settings of the cluster.
@@ -259,9 +271,29 @@ impl KafkaAdmin {
         names: &[&str],
         timeout: Duration,
     ) -> Result<TopicResults<TopicFacts>, Fault> {
-        let facts = |fetched: Option<TopicDetails>| fetched.map(TopicDetails::facts).transpose();
-        let fetched = self.inspect(names, timeout)?.into_iter();
-        Ok(fetched.map(|(name, result)| (name, result.and_then(facts))).collect())
+        let mut results = BTreeMap::new();
+        let mut unknown = Vec::new();
+        for (name, described) in self.descriptions(names, timeout)? {
+            if let Ok(Some(topic)) = &described
+                && let Some(facts) = self.known_facts(topic)
+            {
+                results.insert(name, Ok(Some(facts.clone())));
+            } else {
+                unknown.push((name, described));
+            }
+        }
+        for (name, details) in self.add_configs(unknown, timeout)? {
+            results
+                .insert(name, details.and_then(|topic| topic.map(TopicDetails::facts).transpose()));
+        }
+        Ok(names.iter().filter_map(|name| results.remove_entry(*name)).collect())
+    }
+
+    fn known_facts(&self, topic: &DescribedTopic) -> Option<&TopicFacts> {
+        self.known_topics.get(&topic.name).filter(|known| {
+            known.id != TopicId::UNKNOWN
+                && (known.id, known.partitions) == (topic.id, count(topic.partitions))
+        })
     }
 
     /// Like [`Self::describe`], but first creates the missing topics in `wanted`, with the
@@ -277,13 +309,14 @@ impl KafkaAdmin {
         wanted: &[&str],
         options: &CreateTopics,
         configs: &dyn Fn(&str) -> NewTopicConfigs,
+        progress: CreationProgress<'_>,
         timeout: Duration,
     ) -> Result<TopicResults<TopicFacts>, Fault> {
         let fetched = self.describe(names, timeout)?;
-        let is_wanted = |name: &String| wanted.contains(&name.as_str());
+        let wanted: BTreeSet<_> = wanted.iter().copied().collect();
         let missing: Vec<&str> = fetched
             .iter()
-            .filter(|(name, result)| matches!(result, Ok(None)) && is_wanted(name))
+            .filter(|(name, result)| matches!(result, Ok(None)) && wanted.contains(name.as_str()))
             .map(|(name, _)| name.as_str())
             .collect();
         if missing.is_empty() {
@@ -297,7 +330,7 @@ impl KafkaAdmin {
             }
             count => count.try_into().ok(),
         };
-        let plans: Vec<NewTopic> = missing
+        let mut plans: Vec<NewTopic> = missing
             .iter()
             .map(|name| NewTopic {
                 name: (*name).to_owned(),
@@ -307,9 +340,14 @@ impl KafkaAdmin {
             })
             .collect();
 
-        self.create_all(&plans, timeout)?;
-        tracing::info!(topics = ?missing, replicas, "created topics");
-        describe_created(&missing, timeout, |remaining| self.describe(names, remaining))
+        for (_, outcome) in self.create_reducing(&mut plans, progress, timeout)? {
+            outcome?;
+        }
+        tracing::info!(first = missing[0], count = missing.len(), replicas, "created topics");
+        let created = describe_created(timeout, || self.describe(&missing, timeout))?;
+        let mut created: BTreeMap<_, _> = created.into_iter().collect();
+        let all = fetched.into_iter().map(|old| created.remove_entry(&old.0).unwrap_or(old));
+        Ok(all.collect())
     }
 
     /// Returns each topic's facts, values of [`FACT_KEYS`] and authorized operations.
@@ -318,7 +356,14 @@ impl KafkaAdmin {
         names: &[&str],
         timeout: Duration,
     ) -> Result<TopicResults<TopicDetails>, Fault> {
-        let described = self.descriptions(names, timeout)?;
+        self.add_configs(self.descriptions(names, timeout)?, timeout)
+    }
+
+    fn add_configs(
+        &self,
+        described: TopicResults<DescribedTopic>,
+        timeout: Duration,
+    ) -> Result<TopicResults<TopicDetails>, Fault> {
         let present: Vec<&str> = described
             .iter()
             .filter(|(_, result)| matches!(result, Ok(Some(_))))
@@ -349,11 +394,9 @@ impl KafkaAdmin {
         if names.is_empty() {
             return Ok(Vec::new());
         }
-        let deadline = Instant::now() + timeout;
         let mut results: BTreeMap<String, _> = BTreeMap::new();
         for names in names.chunks(list::TOPICS_PER_REQUEST) {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            let described = self.client.describe_topics(names, remaining);
+            let described = self.client.describe_topics(names, timeout);
             results.extend(described.map_err(|error| self.fault(&error))?);
         }
         names
@@ -438,19 +481,16 @@ pub(crate) fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-/// Describes topics until all topics in `created` appear. A busy broker can take longer than
-/// `timeout`. That is reported as a transient error, so that the topic is not taken for missing.
+/// Describes new topics until all of them appear. A busy broker can take longer than `timeout`.
+/// That is reported as a transient error, so that the topic is not taken for missing.
 fn describe_created(
-    created: &[&str],
     timeout: Duration,
-    describe: impl Fn(Duration) -> Result<TopicResults<TopicFacts>, Fault>,
+    describe: impl Fn() -> Result<TopicResults<TopicFacts>, Fault>,
 ) -> Result<TopicResults<TopicFacts>, Fault> {
     let deadline = Instant::now() + timeout;
     loop {
-        let fetched = describe(deadline.saturating_duration_since(Instant::now()))?;
-        let awaited = fetched
-            .iter()
-            .find(|(name, result)| matches!(result, Ok(None)) && created.contains(&name.as_str()));
+        let fetched = describe()?;
+        let awaited = fetched.iter().find(|(_, result)| matches!(result, Ok(None)));
         let Some((name, _)) = awaited else { return Ok(fetched) };
         if Instant::now() >= deadline {
             let message = "was created, but the brokers do not describe it yet";
@@ -466,9 +506,8 @@ mod tests {
 
     #[test]
     fn created_topic_that_appears_late_is_not_reported_as_missing() {
-        let unknown = |_| Ok(vec![("t".to_owned(), Ok(None))]);
-        let late = describe_created(&["t"], Duration::ZERO, unknown).expect_err("a retry");
+        let unknown = || Ok(vec![("t".to_owned(), Ok(None))]);
+        let late = describe_created(Duration::ZERO, unknown).expect_err("a retry");
         assert_eq!(late.kind, FaultKind::TargetBusy);
-        assert!(describe_created(&["u"], Duration::ZERO, unknown).is_ok());
     }
 }

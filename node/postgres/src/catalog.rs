@@ -6,6 +6,7 @@ mod listing;
 mod storage;
 mod toast;
 mod types;
+mod version;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -26,6 +27,7 @@ pub use toast::measure_toast;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::{Row, Transaction};
 pub use types::column_types;
+pub use version::{CatalogVersion, catalog_version};
 
 use crate::Sql;
 use crate::fault::query_error;

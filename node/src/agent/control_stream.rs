@@ -15,8 +15,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
+use super::heartbeats::HeartbeatBuilder;
 use super::{Agent, cluster_id};
-use crate::clock::{mono_ms, now_ms, set_leader_time};
+use crate::clock::{mono_ms, set_leader_time};
 use crate::shard::Command;
 
 /// The reason why a session ended without an error.
@@ -62,6 +63,7 @@ pub(crate) async fn session(agent: &mut Agent, endpoint: &str) -> Result<Session
         expected_cluster,
         out,
         heartbeats: 0,
+        builder: HeartbeatBuilder::default(),
         sent,
         lease_ms: 0,
         last_ack: Instant::now(),
@@ -114,6 +116,7 @@ struct Session<'a> {
     expected_cluster: Option<ClusterId>,
     out: mpsc::Sender<pb::FromNode>,
     heartbeats: u64,
+    builder: HeartbeatBuilder,
     /// Sequence number and send time of each unacknowledged heartbeat; 0 is the registration.
     /// `HEARTBEAT_TIMEOUT` bounds the length.
     sent: VecDeque<(u64, u64)>,
@@ -173,6 +176,7 @@ impl Session<'_> {
         self.agent.cluster.send_replace(Some(cluster));
         self.agent.leader.set_connected(endpoint, channel);
         self.lease_ms = registered.lease_ms;
+        self.builder.accepts_table_changes = registered.accepts_table_changes;
         self.on_ack(0);
         if registered.heartbeat_interval_ms > 0 {
             self.period = Duration::from_millis(registered.heartbeat_interval_ms);
@@ -187,9 +191,7 @@ impl Session<'_> {
         }
         self.heartbeats += 1;
         self.sent.push_back((self.heartbeats, mono_ms()));
-        let shards = self.agent.board.reports().into_iter().map(Into::into).collect();
-        let heartbeat =
-            pb::Heartbeat { sequence: self.heartbeats, shards, sent_at_ms: Some(now_ms()) };
+        let heartbeat = self.builder.build(self.heartbeats, &self.agent.board);
         send(&self.out, pb::from_node::Message::Heartbeat(heartbeat)).await
     }
 

@@ -10,7 +10,6 @@ use tidewire_cdc::stream::catalog::SchemaChange;
 use tidewire_cdc::stream::encode::{EncodeError, EncodedBatch, Record as Encoded};
 use tidewire_cdc::stream::snapshot::awaits_reconnect;
 use tidewire_delivery::pacing::{Backlog, MAX_COMMIT_INTERVAL};
-use tidewire_delivery::startup::PositionEntry;
 use tidewire_kafka::{Headers, Record};
 use tidewire_postgres::Feedback;
 use tidewire_shared::status::report::{Counters, PositionHint};
@@ -25,6 +24,7 @@ use crate::clock::now_ms;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, Writer};
 use crate::runtime::exit::RestartReason;
 use crate::runtime::pool::Pool;
+use crate::runtime::positions::SealedPosition;
 use crate::runtime::sink::{Outgoing, Sink};
 use crate::runtime::status::CommitStats;
 use crate::runtime::telemetry::ShardTelemetry;
@@ -360,11 +360,15 @@ impl RouteWriter for PostgresWriter {
         ));
     }
 
-    fn seal(&mut self) -> Result<Option<PositionEntry<PgPosition>>, Fault> {
-        self.progress.seal()
+    fn seal(&mut self) -> Result<(), Fault> {
+        self.progress.seal().map(drop)
     }
 
-    fn amend(&mut self, _: &mut PositionEntry<PgPosition>, sink: &mut Sink) -> Result<bool, Fault> {
+    fn sealed(&self) -> Option<SealedPosition<'_, PgPosition>> {
+        self.progress.sealed().map(Into::into)
+    }
+
+    fn amend(&mut self, sink: &mut Sink) -> Result<bool, Fault> {
         sink.wait_for_delivery()?;
         self.take_acknowledged(sink);
         Ok(false)

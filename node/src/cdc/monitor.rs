@@ -4,6 +4,7 @@
 mod catalog;
 mod compaction;
 mod hosts;
+mod idle_catalog;
 mod problems;
 mod statistics;
 mod stream;

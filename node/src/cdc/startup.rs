@@ -48,6 +48,8 @@ pub(crate) struct PostgresStartup<'a> {
     /// The task's current tables and every topic that it may write to.
     tables: TaskTables,
     topic_limits: BTreeMap<String, TopicLimits>,
+    /// The topics whose settings need not be read again.
+    known_topics: Vec<TopicFacts>,
     /// Task log lines about changes to the target.
     log_lines: Vec<String>,
     state: CdcState,
@@ -66,8 +68,10 @@ impl<'a> PostgresStartup<'a> {
         state: CdcState,
         other_tasks: OtherTasks,
     ) -> Result<Self, Fault> {
+        let known_topics = std::mem::take(&mut state.lock().known_topics);
         Ok(Self {
             task,
+            known_topics,
             source: SourceSide::new(task, assignment, cluster, state.clone())?,
             target: target(task, assignment, cluster, node, state.log_ends())?,
             tables: TaskTables::default(),
@@ -152,7 +156,7 @@ impl RouteStartup for PostgresStartup<'_> {
             self.task,
             &mut self.target,
             &mut tables,
-            Demand { streamed, routed },
+            Demand { streamed, routed, known: self.known_topics.clone() },
             compactable,
             known.as_ref(),
             self.owner_check.clone(),
@@ -173,8 +177,8 @@ impl RouteStartup for PostgresStartup<'_> {
         let existing = described.iter().flat_map(|(_, facts)| facts);
         self.topic_limits =
             existing.map(|it| (it.name.clone(), limits_of(self.task, it))).collect();
-        let limits = described.iter().flat_map(|(_, facts)| facts).map(TopicFacts::max_batch_bytes);
-        if self.target.fit_batches(limits) {
+        self.known_topics = described.iter().filter_map(|(_, facts)| facts.clone()).collect();
+        if self.target.fit_batches(self.known_topics.iter().map(TopicFacts::max_batch_bytes)) {
             return Ok(Fact::ProducerLost);
         }
         self.tables = tables;
@@ -221,6 +225,7 @@ impl RouteStartup for PostgresStartup<'_> {
         lease: Lease,
     ) -> Result<Self::Parts, Fault> {
         let Self { task, source, target, tables, topic_limits, state, other_tasks, .. } = self;
+        state.lock().described_topics = self.known_topics;
         let found = found::read(task, &target.settings, &start.claim.position).await?;
         let stream = source.stream(task, &start).await?;
         let from = start.params.from;

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidewire_cdc::checks::backfill::periodic::{Attempt, ChangeCounts};
+use tidewire_cdc::checks::backfill::periodic::{Attempt, ChangeCounts, is_busy};
 use tidewire_cdc::replication::catch_up::StreamReason;
 use tidewire_cdc::replication::topology::CopyTracker;
 use tidewire_cdc::tables::table_rules::TaskTables;
+use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::signals::SignalQueue;
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::documents::spec::TableName;
@@ -38,6 +39,15 @@ pub(crate) struct ShardContext {
     pub(crate) size_limit: SharedSizeLimit,
 }
 
+impl ShardContext {
+    /// Whether the task has a backlog, or a snapshot or a repair that can run.
+    pub(super) fn is_busy(&self) -> bool {
+        let status = &self.telemetry.status;
+        let report = status.report();
+        status.read_tables(|tables| is_busy(&report, tables))
+    }
+}
+
 /// A shared handle to the state that outlives a pipeline on the same node. An owner on another node
 /// rediscovers all of this state by itself.
 #[derive(Clone)]
@@ -53,6 +63,11 @@ pub(super) struct State {
     /// The topics that outbox rows have needed. A pinned outbox topic counts as needed too, so that
     /// its loss is reported.
     pub(super) routed_topics: BTreeSet<String>,
+    /// The target topics as the last startup has described them.
+    pub(super) described_topics: Vec<TopicFacts>,
+    /// The same after a restart that the source has caused. The next startup keeps their settings,
+    /// as the pipeline would have done without the restart.
+    pub(super) known_topics: Vec<TopicFacts>,
     /// The running comparison of a repair or check. It outlives a restart, because a large table
     /// can take longer to compare than the time between two restarts.
     pub(super) comparison: Option<RepairComparison>,
@@ -106,19 +121,26 @@ impl CdcState {
         Self(Arc::new(Mutex::new(State { log_ends, ..State::default() })))
     }
 
-    /// Notes the topic that the next startup has to resolve, if `reason` has one. Returns the
-    /// reason's error if an earlier restart for that topic has not helped.
+    /// Notes the topic that the next startup has to resolve, if `reason` has one, and the topics
+    /// that it need not describe again. Returns the reason's error if an earlier restart for that
+    /// topic has not helped.
     pub(crate) fn prepare_restart(&self, reason: &RestartReason) -> Result<(), Fault> {
-        let (is_new, fault) = match reason {
+        let mut state = self.lock();
+        let repeated = match reason {
             RestartReason::StreamedTable { table, topic, fault } => {
-                (self.lock().note_unresolved(table, topic), fault)
+                (!state.note_unresolved(table, topic)).then_some(fault)
             }
             RestartReason::OutboxTopic { topic, fault } => {
-                (self.lock().routed_topics.insert(topic.clone()), fault)
+                (!state.routed_topics.insert(topic.clone())).then_some(fault)
             }
+            RestartReason::Tables(..) | RestartReason::JoinedTable => None,
             _ => return Ok(()),
         };
-        if is_new { Ok(()) } else { Err(Fault::clone(fault)) }
+        if let Some(fault) = repeated {
+            return Err(Fault::clone(fault));
+        }
+        state.known_topics = std::mem::take(&mut state.described_topics);
+        Ok(())
     }
 
     pub(super) fn log_ends(&self) -> SharedLogEnds {

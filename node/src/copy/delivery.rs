@@ -3,11 +3,11 @@
 
 mod send;
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tidewire_copy::{CopyProgress, TombstoneWatch};
 use tidewire_delivery::pacing::Backlog;
-use tidewire_delivery::startup::PositionEntry;
 use tidewire_shared::status::report::{Counters, PartitionProgress, PositionHint};
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, MapPoint};
 
@@ -22,6 +22,7 @@ use super::slot::PartitionSlot;
 use crate::clock::now_ms;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, Writer};
 use crate::runtime::exit::RestartReason;
+use crate::runtime::positions::SealedPosition;
 use crate::runtime::sink::Sink;
 use crate::runtime::status::CommitStats;
 use crate::runtime::telemetry::ShardTelemetry;
@@ -93,6 +94,8 @@ struct Pending {
     newest_ms: i64,
     /// The points that the sealed transaction adds to the offset maps, by slot.
     points: Vec<(usize, Vec<MapPoint>)>,
+    /// The source topics whose positions the sealed transaction changes.
+    changed_topics: BTreeSet<String>,
 }
 
 impl CopyWriter {
@@ -267,53 +270,58 @@ impl RouteWriter for CopyWriter {
         }
     }
 
-    fn seal(&mut self) -> Result<Option<PositionEntry<KafkaPosition>>, Fault> {
+    fn seal(&mut self) -> Result<(), Fault> {
         // Records of a recreated topic must not be committed under the old topic's position.
         if self.requests > self.verified {
             self.checks.source.verify()?;
             self.verified = self.requests;
         }
-        let mut entry = self.progress.seal()?;
-        if let Some(entry) = &mut entry {
-            self.checks.tombstones.record(&mut entry.position);
-            for (number, slot) in self.slots.iter().enumerate() {
-                let map =
-                    slot.recorder.predict(self.progress.next(number).ok_or_else(unknown_slot)?);
-                entry
-                    .position
-                    .topics
-                    .get_mut(&slot.topic)
-                    .ok_or_else(unknown_slot)?
-                    .maps
-                    .insert(slot.partition, map);
-            }
+        let mut maps = Vec::new();
+        for &number in self.progress.changed_slots() {
+            let slot = &self.slots[number];
+            let next = self.progress.next(number).ok_or_else(unknown_slot)?;
+            maps.push((slot, slot.recorder.predict(next)));
         }
-        Ok(entry)
+        let Some(entry) = self.progress.seal()? else { return Ok(()) };
+        for (slot, map) in maps {
+            slot.store_map(&mut entry.position, map).ok_or_else(unknown_slot)?;
+            self.pending.changed_topics.insert(slot.topic.clone());
+        }
+        self.checks.tombstones.record(&mut entry.position, &mut self.pending.changed_topics);
+        Ok(())
+    }
+
+    fn sealed(&self) -> Option<SealedPosition<'_, KafkaPosition>> {
+        let entry = self.progress.sealed()?;
+        Some(SealedPosition { entry, changed_topics: &self.pending.changed_topics })
     }
 
     /// Replaces the predicted offset maps that the brokers' acknowledgements contradict.
-    fn amend(
-        &mut self,
-        entry: &mut PositionEntry<KafkaPosition>,
-        sink: &mut Sink,
-    ) -> Result<bool, Fault> {
+    fn amend(&mut self, sink: &mut Sink) -> Result<bool, Fault> {
         sink.wait_for_delivery()?;
         self.take_acknowledged(sink)?;
-        let mut is_changed = false;
-        for (number, slot) in self.slots.iter_mut().enumerate() {
+        let sealed = &self.progress.sealed().ok_or_else(unknown_slot)?.position;
+        let mut mispredicted = Vec::new();
+        for &number in self.progress.changed_slots() {
+            let slot = &mut self.slots[number];
             let Some(points) = self.progress.next(number).and_then(|next| slot.recorder.seal(next))
             else {
                 continue;
             };
             self.pending.points.push((number, points));
-            let map = slot.recorder.map();
-            let topic = entry.position.topics.get_mut(&slot.topic).ok_or_else(unknown_slot)?;
-            is_changed |= topic.maps.insert(slot.partition, map.clone()).as_ref() != Some(map);
+            if slot.stored_map(sealed) != Some(slot.recorder.map()) {
+                mispredicted.push(number);
+            }
         }
-        if is_changed {
-            entry.serial = self.progress.reseal()?;
+        if mispredicted.is_empty() {
+            return Ok(false);
         }
-        Ok(is_changed)
+
+        let position = &mut self.progress.reseal()?.position;
+        for slot in mispredicted.into_iter().map(|number| &self.slots[number]) {
+            slot.store_map(position, slot.recorder.map().clone()).ok_or_else(unknown_slot)?;
+        }
+        Ok(true)
     }
 
     fn committed(&mut self, at: Option<PositionHint>, writer: &Writer) -> Result<(), Fault> {

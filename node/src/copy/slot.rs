@@ -2,6 +2,7 @@
 
 use tidewire_copy::offset_map::MapRecorder;
 use tidewire_copy::pass_through::SizeEstimate;
+use tidewire_shared::{KafkaPosition, OffsetMap};
 
 /// A partition that is being copied.
 pub(super) struct PartitionSlot {
@@ -34,5 +35,16 @@ impl PartitionSlot {
             recorder,
             sizes: SizeEstimate::default(),
         }
+    }
+
+    /// Returns the partition's offset map in `position`.
+    pub(super) fn stored_map<'a>(&self, position: &'a KafkaPosition) -> Option<&'a OffsetMap> {
+        position.topics.get(&self.topic)?.maps.get(&self.partition)
+    }
+
+    /// Sets the partition's offset map in `position`. Returns `None` if that lacks the topic.
+    pub(super) fn store_map(&self, position: &mut KafkaPosition, map: OffsetMap) -> Option<()> {
+        position.topics.get_mut(&self.topic)?.maps.insert(self.partition, map);
+        Some(())
     }
 }

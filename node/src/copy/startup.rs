@@ -7,6 +7,7 @@ pub(super) mod rewind;
 mod target_logs;
 mod target_topics;
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -390,6 +391,7 @@ impl RouteStartup for KafkaStartup<'_> {
         // Skip the owner check at the first start, whose topics the precheck has covered.
         let owner_check = if known.is_some() { self.owner_check.clone() } else { None };
         let position = known.clone();
+        let progress = self.target.progress.clone();
 
         let (layout, described, log_lines) = blocking(move || {
             let mut layout = layout(&task.topics, &clients.source, shard, position.is_none())?;
@@ -401,15 +403,22 @@ impl RouteStartup for KafkaStartup<'_> {
             let inherits = inherited.is_some();
             let pins = inherited.map_or(pins, |inherited| inherited.pins(&layout));
 
+            let mut pinned = BTreeMap::<&str, u32>::new();
+            for pin in &pins {
+                let partitions = pinned.entry(&pin.name).or_default();
+                *partitions = pin.partitions.max(*partitions);
+            }
+
             let source = &clients.source;
             let target = &clients.target;
             let target_topics = TargetTopics {
                 source,
                 target,
                 task: &task,
-                pins: &pins,
+                pinned,
                 layout: &layout,
                 owner_check,
+                progress,
             };
             let (described, log_lines) = target_topics.ensure()?;
             match described.iter().find(|(_, facts)| inherits && facts.is_none()) {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use prost::Message;
+use tidewire_kafka::positions::PositionParts;
 use tidewire_kafka::source::scan;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{
@@ -70,6 +71,8 @@ struct WatchedShard {
     key: String,
     /// Offset of the first position record after `initial`.
     positions_from: i64,
+    /// The parts of the last position that was read, if it is split.
+    parts: PositionParts,
     initial: ShardPosition,
     begin: ShardPosition,
     chain: PositionChain,
@@ -94,20 +97,22 @@ impl Watch {
         let mut position_starts = BTreeMap::new();
         for shard in order.shards {
             let key = ShardId { index: shard.shard, ..first.clone() }.position_key(cluster);
-            let (record, positions_from) = match &positions {
-                None => (decode(&key, &shard.record)?, 0),
+            let (record, parts, positions_from) = match &positions {
+                None => (decode(&key, &shard.record)?, PositionParts::default(), 0),
                 Some(positions) => {
                     let hint = shard.hint.map(TryInto::try_into).transpose().map_err(invalid)?;
                     let partition = positions.partition_of(shard.ordinal);
                     let read =
                         positions.read(&key, partition, hint.as_ref(), positions::READ_TIMEOUT)?;
-                    let from = read.offset.map_or(read.end, |offset| read.end.max(offset + 1));
-                    position_starts.entry(partition).or_insert(from);
-                    (read.record.unwrap_or_default(), from)
+                    // The parts of the next position may lie before the end of the read.
+                    let from = read.offset.map_or(read.end, |offset| offset + 1);
+                    let start = position_starts.entry(partition).or_insert(from);
+                    *start = from.min(*start);
+                    (read.record.unwrap_or_default(), read.details.parts, from)
                 }
             };
             slots.extend(output_slots(&spec, shards.len(), &record)?);
-            shards.push(WatchedShard::new(shard.shard, key, record, positions_from)?);
+            shards.push(WatchedShard::new(shard.shard, key, record, parts, positions_from)?);
         }
 
         // A position also remembers topics that the task no longer uses, which may be deleted.
@@ -152,10 +157,8 @@ impl Watch {
         let slot = &mut self.slots[record.slot];
         match &mut slot.contents {
             Contents::Positions => {
-                let shard = self.shards.iter_mut().find(|it| record.key == Some(it.key.as_bytes()));
-                if let Some(shard) = shard.filter(|it| record.offset >= it.positions_from) {
-                    let decoded = decode(&shard.key, record.value.unwrap_or_default())?;
-                    shard.chain.push(position(&shard.key, decoded)?);
+                for shard in &mut self.shards {
+                    shard.accept_position_record(record)?;
                 }
             }
             Contents::Changes { shard, format } => {
@@ -288,6 +291,7 @@ impl WatchedShard {
         number: u32,
         key: String,
         record: PositionRecord,
+        parts: PositionParts,
         positions_from: i64,
     ) -> Result<Self, Fault> {
         let initial = position(&key, record)?;
@@ -295,12 +299,33 @@ impl WatchedShard {
             number,
             key,
             positions_from,
+            parts,
             begin: initial.clone(),
             chain: PositionChain::new(initial.clone()),
             pauses: Pauses::default(),
             changes: ChangeLedger::new(&initial),
             initial,
         })
+    }
+
+    /// Takes a record of the positions topic, if it is a later position of this shard or its part.
+    fn accept_position_record(&mut self, record: &SourceRecord<'_>) -> Result<(), Fault> {
+        if record.offset < self.positions_from {
+            return Ok(());
+        }
+        let Some(key) = record.key.and_then(|key| str::from_utf8(key).ok()) else { return Ok(()) };
+        match positions::parse_part_key(key) {
+            Some((position_key, name)) if position_key == self.key => {
+                self.parts.load(name, record.value.map(<[u8]>::to_vec));
+            }
+            None if key == self.key => {
+                let joined = self.parts.join(decode(key, record.value.unwrap_or_default())?);
+                let joined = joined.map_err(|error| unverifiable(key, error))?;
+                self.chain.push(position(key, joined)?);
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Reads the source from the initial position, as far as the target's records could reach.

@@ -35,6 +35,8 @@ pub(crate) struct Assignment {
     /// Whether the cluster version allows existing managed publications to publish generated
     /// columns.
     pub(crate) may_publish_generated: bool,
+    /// Whether the cluster version allows storing a position in parts.
+    pub(crate) may_split_positions: bool,
     /// Whether a new table waits if a task of another cluster writes to its topic.
     pub(crate) needs_own_topics: bool,
     /// Requests to start or cancel snapshots, oldest first.

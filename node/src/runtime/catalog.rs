@@ -1,107 +1,16 @@
-//! Stores the table catalog and the restricted tables that belong to a position.
-//!
-//! With exactly_once, each changed entry becomes a record in the position's transaction. With
-//! at_least_once, the entries are part of the position that the coordinators store.
+//! Stores the table catalog and the restricted tables in the position of an at_least_once task,
+//! which the coordinators keep.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 use prost::Message;
-use tidewire_kafka::positions::{
-    add_catalog_range, catalog_key, close_catalog_ranges, restriction_key,
-};
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::status::problem::ProblemKind;
-use tidewire_shared::{
-    Catalog, Fault, FaultKind, Problem, Remedy, RestrictedTables, TableOid, TablePositions,
-};
+use tidewire_shared::{Fault, FaultKind, Problem, Remedy, TablePositions};
 
 /// The most bytes of catalog entries in an at_least_once position, and also of restricted tables.
 /// The whole position enters the Raft log with every checkpoint.
 const MAX_INLINE_BYTES: usize = 64 << 10;
-
-/// What the positions topic holds of a shard's catalog.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct CatalogLog {
-    entries: Arc<Catalog>,
-    restricted: Arc<RestrictedTables>,
-    ranges: Vec<pb::OffsetRange>,
-    /// A lower bound for the offsets of all records that are written from now on.
-    next_offset: i64,
-}
-
-impl CatalogLog {
-    /// Continues after the position with these `tables`.
-    pub(crate) fn new(
-        tables: Option<&TablePositions>,
-        ranges: Vec<pb::OffsetRange>,
-        next_offset: i64,
-    ) -> Self {
-        let mut log = Self { ranges, next_offset, ..Self::default() };
-        if let Some(tables) = tables {
-            log.entries = Arc::clone(&tables.catalog);
-            log.restricted = Arc::clone(&tables.restricted);
-        }
-        log
-    }
-
-    /// Returns the keys and records that turn what is stored for `shard` into `tables`. `None` is a
-    /// tombstone. If the records are not committed, this `CatalogLog` must be discarded.
-    pub(crate) fn update(
-        &mut self,
-        shard: &str,
-        tables: &TablePositions,
-    ) -> Vec<(String, Option<pb::PositionRecord>)> {
-        let mut records = Vec::new();
-        for (oid, entry) in replace(&mut self.entries, &tables.catalog) {
-            let record = entry.map(|entry| pb::PositionRecord {
-                table: Some(pb::CatalogRecord::new(oid, entry)),
-                ..Default::default()
-            });
-            records.push((catalog_key(shard, oid), record));
-        }
-        for (oid, restricted) in replace(&mut self.restricted, &tables.restricted) {
-            let record = restricted.map(|restricted| pb::PositionRecord {
-                restricted: Some(pb::RestrictedTable::new(oid, restricted)),
-                ..Default::default()
-            });
-            records.push((restriction_key(shard, oid), record));
-        }
-
-        if !records.is_empty() {
-            add_catalog_range(&mut self.ranges, self.next_offset);
-        }
-        records
-    }
-
-    /// The offsets to list in the next position record.
-    pub(crate) fn ranges(&self) -> Vec<pb::OffsetRange> {
-        self.ranges.clone()
-    }
-
-    /// Notes that the position record at `offset` has been committed.
-    pub(crate) fn committed(&mut self, offset: i64) {
-        close_catalog_ranges(&mut self.ranges, offset);
-        self.next_offset = offset;
-    }
-}
-
-/// Replaces `written` with `now`, and returns the differences. A removed table has `None`.
-fn replace<'a, T: PartialEq>(
-    written: &mut Arc<BTreeMap<TableOid, T>>,
-    now: &'a Arc<BTreeMap<TableOid, T>>,
-) -> Vec<(TableOid, Option<&'a T>)> {
-    if Arc::ptr_eq(written, now) {
-        return Vec::new();
-    }
-    let before = std::mem::replace(written, Arc::clone(now));
-    let removed = before.keys().filter(|table| !now.contains_key(table));
-    let changed = now.iter().filter(|(table, value)| before.get(table) != Some(value));
-    removed
-        .map(|table| (*table, None))
-        .chain(changed.map(|(table, value)| (*table, Some(value))))
-        .collect()
-}
 
 /// Adds as much of `tables` to a position record as fits. The entries with a warning come first,
 /// and then those with hidden columns. So do the restricted tables that a listing of the source
@@ -159,9 +68,13 @@ fn within_limit<T: Message>(records: impl Iterator<Item = T>) -> Vec<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use tidewire_shared::documents::spec::TableName;
     use tidewire_shared::positions::table_catalog::HiddenColumn;
-    use tidewire_shared::{CatalogEntry, Drift, DriftCause, RestrictedTable};
+    use tidewire_shared::{
+        CatalogEntry, Drift, DriftCause, RestrictedTable, RestrictedTables, TableOid,
+    };
 
     use super::*;
 
@@ -179,24 +92,6 @@ mod tests {
             restricted_as: vec![name(restricted_as)],
             is_waiting: false,
         }
-    }
-
-    #[test]
-    fn only_changed_entries_are_written() {
-        let (mut log, mut tables) = (CatalogLog::default(), many_tables());
-        assert_eq!(log.update("s", &tables).len(), 10_000);
-        log.committed(10_000);
-        assert_eq!(log.update("s", &tables), []);
-        Arc::make_mut(&mut tables.catalog).remove(&TableOid(7));
-        Arc::make_mut(&mut tables.catalog).insert(TableOid(8), Arc::default());
-        Arc::make_mut(&mut tables.restricted).insert(TableOid(8), restricted("t", "t"));
-        let records = log.update("s", &tables);
-        let written: Vec<_> =
-            records.iter().map(|(key, record)| (&**key, record.is_some())).collect();
-        assert_eq!(
-            written,
-            [("s/table/7", false), ("s/table/8", true), ("s/table/8/restricted", true)]
-        );
     }
 
     #[test]

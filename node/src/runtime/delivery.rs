@@ -11,7 +11,6 @@ use tidewire_delivery::memory::MemoryShare;
 use tidewire_delivery::pacing::{
     Backlog, MAX_COMMIT_INTERVAL, Pace, Timing, TransactionSizeLimit, pace,
 };
-use tidewire_delivery::startup::PositionEntry;
 use tidewire_delivery::throttle::Throttle;
 use tidewire_kafka::{Batch, Sent};
 use tidewire_shared::status::report::PositionHint;
@@ -21,7 +20,7 @@ use tokio::sync::watch;
 
 use super::kill::KillSwitch;
 use super::memory;
-use super::positions::StoredPosition;
+use super::positions::{SealedPosition, StoredPosition};
 use super::sink::{Outgoing, Sink};
 use super::stage_timer::{Busy, StageTimer};
 use super::telemetry::ShardTelemetry;
@@ -60,17 +59,15 @@ pub(crate) trait RouteWriter: Send + 'static {
     /// Gives up atomic delivery of the current source transaction because it is taking too long.
     fn split_transaction(&mut self) {}
 
-    /// Returns the position that covers all batches written so far, or `None` if it has not
-    /// advanced.
-    fn seal(&mut self) -> Result<Option<PositionEntry<Self::Position>>, Fault>;
+    /// Seals the position that covers all batches written so far, if it has advanced.
+    fn seal(&mut self) -> Result<(), Fault>;
+
+    /// Returns the position that is sealed, and not committed yet.
+    fn sealed(&self) -> Option<SealedPosition<'_, Self::Position>>;
 
     /// Called after the sealed position was sent, and before it is committed. Returns whether it
     /// has changed the position, which must then have a new serial.
-    fn amend(
-        &mut self,
-        _entry: &mut PositionEntry<Self::Position>,
-        _sink: &mut Sink,
-    ) -> Result<bool, Fault> {
+    fn amend(&mut self, _sink: &mut Sink) -> Result<bool, Fault> {
         Ok(false)
     }
 
@@ -259,16 +256,14 @@ impl Writer {
     ) -> Result<Option<PositionHint>, Fault> {
         let started = Instant::now();
         let partitions = self.sink.queue().partitions();
-        let Some(mut entry) = route_writer.seal()? else {
-            return Err(Fault::new(FaultKind::Internal, "progress", "has no position to commit"));
-        };
+        route_writer.seal()?;
 
         let _busy = self.timer.busy(Bottleneck::Target);
-        self.sink.send_position(&entry)?;
-        if route_writer.amend(&mut entry, &mut self.sink)? {
-            self.sink.send_position(&entry)?;
+        self.sink.send_position(&route_writer.sealed().ok_or_else(no_position)?)?;
+        if route_writer.amend(&mut self.sink)? {
+            self.sink.send_position(&route_writer.sealed().ok_or_else(no_position)?)?;
         }
-        let at = self.sink.commit(&entry)?;
+        let at = self.sink.commit(route_writer.sealed().ok_or_else(no_position)?.entry)?;
         let round_trip = self.sink.queue().round_trip();
         self.timing = Timing { last_commit: started.elapsed(), round_trip, partitions };
         self.memory.resize(0);
@@ -277,6 +272,10 @@ impl Writer {
         self.last_commit = Instant::now();
         Ok(at)
     }
+}
+
+fn no_position() -> Fault {
+    Fault::new(FaultKind::Internal, "progress", "has no position to commit")
 }
 
 /// Writes batches, and commits them when it is due.

@@ -50,16 +50,6 @@ impl SharedLogEnds {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds the known ends to the pins of a position record.
-    pub(super) fn store(&self, pins: &mut [TopicPin]) {
-        let ends = self.lock();
-        for pin in pins {
-            let stored = ends.stored(&pin.name, TopicId(pin.id_high, pin.id_low));
-            pin.end_offsets = stored.offsets.into_iter().collect();
-            pin.is_truncated = stored.is_truncated;
-        }
-    }
-
     /// Adopts the ends in the pins of a position record.
     pub(super) fn restore(&self, pins: &[TopicPin]) {
         let mut ends = self.lock();

@@ -1,11 +1,14 @@
-//! Encodes, decodes and writes position records, and reports their location to the coordinators.
+//! Encodes and decodes position records, and reports those of at_least_once tasks to the
+//! coordinators.
 
-use std::collections::BTreeMap;
+mod details;
+mod split;
+#[cfg(test)]
+mod tests;
+mod writer;
 
 use prost::Message;
 use tidewire_delivery::startup::{PositionEntry, SourcePosition, TopicPin};
-use tidewire_delivery::writers::WrittenTopic;
-use tidewire_kafka::{Record, Sent, TopicHandle, Transactional};
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::status::report::PositionHint;
@@ -14,13 +17,12 @@ use tidewire_shared::{
     TaskName, TopicId,
 };
 
-use super::catalog::{CatalogLog, store_inline, unstored_restrictions_problem};
-use super::monitor::SharedLogEnds;
+pub(crate) use self::details::DetailLog;
+use self::split::RoutePosition;
+pub(crate) use self::writer::{PositionWriter, Provenance, SealedPosition};
+use super::catalog::{store_inline, unstored_restrictions_problem};
 use super::telemetry::ShardTelemetry;
 use crate::clock::now_ms;
-
-/// How long a position record waits for space in the producer's queue.
-const ENQUEUE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// A source position that can be stored in a position record.
 pub(crate) trait StoredPosition: SourcePosition + Send + 'static {
@@ -30,6 +32,9 @@ pub(crate) trait StoredPosition: SourcePosition + Send + 'static {
     /// Takes the position from the record. Returns `None` if the record belongs to another task
     /// kind.
     fn take(record: &mut pb::PositionRecord) -> Option<Result<Self, ConvertError>>;
+
+    /// Returns the position with its route.
+    fn by_route(&self) -> RoutePosition<'_>;
 
     /// Returns the state of the tables, of which [`Self::put`] leaves out the catalog and the
     /// restrictions.
@@ -47,6 +52,10 @@ impl StoredPosition for PgPosition {
         record.postgres.take().map(Self::try_from)
     }
 
+    fn by_route(&self) -> RoutePosition<'_> {
+        RoutePosition::Postgres(self)
+    }
+
     fn tables(&self) -> Option<&TablePositions> {
         self.tables.as_deref()
     }
@@ -59,6 +68,10 @@ impl StoredPosition for KafkaPosition {
 
     fn take(record: &mut pb::PositionRecord) -> Option<Result<Self, ConvertError>> {
         record.kafka.take().map(Self::try_from)
+    }
+
+    fn by_route(&self) -> RoutePosition<'_> {
+        RoutePosition::Kafka(self)
     }
 }
 
@@ -80,106 +93,6 @@ pub(crate) fn report<P: StoredPosition>(
     hint
 }
 
-/// Writes the position records of one shard under one owner.
-#[derive(Debug)]
-pub(crate) struct PositionWriter {
-    pub(crate) topic: TopicHandle,
-    pub(crate) topic_id: TopicId,
-    pub(crate) partition: u32,
-    /// The key of the shard's position records, `CLUSTER/TASK/SHARD`.
-    pub(crate) key: String,
-    pub(crate) task: TaskName,
-    pub(crate) node: NodeName,
-    pub(crate) lineage: Option<pb::Lineage>,
-    pub(crate) catalog: CatalogLog,
-    pub(crate) log_ends: Option<SharedLogEnds>,
-    pub(crate) provenance: Provenance,
-}
-
-/// The details in a PostgreSQL shard's position records that show other tasks, and the shard's own
-/// repairs, who wrote to a topic.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Provenance {
-    pub(crate) source: Option<pb::SourceDatabase>,
-    pub(crate) topics: BTreeMap<String, WrittenTopic>,
-}
-
-impl Provenance {
-    fn store(&self, record: &mut pb::PositionRecord) {
-        record.source.clone_from(&self.source);
-        for pin in &mut record.topics {
-            if let Some(topic) = self.topics.get(&pin.name)
-                && !topic.id.differs_from(TopicId(pin.id_high, pin.id_low))
-            {
-                pin.first_offsets = topic.first_offsets.clone().into_iter().collect();
-                pin.first_offsets_at_ms = topic.first_offsets_at_ms;
-            }
-        }
-    }
-}
-
-impl PositionWriter {
-    /// Adds a position record and the changes to its catalog to the open transaction. See
-    /// `StatusRecorder::as_of` for `as_of`.
-    pub(crate) fn send<P: StoredPosition>(
-        &mut self,
-        producer: &mut dyn Transactional,
-        entry: &PositionEntry<P>,
-        as_of: Option<i64>,
-    ) -> Result<(), Fault> {
-        let changes = entry.position.tables().map(|tables| self.catalog.update(&self.key, tables));
-        for (key, changed) in changes.into_iter().flatten() {
-            let value = changed.map(|changed| {
-                pb::PositionRecord { task_name: self.task.to_string(), ..changed }.encode_to_vec()
-            });
-            let record = Record {
-                partition: self.partition,
-                key: Some(key.as_bytes()),
-                value: value.as_deref(),
-                ..Record::default()
-            };
-            producer.send_waiting(&self.topic, &record, ENQUEUE_TIMEOUT)?;
-        }
-
-        let mut record = record(entry, (&self.task, &self.node), as_of);
-        self.provenance.store(&mut record);
-        if let Some(log_ends) = &self.log_ends {
-            log_ends.store(&mut record.topics);
-        }
-        let value = pb::PositionRecord {
-            lineage: self.lineage,
-            catalog_ranges: self.catalog.ranges(),
-            ..record
-        }
-        .encode_to_vec();
-
-        let key = Some(self.key.as_bytes());
-        while producer.send_marked(&self.topic, self.partition, key, &value)? == Sent::Full {
-            if !producer.wait_for_capacity(ENQUEUE_TIMEOUT)? {
-                return Err(Fault::new(
-                    FaultKind::TargetBusy,
-                    "producer queue",
-                    "is full, so the position record could not be sent",
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the location of the position record with this serial after its commit.
-    pub(crate) fn committed_hint(
-        &mut self,
-        producer: &dyn Transactional,
-        serial: u64,
-    ) -> Option<PositionHint> {
-        let topic_id = self.topic_id;
-        let partition = self.partition;
-        let offset = producer.marked_offset()?;
-        self.catalog.committed(offset);
-        Some(PositionHint { topic_id, partition, offset, serial })
-    }
-}
-
 /// The position record of an at_least_once task, which includes its catalog.
 pub(crate) struct StandaloneRecord {
     pub(crate) bytes: Vec<u8>,
@@ -193,7 +106,9 @@ pub(crate) fn standalone_record<P: StoredPosition>(
     names: (&TaskName, &NodeName),
     as_of: Option<i64>,
 ) -> StandaloneRecord {
-    let mut record = record(entry, names, as_of);
+    let mut record = header(entry, names, as_of);
+    record.topics = entry.topics.iter().map(pin).collect();
+    entry.position.put(&mut record);
     let unstored_restrictions = tables_of(&mut record)
         .zip(entry.position.tables())
         .map_or(0, |(stored, tables)| store_inline(tables, stored));
@@ -204,33 +119,23 @@ pub(crate) fn tables_of(record: &mut pb::PositionRecord) -> Option<&mut pb::Tabl
     record.postgres.as_mut()?.tables.as_mut()
 }
 
-/// Builds a position record. `as_of` is the source time up to which the target is complete.
-fn record<P: StoredPosition>(
+/// Builds a position record without the position and the pins. `as_of` is the source time up to
+/// which the target is complete.
+fn header<P>(
     entry: &PositionEntry<P>,
     (task, node): (&TaskName, &NodeName),
     as_of: Option<i64>,
 ) -> pb::PositionRecord {
-    let mut record = pb::PositionRecord {
+    pb::PositionRecord {
         serial: entry.serial,
         epoch: entry.epoch.0,
         claim: entry.claim,
-        postgres: None,
-        topics: entry.topics.iter().map(pin).collect(),
         task_name: task.to_string(),
         written_at_ms: now_ms(),
         node: node.to_string(),
-        kafka: None,
-        lineage: None,
         as_of_ms: as_of.unwrap_or_default(),
-        catalog_ranges: Vec::new(),
-        table: None,
-        restricted: None,
-        map: None,
-        commits: None,
-        source: None,
-    };
-    entry.position.put(&mut record);
-    record
+        ..Default::default()
+    }
 }
 
 fn pin(pin: &TopicPin) -> pb::TopicPin {

@@ -17,7 +17,7 @@ use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::kill::KillSwitch;
-use super::positions::StoredPosition;
+use super::positions::{SealedPosition, StoredPosition};
 
 /// A record and its destination topic.
 #[derive(Clone, Copy, Debug)]
@@ -106,11 +106,11 @@ impl Sink {
     /// Adds a position record to the open transaction, if there are transactions.
     pub(crate) fn send_position<P: StoredPosition>(
         &mut self,
-        entry: &PositionEntry<P>,
+        position: &SealedPosition<'_, P>,
     ) -> Result<(), Fault> {
         match self {
             Self::Fenced(sink) => {
-                sink.positions.send(&mut *sink.producer, entry, sink.telemetry.status.as_of())
+                sink.positions.send(&mut *sink.producer, position, sink.telemetry.status.as_of())
             }
             Self::Leased(_) => Ok(()),
         }

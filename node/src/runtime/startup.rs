@@ -1,9 +1,11 @@
 //! The interface through which the startup sequence runs the steps of a route.
 
 use tidewire_delivery::startup::{Fact, PinPolicy, Start};
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, FaultKind};
+use tokio_util::sync::CancellationToken;
 
 use super::positions::StoredPosition;
+use super::status::StatusRecorder;
 use super::target::TargetSide;
 use super::telemetry::ShardTelemetry;
 use crate::lease::Lease;
@@ -53,4 +55,46 @@ pub(crate) trait RouteStartup: Sized {
         telemetry: &ShardTelemetry,
         lease: Lease,
     ) -> Result<Self::Parts, Fault>;
+}
+
+/// Shows in a shard's report what its startup is doing. The default shows nothing, as for a work
+/// order.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StartupProgress {
+    status: Option<StatusRecorder>,
+    ended: CancellationToken,
+}
+
+impl StartupProgress {
+    /// Returns the handle, and the guard that the startup holds until it ends or is abandoned.
+    pub(crate) fn begin(status: &StatusRecorder) -> (Self, StartupGuard) {
+        let progress = Self { status: Some(status.clone()), ended: CancellationToken::new() };
+        (progress.clone(), StartupGuard(progress))
+    }
+
+    pub(crate) fn show(&self, step: impl Into<String>) {
+        if let Some(status) = &self.status {
+            status.update(|report| report.startup_step = step.into());
+        }
+    }
+
+    /// Shows how many topics have been created. Fails once the startup has been abandoned, so that
+    /// a blocking call does not go on creating topics.
+    pub(crate) fn show_created_topics(&self, created: usize, total: usize) -> Result<(), Fault> {
+        if self.ended.is_cancelled() {
+            return Err(Fault::new(FaultKind::TargetBusy, "startup", "was stopped"));
+        }
+        self.show(format!("creating topics: {created} of {total}"));
+        Ok(())
+    }
+}
+
+/// Removes the step from the report when it is dropped.
+pub(crate) struct StartupGuard(StartupProgress);
+
+impl Drop for StartupGuard {
+    fn drop(&mut self) {
+        self.0.ended.cancel();
+        self.0.show("");
+    }
 }

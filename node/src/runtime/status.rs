@@ -8,10 +8,13 @@ use std::time::{Duration, Instant};
 use tidewire_delivery::obstacles::{Obstacles, Side};
 use tidewire_metrics::Latency;
 use tidewire_shared::status::report::{Counters, PositionHint, ShardPhase, ShardReport};
-use tidewire_shared::{Fault, FaultKind, Problem, TableActivity, TableOid, TaskName};
+use tidewire_shared::{
+    Epoch, Fault, FaultKind, Problem, TableActivity, TableOid, TableReport, TaskName,
+};
 
 use super::jobs::JobOutcomes;
 use super::stage_timer::StageTimer;
+use super::table_reports::{ReportVersion, TableChanges, TableReports};
 use crate::clock::ClockReading;
 
 /// A shared handle to the current report of one shard under one epoch.
@@ -26,7 +29,9 @@ pub(crate) struct StatusRecorder {
 
 #[derive(Debug)]
 struct State {
+    /// The report without its tables.
     report: ShardReport,
+    tables: TableReports,
     // All times are monotonic (see `ClockReading`), so that a wall-clock correction neither
     // inflates nor hides the delay.
     /// Commit time of the last durable record.
@@ -51,9 +56,6 @@ struct State {
     /// Since when records have been known to wait in a source partition.
     waiting_since: Option<i64>,
     obstacles: Obstacles,
-    /// The activity of each table, by OID. Unlike the tables of the report, it outlasts a restart
-    /// of the pipeline.
-    table_activity: BTreeMap<TableOid, TableActivity>,
 }
 
 /// The start of the current window for measuring records per second.
@@ -105,7 +107,7 @@ impl StatusRecorder {
             blocked_as_of: None,
             waiting_since: None,
             obstacles: Obstacles::default(),
-            table_activity: BTreeMap::new(),
+            tables: TableReports::default(),
         };
         Self {
             state: Arc::new(Mutex::new(state)),
@@ -139,19 +141,41 @@ impl StatusRecorder {
         earlier
     }
 
-    /// Returns a snapshot of the report with the current delay, rate and obstacle.
+    /// Returns the report with the current delay, rate and obstacle, but without its tables.
     pub(crate) fn report(&self) -> ShardReport {
-        self.report_at(ClockReading::now().monotonic_ms)
+        self.report_at(&mut self.state(), ClockReading::now().monotonic_ms)
     }
 
-    fn report_at(&self, now: i64) -> ShardReport {
+    /// Like [`Self::report`], but also returns the tables that have changed since `known`, or all.
+    pub(crate) fn report_with_tables(
+        &self,
+        known: Option<ReportVersion>,
+    ) -> (ShardReport, TableChanges) {
         let mut state = self.state();
+        let report = self.report_at(&mut state, ClockReading::now().monotonic_ms);
+        (report, state.tables.changes_since(known))
+    }
+
+    /// Passes the reports of the tables to `read`, which must not use this recorder.
+    pub(crate) fn read_tables<T>(&self, read: impl FnOnce(&[TableReport]) -> T) -> T {
+        read(self.state().tables.all())
+    }
+
+    /// Changes the reports of the tables, which then reflect the request with this ID.
+    pub(crate) fn update_tables(&self, last_request: u64, change: impl FnOnce(&mut TableReports)) {
+        let mut state = self.state();
+        change(&mut state.tables);
+        state.report.snapshot_request = last_request;
+    }
+
+    /// Returns the epoch under which the shard runs.
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.state().report.epoch
+    }
+
+    fn report_at(&self, state: &mut State, now: i64) -> ShardReport {
         state.advance_rate();
         let mut report = state.report.clone();
-        for table in &mut report.tables {
-            table.activity =
-                Some(state.table_activity.get(&TableOid(table.oid)).copied().unwrap_or_default());
-        }
         if report.phase == ShardPhase::Synchronizing {
             report.fault = state.obstacles.current(now).map(|fault| fault.of_task(&self.task));
         }
@@ -170,7 +194,8 @@ impl StatusRecorder {
 
         // A running snapshot means that the shard is not caught up, but adds no delay: the delay
         // measures changes, which a snapshot does not hold back.
-        report.caught_up &= report.tables.iter().all(|table| table.snapshot.is_none());
+        report.caught_up =
+            report.caught_up && state.tables.all().iter().all(|table| table.snapshot.is_none());
         report.caught_up &= !state.has_unread_partitions;
         if report.topic_problems.iter().any(|problem| problem.blocked) {
             let as_of = *state.blocked_as_of.get_or_insert(now);
@@ -323,18 +348,9 @@ impl StatusRecorder {
 
     /// Counts the changes of a commit, by the OID of their table.
     pub(crate) fn add_table_activity(&self, committed: BTreeMap<TableOid, TableActivity>) {
-        let State { table_activity: totals, report, .. } = &mut *self.state();
-        // Prune the totals of tables that have left the report. Dropped tables would otherwise
-        // accumulate.
-        if totals.len() > 2 * report.tables.len() {
-            *totals = report
-                .tables
-                .iter()
-                .filter_map(|it| totals.remove_entry(&TableOid(it.oid)))
-                .collect();
-        }
+        let tables = &mut self.state().tables;
         for (table, activity) in committed {
-            *totals.entry(table).or_default() += activity;
+            tables.add_activity(table, activity);
         }
     }
 
@@ -527,7 +543,8 @@ mod tests {
         status.update(|report| report.caught_up = true);
         status.complete_until(now_ms());
         assert_eq!(status.report().fault, None);
-        let later = status.report_at(ClockReading::now().monotonic_ms + STALL_THRESHOLD_MS);
+        let later = status
+            .report_at(&mut status.state(), ClockReading::now().monotonic_ms + STALL_THRESHOLD_MS);
         assert!(later.fault.is_some() && !later.caught_up && later.delay_ms > 0, "{later:?}");
     }
 

@@ -24,17 +24,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::assignment::Assignment;
 use super::blocking::blocking;
-use super::catalog::CatalogLog;
 use super::data_path::PathChoice;
 use super::delivery::SharedSizeLimit;
 use super::kill::KillSwitch;
 use super::monitor::{SharedLogEnds, TARGET_OFFSETS, TargetMonitor};
 use super::positions::{
-    PositionWriter, Provenance, StoredPosition, entry, report as report_position,
+    DetailLog, PositionWriter, Provenance, StoredPosition, entry, report as report_position,
     standalone_record, tables_of,
 };
 use super::sink::{FencedSink, LeasedSink, Sink};
 use super::spare_producer::{Origin, Spare, SpareProducer};
+use super::startup::StartupProgress;
 use super::target_logs::TARGET_LOGS;
 use super::telemetry::ShardTelemetry;
 use super::writers::written_topic;
@@ -72,7 +72,9 @@ pub(crate) struct TargetSide {
     pub(crate) idempotence: Idempotence,
     pub(crate) positions: Option<Positions>,
     read: Option<PositionRead>,
-    catalog: CatalogLog,
+    details: DetailLog,
+    may_split_positions: bool,
+    pub(crate) progress: StartupProgress,
     /// The known end offsets of the target partitions. Absent for a copy, which checks its offset
     /// maps instead.
     pub(crate) log_ends: Option<SharedLogEnds>,
@@ -112,7 +114,9 @@ impl TargetSide {
             idempotence: Idempotence::On,
             positions: None,
             read: None,
-            catalog: CatalogLog::default(),
+            details: DetailLog::default(),
+            may_split_positions: assignment.may_split_positions,
+            progress: StartupProgress::default(),
             log_ends: None,
             provenance: Provenance::default(),
         })
@@ -180,27 +184,14 @@ impl TargetSide {
         let ordinal = self.ordinal;
         let cached = self.positions.clone();
 
-        let (positions, read, ranges) = blocking(move || {
+        let (positions, mut read) = blocking(move || {
             let positions = match cached {
                 Some(positions) => positions,
                 None => Positions::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT)?,
             };
             let partition = positions.partition_of(ordinal);
-            let mut read =
-                positions.read(&key, partition, hint.as_ref(), positions::READ_TIMEOUT)?;
-
-            let mut ranges =
-                read.record.iter().flat_map(|it| it.catalog_ranges.clone()).collect::<Vec<_>>();
-            positions::close_catalog_ranges(&mut ranges, read.offset.unwrap_or_default());
-            if let Some(tables) = read.record.as_mut().and_then(tables_of) {
-                for record in
-                    positions.read_catalog(&key, partition, &ranges, positions::READ_TIMEOUT)?
-                {
-                    tables.catalog.extend(record.table);
-                    tables.restricted.extend(record.restricted);
-                }
-            }
-            Ok((positions, read, ranges))
+            let read = positions.read(&key, partition, hint.as_ref(), positions::READ_TIMEOUT)?;
+            Ok((positions, read))
         })
         .await?;
 
@@ -212,9 +203,15 @@ impl TargetSide {
             pins.filter(|it| it.first_offsets_at_ms > 0).map(written_topic).collect();
         self.as_of = read.record.as_ref().and_then(as_of);
 
-        let latest = read.record.clone().map(|record| entry::<P>(record, &self.key)).transpose()?;
+        let mut details = std::mem::take(&mut read.details);
+        let mut record = read.record.clone();
+        if let Some(tables) = record.as_mut().and_then(tables_of) {
+            tables.catalog.append(&mut details.catalog);
+            tables.restricted.append(&mut details.restricted);
+        }
+        let latest = record.map(|record| entry::<P>(record, &self.key)).transpose()?;
         let tables = latest.as_ref().and_then(|entry| entry.position.tables());
-        self.catalog = CatalogLog::new(tables, ranges, read.end);
+        self.details = DetailLog::new(tables, details, read.end);
         self.positions = Some(positions);
         self.read = Some(read);
         self.pin(latest.as_ref());
@@ -268,16 +265,16 @@ impl TargetSide {
         let mut producer = self.producer.take().ok_or_else(step_out_of_order)?;
         let mut writer = self.writer(&mut *producer)?;
         let as_of = self.as_of;
-        let (producer, end, catalog) = blocking(move || {
+        let (producer, end, details) = blocking(move || {
             producer.begin()?;
-            writer.send(&mut *producer, &claim, as_of)?;
+            writer.send(&mut *producer, &(&claim).into(), as_of)?;
             let end = producer.commit(REQUEST_TIMEOUT);
             writer.committed_hint(&*producer, claim.serial);
-            Ok((producer, end, writer.catalog))
+            Ok((producer, end, writer.details))
         })
         .await?;
         if end.outcome.is_ok() {
-            self.catalog = catalog;
+            self.details = details;
         }
         self.producer = Some(producer);
         Ok(end)
@@ -371,7 +368,9 @@ impl TargetSide {
             node: self.node.clone(),
             // A rewind keeps the lineage, so that the next start still checks it.
             lineage: self.lineage.or_else(|| self.latest_record()?.lineage),
-            catalog: self.catalog.clone(),
+            details: self.details.clone(),
+            may_split: self.may_split_positions,
+            splitter: Default::default(),
             provenance: self.provenance.clone(),
             log_ends: self.log_ends.clone(),
         })

@@ -24,6 +24,7 @@ pub(crate) fn stopped_assignment(
         stores_acknowledgements: false,
         may_read_by_sql: false,
         may_publish_generated: false,
+        may_split_positions: false,
         needs_own_topics: false,
         snapshot_requests: Vec::new(),
         repair_requests: Vec::new(),

@@ -167,8 +167,13 @@ mod tests {
     #[test]
     fn unreadable_position_fails_the_search_until_it_is_deleted() {
         let read = |key: &str, deleted| {
-            let scanned =
-                ScannedPosition { key: key.to_owned(), partition: 0, value: vec![0xff], deleted };
+            let scanned = ScannedPosition {
+                key: key.to_owned(),
+                partition: 0,
+                value: vec![0xff],
+                deleted,
+                is_split: false,
+            };
             writer(&scanned).map(|found| found.is_some()).map_err(|fault| fault.kind)
         };
         assert_eq!(read("c1/k3v9/0", false), Err(FaultKind::TargetState));

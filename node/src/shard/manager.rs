@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::{Epoch, ShardId};
+use tidewire_shared::{Epoch, ShardId, ShardReport};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -184,10 +184,12 @@ fn released(
     epoch: Epoch,
     telemetry: Option<&ShardTelemetry>,
 ) -> pb::from_node::Message {
+    let report = telemetry.map(|telemetry| telemetry.status.report_with_tables(None));
     pb::from_node::Message::Released(pb::Released {
         task_id: shard.task.to_string(),
         shard: shard.index,
         epoch: epoch.0,
-        report: telemetry.map(|telemetry| telemetry.status.report().into()),
+        report: report
+            .map(|(report, tables)| ShardReport { tables: tables.reports, ..report }.into()),
     })
 }

@@ -30,7 +30,7 @@ use crate::runtime::monitor::SharedLogEnds;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::positions::StoredPosition;
 use crate::runtime::spare_producer::SpareProducer;
-use crate::runtime::startup::RouteStartup;
+use crate::runtime::startup::{RouteStartup, StartupProgress};
 use crate::runtime::telemetry::ShardTelemetry;
 
 /// Delay between ownership requests while the coordinators are unreachable.
@@ -180,11 +180,14 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
         self.route.target().spare = state.spare.clone();
         self.route.target().size_limit = state.size_limit.clone();
         self.route.target().settings.throttling = telemetry.timer.target_quota.clone();
+        let (progress, _guard) = StartupProgress::begin(&telemetry.status);
+        self.route.target().progress = progress.clone();
         self.route.connect_ahead();
 
         let (mut sequence, mut step) = self.begin(telemetry, is_retry)?;
         loop {
             tracing::debug!(step = step_name(&step));
+            progress.show(step_name(&step));
             let fact = match step {
                 Step::Stream(start) => {
                     let parts = self.route.into_parts(start, telemetry, self.lease).await?;
@@ -355,17 +358,17 @@ fn ownership_request(assignment: &Assignment, context: &NodeContext) -> ConfirmO
 
 fn step_name<P: StoredPosition>(step: &Step<P>) -> &'static str {
     match step {
-        Step::InitProducer => "init producer",
-        Step::ReadPositions { .. } => "read positions",
-        Step::ConfirmOwnership => "confirm ownership",
-        Step::VerifyTopics(_) => "verify topics",
-        Step::PrepareSource => "prepare source",
-        Step::FindStart => "find start",
-        Step::CommitClaim(_) => "commit claim",
-        Step::TakeSource => "take source",
-        Step::VerifySource(_) => "verify source",
-        Step::Stream(_) => "stream",
-        Step::Stop(_) => "stop",
+        Step::InitProducer => "fencing earlier owners",
+        Step::ReadPositions { .. } => "reading the position",
+        Step::ConfirmOwnership => "confirming the assignment",
+        Step::VerifyTopics(_) => "checking the topics",
+        Step::PrepareSource => "preparing the source",
+        Step::FindStart => "finding the start position",
+        Step::CommitClaim(_) => "claiming the shard",
+        Step::TakeSource => "taking over the source",
+        Step::VerifySource(_) => "checking the source",
+        Step::Stream(_) => "opening the stream",
+        Step::Stop(_) => "stopping",
     }
 }
 

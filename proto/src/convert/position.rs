@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidewire_shared::positions::table_pages::TablePage;
 use tidewire_shared::{
     CatalogRow, Clearing, InTransaction, KafkaPosition, Lsn, OffsetMap, PartitionPosition,
     PgPosition, PositionHint, PublicationMark, TableOid, TopicId, TopicPosition, Xid,
@@ -143,8 +144,21 @@ fn catalog_rows(wire: &pb::CatalogRows) -> Option<BTreeMap<u32, CatalogRow>> {
 
 impl From<KafkaPosition> for pb::KafkaPosition {
     fn from(position: KafkaPosition) -> Self {
-        let topics = position.topics.into_iter().map(|(name, topic)| pb::TopicPosition {
-            name,
+        let topics = position.topics.iter();
+        Self {
+            topics: topics.map(|(name, topic)| pb::TopicPosition::new(name, topic)).collect(),
+            clearing: position.clearing.into_iter().map(Into::into).collect(),
+            cluster: position.cluster.unwrap_or_default(),
+        }
+    }
+}
+
+impl pb::TopicPosition {
+    /// Converts the position of the source topic `name`.
+    #[must_use]
+    pub fn new(name: &str, topic: &TopicPosition) -> Self {
+        Self {
+            name: name.to_owned(),
             id_high: topic.id.0,
             id_low: topic.id.1,
             partitions: topic
@@ -152,15 +166,10 @@ impl From<KafkaPosition> for pb::KafkaPosition {
                 .iter()
                 .map(|(number, at)| partition(*number, *at, topic.maps.get(number)))
                 .collect(),
-            target: topic.target.unwrap_or_default(),
-            diverged: topic.diverged.into_iter().collect(),
+            target: topic.target.clone().unwrap_or_default(),
+            diverged: topic.diverged.iter().copied().collect(),
             complete_at_ms: topic.complete_at_ms,
             missed_tombstones: topic.missed_tombstones,
-        });
-        Self {
-            topics: topics.collect(),
-            clearing: position.clearing.into_iter().map(Into::into).collect(),
-            cluster: position.cluster.unwrap_or_default(),
         }
     }
 }
@@ -237,4 +246,26 @@ fn partitions(
         }
     }
     Ok(partitions)
+}
+
+/// A page is stored as a position that has nothing else.
+impl From<&TablePage> for pb::PgPosition {
+    fn from(page: &TablePage) -> Self {
+        Self {
+            publications: page.publications.iter().map(Into::into).collect(),
+            tables: Some((&page.tables).into()),
+            ..Self::default()
+        }
+    }
+}
+
+impl TryFrom<pb::PgPosition> for TablePage {
+    type Error = ConvertError;
+
+    fn try_from(page: pb::PgPosition) -> Result<Self, Self::Error> {
+        Ok(Self {
+            publications: each("publications", page.publications)?,
+            tables: optional("tables", page.tables)?.unwrap_or_default(),
+        })
+    }
 }

@@ -558,3 +558,24 @@ fn comparisons_and_reasons_for_dead_letters_are_read() {
     let rejected = PgPosition::try_from(stored).expect("valid").rejected_tables;
     assert_eq!(rejected[&TableOid(7)].as_deref(), Some("too large"));
 }
+
+/// `tidewire_kafka::positions` joins these fixtures.
+#[test]
+fn split_position_and_its_parts_are_read() {
+    let with_tables = |tables| Some(v1::PgPosition { tables: Some(tables), ..Default::default() });
+    let page =
+        v1::TablePositions { known: vec![16_400], destinations: vec![7], ..Default::default() };
+    let origin =
+        v1::TablePositions { topic_origins: [("orders".into(), 9)].into(), ..Default::default() };
+    for (name, tables) in [("tables", page), ("origin", origin)] {
+        let part = PositionRecord { postgres: with_tables(tables), ..Default::default() };
+        read(&format!("0.7.0/position-split-{name}.binpb"), &part);
+    }
+    let pin = TopicPin { name: "orders".into(), partitions: 12, ..Default::default() };
+    let part = PositionRecord { topics: vec![pin], ..Default::default() };
+    read("0.7.0/position-split-target.binpb", &part);
+
+    let postgres = with_tables(v1::TablePositions { last_request: 4, ..Default::default() });
+    let split = Some(v1::SplitPosition { postgres, kafka: None, checksum: 4_624_357_823 });
+    read("0.7.0/position-split.binpb", &PositionRecord { serial: 3, split, ..Default::default() });
+}

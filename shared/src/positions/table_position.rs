@@ -72,6 +72,22 @@ pub struct TruncateDeletes {
 }
 
 impl TablePositions {
+    /// Returns the tables whose catalog entry, snapshot or partial rows differ from those in
+    /// `other`.
+    #[must_use]
+    pub fn differing_tables(&self, other: &Self) -> BTreeSet<TableOid> {
+        let mut tables = BTreeSet::new();
+        if !Arc::ptr_eq(&self.catalog, &other.catalog) {
+            tables.extend(differing_keys(&self.catalog, &other.catalog));
+        }
+        tables.extend(differing_keys(&self.joining, &other.joining));
+        tables.extend(differing_keys(&self.scans, &other.scans));
+        tables.extend(differing_keys(&self.partial_rows, &other.partial_rows));
+        tables.extend(self.pending.symmetric_difference(&other.pending));
+        tables.extend(self.incomplete.symmetric_difference(&other.incomplete));
+        tables
+    }
+
     /// Whether a table has no records yet, and a snapshot is going to deliver all its rows.
     #[must_use]
     pub fn is_unread(&self, table: TableOid) -> bool {
@@ -204,6 +220,16 @@ impl TablePositions {
     pub fn drift(&self, table: TableOid) -> impl Iterator<Item = DriftCause> {
         self.catalog.get(&table).into_iter().flat_map(|entry| &entry.drift).map(|it| it.cause)
     }
+}
+
+/// Returns the tables that only one of two maps has, or for which they have different values.
+pub fn differing_keys<'a, T: PartialEq>(
+    one: &'a BTreeMap<TableOid, T>,
+    other: &'a BTreeMap<TableOid, T>,
+) -> impl Iterator<Item = TableOid> {
+    let changed = one.iter().filter(|(table, value)| other.get(table) != Some(value));
+    let added = other.keys().filter(|table| !one.contains_key(table));
+    changed.map(|(table, _)| table).chain(added).copied()
 }
 
 /// How far the delivery of a table's existing rows has come.

@@ -23,6 +23,8 @@ pub struct ShardReport {
     pub epoch: Epoch,
     /// Pipeline phase.
     pub phase: ShardPhase,
+    /// What a starting shard is doing. Empty while it streams.
+    pub startup_step: String,
     /// Why it is retrying or failed, or else the obstacle that holds back its data.
     pub fault: Option<Fault>,
     /// Set while retrying.
@@ -89,6 +91,7 @@ impl ShardReport {
             shard,
             epoch,
             phase: ShardPhase::Initializing,
+            startup_step: String::new(),
             fault: None,
             retry: None,
             source_lsn: Lsn::ZERO,

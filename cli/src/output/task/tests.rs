@@ -70,7 +70,7 @@ fn task_json_is_stable() {
             r#""createdAt":"2026-01-01T00:00:00.000Z","updatedAt":"2026-01-01T00:00:00.123Z","#,
             r#""shards":[{"id":"orders/0","node":"node-2","epoch":7,"phase":"Synchronizing","#,
             r#""position":{"source":"0/16B3748","durable":"0/16B3748","committed":"0/16B3700","confirmed":null},"#,
-            r#""delayMs":12,"records":9,"bytes":90,"recordsPerSecond":5012.2,"restarts":1,"retry":null,"dataPath":null,"readsBySql":false}],"#,
+            r#""delayMs":12,"records":9,"bytes":90,"recordsPerSecond":5012.2,"restarts":1,"retry":null,"dataPath":null,"readsBySql":false,"startupStep":null}],"#,
             r#""records":9,"bytes":90,"failovers":null,"#,
             r#""counters":{"insert":7,"update":0,"delete":0,"truncate":0,"transactions":0,"filtered":0,"deadLetters":0},"#,
             r#""walRetainedBytes":1048576,"wal":{"retainedBytes":1048576,"warnBytes":10737418240,"#,

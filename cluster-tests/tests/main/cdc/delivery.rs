@@ -5,3 +5,4 @@ mod end_txn;
 mod failover;
 mod fencing;
 mod large_data;
+mod many_tables;

@@ -90,6 +90,32 @@ fn shards_rebalance_onto_new_node_under_load() {
     });
 }
 
+/// The first shard has so many partitions that it stores its position in parts.
+#[test]
+fn split_position_survives_a_failover_a_rewind_and_resharding() -> Result<()> {
+    let mut task = CopyTask::between(Broker::lease(), Broker::lease(), TestCluster::start(1, 2));
+    task.source.create_topic("idle", 150, &[])?;
+    task.source.create_topic("orders", 2, &[])?;
+    let selection = "topics: [{match: [idle, orders]}]";
+    task.start(&format!("shards: 1\n{selection}"));
+    let load = CopyLoad::start(&task.source, "orders", 2, 50)?;
+    task.wait_for_more_records()?;
+    faults::kill_owner(&mut task)?;
+
+    let positions = task.target.records("__tidewire_positions");
+    let keys = positions.iter().filter_map(|record| str::from_utf8(record.key.as_ref()?).ok());
+    let writes = |part: &str| keys.clone().filter(|key| key.ends_with(part)).count();
+    assert!(writes("/part/source/idle") < writes("/part/source/orders"));
+
+    task.pause();
+    task.rewind("idle=earliest");
+    task.update(&format!("shards: 2\n{selection}"));
+    task.wait_for_more_records()?;
+    let written = load.finish()?;
+    assert_eq!(task.prove(&["orders"]), written);
+    Ok(())
+}
+
 #[test]
 fn many_partitions_survive_owner_kill_and_broker_restart_with_librdkafka() {
     let task = CopyTask::between(Broker::lease(), Broker::lease(), TestCluster::start(1, 2));

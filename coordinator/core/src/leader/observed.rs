@@ -254,6 +254,28 @@ impl Observed {
         }
     }
 
+    /// Adds the unchanged tables of a node's last heartbeat to `report`, which has only those at
+    /// `indexes`. Returns `None` if that heartbeat has no such tables. Call this just before
+    /// [`Self::heartbeat`], because the last heartbeat loses its tables.
+    #[must_use]
+    pub fn complete_tables(
+        &mut self,
+        node: &NodeName,
+        shard: &ShardId,
+        report: &mut ShardObservation,
+        indexes: &[u32],
+    ) -> Option<()> {
+        let last = self.sessions.get_mut(node)?.shards.as_mut()?.get_mut(shard)?;
+        let fits = indexes.len() == report.tables.len()
+            && indexes.iter().all(|index| (*index as usize) < last.tables.len());
+        fits.then(|| {
+            let changed = std::mem::replace(&mut report.tables, std::mem::take(&mut last.tables));
+            for (index, table) in indexes.iter().zip(changed) {
+                report.tables[*index as usize] = table;
+            }
+        })
+    }
+
     /// Records a heartbeat. `shards` is the complete set of shards running on the node.
     pub fn heartbeat(
         &mut self,

@@ -72,6 +72,7 @@ pub enum StreamPosition {
 pub struct Progress {
     epoch: Epoch,
     serial: u64,
+    /// The pins, unless `sealed` has them.
     topics: Vec<TopicPin>,
     /// State of the publications when the source was verified.
     publications: Arc<Vec<PublicationMark>>,
@@ -267,7 +268,7 @@ impl Progress {
     ///
     /// # Errors
     /// [`FaultKind::Internal`] if the previous record is not committed yet.
-    pub fn seal(&mut self) -> Result<Option<PositionEntry<PgPosition>>, Fault> {
+    pub fn seal(&mut self) -> Result<Option<&PositionEntry<PgPosition>>, Fault> {
         if self.sealed.is_some() {
             return Err(internal("sealed a position before the previous one was committed"));
         }
@@ -281,9 +282,15 @@ impl Progress {
             epoch: self.epoch,
             claim: false,
             position: self.accepted.0.clone(),
-            topics: self.topics.clone(),
+            topics: std::mem::take(&mut self.topics),
         });
-        Ok(self.sealed.clone())
+        Ok(self.sealed())
+    }
+
+    /// Returns the position record that is sealed, and not committed yet.
+    #[must_use]
+    pub fn sealed(&self) -> Option<&PositionEntry<PgPosition>> {
+        self.sealed.as_ref()
     }
 
     /// Marks the sealed position as durable. If the commit succeeded but was not clean, the caller
@@ -295,6 +302,7 @@ impl Progress {
         let entry =
             self.sealed.take().ok_or_else(|| internal("committed without a sealed position"))?;
         self.serial = entry.serial;
+        self.topics = entry.topics;
         self.durable = DurablePosition(entry.position);
         self.persisted_at = now;
         Ok(&self.durable)

@@ -409,10 +409,10 @@ const HEADING: &str = "managed by Tidewire; object id, form and name of its tabl
 /// Hashes a table's column list and row filter. Returns 0 if it has neither.
 #[must_use]
 pub fn filter_hash(table: &PublishTable) -> u32 {
-    let text = format!("{:?} {:?}", table.columns, table.row_filter);
     if table.columns.is_none() && table.row_filter.is_none() {
         return 0;
     }
+    let text = format!("{:?} {:?}", table.columns, table.row_filter);
     crate::values::hash::murmur2(text.as_bytes())
 }
 
@@ -466,13 +466,17 @@ pub fn align(
     };
 
     let entries = actual.by_name();
+    let mut lines_by_oid = BTreeMap::<_, Vec<_>>::new();
+    for line in &lines {
+        lines_by_oid.entry(line.0).or_default().push(line);
+    }
     for table in &plan.tables {
         let entry = entries.get(&table.name).copied();
         let published = entry.is_some();
         let name = table.name.to_string().escape_default().to_string();
-        let line = lines.iter().find(|(oid, _, recorded)| {
-            *oid == table.oid && (*oid != TableOid::INVALID || *recorded == name)
-        });
+        let mut with_oid = lines_by_oid.get(&table.oid).into_iter().flatten();
+        let line =
+            with_oid.find(|(oid, _, recorded)| *oid != TableOid::INVALID || *recorded == name);
 
         // The table previously published under this name, unless the task now selects it under
         // another name.
@@ -535,9 +539,9 @@ fn removed_tables(
     lines: &[(TableOid, u32, &str)],
 ) -> Vec<TableName> {
     let planned = plan.by_name();
+    let recorded: BTreeSet<_> = lines.iter().map(|(oid, ..)| *oid).collect();
     let removed = actual.tables.iter().filter(|published| {
-        !planned.contains_key(&published.name)
-            && lines.iter().any(|(oid, _, _)| *oid == published.oid)
+        !planned.contains_key(&published.name) && recorded.contains(&published.oid)
     });
     removed.map(|published| published.name.clone()).collect()
 }

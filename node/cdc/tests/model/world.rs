@@ -289,7 +289,7 @@ impl World {
                 let run = state.nodes[node].as_mut()?;
                 let current = run.current;
                 let stream = run.stream_mut()?;
-                let entry = stream.progress.seal().ok()??;
+                let entry = stream.progress.seal().ok()??.clone();
                 stream.sealed = true;
                 if state.broker.produce_position(current, entry).is_err() {
                     return lose_producer(state, node);

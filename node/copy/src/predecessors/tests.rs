@@ -104,7 +104,7 @@ impl Model {
             let ours = (0..64).filter(|partition| layout.owns(name, *partition));
             self.initialized.extend(ours.map(|partition| (name.to_owned(), partition)));
         }
-        Some(progress.seal().expect("sealed").unwrap_or(claim))
+        Some(progress.seal().expect("sealed").cloned().unwrap_or(claim))
     }
 }
 

@@ -175,7 +175,8 @@ fn create_command(topic: &str, partitions: Option<u32>, brokers: &str) -> String
 /// Checks the task's target topics against their pins, and pins new topics.
 ///
 /// `None` marks a topic that does not exist. Pins of topics that the task no longer writes to are
-/// kept, because it may use them again. Remedies name `brokers`, the target's bootstrap servers.
+/// kept, because it may use them again. The result is sorted by name. Remedies name `brokers`, the
+/// target's bootstrap servers.
 ///
 /// # Errors
 /// [`FaultKind::TargetState`] if a topic is missing or has changed in a way that the policy does
@@ -186,24 +187,24 @@ pub fn check_pins(
     policy: PinPolicy,
     brokers: &str,
 ) -> Result<Vec<TopicPin>, Fault> {
-    let mut updated = pins.to_vec();
+    let mut updated: BTreeMap<_, _> = pins.iter().map(|pin| (&pin.name, pin.clone())).collect();
     for (name, topic) in observed {
-        let pinned = updated.iter_mut().find(|pin| pin.name == *name);
-        let topic = topic.as_ref().ok_or_else(|| match &pinned {
-            Some(pin) => policy.deleted_error(name, Some(pin.partitions), brokers),
-            None => not_found(name, brokers),
-        })?;
-        match pinned {
-            Some(pin) => update_pin(pin, (topic.id, topic.partitions), policy, brokers)?,
-            None => updated.push(TopicPin {
-                name: name.clone(),
-                id: topic.id,
-                partitions: topic.partitions,
-            }),
+        match (updated.get_mut(name), topic) {
+            (Some(pin), Some(topic)) => {
+                update_pin(pin, (topic.id, topic.partitions), policy, brokers)?;
+            }
+            (Some(pin), None) => {
+                return Err(policy.deleted_error(name, Some(pin.partitions), brokers));
+            }
+            (None, Some(topic)) => {
+                let pin =
+                    TopicPin { name: name.clone(), id: topic.id, partitions: topic.partitions };
+                updated.insert(name, pin);
+            }
+            (None, None) => return Err(not_found(name, brokers)),
         }
     }
-    updated.sort();
-    Ok(updated)
+    Ok(updated.into_values().collect())
 }
 
 /// Returns one message for each topic change that the policy tolerates.
@@ -213,9 +214,10 @@ pub fn accepted_changes(
     observed: &[(String, Option<TopicFacts>)],
     policy: PinPolicy,
 ) -> Vec<String> {
+    let pins: BTreeMap<_, _> = pins.iter().map(|pin| (&pin.name, pin)).collect();
     let line = |(name, topic): &(String, Option<TopicFacts>)| {
         let topic = topic.as_ref()?;
-        let pin = pins.iter().find(|pin| pin.name == *name)?;
+        let pin = pins.get(name)?;
         let difference = pin.difference((topic.id, topic.partitions))?;
         difference
             .is_accepted(policy)

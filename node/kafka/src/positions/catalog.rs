@@ -1,18 +1,18 @@
-//! The catalog records of a CDC shard: one per table, in the partition of its position records.
+//! The details of a position: the catalog records of a CDC shard, one per table, and the parts of a
+//! split position. They are in the partition of the shard's position records.
 //!
-//! A record is written only when its entry changes, so it can be far behind the latest position.
-//! The position therefore lists the ranges of offsets that hold such records.
+//! A detail is written only when it changes, so it can be far behind the latest position. The
+//! position therefore lists the ranges of offsets that hold its details.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use prost::Message;
-use tidewire_proto::position::v1::{OffsetRange, PositionRecord};
+use tidewire_proto::position::v1::{CatalogRecord, OffsetRange, PositionRecord, RestrictedTable};
 use tidewire_shared::{Fault, TableOid};
 
-use super::Positions;
-use super::read::{Log, client, history_error, watermarks};
-use crate::config::Isolation;
+use super::parts::{PositionParts, parse_part_key};
+use super::read::{Log, history_error};
 
 const SEPARATOR: &str = "/table/";
 /// The most offset ranges in a position. Each range takes a fetch at every start. Merging two
@@ -35,14 +35,17 @@ pub fn restriction_key(shard: &str, table: TableOid) -> String {
     format!("{}/restricted", catalog_key(shard, table))
 }
 
-/// Returns the position key of the shard to which the catalog record `key` belongs, or `None` for
-/// any other kind of key.
+/// Returns the position key of the shard to which the detail `key` belongs, or `None` for any other
+/// kind of key.
 pub(super) fn shard_of(key: &str) -> Option<&str> {
-    key.split_once(SEPARATOR).map(|(shard, _)| shard)
+    parse_part_key(key).or_else(|| key.split_once(SEPARATOR)).map(|(shard, _)| shard)
 }
 
 /// Adds the range from `start` to the position record that is about to be written.
 pub fn add_catalog_range(ranges: &mut Vec<OffsetRange>, start: i64) {
+    if ranges.last().is_some_and(|range| range.end == 0) {
+        return;
+    }
     ranges.push(OffsetRange { start, end: 0 });
     let gaps = (1..ranges.len()).map(|at| (ranges[at].start - ranges[at - 1].end, at));
     if let Some((_, at)) = gaps.min().filter(|(gap, _)| *gap < MIN_GAP || ranges.len() > MAX_RANGES)
@@ -57,45 +60,54 @@ pub fn close_catalog_ranges(ranges: &mut [OffsetRange], offset: i64) {
     ranges.iter_mut().filter(|range| range.end == 0).for_each(|range| range.end = offset);
 }
 
-impl Positions {
-    /// Reads the latest catalog record of each key in closed `ranges` of a shard's partition.
-    ///
-    /// # Errors
-    ///
-    /// `TargetHistory` if a record cannot be decoded, or any error from reading the partition.
-    pub fn read_catalog(
+/// The latest details of one position.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PositionDetails {
+    /// The closed ranges of offsets that hold them.
+    pub ranges: Vec<OffsetRange>,
+    /// The entries of the table catalog.
+    pub catalog: Vec<CatalogRecord>,
+    /// The names that restrict tables.
+    pub restricted: Vec<RestrictedTable>,
+    /// Empty unless the position is split.
+    pub parts: PositionParts,
+}
+
+impl Log<'_> {
+    /// Reads the details of the position `key` from its closed `ranges`. The partition starts at
+    /// the offset `low`.
+    pub(super) fn read_details(
         &self,
         key: &str,
-        partition: u32,
-        ranges: &[OffsetRange],
-        timeout: Duration,
-    ) -> Result<Vec<PositionRecord>, Fault> {
-        if ranges.is_empty() {
-            return Ok(Vec::new());
-        }
-
-        let client = &client(&self.settings, Isolation::Committed)?;
-        let deadline = Instant::now() + timeout;
-        let log = Log { client, partition, native: i32::try_from(partition).unwrap_or(i32::MAX) };
-        let (low, _) = watermarks(client, log.native, partition, deadline)?;
-
-        let mut records = BTreeMap::new();
-        for range in ranges {
-            log.read_to(range.start.max(low), range.end, deadline, |offset, record_key, value| {
-                if str::from_utf8(record_key).ok().and_then(shard_of) == Some(key) {
-                    let record =
-                        PositionRecord::decode(value.unwrap_or_default()).map_err(|error| {
-                            history_error(
-                                partition,
-                                format!("cannot decode the record at offset {offset}: {error}"),
-                            )
-                        })?;
-                    records.insert(record_key.to_vec(), value.is_some().then_some(record));
+        ranges: Vec<OffsetRange>,
+        low: i64,
+        deadline: Instant,
+    ) -> Result<PositionDetails, Fault> {
+        let mut latest = BTreeMap::new();
+        for range in &ranges {
+            self.read_to(range.start.max(low), range.end, deadline, |_, record_key, value| {
+                if let Ok(record_key) = str::from_utf8(record_key)
+                    && shard_of(record_key) == Some(key)
+                {
+                    latest.insert(record_key.to_owned(), value.map(<[u8]>::to_vec));
                 }
                 Ok(())
             })?;
         }
-        Ok(records.into_values().flatten().collect())
+
+        let mut details = PositionDetails { ranges, ..PositionDetails::default() };
+        for (record_key, value) in latest {
+            if let Some((_, name)) = parse_part_key(&record_key) {
+                details.parts.load(name, value);
+            } else if let Some(value) = value {
+                let record = PositionRecord::decode(value.as_slice()).map_err(|error| {
+                    history_error(self.partition, format!("cannot decode {record_key}: {error}"))
+                })?;
+                details.catalog.extend(record.table);
+                details.restricted.extend(record.restricted);
+            }
+        }
+        Ok(details)
     }
 }
 

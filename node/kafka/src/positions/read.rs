@@ -11,7 +11,7 @@ use tidewire_delivery::startup::lost_positions_remedy;
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind, PositionHint, TopicId};
 
-use super::TOPIC;
+use super::{PositionDetails, TOPIC, close_catalog_ranges};
 use crate::config::{Isolation, Settings};
 use crate::fault::{KafkaError, is_unknown, metadata_not_propagated};
 use crate::ffi::{Client, Kind, PartitionReader};
@@ -26,8 +26,11 @@ const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// A shard's latest position record and its location.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PositionRead {
-    /// The latest committed record, or `None` if the shard never wrote one or it was deleted.
+    /// The latest committed record, joined with its parts. `None` if the shard never wrote one or
+    /// it was deleted.
     pub record: Option<PositionRecord>,
+    /// The details of `record`.
+    pub details: PositionDetails,
     /// Offset of `record`.
     pub offset: Option<i64>,
     /// High and low 64 bits of the positions topic's ID.
@@ -38,6 +41,7 @@ pub struct PositionRead {
     pub end: i64,
 }
 
+/// Returns `None` if the parts that were found are not those of the latest position.
 pub(super) fn read(
     settings: &Settings,
     topic: &TopicFacts,
@@ -45,7 +49,7 @@ pub(super) fn read(
     partition: u32,
     hint: Option<&PositionHint>,
     timeout: Duration,
-) -> Result<PositionRead, Fault> {
+) -> Result<Option<PositionRead>, Fault> {
     let deadline = Instant::now() + timeout;
     let native = i32::try_from(partition)
         .map_err(|_| history_error(partition, "partition number is out of range"))?;
@@ -62,8 +66,8 @@ pub(super) fn read(
     };
 
     let mut latest = LatestRecord::default();
+    let log = Log { client: &committed, partition, native };
     if start < end {
-        let log = Log { client: &committed, partition, native };
         log.read_to(start, end, deadline, |offset, record_key, value| {
             if record_key == key.as_bytes() {
                 latest.update(offset, value, partition)
@@ -76,13 +80,26 @@ pub(super) fn read(
         return Err(positions_lost(partition, hint));
     }
 
-    Ok(PositionRead {
-        offset: latest.record.is_some().then_some(latest.offset),
-        record: latest.record,
+    let mut read = PositionRead {
+        record: None,
+        details: PositionDetails::default(),
+        offset: None,
         topic_id: topic.id,
         partition,
         end,
-    })
+    };
+    let Some(record) = latest.record else { return Ok(Some(read)) };
+
+    let mut ranges = record.catalog_ranges.clone();
+    close_catalog_ranges(&mut ranges, latest.offset);
+    read.details = log.read_details(key, ranges, low, deadline)?;
+    if !read.details.parts.belong_to(&record) {
+        return Ok(None);
+    }
+    let joined = read.details.parts.join(record).map_err(|error| {
+        history_error(partition, format!("cannot decode position {key}: {error}"))
+    })?;
+    Ok(Some(PositionRead { record: Some(joined), offset: Some(latest.offset), ..read }))
 }
 
 /// Returns the partition's start and end offsets. The topic is known to exist, so this retries

@@ -1,14 +1,17 @@
 //! Finds the last position record of every shard, including deleted shards and those of other
 //! clusters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::Instant;
 
+use prost::Message;
+use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind};
 
+use super::catalog::shard_of;
 use super::read::{Log, client};
-use super::{Positions, TOPIC};
+use super::{PositionParts, Positions, TOPIC, parse_part_key};
 use crate::config::Isolation;
 use crate::topics::{KafkaAdmin, OffsetSpec};
 
@@ -22,8 +25,10 @@ pub struct ScannedPosition {
     pub key: String,
     /// The partition that holds the key.
     pub partition: u32,
-    /// The encoded position record.
+    /// The encoded record. A split position is joined with the last values of its parts.
     pub value: Vec<u8>,
+    /// Whether the position is stored in parts.
+    pub is_split: bool,
     /// Whether a tombstone follows the value. Compaction eventually removes both.
     pub deleted: bool,
 }
@@ -101,7 +106,38 @@ fn last_values(
         key: String::from_utf8_lossy(&key).into_owned(),
         partition: log.partition,
         value,
+        is_split: false,
         deleted,
     });
-    Ok(scanned.collect())
+    let mut scanned: Vec<_> = scanned.collect();
+    join_split_positions(&mut scanned);
+    Ok(scanned)
+}
+
+/// Joins each split position with its parts. A position whose parts cannot be decoded stays as it
+/// is, and so has no source.
+fn join_split_positions(scanned: &mut [ScannedPosition]) {
+    let deleted = scanned.iter().filter(|record| record.deleted);
+    let deleted: BTreeSet<_> = deleted.map(|record| record.key.as_str()).collect();
+    let mut parts = BTreeMap::<String, PositionParts>::new();
+    for record in &*scanned {
+        if let Some((position_key, name)) = parse_part_key(&record.key)
+            && (!record.deleted || deleted.contains(position_key))
+        {
+            parts
+                .entry(position_key.to_owned())
+                .or_default()
+                .load(name, Some(record.value.clone()));
+        }
+    }
+
+    for position in scanned.iter_mut().filter(|record| shard_of(&record.key).is_none()) {
+        if let Ok(record) = PositionRecord::decode(position.value.as_slice())
+            && record.split.is_some()
+            && let Ok(joined) = parts.remove(&position.key).unwrap_or_default().join(record)
+        {
+            position.value = joined.encode_to_vec();
+            position.is_split = true;
+        }
+    }
 }

@@ -8,7 +8,7 @@ use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::read::{Log, client, watermarks};
-use super::{TOPIC, topic};
+use super::{PositionParts, TOPIC, parse_part_key, topic};
 use crate::config::{Isolation, Settings};
 use crate::topics::KafkaAdmin;
 
@@ -44,6 +44,7 @@ pub fn show(
 
     let committed = client(settings, Isolation::Committed)?;
     let mut shown: BTreeMap<String, ShownPosition> = BTreeMap::new();
+    let mut parts = BTreeMap::<String, PositionParts>::new();
     for partition in 0..facts.partitions {
         let native = i32::try_from(partition).unwrap_or(i32::MAX);
         let (low, end) = watermarks(&committed, native, partition, deadline)?;
@@ -53,12 +54,17 @@ pub fn show(
         let log = Log { client: &committed, partition, native };
         log.read_to(low, end, deadline, |offset, key, value| {
             let key = String::from_utf8_lossy(key).into_owned();
+            if let Some((position_key, name)) = parse_part_key(&key) {
+                let parts = parts.entry(position_key.to_owned()).or_default();
+                parts.load(name, value.map(<[u8]>::to_vec));
+            }
             match value {
-                // Catalogs, offset maps and commit histories have longer keys.
+                // Parts, catalogs, offset maps and commit histories have longer keys.
                 _ if key.split('/').count() > 3 => {}
                 None => drop(shown.remove(&key)),
                 Some(value) => {
-                    let record = decode(&key, value);
+                    let record =
+                        PositionRecord::decode(value).map_err(|error| undecodable(&key, error));
                     shown.insert(key.clone(), ShownPosition { key, partition, offset, record });
                 }
             }
@@ -70,15 +76,17 @@ pub fn show(
         (Some(name), Ok(record)) => record.task_name == name,
         _ => true,
     };
-    Ok(shown.into_values().filter(wanted).collect())
+    let joined = shown.into_values().filter(wanted).map(|position| {
+        let parts = parts.remove(&position.key).unwrap_or_default();
+        let record = position.record.and_then(|record| {
+            parts.join(record).map_err(|error| undecodable(&position.key, error))
+        });
+        ShownPosition { record, ..position }
+    });
+    Ok(joined.collect())
 }
 
-fn decode(key: &str, value: &[u8]) -> Result<PositionRecord, Fault> {
-    PositionRecord::decode(value).map_err(|error| {
-        Fault::new(
-            FaultKind::TargetHistory,
-            format!("position {key}"),
-            format!("cannot be decoded: {error}"),
-        )
-    })
+fn undecodable(key: &str, error: impl std::fmt::Display) -> Fault {
+    let message = format!("cannot be decoded: {error}");
+    Fault::new(FaultKind::TargetHistory, format!("position {key}"), message)
 }

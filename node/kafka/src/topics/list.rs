@@ -1,7 +1,7 @@
 //! Lists topics and reads their configurations.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_copy::SourceTopic;
@@ -14,7 +14,7 @@ use crate::config::AclTarget;
 use crate::ffi::{Config, DescribedTopic, MetadataScope, TopicMetadata};
 use crate::side::Side;
 
-/// Maximum number of topics described in one request.
+/// Maximum number of topics described in one request. Each request has its own timeout.
 pub(super) const TOPICS_PER_REQUEST: usize = 500;
 
 /// The topics that the user can describe, sorted by name.
@@ -80,14 +80,12 @@ impl KafkaAdmin {
     ///
     /// Fails if the cluster is unreachable or rejects the credentials.
     pub fn list(&self, timeout: Duration) -> Result<Listing, Fault> {
-        let deadline = Instant::now() + timeout;
         let mut listing = self.list_basic(timeout)?;
 
         let listed = std::mem::take(&mut listing.described);
         for rows in listed.chunks(TOPICS_PER_REQUEST) {
             let names: Vec<&str> = rows.iter().map(|row| row.name.as_str()).collect();
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            let mut described = match self.client.describe_topics(&names, remaining) {
+            let mut described = match self.client.describe_topics(&names, timeout) {
                 Ok(described) => described.into_iter().collect::<BTreeMap<_, _>>(),
                 // Older brokers cannot report topic IDs.
                 Err(error) if error.code == Code::UnsupportedFeature => {
@@ -313,11 +311,9 @@ impl KafkaAdmin {
         convert: impl Fn(TopicSettings) -> T,
         timeout: Duration,
     ) -> Result<TopicResults<T>, Fault> {
-        let deadline = Instant::now() + timeout;
         let mut results = TopicResults::new();
         for names in names.chunks(TOPICS_PER_REQUEST) {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            let mut reported = match self.client.topic_settings(names, remaining) {
+            let mut reported = match self.client.topic_settings(names, timeout) {
                 // DescribeConfigs requires Kafka 0.11.
                 Err(error) if error.code == Code::UnsupportedFeature => names
                     .iter()

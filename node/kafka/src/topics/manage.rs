@@ -8,14 +8,23 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_shared::Fault;
+use tidewire_shared::{Fault, RetryClass};
 
-use super::{KafkaAdmin, tuning};
+use super::{KafkaAdmin, OffsetSpec, tuning};
 use crate::fault::KafkaError;
 use crate::ffi::{AdminMode, Altered, Changes, Config, NewTopic};
 
 /// The most topics in one request. It is small because the controller needs time for each topic.
 const TOPICS_PER_REQUEST: usize = 100;
+
+/// How often the leader of a new topic is asked whether it has created the topic's log.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the brokers get to show that they still answer, after a request has timed out.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Receives the number of topics that have been created, and their total. An error ends the
+/// creation.
+pub type CreationProgress<'a> = &'a dyn Fn(usize, usize) -> Result<(), Fault>;
 
 /// One result per topic, in request order.
 pub type Outcomes<T> = Vec<(String, Result<T, Fault>)>;
@@ -66,16 +75,18 @@ pub(super) const DELETE: Requirements = Requirements {
 impl KafkaAdmin {
     /// Creates topics and waits for the controller to confirm them; other brokers may learn of them
     /// later. The result is `false` for a topic that already exists. A topic whose settings are
-    /// rejected is retried without the optional ones.
+    /// rejected is retried without the optional ones. Many topics take several requests, each of
+    /// which has the whole `timeout`.
     ///
     /// # Errors
     ///
     /// Fails if the cluster is unreachable. Other errors are returned per topic.
     pub fn create(&self, topics: &[NewTopic], timeout: Duration) -> Result<Outcomes<bool>, Fault> {
-        self.create_with_mode(&mut topics.to_vec(), AdminMode::Apply, timeout)
+        self.create_reducing(&mut topics.to_vec(), &|_, _| Ok(()), timeout)
     }
 
-    /// Like [`Self::create`], but also removes from `topics` the settings that had to be left out.
+    /// Like [`Self::create`], but also removes from `topics` the settings that had to be left out,
+    /// and reports its `progress`.
     ///
     /// # Errors
     ///
@@ -83,9 +94,10 @@ impl KafkaAdmin {
     pub fn create_reducing(
         &self,
         topics: &mut [NewTopic],
+        progress: CreationProgress<'_>,
         timeout: Duration,
     ) -> Result<Outcomes<bool>, Fault> {
-        self.create_with_mode(topics, AdminMode::Apply, timeout)
+        self.create_with_mode(topics, AdminMode::Apply, progress, timeout)
     }
 
     /// Validates [`Self::create`] without creating anything (Kafka 0.10.2 or later).
@@ -98,23 +110,31 @@ impl KafkaAdmin {
         topics: &[NewTopic],
         timeout: Duration,
     ) -> Result<Outcomes<bool>, Fault> {
-        self.create_with_mode(&mut topics.to_vec(), AdminMode::ValidateOnly, timeout)
+        self.create_with_mode(
+            &mut topics.to_vec(),
+            AdminMode::ValidateOnly,
+            &|_, _| Ok(()),
+            timeout,
+        )
     }
 
     fn create_with_mode(
         &self,
         topics: &mut [NewTopic],
         mode: AdminMode,
+        progress: CreationProgress<'_>,
         timeout: Duration,
     ) -> Result<Outcomes<bool>, Fault> {
-        let mut outcomes = Vec::new();
-        let deadline = Instant::now() + timeout;
+        let mut outcomes = Altered::new();
+        let total = topics.len();
         for plans in topics.chunks_mut(TOPICS_PER_REQUEST) {
-            let result = self.create_with_fallbacks(
-                plans,
-                mode,
-                deadline.saturating_duration_since(Instant::now()),
-            );
+            if mode == AdminMode::Apply
+                && let Some((last, Ok(()))) = outcomes.last()
+            {
+                self.wait_for_log(last, timeout);
+            }
+            progress(outcomes.len(), total)?;
+            let result = self.create_with_fallbacks(plans, mode, timeout);
             outcomes.extend(result.map_err(|error| self.admin_error(CREATE, &error, None))?);
         }
 
@@ -131,6 +151,22 @@ impl KafkaAdmin {
             (name, created)
         });
         Ok(results.collect())
+    }
+
+    /// Waits for at most `timeout` until a new topic's first partition has a log. The controller
+    /// accepts topics much faster than the brokers create their logs, and a broker that is behind
+    /// delays the metadata of all its clients.
+    fn wait_for_log(&self, topic: &str, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
+        while Instant::now() < deadline {
+            let offset = self.offsets(&[(topic, 0)], OffsetSpec::Earliest, timeout);
+            match offset.and_then(|mut offsets| offsets.remove(0)) {
+                Err(fault) if fault.retry_class() != RetryClass::Permanent => {
+                    std::thread::sleep(LEADER_POLL_INTERVAL);
+                }
+                _ => return,
+            }
+        }
     }
 
     fn create_with_fallbacks(
@@ -210,9 +246,9 @@ impl KafkaAdmin {
         mode: AdminMode,
         timeout: Duration,
     ) -> Result<Outcomes<()>, Fault> {
-        let outcomes = in_chunks(totals, timeout, |totals, remaining| {
+        let outcomes = in_chunks(totals, |totals| {
             self.client
-                .create_partitions(totals, mode, remaining)
+                .create_partitions(totals, mode, timeout)
                 .map_err(|error| self.admin_error(PARTITIONS, &error, None))
         })?;
         Ok(self.to_outcomes(PARTITIONS.for_change(mode), outcomes))
@@ -232,7 +268,6 @@ impl KafkaAdmin {
     ) -> Result<Outcomes<()>, Fault> {
         let changes: Vec<(&str, &Changes)> =
             changes.iter().map(|(name, changes)| (*name, changes)).collect();
-        let deadline = Instant::now() + timeout;
         let outcomes = self.alter(&changes, timeout)?;
         let mut retries = Vec::new();
         for ((name, all), (_, outcome)) in changes.iter().zip(&outcomes) {
@@ -243,7 +278,7 @@ impl KafkaAdmin {
             }
         }
         let retries: Vec<_> = retries.iter().map(|(name, changes)| (*name, changes)).collect();
-        let retried = self.alter(&retries, deadline.saturating_duration_since(Instant::now()))?;
+        let retried = self.alter(&retries, timeout)?;
         // If the retry has failed too, report its error: a rejected required setting matters more
         // than a rejected tuning setting.
         let mut failed: BTreeMap<_, _> =
@@ -254,13 +289,9 @@ impl KafkaAdmin {
     }
 
     fn alter(&self, changes: &[(&str, &Changes)], timeout: Duration) -> Result<Altered, Fault> {
-        in_chunks(changes, timeout, |changes, remaining| {
-            match self.client.alter_configs(changes, remaining) {
-                Err(error) if error.code == Code::UnsupportedFeature => {
-                    self.rewrite(changes, remaining)
-                }
-                result => result.map_err(|error| self.admin_error(CONFIGS, &error, None)),
-            }
+        in_chunks(changes, |changes| match self.client.alter_configs(changes, timeout) {
+            Err(error) if error.code == Code::UnsupportedFeature => self.rewrite(changes, timeout),
+            result => result.map_err(|error| self.admin_error(CONFIGS, &error, None)),
         })
     }
 
@@ -334,22 +365,26 @@ impl KafkaAdmin {
             Code::InvalidPartitions => {
                 fault.remedy("a topic's partition count can only be increased")
             }
+            Code::OperationTimedOut | Code::RequestTimedOut
+                if whole_request && self.client.cluster(PROBE_TIMEOUT).is_ok() =>
+            {
+                Fault::new(side.busy(), object, "are reachable, but did not make a change in time")
+                    .remedy("if this repeats, check the load and the log of the active controller")
+            }
             _ if whole_request => self.fault(error),
             _ => fault,
         }
     }
 }
 
-/// Sends one request per chunk of `list`, all within `timeout`.
+/// Sends one request per chunk of `list`.
 fn in_chunks<T, A>(
     list: &[T],
-    timeout: Duration,
-    request: impl Fn(&[T], Duration) -> Result<Vec<A>, Fault>,
+    request: impl Fn(&[T]) -> Result<Vec<A>, Fault>,
 ) -> Result<Vec<A>, Fault> {
-    let deadline = Instant::now() + timeout;
     let mut results = Vec::with_capacity(list.len());
     for chunk in list.chunks(TOPICS_PER_REQUEST) {
-        results.extend(request(chunk, deadline.saturating_duration_since(Instant::now()))?);
+        results.extend(request(chunk)?);
     }
     Ok(results)
 }

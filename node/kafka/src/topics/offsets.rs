@@ -31,6 +31,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MARKER_TIMEOUT: Duration = Duration::from_secs(3);
 const MARKER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The most partitions in one lookup. The work of librdkafka grows with the square of that number.
+const PARTITIONS_PER_LOOKUP: usize = 500;
+
 /// The answer to a lookup by timestamp if no record is that recent.
 const NO_RECORD: i64 = -1;
 
@@ -144,7 +147,23 @@ impl KafkaAdmin {
         isolation: Isolation,
         timeout: Duration,
     ) -> Result<Vec<Result<i64, Fault>>, Fault> {
+        // All lookups share the wait for leaders, so that it does not grow with their number.
         let deadline = Instant::now() + timeout.min(self.leader_timeout);
+        let mut offsets = Vec::with_capacity(partitions.len());
+        for partitions in partitions.chunks(PARTITIONS_PER_LOOKUP) {
+            offsets.extend(self.list_offsets_until(deadline, partitions, isolation, timeout)?);
+        }
+        Ok(offsets)
+    }
+
+    /// Repeats a lookup until each partition has a leader, or until `deadline`.
+    fn list_offsets_until(
+        &self,
+        deadline: Instant,
+        partitions: &[(&str, u32, i64)],
+        isolation: Isolation,
+        timeout: Duration,
+    ) -> Result<Vec<Result<i64, Fault>>, Fault> {
         loop {
             let offsets = self.list_offsets_once(partitions, isolation, timeout);
             let is_transient = |fault: &Fault| fault.retry_class() != RetryClass::Permanent;
@@ -170,9 +189,6 @@ impl KafkaAdmin {
         isolation: Isolation,
         timeout: Duration,
     ) -> Result<Vec<Result<i64, Fault>>, Fault> {
-        if partitions.is_empty() {
-            return Ok(Vec::new());
-        }
         let requested = partition_list(partitions)?;
         let results = self
             .client

@@ -92,6 +92,7 @@ fn created_topic_accepts_maximum_record_size() {
             &[&topic],
             &options,
             &|_| new_topic_configs(&spec, &spec.limits, false),
+            &|_, _| Ok(()),
             REQUEST_TIMEOUT,
         )
         .expect("created");

@@ -88,14 +88,17 @@ async fn poll(
 
     let reconnect_lsn =
         if backfills.must_reconnect && !joined.is_empty() { Some(fence(sql).await?) } else { None };
+    let mut events = Vec::new();
     for (table, has_rows) in joined {
         status.set_fault(table, None);
-        link.send(TrackerMessage::Table(table, TableEvent::Joined { has_rows, reconnect_lsn }))
-            .await;
-        if let Some(lsn) = reconnect_lsn {
-            backfills.flush_wal(lsn);
-        }
+        events.push((table, TableEvent::Joined { has_rows, reconnect_lsn }));
         tables.remove(&table);
+    }
+    if !events.is_empty() {
+        link.send(TrackerMessage::Tables(events)).await;
+    }
+    if let Some(lsn) = reconnect_lsn {
+        backfills.flush_wal(lsn);
     }
     Ok(())
 }

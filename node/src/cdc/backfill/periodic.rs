@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_cdc::checks::backfill::IDLE_INTERVAL;
-use tidewire_cdc::checks::backfill::periodic::{Attempt, Findings, Plan, is_busy};
+use tidewire_cdc::checks::backfill::periodic::{Attempt, Findings, Plan};
 use tidewire_cdc::checks::verify::Caveat;
 use tidewire_cdc::stream::snapshot::TaskTable;
 use tidewire_cdc::stream::tracker::TrackerMessage;
@@ -82,9 +82,12 @@ impl ScheduledComparisons {
         let waits = SignalWaits { first: TIMING.automatic_repair, longest: self.interval };
         let of_topics = context.telemetry.target_logs.lock().signals.take_due(waits, now());
         let mut signals = context.state.lock().table_signals.take_due(waits, now());
-        for (topic, signal) in of_topics {
-            let tables = self.tables.iter().filter(|table| table.topic == topic);
-            signals.extend(tables.map(|table| (table.oid, signal)));
+        let of_topics = BTreeMap::from_iter(of_topics);
+        if !of_topics.is_empty() {
+            let tables = self.tables.iter();
+            signals.extend(
+                tables.filter_map(|table| Some((table.oid, *of_topics.get(&table.topic)?))),
+            );
         }
 
         let events = signals.into_iter().map(|(table, signal)| {
@@ -112,8 +115,7 @@ impl ScheduledComparisons {
 
     /// Whether a comparison may start now, if one is due.
     fn may_start(&self) -> bool {
-        self.link.view().observations > 0
-            && !is_busy(&self.backfills.context.telemetry.status.report())
+        self.link.view().observations > 0 && !self.backfills.context.is_busy()
     }
 
     /// Starts a comparison if one is due and may start. Returns whether one has begun; if not, no
@@ -187,7 +189,7 @@ impl ScheduledComparisons {
 
     fn poll(&self) -> Option<Findings> {
         let report = self.backfills.context.telemetry.status.report();
-        let is_busy = is_busy(&report);
+        let is_busy = self.backfills.context.is_busy();
         let observations = self.link.view().observations;
 
         let state = &mut *self.backfills.context.state.lock();

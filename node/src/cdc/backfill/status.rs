@@ -5,10 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_cdc::stream::snapshot::{AutomaticRepairs, StatusBoard, TaskTable, UnpublishedTable};
 use tidewire_shared::documents::spec::PostgresTask;
-use tidewire_shared::{Fault, PgPosition, Repair, RepairFailure, TableOid, TablePositions};
+use tidewire_shared::positions::table_position::differing_keys;
+use tidewire_shared::{Fault, Lsn, PgPosition, Repair, RepairFailure, TableOid, TablePositions};
 
 use crate::clock::mono_ms;
 use crate::runtime::telemetry::ShardTelemetry;
+use crate::task_log::ShardLog;
 
 /// A shared handle to the status of a pipeline's tables.
 #[derive(Clone)]
@@ -25,13 +27,40 @@ struct State {
     rejected: BTreeMap<TableOid, Option<String>>,
 }
 
+/// The reports that a change of the board has outdated.
+enum Outdated {
+    All,
+    Tables(BTreeSet<TableOid>),
+}
+
+impl Outdated {
+    fn table_if(is_changed: bool, table: TableOid) -> Self {
+        Self::Tables(is_changed.then_some(table).into_iter().collect())
+    }
+
+    /// Replaces something that the board has about each of some published tables.
+    fn by_replacing<T: PartialEq>(
+        values: &mut BTreeMap<TableOid, T>,
+        new_values: BTreeMap<TableOid, T>,
+    ) -> Self {
+        let earlier = std::mem::replace(values, new_values);
+        Self::Tables(differing_keys(&earlier, values).collect())
+    }
+
+    /// Replaces one of the board's lists of unpublished tables.
+    fn by_listing(list: &mut Vec<UnpublishedTable>, tables: Vec<UnpublishedTable>) -> Self {
+        let is_same = std::mem::replace(list, tables) == *list;
+        if is_same { Self::Tables(BTreeSet::new()) } else { Self::All }
+    }
+}
+
 impl TableStatus {
     /// Reports `board`. `claim` is the position that the pipeline starts from.
     pub(crate) fn new(board: StatusBoard, claim: &PgPosition, telemetry: ShardTelemetry) -> Self {
         let logged = claim.tables.clone().unwrap_or_default();
         let state = State { board, logged, rejected: claim.rejected_tables.clone() };
         let status = Self { state: Arc::new(Mutex::new(state)), telemetry };
-        status.update(|_| true);
+        status.update(|_| Outdated::All);
         status
     }
 
@@ -39,16 +68,23 @@ impl TableStatus {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Applies `change`, and renews the report if it returns `true`.
-    fn update(&self, change: impl FnOnce(&mut StatusBoard) -> bool) {
+    /// Applies `change`, and renews the reports that it has outdated.
+    fn update(&self, change: impl FnOnce(&mut StatusBoard) -> Outdated) {
         let board = &mut self.state().board;
-        if change(board) {
-            let tables = board.reports(mono_ms());
-            let request = board.durable.last_request;
-            self.telemetry.status.update(|report| {
-                report.tables = tables;
-                report.snapshot_request = request;
-            });
+        let outdated = change(board);
+        let request = board.durable.last_request;
+        let now_ms = mono_ms();
+        match outdated {
+            Outdated::All => {
+                let all = board.reports(now_ms);
+                self.telemetry.status.update_tables(request, |reports| reports.replace_all(all));
+            }
+            Outdated::Tables(tables) => self.telemetry.status.update_tables(request, |reports| {
+                for report in tables.into_iter().filter_map(|table| board.report_of(table, now_ms))
+                {
+                    reports.replace(report);
+                }
+            }),
         }
     }
 
@@ -57,36 +93,42 @@ impl TableStatus {
         self.update(|board| {
             board.automatic_repairs = AutomaticRepairs::of(task);
             board.has_schedule = task.snapshot.verify_interval.is_some();
-            true
+            Outdated::All
         });
     }
 
     /// Records whether a table is within `snapshot.maxRepairRows`.
     pub(super) fn set_counted(&self, table: TableOid, is_within_limit: bool) {
         self.update(|board| {
-            if is_within_limit {
+            let is_changed = if is_within_limit {
                 board.above_repair_limit.remove(&table)
             } else {
                 board.above_repair_limit.insert(table)
-            }
+            };
+            Outdated::table_if(is_changed, table)
         });
     }
 
     /// Sets the tables of the running scheduled comparison.
     pub(super) fn set_compared(&self, tables: BTreeSet<TableOid>) {
-        self.update(|board| std::mem::replace(&mut board.compared, tables) != board.compared);
+        self.update(|board| {
+            let earlier = std::mem::replace(&mut board.compared, tables);
+            Outdated::Tables(&earlier ^ &board.compared)
+        });
     }
 
     /// Returns a published table.
     pub(super) fn table(&self, oid: TableOid) -> Option<TaskTable> {
-        self.state().board.tables.iter().find(|table| table.oid == oid).cloned()
+        self.state().board.tables.get(&oid).cloned()
     }
 
     /// Sets or clears the reason why a published table waits. Logs a new reason.
     pub(super) fn set_fault(&self, table: TableOid, fault: Option<Fault>) {
         self.update(|board| match fault {
-            None => board.faults.remove(&table).is_some(),
-            Some(fault) if board.faults.get(&table) == Some(&fault) => false,
+            None => Outdated::table_if(board.faults.remove(&table).is_some(), table),
+            Some(fault) if board.faults.get(&table) == Some(&fault) => {
+                Outdated::table_if(false, table)
+            }
             Some(fault) => {
                 let context = if board.durable.joining.contains_key(&table) {
                     "adding a table is delayed"
@@ -99,23 +141,30 @@ impl TableStatus {
                 };
                 self.telemetry.log.warn(&fault, context);
                 board.faults.insert(table, fault);
-                true
+                Outdated::table_if(true, table)
             }
         });
     }
 
     /// Records that rows of `table` have just been read.
     pub(super) fn set_reading(&self, table: TableOid) {
-        self.update(|board| board.set_reading(table, mono_ms()));
+        self.update(|board| {
+            let earlier = board.reading();
+            if board.set_reading(table, mono_ms()) {
+                Outdated::Tables(earlier.into_iter().chain([table]).collect())
+            } else {
+                Outdated::Tables(BTreeSet::new())
+            }
+        });
     }
 
     pub(super) fn set_estimates(&self, estimates: BTreeMap<TableOid, u64>) {
-        self.update(|board| std::mem::replace(&mut board.estimates, estimates) != board.estimates);
+        self.update(|board| Outdated::by_replacing(&mut board.estimates, estimates));
     }
 
     /// Sets the tables that stay locked, each with the lock's holder.
     pub(crate) fn set_locks(&self, locks: BTreeMap<TableOid, Fault>) {
-        self.update(|board| std::mem::replace(&mut board.locks, locks) != board.locks);
+        self.update(|board| Outdated::by_replacing(&mut board.locks, locks));
     }
 
     /// Sets or clears what the repair of some tables is doing.
@@ -123,8 +172,7 @@ impl TableStatus {
         self.update(|board| {
             let activities =
                 activity.iter().flat_map(|text| tables.iter().map(|table| (*table, text.clone())));
-            std::mem::replace(&mut board.repair_activities, activities.collect())
-                != board.repair_activities
+            Outdated::by_replacing(&mut board.repair_activities, activities.collect())
         });
     }
 
@@ -140,24 +188,29 @@ impl TableStatus {
 
     /// Sets the tables that wait to be published.
     pub(crate) fn set_unpublished(&self, tables: Vec<UnpublishedTable>) {
-        self.update(|board| std::mem::replace(&mut board.unpublished, tables) != board.unpublished);
+        self.update(|board| Outdated::by_listing(&mut board.unpublished, tables));
     }
 
     pub(crate) fn set_left_out(&self, tables: Vec<UnpublishedTable>) {
-        self.update(|board| std::mem::replace(&mut board.left_out, tables) != board.left_out);
+        self.update(|board| Outdated::by_listing(&mut board.left_out, tables));
     }
 
     pub(crate) fn set_restricted(&self, tables: Vec<UnpublishedTable>) {
-        self.update(|board| std::mem::replace(&mut board.restricted, tables) != board.restricted);
+        self.update(|board| Outdated::by_listing(&mut board.restricted, tables));
     }
 
     pub(crate) fn set_failing(&self, faults: BTreeMap<TableOid, Fault>) {
-        self.update(|board| std::mem::replace(&mut board.failing, faults) != board.failing);
+        self.update(|board| Outdated::by_replacing(&mut board.failing, faults));
     }
 
     /// Stops reporting the tables that were dropped.
     pub(crate) fn remove(&self, is_dropped: impl Fn(&TaskTable) -> bool) {
-        self.update(|board| board.tables.extract_if(.., |table| is_dropped(table)).count() > 0);
+        self.update(|board| {
+            match board.tables.extract_if(.., |_, table| is_dropped(table)).count() {
+                0 => Outdated::Tables(BTreeSet::new()),
+                _ => Outdated::All,
+            }
+        });
     }
 
     /// Updates the tables' status from a position that has become durable, and logs what changed.
@@ -171,73 +224,92 @@ impl TableStatus {
 
         self.update(|board| {
             let started = std::mem::replace(&mut board.durable, Arc::clone(now));
-            for TaskTable { oid, name, .. } in &board.tables {
-                let log = &self.telemetry.log;
-                let was_joining = [&before, &started].iter().any(|it| it.joining.contains_key(oid));
-                if was_joining && !now.joining.contains_key(oid) {
-                    let lsn = position.lsn;
-                    log.info(format!(
-                        "table {name} is published: its changes after {lsn} are replicated"
-                    ));
-                }
-
-                if now.incomplete.contains(oid) && !before.incomplete.contains(oid) {
-                    log.notice(format!(
-                        "table {name} has rows that were not delivered; `tidewire task snapshot` \
-                         delivers them"
-                    ));
-                }
-
-                let [was_replaced, is_replaced] = [&before, now].map(|positions| {
-                    positions.changelog(*oid).is_some_and(|changelog| changelog.replaces_snapshot)
-                });
-                if is_replaced && !was_replaced {
-                    log.info(format!(
-                        "table {name} has a changelog, so a repair takes the place of its snapshot"
-                    ));
-                } else if started.pending.contains(oid) && !now.pending.contains(oid) {
-                    log.info(format!("the snapshot of table {name} is complete"));
-                }
-
-                if started.is_withheld(*oid) && !now.is_withheld(*oid) {
-                    log.notice(format!(
-                        "the gap of table {name} ends at {}. Within the gap, the task \
-                         delivered each row's final state instead of every change",
-                        position.lsn
-                    ));
-                }
-
-                let [was_warned, is_warned] = [&started, now].map(|positions| {
-                    positions.catalog.get(oid).is_some_and(|entry| !entry.drift.is_empty())
-                });
-                if was_warned && !is_warned {
-                    log.info(format!("table {name} has no warning any more"));
-                }
-
-                let [earlier, repair] = [&started, now]
-                    .map(|it| it.catalog.get(oid).and_then(|entry| entry.repair.as_ref()));
-                // A new warning marks a failed repair as outdated. That change alone is not a new
-                // result of the repair.
-                let is_new = |now: &Repair| {
-                    earlier.is_none_or(|before| {
-                        *before != Repair { outdated: before.outdated, ..now.clone() }
-                    })
-                };
-                match repair.filter(|it| !it.running && is_new(it)) {
-                    Some(Repair { failure: Some(RepairFailure { message, remedy }), .. }) => {
-                        log.notice(format!(
-                            "the repair of table {name} failed: {message}; {remedy}"
-                        ));
-                    }
-                    Some(Repair { written, deleted, .. }) => {
-                        log.info(format!(
-                            "table {name} is repaired: {written} written, {deleted} deleted"
-                        ));
-                    }
-                    None => {}
-                }
+            let mut changed = started.differing_tables(now);
+            if !Arc::ptr_eq(&before, &started) {
+                changed.extend(before.differing_tables(now));
             }
-            true
+            let commit = TableCommit { before: &before, started: &started, now, lsn: position.lsn };
+            for table in changed.iter().filter_map(|table| board.tables.get(table)) {
+                commit.log_changes(table, &self.telemetry.log);
+            }
+
+            let has_same_list = started.known == now.known
+                && started.former_tables == now.former_tables
+                && changed.iter().all(|table| board.tables.contains_key(table));
+            // The remaining time of a snapshot changes by itself.
+            changed.extend(board.reading());
+            if has_same_list { Outdated::Tables(changed) } else { Outdated::All }
         });
+    }
+}
+
+/// The states of the tables around one commit.
+struct TableCommit<'a> {
+    /// The last state that the task log reflects.
+    before: &'a TablePositions,
+    /// The last state that the reports reflect. For the first commit, it includes what the startup
+    /// has changed.
+    started: &'a TablePositions,
+    now: &'a TablePositions,
+    lsn: Lsn,
+}
+
+impl TableCommit<'_> {
+    fn log_changes(&self, TaskTable { oid, name, .. }: &TaskTable, log: &ShardLog) {
+        let Self { before, started, now, lsn } = *self;
+        let was_joining = [before, started].iter().any(|it| it.joining.contains_key(oid));
+        if was_joining && !now.joining.contains_key(oid) {
+            log.info(format!("table {name} is published: its changes after {lsn} are replicated"));
+        }
+
+        if now.incomplete.contains(oid) && !before.incomplete.contains(oid) {
+            log.notice(format!(
+                "table {name} has rows that were not delivered; `tidewire task snapshot` \
+                 delivers them"
+            ));
+        }
+
+        let [was_replaced, is_replaced] = [before, now].map(|positions| {
+            positions.changelog(*oid).is_some_and(|changelog| changelog.replaces_snapshot)
+        });
+        if is_replaced && !was_replaced {
+            log.info(format!(
+                "table {name} has a changelog, so a repair takes the place of its snapshot"
+            ));
+        } else if started.pending.contains(oid) && !now.pending.contains(oid) {
+            log.info(format!("the snapshot of table {name} is complete"));
+        }
+
+        if started.is_withheld(*oid) && !now.is_withheld(*oid) {
+            log.notice(format!(
+                "the gap of table {name} ends at {lsn}. Within the gap, the task \
+                 delivered each row's final state instead of every change"
+            ));
+        }
+
+        let [was_warned, is_warned] = [started, now].map(|positions| {
+            positions.catalog.get(oid).is_some_and(|entry| !entry.drift.is_empty())
+        });
+        if was_warned && !is_warned {
+            log.info(format!("table {name} has no warning any more"));
+        }
+
+        let [earlier, repair] =
+            [started, now].map(|it| it.catalog.get(oid).and_then(|entry| entry.repair.as_ref()));
+        // A new warning marks a failed repair as outdated. That change alone is not a new
+        // result of the repair.
+        let is_new = |now: &Repair| {
+            earlier
+                .is_none_or(|before| *before != Repair { outdated: before.outdated, ..now.clone() })
+        };
+        match repair.filter(|it| !it.running && is_new(it)) {
+            Some(Repair { failure: Some(RepairFailure { message, remedy }), .. }) => {
+                log.notice(format!("the repair of table {name} failed: {message}; {remedy}"));
+            }
+            Some(Repair { written, deleted, .. }) => {
+                log.info(format!("table {name} is repaired: {written} written, {deleted} deleted"));
+            }
+            None => {}
+        }
     }
 }

@@ -9,6 +9,7 @@ use tidewire_cdc::tables::changelog;
 use tidewire_cdc::tables::table_rules::TableMatch;
 use tidewire_cdc::tables::table_state::RestrictionChange;
 use tidewire_cdc::values::facts::TableFacts;
+use tidewire_cdc::values::visibility::Visibility;
 use tidewire_postgres::snapshot::{exclusive_lock_faults, fence, visibility};
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::documents::spec::TableName;
@@ -34,6 +35,10 @@ pub(super) struct CatalogMonitor {
     names: HashMap<TableOid, TableName>,
     /// Each table with the version at which it was read.
     descriptions: HashMap<TableOid, (String, Description)>,
+    /// The tables for which `descriptions` was last updated, including those that are gone.
+    described: Vec<TableOid>,
+    /// Whether the last poll has left `descriptions` as the source had them then.
+    is_current: bool,
     /// The exclusive locks at the previous poll.
     locks: BTreeMap<TableOid, Fault>,
     /// Passes the last observation to the decode stage, which may be busy for a long time.
@@ -65,6 +70,8 @@ impl CatalogMonitor {
             link,
             names,
             descriptions,
+            described: Vec::new(),
+            is_current: false,
             locks,
             sending: None,
             sending_restrictions: None,
@@ -81,8 +88,21 @@ impl CatalogMonitor {
         sql: &mut Sql,
         restrictions: Option<&ReviewedRestrictions>,
     ) {
+        self.is_current = false;
         let reporter = Arc::clone(&self.reporter);
-        reporter.run(self.compare(sql, restrictions)).await;
+        reporter.run(self.compare(sql, restrictions, None)).await;
+    }
+
+    /// Like [`Self::poll`], but reads no table. No DDL that `visibility` sees may have followed the
+    /// last poll, after which [`Self::is_current`] must have held.
+    pub(super) async fn poll_without_ddl(&mut self, sql: &mut Sql, visibility: Visibility) {
+        let reporter = Arc::clone(&self.reporter);
+        reporter.run(self.compare(sql, None, Some(visibility))).await;
+    }
+
+    /// Whether the last call of [`Self::poll`] has described every table of the catalog.
+    pub(super) fn is_current(&self) -> bool {
+        self.is_current
     }
 
     /// Returns the task's tables that the catalog has forgotten since startup.
@@ -96,6 +116,7 @@ impl CatalogMonitor {
         &mut self,
         sql: &mut Sql,
         restrictions: Option<&ReviewedRestrictions>,
+        without_ddl: Option<Visibility>,
     ) -> Result<(), Fault> {
         if let Some(restrictions) = restrictions {
             self.store_restrictions(&restrictions.changes);
@@ -105,7 +126,7 @@ impl CatalogMonitor {
         let mut is_waiting =
             view.has_observation || self.sending.as_ref().is_some_and(|it| !it.is_finished());
         if !is_waiting {
-            let mut observation = self.observe(sql, &view).await?;
+            let mut observation = self.observe(sql, &view, without_ddl).await?;
             observation
                 .dropped_restricted
                 .extend(restrictions.iter().flat_map(|reviewed| &reviewed.dropped));
@@ -173,17 +194,30 @@ impl CatalogMonitor {
         Ok(())
     }
 
-    async fn observe(&mut self, sql: &mut Sql, view: &TrackerView) -> Result<Observation, Fault> {
-        let mut observation = Observation {
-            visibility: visibility(sql).await?,
-            rejected: self.monitor.tables.rejected(),
-            ..Observation::default()
-        };
+    async fn observe(
+        &mut self,
+        sql: &mut Sql,
+        view: &TrackerView,
+        without_ddl: Option<Visibility>,
+    ) -> Result<Observation, Fault> {
         let entries = &view.tables.catalog;
         let oids: Vec<_> = entries.keys().copied().collect();
-        let versions =
-            catalog::versions(sql, &oids, &self.monitor.objects.publications.names()).await?;
-        self.describe(sql, &versions).await?;
+        let rejected = self.monitor.tables.rejected();
+        let visibility = match without_ddl {
+            Some(visibility) if oids == self.described => visibility,
+            _ => {
+                self.is_current = false;
+                let visibility = visibility(sql).await?;
+                let publications = self.monitor.objects.publications.names();
+                let versions = catalog::versions(sql, &oids, &publications).await?;
+                self.describe(sql, &versions).await?;
+                self.described = oids;
+                self.is_current = true;
+                visibility
+            }
+        };
+
+        let mut observation = Observation { visibility, rejected, ..Observation::default() };
         for (oid, entry) in entries.iter() {
             match self.descriptions.get(oid).map(|(_, description)| description) {
                 None | Some(Description::Excluded) => {

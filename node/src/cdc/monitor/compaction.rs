@@ -25,6 +25,9 @@ use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::periodic::PeriodicPart;
 use crate::timing::TIMING;
 
+/// The most topics that a round describes after the first. A broker takes long for each.
+const TOPICS_PER_ROUND: usize = 1_000;
+
 /// A topic's `cleanup.policy`.
 pub(crate) struct CleanupPolicy {
     pub(crate) value: String,
@@ -41,6 +44,8 @@ pub(super) struct PolicyMonitor {
     /// The topics that lose nothing by compaction.
     compactable: BTreeSet<String>,
     policies: BTreeMap<String, CleanupPolicy>,
+    /// The index of the topic with which the next round begins, or `None` before the first round.
+    next_topic: Option<usize>,
     /// Passes changed policies to the decode stage, which may be busy for a long time.
     sending: Option<AbortOnDropHandle<()>>,
 }
@@ -60,6 +65,7 @@ impl PolicyMonitor {
             tables,
             compactable,
             policies: BTreeMap::new(),
+            next_topic: None,
             sending: None,
         }
     }
@@ -94,11 +100,13 @@ impl PolicyMonitor {
             let is_compacted = policy.value == "compact";
             if entry.is_topic_compacted != is_compacted {
                 let event = TableEvent::TopicDescribed { is_compacted };
-                events.push(TrackerMessage::Table(table.oid, event));
+                events.push((table.oid, event));
             }
         }
 
-        self.sending = Some(self.link.send_in_background(events));
+        if !events.is_empty() {
+            self.sending = Some(self.link.send_in_background(vec![TrackerMessage::Tables(events)]));
+        }
     }
 }
 
@@ -112,7 +120,11 @@ impl PeriodicPart for PolicyMonitor {
 
     async fn round(&mut self) -> PartResult {
         let SourceMonitor { task, target, topics, .. } = &*self.monitor;
-        let described = cleanup_policies(target.clone(), topics.clone()).await?;
+        let (first, count) = self.next_topic.map_or((0, usize::MAX), |at| (at, TOPICS_PER_ROUND));
+        let due: BTreeSet<_> = topics.iter().skip(first).take(count).cloned().collect();
+        let next_topic = Some(first + due.len()).filter(|index| *index < topics.len());
+        let described = cleanup_policies(target.clone(), due).await?;
+        self.next_topic = Some(next_topic.unwrap_or(0));
         self.policies.extend(described.policies);
         self.report_inherited_policies();
         if compacts_topics(task) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_cdc::checks::backfill::periodic::{ChangeCounts, is_busy};
+use tidewire_cdc::checks::backfill::periodic::ChangeCounts;
 use tidewire_delivery::signals::Signal;
 use tidewire_postgres::Sql;
 use tidewire_postgres::snapshot::count_changes;
@@ -20,10 +20,13 @@ impl SourceMonitor {
         if !is_due || self.task.snapshot.verify_interval.is_none() {
             return Ok(());
         }
-        let report = self.context.telemetry.status.report();
-        if is_busy(&report) {
+        if self.context.is_busy() {
             return Ok(());
         }
+        let activities: Vec<_> = self.context.telemetry.status.read_tables(|tables| {
+            let published = tables.iter().filter(|table| table.published);
+            published.map(|table| (TableOid(table.oid), table.activity)).collect()
+        });
 
         let catalog = &self.tables.durable().catalog;
         // The server counts the changes of a partitioned table in its partitions.
@@ -37,10 +40,8 @@ impl SourceMonitor {
         let state = &mut *self.context.state.lock();
         state.statistics_polled_at = Some(Instant::now());
         let mut earlier = std::mem::take(&mut state.change_counts);
-        for table in report.tables.iter().filter(|table| table.published) {
-            let oid = TableOid(table.oid);
-            let TableActivity { inserts, updates, deletes, .. } =
-                table.activity.unwrap_or_default();
+        for (oid, activity) in activities {
+            let TableActivity { inserts, updates, deletes, .. } = activity.unwrap_or_default();
             let delivered = inserts + updates + deletes;
             let Some(counted) = total(&counts, relations_of(oid)) else { continue };
 

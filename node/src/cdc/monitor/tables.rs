@@ -11,6 +11,7 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, Lsn, TableOid};
 
 use super::catalog::CatalogMonitor;
+use super::idle_catalog::PollInputs;
 use super::problems::Reported;
 use super::{DESCRIBE_TIMEOUT, SourceMonitor};
 use crate::cdc::backfill::TrackerLink;
@@ -111,6 +112,33 @@ impl SourceMonitor {
         // Publish chunks before polling the catalog, so that one repair covers the first rows of a
         // new chunk.
         let chunk_faults = self.objects.publish_chunks(sql, &self.tables.durable().catalog).await?;
+        let inputs = PollInputs::read(sql, self.tables.durable()).await?;
+        let settled = tracker.settled.take();
+        if chunk_faults.is_empty()
+            && let Some(inputs) = &inputs
+            && settled.as_ref().is_some_and(|last| inputs.repeat(last))
+        {
+            catalog.poll_without_ddl(sql, inputs.visibility.clone()).await;
+            self.poll_statistics(sql).await?;
+            if catalog.is_current() {
+                tracker.settled = settled;
+            }
+            return Ok(None);
+        }
+
+        self.poll_all_objects(sql, inputs, chunk_faults, tracker, catalog, missing_topics).await
+    }
+
+    async fn poll_all_objects(
+        &self,
+        sql: &mut Sql,
+        inputs: Option<PollInputs>,
+        chunk_faults: BTreeMap<TableOid, Fault>,
+        tracker: &mut ObjectTracker,
+        catalog: &mut CatalogMonitor,
+        missing_topics: &JobReporter,
+    ) -> PartResult {
+        let has_chunk_faults = !chunk_faults.is_empty();
         // A listing that fails must not keep the catalog from being compared.
         let listing = self.objects.list_again(sql, &self.tables.durable()).await;
         catalog.poll(sql, listing.as_ref().ok().map(|listing| &listing.restrictions)).await;
@@ -132,6 +160,9 @@ impl SourceMonitor {
         let listing = listing?;
         let leaving = self.objects.leaving_tables(&listing);
         let mut appeared = self.objects.new_tables(&listing)?;
+        let is_listing_settled = listing.restrictions.changes.is_empty()
+            && listing.restrictions.dropped.is_empty()
+            && departed.renamed.is_empty();
         self.tables.set_restricted(listing.restricted_tables());
         self.context.telemetry.set_problems("unrestricted_partition", listing.exposed_partitions());
         self.tables.set_left_out(listing.left_out);
@@ -147,6 +178,15 @@ impl SourceMonitor {
         self.tables.remove(|table| departed.dropped.contains(&table.name));
         self.report_problems(sql, &mut tracker.reported, departed.dropped, chunk_faults).await?;
         self.poll_statistics(sql).await?;
+        let needs_restart = [&departed.attached, &leaving, &reshaped, &appeared, &publishable]
+            .iter()
+            .any(|tables| !tables.is_empty());
+        let has_waiting_tables =
+            !tracker.waiting.is_empty() || !self.objects.missing_topics.is_empty();
+        let has_work_left = needs_restart || has_waiting_tables || has_chunk_faults;
+        if is_listing_settled && !has_work_left && catalog.is_current() {
+            tracker.settled = inputs;
+        }
         if !tracker.may_restart {
             return Ok(None);
         }
@@ -239,5 +279,7 @@ struct ObjectTracker {
     renamed: BTreeMap<String, Lsn>,
     /// Whether the pipeline has run long enough to be restarted.
     may_restart: bool,
+    /// The inputs of the last full poll, unless it has left something for the next one to do.
+    settled: Option<PollInputs>,
     reported: Reported,
 }

@@ -9,7 +9,6 @@ use tidewire_cdc::values::facts::record_key;
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::startup::{TopicDifference, TopicPin};
 use tidewire_delivery::writers::WrittenTopic;
-use tidewire_kafka::Settings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::documents::spec::{Delivery, Limits, Operations, PostgresTask, TopicChange};
 use tidewire_shared::documents::topic_name;
@@ -19,6 +18,7 @@ use tidewire_shared::{Fault, FaultKind, PgPosition, Remedy, RetryClass, TablePos
 use super::{existing, policy};
 use crate::cdc::publication::MissingTopic;
 use crate::runtime::blocking::blocking;
+use crate::runtime::startup::StartupProgress;
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide};
 use crate::runtime::writers::OwnerCheck;
 
@@ -38,6 +38,8 @@ pub(super) struct Demand {
     pub(super) streamed: BTreeSet<String>,
     /// The topics that outbox rows have named.
     pub(super) routed: BTreeSet<String>,
+    /// The topics whose settings are known already.
+    pub(super) known: Vec<TopicFacts>,
 }
 
 /// Describes the topics of `tables` and of `demand`, and creates missing ones if the task is
@@ -50,7 +52,7 @@ pub(super) async fn resolve(
     task: &PostgresTask,
     target: &mut TargetSide,
     tables: &mut TaskTables,
-    demand: Demand,
+    mut demand: Demand,
     compactable: BTreeSet<String>,
     stored: Option<&PgPosition>,
     owner_check: Option<OwnerCheck>,
@@ -82,13 +84,16 @@ pub(super) async fn resolve(
         compactable: compactable.clone(),
         pins: target.pins.clone(),
         owner_check,
+        progress: target.progress.clone(),
     };
     let needed: BTreeSet<_> = request.needed.iter().cloned().collect();
     let optional = request.optional.clone();
 
     let settings = target.settings.clone();
+    let known = std::mem::take(&mut demand.known);
     let TopicReport { responses, adopted, foreign } =
-        blocking(move || request.run(&settings)).await?;
+        blocking(move || request.run(&KafkaAdmin::new(&settings)?.with_known_topics(known)))
+            .await?;
     target.provenance.topics.extend(adopted);
     for (name, fault) in foreign {
         missing.insert(name, MissingTopic { fault, exists: true });
@@ -213,6 +218,7 @@ struct TopicRequest {
     compactable: BTreeSet<String>,
     pins: Vec<TopicPin>,
     owner_check: Option<OwnerCheck>,
+    progress: StartupProgress,
 }
 
 struct TopicReport {
@@ -225,7 +231,7 @@ struct TopicReport {
 
 impl TopicRequest {
     /// Describes the needed and the pinned topics. Blocks.
-    fn run(&self, settings: &Settings) -> Result<TopicReport, Fault> {
+    fn run(&self, topics: &KafkaAdmin) -> Result<TopicReport, Fault> {
         let needed = self.needed.iter().map(String::as_str);
         let pinned: BTreeSet<_> = self.pins.iter().map(|pin| pin.name.as_str()).collect();
         let distinct: BTreeSet<_> = needed.clone().chain(pinned.iter().copied()).collect();
@@ -234,11 +240,10 @@ impl TopicRequest {
         // changes.
         let recreate = self.task.target.on_topic_change == TopicChange::Accept;
         let creatable: Vec<_> = needed.filter(|name| recreate || !pinned.contains(name)).collect();
-        let topics = KafkaAdmin::new(settings)?;
 
         let new: Vec<_> = names.iter().copied().filter(|name| !pinned.contains(name)).collect();
         let adopted = match self.task.delivery {
-            Delivery::ExactlyOnce => existing::end_offsets(&topics, &new)?,
+            Delivery::ExactlyOnce => existing::end_offsets(topics, &new)?,
             Delivery::AtLeastOnce => BTreeMap::new(),
         };
         // Check the owners of optional topics only. A precheck has covered the other topics.
@@ -246,13 +251,13 @@ impl TopicRequest {
         let unchecked: Vec<_> = unchecked.map(|(name, topic)| (name.as_str(), topic.id)).collect();
         let auxiliary: Vec<_> = self.task.auxiliary_topics().collect();
         let foreign = match &self.owner_check {
-            Some(check) => check.refusals(settings, &unchecked, &auxiliary)?,
+            Some(check) => check.refusals(topics.settings(), &unchecked, &auxiliary)?,
             None => BTreeMap::new(),
         };
 
         // A broker that has just started may have stale topic metadata.
         let responses = topics.retry_if_stale(
-            || self.describe(&topics, &names, &creatable),
+            || self.describe(topics, &names, &creatable),
             |responses| may_be_stale(responses, &self.needed, &self.pins),
         )?;
         Ok(TopicReport { responses, adopted, foreign })
@@ -273,7 +278,8 @@ impl TopicRequest {
                 let configs = |name: &str| {
                     new_topic_configs(&self.task, limits, self.compactable.contains(name))
                 };
-                topics.describe_or_create(names, wanted, form, &configs, REQUEST_TIMEOUT)
+                let progress = &|created, total| self.progress.show_created_topics(created, total);
+                topics.describe_or_create(names, wanted, form, &configs, progress, REQUEST_TIMEOUT)
             };
             match create_for(&self.task.limits) {
                 // Retry with the default size limit, because the brokers may have refused the
@@ -337,13 +343,12 @@ type TopicResponse = (String, Result<Option<TopicFacts>, Fault>);
 /// Returns whether the broker reports a pinned topic as missing or with too few partitions. Ignores
 /// topics that are no longer `needed`, which may have been deleted on purpose.
 fn may_be_stale(responses: &[TopicResponse], needed: &[String], pins: &[TopicPin]) -> bool {
-    let is_incomplete = |pin: &TopicPin, described: &Option<TopicFacts>| {
-        described.as_ref().is_none_or(|facts| facts.partitions < pin.partitions)
-    };
+    let needed: BTreeSet<_> = needed.iter().collect();
+    let pinned: BTreeMap<_, _> = pins.iter().map(|pin| (&pin.name, pin.partitions)).collect();
     responses.iter().filter(|(name, _)| needed.contains(name)).any(|(name, response)| {
-        let pin = pins.iter().find(|pin| pin.name == *name);
-        pin.zip(response.as_ref().ok())
-            .is_some_and(|(pin, described)| is_incomplete(pin, described))
+        pinned.get(name).zip(response.as_ref().ok()).is_some_and(|(partitions, described)| {
+            described.as_ref().is_none_or(|facts| facts.partitions < *partitions)
+        })
     })
 }
 

@@ -1,17 +1,17 @@
 //! Creates missing target topics with the configuration of their source topics, and adds partitions
 //! to those that have too few.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidewire_copy::{CopiedTopic, Layout, new_topic_configs, replication_factor};
 use tidewire_delivery::facts::TopicFacts;
-use tidewire_delivery::startup::TopicPin;
 use tidewire_kafka::topics::{KafkaAdmin, NewTopic, NewTopicConfigs};
 use tidewire_shared::documents::spec::{BadCopyRecord, KafkaTask};
 use tidewire_shared::{Fault, FaultKind, TopicId};
 
 use crate::copy::clients::unless_refused;
+use crate::runtime::startup::StartupProgress;
 use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::runtime::writers::OwnerCheck;
 
@@ -25,10 +25,12 @@ pub(super) struct TargetTopics<'a> {
     pub(super) task: &'a KafkaTask,
     /// Target topics that this shard or a predecessor has written to. If one is missing, it is
     /// reported, not recreated.
-    pub(super) pins: &'a [TopicPin],
+    /// Each has its highest pinned number of partitions.
+    pub(super) pinned: BTreeMap<&'a str, u32>,
     /// The topics and partitions that the shard copies.
     pub(super) layout: &'a Layout,
     pub(super) owner_check: Option<OwnerCheck>,
+    pub(super) progress: StartupProgress,
 }
 
 type TopicDescriptions = Vec<(String, Option<TopicFacts>)>;
@@ -37,7 +39,6 @@ impl TargetTopics<'_> {
     /// Ensures that each target topic exists with at least as many partitions as its source, except
     /// for deleted pinned topics. Returns the topic descriptions and a log line for each change.
     pub(super) fn ensure(&self) -> Result<(TopicDescriptions, Vec<String>), Fault> {
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
         let topics: Vec<&CopiedTopic> = self.layout.topics_of_shard().collect();
         let topics = topics.as_slice();
         let mut log_lines = Vec::new();
@@ -56,6 +57,7 @@ impl TargetTopics<'_> {
             return Ok((described, log_lines));
         }
 
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {
             let described = self.describe(topics)?;
             let pending =
@@ -100,9 +102,10 @@ impl TargetTopics<'_> {
     /// Returns an error if a topic that is new to the shard belongs to another cluster.
     fn reject_owned(&self, described: &TopicDescriptions) -> Result<(), Fault> {
         let Some(check) = &self.owner_check else { return Ok(()) };
-        let pinned: BTreeSet<_> = self.pins.iter().map(|pin| &pin.name).collect();
-        let new =
-            described.iter().flat_map(|(_, facts)| facts).filter(|it| !pinned.contains(&it.name));
+        let new = described
+            .iter()
+            .flat_map(|(_, facts)| facts)
+            .filter(|topic| !self.pinned.contains_key(topic.name.as_str()));
         let new: Vec<_> = new.map(|topic| (topic.name.as_str(), topic.id)).collect();
         let refusals = check.refusals(self.target.settings(), &new, &[])?;
         refusals.into_values().next().map_or(Ok(()), Err)
@@ -116,15 +119,15 @@ impl TargetTopics<'_> {
 
     /// Returns whether a target topic that the shard has written to is missing.
     fn was_deleted(&self, (name, facts): &(String, Option<TopicFacts>)) -> bool {
-        facts.is_none() && self.pins.iter().any(|pin| pin.name == *name)
+        facts.is_none() && self.pinned.contains_key(name.as_str())
     }
 
     /// Returns whether a target topic has fewer partitions than when it was pinned, which means
     /// that it was recreated. Adding partitions would hide this on brokers without topic IDs
     /// (before 2.8).
     fn has_shrunk(&self, (name, facts): &(String, Option<TopicFacts>)) -> bool {
-        let mut pins = self.pins.iter().filter(|pin| pin.name == *name);
-        facts.as_ref().is_some_and(|facts| pins.any(|pin| facts.partitions < pin.partitions))
+        let pinned = self.pinned.get(name.as_str());
+        facts.as_ref().zip(pinned).is_some_and(|(facts, pinned)| facts.partitions < *pinned)
     }
 
     /// Creates the missing topics. Tolerates another shard of the task creating them concurrently.
@@ -162,7 +165,8 @@ impl TargetTopics<'_> {
         }
 
         let wanted = plans.clone();
-        let outcomes = self.target.create_reducing(&mut plans, REQUEST_TIMEOUT)?;
+        let progress = &|created, total| self.progress.show_created_topics(created, total);
+        let outcomes = self.target.create_reducing(&mut plans, progress, REQUEST_TIMEOUT)?;
         for ((name, created), (wanted, plan)) in
             outcomes.into_iter().zip(wanted.into_iter().zip(plans))
         {

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 
 use tidewire_delivery::pacing::Backlog;
 use tidewire_delivery::startup::PositionEntry;
@@ -19,7 +19,7 @@ use super::*;
 use crate::lease::Lease;
 use crate::runtime::delivery::{BatchOutcome, Writer};
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
-use crate::runtime::positions::PositionWriter;
+use crate::runtime::positions::{PositionWriter, SealedPosition};
 use crate::runtime::repeating::RepeatingPart;
 use crate::runtime::sink::{FencedSink, Outgoing, Sink};
 use crate::runtime::spare_producer::{Origin, SpareProducer};
@@ -184,15 +184,19 @@ impl RouteWriter for ScriptedWriter {
         Backlog::Near
     }
 
-    fn seal(&mut self) -> Result<Option<PositionEntry<KafkaPosition>>, Fault> {
-        let position = KafkaPosition::default();
-        Ok(Some(PositionEntry {
+    fn seal(&mut self) -> Result<(), Fault> {
+        Ok(())
+    }
+
+    fn sealed(&self) -> Option<SealedPosition<'_, KafkaPosition>> {
+        static ENTRY: LazyLock<PositionEntry<KafkaPosition>> = LazyLock::new(|| PositionEntry {
             serial: 1,
             epoch: Epoch(1),
             claim: false,
-            position,
+            position: KafkaPosition::default(),
             topics: vec![],
-        }))
+        });
+        Some((&*ENTRY).into())
     }
 
     fn committed(&mut self, _: Option<PositionHint>, _: &Writer) -> Result<(), Fault> {
@@ -273,7 +277,9 @@ fn sink(mut producer: FakeProducer, telemetry: &ShardTelemetry, spare: &SparePro
         task: telemetry.status.task().clone(),
         node: "node-1".parse().unwrap(),
         lineage: None,
-        catalog: Default::default(),
+        details: Default::default(),
+        may_split: false,
+        splitter: Default::default(),
         log_ends: None,
         provenance: Default::default(),
     };

@@ -44,6 +44,7 @@ const RULES: &[ItemRule] = &[
     mandatory("source_account", REQUIRED),
     mandatory("source_rights", REQUIRED),
     overridable("topics_match"),
+    overridable("task_size"),
     mandatory("start_position", REQUIRED),
     mandatory("wal_level", REQUIRED),
     mandatory("replication_slots", REQUIRED),

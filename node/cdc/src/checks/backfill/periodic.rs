@@ -49,11 +49,11 @@ pub type Findings = BTreeMap<TableOid, Finding>;
 
 /// Whether a task has a backlog, or a snapshot or a repair that can run.
 #[must_use]
-pub fn is_busy(report: &ShardReport) -> bool {
+pub fn is_busy(report: &ShardReport, tables: &[TableReport]) -> bool {
     let is_read = |table: &TableReport| {
         table.fault.is_none() && (table.snapshot.is_some() || table.is_being_repaired())
     };
-    report.delay_ms >= BEHIND_THRESHOLD_MS || report.tables.iter().any(is_read)
+    report.delay_ms >= BEHIND_THRESHOLD_MS || tables.iter().any(is_read)
 }
 
 /// Chooses the next comparison from the stored state alone, so that a restart changes nothing.

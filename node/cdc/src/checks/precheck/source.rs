@@ -1,6 +1,7 @@
 //! Prechecks for a PostgreSQL source: version, privileges, WAL settings and replication slot.
 
 use tidewire_delivery::precheck::Finding;
+use tidewire_delivery::precheck::task_size;
 use tidewire_shared::documents::spec::{Managed, PostgresTask, ReadFrom, StartAt, WalBudget};
 use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_shared::{ByteSize, Fault, Lsn, Remedy};
@@ -122,6 +123,8 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
         catch_up(input.spec, facts).item("catch_up"),
     ];
 
+    let size = task_size::check(input.tables.len(), "tables");
+    items.extend(size.map(|finding| finding.item("task_size")));
     if input.spec.source.read_from == ReadFrom::Standby {
         items.push(hosts::standby(input, &facts.environment.topology).item("standby"));
     }

@@ -44,7 +44,7 @@ fn only_a_commit_makes_durable_and_only_durable_is_confirmed() {
     progress.accept(StreamPosition::End(Lsn(120)), 2).expect("forward");
     assert_eq!(progress.confirmable(), Lsn(100));
     assert!(progress.confirm(Lsn(120)).is_err());
-    let entry = progress.seal().expect("first").expect("something new");
+    let entry = progress.seal().expect("first").cloned().expect("something new");
     assert_eq!((entry.serial, entry.claim, entry.position.next_ordinal), (5, false, 13));
     assert_eq!(progress.confirmable(), Lsn(100));
     progress.committed(NOW).expect("sealed");
@@ -61,7 +61,7 @@ fn output_after_seal_belongs_to_the_next_transaction() {
     assert!(progress.seal().is_err());
     progress.committed(NOW).expect("sealed");
     assert_eq!(progress.confirmable(), Lsn(120));
-    let next = progress.seal().expect("ended").expect("new");
+    let next = progress.seal().expect("ended").cloned().expect("new");
     assert_eq!((next.serial, next.position.lsn), (6, Lsn(130)));
 }
 
@@ -69,7 +69,7 @@ fn output_after_seal_belongs_to_the_next_transaction() {
 fn a_part_of_a_transaction_is_durable_but_not_confirmed() {
     let mut progress = progress();
     progress.accept(inside(150, 7), 7).expect("forward");
-    let entry = progress.seal().expect("first").expect("new");
+    let entry = progress.seal().expect("first").cloned().expect("new");
     assert_eq!(entry.position.inside.map(|at| at.sequence), Some(7));
     progress.committed(NOW).expect("sealed");
     assert_eq!(progress.confirmable(), Lsn(100));
@@ -97,7 +97,7 @@ fn resumes_at_timeline_switch_if_only_idle_wal_was_lost() {
     let mut progress = Progress::resume(&claim(), params, Lsn(90), NOW).expect("resumes");
     assert_eq!(progress.confirmable(), Lsn(95));
     progress.accept(StreamPosition::End(Lsn(98)), 1).expect("after the timeline switch");
-    let position = progress.seal().expect("first").expect("new").position;
+    let position = progress.seal().expect("first").cloned().expect("new").position;
     assert_eq!((position.lsn, position.timeline), (Lsn(98), 2));
 }
 
@@ -108,7 +108,7 @@ fn slot_restart_lsn_resets_on_a_new_timeline() {
     assert!(!progress.has_unsealed(), "restart_lsn alone triggers no record");
     progress.accept(StreamPosition::End(Lsn(120)), 1).expect("forward");
     progress.advance_slot_restart(Lsn(60));
-    let entry = progress.seal().expect("first").expect("new");
+    let entry = progress.seal().expect("first").cloned().expect("new");
     assert_eq!(entry.position.slot_restart, Lsn(70));
     let resumed = |timeline| {
         let params = StreamParams { from: Lsn(120), timeline, fingerprint: 9 };
@@ -122,7 +122,7 @@ fn slot_restart_lsn_resets_on_a_new_timeline() {
 fn position_records_the_current_fingerprint() {
     let mut progress = progress();
     progress.accept(StreamPosition::End(Lsn(120)), 1).expect("forward");
-    let position = progress.seal().expect("first").expect("new").position;
+    let position = progress.seal().expect("first").cloned().expect("new").position;
     assert_eq!((claim().position.fingerprint, position.fingerprint), (0, 9));
 }
 
@@ -182,14 +182,14 @@ fn changed_publications_are_durable_with_the_next_record_or_at_once() {
     let renewed = || progress().with_publications(Arc::clone(&publications));
     let mut idle = renewed();
     assert!(idle.keepalive(Lsn(0), false, NOW), "due even without output");
-    let entry = idle.seal().expect("first").expect("new");
+    let entry = idle.seal().expect("first").cloned().expect("new");
     assert_eq!((&entry.position.publications, entry.position.lsn), (&publications, Lsn(100)));
     idle.committed(NOW).expect("sealed");
     assert!(!idle.keepalive(Lsn(100), false, NOW + IDLE_INTERVAL));
 
     let mut busy = renewed();
     busy.accept(StreamPosition::End(Lsn(120)), 1).expect("forward");
-    let entry = busy.seal().expect("first").expect("new");
+    let entry = busy.seal().expect("first").cloned().expect("new");
     assert_eq!(entry.position.publications, publications);
     let mut same = progress().with_publications(Arc::default());
     assert!(!same.keepalive(Lsn(100), false, NOW));

@@ -61,7 +61,7 @@ impl AutomaticRepairs {
 pub struct StatusBoard {
     mode: SnapshotMode,
     /// The published tables.
-    pub tables: Vec<TaskTable>,
+    pub tables: BTreeMap<TableOid, TaskTable>,
     /// The tables that wait to be published.
     pub unpublished: Vec<UnpublishedTable>,
     /// The tables that the document accepts as unpublished.
@@ -105,7 +105,7 @@ impl StatusBoard {
         durable: Arc<TablePositions>,
     ) -> Self {
         let mode = roster.mode;
-        let tables = roster.tables.to_vec();
+        let tables = roster.tables.iter().map(|table| (table.oid, table.clone())).collect();
         Self { mode, tables, unpublished, durable, ..Self::default() }
     }
 
@@ -120,10 +120,22 @@ impl StatusBoard {
         is_new
     }
 
+    /// Returns the table that is being read, or was read last.
+    #[must_use]
+    pub fn reading(&self) -> Option<TableOid> {
+        self.reading.map(|(table, ..)| table)
+    }
+
+    /// Returns the report of a published table.
+    #[must_use]
+    pub fn report_of(&self, table: TableOid, now_ms: u64) -> Option<TableReport> {
+        self.tables.get(&table).map(|table| self.report(table, now_ms))
+    }
+
     /// Returns the report of every table, sorted by name.
     #[must_use]
     pub fn reports(&self, now_ms: u64) -> Vec<TableReport> {
-        let published = self.tables.iter().map(|table| self.report(table, now_ms));
+        let published = self.tables.values().map(|table| self.report(table, now_ms));
         let unpublished = self.unpublished.iter().map(|table| TableReport {
             state: TableState::Waiting,
             published: false,
@@ -350,7 +362,7 @@ mod tests {
             incomplete: [2, 4].map(TableOid).into(),
             ..TablePositions::default()
         };
-        let tables = (1..=4).map(table).collect();
+        let tables = (1..=4).map(table).map(|table| (table.oid, table)).collect();
         StatusBoard { tables, durable: Arc::new(durable), ..StatusBoard::default() }
     }
 

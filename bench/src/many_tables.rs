@@ -1,0 +1,225 @@
+//! Measures what the number of tables costs a task, from its first start to its first comparisons.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use postgres::Client;
+use tidewire_kafka::positions;
+use tidewire_testbed::cluster::{Cluster, ClusterOptions};
+use tidewire_testbed::document::Document;
+use tidewire_testbed::process::{Signal, signal};
+use tidewire_testbed::reader::Reader;
+
+use crate::interruption::longest_gap;
+use crate::latency::{MEASURED, debezium_delays, read_for, under_load, warm_up};
+use crate::report::{ResultTable, quantile, step};
+use crate::servers::as_task;
+use crate::snapshot::{Key, fill};
+use crate::{Servers, usage};
+
+const TASK: &str = "shop";
+const ROWS: u64 = 100;
+const WRITTEN_TABLES: u32 = 50;
+const WRITERS: u32 = 4;
+const COMMITS_PER_SECOND: u32 = 500;
+/// More tables share one topic for each schema, because one broker cannot have a topic for each.
+const MAX_OWN_TOPICS: u32 = 10_000;
+const TABLES_PER_SCHEMA: u32 = 100;
+
+const TIMEOUT: Duration = Duration::from_mins(40);
+const WARM_UP: Duration = Duration::from_secs(15);
+/// Covers every periodic job at least once.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+/// Covers the poll that finds a new table, and the pause that follows.
+const OBSERVATION_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A task with this many tables, on a cluster with two nodes.
+struct LargeTask<'a> {
+    servers: &'a Servers,
+    cluster: Cluster,
+    tables: u32,
+    figures: Vec<Vec<String>>,
+}
+
+pub(crate) fn measure(servers: &Servers, tables: u32) -> Result<ResultTable> {
+    step(&format!("creating {tables} tables"));
+    let mut sql = servers.postgres.connect()?;
+    sql.batch_execute("SET synchronous_commit = off")?;
+    // One table less, so that a task of the largest size has room for a new one.
+    (1..tables).try_for_each(|number| create_table(&mut sql, number))?;
+    sql.batch_execute("VACUUM ANALYZE")?;
+    sql.batch_execute("CHECKPOINT")?;
+
+    let cluster = Cluster::start(ClusterOptions::of(1, 2))?;
+    let mut task = LargeTask { servers, cluster, tables, figures: Vec::new() };
+    task.start()?;
+    task.idle()?;
+    let write = |writer, stop: &AtomicBool| write(servers, writer, stop);
+    under_load(WRITERS, write, || task.stream(&mut sql))?;
+    task.compare()?;
+    Ok(ResultTable {
+        title: format!("{tables} tables of {ROWS} rows"),
+        headers: vec!["", "value"],
+        rows: task.figures,
+    })
+}
+
+fn schema_name(table: u32) -> String {
+    format!("tenant_{:03}", table / TABLES_PER_SCHEMA)
+}
+
+/// Returns a qualified name of 60 characters.
+fn table_name(table: u32) -> String {
+    format!(
+        "{}.invoice_line_items_by_region_and_sales_channel_{:02}",
+        schema_name(table),
+        table % TABLES_PER_SCHEMA
+    )
+}
+
+fn create_table(sql: &mut Client, table: u32) -> Result<()> {
+    let schema = schema_name(table);
+    sql.batch_execute(&format!("CREATE SCHEMA IF NOT EXISTS {schema} AUTHORIZATION shop_owner"))?;
+    fill(sql, &table_name(table), Key::Bigint, ROWS)
+}
+
+/// Inserts into the first tables in turn, at one writer's share of the rate.
+fn write(servers: &Servers, writer: u32, stop: &AtomicBool) -> Result<()> {
+    let mut sql = servers.postgres.connect()?;
+    let started = Instant::now();
+    for count in (1..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+        let id = 1_000 + count * WRITERS + writer;
+        let table = table_name(1 + id % WRITTEN_TABLES);
+        sql.batch_execute(&format!("INSERT INTO {table} VALUES ({id}, 7, 12.50, 'paid')"))?;
+        let due = Duration::from_secs(1) * WRITERS * count / COMMITS_PER_SECOND;
+        std::thread::sleep(due.saturating_sub(started.elapsed()));
+    }
+    Ok(())
+}
+
+impl LargeTask<'_> {
+    fn note(&mut self, figure: &str, value: f64, places: usize) {
+        step(&format!("{figure}: {value:.places$}"));
+        self.figures.push(vec![figure.to_owned(), format!("{value:.places$}")]);
+    }
+
+    fn has_own_topics(&self) -> bool {
+        self.tables <= MAX_OWN_TOPICS
+    }
+
+    fn document(&self) -> Document {
+        let topic = if self.has_own_topics() { "{schema}.{table}" } else { "{schema}" };
+        let source = as_task(self.servers.postgres.address());
+        Document::cdc(TASK, &source, &self.servers.kafka.bootstrap())
+            .without("source.tls")
+            .v2()
+            .with(&format!(
+                "objects: [{{tables: ['tenant_*.*'], topic: '{topic}'}}]
+                 target.createTopics: {{enabled: true, partitions: 1}}"
+            ))
+    }
+
+    fn owner(&self) -> Result<u32> {
+        Ok(self.cluster.owner(TASK)?.pid)
+    }
+
+    fn start(&mut self) -> Result<()> {
+        let path = self.cluster.document(self.document().with("snapshot.verifyInterval: none"))?;
+        let started = Instant::now();
+        self.cluster.cli_ok(&["task", "apply", "-f", &path, "--start"])?;
+        self.cluster.wait(TASK, "Synchronizing", TIMEOUT)?;
+        let streaming = Instant::now();
+        self.note("precheck and first start, s", (streaming - started).as_secs_f64(), 1);
+        self.cluster.wait(TASK, "caught-up", TIMEOUT)?;
+        self.note("snapshot, s", streaming.elapsed().as_secs_f64(), 1);
+        Ok(())
+    }
+
+    fn idle(&mut self) -> Result<()> {
+        let broker = self.servers.kafka.broker_pid(0).context("the broker has exited")?;
+        let processes = [self.owner()?, self.cluster.leader()?.pid, broker];
+        std::thread::sleep(WARM_UP);
+        let before = processes.map(usage::cpu_seconds);
+        std::thread::sleep(IDLE_INTERVAL);
+        for ((name, pid), before) in ["node", "leader", "broker"].iter().zip(processes).zip(before)
+        {
+            let cores = (usage::cpu_seconds(pid)? - before?) / IDLE_INTERVAL.as_secs_f64();
+            self.note(&format!("idle {name}, cores"), cores, 3);
+        }
+        Ok(())
+    }
+
+    /// Measures a steady load, and its pauses for a new table and for a failover.
+    fn stream(&mut self, sql: &mut Client) -> Result<()> {
+        let mut topics = Vec::from_iter((1..=WRITTEN_TABLES).map(table_name));
+        if !self.has_own_topics() {
+            topics = vec![schema_name(1)];
+        }
+        let topics = Vec::from_iter(topics.iter().map(String::as_str));
+        let mut reader = Reader::follow(&self.servers.kafka, &topics)?;
+        warm_up(&mut reader, WARM_UP)?;
+
+        let node = self.owner()?;
+        let (cpu_before, bytes_before) = (usage::cpu_seconds(node)?, self.position_bytes()?);
+        let delays = debezium_delays(&read_for(&mut reader, MEASURED)?)?;
+        ensure!(!delays.is_empty(), "the task has delivered no changes");
+        let changes = f64::from(u32::try_from(delays.len())?);
+        self.note(
+            "node CPU per change, µs",
+            (usage::cpu_seconds(node)? - cpu_before) * 1e6 / changes,
+            0,
+        );
+        self.note(
+            "position bytes per change",
+            (self.position_bytes()? - bytes_before) / changes,
+            0,
+        );
+        self.note("latency p50, ms", quantile(&delays, 0.5), 0);
+        self.note("latency p99, ms", quantile(&delays, 0.99), 0);
+
+        create_table(sql, 0)?;
+        self.note("pause for a new table, s", longest_gap(&mut reader, OBSERVATION_INTERVAL)?, 2);
+        self.note("node's peak RSS, MiB", usage::peak_mib(node)?, 0);
+        signal(node, Signal::KILL)?;
+        self.note("pause for a failover, s", longest_gap(&mut reader, OBSERVATION_INTERVAL)?, 2);
+        Ok(())
+    }
+
+    /// Returns the size of the positions topic's segments. The task has its first partition.
+    fn position_bytes(&self) -> Result<f64> {
+        let mut bytes = 0;
+        let directory = self.servers.kafka.log_file(positions::TOPIC, 0).with_file_name("");
+        for file in fs::read_dir(directory)? {
+            let path = file?.path();
+            if path.extension().is_some_and(|extension| extension == "log") {
+                bytes += path.metadata()?.len();
+            }
+        }
+        Ok(u32::try_from(bytes)?.into())
+    }
+
+    /// Turns the scheduled comparisons on, and waits until each table has matched.
+    fn compare(&mut self) -> Result<()> {
+        self.cluster.cli_ok(&["task", "apply", "-f", &self.cluster.document(self.document())?])?;
+        let node = self.owner()?;
+        let (started, before) = (Instant::now(), usage::cpu_seconds(node)?);
+        loop {
+            std::thread::sleep(Duration::from_secs(10));
+            let status = self.cluster.task(TASK)?;
+            let tables = status["tables"].as_array().context("the task has no tables")?;
+            let matched =
+                tables.iter().filter(|table| table["verdict"]["result"] == "matched").count();
+            if matched >= self.tables as usize {
+                break;
+            }
+            ensure!(started.elapsed() < TIMEOUT, "only {matched} tables have matched");
+        }
+        let seconds = started.elapsed().as_secs_f64();
+        self.note("first comparisons, s", seconds, 0);
+        self.note("node meanwhile, cores", (usage::cpu_seconds(node)? - before) / seconds, 2);
+        self.note("second node's peak RSS, MiB", usage::peak_mib(node)?, 0);
+        Ok(())
+    }
+}

@@ -1,0 +1,38 @@
+//! Builds the heartbeats of one session.
+
+use std::collections::BTreeMap;
+
+use tidewire_proto::node::v1 as pb;
+use tidewire_shared::{ShardId, ShardReport};
+
+use crate::clock::now_ms;
+use crate::runtime::table_reports::ReportVersion;
+use crate::shard::ReportBoard;
+
+/// Remembers which table reports the leader has got in this session.
+#[derive(Debug, Default)]
+pub(super) struct HeartbeatBuilder {
+    /// Whether the leader can complete a report from the previous heartbeat.
+    pub(super) accepts_table_changes: bool,
+    sent: BTreeMap<ShardId, ReportVersion>,
+}
+
+impl HeartbeatBuilder {
+    /// Returns the next heartbeat. The leader must get each one, in order.
+    pub(super) fn build(&mut self, sequence: u64, board: &ReportBoard) -> pb::Heartbeat {
+        let previous = std::mem::take(&mut self.sent);
+        let mut heartbeat =
+            pb::Heartbeat { sequence, sent_at_ms: Some(now_ms()), ..pb::Heartbeat::default() };
+        for (index, (shard, status)) in (0..).zip(board.by_shard()) {
+            let (report, tables) = status.report_with_tables(previous.get(&shard).copied());
+            if let Some(indexes) = tables.indexes {
+                heartbeat.table_changes.insert(index, pb::TableChanges { indexes });
+            }
+            if self.accepts_table_changes {
+                self.sent.insert(shard, tables.version);
+            }
+            heartbeat.shards.push(ShardReport { tables: tables.reports, ..report }.into());
+        }
+        heartbeat
+    }
+}
