@@ -236,7 +236,8 @@ fn mirror(
 /// Measures the node that runs all shards of a task with default settings.
 fn task(source: &Kafka, target: &Kafka, records: u64, data_path: &str) -> Result<Run> {
     let cluster = Cluster::start(ClusterOptions { nodes: 1, ..ClusterOptions::default() })?;
-    let document = Document::copy("copy", &source.bootstrap(), &target.bootstrap());
+    let document = Document::copy("copy", &source.bootstrap(), &target.bootstrap())
+        .with("verifyInterval: none");
     let document = document.with(&format!("topics: [{{match: [{TOPIC}]}}]\ndataPath: {data_path}"));
     // The first shard copies before the last has started.
     let time = std::thread::scope(|scope| {

@@ -81,7 +81,7 @@ impl Fixture {
     /// Writes a task document and returns its path.
     fn document(&self, name: &str, rule: &str) -> Result<String> {
         let document = Document::copy(name, &self.source.bootstrap(), &self.target.bootstrap());
-        self.cluster.document(document.with(&format!("topics: [{rule}]")))
+        self.cluster.document(document.with(&format!("topics: [{rule}]\nverifyInterval: none")))
     }
 
     /// Measures the node's idle CPU use, in cores.

@@ -64,6 +64,7 @@ impl Node {
     /// # Errors
     /// If the node cannot start, a background task fails, or its certificate is revoked.
     pub fn run_blocking(self, shutdown: BoxFuture<'_, ()>) -> Result<(), Fault> {
+        tidewire_kafka::limit_allocator_arenas();
         let system = actix_rt::System::with_tokio_rt(|| {
             let built = tokio::runtime::Builder::new_multi_thread()
                 .worker_threads(WORKERS)

@@ -18,8 +18,8 @@ use crate::Servers;
 use crate::report::{ResultTable, row_of_medians, step};
 use crate::snapshot::{Key, fill};
 
-/// Enough rows that the start of a pipeline takes about 1 % of the instructions.
-const ROWS: u32 = 200_000;
+/// The count includes the start of a pipeline, whose logins take about as long as 15,000 rows.
+const ROWS: u32 = 500_000;
 const NODE: &str = "node-1";
 /// Callgrind slows the node down so much that it would lose its shard.
 const TIMING: [&str; 2] = ["goneAfterSilence: 50s", "lease: 60s"];

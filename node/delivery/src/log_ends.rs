@@ -23,7 +23,8 @@ pub struct LogEnds {
 #[derive(Debug, Default)]
 struct Topic {
     id: TopicId,
-    partitions: BTreeMap<u32, End>,
+    /// Boxed, because a map with one entry has room for eleven.
+    partitions: BTreeMap<u32, Box<End>>,
     /// The number of truncations that were noticed, and of those that have been reported.
     truncations: u64,
     reported: u64,
@@ -76,7 +77,9 @@ impl LogEnds {
 
     /// Adopts a result of [`Self::stored`], unless this owner already watches the topic.
     pub fn restore(&mut self, name: &str, id: TopicId, stored: StoredEnds) {
-        let end = |(partition, acknowledged)| (partition, End { acknowledged, ..End::default() });
+        let end = |(partition, acknowledged)| {
+            (partition, Box::new(End { acknowledged, ..End::default() }))
+        };
         self.topics.entry(name.to_owned()).or_insert_with(|| Topic {
             id,
             partitions: stored.offsets.into_iter().map(end).collect(),
@@ -106,7 +109,7 @@ impl LogEnds {
         }
         if offsets.start < end.acknowledged {
             topic.truncations += 1;
-            *end = End::default();
+            **end = End::default();
         }
         end.acknowledged = offsets.end;
         end.explained = Some(offsets.end);
@@ -148,7 +151,7 @@ impl LogEnds {
         }
         if polled < expected && end.missed == Some(expected) {
             topic.truncations += 1;
-            *end = End { polled, ..End::default() };
+            **end = End { polled, ..End::default() };
         } else {
             end.missed = (polled < expected).then_some(expected);
             end.polled = end.polled.max(polled);

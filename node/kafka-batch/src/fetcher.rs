@@ -8,6 +8,7 @@
 //! decides where the partition ends and whether records are lost
 //! (docs/adr/0038-write-whole-batches.md).
 
+mod backlog;
 mod exchange;
 mod follower;
 mod partition;
@@ -18,9 +19,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use backlog::Backlog;
 use exchange::{Request, Response};
+use kafka_protocol::messages::FetchResponse;
 use partitions::Partitions;
-use session::{FetchLimits, Session};
+use session::{Fetch, FetchLimits, Session};
 use tidewire_copy::batch_read::Steps;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{Settings, SourceLimits, SourcePartition, Unreachable};
@@ -74,8 +77,30 @@ struct LinkId {
 struct Link {
     connection: Option<Connection>,
     session: Session,
+    /// Set while fetches leave out the idle partitions.
+    backlog: Option<Backlog>,
     /// When the response to the request in flight is due.
     due: Option<Instant>,
+}
+
+impl Link {
+    fn next_fetch(
+        &mut self,
+        broker: i32,
+        partitions: &mut Partitions,
+        limits: &FetchLimits,
+        rack: Option<&str>,
+    ) -> Fetch {
+        if let Some(backlog) = &mut self.backlog
+            && let Some(slots) =
+                backlog.next_slots(|slot| partitions.is_behind(slot, broker), Instant::now())
+        {
+            let wanted: Vec<_> = slots.iter().map(|slot| partitions.wanted(*slot)).collect();
+            return Fetch::of_backlog(&wanted, limits, rack);
+        }
+        self.backlog = None;
+        self.session.request(partitions.start_fetch(broker), limits, rack)
+    }
 }
 
 /// A blocking reader for partitions of one cluster.
@@ -264,8 +289,12 @@ impl Fetcher {
                     {
                         rack = None;
                     }
-                    let wanted = self.partitions.start_fetch(id.broker);
-                    Request::Fetch(link.session.request(wanted, &self.limits, rack))
+                    Request::Fetch(link.next_fetch(
+                        id.broker,
+                        &mut self.partitions,
+                        &self.limits,
+                        rack,
+                    ))
                 };
                 (request, now, now + wait)
             }
@@ -309,19 +338,44 @@ impl Fetcher {
                         self.partitions.compare_ends(id.broker, &response, steps);
                         Ok(())
                     }
-                    Response::Fetch(response) => match link.session.advance(&response) {
-                        Ok(true) => self.partitions.read(id.broker, response, steps),
-                        Ok(false) => Ok(()),
-                        Err(error) => {
-                            let fault = Fault::new(
-                                FaultKind::SourceBusy,
-                                format!("source broker {}", id.broker),
-                                error.text,
-                            );
-                            self.interrupt(Some(id), fault, late)
-                        }
-                    },
+                    Response::Fetch(response) => self.read(id, response, late, steps),
                 }
+            }
+        }
+    }
+
+    fn read(
+        &mut self,
+        id: LinkId,
+        response: FetchResponse,
+        late: Duration,
+        steps: &mut Steps,
+    ) -> Result<(), Fault> {
+        let link = self.links.entry(id).or_default();
+        if link.backlog.is_some() {
+            self.partitions.read_records(id.broker, response, steps)?;
+            // The session's next fetch reports an error or a quota that has emptied the response.
+            if steps.is_empty() {
+                link.backlog = None;
+            }
+            return Ok(());
+        }
+
+        match link.session.advance(&response) {
+            Ok(true) => {
+                self.partitions.read(id.broker, response, steps)?;
+                let behind = self.partitions.behind(id.broker);
+                link.backlog = Backlog::new(behind, link.session.partitions(), Instant::now());
+                Ok(())
+            }
+            Ok(false) => Ok(()),
+            Err(error) => {
+                let object = format!("source broker {}", id.broker);
+                self.interrupt(
+                    Some(id),
+                    Fault::new(FaultKind::SourceBusy, object, error.text),
+                    late,
+                )
             }
         }
     }

@@ -5,6 +5,7 @@
 #![allow(unsafe_code)]
 
 mod acls;
+mod allocator;
 mod callbacks;
 mod certificate;
 mod client;
@@ -32,6 +33,7 @@ mod sys;
 mod topic;
 mod transaction;
 
+pub use allocator::limit_allocator_arenas;
 pub(crate) use client::Client;
 pub(crate) use conf::Kind;
 pub(crate) use configs::Altered;

@@ -36,7 +36,7 @@ pub mod topics;
 
 pub use config::{Idempotence, Isolation, Settings};
 pub use fault::{KafkaError, unreadable_batch};
-pub use ffi::{HeaderList, Headers, Record, Timestamp, host_name};
+pub use ffi::{HeaderList, Headers, Record, Timestamp, host_name, limit_allocator_arenas};
 pub use limits::SourceLimits;
 pub use positions::{PositionRead, Positions};
 pub use producer::{

@@ -7,6 +7,7 @@ use tidewire_cdc::values::facts::{RelationKind, TableFacts};
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
 
+use crate::catalog::NAMED_TABLES;
 use crate::row::Columns;
 use crate::{Sql, catalog, partitions};
 
@@ -66,9 +67,7 @@ async fn doubtful_leaves(
     let leaves = partitions::leaves(sql.timescale, "r.oid");
     let query = format!(
         "SELECT c.oid, w.schema, w.name \
-         FROM unnest($1::text[], $2::text[]) AS w(schema, name) \
-         JOIN pg_namespace o ON o.nspname = w.schema \
-         JOIN pg_class r ON r.relnamespace = o.oid AND r.relname = w.name AND r.relkind IN ('r', 'p') \
+         FROM {NAMED_TABLES} AND r.relkind IN ('r', 'p') \
          CROSS JOIN LATERAL (SELECT r.oid AS leaf WHERE r.relkind = 'r' \
            UNION ALL SELECT t.relid FROM {leaves} AS t WHERE r.relkind = 'p') AS l \
          JOIN pg_class c ON c.oid = l.leaf AND c.relkind = 'r' \

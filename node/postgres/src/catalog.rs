@@ -39,8 +39,12 @@ use crate::row::{Columns, oid_array};
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(5);
 const VISIBILITY_INTERVAL: Duration = Duration::from_millis(20);
 
-const BY_NAME: &str = "(n.nspname, c.relname) IN \
-     (SELECT w.s::name, w.t::name FROM unnest($1::text[], $2::text[]) AS w(s, t))";
+/// A `FROM` item with the tables that the arrays `$1` and `$2` name, as `w (schema, name)` and as
+/// their rows `r` of `pg_class`. With a plain join, the planner may look a table up by its name
+/// alone, although every tenant's schema has a table of that name.
+pub(crate) const NAMED_TABLES: &str = "unnest($1::text[], $2::text[]) AS w(schema, name) \
+     JOIN pg_class r ON r.oid = (SELECT oid FROM pg_class WHERE relname = w.name::name \
+       AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = w.schema::name))";
 
 const BY_OID: &str = "c.oid = ANY ($1::oid[])";
 
@@ -54,7 +58,8 @@ const BY_OID: &str = "c.oid = ANY ($1::oid[])";
 /// anything that a slot can still decode.
 ///
 /// The last columns tell whether the index orders all rows (403 is the B-tree), and which schemas
-/// keep the role from comparing its values.
+/// keep the role from comparing its values. The server evaluates the `EXISTS` once, which usually
+/// saves a scan of `pg_opclass` for each key.
 const KEYS: &str = "SELECT i.indrelid, x.relname::text, i.indisprimary, i.indisreplident, \
        bool_and(a.attnotnull), array_agg(a.attname::text ORDER BY k.place), \
        i.indimmediate AND bool_and(i.indpred IS NULL), \
@@ -67,9 +72,12 @@ const KEYS: &str = "SELECT i.indrelid, x.relname::text, i.indisprimary, i.indisr
             AND t.refobjid = i.indrelid AND t.classid = 'pg_type'::regclass AND t.xmin = d.xmin) \
         LIMIT 1), x.relam = 403 AND NOT EXISTS (SELECT FROM pg_constraint o WHERE o.conrelid = i.indrelid \
     AND o.contype = 'n' AND NOT o.convalidated AND o.conkey && array_agg(k.attnum)), \
-    ARRAY(SELECT n.nspname::text FROM pg_namespace n WHERE NOT has_schema_privilege(n.oid, 'USAGE') \
-    AND n.oid IN (SELECT typnamespace FROM pg_type WHERE oid = ANY (array_agg(a.atttypid)) \
-    UNION SELECT opcnamespace FROM pg_opclass WHERE oid = ANY (array_agg(i.indclass[k.place - 1])))) \
+       ARRAY(SELECT (SELECT nspname::text FROM pg_namespace WHERE oid = s.id) \
+         FROM (SELECT typnamespace FROM pg_type WHERE oid = ANY (array_agg(a.atttypid)) \
+           UNION SELECT opcnamespace FROM pg_opclass \
+           WHERE oid = ANY (array_agg(i.indclass[k.place - 1])) AND EXISTS (SELECT FROM pg_opclass \
+             WHERE NOT has_schema_privilege(opcnamespace, 'USAGE'))) AS s (id) \
+         WHERE NOT has_schema_privilege(s.id, 'USAGE')) \
      FROM pg_index i JOIN pg_class x ON x.oid = i.indexrelid \
        CROSS JOIN LATERAL unnest(i.indkey::int2[]) WITH ORDINALITY AS k(attnum, place) \
        JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = k.attnum \
@@ -125,7 +133,7 @@ fn columns_query(version_num: u32) -> String {
 pub async fn tables(sql: &mut Sql, names: &[TableName]) -> Result<Vec<TableFacts>, Fault> {
     let schemas: Vec<&str> = names.iter().map(|name| name.schema.as_str()).collect();
     let tables: Vec<&str> = names.iter().map(|name| name.table.as_str()).collect();
-    gather(sql, BY_NAME, &[&schemas, &tables]).await
+    gather(sql, &format!("c.oid IN (SELECT r.oid FROM {NAMED_TABLES})"), &[&schemas, &tables]).await
 }
 
 /// Returns the tables with these OIDs that exist, sorted by name.

@@ -11,6 +11,7 @@ use tidewire_shared::{Fault, TableOid, Xid};
 use tokio_postgres::Row;
 
 use crate::Sql;
+use crate::catalog::NAMED_TABLES;
 use crate::row::Columns;
 
 /// Descendants of `tables` whose changes a task on `tables` does not receive, in name order:
@@ -25,9 +26,7 @@ pub async fn uncaptured_children(
     let is_chunk = sql.timescale.is_chunk("c.oid");
     let descendants = format!(
         "WITH RECURSIVE tree (schema, name, relid) AS (\
-           SELECT w.schema, w.name, i.inhrelid FROM unnest($1::text[], $2::text[]) AS w(schema, name) \
-           JOIN pg_namespace n ON n.nspname = w.schema::name \
-           JOIN pg_class r ON r.relnamespace = n.oid AND r.relname = w.name::name \
+           SELECT w.schema, w.name, i.inhrelid FROM {NAMED_TABLES} \
            JOIN pg_inherits i ON i.inhparent = r.oid \
            UNION SELECT t.schema, t.name, i.inhrelid FROM tree t JOIN pg_inherits i ON i.inhparent = t.relid) \
          SELECT DISTINCT ON (1, 2) n.nspname::text, c.relname::text, t.schema, t.name, \

@@ -14,6 +14,7 @@ use tidewire_shared::documents::spec::{ReadFrom, TableName};
 use tidewire_shared::{Fault, FaultKind};
 use tokio_postgres::Row;
 
+use crate::catalog::NAMED_TABLES;
 use crate::hosts::Hosts;
 use crate::privilege::probe_replication;
 use crate::row::Columns;
@@ -177,9 +178,7 @@ async fn leaves(sql: &Sql, tables: &[TableName], condition: &str) -> Result<Vec<
     let leaves = partitions::leaves(sql.timescale, "r.oid");
     let query = format!(
         "SELECT ln.nspname::text, l.relname::text \
-         FROM unnest($1::text[], $2::text[]) AS w(schema, name) \
-         JOIN pg_namespace rn ON rn.nspname = w.schema \
-         JOIN pg_class r ON r.relnamespace = rn.oid AND r.relname = w.name AND r.relkind = 'p' \
+         FROM {NAMED_TABLES} AND r.relkind = 'p' \
          CROSS JOIN LATERAL {leaves} AS p \
          JOIN pg_class l ON l.oid = p.relid JOIN pg_namespace ln ON ln.oid = l.relnamespace \
          WHERE {condition} ORDER BY 1, 2"

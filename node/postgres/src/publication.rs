@@ -14,6 +14,10 @@ use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, Xid};
 use crate::row::{Columns, oid_array};
 use crate::{Sql, hypertables, quote};
 
+/// The most tables that one transaction adds to a publication. It holds a lock for each, and with
+/// the default settings, all sessions of a server share about 7,000 locks.
+pub const MAX_LOCKED_TABLES: usize = 4_000;
+
 const GENERATED_COLUMNS: &str = "publish_generated_columns = stored";
 
 fn object(name: &str) -> String {
@@ -204,13 +208,27 @@ pub async fn add_table(sql: &Sql, name: &str, table: &TableName) -> Result<(), F
     sql.run(&object(name), &format!("ALTER PUBLICATION {publication} ADD TABLE {table}")).await
 }
 
-/// Drops the publication if it exists.
+/// Drops the publication if it exists. That locks each of its entries, so a large publication is
+/// first reduced in several transactions.
 ///
 /// # Errors
 /// `SourceDenied` if the role does not own the publication.
 pub async fn drop(sql: &Sql, name: &str) -> Result<(), Fault> {
-    let statement = format!("DROP PUBLICATION IF EXISTS {}", quote::identifier(name)?);
-    sql.run(&object(name), &statement).await
+    // Removing a table locks both the table and its entry.
+    let excess = format!(
+        "SELECT n.nspname::text, c.relname::text FROM pg_publication p \
+         JOIN pg_publication_rel r ON r.prpubid = p.oid JOIN pg_class c ON c.oid = r.prrelid \
+         JOIN pg_namespace n ON n.oid = c.relnamespace WHERE p.pubname = $1::text::name \
+         OFFSET {MAX_LOCKED_TABLES}"
+    );
+    let object = object(name);
+    let quoted = quote::identifier(name)?;
+    for rows in sql.query_for(&object, &excess, &[&name]).await?.chunks(MAX_LOCKED_TABLES / 2) {
+        let tables = rows.iter().map(|row| quote::only(&row.table_name(0)?));
+        let tables = tables.collect::<Result<Vec<_>, _>>()?.join(", ");
+        sql.run(&object, &format!("ALTER PUBLICATION {quoted} DROP TABLE {tables}")).await?;
+    }
+    sql.run(&object, &format!("DROP PUBLICATION IF EXISTS {quoted}")).await
 }
 
 /// Checks that the publication still covers everything it did when the task started. Additions are

@@ -16,6 +16,7 @@ pub(crate) use status::TableStatus;
 use tidewire_cdc::checks::backfill::{self, ComparisonRequest, IDLE_INTERVAL, withholding_events};
 use tidewire_cdc::replication::holder::Owner;
 use tidewire_cdc::stream::decode::{Charset, encoding_state};
+use tidewire_cdc::stream::snapshot::TaskTable;
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::tables::changelog::repairs_truncates;
 use tidewire_cdc::tables::table_rules::TableRule;
@@ -44,7 +45,8 @@ use crate::timing::TIMING;
 /// What the snapshots and repairs of one pipeline need.
 pub(crate) struct Backfills {
     pub(crate) source: Source,
-    pub(crate) objects: SourceObjects,
+    pub(crate) objects: Arc<SourceObjects>,
+    pub(crate) task_tables: Arc<[TaskTable]>,
     pub(crate) task: PostgresTask,
     pub(crate) target: Settings,
     pub(crate) context: ShardContext,
@@ -142,7 +144,7 @@ impl Backfills {
             owner: self.owner.clone(),
             source: self.source.clone(),
             target: self.target.clone(),
-            objects: self.objects.clone(),
+            objects: Arc::clone(&self.objects),
             other_topics,
             encoding: encoding_state(&link.view().tables),
             request,
@@ -177,7 +179,7 @@ impl RepeatingPart for TableReads {
         let settings = backfill::Settings {
             task: &backfills.task,
             rules: backfills.objects.tables(),
-            tables: &backfills.objects.task_tables(),
+            tables: &backfills.task_tables,
             limits: backfills.limits,
             charset: backfills.charset.as_ref(),
             repair_pause: TIMING.automatic_repair,

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use actix::prelude::ArbiterHandle;
 use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::stream::snapshot::TaskTable;
 use tidewire_kafka::Settings;
 use tidewire_postgres::{Feedback, Source};
 use tidewire_shared::documents::spec::PostgresTask;
@@ -59,7 +60,8 @@ pub(crate) struct SourceMonitor {
     /// The tables that had a changelog at startup.
     pub(crate) changelogs: BTreeSet<TableOid>,
     pub(crate) feedback: Feedback,
-    pub(crate) objects: SourceObjects,
+    pub(crate) objects: Arc<SourceObjects>,
+    pub(crate) task_tables: Arc<[TaskTable]>,
     pub(crate) target: Settings,
     /// All topics that the task writes to.
     pub(crate) topics: BTreeSet<String>,

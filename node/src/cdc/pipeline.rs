@@ -23,6 +23,7 @@ mod source;
 mod spool;
 mod truncate;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::{Arbiter, ArbiterHandle};
@@ -99,7 +100,7 @@ pub(crate) fn build_postgres(
     };
     let encode = pipeline.spawn_stage("encode", codec, encode);
 
-    let objects = parts.source_monitor.objects.clone();
+    let objects = Arc::clone(&parts.source_monitor.objects);
     let decode = DecodeStage::new(
         parts.decoder,
         parts.source,

@@ -92,7 +92,7 @@ pub(crate) fn start(
             request,
             source,
             sql,
-            objects,
+            objects: Arc::new(objects),
             encoding: Arc::new(TablePositions { money_scale, ..TablePositions::default() }),
             mode: Mode::Verify,
             keys: RefCell::default(),
@@ -117,7 +117,7 @@ struct Run<'a> {
     source: Source,
     /// The SQL connection. It is reopened if the server closes it while a topic is read.
     sql: Option<Sql>,
-    objects: SourceObjects,
+    objects: Arc<SourceObjects>,
     /// The state with which rows are encoded. A verification uses the database's decimal places of
     /// `money`, and so reports a difference if the task delivers another number of places.
     encoding: Arc<TablePositions>,

@@ -339,6 +339,26 @@ impl PublicationDiff {
     pub fn is_empty(&self) -> bool {
         self.drop.is_empty() && self.add.is_empty() && !self.publish && !self.generated_columns
     }
+
+    /// Creates the change that only adds `tables`, after which the publication has all of `plan`.
+    #[must_use]
+    pub fn adding(
+        tables: &[PublishTable],
+        plan: &PublicationPlan,
+        comment: Option<&PublicationComment>,
+    ) -> Self {
+        Self { add: tables.to_vec(), comment: next_comment(plan, comment), ..Self::default() }
+    }
+
+    /// Leaves new tables to a later change. The comment does not list them until then, because
+    /// they would otherwise seem to have been removed by another client.
+    pub fn postpone(&mut self, tables: &BTreeSet<TableOid>) {
+        self.add.retain(|table| !tables.contains(&table.oid));
+        let lines = self.comment.lines();
+        let kept =
+            lines.filter(|line| parse_line(line).is_none_or(|(oid, ..)| !tables.contains(&oid)));
+        self.comment = kept.collect::<Vec<_>>().join("\n");
+    }
 }
 
 /// Formats the publication comment, with one line per table: OID, [`filter_hash`] and name. The
@@ -394,6 +414,10 @@ impl PublicationComment {
         let earlier = if known.is_empty() { String::new() } else { format!("\n{HISTORY_PREFIX}") };
         format!("{}{earlier}{}", format_comment(tables), known.concat())
     }
+}
+
+fn next_comment(plan: &PublicationPlan, comment: Option<&PublicationComment>) -> String {
+    comment.map_or_else(|| format_comment(&plan.tables), |comment| comment.next(&plan.tables))
 }
 
 /// Prefix of the line that lists the transactions of earlier comments. Part of the stored format.
@@ -461,7 +485,7 @@ pub fn align(
     let lines = parse_comment(recorded);
     let mut result = PublicationDiff {
         publish: plan.publish.truncate != actual.truncate,
-        comment: comment.map_or_else(|| format_comment(&plan.tables), |it| it.next(&plan.tables)),
+        comment: next_comment(plan, comment),
         ..PublicationDiff::default()
     };
 

@@ -369,6 +369,11 @@ impl TaskTables {
 
     /// Removes topics that do not exist, and their tables. Later topics get other indexes.
     pub fn remove_topics(&mut self, missing: BTreeSet<String>) {
+        if missing.is_empty() {
+            // The rules stay shared with the clones of `self`.
+            return self.missing_topics.clear();
+        }
+
         let mut next = 0..=u16::MAX;
         let indexes: Vec<_> = self
             .topics

@@ -25,9 +25,12 @@ impl JavaHash {
     /// Appends UTF-8 text. Invalid UTF-8 is hashed byte by byte.
     #[inline]
     pub fn text(&mut self, text: &[u8]) {
-        match std::str::from_utf8(text) {
-            Ok(text) if !text.is_ascii() => text.encode_utf16().for_each(|unit| self.unit(unit)),
-            _ => text.iter().for_each(|byte| self.unit(u16::from(*byte))),
+        if !text.is_ascii()
+            && let Ok(text) = std::str::from_utf8(text)
+        {
+            text.encode_utf16().for_each(|unit| self.unit(unit));
+        } else {
+            text.iter().for_each(|byte| self.unit(u16::from(*byte)));
         }
     }
 

@@ -211,21 +211,38 @@ impl Partitions {
             partition.phase = Phase::Fetching;
         }
 
-        let fetching = self.all.iter().enumerate().filter(|(_, it)| it.is(Phase::Fetching, broker));
-        let wanted = fetching.map(|(slot, partition)| Wanted {
+        let fetching =
+            (0..self.all.len()).filter(|slot| self.all[*slot].is(Phase::Fetching, broker));
+        fetching.map(|slot| self.wanted(slot)).collect()
+    }
+
+    pub(super) fn wanted(&self, slot: usize) -> Wanted<'_> {
+        let partition = &self.all[slot];
+        Wanted {
             slot,
             topic: &partition.topic,
             topic_id: partition.topic_id,
             partition: partition.number,
             offset: partition.position.next,
             leader_epoch: partition.leader_epoch,
-        });
-        wanted.collect()
+        }
     }
 
-    /// Appends the steps of a response. A partition is at its end once a fetch from its leader
-    /// brings it nothing new.
-    pub(super) fn read(
+    /// Returns the slots for which [`Self::is_behind`] holds.
+    pub(super) fn behind(&self, broker: i32) -> Vec<usize> {
+        (0..self.all.len()).filter(|slot| self.is_behind(*slot, broker)).collect()
+    }
+
+    /// Whether a partition is fetched from its leader `broker`, which has further records.
+    pub(super) fn is_behind(&self, slot: usize, broker: i32) -> bool {
+        let partition = &self.all[slot];
+        partition.is(Phase::Fetching, broker)
+            && partition.follower.is_none()
+            && partition.last_stable_offset.is_some_and(|end| partition.position.next < end)
+    }
+
+    /// Appends the steps for the records in a response.
+    pub(super) fn read_records(
         &mut self,
         broker: i32,
         response: FetchResponse,
@@ -250,7 +267,18 @@ impl Partitions {
             }
         }
         release_response(steps, response_bytes);
+        Ok(())
+    }
 
+    /// Appends the steps of a response for all partitions of a broker. A partition is at its end
+    /// once a fetch from its leader brings it nothing new.
+    pub(super) fn read(
+        &mut self,
+        broker: i32,
+        response: FetchResponse,
+        steps: &mut Steps,
+    ) -> Result<(), Fault> {
+        self.read_records(broker, response, steps)?;
         let advanced: BTreeSet<_> = steps.iter().map(|(slot, _)| *slot).collect();
         for (slot, partition) in
             self.all.iter_mut().enumerate().filter(|(_, it)| it.is(Phase::Fetching, broker))

@@ -10,6 +10,8 @@ use tidewire_kafka::{Code, KafkaError, Settings, SourceLimits};
 use uuid::Uuid;
 
 pub(super) const READ_COMMITTED: i8 = 1;
+/// The session epoch of a fetch that neither uses nor creates a session.
+const NO_SESSION: i32 = -1;
 
 /// The sizes and the wait of every fetch.
 #[derive(Debug)]
@@ -50,6 +52,52 @@ pub(super) struct Fetch {
     pub(super) versions: &'static [i16],
 }
 
+impl Fetch {
+    /// Creates a request that does not wait, and leaves the broker's session as it is.
+    pub(super) fn of_backlog(
+        wanted: &[Wanted<'_>],
+        limits: &FetchLimits,
+        rack: Option<&str>,
+    ) -> Self {
+        Self::without_session(wanted, limits, rack, has_ids(wanted))
+    }
+
+    fn without_session(
+        wanted: &[Wanted<'_>],
+        limits: &FetchLimits,
+        rack: Option<&str>,
+        has_ids: bool,
+    ) -> Self {
+        let topics = wanted.chunk_by(|a, b| a.topic == b.topic).map(|of_topic| {
+            let partitions = of_topic.iter().map(|wanted| {
+                FetchPartition::default()
+                    .with_partition(wanted.partition)
+                    .with_current_leader_epoch(wanted.leader_epoch)
+                    .with_fetch_offset(wanted.offset)
+                    .with_partition_max_bytes(limits.partition_bytes)
+            });
+            FetchTopic::default()
+                .with_topic(of_topic[0].topic.clone())
+                .with_topic_id(of_topic[0].topic_id)
+                .with_partitions(partitions.collect())
+        });
+
+        let request = FetchRequest::default()
+            .with_max_wait_ms(0)
+            .with_min_bytes(limits.min_bytes)
+            .with_max_bytes(limits.max_bytes)
+            .with_isolation_level(READ_COMMITTED)
+            .with_rack_id(rack.unwrap_or_default().to_owned().into())
+            .with_session_epoch(NO_SESSION)
+            .with_topics(topics.collect());
+        Self { request, versions: if has_ids { &[13, 11] } else { &[11] } }
+    }
+}
+
+fn has_ids(wanted: &[Wanted<'_>]) -> bool {
+    wanted.iter().all(|partition| !partition.topic_id.is_nil())
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Session {
     /// The session ID, or 0 if the broker has granted no session.
@@ -72,7 +120,7 @@ impl Session {
         limits: &FetchLimits,
         rack: Option<&str>,
     ) -> Fetch {
-        let has_ids = wanted.iter().all(|it| !it.topic_id.is_nil());
+        let has_ids = has_ids(&wanted);
         if self.epoch == 0 || !self.known.keys().eq(wanted.iter().map(|it| &it.slot)) {
             self.epoch = 0;
             self.full_requests += 1;
@@ -88,30 +136,16 @@ impl Session {
             self.known.insert(partition.slot, position) != Some(position)
         });
 
-        let topics = wanted.chunk_by(|a, b| a.topic == b.topic).map(|of_topic| {
-            let partitions = of_topic.iter().map(|wanted| {
-                FetchPartition::default()
-                    .with_partition(wanted.partition)
-                    .with_current_leader_epoch(wanted.leader_epoch)
-                    .with_fetch_offset(wanted.offset)
-                    .with_partition_max_bytes(limits.partition_bytes)
-            });
-            FetchTopic::default()
-                .with_topic(of_topic[0].topic.clone())
-                .with_topic_id(of_topic[0].topic_id)
-                .with_partitions(partitions.collect())
-        });
+        let mut fetch = Fetch::without_session(&wanted, limits, rack, has_ids);
+        fetch.request.max_wait_ms = i32::try_from(limits.wait.as_millis()).unwrap_or(i32::MAX);
+        fetch.request.session_id = self.id;
+        fetch.request.session_epoch = self.epoch;
+        fetch
+    }
 
-        let request = FetchRequest::default()
-            .with_max_wait_ms(i32::try_from(limits.wait.as_millis()).unwrap_or(i32::MAX))
-            .with_min_bytes(limits.min_bytes)
-            .with_max_bytes(limits.max_bytes)
-            .with_isolation_level(READ_COMMITTED)
-            .with_rack_id(rack.unwrap_or_default().to_owned().into())
-            .with_session_id(self.id)
-            .with_session_epoch(self.epoch)
-            .with_topics(topics.collect());
-        Fetch { request, versions: if has_ids { &[13, 11] } else { &[11] } }
+    /// Returns the number of partitions in the session.
+    pub(super) fn partitions(&self) -> usize {
+        self.known.len()
     }
 
     /// Updates the session from a response. Returns `false` if the response does not describe the

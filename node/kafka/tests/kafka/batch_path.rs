@@ -1,11 +1,12 @@
 //! Tests the rules that only the clients of the batch path have.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidewire_copy::batch_read::Step;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_kafka::{Headers, Record, Settings, SourcePartition, Transactional};
+use tidewire_kafka::{Headers, Record, Settings, SourceLimits, SourcePartition, Transactional};
 use tidewire_kafka_batch::{Fallback, Fetcher};
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_testbed::proxy::{EndTxnFault, Ending, KafkaProxy};
@@ -95,6 +96,46 @@ fn one_request_carries_all_partitions_of_a_broker() {
     }
     assert!(producer.commit(REQUEST_TIMEOUT).clean);
     assert_eq!((proxy.requests(PRODUCE) - before, values(kafka, &topics[1]).len()), (1, 3));
+}
+
+/// Each fetch returns one batch, so most of them leave out the idle partitions.
+#[test]
+fn backlog_beside_many_idle_partitions_is_read_once_and_in_order() {
+    const PARTITIONS: u32 = 110;
+    let topic = fresh_topic(broker(), PARTITIONS);
+    let mut producer = batch_producer(&settings(broker()), &unique_name("id"));
+    assert_eq!(commit(&mut producer, &topic, &["value"; 30]), Ok(()));
+
+    let settings = source(broker());
+    let limits = SourceLimits { fetch_bytes: 1, partition_bytes: 1, ..fast_limits() };
+    let start = |partition| SourcePartition {
+        topic: topic.clone(),
+        partition,
+        offset: 0,
+        leader_epoch: None,
+    };
+    let partitions: Vec<_> = (0..PARTITIONS).map(start).collect();
+    let admin = Arc::new(KafkaAdmin::new(&settings).unwrap());
+    let mut fetcher =
+        Fetcher::open(&settings, &limits, &partitions, admin, &Fallback::default()).unwrap();
+
+    let mut offsets = Vec::new();
+    let mut ends = BTreeMap::new();
+    let deadline = Instant::now() + 3 * REQUEST_TIMEOUT;
+    // The commit marker has offset 30.
+    while ends.len() < partitions.len() || ends[&0] < 31 {
+        assert!(Instant::now() < deadline, "{} ends after {offsets:?}", ends.len());
+        for (slot, step) in fetcher.next(POLL_TIMEOUT).unwrap() {
+            match step {
+                Step::Records(part) => offsets.extend(part.offsets),
+                Step::Skip(_) => {}
+                Step::End(offset) => {
+                    ends.insert(slot, offset);
+                }
+            }
+        }
+    }
+    assert_eq!(offsets, Vec::from_iter(0..30));
 }
 
 #[test]

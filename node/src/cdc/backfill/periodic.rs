@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct ScheduledComparisons {
     backfills: Arc<Backfills>,
     link: TrackerLink,
-    tables: Vec<TaskTable>,
+    tables: Arc<[TaskTable]>,
     interval: Duration,
 }
 
@@ -65,7 +65,7 @@ impl ScheduledComparisons {
         Some(Self {
             backfills: Arc::clone(backfills),
             link: link.clone(),
-            tables: backfills.objects.task_tables(),
+            tables: Arc::clone(&backfills.task_tables),
             interval: interval.duration(),
         })
     }

@@ -13,7 +13,7 @@ use tidewire_cdc::values::visibility::Visibility;
 use tidewire_postgres::snapshot::{exclusive_lock_faults, fence, visibility};
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::documents::spec::TableName;
-use tidewire_shared::{Fault, Lsn, TableOid};
+use tidewire_shared::{Catalog, CatalogEntry, Fault, Lsn, TableOid};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::SourceMonitor;
@@ -52,11 +52,35 @@ pub(super) struct CatalogMonitor {
 }
 
 enum Description {
-    Table(Box<ObservedTable>),
+    /// The table differs from its catalog entry.
+    Changed(Box<ObservedTable>),
+    /// The table matches this catalog entry, which is kept instead of a second copy.
+    Unchanged(Arc<CatalogEntry>),
     /// The table has a topic that only the next startup resolves.
     Unresolved,
     /// The task does not select the table.
     Excluded,
+}
+
+impl Description {
+    /// Compares the description with the table's current catalog entry. Returns `false` if the
+    /// table must be read again for that.
+    fn update(&mut self, entry: &Arc<CatalogEntry>) -> bool {
+        let is_unchanged = match self {
+            Self::Changed(table) => table.matches(entry),
+            Self::Unchanged(matched)
+                if Arc::ptr_eq(matched, entry) || ObservedTable::match_alike(matched, entry) =>
+            {
+                true
+            }
+            Self::Unchanged(_) => return false,
+            Self::Unresolved | Self::Excluded => false,
+        };
+        if is_unchanged {
+            *self = Self::Unchanged(Arc::clone(entry));
+        }
+        true
+    }
 }
 
 impl CatalogMonitor {
@@ -108,8 +132,9 @@ impl CatalogMonitor {
     /// Returns the task's tables that the catalog has forgotten since startup.
     pub(super) fn forgotten(&self) -> Vec<TableName> {
         let known = Arc::clone(&self.link.view().tables.known);
-        let tables = self.monitor.objects.task_tables().into_iter();
-        tables.filter(|table| !known.contains_key(&table.oid)).map(|table| table.name).collect()
+        let forgotten =
+            self.monitor.task_tables.iter().filter(|table| !known.contains_key(&table.oid));
+        forgotten.map(|table| table.name.clone()).collect()
     }
 
     async fn compare(
@@ -161,7 +186,7 @@ impl CatalogMonitor {
     /// fence is durable, so that the next pipeline repeats a warning that this one could not
     /// commit.
     fn add_truncations(&mut self, observation: &mut Observation, view: &TrackerView) {
-        let SourceMonitor { context, feedback, objects, .. } = &*self.monitor;
+        let SourceMonitor { context, feedback, task_tables, .. } = &*self.monitor;
         let log_ends = context.state.log_ends();
         if feedback.flushed() >= self.truncations_fence {
             log_ends.lock().mark_reported(std::mem::take(&mut self.truncations));
@@ -176,9 +201,11 @@ impl CatalogMonitor {
                 "topic {topic} has lost records: a partition's log was truncated, as after an \
                  unclean leader election"
             ));
-            let mut tables = objects.task_tables();
-            tables.retain(|it| it.topic == topic && view.tables.catalog.contains_key(&it.oid));
-            observation.lost_records.extend(tables.iter().map(|table| table.oid));
+            let in_topic =
+                task_tables.iter().filter(|table| table.topic == topic).map(|table| table.oid);
+            observation
+                .lost_records
+                .extend(in_topic.filter(|oid| view.tables.catalog.contains_key(oid)));
         }
     }
 
@@ -203,14 +230,19 @@ impl CatalogMonitor {
         let entries = &view.tables.catalog;
         let oids: Vec<_> = entries.keys().copied().collect();
         let rejected = self.monitor.tables.rejected();
+        let count = self.descriptions.len();
+        self.descriptions.retain(|oid, (_, description)| {
+            entries.get(oid).is_some_and(|entry| description.update(entry))
+        });
+        let is_complete = oids == self.described && count == self.descriptions.len();
         let visibility = match without_ddl {
-            Some(visibility) if oids == self.described => visibility,
+            Some(visibility) if is_complete => visibility,
             _ => {
                 self.is_current = false;
                 let visibility = visibility(sql).await?;
                 let publications = self.monitor.objects.publications.names();
                 let versions = catalog::versions(sql, &oids, &publications).await?;
-                self.describe(sql, &versions).await?;
+                self.describe(sql, &versions, entries).await?;
                 self.described = oids;
                 self.is_current = true;
                 visibility
@@ -226,10 +258,10 @@ impl CatalogMonitor {
                         observation.gone.push(*oid);
                     }
                 }
-                Some(Description::Table(table)) if !table.matches(entry) => {
+                Some(Description::Changed(table)) => {
                     observation.changed.insert(*oid, ObservedTable::clone(table));
                 }
-                Some(Description::Table(_) | Description::Unresolved) => {}
+                Some(Description::Unchanged(_) | Description::Unresolved) => {}
             }
         }
         Ok(Observation { fence: fence(sql).await?, ..observation })
@@ -248,6 +280,7 @@ impl CatalogMonitor {
         &mut self,
         sql: &mut Sql,
         versions: &HashMap<TableOid, String>,
+        entries: &Catalog,
     ) -> Result<(), Fault> {
         self.descriptions.retain(|oid, (version, _)| versions.get(oid) == Some(version));
         let outdated: Vec<TableOid> =
@@ -269,16 +302,16 @@ impl CatalogMonitor {
                 let oid = table.oid;
                 let name = self.names.get(&table.oid).unwrap_or(&table.name);
                 let Some(storage) = storage.remove(&oid) else { continue };
-                let description =
-                    match self.monitor.objects.tables().match_table(name)? {
-                        TableMatch::Included(rule) => Description::Table(Box::new(
-                            ObservedTable::new(table, storage, rule, money_scale),
-                        )),
-                        TableMatch::NewTopic(_) | TableMatch::MissingTopic(_) => {
-                            Description::Unresolved
-                        }
-                        TableMatch::Excluded => Description::Excluded,
-                    };
+                let mut description = match self.monitor.objects.tables().match_table(name)? {
+                    TableMatch::Included(rule) => Description::Changed(Box::new(
+                        ObservedTable::new(table, storage, rule, money_scale),
+                    )),
+                    TableMatch::NewTopic(_) | TableMatch::MissingTopic(_) => {
+                        Description::Unresolved
+                    }
+                    TableMatch::Excluded => Description::Excluded,
+                };
+                description.update(&entries[&oid]);
                 self.descriptions.insert(oid, (versions[&oid].clone(), description));
             }
         }

@@ -40,7 +40,7 @@ pub(crate) struct CleanupPolicy {
 pub(super) struct PolicyMonitor {
     monitor: Arc<SourceMonitor>,
     link: TrackerLink,
-    tables: Vec<TaskTable>,
+    tables: Arc<[TaskTable]>,
     /// The topics that lose nothing by compaction.
     compactable: BTreeSet<String>,
     policies: BTreeMap<String, CleanupPolicy>,
@@ -52,8 +52,8 @@ pub(super) struct PolicyMonitor {
 
 impl PolicyMonitor {
     pub(super) fn new(monitor: &Arc<SourceMonitor>, link: TrackerLink) -> Self {
-        let SourceMonitor { task, objects, .. } = &**monitor;
-        let tables = objects.task_tables();
+        let SourceMonitor { task, objects, task_tables, .. } = &**monitor;
+        let tables = Arc::clone(task_tables);
         let keys = tables
             .iter()
             .filter_map(|table| Some((table.name.clone(), objects.keys().get(&table.oid)?.clone())))

@@ -4,6 +4,8 @@
 //! the stream, and has the server order keys during the snapshot of a changelog. At a truncate, it
 //! reads the rows to delete from the topic.
 
+use std::sync::Arc;
+
 use actix::prelude::Recipient;
 use bytes::{Buf, Bytes};
 use tidewire_cdc::stream::batch::ChangeBatch;
@@ -42,7 +44,7 @@ pub(super) struct DecodeStage {
     pool: Pool<Box<ChangeBatch>>,
     next: Recipient<Batch<Box<ChangeBatch>>>,
     source: Source,
-    objects: SourceObjects,
+    objects: Arc<SourceObjects>,
     truncates: Truncates,
     /// The catalog connection, opened on first use and reopened after a failure.
     catalog: Option<Sql>,
@@ -54,7 +56,7 @@ impl DecodeStage {
     pub(super) fn new(
         mut decoder: Decoder,
         source: Source,
-        objects: SourceObjects,
+        objects: Arc<SourceObjects>,
         truncates: Truncates,
         pool: Pool<Box<ChangeBatch>>,
         next: Recipient<Batch<Box<ChangeBatch>>>,

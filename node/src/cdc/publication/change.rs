@@ -1,12 +1,14 @@
 //! A planned change to a publication, and the task log lines that describe it.
 
+use std::collections::{BTreeSet, HashMap};
+
 use tidewire_cdc::replication::publish::{PublicationDiff, PublicationPlan, PublishTable};
 use tidewire_postgres::publication::Step;
-use tidewire_shared::Lsn;
 use tidewire_shared::documents::spec::TableName;
+use tidewire_shared::{Lsn, TableOid};
 
 /// The creation or alteration of one publication.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Change {
     pub(super) name: String,
     pub(super) plan: PublicationPlan,
@@ -36,6 +38,26 @@ impl Change {
         self.alignment.as_ref().map_or(&[][..], |alignment| alignment.drop.as_slice())
     }
 
+    /// Removes and returns the new tables after the first `limit`. A table that is `published`
+    /// stays, because it must leave one entry and get the other in the same transaction.
+    pub(super) fn postpone_new_tables(
+        &mut self,
+        published: &HashMap<TableOid, TableName>,
+        limit: usize,
+    ) -> Vec<PublishTable> {
+        let new = self
+            .added()
+            .iter()
+            .filter(|table| table.oid != TableOid::INVALID && !published.contains_key(&table.oid));
+        let postponed: Vec<_> = new.skip(limit).cloned().collect();
+        let oids: BTreeSet<_> = postponed.iter().map(|table| table.oid).collect();
+        self.plan.tables.retain(|table| !oids.contains(&table.oid));
+        if let Some(alignment) = &mut self.alignment {
+            alignment.postpone(&oids);
+        }
+        postponed
+    }
+
     /// Returns the task log lines for this change, which was applied at LSN `at`.
     pub(super) fn log_lines(&self, at: Lsn) -> Vec<String> {
         let name = &self.name;
@@ -50,8 +72,8 @@ impl Change {
                 format!("table {table} was added to publication {name} at {at}")
             }
         });
-        let stays = |table: &TableName| self.plan.tables.iter().any(|it| it.name == *table);
-        let removed = self.dropped().iter().filter(|&table| !stays(table));
+        let planned = self.plan.by_name();
+        let removed = self.dropped().iter().filter(|&table| !planned.contains_key(table));
         let removed_lines =
             removed.map(|table| format!("table {table} is no longer published by {name}"));
         added_lines.chain(removed_lines).collect()

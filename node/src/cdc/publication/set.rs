@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use tidewire_cdc::replication::publication_mark::{Comparison, retain_absent_tables};
-use tidewire_cdc::replication::publish::{PublicationPlan, PublicationPlans, PublishTable};
+use tidewire_cdc::replication::publish::{
+    PublicationDiff, PublicationPlan, PublicationPlans, PublishTable,
+};
 use tidewire_cdc::replication::reconnect::{DecodingOptions, ExpectedPublication, Fingerprint};
 use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_cdc::tables::table_rules::TaskTables;
@@ -16,6 +18,7 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{
     Acknowledgement, Fault, FaultKind, Lsn, PgPosition, PublicationMark, TableOid,
 };
+use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
 
 use super::change::Change;
 use crate::cdc::selection::Selection;
@@ -100,14 +103,15 @@ impl Publications {
     /// Applies `changes` to the publications on the server, and queues task log lines about them.
     pub(super) async fn apply(&mut self, sql: &Sql, changes: &[Change]) -> Result<(), Fault> {
         for change in changes {
-            for table in change.added() {
-                tracing::info!(publication = change.name, table = %table.name, "adding a table to the publication");
+            if let [first, ..] = change.added() {
+                let count = change.added().len();
+                tracing::info!(publication = change.name, first = %first.name, count, "adding tables to the publication");
             }
             for table in change.dropped() {
                 tracing::info!(publication = change.name, %table, "removing a table from the publication");
             }
         }
-        self.alter(sql, changes).await?;
+        self.alter_in_batches(sql, changes).await?;
         let at = server::flush_lsn(sql).await?;
         self.log_lines.extend(changes.iter().flat_map(|change| change.log_lines(at)));
         Ok(())
@@ -258,6 +262,32 @@ impl Publications {
     pub(crate) fn published(&self) -> HashMap<TableOid, TableName> {
         let tables = self.observed().flat_map(|observed| &observed.tables);
         tables.map(|table| (table.oid, table.name.clone())).collect()
+    }
+
+    /// Makes `changes` in one transaction, and adds their excess tables in further ones. Each
+    /// leaves a publication that matches its comment, so a later startup can continue after any of
+    /// them.
+    async fn alter_in_batches(&self, sql: &Sql, changes: &[Change]) -> Result<(), Fault> {
+        let limit =
+            if fault_point::is_enabled(SMALL_INPUTS) { 2 } else { publication::MAX_LOCKED_TABLES };
+        let published = self.published();
+        let mut changes = changes.to_vec();
+        let postponed: Vec<_> = changes
+            .iter_mut()
+            .map(|change| change.postpone_new_tables(&published, limit))
+            .collect();
+        self.alter(sql, &changes).await?;
+
+        for (mut change, tables) in changes.into_iter().zip(postponed) {
+            for batch in tables.chunks(limit) {
+                let comment = publication::note(sql, &change.name).await?;
+                change.plan.tables.extend_from_slice(batch);
+                change.alignment =
+                    Some(PublicationDiff::adding(batch, &change.plan, comment.as_ref()));
+                self.alter(sql, std::slice::from_ref(&change)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Runs the statements that make `changes`, unless a table name in them now stands for another

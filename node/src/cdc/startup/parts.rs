@@ -135,6 +135,7 @@ impl PipelineBuilder<'_> {
                 target: target.settings.clone(),
                 topics: self.tables.topics().iter().cloned().collect(),
                 objects: stream.objects,
+                task_tables: stream.task_tables,
                 tables,
                 end: source_end,
                 other_tasks: self.other_tasks.clone(),
@@ -168,8 +169,7 @@ impl PipelineBuilder<'_> {
         target: &TargetSide,
     ) -> (Arc<TablePositions>, TableStatus) {
         let claim = &self.start.claim.position;
-        let roster =
-            Roster { tables: &stream.objects.task_tables(), mode: self.task.snapshot.mode };
+        let roster = Roster { tables: &stream.task_tables, mode: self.task.snapshot.mode };
         let mut positions = TableStates::new(roster.resume(
             claim,
             &stream.snapshot_requests,
@@ -234,7 +234,8 @@ impl PipelineBuilder<'_> {
         let rows_per_second = rates.into_iter().flatten().filter(|rate| *rate > 0).min();
         Backfills {
             source: stream.source.clone(),
-            objects: stream.objects.clone(),
+            objects: Arc::clone(&stream.objects),
+            task_tables: Arc::clone(&stream.task_tables),
             task: task.clone(),
             target: target.settings.clone(),
             context: self.context.clone(),

@@ -4,13 +4,14 @@
 mod slot_steps;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 
 use tidewire_cdc::checks::topic_settings::TableKeys;
 use tidewire_cdc::replication::holder::Owner;
 use tidewire_cdc::replication::reconnect::{ExpectedSlot, ResumeCheck, other_server};
 use tidewire_cdc::stream::decode::Charset;
 use tidewire_cdc::stream::recovery::Upgrade;
-use tidewire_cdc::stream::snapshot::loses_changes_of_open_writers;
+use tidewire_cdc::stream::snapshot::{TaskTable, loses_changes_of_open_writers};
 use tidewire_cdc::tables::changelog;
 use tidewire_cdc::tables::objects::TopicNames;
 use tidewire_cdc::tables::table_rules::TaskTables;
@@ -73,7 +74,9 @@ pub(super) struct OpenStream {
     pub(super) feedback: Feedback,
     pub(super) confirmed: Lsn,
     /// The tables and publications, which the monitor uses as its baseline.
-    pub(super) objects: SourceObjects,
+    pub(super) objects: Arc<SourceObjects>,
+    /// The result of [`SourceObjects::task_tables`].
+    pub(super) task_tables: Arc<[TaskTable]>,
     pub(super) slot: String,
     pub(super) owner: Owner,
     /// The heartbeat table, if one is configured.
@@ -365,7 +368,8 @@ impl SourceSide {
             reader,
             feedback,
             confirmed: self.confirmed,
-            objects: self.objects,
+            task_tables: self.objects.task_tables().into(),
+            objects: Arc::new(self.objects),
             slot: self.slot,
             owner: self.owner,
             heartbeat: self.heartbeat,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidewire_cdc::checks::verify::{Caveat, Difference, KeyFilter};
+use tidewire_cdc::stream::snapshot::ChunkLimits;
 use tidewire_postgres::hypertables::has_compressed_chunks;
 use tidewire_postgres::snapshot::{TableReader, open_writers};
 use tidewire_shared::documents::spec::TableName;
@@ -129,7 +130,9 @@ impl Run<'_> {
         group: &mut [Comparison<'_>],
         unread: &mut BTreeMap<TableOid, Place>,
     ) -> Result<(), Fault> {
-        let limits = self.chunk_limits();
+        // A small table has few rows anyway. A slice's limit on rows would leave only tables of one
+        // page, and each other table takes a connection of its own.
+        let limits = ChunkLimits { rows: ChunkLimits::default().rows, ..self.chunk_limits() };
         let mut reader =
             TableReader::open(&self.source, &self.objects.publications.names()).await?;
         for oids in unread.keys().copied().collect::<Vec<_>>().chunks(DEFINITIONS_MAX) {

@@ -68,3 +68,35 @@ fn small_positions_survive_compaction_and_a_failover() -> Result<()> {
     assert_eq!(kafka.records("many-tables").len(), in_first_table + 2 * (TABLES - 1) + 1);
     Ok(())
 }
+
+/// With `small_inputs`, a transaction adds two tables instead of thousands.
+#[test]
+fn tables_are_published_in_several_transactions() {
+    let create = |first: u32, last: u32| {
+        format!(
+            "DO $$ BEGIN FOR t IN {first}..{last} LOOP EXECUTE format(\
+             'CREATE TABLE t%1$s (id int PRIMARY KEY); INSERT INTO t%1$s VALUES (1)', t); \
+             END LOOP; END $$"
+        )
+    };
+    let mut task = CdcTask::named("batches")
+        .cluster(TestCluster::with_flag("small_inputs"))
+        .schema(&create(1, 5))
+        .with(
+            "objects: [{tables: ['public.*'], topic: 'batches'}]
+             snapshot.mode: initial",
+        )
+        .start();
+    let transactions = "SELECT DISTINCT xmin::text FROM pg_publication_rel";
+    assert_eq!(task.texts(transactions).len(), 3);
+
+    task.sql(&create(6, 10));
+    task.wait_for(|status| items(&status["tables"]).count() == 10);
+    task.catch_up();
+    assert_eq!(task.texts(transactions).len(), 6);
+
+    task.pause();
+    task.resume();
+    task.catch_up();
+    assert_eq!(task.kafka.records("batches").len(), 10);
+}

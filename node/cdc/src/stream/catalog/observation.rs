@@ -129,6 +129,15 @@ impl ObservedTable {
             && entry.occupied.iter().all(|partition| self.definition.files.contains_key(partition))
     }
 
+    /// Whether [`Self::matches`] returns the same for both entries, whatever was observed.
+    #[must_use]
+    pub fn match_alike(one: &CatalogEntry, other: &CatalogEntry) -> bool {
+        one.definition == other.definition
+            && one.keys == other.keys
+            && one.hidden == other.hidden
+            && one.occupied == other.occupied
+    }
+
     /// Whether no DDL has changed a value of `columns` since `entry` was observed. That is the case
     /// if the table has the same files, still has all its earlier columns, and already had
     /// `columns` then.

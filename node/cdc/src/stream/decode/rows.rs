@@ -298,7 +298,7 @@ fn copy_tuple(
 
 #[inline]
 fn needs_no_conversion(text: &[u8], charset: Option<&Charset>) -> bool {
-    if charset.is_some() { text.is_ascii() } else { std::str::from_utf8(text).is_ok() }
+    text.is_ascii() || (charset.is_none() && std::str::from_utf8(text).is_ok())
 }
 
 /// The indexes of the values that could not be converted.

@@ -3,7 +3,7 @@
 
 mod pool;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -56,6 +56,8 @@ pub(super) struct BatchEncoder<F: RecordFormat> {
     state: State,
     /// The latest plan of each table, by OID.
     plans: HashMap<TableOid, Arc<TablePlan<F>>>,
+    /// The tables that had snapshot rows in the last batch with such rows.
+    read_tables: BTreeSet<TableOid>,
     /// The plans for the current batch, indexed like its relations.
     batch_plans: Vec<Arc<TablePlan<F>>>,
     helpers: Vec<pool::Helper<F>>,
@@ -178,6 +180,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
                 ..State::default()
             },
             plans: HashMap::new(),
+            read_tables: BTreeSet::new(),
             batch_plans: Vec::new(),
             helpers: Vec::new(),
         }
@@ -193,6 +196,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
 
     /// Looks up or builds the plan for each relation in the batch.
     fn plan(&mut self, batch: &ChangeBatch) -> Result<(), Interruption> {
+        self.drop_plans_of_read_tables(batch);
         self.batch_plans.clear();
         for decoded in batch.relations() {
             let known = self.plans.get(&decoded.oid).filter(|it| Arc::ptr_eq(&it.decoded, decoded));
@@ -216,6 +220,24 @@ impl<F: RecordFormat> BatchEncoder<F> {
             self.batch_plans.push(plan);
         }
         Ok(())
+    }
+
+    /// Drops the plans of the tables that a snapshot has left behind. Most of thousands of tables
+    /// are idle, and a plan takes several kilobytes.
+    fn drop_plans_of_read_tables(&mut self, batch: &ChangeBatch) {
+        if !batch.transactions().iter().any(Transaction::is_snapshot) {
+            return;
+        }
+        let runs = batch
+            .changes()
+            .chunk_by(|a, b| (a.transaction, a.relation) == (b.transaction, b.relation));
+        let read =
+            runs.filter(|run| batch.transaction(&run[0]).is_some_and(Transaction::is_snapshot));
+        let tables = read.filter_map(|run| Some(batch.relation(&run[0])?.oid)).collect();
+        for table in std::mem::replace(&mut self.read_tables, tables).difference(&self.read_tables)
+        {
+            self.plans.remove(table);
+        }
     }
 
     fn records(

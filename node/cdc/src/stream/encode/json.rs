@@ -14,6 +14,11 @@ pub(crate) fn string(out: &mut Vec<u8>, text: &[u8]) {
 /// Writes the UTF-8 `text` with JSON escapes but without surrounding quotes.
 #[inline]
 pub(crate) fn escape(out: &mut Vec<u8>, mut text: &[u8]) {
+    // Most texts need no escape. Without an early exit, the compiler vectorizes this check.
+    if !text.iter().fold(false, |found, byte| found | is_special(*byte)) {
+        return out.extend_from_slice(text);
+    }
+
     loop {
         let (plain, rest) = text.split_at(plain_prefix(text));
         out.extend_from_slice(plain);
@@ -50,8 +55,12 @@ fn plain_prefix(text: &[u8]) -> usize {
             return index * 8 + special.trailing_zeros() as usize / 8;
         }
     }
-    let is_special = |byte: &u8| *byte < 0x20 || matches!(*byte, b'"' | b'\\');
-    words.len() * 8 + tail.iter().position(is_special).unwrap_or(tail.len())
+    words.len() * 8 + tail.iter().position(|byte| is_special(*byte)).unwrap_or(tail.len())
+}
+
+#[inline]
+fn is_special(byte: u8) -> bool {
+    byte < 0x20 || byte == b'"' || byte == b'\\'
 }
 
 /// Sets the high bit of each byte that needs escaping. Only the lowest set bit is reliable, and the

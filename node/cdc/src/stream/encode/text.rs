@@ -27,13 +27,15 @@ pub(crate) fn number(out: &mut Vec<u8>, number: impl itoa::Integer) {
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
 
-/// Writes a number with leading zeros, at least `width` (up to 6) digits.
-fn padded(out: &mut Vec<u8>, number: u32, width: usize) {
-    let mut buffer = itoa::Buffer::new();
-    let digits = buffer.format(number).as_bytes();
-    let zeros = width.saturating_sub(digits.len());
-    out.extend_from_slice(b"000000".get(..zeros).unwrap_or(b"000000"));
-    out.extend_from_slice(digits);
+/// Returns the last `N` decimal digits of a number.
+#[inline]
+fn digits<const N: usize>(mut number: u64) -> [u8; N] {
+    let mut digits = [b'0'; N];
+    for digit in digits.iter_mut().rev() {
+        *digit += (number % 10) as u8;
+        number /= 10;
+    }
+    digits
 }
 
 /// Writes a time as `2026-08-10T06:16:00.123456Z`.
@@ -52,35 +54,35 @@ pub(crate) fn iso_date(out: &mut Vec<u8>, day: i64) {
     } else if year > 9_999 {
         out.push(b'+');
     }
-    let part = |value: i64| u32::try_from(value).unwrap_or(0);
-    padded(out, part(year.abs()), 4);
-    out.push(b'-');
-    padded(out, part(month), 2);
-    out.push(b'-');
-    padded(out, part(day), 2);
-}
-
-/// Writes a time of day, trimming trailing zeros down to `digits` fractional digits.
-pub(crate) fn iso_time(out: &mut Vec<u8>, time_us: i64, digits: usize) {
-    let part = |value: i64| u32::try_from(value).unwrap_or(0);
-    padded(out, part(time_us / 3_600_000_000), 2);
-    out.push(b':');
-    padded(out, part(time_us / 60_000_000 % 60), 2);
-    out.push(b':');
-    padded(out, part(time_us / 1_000_000 % 60), 2);
-    fraction(out, time_us.rem_euclid(1_000_000).unsigned_abs(), digits);
-}
-
-/// Writes a fraction such as `.123456`, trimming trailing zeros down to `digits` digits.
-pub(crate) fn fraction(out: &mut Vec<u8>, micros: u64, digits: usize) {
-    let start = out.len();
-    out.push(b'.');
-    padded(out, u32::try_from(micros).unwrap_or(0), 6);
-    while out.len() > start + 1 + digits && out.last() == Some(&b'0') {
-        out.pop();
+    match year.unsigned_abs() {
+        year @ ..=9_999 => out.extend_from_slice(&digits::<4>(year)),
+        year => number(out, year),
     }
-    if out.len() == start + 1 {
-        out.pop();
+    for part in [month, day] {
+        let [tens, ones] = digits(part.unsigned_abs());
+        out.extend_from_slice(&[b'-', tens, ones]);
+    }
+}
+
+/// Writes a time of day, trimming trailing zeros down to `min_digits` fractional digits.
+pub(crate) fn iso_time(out: &mut Vec<u8>, time_us: i64, min_digits: usize) {
+    let seconds = time_us.unsigned_abs() / 1_000_000;
+    out.extend_from_slice(&digits::<2>(seconds / 3_600));
+    for part in [seconds / 60 % 60, seconds % 60] {
+        let [tens, ones] = digits(part);
+        out.extend_from_slice(&[b':', tens, ones]);
+    }
+    fraction(out, time_us.rem_euclid(1_000_000).unsigned_abs(), min_digits);
+}
+
+/// Writes a fraction such as `.123456`, trimming trailing zeros down to `min_digits` digits.
+pub(crate) fn fraction(out: &mut Vec<u8>, micros: u64, min_digits: usize) {
+    let all = digits::<6>(micros);
+    let significant = all.iter().rposition(|digit| *digit != b'0').map_or(0, |last| last + 1);
+    let count = significant.max(min_digits).min(all.len());
+    if count > 0 {
+        out.push(b'.');
+        out.extend_from_slice(&all[..count]);
     }
 }
 

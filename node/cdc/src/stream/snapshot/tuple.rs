@@ -172,7 +172,7 @@ pub(super) fn partial<'a>(
 #[inline]
 pub(crate) fn write_value(out: &mut Vec<u8>, value: Option<&[u8]>) {
     let Some(text) = value else { return out.push(b'n') };
-    out.push(b't');
-    out.extend_from_slice(&u32::try_from(text.len()).unwrap_or(u32::MAX).to_be_bytes());
+    let [a, b, c, d] = u32::try_from(text.len()).unwrap_or(u32::MAX).to_be_bytes();
+    out.extend_from_slice(&[b't', a, b, c, d]);
     out.extend_from_slice(text);
 }

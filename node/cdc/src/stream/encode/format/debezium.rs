@@ -262,7 +262,7 @@ impl DebeziumJson {
         }
         self.envelope.write_source(out, &plan.names, row);
         self.envelope.write_transaction(out, &plan.names, row);
-        self.envelope.write_end(out, &plan.names, row);
+        self.envelope.write_end(out, row);
         Ok(())
     }
 

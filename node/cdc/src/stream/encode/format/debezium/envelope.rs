@@ -77,9 +77,14 @@ impl Field {
     }
 }
 
-/// The members of an object, each with the text that precedes its value.
+/// The members of an object.
 #[derive(Debug, Default)]
-struct Members(Vec<(Vec<u8>, Field)>);
+struct Members {
+    /// The members whose values vary, each with the text that precedes its value.
+    varying: Vec<(Vec<u8>, Field)>,
+    /// The text after the last of those values.
+    end: Vec<u8>,
+}
 
 fn members<'p>(
     profile: &'p Profile,
@@ -89,16 +94,20 @@ fn members<'p>(
 }
 
 impl Members {
-    fn new(profile: &Profile, parent: &str) -> Self {
-        let prefix = |index: usize, name| {
-            [if index == 0 { b"{".as_slice() } else { b"," }, &quoted(name), b":"].concat()
-        };
-        Self(
-            members(profile, parent)
-                .enumerate()
-                .map(|(index, (name, field))| (prefix(index, name), field))
-                .collect(),
-        )
+    /// Writes the names, and the values that `envelope` has for all records.
+    fn new(profile: &Profile, parent: &str, envelope: &Envelope) -> Self {
+        let mut varying = Vec::new();
+        let mut text = Vec::new();
+        for (index, (name, field)) in members(profile, parent).enumerate() {
+            text.push(if index == 0 { b'{' } else { b',' });
+            json::name(&mut text, name);
+            match envelope.constant(field) {
+                Some(value) => text.extend_from_slice(value),
+                None => varying.push((std::mem::take(&mut text), field)),
+            }
+        }
+        text.push(b'}');
+        Self { varying, end: text }
     }
 }
 
@@ -160,6 +169,8 @@ pub(super) struct Envelope {
     source: Members,
     transaction: Members,
     now: Time,
+    /// The members with `now` that end a change event, and its closing brace.
+    end: Vec<u8>,
     commit: Time,
 }
 
@@ -169,20 +180,40 @@ impl Envelope {
             .options
             .debezium_version
             .map_or_else(|| env!("CARGO_PKG_VERSION").to_owned(), String::from);
-        Self {
+        let envelope = Self {
             reproduces_debezium: profile.reproduces_debezium(),
             has_rising_lsn: profile.options.lsn == LsnMode::Rising,
             omits_snapshot: profile.reproduces_debezium() && !profile.null_as_default(),
             version: quoted(&version),
             name: quoted(profile.prefix()),
-            source: Members::new(profile, "source."),
-            transaction: Members::new(profile, "transaction."),
             ..Self::default()
+        };
+        Self {
+            source: Members::new(profile, "source.", &envelope),
+            transaction: Members::new(profile, "transaction.", &envelope),
+            ..envelope
+        }
+    }
+
+    /// Returns the value of a field that is the same in all records of the task.
+    fn constant(&self, field: Field) -> Option<&[u8]> {
+        match field {
+            Field::Version => Some(&self.version),
+            Field::Connector => Some(b"\"postgresql\""),
+            Field::Name => Some(&self.name),
+            Field::Xmin => Some(b"null"),
+            Field::Origin | Field::OriginLsn if !self.reproduces_debezium => Some(b"null"),
+            _ => None,
         }
     }
 
     pub(super) fn begin_batch(&mut self, now_us: i64) {
         self.now.set(now_us);
+        self.end.clear();
+        for (name, time) in ["ts_ms", "ts_us", "ts_ns"].into_iter().zip(&self.now.0) {
+            json::member(&mut self.end, name).extend_from_slice(time);
+        }
+        self.end.push(b'}');
     }
 
     pub(super) fn begin_transaction(&mut self, transaction: &Transaction) {
@@ -212,27 +243,19 @@ impl Envelope {
 
     /// Writes the members that end a change event, and its closing brace.
     #[inline]
-    pub(super) fn write_end(&self, out: &mut Vec<u8>, names: &Names, row: &Row<'_>) {
-        let members: [(&[u8], _); 4] = [
-            (b",\"op\":", Field::Op),
-            (b",\"ts_ms\":", Field::NowMs),
-            (b",\"ts_us\":", Field::NowUs),
-            (b",\"ts_ns\":", Field::NowNs),
-        ];
-        for (prefix, field) in members {
-            out.extend_from_slice(prefix);
-            self.write(out, field, names, row);
-        }
-        out.push(b'}');
+    pub(super) fn write_end(&self, out: &mut Vec<u8>, row: &Row<'_>) {
+        out.extend_from_slice(b",\"op\":");
+        out.extend_from_slice(operation(row));
+        out.extend_from_slice(&self.end);
     }
 
     #[inline]
     fn write_object(&self, out: &mut Vec<u8>, members: &Members, names: &Names, row: &Row<'_>) {
-        for (prefix, field) in &members.0 {
+        for (prefix, field) in &members.varying {
             out.extend_from_slice(prefix);
             self.write(out, *field, names, row);
         }
-        out.push(b'}');
+        out.extend_from_slice(&members.end);
     }
 
     /// Writes the value of one field.
@@ -248,9 +271,9 @@ impl Envelope {
             Field::NowMs => &self.now.0[0],
             Field::NowUs => &self.now.0[1],
             Field::NowNs => &self.now.0[2],
-            Field::Version => &self.version,
-            Field::Connector => b"\"postgresql\"",
-            Field::Name => &self.name,
+            Field::Version | Field::Connector | Field::Name | Field::Xmin => {
+                self.constant(field).unwrap_or_default()
+            }
             Field::CommitMs => &self.commit.0[0],
             Field::CommitUs => &self.commit.0[1],
             Field::CommitNs => &self.commit.0[2],
@@ -276,7 +299,6 @@ impl Envelope {
                     if self.reproduces_debezium { row.change.lsn } else { transaction.final_lsn };
                 return text::number(out, lsn.0);
             }
-            Field::Xmin => b"null",
             Field::Origin | Field::OriginLsn => match (origin, field) {
                 (Some(origin), Field::Origin) => return json::string(out, origin.name.as_bytes()),
                 (Some(origin), _) => return text::number(out, origin.lsn.0),
