@@ -18,8 +18,9 @@ use super::layout::Layout;
 const RENEWALS_PER_RETENTION: i64 = 4;
 const MIN_RENEWAL_MS: i64 = 10_000;
 /// How often a shard that commits anyway renews the recorded time of an idle topic that is not
-/// compacted. The topic may become compacted later.
-const UNCOMPACTED_RENEWAL_MS: i64 = 3_600_000;
+/// compacted. The topic may become compacted later, and its delay counts from that time if the
+/// shard's next owner finds it blocked.
+const UNCOMPACTED_RENEWAL_MS: i64 = 120_000;
 
 /// Tracks for how long each partition of a shard has been behind.
 #[derive(Debug)]

@@ -219,7 +219,7 @@ pub async fn drop(sql: &Sql, name: &str) -> Result<(), Fault> {
         "SELECT n.nspname::text, c.relname::text FROM pg_publication p \
          JOIN pg_publication_rel r ON r.prpubid = p.oid JOIN pg_class c ON c.oid = r.prrelid \
          JOIN pg_namespace n ON n.oid = c.relnamespace WHERE p.pubname = $1::text::name \
-         OFFSET {MAX_LOCKED_TABLES}"
+         AND has_schema_privilege(n.oid, 'USAGE') OFFSET {MAX_LOCKED_TABLES}"
     );
     let object = object(name);
     let quoted = quote::identifier(name)?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tidewire_proto::node::v1 as pb;
-use tidewire_shared::{ShardId, ShardReport};
+use tidewire_shared::{Epoch, ShardId, ShardReport};
 
 use crate::clock::now_ms;
 use crate::runtime::table_reports::ReportVersion;
@@ -14,7 +14,7 @@ use crate::shard::ReportBoard;
 pub(super) struct HeartbeatBuilder {
     /// Whether the leader can complete a report from the previous heartbeat.
     pub(super) accepts_table_changes: bool,
-    sent: BTreeMap<ShardId, ReportVersion>,
+    sent: BTreeMap<(ShardId, Epoch), ReportVersion>,
 }
 
 impl HeartbeatBuilder {
@@ -24,12 +24,13 @@ impl HeartbeatBuilder {
         let mut heartbeat =
             pb::Heartbeat { sequence, sent_at_ms: Some(now_ms()), ..pb::Heartbeat::default() };
         for (index, (shard, status)) in (0..).zip(board.by_shard()) {
-            let (report, tables) = status.report_with_tables(previous.get(&shard).copied());
+            let owner = (shard, status.epoch());
+            let (report, tables) = status.report_with_tables(previous.get(&owner).copied());
             if let Some(indexes) = tables.indexes {
                 heartbeat.table_changes.insert(index, pb::TableChanges { indexes });
             }
             if self.accepts_table_changes {
-                self.sent.insert(shard, tables.version);
+                self.sent.insert(owner, tables.version);
             }
             heartbeat.shards.push(ShardReport { tables: tables.reports, ..report }.into());
         }

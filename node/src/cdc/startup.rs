@@ -68,7 +68,7 @@ impl<'a> PostgresStartup<'a> {
         state: CdcState,
         other_tasks: OtherTasks,
     ) -> Result<Self, Fault> {
-        let known_topics = std::mem::take(&mut state.lock().known_topics);
+        let known_topics = std::mem::take(&mut state.lock().reusable_topics);
         Ok(Self {
             task,
             known_topics,

@@ -67,7 +67,7 @@ pub(super) struct State {
     pub(super) described_topics: Vec<TopicFacts>,
     /// The same after a restart that the source has caused. The next startup keeps their settings,
     /// as the pipeline would have done without the restart.
-    pub(super) known_topics: Vec<TopicFacts>,
+    pub(super) reusable_topics: Vec<TopicFacts>,
     /// The running comparison of a repair or check. It outlives a restart, because a large table
     /// can take longer to compare than the time between two restarts.
     pub(super) comparison: Option<RepairComparison>,
@@ -139,7 +139,7 @@ impl CdcState {
         if let Some(fault) = repeated {
             return Err(Fault::clone(fault));
         }
-        state.known_topics = std::mem::take(&mut state.described_topics);
+        state.reusable_topics = std::mem::take(&mut state.described_topics);
         Ok(())
     }
 

@@ -137,7 +137,11 @@ pub(crate) async fn rewind(
     let predecessors = generations(&first, order.before)?;
     let count = u32::try_from(order.shards.len()).unwrap_or(u32::MAX);
     let shards = order.shards.into_iter().zip(0..).map(|(shard, number)| {
-        Ok(Assignment { rank: (number, count), ..stopped_assignment(&spec, &first, shard)? })
+        Ok(Assignment {
+            rank: (number, count),
+            may_split_positions: order.may_split_positions,
+            ..stopped_assignment(&spec, &first, shard)?
+        })
     });
     let shards: Result<Vec<_>, ConvertError> = shards.collect();
     let targets: Result<Vec<_>, _> =

@@ -69,7 +69,7 @@ impl Description {
         let is_unchanged = match self {
             Self::Changed(table) => table.matches(entry),
             Self::Unchanged(matched)
-                if Arc::ptr_eq(matched, entry) || ObservedTable::match_alike(matched, entry) =>
+                if Arc::ptr_eq(matched, entry) || ObservedTable::treats_alike(matched, entry) =>
             {
                 true
             }

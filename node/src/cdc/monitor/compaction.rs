@@ -46,6 +46,9 @@ pub(super) struct PolicyMonitor {
     policies: BTreeMap<String, CleanupPolicy>,
     /// The index of the topic with which the next round begins, or `None` before the first round.
     next_topic: Option<usize>,
+    /// A topic that the last round could not describe. The next round includes it, so that a
+    /// lasting error becomes a problem.
+    failed_topic: Option<String>,
     /// Passes changed policies to the decode stage, which may be busy for a long time.
     sending: Option<AbortOnDropHandle<()>>,
 }
@@ -66,6 +69,7 @@ impl PolicyMonitor {
             compactable,
             policies: BTreeMap::new(),
             next_topic: None,
+            failed_topic: None,
             sending: None,
         }
     }
@@ -121,8 +125,9 @@ impl PeriodicPart for PolicyMonitor {
     async fn round(&mut self) -> PartResult {
         let SourceMonitor { task, target, topics, .. } = &*self.monitor;
         let (first, count) = self.next_topic.map_or((0, usize::MAX), |at| (at, TOPICS_PER_ROUND));
-        let due: BTreeSet<_> = topics.iter().skip(first).take(count).cloned().collect();
+        let mut due: BTreeSet<_> = topics.iter().skip(first).take(count).cloned().collect();
         let next_topic = Some(first + due.len()).filter(|index| *index < topics.len());
+        due.extend(self.failed_topic.clone());
         let described = cleanup_policies(target.clone(), due).await?;
         self.next_topic = Some(next_topic.unwrap_or(0));
         self.policies.extend(described.policies);
@@ -130,7 +135,9 @@ impl PeriodicPart for PolicyMonitor {
         if compacts_topics(task) {
             self.send_changed_policies();
         }
-        described.first_fault.map_or(Ok(None), Err)
+        let (topic, fault) = described.first_fault.unzip();
+        self.failed_topic = topic;
+        fault.map_or(Ok(None), Err)
     }
 }
 
@@ -138,8 +145,8 @@ impl PeriodicPart for PolicyMonitor {
 #[derive(Default)]
 pub(crate) struct DescribedPolicies {
     pub(crate) policies: BTreeMap<String, CleanupPolicy>,
-    /// The error of the first topic that could not be described.
-    first_fault: Option<Fault>,
+    /// The first topic that could not be described, and its error.
+    first_fault: Option<(String, Fault)>,
 }
 
 /// Returns `cleanup.policy` for those of `topics` whose brokers report it.
@@ -161,7 +168,7 @@ pub(crate) async fn cleanup_policies(
                 described.policies.insert(topic, policy);
             }
             Ok(None) => {}
-            Err(fault) => described.first_fault = described.first_fault.or(Some(fault)),
+            Err(fault) => described.first_fault = described.first_fault.or(Some((topic, fault))),
         }
     }
     Ok(described)

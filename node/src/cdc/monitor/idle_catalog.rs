@@ -41,7 +41,7 @@ impl PollInputs {
     }
 
     /// Whether a full poll would only repeat the findings of the `earlier` one.
-    pub(super) fn repeat(&self, earlier: &Self) -> bool {
+    pub(super) fn are_same_as(&self, earlier: &Self) -> bool {
         self.version == earlier.version
             && self.durable.known == earlier.durable.known
             && self.durable.restricted == earlier.durable.restricted

@@ -46,12 +46,11 @@ impl SourceMonitor {
 
     /// Repeats the prechecks that can start to fail while the task runs.
     async fn repeat_prechecks(&self, sql: &Sql, children: &[ChildTable]) -> Result<(), Fault> {
-        let standbys = server::synchronous_standby_names(sql).await?;
+        self.check_standby_names(sql).await?;
         let shifted = self.objects.shifted_partitions(sql).await?;
 
         let telemetry = &self.context.telemetry;
         telemetry.set_problems("child_tables", child_table_problem(&self.task.objects, children));
-        telemetry.set_problems("synchronous_standby", synchronous_standby_problem(&standbys));
         telemetry.set_problems("column_positions", shifted_partition_problems(&shifted));
 
         let durable = self.tables.durable();
@@ -59,6 +58,14 @@ impl SourceMonitor {
             uncompared_table_problems(&self.task, publication, sql.version_num(), &durable.catalog)
         });
         telemetry.set_problems("uncompared_tables", uncompared);
+        Ok(())
+    }
+
+    /// Reports whether the task can become a synchronous standby, which changes without DDL.
+    pub(super) async fn check_standby_names(&self, sql: &Sql) -> Result<(), Fault> {
+        let standbys = server::synchronous_standby_names(sql).await?;
+        let problem = synchronous_standby_problem(&standbys);
+        self.context.telemetry.set_problems("synchronous_standby", problem);
         Ok(())
     }
 

@@ -116,9 +116,10 @@ impl SourceMonitor {
         let settled = tracker.settled.take();
         if chunk_faults.is_empty()
             && let Some(inputs) = &inputs
-            && settled.as_ref().is_some_and(|last| inputs.repeat(last))
+            && settled.as_ref().is_some_and(|last| inputs.are_same_as(last))
         {
             catalog.poll_without_ddl(sql, inputs.visibility.clone()).await;
+            self.check_standby_names(sql).await?;
             self.poll_statistics(sql).await?;
             if catalog.is_current() {
                 tracker.settled = settled;

@@ -131,7 +131,7 @@ impl ObservedTable {
 
     /// Whether [`Self::matches`] returns the same for both entries, whatever was observed.
     #[must_use]
-    pub fn match_alike(one: &CatalogEntry, other: &CatalogEntry) -> bool {
+    pub fn treats_alike(one: &CatalogEntry, other: &CatalogEntry) -> bool {
         one.definition == other.definition
             && one.keys == other.keys
             && one.hidden == other.hidden
