@@ -115,6 +115,8 @@ impl<'e> Saboteur<'e> {
         match verb {
             Verb::Set | Verb::ReleaseTimers | Verb::Sample | Verb::Check => {}
             Verb::Sabotage => {
+                // A snapshot that saw the rows would repeat them, and a purge could then lose none.
+                self.cluster.wait(&self.task, "caught-up", TIMEOUT)?;
                 self.write(&OBJECTS.collect::<Vec<_>>())?;
                 self.wait_for_first_polls()?;
             }
