@@ -51,6 +51,15 @@ impl OffsetMap {
         self.points.last().is_some_and(|last| last.pass > 0 || last.skipped > 0)
     }
 
+    /// Returns the points from which on the task itself has written the target's records. The
+    /// earlier ones describe the originals that another task has copied in the other direction.
+    #[must_use]
+    pub fn own_points(&self) -> &[MapPoint] {
+        let returned =
+            self.points.partition_point(|point| Some(point.target) < self.returned_until);
+        &self.points[returned.min(self.points.len().saturating_sub(1))..]
+    }
+
     /// Returns the points since the last rewind to an earlier source offset.
     #[must_use]
     pub fn last_pass(&self) -> &[MapPoint] {

@@ -69,6 +69,8 @@ fn clients_read_each_record_once_across_a_cutover_and_a_return() -> Result<()> {
     forth.exits("resume", 4, &["endless loop with task back"]);
     forth.exits("resume --topic words", 4, &["endless loop with task back"]);
     back.catch_up();
+    // The originals that Streams has deleted in `old` are no lost copies.
+    back.run(&format!("verify --topic {REPARTITION}"));
     purge(new)?;
     assert_eq!(back.query("cutover")["findings"], json!([]));
     back.run("verify --topic words --topic counts");

@@ -144,11 +144,13 @@ impl PartitionSample<'_> {
 }
 
 /// Returns how many copies of the source offsets from `first` on a target has deleted at least,
-/// given its log start offset. Only the copies since the last rewind count.
+/// given its log start offset. Only the copies that the task has written since the last rewind
+/// count.
 #[must_use]
 pub fn deleted_copies(map: &OffsetMap, first: i64, target_start: i64) -> u64 {
+    let own_start = map.own_points().first().map_or(0, |point| point.target);
     let mut deleted = 0;
-    for span in Span::all(map.last_pass()) {
+    for span in Span::all(map.last_pass()).filter(|span| span.target().start >= own_start) {
         let target = span.target();
         let other_offsets = target.end - target.start - span.copied();
         let gone = (target_start - target.start - other_offsets).clamp(0, span.copied());
@@ -269,6 +271,13 @@ mod tests {
         assert_eq!(deleted_copies(&map, 60, 60), 0);
         assert_eq!(deleted_copies(&map, 90, 153), 60);
         assert_eq!(deleted_copies(&map, 200, 203), 0);
+    }
+
+    #[test]
+    fn originals_of_returned_records_are_no_deleted_copies() {
+        let points = [(0, 0, 0), (100, 100, 100), (200, 200, 200)];
+        let map = OffsetMap { returned_until: Some(100), ..map(&points) };
+        assert_eq!([90, 130].map(|start| deleted_copies(&map, 0, start)), [0, 30]);
     }
 
     #[test]

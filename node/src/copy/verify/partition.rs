@@ -142,7 +142,8 @@ impl Run<'_> {
     ) -> Result<Evidence, Fault> {
         let spec = &self.task.spec;
         let map = self.map(partition).cloned().unwrap_or_default();
-        let first = if map.has_unmapped_past { None } else { map.points.first() };
+        let is_start_unknown = map.has_unmapped_past && map.returned_until.is_none();
+        let first = if is_start_unknown { None } else { map.own_points().first() };
         let is_target_trimmed = logs.target.start > first.map_or(0, |first| first.target);
         let may_start_late = spec.start != KafkaStart::Earliest && !is_target_trimmed;
         let is_cut_over = self.cut_over_topics.contains(&partition.topic.source.name);
@@ -168,8 +169,10 @@ impl Run<'_> {
         };
         let mut outcome = self.compare_range(partition, range, &map.points, allowed)?;
 
+        // After a cutover, applications such as Kafka Streams delete the records that they have
+        // read.
         let size_limit = retention(partition.target, "retention.bytes");
-        if size_limit.is_none_or(|limit| self.target.bytes < limit.unsigned_abs()) {
+        if !is_cut_over && size_limit.is_none_or(|limit| self.target.bytes < limit.unsigned_abs()) {
             outcome.refuse_early_deletions();
         }
         Ok(self.evidence(partition, logs, outcome))
