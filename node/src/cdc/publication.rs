@@ -302,8 +302,9 @@ impl SourceObjects {
     /// A table that cannot be published does not block the update of the others, because an
     /// outdated filter can make the application's statements fail. Such a table is deferred, but
     /// one that is named explicitly and unsafe to publish is reported as an error afterwards.
+    ///
+    /// The publications must have just been read, as by [`Self::resolve`].
     pub(crate) async fn align(&mut self, sql: &mut Sql) -> Result<(), Fault> {
-        self.refresh(sql).await?;
         let started = self.publications.list.first().is_some_and(|first| first.observed.is_some());
         if !self.publications.managed || !started {
             return Ok(());

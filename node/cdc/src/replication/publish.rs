@@ -5,16 +5,19 @@
 //! column lists are pushed down to the server only if they cannot cause the application's UPDATE or
 //! DELETE to fail. The decoder applies them regardless.
 
+mod comment;
 mod excepted;
 mod inherited;
 mod repair;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+pub use comment::{PublicationComment, filter_hash, format_comment};
+use comment::{RecordedTable, next_comment, recorded_name, recorded_tables};
 pub use inherited::InheritedTables;
 pub use repair::repair;
 use tidewire_shared::documents::spec::{Operations, TableName};
-use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, WalRewindTarget, Xid};
+use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, WalRewindTarget};
 
 use crate::tables::filter::FilterColumn;
 use crate::tables::objects::ListedTable;
@@ -340,104 +343,42 @@ impl PublicationDiff {
         self.drop.is_empty() && self.add.is_empty() && !self.publish && !self.generated_columns
     }
 
-    /// Creates the change that only adds `tables`, after which the publication has all of `plan`.
+    /// Returns the part of this change that concerns one `batch` of tables. `current` is the
+    /// publication's comment before that part.
     #[must_use]
-    pub fn adding(
-        tables: &[PublishTable],
+    pub fn part(
+        &self,
+        batch: &TableBatch<'_>,
         plan: &PublicationPlan,
-        comment: Option<&PublicationComment>,
+        current: Option<&PublicationComment>,
     ) -> Self {
-        Self { add: tables.to_vec(), comment: next_comment(plan, comment), ..Self::default() }
-    }
-
-    /// Leaves new tables to a later change. The comment does not list them until then, because
-    /// they would otherwise seem to have been removed by another client.
-    pub fn postpone(&mut self, tables: &BTreeSet<TableOid>) {
-        self.add.retain(|table| !tables.contains(&table.oid));
-        let lines = self.comment.lines();
-        let kept =
-            lines.filter(|line| parse_line(line).is_none_or(|(oid, ..)| !tables.contains(&oid)));
-        self.comment = kept.collect::<Vec<_>>().join("\n");
-    }
-}
-
-/// Formats the publication comment, with one line per table: OID, [`filter_hash`] and name. The
-/// comment distinguishes a table that another client removed, whose changes are lost, from a table
-/// that is new to the task.
-#[must_use]
-pub fn format_comment(tables: &[PublishTable]) -> String {
-    let line = |table: &PublishTable| {
-        let hash = filter_hash(table);
-        format!("\n{} {hash:08x} {}", table.oid, table.name.to_string().escape_default())
-    };
-    let lines: String = tables.iter().map(line).collect();
-    format!("{HEADING}{lines}")
-}
-
-/// The comment of a publication, and the transaction that wrote it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PublicationComment {
-    /// The comment text.
-    pub text: String,
-    /// `xmin` of its row in `pg_description`.
-    pub transaction: Xid,
-}
-
-impl PublicationComment {
-    /// Returns the task's own recent transactions on the publication, each of which rewrote the
-    /// comment. Catalog rows that they wrote are not gaps, even if no position was committed
-    /// afterwards.
-    ///
-    /// Empty if Tidewire did not write the comment. Excludes a [`repair()`] of another client's
-    /// changes, which counts as a gap until a later position is durable.
-    #[must_use]
-    pub fn transactions(&self) -> BTreeSet<Xid> {
-        self.own_xids().collect()
-    }
-
-    /// Iterates over [`Self::transactions`], oldest first.
-    fn own_xids(&self) -> impl DoubleEndedIterator<Item = Xid> {
-        let recorded = Some(self.text.as_str()).filter(|text| text.starts_with(HEADING));
-        let aligned =
-            recorded.filter(|text| !text.ends_with(REPAIRED_SUFFIX)).map(|_| self.transaction);
-        let line = recorded
-            .and_then(|text| text.lines().find_map(|line| line.strip_prefix(HISTORY_PREFIX)));
-        let earlier = line.unwrap_or_default().split_ascii_whitespace();
-        earlier.filter_map(|xid| xid.parse().ok().map(Xid)).chain(aligned)
-    }
-
-    /// Returns the comment for the next change, carrying over recent transaction IDs.
-    fn next(&self, tables: &[PublishTable]) -> String {
-        let mut known: Vec<_> =
-            self.own_xids().rev().take(MAX_HISTORY).map(|xid| format!(" {xid}")).collect();
-        known.reverse();
-        let earlier = if known.is_empty() { String::new() } else { format!("\n{HISTORY_PREFIX}") };
-        format!("{}{earlier}{}", format_comment(tables), known.concat())
+        let is_dropped = |name: &&TableName| {
+            batch.tables.contains(batch.published.get(name).unwrap_or(&TableOid::INVALID))
+        };
+        let added = self.add.iter().filter(|table| batch.tables.contains(&table.oid));
+        let mut comment = next_comment(plan, current, batch.later_tables);
+        if self.comment.ends_with(comment::REPAIRED_SUFFIX) {
+            comment += comment::REPAIRED_SUFFIX;
+        }
+        Self {
+            drop: self.drop.iter().filter(is_dropped).cloned().collect(),
+            add: added.cloned().collect(),
+            comment,
+            ..*self
+        }
     }
 }
 
-fn next_comment(plan: &PublicationPlan, comment: Option<&PublicationComment>) -> String {
-    comment.map_or_else(|| format_comment(&plan.tables), |comment| comment.next(&plan.tables))
-}
-
-/// Prefix of the line that lists the transactions of earlier comments. Part of the stored format.
-const HISTORY_PREFIX: &str = "changed before in transactions";
-/// The most transactions that the comment's history lists. Between two durable positions, the task
-/// can recognize at most this many changes of the publication as its own.
-const MAX_HISTORY: usize = 16;
-/// Suffix of the comment on a repaired publication. Part of the stored format.
-const REPAIRED_SUFFIX: &str = "\nbrought back to this for a user who chose where to go on";
-
-const HEADING: &str = "managed by Tidewire; object id, form and name of its tables:";
-
-/// Hashes a table's column list and row filter. Returns 0 if it has neither.
-#[must_use]
-pub fn filter_hash(table: &PublishTable) -> u32 {
-    if table.columns.is_none() && table.row_filter.is_none() {
-        return 0;
-    }
-    let text = format!("{:?} {:?}", table.columns, table.row_filter);
-    crate::values::hash::murmur2(text.as_bytes())
+/// The tables that one transaction adds to or drops from a task's publications, if there are too
+/// many for one.
+#[derive(Clone, Copy, Debug)]
+pub struct TableBatch<'a> {
+    /// The tables of this transaction.
+    pub tables: &'a BTreeSet<TableOid>,
+    /// The tables of later transactions.
+    pub later_tables: &'a BTreeSet<TableOid>,
+    /// The tables that the publications had before the first transaction.
+    pub published: &'a HashMap<TableName, TableOid>,
 }
 
 /// Returns the recorded OIDs of explicitly named, previously published tables whose names no longer
@@ -447,21 +388,19 @@ pub fn missing_table_oids(
     plan: &PublicationPlan,
     comment: Option<&PublicationComment>,
 ) -> Vec<TableOid> {
-    let lines = parse_comment(comment.map(|it| it.text.as_str()));
-    absent(plan, &lines).map(|(_, oid)| oid).collect()
+    absent(plan, &recorded_tables(comment)).map(|(_, oid)| oid).collect()
 }
 
 /// Returns the explicitly named tables that do not exist, with the OIDs that the comment records
 /// for them.
 fn absent<'a>(
     plan: &'a PublicationPlan,
-    lines: &'a [(TableOid, u32, &str)],
+    lines: &'a [RecordedTable<'_>],
 ) -> impl Iterator<Item = (&'a PublishTable, TableOid)> {
     plan.tables.iter().filter(|table| table.named && table.oid == TableOid::INVALID).flat_map(
         move |table| {
-            let name = table.name.to_string().escape_default().to_string();
-            let before = lines.iter().filter(move |(_, _, recorded)| *recorded == name);
-            before.map(move |(oid, ..)| (table, *oid))
+            let name = recorded_name(&table.name);
+            lines.iter().filter(move |line| line.name == name).map(move |line| (table, line.oid))
         },
     )
 }
@@ -481,60 +420,59 @@ pub fn align(
     position: Option<Lsn>,
 ) -> Result<PublicationDiff, Fault> {
     let lost = |table| unpublished(&actual.name, table, position);
-    let recorded = comment.map(|it| it.text.as_str()).filter(|text| text.starts_with(HEADING));
-    let lines = parse_comment(recorded);
+    let has_own_comment = comment.is_some_and(PublicationComment::is_own);
+    let lines = recorded_tables(comment);
     let mut result = PublicationDiff {
         publish: plan.publish.truncate != actual.truncate,
-        comment: next_comment(plan, comment),
+        comment: next_comment(plan, comment, &BTreeSet::new()),
         ..PublicationDiff::default()
     };
 
     let entries = actual.by_name();
     let mut lines_by_oid = BTreeMap::<_, Vec<_>>::new();
     for line in &lines {
-        lines_by_oid.entry(line.0).or_default().push(line);
+        lines_by_oid.entry(line.oid).or_default().push(line);
     }
     for table in &plan.tables {
         let entry = entries.get(&table.name).copied();
         let published = entry.is_some();
-        let name = table.name.to_string().escape_default().to_string();
+        let name = recorded_name(&table.name);
         let mut with_oid = lines_by_oid.get(&table.oid).into_iter().flatten();
-        let line =
-            with_oid.find(|(oid, _, recorded)| *oid != TableOid::INVALID || *recorded == name);
+        let line = with_oid.find(|line| line.oid != TableOid::INVALID || line.name == name);
 
         // The table previously published under this name, unless the task now selects it under
         // another name.
-        let is_before = |(oid, _, recorded): &&(TableOid, u32, &str)| {
-            *recorded == name
+        let is_before = |line: &&RecordedTable<'_>| {
+            line.name == name
                 && !plan
                     .tables
                     .iter()
-                    .any(|other| other.oid == *oid && other.oid != TableOid::INVALID)
+                    .any(|other| other.oid == line.oid && other.oid != TableOid::INVALID)
         };
         let before = if table.named && !published { lines.iter().find(is_before) } else { None };
 
-        if let (false, Some((oid, ..))) = (published, before)
-            && let Some(now) = actual.tables.iter().find(|published| published.oid == *oid)
+        if let (false, Some(before)) = (published, before)
+            && let Some(now) = actual.tables.iter().find(|published| published.oid == before.oid)
         {
             return Err(renamed(&actual.name, &table.name, &now.name));
         }
         if !published
             && table.oid == TableOid::INVALID
-            && before.is_some_and(|(oid, ..)| dropped.contains(oid))
+            && before.is_some_and(|before| dropped.contains(&before.oid))
         {
             continue;
         }
 
         match (published, line) {
-            (true, Some((_, recorded_hash, _)))
-                if *recorded_hash != filter_hash(table) || lists_renamed_column(table, entry) =>
+            (true, Some(line))
+                if line.filter_hash != filter_hash(table) || lists_renamed_column(table, entry) =>
             {
                 result.drop.push(table.name.clone());
                 result.add.push(table.clone());
             }
             (true, _) => {}
             (false, Some(_)) => return Err(lost(&table.name)),
-            (false, None) if before.is_some() || (table.named && recorded.is_none()) => {
+            (false, None) if before.is_some() || (table.named && !has_own_comment) => {
                 return Err(lost(&table.name));
             }
             (false, None) => result.add.push(table.clone()),
@@ -560,20 +498,14 @@ fn lists_renamed_column(table: &PublishTable, entry: Option<&PublishedTable>) ->
 fn removed_tables(
     plan: &PublicationPlan,
     actual: &PublicationFacts,
-    lines: &[(TableOid, u32, &str)],
+    lines: &[RecordedTable<'_>],
 ) -> Vec<TableName> {
     let planned = plan.by_name();
-    let recorded: BTreeSet<_> = lines.iter().map(|(oid, ..)| *oid).collect();
+    let recorded: BTreeSet<_> = lines.iter().map(|line| line.oid).collect();
     let removed = actual.tables.iter().filter(|published| {
         !planned.contains_key(&published.name) && recorded.contains(&published.oid)
     });
     removed.map(|published| published.name.clone()).collect()
-}
-
-/// Parses the table lines of a comment. Returns none if Tidewire did not write it.
-fn parse_comment(recorded: Option<&str>) -> Vec<(TableOid, u32, &str)> {
-    let recorded = recorded.filter(|text| text.starts_with(HEADING));
-    recorded.unwrap_or_default().lines().skip(1).filter_map(parse_line).collect()
 }
 
 /// Returns the error for a table that was removed from a managed publication. The remedy rewinds to
@@ -598,12 +530,6 @@ const RENAMED_REMEDY: &str = "unless a pattern matches the table's new name, ren
     put the new name in the task's objects. In each case, nothing is lost from the renamed table. \
     If another table now has the old name, that table needs a snapshot, or only its changes after \
     the resume are delivered";
-
-fn parse_line(line: &str) -> Option<(TableOid, u32, &str)> {
-    let (oid, rest) = line.split_once(' ')?;
-    let (hash, name) = rest.split_once(' ')?;
-    Some((TableOid(oid.parse().ok()?), u32::from_str_radix(hash, 16).ok()?, name))
-}
 
 #[cfg(test)]
 mod tests;

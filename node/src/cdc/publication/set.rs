@@ -6,21 +6,16 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use tidewire_cdc::replication::publication_mark::{Comparison, retain_absent_tables};
-use tidewire_cdc::replication::publish::{
-    PublicationDiff, PublicationPlan, PublicationPlans, PublishTable,
-};
+use tidewire_cdc::replication::publish::{PublicationPlan, PublicationPlans, PublishTable};
 use tidewire_cdc::replication::reconnect::{DecodingOptions, ExpectedPublication, Fingerprint};
 use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{PublicationFacts, ServerFacts};
-use tidewire_postgres::{Sql, catalog, publication, publication_mark, server};
+use tidewire_postgres::{Sql, publication, publication_mark, server};
 use tidewire_shared::documents::spec::TableName;
-use tidewire_shared::{
-    Acknowledgement, Fault, FaultKind, Lsn, PgPosition, PublicationMark, TableOid,
-};
-use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
+use tidewire_shared::{Acknowledgement, Fault, Lsn, PgPosition, PublicationMark, TableOid};
 
-use super::change::Change;
+use super::change::{self, Change};
 use crate::cdc::selection::Selection;
 
 #[derive(Clone, Debug)]
@@ -107,11 +102,14 @@ impl Publications {
                 let count = change.added().len();
                 tracing::info!(publication = change.name, first = %first.name, count, "adding tables to the publication");
             }
-            for table in change.dropped() {
-                tracing::info!(publication = change.name, %table, "removing a table from the publication");
+            if let [first, ..] = change.dropped() {
+                let count = change.dropped().len();
+                tracing::info!(publication = change.name, %first, count, "removing tables from the publication");
             }
         }
-        self.alter_in_batches(sql, changes).await?;
+        let published = self.observed().flat_map(|observed| &observed.tables);
+        let published = published.map(|table| (table.name.clone(), table.oid)).collect();
+        change::apply(sql, changes, &published).await?;
         let at = server::flush_lsn(sql).await?;
         self.log_lines.extend(changes.iter().flat_map(|change| change.log_lines(at)));
         Ok(())
@@ -262,56 +260,6 @@ impl Publications {
     pub(crate) fn published(&self) -> HashMap<TableOid, TableName> {
         let tables = self.observed().flat_map(|observed| &observed.tables);
         tables.map(|table| (table.oid, table.name.clone())).collect()
-    }
-
-    /// Makes `changes` in one transaction, and adds their excess tables in further ones. Each
-    /// leaves a publication that matches its comment, so a later startup can continue after any of
-    /// them.
-    async fn alter_in_batches(&self, sql: &Sql, changes: &[Change]) -> Result<(), Fault> {
-        let limit =
-            if fault_point::is_enabled(SMALL_INPUTS) { 2 } else { publication::MAX_LOCKED_TABLES };
-        let published = self.published();
-        let mut changes = changes.to_vec();
-        let postponed: Vec<_> = changes
-            .iter_mut()
-            .map(|change| change.postpone_new_tables(&published, limit))
-            .collect();
-        self.alter(sql, &changes).await?;
-
-        for (mut change, tables) in changes.into_iter().zip(postponed) {
-            for batch in tables.chunks(limit) {
-                let comment = publication::note(sql, &change.name).await?;
-                change.plan.tables.extend_from_slice(batch);
-                change.alignment =
-                    Some(PublicationDiff::adding(batch, &change.plan, comment.as_ref()));
-                self.alter(sql, std::slice::from_ref(&change)).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Runs the statements that make `changes`, unless a table name in them now stands for another
-    /// table. An error that concurrent DDL explains is retryable.
-    async fn alter(&self, sql: &Sql, changes: &[Change]) -> Result<(), Fault> {
-        let published: HashMap<_, _> =
-            self.published().into_iter().map(|(oid, name)| (name, oid)).collect();
-        let added = changes.iter().flat_map(Change::added).map(|table| (&table.name, table.oid));
-        let dropped = changes
-            .iter()
-            .flat_map(Change::dropped)
-            .filter_map(|name| Some((name, *published.get(name)?)));
-        let tables: Vec<_> =
-            added.chain(dropped).filter(|(_, oid)| *oid != TableOid::INVALID).collect();
-        let steps: Vec<_> = changes.iter().map(Change::step).collect();
-        let Err(fault) = publication::align(sql, &steps, &tables).await else { return Ok(()) };
-        let now = by_oid(catalog::list(sql).await?);
-        match tables.iter().find(|(name, oid)| now.get(oid).is_none_or(|it| it.name != **name)) {
-            Some((name, _)) => {
-                let message = "was dropped or renamed while the publication was being altered";
-                Err(Fault::new(FaultKind::SourceBusy, format!("table {name}"), message))
-            }
-            None => Err(fault),
-        }
     }
 }
 

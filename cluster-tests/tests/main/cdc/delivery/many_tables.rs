@@ -69,7 +69,7 @@ fn small_positions_survive_compaction_and_a_failover() -> Result<()> {
     Ok(())
 }
 
-/// With `small_inputs`, a transaction adds two tables instead of thousands.
+/// With `small_inputs`, a transaction adds or drops two tables instead of thousands.
 #[test]
 fn tables_are_published_in_several_transactions() {
     let create = |first: u32, last: u32| {
@@ -99,4 +99,21 @@ fn tables_are_published_in_several_transactions() {
     task.resume();
     task.catch_up();
     assert_eq!(task.kafka.records("batches").len(), 10);
+
+    // Four tables move to the insert-only publication, and five leave the task.
+    let moved = "[public.t2, public.t3, public.t4, public.t5], operations: [insert]";
+    task.update(&format!(
+        "objects: [{{tables: [public.t1], topic: batches}}, {{tables: {moved}, topic: batches}}]"
+    ));
+    task.wait_for(|status| items(&status["tables"]).count() == 5);
+    task.sql("INSERT INTO t5 VALUES (2); INSERT INTO t10 VALUES (2)");
+    task.catch_up();
+    let entries = "SELECT concat_ws(' ', count(*), count(DISTINCT xmin::text)) \
+                   FROM pg_publication_rel GROUP BY prpubid ORDER BY 1";
+    assert_eq!(task.texts(entries), ["1 1", "4 2"]);
+
+    task.pause();
+    task.resume();
+    task.catch_up();
+    assert_eq!(task.kafka.records("batches").len(), 11);
 }

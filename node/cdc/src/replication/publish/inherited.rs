@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use tidewire_shared::TableOid;
 use tidewire_shared::documents::spec::TableName;
 
-use super::{PublicationComment, PublicationDiff, PublicationPlan, parse_comment};
+use super::comment::recorded_tables;
+use super::{PublicationComment, PublicationDiff, PublicationPlan};
 use crate::values::facts::PublicationFacts;
 
 /// The tables that a managed publication holds only because they were added with their parent.
@@ -23,8 +24,8 @@ impl InheritedTables {
         comment: Option<&PublicationComment>,
         mut candidates: BTreeSet<TableOid>,
     ) -> Self {
-        for (oid, ..) in parse_comment(comment.map(|it| it.text.as_str())) {
-            candidates.remove(&oid);
+        for table in recorded_tables(comment) {
+            candidates.remove(&table.oid);
         }
         let tables = publication.tables.iter().filter(|table| candidates.contains(&table.oid));
         Self(tables.map(|table| table.name.clone()).collect())

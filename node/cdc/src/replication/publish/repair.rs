@@ -1,11 +1,14 @@
 //! Restores a managed publication that another client changed, after the user has chosen to
 //! continue without the lost changes.
 
+use std::collections::BTreeSet;
+
 use tidewire_shared::{Fault, TableOid};
 
+use super::comment::{REPAIRED_SUFFIX, next_comment, recorded_tables};
 use super::{
-    PublicationComment, PublicationDiff, PublicationPlan, PublishTable, REPAIRED_SUFFIX, absent,
-    parse_comment, removed_tables, renamed,
+    PublicationComment, PublicationDiff, PublicationPlan, PublishTable, absent, removed_tables,
+    renamed,
 };
 use crate::values::facts::PublicationFacts;
 
@@ -20,12 +23,10 @@ pub fn repair(
     previous: Option<&PublicationComment>,
     intact: bool,
 ) -> Result<PublicationDiff, Fault> {
-    let lines = parse_comment(previous.map(|it| it.text.as_str()));
-    let note =
-        previous.map_or_else(|| super::format_comment(&plan.tables), |it| it.next(&plan.tables));
+    let lines = recorded_tables(previous);
     let mut result = PublicationDiff {
         publish: actual.operations() != plan.publish,
-        comment: note,
+        comment: next_comment(plan, previous, &BTreeSet::new()),
         drop: removed_tables(plan, actual, &lines),
         ..PublicationDiff::default()
     };
@@ -39,8 +40,9 @@ pub fn repair(
 
     // The task can continue without a named table that was dropped.
     let existing = || plan.tables.iter().filter(|table| table.oid != TableOid::INVALID);
+    let published = actual.by_name();
     for table in existing() {
-        match actual.tables.iter().find(|published| published.name == table.name) {
+        match published.get(&table.name) {
             // PostgreSQL normalizes row filters, so they cannot be compared with the plan. Filtered
             // tables are always re-added.
             Some(entry)
@@ -54,9 +56,8 @@ pub fn repair(
         result.add.push(table.clone());
     }
 
-    let is_published =
-        |table: &PublishTable| actual.tables.iter().any(|entry| entry.name == table.name);
-    if !intact || result.publish || !existing().all(is_published) {
+    let has_all_tables = existing().all(|table| published.contains_key(&table.name));
+    if !intact || result.publish || !has_all_tables {
         result.comment += REPAIRED_SUFFIX;
     }
     Ok(result)

@@ -1,3 +1,4 @@
+use tidewire_shared::Xid;
 use tidewire_shared::documents::spec::{
     ColumnChoice, NamePattern, ObjectRule, Operations, TablePattern,
 };
@@ -165,14 +166,14 @@ fn comment_records_recent_own_transactions() {
     let tables = [planned("a", 1, true)];
     let mut comment = comment_for(&tables);
     assert_eq!(comment.transactions(), [70].map(Xid).into());
-    for transaction in 71..100 {
+    for transaction in 71..200 {
         let alignment = align(&plan(&tables), &publication(&[("a", 1)]), Some(&comment), &[], None)
             .expect("planned");
         assert!(alignment.is_empty(), "the history line is not parsed as a table");
         comment = PublicationComment { text: alignment.comment, transaction: Xid(transaction) };
     }
     let last: Vec<_> = comment.transactions().into_iter().collect();
-    assert_eq!(last, (83..100).map(Xid).collect::<Vec<_>>());
+    assert_eq!(last, (135..200).map(Xid).collect::<Vec<_>>());
 }
 
 #[test]
