@@ -15,7 +15,7 @@ mod topic;
 use std::time::{Duration, Instant};
 
 pub use catalog::{
-    PositionDetails, add_catalog_range, catalog_key, close_catalog_ranges, restriction_key,
+    PositionDetails, catalog_key, close_detail_ranges, open_detail_range, restriction_key,
 };
 pub use parts::{PartKind, PositionParts, parse_part_key, part_key, pin_part};
 use prost::Message;
@@ -163,11 +163,11 @@ impl Positions {
 /// Returns the keys and values to keep for a deleted PostgreSQL shard. Of the position, only the
 /// system ID remains, because a position can hold the keys of rows.
 fn former_writer(last: &ScannedPosition) -> Vec<(String, Vec<u8>)> {
-    let Ok(mut record) = PositionRecord::decode(last.value.as_slice()) else { return Vec::new() };
+    let Ok(mut record) = last.record() else { return Vec::new() };
     let Some(PgPosition { system_id, .. }) = record.postgres.take() else { return Vec::new() };
     let postgres = Some(PgPosition { system_id, ..PgPosition::default() });
     let key = format!("{FORMER_PREFIX}{}", last.key);
-    if !last.is_split {
+    if last.parts.is_empty() {
         return vec![(key, PositionRecord { postgres, ..record }.encode_to_vec())];
     }
 

@@ -4,13 +4,11 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use prost::Message;
 use tidewire_delivery::precheck::earlier_position::{EarlierPosition, Successor, unreadable};
 use tidewire_delivery::precheck::owners::{self, Output};
 use tidewire_delivery::writers::Writers;
 use tidewire_kafka::positions::ScannedPosition;
 use tidewire_kafka::{Isolation, Settings};
-use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::documents::spec::{Delivery, KafkaTarget, Limits};
 use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{ClusterId, Fault, RetryClass, TaskId};
@@ -111,7 +109,7 @@ fn decode<P: StoredPosition>(
     scanned: &ScannedPosition,
 ) -> Option<EarlierPosition<P>> {
     let (cluster, shard) = parse_key(&scanned.key)?;
-    let record = PositionRecord::decode(scanned.value.as_slice()).ok()?;
+    let record = scanned.record().ok()?;
     let task_name = record.task_name.clone();
     let written_at_ms = record.written_at_ms;
     let predates_restore = shard.task != *origin.task

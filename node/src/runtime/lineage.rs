@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use prost::Message;
 use tidewire_delivery::lineage::{Lineage, LineageCheck, PriorRecord};
 use tidewire_kafka::positions::ScannedPosition;
 use tidewire_kafka::{Isolation, Positions};
@@ -111,7 +110,7 @@ impl LineageChecker {
 /// Decodes a scanned record. Returns `None` for anything but a position record of this cluster.
 fn decode(own_cluster: &ClusterId, scanned: &ScannedPosition) -> Option<PriorRecord> {
     let (_, shard) = parse_key(&scanned.key).filter(|(cluster, _)| cluster == own_cluster)?;
-    let record = pb::PositionRecord::decode(scanned.value.as_slice()).ok()?;
+    let record = scanned.record().ok()?;
     Some(PriorRecord {
         shard,
         task_name: record.task_name,

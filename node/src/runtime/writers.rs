@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use prost::Message;
 use tidewire_delivery::writers::{SourceIdentity, Writer, Writers, WrittenTopic};
 use tidewire_kafka::positions::{FORMER_PREFIX, ScannedPosition};
 use tidewire_kafka::{Isolation, Positions, Settings};
@@ -114,7 +113,7 @@ fn writer(scanned: &ScannedPosition) -> Result<Option<Writer>, Fault> {
         return Ok(None);
     };
 
-    let record = match PositionRecord::decode(scanned.value.as_slice()) {
+    let record = match scanned.record() {
         Ok(record) => record,
         Err(_) if scanned.deleted => return Ok(None),
         Err(error) => {
@@ -162,22 +161,40 @@ pub(crate) fn source_of(record: &PositionRecord) -> Option<SourceIdentity> {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
+    use tidewire_kafka::positions::PositionParts;
+    use tidewire_proto::position::v1::SplitPosition;
+
     use super::*;
+
+    fn unreadable(key: &str) -> ScannedPosition {
+        ScannedPosition {
+            key: key.to_owned(),
+            partition: 0,
+            value: vec![0xff],
+            parts: PositionParts::default(),
+            deleted: false,
+        }
+    }
+
+    fn has_writer(scanned: &ScannedPosition) -> Result<bool, FaultKind> {
+        writer(scanned).map(|found| found.is_some()).map_err(|fault| fault.kind)
+    }
 
     #[test]
     fn unreadable_position_fails_the_search_until_it_is_deleted() {
-        let read = |key: &str, deleted| {
-            let scanned = ScannedPosition {
-                key: key.to_owned(),
-                partition: 0,
-                value: vec![0xff],
-                deleted,
-                is_split: false,
-            };
-            writer(&scanned).map(|found| found.is_some()).map_err(|fault| fault.kind)
-        };
-        assert_eq!(read("c1/k3v9/0", false), Err(FaultKind::TargetState));
-        assert_eq!(read("c1/k3v9/0", true), Ok(false));
-        assert_eq!(read("another kind of record", false), Ok(false));
+        let position = unreadable("c1/k3v9/0");
+        assert_eq!(has_writer(&position), Err(FaultKind::TargetState));
+        assert_eq!(has_writer(&ScannedPosition { deleted: true, ..position }), Ok(false));
+        assert_eq!(has_writer(&unreadable("another kind of record")), Ok(false));
+    }
+
+    #[test]
+    fn unreadable_part_fails_the_search() {
+        let record = PositionRecord { split: Some(SplitPosition::default()), ..Default::default() };
+        let mut position =
+            ScannedPosition { value: record.encode_to_vec(), ..unreadable("c1/k3v9/0") };
+        position.parts.load("target/orders", Some(vec![0xff]));
+        assert_eq!(has_writer(&position), Err(FaultKind::TargetState));
     }
 }

@@ -1,7 +1,6 @@
 //! After a cluster has lost its data, searches the position records in Kafka for the task that ran
 //! a document before, so that the new task can continue from its position.
 
-use prost::Message;
 use tidewire_delivery::succession::{self, ShardRecord};
 use tidewire_kafka::Settings;
 use tidewire_kafka::positions::ScannedPosition;
@@ -94,7 +93,7 @@ async fn search(spec: &TaskSpec, node: &NodeName) -> Result<Option<FoundTask>, F
 /// Decodes a scanned record. Returns `None` for anything but a position record.
 fn decode(scanned: &ScannedPosition, spec: &TaskSpec) -> Option<(ShardRecord, PositionRecord)> {
     let (cluster, shard) = parse_key(&scanned.key)?;
-    let record = PositionRecord::decode(scanned.value.as_slice()).ok()?;
+    let record = scanned.record().ok()?;
     let described = ShardRecord {
         cluster,
         shard,

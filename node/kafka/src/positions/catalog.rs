@@ -42,7 +42,7 @@ pub(super) fn shard_of(key: &str) -> Option<&str> {
 }
 
 /// Adds the range from `start` to the position record that is about to be written.
-pub fn add_catalog_range(ranges: &mut Vec<OffsetRange>, start: i64) {
+pub fn open_detail_range(ranges: &mut Vec<OffsetRange>, start: i64) {
     if ranges.last().is_some_and(|range| range.end == 0) {
         return;
     }
@@ -56,7 +56,7 @@ pub fn add_catalog_range(ranges: &mut Vec<OffsetRange>, start: i64) {
 
 /// Sets the end of any open range to `offset`, the offset of the position record. An open range has
 /// the end 0.
-pub fn close_catalog_ranges(ranges: &mut [OffsetRange], offset: i64) {
+pub fn close_detail_ranges(ranges: &mut [OffsetRange], offset: i64) {
     ranges.iter_mut().filter(|range| range.end == 0).for_each(|range| range.end = offset);
 }
 
@@ -120,8 +120,8 @@ mod tests {
         let starts = (0..40).map(|step| step * step * 37);
         let mut ranges = Vec::new();
         for start in starts.clone() {
-            add_catalog_range(&mut ranges, start);
-            close_catalog_ranges(&mut ranges, start + 3);
+            open_detail_range(&mut ranges, start);
+            close_detail_ranges(&mut ranges, start + 3);
         }
         assert_eq!(ranges.len(), MAX_RANGES);
         assert!(ranges.is_sorted_by(|a, b| a.end <= b.start));

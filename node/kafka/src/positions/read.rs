@@ -11,7 +11,7 @@ use tidewire_delivery::startup::lost_positions_remedy;
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind, PositionHint, TopicId};
 
-use super::{PositionDetails, TOPIC, close_catalog_ranges};
+use super::{PositionDetails, TOPIC, close_detail_ranges};
 use crate::config::{Isolation, Settings};
 use crate::fault::{KafkaError, is_unknown, metadata_not_propagated};
 use crate::ffi::{Client, Kind, PartitionReader};
@@ -91,7 +91,7 @@ pub(super) fn read(
     let Some(record) = latest.record else { return Ok(Some(read)) };
 
     let mut ranges = record.catalog_ranges.clone();
-    close_catalog_ranges(&mut ranges, latest.offset);
+    close_detail_ranges(&mut ranges, latest.offset);
     read.details = log.read_details(key, ranges, low, deadline)?;
     if !read.details.parts.belong_to(&record) {
         return Ok(None);

@@ -6,10 +6,10 @@ use std::thread;
 use std::time::Instant;
 
 use prost::Message;
+use tidewire_proto::convert::ConvertError;
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::catalog::shard_of;
 use super::read::{Log, client};
 use super::{PositionParts, Positions, TOPIC, parse_part_key};
 use crate::config::Isolation;
@@ -25,12 +25,25 @@ pub struct ScannedPosition {
     pub key: String,
     /// The partition that holds the key.
     pub partition: u32,
-    /// The encoded record. A split position is joined with the last values of its parts.
+    /// The encoded record.
     pub value: Vec<u8>,
-    /// Whether the position is stored in parts.
-    pub is_split: bool,
+    /// The last values of its parts, if it is a split position.
+    pub parts: PositionParts,
     /// Whether a tombstone follows the value. Compaction eventually removes both.
     pub deleted: bool,
+}
+
+impl ScannedPosition {
+    /// Decodes the value as a position record, and joins it with its parts.
+    ///
+    /// # Errors
+    ///
+    /// If the record or one of its parts cannot be decoded.
+    pub fn record(&self) -> Result<PositionRecord, ConvertError> {
+        let record = PositionRecord::decode(self.value.as_slice())
+            .map_err(|error| ConvertError::new("position record", error.to_string()))?;
+        self.parts.join(record)
+    }
 }
 
 impl Positions {
@@ -106,17 +119,16 @@ fn last_values(
         key: String::from_utf8_lossy(&key).into_owned(),
         partition: log.partition,
         value,
-        is_split: false,
+        parts: PositionParts::default(),
         deleted,
     });
     let mut scanned: Vec<_> = scanned.collect();
-    join_split_positions(&mut scanned);
+    attach_parts(&mut scanned);
     Ok(scanned)
 }
 
-/// Joins each split position with its parts. A position whose parts cannot be decoded stays as it
-/// is, and so has no source.
-fn join_split_positions(scanned: &mut [ScannedPosition]) {
+/// Gives each position its parts. A deleted position also gets its deleted parts.
+fn attach_parts(scanned: &mut [ScannedPosition]) {
     let deleted = scanned.iter().filter(|record| record.deleted);
     let deleted: BTreeSet<_> = deleted.map(|record| record.key.as_str()).collect();
     let mut parts = BTreeMap::<String, PositionParts>::new();
@@ -131,13 +143,7 @@ fn join_split_positions(scanned: &mut [ScannedPosition]) {
         }
     }
 
-    for position in scanned.iter_mut().filter(|record| shard_of(&record.key).is_none()) {
-        if let Ok(record) = PositionRecord::decode(position.value.as_slice())
-            && record.split.is_some()
-            && let Ok(joined) = parts.remove(&position.key).unwrap_or_default().join(record)
-        {
-            position.value = joined.encode_to_vec();
-            position.is_split = true;
-        }
+    for position in scanned {
+        position.parts = parts.remove(&position.key).unwrap_or_default();
     }
 }

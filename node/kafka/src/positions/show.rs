@@ -45,6 +45,8 @@ pub fn show(
     let committed = client(settings, Isolation::Committed)?;
     let mut shown: BTreeMap<String, ShownPosition> = BTreeMap::new();
     let mut parts = BTreeMap::<String, PositionParts>::new();
+    // The last stable offset can lie between the parts of a transaction and its position record.
+    let mut later_parts = BTreeMap::<String, Vec<_>>::new();
     for partition in 0..facts.partitions {
         let native = i32::try_from(partition).unwrap_or(i32::MAX);
         let (low, end) = watermarks(&committed, native, partition, deadline)?;
@@ -55,8 +57,11 @@ pub fn show(
         log.read_to(low, end, deadline, |offset, key, value| {
             let key = String::from_utf8_lossy(key).into_owned();
             if let Some((position_key, name)) = parse_part_key(&key) {
-                let parts = parts.entry(position_key.to_owned()).or_default();
-                parts.load(name, value.map(<[u8]>::to_vec));
+                let part = (name.to_owned(), value.map(<[u8]>::to_vec));
+                later_parts.entry(position_key.to_owned()).or_default().push(part);
+            }
+            for (name, value) in later_parts.remove(&key).unwrap_or_default() {
+                parts.entry(key.clone()).or_default().load(&name, value);
             }
             match value {
                 // Parts, catalogs, offset maps and commit histories have longer keys.
@@ -79,6 +84,10 @@ pub fn show(
     let joined = shown.into_values().filter(wanted).map(|position| {
         let parts = parts.remove(&position.key).unwrap_or_default();
         let record = position.record.and_then(|record| {
+            if !parts.belong_to(&record) {
+                let fault = undecodable(&position.key, "compaction has replaced some of its parts");
+                return Err(fault.remedy("run the command again"));
+            }
             parts.join(record).map_err(|error| undecodable(&position.key, error))
         });
         ShownPosition { record, ..position }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use tidewire_kafka::positions::{
-    PositionDetails, PositionParts, add_catalog_range, catalog_key, close_catalog_ranges, part_key,
+    PositionDetails, PositionParts, catalog_key, close_detail_ranges, open_detail_range, part_key,
     restriction_key,
 };
 use tidewire_proto::position::v1 as pb;
@@ -91,7 +91,7 @@ impl DetailLog {
         }
 
         if has_written {
-            add_catalog_range(&mut self.ranges, self.next_offset);
+            open_detail_range(&mut self.ranges, self.next_offset);
         }
         Ok(())
     }
@@ -113,7 +113,7 @@ impl DetailLog {
 
     /// Notes that the position record at `offset` has been committed.
     pub(super) fn committed(&mut self, offset: i64) {
-        close_catalog_ranges(&mut self.ranges, offset);
+        close_detail_ranges(&mut self.ranges, offset);
         self.next_offset = offset;
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_kafka::positions::{PositionParts, close_catalog_ranges, parse_part_key};
+use tidewire_kafka::positions::{PositionParts, close_detail_ranges, parse_part_key};
 use tidewire_kafka::producer::Lifecycle;
 use tidewire_shared::{
     CatalogEntry, CatalogRow, Epoch, Lsn, PartitionPosition, PublicationMark, TableOid,
@@ -62,7 +62,7 @@ impl Partition {
         let mut record =
             pb::PositionRecord::decode(self.records.last().unwrap().1.as_deref().unwrap()).unwrap();
         let offset = i64::try_from(self.records.len()).unwrap() - 1;
-        close_catalog_ranges(&mut record.catalog_ranges, offset);
+        close_detail_ranges(&mut record.catalog_ranges, offset);
         record
     }
 
