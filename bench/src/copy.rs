@@ -181,13 +181,33 @@ fn row(name: &str, runs: &[Run]) -> Vec<String> {
 
 /// Writes the backlog. Half of each record is constant, so it compresses to about half, like text.
 pub(crate) fn load(source: &Kafka, case: Case, records: u64) -> Result<()> {
+    send_records(&producer_config(source, case).create()?, records)
+}
+
+/// Like [`load`], in one transaction. A running task then gets the whole backlog at once.
+pub(crate) fn load_at_once(source: &Kafka, case: Case, records: u64) -> Result<()> {
+    let producer: BaseProducer = producer_config(source, case)
+        .set("transactional.id", "load")
+        .set("transaction.timeout.ms", COPY_TIMEOUT.as_millis().to_string())
+        .create()?;
+    producer.init_transactions(COPY_TIMEOUT)?;
+    producer.begin_transaction()?;
+    send_records(&producer, records)?;
+    Ok(producer.commit_transaction(COPY_TIMEOUT)?)
+}
+
+fn producer_config(source: &Kafka, case: Case) -> ClientConfig {
     let batch_kib = if matches!(case, Case::Small | Case::SmallReplicated) { 16 } else { 128 };
-    let producer: BaseProducer = ClientConfig::new()
+    let mut config = ClientConfig::new();
+    config
         .set("bootstrap.servers", source.inner_bootstrap())
         .set("compression.codec", case.codec())
         .set("batch.size", (batch_kib << 10).to_string())
-        .set("linger.ms", "20")
-        .create()?;
+        .set("linger.ms", "20");
+    config
+}
+
+fn send_records(producer: &BaseProducer, records: u64) -> Result<()> {
     let mut random = rand::rngs::StdRng::seed_from_u64(7);
     let mut value = vec![b'x'; RECORD_BYTES];
     for n in 0..records {

@@ -9,7 +9,7 @@ use tidewire_testbed::servers::kafka::Kafka;
 
 use crate::broker::{self, Distance};
 use crate::copy::{self, RECORD_BYTES, TOPIC};
-use crate::report::{ResultTable, step};
+use crate::report::{ResultTable, median, step};
 use crate::usage;
 
 const PARTITIONS: u32 = 3;
@@ -19,7 +19,7 @@ const SETTLE_INTERVAL: Duration = Duration::from_secs(20);
 /// Duration of the idle measurement.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// Backlog of the busy topic, in MiB.
-const BACKLOG_MIB: u64 = 2_048;
+const BACKLOG_MIB: u64 = 1_536;
 
 /// The source and target Kafka clusters and a single-node Tidewire cluster.
 struct Fixture {
@@ -29,7 +29,7 @@ struct Fixture {
 }
 
 /// Copies `topics` idle topics together with a busy one, then the busy one alone.
-pub(crate) fn measure(topics: usize) -> Result<ResultTable> {
+pub(crate) fn measure(topics: usize, rounds: usize) -> Result<ResultTable> {
     step(&format!("creating {topics} topics"));
     let (source, target) = (broker::start(Distance::Local)?.0, broker::start(Distance::Local)?.0);
     source.create_topic(TOPIC, copy::PARTITIONS, &[])?;
@@ -49,15 +49,18 @@ pub(crate) fn measure(topics: usize) -> Result<ResultTable> {
     std::thread::sleep(SETTLE_INTERVAL);
     let idle_cores = fixture.cores()?;
     step(&format!("idle: {idle_cores:.3} cores; now the busy topic"));
-    let rate_with_idle = fixture.backlog("all", TOPIC)?;
+    let rate_with_idle = fixture.median_rate("all", TOPIC, rounds)?;
     fixture.cluster.cli_ok(&["task", "terminate", "all"])?;
     let alone = fixture.document("alone", &format!("{{match: [{TOPIC}], rename: alone}}"))?;
     fixture.cluster.cli_ok(&["task", "apply", "-f", &alone, "--start"])?;
     fixture.cluster.wait("alone", "caught-up", WAIT_TIMEOUT)?;
-    let rate_alone = fixture.backlog("alone", "alone")?;
+    let rate_alone = fixture.median_rate("alone", "alone", rounds)?;
     let pid = fixture.cluster.member("node-1")?.pid;
     Ok(ResultTable {
-        title: format!("{topics} topics of {PARTITIONS} partitions, one task, one node"),
+        title: format!(
+            "{topics} topics of {PARTITIONS} partitions, one task, one node; rates are medians of \
+             {rounds}"
+        ),
         headers: vec![
             "precheck s",
             "caught up after s",
@@ -92,32 +95,38 @@ impl Fixture {
         Ok((usage::cpu_seconds(pid)? - before) / began.elapsed().as_secs_f64())
     }
 
-    /// Writes a backlog while the task is paused and returns the catch-up rate in MB/s.
-    fn backlog(&self, task: &str, target: &str) -> Result<f64> {
-        self.cluster.cli_ok(&["task", "pause", task])?;
-        self.cluster.wait(task, "Paused", WAIT_TIMEOUT)?;
+    /// Returns the median rate at which backlogs reach the topic `target`, in MB/s. A first backlog
+    /// warms up the brokers.
+    fn median_rate(&self, task: &str, target: &str, rounds: usize) -> Result<f64> {
+        self.copy_backlog(task, target)?;
+        let rates =
+            (0..rounds).map(|_| self.copy_backlog(task, target)).collect::<Result<Vec<_>>>()?;
+        step(&format!("MB/s: {rates:.0?}"));
+        Ok(median(&rates))
+    }
+
+    /// Gives the running task a backlog, and returns the rate at which it is copied, in MB/s.
+    fn copy_backlog(&self, task: &str, target: &str) -> Result<f64> {
         let target_records =
             || Ok::<u64, anyhow::Error>(self.target.end_offsets(target)?.stable.values().sum());
         let before = target_records()?;
         let records = BACKLOG_MIB * (1 << 20) / u64::try_from(RECORD_BYTES)?;
-        copy::load(&self.source, copy::Case::Lz4, records)?;
-        self.cluster.cli_ok(&["task", "resume", task])?;
-        let mut began = None;
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        loop {
-            // Transaction markers also occupy offsets, so the wait ends a few records early.
-            let copied = target_records()?.saturating_sub(before);
-            // Time only the second half, to exclude the startup of the other shards.
-            if copied > records / 2 && began.is_none() {
-                began = Some((Instant::now(), copied));
-            }
-            if let (Some((began, first)), true) = (began, copied >= records) {
-                #[allow(clippy::cast_precision_loss)]
-                let megabytes = ((records - first.min(records)) * 1024) as f64 / 1e6;
-                return Ok(megabytes / began.elapsed().as_secs_f64());
-            }
-            ensure!(Instant::now() < deadline, "{copied} of {records} records in {WAIT_TIMEOUT:?}");
+        copy::load_at_once(&self.source, copy::Case::Lz4, records)?;
+
+        let began = Instant::now();
+        // Transaction markers also occupy offsets, so the wait ends a few records early.
+        while target_records()? - before < records {
+            ensure!(began.elapsed() < WAIT_TIMEOUT, "the backlog takes over {WAIT_TIMEOUT:?}");
             std::thread::sleep(Duration::from_millis(20));
         }
+        let seconds = began.elapsed().as_secs_f64();
+
+        // The next task then starts without a backlog.
+        self.cluster.wait(task, "caught-up", WAIT_TIMEOUT)?;
+        for (partition, end) in self.source.end_offsets(TOPIC)?.stable {
+            self.source.delete_records(TOPIC, partition, end)?;
+        }
+        #[allow(clippy::cast_precision_loss)]
+        Ok((BACKLOG_MIB << 20) as f64 / 1e6 / seconds)
     }
 }

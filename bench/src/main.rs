@@ -260,10 +260,7 @@ fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
             with_servers(&|it| tables::measure(it, load, arguments.baseline.as_deref(), peers))
         }),
         Measurement::ManyTables => arguments.task_tables.iter().try_for_each(|&tables| {
-            on_topologies(&|topology| {
-                let measure = |servers: &Servers| many_tables::measure(servers, tables);
-                report::medians(rounds, || topology.with_servers(data_path, measure))
-            })
+            with_servers(&|servers| many_tables::measure(servers, tables, rounds))
         }),
         Measurement::Interruption => with_servers(&|it| interruption::measure(it, rounds)),
         Measurement::Transaction => on_topologies(&|topology| {
@@ -276,9 +273,7 @@ fn run(measurement: Measurement, arguments: &Arguments) -> Result<()> {
         }),
         Measurement::CopyInterruption => print(copy_interruption::measure(rounds)),
         Measurement::Groups => print(groups::measure(arguments.topics_per_group, rounds)),
-        Measurement::Idle => {
-            print(report::medians(rounds, || idle::measure(arguments.idle_topics)))
-        }
+        Measurement::Idle => print(idle::measure(arguments.idle_topics, rounds)),
         Measurement::IdleTasks => print(idle_tasks::measure(arguments.baseline.as_deref(), rounds)),
         Measurement::Restarts => with_servers(&restarts::measure),
         Measurement::Scale => print(report::medians(rounds, scale::measure)),

@@ -14,7 +14,7 @@ use tidewire_testbed::reader::Reader;
 
 use crate::interruption::longest_gap;
 use crate::latency::{MEASURED, debezium_delays, read_for, under_load, warm_up};
-use crate::report::{ResultTable, quantile, step};
+use crate::report::{ResultTable, median, quantile, step};
 use crate::servers::as_task;
 use crate::snapshot::{Key, fill};
 use crate::{Servers, usage};
@@ -33,34 +33,43 @@ const WARM_UP: Duration = Duration::from_secs(15);
 /// Covers every periodic job at least once.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// Covers the poll that finds a new table, and the pause that follows.
-const OBSERVATION_INTERVAL: Duration = Duration::from_secs(30);
+const OBSERVATION_INTERVAL: Duration = Duration::from_secs(20);
+
+const LOAD_FIGURES: [&str; 4] =
+    ["node CPU per change, µs", "position bytes per change", "latency p50, ms", "latency p99, ms"];
 
 /// A task with this many tables, on a cluster with two nodes.
 struct LargeTask<'a> {
     servers: &'a Servers,
     cluster: Cluster,
     tables: u32,
+    /// How often the load, a new table and a failover are measured.
+    rounds: u32,
     figures: Vec<Vec<String>>,
 }
 
-pub(crate) fn measure(servers: &Servers, tables: u32) -> Result<ResultTable> {
+pub(crate) fn measure(servers: &Servers, tables: u32, rounds: usize) -> Result<ResultTable> {
+    let rounds = u32::try_from(rounds)?;
+    ensure!(tables > WRITTEN_TABLES + rounds, "{tables} tables are too few");
     step(&format!("creating {tables} tables"));
     let mut sql = servers.postgres.connect()?;
     sql.batch_execute("SET synchronous_commit = off")?;
-    // One table less, so that a task of the largest size has room for a new one.
-    (1..tables).try_for_each(|number| create_table(&mut sql, number))?;
+    // The last tables join the running task.
+    (0..tables - rounds).try_for_each(|number| create_table(&mut sql, number))?;
     sql.batch_execute("VACUUM ANALYZE")?;
     sql.batch_execute("CHECKPOINT")?;
 
     let cluster = Cluster::start(ClusterOptions::of(1, 2))?;
-    let mut task = LargeTask { servers, cluster, tables, figures: Vec::new() };
+    let mut task = LargeTask { servers, cluster, tables, rounds, figures: Vec::new() };
     task.start()?;
     task.idle()?;
     let write = |writer, stop: &AtomicBool| write(servers, writer, stop);
     under_load(WRITERS, write, || task.stream(&mut sql))?;
-    task.compare()?;
+    if task.has_own_topics() {
+        task.compare()?;
+    }
     Ok(ResultTable {
-        title: format!("{tables} tables of {ROWS} rows"),
+        title: format!("{tables} tables of {ROWS} rows; under load, medians of {rounds}"),
         headers: vec!["", "value"],
         rows: task.figures,
     })
@@ -103,6 +112,11 @@ impl LargeTask<'_> {
     fn note(&mut self, figure: &str, value: f64, places: usize) {
         step(&format!("{figure}: {value:.places$}"));
         self.figures.push(vec![figure.to_owned(), format!("{value:.places$}")]);
+    }
+
+    fn note_median(&mut self, figure: &str, values: &[f64], places: usize) {
+        step(&format!("{figure}: {values:.places$?}"));
+        self.note(figure, median(values), places);
     }
 
     fn has_own_topics(&self) -> bool {
@@ -161,30 +175,47 @@ impl LargeTask<'_> {
         let mut reader = Reader::follow(&self.servers.kafka, &topics)?;
         warm_up(&mut reader, WARM_UP)?;
 
-        let node = self.owner()?;
-        let (cpu_before, bytes_before) = (usage::cpu_seconds(node)?, self.position_bytes()?);
-        let delays = debezium_delays(&read_for(&mut reader, MEASURED)?)?;
-        ensure!(!delays.is_empty(), "the task has delivered no changes");
-        let changes = f64::from(u32::try_from(delays.len())?);
-        self.note(
-            "node CPU per change, µs",
-            (usage::cpu_seconds(node)? - cpu_before) * 1e6 / changes,
-            0,
-        );
-        self.note(
-            "position bytes per change",
-            (self.position_bytes()? - bytes_before) / changes,
-            0,
-        );
-        self.note("latency p50, ms", quantile(&delays, 0.5), 0);
-        self.note("latency p99, ms", quantile(&delays, 0.99), 0);
+        let loads = (0..self.rounds).map(|_| self.measure_load(&mut reader));
+        let loads = loads.collect::<Result<Vec<_>>>()?;
+        for (index, figure) in LOAD_FIGURES.iter().enumerate() {
+            let values: Vec<_> = loads.iter().map(|load| load[index]).collect();
+            self.note_median(figure, &values, 0);
+        }
 
-        create_table(sql, 0)?;
-        self.note("pause for a new table, s", longest_gap(&mut reader, OBSERVATION_INTERVAL)?, 2);
-        self.note("node's peak RSS, MiB", usage::peak_mib(node)?, 0);
-        signal(node, Signal::KILL)?;
-        self.note("pause for a failover, s", longest_gap(&mut reader, OBSERVATION_INTERVAL)?, 2);
+        let mut pauses = Vec::new();
+        for table in self.tables - self.rounds..self.tables {
+            create_table(sql, table)?;
+            pauses.push(longest_gap(&mut reader, OBSERVATION_INTERVAL)?);
+        }
+        self.note_median("pause for a new table, s", &pauses, 2);
+        self.note("node's peak RSS, MiB", usage::peak_mib(self.owner()?)?, 0);
+
+        pauses.clear();
+        for _ in 0..self.rounds {
+            let owner = self.cluster.owner(TASK)?;
+            signal(owner.pid, Signal::KILL)?;
+            pauses.push(longest_gap(&mut reader, OBSERVATION_INTERVAL)?);
+            self.cluster.restart(&owner.name)?;
+        }
+        self.note_median("pause for a failover, s", &pauses, 2);
         Ok(())
+    }
+
+    /// Returns the [`LOAD_FIGURES`] of one interval.
+    fn measure_load(&self, reader: &mut Reader) -> Result<[f64; 4]> {
+        let node = self.owner()?;
+        let cpu_before = usage::cpu_seconds(node)?;
+        let bytes_before = self.position_bytes()?;
+        let delays = debezium_delays(&read_for(reader, MEASURED)?)?;
+        ensure!(!delays.is_empty(), "the task has delivered no changes");
+
+        let changes = f64::from(u32::try_from(delays.len())?);
+        Ok([
+            (usage::cpu_seconds(node)? - cpu_before) * 1e6 / changes,
+            (self.position_bytes()? - bytes_before) / changes,
+            quantile(&delays, 0.5),
+            quantile(&delays, 0.99),
+        ])
     }
 
     /// Returns the size of the positions topic's segments. The task has its first partition.
@@ -219,7 +250,7 @@ impl LargeTask<'_> {
         let seconds = started.elapsed().as_secs_f64();
         self.note("first comparisons, s", seconds, 0);
         self.note("node meanwhile, cores", (usage::cpu_seconds(node)? - before) / seconds, 2);
-        self.note("second node's peak RSS, MiB", usage::peak_mib(node)?, 0);
+        self.note("node's peak RSS meanwhile, MiB", usage::peak_mib(node)?, 0);
         Ok(())
     }
 }
