@@ -94,7 +94,7 @@ impl CopyContext<'_> {
         }
         items.push(matches::topics_match(self).item("topics_match"));
         let partitions = self.copies.iter().map(|copy| copy.source.partitions as usize).sum();
-        let size = task_size::check(partitions, "partitions");
+        let size = task_size::check(partitions, "partitions", self.task.delivery);
         items.extend(size.map(|finding| finding.item("task_size")));
         if self.facts.listed.is_ok() {
             items.push(start::position(self).item("start_position"));

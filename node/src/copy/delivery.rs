@@ -165,12 +165,14 @@ impl CopyWriter {
     /// Passes the target offsets to the recorders, and fails if a log was truncated. The next
     /// startup finds out whether committed copies were lost too.
     fn take_acknowledged(&mut self, sink: &Sink) -> Result<(), Fault> {
+        let mut written_slots = BTreeSet::new();
         for (slot, offsets) in sink.queue().take_acknowledged() {
+            written_slots.insert(slot);
             self.slots.get_mut(slot).ok_or_else(unknown_slot)?.recorder.acknowledge(offsets);
         }
         let Admission { state, topics, .. } = &self.checks.admission;
         let mut outcome = Ok(());
-        for slot in &self.slots {
+        for slot in written_slots.into_iter().map(|number| &self.slots[number]) {
             let Some(offset) = slot.recorder.reused_offset() else { continue };
             state.lock().reused_offsets.insert((slot.topic.clone(), slot.partition), offset);
             let target = &topics[slot.target].copied.target;

@@ -14,7 +14,7 @@ use super::state::CopyState;
 use crate::lease::Lease;
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::jobs::PeriodicJob;
-use crate::runtime::monitor::topic_check_interval;
+use crate::runtime::monitor::{CONFIGS_PER_ROUND, topic_check_interval};
 use crate::runtime::periodic::BlockingPart;
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::timing::TIMING;
@@ -80,13 +80,15 @@ pub(super) struct MonitorTimers {
 }
 
 impl MonitorTimers {
-    pub(super) fn start() -> Self {
+    /// Starts the timers of a task that has this many topics.
+    pub(super) fn start(topics: usize) -> Self {
+        let rounds = u32::try_from(topics.div_ceil(CONFIGS_PER_ROUND)).unwrap_or(u32::MAX).max(1);
         Self {
             started: Instant::now(),
             discovery: Timer::every(TIMING.topic_discovery),
             // Synchronize in the first round, to record the baseline from which later removals are
             // detected.
-            sync: Timer::immediately_then_every(TIMING.metadata_sync),
+            sync: Timer::immediately_then_every(TIMING.metadata_sync * rounds),
         }
     }
 }

@@ -27,6 +27,9 @@ const MIN_TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const MAX_TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 /// The intended rate of topic ID lookups.
 const TOPIC_CHECKS_PER_SECOND: usize = 25;
+/// For how many topics a task reads the settings in each interval of `TIMING.metadata_sync`. A
+/// broker takes long for each.
+pub(crate) const CONFIGS_PER_ROUND: usize = 1_000;
 /// Timeout of one topic check.
 const TOPIC_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -79,7 +79,7 @@ impl StartupProgress {
     }
 
     /// Shows how many topics have been created. Fails once the startup has been abandoned, so that
-    /// a blocking call does not go on creating topics.
+    /// a blocking call creates no further topics.
     pub(crate) fn show_created_topics(&self, created: usize, total: usize) -> Result<(), Fault> {
         if self.ended.is_cancelled() {
             return Err(Fault::new(FaultKind::TargetBusy, "startup", "was stopped"));

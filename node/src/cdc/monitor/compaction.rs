@@ -7,7 +7,6 @@ use std::sync::Arc;
 use tidewire_cdc::checks::topic_settings::{
     compactable_topics, compacts_topics, inherited_policy_problem,
 };
-use tidewire_cdc::stream::snapshot::TaskTable;
 use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_delivery::new_topic::CLEANUP_POLICY;
@@ -22,11 +21,9 @@ use crate::cdc::backfill::TrackerLink;
 use crate::runtime::blocking::blocking;
 use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::PeriodicJob;
+use crate::runtime::monitor::CONFIGS_PER_ROUND;
 use crate::runtime::periodic::PeriodicPart;
 use crate::timing::TIMING;
-
-/// The most topics that a round describes after the first. A broker takes long for each.
-const TOPICS_PER_ROUND: usize = 1_000;
 
 /// A topic's `cleanup.policy`.
 pub(crate) struct CleanupPolicy {
@@ -40,7 +37,6 @@ pub(crate) struct CleanupPolicy {
 pub(super) struct PolicyMonitor {
     monitor: Arc<SourceMonitor>,
     link: TrackerLink,
-    tables: Arc<[TaskTable]>,
     /// The topics that lose nothing by compaction.
     compactable: BTreeSet<String>,
     policies: BTreeMap<String, CleanupPolicy>,
@@ -56,8 +52,7 @@ pub(super) struct PolicyMonitor {
 impl PolicyMonitor {
     pub(super) fn new(monitor: &Arc<SourceMonitor>, link: TrackerLink) -> Self {
         let SourceMonitor { task, objects, task_tables, .. } = &**monitor;
-        let tables = Arc::clone(task_tables);
-        let keys = tables
+        let keys = task_tables
             .iter()
             .filter_map(|table| Some((table.name.clone(), objects.keys().get(&table.oid)?.clone())))
             .collect();
@@ -65,7 +60,6 @@ impl PolicyMonitor {
         Self {
             monitor: Arc::clone(monitor),
             link,
-            tables,
             compactable,
             policies: BTreeMap::new(),
             next_topic: None,
@@ -94,7 +88,7 @@ impl PolicyMonitor {
 
         let mut events = Vec::new();
         let state = self.link.view().tables;
-        for table in self.tables.iter().filter(|table| !table.is_outbox) {
+        for table in self.monitor.task_tables.iter().filter(|table| !table.is_outbox) {
             let Some((policy, entry)) =
                 self.policies.get(&table.topic).zip(state.catalog.get(&table.oid))
             else {
@@ -124,7 +118,7 @@ impl PeriodicPart for PolicyMonitor {
 
     async fn round(&mut self) -> PartResult {
         let SourceMonitor { task, target, topics, .. } = &*self.monitor;
-        let (first, count) = self.next_topic.map_or((0, usize::MAX), |at| (at, TOPICS_PER_ROUND));
+        let (first, count) = self.next_topic.map_or((0, usize::MAX), |at| (at, CONFIGS_PER_ROUND));
         let mut due: BTreeSet<_> = topics.iter().skip(first).take(count).cloned().collect();
         let next_topic = Some(first + due.len()).filter(|index| *index < topics.len());
         due.extend(self.failed_topic.clone());

@@ -26,6 +26,9 @@ const MAX_CHUNK_BYTES: usize = 2 << 20;
 const WRITER_YIELD_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many attempts in a row may deliver nothing before the table waits.
 const MAX_FUTILE_ATTEMPTS: u32 = 10;
+/// The number of tables after which a connection is replaced. A backend caches about 16 kB for each
+/// table that it has read, and never frees that memory.
+const TABLES_PER_CONNECTION: usize = 5_000;
 
 pub(super) struct Session<'a, S> {
     pub(super) settings: Settings<'a>,
@@ -37,6 +40,8 @@ pub(super) struct Session<'a, S> {
     sent: u64,
     /// The highest fence of the chunks that the attempt has sent.
     fence: Lsn,
+    /// The tables that the current connection has read.
+    read_tables: BTreeSet<TableOid>,
 }
 
 impl<'a, S: Steps> Session<'a, S> {
@@ -49,6 +54,7 @@ impl<'a, S: Steps> Session<'a, S> {
             attempt: 0,
             sent: 0,
             fence: Lsn::ZERO,
+            read_tables: BTreeSet::new(),
         }
     }
 
@@ -119,10 +125,15 @@ impl<'a, S: Steps> Session<'a, S> {
     /// Connects if necessary. On a new connection, estimates the row counts of the tables whose
     /// snapshots are pending.
     pub(super) async fn connect(&mut self) -> Result<(), Fault> {
+        let limit = if self.settings.has_small_inputs { 2 } else { TABLES_PER_CONNECTION };
+        if self.read_tables.len() >= limit {
+            self.steps.disconnect();
+        }
         if !self.steps.connect().await? {
             return Ok(());
         }
 
+        self.read_tables.clear();
         let pending: Vec<_> = self.tables().pending.iter().copied().collect();
         let estimates = self.steps.estimate_rows(&pending).await;
         let estimates = estimates.inspect_err(|_| self.steps.disconnect())?;
@@ -250,6 +261,7 @@ impl<'a, S: Steps> Session<'a, S> {
             |error| Fault { object: format!("table {}", chunk.shape.facts.name), ..error.into() },
         )?;
 
+        self.read_tables.insert(chunk.table());
         self.schedule.forget_errors(chunk.table());
         self.throttle.spend(
             self.steps.now(),

@@ -123,7 +123,7 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
         catch_up(input.spec, facts).item("catch_up"),
     ];
 
-    let size = task_size::check(input.tables.len(), "tables");
+    let size = task_size::check(input.tables.len(), "tables", input.spec.delivery);
     items.extend(size.map(|finding| finding.item("task_size")));
     if input.spec.source.read_from == ReadFrom::Standby {
         items.push(hosts::standby(input, &facts.environment.topology).item("standby"));
