@@ -283,6 +283,8 @@ impl<'e> Run<'e> {
             self.past.expired.remove(&topic);
         }
         if verb == Verb::Expire && !self.is_compacted(&topic)? {
+            // Without a limit that can explain it, the task rightly reports the deletion as damage.
+            self.kafka.alter_topic_config(&topic, &[("retention.bytes", Some("1073741824"))])?;
             let records = Reader::all(self.kafka, &[&topic])?;
             let last: BTreeMap<_, _> = records.iter().map(|it| (it.partition, it.offset)).collect();
             for (partition, offset) in last {
