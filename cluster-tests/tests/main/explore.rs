@@ -89,6 +89,21 @@ fn table_that_loses_its_key_keeps_its_warning_although_its_rows_match() -> Resul
 }
 
 #[test]
+fn former_key_of_a_flattened_update_is_no_unexplained_difference() -> Result<()> {
+    let script = "set format.type: debezium_json
+         set objects.0.topic: '$run-{table}'
+         set keyChange: keep
+         set format.flatten: {deletes: rewrite}
+         set snapshot.verifyInterval: 2s
+         a: sql CREATE TABLE t_1 (LIKE other.template INCLUDING ALL, PRIMARY KEY (id))
+         a: start
+         a: sql INSERT INTO t_1 (n) SELECT generate_series(1, 4)
+         a: sql UPDATE t_1 SET id = -id WHERE n = 1
+         check";
+    run_clean(&[script.parse()?])
+}
+
+#[test]
 fn ddl_reveals_nothing_and_no_topic_inherits_compaction() -> Result<()> {
     let scripts = [
         include_str!("explore/rename-excluded.txt"),

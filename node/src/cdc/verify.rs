@@ -49,7 +49,7 @@ use tidewire_postgres::snapshot::estimate_rows;
 use tidewire_postgres::{Source, Sql, catalog};
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1 as pb;
-use tidewire_shared::documents::spec::{PostgresTask, TableName};
+use tidewire_shared::documents::spec::{KeyChange, PostgresTask, TableName};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TableOid, TablePositions};
 pub(crate) use truncate::{TopicRows, TruncateReader};
 
@@ -261,7 +261,10 @@ impl Run<'_> {
         };
 
         let all_operations = rule.operations.update && rule.operations.delete;
+        let hides_key_changes =
+            self.task.format.debezium.flatten.is_some() && self.task.key_change == KeyChange::Keep;
         let caveats = [
+            hides_key_changes.then_some(Caveat::HiddenKeyChanges),
             (has_namesake || self.has_other_task(topic)).then_some(Caveat::SharedTopic),
             (!all_operations).then_some(Caveat::OperationsFiltered),
         ];

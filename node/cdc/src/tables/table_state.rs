@@ -22,6 +22,7 @@ use tidewire_shared::{
     ScanRange, SnapshotPhase, TableOid, TablePositions,
 };
 
+pub(crate) use self::finding::HIDDEN_KEY_CHANGES;
 pub use self::finding::{Comparer, Coverage, Doubt, Finding, RowDifferences};
 pub use self::restrictions::RestrictionChange;
 use crate::values::facts::record_key;

@@ -58,6 +58,7 @@ impl Evidence {
                     extra,
                     different,
                     has_earlier_rows,
+                    hides_key_changes: tally.caveats.contains(&Caveat::HiddenKeyChanges),
                     is_sample: false,
                 };
                 return Finding::Differs(differences);

@@ -8,6 +8,7 @@ use tidewire_shared::documents::spec::{Encoding, FlattenedDelete, Format};
 use super::Continuity;
 use crate::tables::relation::Purpose;
 use crate::tables::table_rules::TableRule;
+use crate::tables::table_state::HIDDEN_KEY_CHANGES;
 
 /// The number of keys kept for each kind of mismatch.
 const SAMPLE_KEYS: u64 = 10;
@@ -54,6 +55,8 @@ pub enum Caveat {
     PartialOrder,
     /// Inserts, updates or deletes are not replicated.
     OperationsFiltered,
+    /// An update that changes a key does not show the former key.
+    HiddenKeyChanges,
     /// Another table or task may write records under the same table name.
     SharedTopic,
     /// Another table of the topic has used the record key of a row.
@@ -108,6 +111,10 @@ impl Caveat {
                 "the task does not replicate all inserts, updates and deletes",
                 "add insert, update and delete to `operations` if the topic must equal the \
                  table".into(),
+            ),
+            Self::HiddenKeyChanges => (
+                HIDDEN_KEY_CHANGES,
+                Remedy::run("delete the former keys", "tidewire task verify <task> --repair"),
             ),
             Self::SharedTopic => (
                 "another table or task may write rows of this name to the topic",
@@ -268,7 +275,7 @@ impl Tally {
                     && differences == self.missing
                     && differences + self.unverified > 0
             }
-            Caveat::EarlyDeletion => false,
+            Caveat::EarlyDeletion | Caveat::HiddenKeyChanges => false,
             Caveat::ChildRows | Caveat::SharedKey => differences == 0,
             _ => differences > 0,
         };

@@ -3,6 +3,10 @@
 use tidewire_shared::positions::table_catalog::ComparisonState;
 use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, RetryClass, counted};
 
+/// Why the topic of some formats keeps a row under its former key.
+pub(crate) const HIDDEN_KEY_CHANGES: &str =
+    "a flattened update under `keyChange: keep` does not show the row's former key";
+
 /// Who compares a table with its topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Comparer {
@@ -71,6 +75,8 @@ pub struct RowDifferences {
     pub different: u64,
     /// Whether the last record of some extra rows predates the task.
     pub has_earlier_rows: bool,
+    /// Whether an update that changes a key leaves an extra row, because of the task's format.
+    pub hides_key_changes: bool,
     /// Whether the counts cover only a sample.
     pub is_sample: bool,
 }
@@ -171,6 +177,8 @@ impl RowDifferences {
             Some("a warning about the table was dismissed")
         } else if self.extra + self.different == 0 && !state.has_all_rows {
             Some("the task has no record of a snapshot or a repair of the table")
+        } else if self.missing + self.different == 0 && self.hides_key_changes {
+            Some(HIDDEN_KEY_CHANGES)
         } else {
             None
         }

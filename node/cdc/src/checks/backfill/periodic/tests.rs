@@ -26,6 +26,7 @@ const fn differs(missing: u64, different: u64) -> Finding {
         extra: 0,
         different,
         has_earlier_rows: false,
+        hides_key_changes: false,
         is_sample: false,
     })
 }
