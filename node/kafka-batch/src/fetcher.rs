@@ -1,4 +1,4 @@
-//! Reads the committed batches of a shard's partitions, with one fetch in flight per broker.
+//! Reads the committed batches of a shard's partitions, with one fetch in flight per session.
 //!
 //! The caller's thread owns all state, and the I/O thread only carries out requests. Every request
 //! names the leader's epoch, so a new leader refuses it. The position is then compared with that
@@ -8,7 +8,7 @@
 //! decides where the partition ends and whether records are lost
 //! (docs/adr/0038-write-whole-batches.md).
 
-mod backlog;
+mod activity;
 mod exchange;
 mod follower;
 mod partition;
@@ -19,11 +19,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use backlog::Backlog;
+use activity::SessionKind;
 use exchange::{Request, Response};
 use kafka_protocol::messages::FetchResponse;
 use partitions::Partitions;
-use session::{Fetch, FetchLimits, Session};
+use session::{FetchLimits, Session};
 use tidewire_copy::batch_read::Steps;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{Settings, SourceLimits, SourcePartition, Unreachable};
@@ -62,7 +62,7 @@ enum Completion {
 /// not wait behind a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
-    Records,
+    Records(SessionKind),
     Ends,
 }
 
@@ -77,30 +77,8 @@ struct LinkId {
 struct Link {
     connection: Option<Connection>,
     session: Session,
-    /// Set while fetches leave out the idle partitions.
-    backlog: Option<Backlog>,
     /// When the response to the request in flight is due.
     due: Option<Instant>,
-}
-
-impl Link {
-    fn next_fetch(
-        &mut self,
-        broker: i32,
-        partitions: &mut Partitions,
-        limits: &FetchLimits,
-        rack: Option<&str>,
-    ) -> Fetch {
-        if let Some(backlog) = &mut self.backlog
-            && let Some(slots) =
-                backlog.next_slots(|slot| partitions.is_behind(slot, broker), Instant::now())
-        {
-            let wanted: Vec<_> = slots.iter().map(|slot| partitions.wanted(*slot)).collect();
-            return Fetch::of_backlog(&wanted, limits, rack);
-        }
-        self.backlog = None;
-        self.session.request(partitions.start_fetch(broker), limits, rack)
-    }
 }
 
 /// A blocking reader for partitions of one cluster.
@@ -247,6 +225,10 @@ impl Fetcher {
             };
             self.requests.spawn_on(lookup, &self.io.handle);
         }
+        for broker in self.partitions.brokers() {
+            self.send_request(LinkId { broker, purpose: Purpose::Records(SessionKind::Main) });
+        }
+        // Starting a fetch of the main session decides which partitions are busy.
         for id in self.needed_links() {
             self.send_request(id);
         }
@@ -254,9 +236,15 @@ impl Fetcher {
 
     fn needed_links(&self) -> Vec<LinkId> {
         let link = |purpose| move |broker| LinkId { broker, purpose };
-        let records = self.partitions.brokers().into_iter().map(link(Purpose::Records));
+        let main =
+            self.partitions.brokers().into_iter().map(link(Purpose::Records(SessionKind::Main)));
+        let busy = self
+            .partitions
+            .busy_brokers()
+            .into_iter()
+            .map(link(Purpose::Records(SessionKind::Busy)));
         let ends = self.partitions.delegating_leaders().into_iter().map(link(Purpose::Ends));
-        records.chain(ends).collect()
+        main.chain(busy).chain(ends).collect()
     }
 
     /// Sends the next request of a link, unless one is in flight.
@@ -277,26 +265,27 @@ impl Fetcher {
                     if link.connection.is_some() { now + wait.max(ENDS_INTERVAL) } else { now };
                 (Request::Ends(self.partitions.ends_request(id.broker)), start, start)
             }
-            Purpose::Records => {
-                let request = if let Some(request) = self.partitions.validation_request(id.broker) {
-                    Request::Epochs(request)
-                } else {
-                    // Omit the rack after a follower has failed. Otherwise the leader would name
-                    // the same follower again, and return no records.
-                    let mut rack = self.connector.settings.rack();
-                    if rack.is_some()
-                        && self.partitions.avoids_followers(id.broker, self.refresh_interval)
-                    {
-                        rack = None;
-                    }
-                    Request::Fetch(link.next_fetch(
-                        id.broker,
-                        &mut self.partitions,
-                        &self.limits,
-                        rack,
-                    ))
-                };
-                (request, now, now + wait)
+            Purpose::Records(SessionKind::Main)
+                if let Some(request) = self.partitions.validation_request(id.broker) =>
+            {
+                (Request::Epochs(request), now, now + wait)
+            }
+            Purpose::Records(session) => {
+                // Omit the rack after a follower has failed. Otherwise the leader would name the
+                // same follower again, and return no records.
+                let mut rack = self.connector.settings.rack();
+                if rack.is_some()
+                    && self.partitions.avoids_followers(id.broker, self.refresh_interval)
+                {
+                    rack = None;
+                }
+                let limits = self.limits.of_session(session);
+                let wanted = self.partitions.start_fetch(id.broker, session);
+                (
+                    Request::Fetch(link.session.request(wanted, &limits, rack)),
+                    now,
+                    now + limits.wait,
+                )
             }
         };
 
@@ -352,22 +341,11 @@ impl Fetcher {
         steps: &mut Steps,
     ) -> Result<(), Fault> {
         let link = self.links.entry(id).or_default();
-        if link.backlog.is_some() {
-            self.partitions.read_records(id.broker, response, steps)?;
-            // The session's next fetch reports an error or a quota that has emptied the response.
-            if steps.is_empty() {
-                link.backlog = None;
-            }
-            return Ok(());
-        }
-
+        let Purpose::Records(session) = id.purpose else {
+            return Err(Fault::new(FaultKind::Internal, "fetch", "has the wrong connection"));
+        };
         match link.session.advance(&response) {
-            Ok(true) => {
-                self.partitions.read(id.broker, response, steps)?;
-                let behind = self.partitions.behind(id.broker);
-                link.backlog = Backlog::new(behind, link.session.partitions(), Instant::now());
-                Ok(())
-            }
+            Ok(true) => self.partitions.read(id.broker, session, response, steps),
             Ok(false) => Ok(()),
             Err(error) => {
                 let object = format!("source broker {}", id.broker);
@@ -391,6 +369,10 @@ impl Fetcher {
         match link {
             Some(LinkId { broker, purpose: Purpose::Ends }) => {
                 self.partitions.interrupt_ends(broker, &fault, late);
+            }
+            Some(LinkId { broker, purpose: Purpose::Records(SessionKind::Busy) }) => {
+                tracing::info!(broker, %fault, "returning the busy partitions to the main session");
+                self.partitions.leave_busy_session(broker);
             }
             _ => self.partitions.interrupt(link.map(|it| it.broker), &fault, late),
         }

@@ -10,6 +10,7 @@ use tidewire_kafka::{KafkaError, SourcePartition};
 use tidewire_shared::{Fault, FaultKind, PartitionPosition};
 use uuid::Uuid;
 
+use super::activity::{Activity, SessionKind};
 use super::follower::Follower;
 use crate::cluster::topic_name;
 use crate::connection::{is_retriable, is_transient};
@@ -20,9 +21,10 @@ const STALE_METADATA_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) enum Phase {
     /// The leader has yet to confirm that its log contains the position.
     Unvalidated,
-    Ready,
-    /// The partition is in the fetch session of its leader or follower.
-    Fetching,
+    /// The partition joins the session with its next request.
+    Ready(SessionKind),
+    /// The partition is in this session with its leader or follower.
+    Fetching(SessionKind),
 }
 
 /// Failed attempts to read a partition, without a success between them.
@@ -51,6 +53,7 @@ pub(super) struct Partition {
     /// Whether a follower has failed or lagged, and the leader has not served a fetch since.
     pub(super) is_recalled: bool,
     pub(super) phase: Phase,
+    pub(super) activity: Activity,
     pub(super) high_watermark: Option<i64>,
     /// The last stable offset of the leader. A follower's value is older, and is never stored here.
     pub(super) last_stable_offset: Option<i64>,
@@ -76,6 +79,7 @@ impl Partition {
             follower_failed_at: None,
             is_recalled: false,
             phase: Phase::Unvalidated,
+            activity: Activity::default(),
             high_watermark: None,
             last_stable_offset: None,
             reported_end: None,
@@ -98,6 +102,14 @@ impl Partition {
         self.follower.as_ref().map(|it| it.broker).or(self.leader)
     }
 
+    /// Returns the session that the partition is in, or is about to join.
+    pub(super) fn session(&self) -> Option<SessionKind> {
+        match self.phase {
+            Phase::Unvalidated => None,
+            Phase::Ready(session) | Phase::Fetching(session) => Some(session),
+        }
+    }
+
     /// Returns the leader if a follower serves the records.
     pub(super) fn delegating_leader(&self) -> Option<i32> {
         if self.follower.is_some() { self.leader } else { None }
@@ -107,14 +119,14 @@ impl Partition {
     /// leader must first confirm that its log contains the position.
     pub(super) fn read_from_leader(&mut self) {
         let has_history = self.position.leader_epoch.is_some() && self.position.next > 0;
-        self.phase = if has_history { Phase::Unvalidated } else { Phase::Ready };
+        self.phase = if has_history { Phase::Unvalidated } else { Phase::Ready(SessionKind::Main) };
         self.follower = None;
     }
 
     /// Switches reading to the follower that the leader has returned as the preferred read replica.
     pub(super) fn read_from_follower(&mut self, broker: i32) {
         self.follower = Some(Follower::new(broker, Instant::now()));
-        self.phase = Phase::Ready;
+        self.phase = Phase::Ready(SessionKind::Main);
         self.is_recalled = false;
         self.outage = None;
     }
@@ -122,6 +134,9 @@ impl Partition {
     /// Notes the end offsets in a response of the broker that serves the records.
     pub(super) fn note_ends(&mut self, data: &PartitionData) {
         let high = data.high_watermark;
+        let appended = self.high_watermark.map_or(0, |known| high.max(known).abs_diff(known));
+        self.activity.note_advance(appended, Instant::now());
+
         let stable = if data.last_stable_offset < 0 { high } else { data.last_stable_offset };
         if let Some(follower) = &mut self.follower {
             follower.stable_offset = stable;

@@ -1,14 +1,15 @@
 //! The partitions that a fetcher reads: their requests, and the effect of each response.
 //!
 //! A response never describes a position that has moved since its request. A partition that changes
-//! its broker leaves [`Phase::Fetching`], and enters it again only with the next request to the new
-//! broker.
+//! its broker or its session leaves [`Phase::Fetching`], and enters it again only with the next
+//! request of the new session.
 
 mod leader_ends;
+mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
@@ -25,8 +26,8 @@ use tidewire_kafka::{Code, KafkaError, SourcePartition, unreadable_batch};
 use tidewire_shared::{Fault, FaultKind};
 use uuid::Uuid;
 
+use super::activity::SessionKind;
 use super::partition::{Outage, Partition, Phase};
-use super::session::Wanted;
 use crate::Fallback;
 use crate::cluster::{Leader, Metadata};
 use crate::connection::{Address, is_transient};
@@ -198,53 +199,18 @@ impl Partitions {
                     let number = partition.number.cast_unsigned();
                     return Err(diverged_source(&partition.topic, number, partition.position.next));
                 } else {
-                    partition.phase = Phase::Ready;
+                    partition.phase = Phase::Ready(SessionKind::Main);
                 }
             }
         }
         Ok(())
     }
 
-    /// Returns the partitions of a broker's next fetch.
-    pub(super) fn start_fetch(&mut self, broker: i32) -> Vec<Wanted<'_>> {
-        for partition in self.all.iter_mut().filter(|it| it.is(Phase::Ready, broker)) {
-            partition.phase = Phase::Fetching;
-        }
-
-        let fetching =
-            (0..self.all.len()).filter(|slot| self.all[*slot].is(Phase::Fetching, broker));
-        fetching.map(|slot| self.wanted(slot)).collect()
-    }
-
-    pub(super) fn wanted(&self, slot: usize) -> Wanted<'_> {
-        let partition = &self.all[slot];
-        Wanted {
-            slot,
-            topic: &partition.topic,
-            topic_id: partition.topic_id,
-            partition: partition.number,
-            offset: partition.position.next,
-            leader_epoch: partition.leader_epoch,
-        }
-    }
-
-    /// Returns the slots for which [`Self::is_behind`] holds.
-    pub(super) fn behind(&self, broker: i32) -> Vec<usize> {
-        (0..self.all.len()).filter(|slot| self.is_behind(*slot, broker)).collect()
-    }
-
-    /// Whether a partition is fetched from its leader `broker`, which has further records.
-    pub(super) fn is_behind(&self, slot: usize, broker: i32) -> bool {
-        let partition = &self.all[slot];
-        partition.is(Phase::Fetching, broker)
-            && partition.follower.is_none()
-            && partition.last_stable_offset.is_some_and(|end| partition.position.next < end)
-    }
-
     /// Appends the steps for the records in a response.
-    pub(super) fn read_records(
+    fn read_records(
         &mut self,
         broker: i32,
+        session: SessionKind,
         response: FetchResponse,
         steps: &mut Steps,
     ) -> Result<(), Fault> {
@@ -260,8 +226,8 @@ impl Partitions {
                 if topic.topic_id.is_nil() { None } else { self.names.get(&topic.topic_id) };
             let name = by_id.cloned().unwrap_or(topic.topic);
             for data in topic.partitions {
-                if let Some(slot) = self.slot(&name, data.partition_index, Phase::Fetching, broker)
-                {
+                let phase = Phase::Fetching(session);
+                if let Some(slot) = self.slot(&name, data.partition_index, phase, broker) {
                     self.read_partition(slot, data, steps)?;
                 }
             }
@@ -270,19 +236,21 @@ impl Partitions {
         Ok(())
     }
 
-    /// Appends the steps of a response for all partitions of a broker. A partition is at its end
+    /// Appends the steps of a response for all partitions of a session. A partition is at its end
     /// once a fetch from its leader brings it nothing new.
     pub(super) fn read(
         &mut self,
         broker: i32,
+        session: SessionKind,
         response: FetchResponse,
         steps: &mut Steps,
     ) -> Result<(), Fault> {
-        self.read_records(broker, response, steps)?;
+        self.read_records(broker, session, response, steps)?;
         let advanced: BTreeSet<_> = steps.iter().map(|(slot, _)| *slot).collect();
-        for (slot, partition) in
-            self.all.iter_mut().enumerate().filter(|(_, it)| it.is(Phase::Fetching, broker))
-        {
+        for (slot, partition) in self.all.iter_mut().enumerate() {
+            if !partition.is(Phase::Fetching(session), broker) {
+                continue;
+            }
             if let Some(epoch) =
                 partition.later_epoch.take().filter(|it| *it > partition.leader_epoch)
             {
@@ -336,8 +304,10 @@ impl Partitions {
             first_offset: transaction.first_offset,
         });
         let filter = CommittedFilter::new(aborted.collect());
+        let first = partition.position.next;
         let (read, outcome) =
             read_steps(data.records.unwrap_or_default(), filter, &mut partition.position);
+        partition.activity.note_advance(partition.position.next.abs_diff(first), Instant::now());
         if read.iter().any(|step| matches!(step, Step::Records(_))) {
             partition.reported_end = None;
         }

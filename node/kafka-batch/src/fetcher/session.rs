@@ -1,20 +1,20 @@
 //! The fetch session with one broker (KIP-227). In a session, a request lists only the partitions
 //! whose position has changed, and a response only the partitions that have new data or offsets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
 use kafka_protocol::messages::{FetchRequest, FetchResponse, TopicName};
 use tidewire_kafka::{Code, KafkaError, Settings, SourceLimits};
 use uuid::Uuid;
 
-pub(super) const READ_COMMITTED: i8 = 1;
-/// The session epoch of a fetch that neither uses nor creates a session.
-const NO_SESSION: i32 = -1;
+use super::activity::{MAX_BUSY_WAIT, SessionKind};
 
-/// The sizes and the wait of every fetch.
-#[derive(Debug)]
+pub(super) const READ_COMMITTED: i8 = 1;
+
+/// The sizes and the wait of a fetch.
+#[derive(Clone, Copy, Debug)]
 pub(super) struct FetchLimits {
     pub(super) wait: Duration,
     min_bytes: i32,
@@ -32,6 +32,13 @@ impl FetchLimits {
             min_bytes: bytes("fetch.min.bytes", 1),
             max_bytes: bytes("fetch.max.bytes", defaults.fetch_bytes),
             partition_bytes: bytes("fetch.message.max.bytes", defaults.partition_bytes),
+        }
+    }
+
+    pub(super) fn of_session(self, kind: SessionKind) -> Self {
+        match kind {
+            SessionKind::Main => self,
+            SessionKind::Busy => Self { wait: self.wait.min(MAX_BUSY_WAIT), ..self },
         }
     }
 }
@@ -52,50 +59,14 @@ pub(super) struct Fetch {
     pub(super) versions: &'static [i16],
 }
 
-impl Fetch {
-    /// Creates a request that does not wait, and leaves the broker's session as it is.
-    pub(super) fn of_backlog(
-        wanted: &[Wanted<'_>],
-        limits: &FetchLimits,
-        rack: Option<&str>,
-    ) -> Self {
-        Self::without_session(wanted, limits, rack, has_ids(wanted))
-    }
-
-    fn without_session(
-        wanted: &[Wanted<'_>],
-        limits: &FetchLimits,
-        rack: Option<&str>,
-        has_ids: bool,
-    ) -> Self {
-        let topics = wanted.chunk_by(|a, b| a.topic == b.topic).map(|of_topic| {
-            let partitions = of_topic.iter().map(|wanted| {
-                FetchPartition::default()
-                    .with_partition(wanted.partition)
-                    .with_current_leader_epoch(wanted.leader_epoch)
-                    .with_fetch_offset(wanted.offset)
-                    .with_partition_max_bytes(limits.partition_bytes)
-            });
-            FetchTopic::default()
-                .with_topic(of_topic[0].topic.clone())
-                .with_topic_id(of_topic[0].topic_id)
-                .with_partitions(partitions.collect())
-        });
-
-        let request = FetchRequest::default()
-            .with_max_wait_ms(0)
-            .with_min_bytes(limits.min_bytes)
-            .with_max_bytes(limits.max_bytes)
-            .with_isolation_level(READ_COMMITTED)
-            .with_rack_id(rack.unwrap_or_default().to_owned().into())
-            .with_session_epoch(NO_SESSION)
-            .with_topics(topics.collect());
-        Self { request, versions: if has_ids { &[13, 11] } else { &[11] } }
-    }
-}
-
-fn has_ids(wanted: &[Wanted<'_>]) -> bool {
-    wanted.iter().all(|partition| !partition.topic_id.is_nil())
+/// A partition as the broker's session has it.
+#[derive(Debug)]
+struct CachedPartition {
+    topic: TopicName,
+    topic_id: Uuid,
+    partition: i32,
+    offset: i64,
+    leader_epoch: i32,
 }
 
 #[derive(Debug, Default)]
@@ -104,15 +75,17 @@ pub(super) struct Session {
     id: i32,
     /// The session epoch of the next request. 0 asks for a new session.
     epoch: i32,
-    /// The offset and leader epoch that the broker knows for each slot.
-    known: BTreeMap<usize, (i64, i32)>,
+    /// The partitions of the session, by slot.
+    cached: BTreeMap<usize, CachedPartition>,
+    /// Whether the session names topics by ID. A broker refuses a change of that.
+    has_ids: bool,
     full_requests: usize,
     /// Whether the latest response was empty because a quota throttles the client.
     pub(super) is_withheld: bool,
 }
 
 impl Session {
-    /// Returns the next request. `wanted` is sorted by slot. With a `rack`, the leader may redirect
+    /// Returns the next request. With a `rack`, the leader may redirect
     /// the client to a follower.
     pub(super) fn request(
         &mut self,
@@ -120,32 +93,63 @@ impl Session {
         limits: &FetchLimits,
         rack: Option<&str>,
     ) -> Fetch {
-        let has_ids = has_ids(&wanted);
-        if self.epoch == 0 || !self.known.keys().eq(wanted.iter().map(|it| &it.slot)) {
+        let has_ids = wanted.iter().all(|partition| !partition.topic_id.is_nil());
+        if self.epoch == 0 || has_ids != self.has_ids {
             self.epoch = 0;
+            self.has_ids = has_ids;
             self.full_requests += 1;
-            self.known.clear();
+            self.cached.clear();
             // Each full request starts with another partition, because the first partitions can
             // fill a response. Within a session, the broker rotates them itself.
             let first = self.full_requests % wanted.len().max(1);
             wanted.rotate_left(first);
         }
 
-        wanted.retain(|partition| {
-            let position = (partition.offset, partition.leader_epoch);
-            self.known.insert(partition.slot, position) != Some(position)
-        });
-
-        let mut fetch = Fetch::without_session(&wanted, limits, rack, has_ids);
-        fetch.request.max_wait_ms = i32::try_from(limits.wait.as_millis()).unwrap_or(i32::MAX);
-        fetch.request.session_id = self.id;
-        fetch.request.session_epoch = self.epoch;
-        fetch
+        let forgotten = self.forget_others(&wanted);
+        wanted.retain(|partition| self.cache(partition));
+        let request = FetchRequest::default()
+            .with_session_id(self.id)
+            .with_session_epoch(self.epoch)
+            .with_max_wait_ms(i32::try_from(limits.wait.as_millis()).unwrap_or(i32::MAX))
+            .with_min_bytes(limits.min_bytes)
+            .with_max_bytes(limits.max_bytes)
+            .with_isolation_level(READ_COMMITTED)
+            .with_rack_id(rack.unwrap_or_default().to_owned().into())
+            .with_topics(fetch_topics(&wanted, limits))
+            .with_forgotten_topics_data(forgotten);
+        Fetch { request, versions: if has_ids { &[13, 11] } else { &[11] } }
     }
 
-    /// Returns the number of partitions in the session.
-    pub(super) fn partitions(&self) -> usize {
-        self.known.len()
+    /// Removes the partitions that are not `wanted`, and returns them for the request.
+    fn forget_others(&mut self, wanted: &[Wanted<'_>]) -> Vec<ForgottenTopic> {
+        let slots: BTreeSet<_> = wanted.iter().map(|partition| partition.slot).collect();
+        let removed = self.cached.extract_if(.., |slot, _| !slots.contains(slot));
+        let mut by_topic = BTreeMap::<_, Vec<_>>::new();
+        for (_, CachedPartition { topic, topic_id, partition, .. }) in removed {
+            by_topic.entry((topic, topic_id)).or_default().push(partition);
+        }
+        let topics = by_topic.into_iter().map(|((topic, topic_id), partitions)| {
+            ForgottenTopic::default()
+                .with_topic(topic)
+                .with_topic_id(topic_id)
+                .with_partitions(partitions)
+        });
+        topics.collect()
+    }
+
+    /// Notes the position of a partition, and returns whether it is new to the broker.
+    fn cache(&mut self, wanted: &Wanted<'_>) -> bool {
+        let &Wanted { slot, topic, topic_id, partition, offset, leader_epoch } = wanted;
+        let is_known = self
+            .cached
+            .get(&slot)
+            .is_some_and(|cached| cached.offset == offset && cached.leader_epoch == leader_epoch);
+        if !is_known {
+            let topic = topic.clone();
+            self.cached
+                .insert(slot, CachedPartition { topic, topic_id, partition, offset, leader_epoch });
+        }
+        !is_known
     }
 
     /// Updates the session from a response. Returns `false` if the response does not describe the
@@ -164,5 +168,62 @@ impl Session {
         self.epoch = if self.id == 0 { 0 } else { self.epoch.checked_add(1).unwrap_or(1) };
         self.is_withheld = response.throttle_time_ms > 0 && response.responses.is_empty();
         Ok(!self.is_withheld)
+    }
+}
+
+fn fetch_topics(wanted: &[Wanted<'_>], limits: &FetchLimits) -> Vec<FetchTopic> {
+    let topics = wanted.chunk_by(|a, b| a.topic == b.topic).map(|of_topic| {
+        let partitions = of_topic.iter().map(|wanted| {
+            FetchPartition::default()
+                .with_partition(wanted.partition)
+                .with_current_leader_epoch(wanted.leader_epoch)
+                .with_fetch_offset(wanted.offset)
+                .with_partition_max_bytes(limits.partition_bytes)
+        });
+        FetchTopic::default()
+            .with_topic(of_topic[0].topic.clone())
+            .with_topic_id(of_topic[0].topic_id)
+            .with_partitions(partitions.collect())
+    });
+    topics.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::topic_name;
+
+    /// Returns the epoch, the listed partitions and the forgotten ones of the next request.
+    fn exchange(session: &mut Session, offsets: &[(i32, i64)]) -> (i32, Vec<i32>, Vec<i32>) {
+        let topic = topic_name("orders");
+        let wanted = offsets.iter().map(|&(partition, offset)| Wanted {
+            slot: usize::try_from(partition).unwrap(),
+            topic: &topic,
+            topic_id: Uuid::nil(),
+            partition,
+            offset,
+            leader_epoch: 0,
+        });
+        let limits =
+            FetchLimits { wait: Duration::ZERO, min_bytes: 1, max_bytes: 1, partition_bytes: 1 };
+        let request = session.request(wanted.collect(), &limits, None).request;
+        assert!(session.advance(&FetchResponse::default().with_session_id(7)).unwrap());
+
+        let listed = request.topics.iter().flat_map(|topic| &topic.partitions);
+        let forgotten = request.forgotten_topics_data.iter().flat_map(|topic| &topic.partitions);
+        (
+            request.session_epoch,
+            listed.map(|listed| listed.partition).collect(),
+            forgotten.copied().collect(),
+        )
+    }
+
+    #[test]
+    fn partitions_join_and_leave_without_a_full_request() {
+        let session = &mut Session::default();
+        assert_eq!(exchange(session, &[(0, 5), (1, 5)]), (0, vec![1, 0], vec![]));
+        assert_eq!(exchange(session, &[(0, 5), (1, 6)]), (1, vec![1], vec![]));
+        assert_eq!(exchange(session, &[(0, 5), (2, 5)]), (2, vec![2], vec![1]));
+        assert_eq!(exchange(session, &[(0, 5), (1, 6), (2, 5)]), (3, vec![1], vec![]));
     }
 }

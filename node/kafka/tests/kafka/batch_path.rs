@@ -98,16 +98,23 @@ fn one_request_carries_all_partitions_of_a_broker() {
     assert_eq!((proxy.requests(PRODUCE) - before, values(kafka, &topics[1]).len()), (1, 3));
 }
 
-/// Each fetch returns one batch, so most of them leave out the idle partitions.
+/// Each fetch returns one batch, so the partition becomes busy in the middle of its backlog. A
+/// fetch of the idle partitions outlasts the test, so only the other session can find the backlog's
+/// end.
 #[test]
-fn backlog_beside_many_idle_partitions_is_read_once_and_in_order() {
+fn backlog_beside_many_idle_partitions_is_read_once_and_in_its_own_session() {
     const PARTITIONS: u32 = 110;
     let topic = fresh_topic(broker(), PARTITIONS);
     let mut producer = batch_producer(&settings(broker()), &unique_name("id"));
     assert_eq!(commit(&mut producer, &topic, &["value"; 30]), Ok(()));
 
     let settings = source(broker());
-    let limits = SourceLimits { fetch_bytes: 1, partition_bytes: 1, ..fast_limits() };
+    let limits = SourceLimits {
+        fetch_bytes: 1,
+        partition_bytes: 1,
+        fetch_wait: 10 * REQUEST_TIMEOUT,
+        ..fast_limits()
+    };
     let start = |partition| SourcePartition {
         topic: topic.clone(),
         partition,
