@@ -114,6 +114,7 @@ impl Run<'_> {
         tally.note_sample(map.has_rewinds_or_skips());
         let InspectedTask { source, target, .. } = self.task;
         let mapped = self.maps.partitions.get_key_value(&partition.key());
+        let mapped = mapped.filter(|(key, _)| !self.may_delete_early(&key.0));
         let deletions = early_deletions(&source.topics, &target.topics, mapped.into_iter())?;
         let deletions = deletions.into_values().map(|deletion| Evidence {
             outcome: Outcome::of_deletion(deletion.first, deletion.records),
@@ -169,13 +170,19 @@ impl Run<'_> {
         };
         let mut outcome = self.compare_range(partition, range, &map.points, allowed)?;
 
-        // After a cutover, applications such as Kafka Streams delete the records that they have
-        // read.
         let size_limit = retention(partition.target, "retention.bytes");
-        if !is_cut_over && size_limit.is_none_or(|limit| self.target.bytes < limit.unsigned_abs()) {
+        if !self.may_delete_early(&partition.topic.source.name)
+            && size_limit.is_none_or(|limit| self.target.bytes < limit.unsigned_abs())
+        {
             outcome.refuse_early_deletions();
         }
         Ok(self.evidence(partition, logs, outcome))
+    }
+
+    /// Whether the copies of a source topic may be deleted before their retention has passed. After
+    /// a cutover, applications such as Kafka Streams delete the records that they have read.
+    fn may_delete_early(&self, topic: &String) -> bool {
+        self.cut_over_topics.contains(topic)
     }
 
     fn compare_range(
