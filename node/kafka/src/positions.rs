@@ -161,7 +161,8 @@ impl Positions {
 }
 
 /// Returns the keys and values to keep for a deleted PostgreSQL shard. Of the position, only the
-/// system ID remains, because a position can hold the keys of rows.
+/// system ID remains, because a position can hold the keys of rows. Nothing remains of a
+/// position that cannot be read, because it would fail every later search among the positions.
 fn former_writer(last: &ScannedPosition) -> Vec<(String, Vec<u8>)> {
     let Ok(mut record) = last.record() else { return Vec::new() };
     let Some(PgPosition { system_id, .. }) = record.postgres.take() else { return Vec::new() };

@@ -65,7 +65,7 @@ impl<P: StoredPosition, S: Successor<Position = P>> Search<'_, S> {
         let Some(scan) = scan.await? else { return Ok(()) };
 
         let writers = Writers::new(scan.writers()?, self.origin.cluster, self.origin.task);
-        let predecessors = scan.records.iter().filter_map(|record| self.predecessor(record));
+        let predecessors = self.predecessors(&scan.records)?.into_iter();
         let predecessors: Vec<_> = predecessors.map(|earlier| earlier.shard).collect();
         owners::merge(items, self.output.check(&writers, &predecessors));
         if let Some(task) = &self.successor {
@@ -74,9 +74,13 @@ impl<P: StoredPosition, S: Successor<Position = P>> Search<'_, S> {
         Ok(())
     }
 
-    fn predecessor(&self, record: &ScannedPosition) -> Option<EarlierPosition<P>> {
-        let task = self.successor.as_ref()?;
-        decode(self.origin, record).filter(|earlier| task.follows(earlier))
+    fn predecessor(&self, record: &ScannedPosition) -> Result<Option<EarlierPosition<P>>, Fault> {
+        let Some(task) = &self.successor else { return Ok(None) };
+        Ok(decode(self.origin, record)?.filter(|earlier| task.follows(earlier)))
+    }
+
+    fn predecessors(&self, records: &[ScannedPosition]) -> Result<Vec<EarlierPosition<P>>, Fault> {
+        records.iter().filter_map(|record| self.predecessor(record).transpose()).collect()
     }
 
     /// Returns the committed positions of the task's predecessors. Only the partitions that hold an
@@ -87,11 +91,12 @@ impl<P: StoredPosition, S: Successor<Position = P>> Search<'_, S> {
         Scan { positions, mut records }: Scan,
         deadline: Instant,
     ) -> Result<Vec<EarlierPosition<P>>, Fault> {
-        let with_orphans: BTreeSet<u32> = records
-            .iter()
-            .filter(|record| self.predecessor(record).is_some_and(|earlier| earlier.orphaned))
-            .map(|record| record.partition)
-            .collect();
+        let mut with_orphans = BTreeSet::new();
+        for record in &records {
+            if self.predecessor(record)?.is_some_and(|earlier| earlier.orphaned) {
+                with_orphans.insert(record.partition);
+            }
+        }
         if !with_orphans.is_empty() {
             records.retain(|record| !with_orphans.contains(&record.partition));
             let partitions: Vec<_> = with_orphans.into_iter().collect();
@@ -99,7 +104,7 @@ impl<P: StoredPosition, S: Successor<Position = P>> Search<'_, S> {
                 blocking(move || positions.scan(&partitions, Isolation::Committed, deadline));
             records.extend(scan.await?);
         }
-        Ok(records.iter().filter_map(|record| self.predecessor(record)).collect())
+        self.predecessors(&records)
     }
 }
 
@@ -107,15 +112,21 @@ impl<P: StoredPosition, S: Successor<Position = P>> Search<'_, S> {
 fn decode<P: StoredPosition>(
     origin: TaskOrigin<'_>,
     scanned: &ScannedPosition,
-) -> Option<EarlierPosition<P>> {
-    let (cluster, shard) = parse_key(&scanned.key)?;
-    let record = scanned.record().ok()?;
+) -> Result<Option<EarlierPosition<P>>, Fault> {
+    let Some((cluster, shard)) = parse_key(&scanned.key) else { return Ok(None) };
+    let Some(record) = scanned.readable_record()? else { return Ok(None) };
     let task_name = record.task_name.clone();
     let written_at_ms = record.written_at_ms;
     let predates_restore = shard.task != *origin.task
         && record.lineage.unwrap_or_default().restored_at_ms != origin.restored_at_ms;
-    let entry = entry(record, &scanned.key).ok()?;
-    Some(EarlierPosition {
+    if !P::is_in(&record) {
+        return Ok(None);
+    }
+    let entry = match entry(record, &scanned.key) {
+        Err(_) if scanned.deleted => return Ok(None),
+        entry => entry?,
+    };
+    Ok(Some(EarlierPosition {
         orphaned: (cluster != *origin.cluster || predates_restore) && !scanned.deleted,
         cluster,
         shard,
@@ -123,5 +134,5 @@ fn decode<P: StoredPosition>(
         written_at_ms,
         topics: entry.topics,
         position: entry.position,
-    })
+    }))
 }

@@ -99,26 +99,32 @@ impl LineageChecker {
             let partitions: Vec<_> = (0..positions.facts().partitions).collect();
             positions.scan(&partitions, Isolation::Uncommitted, Instant::now() + SCAN_TIMEOUT)
         });
-        let records = scanned.await?.into_iter().filter_map(|it| decode(cluster, &it));
-        let records: Arc<[_]> =
-            records.filter(|it| it.lineage.restored_at_ms != restored_at_ms).collect();
+        let mut records = Vec::new();
+        for position in scanned.await? {
+            records.extend(decode(cluster, &position)?);
+        }
+        records.retain(|record| record.lineage.restored_at_ms != restored_at_ms);
+        let records = Arc::<[_]>::from(records);
         *latest = Some(Scan { finished: Instant::now(), records: Arc::clone(&records) });
         Ok(records)
     }
 }
 
 /// Decodes a scanned record. Returns `None` for anything but a position record of this cluster.
-fn decode(own_cluster: &ClusterId, scanned: &ScannedPosition) -> Option<PriorRecord> {
-    let (_, shard) = parse_key(&scanned.key).filter(|(cluster, _)| cluster == own_cluster)?;
-    let record = scanned.record().ok()?;
-    Some(PriorRecord {
+fn decode(
+    own_cluster: &ClusterId,
+    scanned: &ScannedPosition,
+) -> Result<Option<PriorRecord>, Fault> {
+    let key = parse_key(&scanned.key).filter(|(cluster, _)| cluster == own_cluster);
+    let Some((_, shard)) = key else { return Ok(None) };
+    Ok(scanned.readable_record()?.map(|record| PriorRecord {
         shard,
         task_name: record.task_name,
         lineage: from_wire(record.lineage),
         partition: scanned.partition,
         topics: record.topics.into_iter().map(|pin| pin.name).collect(),
         deleted: scanned.deleted,
-    })
+    }))
 }
 
 pub(crate) fn from_wire(lineage: Option<pb::Lineage>) -> Lineage {

@@ -29,6 +29,9 @@ pub(crate) trait StoredPosition: SourcePosition + Send + 'static {
     /// Stores the position in the record's field for this task kind.
     fn put(&self, record: &mut pb::PositionRecord);
 
+    /// Whether the record has a position of this task kind.
+    fn is_in(record: &pb::PositionRecord) -> bool;
+
     /// Takes the position from the record. Returns `None` if the record belongs to another task
     /// kind.
     fn take(record: &mut pb::PositionRecord) -> Option<Result<Self, ConvertError>>;
@@ -48,6 +51,10 @@ impl StoredPosition for PgPosition {
         record.postgres = Some(self.clone().into());
     }
 
+    fn is_in(record: &pb::PositionRecord) -> bool {
+        record.postgres.is_some()
+    }
+
     fn take(record: &mut pb::PositionRecord) -> Option<Result<Self, ConvertError>> {
         record.postgres.take().map(Self::try_from)
     }
@@ -64,6 +71,10 @@ impl StoredPosition for PgPosition {
 impl StoredPosition for KafkaPosition {
     fn put(&self, record: &mut pb::PositionRecord) {
         record.kafka = Some(self.clone().into());
+    }
+
+    fn is_in(record: &pb::PositionRecord) -> bool {
+        record.kafka.is_some()
     }
 
     fn take(record: &mut pb::PositionRecord) -> Option<Result<Self, ConvertError>> {

@@ -113,21 +113,7 @@ fn writer(scanned: &ScannedPosition) -> Result<Option<Writer>, Fault> {
         return Ok(None);
     };
 
-    let record = match scanned.record() {
-        Ok(record) => record,
-        Err(_) if scanned.deleted => return Ok(None),
-        Err(error) => {
-            let message =
-                format!("cannot be read, so the topics that it owns are unknown: {error}");
-            return Err(Fault::new(
-                FaultKind::TargetState,
-                format!("position record {}", scanned.key),
-                message,
-            )
-            .remedy("if no task runs under this key, write a tombstone for it"));
-        }
-    };
-
+    let Some(record) = scanned.readable_record()? else { return Ok(None) };
     Ok(source_of(&record).map(|source| Writer {
         cluster,
         shard,

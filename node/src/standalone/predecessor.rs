@@ -64,8 +64,8 @@ async fn search(spec: &TaskSpec, node: &NodeName) -> Result<Option<FoundTask>, F
     let Some(scan) = blocking(move || Scan::read(&settings, SCAN_TIMEOUT)).await? else {
         return Ok(None);
     };
-    let (mut shards, records): (Vec<_>, Vec<_>) =
-        scan.records.iter().filter_map(|it| decode(it, spec)).unzip();
+    let decoded = scan.records.iter().filter_map(|scanned| decode(scanned, spec).transpose());
+    let (mut shards, records): (Vec<_>, Vec<_>) = decoded.collect::<Result<_, _>>()?;
     if !shards.iter().any(|it| it.has_same_name) {
         return Ok(None);
     }
@@ -91,9 +91,12 @@ async fn search(spec: &TaskSpec, node: &NodeName) -> Result<Option<FoundTask>, F
 }
 
 /// Decodes a scanned record. Returns `None` for anything but a position record.
-fn decode(scanned: &ScannedPosition, spec: &TaskSpec) -> Option<(ShardRecord, PositionRecord)> {
-    let (cluster, shard) = parse_key(&scanned.key)?;
-    let record = scanned.record().ok()?;
+fn decode(
+    scanned: &ScannedPosition,
+    spec: &TaskSpec,
+) -> Result<Option<(ShardRecord, PositionRecord)>, Fault> {
+    let Some((cluster, shard)) = parse_key(&scanned.key) else { return Ok(None) };
+    let Some(record) = scanned.readable_record()? else { return Ok(None) };
     let described = ShardRecord {
         cluster,
         shard,
@@ -107,5 +110,5 @@ fn decode(scanned: &ScannedPosition, spec: &TaskSpec) -> Option<(ShardRecord, Po
         is_deleted: scanned.deleted,
         is_related: false,
     };
-    Some((described, record))
+    Ok(Some((described, record)))
 }

@@ -47,6 +47,8 @@ mod tests {
     fn refuses_only_a_task_above_the_limit() {
         assert_eq!(result(MAX_OBJECTS, Delivery::ExactlyOnce), None);
         assert_eq!(result(MAX_OBJECTS + 1, Delivery::ExactlyOnce), Some(CheckResult::Fail));
+        let finding = check(MAX_OBJECTS + 1, "tables", Delivery::ExactlyOnce).unwrap();
+        assert_eq!(finding.found, "50001 tables");
     }
 
     #[test]

@@ -44,6 +44,26 @@ impl ScannedPosition {
             .map_err(|error| ConvertError::new("position record", error.to_string()))?;
         self.parts.join(record)
     }
+
+    /// Like [`Self::record`], for a search among all shards. Returns `None` for a deleted position
+    /// that cannot be read, because compaction removes its parts one by one.
+    ///
+    /// # Errors
+    ///
+    /// If any other position cannot be read. It may be the one that the search is for.
+    pub fn readable_record(&self) -> Result<Option<PositionRecord>, Fault> {
+        match self.record() {
+            Ok(record) => Ok(Some(record)),
+            Err(_) if self.deleted => Ok(None),
+            Err(error) => {
+                let object = format!("position record {}", self.key);
+                let message =
+                    format!("cannot be read, so its task and topics are unknown: {error}");
+                Err(Fault::new(FaultKind::TargetState, object, message)
+                    .remedy("if no task runs under this key, write a tombstone for it"))
+            }
+        }
+    }
 }
 
 impl Positions {
