@@ -46,12 +46,18 @@ pub(crate) async fn monitor(task: &TaskSpec, telemetry: &ShardTelemetry, state: 
         let cut_over_ids = state.lock().cut_over_ids.clone();
         let has_unread = telemetry.status.has_unread_partitions() || !cut_over_ids.is_empty();
         let may_miss_records = state.lock().trusts_followers && before.position == now.position;
-        if has_unread
-            || may_miss_records
-            || waiting.since_ms().is_some()
-            || is_stalled(&before, &now)
-        {
-            let poll = poll(task, &mut client, now.partitions.clone(), cut_over_ids);
+        let is_reader_stalled =
+            !telemetry.status.is_pipeline_caught_up() && is_shard_stalled(&before, &now);
+        let scope = if has_unread || may_miss_records || is_reader_stalled {
+            Some(PollScope::All)
+        } else if waiting.since_ms().is_some() || is_stalled(&before, &now) {
+            Some(PollScope::WithBacklog)
+        } else {
+            None
+        };
+
+        if let Some(scope) = scope {
+            let poll = poll(task, &mut client, now.partitions.clone(), scope, cut_over_ids);
             if let Some(poll) = reporter.run(poll).await {
                 report(&poll, &brokers, &mut waiting, telemetry, state);
             }
@@ -67,15 +73,27 @@ pub(crate) async fn monitor(task: &TaskSpec, telemetry: &ShardTelemetry, state: 
 /// two reports.
 fn is_stalled(before: &ShardReport, now: &ShardReport) -> bool {
     let mut partitions = before.partitions.iter().zip(&now.partitions);
-    (!now.caught_up && !now.partitions.is_empty() && before.position == now.position)
+    is_shard_stalled(before, now)
         || partitions.any(|(old, new)| old.source > old.durable && old.durable == new.durable)
+}
+
+fn is_shard_stalled(before: &ShardReport, now: &ShardReport) -> bool {
+    !now.caught_up && !now.partitions.is_empty() && before.position == now.position
+}
+
+/// Which partitions a poll asks about.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PollScope {
+    All,
+    /// The reader keeps the end offsets current, so the other partitions have no waiting records.
+    WithBacklog,
 }
 
 /// The answer of the source brokers.
 struct Poll {
     /// The partitions as they were before the poll, with their new high watermarks.
     partitions: Vec<PartitionProgress>,
-    /// The last stable offsets in the same order, or `None` where a broker gave none.
+    /// The last stable offsets in the same order, or `None` where none was asked for or given.
     stable: Vec<Option<i64>>,
     /// The cut-over topics that no longer exist, which is how a migration ends.
     deleted: BTreeSet<String>,
@@ -85,6 +103,7 @@ async fn poll(
     task: &KafkaTask,
     client: &mut DetachedClient,
     mut partitions: Vec<PartitionProgress>,
+    scope: PollScope,
     cut_over_ids: BTreeMap<String, TopicId>,
 ) -> Result<Poll, Fault> {
     let topics = match &client.0 {
@@ -99,10 +118,14 @@ async fn poll(
 
     blocking(move || {
         let deleted = deleted_topics(&topics, &cut_over_ids)?;
-        let exists = |partition: &PartitionProgress| !deleted.contains(&partition.topic);
-        // The order must stay that of the report, so deleted topics are skipped instead of removed.
-        let existing = partitions.iter().filter(|partition| exists(partition));
-        let requested: Vec<_> = existing.map(|it| (it.topic.as_str(), it.partition)).collect();
+        let is_polled = |partition: &PartitionProgress| {
+            !deleted.contains(&partition.topic)
+                && (scope == PollScope::All || partition.source > partition.durable)
+        };
+        // The order must stay that of the report, so the others are skipped instead of removed.
+        let polled = partitions.iter().filter(|partition| is_polled(partition));
+        let requested: Vec<_> =
+            polled.map(|polled| (polled.topic.as_str(), polled.partition)).collect();
         let fetch = |isolation| {
             let offsets =
                 topics.offsets(&requested, OffsetSpec::Latest(isolation), REQUEST_TIMEOUT);
@@ -114,7 +137,7 @@ async fn poll(
         let mut stable = Vec::with_capacity(partitions.len());
         for partition in &mut partitions {
             let (high, stable_end) =
-                exists(partition).then(|| ends.next()).flatten().unwrap_or_default();
+                is_polled(partition).then(|| ends.next()).flatten().unwrap_or_default();
             partition.source = high.unwrap_or(partition.source);
             stable.push(stable_end);
         }

@@ -125,7 +125,7 @@ impl TargetMonitor {
             reporter.run_blocking(|| self.poll_ends(&partitions, log_ends).err());
             self.polled_at = Some(Instant::now());
         }
-        if self.telemetry.target_logs.is_due() {
+        if self.telemetry.target_logs.is_due(partitions.len()) {
             let target = self.identity.topics();
             let poll = LogPoll { target, partitions: &partitions, telemetry: &self.telemetry };
             self.log_polls.run_blocking(|| poll.run().err());

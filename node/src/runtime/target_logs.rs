@@ -23,6 +23,9 @@ use crate::timing::TIMING;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most open transactions that a shard reports. Each costs a connection to every broker.
 const MAX_TRANSACTIONS: usize = 5;
+/// A shard waits one interval of `TIMING.target_log_poll` for each so many partitions.
+const PARTITIONS_PER_INTERVAL: usize = 500;
+const MAX_INTERVALS: u32 = 10;
 
 pub(super) static TARGET_LOGS: PeriodicJob = PeriodicJob::new(
     "target_logs",
@@ -51,9 +54,15 @@ impl TargetLogs {
         self.watched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn is_due(&self) -> bool {
-        self.lock().polled_at.is_none_or(|at| at.elapsed() >= TIMING.target_log_poll)
+    /// Whether a shard with this many target partitions should poll them.
+    pub(super) fn is_due(&self, partitions: usize) -> bool {
+        self.lock().polled_at.is_none_or(|at| at.elapsed() >= poll_interval(partitions))
     }
+}
+
+fn poll_interval(partitions: usize) -> Duration {
+    let intervals = u32::try_from(partitions / PARTITIONS_PER_INTERVAL).unwrap_or(u32::MAX);
+    TIMING.target_log_poll * intervals.clamp(1, MAX_INTERVALS)
 }
 
 /// One poll of some target partitions.

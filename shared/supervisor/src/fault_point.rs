@@ -12,7 +12,8 @@ use std::time::Duration;
 use tidewire_shared::Period;
 
 /// The test flag under which small inputs take the code paths for large ones: tables are read in
-/// small chunks and in page order, and the stream is read ahead into files.
+/// small chunks and in page order, the stream is read ahead into files, positions are split, and
+/// busy partitions are fetched separately.
 pub const SMALL_INPUTS: &str = "small_inputs";
 
 /// Blocks until released if a test has armed the point.

@@ -6,8 +6,10 @@
 
 use std::time::{Duration, Instant};
 
+use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
+
 /// The fewest idle partitions that are worth a second session.
-pub(super) const MIN_IDLE_PARTITIONS: usize = 100;
+const MIN_IDLE_PARTITIONS: usize = 100;
 /// The longest wait of a fetch of busy partitions. Another partition can join only the next fetch.
 pub(super) const MAX_BUSY_WAIT: Duration = Duration::from_millis(100);
 /// A partition is busy once it has advanced by this many offsets without becoming idle.
@@ -24,6 +26,11 @@ pub(super) enum SessionKind {
     Main,
     /// Has the busy partitions, while at least [`MIN_IDLE_PARTITIONS`] others are idle.
     Busy,
+}
+
+/// Whether a broker with this many idle partitions gets a session for its busy ones.
+pub(super) fn needs_busy_session(idle_partitions: usize) -> bool {
+    idle_partitions >= if fault_point::is_enabled(SMALL_INPUTS) { 1 } else { MIN_IDLE_PARTITIONS }
 }
 
 /// How far a partition's position or high watermark has advanced recently.
@@ -53,7 +60,8 @@ impl Activity {
     }
 
     pub(super) fn is_busy(&self, now: Instant) -> bool {
-        self.offsets >= MIN_BUSY_OFFSETS
+        let min_offsets = if fault_point::is_enabled(SMALL_INPUTS) { 2 } else { MIN_BUSY_OFFSETS };
+        self.offsets >= min_offsets
             && !self.is_idle(now)
             && self.failed_at.is_none_or(|time| now - time >= FAILURE_PAUSE)
     }

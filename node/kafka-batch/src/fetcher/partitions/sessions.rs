@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use super::Partitions;
-use crate::fetcher::activity::{MIN_IDLE_PARTITIONS, SessionKind};
+use crate::fetcher::activity::{SessionKind, needs_busy_session};
 use crate::fetcher::partition::{Partition, Phase};
 use crate::fetcher::session::Wanted;
 
@@ -66,7 +66,7 @@ impl Partitions {
             .all
             .iter()
             .filter(|partition| is_served(partition) && !partition.activity.is_busy(now));
-        let has_two_sessions = idle.count() >= MIN_IDLE_PARTITIONS;
+        let has_two_sessions = needs_busy_session(idle.count());
 
         for partition in self.all.iter_mut().filter(|partition| is_served(partition)) {
             let is_busy = has_two_sessions && partition.activity.is_busy(now);
