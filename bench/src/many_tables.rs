@@ -27,6 +27,7 @@ const COMMITS_PER_SECOND: u32 = 500;
 /// More tables share one topic for each schema, because one broker cannot have a topic for each.
 const MAX_OWN_TOPICS: u32 = 10_000;
 const TABLES_PER_SCHEMA: u32 = 100;
+const CREATING_SESSIONS: u32 = 8;
 
 const TIMEOUT: Duration = Duration::from_mins(40);
 const WARM_UP: Duration = Duration::from_secs(15);
@@ -52,10 +53,9 @@ pub(crate) fn measure(servers: &Servers, tables: u32, rounds: usize) -> Result<R
     let rounds = u32::try_from(rounds)?;
     ensure!(tables > WRITTEN_TABLES + rounds, "{tables} tables are too few");
     step(&format!("creating {tables} tables"));
-    let mut sql = servers.postgres.connect()?;
-    sql.batch_execute("SET synchronous_commit = off")?;
     // The last tables join the running task.
-    (0..tables - rounds).try_for_each(|number| create_table(&mut sql, number))?;
+    create_tables(servers, tables - rounds)?;
+    let mut sql = servers.postgres.connect()?;
     sql.batch_execute("VACUUM ANALYZE")?;
     sql.batch_execute("CHECKPOINT")?;
 
@@ -86,6 +86,28 @@ fn table_name(table: u32) -> String {
         schema_name(table),
         table % TABLES_PER_SCHEMA
     )
+}
+
+/// Creates the tables in several sessions, because each new index waits for the disk.
+fn create_tables(servers: &Servers, count: u32) -> Result<()> {
+    let schemas = count.div_ceil(TABLES_PER_SCHEMA);
+    let create_schemas = |session: u32| {
+        let mut sql = servers.postgres.connect()?;
+        sql.batch_execute("SET synchronous_commit = off")?;
+        for schema in (session..schemas).step_by(CREATING_SESSIONS as usize) {
+            let first = schema * TABLES_PER_SCHEMA;
+            for table in first..count.min(first + TABLES_PER_SCHEMA) {
+                create_table(&mut sql, table)?;
+            }
+        }
+        anyhow::Ok(())
+    };
+    std::thread::scope(|scope| {
+        let sessions: Vec<_> = (0..CREATING_SESSIONS)
+            .map(|session| scope.spawn(move || create_schemas(session)))
+            .collect();
+        sessions.into_iter().try_for_each(|session| session.join().expect("a session has panicked"))
+    })
 }
 
 fn create_table(sql: &mut Client, table: u32) -> Result<()> {

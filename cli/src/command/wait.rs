@@ -22,9 +22,9 @@ use crate::output::{Format, warn};
 /// Default of `--timeout` for waits.
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long to wait for the precheck of a start. It takes up to 10 s for source and target, and up
+/// How long to wait for the precheck of a start. It takes up to 45 s for source and target, and up
 /// to 60 s to search for an earlier position.
-const PRECHECK_TIMEOUT: Duration = Duration::from_secs(75);
+const PRECHECK_TIMEOUT: Duration = Duration::from_secs(110);
 
 /// Fetches a task.
 pub(super) async fn get(client: &Client, name: &TaskName) -> Result<pb::Task, Failure> {

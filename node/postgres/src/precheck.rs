@@ -21,8 +21,11 @@ use crate::row::Columns;
 use crate::wire::within;
 use crate::{Source, Sql, assessment, catalog, partitions, publication, server, slot};
 
-/// Timeout for collecting the facts of the primary.
-const PRECHECK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for collecting the facts of the primary, apart from those of its tables.
+const BASE_TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT_PER_1000_TABLES: Duration = Duration::from_secs(1);
+/// The leader gives the precheck to another node if it takes much longer.
+const MAX_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The source objects that a task uses or will create.
 #[derive(Clone, Copy, Debug)]
@@ -42,18 +45,25 @@ pub struct TaskObjects<'a> {
 /// Also opens a replication connection, to test that the role and the endpoint can stream.
 ///
 /// # Errors
-/// Fails if no writable host accepts the connection, or if collection takes more than 10 s.
+/// Fails if no writable host accepts the connection, or if collection takes more than 10 s and
+/// a second for every 1,000 tables.
 pub async fn precheck(source: &Source, objects: TaskObjects<'_>) -> Result<SourcePrecheck, Fault> {
     let of_primary = Box::pin(async {
         let mut sql = source.connect().await?;
         Ok((collect_facts(source, &mut sql, objects).await?, sql))
     });
+    let timeout = timeout_for(objects.tables.len());
     let (mut facts, sql) =
-        within(PRECHECK_TIMEOUT, "the source", "precheck took longer than", of_primary).await?;
+        within(timeout, "the source", "precheck took longer than", of_primary).await?;
     if !is_too_old(&facts) {
         Box::pin(add_other_hosts(source, &sql, objects, &mut facts)).await?;
     }
     Ok(facts)
+}
+
+fn timeout_for(tables: usize) -> Duration {
+    let thousands = u32::try_from(tables / 1_000).unwrap_or(u32::MAX);
+    MAX_TIMEOUT.min(BASE_TIMEOUT + TIMEOUT_PER_1000_TABLES * thousands)
 }
 
 /// Adds the topology. If the task reads from a standby, the standby's slot and limits replace the
@@ -234,4 +244,15 @@ fn reservation(setting: &str) -> String {
     format!(
         "(SELECT current_setting('{setting}', true)::int8 WHERE current_setting('is_superuser') = 'off')"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_grows_with_the_number_of_tables() {
+        let seconds = [0, 999, 10_000, 50_000].map(|tables| timeout_for(tables).as_secs());
+        assert_eq!(seconds, [10, 10, 20, 45]);
+    }
 }
