@@ -68,6 +68,8 @@ pub(crate) struct StartupProgress {
 impl StartupProgress {
     /// Returns the handle, and the guard that the startup holds until it ends or is abandoned.
     pub(crate) fn begin(status: &StatusRecorder) -> (Self, StartupGuard) {
+        // Nothing reads the source until the new pipeline runs.
+        status.update(|report| report.caught_up = false);
         let progress = Self { status: Some(status.clone()), ended: CancellationToken::new() };
         (progress.clone(), StartupGuard(progress))
     }

@@ -408,6 +408,7 @@ mod tests {
 
     use super::*;
     use crate::clock::now_ms;
+    use crate::runtime::startup::StartupProgress;
     use crate::task_log::TaskLog;
 
     fn status() -> StatusRecorder {
@@ -439,6 +440,16 @@ mod tests {
         assert!((60_000..70_000).contains(&status.report().delay_ms));
         status.update(|report| report.caught_up = true);
         assert_eq!(status.report().delay_ms, 0);
+    }
+
+    #[test]
+    fn not_caught_up_during_a_restart() {
+        let status = status();
+        record(&status, 5_000);
+        status.update(|report| report.caught_up = true);
+        let _startup = StartupProgress::begin(&status);
+        let report = status.report();
+        assert!(!report.caught_up && report.delay_ms >= 4_000, "{report:?}");
     }
 
     #[test]
