@@ -26,7 +26,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "password_token",
         "KafkaTask.schemas",
     ];
-    let builder = boxed.iter().fold(tonic_prost_build::configure(), |it, field| it.boxed(field));
+    let builder =
+        boxed.iter().fold(tonic_prost_build::configure(), |builder, field| builder.boxed(field));
     builder.compile_fds(descriptors)?;
     Ok(())
 }

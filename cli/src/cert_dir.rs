@@ -41,7 +41,8 @@ pub(crate) fn load_authority(dir: &Path) -> Result<Authority, Failure> {
 
 /// Fails unless `dir` is missing or empty. The root of a new volume counts as empty.
 pub(crate) fn require_empty(dir: &Path) -> Result<(), Failure> {
-    if dir.read_dir().into_iter().flatten().flatten().all(|it| it.file_name() == "lost+found") {
+    if dir.read_dir().into_iter().flatten().flatten().all(|entry| entry.file_name() == "lost+found")
+    {
         return Ok(());
     }
     let reason = "is not empty, and existing credentials are never overwritten";

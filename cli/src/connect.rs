@@ -41,7 +41,7 @@ pub(crate) fn without_token(
 /// Creates a client that trusts only the CA that `token` pins.
 pub(crate) fn for_enrollment(addresses: &[String], token: &JoinToken) -> Result<Client, Failure> {
     let dialer = Dialer::pinned(token.ca_fingerprint);
-    let channels = addresses.iter().map(|it| Ok((it.clone(), dialer.channel(it)?)));
+    let channels = addresses.iter().map(|address| Ok((address.clone(), dialer.channel(address)?)));
     let client = Client::new(channels.collect::<Result<_, Failure>>()?, &caller(), None);
     Ok(with_token(&client, &token.secret)?.without_endpoint_check())
 }

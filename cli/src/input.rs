@@ -16,7 +16,9 @@ use crate::output::{Format, warn};
 const MAX_SIZE: ByteSize = ByteSize(MAX_BYTES as u64);
 
 pub(crate) fn task(file: &Path, format: Format) -> Result<TaskSpec, Failure> {
-    document(file, format, |text| Document::parse(text).map(|it| (it.spec, it.warnings)))
+    document(file, format, |text| {
+        Document::parse(text).map(|document| (document.spec, document.warnings))
+    })
 }
 
 pub(crate) fn task_for_display(
@@ -32,12 +34,14 @@ pub(crate) fn task_for_display(
 
 pub(crate) fn connection(file: &Path, format: Format) -> Result<Connection, Failure> {
     document(file, format, |text| {
-        ConnectionDocument::parse(text).map(|it| (it.connection, it.warnings))
+        ConnectionDocument::parse(text).map(|document| (document.connection, document.warnings))
     })
 }
 
 pub(crate) fn channel(file: &Path, format: Format) -> Result<Channel, Failure> {
-    document(file, format, |text| ChannelDocument::parse(text).map(|it| (it.channel, it.warnings)))
+    document(file, format, |text| {
+        ChannelDocument::parse(text).map(|document| (document.channel, document.warnings))
+    })
 }
 
 /// Reads a file with one document and prints its warnings.

@@ -31,7 +31,11 @@ pub(crate) fn replace(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Fai
 
 /// Creates a directory and its missing parents, accessible only to their owner.
 pub(crate) fn create_dir(dir: &Path) -> Result<(), Failure> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|it| unwritable(dir, &it))
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
+        .map_err(|error| unwritable(dir, &error))
 }
 
 fn write(

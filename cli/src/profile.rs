@@ -24,7 +24,9 @@ pub(crate) struct Profiles {
 impl Profiles {
     /// Reads the profile file. A missing file holds no profiles.
     pub(crate) fn load() -> Result<Self, Failure> {
-        path().filter(|path| path.is_file()).map_or_else(|| Ok(Self::default()), |it| parse(&it))
+        path()
+            .filter(|path| path.is_file())
+            .map_or_else(|| Ok(Self::default()), |path| parse(&path))
     }
 
     pub(crate) fn save(&self) -> Result<(), Failure> {
@@ -58,7 +60,7 @@ pub(crate) fn resolve(flags: &Target, profile_flag: Option<&str>) -> Result<Targ
     let profiles = Profiles::load()?;
     let Some(name) = named.as_ref().or(profiles.current.as_ref()) else { return Ok(given) };
     let profile = profiles.get(name)?;
-    match given.endpoints.iter().find(|it| !profile.urls().contains(&profile.url(it))) {
+    match given.endpoints.iter().find(|endpoint| !profile.urls().contains(&profile.url(endpoint))) {
         None => Ok(given.or(profile.clone())),
         Some(_) if named.is_none() => Ok(given),
         Some(endpoint) => {

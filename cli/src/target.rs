@@ -51,7 +51,11 @@ impl Target {
     pub(crate) fn from_env() -> Self {
         let endpoints = variable("TIDEWIRE_ENDPOINT");
         Self {
-            endpoints: endpoints.iter().flat_map(|it| it.split(',')).map(str::to_owned).collect(),
+            endpoints: endpoints
+                .iter()
+                .flat_map(|list| list.split(','))
+                .map(str::to_owned)
+                .collect(),
             token: variable("TIDEWIRE_TOKEN").map(Token),
             token_file: variable("TIDEWIRE_TOKEN_FILE").map(PathBuf::from),
             ca: variable("TIDEWIRE_CA").map(PathBuf::from),

@@ -110,8 +110,13 @@ impl Failure {
 
     /// Combines `failures` into one error, or returns `None` if there are none.
     pub fn all(failures: impl IntoIterator<Item = Self>) -> Option<Self> {
-        let flatten =
-            |it: Self| if it.details.problems.is_empty() { vec![it] } else { it.details.problems };
+        let flatten = |failure: Self| {
+            if failure.details.problems.is_empty() {
+                vec![failure]
+            } else {
+                failure.details.problems
+            }
+        };
         let problems: Vec<_> = failures.into_iter().flat_map(flatten).collect();
         let mut first = problems.first()?.clone();
         first.details.problems = problems;

@@ -29,7 +29,7 @@ pub fn parse(text: &str) -> Result<Vec<PartitionOffset>, Failure> {
 fn parse_one(word: &str) -> Option<PartitionOffset> {
     let (topic, rest) = word.split_once([':', '/']).filter(|(topic, _)| !topic.is_empty())?;
     let (partition, offset) = rest.split_once([':', '=', '@'])?;
-    let offset = offset.parse().ok().filter(|it| *it >= 0)?;
+    let offset = offset.parse().ok().filter(|offset| *offset >= 0)?;
     Some(PartitionOffset { topic: topic.to_owned(), partition: partition.parse().ok()?, offset })
 }
 

@@ -26,13 +26,13 @@ pub fn search(key: &str, start: &str) -> Result<Option<Search>, Failure> {
 }
 
 fn parse_start(text: &str) -> Option<(Option<u32>, Start)> {
-    let offset = |text: &str| text.parse().ok().filter(|it| *it >= 0).map(Start::Offset);
+    let offset = |text: &str| text.parse().ok().filter(|offset| *offset >= 0).map(Start::Offset);
     if let Some((partition, at)) = text.split_once('@') {
         return Some((Some(partition.parse().ok()?), offset(at)?));
     }
     let in_utc = || TimeZone::UTC.to_timestamp(text.parse().ok()?).ok();
     let time =
-        || text.parse().ok().or_else(in_utc).map(|it| Start::TimestampMs(it.as_millisecond()));
+        || text.parse().ok().or_else(in_utc).map(|time| Start::TimestampMs(time.as_millisecond()));
     Some((None, offset(text).or_else(time)?))
 }
 

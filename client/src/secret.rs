@@ -10,7 +10,8 @@ pub fn secret_users(secret: &pb::StoredSecret) -> String {
         ("connection", &secret.connections),
         ("channel", &secret.channels),
     ];
-    let users =
-        kinds.iter().flat_map(|(kind, names)| names.iter().map(move |it| format!("{kind} {it}")));
+    let users = kinds
+        .iter()
+        .flat_map(|(kind, names)| names.iter().map(move |name| format!("{kind} {name}")));
     users.collect::<Vec<_>>().join(", ")
 }

@@ -62,10 +62,13 @@ impl FromStr for Condition {
         let mut all = vec![Self::CaughtUp, Self::SnapshotsDone, Self::RequestsApplied];
         all.extend(Phase::ALL.map(Self::Phase));
 
-        all.iter().copied().find(|it| letters(it.as_str()) == letters(text)).ok_or_else(|| {
-            let names = all.iter().map(|it| it.as_str()).collect::<Vec<_>>().join(", ");
-            format!("`{text}` is not one of {names}")
-        })
+        all.iter().copied().find(|variant| letters(variant.as_str()) == letters(text)).ok_or_else(
+            || {
+                let names =
+                    all.iter().map(|variant| variant.as_str()).collect::<Vec<_>>().join(", ");
+                format!("`{text}` is not one of {names}")
+            },
+        )
     }
 }
 
@@ -160,7 +163,8 @@ impl Wait {
     fn pending(&self, task: &pb::Task) -> String {
         let blocked =
             reports(task).flat_map(|report| &report.topic_problems).find(|problem| problem.blocked);
-        let paused = task.held_topics.iter().filter(|it| it.1 != TopicHold::CutOver.as_str()).min();
+        let paused =
+            task.held_topics.iter().filter(|hold| hold.1 != TopicHold::CutOver.as_str()).min();
 
         if let Some(fault) = &task.error {
             format!("{}: {} {}", fault.kind, fault.object, fault.message)
@@ -210,7 +214,8 @@ fn pending_snapshots(task: &pb::Task) -> Option<String> {
     let pending: Vec<_> = tables.filter(|table| table.snapshot.is_some()).collect();
     let table = pending.iter().min_by_key(|table| (table.fault.is_none(), &table.name))?;
 
-    let cause = table.fault.as_ref().map(|it| format!(" ({})", it.message)).unwrap_or_default();
+    let cause =
+        table.fault.as_ref().map(|fault| format!(" ({})", fault.message)).unwrap_or_default();
     let others = match pending.len() - 1 {
         0 => String::new(),
         count => format!(" and {count} more"),

@@ -99,7 +99,7 @@ impl Context {
 
     /// Whether the user may call an RPC, such as `PauseTask`.
     pub(crate) fn may(&self, method: &str) -> bool {
-        self.caller.methods.iter().any(|it| it == method)
+        self.caller.methods.iter().any(|allowed| allowed == method)
     }
 
     /// Refuses a page whose only purpose is an RPC that the user may not call.

@@ -32,7 +32,8 @@ pub(crate) struct AllowedHosts(Arc<[String]>);
 impl AllowedHosts {
     /// Accepts `localhost`, and `names` with or without a scheme and a port.
     pub(crate) fn new(names: &[String]) -> Self {
-        let authorities = names.iter().filter_map(|it| it.rsplit("://").next()?.split('/').next());
+        let authorities =
+            names.iter().filter_map(|name| name.rsplit("://").next()?.split('/').next());
         Self(authorities.chain(["localhost"]).filter_map(host_name).collect())
     }
 

@@ -25,7 +25,8 @@ impl<V: Clone, const MAX: usize> Lru<V, MAX> {
     pub(crate) fn insert(&self, key: &str, value: V) {
         let mut entries = self.entries();
         entries.insert(key.to_owned(), (value, Instant::now()));
-        let oldest = || entries.iter().min_by_key(|(_, (_, used))| *used).map(|it| it.0.clone());
+        let oldest =
+            || entries.iter().min_by_key(|(_, (_, used))| *used).map(|entry| entry.0.clone());
         if let Some(oldest) = (entries.len() > MAX).then(oldest).flatten() {
             entries.remove(&oldest);
         }

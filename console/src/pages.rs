@@ -30,8 +30,10 @@ use crate::document::Document;
 fn download(document: &Document) -> Page {
     // The name in a draft may be any text.
     let name = document.text("name").parse::<TaskName>();
-    let file =
-        format!("attachment; filename=\"{}.yaml\"", name.as_ref().map_or("task", |it| it.as_str()));
+    let file = format!(
+        "attachment; filename=\"{}.yaml\"",
+        name.as_ref().map_or("task", |name| name.as_str())
+    );
     let headers = [(CONTENT_TYPE, "application/yaml; charset=utf-8"), (CONTENT_DISPOSITION, &file)];
     Ok((headers, document.yaml()).into_response())
 }

@@ -165,7 +165,8 @@ async fn serve(app: Arc<App>, request: Request, handler: Handler) -> Response {
     let limit = if is_public { PUBLIC_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
     let body = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, limit)).await;
     let body = body.ok().and_then(Result::ok);
-    let Some(body) = body.filter(|it| it.split(|byte| *byte == b'&').count() <= FIELDS_MAX) else {
+    let Some(body) = body.filter(|body| body.split(|byte| *byte == b'&').count() <= FIELDS_MAX)
+    else {
         let failure = Failure::invalid("form", "is incomplete or too large");
         return cx.render_error(&failure.remedy("send it again with less text"));
     };

@@ -71,7 +71,9 @@ impl Samples {
         // show the delay falling.
         minutes.retain_mut(|minute| {
             let start_ms = minute.at_ms - MINUTE_MS;
-            if let Some(first) = samples.get(samples.partition_point(|it| it.at_ms < start_ms)) {
+            if let Some(first) =
+                samples.get(samples.partition_point(|sample| sample.at_ms < start_ms))
+            {
                 minute.at_ms = minute.at_ms.min(first.at_ms - SAMPLE_INTERVAL_MS);
             }
             minute.at_ms - start_ms > MINUTE_MS / 10

@@ -80,7 +80,8 @@ impl Sessions {
     }
 
     fn id(&self, headers: &HeaderMap) -> Option<String> {
-        let lines = headers.get_all(COOKIE).iter().map(|it| String::from_utf8_lossy(it.as_bytes()));
+        let lines =
+            headers.get_all(COOKIE).iter().map(|header| String::from_utf8_lossy(header.as_bytes()));
         let mut cookies = lines.flat_map(Cookie::split_parse).flatten();
         cookies
             .find(|cookie| cookie.name() == self.cookie_name)

@@ -82,7 +82,8 @@ pub(crate) fn decode(file: &[u8], keys: &[SealKey]) -> Result<ClusterState, Back
     }
     let (line, sealed) = split_verified(file).ok_or(BackupError::Damaged)?;
     let header = serde_json::from_slice::<Header>(line).ok();
-    let header = header.filter(|it| it.tidewire_backup == VERSION).ok_or(BackupError::TooNew)?;
+    let header =
+        header.filter(|header| header.tidewire_backup == VERSION).ok_or(BackupError::TooNew)?;
     let key = keys.iter().find(|key| key.id() == header.key_id);
     let snapshot = key.ok_or(BackupError::MissingKey(header.key_id))?.open(line, sealed);
     codec::decode_state(&snapshot.ok_or(BackupError::Damaged)?).map_err(|error| match error {

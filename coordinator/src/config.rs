@@ -265,7 +265,7 @@ impl Config {
 }
 
 fn is_host_and_port(address: &str) -> bool {
-    HostPort::parse(address).is_some_and(|it| !it.host.is_empty())
+    HostPort::parse(address).is_some_and(|parsed| !parsed.host.is_empty())
 }
 
 #[cfg(test)]

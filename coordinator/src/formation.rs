@@ -43,7 +43,7 @@ enum JoinOutcome {
 /// Returns the newest cluster version that the sender of a request or an error supports.
 pub(crate) fn supported_version(metadata: &MetadataMap) -> u32 {
     let reported =
-        metadata.get(version::METADATA_KEY).and_then(|it| it.to_str().ok()?.parse().ok());
+        metadata.get(version::METADATA_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
     reported.unwrap_or(version::OLDEST)
 }
 
@@ -157,7 +157,7 @@ async fn try_join(
             }
             Code::AlreadyExists | Code::PermissionDenied | Code::Unauthenticated => {
                 return Err(Fault::new(
-                    revocation_fault(&status).map_or(FaultKind::Configuration, |it| it.kind),
+                    revocation_fault(&status).map_or(FaultKind::Configuration, |fault| fault.kind),
                     format!("coordinator {}", config.name),
                     status.message(),
                 )
@@ -171,8 +171,8 @@ async fn try_join(
             Some(leader) if leader != at => leader.clone_into(&mut at),
             Some(_) | None => {
                 tracing::debug!(asked = at, %status, "join attempt failed");
-                let cause =
-                    handshake_fault(&status).map_or_else(|| status.message(), |it| &it.message);
+                let cause = handshake_fault(&status)
+                    .map_or_else(|| status.message(), |fault| &fault.message);
                 return Ok(JoinOutcome::Unavailable(format!("{at}: {cause}")));
             }
         }

@@ -91,7 +91,7 @@ fn collect_raft(scrape: &mut Scrape, handle: &Handle) {
     let raft = handle.watch_raft().borrow().clone();
     scrape.add(coordinator::RAFT_TERM, [], raft.current_term);
     scrape.add(coordinator::RAFT_LAST_LOG_INDEX, [], raft.last_log_index);
-    scrape.add(coordinator::RAFT_APPLIED_INDEX, [], raft.last_applied.map(|it| it.index));
+    scrape.add(coordinator::RAFT_APPLIED_INDEX, [], raft.last_applied.map(|log_id| log_id.index));
     scrape.add_histogram(coordinator::RAFT_FSYNC_DURATION, [], handle.fsync_latency());
     let state = handle.state();
     // A new member knows neither the voters nor the cluster version until it has received the start
@@ -110,7 +110,7 @@ fn collect_counts(scrape: &mut Scrape, state: &ClusterState, term: &Term, now: N
         scrape.add(
             leader::NODES,
             [wanted.as_str()],
-            nodes.iter().filter(|it| **it == wanted).count(),
+            nodes.iter().filter(|node_state| **node_state == wanted).count(),
         );
     }
     scrape.add(leader::FILE_PROBLEMS, [], term.observed.files().problems(state).count());
@@ -119,7 +119,7 @@ fn collect_counts(scrape: &mut Scrape, state: &ClusterState, term: &Term, now: N
         scrape.add(
             leader::TASKS,
             [wanted.as_str()],
-            phases.iter().filter(|it| **it == wanted).count(),
+            phases.iter().filter(|phase| **phase == wanted).count(),
         );
     }
 }

@@ -31,8 +31,8 @@ pub(crate) fn readiness(state: &StartupState) -> Result<String, String> {
         return Err(fault.to_string());
     }
     let group = member.handle().status();
-    let this = group.members.iter().find(|it| it.id == member.handle().identity().id);
-    match (this.map(|it| it.role), group.leader) {
+    let this = group.members.iter().find(|listed| listed.id == member.handle().identity().id);
+    match (this.map(|listed| listed.role), group.leader) {
         (Some(MemberRole::Leader), _) if member.is_leader() => Ok("leader".to_owned()),
         (Some(MemberRole::Follower), Some(leader)) if member.handle().is_replicated_to() => {
             Ok(format!("follower of {leader}"))

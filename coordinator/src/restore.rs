@@ -79,7 +79,7 @@ pub async fn restore(
 
     let keys = target.secret_key_file.as_deref().map(SealKey::read_all).transpose();
     let keys =
-        keys.map_err(|it| it.remedy("pass the lost cluster's key file"))?.unwrap_or_default();
+        keys.map_err(|fault| fault.remedy("pass the lost cluster's key file"))?.unwrap_or_default();
     let mut state = if source == Path::new(STDIN) {
         read_backup(Path::new("stdin"), io::stdin(), &keys)?
     } else if source.is_dir() {

@@ -97,7 +97,8 @@ impl Vault {
     /// Fails if the file is missing or invalid. The keys in memory are then unchanged.
     pub(crate) fn reload(&self) -> Result<Vec<SealKey>, Fault> {
         // A pipe can be read only once.
-        let Some(path) = self.key_file.as_ref().filter(|it| it.is_file() || !it.exists()) else {
+        let Some(path) = self.key_file.as_ref().filter(|path| path.is_file() || !path.exists())
+        else {
             return Ok(self.keys().listed.clone());
         };
         let listed = SealKey::read_all(path)?;

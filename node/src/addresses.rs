@@ -9,8 +9,9 @@ const LISTED_MAX: usize = 8;
 /// Returns the addresses that other hosts can reach, IPv4 first. Empty if they cannot be read.
 pub(crate) fn local() -> Vec<String> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
-    let reachable = interfaces.filter(|it| !it.is_loopback() && !it.is_link_local());
-    let mut addresses: Vec<_> = reachable.map(|it| it.ip()).collect();
+    let reachable =
+        interfaces.filter(|interface| !interface.is_loopback() && !interface.is_link_local());
+    let mut addresses: Vec<_> = reachable.map(|interface| interface.ip()).collect();
     addresses.sort_by_key(std::net::IpAddr::is_ipv6);
     addresses.iter().take(LISTED_MAX).map(ToString::to_string).collect()
 }

@@ -56,7 +56,9 @@ impl Leader {
         // A slow DNS lookup continues in the background, while the node tries the other
         // coordinators.
         match tokio::time::timeout(CONNECT_TIMEOUT + LOOKUP_TIMEOUT, connection).await {
-            Ok(connected) => connected.map_err(|it| format!("{}; {}", it.message, it.remedy)),
+            Ok(connected) => {
+                connected.map_err(|fault| format!("{}; {}", fault.message, fault.remedy))
+            }
             Err(_) => {
                 Err(dns_problem(endpoint).unwrap_or_else(|| "cannot connect: timed out".to_owned()))
             }

@@ -37,7 +37,11 @@ impl Command {
         let shard = shard_id(&assign.task_id, assign.shard)?;
         let unstarted = assign.unstarted_task_ids.iter().map(|id| id.parse::<TaskId>());
         let acknowledged = if assign.stores_acknowledgements {
-            assign.acknowledgements.iter().filter_map(|it| Acknowledgement::from_json(it)).collect()
+            assign
+                .acknowledgements
+                .iter()
+                .filter_map(|json| Acknowledgement::from_json(json))
+                .collect()
         } else {
             assign.resumed_over.into_iter().map(Acknowledgement::ErrorText).collect()
         };

@@ -173,8 +173,11 @@ pub(crate) async fn precheck(
 ) -> Result<tidewire_proto::task::v1::PrecheckReport, Fault> {
     let shard = first_shard(&order.task_id)?;
     let origin = TaskOrigin { cluster, restored_at_ms: order.restored_at_ms, task: &shard.task };
-    let cut_over =
-        order.neighbours.iter().map(|it| known_rules(it.cut_over_rules.clone())).collect();
+    let cut_over = order
+        .neighbours
+        .iter()
+        .map(|neighbours| known_rules(neighbours.cut_over_rules.clone()))
+        .collect();
     let mut other_tasks: Vec<_> = order.neighbours.into_iter().map(other_task).collect();
     if order.is_continued {
         // Ignore the topics of other tasks. A task that continues after the cluster lost its data

@@ -186,13 +186,13 @@ impl TaskSpec {
             }
             Self::KafkaToKafka(task) => {
                 let patterns =
-                    task.topics.iter().flat_map(|it| it.topics.iter().chain(&it.exclude));
+                    task.topics.iter().flat_map(|rule| rule.topics.iter().chain(&rule.exclude));
                 let has_options = !task.new_topics.is_default()
                     || !task.on_bad_record.is_default()
                     || patterns.clone().any(NamePattern::is_regex);
-                let is_extended = patterns
-                    .clone()
-                    .any(|it| matches!(it, NamePattern::Regex(regex) if regex.is_extended()));
+                let is_extended = patterns.clone().any(
+                    |pattern| matches!(pattern, NamePattern::Regex(regex) if regex.is_extended()),
+                );
                 let has_interval = !KafkaTask::is_default_verify_interval(&task.verify_interval);
                 of_kafka(&task.source.security)
                     .max(has_options.then_some(Feature::COPY_OPTIONS))
@@ -229,7 +229,7 @@ impl Connection {
 fn uses_migration_keys(task: &PostgresTask) -> bool {
     let in_rule = |rule: &ObjectRule| {
         let columns = &rule.columns;
-        rule.patterns.iter().chain(&rule.exclude).any(|it| it.table.is_regex())
+        rule.patterns.iter().chain(&rule.exclude).any(|pattern| pattern.table.is_regex())
             || rule.outbox.is_some()
             || !(rule.masks.is_empty()
                 && rule.topic_rewrites.is_empty()
@@ -251,13 +251,14 @@ fn uses_switch_keys(task: &PostgresTask) -> bool {
         rule.masks.iter().any(|mask| mask.keep_null)
             || rule.outbox.as_ref().is_some_and(|outbox| outbox.binary_payload)
     };
-    task.already_delivered.iter().any(|it| it.from_offset.is_some())
+    task.already_delivered.iter().any(|delivered| delivered.from_offset.is_some())
         || !task.format.debezium.key_columns.is_empty()
         || task.objects.iter().any(in_rule)
 }
 
 fn uses_init_keys(task: &PostgresTask) -> bool {
-    let in_creation = |it: &CreateTopics| it.compact_after.is_some() || it.raise_size_limit;
+    let in_creation =
+        |creation: &CreateTopics| creation.compact_after.is_some() || creation.raise_size_limit;
     !task.unpublishable_tables.is_default()
         || task.source.hypertables
         || task.target.create_topics.as_ref().is_some_and(in_creation)

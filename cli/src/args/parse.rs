@@ -48,7 +48,8 @@ pub(crate) fn parse(words: &[OsString]) -> Result<Args, Error> {
         && let Some(index) = words.iter().position(|word| word == verb.as_str())
     {
         let exists = |verb: &&str| {
-            !parse_with(index, verb).is_err_and(|it| it.kind() == ErrorKind::InvalidSubcommand)
+            !parse_with(index, verb)
+                .is_err_and(|error| error.kind() == ErrorKind::InvalidSubcommand)
         };
         if let Some(verb) = ["apply", "set"].into_iter().find(exists) {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(verb.to_owned()));

@@ -54,9 +54,9 @@ fn options<'a>(args: impl Iterator<Item = &'a Arg>) -> String {
 
 fn option(arg: &Arg) -> String {
     let mut help = format!("{}.", arg.get_help().unwrap());
-    let values = arg.get_possible_values().iter().map(|it| code(it.get_name())).collect();
-    let defaults = arg.get_default_values().iter().map(|it| code(it.display())).collect();
-    let variable: Vec<_> = arg.get_env().iter().map(|it| code(it.display())).collect();
+    let values = arg.get_possible_values().iter().map(|value| code(value.get_name())).collect();
+    let defaults = arg.get_default_values().iter().map(|value| code(value.display())).collect();
+    let variable: Vec<_> = arg.get_env().iter().map(|name| code(name.display())).collect();
     for (label, list) in [("Variable", variable), ("Values", values), ("Default", defaults)] {
         if arg.get_action().takes_values() && !list.is_empty() {
             help += &format!(" {label}: {}.", list.join(", "));
@@ -110,8 +110,8 @@ fn settings<T: Serialize + DeserializeOwned>(
         let arg = command.get_arguments().find(|arg| *arg.get_id() == key.to_snake_case());
         text += &row(&[
             code(key),
-            arg.and_then(Arg::get_long).map(|it| code(format!("--{it}"))).unwrap_or_default(),
-            arg.and_then(Arg::get_env).map(|it| code(it.display())).unwrap_or_default(),
+            arg.and_then(Arg::get_long).map(|long| code(format!("--{long}"))).unwrap_or_default(),
+            arg.and_then(Arg::get_env).map(|name| code(name.display())).unwrap_or_default(),
             if required.get(key).is_some() { "Required".to_owned() } else { scalar(value) },
             doc_comment(source, key),
         ]);
@@ -148,6 +148,6 @@ fn code(text: impl std::fmt::Display) -> String {
 
 fn row(cells: &[String]) -> String {
     let cells: Vec<_> =
-        cells.iter().map(|it| it.trim().replace('|', "\\|").replace('\n', " ")).collect();
+        cells.iter().map(|cell| cell.trim().replace('|', "\\|").replace('\n', " ")).collect();
     format!("| {} |\n", cells.join(" | "))
 }

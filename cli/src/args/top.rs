@@ -26,7 +26,7 @@ pub(crate) struct TopArgs {
 
 fn interval(text: &str) -> Result<Period, String> {
     // A bare number means seconds, as for top(1) and watch(1).
-    let unit = if text.ends_with(|it: char| it.is_ascii_digit()) { "s" } else { "" };
+    let unit = if text.ends_with(|character: char| character.is_ascii_digit()) { "s" } else { "" };
     match format!("{text}{unit}").parse::<Period>() {
         Ok(period) if period.0 < MIN_INTERVAL.0 => Err(format!("must be at least {MIN_INTERVAL}")),
         parsed => parsed.map_err(|error| error.to_string()),

@@ -47,7 +47,8 @@ pub(super) async fn run(client: &Client, args: ApplyArgs, format: Format) -> Res
         }
     };
 
-    let view = |entry: Entry| AppliedView { phase: entry.task.map(|it| it.phase), ..entry.view };
+    let view =
+        |entry: Entry| AppliedView { phase: entry.task.map(|task| task.phase), ..entry.view };
     let views: Vec<_> = entries.into_iter().map(view).chain(undeclared).collect();
     // The table is omitted if the only document has failed its precheck, because the outcome
     // `created` would contradict the error.
@@ -69,8 +70,10 @@ pub(super) async fn delete(
     let mut entries = load(&args.files, format)?;
     entries.reverse();
     if !args.yes && confirm::is_interactive() {
-        let objects: Vec<_> =
-            entries.iter().map(|it| format!("{} {}", it.view.kind, it.view.name)).collect();
+        let objects: Vec<_> = entries
+            .iter()
+            .map(|entry| format!("{} {}", entry.view.kind, entry.view.name))
+            .collect();
         confirm::required(
             &objects.join(", "),
             "a deleted task loses its slot and its position",

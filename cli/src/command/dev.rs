@@ -94,9 +94,13 @@ async fn supervise(
 /// take a member's port.
 async fn bind_console(plan: &Plan, port: Option<u16>) -> Result<Console, Failure> {
     let credentials = plan.credentials.as_ref();
-    let ca = credentials.map(|it| it.ca.clone());
+    let ca = credentials.map(|credentials| credentials.ca.clone());
     let target = Target { endpoints: plan.endpoints.clone(), ca, ..Target::default() };
-    let tls = || credentials.map(|it| it.for_console(&plan.dir.join("tls/console"))).transpose();
+    let tls = || {
+        credentials
+            .map(|credentials| credentials.for_console(&plan.dir.join("tls/console")))
+            .transpose()
+    };
     console::bind_local(port.map(|port| format!("127.0.0.1:{port}")), &target, tls).await
 }
 
@@ -150,8 +154,11 @@ async fn wait_until_up(plan: &Plan, children: &mut [Child]) -> Result<(), Failur
 /// Queries every coordinator. Returns why the cluster is not ready, or `None` if it is.
 async fn not_ready_reason(plan: &Plan) -> Result<Option<String>, Failure> {
     for endpoint in &plan.endpoints {
-        let (ca, token) =
-            plan.credentials.as_ref().map(|it| (it.ca.clone(), it.token.clone())).unzip();
+        let (ca, token) = plan
+            .credentials
+            .as_ref()
+            .map(|credentials| (credentials.ca.clone(), credentials.token.clone()))
+            .unzip();
         let target = Target { endpoints: vec![endpoint.clone()], ca, token, ..Target::default() };
         let client = connect::to_target(&target, Some(STATUS_TIMEOUT))?;
         let status = status(&client).await?;
@@ -190,7 +197,8 @@ fn announce(plan: &Plan, children: &[Child], console: &str, json: bool) -> Resul
         });
     }
     let list = |of: &[Child]| {
-        let line = |it: &Child| format!("{} (pid {})  {}/metrics", it.name, it.pid, it.http);
+        let line =
+            |child: &Child| format!("{} (pid {})  {}/metrics", child.name, child.pid, child.http);
         of.iter().map(line).collect::<Vec<_>>().join("\n                ")
     };
     let exports = credentials.map(|Credentials { ca, token_file, .. }| {

@@ -87,7 +87,9 @@ pub(super) fn resolve(reference: &Reference<'_>) -> Option<String> {
     let text = |path: &str| read_text(Path::new(path)).ok();
     match reference {
         Reference::Variable(name) => std::env::var(name).ok(),
-        Reference::File(path) => text(path).map(|it| it.trim_end_matches(['\r', '\n']).to_owned()),
+        Reference::File(path) => {
+            text(path).map(|content| content.trim_end_matches(['\r', '\n']).to_owned())
+        }
         Reference::Property { path, name } => Reference::property(&text(path)?, name),
         Reference::External => None,
     }
@@ -95,14 +97,15 @@ pub(super) fn resolve(reference: &Reference<'_>) -> Option<String> {
 
 /// Fails if a secret that the import would store is in use.
 async fn check_unused(import: &Import, common: &Common) -> Result<(), Failure> {
-    let is_stored = |name: &String| import.secrets.get(name).is_some_and(|it| it.value.is_some());
+    let is_stored =
+        |name: &String| import.secrets.get(name).is_some_and(|secret| secret.value.is_some());
     if !import.secrets.keys().any(is_stored) {
         return Ok(());
     }
     let existing = connect::client(common)?
         .call("secrets", pb::ListSecretsRequest {}, Admin::list_secrets)
         .await?;
-    for secret in existing.secrets.iter().filter(|it| is_stored(&it.name)) {
+    for secret in existing.secrets.iter().filter(|secret| is_stored(&secret.name)) {
         let users = secret_users(secret);
         if !users.is_empty() {
             let remedy =

@@ -61,7 +61,7 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
     progress(format, &format!("running the precheck of {object}"));
     let mut report = standalone::precheck(spec.clone()).await?;
     if let Some(item) =
-        report.items.iter_mut().find(|it| it.name == "earlier_position" && it.blocks())
+        report.items.iter_mut().find(|item| item.name == "earlier_position" && item.blocks())
         && let Ok(Some(_)) = standalone::predecessor(&spec, &node_name()).await
     {
         item.result = CheckResult::Warn;
@@ -72,7 +72,7 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
                 .into();
     }
     for CheckItem { name, found, message, remedy, .. } in
-        report.items.iter().filter(|it| it.result == CheckResult::Warn)
+        report.items.iter().filter(|item| item.result == CheckResult::Warn)
     {
         // Omit the remedy if there is a required SQL script. The user has to run the script first,
         // which may remove the warning.
@@ -163,7 +163,7 @@ async fn fit_to_target(document: &mut Document, format: Format) -> Result<(), Fa
 
 /// Builds the document's `source` or `target` section for a Kafka cluster.
 fn cluster(brokers: &str, properties: Option<&Path>, format: Format) -> Result<Value, Failure> {
-    let addresses: Vec<_> = brokers.split([',', ' ']).filter(|it| !it.is_empty()).collect();
+    let addresses: Vec<_> = brokers.split([',', ' ']).filter(|broker| !broker.is_empty()).collect();
     let mut section = json!({"brokers": addresses});
     let Some(file) = properties else { return Ok(section) };
 
@@ -260,7 +260,7 @@ fn describe(selection: &Selection<'_>, format: Format) {
 
 /// Parses a generated document. Only the flags can make it invalid.
 fn parse(document: &Document) -> Result<TaskSpec, Failure> {
-    tidewire_document::Document::parse(&document::text(document)).map(|it| it.spec).map_err(
+    tidewire_document::Document::parse(&document::text(document)).map(|parsed| parsed.spec).map_err(
         |problems| {
             let problem = problems.first();
             let flag = match problem.path.as_str() {

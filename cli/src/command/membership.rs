@@ -94,7 +94,7 @@ fn start_instructions(member: &MemberView, members: &[MemberView]) -> String {
     let wildcard = if address.starts_with('[') { "[::]" } else { "0.0.0.0" };
     let running: Vec<_> =
         members.iter().filter(|other| other.healthy).map(|other| &*other.address).collect();
-    let credentials = if members.iter().any(|it| it.tls_mode().is_some()) {
+    let credentials = if members.iter().any(|member| member.tls_mode().is_some()) {
         " --join-token TOKEN\nget TOKEN from `tidewire cluster join-token --role coordinator`, or \
          use --ca, --cert and --key instead"
     } else {
@@ -144,7 +144,7 @@ async fn revoke(client: &Client, args: RevokeArgs, format: Format) -> Result<(),
 
 async fn transfer(client: &Client, to: Option<NodeName>, format: Format) -> Result<(), Failure> {
     let request =
-        pb::TransferLeaderRequest { name: to.map(|it| it.to_string()).unwrap_or_default() };
+        pb::TransferLeaderRequest { name: to.map(|name| name.to_string()).unwrap_or_default() };
     let pb::TransferLeaderResponse { previous_leader, leader } =
         client.call_once("cluster", request, Membership::transfer_leader).await?;
     print(format, &json!({"previousLeader": previous_leader, "leader": leader}), |_| {

@@ -64,7 +64,8 @@ fn updated(
     }
     // Consent to plaintext does not extend to new endpoints.
     old.insecure &= flags.endpoints.is_empty();
-    let here = std::env::current_dir().map_err(|it| Failure::failed("working directory", it))?;
+    let here =
+        std::env::current_dir().map_err(|error| Failure::failed("working directory", error))?;
     let target = flags.or(old).relative_to(&here);
     if target.endpoints.is_empty() {
         return Err(Failure::invalid(format!("profile {name}"), "has no endpoint")

@@ -119,7 +119,10 @@ async fn serve(
     let mut ended = pin!(async {
         let crashed =
             |error| Failure::failed("coordinator", error).remedy("see the log, and restart");
-        (&mut coordinator).await.map_err(crashed)?.map_err(|it| remedies::with_own_flags(it.into()))
+        (&mut coordinator)
+            .await
+            .map_err(crashed)?
+            .map_err(|error| remedies::with_own_flags(error.into()))
     });
     // Declare the documents to the leader before starting the node. Otherwise the node could run a
     // task revision that is older than its file.

@@ -44,7 +44,7 @@ pub(super) fn node(args: &NodeArgs) -> Result<(), Failure> {
     }
     enroll::node(&mut config, args.enroll.join_token.as_ref())?;
     let dials_tls = config.tls.as_ref().is_some_and(|tls| tls.mode != TlsMode::Allow);
-    for endpoint in config.coordinators.iter_mut().filter(|it| !it.contains("://")) {
+    for endpoint in config.coordinators.iter_mut().filter(|address| !address.contains("://")) {
         endpoint.insert_str(0, if dials_tls { "https://" } else { "http://" });
     }
     let shutdown = async {

@@ -13,7 +13,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(client: &Client, args: TailArgs, format: Format) -> Result<(), Failure> {
     let object = format!("task {}", args.name);
-    let [key, start] = [&args.with_key, &args.from].map(|it| it.as_deref().unwrap_or_default());
+    let [key, start] =
+        [&args.with_key, &args.from].map(|argument| argument.as_deref().unwrap_or_default());
     let mut request = TailTaskRequest {
         name: args.name.to_string(),
         topic: args.topic.clone().unwrap_or_default(),

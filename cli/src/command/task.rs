@@ -100,14 +100,15 @@ pub(super) async fn run(
         TaskCommand::Translate(args) => translate::run(client, args, format).await,
         TaskCommand::Get { names, document: true, short } => {
             let format = if format == Format::Json { format } else { Format::Yaml };
-            for_each(&names, format, async |it| show_document(client, it, short, format).await)
+            for_each(&names, format, async |name| show_document(client, name, short, format).await)
                 .await
         }
         TaskCommand::Get { names, document: false, .. } => {
-            for_each(&names, format, async |it| show(wait::get(client, it).await?, format)).await
+            for_each(&names, format, async |name| show(wait::get(client, name).await?, format))
+                .await
         }
         TaskCommand::Describe { names } => {
-            for_each(&names, format, async |it| describe(client, it, format).await).await
+            for_each(&names, format, async |name| describe(client, name, format).await).await
         }
         TaskCommand::List { leftovers } => list(client, leftovers, format).await,
         TaskCommand::Wait { names, goal } => {
@@ -297,7 +298,7 @@ async fn list(client: &Client, leftovers: bool, format: Format) -> Result<(), Fa
         return print(format, &left, |_| leftovers_table(&left));
     }
     let differing =
-        response.tasks.iter().filter(|task| task.file.as_ref().is_some_and(|it| it.differs));
+        response.tasks.iter().filter(|task| task.file.as_ref().is_some_and(|file| file.differs));
     let reasons = differing.filter_map(|task| task.error.clone());
     let problems: Vec<Fault> =
         each("file_problems", reasons.chain(response.file_problems).collect())?;

@@ -15,8 +15,8 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(client: &Client, args: TopArgs, format: Format) -> Result<(), Failure> {
     let first = sample(client, args.sort).await?;
-    let can_redraw =
-        Term::stdout().is_term() && std::env::var_os("TERM").is_none_or(|it| it != "dumb");
+    let can_redraw = Term::stdout().is_term()
+        && std::env::var_os("TERM").is_none_or(|terminal| terminal != "dumb");
     if args.once || !can_redraw || matches!(format, Format::Json | Format::Yaml) {
         return print(format, &first, |_| first.render(usize::MAX));
     }

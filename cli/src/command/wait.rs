@@ -133,7 +133,9 @@ pub(super) async fn revision(
 
     loop {
         let task = get(client, name).await?;
-        let Some(pending) = task.modification.as_ref().filter(|it| it.revision == revision) else {
+        let Some(pending) =
+            task.modification.as_ref().filter(|modification| modification.revision == revision)
+        else {
             let task = check_applied(name, revision, task)?;
             print_warnings(&task, format)?;
             return Ok(task);

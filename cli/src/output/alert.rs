@@ -43,12 +43,14 @@ impl TryFrom<wire::RegisteredChannel> for ChannelView {
 
 pub(crate) fn channel_table(views: &[ChannelView], wide: bool) -> String {
     Table::of(views)
-        .column("CHANNEL", |it| &it.name)
-        .column("KIND", |it| &it.kind)
-        .column("DESTINATION", |it| &it.leads_to)
-        .column("TASKS", |it| if wide { it.tasks.join(",") } else { it.tasks.len().to_string() })
-        .column_if(wide, "REVISION", |it| &it.revision)
-        .column_if(wide, "UPDATED", |it| it.updated_at.as_deref().unwrap_or_default())
+        .column("CHANNEL", |channel| &channel.name)
+        .column("KIND", |channel| &channel.kind)
+        .column("DESTINATION", |channel| &channel.leads_to)
+        .column("TASKS", |channel| {
+            if wide { channel.tasks.join(",") } else { channel.tasks.len().to_string() }
+        })
+        .column_if(wide, "REVISION", |channel| &channel.revision)
+        .column_if(wide, "UPDATED", |channel| channel.updated_at.as_deref().unwrap_or_default())
         .render_or("no channels")
 }
 
@@ -114,13 +116,13 @@ impl TryFrom<pb::ListAlertsResponse> for AlertsView {
 
 pub(crate) fn alerts_table(view: &AlertsView, wide: bool) -> String {
     let alerts = Table::of(&view.alerts)
-        .column("TASK", |it| &it.task)
-        .column("ALERT", |it| &it.alert)
-        .column("CONDITION", |it| &it.condition)
-        .column("STATE", |it| if it.state == "firing" { "FIRING" } else { &it.state })
-        .column("SINCE", |it| it.since.as_deref().unwrap_or_default())
-        .column("TO", |it| it.to.join(","))
-        .column_if(wide, "SUPPRESSED", |it| &it.held_back)
+        .column("TASK", |alert| &alert.task)
+        .column("ALERT", |alert| &alert.alert)
+        .column("CONDITION", |alert| &alert.condition)
+        .column("STATE", |alert| if alert.state == "firing" { "FIRING" } else { &alert.state })
+        .column("SINCE", |alert| alert.since.as_deref().unwrap_or_default())
+        .column("TO", |alert| alert.to.join(","))
+        .column_if(wide, "SUPPRESSED", |alert| &alert.held_back)
         .render_or("no alerts");
     format!("{}\n\n{alerts}", channel_table(&view.channels, wide))
 }
@@ -221,15 +223,15 @@ impl From<wire::Message> for MessageView {
 
 pub(crate) fn history_table(views: &[MessageView], wide: bool) -> String {
     Table::of(views)
-        .column("AT", |it| it.at.as_deref().unwrap_or_default())
-        .column("KIND", |it| &it.kind)
-        .column("TASK", |it| &it.task)
-        .column("ALERT", |it| &it.alert)
-        .column("PHASE", |it| it.phase.as_deref().unwrap_or_default())
+        .column("AT", |push| push.at.as_deref().unwrap_or_default())
+        .column("KIND", |push| &push.kind)
+        .column("TASK", |push| &push.task)
+        .column("ALERT", |push| &push.alert)
+        .column("PHASE", |push| push.phase.as_deref().unwrap_or_default())
         .column_of_lines("DELIVERY", |message| message.pushes.iter().map(PushView::cell).collect())
-        .column_if(wide, "CONDITION", |it| &it.condition)
-        .column_if(wide, "SINCE", |it| it.since.as_deref().unwrap_or_default())
-        .column_if(wide, "SUPPRESSED", |it| &it.held_back)
+        .column_if(wide, "CONDITION", |push| &push.condition)
+        .column_if(wide, "SINCE", |push| push.since.as_deref().unwrap_or_default())
+        .column_if(wide, "SUPPRESSED", |push| &push.held_back)
         .render_or("no alerts have been sent")
 }
 

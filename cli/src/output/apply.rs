@@ -67,13 +67,13 @@ impl AppliedView {
 }
 
 pub(crate) fn applied_table(views: &[AppliedView]) -> String {
-    let diffs = views.iter().filter_map(|it| Some(format!("{}\n", it.diff.as_ref()?)));
+    let diffs = views.iter().filter_map(|outcome| Some(format!("{}\n", outcome.diff.as_ref()?)));
     let table = Table::of(views)
-        .column("TYPE", |it| it.kind)
-        .column("NAME", |it| &it.name)
-        .column("OUTCOME", |it| &it.outcome)
-        .column("PHASE", |it| or_dash(it.phase.as_ref()))
-        .column("LOCATION", |it| or_dash(Some(&it.location)))
+        .column("TYPE", |outcome| outcome.kind)
+        .column("NAME", |outcome| &outcome.name)
+        .column("OUTCOME", |outcome| &outcome.outcome)
+        .column("PHASE", |outcome| or_dash(outcome.phase.as_ref()))
+        .column("LOCATION", |outcome| or_dash(Some(&outcome.location)))
         .render();
     diffs.chain([table]).collect()
 }

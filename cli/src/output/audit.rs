@@ -30,10 +30,10 @@ impl From<pb::AuditEntry> for EntryView {
 
 pub(crate) fn audit_table(views: &[EntryView]) -> String {
     Table::of(views)
-        .column("AT", |it| it.at.as_deref().unwrap_or_default())
-        .column("BY", |it| &it.by)
-        .column("OBJECT", |it| &it.object)
-        .column("ACTION", |it| &it.action)
-        .column("REFUSED", |it| it.refused.as_deref().unwrap_or_default())
+        .column("AT", |entry| entry.at.as_deref().unwrap_or_default())
+        .column("BY", |entry| &entry.by)
+        .column("OBJECT", |entry| &entry.object)
+        .column("ACTION", |entry| &entry.action)
+        .column("REFUSED", |entry| entry.refused.as_deref().unwrap_or_default())
         .render_or("no entries")
 }

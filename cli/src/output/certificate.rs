@@ -57,16 +57,18 @@ impl From<pb::ListCertificatesResponse> for CertificatesView {
 
 pub(crate) fn certificate_tables(view: &CertificatesView) -> String {
     let certificates = Table::of(&view.certificates)
-        .column("MEMBER", |it| format!("{} {}", it.role, it.name))
-        .column("EXPIRES", |it| it.expires_at.as_deref().unwrap_or_default())
-        .column("CA EXPIRES", |it| it.ca_expires_at.as_deref().unwrap_or_default())
-        .column("RENEWAL", |it| &it.renewal)
-        .column("SHARED", |it| if it.shared { "yes" } else { "no" })
+        .column("MEMBER", |certificate| format!("{} {}", certificate.role, certificate.name))
+        .column("EXPIRES", |certificate| certificate.expires_at.as_deref().unwrap_or_default())
+        .column("CA EXPIRES", |certificate| {
+            certificate.ca_expires_at.as_deref().unwrap_or_default()
+        })
+        .column("RENEWAL", |certificate| &certificate.renewal)
+        .column("SHARED", |certificate| if certificate.shared { "yes" } else { "no" })
         .render_or("no member has reported a certificate");
     let revocations = Table::of(&view.revocations)
-        .column("REVOKED MEMBER", |it| format!("{} {}", it.role, it.name))
-        .column("AT", |it| it.revoked_at.as_deref().unwrap_or_default())
-        .column("BY", |it| &it.by)
+        .column("REVOKED MEMBER", |revocation| format!("{} {}", revocation.role, revocation.name))
+        .column("AT", |revocation| revocation.revoked_at.as_deref().unwrap_or_default())
+        .column("BY", |revocation| &revocation.by)
         .render_or("no revocations");
     format!("{certificates}\n\n{revocations}")
 }

@@ -114,9 +114,9 @@ impl From<pb::ClusterStatusResponse> for ClusterView {
             term: status.term,
             committed_index: status.committed_index,
             cluster_version: status.cluster_version,
-            finalization_pending: status
-                .cluster_version
-                .map(|version| members.iter().any(|it| it.supported_version > Some(version))),
+            finalization_pending: status.cluster_version.map(|version| {
+                members.iter().any(|member| member.supported_version > Some(version))
+            }),
             warnings: [security_warnings(&members), status.certificate_warnings].concat(),
             members,
             nodes: status.nodes.into_iter().map(Into::into).collect(),
@@ -139,24 +139,25 @@ fn security_warnings(members: &[MemberView]) -> Vec<String> {
 pub(crate) fn quorum_summary(members: &[MemberView]) -> String {
     let voters = members.iter().filter(|member| member.is_voter());
     let all = voters.clone().count();
-    let healthy = voters.filter(|it| it.healthy).count();
+    let healthy = voters.filter(|member| member.healthy).count();
     format!("{healthy} of {all} voters healthy; the quorum is {}", all / 2 + 1)
 }
 
 pub(crate) fn member_table(members: &[MemberView]) -> String {
     Table::of(members)
-        .column("COORDINATOR", |it| &it.id)
-        .column("ADDRESS", |it| &it.address)
-        .column("ROLE", |it| &it.role)
-        .column("HEALTHY", |it| if it.healthy { "yes" } else { "no" })
-        .column("LAG", |it| &it.lag)
-        .column("SUPPORTS", |it| version(it.supported_version))
-        .column("TLS", |it| it.tls_mode.as_deref().unwrap_or("unknown"))
+        .column("COORDINATOR", |member| &member.id)
+        .column("ADDRESS", |member| &member.address)
+        .column("ROLE", |member| &member.role)
+        .column("HEALTHY", |member| if member.healthy { "yes" } else { "no" })
+        .column("LAG", |member| &member.lag)
+        .column("SUPPORTS", |member| version(member.supported_version))
+        .column("TLS", |member| member.tls_mode.as_deref().unwrap_or("unknown"))
         .render()
 }
 
 pub(crate) fn cluster_table(view: &ClusterView, wide: bool) -> String {
-    let warnings: Vec<_> = view.warnings.iter().map(|it| format!("\nwarning: {it}")).collect();
+    let warnings: Vec<_> =
+        view.warnings.iter().map(|warning| format!("\nwarning: {warning}")).collect();
     let tasks: Vec<_> =
         view.tasks.iter().map(|(phase, count)| format!("{count} {phase}")).collect();
     let tasks = if tasks.is_empty() { "none".to_owned() } else { tasks.join(", ") };
@@ -180,7 +181,7 @@ pub(crate) fn cluster_table(view: &ClusterView, wide: bool) -> String {
 }
 
 fn version(version: Option<u32>) -> String {
-    version.map_or_else(|| "unknown".to_owned(), |it| it.to_string())
+    version.map_or_else(|| "unknown".to_owned(), |version| version.to_string())
 }
 
 fn clock_offset(ms: i64) -> String {
@@ -189,28 +190,28 @@ fn clock_offset(ms: i64) -> String {
 
 pub(crate) fn node_table(nodes: &[NodeView], wide: bool) -> String {
     let clocks_differ =
-        nodes.iter().filter_map(|it| it.clock_offset_ms).any(is_notable_clock_offset);
+        nodes.iter().filter_map(|node| node.clock_offset_ms).any(is_notable_clock_offset);
     Table::of(nodes)
-        .column("NODE", |it| &it.id)
-        .column("ADDRESS", |it| &it.address)
-        .column("STATE", |it| &it.state)
+        .column("NODE", |node| &node.id)
+        .column("ADDRESS", |node| &node.address)
+        .column("STATE", |node| &node.state)
         .column("SHARDS", |node| {
             format!("{}/{}", node.tasks.saturating_sub(node.empty_shards), node.capacity)
         })
         .column_if(nodes.iter().any(|node| node.empty_shards > 0), "EMPTY", |node| {
             &node.empty_shards
         })
-        .column("HEARTBEAT", |it| or_dash(it.last_heartbeat_ms.map(|ms| duration(ms) + " ago")))
+        .column("HEARTBEAT", |node| or_dash(node.last_heartbeat_ms.map(|ms| duration(ms) + " ago")))
         .column_if(wide || clocks_differ, "CLOCK", |node| {
             or_dash(node.clock_offset_ms.map(clock_offset))
         })
-        .column_if(wide, "VERSION", |it| &it.version)
-        .column_if(wide, "PID", |it| &it.pid)
-        .column_if(wide, "SUPPORTS", |it| version(it.supported_version))
+        .column_if(wide, "VERSION", |node| &node.version)
+        .column_if(wide, "PID", |node| &node.pid)
+        .column_if(wide, "SUPPORTS", |node| version(node.supported_version))
         .column_if(nodes.iter().any(|node| node.rack.is_some()), "RACK", |node| {
             or_dash(node.rack.clone())
         })
-        .column("IP", |it| or_dash(Some(it.ip_addresses.join(","))))
+        .column("IP", |node| or_dash(Some(node.ip_addresses.join(","))))
         .render_or("no nodes")
 }
 

@@ -66,10 +66,10 @@ impl ComparisonView {
         let counts: Vec<_> =
             self.counts.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
         let table = Table::of(&self.differences)
-            .column("DIFFERENCE", |it| &it.kind)
-            .column("PRODUCTION", |it| it.production.as_deref().unwrap_or("-"))
-            .column("REHEARSAL", |it| it.rehearsal.as_deref().unwrap_or("-"))
-            .column("DETAIL", |it| &it.detail)
+            .column("DIFFERENCE", |difference| &difference.kind)
+            .column("PRODUCTION", |difference| difference.production.as_deref().unwrap_or("-"))
+            .column("REHEARSAL", |difference| difference.rehearsal.as_deref().unwrap_or("-"))
+            .column("DETAIL", |difference| &difference.detail)
             .render_or("");
         format!("{summary}\ndifferences: {}\n{table}", counts.join(", "))
     }

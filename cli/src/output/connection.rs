@@ -47,9 +47,9 @@ impl TryFrom<pb::RegisteredConnection> for ConnectionView {
 
 pub(crate) fn connection_list(views: &[ConnectionView], wide: bool) -> String {
     Table::of(views)
-        .column("CONNECTION", |it| &it.name)
-        .column("KIND", |it| &it.kind)
-        .column("ADDRESS", |it| it.connection.addresses().join(","))
+        .column("CONNECTION", |view| &view.name)
+        .column("KIND", |view| &view.kind)
+        .column("ADDRESS", |view| view.connection.addresses().join(","))
         .column("USER", |view| match &view.connection.endpoint {
             Endpoint::Postgres(to) => to.user.as_str(),
             Endpoint::Kafka(to) => {
@@ -60,9 +60,12 @@ pub(crate) fn connection_list(views: &[ConnectionView], wide: bool) -> String {
             Endpoint::Postgres(to) => to.database.as_deref().unwrap_or_default(),
             Endpoint::Kafka(_) => "",
         })
-        .column("TASKS", |it| if wide { it.tasks.join(",") } else { it.tasks.len().to_string() })
-        .column_if(wide, "REVISION", |it| &it.revision)
-        .column_if(wide, "UPDATED", |it| it.updated_at.as_deref().unwrap_or_default())
+        .column(
+            "TASKS",
+            |view| if wide { view.tasks.join(",") } else { view.tasks.len().to_string() },
+        )
+        .column_if(wide, "REVISION", |view| &view.revision)
+        .column_if(wide, "UPDATED", |view| view.updated_at.as_deref().unwrap_or_default())
         .render_or("no connections")
 }
 
@@ -93,15 +96,15 @@ pub(crate) fn test_table(view: &TestView) -> String {
         if host.verdict == Verdict::Failed { String::new() } else { text.to_owned() }
     };
     let mut text = Table::of(&view.hosts)
-        .column("HOST", |it| &it.address)
+        .column("HOST", |host| &host.address)
         .column("RESULT", |host| match host.verdict {
             Verdict::Usable => "usable",
             Verdict::Standby => "standby",
             Verdict::Failed => "FAILED",
         })
-        .column("VERSION", |it| &it.version)
-        .column("ENCRYPTED", |it| if_reached(it, if it.encrypted { "yes" } else { "no" }))
-        .column("TOOK", |it| if_reached(it, &duration(it.took_ms)))
+        .column("VERSION", |host| &host.version)
+        .column("ENCRYPTED", |host| if_reached(host, if host.encrypted { "yes" } else { "no" }))
+        .column("TOOK", |host| if_reached(host, &duration(host.took_ms)))
         .render();
 
     for HostTest { address, fault, .. } in &view.hosts {
@@ -113,9 +116,9 @@ pub(crate) fn test_table(view: &TestView) -> String {
 
     if !view.rights.is_empty() {
         let privileges = Table::of(&view.rights)
-            .column("PRIVILEGE", |it| &it.name)
-            .column("GRANTED", |it| yes_no(it.granted))
-            .column("NEEDED BY", |it| &it.remark)
+            .column("PRIVILEGE", |right| &right.name)
+            .column("GRANTED", |right| yes_no(right.granted))
+            .column("NEEDED BY", |right| &right.remark)
             .render();
         text = format!("{text}\n\n{privileges}");
     }
@@ -171,9 +174,9 @@ fn yes_no(value: bool) -> &'static str {
 
 fn database_table(databases: &[DatabaseRow]) -> String {
     Table::of(databases)
-        .column("DATABASE", |it| &it.name)
-        .column("SIZE", |it| it.bytes.map_or_else(String::new, size))
-        .column("MAY CONNECT", |it| yes_no(it.may_connect))
+        .column("DATABASE", |database| &database.name)
+        .column("SIZE", |database| database.bytes.map_or_else(String::new, size))
+        .column("MAY CONNECT", |database| yes_no(database.may_connect))
         .render()
 }
 
@@ -182,24 +185,24 @@ fn table_table(database: &str, tables: &[TableRow]) -> String {
         return format!("no tables in database {database}");
     }
     let table = Table::of(tables)
-        .column("TABLE", |it| format!("{}.{}", it.schema, it.name))
-        .column("KIND", |it| &it.kind)
-        .column("KEY", |it| it.key.join(","))
-        .column("IDENTITY", |it| &it.identity)
-        .column("UPDATE AND DELETE", |it| yes_no(it.keyed))
-        .column("SIZE", |it| size(it.bytes))
-        .column("ROWS", |it| it.rows.map_or_else(String::new, |rows| format!("~{rows}")))
-        .column("MAY SELECT", |it| yes_no(it.may_select))
+        .column("TABLE", |table| format!("{}.{}", table.schema, table.name))
+        .column("KIND", |table| &table.kind)
+        .column("KEY", |table| table.key.join(","))
+        .column("IDENTITY", |table| &table.identity)
+        .column("UPDATE AND DELETE", |table| yes_no(table.keyed))
+        .column("SIZE", |table| size(table.bytes))
+        .column("ROWS", |table| table.rows.map_or_else(String::new, |rows| format!("~{rows}")))
+        .column("MAY SELECT", |table| yes_no(table.may_select))
         .render();
     format!("tables of database {database}\n{table}")
 }
 
 fn topic_table(topics: &[TopicRow]) -> String {
     Table::of(topics)
-        .column("TOPIC", |it| &it.name)
-        .column("PARTITIONS", |it| &it.partitions)
-        .column("REPLICAS", |it| &it.replicas)
-        .column("INTERNAL", |it| if it.internal { "yes" } else { "" })
+        .column("TOPIC", |topic| &topic.name)
+        .column("PARTITIONS", |topic| &topic.partitions)
+        .column("REPLICAS", |topic| &topic.replicas)
+        .column("INTERNAL", |topic| if topic.internal { "yes" } else { "" })
         .column("PERMISSIONS", |topic| {
             topic.rights.as_ref().map_or_else(|| "unknown".to_owned(), |rights| rights.join(","))
         })

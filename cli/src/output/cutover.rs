@@ -108,7 +108,10 @@ impl<'a> CutoverView<'a> {
             partitions: response.partitions.iter().map(partition).collect(),
             groups: response.groups.iter().map(group).collect(),
             findings: response.findings.iter().filter_map(finding).collect(),
-            uncopied_topics: response.uncopied_topics.as_ref().map(|it| it.names.as_slice()),
+            uncopied_topics: response
+                .uncopied_topics
+                .as_ref()
+                .map(|uncopied| uncopied.names.as_slice()),
             warnings: &response.warnings,
             response,
         }
@@ -118,9 +121,9 @@ impl<'a> CutoverView<'a> {
         let topics: Vec<CutoverTopic<'_>> = cutover_topics(self.response).collect();
         let mut sections = vec![
             Table::of(&topics)
-                .column("TOPIC", |it| it.source)
-                .column("TARGET TOPIC", |it| it.target)
-                .column("NOT COPIED", |it| or_dash(it.lag()))
+                .column("TOPIC", |topic| topic.source)
+                .column("TARGET TOPIC", |topic| topic.target)
+                .column("NOT COPIED", |topic| or_dash(topic.lag()))
                 .column("COPIED TO OFFSET", CutoverTopic::copied_offsets)
                 .render_or("the task has no topics"),
         ];
@@ -128,9 +131,9 @@ impl<'a> CutoverView<'a> {
         if !self.groups.is_empty() {
             let groups = Table::of(&self.response.groups)
                 // A group ID may contain control characters.
-                .column("GROUP", |it| it.name.escape_debug().to_string())
-                .column("STATE", |it| describe_group(it).0)
-                .column("STARTS ON THE TARGET", |it| describe_group(it).1);
+                .column("GROUP", |group| group.name.escape_debug().to_string())
+                .column("STATE", |group| describe_group(group).0)
+                .column("STARTS ON THE TARGET", |group| describe_group(group).1);
             sections.push(groups.render());
         }
         sections.extend(self.uncopied_section());

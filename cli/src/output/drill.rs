@@ -73,9 +73,9 @@ impl DrillView {
 
     pub(crate) fn report(&self) -> String {
         let checks = Table::of(&self.checks)
-            .column("CHECK", |it| &it.name)
-            .column("RESULT", |it| if it.passed { "passed" } else { "failed" })
-            .column("DETAIL", |it| &it.detail)
+            .column("CHECK", |check| &check.name)
+            .column("RESULT", |check| if check.passed { "passed" } else { "failed" })
+            .column("DETAIL", |check| &check.detail)
             .render_or("");
         format!("{}\n{checks}", self.headline())
     }
@@ -83,22 +83,23 @@ impl DrillView {
     /// Describes the failed checks, unless the drill has passed.
     pub(crate) fn failure(&self) -> Option<String> {
         let failed = self.checks.iter().filter(|check| !check.passed);
-        let reasons: Vec<_> = failed.map(|it| format!("{}: {}", it.name, it.detail)).collect();
+        let reasons: Vec<_> =
+            failed.map(|check| format!("{}: {}", check.name, check.detail)).collect();
         (self.status() != "passed").then(|| reasons.join("; "))
     }
 }
 
 pub(crate) fn drill_table(drills: &[DrillView], wide: bool) -> String {
     Table::of(drills)
-        .column("ID", |it| &it.id)
-        .column("STARTED", |it| or_dash(it.started_at.as_ref()))
-        .column("FAULT", |it| &it.fault)
-        .column("VICTIM", |it| &it.victim)
-        .column("TASK", |it| &it.task)
+        .column("ID", |drill| &drill.id)
+        .column("STARTED", |drill| or_dash(drill.started_at.as_ref()))
+        .column("FAULT", |drill| &drill.fault)
+        .column("VICTIM", |drill| &drill.victim)
+        .column("TASK", |drill| &drill.task)
         .column("RESULT", DrillView::status)
-        .column("INTERRUPTION", |it| or_dash(it.interruption_ms.map(duration)))
-        .column_if(wide, "RECORDS", |it| or_dash(it.records))
-        .column_if(wide, "OBSERVER", |it| &it.observer)
-        .column_if(wide, "BY", |it| &it.by)
+        .column("INTERRUPTION", |drill| or_dash(drill.interruption_ms.map(duration)))
+        .column_if(wide, "RECORDS", |drill| or_dash(drill.records))
+        .column_if(wide, "OBSERVER", |drill| &drill.observer)
+        .column_if(wide, "BY", |drill| &drill.by)
         .render_or("no drills")
 }

@@ -42,12 +42,12 @@ impl IndicatorsView {
 /// Renders the metrics with one row per minute.
 pub(crate) fn indicators_table(view: &IndicatorsView) -> String {
     Table::of(&view.minutes)
-        .column("MINUTE", |it| it.at.as_deref().unwrap_or_default())
-        .column("PHASE", |it| &it.phase)
-        .column("LONGEST DELAY", |it| duration(it.delay_ms))
-        .column("RECORDS/S", |it| &it.records_per_second)
-        .column("BYTES/S", |it| size(it.bytes_per_second))
-        .column("LAG", |it| &it.lag)
+        .column("MINUTE", |minute| minute.at.as_deref().unwrap_or_default())
+        .column("PHASE", |minute| &minute.phase)
+        .column("LONGEST DELAY", |minute| duration(minute.delay_ms))
+        .column("RECORDS/S", |minute| &minute.records_per_second)
+        .column("BYTES/S", |minute| size(minute.bytes_per_second))
+        .column("LAG", |minute| &minute.lag)
         // A slot always retains some WAL, so zero means that it was not measured.
         .column("WAL HELD", |minute| {
             or_dash((minute.wal_retained_bytes > 0).then(|| size(minute.wal_retained_bytes)))

@@ -122,18 +122,18 @@ impl From<PgPosition> for PgView {
 
 pub(crate) fn position_table(views: &[PositionView], wide: bool) -> String {
     Table::of(views)
-        .column("TASK", |it| it.record.as_ref().map_or("?", |record| &record.task))
-        .column("KEY", |it| &it.key)
-        .column("POSITION", |it| or_dash(it.summary()))
-        .column("EPOCH", |it| it.cell(|record| Some(record.epoch)))
+        .column("TASK", |position| position.record.as_ref().map_or("?", |record| &record.task))
+        .column("KEY", |position| &position.key)
+        .column("POSITION", |position| or_dash(position.summary()))
+        .column("EPOCH", |position| position.cell(|record| Some(record.epoch)))
         .column("SERIAL", |row| {
             row.cell(|record| {
                 Some(format!("{}{}", record.serial, if record.claim { " (claim)" } else { "" }))
             })
         })
-        .column("NODE", |it| it.cell(|record| Some(&record.node)))
-        .column("WRITTEN", |it| it.cell(|record| record.written_at.as_ref()))
-        .column_if(wide, "AT", |it| format!("{}:{}", it.partition, it.offset))
+        .column("NODE", |position| position.cell(|record| Some(&record.node)))
+        .column("WRITTEN", |position| position.cell(|record| record.written_at.as_ref()))
+        .column_if(wide, "AT", |position| format!("{}:{}", position.partition, position.offset))
         .column_if(wide, "INSIDE", |row| {
             row.cell(|record| {
                 let inside = record.position.as_ref()?.inside.as_ref()?;

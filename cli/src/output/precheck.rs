@@ -81,13 +81,13 @@ pub(crate) fn precheck_remedy(item: &CheckItem) -> Remedy {
 /// table cell would wrap the commands in the advice. Wide output adds the item's title.
 pub(crate) fn precheck_table(view: &PrecheckView, wide: bool) -> String {
     let table = Table::of(&view.items)
-        .column("ITEM", |it| &it.name)
-        .column_if(wide, "TITLE", |it| it.title.unwrap_or_default())
+        .column("ITEM", |item| &item.name)
+        .column_if(wide, "TITLE", |item| item.title.unwrap_or_default())
         .column("RESULT", ItemView::label)
         .column_of_lines("FOUND", |item| item.found.lines().map(str::to_owned).collect())
         .render();
-    let findings = view.items.iter().filter(|it| it.result != CheckResult::Pass);
-    let advice: String = findings.map(|it| format!("\n{}\n", it.advice())).collect();
+    let findings = view.items.iter().filter(|item| item.result != CheckResult::Pass);
+    let advice: String = findings.map(|item| format!("\n{}\n", item.advice())).collect();
     format!("{table}\n{advice}precheck {}", view.result)
 }
 
@@ -106,7 +106,8 @@ impl ItemView {
     }
 
     fn advice(&self) -> String {
-        let author = self.waiver.as_ref().map(|it| it.by.as_str()).filter(|by| !by.is_empty());
+        let author =
+            self.waiver.as_ref().map(|waiver| waiver.by.as_str()).filter(|by| !by.is_empty());
         let by = author.map(|by| format!(" by {by}")).unwrap_or_default();
         format!("{} ({}{by})\n{}", self.name, self.label(), why_and_do(&self.message, &self.steps))
     }

@@ -19,10 +19,10 @@ pub(crate) struct ProfileView<'a> {
 pub(crate) fn profile_table(profiles: &[ProfileView<'_>], wide: bool) -> String {
     let yes_no = |yes| if yes { "yes" } else { "no" };
     Table::of(profiles)
-        .column("NAME", |it| it.name)
-        .column("CURRENT", |it| yes_no(it.current))
-        .column("TOKEN", |it| yes_no(it.has_token))
-        .column("ENDPOINTS", |it| it.endpoints.join(","))
-        .column_if(wide, "CA", |it| or_dash(it.ca.map(Path::display)))
+        .column("NAME", |profile| profile.name)
+        .column("CURRENT", |profile| yes_no(profile.current))
+        .column("TOKEN", |profile| yes_no(profile.has_token))
+        .column("ENDPOINTS", |profile| profile.endpoints.join(","))
+        .column_if(wide, "CA", |profile| or_dash(profile.ca.map(Path::display)))
         .render_or("no profiles; create one with `tidewire profile set`")
 }

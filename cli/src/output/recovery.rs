@@ -35,7 +35,7 @@ impl RecoveryView {
             table: name,
             rows,
             estimated: is_estimate,
-            obstacle: Some(obstacle).filter(|it| !it.is_empty()),
+            obstacle: Some(obstacle).filter(|obstacle| !obstacle.is_empty()),
         };
         Self {
             repairs: RepairView::new(task, &[]),
@@ -63,7 +63,7 @@ impl RecoveryView {
             (None, _) => "unknown".to_owned(),
         };
         let tables = Table::of(&self.source_tables)
-            .column("TABLE", |it| &it.table)
+            .column("TABLE", |table| &table.table)
             .column_if(self.other_database, "ROWS", rows)
             .column("REPAIR", |table| {
                 table.obstacle.as_ref().map_or_else(|| "yes".to_owned(), |why| format!("no: {why}"))

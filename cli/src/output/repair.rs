@@ -39,7 +39,7 @@ impl RepairView {
                 written,
                 deleted,
                 reason: failure,
-                warning: warning.map(|it| format!("{}; {}", it.message, it.remedy)),
+                warning: warning.map(|warning| format!("{}; {}", warning.message, warning.remedy)),
             }
         };
         Self { task: task.to_owned(), tables: tables.iter().map(view).collect() }
@@ -52,10 +52,10 @@ impl RepairView {
 
     pub(crate) fn report(&self) -> String {
         let mut text = Table::of(&self.tables)
-            .column("TABLE", |it| &it.table)
-            .column("RESULT", |it| it.result)
-            .column("WRITTEN", |it| it.written)
-            .column("DELETED", |it| it.deleted)
+            .column("TABLE", |table| &table.table)
+            .column("RESULT", |table| table.result)
+            .column("WRITTEN", |table| table.written)
+            .column("DELETED", |table| table.deleted)
             .render_or("the task has no tables");
         for TableView { table, reason, warning, .. } in &self.tables {
             if let Some(RepairFailure { message, remedy }) = reason {

@@ -45,8 +45,8 @@ pub(crate) fn secret_list(views: &[SecretView]) -> String {
         users.collect::<Vec<_>>().join(", ")
     };
     Table::of(views)
-        .column("SECRET", |it| &it.name)
-        .column("SINCE", |it| it.updated_at.as_deref().unwrap_or_default())
+        .column("SECRET", |secret| &secret.name)
+        .column("SINCE", |secret| secret.updated_at.as_deref().unwrap_or_default())
         .column("USED BY", used_by)
         .render_or("no secrets")
 }

@@ -45,7 +45,8 @@ fn record_text(record: &Record, wide: bool) -> String {
 fn change_text(change: &RowChange) -> String {
     // Joined by hand because a JSON map would sort the columns by name.
     let row_text = |row: &Vec<ColumnValue>| {
-        let columns = row.iter().map(|it| format!("{}:{}", json!(it.name), json!(it.value)));
+        let columns =
+            row.iter().map(|column| format!("{}:{}", json!(column.name), json!(column.value)));
         format!("{{{}}}", columns.collect::<Vec<_>>().join(","))
     };
     let rows = [&change.before, &change.after].into_iter().filter(|row| !row.is_empty());

@@ -326,13 +326,13 @@ pub(crate) fn task_list(tasks: &[TaskView], wide: bool) -> String {
 
 fn task_rows(tasks: &[TaskView], wide: bool, describe: fn(&Problems) -> Option<String>) -> String {
     Table::of(tasks)
-        .column("NAME", |it| &it.name)
-        .column("PHASE", |it| &it.phase)
+        .column("NAME", |task| &task.name)
+        .column("PHASE", |task| &task.phase)
         .column("NODE", |task| {
             joined(task.shards.iter().flat_map(|shard| &shard.node).collect::<BTreeSet<_>>())
         })
-        .column("DELAY", |it| or_dash(it.delay_ms.map(duration)))
-        .column("RECORDS", |it| it.records)
+        .column("DELAY", |task| or_dash(task.delay_ms.map(duration)))
+        .column("RECORDS", |task| task.records)
         .column("RECORDS/S", |task| {
             format!(
                 "{:.0}",
@@ -342,12 +342,12 @@ fn task_rows(tasks: &[TaskView], wide: bool, describe: fn(&Problems) -> Option<S
         .column("HEALTH", |task| {
             or_dash(Some(&task.health).filter(|health| *health != Health::Unknown.as_str()))
         })
-        .column_if(wide, "ID", |it| &it.id)
-        .column_if(wide, "DESIRED", |it| &it.desired)
-        .column_if(wide, "EPOCH", |it| joined(it.shards.iter().map(|shard| shard.epoch)))
+        .column_if(wide, "ID", |task| &task.id)
+        .column_if(wide, "DESIRED", |task| &task.desired)
+        .column_if(wide, "EPOCH", |task| joined(task.shards.iter().map(|shard| shard.epoch)))
         .column_if(wide, "DURABLE", TaskView::progress)
         .column_if(wide, "WAL KEPT", TaskView::wal_retained)
-        .column_if(wide, "CREATED", |it| it.created_at.as_deref().unwrap_or_default())
+        .column_if(wide, "CREATED", |task| task.created_at.as_deref().unwrap_or_default())
         .column_if(tasks.iter().any(|task| !task.display_name.is_empty()), "DISPLAY NAME", |task| {
             &task.display_name
         })
@@ -389,7 +389,7 @@ pub(crate) fn task_table(task: &TaskView, wide: bool) -> String {
     }
 
     // The failed items are among the problems, unless a leader before 0.6.0 answered.
-    let refused = task.modification.as_ref().and_then(|it| it.refused.as_ref());
+    let refused = task.modification.as_ref().and_then(|modification| modification.refused.as_ref());
     let has_failed = refused.is_some() || task.phase == Phase::PrecheckFailed.as_str();
     if (wide || (has_failed && task.problem_count.is_none()))
         && let Some(precheck) = refused.or(task.precheck.as_ref())
@@ -404,9 +404,10 @@ pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
     let mut paragraphs = vec![task_rows(std::slice::from_ref(task), wide, problems::summary)];
     paragraphs.extend(problems::paragraphs(&task.problems.entries, &task.name, wide));
 
-    paragraphs.extend(task.tables.iter().flat_map(|it| tables::paragraphs(it, &task.name)));
+    paragraphs.extend(task.tables.iter().flat_map(|views| tables::paragraphs(views, &task.name)));
     paragraphs.extend(verdicts::summary(task));
-    paragraphs.extend(task.held_topics.iter().flat_map(|it| topics::render_held(it, &task.name)));
+    paragraphs
+        .extend(task.held_topics.iter().flat_map(|held| topics::render_held(held, &task.name)));
     if task.shards.len() > 1 {
         paragraphs.push(shard_table(&task.shards));
     }
@@ -435,16 +436,18 @@ fn failover_lines(failover: &SourceFailover, has_list: bool) -> String {
 /// Renders one row per shard.
 fn shard_table(shards: &[ShardView]) -> String {
     Table::of(shards)
-        .column("SHARD", |it| &it.id)
-        .column("NODE", |it| or_dash(it.node.as_ref()))
-        .column("EPOCH", |it| &it.epoch)
-        .column("PHASE", |it| or_dash(it.phase))
+        .column("SHARD", |shard| &shard.id)
+        .column("NODE", |shard| or_dash(shard.node.as_ref()))
+        .column("EPOCH", |shard| &shard.epoch)
+        .column("PHASE", |shard| or_dash(shard.phase))
         .column("PARTITIONS", |shard| {
             or_dash(shard.has_reported_partitions().then(|| shard.position.partitions()))
         })
-        .column("LAG", |it| or_dash(it.has_reported_partitions().then(|| it.position.lag())))
-        .column("RECORDS", |it| &it.records)
-        .column("RECORDS/S", |it| format!("{:.0}", it.records_per_second))
+        .column("LAG", |shard| {
+            or_dash(shard.has_reported_partitions().then(|| shard.position.lag()))
+        })
+        .column("RECORDS", |shard| &shard.records)
+        .column("RECORDS/S", |shard| format!("{:.0}", shard.records_per_second))
         .render()
 }
 
@@ -485,7 +488,7 @@ impl TaskView {
 }
 
 fn joined(values: impl IntoIterator<Item = impl ToString>) -> String {
-    or_dash(Some(values.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join(",")))
+    or_dash(Some(values.into_iter().map(|value| value.to_string()).collect::<Vec<_>>().join(",")))
 }
 
 #[cfg(test)]

@@ -47,11 +47,11 @@ impl TokenView {
 
 pub(crate) fn token_list(views: &[TokenView]) -> String {
     Table::of(views)
-        .column("TOKEN", |it| &it.name)
-        .column("ROLE", |it| &it.role)
-        .column("STATE", |it| if it.expired { "expired" } else { "valid" })
-        .column("EXPIRES", |it| it.expiry())
-        .column("CREATED", |it| it.created_at.as_deref().unwrap_or_default())
-        .column("BY", |it| &it.created_by)
+        .column("TOKEN", |token| &token.name)
+        .column("ROLE", |token| &token.role)
+        .column("STATE", |token| if token.expired { "expired" } else { "valid" })
+        .column("EXPIRES", |token| token.expiry())
+        .column("CREATED", |token| token.created_at.as_deref().unwrap_or_default())
+        .column("BY", |token| &token.created_by)
         .render_or("no tokens")
 }

@@ -94,14 +94,14 @@ impl TaskRow {
             bytes: totals.bytes,
             wal_retained_bytes: (!is_copy && !task.wal_stale).then(|| wal_retained_bytes(task)),
             failovers: task.failovers,
-            error: task.error.as_ref().map(|it| format!("{}: {}", it.object, it.message)),
+            error: task.error.as_ref().map(|error| format!("{}: {}", error.object, error.message)),
             problem: headline(&Problems::of(task)?),
         })
     }
 
     fn compare(&self, other: &Self, sort: Sort) -> Ordering {
-        let urgency = |it: &Self| (it.error.is_some(), it.delay_ms);
-        let rate = |it: &Self| it.records_per_second.unwrap_or_default();
+        let urgency = |task: &Self| (task.error.is_some(), task.delay_ms);
+        let rate = |task: &Self| task.records_per_second.unwrap_or_default();
         let order = match sort {
             Sort::Delay => urgency(other).cmp(&urgency(self)),
             Sort::Rate => rate(other).total_cmp(&rate(self)),
@@ -124,14 +124,15 @@ impl TopView {
         sort: Sort,
     ) -> Result<Self, ConvertError> {
         let is_live = |node: &&pb::Node| !matches!(node.state.as_str(), "silent" | "gone");
-        let live_nodes = cluster.nodes.iter().filter(is_live).map(|it| it.name.as_str()).collect();
+        let live_nodes =
+            cluster.nodes.iter().filter(is_live).map(|node| node.name.as_str()).collect();
         let rows = tasks.iter().map(|task| TaskRow::new(task, &live_nodes));
         let mut rows = rows.collect::<Result<Vec<_>, _>>()?;
         rows.sort_by(|a, b| a.compare(b, sort));
 
         let node_row = |node: &pb::Node| {
             let shards =
-                tasks.iter().flat_map(|task| &task.shards).filter(|it| it.node == node.name);
+                tasks.iter().flat_map(|task| &task.shards).filter(|shard| shard.node == node.name);
             let rate = rate(shards.flat_map(|shard| &shard.report)).unwrap_or_default();
             NodeRow {
                 name: node.name.clone(),
@@ -149,7 +150,7 @@ impl TopView {
             at: time(at_ms),
             leader: cluster.leader,
             coordinators: cluster.members.len(),
-            healthy_coordinators: cluster.members.iter().filter(|it| it.healthy).count(),
+            healthy_coordinators: cluster.members.iter().filter(|member| member.healthy).count(),
             tasks: rows,
             nodes,
         })
@@ -163,7 +164,7 @@ impl TopView {
         let problems = self
             .tasks
             .iter()
-            .filter_map(|it| Some(format!("\n{}: {}", it.name, it.problem.as_ref()?)));
+            .filter_map(|task| Some(format!("\n{}: {}", task.name, task.problem.as_ref()?)));
         format!(
             "{}  leader {}, {}/{} coordinators healthy\n\
              nodes: {}/{} ready  tasks: {}, {} with problems  records/s: {}\n\n{}\n\n{}\n{}",
@@ -171,11 +172,13 @@ impl TopView {
             self.leader,
             self.healthy_coordinators,
             self.coordinators,
-            self.nodes.iter().filter(|it| it.state == "ready").count(),
+            self.nodes.iter().filter(|node| node.state == "ready").count(),
             self.nodes.len(),
             self.tasks.len(),
             problems.clone().count(),
-            rounded(self.nodes.iter().filter_map(|it| it.records_per_second).reduce(|a, b| a + b)),
+            rounded(
+                self.nodes.iter().filter_map(|node| node.records_per_second).reduce(|a, b| a + b)
+            ),
             first_rows(&self.tasks, rows - node_rows, task_table),
             first_rows(&self.nodes, node_rows, node_table),
             problems.collect::<String>(),
@@ -193,29 +196,29 @@ fn first_rows<T>(items: &[T], rows: usize, table: fn(&[T]) -> String) -> String 
 
 fn task_table(tasks: &[TaskRow]) -> String {
     Table::of(tasks)
-        .column("TASK", |it| &it.name)
-        .column("PHASE", |it| &it.phase)
-        .column("DELAY", |it| or_dash(it.delay_ms.map(duration)))
-        .column("LAG", |it| it.lag_bytes.map_or_else(|| or_dash(it.lag_offsets), size))
-        .column("RECORDS/S", |it| rounded(it.records_per_second))
-        .column("RECORDS", |it| it.records)
-        .column("WAL", |it| or_dash(it.wal_retained_bytes.map(size)))
+        .column("TASK", |task| &task.name)
+        .column("PHASE", |task| &task.phase)
+        .column("DELAY", |task| or_dash(task.delay_ms.map(duration)))
+        .column("LAG", |task| task.lag_bytes.map_or_else(|| or_dash(task.lag_offsets), size))
+        .column("RECORDS/S", |task| rounded(task.records_per_second))
+        .column("RECORDS", |task| task.records)
+        .column("WAL", |task| or_dash(task.wal_retained_bytes.map(size)))
         .column("NODE", |task| match task.nodes.len() {
             0 | 1 => or_dash(task.nodes.first()),
             count => format!("({count})"),
         })
-        .column("FAILOVERS", |it| or_dash(it.failovers))
+        .column("FAILOVERS", |task| or_dash(task.failovers))
         .render_unwrapped()
 }
 
 fn node_table(nodes: &[NodeRow]) -> String {
     Table::of(nodes)
-        .column("NODE", |it| &it.name)
-        .column("STATE", |it| &it.state)
+        .column("NODE", |node| &node.name)
+        .column("STATE", |node| &node.state)
         .column("SHARDS", |node| {
             format!("{}/{}", node.shards.saturating_sub(node.empty_shards), node.capacity)
         })
-        .column("RECORDS/S", |it| rounded(it.records_per_second))
+        .column("RECORDS/S", |node| rounded(node.records_per_second))
         .render_unwrapped()
 }
 

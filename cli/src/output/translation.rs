@@ -46,11 +46,15 @@ impl<'a> TranslationsView<'a> {
 
 pub(crate) fn translations_table(translations: &[OffsetTranslation]) -> String {
     let describe =
-        |it: Option<&PartitionOffset>| it.map_or_else(|| "-".to_owned(), offsets::describe);
+        |offset: Option<&PartitionOffset>| offset.map_or_else(|| "-".to_owned(), offsets::describe);
     Table::of(translations)
-        .column("FROM", |it| describe(it.from.as_ref()))
-        .column("TO", |it| describe(it.to.as_ref()))
+        .column("FROM", |translation| describe(translation.from.as_ref()))
+        .column("TO", |translation| describe(translation.to.as_ref()))
         .column("RESULT", offsets::result)
-        .column_if(translations.iter().any(|it| !it.is_exact), "REASON", |it| &it.reason)
+        .column_if(
+            translations.iter().any(|translation| !translation.is_exact),
+            "REASON",
+            |translation| &translation.reason,
+        )
         .render()
 }

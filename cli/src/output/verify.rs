@@ -114,11 +114,11 @@ impl From<pb::Comparison> for TableView {
 
 impl VerificationView {
     pub(crate) fn new(task: &str, comparisons: Vec<pb::Comparison>) -> Self {
-        let result = comparisons.iter().map(|it| it.verdict().into()).max();
+        let result = comparisons.iter().map(|comparison| comparison.verdict().into()).max();
         let (schemas, comparisons): (Vec<_>, Vec<_>) =
-            comparisons.into_iter().partition(|it| it.is_of_schemas);
+            comparisons.into_iter().partition(|comparison| comparison.is_of_schemas);
         let (partitions, tables): (Vec<_>, Vec<_>) =
-            comparisons.into_iter().partition(|it| it.partition.is_some());
+            comparisons.into_iter().partition(|comparison| comparison.partition.is_some());
         let mut tables: Vec<_> = tables.into_iter().map(TableView::from).collect();
         tables.sort_by(|one, other| one.table.cmp(&other.table));
         let partitions = partitions::sorted(partitions);
@@ -138,13 +138,13 @@ impl VerificationView {
 
     /// Whether the verdict on a copy comes only from its schemas, and from none of its partitions.
     pub(crate) fn concerns_only_schemas(&self) -> bool {
-        self.is_copy() && self.partitions.iter().all(|it| it.result != self.result)
+        self.is_copy() && self.partitions.iter().all(|partition| partition.result != self.result)
     }
 
     /// Explains a result other than a match.
     pub(crate) fn summary(&self) -> String {
         if self.concerns_only_schemas() {
-            let count = self.schemas.iter().filter(|it| it.result == self.result).count();
+            let count = self.schemas.iter().filter(|schemas| schemas.result == self.result).count();
             let outcome =
                 if self.result == Verdict::Differs { "differ" } else { "could not be compared" };
             return format!("the schemas of {count} of {} topics {outcome}", self.schemas.len());
@@ -173,14 +173,14 @@ impl VerificationView {
             };
         }
         let table = Table::of(&self.tables)
-            .column("TABLE", |it| &it.table)
-            .column_if(wide, "TOPIC", |it| &it.topic)
-            .column("RESULT", |it| it.result.label())
-            .column("ROWS", |it| it.rows)
-            .column("MISSING", |it| it.missing)
-            .column("EXTRA", |it| it.extra)
-            .column("DIFFERENT", |it| it.different)
-            .column("UNVERIFIED", |it| it.unverified);
+            .column("TABLE", |table| &table.table)
+            .column_if(wide, "TOPIC", |table| &table.topic)
+            .column("RESULT", |table| table.result.label())
+            .column("ROWS", |table| table.rows)
+            .column("MISSING", |table| table.missing)
+            .column("EXTRA", |table| table.extra)
+            .column("DIFFERENT", |table| table.different)
+            .column("UNVERIFIED", |table| table.unverified);
         let mut lines = vec![table.render_or("the task has no tables or topics")];
         for table in &self.tables {
             let details = table.details();
@@ -198,7 +198,8 @@ impl TableView {
         let columns = (!self.columns.is_empty()).then(|| self.columns.join(", "));
         let columns = columns.into_iter().map(|names| format!("  columns: {names}"));
         // A key may contain control characters.
-        let keys = self.keys.iter().map(|it| format!("  {}: {}", it.kind, it.key.escape_debug()));
+        let keys =
+            self.keys.iter().map(|key| format!("  {}: {}", key.kind, key.key.escape_debug()));
         let reasons = self.reasons.iter().map(ReasonView::lines);
         let stray_records = (self.stray_records > 0).then(|| {
             format!("  stray: {} in another format", counted(self.stray_records, "record"))

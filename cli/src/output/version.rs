@@ -23,16 +23,21 @@ pub(crate) fn versions(status: pb::ClusterStatusResponse) -> Vec<VersionView> {
         version: (!version.is_empty()).then_some(version),
     };
     let mut views = vec![view("client", None, RELEASE.to_owned())];
-    views.extend(status.members.into_iter().map(|it| view("coordinator", Some(it.id), it.version)));
+    views.extend(
+        status
+            .members
+            .into_iter()
+            .map(|member| view("coordinator", Some(member.id), member.version)),
+    );
     views[1..].sort_by(|one, other| one.name.cmp(&other.name));
-    views.extend(status.nodes.into_iter().map(|it| view("node", Some(it.name), it.version)));
+    views.extend(status.nodes.into_iter().map(|node| view("node", Some(node.name), node.version)));
     views
 }
 
 pub(crate) fn version_table(views: &[VersionView]) -> String {
     Table::of(views)
-        .column("ROLE", |it| it.role)
-        .column("NAME", |it| or_dash(it.name.as_ref()))
-        .column("VERSION", |it| it.version.as_deref().unwrap_or("unknown"))
+        .column("ROLE", |process| process.role)
+        .column("NAME", |process| or_dash(process.name.as_ref()))
+        .column("VERSION", |process| process.version.as_deref().unwrap_or("unknown"))
         .render()
 }

@@ -178,5 +178,6 @@ fn mark_unknown_outcome(status: Status) -> Status {
 
 /// Whether the TLS handshake failed, or the coordinator has no capacity for the connection.
 fn rejected_connection(status: &Status) -> bool {
-    handshake_fault(status).is_some() || detail_of(status).is_some_and(|it| it.code == AT_CAPACITY)
+    handshake_fault(status).is_some()
+        || detail_of(status).is_some_and(|detail| detail.code == AT_CAPACITY)
 }

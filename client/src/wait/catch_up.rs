@@ -99,10 +99,11 @@ impl CatchUp {
     /// that.
     pub(super) fn held_back_topic(&self, task: &pb::Task) -> Option<&str> {
         let end = self.end()?;
-        let is_held =
-            |topic| task.held_topics.get(topic).is_some_and(|it| it == TopicHold::CutOver.as_str());
+        let is_held = |topic| {
+            task.held_topics.get(topic).is_some_and(|hold| hold == TopicHold::CutOver.as_str())
+        };
         let mut partitions = end.partitions.iter().zip(lags(task, end));
-        let (partition, _) = partitions.find(|(it, lag)| *lag > 0 && is_held(&it.topic))?;
+        let (partition, _) = partitions.find(|(end, lag)| *lag > 0 && is_held(&end.topic))?;
         (task.phase == Phase::Synchronizing.as_str()).then_some(partition.topic.as_str())
     }
 
@@ -125,10 +126,10 @@ impl CatchUp {
 fn lags(task: &pb::Task, end: &SourceEnd) -> Vec<i64> {
     let durable: HashMap<_, _> = reports(task)
         .flat_map(|report| &report.partitions)
-        .map(|it| ((&it.topic, it.partition), it.durable))
+        .map(|partition| ((&partition.topic, partition.partition), partition.durable))
         .collect();
     let ends = end.partitions.iter();
-    ends.map(|it| it.offset - durable.get(&(&it.topic, it.partition)).unwrap_or(&0)).collect()
+    ends.map(|end| end.offset - durable.get(&(&end.topic, end.partition)).unwrap_or(&0)).collect()
 }
 
 fn has_reached(task: &pb::Task, end: &SourceEnd) -> bool {
@@ -137,7 +138,8 @@ fn has_reached(task: &pb::Task, end: &SourceEnd) -> bool {
     let covers_wal = |report: &ShardReport| {
         report.durable_lsn >= end.lsn || (report.caught_up && report.source_lsn >= end.lsn)
     };
-    let is_blocked = reports(task).flat_map(|report| &report.topic_problems).any(|it| it.blocked);
+    let is_blocked =
+        reports(task).flat_map(|report| &report.topic_problems).any(|problem| problem.blocked);
     !is_blocked && reports(task).any(covers_wal) && lags(task, end).iter().all(|lag| *lag <= 0)
 }
 
@@ -149,7 +151,7 @@ fn is_past(task: &pb::Task, end: &SourceEnd) -> bool {
 }
 
 fn has_undiscovered_table(task: &pb::Task, end: &SourceEnd) -> bool {
-    let tables = reports(task).flat_map(|it| &it.tables);
+    let tables = reports(task).flat_map(|report| &report.tables);
     let known: HashSet<_> = tables
         .filter(|table| table.state() != TableState::LeftOut)
         .map(|table| table.oid)

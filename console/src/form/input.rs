@@ -77,7 +77,7 @@ impl Input {
                 let text = variant
                     .iter()
                     .find(|(name, _)| *name != INLINE && !TOKEN_SOURCES.contains(&name.as_str()))
-                    .map(|it| text_of(it.1));
+                    .map(|entry| text_of(entry.1));
                 (variant.keys().cloned().collect(), text.unwrap_or_default())
             }
             Some(keyword) => (vec![text_of(&keyword)], String::new()),
@@ -88,8 +88,8 @@ impl Input {
     pub(super) fn submitted(field: &Field, params: &Params) -> Self {
         let chosen = if field.has_options() { params.all(&field.path) } else { Vec::new() };
         let name = field.text_name();
-        let is_value =
-            field.is_secret() && chosen.iter().any(|it| it == NEW_SECRET || it == INLINE);
+        let is_value = field.is_secret()
+            && chosen.iter().any(|choice| choice == NEW_SECRET || choice == INLINE);
         let text = if field.has_options() && name == field.path {
             ""
         } else if is_value {
@@ -104,7 +104,7 @@ impl Input {
     /// Whether the user has selected OAuth or AWS IAM instead of a password. The settings of those
     /// logins have separate form fields.
     pub(super) fn is_token_source(&self) -> bool {
-        self.chosen.iter().any(|it| TOKEN_SOURCES.contains(&it.as_str()))
+        self.chosen.iter().any(|choice| TOKEN_SOURCES.contains(&choice.as_str()))
     }
 
     /// Whether the user has neither typed a secret nor chosen to remove it.

@@ -88,7 +88,7 @@ impl Form {
         problems: &[Problem],
     ) -> Self {
         let view = |Group { title, is_advanced, fields }| {
-            let fields = fields.into_iter().map(|it| FieldView::new(it, document, submitted));
+            let fields = fields.into_iter().map(|field| FieldView::new(field, document, submitted));
             GroupView { title, is_advanced, fields: fields.collect() }
         };
         let mut groups: Vec<_> = groups.into_iter().map(view).collect();
@@ -136,7 +136,7 @@ impl FieldView {
         let mut options = options(&field, key, &chosen);
         options.retain(|option| Some(option.value.as_str()) != field.omitted);
         if !document.text(&format!("{}.{STORED}", field.path)).is_empty()
-            && let Some(option) = options.iter_mut().find(|it| it.value == NEW_SECRET)
+            && let Some(option) = options.iter_mut().find(|option| option.value == NEW_SECRET)
         {
             let is_password = field.path.to_lowercase().ends_with("password");
             option.label = format!("Replace {}", if is_password { "password" } else { "value" });
@@ -167,7 +167,7 @@ impl FieldView {
                 "This is not a valid name or path. To enter the value itself, choose the first option.".to_owned()
             }
             Control::Map if text.is_some() => "Write one `NAME=VALUE` per line.".to_owned(),
-            _ if text.is_some() && self.selected().is_some_and(|it| it.value == OFFSETS) => {
+            _ if text.is_some() && self.selected().is_some_and(|option| option.value == OFFSETS) => {
                 "Use the form `orders/0=120, orders/1=95`.".to_owned()
             }
             _ => format!("{}; {remedy}", problem.sentence()),
@@ -193,7 +193,7 @@ fn options(field: &Field, key: Option<&Key>, chosen: &[String]) -> Vec<OptionVie
         value: value.to_owned(),
         label: label.to_owned(),
         description: description.to_owned(),
-        is_selected: chosen.iter().any(|it| it == value),
+        is_selected: chosen.iter().any(|choice| choice == value),
         input,
     };
     match &field.control {
@@ -214,7 +214,7 @@ fn options(field: &Field, key: Option<&Key>, chosen: &[String]) -> Vec<OptionVie
                     Some(option(
                         name,
                         label,
-                        &variants.iter().find(|it| it.name == name)?.description,
+                        &variants.iter().find(|variant| variant.name == name)?.description,
                         "",
                     ))
                 });

@@ -81,15 +81,20 @@ pub(crate) async fn edit_rule(cx: Arc<Context>) -> Page {
 
     let rules = document.list("alerts");
     let rule = cx.params.get("rule");
-    let existing = rules.iter().position(|it| it["name"] == rule);
+    let existing = rules.iter().position(|existing| existing["name"] == rule);
     let path = format!("alerts[{}]", existing.unwrap_or(rules.len()));
     let digest = digest(document.get(&path));
     if existing.is_none() {
         document.set(&path, json!({}));
     }
 
-    let channels = fetch(&cx).await?.channels.into_iter().filter_map(|it| it.channel);
-    let groups = rule_fields(&path, channels.map(|it| (it.name.clone(), it.name)).collect(), &task);
+    let channels =
+        fetch(&cx).await?.channels.into_iter().filter_map(|registered| registered.channel);
+    let groups = rule_fields(
+        &path,
+        channels.map(|channel| (channel.name.clone(), channel.name)).collect(),
+        &task,
+    );
 
     let mut problems = Vec::new();
     let mut failure = None;
@@ -197,7 +202,7 @@ pub(crate) async fn channels(cx: Arc<Context>) -> Page {
 
     let mut channels = fetch(&cx).await?.channels;
     let headings = Columns::new(&cx.uri, &mut channels)
-        .text("Channel", |row| row.channel.as_ref().map_or("", |it| it.name.as_str()))
+        .text("Channel", |row| row.channel.as_ref().map_or("", |channel| channel.name.as_str()))
         .text("Destination", |row| &row.leads_to)
         .plain("Tasks")
         .unseen("Actions")

@@ -25,8 +25,9 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
         cx.reader().call("audit log", pb::AuditLogRequest::default(), Admin::audit_log).await?;
     let search = Search::new(cx.params.get("search"));
     let entries = log.entries.into_iter().rev();
-    let mut entries: Vec<_> =
-        entries.filter(|it| search.matches(&[&it.by, &it.object, &it.action])).collect();
+    let mut entries: Vec<_> = entries
+        .filter(|entry| search.matches(&[&entry.by, &entry.object, &entry.action]))
+        .collect();
 
     let headings = Columns::new(&cx.uri, &mut entries)
         .time("Time", |entry| entry.at_ms)

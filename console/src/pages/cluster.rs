@@ -90,21 +90,21 @@ pub(crate) async fn certificates(cx: Arc<Context>) -> Page {
     let mut list = cx.reader().call("certificates", request, Membership::list_certificates).await?;
 
     let headings = Columns::new(&cx.uri, &mut list.certificates)
-        .text("Member", |it| &it.name)
-        .time("Expires", |it| it.expires_at_ms)
-        .time("CA expires", |it| it.ca_expires_at_ms)
-        .text("Renewal", |it| &it.renewal)
+        .text("Member", |certificate| &certificate.name)
+        .time("Expires", |certificate| certificate.expires_at_ms)
+        .time("CA expires", |certificate| certificate.ca_expires_at_ms)
+        .text("Renewal", |certificate| &certificate.renewal)
         .headings();
     let revocation_headings = Columns::new(&cx.uri, &mut list.revocations)
-        .text("Revoked member", |it| &it.name)
-        .time("Revoked", |it| it.revoked_at_ms)
+        .text("Revoked member", |revocation| &revocation.name)
+        .time("Revoked", |revocation| revocation.revoked_at_ms)
         .headings();
     cx.render("Certificates", &Certificates { cx: &cx, list, headings, revocation_headings })
 }
 
 pub(crate) async fn revoke(cx: Arc<Context>) -> Page {
     cx.require("RevokeMember")?;
-    let [role, name] = ["role", "name"].map(|it| cx.params.get(it).to_owned());
+    let [role, name] = ["role", "name"].map(|name| cx.params.get(name).to_owned());
     let object = format!("{role} {name}");
     let confirmation = Confirmation::new(&cx, "Revoke", "/certificates")
         .subject(object.clone())

@@ -50,7 +50,7 @@ impl TestResult {
         let response = cx.worker().call(&object, request, Admin::test_connection).await;
         Self {
             name: name.to_owned(),
-            result: response.and_then(|it| Ok(required("test", it.test)?)),
+            result: response.and_then(|response| Ok(required("test", response.test)?)),
         }
     }
 

@@ -67,7 +67,10 @@ pub(super) async fn fetch(
     } else {
         let request = pb::GetChannelRequest { name };
         let stored = cx.reader().call("channel", request, Admin::get_channel).await?;
-        Document::of(&required::<_, Channel>("channel", stored.channel.and_then(|it| it.channel))?)
+        Document::of(&required::<_, Channel>(
+            "channel",
+            stored.channel.and_then(|registered| registered.channel),
+        )?)
     })
 }
 

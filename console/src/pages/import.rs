@@ -26,7 +26,7 @@ pub(crate) async fn import(cx: Arc<Context>) -> Page {
     cx.require("ApplyDocuments")?;
     let mut form = Form { cx: &cx, problems: Vec::new(), import: None, failure: None };
     if cx.is_post {
-        let optional = |name| Some(cx.params.get(name)).filter(|it| !it.is_empty());
+        let optional = |name| Some(cx.params.get(name)).filter(|value| !value.is_empty());
         // References are not resolved, because they would read the console's own files.
         let configuration = cx.params.raw("configuration");
         let worker = optional("worker");
@@ -65,7 +65,7 @@ async fn create(cx: &Context, import: &Import) -> Result<(), Failure> {
     let existing = secrets::fetch(cx).await?;
     for (name, secret) in &import.secrets {
         let Some(value) = &secret.value else { continue };
-        if existing.iter().any(|it| it.name == *name && !secret_users(it).is_empty()) {
+        if existing.iter().any(|secret| secret.name == *name && !secret_users(secret).is_empty()) {
             return Err(Failure::refused(format!("secret {name}"), "is already in use")
                 .remedy("change `name` in the configuration"));
         }

@@ -173,12 +173,12 @@ pub(crate) async fn precheck(cx: Arc<Context>) -> Page {
     }
     let waivers = if cx.may("PrecheckTask") { Waivers::Permanent } else { Waivers::None };
     let report = optional("task.precheck", page.task.precheck.clone())?;
-    let refused = page.task.modification.clone().and_then(|it| it.refused);
+    let refused = page.task.modification.clone().and_then(|modification| modification.refused);
     page.render(&Precheck {
         page,
-        report: report.map(|it| Report::new(it, waivers)),
+        report: report.map(|report| Report::new(report, waivers)),
         refused: optional("task.modification", refused)?
-            .map(|it| Report::new(it, Waivers::None).with_id("refused")),
+            .map(|report| Report::new(report, Waivers::None).with_id("refused")),
     })
 }
 

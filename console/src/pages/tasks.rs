@@ -87,7 +87,7 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
         ],
         leftovers,
         file_problems,
-        dead_nodes: dead_nodes.map(|it| it.name).collect(),
+        dead_nodes: dead_nodes.map(|node| node.name).collect(),
         drafts: wizard::unfinished(&cx),
     };
     cx.render("Tasks", &page)

@@ -30,10 +30,10 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
         cx.reader().call("tokens", pb::ListTokensRequest {}, Tokens::list_tokens).await?.tokens;
     let mut created = None;
     if cx.is_post {
-        let [name, role, ttl] = ["name", "role", "ttl"].map(|it| cx.params.get(it).to_owned());
+        let [name, role, ttl] = ["name", "role", "ttl"].map(|name| cx.params.get(name).to_owned());
         let request = pb::CreateTokenRequest { name, role, ttl };
         let result = cx.worker().call_once("token", request, Tokens::create_token).await;
-        tokens.splice(..0, result.iter().filter_map(|it| it.token.clone()));
+        tokens.splice(..0, result.iter().filter_map(|created| created.token.clone()));
         created = Some(result);
     }
 

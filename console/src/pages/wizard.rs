@@ -149,7 +149,8 @@ fn destination(cx: &Context, draft: &mut Draft, step: Step) -> String {
         "next" => {
             draft.validated.insert(step);
             let next = if cx.path.has("rule") { Some(step) } else { step.next() };
-            let has_problem = draft.problems(step).iter().any(|it| mapping::is_on_page(cx, it));
+            let has_problem =
+                draft.problems(step).iter().any(|problem| mapping::is_on_page(cx, problem));
             if has_problem { None } else { next }
         }
         name => Step::named(name),

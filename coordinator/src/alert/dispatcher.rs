@@ -77,7 +77,8 @@ impl Leader {
         let (attempts, result) = self.send_alert(&channel, &post, merged, &pacer).await;
         // A receiver can reject a post for the content of one message, which must not fail the
         // others.
-        let split = merged && result.as_ref().is_err_and(|it| it.class == RetryClass::Permanent);
+        let split =
+            merged && result.as_ref().is_err_and(|error| error.class == RetryClass::Permanent);
 
         for message in messages {
             let (extra_attempts, result) = if split {
@@ -170,7 +171,7 @@ impl Leader {
         let attempt = || async move {
             // Each attempt uses the channel's current settings.
             let state = self.handle().state();
-            match state.alerts().channel(name).map(|it| Arc::clone(it.document())) {
+            match state.alerts().channel(name).map(|channel| Arc::clone(channel.document())) {
                 None => Err(DeliveryError::permanent("the channel was deleted")),
                 Some(channel) if merged && !merges(&channel) => {
                     Err(DeliveryError::permanent("the channel no longer accepts merged messages"))
@@ -200,12 +201,14 @@ fn next_post(
     render: impl Fn(&Message) -> Notification,
 ) -> Option<(Notification, Vec<Arc<Message>>)> {
     let alerts = state.alerts();
-    let mut waiting =
-        alerts.outbox().filter(|it| it.pushes.get(channel) == Some(&PushStatus::Waiting)).cloned();
+    let mut waiting = alerts
+        .outbox()
+        .filter(|notification| notification.pushes.get(channel) == Some(&PushStatus::Waiting))
+        .cloned();
     let oldest = waiting.next()?;
     let mut post = render(&oldest);
     let mut messages = vec![oldest];
-    if alerts.channel(channel).is_some_and(|it| merges(it.document())) {
+    if alerts.channel(channel).is_some_and(|stored| merges(stored.document())) {
         messages.extend(waiting.take_while(|next| merge(&mut post, &render(next))));
     }
     Some((post, messages))

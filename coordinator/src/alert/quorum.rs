@@ -74,7 +74,7 @@ impl Leader {
     async fn send_to_all(&self, notification: &Notification, pacer: &Pacer) {
         let state = self.handle().state();
         let channels: Vec<_> =
-            state.alerts().channels().map(|it| it.document().name.clone()).collect();
+            state.alerts().channels().map(|channel| channel.document().name.clone()).collect();
         drop(state);
 
         let deliveries = channels.into_iter().map(|channel| async move {

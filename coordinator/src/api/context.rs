@@ -60,7 +60,8 @@ pub(crate) async fn propose(
         return Err(error::no_leader(leader.handle()).await);
     }
     let reserved = leader.reserve_space(&request_id, &kind).await;
-    let _permit = reserved.map_err(|it| error::invalid(object, &it.to_string(), it.remedy()))?;
+    let _permit = reserved
+        .map_err(|refusal| error::invalid(object, &refusal.to_string(), refusal.remedy()))?;
     let command =
         Command::requested(clock::wall_ms(), request_id, kind).requested_by(leader.caller());
     match leader.handle().propose(command).await {

@@ -51,7 +51,7 @@ pub(crate) async fn connection(
 ) -> Result<Connection, Status> {
     let mut connection = validated("connection", wire, validate_connection).await?;
     let state = leader.handle().state();
-    let stored = state.connection(&connection.name).map(|it| it.document().addresses());
+    let stored = state.connection(&connection.name).map(|stored| stored.document().addresses());
     match &mut connection.endpoint {
         Endpoint::Postgres(server) => add_ports(&mut server.hosts, POSTGRES_PORT, stored),
         Endpoint::Kafka(cluster) => add_ports(&mut cluster.brokers, KAFKA_PORT, stored),
@@ -65,8 +65,10 @@ pub(crate) async fn channel(wire: Option<alert::v1::Channel>) -> Result<Channel,
 
 /// Parses documents of any kinds, and returns them in dependency order.
 pub(crate) async fn documents(text: String) -> Result<Vec<Parsed>, Status> {
-    in_background(move || tidewire_document::parse_all(&text).map_err(|it| wire_problems(&it)))
-        .await
+    in_background(move || {
+        tidewire_document::parse_all(&text).map_err(|problems| wire_problems(&problems))
+    })
+    .await
 }
 
 /// Translates another tool's configuration. References are not resolved: they would read this
@@ -84,7 +86,7 @@ pub(crate) async fn import(
             resolver: None,
             purpose: if request.rehearse { Purpose::Rehearsal } else { Purpose::NewTask },
         };
-        tidewire_import::import(request).map_err(|it| wire_problems(&it))
+        tidewire_import::import(request).map_err(|problems| wire_problems(&problems))
     })
     .await
 }

@@ -111,7 +111,7 @@ pub(crate) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
 fn task_with_problems(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
     let now = clock::now();
     let mut shards: Vec<_> =
-        task.shards().map(|(id, it)| shard(task, &id, it, term, now.mono_ms)).collect();
+        task.shards().map(|(id, stored)| shard(task, &id, stored, term, now.mono_ms)).collect();
     let snapshot_request = state.last_snapshot_request(task.name());
     for report in shards.iter_mut().flat_map(|shard| &mut shard.report) {
         report.caught_up &= report.snapshot_request >= snapshot_request;
@@ -177,15 +177,18 @@ pub(crate) fn awaited_end(
     term: &Term,
     mut end: SourceEnd,
 ) -> SourceEnd {
-    let reports = task.shards().filter_map(|(id, it)| term.report(&it.assignment()?.node, &id));
+    let reports =
+        task.shards().filter_map(|(id, stored)| term.report(&stored.assignment()?.node, &id));
     let durable: HashMap<_, _> = reports
         .flat_map(|report| &report.partitions)
-        .map(|it| ((it.topic.as_str(), it.partition), it.durable))
+        .map(|partition| ((partition.topic.as_str(), partition.partition), partition.durable))
         .collect();
     let holds = state.topic_holds(task.name());
     end.partitions.retain(|end| {
         holds.get(&end.topic) != Some(&TopicHold::CutOver)
-            || durable.get(&(end.topic.as_str(), end.partition)).is_some_and(|it| *it < end.offset)
+            || durable
+                .get(&(end.topic.as_str(), end.partition))
+                .is_some_and(|offset| *offset < end.offset)
     });
     end
 }
@@ -236,7 +239,8 @@ pub(crate) fn nodes(state: &ClusterState, observed: &Observed, now_ms: u64) -> V
 
 fn node(state: &ClusterState, observed: &Observed, node: &Node, now_ms: u64) -> pb::Node {
     let last_seen_ms = observed.session(node.name()).map(|session| session.last_heartbeat_ms);
-    let location = observed.session(node.name()).map(|it| it.location.clone()).unwrap_or_default();
+    let location =
+        observed.session(node.name()).map(|session| session.location.clone()).unwrap_or_default();
     pb::Node {
         name: node.name().to_string(),
         address: node.host().to_owned(),
@@ -244,11 +248,11 @@ fn node(state: &ClusterState, observed: &Observed, node: &Node, now_ms: u64) -> 
         capacity: node.capacity(),
         last_heartbeat_ms: last_seen_ms.map(|last_seen_ms| now_ms.saturating_sub(last_seen_ms)),
         version: node.version().to_owned(),
-        supported_version: observed.session(node.name()).map(|it| it.supported_version),
+        supported_version: observed.session(node.name()).map(|session| session.supported_version),
         pid: node.pid(),
         rack: location.rack,
         ip_addresses: location.ip_addresses,
-        clock_offset_ms: observed.session(node.name()).and_then(|it| it.clock.offset_ms),
+        clock_offset_ms: observed.session(node.name()).and_then(|session| session.clock.offset_ms),
         ..pb::Node::default()
     }
 }
@@ -263,8 +267,8 @@ pub(crate) fn task_alerts(state: &ClusterState, task: &Task, term: &Term) -> Vec
             rule: Some(rule.clone().into()),
             condition: rule.when.to_string(),
             state: progress.as_str().to_owned(),
-            since_ms: alert_state.and_then(|it| it.since_ms()).unwrap_or(0),
-            held_back: alert_state.map_or(0, |it| it.suppressed()),
+            since_ms: alert_state.and_then(|alert_state| alert_state.since_ms()).unwrap_or(0),
+            held_back: alert_state.map_or(0, |alert_state| alert_state.suppressed()),
         }
     };
     task.spec().alerts().iter().map(view).collect()

@@ -42,7 +42,7 @@ impl Caller {
             Self::Bearer(bearer) => format!("token:{}", bearer.token.name),
             Self::Member(peer) => peer.to_string(),
             Self::Anonymous => {
-                let text = |key| request.metadata().get(key).and_then(|it| it.to_str().ok());
+                let text = |key| request.metadata().get(key).and_then(|value| value.to_str().ok());
                 let origin = (request.extensions().get())
                     .map(|connection| origin(connection, text(RELAYED_METADATA), mode))
                     .unwrap_or_default();
@@ -74,7 +74,8 @@ impl Caller {
 /// shown beside the address of the connection, which a client cannot choose.
 fn origin(connection: &ConnectionInfo, relayed: Option<&str>, mode: Option<TlsMode>) -> String {
     let remote = connection.remote.ip().to_canonical();
-    let is_coordinator = connection.peer.as_ref().is_some_and(|it| it.role == Role::Coordinator);
+    let is_coordinator =
+        connection.peer.as_ref().is_some_and(|peer| peer.role == Role::Coordinator);
     let may_be_follower = !connection.tls && matches!(mode, None | Some(TlsMode::Allow));
     match relayed.map(str::parse::<IpAddr>) {
         Some(Ok(client)) if is_coordinator => format!("@{client}"),

@@ -94,8 +94,9 @@ pub(super) enum Requirement {
 impl Requirement {
     /// Returns the requirement of an RPC, or `None` if no one may call it.
     pub(super) fn of(service: &str, method: &str) -> Option<Self> {
-        let row =
-            POLICY.iter().find(|(_, it, methods)| *it == service && methods.contains(&method));
+        let row = POLICY
+            .iter()
+            .find(|(_, listed, methods)| *listed == service && methods.contains(&method));
         row.map(|(requirement, ..)| *requirement)
     }
 

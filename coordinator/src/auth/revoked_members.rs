@@ -59,7 +59,8 @@ pub(crate) async fn publish_revocations(raft: Handle) {
     loop {
         let published = Arc::clone(states.borrow_and_update().revocations());
         let revocations = Arc::clone(&published);
-        credentials.set_revoked(move |it| revocation_of(&revocations, it).is_some());
+        credentials
+            .set_revoked(move |certificate| revocation_of(&revocations, certificate).is_some());
         if states.wait_for(|state| *state.revocations() != published).await.is_err() {
             return;
         }

@@ -26,7 +26,7 @@ pub(super) fn parse_bearer(header: &str) -> Option<TokenHash> {
     let (scheme, secret) = header.trim().split_once(' ')?;
     let secret = secret.trim_start();
     let digits = secret.strip_prefix(PREFIX)?;
-    let is_token = digits.len() == 64 && digits.bytes().all(|it| it.is_ascii_hexdigit());
+    let is_token = digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
     (is_token && scheme.eq_ignore_ascii_case("bearer")).then(|| hash_token(secret))
 }
 

@@ -60,7 +60,10 @@ pub(super) fn incoming(
     let slots = Slots::new(clients_max);
     let handshakes = JoinSet::new();
     let listener = Listener { socket, credentials, slots, handshakes, warnings: Arc::default() };
-    stream::unfold(listener, |mut it| async move { Some((Ok(it.next().await), it)) })
+    stream::unfold(
+        listener,
+        |mut listener| async move { Some((Ok(listener.next().await), listener)) },
+    )
 }
 
 /// Raises the soft limit of open files to the hard limit, and warns if that is below `needed`. The
@@ -68,7 +71,8 @@ pub(super) fn incoming(
 fn raise_open_file_limit(needed: usize) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    if let Some(limit) = raised.map_or(current, |()| maximum).filter(|it| *it < needed as u64) {
+    if let Some(limit) = raised.map_or(current, |()| maximum).filter(|limit| *limit < needed as u64)
+    {
         tracing::warn!(
             "the limit of {limit} open files is too low for --max-connections; raise it to \
              {needed} with `ulimit -n` or LimitNOFILE"
@@ -138,7 +142,8 @@ impl Listener {
 /// A connection whose certificate is already revoked stays open until it times out, so that its
 /// calls are refused with the reason.
 fn close_when_revoked(slot: &Slot, credentials: Credentials, info: &ConnectionInfo) {
-    let Some(certificate) = info.certificate.clone().filter(|it| !credentials.is_revoked(it))
+    let Some(certificate) =
+        info.certificate.clone().filter(|certificate| !credentials.is_revoked(certificate))
     else {
         return;
     };

@@ -237,7 +237,9 @@ impl Leader {
             let state = Arc::clone(&states.borrow_and_update());
             // Skip entries from before this process started, which come from replaying the Raft
             // log.
-            for entry in entries_after(&state, last.as_ref()).filter(|it| it.at_ms >= started_ms) {
+            for entry in
+                entries_after(&state, last.as_ref()).filter(|entry| entry.at_ms >= started_ms)
+            {
                 let AuditEntry { object, action, refused, .. } = entry;
                 let by = if entry.by.is_empty() { "cluster" } else { &entry.by };
                 tracing::info!(by, object, action, refused, "audit");

@@ -88,7 +88,7 @@ pub(crate) fn is_member(raft: &Handle, member: &MemberName) -> bool {
     match member {
         MemberName::Node(name) => raft.state().node(name).is_some(),
         MemberName::Coordinator(name) => {
-            raft.status().members.iter().any(|it| it.name == name.as_str())
+            raft.status().members.iter().any(|member| member.name == name.as_str())
         }
     }
 }
@@ -98,7 +98,8 @@ impl Leader {
     pub(crate) fn certificate_reports(&self) -> BTreeMap<MemberName, Report> {
         let term = self.handle().leader_term();
         let mut reports = self.certificates.lock().clone();
-        reports.retain(|member, it| Some(it.term) == term && is_member(self.handle(), member));
+        reports
+            .retain(|member, report| Some(report.term) == term && is_member(self.handle(), member));
         reports
     }
 
@@ -119,7 +120,7 @@ impl Leader {
         }
 
         let authority = authority.load().and_then(Result::ok);
-        let authority = authority.filter(|it| it.can_extend(&certificate));
+        let authority = authority.filter(|authority| authority.can_extend(&certificate));
         let earlier = self.certificates.lock().get(&member).cloned();
         if earlier.is_none() {
             // Drop the reports of former members. Only a new entry can make the map outgrow the
@@ -136,7 +137,10 @@ impl Leader {
             && let Some(authority) = authority.as_ref()
         {
             let pem = authority.renew(&certificate, certificate.lifetime);
-            renewed = Some(pem.map_err(|it| error::refused(&it.object, &it.message, &it.remedy))?);
+            renewed =
+                Some(pem.map_err(|fault| {
+                    error::refused(&fault.object, &fault.message, &fault.remedy)
+                })?);
             audit_renewal(raft, &member).await?;
         }
 

@@ -143,7 +143,7 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
                 backup_at_ms: state.restored().unwrap_or_default().backup_at_ms,
                 unstarted_task_ids: state
                     .unstarted_in_backup()
-                    .map(|it| it.id().to_string())
+                    .map(|task| task.id().to_string())
                     .collect(),
                 snapshot_requests: requests(state.snapshot_requests(spec.name())),
                 repair_requests: requests(state.repair_requests(spec.name())),

@@ -254,7 +254,7 @@ impl Leader {
         let mut recovery = Recovery::default();
         let delivers = |view: LeaderView<'_>, term: &Term| {
             recovery.observe(drill, view, |node, id| {
-                term.report(node, id).is_some_and(|it| it.caught_up)
+                term.report(node, id).is_some_and(|report| report.caught_up)
             })
         };
         self.poll(&drill.plan, delivers).await
@@ -275,8 +275,10 @@ impl Leader {
         let records = self.view(|view, _| {
             let latest = |id: ShardId| {
                 let reported = view.streaming(&id).map(|(_, report)| &report.record);
-                let stored = view.state.shard(&id)?.checkpoint().map(|it| &it.record);
-                let record = reported.into_iter().chain(stored).find(|it| !it.is_empty())?;
+                let stored =
+                    view.state.shard(&id)?.checkpoint().map(|checkpoint| &checkpoint.record);
+                let record =
+                    reported.into_iter().chain(stored).find(|record| !record.is_empty())?;
                 Some((id.index, record.clone()))
             };
             plan.shard_ids().filter_map(latest).collect()

@@ -89,7 +89,7 @@ impl Leader {
 fn opposite_tasks(state: &ClusterState) -> Vec<(&Task, &Task)> {
     let copies = || state.tasks().filter(|task| task.spec().as_copy().is_some());
     let syncs_groups =
-        |task: &&Task| task.spec().as_copy().is_some_and(|it| !it.sync_groups.is_off());
+        |task: &&Task| task.spec().as_copy().is_some_and(|copy| !copy.sync_groups.is_off());
     let mut pairs = Vec::new();
     for reverse in copies().filter(|task| task.may_run()).filter(syncs_groups) {
         let forward = copies().filter(|task| task.has_run() && task.desired() != Desired::Deleted);

@@ -81,7 +81,7 @@ impl Leader {
 /// Returns the latest report from the current owner of each shard.
 fn reports<'t>(task: &'t Task, term: &'t Term) -> impl Iterator<Item = &'t ShardReport> {
     task.shards().filter_map(|(id, shard)| {
-        term.report(&shard.assignment()?.node, &id).filter(|it| it.epoch == shard.epoch().0)
+        term.report(&shard.assignment()?.node, &id).filter(|report| report.epoch == shard.epoch().0)
     })
 }
 

@@ -113,14 +113,20 @@ struct TopicSet {
 impl TopicSet {
     fn new(topics: Vec<String>) -> Self {
         let (patterns, names): (BTreeSet<_>, _) =
-            topics.into_iter().partition(|it| NamePattern::is_topic_pattern(it));
-        Self { names, patterns: patterns.iter().map(|it| NamePattern::parse_topic(it)).collect() }
+            topics.into_iter().partition(|topic| NamePattern::is_topic_pattern(topic));
+        Self {
+            names,
+            patterns: patterns.iter().map(|topic| NamePattern::parse_topic(topic)).collect(),
+        }
     }
 
     fn may_overlap(&self, topic: &str) -> bool {
         NamePattern::is_topic_pattern(topic)
             || self.names.contains(topic)
-            || self.patterns.iter().any(|it| it.is_regex() || it.matches(topic) != Ok(false))
+            || self
+                .patterns
+                .iter()
+                .any(|pattern| pattern.is_regex() || pattern.matches(topic) != Ok(false))
     }
 }
 
@@ -276,12 +282,14 @@ fn topics(
             !rule.topic_rewrites.is_empty() && (!rule.patterns.is_empty() || rule.routes_rows());
         match resolved {
             Some(resolved) if has_unknown_names && !rule.routes_rows() => {
-                topics.extend(resolved.iter().filter(|it| !it.contains(Outbox::ROUTE)).cloned());
+                topics.extend(
+                    resolved.iter().filter(|topic| !topic.contains(Outbox::ROUTE)).cloned(),
+                );
             }
             _ if has_unknown_names && unresolved == Unresolved::Cover => {
                 let plain = ObjectRule { topic_rewrites: Vec::new(), ..rule.clone() };
                 topics.extend(rule_topics(&plain, &spec.source.database)?);
-                topics.extend(rule.topic_rewrites.iter().map(|it| fill(&it.to, |_| "*")));
+                topics.extend(rule.topic_rewrites.iter().map(|rewrite| fill(&rewrite.to, |_| "*")));
             }
             _ => topics.extend(rule_topics(rule, &spec.source.database)?),
         }

@@ -65,7 +65,10 @@ pub(super) fn lag(report: &wire::ShardReport) -> Option<u64> {
 
 /// Returns the number of source offsets that a shard has yet to copy.
 pub(super) fn offset_lag(report: &wire::ShardReport) -> u64 {
-    let behind = report.partitions.iter().map(|it| it.source.saturating_sub(it.durable));
+    let behind = report
+        .partitions
+        .iter()
+        .map(|partition| partition.source.saturating_sub(partition.durable));
     behind.filter_map(|lag| u64::try_from(lag).ok()).fold(0, u64::saturating_add)
 }
 

@@ -171,7 +171,9 @@ impl Leader {
         let now_ms = clock::mono_ms();
         let mut term = self.lock();
         let Some(term) = term.as_mut() else { return Ok(false) };
-        let Some(outbox) = term.sessions.get(&key.node).filter(|it| it.serial == key.serial) else {
+        let Some(outbox) =
+            term.sessions.get(&key.node).filter(|session| session.serial == key.serial)
+        else {
             return Ok(false);
         };
         for (shard, indexes) in partial_reports {

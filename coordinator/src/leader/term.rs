@@ -139,9 +139,10 @@ impl Term {
 
     /// Returns whether a PostgreSQL task would survive a failover of its source.
     pub(crate) fn survival(&self, task: &Task, now_ms: u64) -> Survival {
-        let reported = self.live_reports(task, now_ms).find_map(|it| it?.source_failover.clone());
-        let failover = reported.and_then(|it| SourceFailover::try_from(it).ok());
-        failover.map_or(Survival::Unknown, |it| it.survives)
+        let reported =
+            self.live_reports(task, now_ms).find_map(|report| report?.source_failover.clone());
+        let failover = reported.and_then(|failover| SourceFailover::try_from(failover).ok());
+        failover.map_or(Survival::Unknown, |failover| failover.survives)
     }
 
     /// Returns the report of each shard, if its current owner is live and has sent one.
@@ -149,7 +150,7 @@ impl Term {
         task.shards().map(move |(id, shard)| {
             let node = &shard.assignment()?.node;
             let is_live = self.observed.liveness(node, now_ms) == NodeLiveness::Live;
-            self.report(node, &id).filter(|it| is_live && it.epoch == shard.epoch().0)
+            self.report(node, &id).filter(|report| is_live && report.epoch == shard.epoch().0)
         })
     }
 }

@@ -185,7 +185,7 @@ fn status(leader: &Leader, task: &Task) -> Result<(Phase, Option<ShardReport>), 
     let term = leader.lock();
     let term = term.as_ref().ok_or(WorkError::NotLeader)?;
     let report = task.shards().find_map(|(id, shard)| {
-        term.report(&shard.assignment()?.node, &id).filter(|it| it.epoch == shard.epoch().0)
+        term.report(&shard.assignment()?.node, &id).filter(|report| report.epoch == shard.epoch().0)
     });
     Ok((phase_of(task, &term.observed), report.cloned()))
 }

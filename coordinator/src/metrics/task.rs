@@ -25,17 +25,17 @@ pub(super) fn collect(
     scrape.add(leader::TASK_HEALTH, [name, facts.health.as_str()], true);
     collect_problems(scrape, name, &term.problems(state, task, now.mono_ms));
     let file = term.observed.files().status(task);
-    scrape.add(leader::TASK_FILE_DIFFERS, [name], file.map(|it| it.differs));
+    scrape.add(leader::TASK_FILE_DIFFERS, [name], file.map(|file| file.differs));
 
     let lost_slot = if task.desired() == Desired::Paused { term.lost.get(task.id()) } else { None };
-    let object_fault = facts.object_fault.as_ref().map(|it| &it.fault);
+    let object_fault = facts.object_fault.as_ref().map(|object| &object.fault);
     if let Some(fault) = facts.fault.as_ref().or(object_fault).or(lost_slot) {
         scrape.add(leader::TASK_ERROR, [name, &format!("{:?}", fault.kind)], true);
     }
 
-    let delay = term.observed.delay(task, now).filter(|it| it.basis != DelayBasis::Unknown);
-    scrape.add(leader::TASK_DELAY, [name], delay.map(|it| Duration::from_millis(it.ms)));
-    let source = task.spec().as_postgres().map(|it| &it.source);
+    let delay = term.observed.delay(task, now).filter(|delay| delay.basis != DelayBasis::Unknown);
+    scrape.add(leader::TASK_DELAY, [name], delay.map(|delay| Duration::from_millis(delay.ms)));
+    let source = task.spec().as_postgres().map(|spec| &spec.source);
     let lag = if source.is_some() { leader::TASK_LAG_BYTES } else { leader::TASK_LAG_OFFSETS };
     scrape.add(lag, [name], term.lag(task, now.mono_ms));
 
@@ -61,7 +61,8 @@ pub(super) fn collect(
     }
     if source.is_none() {
         for hold in TopicHold::ALL {
-            let count = state.topic_holds(task.name()).values().filter(|it| **it == hold).count();
+            let count =
+                state.topic_holds(task.name()).values().filter(|other| **other == hold).count();
             scrape.add(leader::TASK_HELD_TOPICS, [name, hold.as_str()], count);
         }
     }
@@ -119,9 +120,9 @@ fn collect_topics<'a>(
     task: &str,
     problems: impl Iterator<Item = &'a TopicProblem>,
 ) {
-    let topics: BTreeSet<_> = problems.map(|it| (it.blocked, &it.topic)).collect();
+    let topics: BTreeSet<_> = problems.map(|problem| (problem.blocked, &problem.topic)).collect();
     for (blocked, problem) in [(true, "blocked"), (false, "warning")] {
-        let count = topics.iter().filter(|it| it.0 == blocked).count();
+        let count = topics.iter().filter(|topic| topic.0 == blocked).count();
         scrape.add(leader::TASK_TOPIC_PROBLEMS, [task, problem], count);
     }
 }

@@ -80,7 +80,7 @@ impl DiskHealth {
 
     /// Returns how long a commit takes if the disk is slow. One slow commit does not count.
     pub(super) fn slow_commit_time(&self) -> Option<Duration> {
-        self.recent().durations.into_iter().min().filter(|it| *it >= SLOW_THRESHOLD)
+        self.recent().durations.into_iter().min().filter(|duration| *duration >= SLOW_THRESHOLD)
     }
 
     fn recent(&self) -> MutexGuard<'_, RecentCommits> {
@@ -144,7 +144,12 @@ impl DiskHealth {
 
     /// Waits until a write has failed.
     pub(super) async fn failed(&self) {
-        drop(self.condition.subscribe().wait_for(|it| matches!(it, Condition::Failed(_))).await);
+        drop(
+            self.condition
+                .subscribe()
+                .wait_for(|condition| matches!(condition, Condition::Failed(_)))
+                .await,
+        );
     }
 }
 

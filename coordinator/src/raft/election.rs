@@ -26,7 +26,7 @@ impl Handle {
         let mut last_leader = None;
         let mut leads_minority_since = None;
         while metrics.has_changed().is_ok() && metrics.borrow().running_state.is_ok() {
-            let leader = self.leader().map(|it| it.name);
+            let leader = self.leader().map(|leader| leader.name);
             if leader != last_leader {
                 match &leader {
                     Some(leader) => tracing::info!(leader, "the cluster has a leader"),
@@ -49,7 +49,7 @@ impl Handle {
             };
             tokio::select! {
                 () = campaign => {}
-                _ = metrics.wait_for(|it| it.vote != last_vote) => {}
+                _ = metrics.wait_for(|metrics| metrics.vote != last_vote) => {}
             }
             last_leader = leader;
 
@@ -100,7 +100,8 @@ impl Handle {
             others.map(|(id, member)| self.wait_for_grant(*id, member, interval)).collect();
         let mut granted = BTreeSet::from([me]);
         let collect = async {
-            while !membership.get_joint_config().iter().all(|it| is_majority(&granted, it)) {
+            while !membership.get_joint_config().iter().all(|voters| is_majority(&granted, voters))
+            {
                 granted.insert(grants.next().await?);
             }
             Some(())

@@ -381,7 +381,7 @@ impl Handle {
         tokio::select! {
             () = self.log_health.failed() => {}
             () = self.snapshot_health.failed() => {}
-            _ = metrics.wait_for(|it| it.running_state.is_err()) => {}
+            _ = metrics.wait_for(|metrics| metrics.running_state.is_err()) => {}
         }
         let fault = self.disk_fault().unwrap_or_else(|| {
             let fatal = metrics.borrow().running_state.clone().err().unwrap_or(Fatal::Stopped);

@@ -85,7 +85,9 @@ impl PeerContacts {
 
     /// Records a failed request, and logs the outage if a report is due.
     pub(super) fn record_failure(&self, peer: MemberId, member: &Member, error: &str) {
-        if let Some(failed_requests) = self.update(peer, |it| it.outage.fail(clock::mono_ms())) {
+        if let Some(failed_requests) =
+            self.update(peer, |contact| contact.outage.fail(clock::mono_ms()))
+        {
             let Member { name, address } = member;
             let error = dns_problem(address).unwrap_or_else(|| error.to_owned());
             tracing::warn!(%address, failed_requests, error, "coordinator {name} is unreachable");
@@ -168,7 +170,9 @@ impl Connection {
         let format = codec::format_of_entries(&request.entries);
         let response = self.call(RPCTypes::AppendEntries, format, request, timeout).await?;
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            self.network.contacts.update(self.target, |it| it.acked_ms = it.acked_ms.max(sent_ms));
+            self.network
+                .contacts
+                .update(self.target, |contact| contact.acked_ms = contact.acked_ms.max(sent_ms));
         }
         Ok(response)
     }
@@ -200,7 +204,8 @@ impl Connection {
         match tokio::time::timeout(timeout, request).await {
             Ok(Ok(response)) => {
                 self.network.contacts.record_response(self.target, &self.member);
-                codec::decode(&response.get_ref().body).map_err(|it| NetworkError::new(&it).into())
+                codec::decode(&response.get_ref().body)
+                    .map_err(|error| NetworkError::new(&error).into())
             }
             Ok(Err(status)) => {
                 self.record_failure(status.message());

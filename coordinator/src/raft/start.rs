@@ -132,7 +132,8 @@ impl Stores {
         // Wait for the stored state. Until its task has run, openraft reports no log and no
         // members, which looks like a group of one.
         let wait = raft.wait(None);
-        let loaded = wait.metrics(|it| pristine || it.last_log_index.is_some(), "the stored state");
+        let loaded = wait
+            .metrics(|metrics| pristine || metrics.last_log_index.is_some(), "the stored state");
         loaded.await.map_err(stopped)?;
 
         if pristine && id == FIRST_ID {

@@ -114,7 +114,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let stored = StoredSnapshot { meta: meta.clone(), bytes };
         self.store.save(stored).await.map_err(|error| write_error(meta, error))?;
         tracing::info!(
-            index = meta.last_log_id.map(|it| it.index),
+            index = meta.last_log_id.map(|log_id| log_id.index),
             "installed the leader's snapshot"
         );
         self.state = Arc::new(state);

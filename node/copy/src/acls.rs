@@ -85,11 +85,14 @@ pub fn missing_acls(
         let copy = &copied.target;
         let has_no_acls = !target.iter().any(|rule| rule.applies_to(copy));
         let wanted = source.iter().filter(|rule| rule.applies_to(&copied.source.name));
-        let wanted =
-            wanted.filter(|rule| rule.allows || has_no_acls).filter_map(|it| it.for_target(copy));
+        let wanted = wanted
+            .filter(|rule| rule.allows || has_no_acls)
+            .filter_map(|rule| rule.for_target(copy));
         // Several source ACLs can translate to the same target ACL.
         let wanted: BTreeSet<Acl> = wanted
-            .filter(|rule| !existing.contains(rule) && !wildcards.iter().any(|it| it.implies(rule)))
+            .filter(|rule| {
+                !existing.contains(rule) && !wildcards.iter().any(|wildcard| wildcard.implies(rule))
+            })
             .collect();
 
         match (has_no_acls && !wanted.is_empty(), task_principal) {

@@ -49,7 +49,7 @@ impl Blocks {
     /// Removes the blocked and paused topics and partitions from a layout.
     pub fn apply(&mut self, layout: Layout) -> Layout {
         self.is_changed = false;
-        let blocked = self.active.iter().map(|it| (it.topic.clone(), it.partition));
+        let blocked = self.active.iter().map(|block| (block.topic.clone(), block.partition));
         layout.without(blocked.chain(self.paused.iter().map(|topic| (topic.clone(), None))))
     }
 
@@ -60,7 +60,7 @@ impl Blocks {
 
     /// Handles the error that ended an attempt. Returns whether another attempt can avoid it.
     pub fn confine(&mut self, fault: &Fault, layout: &Layout) -> bool {
-        if let Some(bad_record) = self.bad_record.take().filter(|it| it.fault == *fault) {
+        if let Some(bad_record) = self.bad_record.take().filter(|block| block.fault == *fault) {
             self.insert(bad_record);
             return std::mem::take(&mut self.is_changed);
         }
@@ -99,8 +99,8 @@ impl Blocks {
             problem.topic == topic && partition.is_none_or(|new| problem.partition == Some(new))
         };
         // Evidence of a truncated log must outlast a block of the whole topic, which may be lifted.
-        self.active.retain(|it| !is_replaced(it) || !is_repairable(it));
-        self.retrying.retain(|it| !is_replaced(it));
+        self.active.retain(|block| !is_replaced(block) || !is_repairable(block));
+        self.retrying.retain(|block| !is_replaced(block));
         self.active.push(new);
         self.is_changed = true;
     }
@@ -122,7 +122,8 @@ impl Blocks {
     /// Lifts the oldest blocks whose cause an operator may have repaired on the brokers.
     pub fn retry(&mut self) {
         self.rounds = self.rounds.saturating_add(1);
-        let lifted = self.active.extract_if(.., |it| is_repairable(it)).take(RETRIES_PER_ROUND);
+        let lifted =
+            self.active.extract_if(.., |block| is_repairable(block)).take(RETRIES_PER_ROUND);
         self.retrying.extend(lifted);
     }
 

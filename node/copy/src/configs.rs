@@ -29,8 +29,9 @@ pub fn new_topic_configs(
     defaults: &TopicSettings,
 ) -> NewTopicConfigs {
     let sync = task.effective_sync();
-    let overrides = source.iter().filter(|(_, it)| it.is_override);
-    let overrides = overrides.map(|(name, it)| (name.clone(), it.value.clone())).collect();
+    let overrides = source.iter().filter(|(_, setting)| setting.is_override);
+    let overrides =
+        overrides.map(|(name, setting)| (name.clone(), setting.value.clone())).collect();
 
     let mut configs = inherited_configs(&sync, source, defaults);
     configs.extend(synced_configs(overrides, &sync));
@@ -56,7 +57,7 @@ pub fn inherited_configs(
     defaults: &TopicSettings,
 ) -> BTreeMap<String, String> {
     let mut configs = BTreeMap::new();
-    let limits = LIMITS.iter().map(|it| (it.name, it.kafka_default));
+    let limits = LIMITS.iter().map(|limit| (limit.name, limit.kafka_default));
     for (name, kafka_default) in limits.chain(CAPACITIES) {
         // Excluding `retention.ms` from synchronization protects copied records from a shorter
         // retention, so a longer one is still allowed.
@@ -67,7 +68,7 @@ pub fn inherited_configs(
         let Some(needed) = capacity(source, name) else { continue };
         let default = capacity(defaults, name);
         let value = if needed > default.unwrap_or(kafka_default) {
-            source.get(name).map(|it| it.value.clone())
+            source.get(name).map(|setting| setting.value.clone())
         } else {
             // If the brokers do not report their default retention, set Kafka's default explicitly,
             // because theirs may be shorter.
@@ -120,7 +121,7 @@ pub fn defer_compaction(
     changes: &mut BTreeMap<String, Option<String>>,
     present: &BTreeMap<String, String>,
 ) {
-    let has = |name: &str, value: &str| present.get(name).is_some_and(|it| it == value);
+    let has = |name: &str, value: &str| present.get(name).is_some_and(|current| current == value);
     let wanted = changes.get(CLEANUP_POLICY).and_then(Option::as_deref).unwrap_or_default();
     if compacts(wanted)
         && has(CLEANUP_POLICY, "delete")

@@ -31,7 +31,7 @@ impl RejectedRecord<'_> {
     #[must_use]
     pub fn dead_letters(&self, task: &str, reason: &str) -> Vec<(String, String)> {
         let Self { topic, partition, offset, timestamp, .. } = *self;
-        let base64 = |bytes: Option<&[u8]>| bytes.map(|it| BASE64_STANDARD.encode(it));
+        let base64 = |bytes: Option<&[u8]>| bytes.map(|bytes| BASE64_STANDARD.encode(bytes));
         let header = |(name, value): &(&[u8], Option<&[u8]>)| json!({"name": base64(Some(name)), "value": base64(*value)});
         let headers: Vec<_> = self.headers.iter().map(header).collect();
         let record =

@@ -99,7 +99,9 @@ impl CommitHistory {
         let is_settled =
             self.pending.is_none() && self.superseded.is_none() && !self.is_of_other_task;
         is_settled
-            && self.written.is_some_and(|it| it.is_exact && it.source_offset == source_offset)
+            && self
+                .written
+                .is_some_and(|written| written.is_exact && written.source_offset == source_offset)
     }
 
     /// Whether, without this history, a later task would mistake `target_offset` for a consumer's
@@ -108,7 +110,7 @@ impl CommitHistory {
     pub fn explains(&self, target_offset: i64) -> bool {
         let mut translations = [self.written, self.pending].into_iter().flatten();
         self.superseded == Some(target_offset)
-            || translations.any(|it| it.target_offset == target_offset)
+            || translations.any(|translated| translated.target_offset == target_offset)
     }
 }
 
@@ -148,12 +150,12 @@ impl PartitionOffsets {
     /// that offset.
     #[must_use]
     pub fn own_commit(&self) -> Option<TranslatedOffset> {
-        let target = self.target.as_ref().filter(|it| !it.is_exceeded())?;
+        let target = self.target.as_ref().filter(|commit| !commit.is_exceeded())?;
         let recorded = [self.history.pending, self.history.written].into_iter().flatten();
         TranslatedOffset::from_mark(target)
             .into_iter()
             .chain(recorded)
-            .find(|it| it.target_offset == target.offset)
+            .find(|translated| translated.target_offset == target.offset)
     }
 
     /// Returns the translation that was committed last, even if a consumer has committed since.
@@ -165,7 +167,7 @@ impl PartitionOffsets {
     /// Returns the target offset if consumers committed it and failback has not rejected it.
     #[must_use]
     pub fn consumed(&self) -> Option<i64> {
-        let target = self.target.as_ref().filter(|it| it.metadata != SUPERSEDED_MARK)?;
+        let target = self.target.as_ref().filter(|commit| commit.metadata != SUPERSEDED_MARK)?;
         (self.own_commit().is_none() && self.history.superseded != Some(target.offset))
             .then_some(target.offset)
     }
@@ -176,10 +178,13 @@ impl PartitionOffsets {
         // `replaces_until` applies only until the task's first commit. Any other offset found after
         // that commit cannot predate the copy.
         let has_committed = self.history.written.is_some() && !self.history.is_of_other_task;
-        let replaces_until =
-            if has_committed { None } else { self.translation.and_then(|it| it.replaces_until) };
+        let replaces_until = if has_committed {
+            None
+        } else {
+            self.translation.and_then(|translation| translation.replaces_until)
+        };
         self.own_commit().is_none()
-            && self.target.as_ref().is_some_and(|it| Some(it.offset) > replaces_until)
+            && self.target.as_ref().is_some_and(|commit| Some(commit.offset) > replaces_until)
     }
 
     /// Whether the consumers that have moved continue where they had stopped on the source. An
@@ -187,8 +192,10 @@ impl PartitionOffsets {
     /// trial run could have left it.
     #[must_use]
     pub fn has_moved_exactly(&self, on_target: Membership) -> bool {
-        let [source, target] = [&self.source, &self.target].map(|it| Some(it.as_ref()?.offset));
-        let Some(translation) = self.translation.filter(|it| it.precision == Precision::Exact)
+        let [source, target] =
+            [&self.source, &self.target].map(|commit| Some(commit.as_ref()?.offset));
+        let Some(translation) =
+            self.translation.filter(|translation| translation.precision == Precision::Exact)
         else {
             return false;
         };
@@ -232,7 +239,7 @@ impl PartitionOffsets {
                 earlier.source_offset <= source.offset
             }
         });
-        let offset = earlier.map_or(0, |it| it.target_offset).max(translation.offset);
+        let offset = earlier.map_or(0, |earlier| earlier.target_offset).max(translation.offset);
         let is_marked =
             source.metadata == SUPERSEDED_MARK || TranslatedOffset::from_mark(source).is_some();
         let metadata = if is_marked { String::new() } else { source.metadata.clone() };
@@ -246,7 +253,7 @@ impl PartitionOffsets {
     /// offset that concerns the task.
     #[must_use]
     pub fn state(&self, is_synchronized: bool) -> Option<OffsetState> {
-        let precision = self.translation.map(|it| it.precision);
+        let precision = self.translation.map(|translation| translation.precision);
         let is_written =
             || self.wanted().is_some_and(|(wanted, _)| self.own_commit() == Some(wanted));
         Some(match &self.source {

@@ -60,7 +60,7 @@ impl Histories {
     /// Returns all histories with their indexes, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = (u32, CommitHistory)> {
         let others = self.others.iter().map(|(index, history)| (*index, *history));
-        self.written.iter().map(|it| (it.index, it.history())).chain(others)
+        self.written.iter().map(|entry| (entry.index, entry.history())).chain(others)
     }
 
     /// Replaces the history of a partition.
@@ -87,7 +87,7 @@ impl Histories {
     }
 
     fn position(&self, index: u32) -> Result<usize, usize> {
-        self.written.binary_search_by_key(&index, |it| it.index)
+        self.written.binary_search_by_key(&index, |entry| entry.index)
     }
 }
 

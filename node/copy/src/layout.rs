@@ -117,7 +117,9 @@ impl Layout {
     /// Whether a partition is blocked, or with `None`, the whole topic.
     #[must_use]
     pub fn is_blocked(&self, topic: &str, partition: Option<u32>) -> bool {
-        self.blocked.get(topic).is_some_and(|it| it.contains(&None) || it.contains(&partition))
+        self.blocked
+            .get(topic)
+            .is_some_and(|partitions| partitions.contains(&None) || partitions.contains(&partition))
     }
 
     /// Returns the source cluster ID.
@@ -197,7 +199,8 @@ impl Layout {
     /// Looks up a copied topic by its source name.
     #[must_use]
     pub fn find(&self, source: &str) -> Option<&CopiedTopic> {
-        let index = self.topics.binary_search_by(|it| it.source.name.as_str().cmp(source)).ok()?;
+        let index =
+            self.topics.binary_search_by(|topic| topic.source.name.as_str().cmp(source)).ok()?;
         self.topics.get(index)
     }
 
@@ -219,7 +222,7 @@ impl Layout {
     /// Returns the shard's source topics that have the same name as one of the task's target
     /// topics. If source and target are the same cluster, these form a loop.
     pub fn loop_candidates(&self) -> impl Iterator<Item = &str> {
-        let read = self.topics_of_shard().map(|it| it.source.name.as_str());
+        let read = self.topics_of_shard().map(|topic| topic.source.name.as_str());
         read.filter(|name| self.by_target.contains_key(*name))
     }
 
@@ -233,7 +236,7 @@ impl Layout {
         targets: impl IntoIterator<Item = (&'c str, TopicId)>,
     ) -> Result<(), Fault> {
         for (name, id) in targets {
-            let result = self.find(name).filter(|it| it.source.id == id && id.is_known());
+            let result = self.find(name).filter(|topic| topic.source.id == id && id.is_known());
             if let Some(result) = result {
                 return Err(Fault::new(
                     FaultKind::Configuration,
@@ -274,21 +277,21 @@ impl Layout {
     /// Returns the name of the source topic that is copied to `target`.
     #[must_use]
     pub fn source_of(&self, target: &str) -> Option<&str> {
-        self.find_by_target(target).map(|it| it.source.name.as_str())
+        self.find_by_target(target).map(|topic| topic.source.name.as_str())
     }
 
     /// Whether a pending deletion is for a target partition that is assigned to this shard. Returns
     /// `false` for topics that have since been excluded.
     #[must_use]
     pub fn clears(&self, clearing: &Clearing) -> bool {
-        self.source_of(&clearing.topic).is_some_and(|it| self.owns(it, clearing.partition))
+        self.source_of(&clearing.topic).is_some_and(|source| self.owns(source, clearing.partition))
     }
 
     /// Whether a pending deletion must wait, because its partition is blocked.
     #[must_use]
     pub fn defers(&self, clearing: &Clearing) -> bool {
         self.source_of(&clearing.topic)
-            .is_some_and(|it| self.is_blocked(it, Some(clearing.partition)))
+            .is_some_and(|source| self.is_blocked(source, Some(clearing.partition)))
     }
 
     /// Returns the topics of which the shard copies at least one partition.

@@ -41,7 +41,7 @@ pub fn new_topics<'a>(
     layout: &'a Layout,
     position: &'a KafkaPosition,
 ) -> impl Iterator<Item = &'a CopiedTopic> {
-    layout.topics_of_shard().filter(|it| !position.topics.contains_key(&it.source.name))
+    layout.topics_of_shard().filter(|topic| !position.topics.contains_key(&topic.source.name))
 }
 
 impl NewPartitions<'_> {

@@ -63,8 +63,9 @@ impl SizeEstimate {
     /// Estimates the size of a batch's keys and values. Returns `None` if the batch should be
     /// measured, for example because a batch of another size may compress differently.
     fn estimate(&self, codec: Codec, stored: u64) -> Option<u64> {
-        let is_similar =
-            |it: &Sample| it.codec == codec && (it.stored / 4..it.stored * 4).contains(&stored);
+        let is_similar = |sample: &Sample| {
+            sample.codec == codec && (sample.stored / 4..sample.stored * 4).contains(&stored)
+        };
         let sample = self.latest.filter(is_similar)?;
         let is_due =
             codec == Codec::None || self.measured < EXACT_BYTES + self.passed / SAMPLE_RATIO;

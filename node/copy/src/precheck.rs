@@ -74,8 +74,9 @@ pub fn check_copy(input: &CopyInput<'_>) -> Vec<CheckItem> {
     for (cluster, name) in
         [(&facts.source.cluster, "source_network"), (&facts.target.cluster, "target_network")]
     {
-        let link = cluster.as_ref().ok().and_then(|it| it.link);
-        items.extend(link.map(|it| network::check(it, task.limits.bytes_per_second).item(name)));
+        let link = cluster.as_ref().ok().and_then(|cluster| cluster.link);
+        items
+            .extend(link.map(|link| network::check(link, task.limits.bytes_per_second).item(name)));
     }
     items
 }
@@ -155,9 +156,9 @@ impl CopyContext<'_> {
     /// Whether the task is known not to have copied from this topic yet.
     fn is_new(&self, copied: &CopiedTopic) -> bool {
         self.positions_in.is_none()
-            || self
-                .previous_targets
-                .is_ok_and(|known| known.is_some_and(|it| !it.contains_key(&copied.source.name)))
+            || self.previous_targets.is_ok_and(|known| {
+                known.is_some_and(|known| !known.contains_key(&copied.source.name))
+            })
     }
 
     /// Returns the topics that exist on the target, with their source and target facts.
@@ -172,7 +173,8 @@ impl CopyContext<'_> {
 
     /// Returns the topics that must be created on the target, with their source facts.
     fn missing(&self) -> impl Iterator<Item = (&CopiedTopic, Option<&CopyTopicFacts>)> {
-        let missing = self.copies.iter().filter(|it| self.facts.target.is_missing(&it.target));
+        let missing =
+            self.copies.iter().filter(|copied| self.facts.target.is_missing(&copied.target));
         missing.map(|copied| (copied, self.facts.source.topic(&copied.source.name)))
     }
 }

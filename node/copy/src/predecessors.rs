@@ -112,10 +112,11 @@ impl PredecessorPositions {
     #[must_use]
     pub fn pins(&self, layout: &Layout) -> Vec<TopicPin> {
         let is_others = |copied: &&CopiedTopic| {
-            !(0..copied.source.partitions).any(|it| layout.owns(&copied.source.name, it))
+            !(0..copied.source.partitions)
+                .any(|partition| layout.owns(&copied.source.name, partition))
         };
         let others: BTreeSet<&str> =
-            layout.topics().iter().filter(is_others).map(|it| it.target.as_str()).collect();
+            layout.topics().iter().filter(is_others).map(|topic| topic.target.as_str()).collect();
         let pins = self.records().flat_map(|record| &record.topics);
         pins.filter(|pin| !others.contains(pin.name.as_str())).cloned().collect()
     }
@@ -142,7 +143,9 @@ impl PredecessorPositions {
     fn partitions(&self) -> BTreeSet<(&str, u32)> {
         let topics = self.records().flat_map(|record| &record.position.topics);
         topics
-            .flat_map(|(name, topic)| topic.partitions.keys().map(|it| (name.as_str(), *it)))
+            .flat_map(|(name, topic)| {
+                topic.partitions.keys().map(|partition| (name.as_str(), *partition))
+            })
             .collect()
     }
 }

@@ -49,7 +49,7 @@ pub fn source_faults(
     facts: &[PartitionFacts],
 ) -> Vec<Fault> {
     let topics = recorded_topics(layout, position)
-        .filter_map(|(name, it)| check_topic(layout, name, it).err());
+        .filter_map(|(name, recorded)| check_topic(layout, name, recorded).err());
     let partitions =
         layout.partitions().zip(facts).filter_map(|(at, facts)| start(at, position, *facts).err());
     topics.chain(partitions).collect()
@@ -71,8 +71,9 @@ fn recorded_topics<'a>(
     layout: &'a Layout,
     position: &'a KafkaPosition,
 ) -> impl Iterator<Item = (&'a str, &'a TopicPosition)> {
-    owned_topics(layout, position)
-        .filter(|(name, recorded)| recorded.partitions.keys().any(|it| layout.copies(name, *it)))
+    owned_topics(layout, position).filter(|(name, recorded)| {
+        recorded.partitions.keys().any(|partition| layout.copies(name, *partition))
+    })
 }
 
 /// Returns the selected topics for which this shard has recorded offsets.

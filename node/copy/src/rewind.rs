@@ -75,7 +75,9 @@ pub fn moves(
 
 fn partitions(position: &KafkaPosition) -> impl Iterator<Item = (&str, u32)> {
     let topics = position.topics.iter();
-    topics.flat_map(|(topic, known)| known.partitions.keys().map(move |it| (topic.as_str(), *it)))
+    topics.flat_map(|(topic, known)| {
+        known.partitions.keys().map(move |partition| (topic.as_str(), *partition))
+    })
 }
 
 /// Whether the rules select a topic, or fail for it. A topic for which an expression fails keeps
@@ -155,7 +157,9 @@ pub fn rewound(
 
     let is_moved = |(topic, partition): (&str, u32)| {
         !may_select(rules, topic)
-            || moves.iter().any(|it| it.topic == topic && it.partition == partition)
+            || moves
+                .iter()
+                .any(|requested| requested.topic == topic && requested.partition == partition)
     };
     if !partitions(&newest.position).all(is_moved) {
         check_same_cluster(newest.position.cluster.as_ref(), cluster)?;

@@ -36,7 +36,8 @@ impl SchemaName {
 
     fn in_header(bytes: &[u8]) -> Option<Self> {
         let guid = bytes.strip_prefix(&[1]).and_then(<[u8]>::first_chunk);
-        guid.map(|it| Self::Guid(u128::from_be_bytes(*it))).or_else(|| Self::in_payload(bytes))
+        guid.map(|bytes| Self::Guid(u128::from_be_bytes(*bytes)))
+            .or_else(|| Self::in_payload(bytes))
     }
 }
 
@@ -76,7 +77,7 @@ impl Names {
         };
         self.balance += 1;
         self.has_non_number |=
-            in_header.is_some() || bytes.is_some_and(|it| it.len() != size_of::<i64>());
+            in_header.is_some() || bytes.is_some_and(|bytes| bytes.len() != size_of::<i64>());
         self.all.insert(name);
         if self.all.len() > NAMES_MAX {
             self.all.pop_last();
@@ -89,7 +90,7 @@ impl Names {
     fn is_incomplete(&self, unknown: &BTreeSet<SchemaName>) -> bool {
         self.is_truncated
             && self.has_non_number
-            && self.all.last().is_some_and(|it| !unknown.contains(it))
+            && self.all.last().is_some_and(|id| !unknown.contains(id))
     }
 
     fn looks_framed(&self) -> bool {
@@ -106,7 +107,7 @@ impl Sample {
     ) {
         let mut in_headers = [None; 2];
         for (header, bytes) in headers {
-            if let Some(side) = HEADERS.iter().position(|it| *it == header) {
+            if let Some(side) = HEADERS.iter().position(|known| *known == header) {
                 in_headers[side] = bytes.and_then(SchemaName::in_header);
             }
         }

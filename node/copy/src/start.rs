@@ -79,7 +79,8 @@ impl FirstStart<'_> {
     /// source partitions. This prevents a second `existingData` check when the source topic grows.
     fn mark_checked(&self, position: &mut KafkaPosition) {
         for partition in self.target {
-            let original = self.layout.topics().iter().find(|it| it.target == partition.topic);
+            let original =
+                self.layout.topics().iter().find(|topic| topic.target == partition.topic);
             if let Some(original) = original {
                 position.topics.entry(original.source.name.clone()).or_default();
             }
@@ -88,7 +89,7 @@ impl FirstStart<'_> {
 
     fn explicit_offsets(&self) -> BTreeMap<(&str, u32), i64> {
         let KafkaStart::Offsets(starts) = self.start else { return BTreeMap::new() };
-        starts.iter().map(|it| ((it.topic.as_str(), it.partition), it.offset)).collect()
+        starts.iter().map(|start| ((start.topic.as_str(), start.partition), start.offset)).collect()
     }
 
     fn start_offset(
@@ -140,13 +141,16 @@ pub(super) fn clearing(
     existing: ExistingData,
     target: &[TargetPartition],
 ) -> Result<Vec<Clearing>, Fault> {
-    let non_empty: Vec<_> = target.iter().filter(|it| it.low < it.end).collect();
+    let non_empty: Vec<_> = target.iter().filter(|facts| facts.low < facts.end).collect();
     match (existing, non_empty.first()) {
         (ExistingData::Append, _) | (_, None) => Ok(Vec::new()),
-        (ExistingData::Rewrite, _) => Ok(non_empty.iter().map(|it| it.clearing()).collect()),
+        (ExistingData::Rewrite, _) => {
+            Ok(non_empty.iter().map(|partition| partition.clearing()).collect())
+        }
         (ExistingData::Stop, Some(first)) => {
-            let of_topic: Vec<_> = non_empty.iter().filter(|it| it.topic == first.topic).collect();
-            let records = of_topic.iter().map(|it| it.end - it.low).sum();
+            let of_topic: Vec<_> =
+                non_empty.iter().filter(|partition| partition.topic == first.topic).collect();
+            let records = of_topic.iter().map(|partition| partition.end - partition.low).sum();
             Err(first.not_empty_error(of_topic.len(), records))
         }
     }

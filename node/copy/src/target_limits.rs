@@ -54,14 +54,14 @@ impl TargetLimits {
     #[must_use]
     pub fn new(config: &BTreeMap<String, String>) -> Self {
         let is_restamped =
-            config.get("message.timestamp.type").is_some_and(|it| it == "LogAppendTime");
+            config.get("message.timestamp.type").is_some_and(|kind| kind == "LogAppendTime");
         let time_limit = |name: &str| {
             if is_restamped {
                 return i64::MAX;
             }
-            config.get(name).and_then(|it| it.parse().ok()).unwrap_or(i64::MAX)
+            config.get(name).and_then(|value| value.parse().ok()).unwrap_or(i64::MAX)
         };
-        let size = |name| config.get(name).and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
+        let size = |name| config.get(name).and_then(|value| value.parse().ok()).unwrap_or(u64::MAX);
         let policy = config.get(CLEANUP_POLICY).cloned().unwrap_or_default();
         Self {
             message_bytes: size(MAX_BYTES),

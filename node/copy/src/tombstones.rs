@@ -82,7 +82,7 @@ impl TombstoneWatch {
         for of_topic in starts.chunk_by(|a, b| a.topic == b.topic) {
             let Some(name) = of_topic.first().map(|start| &start.topic) else { continue };
             let recorded = position.topics.get(name);
-            let recorded_ms = recorded.map_or(0, |it| it.complete_at_ms);
+            let recorded_ms = recorded.map_or(0, |recorded| recorded.complete_at_ms);
             let at_ms = if recorded_ms > 0 { recorded_ms } else { now_ms };
             let first = watch.partitions.len();
             watch.partitions.resize(first + of_topic.len(), Completeness { at_ms, goal: None });
@@ -90,13 +90,15 @@ impl TombstoneWatch {
             let config = configs.get(name).filter(|config| {
                 config.get("cleanup.policy").is_some_and(|policy| compacts(policy))
             });
-            let mut known = recorded.into_iter().flat_map(|it| it.partitions.keys());
+            let mut known = recorded.into_iter().flat_map(|recorded| recorded.partitions.keys());
             let is_missed = recorded.is_some_and(|topic| topic.missed_tombstones);
             watch.topics.push(WatchedTopic {
                 name: name.clone(),
                 slots: first..watch.partitions.len(),
-                retention_ms: config.and_then(|it| it.get("delete.retention.ms")?.parse().ok()),
-                has_blocked_partition: known.any(|it| layout.is_blocked(name, Some(*it))),
+                retention_ms: config
+                    .and_then(|config| config.get("delete.retention.ms")?.parse().ok()),
+                has_blocked_partition: known
+                    .any(|partition| layout.is_blocked(name, Some(*partition))),
                 recorded_ms,
                 is_missed,
                 is_miss_recorded: is_missed,
@@ -112,7 +114,8 @@ impl TombstoneWatch {
         for topic in &mut self.topics {
             let partitions = self.partitions.iter_mut().enumerate();
             let partitions = partitions.skip(topic.slots.start).take(topic.slots.len());
-            let behind_ms = partitions.map(|(slot, it)| it.observe(now_ms, unread(slot))).max();
+            let behind_ms =
+                partitions.map(|(slot, watch)| watch.observe(now_ms, unread(slot))).max();
             let Some(retention_ms) = topic.retention_ms else { continue };
             if behind_ms > Some(retention_ms) {
                 is_due |= !std::mem::replace(&mut topic.is_missed, true);
@@ -178,7 +181,7 @@ impl WatchedTopic {
             return self.recorded_ms;
         }
         let own = partitions.get(self.slots.clone());
-        own.into_iter().flatten().map(|it| it.at_ms).min().unwrap_or(self.recorded_ms)
+        own.into_iter().flatten().map(|sample| sample.at_ms).min().unwrap_or(self.recorded_ms)
     }
 }
 

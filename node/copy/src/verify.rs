@@ -144,7 +144,7 @@ impl<S: Log, T: Log> Comparison<S, T> {
                 }
             }
 
-            let Some(target) = target.filter(|it| !it.is_foreign) else { continue };
+            let Some(target) = target.filter(|record| !record.is_foreign) else { continue };
             let forms = source_forms(&target);
             if let Some(source) = forms.iter().find_map(|form| in_source.get(form)) {
                 break Some((*source, target.offset));
@@ -163,11 +163,11 @@ impl<S: Log, T: Log> Comparison<S, T> {
 
     /// Tallies the records before these offsets, which only one side has.
     fn tally_gap(&mut self, source_end: i64, target_end: i64) -> Result<(), Fault> {
-        while let Some(record) = self.source.peek()?.filter(|it| it.offset < source_end) {
+        while let Some(record) = self.source.peek()?.filter(|record| record.offset < source_end) {
             self.tally.only_in_source(&record);
             self.source.advance();
         }
-        while let Some(record) = self.target.peek()?.filter(|it| it.offset < target_end) {
+        while let Some(record) = self.target.peek()?.filter(|record| record.offset < target_end) {
             self.tally.only_in_target(&record);
             self.target.advance();
         }

@@ -59,7 +59,8 @@ impl WaitingRecords {
         for ends in partitions.iter().filter(|ends| ends.high > ends.durable) {
             let key = (ends.topic.to_owned(), ends.partition);
             let new = Wait { durable: ends.durable, since_ms: now_ms, is_passed_over: false };
-            let mut wait = *before.get(&key).filter(|it| it.durable == new.durable).unwrap_or(&new);
+            let mut wait =
+                *before.get(&key).filter(|wait| wait.durable == new.durable).unwrap_or(&new);
             let is_overdue = now_ms - wait.since_ms >= PATIENCE_MS;
             wait.is_passed_over |= is_overdue && is_pipeline_idle;
             if ends.hold.is_some() || wait.is_passed_over || (is_overdue && ends.is_at_stable_end())

@@ -36,7 +36,8 @@ impl Isolation {
     pub fn cuts(addresses: &str) -> bool {
         let all = ISOLATIONS.read().unwrap_or_else(PoisonError::into_inner);
         let mut active = all.iter().rev().filter_map(Weak::upgrade);
-        let cause = active.find(|isolation| addresses.split(',').any(|it| isolation.covers(it)));
+        let cause =
+            active.find(|isolation| addresses.split(',').any(|address| isolation.covers(address)));
         cause.inspect(|isolation| isolation.count()).is_some()
     }
 

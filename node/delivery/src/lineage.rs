@@ -69,7 +69,7 @@ impl LineageCheck<'_> {
     /// If a cluster that was restored later has claimed the shard.
     pub fn check_own_record(&self, written: Option<Lineage>) -> Result<bool, Fault> {
         let restored_at_ms = self.lineage.restored_at_ms;
-        let written_under = written.map(|it| it.restored_at_ms);
+        let written_under = written.map(|lineage| lineage.restored_at_ms);
         if let Some(later) = written_under.filter(|at_ms| *at_ms > restored_at_ms) {
             self.unless_acknowledged(later, RestoreConflict::TakenOver)?;
         }
@@ -83,13 +83,13 @@ impl LineageCheck<'_> {
     /// # Errors
     /// If the task was deleted, resharded, modified or possibly replaced after the backup.
     pub fn check_prior_records(&self, records: &[PriorRecord]) -> Result<(), Fault> {
-        let oldest = self.generations.iter().map(|it| it.start).min().unwrap_or_default();
+        let oldest = self.generations.iter().map(|range| range.start).min().unwrap_or_default();
         let own: Vec<&PriorRecord> = records
             .iter()
-            .filter(|it| it.shard.task == self.shard.task && it.shard.index >= oldest)
+            .filter(|record| record.shard.task == self.shard.task && record.shard.index >= oldest)
             .collect();
 
-        if own.iter().any(|it| it.deleted) {
+        if own.iter().any(|record| record.deleted) {
             return Err(self.fault(
                 "show that the task was deleted after the backup",
                 Remedy::from(
@@ -99,7 +99,7 @@ impl LineageCheck<'_> {
             ));
         }
 
-        if !own.iter().all(|it| self.fits_layout(it)) {
+        if !own.iter().all(|record| self.fits_layout(record)) {
             return Err(self.fault(
                 "show that the task was resharded after the backup, so it would repeat records",
                 delete_task().then(Remedy::run(
@@ -109,7 +109,7 @@ impl LineageCheck<'_> {
             ));
         }
 
-        let revision = own.iter().map(|it| it.lineage.revision).max().unwrap_or_default();
+        let revision = own.iter().map(|record| record.lineage.revision).max().unwrap_or_default();
         if revision > self.lineage.revision {
             let conflict = RestoreConflict::Modified(revision);
             self.unless_acknowledged(self.lineage.restored_at_ms, conflict)?;
@@ -120,9 +120,9 @@ impl LineageCheck<'_> {
     fn fits_layout(&self, record: &PriorRecord) -> bool {
         let index = record.shard.index;
         let count = record.lineage.shard_count;
-        let generation = self.generations.iter().find(|it| it.contains(&index));
+        let generation = self.generations.iter().find(|range| range.contains(&index));
         let partition = self.partitions.iter().find(|(number, _)| *number == index);
-        generation.is_some_and(|it| count == 0 || count == it.end - it.start)
+        generation.is_some_and(|range| count == 0 || count == range.end - range.start)
             && partition.is_none_or(|(_, partition)| *partition == record.partition)
     }
 
@@ -130,7 +130,7 @@ impl LineageCheck<'_> {
     /// has acknowledged that. A task that was stopped after the backup leaves no trace of the stop,
     /// but its replacement leaves position records.
     fn check_successors(&self, own: &[&PriorRecord], all: &[PriorRecord]) -> Result<(), Fault> {
-        let topics: BTreeSet<&String> = own.iter().flat_map(|it| &it.topics).collect();
+        let topics: BTreeSet<&String> = own.iter().flat_map(|record| &record.topics).collect();
         let started_later = |record: &&PriorRecord| {
             record.lineage.task_created_at_ms > self.backup_at_ms
                 || self.unstarted_tasks.contains(&record.shard.task)

@@ -109,7 +109,7 @@ impl Finding {
     pub fn item(self, name: &str) -> CheckItem {
         let Self { result, found, message, remedy, overridable, setting } = self;
         let name = name.to_owned();
-        let setting = setting.map(|it| *it);
+        let setting = setting.map(|value| *value);
         CheckItem { name, result, found, message, remedy, overridable, waiver: None, setting }
     }
 }
@@ -132,7 +132,7 @@ pub fn lines(entries: &[String]) -> String {
 /// Joins up to `MAX_LINES` distinct remedies into one, and appends the number omitted.
 pub fn combined(remedies: &[Remedy]) -> Remedy {
     let mut seen = HashSet::new();
-    let mut distinct = remedies.iter().filter(|it| !it.is_empty() && seen.insert(*it));
+    let mut distinct = remedies.iter().filter(|remedy| !remedy.is_empty() && seen.insert(*remedy));
     let first = distinct.by_ref().take(MAX_LINES).fold(Remedy::default(), Remedy::then);
     match distinct.count() {
         0 => first,

@@ -160,7 +160,7 @@ impl RecordBatch {
     /// Returns the epoch of the leader that appended the batch.
     #[must_use]
     pub fn leader_epoch(&self) -> Option<i32> {
-        Some(i32::from_be_bytes(read(&self.bytes, field::LEADER_EPOCH))).filter(|it| *it >= 0)
+        Some(i32::from_be_bytes(read(&self.bytes, field::LEADER_EPOCH))).filter(|epoch| *epoch >= 0)
     }
 
     /// Returns the latest timestamp of any record.

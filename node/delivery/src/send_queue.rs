@@ -220,7 +220,10 @@ impl<B: SealedBatch> SendQueue<B> {
     }
 
     fn unanswered(&mut self, to: Destination) -> Result<&mut Window<B>, OrderError> {
-        self.windows.get_mut(&to).filter(|it| it.sent > it.refused).ok_or(OrderError::NotSent)
+        self.windows
+            .get_mut(&to)
+            .filter(|window| window.sent > window.refused)
+            .ok_or(OrderError::NotSent)
     }
 
     /// Makes a partition resend from its first unacknowledged batch. None of its batches may be

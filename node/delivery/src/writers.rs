@@ -46,7 +46,7 @@ impl SourceIdentity {
             return None;
         };
         (!hosts.is_empty() && !others.is_empty())
-            .then(|| hosts.iter().any(|it| others.contains(it)))
+            .then(|| hosts.iter().any(|host| others.contains(host)))
     }
 }
 
@@ -145,7 +145,7 @@ impl Writers {
     /// Divides `all` into the shards of `task` and the others.
     #[must_use]
     pub fn new(all: Vec<Writer>, cluster: &ClusterId, task: &TaskId) -> Self {
-        let is_own = |it: &Writer| it.cluster == *cluster && it.shard.task == *task;
+        let is_own = |writer: &Writer| writer.cluster == *cluster && writer.shard.task == *task;
         let (own, others) = all.into_iter().partition(is_own);
         Self { cluster: cluster.clone(), own, others }
     }
@@ -161,14 +161,14 @@ impl Writers {
     #[must_use]
     pub fn owner_of(&self, topic: &str, id: TopicId, auxiliary: &[&str]) -> Option<&Writer> {
         let is_partner = |other: &Writer| {
-            let mut own = self.own.iter().flat_map(|it| &it.topics);
+            let mut own = self.own.iter().flat_map(|writer| &writer.topics);
             own.any(|(name, topic)| {
                 !auxiliary.contains(&name.as_str()) && other.has_topic(name, topic.id)
             })
         };
-        self.others
-            .iter()
-            .find(|it| self.is_owner(it) && it.has_topic(topic, id) && !is_partner(it))
+        self.others.iter().find(|writer| {
+            self.is_owner(writer) && writer.has_topic(topic, id) && !is_partner(writer)
+        })
     }
 
     /// Returns the records of a PostgreSQL task's topic that may not be its own. With
@@ -176,7 +176,8 @@ impl Writers {
     /// own.
     #[must_use]
     pub fn foreign_records(&self, topic: &str, adopts_earlier: bool) -> ForeignRecords {
-        let Some((own, pinned)) = self.own.iter().find_map(|it| Some((it, it.topics.get(topic)?)))
+        let Some((own, pinned)) =
+            self.own.iter().find_map(|writer| Some((writer, writer.topics.get(topic)?)))
         else {
             return ForeignRecords::Anywhere;
         };
@@ -186,7 +187,11 @@ impl Writers {
             other.written_at_ms > own.created_at_ms.max(pinned.first_offsets_at_ms)
                 || (!is_bounded && other.source != own.source)
         };
-        if self.others.iter().any(|it| it.has_topic(topic, pinned.id) && is_mixed_in(it)) {
+        if self
+            .others
+            .iter()
+            .any(|writer| writer.has_topic(topic, pinned.id) && is_mixed_in(writer))
+        {
             ForeignRecords::Anywhere
         } else {
             ForeignRecords::Before(first)

@@ -136,8 +136,10 @@ impl Cluster {
                 },
             ))
         });
-        let brokers =
-            response.brokers.iter().map(|it| (it.node_id.0, Address::new(&it.host, it.port)));
+        let brokers = response
+            .brokers
+            .iter()
+            .map(|broker| (broker.node_id.0, Address::new(&broker.host, broker.port)));
         let metadata = Metadata { brokers: brokers.collect(), topics: topics.collect() };
         self.advertised = metadata.brokers.values().cloned().collect();
         Ok(metadata)
@@ -149,7 +151,10 @@ impl Cluster {
         versions: &[i16],
     ) -> Result<R::Response, Fault> {
         let is_recent = self.connected_at.elapsed() < BROKER_TURN;
-        let mut connection = match self.connection.take().take_if(|it| is_recent && it.is_usable())
+        let mut connection = match self
+            .connection
+            .take()
+            .take_if(|connection| is_recent && connection.is_usable())
         {
             Some(connection) => connection,
             None => self.connect().await?,
@@ -161,7 +166,7 @@ impl Cluster {
 
     /// Returns the first connection that succeeds.
     async fn connect(&mut self) -> Result<Connection, Fault> {
-        let unlisted = self.bootstrap.iter().filter(|it| !self.advertised.contains(it));
+        let unlisted = self.bootstrap.iter().filter(|address| !self.advertised.contains(address));
         let advertised = self.advertised.iter().map(|address| (address, false));
         let mut addresses: Vec<_> =
             advertised.chain(unlisted.map(|address| (address, true))).collect();

@@ -83,7 +83,10 @@ impl Connector {
         }
         let unusable = || fallback.unsupported(key("security"), "has a kind of certificate or key");
         Ok(Arc::new(Self {
-            tls: settings.tls().map(|it| tls::config(&it).ok_or_else(unusable)).transpose()?,
+            tls: settings
+                .tls()
+                .map(|tls_settings| tls::config(&tls_settings).ok_or_else(unusable))
+                .transpose()?,
             client_id: settings
                 .property::<String>("client.id")
                 .map_or_else(|| "tidewire".into(), Into::into),
@@ -137,7 +140,8 @@ impl Connector {
             // The client does not reauthenticate. It opens a new connection when half of the
             // session has passed.
             let lifetime = Box::pin(credential.log_in(&mut connection)).await?;
-            connection.requests.expires_at = lifetime.and_then(|it| now.checked_add(it / 2));
+            connection.requests.expires_at =
+                lifetime.and_then(|lifetime| now.checked_add(lifetime / 2));
         }
         Ok(connection)
     }
@@ -145,7 +149,7 @@ impl Connector {
     /// Returns the addresses that a bootstrap address stands for under `client.dns.lookup`.
     pub(crate) async fn expand(self: &Arc<Self>, address: &Address) -> Result<Vec<Address>, Fault> {
         let lookup = self.settings.property::<String>("client.dns.lookup");
-        if !lookup.is_some_and(|it| it.eq_ignore_ascii_case(CANONICAL_LOOKUP)) {
+        if !lookup.is_some_and(|lookup| lookup.eq_ignore_ascii_case(CANONICAL_LOOKUP)) {
             return Ok(vec![address.clone()]);
         }
         let peer = Peer { connector: Arc::clone(self), address: address.clone() };
@@ -160,7 +164,9 @@ impl Connector {
         mut cached: Option<Connection>,
         address: &Address,
     ) -> Result<Connection, Fault> {
-        match cached.take_if(|it| it.peer().address == *address && it.is_usable()) {
+        match cached
+            .take_if(|connection| connection.peer().address == *address && connection.is_usable())
+        {
             Some(connection) => Ok(connection),
             None => Box::pin(self.open(address)).await,
         }
@@ -219,7 +225,7 @@ impl Peer {
         match error.kind() {
             // OpenSSL accepts more than rustls, such as a host name that is only in the common
             // name.
-            _ if error.get_ref().is_some_and(|it| it.is::<rustls::Error>()) => self
+            _ if error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()) => self
                 .connector
                 .fallback
                 .note(self.fault(Code::SSL, format_args!("TLS failed: {error}"))),
@@ -262,7 +268,7 @@ impl Connection {
     /// Returns the first of `preferred` that the broker supports.
     pub(crate) fn version<R: Api>(&self, preferred: &[i16]) -> Result<i16, Fault> {
         let (min, max) = self.versions.get(&(R::KEY as i16)).copied().unwrap_or((-1, -1));
-        let version = preferred.iter().copied().find(|it| (min..=max).contains(it));
+        let version = preferred.iter().copied().find(|version| (min..=max).contains(version));
         version.ok_or_else(|| {
             self.peer().unsupported(format_args!("has versions {min} to {max} of {:?}", R::KEY))
         })

@@ -156,7 +156,8 @@ impl Fetcher {
             let Some(completion) = completion else { break };
             let completion =
                 completion.map_err(|error| Fault::new(FaultKind::Internal, "fetch", error));
-            self.error = completion.and_then(|it| self.complete(it, &mut steps)).err();
+            self.error =
+                completion.and_then(|completion| self.complete(completion, &mut steps)).err();
             if self.error.is_none() && Instant::now() >= deadline {
                 break;
             }
@@ -168,16 +169,19 @@ impl Fetcher {
     /// A partition without a leader does not count, so that the other partitions continue.
     #[must_use]
     pub fn unreachable(&self) -> Option<Unreachable> {
-        let outages =
-            self.partitions.outages().filter(|it| it.fault.kind == FaultKind::SourceUnreachable);
-        let longest = outages.max_by_key(|it| it.duration)?;
+        let outages = self
+            .partitions
+            .outages()
+            .filter(|outage| outage.fault.kind == FaultKind::SourceUnreachable);
+        let longest = outages.max_by_key(|outage| outage.duration)?;
         Some(Unreachable { since: Instant::now() - longest.duration, fault: longest.fault.clone() })
     }
 
     /// Returns for how long and why brokers that respond have refused to serve a partition.
     #[must_use]
     pub fn refusal(&self) -> Option<(Duration, &Fault)> {
-        let outages = self.partitions.outages().filter(|it| it.fault.kind == FaultKind::SourceBusy);
+        let outages =
+            self.partitions.outages().filter(|outage| outage.fault.kind == FaultKind::SourceBusy);
         outages.min_by_key(|outage| outage.since).map(|oldest| (oldest.duration, &oldest.fault))
     }
 
@@ -374,7 +378,7 @@ impl Fetcher {
                 tracing::info!(broker, %fault, "returning the busy partitions to the main session");
                 self.partitions.leave_busy_session(broker);
             }
-            _ => self.partitions.interrupt(link.map(|it| it.broker), &fault, late),
+            _ => self.partitions.interrupt(link.map(|link| link.broker), &fault, late),
         }
         if is_transient(&fault) { Ok(()) } else { Err(fault) }
     }

@@ -143,7 +143,7 @@ fn unreadable(
     inspected: &TopicResults<TopicDetails>,
 ) -> Vec<(String, Remedy)> {
     let existing =
-        inspected.iter().flat_map(|(_, result)| result).flatten().map(|it| &it.described);
+        inspected.iter().flat_map(|(_, result)| result).flatten().map(|topic| &topic.described);
     let denied = existing.filter(|topic| {
         !topic.operations.is_empty() && !topic.operations.contains(&Operation::Read)
     });

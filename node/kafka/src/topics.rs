@@ -192,8 +192,8 @@ impl KafkaAdmin {
     ) -> Result<u32, Fault> {
         let positions = self.describe(&[crate::positions::TOPIC], timeout)?;
         let positions = positions.into_iter().flat_map(|(_, topic)| topic).flatten();
-        let replicas = existing.into_iter().map(|it| it.replication_factor);
-        let replicas = replicas.chain(positions.map(|it| it.replication_factor));
+        let replicas = existing.into_iter().map(|topic| topic.replication_factor);
+        let replicas = replicas.chain(positions.map(|topic| topic.replication_factor));
         let brokers = replicas.fold(self.count_brokers(timeout)?, u32::max);
         Ok(brokers.clamp(1, CreateTopics::USUAL_REPLICAS.into()))
     }
@@ -215,14 +215,15 @@ impl KafkaAdmin {
     /// Describes the link to the brokers if they are far away. Requires an earlier metadata
     /// request.
     pub(crate) fn distant_link(&self, timeout: Duration) -> Option<DistantLink> {
-        let round_trip = self.client.tcp_round_trip().filter(|it| *it >= FAR_ROUND_TRIP)?;
+        let round_trip =
+            self.client.tcp_round_trip().filter(|round_trip| *round_trip >= FAR_ROUND_TRIP)?;
         let setting = match self.settings.side() {
             Side::Source => "socket.send.buffer.bytes",
             Side::Target | Side::Connection => "socket.receive.buffer.bytes",
         };
         let broker = self.client.any_broker(timeout);
         let value = broker.and_then(|id| self.client.broker_setting(id, setting, timeout));
-        let buffer_bytes = value.and_then(|it| it.parse().ok());
+        let buffer_bytes = value.and_then(|value| value.parse().ok());
         Some(DistantLink { round_trip, setting, buffer_bytes })
     }
 
@@ -247,7 +248,7 @@ impl KafkaAdmin {
                         partitions: count(topic.partitions),
                         fully_replicated: topic
                             .min_in_sync
-                            .is_none_or(|it| it >= topic.replicas_of_first),
+                            .is_none_or(|min_in_sync| min_in_sync >= topic.replicas_of_first),
                     })
                 });
                 (name, identity)

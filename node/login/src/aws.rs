@@ -93,7 +93,7 @@ impl Signer<'_> {
         let end = self.time + LIFETIME;
         Token {
             value: Secret::new(text),
-            expires_at: self.credentials.expiry().map_or(end, |it| it.min(end)),
+            expires_at: self.credentials.expiry().map_or(end, |expiry| expiry.min(end)),
         }
     }
 

@@ -69,13 +69,14 @@ impl<K: PartialEq, T: Clone> Cache<K, T> {
         request: impl FnOnce() -> Result<Expiring<T>, Fault>,
     ) -> Result<Expiring<T>, Fault> {
         let entry = self.entry(key, now());
-        let valid = || lock(&entry.state).clone()?.result.ok().filter(|it| it.expires_at > now());
+        let valid =
+            || lock(&entry.state).clone()?.result.ok().filter(|token| token.expires_at > now());
         let _request = match (entry.request.try_lock(), valid()) {
             (Ok(guard), _) => guard,
             (Err(_), Some(credential)) => return Ok(credential),
             (Err(_), None) => lock(&entry.request),
         };
-        if let Some(state) = lock(&entry.state).clone().filter(|it| it.due_at > now()) {
+        if let Some(state) = lock(&entry.state).clone().filter(|token| token.due_at > now()) {
             return state.result;
         }
 
@@ -121,7 +122,7 @@ impl<K: PartialEq, T: Clone> Cache<K, T> {
             return Arc::clone(entry);
         }
         entries.retain(|(_, entry)| {
-            lock(&entry.state).as_ref().is_none_or(|it| it.due_at + RETENTION > now)
+            lock(&entry.state).as_ref().is_none_or(|state| state.due_at + RETENTION > now)
         });
         let entry = Arc::new(Entry { request: Mutex::new(()), state: Mutex::new(None) });
         entries.push((key, Arc::clone(&entry)));

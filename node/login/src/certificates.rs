@@ -73,7 +73,7 @@ impl Part {
         // Try Base64 first. Environment variables and stored secrets are text, so they hold a key
         // store in that encoding.
         let compact: Vec<u8> =
-            bytes.iter().copied().filter(|it| !it.is_ascii_whitespace()).collect();
+            bytes.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
         let decoded = STANDARD.decode(compact);
         let Some(store) = KeyStore::detect(decoded.as_deref().unwrap_or(&bytes)) else {
             return Ok(Some(Secret::new(String::from_utf8_lossy(&bytes).into_owned())));
@@ -82,8 +82,10 @@ impl Part {
         let password = password.as_ref().map_or("", Secret::expose);
         let (label, items) = match self {
             Self::Ca => ("CERTIFICATE", store.trusted(password)),
-            Self::Cert => ("CERTIFICATE", store.identity(password).map(|it| it.chain)),
-            Self::Key => ("PRIVATE KEY", store.identity(password).map(|it| vec![it.key])),
+            Self::Cert => ("CERTIFICATE", store.identity(password).map(|identity| identity.chain)),
+            Self::Key => {
+                ("PRIVATE KEY", store.identity(password).map(|identity| vec![identity.key]))
+            }
         };
         let items = items.map_err(|problem| self.fault(problem, section))?;
         let blocks: Vec<_> = items.into_iter().map(|der| Pem::new(label, der)).collect();

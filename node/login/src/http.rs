@@ -55,5 +55,5 @@ fn chain(pem: &Secret) -> Option<Vec<Certificate<'static>>> {
         Ok(PemItem::Certificate(certificate)) => Some(certificate),
         _ => None,
     });
-    Some(certificates.collect::<Vec<_>>()).filter(|it| !it.is_empty())
+    Some(certificates.collect::<Vec<_>>()).filter(|certificates| !certificates.is_empty())
 }

@@ -67,7 +67,7 @@ impl<'a> KeyStore<'a> {
             Self::Jks(bytes) => {
                 let JksEntries { trusted, encrypted } =
                     jks_entries(bytes).map_err(|_| Problem::Unreadable)?;
-                let own = encrypted.into_iter().filter_map(|it| it.chain.into_iter().next());
+                let own = encrypted.into_iter().filter_map(|key| key.chain.into_iter().next());
                 trusted.into_iter().chain(own).collect()
             }
             Self::Pkcs12(bytes) => {
@@ -75,10 +75,10 @@ impl<'a> KeyStore<'a> {
                     Pkcs12Archive::from_pkcs12(bytes, password)?;
                 // Trust all certificates of a store without keys, because OpenSSL does not mark the
                 // certificates of a trust store as trusted.
-                let trusted = certs
-                    .iter()
-                    .filter(|it| it.trusted || it.local_key_id.is_some() || keys.is_empty());
-                trusted.map(|it| it.cert.as_der().to_vec()).collect()
+                let trusted = certs.iter().filter(|certificate| {
+                    certificate.trusted || certificate.local_key_id.is_some() || keys.is_empty()
+                });
+                trusted.map(|certificate| certificate.cert.as_der().to_vec()).collect()
             }
         };
         if trusted.is_empty() { Err(Problem::NoCertificate) } else { Ok(trusted) }
@@ -139,8 +139,9 @@ fn jks_entries(mut bytes: &[u8]) -> Result<JksEntries, KeyStoreError> {
             PRIVATE_KEY_TAG => {
                 // A key has the layout of a certificate in version 1: a length and the bytes.
                 let key = decoder.read_certificate(VERSION_01)?.content;
-                let chain = (0..decoder.read_u32()?)
-                    .map(|_| decoder.read_certificate(version).map(|it| it.content));
+                let chain = (0..decoder.read_u32()?).map(|_| {
+                    decoder.read_certificate(version).map(|certificate| certificate.content)
+                });
                 entries.encrypted.push(Identity { key, chain: chain.collect::<Result<_, _>>()? });
             }
             _ => return Err(KeyStoreError::UnknownEntryTag(tag)),

@@ -104,7 +104,8 @@ fn request(settings: &OAuth, url: &str, id: &str, secret: &Secret) -> Result<Tok
     match (status, body["access_token"].as_str(), known_error) {
         (408 | 429 | 500.., ..) => Err(unavailable(format!("is unavailable with status {status}"))),
         (200, Some(token), _) => {
-            let expires_at = seconds(&body["expires_in"]).map(|it| sent_at + it.min(LIFETIME_MAX));
+            let expires_at =
+                seconds(&body["expires_in"]).map(|lifetime| sent_at + lifetime.min(LIFETIME_MAX));
             checked(token, expires_at, DEFAULT_LIFETIME).map_err(|problem| {
                 refused(
                     format!("returned a token that {problem}"),
@@ -130,7 +131,7 @@ fn checked(
     stated: Option<SystemTime>,
     fallback: Duration,
 ) -> Result<Token, &'static str> {
-    if token.is_empty() || !token.bytes().all(|it| it.is_ascii_graphic()) {
+    if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err("is empty, or has characters that tokens cannot have");
     }
     let claimed = || {

@@ -63,7 +63,8 @@ pub(crate) fn published_by(sql: &Sql, publications: &[&str]) -> Result<String, F
     if !sql.timescale.is_used {
         return Ok("NULL::xid".to_owned());
     }
-    let names = publications.iter().map(|it| quote::literal(it)).collect::<Result<Vec<_>, _>>()?;
+    let names =
+        publications.iter().map(|name| quote::literal(name)).collect::<Result<Vec<_>, _>>()?;
     let by_schema = match sql.version_num() {
         150_000.. => {
             "UNION ALL SELECT entry.xmin FROM pg_publication_namespace entry \
@@ -167,7 +168,8 @@ pub(crate) async fn align_chunks(
     ] {
         let chunks = chunks(sql, tables, &condition).await?;
         if !chunks.is_empty() {
-            let statement = alter_statement(publication, action, chunks.iter().map(|it| &it.1))?;
+            let statement =
+                alter_statement(publication, action, chunks.iter().map(|chunk| &chunk.1))?;
             sql.run(&format!("publication {publication}"), &statement).await?;
         }
     }

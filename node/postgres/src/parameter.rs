@@ -10,7 +10,10 @@ pub(crate) trait Parameter: ToSql + Sync {
 
 /// Pairs each parameter with its type, for `query_typed`.
 pub(crate) fn typed<'a>(parameters: &[&'a dyn Parameter]) -> Vec<(&'a (dyn ToSql + Sync), Type)> {
-    parameters.iter().map(|it| (*it as &(dyn ToSql + Sync), it.sql_type())).collect()
+    parameters
+        .iter()
+        .map(|parameter| (*parameter as &(dyn ToSql + Sync), parameter.sql_type()))
+        .collect()
 }
 
 macro_rules! parameters {

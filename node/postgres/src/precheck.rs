@@ -227,7 +227,7 @@ async fn account(sql: &Sql) -> Result<Account, Fault> {
     );
     let row = sql.one(&query, &[]).await?;
 
-    let number = |at| row.value::<i64>(at).map(|it| u32::try_from(it).unwrap_or(u32::MAX));
+    let number = |at| row.value::<i64>(at).map(|count| u32::try_from(count).unwrap_or(u32::MAX));
     Ok(Account {
         flavor_facts: server::flavor_facts(sql).await?,
         may_create: row.value(0)?,

@@ -237,7 +237,9 @@ impl ServerCertVerifier for Verifier {
         let schemes = self.provider.signature_verification_algorithms.mapping.iter();
         let mut algorithms =
             schemes.filter(|(scheme, _)| *scheme == dss.scheme).flat_map(|(_, its)| *its);
-        if algorithms.any(|it| key.verify_signature(*it, message, dss.signature()).is_ok()) {
+        if algorithms
+            .any(|algorithm| key.verify_signature(*algorithm, message, dss.signature()).is_ok())
+        {
             Ok(HandshakeSignatureValid::assertion())
         } else {
             Err(CertificateError::BadSignature.into())

@@ -40,12 +40,12 @@ impl AvroDecoder {
         let reader = match self.readers.entry(id) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                entry.insert(registry.schema(id)?.and_then(|it| AvroReader::new(&it)))
+                entry.insert(registry.schema(id)?.and_then(|schema| AvroReader::new(&schema)))
             }
         };
         Ok(reader
             .as_ref()
-            .and_then(|it| it.json(body))
+            .and_then(|reader| reader.json(body))
             .map_or_else(|| bytes.into(), |json| json.into_bytes().into()))
     }
 }

@@ -32,7 +32,7 @@ fn collect(schema: &mut Value, fields: &mut BTreeMap<(String, String), Value>) {
         Value::Object(keys) => {
             keys.values_mut().for_each(|value| collect(value, fields));
             if let Some(Value::Array(own)) = keys.remove("fields") {
-                let name = |it: &Value| it["name"].as_str().unwrap_or_default().to_owned();
+                let name = |field: &Value| field["name"].as_str().unwrap_or_default().to_owned();
                 let record = name(schema);
                 fields.extend(own.into_iter().map(|field| ((record.clone(), name(&field)), field)));
                 *schema = record.into();

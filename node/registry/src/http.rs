@@ -48,7 +48,7 @@ impl Response {
         let message = self.body["message"].as_str().unwrap_or("no explanation");
         message
             .chars()
-            .map(|it| if it.is_control() { ' ' } else { it })
+            .map(|character| if character.is_control() { ' ' } else { character })
             .take(MESSAGE_CHARS_MAX)
             .collect()
     }
@@ -141,7 +141,7 @@ impl Http {
         }
         for (extension, header) in EXTENSION_HEADERS {
             if let Some(value) =
-                self.settings.oauth.as_ref().and_then(|it| it.extensions.get(extension))
+                self.settings.oauth.as_ref().and_then(|oauth| oauth.extensions.get(extension))
             {
                 request = request.header(header, value);
             }

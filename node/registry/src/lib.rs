@@ -189,7 +189,7 @@ impl Registry {
     /// # Errors
     /// As for [`Self::check`].
     pub fn schema(&self, id: u32) -> Result<Option<String>, Fault> {
-        Ok(self.find(SchemaName::Id(id))?.map(|it| it.schema))
+        Ok(self.find(SchemaName::Id(id))?.map(|registered| registered.schema))
     }
 
     fn unexpected(&self, response: &Response) -> Fault {

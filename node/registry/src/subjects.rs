@@ -104,7 +104,7 @@ impl Registry {
     /// Returns the ID of a version, even if it is soft-deleted.
     pub(crate) fn id_of(&self, version: &Version) -> Result<Option<u32>, Fault> {
         let found: Option<Identified> = self.get(&format!("{}?deleted=true", path_of(version)))?;
-        Ok(found.map(|it| it.id))
+        Ok(found.map(|found| found.id))
     }
 
     pub(crate) fn find(&self, name: SchemaName) -> Result<Option<Schema>, Fault> {
@@ -128,7 +128,7 @@ impl Registry {
         if [400, 422].contains(&response.status) {
             return Ok(None);
         }
-        Ok(self.optional::<Identified>(&response)?.map(|it| it.id))
+        Ok(self.optional::<Identified>(&response)?.map(|found| found.id))
     }
 
     /// Returns the mode that applies to a subject, or `None` if the registry has no modes.

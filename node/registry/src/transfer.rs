@@ -178,7 +178,7 @@ impl Registries {
         topics: &BTreeSet<String>,
         examined: &[SampledTopic],
     ) -> Result<BTreeSet<String>, Fault> {
-        let examined: BTreeSet<_> = examined.iter().map(|it| it.source.as_str()).collect();
+        let examined: BTreeSet<_> = examined.iter().map(|topic| topic.source.as_str()).collect();
         let mut subjects = self.source.subjects()?;
         subjects.retain(|subject| {
             is_in_default_context(subject)
@@ -224,7 +224,7 @@ impl Registries {
     /// If the target's registry cannot be reached or refuses.
     pub fn make_writable(&self, topics: &[&str]) -> Result<(), Fault> {
         let mut subjects = self.target.subjects()?;
-        let examined: BTreeSet<_> = self.confirmed.keys().map(|it| &it.subject).collect();
+        let examined: BTreeSet<_> = self.confirmed.keys().map(|version| &version.subject).collect();
         subjects
             .retain(|subject| examined.contains(subject) || topics.contains(&topic_of(subject)));
         // Also check each topic's default subjects. An interrupted import may have set the mode of
@@ -348,7 +348,8 @@ impl Registries {
         state: &mut Examination,
     ) -> Result<(), Fault> {
         let mut found = self.find(entry)?;
-        let can_refer = entry.schema.references().all(|it| !state.unusable.contains(it));
+        let can_refer =
+            entry.schema.references().all(|reference| !state.unusable.contains(reference));
         let may_import = action != Action::Compare && can_refer && found.is_equal != Some(false);
         if let Some((version, id)) = entry.version.as_ref().zip(entry.id())
             && may_import
@@ -376,7 +377,8 @@ impl Registries {
         }
 
         let has_version = entry.id().is_some() && found.version_id == entry.id();
-        let is_referenced = entry.version.as_ref().is_some_and(|it| state.referenced.contains(it));
+        let is_referenced =
+            entry.version.as_ref().is_some_and(|version| state.referenced.contains(version));
         let is_misreferred = is_referenced && !has_version;
         if found.is_equal == Some(false) || (is_misreferred && found.version_id.is_some()) {
             state.report.different.insert(entry.name);
@@ -386,7 +388,8 @@ impl Registries {
 
         if !has_version || found.is_equal != Some(true) {
             state.unusable.extend(entry.version.clone());
-        } else if entry.schema.references().all(|it| self.confirmed.contains_key(it)) {
+        } else if entry.schema.references().all(|reference| self.confirmed.contains_key(reference))
+        {
             // Later examinations skip a confirmed version together with its references.
             self.confirmed.extend(entry.version.clone().zip(entry.id()));
         }
@@ -394,7 +397,7 @@ impl Registries {
     }
 
     fn find(&self, entry: &Entry) -> Result<Found, Fault> {
-        let mut is_equal = self.target.find(entry.name)?.map(|it| it.equals(&entry.schema));
+        let mut is_equal = self.target.find(entry.name)?.map(|found| found.equals(&entry.schema));
         let Some(version) = &entry.version else { return Ok(Found { is_equal, version_id: None }) };
         // A registry may store an equal schema with different text, so ask the registry to compare.
         if is_equal == Some(false) {

@@ -255,7 +255,9 @@ impl PostgresWriter {
     fn confirm(&mut self, writer: &Writer) -> Result<(), Fault> {
         if let Some((newest, _)) = self.unpersisted.back() {
             let serial = writer.sink.persisted_serial(*newest);
-            while let Some((_, lsn)) = self.unpersisted.pop_front_if(|(it, _)| *it <= serial) {
+            while let Some((_, lsn)) =
+                self.unpersisted.pop_front_if(|(pending, _)| *pending <= serial)
+            {
                 self.persisted = self.persisted.max(lsn);
             }
         }
@@ -345,7 +347,7 @@ impl RouteWriter for PostgresWriter {
 
     fn in_atomic_transaction(&self) -> bool {
         let inside = self.progress.accepted().position().inside;
-        self.atomic && inside.is_some_and(|it| Some(it.final_lsn) != self.split_lsn)
+        self.atomic && inside.is_some_and(|inside| Some(inside.final_lsn) != self.split_lsn)
     }
 
     fn split_transaction(&mut self) {

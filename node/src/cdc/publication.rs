@@ -126,8 +126,11 @@ impl SourceObjects {
         let is_matched = |table: &&ListedTable| {
             self.tables.rule(&table.name).is_some() && !self.tables.names_explicitly(&table.name)
         };
-        self.matched =
-            listed.iter().filter(is_matched).map(|it| (it.name.clone(), it.clone())).collect();
+        self.matched = listed
+            .iter()
+            .filter(is_matched)
+            .map(|table| (table.name.clone(), table.clone()))
+            .collect();
 
         let plans = if self.publications.managed {
             let facts = self.filtered_table_facts(sql).await?;
@@ -171,7 +174,9 @@ impl SourceObjects {
         let now: Vec<_> =
             std::iter::once(now.changes).chain(now.inserts).flat_map(|plan| plan.tables).collect();
         let before = self.publications.planned();
-        let exists = |table: &&PublishTable| facts.iter().any(|it| it.name == table.name);
+        let exists = |table: &&PublishTable| {
+            facts.iter().any(|facts_of_table| facts_of_table.name == table.name)
+        };
         let other = before.filter(exists).filter(|table| {
             now.iter().any(|current| {
                 current.name == table.name
@@ -230,7 +235,7 @@ impl SourceObjects {
 
         self.check_and_apply(sql, &changes).await?;
         // Clear the marks so that the repair is not detected as a gap.
-        self.publications.list.iter_mut().for_each(|it| it.mark = None);
+        self.publications.list.iter_mut().for_each(|publication| publication.mark = None);
         Ok(())
     }
 
@@ -257,8 +262,11 @@ impl SourceObjects {
     async fn create_missing(&mut self, sql: &mut Sql) -> Result<(), Fault> {
         self.refresh(sql).await?;
         self.defer_blocked_tables(sql).await?;
-        let missing = self.publications.list.iter().filter(|it| it.observed.is_none());
-        let missing: Vec<_> = missing.map(|it| Change::new(&it.name, &it.plan, None)).collect();
+        let missing =
+            self.publications.list.iter().filter(|publication| publication.observed.is_none());
+        let missing: Vec<_> = missing
+            .map(|publication| Change::new(&publication.name, &publication.plan, None))
+            .collect();
         if !self.publications.managed
             && let Some(first) = missing.first()
         {
@@ -329,7 +337,7 @@ impl SourceObjects {
                 // A child table that was published implicitly with its parent was never checked, so
                 // it counts as new.
                 let inherited = |table: &TableName| {
-                    current.as_ref().is_some_and(|it| it.inherited.contains(table))
+                    current.as_ref().is_some_and(|current| current.inherited.contains(table))
                 };
                 let is_new = |(table, _): &&(TableName, Fault)| {
                     inherited(table) || !change.dropped().contains(table)
@@ -349,7 +357,8 @@ impl SourceObjects {
                     rest.tables.retain(|table| !new.iter().any(|(name, _)| *name == table.name));
                     change = Change::new(name, &rest, align(&rest)?);
                 }
-                let named = unsafe_tables.iter().filter(|it| self.tables.names_explicitly(&it.0));
+                let named =
+                    unsafe_tables.iter().filter(|refused| self.tables.names_explicitly(&refused.0));
                 faults.extend(named.map(|(_, fault)| fault.clone()));
             }
 

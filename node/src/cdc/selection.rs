@@ -48,7 +48,9 @@ impl Problems {
     pub(crate) fn faults(&self, kinds: &[ProblemKind]) -> Vec<(TableName, Fault)> {
         let tables = self.0.iter();
         tables
-            .filter_map(|(name, it)| Some((name.clone(), TableProblem::fault(it, kinds)?)))
+            .filter_map(|(name, problems)| {
+                Some((name.clone(), TableProblem::fault(problems, kinds)?))
+            })
             .collect()
     }
 }
@@ -109,7 +111,7 @@ impl Selection {
         let mut left_out = Vec::new();
         if leaves_out || !self.is_managed() {
             let publications = self.fetch_publications(sql).await?;
-            if !self.is_managed() && publications.iter().any(|it| !it.via_root) {
+            if !self.is_managed() && publications.iter().any(|publication| !publication.via_root) {
                 excluded_partitions.expect_in_stream();
             }
             if leaves_out {
@@ -215,7 +217,8 @@ impl Selection {
 fn rules_without_chunks(task: &PostgresTask) -> Vec<ObjectRule> {
     let mut rules = task.objects.clone();
     for rule in &mut rules {
-        let may_match = rule.patterns.iter().any(|it| it.schema.matches(CHUNK_SCHEMA) != Ok(false));
+        let may_match =
+            rule.patterns.iter().any(|pattern| pattern.schema.matches(CHUNK_SCHEMA) != Ok(false));
         if task.source.hypertables && may_match {
             rule.exclude.push(TablePattern {
                 schema: NamePattern::Exact(CHUNK_SCHEMA.into()),

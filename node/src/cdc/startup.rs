@@ -168,7 +168,7 @@ impl RouteStartup for PostgresStartup<'_> {
         self.state
             .lock()
             .streamed_topics
-            .retain(|it, _| !is_pinned(it) || missing.contains_key(it));
+            .retain(|topic, _| !is_pinned(topic) || missing.contains_key(topic));
         self.source.set_missing_topics(missing);
         if described.iter().flat_map(|(_, facts)| facts).any(TopicFacts::is_on_legacy_brokers) {
             self.target.idempotence = Idempotence::Off;
@@ -176,7 +176,7 @@ impl RouteStartup for PostgresStartup<'_> {
         let refusal = size_limits::raise(self.task, &self.target.settings, &mut described).await?;
         let existing = described.iter().flat_map(|(_, facts)| facts);
         self.topic_limits =
-            existing.map(|it| (it.name.clone(), limits_of(self.task, it))).collect();
+            existing.map(|facts| (facts.name.clone(), limits_of(self.task, facts))).collect();
         self.known_topics = described.iter().filter_map(|(_, facts)| facts.clone()).collect();
         if self.target.fit_batches(self.known_topics.iter().map(TopicFacts::max_batch_bytes)) {
             return Ok(Fact::ProducerLost);

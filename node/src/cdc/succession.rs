@@ -33,7 +33,7 @@ pub(crate) async fn are_related(
         topics.retain(|topic| tables.iter().any(|table| table.topic == *topic));
     }
     let is_related = |record: &PositionRecord| {
-        source_of(record).is_some_and(|it| !it.differs_from(&source))
+        source_of(record).is_some_and(|stored| !stored.differs_from(&source))
             && record.topics.iter().any(|pin| {
                 topics.contains(&pin.name) || topics.contains(objects::without_suffix(&pin.name))
             })

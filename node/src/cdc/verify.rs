@@ -156,7 +156,8 @@ impl Run<'_> {
         let oids: Vec<_> = topics.values().flatten().map(|table| table.oid).collect();
         let rows = estimate_rows(self.source.reconnect(&mut self.sql).await?, &oids).await?;
         let size = |window: Window| {
-            let rows: u64 = topics[&window.topic].iter().filter_map(|it| rows.get(&it.oid)).sum();
+            let rows: u64 =
+                topics[&window.topic].iter().filter_map(|table| rows.get(&table.oid)).sum();
             (window.topic, rows + window.offsets)
         };
         // Ignore an error here. A topic that is missing or denied fails when it is compared, so the
@@ -237,7 +238,7 @@ impl Run<'_> {
             .then("verify again");
         let topic = self.objects.tables().topic_of(rule);
         let own = rule.out_name();
-        let has_namesake = in_topic.iter().filter(|it| **it == own).nth(1).is_some();
+        let has_namesake = in_topic.iter().filter(|name| **name == own).nth(1).is_some();
         let is_exclusive = in_topic.len() == 1 && !self.has_other_task(topic);
 
         let chosen = format_obstacle(&self.task.format, rule, is_exclusive)

@@ -122,7 +122,7 @@ pub(crate) async fn drop_stale_copies(
                 tracing::info!("{line}");
                 lines.push(Ok(line));
                 if let Some(inspected) =
-                    topology.others.iter_mut().find(|it| it.address == host.address)
+                    topology.others.iter_mut().find(|other| other.address == host.address)
                 {
                     inspected.slot = None;
                 }

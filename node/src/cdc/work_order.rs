@@ -93,7 +93,7 @@ pub(crate) async fn precheck(
         // A permanent error is dropped: another precheck item explains it, and an update may be
         // what fixes it.
         Err(fault) => {
-            (Vec::new(), Some(fault).filter(|it| it.retry_class() != RetryClass::Permanent))
+            (Vec::new(), Some(fault).filter(|fault| fault.retry_class() != RetryClass::Permanent))
         }
     };
     let mut tables = match objects::resolve(&spec.objects, &spec.source.database, &listed) {
@@ -171,7 +171,7 @@ pub(crate) async fn precheck(
     // without a precheck.
     let has_new_rules = context.is_continued
         || context.is_stopped
-        || previous.is_some_and(|it| it.objects != spec.objects);
+        || previous.is_some_and(|previous| previous.objects != spec.objects);
     if let Some(search) = search(origin, &target, &names.slot, has_new_rules) {
         search.add_to(&mut items).await;
     }
@@ -196,7 +196,7 @@ fn assign_topics(
     TopicNames::default().assign(&spec.objects, database, &[], tables);
     let suffixed = plain.iter().zip(&*tables).filter(|(before, after)| before != after);
     let contested: BTreeSet<_> =
-        suffixed.map(|(it, _)| topic_name::metric_name(&it.topic)).collect();
+        suffixed.map(|(table, _)| topic_name::metric_name(&table.topic)).collect();
     let undecided = plain.into_iter().filter(|table| {
         contested.contains(&topic_name::metric_name(&table.topic))
             && matches!(ObjectRule::find(&running.objects, &table.name), Ok(Some(_)))
@@ -222,7 +222,9 @@ async fn list_tables(
     if let Some(mut objects) = running.map(|running| SourceObjects::new(running, shard)) {
         objects.resolve(&mut sql).await?;
         let waiting = objects.would_defer(&mut sql).await?;
-        listed.retain(|it| !it.ancestors.iter().chain([&it.oid]).any(|oid| waiting.contains(oid)));
+        listed.retain(|table| {
+            !table.ancestors.iter().chain([&table.oid]).any(|oid| waiting.contains(oid))
+        });
     }
     Ok(listed)
 }
@@ -264,7 +266,7 @@ fn omit_irrelevant_tables(
                 || (spec.source.publication != Managed::Managed && !has_replica_identity(facts))
         };
         rule.tables.contains(&table.name)
-            || facts.get(&table.name).is_some_and(|it| !(is_running && waits(it)))
+            || facts.get(&table.name).is_some_and(|table_facts| !(is_running && waits(table_facts)))
     });
 }
 

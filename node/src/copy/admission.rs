@@ -275,8 +275,9 @@ impl Admission {
             // does synchronization restore it.
             let overrides =
                 self.source.config_overrides(&[&copied.source.name], REQUEST_TIMEOUT)?;
-            let overrides = overrides.into_iter().next().map_or(Ok(None), |(_, it)| it)?;
-            let policy = overrides.and_then(|mut it| it.remove("cleanup.policy"));
+            let overrides =
+                overrides.into_iter().next().map_or(Ok(None), |(_, response)| response)?;
+            let policy = overrides.and_then(|mut config| config.remove("cleanup.policy"));
             if !policy.is_some_and(|policy| policy.contains("compact")) {
                 return Ok(None);
             }
@@ -291,7 +292,8 @@ impl Admission {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         while Instant::now() < deadline {
             let configs = self.target.all_configs(&[name], REQUEST_TIMEOUT)?;
-            let config = configs.into_iter().find_map(|(_, it)| it.ok()?).unwrap_or_default();
+            let config =
+                configs.into_iter().find_map(|(_, response)| response.ok()?).unwrap_or_default();
             if changes.iter().all(|(key, value)| config.get(key) == value.as_ref()) {
                 return Ok(Some(TargetLimits::new(&config)));
             }

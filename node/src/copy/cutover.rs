@@ -143,8 +143,9 @@ fn unreturned(
     maps: &Maps,
     cut_over: &BTreeSet<String>,
 ) -> Result<Vec<Finding>, Fault> {
-    let returned =
-        maps.iter().filter(|(at, it)| it.map.returned_until.is_some() && !cut_over.contains(&at.0));
+    let returned = maps
+        .iter()
+        .filter(|(at, mapped)| mapped.map.returned_until.is_some() && !cut_over.contains(&at.0));
     let lookups = returned.map(|(at, mapped)| Lookup {
         offsets: [0].into(),
         ..Lookup::new(at.clone(), &mapped.target_topic, &mapped.map)
@@ -203,8 +204,8 @@ fn copied_partitions(
     let selected = copied.iter().filter(|(topic, _)| {
         selection.includes(topic) && task.spec.topics.iter().any(|rule| rule.may_select(topic))
     });
-    let keys =
-        selected.flat_map(|(topic, known)| known.partitions.keys().map(|it| (topic.clone(), *it)));
+    let keys = selected
+        .flat_map(|(topic, known)| known.partitions.keys().map(|number| (topic.clone(), *number)));
     keys.map(|at| Ok((at.clone(), partition(task, copied, &at)?))).collect()
 }
 

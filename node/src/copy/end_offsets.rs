@@ -173,13 +173,17 @@ fn report(
 ) {
     telemetry.status.update(|report| {
         merge_end_offsets(&mut report.partitions, &poll.partitions);
-        let deleted = report.partitions.iter_mut().filter(|it| poll.deleted.contains(&it.topic));
+        let deleted = report
+            .partitions
+            .iter_mut()
+            .filter(|partition| poll.deleted.contains(&partition.topic));
         deleted.for_each(|partition| partition.source = partition.durable);
     });
 
     let state = state.lock();
     // A blocked partition is already reported with its own error.
-    let blocks: BTreeSet<_> = state.blocks.reported().map(|it| (&it.topic, it.partition)).collect();
+    let blocks: BTreeSet<_> =
+        state.blocks.reported().map(|block| (&block.topic, block.partition)).collect();
     let is_blocked = |PartitionProgress { topic, partition, .. }: &PartitionProgress| {
         blocks.contains(&(topic, None)) || blocks.contains(&(topic, Some(*partition)))
     };

@@ -165,10 +165,10 @@ impl Selection {
         found: &BTreeSet<&str>,
         copied: &TopicPositions,
     ) -> Result<(), Fault> {
-        let Some(topic) = self.0.iter().find(|it| !found.contains(it.as_str())) else {
+        let Some(topic) = self.0.iter().find(|name| !found.contains(name.as_str())) else {
             return Ok(());
         };
-        let others = copied.keys().filter(|it| *it != topic).map(String::as_str);
+        let others = copied.keys().filter(|name| *name != topic).map(String::as_str);
         let remedy = match spelling::nearest(topic, others) {
             Some(nearest) => format!("did you mean {nearest}?").into(),
             None => Remedy::run(

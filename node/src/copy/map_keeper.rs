@@ -251,7 +251,8 @@ impl DetailedMaps {
         let store = open_store(&mut self.store, &self.spec, &self.ids, &mut self.maps)?;
         let mut due: Vec<_> =
             self.maps.iter_mut().filter(|(at, _)| changed.contains_key(at)).collect();
-        let names: Vec<_> = due.iter().map(|(at, it)| (it.target_topic.as_str(), at.1)).collect();
+        let names: Vec<_> =
+            due.iter().map(|(at, mapped)| (mapped.target_topic.as_str(), at.1)).collect();
         let starts = self.target.topics.offsets(&names, OffsetSpec::Earliest, REQUEST_TIMEOUT)?;
         for ((_, partition), start) in due.iter_mut().zip(starts) {
             // Drop the points of records that the target has deleted. If the target's log start

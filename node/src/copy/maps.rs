@@ -62,7 +62,7 @@ pub(super) struct Resumed {
 /// Returns the offset map of each partition. Continues its stored map if that map is current, and
 /// otherwise starts mapping at the end of the target partition.
 pub(super) fn open_maps(target: &KafkaAdmin, partitions: Vec<Resumed>) -> Result<Maps, Fault> {
-    let needs_end = |it: &Resumed| !is_current(it.stored.as_ref(), it.next);
+    let needs_end = |partition: &Resumed| !is_current(partition.stored.as_ref(), partition.next);
     let names: Vec<_> = partitions
         .iter()
         .filter(|partition| needs_end(partition))
@@ -91,7 +91,9 @@ pub(super) fn identify(
     let names: Vec<_> = topics.iter().map(|(_, name)| name.as_str()).collect();
     let mut pairs = TopicPairs::new();
     for (found, (source, _)) in target.identify(&names, REQUEST_TIMEOUT)?.into_iter().zip(&topics) {
-        pairs.extend(found.1?.map(|it| (source.0.clone(), [source.clone(), (it.name, it.id)])));
+        pairs.extend(
+            found.1?.map(|target| (source.0.clone(), [source.clone(), (target.name, target.id)])),
+        );
     }
     Ok(pairs)
 }
@@ -126,9 +128,9 @@ impl MapStore {
         let positions = match spec.delivery {
             Delivery::ExactlyOnce => Some(ensure()?),
             Delivery::AtLeastOnce if spec.sync_groups.is_off() => None,
-            Delivery::AtLeastOnce => unless_refused(
-                ensure().and_then(|it| it.check_access(REQUEST_TIMEOUT).map(|()| it)),
-            )?,
+            Delivery::AtLeastOnce => unless_refused(ensure().and_then(|positions| {
+                positions.check_access(REQUEST_TIMEOUT).map(|()| positions)
+            }))?,
         };
         Ok(Self { positions, task: format!("{cluster}/{task}") })
     }
@@ -139,10 +141,11 @@ impl MapStore {
         let mut once_cut_over = BTreeSet::new();
         self.read(|key, record| {
             let Some(at) = partition_of(key).filter(|at| maps.contains_key(at)) else { return };
-            stored.insert((key.starts_with(CUTOVER), at), record.and_then(|it| it.map?.map));
+            stored
+                .insert((key.starts_with(CUTOVER), at), record.and_then(|record| record.map?.map));
         })?;
         for ((is_of_cutover, at), details) in stored {
-            let details = details.and_then(|it| OffsetMap::try_from(it).ok());
+            let details = details.and_then(|details| OffsetMap::try_from(details).ok());
             if let Some((partition, details)) = maps.get_mut(&at).zip(details) {
                 add_details(&mut partition.map, &details);
                 once_cut_over.extend(is_of_cutover.then_some(at.0));
@@ -193,12 +196,13 @@ impl MapStore {
             |key| key.starts_with(&details) || key.starts_with(CUTOVER),
             |key, record| match record {
                 Some(record) => {
-                    drop(copies.insert(key.to_owned(), record.map.and_then(|it| it.target)))
+                    drop(copies.insert(key.to_owned(), record.map.and_then(|map| map.target)))
                 }
                 None => drop(copies.remove(key)),
             },
         )?;
-        let current = CurrentTopics::read(target, copies.values().flatten().map(|it| &*it.name))?;
+        let current =
+            CurrentTopics::read(target, copies.values().flatten().map(|topic| &*topic.name))?;
         let is_gone =
             |pin: &pb::TopicPin| current.lacks(&pin.name, TopicId(pin.id_high, pin.id_low));
         copies.retain(|key, copy| key.starts_with(DETAILS) || copy.as_ref().is_some_and(is_gone));
@@ -208,7 +212,7 @@ impl MapStore {
     fn read(&self, accept: impl FnMut(&str, Option<pb::PositionRecord>)) -> Result<(), Fault> {
         let prefixes = [DETAILS, CUTOVER].map(|kind| format!("{kind}{}/", self.task));
         let is_own = |key: &str| prefixes.iter().any(|prefix| key.starts_with(prefix));
-        self.positions.as_ref().map_or(Ok(()), |it| it.maps().read(is_own, accept))
+        self.positions.as_ref().map_or(Ok(()), |positions| positions.maps().read(is_own, accept))
     }
 
     fn write<'m>(
@@ -220,7 +224,7 @@ impl MapStore {
             let record = pb::PositionRecord { map: Some(map), ..Default::default() };
             (format!("{kind}{}/{topic}/{partition}", self.task), Some(record))
         });
-        self.positions.as_ref().map_or(Ok(()), |it| it.maps().write(records))
+        self.positions.as_ref().map_or(Ok(()), |positions| positions.maps().write(records))
     }
 }
 
@@ -258,7 +262,7 @@ pub(super) fn returned_maps(
     let read = positions.maps().read(
         |key| key.starts_with(CUTOVER),
         |key, record| {
-            stored.insert(key.to_owned(), record.and_then(|it| returning(key, it.map?)));
+            stored.insert(key.to_owned(), record.and_then(|record| returning(key, record.map?)));
         },
     );
     read.map_err(of_source)?;

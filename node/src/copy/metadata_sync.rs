@@ -57,8 +57,9 @@ impl CopiedTopics {
     /// monitors report.
     pub(crate) fn settings(&self) -> Result<Vec<TopicPair<'_>>, Fault> {
         let source_names: Vec<&str> =
-            self.topics.iter().map(|it| it.source.name.as_str()).collect();
-        let target_names: Vec<&str> = self.topics.iter().map(|it| it.target.as_str()).collect();
+            self.topics.iter().map(|topic| topic.source.name.as_str()).collect();
+        let target_names: Vec<&str> =
+            self.topics.iter().map(|topic| topic.target.as_str()).collect();
         let of_source = self.source.settings_of(&source_names, REQUEST_TIMEOUT)?;
         let of_target = self.target.settings_of(&target_names, REQUEST_TIMEOUT)?;
         let identities = self.target.identify(&target_names, REQUEST_TIMEOUT)?;
@@ -66,7 +67,8 @@ impl CopiedTopics {
         let mut pairs = Vec::new();
         for ((copied, (_, identity)), ((_, source), (_, target))) in all {
             // A refusal is ignored here, because `target` has the same error.
-            let target_partitions = unless_refused(identity)?.flatten().map(|it| it.partitions);
+            let target_partitions =
+                unless_refused(identity)?.flatten().map(|identity| identity.partitions);
             if let (Some(source), Some(target)) = (source.transpose(), target.transpose()) {
                 pairs.push(TopicPair { copied, target_partitions, source, target });
             }
@@ -123,7 +125,7 @@ impl ConfigSync {
 
         let CopiedTopics { source, target, .. } = &self.copied;
         let reported = source.settings_of(&[&topic.source.name], REQUEST_TIMEOUT)?.pop();
-        let Some(settings) = reported.map(|(_, it)| it).transpose()?.flatten() else {
+        let Some(settings) = reported.map(|(_, response)| response).transpose()?.flatten() else {
             let object = format!("source topic {}", topic.source.name);
             return Err(Fault::new(
                 FaultKind::SourceBusy,
@@ -151,8 +153,9 @@ impl MetadataSync for ConfigSync {
     /// value at the previous poll.
     fn synchronize(&mut self) -> Result<(), Fault> {
         let CopiedTopics { source, target, topics } = &self.copied;
-        let source_names: Vec<&str> = topics.iter().map(|it| it.source.name.as_str()).collect();
-        let target_names: Vec<&str> = topics.iter().map(|it| it.target.as_str()).collect();
+        let source_names: Vec<&str> =
+            topics.iter().map(|topic| topic.source.name.as_str()).collect();
+        let target_names: Vec<&str> = topics.iter().map(|topic| topic.target.as_str()).collect();
         let desired = source.config_overrides(&source_names, REQUEST_TIMEOUT)?;
         let present = target.config_overrides(&target_names, REQUEST_TIMEOUT)?;
         let has_backlog = self.telemetry.status.report().delay_ms > BACKLOG_DELAY_MS;

@@ -111,8 +111,9 @@ impl PartitionLog<'_, '_> {
 
         let mut summary = LogRecord::new(offset, fingerprint, key, value.is_some());
         summary.is_restamped = matches!(timestamp, Timestamp::LogAppend(_));
-        let next_foreign = self.foreign.get(self.foreign.partition_point(|it| it.end <= offset));
-        summary.is_foreign = next_foreign.is_some_and(|it| it.contains(&offset));
+        let next_foreign =
+            self.foreign.get(self.foreign.partition_point(|range| range.end <= offset));
+        summary.is_foreign = next_foreign.is_some_and(|range| range.contains(&offset));
         if let Some((sample, offsets)) = &self.schemas
             && offsets.contains(&offset)
             && !summary.is_foreign

@@ -31,8 +31,8 @@ pub(super) async fn final_positions(
     match delivery {
         Delivery::ExactlyOnce => fence_and_read(target, shards, cluster).await,
         Delivery::AtLeastOnce => {
-            let key = |it: &RetiredShard| it.shard.position_key(cluster);
-            shards.iter().map(|it| decode_position(&it.record, &key(it))).collect()
+            let key = |retired: &RetiredShard| retired.shard.position_key(cluster);
+            shards.iter().map(|retired| decode_position(&retired.record, &key(retired))).collect()
         }
     }
 }
@@ -76,12 +76,14 @@ pub(super) fn latest_positions(
     let settings = Settings::new(&task.target, task.limits.record_bytes)?;
     let entries = match task.delivery {
         Delivery::ExactlyOnce => match Positions::existing(&settings, REQUEST_TIMEOUT)? {
-            Some(positions) => read_all(&shards, |it| read_latest(&positions, it, cluster))?,
+            Some(positions) => {
+                read_all(&shards, |retired| read_latest(&positions, retired, cluster))?
+            }
             None => Vec::new(),
         },
         Delivery::AtLeastOnce => shards
             .iter()
-            .map(|it| decode_position(&it.record, &it.shard.position_key(cluster)))
+            .map(|retired| decode_position(&retired.record, &retired.shard.position_key(cluster)))
             .collect::<Result<_, _>>()?,
     };
     Ok(entries.into_iter().flatten().map(|entry| entry.position).collect())
@@ -96,7 +98,8 @@ fn read_all(
     let mut found = Vec::with_capacity(shards.len());
     for chunk in shards.chunks(MAX_CONCURRENCY) {
         found.extend(std::thread::scope(|scope| {
-            let threads: Vec<_> = chunk.iter().map(|it| scope.spawn(move || read(it))).collect();
+            let threads: Vec<_> =
+                chunk.iter().map(|retired| scope.spawn(move || read(retired))).collect();
             threads.into_iter().map(join).collect::<Vec<_>>()
         }));
     }

@@ -96,7 +96,7 @@ pub(super) fn sample(
         ..SampledTopic::default()
     };
     let mut sampled: BTreeMap<_, _> =
-        topics.iter().map(|it| (&*it.source.name, empty(it))).collect();
+        topics.iter().map(|topic| (&*topic.source.name, empty(topic))).collect();
 
     let mut all = source.ranges(|topic| sampled.contains_key(topic))?;
     all.retain(|range| !range.offsets.is_empty());
@@ -104,7 +104,7 @@ pub(super) fn sample(
     let by_topic = all.chunk_by(|one, next| one.topic == next.topic);
     let chosen: Vec<_> = by_topic.flat_map(|partitions| partitions.iter().take(count)).collect();
 
-    let last = chosen.iter().map(|it| it.from(it.offsets.end - SAMPLED_OFFSETS));
+    let last = chosen.iter().map(|range| range.from(range.offsets.end - SAMPLED_OFFSETS));
     let from_start = if depth == Depth::BothEnds { &chosen[..] } else { &[] };
     let first = from_start.iter().map(|&range| {
         let end = (range.offsets.start + SAMPLED_OFFSETS).min(range.offsets.end - SAMPLED_OFFSETS);

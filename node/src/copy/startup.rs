@@ -198,7 +198,7 @@ impl<'a> KafkaStartup<'a> {
     ) -> Result<KafkaPosition, Fault> {
         self.fetch_partition_bounds().await?;
         let new: BTreeSet<String> =
-            new_topics(&self.layout, &position).map(|it| it.source.name.clone()).collect();
+            new_topics(&self.layout, &position).map(|topic| topic.source.name.clone()).collect();
         let target = if new.is_empty() {
             Vec::new()
         } else {
@@ -223,7 +223,7 @@ impl<'a> KafkaStartup<'a> {
     async fn clear(&mut self, clearing: Vec<Clearing>) -> Result<(), Fault> {
         let clearing: Vec<_> = clearing
             .into_iter()
-            .filter(|it| self.layout.clears(it) && !self.layout.defers(it))
+            .filter(|clear| self.layout.clears(clear) && !self.layout.defers(clear))
             .collect();
         if clearing.is_empty() || self.task.existing_data == ExistingData::Append {
             return Ok(());
@@ -232,16 +232,17 @@ impl<'a> KafkaStartup<'a> {
         let topics = self.clients().await?.target;
         let cleared = blocking(move || {
             let requested: Vec<_> =
-                clearing.iter().map(|it| (it.topic.as_str(), it.partition)).collect();
+                clearing.iter().map(|clear| (clear.topic.as_str(), clear.partition)).collect();
             let facts = bounds(&topics, &requested)?;
             let remaining = clearing
                 .iter()
                 .zip(facts)
-                .filter(|(it, facts)| facts.low < facts.high && facts.low < it.before);
-            let below: Vec<_> =
-                remaining.map(|(it, _)| (it.topic.as_str(), it.partition, it.before)).collect();
+                .filter(|(clear, facts)| facts.low < facts.high && facts.low < clear.before);
+            let below: Vec<_> = remaining
+                .map(|(clear, _)| (clear.topic.as_str(), clear.partition, clear.before))
+                .collect();
             let done = topics.delete_records(&below, REQUEST_TIMEOUT)?.into_iter();
-            done.map(|it| it.map(drop)).collect::<Result<Vec<()>, Fault>>()
+            done.map(|result| result.map(drop)).collect::<Result<Vec<()>, Fault>>()
         })
         .await?;
 
@@ -322,7 +323,8 @@ fn layout(
 fn without_blocks(layout: Layout, state: &CopyState, target: &KafkaAdmin) -> Result<Layout, Fault> {
     state.lock().layout = Some(layout.clone());
     if state.lock().blocks.is_rechecking() {
-        let names: Vec<&str> = layout.topics_of_shard().map(|it| it.target.as_str()).collect();
+        let names: Vec<&str> =
+            layout.topics_of_shard().map(|topic| topic.target.as_str()).collect();
         state.block_all(&target.write_denials(&names, REQUEST_TIMEOUT)?);
     }
     Ok(state.lock().blocks.apply(layout))
@@ -551,7 +553,7 @@ fn target_partitions(
     layout: &Layout,
     include: impl Fn(&str, u32) -> bool,
 ) -> Result<Vec<TargetPartition>, Fault> {
-    let names: Vec<&str> = layout.topics().iter().map(|it| it.target.as_str()).collect();
+    let names: Vec<&str> = layout.topics().iter().map(|topic| topic.target.as_str()).collect();
     let mut found = Vec::new();
     for (copied, (_, response)) in
         layout.topics().iter().zip(topics.identify(&names, REQUEST_TIMEOUT)?)

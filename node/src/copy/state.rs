@@ -161,7 +161,8 @@ impl CopyState {
         telemetry.status.update(|report| {
             before = std::mem::replace(&mut report.topic_problems, problems.clone())
         });
-        for TopicProblem { blocked, fault, .. } in problems.iter().filter(|it| !before.contains(it))
+        for TopicProblem { blocked, fault, .. } in
+            problems.iter().filter(|problem| !before.contains(problem))
         {
             telemetry.log.warn(fault, if *blocked { "blocked" } else { "the copy may differ" });
         }

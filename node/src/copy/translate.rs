@@ -26,7 +26,7 @@ pub(crate) fn run(
 ) -> Result<TranslateOffsetsResponse, Fault> {
     let task = InspectedTask::new(cluster, order.task)?;
     let request = order.request.unwrap_or_default();
-    let named = request.offsets.iter().map(|it| it.topic.as_str()).collect();
+    let named = request.offsets.iter().map(|offset| offset.topic.as_str()).collect();
     let copied = task.copied()?;
     let maps = maps(&task, &copied, &named, request.reverse)?;
     let clusters = if request.reverse {
@@ -49,21 +49,23 @@ pub(crate) fn run(
         clusters.fetch_bounds(&mut lookups)?;
         let source = clusters.from.is_some().then_some(&task.source);
         refuse_other_logs(source, &copied, request.reverse, &mut lookups)?;
-        let mut compacted = compacted_topics(clusters.to, lookups.iter().map(|it| it.to_topic))?;
+        let mut compacted =
+            compacted_topics(clusters.to, lookups.iter().map(|lookup| lookup.to_topic))?;
         if let Some(from) = clusters.from {
-            compacted.extend(compacted_topics(from, lookups.iter().map(|it| &*it.from.0))?);
+            compacted.extend(compacted_topics(from, lookups.iter().map(|lookup| &*lookup.from.0))?);
         }
         clusters.run(
             &mut lookups,
             &|| started.elapsed() > READ_TIMEOUT,
             |translator, at, offset| {
                 let topics = [&at.0, &maps[at].target_topic];
-                translator.assess(offset, topics.iter().any(|it| compacted.contains(*it)))
+                translator.assess(offset, topics.iter().any(|topic| compacted.contains(*topic)))
             },
         );
     }
 
-    let by_partition: BTreeMap<_, _> = lookups.iter().map(|it| (&it.from, it)).collect();
+    let by_partition: BTreeMap<_, _> =
+        lookups.iter().map(|lookup| (&lookup.from, lookup)).collect();
     let translations = request.offsets.into_iter().map(|from| {
         let lookup = by_partition.get(&key(&from)).copied();
         translation(from, lookup, request.reverse)
@@ -89,7 +91,7 @@ fn maps(
     let mut sources = BTreeSet::new();
     for topic in copied.keys() {
         let copy = target_of(&task.spec.topics, topic)?;
-        sources.extend(copy.filter(|it| named.contains(it.as_str())).map(|_| topic.as_str()));
+        sources.extend(copy.filter(|name| named.contains(name.as_str())).map(|_| topic.as_str()));
     }
     let forward = task.maps(copied, |topic| sources.contains(topic))?.partitions;
     let inverted = forward.into_iter().map(|((source, number), copy)| {
@@ -115,11 +117,11 @@ fn refuse_other_logs(
     };
     let names: Vec<_> = lookups.iter().map(names).collect();
     let topics = names.iter().map(|(topic, _)| topic.as_str());
-    let current = source.map(|it| CurrentTopics::read(&it.topics, topics)).transpose()?;
+    let current = source.map(|source| CurrentTopics::read(&source.topics, topics)).transpose()?;
 
     for (lookup, (topic, copy)) in lookups.iter_mut().zip(&names) {
         let known = &copied[topic];
-        let is_replaced = current.as_ref().is_some_and(|it| it.lacks(topic, known.id));
+        let is_replaced = current.as_ref().is_some_and(|current| current.lacks(topic, known.id));
         let replaced = is_replaced.then(|| {
             let message = "was deleted or recreated after it was copied";
             Fault::new(FaultKind::SourceState, format!("source topic {topic}"), message)
@@ -153,9 +155,10 @@ fn compacted_topics<'t>(
     let topics: Vec<_> = distinct.into_iter().collect();
     let mut compacted = BTreeSet::new();
     for (topic, config) in cluster.topics.all_configs(&topics, REQUEST_TIMEOUT)? {
-        let policy =
-            unless_refused(config)?.flatten().and_then(|mut it| it.remove("cleanup.policy"));
-        compacted.extend(policy.filter(|it| compacts(it)).map(|_| topic));
+        let policy = unless_refused(config)?
+            .flatten()
+            .and_then(|mut config| config.remove("cleanup.policy"));
+        compacted.extend(policy.filter(|policy| compacts(policy)).map(|_| topic));
     }
     Ok(compacted)
 }

@@ -16,7 +16,8 @@ pub(super) type TargetOffsets = BTreeMap<PartitionKey, i64>;
 /// Returns the high watermarks of the target partitions that should hold records.
 pub(super) fn target_ends(target: &KafkaAdmin, maps: &Maps) -> Result<TargetOffsets, Fault> {
     let written = || maps.iter().filter(|(_, partition)| partition.target_end() > 0);
-    let names: Vec<_> = written().map(|(at, it)| (it.target_topic.as_str(), at.1)).collect();
+    let names: Vec<_> =
+        written().map(|(at, mapped)| (mapped.target_topic.as_str(), at.1)).collect();
     let ends = target.all_offsets(&names, OffsetSpec::Latest(Isolation::Uncommitted))?;
     Ok(written().map(|(at, _)| at.clone()).zip(ends).collect())
 }

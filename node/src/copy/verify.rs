@@ -106,14 +106,16 @@ impl Run<'_> {
     fn compare_all(&mut self, selection: &Selection) -> Result<(), Fault> {
         self.verification.progress("listing the source topics".to_owned())?;
         let layout = self.task.layout(selection)?;
-        let unlisted =
-            self.copied.keys().filter(|it| selection.includes(it) && layout.find(it).is_none());
+        let unlisted = self
+            .copied
+            .keys()
+            .filter(|name| selection.includes(name) && layout.find(name).is_none());
         let mut deleted = Vec::new();
         for topic in unlisted {
             deleted
                 .extend(rule_of(&self.task.spec.topics, topic)?.map(|rule| (topic.clone(), rule)));
         }
-        let listed = layout.topics().iter().map(|it| it.source.name.as_str());
+        let listed = layout.topics().iter().map(|topic| topic.source.name.as_str());
         let found = listed.chain(deleted.iter().map(|(topic, _)| topic.as_str()));
         selection.require_found(&found.collect(), &self.copied)?;
         let deleted: Vec<_> = (deleted.iter())
@@ -122,7 +124,7 @@ impl Run<'_> {
                 self.copied[topic]
                     .partitions
                     .keys()
-                    .map(|it| subject(topic, rule.renamed(topic), *it))
+                    .map(|number| subject(topic, rule.renamed(topic), *number))
             })
             .collect();
         let partitions = layout.partitions().count() + deleted.len();

@@ -77,7 +77,7 @@ pub(crate) async fn with_unskipped_topics(
         let topics = selected_topics(&spec.topics, &listed)?.into_iter();
         let topics = identify(
             &target.topics,
-            topics.map(|it| ((it.source.name, it.source.id), it.target)).collect(),
+            topics.map(|topic| ((topic.source.name, topic.source.id), topic.target)).collect(),
         )?;
         returned_maps(&source.settings, target.topics.cluster_id().as_ref(), &topics)
     });
@@ -165,9 +165,11 @@ fn search<'a>(
     let Ok(listed) = &facts.listed else { return Ok(None) };
     let mut copies = selected_topics(&task.topics, listed)?;
     if let Ok(Some(previous)) = input.previous_targets {
-        copies.retain(|it| previous.get(&it.source.name) != Some(&Some(it.target.clone())));
+        copies
+            .retain(|topic| previous.get(&topic.source.name) != Some(&Some(topic.target.clone())));
     }
-    let existing = |it: &CopiedTopic| Some((it.target.clone(), facts.target.topic(&it.target)?.id));
+    let existing =
+        |topic: &CopiedTopic| Some((topic.target.clone(), facts.target.topic(&topic.target)?.id));
     let topics: Vec<_> = copies.iter().filter_map(existing).collect();
 
     let is_new = input.positions_in.is_none();

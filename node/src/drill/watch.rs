@@ -356,7 +356,10 @@ impl WatchedShard {
         if finished.len() < from.len() {
             return Err(too_slow("source topics"));
         }
-        Ok(copied.into_iter().map(|it| compare_copy(it.source, it.required, it.target)).sum())
+        Ok(copied
+            .into_iter()
+            .map(|partition| compare_copy(partition.source, partition.required, partition.target))
+            .sum())
     }
 }
 
@@ -379,7 +382,7 @@ fn output_slots(
     let TaskSpec::KafkaToKafka(task) = spec else { return Ok(slots) };
     for topic in record.kafka.iter().flat_map(|position| &position.topics) {
         let Some(target) = target_of(&task.topics, &topic.name)? else { continue };
-        for number in topic.partitions.iter().map(|it| it.partition) {
+        for number in topic.partitions.iter().map(|partition| partition.partition) {
             let source = (topic.name.clone(), number);
             add(&target, number, Contents::Copies { shard, source, records: Vec::new() });
         }
@@ -396,7 +399,7 @@ fn change_of(
     format: FormatKind,
     topic: &str,
 ) -> Result<DeliveredChange, Fault> {
-    let header = |name: &str| record.headers.iter().find(|(it, _)| *it == name.as_bytes())?.1;
+    let header = |name: &str| record.headers.iter().find(|(key, _)| *key == name.as_bytes())?.1;
     let change = DeliveredChange::read(format, record.value, header, record.timestamp.millis());
     if change.ordinal.is_none() && !matches!(record.timestamp, Timestamp::Create(_)) {
         let reason = "has records with neither an ID nor the writer's timestamp";

@@ -78,7 +78,7 @@ pub(crate) fn generations(
     successor: &ShardId,
     generations: Vec<pb::Generation>,
 ) -> Result<Vec<Vec<RetiredShard>>, Fault> {
-    generations.into_iter().map(|it| generation(successor, it)).collect()
+    generations.into_iter().map(|retired| generation(successor, retired)).collect()
 }
 
 fn generation(successor: &ShardId, generation: pb::Generation) -> Result<Vec<RetiredShard>, Fault> {

@@ -58,7 +58,7 @@ impl LineageChecker {
         let ranges = retired
             .clone()
             .filter_map(|shards| Some(shards.first()?.shard.index..shards.last()?.shard.index + 1));
-        let ordinals = retired.flatten().map(|it| (it.shard.index, it.ordinal));
+        let ordinals = retired.flatten().map(|retired| (retired.shard.index, retired.ordinal));
 
         let check = LineageCheck {
             shard,
@@ -73,7 +73,9 @@ impl LineageChecker {
             acknowledged: &assignment.acknowledged,
         };
 
-        if !check.check_own_record(target.latest_record().map(|it| from_wire(it.lineage)))? {
+        if !check
+            .check_own_record(target.latest_record().map(|record| from_wire(record.lineage)))?
+        {
             return Ok(());
         }
         let key = (assignment.spec.target().brokers.clone(), lineage.restored_at_ms);
@@ -89,7 +91,8 @@ impl LineageChecker {
         let restored_at_ms = key.1;
         let latest = Arc::clone(self.scans.lock().await.entry(key).or_default());
         let mut latest = latest.lock().await;
-        if let Some(scan) = latest.as_ref().filter(|it| it.finished.elapsed() < SCAN_REUSE_INTERVAL)
+        if let Some(scan) =
+            latest.as_ref().filter(|scan| scan.finished.elapsed() < SCAN_REUSE_INTERVAL)
         {
             return Ok(Arc::clone(&scan.records));
         }

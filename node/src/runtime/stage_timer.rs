@@ -61,7 +61,10 @@ impl StageTimer {
             return self.undelivered_wal.load(Ordering::Relaxed);
         }
 
-        let lags = report.partitions.iter().map(|it| it.source.saturating_sub(it.durable));
+        let lags = report
+            .partitions
+            .iter()
+            .map(|partition| partition.source.saturating_sub(partition.durable));
         lags.map(|lag| lag.max(0).cast_unsigned()).sum()
     }
 

@@ -170,7 +170,7 @@ impl TargetSide {
     /// Sizes batches for the size limits of the topics that the shard writes to. Returns
     /// whether the transactional producer must be replaced, because it has another batch size.
     pub(crate) fn fit_batches(&mut self, limits: impl Iterator<Item = u64>) -> bool {
-        let round_trip = self.producer.as_ref().map(|it| it.queue().round_trip());
+        let round_trip = self.producer.as_ref().map(|producer| producer.queue().round_trip());
         self.settings.fit_batches(limits, round_trip.unwrap_or_default()) && self.producer.is_some()
     }
 
@@ -200,7 +200,7 @@ impl TargetSide {
         }
         let pins = read.record.iter().flat_map(|record| &record.topics);
         self.provenance.topics =
-            pins.filter(|it| it.first_offsets_at_ms > 0).map(written_topic).collect();
+            pins.filter(|pin| pin.first_offsets_at_ms > 0).map(written_topic).collect();
         self.as_of = read.record.as_ref().and_then(as_of);
 
         let mut details = std::mem::take(&mut read.details);
@@ -461,8 +461,10 @@ impl TargetSide {
         self.report_claim(serial, telemetry);
         let mut producer = self.producer.take().ok_or_else(step_out_of_order)?;
         let positions = self.writer(&mut *producer)?;
-        let topics =
-            topics.iter().map(|it| producer.register_topic(&it.name, it.compression)).collect();
+        let topics = topics
+            .iter()
+            .map(|topic| producer.register_topic(&topic.name, topic.compression))
+            .collect();
         Ok(Box::new(FencedSink {
             producer,
             topics,

@@ -119,7 +119,7 @@ pub(crate) fn spawn_runtime(
     let run = move || {
         let _entered = span.enter();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        finish(runtime.map_err(internal).and_then(|it| it.block_on(work())));
+        finish(runtime.map_err(internal).and_then(|runtime| runtime.block_on(work())));
     };
     std::thread::Builder::new().name(name.to_owned()).spawn(run).map(drop).map_err(internal)
 }

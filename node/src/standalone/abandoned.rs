@@ -36,7 +36,8 @@ pub async fn abandoned_slots(
     cluster: &ClusterId,
     task_ids: &BTreeSet<String>,
 ) -> Result<Vec<AbandonedSlot>, Fault> {
-    let sources: Vec<_> = specs.iter().filter_map(|it| Some(&it.as_postgres()?.source)).collect();
+    let sources: Vec<_> =
+        specs.iter().filter_map(|spec| Some(&spec.as_postgres()?.source)).collect();
     let mut writers = writers(specs).await?;
     writers.retain(|writer| {
         let slot = Managed::Existing(writer.shard.slot_name());

@@ -78,7 +78,8 @@ fn write_until_stopped(target: &KafkaTarget, key: &str, stopped: &Receiver<()>) 
     let mut section = None;
     let mut write = |value: Option<PositionRecord>| {
         // After an error, the credentials are read again.
-        let Some(mut opened) = section.take().map_or_else(|| open(target), |it| Ok(Some(it)))?
+        let Some(mut opened) =
+            section.take().map_or_else(|| open(target), |section| Ok(Some(section)))?
         else {
             return Ok(false);
         };
@@ -148,8 +149,8 @@ impl Watch {
         blocking(move || {
             let Self { section, key, written_at_ms } = &mut self;
             section.read(
-                |it| it == key,
-                |_, record| *written_at_ms = record.map(|it| it.written_at_ms),
+                |stored_key| stored_key == key,
+                |_, record| *written_at_ms = record.map(|record| record.written_at_ms),
             )?;
             Ok(self)
         })

@@ -66,7 +66,7 @@ async fn search(spec: &TaskSpec, node: &NodeName) -> Result<Option<FoundTask>, F
     };
     let decoded = scan.records.iter().filter_map(|scanned| decode(scanned, spec).transpose());
     let (mut shards, records): (Vec<_>, Vec<_>) = decoded.collect::<Result<_, _>>()?;
-    if !shards.iter().any(|it| it.has_same_name) {
+    if !shards.iter().any(|shard| shard.has_same_name) {
         return Ok(None);
     }
 
@@ -85,7 +85,8 @@ async fn search(spec: &TaskSpec, node: &NodeName) -> Result<Option<FoundTask>, F
         return Ok(None);
     }
 
-    let is_its = |it: &ShardRecord| it.cluster == earlier.cluster && it.shard.task == earlier.task;
+    let is_its =
+        |shard: &ShardRecord| shard.cluster == earlier.cluster && shard.shard.task == earlier.task;
     let last = shards.iter().zip(records).find(|(shard, _)| is_its(shard));
     Ok(last.map(|(_, record)| FoundTask { spec: spec.clone(), earlier, record }))
 }
@@ -101,7 +102,7 @@ fn decode(
         cluster,
         shard,
         lineage: lineage::from_wire(record.lineage),
-        output_digest: record.lineage.map_or(0, |it| it.output_digest),
+        output_digest: record.lineage.map_or(0, |lineage| lineage.output_digest),
         has_same_name: record.task_name == spec.name().as_str(),
         partition: scanned.partition,
         serial: record.serial,

@@ -69,9 +69,9 @@ impl<'a> Comparison<'a> {
         let messages = task
             .and_then(|task| task.format.debezium.messages.as_ref())
             .map(|messages| &messages.topic);
-        let auxiliary = task.into_iter().flat_map(|it| it.auxiliary_topics());
+        let auxiliary = task.into_iter().flat_map(|task| task.auxiliary_topics());
         let ignored: BTreeSet<_> = auxiliary
-            .filter(|topic| messages.is_none_or(|it| it != topic))
+            .filter(|topic| messages.is_none_or(|messages_topic| messages_topic != topic))
             .filter_map(|topic| topic.strip_prefix(REHEARSAL_PREFIX))
             .collect();
 
@@ -86,7 +86,7 @@ impl<'a> Comparison<'a> {
                     names.insert(name.to_owned());
                     is_rehearsal = true;
                 }
-                None if prefix.as_ref().is_some_and(|it| topic.name.starts_with(it)) => {
+                None if prefix.as_ref().is_some_and(|prefix| topic.name.starts_with(prefix)) => {
                     names.insert(topic.name);
                 }
                 _ => {}
@@ -114,12 +114,12 @@ impl<'a> Comparison<'a> {
 
     fn topic_index(&self, topic: &str) -> Option<usize> {
         let name = topic.strip_prefix(REHEARSAL_PREFIX).unwrap_or(topic);
-        self.names.binary_search_by(|it| it.as_str().cmp(name)).ok()
+        self.names.binary_search_by(|other| other.as_str().cmp(name)).ok()
     }
 
     fn partitions(&self) -> Result<[Vec<PartitionRange>; 2], Fault> {
         let all = self.topics.ranges(|topic| self.topic_index(topic).is_some())?.into_iter();
-        Ok(all.partition::<Vec<_>, _>(|it| !it.topic.starts_with(REHEARSAL_PREFIX)).into())
+        Ok(all.partition::<Vec<_>, _>(|range| !range.topic.starts_with(REHEARSAL_PREFIX)).into())
     }
 
     fn run(mut self, period_ms: u64) -> Result<pb::CompareTaskResponse, Fault> {
@@ -172,12 +172,13 @@ impl<'a> Comparison<'a> {
             let mut is_small = true;
             for side in &mut self.sides {
                 let times: Vec<_> =
-                    side.iter().map(|it| (&*it.topic, it.partition, since)).collect();
+                    side.iter().map(|range| (&*range.topic, range.partition, since)).collect();
                 let starts = self.topics.offsets_for_times(&times, REQUEST_TIMEOUT)?;
                 for (range, start) in side.iter_mut().zip(starts) {
                     range.offsets.start = start?.unwrap_or(i64::MAX).min(range.offsets.end);
                 }
-                let offsets: i64 = side.iter().map(|it| it.offsets.end - it.offsets.start).sum();
+                let offsets: i64 =
+                    side.iter().map(|range| range.offsets.end - range.offsets.start).sum();
                 is_small &= offsets <= OFFSETS_MAX;
             }
             if is_small {
@@ -192,14 +193,16 @@ impl<'a> Comparison<'a> {
     }
 
     fn partition_count(&self, side: usize, topic: &str) -> usize {
-        self.sides[side].iter().filter(|it| it.topic == topic).count()
+        self.sides[side].iter().filter(|range| range.topic == topic).count()
     }
 
     /// Reads the records of one side (0 for production, 1 for the rehearsal) up to the end offsets
     /// in `later`.
     fn read(&mut self, side: usize, later: &[PartitionRange]) -> Result<Vec<Sample>, Fault> {
-        let ends: BTreeMap<_, _> =
-            later.iter().map(|it| ((&it.topic, it.partition), it.offsets.end)).collect();
+        let ends: BTreeMap<_, _> = later
+            .iter()
+            .map(|range| ((&range.topic, range.partition), range.offsets.end))
+            .collect();
         let mut ranges = self.sides[side].clone();
         let mut partitions = Vec::new();
         for range in &mut ranges {
@@ -239,7 +242,7 @@ impl<'a> Comparison<'a> {
                 offset: record.offset,
                 timestamp: record.timestamp.millis(),
                 placement,
-                lsn: position.map(|it| it.lsn.0),
+                lsn: position.map(|position| position.lsn.0),
                 previous_commit: position
                     .and_then(|position| position.previous_commit)
                     .map(|lsn| lsn.0),
@@ -296,7 +299,7 @@ impl<'a> Comparison<'a> {
         let names = topics.iter().map(|topic| &self.names[*topic]);
         let existing = names.filter(|name| self.partition_count(0, name) > 0);
         let pairs: Vec<_> =
-            existing.map(|it| [it.clone(), format!("{REHEARSAL_PREFIX}{it}")]).collect();
+            existing.map(|name| [name.clone(), format!("{REHEARSAL_PREFIX}{name}")]).collect();
         let all: Vec<_> = pairs.iter().flatten().map(String::as_str).collect();
         let codecs = codec_of(self.topics.settings(), &all, REQUEST_TIMEOUT)?;
         for pair in &pairs {

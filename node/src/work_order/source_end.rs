@@ -58,8 +58,10 @@ fn partition_ends(task: &KafkaTask) -> Result<Vec<PartitionEnd>, Fault> {
     let listed = topics.list_basic(REQUEST_TIMEOUT)?.with_all_of(&task.topics)?;
     // A layout of one shard has every partition of the task.
     let layout = Layout::new(&task.topics, &listed, (0, 1))?;
-    let partitions: Vec<_> =
-        layout.partitions().map(|it| (it.copied.source.name.as_str(), it.partition)).collect();
+    let partitions: Vec<_> = layout
+        .partitions()
+        .map(|partition| (partition.copied.source.name.as_str(), partition.partition))
+        .collect();
     let high = topics.all_offsets(&partitions, OffsetSpec::Latest(Isolation::Uncommitted))?;
     let ends = partitions.iter().zip(high).map(|(&(topic, partition), offset)| PartitionEnd {
         topic: topic.to_owned(),

@@ -51,7 +51,8 @@ fn read_page(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
     // displace all other records from the page.
     let heartbeats = spec.as_postgres().and_then(|task| task.format.debezium.heartbeats.as_ref());
     listed.retain(|topic| {
-        !request.topic.is_empty() || heartbeats.is_none_or(|it| it.topic != topic.name)
+        !request.topic.is_empty()
+            || heartbeats.is_none_or(|heartbeats| heartbeats.topic != topic.name)
     });
 
     let search = request.search.clone().unwrap_or_default();
@@ -82,7 +83,7 @@ fn read_page(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
             page.warnings.push(format!("Avro records are not decoded: {fault}"));
         }
         if request.decode_json {
-            page.records.iter_mut().for_each(|it| it.decoded = decode_json(reader, it));
+            page.records.iter_mut().for_each(|record| record.decoded = decode_json(reader, record));
         }
     }
     Ok(page)

@@ -12,6 +12,6 @@ map_value!(FaultKind => String,
     |name, decoder| decoder.check(name.parse().map_err(|_| format!("unknown error kind `{name}`")))
 );
 map_value!(Option<Box<Acknowledgement>> => String,
-    |acknowledgement| acknowledgement.map(|it| it.to_json()).unwrap_or_default(),
+    |acknowledgement| acknowledgement.map(|acknowledgement| acknowledgement.to_json()).unwrap_or_default(),
     |text, _| Some(Acknowledgement::from_json(&text).map(Box::new))
 );

@@ -35,8 +35,10 @@ impl TryFrom<pb::OffsetMap> for OffsetMap {
         let mut values = Values::default();
         for differences in stored {
             for (value, difference) in values.iter_mut().zip(differences) {
-                *value =
-                    value.checked_add(*difference).filter(|it| *it >= 0).ok_or_else(invalid)?;
+                *value = value
+                    .checked_add(*difference)
+                    .filter(|value| *value >= 0)
+                    .ok_or_else(invalid)?;
             }
             let [pass, copied, target, source, skipped, foreign, bytes] = values;
             points.push(MapPoint { pass, copied, target, source, skipped, foreign, bytes });

@@ -157,11 +157,11 @@ map_value!(TokenSource => Box<pb::TokenSource>,
     |wire, decoder| Self::decode(wire.kind, decoder)
 );
 map_value!(OAuth => Box<pb::OAuth>,
-    |it| Box::new(it.into()),
+    |oauth| Box::new(oauth.into()),
     |wire, decoder| Self::decode(*wire, decoder)
 );
 map_value!(AwsIam => Box<pb::AwsIam>,
-    |it| Box::new(it.into()),
+    |aws| Box::new(aws.into()),
     |wire, decoder| Self::decode(*wire, decoder)
 );
 map_message!(OAuth => pb::OAuth {
@@ -303,7 +303,7 @@ map_message!(DebeziumOptions => pb::DebeziumOptions {
     debezium_version, key_encoding, value_encoding, schema_registry, null_as_default, schema_names,
     field_names, flatten, heartbeats, transactions, messages, key_columns, extension_types, lsn,
 } prepare reject_ambiguous_flags);
-map_value!(DebeziumVersion => String, |it| it.into(), |text, decoder| decoder.check(text.parse()));
+map_value!(DebeziumVersion => String, |version| version.into(), |text, decoder| decoder.check(text.parse()));
 map_enum!(Encoding => pb::Encoding, [Json, JsonWithSchema, Avro, String]);
 map_message!(SchemaRegistry => pb::SchemaRegistry {
     url, register = true, user, password, token, oauth, ca, cert, key, ca_password, key_password,
@@ -372,7 +372,7 @@ map_value!(Period => Option<u64>,
 
 map_message!(Schemas => pb::Schemas { source, target, sync });
 map_value!(Schemas => Box<pb::Schemas>,
-    |it| Box::new(it.into()),
+    |schemas| Box::new(schemas.into()),
     |wire, decoder| Self::decode(*wire, decoder)
 );
 

@@ -28,7 +28,7 @@ impl From<&TablePositions> for pb::TablePositions {
             joining: tables.joining.iter().map(|(oid, lsn)| joining(*oid, *lsn)).collect(),
             incomplete: tables.incomplete.iter().map(|oid| oid.0).collect(),
             pending: tables.pending.iter().map(|oid| oid.0).collect(),
-            scans: tables.scans.iter().map(|(oid, it)| encode_scan(*oid, it.clone())).collect(),
+            scans: tables.scans.iter().map(|(oid, scan)| encode_scan(*oid, scan.clone())).collect(),
             last_request: tables.last_request,
             catalog: Vec::new(),
             restricted: Vec::new(),
@@ -72,7 +72,7 @@ impl TryFrom<pb::TablePositions> for TablePositions {
         let catalog = tables
             .catalog
             .into_iter()
-            .map(|it| Ok((TableOid(it.table), Arc::new(required("catalog", it.entry)?))));
+            .map(|wire| Ok((TableOid(wire.table), Arc::new(required("catalog", wire.entry)?))));
         let events = tables.streamed_events.into_iter();
         Ok(Self {
             known: Arc::new(oids.into_iter().zip(tables.destinations).collect()),

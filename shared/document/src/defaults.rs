@@ -210,7 +210,7 @@ impl<'a> Defaults<'a> {
         let configs = &self.document["target"]["createTopics"]["configs"];
         ["cleanup.policy", "retention.ms", "retention.bytes"]
             .iter()
-            .any(|it| !configs[it].is_null())
+            .any(|key| !configs[key].is_null())
     }
 
     /// Returns the default dead-letter topic, or `None` if other records go to that topic. Its name
@@ -230,7 +230,7 @@ impl<'a> Defaults<'a> {
         let rules = self.document["objects"].as_array().into_iter().flatten();
         let others =
             ["schemaChanges", "format.heartbeats", "format.transactions", "format.messages"];
-        let mut sections = rules.chain(others.into_iter().filter_map(|it| self.written(it)));
+        let mut sections = rules.chain(others.into_iter().filter_map(|other| self.written(other)));
         let is_free = sections.all(|section| section["topic"] != topic);
         (is_free && topic_name::check_target(&topic).is_ok()).then_some(topic)
     }
@@ -248,7 +248,7 @@ impl<'a> Defaults<'a> {
     /// Whether a key has this keyword, as written or by a default of this module.
     fn is(self, key: &str, keyword: &str) -> bool {
         match self.written(key) {
-            Some(value) => value.as_str().is_some_and(|it| it.eq_ignore_ascii_case(keyword)),
+            Some(value) => value.as_str().is_some_and(|text| text.eq_ignore_ascii_case(keyword)),
             None => self.get(key).is_some_and(|default| default == keyword),
         }
     }
@@ -269,5 +269,6 @@ impl<'a> Defaults<'a> {
 }
 
 fn selects_all_topics(rule: &Value) -> bool {
-    rule["all"] == true || rule["match"].as_array().is_some_and(|it| it.contains(&"*".into()))
+    rule["all"] == true
+        || rule["match"].as_array().is_some_and(|patterns| patterns.contains(&"*".into()))
 }

@@ -132,8 +132,11 @@ impl Document {
         let mut pruned = self.clone();
         let mut sections = vec![String::new()];
         while let Some(section) = sections.pop() {
-            for key in
-                self.get(&section).and_then(Value::as_object).into_iter().flat_map(|it| it.keys())
+            for key in self
+                .get(&section)
+                .and_then(Value::as_object)
+                .into_iter()
+                .flat_map(|entries| entries.keys())
             {
                 let path = join(&section, key);
                 if self.applies(&path) { sections.push(path) } else { pruned.remove(&path) }
@@ -163,7 +166,7 @@ impl Document {
         self.condition(path).is_none_or(|(other, values)| {
             let actual = self.effective(&other).unwrap_or_default();
             self.applies(&other)
-                && values.iter().any(|it| actual == *it || actual.get(it).is_some())
+                && values.iter().any(|value| actual == *value || actual.get(value).is_some())
         })
     }
 
@@ -174,7 +177,7 @@ impl Document {
     pub fn parse(&self) -> Result<Resource, Vec<Problem>> {
         let mut parsed =
             parse_all(&self.pruned().0.to_string()).map_err(|problems| problems.to_vec())?;
-        parsed.pop().map(|it| it.resource).ok_or_else(Vec::new)
+        parsed.pop().map(|document| document.resource).ok_or_else(Vec::new)
     }
 
     /// Writes the keys that apply as YAML.

@@ -26,7 +26,7 @@ impl Key {
     /// path selects the document.
     #[must_use]
     pub fn of(kind: &str, path: &str) -> Option<Self> {
-        let root = Self(kind::ALL.iter().find(|it| it.name == kind)?.schema());
+        let root = Self(kind::ALL.iter().find(|known| known.name == kind)?.schema());
         let mut names = path.split_terminator('.').filter_map(|part| part.split('[').next());
         names.try_fold(root, |section, name| section.child(name))
     }
@@ -40,7 +40,8 @@ impl Key {
     /// Returns the description, with the allowed range if there is one. Backticks enclose code.
     #[must_use]
     pub fn description(&self) -> String {
-        let range = self.0.get(RANGE).and_then(|it| it["min"].as_str().zip(it["max"].as_str()));
+        let range =
+            self.0.get(RANGE).and_then(|range| range["min"].as_str().zip(range["max"].as_str()));
         let range = range.map(|(min, max)| format!(" From {min} to {max}."));
         description(&self.0) + &range.unwrap_or_default()
     }

@@ -36,7 +36,9 @@ impl ApiVersion {
     }
 
     pub(crate) fn named(keyword: &str) -> Option<Self> {
-        [Self::V1, Self::V2].into_iter().find(|it| it.as_str().eq_ignore_ascii_case(keyword))
+        [Self::V1, Self::V2]
+            .into_iter()
+            .find(|version| version.as_str().eq_ignore_ascii_case(keyword))
     }
 }
 
@@ -150,7 +152,8 @@ pub(crate) fn read_document(at: &Cursor<'_>, expected: Option<Family>) -> Option
         (None, _) if at.node.json_type() != "object" => drop(read(at, &json!({"type": "object"}))),
         (None, _) if !at.has("kind") => at.missing("kind"),
         (None, _) => {
-            let kinds = ALL.iter().filter(|kind| expected.is_none_or(|it| it == kind.family));
+            let kinds =
+                ALL.iter().filter(|kind| expected.is_none_or(|family| family == kind.family));
             read(&name, &json!({"oneOf": keywords(kinds.map(|kind| kind.name))}));
         }
     }

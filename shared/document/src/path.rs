@@ -22,5 +22,5 @@ pub(crate) fn pointer(path: &str) -> String {
 
 /// Turns `objects[0].topic` into `objects[].topic`. No key of the schema has a digit.
 pub(crate) fn without_indexes(path: &str) -> String {
-    path.replace(|it: char| it.is_ascii_digit(), "")
+    path.replace(|character: char| character.is_ascii_digit(), "")
 }

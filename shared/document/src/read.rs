@@ -135,14 +135,14 @@ fn section(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
     // A key that depends on the value of another is read after it.
     let mut keys: Vec<_> = keys(schema).collect();
     let condition =
-        |key: &&Value| key[ONLY_WITH]["key"].as_str().map(|it| &schema["properties"][it]);
+        |key: &&Value| key[ONLY_WITH]["key"].as_str().map(|name| &schema["properties"][name]);
     keys.sort_by_key(|(_, key)| std::iter::successors(Some(*key), condition).count());
 
     for (name, key) in keys {
         let sibling = key[ONLY_WITH]["key"].as_str();
-        if sibling
-            .is_some_and(|it| misspelled.contains(it) || at.has(it) && !values.contains_key(it))
-        {
+        if sibling.is_some_and(|name| {
+            misspelled.contains(name) || at.has(name) && !values.contains_key(name)
+        }) {
             continue;
         }
 
@@ -162,7 +162,7 @@ fn section(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
             (true, false) => {
                 // Of a chain of unmet conditions, the last is the one to correct first.
                 let chain = std::iter::successors(Some(key), condition);
-                let unmet = chain.take_while(|it| !applies(it, schema, at.node)).last();
+                let unmet = chain.take_while(|name| !applies(name, schema, at.node)).last();
                 inapplicable(&at.key(name), &unmet.unwrap_or(key)[ONLY_WITH]);
             }
             (false, true) if required.contains(&name) && !misspelled.contains(name) => {
@@ -212,7 +212,8 @@ fn unknown_keys<'s>(at: &Cursor<'_>, schema: &'s Value) -> HashSet<&'s str> {
     for (name, value) in unknown.take_while(|_| !at.report.is_full()) {
         let has_key =
             |key| referenced(key).is_some_and(|of| of.schema["properties"][name].is_object());
-        let below: Vec<_> = keys(schema).filter(|(_, key)| has_key(key)).map(|it| it.0).collect();
+        let below: Vec<_> =
+            keys(schema).filter(|(_, key)| has_key(key)).map(|entry| entry.0).collect();
         let remedy = match below.first() {
             Some(first) => format!("it belongs under `{}`: `{first}.{name}`", below.join("` or `")),
             None => {

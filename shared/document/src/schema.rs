@@ -57,7 +57,7 @@ pub(crate) fn applies(key: &Value, section: &Value, node: &Node) -> bool {
     };
     let default = section["properties"][sibling]["default"].as_str();
     let value = node.get(sibling).map_or(default, Node::text).unwrap_or_default();
-    strings(&key[ONLY_WITH]["values"]).iter().any(|it| it.eq_ignore_ascii_case(value))
+    strings(&key[ONLY_WITH]["values"]).iter().any(|listed| listed.eq_ignore_ascii_case(value))
 }
 
 /// Turns the schema of `Option<T>` into that of `T`. The reader treats every null key as absent.
@@ -93,7 +93,7 @@ pub fn schema() -> Value {
 /// Like [`schema`], for one of [`crate::KINDS`].
 #[must_use]
 pub fn schema_of(kind: &str) -> Option<Value> {
-    kind::ALL.iter().find(|it| it.name == kind).map(|kind| publish(kind.schema()))
+    kind::ALL.iter().find(|known| known.name == kind).map(|kind| publish(kind.schema()))
 }
 
 fn publish(mut root: Value) -> Value {

@@ -74,7 +74,7 @@ impl Shortener<'_> {
         }
         self.default_of_rule(at)
             .or_else(|| key.get("default").map(written))
-            .filter(|it| !it.is_null())
+            .filter(|default| !default.is_null())
     }
 
     /// Returns the defaults that are not in the schema, because a function of `rules` supplies

@@ -24,18 +24,18 @@ macro_rules! lists {
                     TaskSpec::PostgresToKafka(PostgresTask { source, target, format, objects, .. }) => {
                         let PostgresSource { password, password_token, tls, .. } = source;
                         let masks = objects.$iter().flat_map(|rule| rule.masks.$iter());
-                        let salts = masks.map(|it| it.hash.$borrow().map(|MaskHash { salt, .. }| salt));
+                        let salts = masks.map(|mask| mask.hash.$borrow().map(|MaskHash { salt, .. }| salt));
                         [
                             postgres(password, password_token, tls),
                             kafka(& $($mutable)? target.security),
-                            format.debezium.schema_registry.$iter().flat_map(|it| registry(it)).collect(),
+                            format.debezium.schema_registry.$iter().flat_map(|settings| registry(settings)).collect(),
                             salts.collect(),
                         ]
                     }
                     TaskSpec::KafkaToKafka(KafkaTask { source, target, schemas, .. }) => [
                         kafka(& $($mutable)? source.security),
                         kafka(& $($mutable)? target.security),
-                        schemas.$iter().flat_map(|it| registries(it)).collect(),
+                        schemas.$iter().flat_map(|schemas| registries(schemas)).collect(),
                         Vec::new(),
                     ],
                 }
@@ -56,7 +56,7 @@ macro_rules! lists {
                 Tls { ca, cert, key, ca_password, key_password, .. }: Ref<'d, Tls>,
             ) -> Fields<'d> {
                 let own = [password, ca, cert, key, ca_password, key_password].map(Option::$borrow);
-                own.into_iter().chain(source.$iter().flat_map(|it| token(it))).collect()
+                own.into_iter().chain(source.$iter().flat_map(|source| token(source))).collect()
             }
 
             fn kafka(security: Ref<'_, KafkaSecurity>) -> Fields<'_> {
@@ -145,7 +145,7 @@ impl TaskSpec {
                 Vec::from_iter(task.format.debezium.schema_registry.as_deref())
             }
             Self::KafkaToKafka(task) => {
-                task.schemas.iter().flat_map(|it| [&it.source, &it.target]).collect()
+                task.schemas.iter().flat_map(|schemas| [&schemas.source, &schemas.target]).collect()
             }
         }
     }
@@ -156,7 +156,7 @@ impl TaskSpec {
     pub fn node_credentials(&self) -> Vec<String> {
         let source = match self {
             Self::PostgresToKafka(task) => {
-                task.source.password_token.as_ref().and_then(|it| it.node_credential())
+                task.source.password_token.as_ref().and_then(|token| token.node_credential())
             }
             Self::KafkaToKafka(task) => task.source.security.node_credential(),
         };

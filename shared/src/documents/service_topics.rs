@@ -59,7 +59,8 @@ pub fn renamed(topics: &[String]) -> Vec<&str> {
 
 /// Returns the service to which a topic of this name usually belongs.
 fn service_of(topic: &str) -> Option<&'static str> {
-    let found = SERVICES.iter().find(|(_, globs)| globs.iter().any(|it| glob_matches(it, topic)));
+    let found =
+        SERVICES.iter().find(|(_, globs)| globs.iter().any(|glob| glob_matches(glob, topic)));
     found.map(|(service, _)| *service)
 }
 
@@ -68,12 +69,12 @@ fn service_of(topic: &str) -> Option<&'static str> {
 /// exist.
 #[must_use]
 pub fn find(topics: &[String]) -> BTreeMap<&str, &'static str> {
-    let has_mirror = topics.iter().any(|it| service_of(it) == Some(MIRROR_MAKER));
-    let workers: Vec<_> = topics.iter().filter_map(|it| connect_prefix(it)).collect();
+    let has_mirror = topics.iter().any(|topic| service_of(topic) == Some(MIRROR_MAKER));
+    let workers: Vec<_> = topics.iter().filter_map(|topic| connect_prefix(topic)).collect();
     let service = |topic: &str| {
         let is_heartbeat = has_mirror && topic.rsplit('.').next() == Some("heartbeats");
         match connect_prefix(topic) {
-            Some(prefix) if workers.iter().filter(|it| **it == prefix).count() >= 3 => {
+            Some(prefix) if workers.iter().filter(|worker| **worker == prefix).count() >= 3 => {
                 Some(CONNECT)
             }
             _ if is_heartbeat => Some(MIRROR_MAKER),

@@ -37,7 +37,7 @@ pub fn is_legal(character: char) -> bool {
 /// Replaces each character that Kafka does not allow with `_`.
 #[must_use]
 pub fn sanitize(name: &str) -> String {
-    name.chars().map(|it| if is_legal(it) { it } else { '_' }).collect()
+    name.chars().map(|character| if is_legal(character) { character } else { '_' }).collect()
 }
 
 /// Replaces each character outside ASCII with `_u` and its code point, like Debezium's

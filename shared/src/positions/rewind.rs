@@ -100,7 +100,7 @@ fn parse_topic_position(text: &str) -> Option<CopyRewindTarget> {
     };
     let at = parse_offset(at)?;
     Some(CopyRewindTarget {
-        topic: Some(topic.to_owned()).filter(|it| !it.is_empty()),
+        topic: Some(topic.to_owned()).filter(|topic| !topic.is_empty()),
         partition,
         at,
     })

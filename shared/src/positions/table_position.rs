@@ -189,7 +189,7 @@ impl TablePositions {
     /// delivers their result.
     #[must_use]
     pub fn is_folding(&self, table: TableOid) -> bool {
-        self.changelog(table).is_some_and(|it| it.is_folding)
+        self.changelog(table).is_some_and(|changelog| changelog.is_folding)
     }
 
     /// Whether a table's changes get no records, because its changelog is being repaired.
@@ -201,7 +201,7 @@ impl TablePositions {
     /// Whether the topic may have records of a table.
     #[must_use]
     pub fn has_records(&self, table: TableOid) -> bool {
-        self.catalog.get(&table).is_some_and(|it| it.has_records)
+        self.catalog.get(&table).is_some_and(|entry| entry.has_records)
     }
 
     /// Returns the name under which a table was last published.
@@ -213,12 +213,16 @@ impl TablePositions {
     /// Whether a table has a warning with this cause.
     #[must_use]
     pub fn has_drift(&self, table: TableOid, cause: DriftCause) -> bool {
-        self.drift(table).any(|it| it == cause)
+        self.drift(table).any(|other| other == cause)
     }
 
     /// Returns the causes of a table's warnings.
     pub fn drift(&self, table: TableOid) -> impl Iterator<Item = DriftCause> {
-        self.catalog.get(&table).into_iter().flat_map(|entry| &entry.drift).map(|it| it.cause)
+        self.catalog
+            .get(&table)
+            .into_iter()
+            .flat_map(|entry| &entry.drift)
+            .map(|warning| warning.cause)
     }
 }
 

@@ -74,7 +74,7 @@ fn directory() -> Option<PathBuf> {
 /// Returns whether a test has set the flag.
 #[must_use]
 pub fn is_enabled(flag: &str) -> bool {
-    flags().split(',').any(|it| it == flag)
+    flags().split(',').any(|enabled| enabled == flag)
 }
 
 /// Returns the duration in a test's flag `NAME=DURATION`.

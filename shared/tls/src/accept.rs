@@ -53,7 +53,7 @@ pub async fn accept(
         let stream = Box::new(acceptor.accept(tcp).await?);
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let certificate = leaf.and_then(|leaf| MemberCertificate::parse(leaf)).map(Arc::new);
-        let peer = certificate.as_ref().map(|it| it.identity.clone());
+        let peer = certificate.as_ref().map(|certificate| certificate.identity.clone());
         return Ok((
             Either::Right(stream),
             ConnectionInfo { remote, tls: true, peer, certificate },

@@ -155,7 +155,7 @@ impl Credentials {
                 Ok(Ok(renewed)) => {
                     let fault = renewed.and_then(|pem| self.install(&pem).err());
                     rejected.update(
-                        fault.map(|it| format!("cannot use the renewed certificate: {it}")),
+                        fault.map(|fault| format!("cannot use the renewed certificate: {fault}")),
                     );
                     REPORT_INTERVAL
                 }

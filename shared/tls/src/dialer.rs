@@ -87,7 +87,7 @@ impl Dialer {
     ) -> Result<Self, Fault> {
         let load = |config| Credentials::load_in(data_dir, config, role, name);
         let credentials = config.map(load).transpose()?;
-        if let Some(warning) = insecure_warning(config.map(|it| it.mode)) {
+        if let Some(warning) = insecure_warning(config.map(|config| config.mode)) {
             // One process can be both a coordinator and a node.
             static WARNED: Once = Once::new();
             WARNED.call_once(|| tracing::warn!("{warning}"));
@@ -267,7 +267,8 @@ impl ClientTls {
         let stream = handshake(config, host, tcp).await.map_err(|error| describe(uri, error))?;
         if let Self::Member(credentials) = &self
             && let Some([leaf, ..]) = stream.get_ref().1.peer_certificates()
-            && MemberCertificate::parse(leaf).is_some_and(|it| credentials.is_revoked(&it))
+            && MemberCertificate::parse(leaf)
+                .is_some_and(|certificate| credentials.is_revoked(&certificate))
         {
             let remedy = "stop it, or give it a certificate that was issued after the revocation";
             return Err(coordinator_fault(uri, "its TLS certificate was revoked", remedy));
@@ -293,7 +294,7 @@ async fn handshake(
 
 /// Converts a TLS error to a [`Fault`]. I/O errors may be temporary and remain I/O errors.
 fn describe(uri: &Uri, error: io::Error) -> BoxError {
-    let (message, remedy) = match error.get_ref().and_then(|it| it.downcast_ref()) {
+    let (message, remedy) = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(error @ rustls::Error::InvalidCertificate(_)) => {
             let (problem, remedy) = explain(error);
             (format!("its TLS certificate {problem}"), remedy)
@@ -322,7 +323,8 @@ fn describe(uri: &Uri, error: io::Error) -> BoxError {
 }
 
 fn coordinator_fault(uri: &Uri, message: &str, remedy: &str) -> BoxError {
-    let object = format!("coordinator {}", uri.authority().map_or("", |it| it.as_str()));
+    let object =
+        format!("coordinator {}", uri.authority().map_or("", |authority| authority.as_str()));
     Fault::new(FaultKind::Configuration, object, message).remedy(remedy).into()
 }
 

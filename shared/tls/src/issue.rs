@@ -104,7 +104,8 @@ impl Authority {
         let key = std::fs::read_to_string(key_file).map_err(|error| unusable(key_file, &error))?;
         let key = KeyPair::from_pem(&key)
             .map_err(|_| unusable(key_file, &"is not an unencrypted PKCS #8 key in PEM"))?;
-        let certs = CertificateDer::pem_file_iter(ca_file).map_err(|it| unusable(ca_file, &it))?;
+        let certs =
+            CertificateDer::pem_file_iter(ca_file).map_err(|error| unusable(ca_file, &error))?;
         let is_match = |cert: X509Certificate<'_>| {
             let public_key = &*cert.public_key().subject_public_key.data;
             cert.is_ca() && cert.validity().is_valid() && public_key == key.der_bytes()

@@ -146,7 +146,9 @@ fn find_issuer<'a>(
 ) -> Result<&'a CertificateDer<'static>, Error> {
     authorities
         .iter()
-        .filter(|ca| verify::single_root(ca).and_then(|it| verify_chain(&it, chain, role)).is_ok())
+        .filter(|ca| {
+            verify::single_root(ca).and_then(|root| verify_chain(&root, chain, role)).is_ok()
+        })
         .max_by_key(|ca| not_after(ca))
         .ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))
 }

@@ -36,7 +36,7 @@ impl PemFile {
         let mut file = Self { label: format!("{kind} {}", path.display()), text: String::new() };
         let mut bytes = Vec::new();
         File::open(path)
-            .and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
             .map_err(|error| {
                 file.fault(format_args!("cannot be read: {error}"))
                     .remedy("check the path, and that this user may read the file")
@@ -66,7 +66,11 @@ impl PemFile {
                     "openssl x509 -inform der -in FILE -out NEW_FILE",
                 )),
             )),
-            Ok(all) if all.iter().all(|it| x509_parser::parse_x509_certificate(it).is_ok()) => {
+            Ok(all)
+                if all.iter().all(|certificate| {
+                    x509_parser::parse_x509_certificate(certificate).is_ok()
+                }) =>
+            {
                 Ok(all)
             }
             _ => Err(self.fault("is incomplete or damaged").remedy("copy the file again")),

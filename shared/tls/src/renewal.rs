@@ -43,7 +43,8 @@ impl Renewal {
     pub(crate) fn apply(&self, files: &Files, role: Role, name: &str) -> Result<Material, Fault> {
         let heading = heading(files);
         let cert = self.cert.clone().filter(|cert| cert.text().starts_with(&heading));
-        let Some(Ok(mut material)) = cert.map(|it| files.with_cert(it).validate(role, name)) else {
+        let Some(Ok(mut material)) = cert.map(|cert| files.with_cert(cert).validate(role, name))
+        else {
             return files.validate(role, name);
         };
         // Report the expiry of the configured certificate if it is still needed: after a restart if

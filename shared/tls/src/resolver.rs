@@ -50,7 +50,7 @@ impl Resolver {
         let mut host = self.start_lookup(name);
         let has_result = host.borrow().has_result();
         let limit = if has_result { REFRESH_TIMEOUT } else { LOOKUP_TIMEOUT };
-        drop(tokio::time::timeout(limit, host.wait_for(|it| !it.is_resolving)).await);
+        drop(tokio::time::timeout(limit, host.wait_for(|host| !host.is_resolving)).await);
 
         let host = host.borrow();
         match host.problem(name) {
@@ -67,16 +67,16 @@ impl Resolver {
     /// Starts a lookup, unless this host is already being looked up.
     fn start_lookup(&self, name: &str) -> watch::Receiver<Host> {
         let host = self.hosts().entry(name.to_owned()).or_default().clone();
-        if host.send_if_modified(|it| !std::mem::replace(&mut it.is_resolving, true)) {
+        if host.send_if_modified(|host| !std::mem::replace(&mut host.is_resolving, true)) {
             let lookup = self.lookup;
             let name = name.to_owned();
             let resolving = host.clone();
             let work = move || {
                 let answer = lookup(&name);
-                resolving.send_modify(|it| it.record(answer));
+                resolving.send_modify(|host| host.record(answer));
             };
             if let Err(error) = std::thread::Builder::new().name("dns".to_owned()).spawn(work) {
-                host.send_modify(|it| it.record(Err(error)));
+                host.send_modify(|host| host.record(Err(error)));
             }
         }
         host.subscribe()

@@ -87,12 +87,14 @@ impl ServerCertVerifier for Trust {
         let roots = match self {
             Self::Ca(roots) | Self::CaAndHost(roots) => Arc::clone(roots),
             Self::Pinned(pin) => {
-                let ca = intermediates.iter().find(|it| fingerprint(it) == *pin);
+                let ca = intermediates.iter().find(|certificate| fingerprint(certificate) == *pin);
                 single_root(ca.ok_or(CertificateError::UnknownIssuer)?)?
             }
         };
         verify_server_chain(&roots, leaf, intermediates, now)?;
-        if PeerIdentity::of_certificate(leaf).is_none_or(|it| it.role != Role::Coordinator) {
+        if PeerIdentity::of_certificate(leaf)
+            .is_none_or(|identity| identity.role != Role::Coordinator)
+        {
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }
         if let Self::CaAndHost(_) = self {
@@ -175,5 +177,6 @@ pub(crate) fn explain(error: &Error) -> (String, &'static str) {
 
 /// Formats a Unix time in seconds as RFC 3339.
 pub(crate) fn format_time(seconds: i64) -> String {
-    jiff::Timestamp::from_second(seconds).map_or_else(|_| seconds.to_string(), |it| it.to_string())
+    jiff::Timestamp::from_second(seconds)
+        .map_or_else(|_| seconds.to_string(), |time| time.to_string())
 }

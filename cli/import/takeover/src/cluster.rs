@@ -19,7 +19,7 @@ pub(crate) fn check_quiet(topics: &KafkaAdmin, logs: &[PartitionRange]) -> Resul
         return Ok(());
     }
     thread::sleep(QUIET_TIME);
-    let partitions: Vec<_> = logs.iter().map(|it| (it.topic.as_str(), it.partition)).collect();
+    let partitions: Vec<_> = logs.iter().map(|log| (log.topic.as_str(), log.partition)).collect();
     for isolation in [Isolation::Uncommitted, Isolation::Committed] {
         let ends = topics.all_offsets(&partitions, OffsetSpec::Latest(isolation))?;
         if let Some((log, _)) = logs.iter().zip(ends).find(|(log, end)| log.offsets.end != *end) {

@@ -52,11 +52,12 @@ pub(crate) async fn take_over(
     let tables = table_topics(task, &publication)?;
     let options = &task.format.debezium;
     let others = [
-        options.transactions.as_ref().map(|it| &it.topic),
-        options.messages.as_ref().map(|it| &it.topic),
+        options.transactions.as_ref().map(|transactions| &transactions.topic),
+        options.messages.as_ref().map(|messages| &messages.topic),
     ];
-    let logs = topics
-        .ranges(|topic| tables.contains(topic) || others.iter().flatten().any(|it| *it == topic))?;
+    let logs = topics.ranges(|topic| {
+        tables.contains(topic) || others.iter().flatten().any(|other| *other == topic)
+    })?;
     let start = Start::new(&offset, &slot, server::flushed_end(&sql).await?).ok_or_else(|| {
         let message = "is beyond the end of the WAL, so it belongs to another database";
         Fault::new(FaultKind::SourceState, "the stored offset", message).remedy(REMEDY)
@@ -87,7 +88,7 @@ pub(crate) async fn take_over(
         }))
     });
     let bounds: Vec<_> = stored.into_iter().chain(found).collect();
-    document.set("alreadyDelivered", Some(bounds).filter(|it| !it.is_empty()));
+    document.set("alreadyDelivered", Some(bounds).filter(|bounds| !bounds.is_empty()));
     document.set("source.slot", json!({"mode": "existing", "name": slot.name}));
     document.set("source.publication", json!({"mode": "existing", "name": publication.name}));
     limit_operations(task, &publication, document, report);
@@ -111,8 +112,9 @@ fn limit_operations(
     let mut objects = document.get("objects").clone();
     let mut omitted = BTreeSet::new();
     for (index, rule) in task.objects.iter().enumerate() {
-        let (kept, left_out): (Vec<_>, Vec<_>) =
-            operation_names(&[rule.operations]).into_iter().partition(|it| published.contains(it));
+        let (kept, left_out): (Vec<_>, Vec<_>) = operation_names(&[rule.operations])
+            .into_iter()
+            .partition(|operation| published.contains(operation));
         // The precheck reports a publication that publishes none of the rule's operations.
         if !kept.is_empty() && !left_out.is_empty() {
             objects[index]["operations"] = json!(kept);
@@ -212,7 +214,7 @@ fn table_topics(
     let mut topics = BTreeSet::new();
     for table in &publication.tables {
         if let Some(rule) =
-            ObjectRule::find(&task.objects, &table.name)?.filter(|it| it.outbox.is_none())
+            ObjectRule::find(&task.objects, &table.name)?.filter(|rule| rule.outbox.is_none())
         {
             topics.insert(rule.topic_of(&task.source.database, &table.name)?);
         }
@@ -278,7 +280,7 @@ fn warn_about_repeats(
     let unknown =
         ends.iter().filter(|(_, tail)| is_unknown(tail)).map(|(log, _)| log.topic.as_str());
     let outboxes =
-        task.objects.iter().filter(|rule| rule.outbox.is_some()).map(|it| it.topic.as_str());
+        task.objects.iter().filter(|rule| rule.outbox.is_some()).map(|rule| rule.topic.as_str());
     let distinct: BTreeSet<_> = unknown.chain(outboxes).collect();
     let topics: Vec<_> = distinct.into_iter().collect();
     if !topics.is_empty() {
@@ -291,6 +293,6 @@ fn warn_about_repeats(
 }
 
 fn stored_bound(Delivered { before, xid, lsn, count, .. }: &Delivered) -> Value {
-    let [before, lsn] = [before, lsn].map(|lsn| lsn.map(|it| it.to_string()));
+    let [before, lsn] = [before, lsn].map(|lsn| lsn.map(|lsn| lsn.to_string()));
     json!({"before": before, "xid": xid, "lsn": lsn, "count": xid.map(|_| count)})
 }

@@ -127,8 +127,8 @@ impl Search {
     fn confirm(&mut self, copies: &[Fingerprint], may_start_later: bool) {
         let contents: HashSet<_> = copies.iter().map(|copy| copy.content).collect();
         let originals = self.unconfirmed.iter();
-        let mut originals =
-            originals.skip_while(|(_, it)| may_start_later && !contents.contains(&it.content));
+        let mut originals = originals
+            .skip_while(|(_, record)| may_start_later && !contents.contains(&record.content));
         let mut copies = copies.iter();
         let gap = originals.find(|(_, original)| !copies.any(|copy| copy.matches(*original)));
         self.gap = gap.map(|(offset, _)| *offset);

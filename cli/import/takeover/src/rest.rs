@@ -122,7 +122,12 @@ impl ConnectApi {
         let path = path(name, "offsets");
         let Some(response) = self.get(&path)? else { return Ok(None) };
         let offsets = response["offsets"].as_array().ok_or_else(|| self.unexpected(&path))?;
-        Ok(Some(offsets.iter().map(|it| (it["partition"].clone(), it["offset"].clone())).collect()))
+        Ok(Some(
+            offsets
+                .iter()
+                .map(|entry| (entry["partition"].clone(), entry["offset"].clone()))
+                .collect(),
+        ))
     }
 
     fn required(&self, path: &str) -> Result<Value, Fault> {
@@ -173,13 +178,15 @@ impl ConnectApi {
 /// form.
 fn descriptions(response: &Value) -> Option<Vec<&Value>> {
     let connectors = response.as_object()?.values();
-    connectors.map(|it| it.get("info").filter(|info| info["config"].is_object())).collect()
+    connectors
+        .map(|connector| connector.get("info").filter(|info| info["config"].is_object()))
+        .collect()
 }
 
 /// Returns the states of a connector and of its tasks. Returns `None` if a state is missing,
 /// because the connector would then seem to be stopped.
 fn states(status: &Value) -> Option<(Value, Vec<Value>)> {
-    let state = |member: &Value| member.get("state").filter(|it| it.is_string()).cloned();
+    let state = |member: &Value| member.get("state").filter(|state| state.is_string()).cloned();
     let tasks: Option<_> = status["tasks"].as_array()?.iter().map(state).collect();
     state(&status["connector"]).zip(tasks)
 }

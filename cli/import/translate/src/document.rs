@@ -75,8 +75,10 @@ pub(crate) fn fill(value: &mut Value, secrets: &BTreeMap<String, NewSecret>) {
     let known = value["secret"].as_str().and_then(|name| secrets.get(name)?.value.as_ref());
     match (known, value) {
         (Some(secret), value) => *value = json!({"value": secret.expose()}),
-        (None, Value::Object(entries)) => entries.values_mut().for_each(|it| fill(it, secrets)),
-        (None, Value::Array(items)) => items.iter_mut().for_each(|it| fill(it, secrets)),
+        (None, Value::Object(entries)) => {
+            entries.values_mut().for_each(|entry| fill(entry, secrets))
+        }
+        (None, Value::Array(items)) => items.iter_mut().for_each(|item| fill(item, secrets)),
         _ => {}
     }
 }
@@ -97,7 +99,7 @@ impl Serialize for Ordered<'_> {
                 let mut entries: Vec<_> =
                     entries.iter().filter(|(_, value)| !value.is_null()).collect();
                 entries.sort_by_key(|(key, _)| {
-                    LEADING_KEYS.iter().position(|it| it == key).unwrap_or(usize::MAX)
+                    LEADING_KEYS.iter().position(|leading| leading == key).unwrap_or(usize::MAX)
                 });
                 serializer
                     .collect_map(entries.into_iter().map(|(key, value)| (key, Ordered(value))))

@@ -22,7 +22,7 @@ pub(crate) fn worker(document: &Value) -> Result<Option<Properties>, Problem> {
             continue;
         }
         if let Some(key) =
-            ["env_file", "envFrom", "extends"].iter().find(|it| container.get(it).is_some())
+            ["env_file", "envFrom", "extends"].iter().find(|key| container.get(key).is_some())
         {
             return Err(problem(
                 "",
@@ -37,7 +37,7 @@ pub(crate) fn worker(document: &Value) -> Result<Option<Properties>, Problem> {
     // group.
     let shared = |settings: &Properties| {
         let is_address = |name: &str| {
-            ["rest.", "advertised.", "listeners"].iter().any(|it| name.starts_with(it))
+            ["rest.", "advertised.", "listeners"].iter().any(|prefix| name.starts_with(prefix))
         };
         settings.clone().into_iter().filter(|(name, _)| !is_address(name)).collect::<Vec<_>>()
     };
@@ -69,7 +69,7 @@ fn find_containers<'v>(key: &'v str, value: &'v Value, found: &mut Vec<(&'v str,
 fn variables(container: &Value) -> Properties {
     let variable = |name: &str, value: Option<String>| {
         // Compose writes `$` as `$$`.
-        let value = value.map_or_else(|| format!("${{{name}}}"), |it| it.replace("$$", "$"));
+        let value = value.map_or_else(|| format!("${{{name}}}"), |value| value.replace("$$", "$"));
         (name.to_owned(), value)
     };
     let entry = |entry: &Value| match entry.as_str().map(|text| (text, text.split_once('='))) {
@@ -79,7 +79,7 @@ fn variables(container: &Value) -> Properties {
     };
     match container.get("environment").unwrap_or_else(|| &container["env"]) {
         Value::Object(entries) => {
-            entries.iter().map(|(name, it)| variable(name, scalar(it))).collect()
+            entries.iter().map(|(name, value)| variable(name, scalar(value))).collect()
         }
         Value::Array(entries) => entries.iter().filter_map(entry).collect(),
         _ => Properties::new(),
@@ -101,7 +101,7 @@ pub(crate) fn properties(variables: Properties) -> Result<Properties, Problem> {
 }
 
 fn property_name(variable: &str) -> String {
-    if variable.contains(|it: char| it.is_ascii_lowercase()) {
+    if variable.contains(|character: char| character.is_ascii_lowercase()) {
         return variable.to_owned();
     }
     variable.trim_start_matches("CONNECT_").to_ascii_lowercase().replace('_', ".")

@@ -93,9 +93,9 @@ fn collect(value: &Value, origin: Origin, found: &mut Vec<Configuration>) -> Res
         }
 
         let files =
-            value["data"].as_object().into_iter().flatten().filter_map(|(_, it)| it.as_str());
+            value["data"].as_object().into_iter().flatten().filter_map(|(_, entry)| entry.as_str());
         let is_connect = |text: &&str| {
-            ["connector.class", "bootstrap.servers"].iter().any(|it| text.contains(it))
+            ["connector.class", "bootstrap.servers"].iter().any(|key| text.contains(key))
         };
         found.push(Configuration::Other("ConfigMap".to_owned()));
         for text in files.filter(is_connect) {
@@ -117,11 +117,11 @@ fn collect(value: &Value, origin: Origin, found: &mut Vec<Configuration>) -> Res
         found.push(Configuration::Other(kind.to_owned()));
     } else if let Some(entries) = value.as_object() {
         // The response to `GET /connectors?expand=info`.
-        let described: Vec<_> = entries.values().filter_map(|it| it.get("info")).collect();
+        let described: Vec<_> = entries.values().filter_map(|entry| entry.get("info")).collect();
         if described.is_empty() {
             found.push(Configuration::Worker(environment::properties(flat("", value))?));
         }
-        described.into_iter().try_for_each(|it| collect(it, origin, found))?;
+        described.into_iter().try_for_each(|entry| collect(entry, origin, found))?;
     }
     Ok(())
 }

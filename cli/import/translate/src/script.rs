@@ -23,7 +23,7 @@ const UNREADABLE: [(&str, &str); 3] = [
 /// Removes a byte order mark, a code fence, and the shell command around a configuration.
 pub(crate) fn unwrap(text: &str) -> Result<String, Problem> {
     let mut text = text.trim_start_matches('\u{feff}').trim_start_matches(['\r', '\n']);
-    if let Some((_, rest)) = text.strip_prefix("```").and_then(|it| it.split_once('\n')) {
+    if let Some((_, rest)) = text.strip_prefix("```").and_then(|rest| rest.split_once('\n')) {
         text = rest.trim_end().trim_end_matches("```");
     }
     let body = match here_document(text)? {
@@ -52,10 +52,12 @@ pub(crate) fn unwrap(text: &str) -> Result<String, Problem> {
 /// has.
 fn check_variables(script: &str, body: &str) -> Result<(), Problem> {
     let references = body.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
-    let used: BTreeSet<_> =
-        references.filter(|it| !it.contains(':') && *it != "routedByValue").collect();
+    let used: BTreeSet<_> = references
+        .filter(|reference| !reference.contains(':') && *reference != "routedByValue")
+        .collect();
     for (number, line) in (1..).zip(script.lines()).filter(|(_, line)| !is_comment(line)) {
-        if let Some(name) = line.split([';', '&', '|']).find_map(|it| assigned(it, &used)) {
+        if let Some(name) = line.split([';', '&', '|']).find_map(|command| assigned(command, &used))
+        {
             let what = format!("is a script that may set ${{{name}}} itself");
             let remedy = format!("remove this line and export the variable, or {FROM_WORKER}");
             return Err(Problem { line: number, column: 1, ..problem("", what, remedy) });
@@ -79,7 +81,7 @@ fn assigned<'v>(command: &str, variables: &BTreeSet<&'v str>) -> Option<&'v str>
 }
 
 pub(crate) fn is_comment(line: &str) -> bool {
-    ["//", "#"].iter().any(|it| line.trim_start().starts_with(it))
+    ["//", "#"].iter().any(|marker| line.trim_start().starts_with(marker))
 }
 
 pub(crate) fn regex(expression: &str) -> Regex {
@@ -102,7 +104,7 @@ fn here_document(text: &str) -> Result<Option<String>, Problem> {
             .take_while(|line| line.trim() != &parts[2])
             .collect::<Vec<_>>()
             .join("\n");
-        if ["connector.class", "bootstrap.servers"].iter().any(|it| body.contains(it)) {
+        if ["connector.class", "bootstrap.servers"].iter().any(|key| body.contains(key)) {
             bodies.push(if parts[1].is_empty() { expand(&body, "")? } else { body });
         }
     }

@@ -44,7 +44,7 @@ fn cluster(prefix: &str, spec: &Value, default_group: &str) -> Properties {
 
     let login = &spec["authentication"];
     let uses_tls = spec.get("tls").is_some();
-    let mechanism = login["type"].as_str().filter(|it| *it != "tls");
+    let mechanism = login["type"].as_str().filter(|kind| *kind != "tls");
     let protocol = match (mechanism, uses_tls) {
         (Some(_), true) => "SASL_SSL",
         (Some(_), false) => "SASL_PLAINTEXT",
@@ -79,7 +79,7 @@ fn cluster(prefix: &str, spec: &Value, default_group: &str) -> Properties {
 
 /// Returns a reference to the entry of a Kubernetes secret that `source` names under `key`.
 fn secret(source: &Value, key: &str) -> String {
-    let [name, key] = ["secretName", key].map(|it| source[it].as_str().unwrap_or_default());
+    let [name, key] = ["secretName", key].map(|field| source[field].as_str().unwrap_or_default());
     format!("${{secrets:{name}:{key}}}")
 }
 
@@ -125,7 +125,7 @@ fn mirrors(spec: &Value) -> Properties {
     properties.insert("clusters".to_owned(), aliases.join(","));
     properties.extend(renamed("", spec, &[("version", "strimzi.version")]));
 
-    for mirror in list("mirrors").filter(|it| it.get("sourceConnector").is_some()) {
+    for mirror in list("mirrors").filter(|mirror| mirror.get("sourceConnector").is_some()) {
         let source =
             mirror["sourceCluster"].as_str().or_else(|| mirror["source"]["alias"].as_str());
         let target = mirror["targetCluster"].as_str().or_else(|| spec["target"]["alias"].as_str());

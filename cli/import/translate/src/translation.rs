@@ -52,16 +52,18 @@ impl<'a> Translation<'a> {
     /// Names the task after `name`, which may have any characters.
     pub(crate) fn begin(&mut self, kind: &str, name: &str) {
         let name = name.to_ascii_lowercase();
-        let words: Vec<_> =
-            name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty()).collect();
+        let words: Vec<_> = name
+            .split(|c: char| !c.is_ascii_alphanumeric())
+            .filter(|word| !word.is_empty())
+            .collect();
         let stem = if words.is_empty() { "imported".to_owned() } else { words.join("-") };
         let suffix = if self.request.purpose == Purpose::Rehearsal { REHEARSAL_SUFFIX } else { "" };
         let length = NAME_CHARS_MAX - suffix.len();
         let stem = format!("{stem:.length$}").trim_end_matches('-').to_owned();
         let numbered = (2_u32..).map(|number| format!("{stem}-{number}{suffix}"));
         let mut names = std::iter::once(format!("{stem}{suffix}")).chain(numbered);
-        let name =
-            names.find(|name| self.import.tasks.iter().all(|it| it.document.get("name") != name));
+        let name = names
+            .find(|name| self.import.tasks.iter().all(|task| task.document.get("name") != name));
         // Use `tidewire/v1`, because the defaults of v2 turn on features that the replaced tool
         // lacks.
         self.document.set("apiVersion", ApiVersion::V1.as_str());
@@ -93,7 +95,7 @@ impl<'a> Translation<'a> {
     }
 
     pub(crate) fn peek(&self, key: &str) -> Option<&str> {
-        self.unread.get(key).map(|it| it.trim())
+        self.unread.get(key).map(|value| value.trim())
     }
 
     pub(crate) fn has(&self, key: &str) -> bool {
@@ -201,7 +203,7 @@ impl<'a> Translation<'a> {
     pub(crate) fn only_default(&mut self, key: &str, default: &str, alternative: &str) {
         let is_default = |text: &str| {
             let is_built_in =
-                ["org.apache.kafka.", "io.debezium."].iter().any(|it| text.starts_with(it));
+                ["org.apache.kafka.", "io.debezium."].iter().any(|prefix| text.starts_with(prefix));
             text.eq_ignore_ascii_case(default)
                 || (is_built_in && text.ends_with(&format!(".{default}")))
         };
@@ -215,7 +217,7 @@ impl<'a> Translation<'a> {
 
     /// Reads a secret. `purpose` becomes a part of its name.
     pub(crate) fn secret(&mut self, key: &str, purpose: &str) -> Option<Value> {
-        let raw = self.raw(key).filter(|it| !it.trim().is_empty())?;
+        let raw = self.raw(key).filter(|value| !value.trim().is_empty())?;
         Some(self.secret_of(key, raw.trim(), purpose))
     }
 

@@ -107,7 +107,10 @@ async fn stored(client: &Client, resource: &Resource) -> Result<Resource, Failur
             let request = pb::GetChannelRequest { name: channel.name.to_string() };
             let object = format!("channel {}", channel.name);
             let registered = client.call(&object, request, Admin::get_channel).await?.channel;
-            Resource::Channel(required("channel", registered.and_then(|it| it.channel))?)
+            Resource::Channel(required(
+                "channel",
+                registered.and_then(|registered| registered.channel),
+            )?)
         }
     })
 }

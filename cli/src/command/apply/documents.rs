@@ -46,7 +46,10 @@ pub(crate) fn load(paths: &[PathBuf], format: Format) -> Result<Vec<Entry>, Fail
         let documents = input::parse(file, parse_all).map_err(|failure| problems.push(failure));
         for document in documents.unwrap_or_default() {
             let location = format!("{}:{}", file.display(), document.line);
-            document.warnings.iter().for_each(|it| warn(format, &format!("{location}: {it}")));
+            document
+                .warnings
+                .iter()
+                .for_each(|warning| warn(format, &format!("{location}: {warning}")));
             let kind = Kind::of(&document.resource);
             let name = document.resource.name().to_owned();
             if let Some(other) = defined.insert((kind, name.clone()), location.clone()) {
@@ -75,10 +78,13 @@ pub(crate) fn check_waivers(entries: &[Entry], waive: &WaiveArgs) -> Result<(), 
 
 /// Checks that each referenced object is among the documents or, failing that, in the cluster.
 pub(crate) async fn check_references(client: &Client, entries: &[Entry]) -> Result<(), Failure> {
-    let defined: BTreeSet<_> = entries.iter().map(|it| (it.view.kind, &*it.view.name)).collect();
+    let defined: BTreeSet<_> =
+        entries.iter().map(|entry| (entry.view.kind, &*entry.view.name)).collect();
     let external: BTreeSet<_> = entries
         .iter()
-        .flat_map(|it| references(&it.resource).into_iter().map(|to| (&it.view.location, to)))
+        .flat_map(|entry| {
+            references(&entry.resource).into_iter().map(|to| (&entry.view.location, to))
+        })
         .filter(|(_, to)| !defined.contains(to))
         .collect();
     if external.is_empty() {
@@ -117,11 +123,12 @@ pub(super) fn references(resource: &Resource) -> Vec<(Kind, &str)> {
 /// Returns the type and name of each secret, connection and channel of the cluster.
 pub(super) async fn existing_objects(client: &Client) -> Result<BTreeSet<(Kind, String)>, Failure> {
     let listed = client.call("connections", pb::ListConnectionsRequest {}, Admin::list_connections);
-    let connections = listed.await?.connections.into_iter().filter_map(|it| it.connection);
+    let connections =
+        listed.await?.connections.into_iter().filter_map(|registered| registered.connection);
     let listed = client.call("channels", pb::ListAlertsRequest {}, Admin::list_alerts);
-    let channels = listed.await?.channels.into_iter().filter_map(|it| it.channel);
+    let channels = listed.await?.channels.into_iter().filter_map(|registered| registered.channel);
     let listed = client.call("secrets", pb::ListSecretsRequest {}, Admin::list_secrets);
-    let secrets = listed.await?.secrets.into_iter().map(|it| (Kind::Secret, it.name));
+    let secrets = listed.await?.secrets.into_iter().map(|secret| (Kind::Secret, secret.name));
     Ok(secrets
         .chain(connections.map(|connection| (Kind::Connection, connection.name)))
         .chain(channels.map(|channel| (Kind::Channel, channel.name)))

@@ -26,9 +26,12 @@ pub(super) async fn undeclared(
         return Err(Failure::invalid("--prune", reason)
             .remedy("pass the directory with all documents of the cluster to -f"));
     }
-    paths.iter().filter(|path| path.is_dir()).try_for_each(|it| check_subdirectories(it, paths))?;
-    let declared = entries.iter().map(|it| (it.view.kind, it.view.name.as_str()));
-    let used = entries.iter().flat_map(|it| references(&it.resource));
+    paths
+        .iter()
+        .filter(|path| path.is_dir())
+        .try_for_each(|directory| check_subdirectories(directory, paths))?;
+    let declared = entries.iter().map(|entry| (entry.view.kind, entry.view.name.as_str()));
+    let used = entries.iter().flat_map(|entry| references(&entry.resource));
     let kept: BTreeSet<_> = declared.chain(used).collect();
     let tasks = task::all(client).await?.tasks;
     for task in tasks.iter().filter(|task| !kept.contains(&(Kind::Task, task.name.as_str()))) {
@@ -55,7 +58,7 @@ fn check_not_renamed(
     let stored: TaskSpec = required("spec", task.spec.clone())?;
     let successor = entries.iter().find(|entry| {
         entry.spec().is_some_and(|spec| spec.overlaps(&stored))
-            && !tasks.iter().any(|it| it.name == entry.view.name && has_run(it))
+            && !tasks.iter().any(|task| task.name == entry.view.name && has_run(task))
     });
     let Some(AppliedView { name, location, .. }) = successor.map(|entry| &entry.view) else {
         return Ok(());
@@ -89,7 +92,8 @@ pub(super) fn confirm(undeclared: &[AppliedView]) -> Result<(), Failure> {
     if undeclared.is_empty() {
         return Ok(());
     }
-    let objects: Vec<_> = undeclared.iter().map(|it| format!("{} {}", it.kind, it.name)).collect();
+    let objects: Vec<_> =
+        undeclared.iter().map(|object| format!("{} {}", object.kind, object.name)).collect();
     let effects = "not declared; a deleted task loses its slot and its position";
     confirm::required(&objects.join(", "), effects, "Delete")
 }
@@ -122,7 +126,8 @@ async fn delete_one(client: &Client, view: &AppliedView, format: Format) -> Resu
         Kind::Task => {
             let request = pb::TaskRequest { request_id, name, waive: None };
             let left = client.call(&object, request, Admin::delete_task).await?.left;
-            left.iter().for_each(|it| warn(format, &format!("{object} left behind {it}")));
+            left.iter()
+                .for_each(|leftover| warn(format, &format!("{object} left behind {leftover}")));
             Ok(())
         }
         Kind::Channel => {

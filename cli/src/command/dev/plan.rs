@@ -67,12 +67,13 @@ impl Plan {
         };
 
         let scheme = if credentials.is_some() { "https" } else { "http" };
-        let endpoints: Vec<_> = addresses.iter().map(|it| format!("{scheme}://{it}")).collect();
+        let endpoints: Vec<_> =
+            addresses.iter().map(|address| format!("{scheme}://{address}")).collect();
         let named = || (1_u16..).zip(&addresses).map(|(number, at)| (format!("c{number}"), at));
         let peers: Vec<_> = named().map(|(name, address)| format!("{name}={address}")).collect();
 
         let coordinators = named().zip(coordinator_http).map(|((name, address), http)| {
-            let [data, key] = [&name, SECRET_KEY].map(|it| dir.join(it).display().to_string());
+            let [data, key] = [&name, SECRET_KEY].map(|file| dir.join(file).display().to_string());
             let flags = [
                 ["--listen", address],
                 ["--data-dir", &data],
@@ -101,8 +102,8 @@ impl Plan {
 
     /// Writes `DIR/dev.json`.
     pub(super) fn save(&self) -> Result<(), Failure> {
-        let text =
-            serde_json::to_string_pretty(self).map_err(|it| Failure::failed("dev.json", it))?;
+        let text = serde_json::to_string_pretty(self)
+            .map_err(|error| Failure::failed("dev.json", error))?;
         private_file::replace(&self.dir.join("dev.json"), text)
     }
 }

@@ -40,7 +40,7 @@ pub(super) async fn check(
         let spec = task
             .document
             .spec(&secrets)
-            .map_err(|it| Failure::failed("the imported document", it))?;
+            .map_err(|error| Failure::failed("the imported document", error))?;
         let name = spec.name().to_string();
         let object = format!("task {}", spec.name());
         check_name(client, &name, &object).await?;
@@ -63,8 +63,9 @@ pub(super) async fn check(
     }
 
     print(format, &checked, |wide| {
-        let table =
-            |it: &Checked| format!("task {}\n{}", it.task, precheck_table(&it.precheck, wide));
+        let table = |checked: &Checked| {
+            format!("task {}\n{}", checked.task, precheck_table(&checked.precheck, wide))
+        };
         checked.iter().map(table).collect::<Vec<_>>().join("\n\n")
     })?;
     Failure::all(failures).map_or(Ok(()), Err)

@@ -25,7 +25,7 @@ impl Script {
     }
 
     pub(super) fn optional_json(&self) -> Value {
-        self.optional.iter().map(|it| json!({"sql": it.sql, "cost": it.cost})).collect()
+        self.optional.iter().map(|step| json!({"sql": step.sql, "cost": step.cost})).collect()
     }
 
     /// Returns the script as a message, if the task can start without it.

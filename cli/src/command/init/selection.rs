@@ -51,7 +51,7 @@ impl<'a> Selection<'a> {
         // If a schema has only tables of extensions, exclude the whole schema, because an extension
         // can add more tables to it later.
         let used: BTreeSet<_> =
-            tables.iter().map(|(_, it)| it.name.schema.as_str()).chain(["public"]).collect();
+            tables.iter().map(|(_, table)| table.name.schema.as_str()).chain(["public"]).collect();
         let mut excluded = BTreeMap::new();
         for (table, extension) in of_extensions {
             let schema = table.name.schema.as_str();
@@ -67,7 +67,7 @@ impl<'a> Selection<'a> {
 
         let mut plan = inventory.plan(task, &tables, objects.publication.is_some());
         if objects.publication.is_none()
-            && plan.included.iter().any(|it| it.superuser_owned && !it.owned)
+            && plan.included.iter().any(|table| table.superuser_owned && !table.owned)
         {
             let mut task = task.clone();
             task.source.publication = Managed::Existing(proposed.clone());

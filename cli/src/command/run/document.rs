@@ -87,7 +87,7 @@ impl Document {
         // The document is applied again if the task is held, because a held task would deliver
         // nothing until the next reload.
         let may_stay =
-            |task: &pb::Task| task.file.as_ref().is_none_or(|it| it.differs && !it.is_held);
+            |task: &pb::Task| task.file.as_ref().is_none_or(|file| file.differs && !file.is_held);
         self.state = match task {
             None => State::Deleted,
             Some(task) if may_stay(task) && self.failure().is_none() => State::Changed,
@@ -174,7 +174,7 @@ fn identity(task: &pb::Task) -> (String, u64) {
 /// meanwhile.
 fn is_prechecking(task: &pb::Task) -> bool {
     task.phase == Phase::Prechecking.as_str()
-        || task.modification.as_ref().is_some_and(|it| it.refused.is_none())
+        || task.modification.as_ref().is_some_and(|modification| modification.refused.is_none())
 }
 
 /// Prechecks a spec without applying it, so that a failure adds no revision to the task's history.
@@ -200,8 +200,12 @@ pub(super) fn unapplied(location: &str, failure: &Failure) -> Fault {
     let (message, remedy) = match failure.details.causes.as_slice() {
         [] => (failure.message.clone(), failure.remedy.clone()),
         causes => (
-            causes.iter().map(|it| it.message.replace('\n', ", ")).collect::<Vec<_>>().join("; "),
-            causes.iter().map(|it| &it.remedy).fold(Remedy::default(), Remedy::then),
+            causes
+                .iter()
+                .map(|cause| cause.message.replace('\n', ", "))
+                .collect::<Vec<_>>()
+                .join("; "),
+            causes.iter().map(|cause| &cause.remedy).fold(Remedy::default(), Remedy::then),
         ),
     };
     Fault::new(FaultKind::Configuration, location, format!("is not applied: {message}"))

@@ -15,7 +15,9 @@ impl Heartbeats {
             let target = spec.target();
             let has_brokers =
                 |(known, _): &(KafkaTarget, Heartbeat)| known.brokers == target.brokers;
-            self.0.retain(|it| !has_brokers(it) || specs.iter().any(|spec| *spec.target() == it.0));
+            self.0.retain(|heartbeat| {
+                !has_brokers(heartbeat) || specs.iter().any(|spec| *spec.target() == heartbeat.0)
+            });
             if !self.0.iter().any(has_brokers) {
                 self.0.push((target.clone(), Heartbeat::start(target.clone(), cluster, node)));
             }

@@ -156,7 +156,7 @@ fn check_loopback(listen: &str) -> Result<(), Failure> {
     let invalid = |reason: String| Failure::invalid(format!("--listen {listen}"), reason);
     let remedy = "use an address such as 127.0.0.1:7400";
     let addresses =
-        listen.to_socket_addrs().map_err(|it| invalid(it.to_string()).remedy(remedy))?;
+        listen.to_socket_addrs().map_err(|error| invalid(error.to_string()).remedy(remedy))?;
     for address in addresses {
         if address.port() == 0 {
             return Err(invalid("has no fixed port".to_owned()).remedy(remedy));

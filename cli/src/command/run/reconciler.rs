@@ -79,7 +79,8 @@ impl<'a> Reconciler<'a> {
             answer?;
         }
 
-        for document in this.documents.iter_mut().filter(|it| it.entry.spec().is_none()) {
+        for document in this.documents.iter_mut().filter(|document| document.entry.spec().is_none())
+        {
             document.attempt(client, None, &args.waive, format).await;
         }
         Ok(this)
@@ -253,7 +254,7 @@ impl<'a> Reconciler<'a> {
     /// document exists if a user has edited the file and applied it without a reload.
     fn saved_document(&self, task: &pb::Task) -> Option<Entry> {
         let is_current =
-            |entry: &Entry| entry.spec().map(|it| it.clone().redacted().into()) == task.spec;
+            |entry: &Entry| entry.spec().map(|spec| spec.clone().redacted().into()) == task.spec;
         // Ignore an invalid file here, because the next reload reports it.
         load(self.args, self.format).ok()?.into_iter().find(is_current)
     }
@@ -282,7 +283,10 @@ impl<'a> Reconciler<'a> {
         let pb::Task { name, phase, .. } = task;
         let mut specs = self.documents.iter().filter_map(|document| document.entry.spec());
         if specs.any(|spec| spec.name().as_str() == name) {
-            if [Desired::Paused, Desired::Terminated].iter().any(|it| it.as_str() == task.desired) {
+            if [Desired::Paused, Desired::Terminated]
+                .iter()
+                .any(|desired| desired.as_str() == task.desired)
+            {
                 tracing::warn!("task {name} stays {phase}; see `tidewire task get {name}`");
             }
             return;

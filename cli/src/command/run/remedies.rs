@@ -54,7 +54,7 @@ pub(super) fn with_own_flags(failure: Failure) -> Failure {
 
 fn flags<A: Args>() -> Vec<String> {
     let command = A::augment_args(Command::new(""));
-    command.get_arguments().filter_map(|it| it.get_long()).map(str::to_owned).collect()
+    command.get_arguments().filter_map(|argument| argument.get_long()).map(str::to_owned).collect()
 }
 
 #[cfg(test)]

@@ -74,14 +74,20 @@ impl<'a> Layout<'a> {
         let members = if args.shared {
             vec![member("coordinator", None, &args.coordinators[..]), member("node", None, &[])]
         } else {
-            let coordinators = args
-                .coordinators
-                .iter()
-                .map(|it| member("coordinator", Some(it.name.as_str()), std::slice::from_ref(it)));
+            let coordinators = args.coordinators.iter().map(|coordinator| {
+                member(
+                    "coordinator",
+                    Some(coordinator.name.as_str()),
+                    std::slice::from_ref(coordinator),
+                )
+            });
             let nodes = args.nodes.iter().map(|name| member("node", Some(name.as_str()), &[]));
             coordinators.chain(nodes).collect()
         };
-        let endpoints = args.coordinators.iter().map(|it| format!("https://{}", it.address()));
+        let endpoints = args
+            .coordinators
+            .iter()
+            .map(|coordinator| format!("https://{}", coordinator.address()));
         let admin = args.dir.join(ADMIN_DIR);
         Self {
             created: false,
@@ -96,9 +102,13 @@ impl<'a> Layout<'a> {
 
     fn validate(&self, args: &InitArgs) -> Result<(), Failure> {
         let mut used = BTreeSet::from([ADMIN_DIR]);
-        let names = args.coordinators.iter().map(|it| &it.name).chain(&args.nodes);
+        let names =
+            args.coordinators.iter().map(|coordinator| &coordinator.name).chain(&args.nodes);
         let names = names.map(|name| name.as_str());
-        match names.chain(self.endpoints.iter().map(String::as_str)).find(|it| !used.insert(*it)) {
+        match names
+            .chain(self.endpoints.iter().map(String::as_str))
+            .find(|name| !used.insert(*name))
+        {
             None => Ok(()),
             Some(duplicate) => Err(Failure::invalid(duplicate, "is used twice").remedy(format!(
                 "give each member its own name and address; the name {ADMIN_DIR} is reserved"
@@ -190,7 +200,7 @@ impl Member<'_> {
 
     fn issue(&self, authority: &Authority, args: &InitArgs) -> Result<Issued, Failure> {
         let mut hosts = args.certificate.san.clone();
-        hosts.extend(self.coordinators.iter().map(|it| it.host.clone()));
+        hosts.extend(self.coordinators.iter().map(|coordinator| coordinator.host.clone()));
         Ok(authority.issue(&self.identity(), &hosts, args.certificate.valid_for.duration())?)
     }
 }
@@ -208,7 +218,10 @@ fn coordinator_config(
     };
     let data_dir = std::path::absolute(args.data_dir.join(name.as_str()))
         .map_err(|error| private_file::unwritable(&args.data_dir, &error))?;
-    let peers = args.coordinators.iter().map(|it| (it.name.as_str(), it.address()));
+    let peers = args
+        .coordinators
+        .iter()
+        .map(|coordinator| (coordinator.name.as_str(), coordinator.address()));
     Ok(json!({
         "name": name,
         "listen": format!("{interface}:{port}"),

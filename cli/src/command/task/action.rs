@@ -109,7 +109,8 @@ async fn hold_topics(
 fn describe_leftovers(task: &pb::Task) -> Result<String, Failure> {
     let name = &task.name;
     let spec: TaskSpec = required("spec", task.spec.clone())?;
-    let Some(PostgresSource { slot, publication, .. }) = spec.as_postgres().map(|it| &it.source)
+    let Some(PostgresSource { slot, publication, .. }) =
+        spec.as_postgres().map(|task| &task.source)
     else {
         return Ok(format!(
             "the task's positions are kept; `tidewire task delete {name}` drops them"

@@ -56,7 +56,7 @@ pub(crate) async fn apply(
     let mut task = response.task.unwrap_or_default();
     let active = task.revision;
     let new = response.revision;
-    if task.modification.as_ref().is_some_and(|it| it.revision == new) {
+    if task.modification.as_ref().is_some_and(|modification| modification.revision == new) {
         let text =
             format!("task {name} keeps revision {active} while revision {new} is prechecked");
         progress(format, &text);
@@ -128,7 +128,7 @@ pub(crate) async fn wait_if_requested(
 pub(crate) fn is_unstarted(task: &pb::Task) -> bool {
     [Phase::NotStarted, Phase::PrecheckFailed, Phase::Ready]
         .iter()
-        .any(|it| it.as_str() == task.phase)
+        .any(|phase| phase.as_str() == task.phase)
 }
 
 /// Whether the task has failed. Applying a corrected document does not restart it.

@@ -48,12 +48,13 @@ pub(super) async fn run(
         }
     }
     if !view.tables.is_empty() {
-        let texts: Vec<_> = view.tables.iter().map(|it| it.definition.as_str()).collect();
+        let texts: Vec<_> = view.tables.iter().map(|table| table.definition.as_str()).collect();
         print(format, &view, |_| texts.join("\n"))?;
     }
 
-    let refusals =
-        faults.into_iter().map(|it| Failure::refused(it.object, it.message).remedy(it.remedy));
+    let refusals = faults
+        .into_iter()
+        .map(|fault| Failure::refused(fault.object, fault.message).remedy(fault.remedy));
     Failure::all(refusals).map_or(Ok(()), Err)
 }
 

@@ -49,9 +49,9 @@ pub(super) async fn run(client: &Client, args: CutoverArgs, format: Format) -> R
         response.warnings.iter().for_each(|warning| warn(format, warning));
     }
 
-    let obstacles = response
-        .obstacles
-        .into_iter()
-        .map(|it| Failure::refused(it.object, it.message).remedy(Remedy::from_text(it.remedy)));
+    let obstacles = response.obstacles.into_iter().map(|obstacle| {
+        Failure::refused(obstacle.object, obstacle.message)
+            .remedy(Remedy::from_text(obstacle.remedy))
+    });
     Failure::all(obstacles).map_or(Ok(()), Err)
 }

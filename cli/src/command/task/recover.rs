@@ -49,7 +49,7 @@ pub(super) async fn run(client: &Client, args: RecoverArgs, format: Format) -> R
 
     let mut tables = repair::follow(client, &name, &[], format).await?;
     tables.retain(|table| {
-        recovery.tables.iter().any(|it| it.name == table.name && it.obstacle.is_empty())
+        recovery.tables.iter().any(|other| other.name == table.name && other.obstacle.is_empty())
     });
     // A table without records gets its snapshot instead of a repair.
     tables.retain(|table| table.repair.is_some());

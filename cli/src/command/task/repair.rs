@@ -95,12 +95,13 @@ pub(super) async fn follow(
 
         let is_applied = task.phase == Phase::Synchronizing.as_str()
             && reports(&task).any(|report| report.snapshot_request >= task.snapshot_request);
-        let running: Vec<_> = tables.iter().filter(|it| it.is_being_repaired()).collect();
+        let running: Vec<_> = tables.iter().filter(|table| table.is_being_repaired()).collect();
         let line = match running.iter().min_by_key(|table| table.repair_activity.is_empty()) {
             _ if !is_applied => format!("waiting for task {name} to take the request"),
             None => return Ok(tables),
             Some(table) => {
-                let cause = table.fault.as_ref().map_or(&table.repair_activity, |it| &it.message);
+                let cause =
+                    table.fault.as_ref().map_or(&table.repair_activity, |fault| &fault.message);
                 let activity = if cause.is_empty() { "queued" } else { cause };
                 format!("{} to repair; {}: {activity}", running.len(), table.name)
             }

@@ -52,7 +52,9 @@ pub(super) async fn run(client: &Client, args: RewindArgs) -> Result<pb::Task, F
     response.moved.iter().for_each(|moved| note(moved));
 
     let task = response.task.unwrap_or_default();
-    if task.desired == Desired::Running.as_str() && !task.actions.iter().any(|it| it == "start") {
+    if task.desired == Desired::Running.as_str()
+        && !task.actions.iter().any(|action| action == "start")
+    {
         return Ok(task);
     }
     let verb = if task.phase == Phase::PrecheckFailed.as_str() { "start" } else { "resume" };

@@ -35,7 +35,7 @@ pub(super) async fn run(
 
     let view = TranslationsView::new(name.as_str(), &translations);
     print(format, &view, |_| translations_table(&translations))?;
-    match translations.iter().filter(|it| !it.is_exact).count() {
+    match translations.iter().filter(|translation| !translation.is_exact).count() {
         0 => Ok(()),
         count => {
             let reason =

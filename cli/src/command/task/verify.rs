@@ -22,7 +22,7 @@ pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Re
     let VerifyArgs { name, tables, topics, show_keys, .. } = args;
     let object = format!("task {name}");
     let selection: String =
-        tables.iter().map(|it| format!(" --table {}", shell_word(it))).collect();
+        tables.iter().map(|table| format!(" --table {}", shell_word(table))).collect();
     let request = VerifyTaskRequest { name: name.to_string(), tables, topics, show_keys };
 
     let comparisons = tokio::select! {

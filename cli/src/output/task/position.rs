@@ -74,7 +74,7 @@ impl PositionView {
         match self {
             Self::Log(_) => 0,
             Self::Topics { partitions } => {
-                partitions.values().flat_map(BTreeMap::values).map(|it| it.lag).sum()
+                partitions.values().flat_map(BTreeMap::values).map(|partition| partition.lag).sum()
             }
         }
     }

@@ -70,7 +70,7 @@ pub(crate) fn headline(problems: &Problems) -> Option<String> {
 pub(super) fn paragraphs(problems: &[Problem], task: &str, wide: bool) -> Vec<String> {
     let now_ms = jiff::Timestamp::now().as_millisecond();
     let render = |limit| -> Vec<_> {
-        problems.iter().take(limit).map(|it| paragraph(it, limit, now_ms)).collect()
+        problems.iter().take(limit).map(|problem| paragraph(problem, limit, now_ms)).collect()
     };
     let all = render(usize::MAX);
     let mut shown = render(SHOWN_MAX);

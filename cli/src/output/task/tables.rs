@@ -86,7 +86,8 @@ impl TableView {
             format!("some existing rows were not delivered; {remedy}")
         });
 
-        let drift = table.warning(task).map(|it| format!("{}; {}", it.message, it.remedy));
+        let drift =
+            table.warning(task).map(|warning| format!("{}; {}", warning.message, warning.remedy));
         let warning =
             incomplete.into_iter().chain(drift).reduce(|one, other| format!("{one}; {other}"));
 
@@ -109,11 +110,11 @@ impl TableView {
 
         Self {
             name,
-            topic: Some(table.topic).filter(|it| !it.is_empty()),
-            inserts: counts.map(|it| it.inserts),
-            updates: counts.map(|it| it.updates),
-            deletes: counts.map(|it| it.deletes),
-            last_change_at: counts.and_then(|it| time(it.last_change_ms)),
+            topic: Some(table.topic).filter(|topic| !topic.is_empty()),
+            inserts: counts.map(|counts| counts.inserts),
+            updates: counts.map(|counts| counts.updates),
+            deletes: counts.map(|counts| counts.deletes),
+            last_change_at: counts.and_then(|counts| time(counts.last_change_ms)),
             state: state.as_str(),
             error: fault,
             warning,
@@ -151,14 +152,14 @@ fn time_left(ms: u64) -> String {
 
 /// Renders every table with its topic and counts. Returns `None` if the task reports no tables.
 pub(crate) fn activity_table(task: &TaskView) -> Option<String> {
-    let tables = task.tables.as_ref().filter(|it| !it.is_empty())?;
+    let tables = task.tables.as_ref().filter(|tables| !tables.is_empty())?;
     let table = Table::of(tables)
-        .column("TABLE", |it| &it.name)
-        .column("TOPIC", |it| or_dash(it.topic.as_ref()))
-        .column("INSERTS", |it| or_dash(it.inserts))
-        .column("UPDATES", |it| or_dash(it.updates))
-        .column("DELETES", |it| or_dash(it.deletes))
-        .column("LAST-CHANGE", |it| or_dash(it.last_change_at.as_ref()));
+        .column("TABLE", |table| &table.name)
+        .column("TOPIC", |table| or_dash(table.topic.as_ref()))
+        .column("INSERTS", |table| or_dash(table.inserts))
+        .column("UPDATES", |table| or_dash(table.updates))
+        .column("DELETES", |table| or_dash(table.deletes))
+        .column("LAST-CHANGE", |table| or_dash(table.last_change_at.as_ref()));
     Some(table.render())
 }
 
@@ -210,9 +211,9 @@ fn progress_table(tables: &[TableView], task: &str) -> Option<String> {
     pending.sort_by_key(|table| table.state != TableState::Snapshotting.as_str());
     let (shown, omitted) = pending.split_at(SHOWN_MAX.min(pending.len()));
     let mut text = Table::of(shown)
-        .column("TABLE", |it| &it.name)
-        .column("STATE", |it| it.state)
-        .column("ROWS", |it| or_dash(it.snapshot.map(|snapshot| snapshot.rows)))
+        .column("TABLE", |table| &table.name)
+        .column("STATE", |table| table.state)
+        .column("ROWS", |table| or_dash(table.snapshot.map(|snapshot| snapshot.rows)))
         .column("DONE", |table| {
             or_dash(table.snapshot.and_then(|snapshot| Some(format!("{}%", snapshot.percent?))))
         })

@@ -57,23 +57,23 @@ pub(super) fn sorted(mut comparisons: Vec<pb::Comparison>) -> Vec<PartitionView>
 
 pub(super) fn report(partitions: &[PartitionView], wide: bool) -> String {
     let table = Table::of(partitions)
-        .column("TOPIC", |it| &it.topic)
-        .column("PARTITION", |it| it.partition)
-        .column_if(wide, "TARGET TOPIC", |it| &it.target_topic)
-        .column("RESULT", |it| it.result.label())
-        .column("RECORDS", |it| it.records)
-        .column("MISSING", |it| it.missing)
-        .column("EXTRA", |it| it.extra)
-        .column("DIFFERENT", |it| it.different)
-        .column("UNVERIFIED", |it| it.unverified);
+        .column("TOPIC", |partition| &partition.topic)
+        .column("PARTITION", |partition| partition.partition)
+        .column_if(wide, "TARGET TOPIC", |partition| &partition.target_topic)
+        .column("RESULT", |partition| partition.result.label())
+        .column("RECORDS", |partition| partition.records)
+        .column("MISSING", |partition| partition.missing)
+        .column("EXTRA", |partition| partition.extra)
+        .column("DIFFERENT", |partition| partition.different)
+        .column("UNVERIFIED", |partition| partition.unverified);
     let mut lines = vec![table.render()];
-    for partition in partitions.iter().filter(|it| it.result != Verdict::Match) {
+    for partition in partitions.iter().filter(|partition| partition.result != Verdict::Match) {
         lines.push(format!("\n{}/{}", partition.topic, partition.partition));
         lines.extend(
             partition
                 .first_difference
                 .iter()
-                .map(|it| format!("  first difference: {}", it.message)),
+                .map(|difference| format!("  first difference: {}", difference.message)),
         );
         lines.extend(partition.reasons.iter().map(ReasonView::lines));
     }

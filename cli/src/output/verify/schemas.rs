@@ -30,13 +30,13 @@ impl From<pb::Comparison> for SchemasView {
 
 pub(super) fn report(topics: &[SchemasView]) -> String {
     let table = Table::of(topics)
-        .column("TOPIC", |it| &it.topic)
-        .column("RESULT", |it| it.result.label())
-        .column("SCHEMAS", |it| it.schemas)
-        .column("MISSING", |it| it.missing)
-        .column("DIFFERENT", |it| it.different);
+        .column("TOPIC", |topic| &topic.topic)
+        .column("RESULT", |topic| topic.result.label())
+        .column("SCHEMAS", |topic| topic.schemas)
+        .column("MISSING", |topic| topic.missing)
+        .column("DIFFERENT", |topic| topic.different);
     let mut reasons: Vec<_> =
-        topics.iter().flat_map(|it| &it.reasons).map(ReasonView::lines).collect();
+        topics.iter().flat_map(|topic| &topic.reasons).map(ReasonView::lines).collect();
     // Remove repeated reasons, because an unreachable registry yields the same reason for every
     // topic.
     reasons.dedup();

@@ -28,7 +28,7 @@ pub(super) struct Definition {
 
 /// Returns the definition that the page's parameters ask for, if any.
 pub(super) async fn requested(page: &Header<'_>) -> Option<Definition> {
-    let choice = CHOICES.iter().find(|it| it.value == page.cx.params.get("for"))?;
+    let choice = CHOICES.iter().find(|choice| choice.value == page.cx.params.get("for"))?;
     Some(Definition { label: choice.label, text: fetch(page, choice.consumer).await })
 }
 

@@ -47,6 +47,6 @@ pub(crate) async fn cutover(cx: Arc<Context>) -> Page {
     let page = &Header::fetch(&cx).await?;
     let response = response.as_ref();
     let topics = response.into_iter().flat_map(cutover_topics).collect();
-    let is_done = response.is_some_and(|it| it.stage() == Stage::Done);
+    let is_done = response.is_some_and(|response| response.stage() == Stage::Done);
     page.render(&Cutover { page, request: &request, response, topics, is_done })
 }

@@ -99,15 +99,19 @@ pub(crate) async fn partitions(cx: Arc<Context>) -> Page {
     let mut partitions = Vec::new();
     for shard in &page.task.shards {
         let reported = shard.report.iter().flat_map(|report| &report.partitions);
-        partitions.extend(reported.filter(|it| search.matches(&[&it.topic])).map(|progress| {
-            let lag = progress.source.saturating_sub(progress.durable).max(0);
-            let has_problem = with_problems.contains(&progress.topic);
-            let verdict = verdicts.get(&progress.topic);
-            Partition { progress, lag, node: &shard.node, has_problem, verdict }
-        }));
+        partitions.extend(reported.filter(|partition| search.matches(&[&partition.topic])).map(
+            |progress| {
+                let lag = progress.source.saturating_sub(progress.durable).max(0);
+                let has_problem = with_problems.contains(&progress.topic);
+                let verdict = verdicts.get(&progress.topic);
+                Partition { progress, lag, node: &shard.node, has_problem, verdict }
+            },
+        ));
     }
-    partitions.sort_by_key(|it| (Reverse(it.lag), &it.progress.topic, it.progress.partition));
-    let lag_max = partitions.first().map_or(0, |it| it.lag).max(1);
+    partitions.sort_by_key(|partition| {
+        (Reverse(partition.lag), &partition.progress.topic, partition.progress.partition)
+    });
+    let lag_max = partitions.first().map_or(0, |partition| partition.lag).max(1);
 
     let headings = Columns::new(&cx.uri, &mut partitions)
         .text("Source topic", |row| &row.progress.topic)
@@ -123,7 +127,7 @@ pub(crate) async fn partitions(cx: Arc<Context>) -> Page {
     let partitions = Paged::new(partitions, cx.params.number("page"));
 
     let mut held: Vec<_> =
-        page.task.held_topics.iter().filter(|it| search.matches(&[it.0])).collect();
+        page.task.held_topics.iter().filter(|hold| search.matches(&[hold.0])).collect();
     held.sort();
     page.render(&Partitions { page, partitions, headings, held, lag_max })
 }

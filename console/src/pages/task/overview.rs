@@ -68,21 +68,25 @@ pub(crate) async fn overview(cx: Arc<Context>) -> Page {
         backlog: task.backlog(),
     };
     let samples = cx.app.samples.record(&task.id, now, history.collect());
-    let minutes =
-        cx.params.number("minutes").filter(|it| WINDOWS.contains(it)).unwrap_or(WINDOWS[0]);
+    let minutes = cx
+        .params
+        .number("minutes")
+        .filter(|minutes| WINDOWS.contains(minutes))
+        .unwrap_or(WINDOWS[0]);
     let chart = |value: fn(&Sample) -> Option<u64>, units| {
-        let point =
-            |it: &Sample| ((it.at_ms - now.at_ms) as f64 / 6e4, value(it).map(|y| y as f64));
+        let point = |sample: &Sample| {
+            ((sample.at_ms - now.at_ms) as f64 / 6e4, value(sample).map(|y| y as f64))
+        };
         Chart { points: samples.iter().map(point).collect(), minutes: minutes as f64, units }
     };
-    let rate = chart(|it| it.records_per_second, chart::COUNT);
+    let rate = chart(|sample| sample.records_per_second, chart::COUNT);
     let charts = [
-        ("Delay", now.delay_ms.duration(), chart(|it| it.delay_ms, chart::MILLISECONDS)),
+        ("Delay", now.delay_ms.duration(), chart(|sample| sample.delay_ms, chart::MILLISECONDS)),
         ("Records per second", now.records_per_second.grouped(), rate),
         if task.is_copy() {
-            ("Lag in offsets", now.backlog.grouped(), chart(|it| it.backlog, chart::COUNT))
+            ("Lag in offsets", now.backlog.grouped(), chart(|sample| sample.backlog, chart::COUNT))
         } else {
-            ("Retained WAL", now.backlog.size(), chart(|it| it.backlog, chart::BYTES))
+            ("Retained WAL", now.backlog.size(), chart(|sample| sample.backlog, chart::BYTES))
         },
     ];
 
@@ -112,9 +116,13 @@ pub(crate) async fn overview(cx: Arc<Context>) -> Page {
 fn settings(document: &Document) -> Vec<(&'static str, String)> {
     let end = |side: &str| {
         let lists = ["hosts", "brokers"].map(|key| document.list(&format!("{side}.{key}")));
-        let addresses = lists.into_iter().flatten().filter_map(|it| it.as_str());
+        let addresses = lists.into_iter().flatten().filter_map(|address| address.as_str());
         let connection = document.text(&format!("{side}.connection"));
-        addresses.chain([connection]).filter(|it| !it.is_empty()).collect::<Vec<_>>().join(", ")
+        addresses
+            .chain([connection])
+            .filter(|address| !address.is_empty())
+            .collect::<Vec<_>>()
+            .join(", ")
     };
     let database = document.text("source.database").to_owned();
     let ends = [("Source", end("source")), ("Database", database), ("Target", end("target"))];

@@ -62,17 +62,17 @@ impl Column<'_> {
     /// Returns `name=value` with the new value, or with the old one if the record has no other.
     fn assignment(&self) -> String {
         let [before, after] = self.sides;
-        let value = after.or(before).and_then(|it| it.value.as_deref()).unwrap_or("NULL");
+        let value = after.or(before).and_then(|column| column.value.as_deref()).unwrap_or("NULL");
         format!("{}={value:.FOLDED_CHARS$}", self.name)
     }
 }
 
 fn columns(change: &RowChange) -> Vec<Column<'_>> {
     let mut seen = BTreeSet::new();
-    let names = change.after.iter().chain(&change.before).map(|it| it.name.as_str());
+    let names = change.after.iter().chain(&change.before).map(|column| column.name.as_str());
     let column = |name| {
-        let sides =
-            [&change.before, &change.after].map(|row| row.iter().find(|it| it.name == name));
+        let sides = [&change.before, &change.after]
+            .map(|row| row.iter().find(|column| column.name == name));
         Column { name, sides }
     };
     names.filter(|name| seen.insert(*name)).map(column).collect()
@@ -127,7 +127,7 @@ fn printable(bytes: &[u8]) -> String {
 /// Whether `typed` is the qualified `name` or its end. Formats differ in which qualifiers they
 /// write.
 fn is_table(name: &str, typed: &str) -> bool {
-    let [name, typed] = [name, typed].map(|it| format!(".{}", it.replace('"', "")));
+    let [name, typed] = [name, typed].map(|identifier| format!(".{}", identifier.replace('"', "")));
     let is_canal_name =
         |table| name.matches('.').count() == 2 && name.ends_with(&format!(".{table}"));
     name.ends_with(&typed) || typed.strip_prefix(".public.").is_some_and(is_canal_name)
@@ -144,11 +144,13 @@ pub(crate) async fn records(cx: Arc<Context>) -> Page {
 
     let table = cx.params.get("table");
     let topic = cx.params.get("topic");
-    let is_named =
-        |it: &&TableReport| it.name == table || it.name.strip_prefix("public.") == Some(table);
-    let known = tables.iter().find(is_named).filter(|it| topic.is_empty() && it.published);
-    let has_own_topic =
-        known.is_some_and(|known| tables.iter().filter(|it| it.topic == known.topic).count() == 1);
+    let is_named = |report: &&TableReport| {
+        report.name == table || report.name.strip_prefix("public.") == Some(table)
+    };
+    let known = tables.iter().find(is_named).filter(|report| topic.is_empty() && report.published);
+    let has_own_topic = known.is_some_and(|known| {
+        tables.iter().filter(|report| report.topic == known.topic).count() == 1
+    });
     let searches = !table.is_empty() && !has_own_topic;
 
     let search = tidewire_client::record::search(cx.params.get("key"), cx.params.get("from"));
@@ -181,14 +183,16 @@ pub(crate) async fn records(cx: Arc<Context>) -> Page {
              Flattened rows name no table, so select them by topic.",
             records.len().grouped()
         ));
-        records.retain(|record| change(record).is_some_and(|it| is_table(&it.table, table)));
+        records
+            .retain(|record| change(record).is_some_and(|change| is_table(&change.table, table)));
     }
     if !is_forward {
         records.reverse();
     }
     records.truncate(RECORDS_SHOWN as usize);
 
-    let topics = records.iter().map(|it| it.topic.clone()).chain(tables.iter().map(topic_pattern));
+    let topics =
+        records.iter().map(|record| record.topic.clone()).chain(tables.iter().map(topic_pattern));
     let example = topics.clone().next().unwrap_or_else(|| "TOPIC".to_owned());
     let topics = topics.collect();
     let consumer_command = consumer_command(page, &example).await?;

@@ -59,14 +59,14 @@ impl Status {
 
     pub(crate) fn is_copy(&self) -> bool {
         matches!(
-            self.reported.spec.as_ref().and_then(|it| it.kind.as_ref()),
+            self.reported.spec.as_ref().and_then(|spec| spec.kind.as_ref()),
             Some(Kind::KafkaToKafka(_))
         )
     }
 
     /// Whether the task's state allows an action, such as `pause`.
     pub(crate) fn allows(&self, action: &str) -> bool {
-        self.actions.iter().any(|it| it == action)
+        self.actions.iter().any(|allowed| allowed == action)
     }
 
     /// Returns the problems, the most harmful first. A task in a list of tasks has only its first
@@ -135,7 +135,7 @@ impl Status {
         let key = digest((&self.id, self.revision, &cut_over));
         let (checked_at, is_complete) = cx.app.cutovers.get(&key).unzip();
         let is_complete = is_complete.unwrap_or(false);
-        if !cut_over.is_empty() && checked_at.is_none_or(|it| it.elapsed() > SOURCE_INTERVAL) {
+        if !cut_over.is_empty() && checked_at.is_none_or(|time| time.elapsed() > SOURCE_INTERVAL) {
             cx.app.cutovers.insert(&key, (Instant::now(), is_complete));
             let app = Arc::clone(&cx.app);
             let client = cx.reader().with_timeout(SOURCE_INTERVAL);
@@ -143,7 +143,8 @@ impl Status {
             tokio::spawn(async move {
                 if let Ok(end) = client.call("task", request, Admin::get_source_end).await {
                     // The response omits most partitions that are cut over, so it may be empty.
-                    let is_complete = end.partitions.iter().all(|it| cut_over.contains(&it.topic));
+                    let is_complete =
+                        end.partitions.iter().all(|partition| cut_over.contains(&partition.topic));
                     app.cutovers.insert(&key, (Instant::now(), is_complete));
                 }
             });
@@ -171,7 +172,8 @@ impl Status {
 
     #[allow(clippy::cast_possible_truncation, reason = "the cast saturates")]
     pub(crate) fn records_per_second(&self) -> Option<u64> {
-        let rate = || reports(self).map(|it| it.records_per_second).sum::<f64>().round() as u64;
+        let rate =
+            || reports(self).map(|report| report.records_per_second).sum::<f64>().round() as u64;
         self.is_reporting().then(rate)
     }
 

@@ -79,11 +79,12 @@ pub(crate) async fn verify(cx: Arc<Context>) -> Page {
         }
         return redirect(cx.uri.path());
     }
-    let mut progress = verifications.get(&page.task.id).map(|it| it.0.borrow().clone());
-    let comparisons = progress.as_mut().map(|it| std::mem::take(&mut it.all.comparisons));
+    let mut progress = verifications.get(&page.task.id).map(|running| running.0.borrow().clone());
+    let comparisons =
+        progress.as_mut().map(|progress| std::mem::take(&mut progress.all.comparisons));
     let mut comparisons = comparisons.unwrap_or_default();
     comparisons.sort_by_key(verdict);
-    let worst = comparisons.first().map_or("inconclusive", |it| verdict(it).1);
+    let worst = comparisons.first().map_or("inconclusive", |comparison| verdict(comparison).1);
 
     let is_copy = page.task.is_copy();
     let headings = Columns::new(&cx.uri, &mut comparisons)
@@ -102,7 +103,7 @@ pub(crate) async fn verify(cx: Arc<Context>) -> Page {
 async fn start(page: &Header<'_>) -> Result<Verification, Failure> {
     let params = &page.cx.params;
     let object = page.object();
-    let selected = |name| params.all(name).into_iter().filter(|it| !it.is_empty()).collect();
+    let selected = |name| params.all(name).into_iter().filter(|value| !value.is_empty()).collect();
     let request = VerifyTaskRequest {
         name: page.task.name.clone(),
         tables: selected("table"),
@@ -116,7 +117,7 @@ async fn start(page: &Header<'_>) -> Result<Verification, Failure> {
         tokio::select! {
             () = sender.closed() => {}
             Err(status) = follow(updates, &sender) => {
-                sender.send_modify(|it| it.failure = Some(Failure::from_status(&status, &object)));
+                sender.send_modify(|progress| progress.failure = Some(Failure::from_status(&status, &object)));
             }
         }
     });

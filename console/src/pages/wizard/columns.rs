@@ -66,8 +66,10 @@ fn paths(rule: usize) -> [String; 3] {
 fn rows(document: &Document, rule: usize, mut found: Vec<ColumnRow>) -> Vec<Column> {
     let [include, exclude, aliases] = paths(rule);
     let [include, exclude] = [include, exclude].map(|path| {
-        let names =
-            document.list(&path).iter().filter_map(|it| parse_table_reference(it.as_str()?).ok());
+        let names = document
+            .list(&path)
+            .iter()
+            .filter_map(|entry| parse_table_reference(entry.as_str()?).ok());
         names.map(|(_, name)| name).collect::<Vec<_>>()
     });
     let aliases = document.get(&aliases).and_then(Value::as_object).cloned().unwrap_or_default();

@@ -57,8 +57,12 @@ fn side_fields(draft: &Draft, side: &str, registered: &[Registered]) -> Option<V
         .iter()
         .map(|entry| &entry.connection)
         .filter(|connection| connection.kind() == kind);
-    let choices = usable
-        .map(|it| (it.name.to_string(), format!("{} ({})", it.name, it.addresses().join(", "))));
+    let choices = usable.map(|connection| {
+        (
+            connection.name.to_string(),
+            format!("{} ({})", connection.name, connection.addresses().join(", ")),
+        )
+    });
     let label = if side == "source" { "Source connection" } else { "Target connection" };
     let connection = field(path, label, Control::OneOf(choices.collect())).required();
     let database =
@@ -73,7 +77,9 @@ pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
     let wizard = &Frame::new(cx, draft, Step::Connections);
     let form = |groups, side: Option<&str>| {
         let mut problems = wizard.problems.clone();
-        problems.retain(|it| SIDES.into_iter().find(|side| it.path.starts_with(side)) == side);
+        problems.retain(|problem| {
+            SIDES.into_iter().find(|side| problem.path.starts_with(side)) == side
+        });
         Form::new(groups, &draft.document, &cx.params, &problems)
     };
     let sides = SIDES.map(|name| {

@@ -70,7 +70,8 @@ fn selects(task: &TaskSpec, name: &str) -> Result<Option<bool>, MatchError> {
             let Some(rule) = task.objects.first() else { return Ok(None) };
             let Ok((Some(schema), table)) = parse_table_reference(name) else { return Ok(None) };
             let table = TableName { schema, table };
-            let matches = |patterns: &[TablePattern]| try_any(patterns, |it| it.matches(&table));
+            let matches =
+                |patterns: &[TablePattern]| try_any(patterns, |pattern| pattern.matches(&table));
             Ok(if matches(&rule.patterns)? { Some(!matches(&rule.exclude)?) } else { None })
         }
         TaskSpec::KafkaToKafka(task) => {

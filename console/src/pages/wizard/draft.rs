@@ -122,7 +122,7 @@ impl Draft {
         if base.is_none() {
             ["name", "source.connection", "target.connection"]
                 .iter()
-                .for_each(|it| document.set(it, ""));
+                .for_each(|path| document.set(path, ""));
             document.set(rules, serde_json::json!([]));
         }
         Self {
@@ -174,7 +174,7 @@ impl Draft {
             let cause = "is required, because the connection has no database";
             problems.push(problem("source.database", cause, "enter the database to replicate"));
         }
-        problems.retain(|it| step == Step::Precheck || Step::of_key(&it.path) == step);
+        problems.retain(|problem| step == Step::Precheck || Step::of_key(&problem.path) == step);
         problems
     }
 
@@ -195,7 +195,7 @@ impl Draft {
         }
         let object = format!("connection {}", request.name);
         let response = cx.worker().call(&object, request.clone(), Admin::discover_connection).await;
-        let found = response.map(|it| Arc::new(it.discovery.unwrap_or_default()));
+        let found = response.map(|response| Arc::new(response.discovery.unwrap_or_default()));
         self.discoveries.insert(side, (request, found.clone()));
         found
     }

@@ -74,8 +74,10 @@ fn creation_fields(draft: &Draft) -> Vec<Group> {
 fn rule_fields(draft: &Draft, rule: usize, entries: &[String], lists_columns: bool) -> Vec<Group> {
     let path = Selection::of(&draft.document).path(rule);
     let key = |key, label, control| field(format!("{path}.{key}"), label, control);
-    let exclude =
-        entries.iter().any(|it| is_pattern(it)).then(|| key("exclude", "Exclude", Control::List));
+    let exclude = entries
+        .iter()
+        .any(|entry| is_pattern(entry))
+        .then(|| key("exclude", "Exclude", Control::List));
     let mut groups = vec![group("", [topic_field(draft, rule)].into_iter().chain(exclude))];
     if draft.is_copy() {
         let label = "Leave out the topics of other services";
@@ -179,7 +181,8 @@ pub(super) fn is_on_page(cx: &Context, problem: &Problem) -> bool {
 pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
     // The target's topics are only suggestions, and the precheck reports an unreachable target.
     let target = draft.discover(cx, "target").await.ok();
-    let existing = target.iter().flat_map(|it| &it.topics).filter(|topic| !topic.internal);
+    let existing =
+        target.iter().flat_map(|discovery| &discovery.topics).filter(|topic| !topic.internal);
     let topics = existing.clone().map(|topic| &*topic.name).take(SUGGESTIONS_MAX).collect();
 
     if let Some((rule, entries)) = rule_in_path(cx, draft)? {
@@ -196,21 +199,25 @@ pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
     let document = &draft.document;
     let selection = Selection::of(document);
     let form = |groups, section: &str| {
-        let problems: Vec<_> =
-            wizard.problems.iter().filter(|it| is_within(&it.path, section)).cloned().collect();
+        let problems: Vec<_> = wizard
+            .problems
+            .iter()
+            .filter(|problem| is_within(&problem.path, section))
+            .cloned()
+            .collect();
         Form::new(groups, document, &cx.params, &problems)
     };
 
     let rule = |(index, entries)| {
         let field = topic_field(draft, index);
         let topic = document.text(&field.path);
-        let is_known = target.as_ref().is_some_and(|it| !it.truncated)
+        let is_known = target.as_ref().is_some_and(|discovery| !discovery.truncated)
             && !topic.is_empty()
             && !topic.contains('{');
         Rule {
             entries,
             settings: selection.settings(document, index),
-            is_topic_missing: is_known && existing.clone().all(|it| it.name != topic),
+            is_topic_missing: is_known && existing.clone().all(|existing| existing.name != topic),
             form: form(vec![group("", [field])], &selection.path(index)),
         }
     };

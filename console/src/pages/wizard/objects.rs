@@ -121,7 +121,9 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Option<String> {
     if params.has("remove-matches") {
         let entries = selection.entries(&draft.document).concat();
         let search = Search::new(&draft.search);
-        removed.extend(entries.into_iter().filter(|it| search.matches(&[it])).map(str::to_owned));
+        removed.extend(
+            entries.into_iter().filter(|entry| search.matches(&[entry])).map(str::to_owned),
+        );
     }
     selection.remove(&mut draft.document, &removed);
 

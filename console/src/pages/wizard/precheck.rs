@@ -39,9 +39,9 @@ pub(super) fn show(cx: &Context, draft: &mut Draft) -> Page {
     let wizard = &Frame::new(cx, draft, Step::Precheck);
     let current = draft.precheck.as_ref().filter(|(checked, _)| *checked == draft.document);
     let current = current.map(|(_, result)| result);
-    let report = current
-        .cloned()
-        .map(|result| result.map(|it| Report::new(it, Waivers::Reversible(draft.waive.clone()))));
+    let report = current.cloned().map(|result| {
+        result.map(|report| Report::new(report, Waivers::Reversible(draft.waive.clone())))
+    });
     let changes = changed_lines(&draft.original.yaml(), &wizard.yaml);
     wizard.render(&View { wizard, report, changes })
 }
@@ -49,8 +49,8 @@ pub(super) fn show(cx: &Context, draft: &mut Draft) -> Page {
 /// Applies the setting that the last precheck has proposed for an item.
 fn apply_fix(draft: &mut Draft, item: &str) {
     let Some((_, Ok(report))) = &draft.precheck else { return };
-    let item = report.items.iter().find(|it| it.name == item);
-    if let Some(Setting { key, value }) = item.and_then(|it| it.setting.as_ref()) {
+    let item = report.items.iter().find(|reported| reported.name == item);
+    if let Some(Setting { key, value }) = item.and_then(|item| item.setting.as_ref()) {
         draft.document.set(key, value.parse().unwrap_or_else(|_| Value::from(value.as_str())));
     }
 }
@@ -80,7 +80,7 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<Str
     let waive = Some(draft.waive.clone());
     let request = pb::PrecheckTaskRequest { subject, waive };
     let response = cx.worker().call(&object, request, Admin::precheck_task).await;
-    let report = response.and_then(|it| Ok(required("report", it.report)?));
+    let report = response.and_then(|response| Ok(required("report", response.report)?));
     draft.precheck = Some((draft.document.clone(), report));
     // Discard the cached lists of tables and topics, because the user may be about to create a
     // missing table or topic.
@@ -94,7 +94,10 @@ async fn apply(cx: &Context, draft: &mut Draft, spec: TaskSpec) -> Result<String
     let object = format!("task {}", spec.name());
     if let Some((id, revision)) = &draft.base {
         let current = Status::fetch(cx, &name).await?;
-        let is_pending = current.modification.as_ref().is_some_and(|it| it.refused.is_none());
+        let is_pending = current
+            .modification
+            .as_ref()
+            .is_some_and(|modification| modification.refused.is_none());
         if current.id != *id || current.revision != *revision || is_pending {
             return Err(Failure::refused(object, "has changed since this draft was opened")
                 .remedy(

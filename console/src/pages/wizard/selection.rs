@@ -78,7 +78,9 @@ impl Selection {
         let mut known: BTreeSet<_> = known.collect();
         let patterns = self.patterns(document);
         let mut unmatched = Vec::new();
-        for entry in new.into_iter().filter(|it| !it.is_empty() && known.insert(it.clone())) {
+        for entry in
+            new.into_iter().filter(|entry| !entry.is_empty() && known.insert(entry.clone()))
+        {
             match patterns.coverage(&entry) {
                 _ if is_pattern(&entry) => self.append(document, vec![entry]),
                 Coverage::Unmatched | Coverage::Undecided => match self
@@ -153,7 +155,8 @@ impl Selection {
     /// Removes entries, and excludes their names from the patterns that would still select them.
     pub(super) fn remove(self, document: &mut Document, entries: &BTreeSet<String>) {
         let rules = document.list(self.rules).iter();
-        let rules = rules.filter_map(|rule| self.restricted(rule, |it| !entries.contains(it)));
+        let rules =
+            rules.filter_map(|rule| self.restricted(rule, |entry| !entries.contains(entry)));
         document.set(self.rules, rules.collect::<Vec<_>>());
         let mut names: Vec<_> = entries.iter().filter(|entry| !is_pattern(entry)).collect();
         // Each round excludes a name from one rule, after which a later rule may select it.
@@ -178,15 +181,16 @@ impl Selection {
             return None;
         }
 
-        let Some(index) = self.entries(document).iter().position(|it| it.contains(&entry)) else {
+        let Some(index) = self.entries(document).iter().position(|listed| listed.contains(&entry))
+        else {
             let Coverage::Selected(rule) = self.patterns(document).coverage(entry) else {
                 return None;
             };
             return Some(self.copy_rule(document, rule, entry));
         };
         let mut rules = document.list(self.rules).to_vec();
-        let parts =
-            [true, false].map(|own| self.restricted(&rules[index], |it| (it == entry) == own));
+        let parts = [true, false]
+            .map(|own| self.restricted(&rules[index], |other| (other == entry) == own));
         // The first matching rule applies, so the entry's new rule must precede the rule with the
         // remaining patterns.
         rules.splice(index..=index, parts.into_iter().flatten());

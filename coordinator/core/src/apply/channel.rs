@@ -13,7 +13,8 @@ use crate::state::registered::Registered;
 pub(super) fn apply(state: &mut ClusterState, requested: &Channel, at_ms: i64) -> ApplyResult {
     state.check_secrets_exist(requested.stored_secrets())?;
     let current = state.alerts.channels.get(&requested.name);
-    let channel = with_restored_secrets(requested, current.map(|it| it.document.as_ref()))?;
+    let channel =
+        with_restored_secrets(requested, current.map(|channel| channel.document.as_ref()))?;
     let Some(changed) = Registered::updated(current, channel, at_ms) else {
         return Ok(Outcome::Unchanged);
     };
@@ -46,11 +47,11 @@ fn with_restored_secrets(
     current: Option<&Channel>,
 ) -> Result<Channel, Rejection> {
     let mut channel = requested.clone();
-    let mut current = current.filter(|it| it.kind() == requested.kind()).cloned();
+    let mut current = current.filter(|document| document.kind() == requested.kind()).cloned();
     let receiver = requested.destination();
     let hidden =
         matches!(channel.secrets_mut(), [Some(SecretRef::Value(url)), ..] if url == REDACTED);
-    let same = current.as_ref().is_some_and(|it| it.destination() == receiver);
+    let same = current.as_ref().is_some_and(|document| document.destination() == receiver);
     let same_receiver = same || (hidden && channel.kind() == "webhook");
     let new_receiver = (!same_receiver).then_some(receiver);
     let stored = current.as_mut().map(Channel::secrets_mut);

@@ -17,7 +17,8 @@ use crate::state::task::revision::changed_immutable_key;
 pub(super) fn apply(state: &mut ClusterState, requested: &Connection, at_ms: i64) -> ApplyResult {
     state.check_secrets_exist(requested.stored_secrets())?;
     let current = state.connections.get(&requested.name);
-    let connection = with_restored_secrets(requested, current.map(|it| it.document.as_ref()))?;
+    let connection =
+        with_restored_secrets(requested, current.map(|connection| connection.document.as_ref()))?;
     let Some(changed) = Registered::updated(current, connection, at_ms) else {
         return Ok(Outcome::Unchanged);
     };
@@ -104,9 +105,10 @@ fn with_restored_secrets(
     current: Option<&Connection>,
 ) -> Result<Connection, Rejection> {
     let mut connection = requested.clone();
-    let mut current = current.filter(|it| it.kind() == requested.kind()).cloned();
+    let mut current = current.filter(|document| document.kind() == requested.kind()).cloned();
     let known = current.as_ref().map(Connection::destinations).unwrap_or_default();
-    let new_address = requested.destinations().into_iter().find(|it| !known.contains(it));
+    let new_address =
+        requested.destinations().into_iter().find(|destination| !known.contains(destination));
     let stored = current.as_mut().map(Connection::secrets_mut);
     restore_secrets(
         &object(&requested.name),

@@ -42,7 +42,9 @@ pub(super) fn record(state: &mut ClusterState, drill: &Arc<Drill>) -> ApplyResul
         return Ok(Outcome::Done);
     }
 
-    let running = state.running_drill().filter(|it| it.id == drill.id && it.stage < drill.stage);
+    let running = state
+        .running_drill()
+        .filter(|running| running.id == drill.id && running.stage < drill.stage);
     let running = running.ok_or_else(stale)?;
     let was_injected = running.stage > DrillStage::Preparing;
     let mut drained_by_operator = running.report.drained_by_operator;

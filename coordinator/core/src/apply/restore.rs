@@ -75,16 +75,19 @@ impl ClusterState {
     /// Prevents the import of a configured admin token hash. Only a restore may call this, because
     /// the change bypasses the Raft log.
     pub fn block_token_import(&mut self, hash: &TokenHash) {
-        if !self.tokens.imported.iter().any(|it| it == hash) {
+        if !self.tokens.imported.iter().any(|imported| imported == hash) {
             self.tokens.imported.push(hash.clone(), MAX_IMPORTS);
         }
     }
 
     fn last_change_ms(&self) -> i64 {
         let checkpoints = self.shards().filter_map(|(_, _, shard)| shard.checkpoint());
-        let times = self.audit().map(|entry| entry.at_ms).chain(checkpoints.map(|it| it.at_ms));
+        let times = self
+            .audit()
+            .map(|entry| entry.at_ms)
+            .chain(checkpoints.map(|checkpoint| checkpoint.at_ms));
         let times = times.chain(self.tasks().map(Task::created_at_ms));
-        times.chain(self.restored.map(|it| it.at_ms)).max().unwrap_or_default()
+        times.chain(self.restored.map(|restored| restored.at_ms)).max().unwrap_or_default()
     }
 }
 

@@ -40,18 +40,20 @@ pub(super) fn describe(tokens: &Tokens, command: &TokenCommand) -> Option<(Strin
 
 fn create(tokens: &mut Tokens, hash: &TokenHash, token: &Token, at_ms: i64) -> ApplyResult {
     let object = format!("token {}", token.name);
-    if tokens.named(&token.name).is_some_and(|it| !it.is_expired(at_ms)) {
+    if tokens.named(&token.name).is_some_and(|existing| !existing.is_expired(at_ms)) {
         return Err(Rejection::new(RejectionCode::AlreadyExists, object, "already exists")
             .with_remedy("choose another name, or revoke the token first"));
     }
-    if tokens.iter().filter(|it| !it.is_expired(at_ms)).count() >= MAX_TOKENS {
+    if tokens.iter().filter(|existing| !existing.is_expired(at_ms)).count() >= MAX_TOKENS {
         let message = format!("the cluster has reached its limit of {MAX_TOKENS} tokens");
         return Err(Rejection::new(RejectionCode::Refused, object, message)
             .with_remedy("revoke unused tokens"));
     }
     let stored = Arc::make_mut(&mut tokens.by_hash);
     let retention = if stored.len() < MAX_TOKENS { EXPIRED_RETENTION_MS } else { 0 };
-    stored.retain(|_, it| it.name != token.name && !it.is_expired(at_ms.saturating_sub(retention)));
+    stored.retain(|_, existing| {
+        existing.name != token.name && !existing.is_expired(at_ms.saturating_sub(retention))
+    });
     stored.insert(hash.clone(), token.clone());
     Ok(Outcome::Done)
 }
@@ -71,7 +73,7 @@ fn revoke(tokens: &mut Tokens, name: &TokenName, at_ms: i64) -> ApplyResult {
         return Err(Rejection::new(RejectionCode::NotFound, object, "no such token")
             .with_remedy("check the name with `tidewire token list`"));
     }
-    if tokens.admins(at_ms).map(|it| &it.name).eq([name]) {
+    if tokens.admins(at_ms).map(|admin| &admin.name).eq([name]) {
         return Err(Rejection::new(RejectionCode::Refused, object, "is the last admin token")
             .with_remedy("run `tidewire token create NAME --role admin` first"));
     }

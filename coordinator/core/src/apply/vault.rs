@@ -24,7 +24,8 @@ pub(super) fn set(
     };
     state.secrets.insert(name.clone(), changed);
     for task in tasks_using_secret(state, name) {
-        let shards = state.tasks.get_mut(&task).into_iter().flat_map(|it| it.shards.values_mut());
+        let shards =
+            state.tasks.get_mut(&task).into_iter().flat_map(|task| task.shards.values_mut());
         for owner in shards.filter_map(|shard| shard.assignment.as_mut()) {
             owner.given = SpecRevisions::default();
         }
@@ -35,7 +36,9 @@ pub(super) fn set(
 /// Replaces ciphertexts. The values are unchanged, so no revision changes and no shard restarts.
 pub(super) fn reseal(state: &mut ClusterState, secrets: &[Resealed]) -> Outcome {
     for Resealed { name, revision, sealed } in secrets {
-        if let Some(stored) = state.secrets.get_mut(name).filter(|it| it.revision == *revision) {
+        if let Some(stored) =
+            state.secrets.get_mut(name).filter(|secret| secret.revision == *revision)
+        {
             stored.document = Arc::clone(sealed);
         }
     }
@@ -46,7 +49,7 @@ pub(super) fn reseal(state: &mut ClusterState, secrets: &[Resealed]) -> Outcome 
 fn tasks_using_secret(state: &ClusterState, name: &SecretName) -> Vec<TaskId> {
     let uses_secret = |spec| {
         let resolved = state.resolve(spec);
-        resolved.is_ok_and(|spec| spec.stored_secrets().any(|it| it == name))
+        resolved.is_ok_and(|spec| spec.stored_secrets().any(|used| used == name))
     };
     state.tasks().filter(|task| uses_secret(task.spec())).map(|task| task.id().clone()).collect()
 }

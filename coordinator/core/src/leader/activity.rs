@@ -8,7 +8,7 @@ use crate::state::cluster::ClusterState;
 impl Activity {
     /// Records an owner's counters. Ignores shards and epochs that the cluster has not issued.
     pub fn record_reading(&mut self, state: &ClusterState, shard: &ShardId, reading: Reading) {
-        if state.shard(shard).is_some_and(|it| reading.epoch <= it.epoch()) {
+        if state.shard(shard).is_some_and(|stored| reading.epoch <= stored.epoch()) {
             self.add_reading(shard, reading);
         }
     }

@@ -62,7 +62,8 @@ impl Files {
     /// Creates a declaration of `tasks`. `problems` are the errors that concern no single task.
     #[must_use]
     pub fn new(tasks: Vec<DeclaredTask>, problems: Vec<Fault>, read_at_ms: i64) -> Self {
-        let tasks = tasks.into_iter().map(|it| (it.spec.name().clone(), Arc::new(it))).collect();
+        let tasks =
+            tasks.into_iter().map(|task| (task.spec.name().clone(), Arc::new(task))).collect();
         Self { tasks, problems, read_at_ms, compared: BTreeMap::new() }
     }
 
@@ -84,7 +85,7 @@ impl Files {
     pub fn expire(&mut self) {
         self.tasks.clear();
         self.problems.clear();
-        self.compared.retain(|_, (_, status)| status.as_ref().is_some_and(|it| it.is_held));
+        self.compared.retain(|_, (_, status)| status.as_ref().is_some_and(|status| status.is_held));
     }
 
     /// Returns the document of a new task that would repeat the work of `task`.
@@ -134,7 +135,8 @@ impl Files {
 
     /// Returns the errors that no task shows.
     pub fn problems<'a>(&'a self, state: &'a ClusterState) -> impl Iterator<Item = &'a Fault> {
-        let errors = self.tasks.iter().filter_map(|(name, it)| Some((name, it.error.as_ref()?)));
+        let errors =
+            self.tasks.iter().filter_map(|(name, task)| Some((name, task.error.as_ref()?)));
         let uncreated = errors.filter(|(name, _)| state.task_named(name).is_none());
         self.problems.iter().chain(uncreated.map(|(_, error)| error))
     }
@@ -147,8 +149,8 @@ impl Files {
             return false;
         }
         let mut revisions = task.revisions();
-        let is_modified =
-            revisions.any(|it| it.number == task.revision() && it.at_ms > failure.at_ms);
+        let is_modified = revisions
+            .any(|revision| revision.number == task.revision() && revision.at_ms > failure.at_ms);
         let is_reloaded = (failure.at_ms..now_ms).contains(&self.read_at_ms);
         let is_outage =
             failure.fault.retry_class() != RetryClass::Permanent && !is_crash(&failure.fault);

@@ -171,10 +171,10 @@ impl Observed {
             let task = state.task(id);
             match kind {
                 WorkKind::Precheck => {
-                    task.is_some_and(|it| it.precheck_state() == PrecheckState::Wanted)
+                    task.is_some_and(|task| task.precheck_state() == PrecheckState::Wanted)
                 }
                 WorkKind::CleanUp => task.is_some(),
-                WorkKind::Revision => task.is_some_and(|it| it.unchecked_draft().is_some()),
+                WorkKind::Revision => task.is_some_and(|task| task.unchecked_draft().is_some()),
                 WorkKind::Sweep => state.leftovers_of(id).is_some(),
             }
         });

@@ -41,9 +41,9 @@ pub fn phase_of(task: &Task, observed: &Observed) -> Phase {
 fn is_rolling_out(task: &Task) -> bool {
     let assigned_revision = |shard: &Shard| shard.assignment().map(|owner| owner.given.task);
     task.needs_reshard()
-        || task
-            .shards()
-            .any(|(_, shard)| assigned_revision(shard).is_some_and(|it| it != task.revision()))
+        || task.shards().any(|(_, shard)| {
+            assigned_revision(shard).is_some_and(|revision| revision != task.revision())
+        })
 }
 
 /// Returns the worst phase among the task's shards.
@@ -74,7 +74,10 @@ pub(crate) fn reported_phase(report: &ShardObservation) -> Phase {
         ShardPhase::Synchronizing => Phase::Synchronizing,
         ShardPhase::Retrying => Phase::Retrying,
         ShardPhase::Failed
-            if report.fault.as_ref().is_some_and(|it| is_crash(it) || is_missing_resource(it)) =>
+            if report
+                .fault
+                .as_ref()
+                .is_some_and(|fault| is_crash(fault) || is_missing_resource(fault)) =>
         {
             Phase::Retrying
         }

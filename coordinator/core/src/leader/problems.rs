@@ -149,7 +149,9 @@ impl Evidence<'_> {
         }
 
         let bottleneck = report.and_then(|report| Some(report.diagnosis.delay_cause?.bottleneck));
-        if let Some(quota) = bottleneck.filter(|it| is_caused_by_quota(fault.kind, *it)) {
+        if let Some(quota) =
+            bottleneck.filter(|bottleneck| is_caused_by_quota(fault.kind, *bottleneck))
+        {
             problem.message =
                 format!("{}, while it waits for {}", fault.message, behind::describe(quota));
             problem.remedy = behind::remedy(quota, &self.resolved_spec()).or(&fault.remedy);
@@ -220,7 +222,7 @@ impl Evidence<'_> {
     fn retained_wal(&self, spec: &PostgresTask, is_held_back: bool) -> Option<Problem> {
         let mut problem = Problem::of_wal(&spec.source.wal_budget, self.wal_bytes?)?;
         if let Some(holder) =
-            self.streaming_reports().find_map(|it| it.diagnosis.wal_holder.as_ref())
+            self.streaming_reports().find_map(|report| report.diagnosis.wal_holder.as_ref())
         {
             problem.message =
                 format!("{}, because {} {}", problem.message, holder.object, holder.message);
@@ -266,8 +268,9 @@ impl Evidence<'_> {
     fn failover_risks(&self) -> impl Iterator<Item = Problem> {
         let verdicts =
             self.streaming_reports().filter_map(|report| report.diagnosis.source_failover.as_ref());
-        let faults =
-            verdicts.filter(|verdict| verdict.survives == Survival::No).flat_map(|it| &it.problems);
+        let faults = verdicts
+            .filter(|verdict| verdict.survives == Survival::No)
+            .flat_map(|verdict| &verdict.problems);
         faults.map(|fault| {
             let message =
                 format!("{}; the task would not survive a failover of the source", fault.message);

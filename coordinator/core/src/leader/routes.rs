@@ -144,7 +144,8 @@ impl Probes {
 
     /// Describes what an isolated node still failed to reach in the last round.
     pub(crate) fn obstacle_of(&self, node: &NodeName) -> Option<&str> {
-        let isolated = self.isolated.get(node).filter(|it| it.failed_ms == self.ended_ms)?;
+        let isolated =
+            self.isolated.get(node).filter(|isolation| isolation.failed_ms == self.ended_ms)?;
         Some(&isolated.obstacle)
     }
 
@@ -168,7 +169,7 @@ impl Probes {
         self.ended_ms = now_ms;
         for (node, result) in &self.latest {
             let confirmed = self.confirmed_witnesses(node).pop_first();
-            let earlier = self.isolated.get(node).map(|it| &it.witness);
+            let earlier = self.isolated.get(node).map(|isolation| &isolation.witness);
             let witness = confirmed.and_then(|name| self.latest.get(name)).or(earlier).cloned();
             if let Some(witness) = witness
                 && let Some(obstacle) = obstacle(result, &witness)

@@ -50,7 +50,7 @@ pub fn candidates(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec
         .filter(|node| !node.is_draining())
         .filter(|node| observed.liveness(node.name(), now_ms) == NodeLiveness::Live)
         .filter(|node| {
-            observed.session(node.name()).is_some_and(|it| it.instance == node.instance())
+            observed.session(node.name()).is_some_and(|session| session.instance == node.instance())
         })
         .map(|node| Candidate {
             node: node.name().clone(),
@@ -88,8 +88,9 @@ pub fn choose<'c>(
     avoid: &BTreeSet<NodeName>,
 ) -> Option<&'c Candidate> {
     let extra = if placement.is_empty { EMPTY_SHARD_STARTS } else { 0 };
-    let siblings =
-        |it: &Candidate| placement.siblings.iter().filter(|node| ***node == it.node).count();
+    let siblings = |candidate: &Candidate| {
+        placement.siblings.iter().filter(|node| ***node == candidate.node).count()
+    };
     candidates
         .into_iter()
         .filter(|candidate| {

@@ -96,9 +96,10 @@ impl Observed {
     }
 
     fn topic_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
-        let blocked: Vec<_> = self.topic_problems(task, now_ms).filter(|it| it.blocked).collect();
+        let blocked: Vec<_> =
+            self.topic_problems(task, now_ms).filter(|problem| problem.blocked).collect();
         let mut fault = blocked.first()?.fault.clone();
-        let count = blocked.iter().map(|it| &it.topic).collect::<BTreeSet<_>>().len();
+        let count = blocked.iter().map(|problem| &problem.topic).collect::<BTreeSet<_>>().len();
         if count > 1 {
             fault.message = format!("{} ({count} topics have errors)", fault.message);
         }
@@ -106,9 +107,10 @@ impl Observed {
     }
 
     fn table_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
-        let tables = self.tables(task, now_ms).iter().filter(|it| it.state != TableState::LeftOut);
+        let tables =
+            self.tables(task, now_ms).iter().filter(|table| table.state != TableState::LeftOut);
         let faults = tables.filter_map(|table| {
-            let lacks_changes = table.drift.iter().any(|it| it.cause.degrades_task());
+            let lacks_changes = table.drift.iter().any(|warning| warning.cause.degrades_task());
             let warning = || if lacks_changes { table.warning(task.name().as_str()) } else { None };
             Some((table, table.fault.clone().or_else(warning)?))
         });

@@ -52,7 +52,7 @@ impl Activity {
     /// Returns the sum over all owners that the shard has had.
     #[must_use]
     pub fn shard_totals(&self, shard: &ShardId) -> Totals {
-        self.shard(&shard.task, shard.index).map(|it| it.totals()).unwrap_or_default()
+        self.shard(&shard.task, shard.index).map(|shard| shard.totals()).unwrap_or_default()
     }
 
     /// Returns a task's log lines with their sequence numbers, in the order of their arrival.

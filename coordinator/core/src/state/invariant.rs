@@ -86,8 +86,10 @@ pub fn check(state: &ClusterState) -> Vec<Violation> {
         found.require(resolved.is_ok(), "INV-09", || format!("{}: {resolved:?}", spec.name()));
     }
 
-    let connections = state.connections().flat_map(|it| it.document().stored_secrets());
-    let channels = state.alerts().channels().flat_map(|it| it.document().stored_secrets());
+    let connections =
+        state.connections().flat_map(|connection| connection.document().stored_secrets());
+    let channels =
+        state.alerts().channels().flat_map(|channel| channel.document().stored_secrets());
     let documents = state.documents().flat_map(|spec| spec.stored_secrets());
     let known = state.check_secrets_exist(connections.chain(channels).chain(documents));
     found.require(known.is_ok(), "INV-22", || format!("{known:?}"));
@@ -185,7 +187,8 @@ fn check_numbers(found: &mut Violations, task: &Task) {
     found.require(consecutive && above && allocated, "INV-18", || {
         format!("task {}: {numbers:?} after {highest:?}", task.name())
     });
-    let known = |before: &Generation| before.shards.keys().all(|it| task.retired.contains_key(it));
+    let known =
+        |before: &Generation| before.shards.keys().all(|index| task.retired.contains_key(index));
     found.require(task.predecessors.iter().all(known), "INV-19", || {
         format!("task {} has predecessors that are not among its retired shards", task.name())
     });
@@ -199,7 +202,8 @@ fn check_generations(found: &mut Violations, old: &Task, new: &Task) {
         format!("task {} lost track of a shard", new.name())
     });
     let settled = new.shards.values().all(|shard| shard.checkpoint().is_some());
-    let kept = settled || old.predecessors.iter().all(|it| new.predecessors.contains(it));
+    let kept = settled
+        || old.predecessors.iter().all(|predecessor| new.predecessors.contains(predecessor));
     let same = old.first_shard() == new.first_shard() || !old.generation_has_run();
     let replaced = || Generation::retire(old.shards.clone());
     let taken_over = same || new.predecessors.first() == Some(&replaced());
@@ -221,10 +225,12 @@ fn termination_rank(task: &Task) -> u8 {
 fn check_shard(found: &mut Violations, id: &str, old: &Shard, new: &Shard) {
     let epochs = (old.epoch(), new.epoch());
     found.require(epochs.0 <= epochs.1, "INV-11", || format!("shard {id}: {epochs:?}"));
-    let owner = |shard: &Shard| shard.assignment().map(|it| (it.node.clone(), it.instance));
+    let owner = |shard: &Shard| {
+        shard.assignment().map(|assignment| (assignment.node.clone(), assignment.instance))
+    };
     let same_owner = owner(new).is_none() || owner(new) == owner(old);
     found.require(same_owner || epochs.0 < epochs.1, "INV-12", || format!("shard {id}"));
-    let serial = |shard: &Shard| shard.checkpoint().map_or(0, |it| it.hint.serial);
+    let serial = |shard: &Shard| shard.checkpoint().map_or(0, |checkpoint| checkpoint.hint.serial);
     let serials = (serial(old), serial(new));
     found.require(serials.0 <= serials.1, "INV-13", || format!("shard {id}: {serials:?}"));
     found.require(old.ordinal() == new.ordinal(), "INV-14", || format!("shard {id}"));

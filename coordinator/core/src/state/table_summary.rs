@@ -31,7 +31,8 @@ impl TableSummary {
         }
         let rules = &task.spec().as_postgres()?.objects;
         let warnings = tables.iter().filter(|table| table.incomplete || !table.drift.is_empty());
-        let topics = tables.iter().map(|table| table.topic.clone()).filter(|it| !it.is_empty());
+        let topics =
+            tables.iter().map(|table| table.topic.clone()).filter(|topic| !topic.is_empty());
         let has_rewrites = rules.iter().any(|rule| !rule.topic_rewrites.is_empty());
         let topics = has_rewrites.then(|| topics.collect::<BTreeSet<_>>());
         Some(Self {

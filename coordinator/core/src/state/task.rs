@@ -167,7 +167,7 @@ impl Task {
                 .predecessors
                 .iter()
                 .flat_map(Generation::shards)
-                .any(|it| it.checkpoint.is_some())
+                .any(|shard| shard.checkpoint.is_some())
     }
 
     /// Returns whether the task may retain WAL at its source even while it is not streaming: it has

@@ -100,7 +100,7 @@ impl FromStr for TokenHash {
     fn from_str(text: &str) -> Result<Self, InvalidTokenHash> {
         let text = text.trim().to_ascii_lowercase();
         let digits = text.strip_prefix("sha256:").unwrap_or(&text);
-        let is_valid = digits.len() == 64 && digits.bytes().all(|it| it.is_ascii_hexdigit());
+        let is_valid = digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
         is_valid.then(|| Self(format!("sha256:{digits}"))).ok_or(InvalidTokenHash)
     }
 }
@@ -178,11 +178,11 @@ impl Tokens {
     /// if the hash has been imported before.
     #[must_use]
     pub fn pending_import(&self, hash: &TokenHash, now_ms: i64) -> Option<Token> {
-        if self.imported.iter().any(|it| it == hash) {
+        if self.imported.iter().any(|imported| imported == hash) {
             return None;
         }
         let suffixes = std::iter::once(String::new()).chain((2..).map(|n| format!("-{n}")));
-        let mut names = suffixes.filter_map(|it| format!("initial-admin{it}").parse().ok());
+        let mut names = suffixes.filter_map(|suffix| format!("initial-admin{suffix}").parse().ok());
         Some(Token {
             name: names.find(|name| self.named(name).is_none())?,
             role: Role::Admin,

@@ -64,10 +64,11 @@ pub(crate) fn newest_issue_ms(leader: &Leader, member: &MemberName) -> Result<i6
         ));
     };
     let mut reports = leader.certificate_reports();
-    let reported = reports.remove(member).map(|it| it.certificate);
+    let reported = reports.remove(member).map(|report| report.certificate);
     // If the member has not reported its certificate, infer whether that certificate is shared from
     // this coordinator's certificate and from those of members with the same role.
-    let peers = reports.into_iter().filter(|(it, _)| discriminant(it) == discriminant(member));
+    let peers =
+        reports.into_iter().filter(|(other, _)| discriminant(other) == discriminant(member));
     let mut samples = peers.map(|(_, report)| report.certificate).chain([own.certificate()]);
     let is_shared = match &reported {
         Some(certificate) => certificate.identity.name.is_none(),
@@ -82,5 +83,5 @@ pub(crate) fn newest_issue_ms(leader: &Leader, member: &MemberName) -> Result<i6
     }
     // Use the certificate's issue time if it is in the future, because the issuer's clock may have
     // been ahead of this coordinator's.
-    Ok(clock::wall_ms().max(reported.map_or(0, |it| it.first_issued_ms)))
+    Ok(clock::wall_ms().max(reported.map_or(0, |certificate| certificate.first_issued_ms)))
 }

@@ -69,10 +69,12 @@ impl EnrollmentService for Service {
         request: Request<pb::RenewCertificateRequest>,
     ) -> Result<Response<pb::RenewCertificateResponse>, Status> {
         let connection = request.extensions().get::<ConnectionInfo>();
-        let presented = connection.and_then(|it| it.certificate.clone());
+        let presented = connection.and_then(|connection| connection.certificate.clone());
         let request = request.into_inner();
         let name: NodeName = parsed("name", &request.name)?;
-        let Some(presented) = presented.filter(|it| it.identity.may_act_as(name.as_str())) else {
+        let Some(presented) =
+            presented.filter(|certificate| certificate.identity.may_act_as(name.as_str()))
+        else {
             let message = "belongs to another member";
             let remedy = "use the name in the certificate";
             return Err(error::not_allowed("client certificate", message, remedy));
@@ -164,7 +166,7 @@ impl Service {
             .or("issue it with your own CA");
         let refused = |reason: &str| error::refused(&object, reason, &remedy);
         let loaded = self.authority_files.load().ok_or_else(|| refused("has no CA key"))?;
-        loaded.map_err(|it| refused(&format!("{}: {}", it.object, it.message)))
+        loaded.map_err(|fault| refused(&format!("{}: {}", fault.object, fault.message)))
     }
 
     fn secret_key(&self) -> Result<Option<String>, Status> {

@@ -143,8 +143,9 @@ pub(crate) fn change_failed(error: ChangeError) -> Status {
 }
 
 fn can_be_advertised(address: &str) -> bool {
-    let wildcard = address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
-    let complete = |it: Authority| !it.host().is_empty() && it.port_u16() > Some(0);
+    let wildcard = address.parse::<SocketAddr>().is_ok_and(|socket| socket.ip().is_unspecified());
+    let complete =
+        |authority: Authority| !authority.host().is_empty() && authority.port_u16() > Some(0);
     let plain = address.len() <= ADDRESS_BYTES_MAX && !address.contains('@');
     plain && !wildcard && address.parse().is_ok_and(complete)
 }

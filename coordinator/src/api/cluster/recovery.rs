@@ -157,7 +157,8 @@ async fn check_first_key(raft: &Handle, member: &MemberStatus, id: &str) -> Resu
         let message = format!("cannot confirm that it has key {id}: {reason}");
         error::refused(&object, &message, "start it with a valid key file, or remove the member")
     };
-    let channel = raft.dialer().channel(&member.address).map_err(|it| unknown(&it.message))?;
+    let channel =
+        raft.dialer().channel(&member.address).map_err(|fault| unknown(&fault.message))?;
     let mut client = SealKeyServiceClient::new(channel);
     let request = request_for(Some(&raft.identity().cluster), pb::ListSealKeysRequest {});
     let response = tokio::time::timeout(LIST_TIMEOUT, client.list_seal_keys(request)).await;

@@ -59,7 +59,8 @@ pub(crate) async fn finalize_upgrade(
     request: pb::FinalizeUpgradeRequest,
 ) -> Result<pb::FinalizeUpgradeResponse, Status> {
     let request_id = request_id(request.request_id)?;
-    let version = leader.handle().upgrade_target().await.map_err(|it| error::rejected(&it))?;
+    let version =
+        leader.handle().upgrade_target().await.map_err(|rejection| error::rejected(&rejection))?;
     let kind = CommandKind::RaiseClusterVersion { version };
     let outcome = propose(&leader, request_id, kind, "cluster").await?;
     Ok(pb::FinalizeUpgradeResponse {

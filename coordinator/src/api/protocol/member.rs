@@ -28,7 +28,8 @@ impl MemberService for Service {
         let cluster_id = identity.cluster.to_string();
         let member_id = identity.id;
         let supported_version = version::NEWEST;
-        let tls_mode = leader.handle().dialer().mode().map(|it| it.to_string()).unwrap_or_default();
+        let tls_mode =
+            leader.handle().dialer().mode().map(|mode| mode.to_string()).unwrap_or_default();
         Ok(Response::new(IdentifyResponse {
             cluster_id,
             member_id,

@@ -144,8 +144,9 @@ fn require_leader(leader: Leader) -> Result<Leader, Status> {
 /// Returns the status that redirects a caller to the leader. It names no leader if this coordinator
 /// leads but is not ready.
 fn redirect(local: &Leader) -> Status {
-    let leader = local.handle().leader().filter(|it| it.name != local.handle().identity().name);
-    error::not_leader(leader.as_ref().map(|it| it.address.as_str()))
+    let leader =
+        local.handle().leader().filter(|leader| leader.name != local.handle().identity().name);
+    error::not_leader(leader.as_ref().map(|leader| leader.address.as_str()))
 }
 
 async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {

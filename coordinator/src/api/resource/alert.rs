@@ -60,7 +60,7 @@ pub(crate) async fn list(
     _: pb::ListAlertsRequest,
 ) -> Result<pb::ListAlertsResponse, Status> {
     let state = leader.handle().state();
-    let channels = state.alerts().channels().map(|it| view(&state, it)).collect();
+    let channels = state.alerts().channels().map(|channel| view(&state, channel)).collect();
     let mut alerts: Vec<wire::Alert> = with_term(&leader, |term| {
         state.tasks().flat_map(|task| task_alerts(&state, task, term)).collect()
     })?;
@@ -116,7 +116,9 @@ pub(crate) async fn test(
         &leader.handle().identity().cluster,
         clock::wall_ms(),
     );
-    state.check_secrets_exist(channel.stored_secrets()).map_err(|it| error::rejected(&it))?;
+    state
+        .check_secrets_exist(channel.stored_secrets())
+        .map_err(|rejection| error::rejected(&rejection))?;
     let result = leader.test_channel(&channel, &notification).await;
 
     let at_ms = clock::wall_ms();

@@ -145,7 +145,9 @@ async fn run_on_node<O: Order>(
 ) -> Result<O::Response, Status> {
     let object = format!("connection {}", connection.name);
     let state = leader.handle().state();
-    state.check_secrets_exist(connection.stored_secrets()).map_err(|it| error::rejected(&it))?;
+    state
+        .check_secrets_exist(connection.stored_secrets())
+        .map_err(|rejection| error::rejected(&rejection))?;
     let filled = leader.vault().fill(&state, connection.secrets_mut());
     filled.map_err(|fault| work_failed(&object, fault.into()))?;
     let order = order(ConnectionWork { connection: Some(connection.into()), table: None });

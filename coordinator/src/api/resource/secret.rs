@@ -39,7 +39,8 @@ pub(crate) async fn set(
 
     let _exclusive = leader.vault().lock_writes().await;
     let sealed = leader.vault().seal(&leader.handle().state(), &name, &request.value);
-    let sealed = sealed.map_err(|it| error::refused(&it.object, &it.message, &it.remedy))?;
+    let sealed =
+        sealed.map_err(|fault| error::refused(&fault.object, &fault.message, &fault.remedy))?;
     let kind = CommandKind::SetSecret { name: name.clone(), sealed: Arc::new(sealed) };
     propose(&leader, request_id, kind, &object).await?;
 

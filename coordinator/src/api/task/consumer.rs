@@ -59,10 +59,10 @@ pub(crate) async fn definitions(
     let invalid_changelogs = tables.iter().filter(|table| {
         table.incomplete
             || table.has_broken_changelog
-            || table.drift.iter().any(|it| it.cause == DriftCause::ChangelogBroken)
+            || table.drift.iter().any(|warning| warning.cause == DriftCause::ChangelogBroken)
     });
     let order = DefineConsumer {
-        spec: Some(leader.resolve_spec(task.spec()).map_err(|it| work_failed(&object, it))?),
+        spec: Some(leader.resolve_spec(task.spec()).map_err(|error| work_failed(&object, error))?),
         task_id: task.id().to_string(),
         consumer: request.consumer,
         tables: tables.iter().map(|table| table.oid).collect(),
@@ -70,5 +70,5 @@ pub(crate) async fn definitions(
         table_topics: reported.iter().map(|table| table.topic.clone()).collect(),
         other_topics: other_topics(&state, task),
     };
-    leader.run_order(order).await.map_err(|it| work_failed(&object, it))
+    leader.run_order(order).await.map_err(|error| work_failed(&object, error))
 }

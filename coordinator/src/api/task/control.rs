@@ -68,7 +68,7 @@ pub(super) fn keep_earlier_replication_default(state: &ClusterState, spec: &mut 
         && let Some(topics) = &mut task.target.create_topics
         && topics.replication_factor == CreateTopics::AUTO_REPLICAS
         && (state.cluster_version() < Feature::AUTO_REPLICAS.version
-            || stored.is_some_and(|it| it.replication_factor == usual))
+            || stored.is_some_and(|stored| stored.replication_factor == usual))
     {
         topics.replication_factor = usual;
     }

@@ -34,10 +34,12 @@ pub(crate) async fn step(
     wait_for_restart(&leader, &id).await?;
     let state = leader.handle().state();
     let task = state.task(&id).ok_or_else(|| task_not_found(&object))?;
-    task.check_topic_holds().map_err(|it| error::rejected(&it))?;
+    task.check_topic_holds().map_err(|rejection| error::rejected(&rejection))?;
     let hold =
         |topics, hold, notes| CommandKind::HoldTopics { task: id.clone(), topics, hold, notes };
-    state.check_version(&hold([].into(), None, Vec::new())).map_err(|it| error::rejected(&it))?;
+    state
+        .check_version(&hold([].into(), None, Vec::new()))
+        .map_err(|rejection| error::rejected(&rejection))?;
     if !task.has_run() {
         return Err(error::refused(&object, "has not copied anything yet", "start the task first"));
     }
@@ -55,12 +57,12 @@ pub(crate) async fn step(
     }
     let mut facts = inspect(&leader, task, &request, translated.clone())
         .await
-        .map_err(|it| work_failed(&object, it))?;
+        .map_err(|error| work_failed(&object, error))?;
     let differences = state.verdicts(&id).into_iter().flat_map(CopyVerdicts::differences);
     let is_copied = |topic: &String| holds.get(topic) != Some(&TopicHold::CutOver);
     add_differences(&mut facts, differences.filter(|(topic, _)| is_copied(topic)));
     prepare_findings(&mut facts.findings, &request, task.name());
-    let spec = state.resolve(task.spec()).map_err(|it| error::rejected(&it))?;
+    let spec = state.resolve(task.spec()).map_err(|rejection| error::rejected(&rejection))?;
     let situation = Situation {
         request: &request,
         facts: &facts,

@@ -62,7 +62,8 @@ fn started_by(
     request: &RequestId,
     fault: DrillFault,
 ) -> Result<pb::Drill, Status> {
-    let drill = state.drills().find(|it| it.request_id == *request && it.plan.fault == fault);
+    let drill =
+        state.drills().find(|drill| drill.request_id == *request && drill.plan.fault == fault);
     drill.map(view).ok_or_else(error::request_id_reused)
 }
 
@@ -118,8 +119,9 @@ async fn list(leader: Leader, _: pb::ListDrillsRequest) -> Result<pb::ListDrills
 
 fn view(drill: &Drill) -> pb::Drill {
     let Drill { plan, report, .. } = drill;
-    let measured_from =
-        report.interruption.map(|it| if it.between_records { "records" } else { "takeover" });
+    let measured_from = report
+        .interruption
+        .map(|interruption| if interruption.between_records { "records" } else { "takeover" });
     let checks = report.checks.iter().cloned();
     pb::Drill {
         id: drill.id.to_string(),
@@ -129,11 +131,15 @@ fn view(drill: &Drill) -> pb::Drill {
         observer: plan.observer.to_string(),
         stage: drill.stage.as_str().to_owned(),
         result: drill.result().unwrap_or_default().to_owned(),
-        interruption_ms: report.interruption.map(|it| it.ms),
+        interruption_ms: report.interruption.map(|interruption| interruption.ms),
         max_interruption_ms: drill.max_interruption_ms,
         measured_from: measured_from.unwrap_or_default().to_owned(),
         checks: checks
-            .map(|it| pb::DrillCheck { name: it.name, passed: it.passed, detail: it.detail })
+            .map(|check| pb::DrillCheck {
+                name: check.name,
+                passed: check.passed,
+                detail: check.detail,
+            })
             .collect(),
         records: report.records,
         by: drill.by.clone(),

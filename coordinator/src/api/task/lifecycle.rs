@@ -91,7 +91,7 @@ pub(crate) async fn move_task(
         term.observed.check_support(&state, task, &node)?;
         term.observed.check_capacity(&state, &shard, &node)
     })?
-    .map_err(|it| error::rejected(&it))?;
+    .map_err(|rejection| error::rejected(&rejection))?;
     propose(&leader, request_id, CommandKind::MoveShard { shard, node }, &object).await?;
     Ok(pb::TaskResponse { task: Some(view_task(&leader, task.id(), &object)?) })
 }

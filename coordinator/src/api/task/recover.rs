@@ -103,7 +103,7 @@ async fn reposition(
         is_automatic: mode == Mode::Automatic,
     };
     let run = async |dry_run| {
-        leader.run_order(order(dry_run)).await.map_err(|it| work_failed(object, it))
+        leader.run_order(order(dry_run)).await.map_err(|error| work_failed(object, error))
     };
 
     // Start an automatic recovery with a dry run, which does not fence the task's Kafka producer.

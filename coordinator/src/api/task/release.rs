@@ -32,7 +32,7 @@ pub(crate) async fn count_backlog(
         _ => 0,
     };
     let order = CountBacklog { spec: Some(stopped.spec), task_id: id.to_string(), durable_lsn };
-    leader.run_order(order).await.map_err(|it| work_failed(&object, it))
+    leader.run_order(order).await.map_err(|error| work_failed(&object, error))
 }
 
 pub(crate) async fn release_slot(
@@ -48,7 +48,7 @@ async fn drop_slot(leader: &Leader, id: &TaskId, object: &str) -> Result<pb::Tas
     let task = slot_owner(&state, id, object)?;
     let stopped = StoppedTask::new(leader, task, object, "release")?;
     let source = task.spec().as_postgres().map(|spec| &spec.source);
-    if source.is_some_and(|it| it.on_slot_loss == OnSlotLoss::Repair)
+    if source.is_some_and(|source| source.on_slot_loss == OnSlotLoss::Repair)
         && task.desired() == Desired::Running
     {
         let message = "has failed, and would create its slot again by itself";
@@ -59,7 +59,7 @@ async fn drop_slot(leader: &Leader, id: &TaskId, object: &str) -> Result<pb::Tas
         task_id: id.to_string(),
         in_use: in_use(&state, id),
     };
-    let left = leader.run_order(order).await.map_err(|it| work_failed(object, it))?.left;
+    let left = leader.run_order(order).await.map_err(|error| work_failed(object, error))?.left;
     if !left.is_empty() {
         let message = format!("could not drop {}", left.join("; "));
         return Err(error::refused(object, &message, "fix the cause, and release the slot again"));
@@ -120,8 +120,8 @@ async fn catch_up_and_drop(
     // Fail if the task is resumed meanwhile, because it was proven to be caught up only for this
     // pause.
     let mut states = leader.handle().watch_state();
-    let resumed =
-        states.wait_for(|state| state.task(id).is_none_or(|it| it.desired() != Desired::Paused));
+    let resumed = states
+        .wait_for(|state| state.task(id).is_none_or(|task| task.desired() != Desired::Paused));
     tokio::select! {
         biased;
         true = resumed.map(|state| state.is_ok()) => {

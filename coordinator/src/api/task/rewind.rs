@@ -37,7 +37,8 @@ pub(crate) async fn rewind(
     let state = leader.handle().state();
     let (task, object) = find_task(&state, &request.name)?;
     let idle = with_term(&leader, |term| idle_topics(&state, task, term))?;
-    if request.places.is_empty() || !request.places.iter().all(|it| idle.contains(&it.topic)) {
+    if request.places.is_empty() || !request.places.iter().all(|place| idle.contains(&place.topic))
+    {
         return rewind_stopped(leader, request).await;
     }
     // Rewind in a spawned future, so that the task is resumed even if the client disconnects.
@@ -297,7 +298,9 @@ impl<'a> StoppedTask<'a> {
             ordinal: shard.ordinal(),
             epoch: shard.epoch().0,
             hint: shard.checkpoint().map(|checkpoint| wire_hint(checkpoint.hint)),
-            record: shard.checkpoint().map_or_else(Vec::new, |it| it.record.clone()),
+            record: shard
+                .checkpoint()
+                .map_or_else(Vec::new, |checkpoint| checkpoint.record.clone()),
         })
     }
 

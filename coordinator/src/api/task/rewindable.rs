@@ -17,8 +17,9 @@ pub(crate) fn idle_topics(state: &ClusterState, task: &Task, term: &Term) -> BTr
     }
     let held =
         state.topic_holds(task.name()).iter().filter(|(_, hold)| **hold == TopicHold::Paused);
-    let blocked = term.observed.topic_problems(task, clock::mono_ms()).filter(|it| it.blocked);
-    let topics = held.map(|(topic, _)| topic).chain(blocked.map(|it| &it.topic));
+    let blocked =
+        term.observed.topic_problems(task, clock::mono_ms()).filter(|problem| problem.blocked);
+    let topics = held.map(|(topic, _)| topic).chain(blocked.map(|problem| &problem.topic));
     topics.cloned().collect()
 }
 

@@ -76,7 +76,7 @@ async fn record(leader: &Leader, request: TableRequest) -> Result<(pb::Task, Vec
         Some(Ok(Outcome::Done)) if state.last_snapshot_request(task.name()) > 0 => state
             .repair_requests(task.name())
             .last()
-            .map(|it| it.tables.clone())
+            .map(|last| last.tables.clone())
             .unwrap_or_default(),
         Some(Ok(_)) => return Err(error::request_id_reused()),
         Some(Err(rejection)) => return Err(error::rejected(rejection)),
@@ -130,7 +130,7 @@ fn select(
 
     state
         .check_version(&request.command(task, BTreeMap::new()))
-        .map_err(|it| error::rejected(&it))?;
+        .map_err(|rejection| error::rejected(&rejection))?;
     match task.check_table_request(work, cancel) {
         Ok(()) => with_term(leader, |term| check_owner(&term.observed, task, feature))??,
         // Let the request through, so that the state machine refuses it and writes the refusal to

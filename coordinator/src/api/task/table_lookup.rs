@@ -76,14 +76,13 @@ fn only_published<'t>(
     let former = found.iter().copied().find(|table| table.has_left());
     found.retain(|table| !table.has_left());
     match found.as_slice() {
-        [] => {
-            Err(former
-                .map_or_else(|| unknown_table(tables, text, task), |it| former_table(it, task)))
-        }
+        [] => Err(former
+            .map_or_else(|| unknown_table(tables, text, task), |table| former_table(table, task))),
         [table] if table.published => Ok(*table),
         [table] => Err(unpublished_table(table, task)),
         several => {
-            let names: Vec<_> = several.iter().take(CANDIDATES_MAX).map(|it| &*it.name).collect();
+            let names: Vec<_> =
+                several.iter().take(CANDIDATES_MAX).map(|table| &*table.name).collect();
             let message = format!("matches {} tables of task {task}", several.len());
             Err(error::invalid(
                 &format!("table {text}"),
@@ -103,7 +102,8 @@ fn unknown_table(tables: &[TableReport], text: &str, task: &TaskName) -> Status 
     let wanted = unqualified(text).trim_matches('"');
     let nearest = spelling::nearest(wanted, tables.iter().map(|table| unqualified(&table.name)))
         .and_then(|nearest| tables.iter().find(|table| unqualified(&table.name) == nearest));
-    let hint = nearest.map(|it| format!("did you mean {}? If not, ", it.name)).unwrap_or_default();
+    let hint =
+        nearest.map(|table| format!("did you mean {}? If not, ", table.name)).unwrap_or_default();
     let remedy = Remedy::run(
         format!("{hint}list the task's tables"),
         format!("tidewire task get {task} -o json"),
@@ -117,7 +117,8 @@ fn former_table(table: &TableReport, task: &TaskName) -> Status {
 }
 
 fn unpublished_table(table: &TableReport, task: &TaskName) -> Status {
-    let cause = table.fault.as_ref().map(|it| format!(": {}", it.message)).unwrap_or_default();
+    let cause =
+        table.fault.as_ref().map(|fault| format!(": {}", fault.message)).unwrap_or_default();
     let remedy = Remedy::run(
         "retry when it is published, which the status shows",
         format!("tidewire task get {task}"),

@@ -21,7 +21,7 @@ pub(crate) async fn hold(
     let request_id = request_id(request.request_id)?;
     let state = leader.handle().state();
     let (task, object) = find_task(&state, &request.name)?;
-    task.check_topic_holds().map_err(|it| error::rejected(&it))?;
+    task.check_topic_holds().map_err(|rejection| error::rejected(&rejection))?;
     if request.topics.is_empty() {
         return Err(error::invalid("topics", "is empty", "name at least one source topic"));
     }
@@ -49,8 +49,8 @@ fn reported_topics(task: &pb::Task) -> Option<BTreeSet<&str>> {
     let mut topics = BTreeSet::new();
     for shard in &task.shards {
         let report = shard.report.as_ref().filter(|report| report.phase() == Synchronizing)?;
-        topics.extend(report.partitions.iter().map(|it| it.topic.as_str()));
-        topics.extend(report.topic_problems.iter().map(|it| it.topic.as_str()));
+        topics.extend(report.partitions.iter().map(|partition| partition.topic.as_str()));
+        topics.extend(report.topic_problems.iter().map(|problem| problem.topic.as_str()));
     }
     Some(topics)
 }
@@ -63,9 +63,12 @@ fn check_known(
     topic: &str,
 ) -> Result<(), Status> {
     let is_name = topic_name::check(topic).is_ok();
-    let is_selected =
-        task.spec().as_copy().is_some_and(|it| it.topics.iter().any(|rule| rule.may_select(topic)));
-    if holds.contains_key(topic) || reported.map_or(is_name && is_selected, |it| it.contains(topic))
+    let is_selected = task
+        .spec()
+        .as_copy()
+        .is_some_and(|copy| copy.topics.iter().any(|rule| rule.may_select(topic)));
+    if holds.contains_key(topic)
+        || reported.map_or(is_name && is_selected, |topics| topics.contains(topic))
     {
         return Ok(());
     }

@@ -19,7 +19,7 @@ pub(crate) async fn run(
         let remedy = format!("translate 1 to {OFFSETS_MAX} offsets at once");
         return Err(error::invalid("offsets", &message, &remedy));
     }
-    if request.offsets.iter().any(|it| it.offset < 0) {
+    if request.offsets.iter().any(|offset| offset.offset < 0) {
         let remedy = "give the offset of the next record to read";
         return Err(error::invalid("offsets", "has a negative offset", remedy));
     }
@@ -32,7 +32,7 @@ pub(crate) async fn run(
     if !task.has_run() {
         return Err(error::refused(&object, "has not copied anything yet", "start the task first"));
     }
-    let task = leader.copy_task(task).map_err(|it| work_failed(&object, it))?;
+    let task = leader.copy_task(task).map_err(|error| work_failed(&object, error))?;
     let order = Translate { task: Some(task), request: Some(request) };
-    leader.run_order(order).await.map_err(|it| work_failed(&object, it))
+    leader.run_order(order).await.map_err(|error| work_failed(&object, error))
 }

@@ -46,7 +46,7 @@ pub(crate) async fn run(
             ));
         }
         (false, ..) => {
-            Verification::tables(&leader, task).map_err(|it| work_failed(&object, it))?
+            Verification::tables(&leader, task).map_err(|error| work_failed(&object, error))?
         }
     };
 

@@ -69,7 +69,7 @@ impl Progress {
                 pending.clone_from(&update.pending);
                 self.send(update).await?;
             }
-            check.map_err(|it| error::refused(&it.object, &it.message, it.remedy))?;
+            check.map_err(|fault| error::refused(&fault.object, &fault.message, fault.remedy))?;
 
             if wait.needs_end(&task) {
                 wait.set_end(&task, read_source_end(&self.leader, &self.task, &self.object).await);

@@ -18,7 +18,8 @@ impl Leader {
     /// Fails if a connection or secret is missing or incompatible, or cannot be decrypted.
     pub(crate) fn resolve_spec(&self, spec: &Arc<TaskSpec>) -> Result<wire::TaskSpec, WorkError> {
         let state = self.handle.state();
-        let spec = state.resolve(spec).map_err(|it| WorkError::Unresolved(Box::new(it)))?;
+        let spec =
+            state.resolve(spec).map_err(|rejection| WorkError::Unresolved(Box::new(rejection)))?;
         Ok(self.vault.for_node(&state, &spec)?)
     }
 
@@ -42,7 +43,7 @@ pub(crate) fn copy_shards(task: &Task) -> Vec<ShardAtRest> {
         ordinal,
         epoch: 0,
         hint: checkpoint.map(|checkpoint| wire_hint(checkpoint.hint)),
-        record: checkpoint.map_or_else(Vec::new, |it| it.record.clone()),
+        record: checkpoint.map_or_else(Vec::new, |checkpoint| checkpoint.record.clone()),
     };
     let before = task.predecessors().iter().flat_map(|generation| {
         (generation.first()..)

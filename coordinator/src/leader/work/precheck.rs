@@ -28,7 +28,9 @@ pub(super) fn precheck_order(
     let id = task.map(Task::id);
     let started = task.filter(|task| task.started_before());
     let shards = task.into_iter().flat_map(Task::shards);
-    let newest = shards.filter_map(|(_, shard)| shard.checkpoint()).max_by_key(|it| it.at_ms);
+    let newest = shards
+        .filter_map(|(_, shard)| shard.checkpoint())
+        .max_by_key(|checkpoint| checkpoint.at_ms);
     // The stored secrets of the running spec stay encrypted.
     let running_spec = started.and_then(|task| state.resolve(task.spec()).ok());
     Precheck {

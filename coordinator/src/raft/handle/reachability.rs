@@ -94,9 +94,9 @@ impl Handle {
     /// Returns the name of a random follower that nodes have called recently.
     pub(crate) async fn follower_reached_by_nodes(&self) -> Option<String> {
         let followers =
-            self.status().members.into_iter().filter(|it| it.role == MemberRole::Follower);
+            self.status().members.into_iter().filter(|member| member.role == MemberRole::Follower);
         let probes = followers.map(|member| async move {
-            let is_reached = self.probe(&member).await.is_ok_and(|it| it.is_reached_by_nodes);
+            let is_reached = self.probe(&member).await.is_ok_and(|reply| reply.is_reached_by_nodes);
             is_reached.then_some(member.name)
         });
         let reached = join_all(probes).await;
@@ -113,7 +113,7 @@ impl Handle {
         }
         let probes = self.status().members.into_iter().map(|member| async move {
             let name = &member.name;
-            match self.probe(&member).await.map(|it| it.version) {
+            match self.probe(&member).await.map(|reply| reply.version) {
                 Ok(version::NEWEST..) => None,
                 Ok(older) => Some(format!("coordinator {name} supports only version {older}")),
                 Err(cause) => {
@@ -148,7 +148,7 @@ impl Handle {
 
     async fn verify_identity(&self, member: &MemberStatus) -> Result<Capabilities, String> {
         let channel =
-            self.channels.get(&self.dialer, &member.address).map_err(|it| it.to_string())?;
+            self.channels.get(&self.dialer, &member.address).map_err(|fault| fault.to_string())?;
         let found = match MemberServiceClient::new(channel).identify(IdentifyRequest {}).await {
             Ok(response) => response.into_inner(),
             // Release 0.1.0 cannot identify itself.
@@ -168,7 +168,9 @@ impl Handle {
                     return Err(fault.message.clone());
                 }
                 let detail = tidewire_proto::convert::detail_of(&status);
-                return Err(detail.map_or_else(|| "unreachable".to_owned(), |it| it.message));
+                return Err(
+                    detail.map_or_else(|| "unreachable".to_owned(), |detail| detail.message)
+                );
             }
         };
 

@@ -64,7 +64,7 @@ impl Handle {
             }
             result => result?,
         }
-        for learner in self.status().members.iter().filter(|it| !it.role.is_voter()) {
+        for learner in self.status().members.iter().filter(|member| !member.role.is_voter()) {
             let ids = change.ids_of(&learner.name)?;
             if ids.last() != Some(&learner.id) {
                 change.commit(ChangeMembers::RemoveNodes([learner.id].into())).await?;

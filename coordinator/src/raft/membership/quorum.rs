@@ -51,7 +51,8 @@ fn shortfall(members: &[MemberStatus], voters: &BTreeSet<MemberId>) -> Option<St
         .partition(|member| member.healthy);
     let up = up.len();
     let needed = voters.len() / 2 + 1;
-    let down: Vec<_> = down.iter().map(|it| format!("{} at {}", it.name, it.address)).collect();
+    let down: Vec<_> =
+        down.iter().map(|member| format!("{} at {}", member.name, member.address)).collect();
     (up < needed).then(|| {
         let all = voters.len();
         let down = down.join(", ");

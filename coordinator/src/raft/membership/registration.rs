@@ -147,7 +147,8 @@ impl Handle {
     }
 
     async fn announce_to(&self, peer: String, address: &str) -> Result<AnnounceResponse, Status> {
-        let channel = self.dialer.channel(&peer).map_err(|it| Status::unavailable(it.message))?;
+        let channel =
+            self.dialer.channel(&peer).map_err(|fault| Status::unavailable(fault.message))?;
         let request = AnnounceRequest { member_id: self.identity.id, address: address.to_owned() };
         let mut request = request_for(Some(&self.identity.cluster), request);
         request.set_timeout(ANNOUNCE_TIMEOUT);
@@ -178,7 +179,7 @@ impl Change<'_> {
     pub(super) async fn set_address(&self, id: MemberId, address: &str) -> Result<(), ChangeError> {
         let Handle { dialer, identity, .. } = self.handle;
         let membership = self.handle.membership();
-        let Some(old) = membership.get_node(&id).filter(|it| it.address != address) else {
+        let Some(old) = membership.get_node(&id).filter(|member| member.address != address) else {
             return Ok(());
         };
         let moved = Member { name: old.name.clone(), address: address.to_owned() };

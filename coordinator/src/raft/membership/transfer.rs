@@ -47,26 +47,28 @@ impl Participants {
         leader: &str,
         named: Option<&str>,
     ) -> Result<Self, ChangeError> {
-        let mut others: Vec<_> = members.iter().filter(|it| it.name != leader).cloned().collect();
+        let mut others: Vec<_> =
+            members.iter().filter(|member| member.name != leader).cloned().collect();
         let refusal =
             |message: &str, remedy: Remedy| refused(named.unwrap_or(leader), message, remedy);
-        if let Some(member) = others.iter().find(|it| Some(it.name.as_str()) == named)
+        if let Some(member) = others.iter().find(|member| Some(member.name.as_str()) == named)
             && let Some(cause) = obstacle(member)
         {
             let remedy = Remedy::run("choose a healthy follower", "tidewire cluster members");
             return Err(refusal(&format!("it cannot become the leader: it {cause}"), remedy));
         }
-        others.retain(|it| it.role.is_voter());
+        others.retain(|member| member.role.is_voter());
         let votes_needed = others.len().div_ceil(2).max(1);
-        let causes =
-            others.iter().filter_map(|it| Some(format!("; {} {}", it.name, obstacle(it)?)));
+        let causes = others
+            .iter()
+            .filter_map(|member| Some(format!("; {} {}", member.name, obstacle(member)?)));
         let causes: String = causes.collect();
-        others.retain(|it| obstacle(it).is_none());
+        others.retain(|member| obstacle(member).is_none());
         if others.len() < votes_needed {
             let message = format!("too few other voters can elect a new leader{causes}");
             return Err(refusal(&message, "add, start or upgrade other coordinators first".into()));
         }
-        others.sort_by_key(|it| (Some(it.name.as_str()) != named, it.lag));
+        others.sort_by_key(|member| (Some(member.name.as_str()) != named, member.lag));
         Ok(Self { successor: others.remove(0), others })
     }
 }
@@ -93,7 +95,8 @@ impl Change<'_> {
         {
             return Ok(me.clone());
         }
-        let participants = self.with_probed_members(|it| Participants::select(it, me, to)).await?;
+        let participants =
+            self.with_probed_members(|members| Participants::select(members, me, to)).await?;
         let elected = self.transfer(&participants).await?;
         if elected == *me || to.is_some_and(|name| name != elected) {
             let message = format!("it lost the election to coordinator {elected}");
@@ -124,7 +127,8 @@ impl Change<'_> {
         handle.in_time(handle.end_term(term, false)).await?;
         join_all(others.iter().map(|voter| handle.send_end_term(voter, term, false))).await;
         handle.send_end_term(successor, term, true).await;
-        let elected = |it: &Metrics| it.current_term > term && it.current_leader.is_some();
+        let elected =
+            |metrics: &Metrics| metrics.current_term > term && metrics.current_leader.is_some();
         handle.in_time(handle.raft.wait(None).metrics(elected, "election")).await?;
         handle.status().leader.ok_or(ChangeError::NotLeader(None))
     }

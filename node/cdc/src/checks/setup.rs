@@ -122,8 +122,8 @@ impl Inventory {
         let mut additions = Vec::new();
         for (rule, table) in tables {
             let problems = assessor.assess(rule, table);
-            let is_published =
-                is_closed && problems.iter().all(|it| it.kind != ProblemKind::NotPublished);
+            let is_published = is_closed
+                && problems.iter().all(|problem| problem.kind != ProblemKind::NotPublished);
             let leaves_out = |problem: &&TableProblem| match problem.kind {
                 ProblemKind::NotLogged => true,
                 ProblemKind::BreaksWrites => !is_published,

@@ -64,7 +64,7 @@ pub fn compactable_topics(
     by_topic.retain(|_, rules| {
         let [rule] = rules[..] else { return false };
         let key = keys.get(&rule.table).and_then(TableKeys::whole_record_key);
-        !tables.may_share_topic(&rule.table) && key.is_some_and(|it| can_compact(task, rule, it))
+        !tables.may_share_topic(&rule.table) && key.is_some_and(|key| can_compact(task, rule, key))
     });
     by_topic.into_keys().map(str::to_owned).collect()
 }
@@ -157,13 +157,13 @@ pub fn inherited_policy_problem(
 /// Whether the task has `createTopics.compactAfter`.
 #[must_use]
 pub fn compacts_topics(task: &PostgresTask) -> bool {
-    task.target.create_topics.as_ref().is_some_and(|it| it.compact_after.is_some())
+    task.target.create_topics.as_ref().is_some_and(|creation| creation.compact_after.is_some())
 }
 
 /// Whether the task has `createTopics.raiseSizeLimit`.
 #[must_use]
 pub fn raises_size_limits(task: &PostgresTask) -> bool {
-    task.target.create_topics.as_ref().is_some_and(|it| it.raise_size_limit)
+    task.target.create_topics.as_ref().is_some_and(|creation| creation.raise_size_limit)
 }
 
 /// Whether the task should raise the size limit of `topic`. A limit in `createTopics.configs`
@@ -171,7 +171,11 @@ pub fn raises_size_limits(task: &PostgresTask) -> bool {
 #[must_use]
 pub fn needs_higher_limit(task: &PostgresTask, topic: &TopicFacts) -> bool {
     raises_size_limits(task)
-        && task.target.create_topics.iter().all(|it| !it.configs.contains_key(SIZE_LIMIT))
+        && task
+            .target
+            .create_topics
+            .iter()
+            .all(|creation| !creation.configs.contains_key(SIZE_LIMIT))
         && topic.max_message_bytes < task.limits.record_bytes.0
 }
 

@@ -237,8 +237,9 @@ impl Pushdown<'_> {
         wanted.dedup();
         let listable = wanted.iter().all(|name| {
             let column = self.table.columns.iter().find(|column| column.name == *name);
-            column
-                .is_some_and(|it| !it.generated || (self.version_num >= 180_000 && !it.is_virtual))
+            column.is_some_and(|column| {
+                !column.generated || (self.version_num >= 180_000 && !column.is_virtual)
+            })
         });
         let covers = || {
             let identity = identity_columns(self.table);
@@ -487,7 +488,7 @@ pub fn align(
 /// PostgreSQL keeps the renamed column in the list, so the list lacks the column that now has the
 /// planned name.
 fn lists_renamed_column(table: &PublishTable, entry: Option<&PublishedTable>) -> bool {
-    table.columns.as_ref().zip(entry.and_then(|it| it.columns.as_ref())).is_some_and(
+    table.columns.as_ref().zip(entry.and_then(|entry| entry.columns.as_ref())).is_some_and(
         |(planned, listed)| {
             planned.len() == listed.len() && planned.iter().any(|name| !listed.contains(name))
         },

@@ -277,9 +277,11 @@ impl PublicationPlan {
     /// Returns a table that is published with fewer rows or columns than planned, if any.
     #[must_use]
     pub fn narrowed_in(&self, actual: &[PublishedTable]) -> Option<&TableName> {
-        let published = |table: &PublishTable| actual.iter().find(|it| it.name == table.name);
-        let hidden =
-            |table: &&PublishTable| published(table).is_some_and(|it| is_narrower(table, it));
+        let published =
+            |table: &PublishTable| actual.iter().find(|published| published.name == table.name);
+        let hidden = |table: &&PublishTable| {
+            published(table).is_some_and(|actual| is_narrower(table, actual))
+        };
         self.tables.iter().find(hidden).map(|table| &table.name)
     }
 }

@@ -172,12 +172,12 @@ impl Rewind<'_> {
         for table in before.joining.keys() {
             state.apply(*table, TableEvent::Rewound);
         }
-        for table in before.scans.keys().filter(|it| !self.outboxes.contains(it)) {
+        for table in before.scans.keys().filter(|oid| !self.outboxes.contains(oid)) {
             state.apply(*table, TableEvent::ScanDiscarded);
         }
         let position = &self.newest.position;
         if self.gap == Gap::Rewind && (self.to < position.delivered || position.inside.is_some()) {
-            for table in before.catalog.keys().filter(|it| before.has_records(**it)) {
+            for table in before.catalog.keys().filter(|oid| before.has_records(**oid)) {
                 state.apply(*table, TableEvent::ChangelogBroken("a rewind repeats changes"));
             }
         }
@@ -275,7 +275,7 @@ fn comparison<'a>(
     publication: &'a str,
     now: &'a PublicationSnapshot,
 ) -> Option<Comparison<'a>> {
-    let before = before.publications.iter().find(|it| it.oid == now.mark.oid)?;
+    let before = before.publications.iter().find(|mark| mark.oid == now.mark.oid)?;
     Some(Comparison { publication, before, now })
 }
 
@@ -285,7 +285,7 @@ pub fn intact<'a>(
     found: &'a [(String, PublicationSnapshot)],
 ) -> impl Iterator<Item = &'a str> {
     let is_intact = |(name, now): &&(String, PublicationSnapshot)| {
-        comparison(before, name, now).is_some_and(|it| it.gap().is_none())
+        comparison(before, name, now).is_some_and(|compared| compared.gap().is_none())
     };
     found.iter().filter(is_intact).map(|(name, _)| name.as_str())
 }

@@ -24,7 +24,7 @@ impl Topology {
         for answer in answers {
             match answer {
                 Ok(host) if host.system_id != topology.primary.system_id => {}
-                Ok(host) if topology.hosts().any(|it| it.started_at == host.started_at) => {}
+                Ok(host) if topology.hosts().any(|other| other.started_at == host.started_at) => {}
                 Ok(host) => topology.others.push(host),
                 Err(fault) => topology.unreachable.push(fault),
             }

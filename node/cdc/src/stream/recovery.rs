@@ -77,7 +77,8 @@ impl Situation<'_> {
 
     fn has_other_tables(&self) -> bool {
         self.position.tables.as_ref().map(|tables| &tables.known).is_some_and(|known| {
-            !known.is_empty() && self.tables.iter().all(|it| !known.contains_key(&it.facts.oid))
+            !known.is_empty()
+                && self.tables.iter().all(|table| !known.contains_key(&table.facts.oid))
         })
     }
 
@@ -123,7 +124,8 @@ impl Situation<'_> {
             _ => return refusal("does not continue the history of the task's database"),
         };
         let is_ahead = self.slot.is_some_and(|slot| slot.confirmed_flush > Some(from));
-        let has_begun = self.position.tables.as_ref().is_some_and(|it| it.gap > Some(Gap::Rewind));
+        let has_begun =
+            self.position.tables.as_ref().is_some_and(|tables| tables.gap > Some(Gap::Rewind));
         if is_lost(self.slot) || is_ahead || has_begun {
             Ok(())
         } else {
@@ -160,7 +162,8 @@ impl Situation<'_> {
     /// exist.
     #[must_use]
     pub fn missing_tables(&self, rules: &TaskTables) -> Vec<String> {
-        let present: BTreeSet<_> = self.tables.iter().map(|it| it.facts.name.to_string()).collect();
+        let present: BTreeSet<_> =
+            self.tables.iter().map(|table| table.facts.name.to_string()).collect();
         let entries = self.position.tables.iter().flat_map(|tables| tables.catalog.values());
         let names = entries.filter_map(|entry| Some(&entry.definition.as_ref()?.name));
         let is_selected = |name: &str| {

@@ -75,7 +75,7 @@ impl TableRule {
         Ok(Self {
             table: table.clone(),
             masks: rule.masks.clone(),
-            purpose: outbox.map_or(Purpose::Table, |it| Purpose::Outbox(Arc::new(it))),
+            purpose: outbox.map_or(Purpose::Table, |outbox| Purpose::Outbox(Arc::new(outbox))),
             topic,
             partition_by: rule.partition_by.clone(),
             operations: rule.operations,
@@ -151,7 +151,7 @@ impl TableRule {
     #[must_use]
     pub fn needs_column(&self, column: &str) -> bool {
         self.includes_column(column) != Ok(false)
-            || self.filter.iter().any(|it| it.columns().contains(&column))
+            || self.filter.iter().any(|condition| condition.columns().contains(&column))
     }
 }
 
@@ -378,7 +378,7 @@ impl TaskTables {
         let indexes: Vec<_> = self
             .topics
             .iter()
-            .map(|it| if missing.contains(it) { None } else { next.next() })
+            .map(|topic| if missing.contains(topic) { None } else { next.next() })
             .collect();
         Arc::make_mut(&mut self.tables).retain(|_, rule| {
             let index =
@@ -434,7 +434,7 @@ impl TaskTables {
         let Ok(Some(rule)) = ObjectRule::find(&self.rules, table) else { return true };
         let [first, others @ ..] = &rule.patterns[..] else { return false };
         let has_one_schema = matches!(first.schema, NamePattern::Exact(_))
-            && others.iter().all(|it| it.schema == first.schema);
+            && others.iter().all(|other| other.schema == first.schema);
         let names_table =
             rule.topic.contains("{table}") && (has_one_schema || rule.topic.contains("{schema}"));
         !names_table || !rule.topic_rewrites.is_empty()

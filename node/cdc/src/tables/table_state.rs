@@ -310,7 +310,8 @@ impl TableStates {
     /// Edits a table's catalog entry, which is created if necessary. `change` must not modify the
     /// entry's warnings, its repair or `is_checked`.
     pub(crate) fn describe(&mut self, table: TableOid, change: impl FnOnce(&mut CatalogEntry)) {
-        let state = |it: &CatalogEntry| (it.drift.clone(), it.repair.clone(), it.is_checked);
+        let state =
+            |entry: &CatalogEntry| (entry.drift.clone(), entry.repair.clone(), entry.is_checked);
         self.edit(table, |entry| {
             let before = state(entry);
             change(entry);
@@ -355,7 +356,7 @@ impl TableStates {
     /// Remembers that `destination` has records of a table that no longer goes there.
     pub(crate) fn depart(&mut self, destination: u32) {
         let departed = &mut self.stored_mut().departed;
-        departed.retain(|it| *it != destination);
+        departed.retain(|other| *other != destination);
         departed.push(destination);
         departed.drain(..departed.len().saturating_sub(MAX_DEPARTED));
     }
@@ -390,8 +391,10 @@ impl TableStates {
 
     /// Remembers the topic that keeps the rows of a table that is about to leave it.
     fn note_former(&mut self, table: TableOid) {
-        let entry =
-            self.catalog.get(&table).filter(|it| it.has_records && self.known.contains_key(&table));
+        let entry = self
+            .catalog
+            .get(&table)
+            .filter(|entry| entry.has_records && self.known.contains_key(&table));
         let Some(entry) = entry else { return };
         let Some(mut former) = entry.published_as.clone() else { return };
         let is_same =
@@ -422,7 +425,7 @@ impl TableStates {
 
         // A table has no entry if an earlier release delivered it.
         if let Some(destination) = Arc::make_mut(&mut stored.known).remove(&table)
-            && stored.catalog.get(&table).is_none_or(|it| it.has_records)
+            && stored.catalog.get(&table).is_none_or(|entry| entry.has_records)
         {
             self.depart(destination);
         }
@@ -454,14 +457,15 @@ impl TableStates {
     /// the snapshot from the beginning.
     pub(crate) fn continues_scan(&self, table: TableOid, range: &ScanRange) -> bool {
         let before = self.scans.get(&table).map(|scan| &scan.range);
-        before.is_some_and(|it| it.relation != range.relation && it.key == range.key)
+        before.is_some_and(|earlier| earlier.relation != range.relation && earlier.key == range.key)
     }
 
     fn begin_scan(&mut self, table: TableOid, range: ScanRange) {
         let rows = if self.continues_scan(table, &range) { self.scans[&table].rows } else { 0 };
         // A scan in page order keeps a `ValueMissing` warning. Such a scan relies on streamed
         // updates for the rows that move, and those updates may have caused the warning.
-        let has_key = self.catalog.get(&table).is_some_and(|it| record_key(&it.keys).is_some());
+        let has_key =
+            self.catalog.get(&table).is_some_and(|entry| record_key(&entry.keys).is_some());
         let kept = (has_key && range.key.is_empty()).then_some(DriftCause::ValueMissing);
         self.stored_mut().scans.insert(table, Scan { range, rows, ..Scan::default() });
         if rows == 0 {
@@ -477,7 +481,7 @@ impl TableStates {
         stored.scans.remove(&table);
         stored.incomplete.remove(&table);
         stored.streamed_events.remove(&table);
-        self.edit_changelog(table, |it| it.is_folding = false);
+        self.edit_changelog(table, |changelog| changelog.is_folding = false);
     }
 
     /// Changes or creates a table's entry. An unchanged entry is not written again.

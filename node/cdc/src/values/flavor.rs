@@ -67,7 +67,8 @@ impl DetectedFlavor {
         match self {
             Self::PostgreSql => base.clone(),
             Self::PolarDb { release, oracle } => {
-                let release = release.as_ref().map(|it| format!(" {it}")).unwrap_or_default();
+                let release =
+                    release.as_ref().map(|release| format!(" {release}")).unwrap_or_default();
                 let oracle = if *oracle { ", Oracle syntax" } else { "" };
                 format!("{base} (PolarDB{release}{oracle})")
             }

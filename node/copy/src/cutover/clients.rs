@@ -187,11 +187,14 @@ fn needed_retention(
     {
         needed.push((CLEANUP_POLICY, original.value.clone()));
     }
-    needed
-        .extend(shortfalls(task, source, target).iter().map(|it| (it.name, it.needed.to_string())));
+    needed.extend(
+        shortfalls(task, source, target)
+            .iter()
+            .map(|shortfall| (shortfall.name, shortfall.needed.to_string())),
+    );
 
     needed.retain(|(name, _)| {
-        let present = target.get(*name).map(|it| &it.value);
+        let present = target.get(*name).map(|setting| &setting.value);
         task.new_topics.configs.get(*name).is_none_or(|chosen| Some(chosen) != present)
     });
     needed.iter().map(|(name, value)| format!("{name}={value}")).collect()
@@ -207,7 +210,7 @@ pub fn setting_differences(
     source: &TopicSettings,
     target: &TopicSettings,
 ) -> Option<String> {
-    let limits = LIMITS.iter().map(|it| it.name);
+    let limits = LIMITS.iter().map(|limit| limit.name);
     let names =
         [CLEANUP_POLICY, "message.timestamp.type"].into_iter().chain(limits).chain(CLEANUP_TIMING);
     let different = names.filter_map(|name| {

@@ -177,8 +177,8 @@ impl GroupChecks<'_> {
                     <= offsets.losses.first_skipped
         };
         let offsets: Offsets<'_> =
-            offsets.iter().filter(|(_, it)| !was_reset(it)).copied().collect();
-        let (count, partitions) = total(&offsets, |it| it.losses.skipped)?;
+            offsets.iter().filter(|(_, partition)| !was_reset(partition)).copied().collect();
+        let (count, partitions) = total(&offsets, |partition| partition.losses.skipped)?;
         let resets = offsets.iter().filter_map(|((topic, partition), offsets)| {
             let action =
                 format!("--reset-offsets --to-offset {} --execute", offsets.losses.first_skipped?);
@@ -198,10 +198,11 @@ impl GroupChecks<'_> {
     }
 
     fn moved(&self, group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
-        let is_unexplained =
-            |it: &PartitionOffsets| it.has_moved() && !it.has_moved_exactly(group.on_target);
+        let is_unexplained = |partition: &PartitionOffsets| {
+            partition.has_moved() && !partition.has_moved_exactly(group.on_target)
+        };
         let (partitions, (at, _)) = select(offsets, is_unexplained)
-            .zip(offsets.iter().find(|(_, it)| is_unexplained(it)))?;
+            .zip(offsets.iter().find(|(_, partition)| is_unexplained(partition)))?;
         let message = format!(
             "has offsets of its own in the copies of {partitions}, which are not known to continue those on the source"
         );
@@ -284,7 +285,7 @@ fn missed(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
         uncopied
     };
     let (count, partitions) = total(offsets, lost)?;
-    let (at, first) = offsets.iter().find(|(_, it)| lost(it).records > 0)?;
+    let (at, first) = offsets.iter().find(|(_, partition)| lost(partition).records > 0)?;
     let message = format!(
         "would miss {count} in {partitions}, which it has not read and the target does not have"
     );
@@ -316,7 +317,7 @@ fn inexact(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
 }
 
 fn not_synchronized(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
-    let partitions = select(offsets, |it| !group.is_synchronized && !it.has_moved())?;
+    let partitions = select(offsets, |partition| !group.is_synchronized && !partition.has_moved())?;
     let prefix = if group.is_share { "share." } else { "" };
     let message = format!(
         "reads {partitions}, but is not in syncGroups, so {prefix}auto.offset.reset decides where it starts"
@@ -332,8 +333,8 @@ fn late_commit(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
         }
         None => offsets.target.is_none(),
     };
-    let partitions = select(offsets, |it| group.is_synchronized && is_late(it))?;
-    let (at, _) = offsets.iter().find(|(_, it)| is_late(it))?;
+    let partitions = select(offsets, |partition| group.is_synchronized && is_late(partition))?;
+    let (at, _) = offsets.iter().find(|(_, partition)| is_late(partition))?;
     let message = format!(
         "has committed on the source in {partitions} since its offsets were last translated"
     );
@@ -351,7 +352,7 @@ fn late_commit(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
 fn select(offsets: &Offsets<'_>, has: impl Fn(&PartitionOffsets) -> bool) -> Option<String> {
     let names = offsets
         .iter()
-        .filter(|(_, it)| has(it))
+        .filter(|(_, partition)| has(partition))
         .map(|((topic, partition), _)| format!("{topic}/{partition}"));
     Some(listed(&names.collect::<Vec<_>>(), ", ")).filter(|names| !names.is_empty())
 }
@@ -363,8 +364,8 @@ fn total(
     count: impl Fn(&PartitionOffsets) -> Count,
 ) -> Option<(Count, String)> {
     let mut sum = Count::default();
-    offsets.iter().for_each(|(_, it)| sum += count(it));
-    Some((sum, select(offsets, |it| count(it).records > 0)?))
+    offsets.iter().for_each(|(_, partition)| sum += count(partition));
+    Some((sum, select(offsets, |partition| count(partition).records > 0)?))
 }
 
 fn finding(kind: &str, group: &Group, message: String, remedy: impl Into<Remedy>) -> Finding {

@@ -35,14 +35,15 @@ impl<L: RangeLog> Translator<'_, L> {
         let is_unique =
             rest.first().is_none_or(|next| count(rest, next) <= count(&logs.unread, next));
         let is_source_complete = i64::try_from(source.len()) == Ok(span.copied() + span.skipped());
-        let is_trimmed = self.target.offsets().is_some_and(|it| it.start > span.start.target);
+        let is_trimmed =
+            self.target.offsets().is_some_and(|offsets| offsets.start > span.start.target);
         if is_trimmed && rest != logs.unread {
             return Ok(fallback);
         }
         let is_exact = logs.after_consumed <= logs.first_unread
             && is_unique
             && (span.is_plain() || is_source_complete);
-        let offset = target.get(logs.first_unread).map_or(span.end.target, |it| it.offset);
+        let offset = target.get(logs.first_unread).map_or(span.end.target, |record| record.offset);
         Ok(Boundary { offset, is_exact })
     }
 
@@ -102,13 +103,16 @@ impl<L: RangeLog> Translator<'_, L> {
                 if is_complete
                     && (1..=count(&logs.consumed, last)).contains(&count(before, last)) =>
             {
-                let index = before.iter().rposition(|it| it == last).map_or(0, |index| index + 1);
+                let index = before
+                    .iter()
+                    .rposition(|fingerprint| fingerprint == last)
+                    .map_or(0, |index| index + 1);
                 (index, index == before.len())
             }
             (None, None) if target.is_empty() => (0, true),
             _ => return Ok(fallback),
         };
-        let offset = target.get(index).map_or(end.target, |it| it.offset);
+        let offset = target.get(index).map_or(end.target, |record| record.offset);
         Ok(Boundary { offset, is_exact: is_exact && is_complete })
     }
 }
@@ -128,12 +132,17 @@ struct Alignment {
 impl Alignment {
     fn new(source: &[LogRecord], target: &[LogRecord], offset: i64) -> Self {
         let keeps_timestamps =
-            !source.iter().chain(target).any(|it| it.is_restamped || it.timestamp == 0);
-        let fingerprints = |records: &[LogRecord]| -> Vec<_> {
-            let all = records.iter().map(|it| it.fingerprint);
-            all.map(|it| if keeps_timestamps { it } else { it.without_timestamp() }).collect()
-        };
-        let (consumed, unread) = source.split_at(source.partition_point(|it| it.offset < offset));
+            !source.iter().chain(target).any(|record| record.is_restamped || record.timestamp == 0);
+        let fingerprints =
+            |records: &[LogRecord]| -> Vec<_> {
+                let all = records.iter().map(|record| record.fingerprint);
+                all.map(|fingerprint| {
+                    if keeps_timestamps { fingerprint } else { fingerprint.without_timestamp() }
+                })
+                .collect()
+            };
+        let (consumed, unread) =
+            source.split_at(source.partition_point(|record| record.offset < offset));
         let [consumed, unread, target] = [consumed, unread, target].map(fingerprints);
         let [is_consumed, is_unread] = [&consumed, &unread].map(HashSet::<_>::from_iter);
         let after_consumed = target
@@ -141,11 +150,11 @@ impl Alignment {
             .rposition(|record| is_consumed.contains(record))
             .map_or(0, |index| index + 1);
         let first_unread =
-            target.iter().position(|it| is_unread.contains(it)).unwrap_or(target.len());
+            target.iter().position(|record| is_unread.contains(record)).unwrap_or(target.len());
         Self { consumed, unread, target, after_consumed, first_unread }
     }
 }
 
 fn count(records: &[RecordFingerprint], wanted: &RecordFingerprint) -> usize {
-    records.iter().filter(|it| *it == wanted).count()
+    records.iter().filter(|fingerprint| *fingerprint == wanted).count()
 }

@@ -98,7 +98,9 @@ impl<L: RangeLog> Translator<'_, L> {
         if is_comparable && translation.precision == Precision::Exact {
             let next = |log: &mut L, offsets| {
                 Ok::<_, Fault>(
-                    read(log, offsets, 1)?.first().map(|it| it.fingerprint.without_timestamp()),
+                    read(log, offsets, 1)?
+                        .first()
+                        .map(|record| record.fingerprint.without_timestamp()),
                 )
             };
             let original = next(&mut self.source, readable..last.source)?;
@@ -164,7 +166,7 @@ impl<L: RangeLog> Translator<'_, L> {
         let mut total = Count::default();
         let map = self.map;
         for span in Span::all(&map.points)
-            .filter(|it| it.skipped() > 0 && Some(it.start.target) < map.returned_until)
+            .filter(|span| span.skipped() > 0 && Some(span.start.target) < map.returned_until)
         {
             total += if span.copied() == 0 {
                 count(&mut self.source, span.source())?
@@ -196,22 +198,23 @@ impl<L: RangeLog> Translator<'_, L> {
                 .iter()
                 .map(identity)
                 .collect();
-            records.retain(|it| !copies.contains(&identity(it)));
+            records.retain(|record| !copies.contains(&identity(record)));
         }
         Ok((
             Count { records: records.len() as u64, is_bound: false },
-            records.first().map_or(offsets.start, |it| it.offset),
+            records.first().map_or(offsets.start, |record| record.offset),
         ))
     }
 
     fn count_uncopied(&mut self, offset: i64) -> Result<Count, Fault> {
         let first = self.first();
-        let pass = self.pass_of(offset).first().map_or(0, |it| it.pass);
+        let pass = self.pass_of(offset).first().map_or(0, |point| point.pass);
         let mut total = Count::default();
         if pass == first.pass && !self.map.has_unmapped_past {
             total += count(&mut self.source, offset..first.source)?;
         }
-        for span in Span::all(&self.map.points).filter(|it| it.end.pass >= pass && it.skipped() > 0)
+        for span in
+            Span::all(&self.map.points).filter(|span| span.end.pass >= pass && span.skipped() > 0)
         {
             let unread = span.start.source.max(offset)..span.end.source;
             total += if span.is_rewound() {

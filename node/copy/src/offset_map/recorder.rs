@@ -81,7 +81,7 @@ impl MapRecorder {
     pub fn reused_offset(&self) -> Option<i64> {
         let known = self.acknowledged.iter().filter(|offsets| offsets.start >= 0);
         let first_end = self.map.points.last()?.target;
-        let earlier_ends = std::iter::once(first_end).chain(known.clone().map(|it| it.end));
+        let earlier_ends = std::iter::once(first_end).chain(known.clone().map(|range| range.end));
         let reused = known.zip(earlier_ends).filter(|(offsets, end)| offsets.start < *end);
         reused.map(|(offsets, _)| offsets.start).min()
     }
@@ -144,7 +144,8 @@ impl MapRecorder {
                 advance(MapPoint { source: offsets.end, skipped, ..at }, &mut at);
             }
             while at.source < offsets.end {
-                let batch = self.acknowledged.pop_front().filter(|it| it.start >= at.target)?;
+                let batch =
+                    self.acknowledged.pop_front().filter(|range| range.start >= at.target)?;
                 let foreign =
                     at.foreign + (batch.start - at.target - std::mem::take(&mut markers)).max(0);
                 advance(MapPoint { target: batch.start, foreign, ..at }, &mut at);

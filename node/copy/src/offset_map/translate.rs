@@ -105,7 +105,7 @@ impl<'m, L: RangeLog> Translator<'m, L> {
         {
             Some(span) => self.refine(span, offset).map(|boundary| (boundary, boundary.offset))?,
             None if index == 0 && pass.first() == Some(&first) && self.map.has_unmapped_past => {
-                self.search(None, first, offset).map(|it| (it, it.offset))?
+                self.search(None, first, offset).map(|point| (point, point.offset))?
             }
             None => between_copies(pass, index.min(pass.len().saturating_sub(1))),
         };
@@ -133,8 +133,9 @@ impl<'m, L: RangeLog> Translator<'m, L> {
 
         let replaces_until = match self.map.returned_until {
             Some(returned_until) => Some(returned_until.min(offset)),
-            None => Some(first.target)
-                .filter(|it| !self.map.has_unmapped_past && (1..=target.start).contains(it)),
+            None => Some(first.target).filter(|offset_in_target| {
+                !self.map.has_unmapped_past && (1..=target.start).contains(offset_in_target)
+            }),
         };
         Ok(Translation { offset, precision, replaces_until, next_copy })
     }
@@ -172,7 +173,7 @@ impl<'m, L: RangeLog> Translator<'m, L> {
             usize::try_from(offset - span.start.source).ok()
         } else {
             complete(&mut self.source, span.source())?
-                .map(|all| all.partition_point(|it| it.offset < offset))
+                .map(|all| all.partition_point(|point| point.offset < offset))
         };
 
         let counted = match consumed {

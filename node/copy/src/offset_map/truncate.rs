@@ -21,7 +21,8 @@ impl<L: RangeLog> Translator<'_, L> {
     pub fn truncate(&mut self, cut: i64) -> Result<OffsetMap, Fault> {
         let map = self.map;
         let end = self.committed_end(cut)?;
-        let (kept, lost) = map.points.split_at(map.points.partition_point(|it| it.target <= end));
+        let (kept, lost) =
+            map.points.split_at(map.points.partition_point(|point| point.target <= end));
         let mut points = kept.to_vec();
         match (kept.last(), lost.first()) {
             (_, None) => return Ok(map.clone()),

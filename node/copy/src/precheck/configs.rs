@@ -23,7 +23,9 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
         .flat_map(|(copied, original, copy)| check_existing(context, copied, original, copy))
         .collect();
     for (copied, original) in context.missing() {
-        problems.extend(original.into_iter().flat_map(|it| check_planned(context, copied, it)));
+        problems.extend(
+            original.into_iter().flat_map(|original| check_planned(context, copied, original)),
+        );
     }
     problems.extend(unknown(context));
     if problems.is_empty() {
@@ -35,7 +37,7 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
         return Finding::pass(format!("{found}; {NOT_PRESERVED}"));
     }
     // List failures first, because long lists are truncated.
-    problems.sort_by_key(|it| !it.fails);
+    problems.sort_by_key(|problem| !problem.fails);
     Problem::finding(problems, FAILS, DIFFER)
 }
 
@@ -61,7 +63,9 @@ pub fn setting_warnings(
     };
 
     let mut problems = record_problems(task, &copied.target, Some(&original), &copy);
-    if let Some(target_partitions) = target_partitions.filter(|it| *it > copied.source.partitions) {
+    if let Some(target_partitions) =
+        target_partitions.filter(|partitions| *partitions > copied.source.partitions)
+    {
         problems.push(Problem::warn(
             format!(
                 "{} has {target_partitions} partitions but the source has {}: producers that move to it will \
@@ -93,7 +97,7 @@ fn unknown(context: &CopyContext<'_>) -> Option<Problem> {
     let excluded = context.task.sync_configs.exclude.iter();
     let unknown: Vec<&str> = excluded
         // Kafka 4 has removed the `DIFFERENCE` setting, but MirrorMaker 2 excludes it by default.
-        .filter(|it| !known.contains(it) && !always.contains(it) && *it != DIFFERENCE)
+        .filter(|name| !known.contains(name) && !always.contains(name) && *name != DIFFERENCE)
         .map(String::as_str)
         .collect();
     (!known.is_empty() && !unknown.is_empty()).then(|| {
@@ -101,7 +105,7 @@ fn unknown(context: &CopyContext<'_>) -> Option<Problem> {
             "kafka-configs.sh --bootstrap-server {} --describe --all --entity-type topics \
              --entity-name {}",
             context.task.source.brokers.join(","),
-            context.copies.first().map_or("TOPIC", |it| &it.source.name)
+            context.copies.first().map_or("TOPIC", |copied| &copied.source.name)
         );
         Problem::warn(
             format!("syncConfigs.exclude contains unknown settings: {}", unknown.join(", ")),
@@ -131,8 +135,9 @@ fn check_existing(
             alter(context.task, name, &format!("min.insync.replicas={}", copy.replicas)),
         ));
     }
-    let unclean =
-        |topic: &CopyTopicFacts| topic.setting(UNCLEAN).is_some_and(|it| it.value == "true");
+    let unclean = |topic: &CopyTopicFacts| {
+        topic.setting(UNCLEAN).is_some_and(|setting| setting.value == "true")
+    };
     if unclean(copy) && copy.replicas > 1 && !original.is_some_and(unclean) {
         problems.push(Problem::warn(
             format!("{name} allows an out-of-sync replica to become leader ({UNCLEAN})"),
@@ -150,7 +155,10 @@ fn record_problems(
     copy: &CopyTopicFacts,
 ) -> Vec<Problem> {
     let mut problems = Vec::new();
-    if copy.setting("message.timestamp.type").is_some_and(|it| it.value == "LogAppendTime") {
+    if copy
+        .setting("message.timestamp.type")
+        .is_some_and(|setting| setting.value == "LogAppendTime")
+    {
         problems.push(Problem::warn(
             format!(
                 "{name} has message.timestamp.type LogAppendTime: record timestamps are \
@@ -220,7 +228,7 @@ fn retention(
 
     let mut problems = Vec::new();
     for Shortfall { name, present, needed } in shortfalls(task, source, target) {
-        if source.get(name).is_some_and(|it| is_settled(task, name, it)) {
+        if source.get(name).is_some_and(|setting| is_settled(task, name, setting)) {
             continue;
         }
         let what = if name == RETENTION {
@@ -275,7 +283,10 @@ fn timestamp_problems(
     original: &CopyTopicFacts,
     copy: &CopyTopicFacts,
 ) -> Vec<Problem> {
-    if copy.setting("message.timestamp.type").is_some_and(|it| it.value == "LogAppendTime") {
+    if copy
+        .setting("message.timestamp.type")
+        .is_some_and(|setting| setting.value == "LogAppendTime")
+    {
         return Vec::new();
     }
 
@@ -323,11 +334,11 @@ fn timestamp_problems(
 /// Returns the timestamp limit, if any. Before Kafka 3.6, one setting covers both past and future.
 fn timestamp_limit(topic: &CopyTopicFacts, setting: &str) -> Option<i64> {
     let both = [DIFFERENCE, setting];
-    both.iter().filter_map(|it| topic.number(it)).filter(|ms| *ms < i64::MAX).min()
+    both.iter().filter_map(|name| topic.number(name)).filter(|ms| *ms < i64::MAX).min()
 }
 
 fn deletes(topic: &CopyTopicFacts) -> bool {
-    topic.setting("cleanup.policy").is_some_and(|it| it.value.contains("delete"))
+    topic.setting("cleanup.policy").is_some_and(|setting| setting.value.contains("delete"))
 }
 
 /// Formats a duration in milliseconds. Negative means unlimited.
@@ -360,13 +371,14 @@ fn check_planned(
     let given = original
         .settings
         .as_ref()
-        .map(|it| new_topic_configs(task, it, defaults))
+        .map(|settings| new_topic_configs(task, settings, defaults))
         .unwrap_or_default();
     let mut problems = Vec::new();
 
     let brokers = u32::try_from(context.target_brokers()).unwrap_or(u32::MAX);
     let replicas = replication_factor(task, &copied.source, brokers);
-    let needed = given.get("min.insync.replicas").and_then(|it| it.parse().ok()).unwrap_or(1_u32);
+    let needed =
+        given.get("min.insync.replicas").and_then(|value| value.parse().ok()).unwrap_or(1_u32);
     if needed > replicas {
         problems.push(Problem::fail(
             format!("{name} would be created with min.insync.replicas {needed} but replication factor {replicas}"),

@@ -39,7 +39,7 @@ fn filter_non_empty<'a>(
         records: copy.offsets.iter().flatten().map(|ends| (ends.end - ends.low).max(0)).sum(),
         copy,
     });
-    non_empty.filter(|it| it.records > 0).collect()
+    non_empty.filter(|partition| partition.records > 0).collect()
 }
 
 /// Checks records that predate the task against `existingData`.
@@ -51,7 +51,8 @@ pub(super) fn existing(context: &CopyContext<'_>) -> Finding {
     }
 
     let new = context.pairs().filter(|(copied, _, _)| context.is_new(copied));
-    let error = new.flat_map(|(_, _, copy)| &copy.offsets).find_map(|it| it.as_ref().err());
+    let error =
+        new.flat_map(|(_, _, copy)| &copy.offsets).find_map(|offsets| offsets.as_ref().err());
     if let Some(fault) = error {
         return Finding::from_fault(fault);
     }
@@ -68,7 +69,8 @@ pub(super) fn existing(context: &CopyContext<'_>) -> Finding {
     let found: Vec<String> = non_empty.iter().map(NonEmptyTopic::describe).collect();
     let found = listed(&found, ", ");
     let mut finding = policy(context, &non_empty, found);
-    let exclusions: Vec<_> = non_empty.iter().filter_map(|it| exclusion(&it.topic)).collect();
+    let exclusions: Vec<_> =
+        non_empty.iter().filter_map(|partition| exclusion(&partition.topic)).collect();
     if !exclusions.is_empty() {
         finding.remedy = combined(&exclusions);
         finding.setting = None;
@@ -122,12 +124,14 @@ fn rewrite(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: St
     }
 
     let compacted: Vec<&NonEmptyTopic<'_>> =
-        non_empty.iter().filter(|it| it.is_compacted_only()).collect();
+        non_empty.iter().filter(|partition| partition.is_compacted_only()).collect();
     if !compacted.is_empty() {
-        let found: Vec<String> = compacted.iter().map(|it| it.describe()).collect();
+        let found: Vec<String> = compacted.iter().map(|partition| partition.describe()).collect();
         let brokers = context.task.target.brokers.join(",");
-        let commands =
-            compacted.iter().take(MAX_LISTED).map(|it| delete_topic_command(&brokers, &it.topic));
+        let commands = compacted
+            .iter()
+            .take(MAX_LISTED)
+            .map(|partition| delete_topic_command(&brokers, &partition.topic));
         return Finding::fail(
             listed(&found, ", "),
             "existingData: rewrite cannot delete records from topics that are only compacted \
@@ -138,7 +142,7 @@ fn rewrite(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: St
         );
     }
 
-    let all: i64 = non_empty.iter().map(|it| it.records).sum();
+    let all: i64 = non_empty.iter().map(|partition| partition.records).sum();
     Finding::warn(
         found,
         format!(
@@ -157,6 +161,6 @@ impl NonEmptyTopic<'_> {
 
     fn is_compacted_only(&self) -> bool {
         let policy = self.copy.setting("cleanup.policy");
-        policy.is_some_and(|it| it.value.split(',').all(|word| word.trim() != "delete"))
+        policy.is_some_and(|setting| setting.value.split(',').all(|word| word.trim() != "delete"))
     }
 }

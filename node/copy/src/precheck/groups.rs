@@ -23,7 +23,7 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &GroupSyncFacts) -> Findin
     let absent: Vec<&NamePattern> = sync.groups.iter().filter(absent).collect();
     if !absent.is_empty() {
         let names: Vec<String> = absent.iter().map(ToString::to_string).collect();
-        let exact = absent.iter().filter(|it| matches!(it, NamePattern::Exact(_)));
+        let exact = absent.iter().filter(|pattern| matches!(pattern, NamePattern::Exact(_)));
         let exact: Vec<String> = exact.map(ToString::to_string).collect();
         let grant = AclCommand::for_source(context.task).allow_on_groups(&["Describe"], &exact);
         let remedy = Remedy::from("correct syncGroups.match").or(grant);

@@ -79,7 +79,8 @@ fn loops(context: &CopyContext<'_>, edges: &[Edge<'_>]) -> Loops {
         }
         loops
     };
-    let there = context.copies.iter().map(|it| (it.source.name.clone(), it.target.clone()));
+    let there =
+        context.copies.iter().map(|copied| (copied.source.name.clone(), copied.target.clone()));
     let loops = found(&mut { there });
     if !loops.paths.is_empty() {
         // Prefer loops through existing topics to hypothetical ones.
@@ -94,7 +95,7 @@ fn loops(context: &CopyContext<'_>, edges: &[Edge<'_>]) -> Loops {
 fn future_topics(context: &CopyContext<'_>, edges: &[Edge<'_>]) -> BTreeMap<String, String> {
     let rules = edges.iter().flat_map(|edge| edge.rules);
     let names = rules.flat_map(TopicRule::examples);
-    let there = |name: &String| context.copies.iter().any(|it| it.source.name == *name);
+    let there = |name: &String| context.copies.iter().any(|copied| copied.source.name == *name);
     let selected = names.filter(|name| !there(name)).filter_map(|name| {
         let copy = target_of(&context.task.topics, &name).ok()??;
         Some((name, copy))
@@ -149,7 +150,8 @@ fn edges<'a>(context: &'a CopyContext<'_>, match_by: MatchBy) -> Vec<Edge<'a>> {
     let use_ids = match_by == MatchBy::Ids && context.cluster_ids_are_reliable();
     let mut clusters = Clusters::default();
     let mut number = |brokers: &[String], facts: Option<&EndpointFacts>, id: Option<&String>| {
-        let addresses = facts.into_iter().flat_map(|end| &end.cluster).flat_map(|it| &it.addresses);
+        let addresses =
+            facts.into_iter().flat_map(|end| &end.cluster).flat_map(|cluster| &cluster.addresses);
         let one = (facts.is_some() && topics == Some(true)).then(|| "one cluster".to_owned());
         let id = if use_ids { id.cloned() } else { None };
         let names = brokers.iter().chain(addresses).map(|name| name.to_ascii_lowercase());
@@ -158,7 +160,7 @@ fn edges<'a>(context: &'a CopyContext<'_>, match_by: MatchBy) -> Vec<Edge<'a>> {
     let from = number(&task.source.brokers, Some(&facts.source), facts.source.cluster_id());
     let to = number(&task.target.brokers, Some(&facts.target), facts.target.cluster_id());
     let mut numbered = vec![(None, from, to, task.topics.as_slice())];
-    for other in context.other_tasks.iter().filter(|it| !it.rules.is_empty()) {
+    for other in context.other_tasks.iter().filter(|other| !other.rules.is_empty()) {
         let from = number(&other.source_brokers, None, other.clusters.source.as_ref());
         let to = number(&other.brokers, None, other.clusters.target.as_ref());
         numbered.push((Some(other.task.as_str()), from, to, other.rules.as_slice()));

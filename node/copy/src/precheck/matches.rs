@@ -44,7 +44,7 @@ pub(super) fn topics_match(context: &CopyContext<'_>) -> Finding {
             format!("correct topics.match if an existing topic should match{}", regex_hint(&idle)),
         );
     }
-    let partitions: u32 = copies.iter().map(|it| it.source.partitions).sum();
+    let partitions: u32 = copies.iter().map(|copied| copied.source.partitions).sum();
     Finding::pass(format!(
         "{}, {}",
         counted(copies.len(), "topic"),
@@ -76,7 +76,7 @@ fn no_topics_selected(context: &CopyContext<'_>, requested: &[String]) -> Findin
 
 /// Returns a hint if a pattern resembles a regular expression.
 fn regex_hint(patterns: &[String]) -> &'static str {
-    let is_regex = |it: &String| it.contains(".*") && !it.starts_with('/');
+    let is_regex = |name: &String| name.contains(".*") && !name.starts_with('/');
     if patterns.iter().any(is_regex) {
         " (patterns are globs: write *, not .*, or put a regular expression between slashes)"
     } else {
@@ -94,7 +94,9 @@ fn illegal(copies: &[CopiedTopic]) -> Option<Finding> {
         |copied: &CopiedTopic, why| format!("{} to {} ({why})", copied.source.name, copied.target);
     let problems: Vec<String> = copies
         .iter()
-        .filter_map(|it| Some(description(it, topic_name::check_target(&it.target).err()?)))
+        .filter_map(|copied| {
+            Some(description(copied, topic_name::check_target(&copied.target).err()?))
+        })
         .collect();
     (!problems.is_empty()).then(|| {
         Finding::fail(
@@ -115,8 +117,10 @@ fn name_collisions(copies: &[CopiedTopic]) -> Option<Finding> {
         .values()
         .filter(|together| together.len() > 1)
         .map(|together| {
-            let topics: Vec<&str> = together.iter().map(|it| it.source.name.as_str()).collect();
-            let mut copies: Vec<&str> = together.iter().map(|it| it.target.as_str()).collect();
+            let topics: Vec<&str> =
+                together.iter().map(|copied| copied.source.name.as_str()).collect();
+            let mut copies: Vec<&str> =
+                together.iter().map(|copied| copied.target.as_str()).collect();
             copies.dedup();
             format!("{} to {}", topics.join(" and "), copies.join(" and "))
         })

@@ -56,10 +56,12 @@ pub(super) fn exist(context: &CopyContext<'_>) -> Finding {
         return Finding::pass(there);
     }
 
-    let to_create: Vec<String> = context.missing().map(|(it, _)| it.target.clone()).collect();
+    let to_create: Vec<String> =
+        context.missing().map(|(copied, _)| copied.target.clone()).collect();
     let found = format!("{there}, {missing} will be created: {}", listed(&to_create, ", "));
     let brokers = context.target_brokers();
-    let fewer = context.missing().filter(|(it, _)| it.source.replicas as usize > brokers).count();
+    let fewer =
+        context.missing().filter(|(copied, _)| copied.source.replicas as usize > brokers).count();
     if brokers > 0 && fewer > 0 {
         return Finding::warn(
             found,
@@ -118,7 +120,7 @@ pub(super) fn partition_counts(context: &CopyContext<'_>) -> Finding {
     }
 
     let filled = data::non_empty(context);
-    let holds = |name: &String| filled.iter().any(|it| it.topic == *name);
+    let holds = |name: &String| filled.iter().any(|partition| partition.topic == *name);
     let found: Vec<String> = too_few.iter().map(|(_, found)| found.clone()).collect();
     if too_few.iter().any(|(name, _)| holds(name)) {
         return Finding::warn(

@@ -51,7 +51,8 @@ impl<'a> AclCommand<'a> {
     }
 
     fn grant(&self, operations: &[&str], resources: &str) -> Remedy {
-        let flags: String = operations.iter().map(|it| format!(" --operation {it}")).collect();
+        let flags: String =
+            operations.iter().map(|operation| format!(" --operation {operation}")).collect();
         let command = format!(
             "kafka-acls.sh --bootstrap-server {} --add --allow-principal {}{flags}{resources}",
             self.brokers.join(","),
@@ -68,7 +69,9 @@ pub(super) fn source(context: &CopyContext<'_>) -> Finding {
     let hidden: Vec<String> = facts
         .topics
         .iter()
-        .filter(|(_, topic)| topic.as_ref().is_err_and(|it| it.kind == FaultKind::SourceDenied))
+        .filter(|(_, topic)| {
+            topic.as_ref().is_err_and(|fault| fault.kind == FaultKind::SourceDenied)
+        })
         .map(|(name, _)| name.clone())
         .collect();
     let unreadable = context.copies.iter().map(|copied| &copied.source.name);
@@ -85,8 +88,9 @@ pub(super) fn source(context: &CopyContext<'_>) -> Finding {
         );
     }
 
-    let to_create =
-        without_settings(context.missing().map(|(it, topic)| (it.source.name.as_str(), topic)));
+    let to_create = without_settings(
+        context.missing().map(|(copied, topic)| (copied.source.name.as_str(), topic)),
+    );
     if !to_create.is_empty() {
         return Finding::fail(
             format!("not authorized to read the settings of {}", listed(&to_create, ", ")),
@@ -126,7 +130,7 @@ struct MissingAcl {
 pub(super) fn target(context: &CopyContext<'_>) -> Finding {
     let command = AclCommand::for_target(context.task);
     let missing_acls: Vec<MissingAcl> =
-        missing_acls(context).into_iter().filter(|it| !it.topics.is_empty()).collect();
+        missing_acls(context).into_iter().filter(|missing| !missing.topics.is_empty()).collect();
     if !missing_acls.is_empty() {
         let found: Vec<String> = missing_acls
             .iter()
@@ -139,8 +143,9 @@ pub(super) fn target(context: &CopyContext<'_>) -> Finding {
                 )
             })
             .collect();
-        let grants =
-            missing_acls.iter().map(|it| command.allow_on_topics(&[it.operation_name], &it.topics));
+        let grants = missing_acls
+            .iter()
+            .map(|missing| command.allow_on_topics(&[missing.operation_name], &missing.topics));
         return Finding::fail(
             format!("missing ACLs: {}", found.join("; ")),
             "the task requires these operations on the target topics",
@@ -185,15 +190,17 @@ fn missing_acls(context: &CopyContext<'_>) -> Vec<MissingAcl> {
     };
     let hidden = context.copies.iter().map(|copied| &copied.target).filter(|name| {
         let topic = context.facts.target.topics.get(*name);
-        topic
-            .is_some_and(|it| it.as_ref().is_err_and(|fault| fault.kind == FaultKind::TargetDenied))
+        topic.is_some_and(|described| {
+            described.as_ref().is_err_and(|fault| fault.kind == FaultKind::TargetDenied)
+        })
     });
     let rewrites = context.task.existing_data == ExistingData::Rewrite;
     let emptied: Vec<String> =
-        data::with_preexisting_data(context).into_iter().map(|it| it.topic).collect();
+        data::with_preexisting_data(context).into_iter().map(|partition| partition.topic).collect();
     let emptied = |name: &String| rewrites && emptied.contains(name);
-    let settings_denied =
-        without_settings(context.pairs().map(|(it, _, topic)| (it.target.as_str(), Some(topic))));
+    let settings_denied = without_settings(
+        context.pairs().map(|(copied, _, topic)| (copied.target.as_str(), Some(topic))),
+    );
     let refused = partitions::denied_topics(context);
 
     let missing_acl =

@@ -40,11 +40,11 @@ pub(super) fn position(context: &CopyContext<'_>) -> Finding {
 
     let ranges: BTreeMap<(&str, u32), PartitionFacts> = ranges
         .into_iter()
-        .filter_map(|(topic, partition, it)| Some(((topic, partition), *it.as_ref().ok()?)))
+        .filter_map(|(topic, partition, range)| Some(((topic, partition), *range.as_ref().ok()?)))
         .collect();
     match &context.task.start {
         KafkaStart::Earliest => {
-            let records: i64 = ranges.values().map(|it| (it.end - it.low).max(0)).sum();
+            let records: i64 = ranges.values().map(|range| (range.end - range.low).max(0)).sum();
             Finding::pass(format!("the oldest record of each partition: up to {records} to copy"))
         }
         KafkaStart::Latest => Finding::pass("only records written after the first start"),
@@ -74,7 +74,7 @@ fn offsets(
         .iter()
         .filter_map(|start| {
             let StartOffset { topic, partition, offset } = start;
-            let copied = context.copies.iter().find(|it| it.source.name == *topic);
+            let copied = context.copies.iter().find(|copied| copied.source.name == *topic);
             let Some(copied) = copied else {
                 return Some(format!("{topic} is not among the topics that are copied"));
             };

@@ -69,7 +69,7 @@ impl<L: Log> Cursor<L> {
         end: i64,
         mut visit: impl FnMut(LogRecord),
     ) -> Result<(), Fault> {
-        while let Some(record) = self.look_ahead()?.filter(|it| it.offset < end) {
+        while let Some(record) = self.look_ahead()?.filter(|record| record.offset < end) {
             visit(record);
         }
         self.end_look_ahead()

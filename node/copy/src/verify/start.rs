@@ -21,7 +21,8 @@ pub(super) fn find_common_start(
     let (Some(first_source), Some(first_target)) = (source.peek()?, target.peek()?) else {
         return Ok(None);
     };
-    let spans: Vec<_> = Span::all(map).filter(|it| it.is_plain() && it.copied() > 0).collect();
+    let spans: Vec<_> =
+        Span::all(map).filter(|span| span.is_plain() && span.copied() > 0).collect();
     let Some(span) = first_common_span(&spans, first_source.offset, first_target.offset) else {
         return Ok(None);
     };
@@ -51,7 +52,8 @@ pub(super) fn find_common_start(
 
 /// Returns the span in which the later of two logs begins.
 fn first_common_span(spans: &[Span], source: i64, target: i64) -> Option<Span> {
-    let span = *spans.iter().find(|it| source < it.source().end && target < it.target().end)?;
+    let span =
+        *spans.iter().find(|span| source < span.source().end && target < span.target().end)?;
     let has_start = span.source().contains(&source) || span.target().contains(&target);
     let is_readable = usize::try_from(span.copied()).is_ok_and(|count| count <= READ_LIMIT);
     (has_start && is_readable).then_some(span)
@@ -59,8 +61,8 @@ fn first_common_span(spans: &[Span], source: i64, target: i64) -> Option<Span> {
 
 /// Whether the map accounts for a target offset as the copy of one source record.
 fn is_mapped(spans: &[Span], offset: i64) -> bool {
-    let next = spans.partition_point(|it| it.target().end <= offset);
-    spans.get(next).is_some_and(|it| it.target().contains(&offset))
+    let next = spans.partition_point(|span| span.target().end <= offset);
+    spans.get(next).is_some_and(|span| span.target().contains(&offset))
 }
 
 /// Returns the offsets of the earliest pair, if all pairs match.

@@ -161,7 +161,7 @@ impl Tally {
     /// have cut that run, and the comparison pairs its first records.
     fn is_at_start(&self, record: &LogRecord) -> bool {
         self.outcome.matched == 0
-            || self.first_match.is_some_and(|it| source_forms(record).contains(&it))
+            || self.first_match.is_some_and(|matched| source_forms(record).contains(&matched))
     }
 
     pub(super) fn only_in_source(&mut self, record: &LogRecord) {
@@ -237,7 +237,7 @@ impl Tally {
     pub(super) fn finish(self) -> Outcome {
         let Self { source, target, outcome, .. } = self;
         let firsts = [source.first_unexplained(), target.first_unexplained()];
-        let gap = firsts.iter().flatten().map(|it| it.gap).min();
+        let gap = firsts.iter().flatten().map(|first| first.gap).min();
         let [in_source, in_target] = firsts.map(|first| {
             first.filter(|record| Some(record.gap) == gap).map(|record| record.offset)
         });

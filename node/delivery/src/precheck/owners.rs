@@ -102,7 +102,11 @@ impl Output {
         if !writers.own.is_empty() {
             return Vec::new();
         }
-        self.topic_patterns.iter().filter(|it| other.topic_patterns.contains(it)).cloned().collect()
+        self.topic_patterns
+            .iter()
+            .filter(|pattern| other.topic_patterns.contains(pattern))
+            .cloned()
+            .collect()
     }
 }
 
@@ -131,7 +135,7 @@ pub fn unreadable(fault: &Fault) -> CheckItem {
 /// Merges `item` into the entry of `items` that has the same name. If both have failed, the entry
 /// lists both failures, because one override would accept both.
 pub fn merge(items: &mut [CheckItem], item: CheckItem) {
-    let Some(known) = items.iter_mut().find(|it| it.name == item.name) else { return };
+    let Some(known) = items.iter_mut().find(|existing| existing.name == item.name) else { return };
     if item.result > known.result {
         *known = item;
     } else if item.result == CheckResult::Fail {

@@ -55,11 +55,11 @@ fn shared_topics(ours: &BTreeSet<&str>, other_task: &OtherTask) -> Vec<String> {
     let (globs, exact): (Vec<&String>, Vec<&String>) =
         other_task.topics.iter().partition(|topic| NamePattern::is_topic_pattern(topic));
     let exact: BTreeSet<&str> = exact.into_iter().map(String::as_str).collect();
-    let globs: Vec<_> = globs.into_iter().map(|it| NamePattern::parse_topic(it)).collect();
+    let globs: Vec<_> = globs.into_iter().map(|glob| NamePattern::parse_topic(glob)).collect();
     // A pattern that fails to evaluate counts as no match. That error stops the other task, and
     // must not stop the task that is being checked.
     let shared = ours.iter().filter(|topic| {
-        exact.contains(*topic) || globs.iter().any(|it| it.matches(topic) == Ok(true))
+        exact.contains(*topic) || globs.iter().any(|pattern| pattern.matches(topic) == Ok(true))
     });
     shared.map(|topic| (*topic).to_owned()).collect()
 }
@@ -92,7 +92,8 @@ pub fn unwritable(problems: &[String], brokers: &[String]) -> Finding {
 
 /// Tells how to find and start the brokers of the partitions that each of `options` selects.
 pub fn start_brokers(brokers: &[String], options: &[&str]) -> Remedy {
-    let commands = options.iter().map(|it| topics_command(brokers, &format!("--describe {it}")));
+    let commands =
+        options.iter().map(|option| topics_command(brokers, &format!("--describe {option}")));
     Remedy::from("list the affected partitions")
         .commands(commands)
         .then("start the brokers that hold their replicas")
@@ -129,10 +130,10 @@ impl Problem {
 
     /// Combines problems into one finding with the severity of the worst.
     pub fn finding(problems: Vec<Self>, failure: &str, warning: &str) -> Finding {
-        let fails = problems.iter().any(|it| it.fails);
-        let overridable = problems.iter().all(|it| it.overridable);
+        let fails = problems.iter().any(|problem| problem.fails);
+        let overridable = problems.iter().all(|problem| problem.overridable);
         let (found, remedies): (Vec<_>, Vec<_>) =
-            problems.into_iter().map(|it| (it.what, it.remedy)).unzip();
+            problems.into_iter().map(|problem| (problem.what, problem.remedy)).unzip();
         let found = lines(&found);
         let remedy = combined(&remedies);
         if fails {

@@ -31,7 +31,7 @@ impl CommittedFilter {
     /// Creates a filter from the aborted transactions of a fetch response, in any order.
     #[must_use]
     pub fn new(mut aborted: Vec<AbortedTransaction>) -> Self {
-        aborted.sort_by_key(|it| Reverse(it.first_offset));
+        aborted.sort_by_key(|transaction| Reverse(transaction.first_offset));
         Self { upcoming: aborted, aborting_producers: BTreeSet::new() }
     }
 
@@ -40,7 +40,9 @@ impl CommittedFilter {
     /// # Errors
     /// Fails if a transaction marker is malformed.
     pub fn is_visible(&mut self, batch: &RecordBatch) -> Result<bool, BatchError> {
-        while let Some(begun) = self.upcoming.pop_if(|it| it.first_offset < batch.offsets().end) {
+        while let Some(begun) =
+            self.upcoming.pop_if(|transaction| transaction.first_offset < batch.offsets().end)
+        {
             self.aborting_producers.insert(begun.producer);
         }
         let producer = batch.long(field::PRODUCER_ID);
@@ -52,7 +54,9 @@ impl CommittedFilter {
         }
         let records = batch.records()?;
         let marker = records.iter().next().transpose()?;
-        if marker.and_then(|it| it.key?.get(2..4)).ok_or(BatchError::Malformed)? == ABORT_TYPE {
+        if marker.and_then(|record| record.key?.get(2..4)).ok_or(BatchError::Malformed)?
+            == ABORT_TYPE
+        {
             self.aborting_producers.remove(&producer);
         }
         Ok(false)

@@ -64,7 +64,9 @@ impl Records<'_> {
                 return None;
             }
             let next = record(&mut rest, base_offset, base_timestamp);
-            let Some(next) = next.filter(|it| remaining > 0 && offsets.contains(&it.offset)) else {
+            let Some(next) =
+                next.filter(|record| remaining > 0 && offsets.contains(&record.offset))
+            else {
                 rest = &[];
                 remaining = 0;
                 return Some(Err(BatchError::Malformed));

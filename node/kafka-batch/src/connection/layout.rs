@@ -52,7 +52,9 @@ impl Scanner {
             Field::Array(element) => {
                 let count = self.length(4, rest)?;
                 self.elements_left = self.elements_left.checked_sub(count)?;
-                return (0..count).flat_map(|_| element).try_for_each(|it| self.skip(it, rest));
+                return (0..count)
+                    .flat_map(|_| element)
+                    .try_for_each(|field| self.skip(field, rest));
             }
             Field::Tags(known) if self.is_flexible => return self.skip_tags(known, rest),
             Field::Since(version, field) if self.version >= version => {

@@ -88,7 +88,7 @@ async fn select(connection: &mut Connection, mechanism: &'static str) -> Result<
 }
 
 async fn step(connection: &mut Connection, message: String) -> Reply {
-    Ok(Some(authenticate(connection, message).await?).filter(|it| it.error_code == 0))
+    Ok(Some(authenticate(connection, message).await?).filter(|response| response.error_code == 0))
 }
 
 /// Sends one message of the exchange. Fails if the broker refuses it for a transient reason.
@@ -111,11 +111,14 @@ async fn scram(connection: &mut Connection, hash: Hash, user: &str, password: &S
     select(connection, hash.mechanism).await?;
     let scram = Scram::new(hash, user, uuid::Uuid::new_v4().simple().to_string());
     let challenge = step(connection, scram.first_message()).await?;
-    let Some(proof) = challenge.and_then(|it| scram.prove(&it.auth_bytes, password.expose()))
+    let Some(proof) =
+        challenge.and_then(|challenge| scram.prove(&challenge.auth_bytes, password.expose()))
     else {
         return Ok(None);
     };
-    Ok(step(connection, proof.message).await?.filter(|it| it.auth_bytes == proof.expected_reply))
+    Ok(step(connection, proof.message)
+        .await?
+        .filter(|response| response.auth_bytes == proof.expected_reply))
 }
 
 /// Logs in with OAUTHBEARER. In RFC 7628, any challenge from the server describes an error.

@@ -46,7 +46,7 @@ impl Follower {
     /// read.
     pub(super) fn check(&mut self, leader_end: i64, next: i64, now: Instant) -> Verdict {
         let reached = self.stable_offset.max(next);
-        self.awaited.take_if(|it| it.offset <= reached);
+        self.awaited.take_if(|awaited| awaited.offset <= reached);
         if leader_end > reached {
             let awaited =
                 self.awaited.get_or_insert(Awaited { offset: leader_end, since: now, checks: 0 });

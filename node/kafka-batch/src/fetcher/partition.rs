@@ -99,7 +99,7 @@ impl Partition {
 
     /// Returns the broker that serves the records.
     pub(super) fn broker(&self) -> Option<i32> {
-        self.follower.as_ref().map(|it| it.broker).or(self.leader)
+        self.follower.as_ref().map(|follower| follower.broker).or(self.leader)
     }
 
     /// Returns the session that the partition is in, or is about to join.
@@ -150,7 +150,7 @@ impl Partition {
     /// Gives up on the follower and looks up the leader again. This does not count as an outage,
     /// and the follower's error proves nothing about the log.
     pub(super) fn leave_follower(&mut self, reason: impl std::fmt::Display) {
-        let follower = self.follower.take().map(|it| it.broker);
+        let follower = self.follower.take().map(|follower| follower.broker);
         tracing::info!(partition = %self.object(), follower, %reason, "returning to the leader");
         self.leader = None;
         self.follower_failed_at = Some(Instant::now());

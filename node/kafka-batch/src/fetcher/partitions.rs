@@ -54,7 +54,11 @@ impl Partitions {
         fallback: Fallback,
     ) -> Self {
         let all: Vec<_> = partitions.iter().map(Partition::new).collect();
-        let slots = all.iter().map(|it| (it.topic.clone(), it.number)).zip(0..).collect();
+        let slots = all
+            .iter()
+            .map(|partition| (partition.topic.clone(), partition.number))
+            .zip(0..)
+            .collect();
         Self { all, slots, names: BTreeMap::new(), metadata: Metadata::default(), topics, fallback }
     }
 
@@ -63,7 +67,7 @@ impl Partitions {
     }
 
     pub(super) fn outages(&self) -> impl Iterator<Item = &Outage> {
-        self.all.iter().filter_map(|it| it.outage.as_ref())
+        self.all.iter().filter_map(|partition| partition.outage.as_ref())
     }
 
     /// Returns the brokers that serve records.
@@ -77,8 +81,8 @@ impl Partitions {
 
     /// Whether a follower of one of a leader's partitions has failed within `period`.
     pub(super) fn avoids_followers(&self, leader: i32, period: Duration) -> bool {
-        let led = self.all.iter().filter(|it| it.leader == Some(leader));
-        led.filter_map(|it| it.follower_failed_at).any(|time| time.elapsed() < period)
+        let led = self.all.iter().filter(|partition| partition.leader == Some(leader));
+        led.filter_map(|partition| partition.follower_failed_at).any(|time| time.elapsed() < period)
     }
 
     pub(super) fn address(&self, broker: i32) -> Option<&Address> {
@@ -88,15 +92,18 @@ impl Partitions {
     /// Returns all topics if `wants_all`, and otherwise the topics that have a partition without a
     /// leader.
     pub(super) fn topics(&self, wants_all: bool) -> Vec<TopicName> {
-        let topics =
-            self.all.iter().filter(|it| wants_all || it.leader.is_none()).map(|it| &it.topic);
+        let topics = self
+            .all
+            .iter()
+            .filter(|partition| wants_all || partition.leader.is_none())
+            .map(|partition| &partition.topic);
         topics.collect::<BTreeSet<_>>().into_iter().cloned().collect()
     }
 
     /// Takes the partitions away from a broker that has failed. If `broker` is `None`, records why
     /// the partitions without a broker still have none.
     pub(super) fn interrupt(&mut self, broker: Option<i32>, fault: &Fault, late: Duration) {
-        for partition in self.all.iter_mut().filter(|it| it.broker() == broker) {
+        for partition in self.all.iter_mut().filter(|partition| partition.broker() == broker) {
             match partition.follower {
                 Some(_) => partition.leave_follower(fault),
                 None => partition.interrupt(fault.clone(), late),
@@ -157,7 +164,9 @@ impl Partitions {
     /// for the end offset of the leader epoch that was last read.
     pub(super) fn validation_request(&self, broker: i32) -> Option<OffsetForLeaderEpochRequest> {
         let mut topics = BTreeMap::<_, Vec<_>>::new();
-        for partition in self.all.iter().filter(|it| it.is(Phase::Unvalidated, broker)) {
+        for partition in
+            self.all.iter().filter(|partition| partition.is(Phase::Unvalidated, broker))
+        {
             let entry = OffsetForLeaderPartition::default()
                 .with_partition(partition.number)
                 .with_current_leader_epoch(partition.leader_epoch)
@@ -219,7 +228,7 @@ impl Partitions {
             .iter()
             .flat_map(|topic| &topic.partitions)
             .flat_map(|data| &data.records);
-        let response_bytes = all_data.map(|it| it.len()).sum();
+        let response_bytes = all_data.map(|records| records.len()).sum();
 
         for topic in response.responses {
             let by_id =
@@ -252,7 +261,7 @@ impl Partitions {
                 continue;
             }
             if let Some(epoch) =
-                partition.later_epoch.take().filter(|it| *it > partition.leader_epoch)
+                partition.later_epoch.take().filter(|epoch| *epoch > partition.leader_epoch)
             {
                 partition.leader_epoch = epoch;
                 partition.retry(&KafkaError::from_code(FENCED_LEADER));

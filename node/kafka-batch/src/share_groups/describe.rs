@@ -69,7 +69,7 @@ impl Decodable for DescribeResponse {
                     let _leader_epoch = buf.try_get_i32()?;
                     let lag = (version >= 1).then(|| buf.try_get_i64()).transpose()?;
                     let partition =
-                        SharePartition { at, start_offset, lag: lag.filter(|it| *it >= 0) };
+                        SharePartition { at, start_offset, lag: lag.filter(|lag| *lag >= 0) };
                     response.partitions.push((partition, outcome(buf)?));
                 }
                 skip_tags(buf)?;

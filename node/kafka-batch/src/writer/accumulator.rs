@@ -86,7 +86,7 @@ impl Accumulator {
         // batch. Starting a new batch at each change would keep the copy from combining small
         // source batches into large ones.
         let codec = record.compression.and_then(Codec::named);
-        batch.codec = codec.filter(|it| *it != Codec::None).or(batch.codec).or(codec);
+        batch.codec = codec.filter(|codec| *codec != Codec::None).or(batch.codec).or(codec);
 
         self.memory += batch.builder.memory() - memory;
         self.records += 1;
@@ -103,7 +103,7 @@ impl Accumulator {
     /// Removes the batches that have at least the average size.
     pub(super) fn take_largest(&mut self) -> Vec<OpenBatch> {
         let average = self.memory / self.batches.len().max(1);
-        let largest = self.batches.values().filter(|it| it.builder.memory() >= average);
+        let largest = self.batches.values().filter(|batch| batch.builder.memory() >= average);
         let destinations: Vec<_> = largest.map(|batch| batch.to).collect();
         destinations.into_iter().filter_map(|to| self.take(to)).collect()
     }

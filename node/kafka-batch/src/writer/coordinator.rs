@@ -129,9 +129,9 @@ impl Coordinator {
             .with_client_software_name("tidewire".into())
             .with_client_software_version(env!("CARGO_PKG_VERSION").into());
         let features = connection.call(&request, &[3]).await?.finalized_features;
-        let is_v2 = features
-            .iter()
-            .any(|it| it.name.as_str() == "transaction.version" && it.max_version_level >= 2);
+        let is_v2 = features.iter().any(|feature| {
+            feature.name.as_str() == "transaction.version" && feature.max_version_level >= 2
+        });
         let request = InitProducerIdRequest::default()
             .with_transactional_id(Some(self.shared.transactional_id.clone()))
             .with_transaction_timeout_ms(TRANSACTION_TIMEOUT_MS.into());

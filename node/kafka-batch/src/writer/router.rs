@@ -104,7 +104,9 @@ impl Router {
                         self.unknown_since = Some(unknown_since);
                     }
                     if !is_transient(&fault)
-                        || self.unknown_since.is_some_and(|it| it.elapsed() > PROPAGATION_TIMEOUT)
+                        || self
+                            .unknown_since
+                            .is_some_and(|since| since.elapsed() > PROPAGATION_TIMEOUT)
                     {
                         return Err(fault);
                     }

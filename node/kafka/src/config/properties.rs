@@ -59,7 +59,7 @@ impl Settings {
     pub(crate) fn base(&self) -> Properties {
         let mut properties = Properties::default();
         properties.set("client.id", "tidewire");
-        if self.sasl().is_some_and(|it| it.mechanism() == SaslMechanism::AwsMskIam) {
+        if self.sasl().is_some_and(|sasl| sasl.mechanism() == SaslMechanism::AwsMskIam) {
             properties.set("reconnect.backoff.ms", MSK_BACKOFF_MS.to_string());
         }
         for (key, value) in &self.properties {

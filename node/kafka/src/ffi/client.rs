@@ -56,7 +56,8 @@ impl Client {
         let bootstrap_brokers = c_string(bootstrap)?;
         let state = Arc::new(CallbackState::new(bootstrap, login, throttling));
         let native = create_handle(kind, properties, &state)?;
-        let detects_release = properties.get("debug").is_some_and(|it| it.contains("feature"));
+        let detects_release =
+            properties.get("debug").is_some_and(|contexts| contexts.contains("feature"));
         Ok(Self { native, bootstrap_brokers, detects_release, state })
     }
 
@@ -106,7 +107,8 @@ impl Client {
     /// Returns whether the brokers are connected, and no response has taken longer than `limit` so
     /// far.
     pub(crate) fn is_responding_within(&self, limit: Duration) -> bool {
-        let is_late = self.state.requests.waiting_since().is_some_and(|it| it.elapsed() > limit);
+        let is_late =
+            self.state.requests.waiting_since().is_some_and(|since| since.elapsed() > limit);
         !is_late && self.state.unresolved_error().is_none()
     }
 
@@ -226,7 +228,8 @@ impl Client {
         let code =
             unsafe { sys::rd_kafka_offsets_for_times(self.ptr(), list.ptr(), millis(timeout)) };
         if code == sys::RawCode::NO_ERROR {
-            return match list.iter().next().map(|it| (it.error(), it.offset())) {
+            return match list.iter().next().map(|partition| (partition.error(), partition.offset()))
+            {
                 Some((Some(error), _)) => Err(error),
                 Some((None, offset @ 0..)) => Ok(offset),
                 _ => Err(KafkaError::no_offset()),

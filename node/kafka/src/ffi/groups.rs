@@ -96,7 +96,7 @@ impl Client {
         };
         // SAFETY: the list is null or live.
         let (groups, count) = unsafe { list.as_ref() }
-            .map_or((std::ptr::null_mut(), 0), |it| (it.groups, it.group_cnt));
+            .map_or((std::ptr::null_mut(), 0), |list| (list.groups, list.group_cnt));
 
         let read_group = |index| {
             // The entry is not borrowed as a whole, because its error code can have any value.
@@ -168,7 +168,7 @@ impl Client {
         // SAFETY: both accessors belong to this request.
         let groups =
             unsafe { event.items(result, sys::rd_kafka_DeleteConsumerGroupOffsets_result_groups) }?;
-        partition_results(groups, |it| it.error())
+        partition_results(groups, |group| group.error())
     }
 
     /// Returns a group's committed offsets. The client must have a `group.id`; otherwise librdkafka

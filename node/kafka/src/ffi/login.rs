@@ -54,9 +54,9 @@ impl Client {
             .try_into()
             .ok()?;
 
-        let texts = extensions.iter().flat_map(<[_; 2]>::from).map(|it| c_string(it).ok());
+        let texts = extensions.iter().flat_map(<[_; 2]>::from).map(|text| c_string(text).ok());
         let texts: Vec<CString> = texts.collect::<Option<_>>()?;
-        let mut pointers: Vec<_> = texts.iter().map(|it| it.as_ptr()).collect();
+        let mut pointers: Vec<_> = texts.iter().map(|text| text.as_ptr()).collect();
 
         let mut message = [0 as c_char; 128];
         // SAFETY: the handle and all strings are live, the lengths match, and librdkafka copies the

@@ -64,7 +64,7 @@ impl Broker {
 
     fn silent_since(&self) -> Option<Instant> {
         let waiting_since = self.waiting_since()?;
-        let silence = self.socket.and_then(socket::timing).map(|it| it.silence);
+        let silence = self.socket.and_then(socket::timing).map(|timing| timing.silence);
         silence.and_then(|silence| Instant::now().checked_sub(silence)).max(Some(waiting_since))
     }
 }
@@ -124,7 +124,7 @@ impl RequestTracker {
         broker.last_request = Some(Instant::now());
         broker.socket = socket;
         if api_key == METADATA {
-            broker.tcp_round_trip = socket.and_then(socket::timing).map(|it| it.round_trip);
+            broker.tcp_round_trip = socket.and_then(socket::timing).map(|timing| timing.round_trip);
         }
         if broker.in_flight == 0 {
             broker.awaited_since = broker.last_request;

@@ -152,7 +152,7 @@ impl Section {
 
         for (key, value) in records {
             let key = Some(key.as_bytes());
-            let value = value.map(|it| it.encode_to_vec());
+            let value = value.map(|value| value.encode_to_vec());
             let record = Record {
                 partition: self.partition,
                 key,

@@ -107,7 +107,8 @@ impl Source {
             Ok(inspected) => inspected,
             Err(fault) => return Self::unavailable(&fault),
         };
-        let listed = topics.list(remaining(deadline)).and_then(|it| it.with_all_of(&task.topics));
+        let listed =
+            topics.list(remaining(deadline)).and_then(|listed| listed.with_all_of(&task.topics));
         let names = topics_to_inspect(task, listed.as_deref().unwrap_or_default());
         let at = match task.start {
             KafkaStart::Timestamp(ms) => Some(ms),
@@ -131,7 +132,8 @@ fn topics_to_inspect(task: &KafkaTask, listed: &[SourceTopic]) -> BTreeSet<Strin
     let mut names: BTreeSet<String> =
         selected.into_iter().map(|copied| copied.source.name).collect();
     let named = task.topics.iter().flat_map(|rule| {
-        let excluded = |name: &str| rule.exclude.iter().any(|it| it.matches(name) == Ok(true));
+        let excluded =
+            |name: &str| rule.exclude.iter().any(|exclusion| exclusion.matches(name) == Ok(true));
         rule.topics.iter().filter_map(move |pattern| match pattern {
             NamePattern::Exact(name) => (!excluded(name)).then_some(name),
             NamePattern::Glob(_) | NamePattern::Regex(_) => None,
@@ -241,7 +243,9 @@ impl Target {
         let names = copies.iter().take(SAMPLE_SIZE).map(|copied| copied.source.name.as_str());
         let results = topics.descriptions(&names.collect::<Vec<_>>(), remaining(deadline));
         let results = results.unwrap_or_default().into_iter();
-        results.filter_map(|(name, result)| Some((name, result.ok()?.map(|it| it.id)))).collect()
+        results
+            .filter_map(|(name, result)| Some((name, result.ok()?.map(|topic| topic.id))))
+            .collect()
     }
 
     /// Sends validate-only requests to create the missing target topics and partitions.
@@ -297,7 +301,7 @@ fn plan(
     (brokers, defaults): (u32, &TopicSettings),
     task: &KafkaTask,
 ) -> NewTopic {
-    let settings = original.and_then(|it| it.settings.as_ref().ok());
+    let settings = original.and_then(|original| original.settings.as_ref().ok());
     NewTopic {
         name: copied.target.clone(),
         partitions: copied.source.partitions,
@@ -419,6 +423,6 @@ fn topic_facts(
         operations: (!topic.operations.is_empty()).then_some(topic.operations),
         settings,
         offsets: ends.ends.by_ref().take(partitions).collect(),
-        at_timestamp: at_timestamp.flat_map(|it| it.by_ref().take(partitions)).collect(),
+        at_timestamp: at_timestamp.flat_map(|offsets| offsets.by_ref().take(partitions)).collect(),
     }
 }

@@ -100,7 +100,8 @@ impl Consumer {
         let deadline = Instant::now() + timeout;
         let registered = self.register_topics(partitions)?;
         self.leaders().discover(partitions, deadline)?;
-        let replaced: Vec<_> = partitions.iter().filter_map(|it| self.slots.slot_of(it)).collect();
+        let replaced: Vec<_> =
+            partitions.iter().filter_map(|partition| self.slots.slot_of(partition)).collect();
         self.remove(&replaced);
         let started = self
             .start(partitions, &registered)

@@ -67,7 +67,7 @@ impl KafkaAdmin {
         // The classic protocol cannot describe groups of newer protocols, or groups on which the
         // user lacks Describe.
         let others = states.into_iter().filter(|(_, group)| {
-            matches!(group.as_ref().map(|it| it.state.as_str()), Ok("Dead" | "") | Err(_))
+            matches!(group.as_ref().map(|group| group.state.as_str()), Ok("Dead" | "") | Err(_))
         });
         let others = others.map(|(name, _)| (name, Membership::Unknown));
         Ok(others.chain(self.group_membership(timeout)?).collect())
@@ -197,7 +197,7 @@ impl KafkaAdmin {
                 Err(error) => error,
             };
 
-            cached().take_if(|it| Arc::ptr_eq(it, &client));
+            cached().take_if(|cached_client| Arc::ptr_eq(cached_client, &client));
             remaining = remaining.saturating_sub(limit);
             limit = 2 * limit;
             if error.code != Code::OperationTimedOut || remaining.is_zero() {
@@ -219,7 +219,7 @@ impl KafkaAdmin {
         timeout: Duration,
     ) -> Result<(), Fault> {
         self.change_offsets(group, offsets, "Read", timeout, |client, list, timeout| {
-            client.alter_group_offsets(group, list, timeout, |it| it.error())
+            client.alter_group_offsets(group, list, timeout, |partition| partition.error())
         })
     }
 

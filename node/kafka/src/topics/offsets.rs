@@ -168,7 +168,9 @@ impl KafkaAdmin {
             let offsets = self.list_offsets_once(partitions, isolation, timeout);
             let is_transient = |fault: &Fault| fault.retry_class() != RetryClass::Permanent;
             let should_retry = match &offsets {
-                Ok(offsets) => offsets.iter().any(|it| it.as_ref().err().is_some_and(is_transient)),
+                Ok(offsets) => {
+                    offsets.iter().any(|offset| offset.as_ref().err().is_some_and(is_transient))
+                }
                 // Retry missing leaders, which return quickly, but not connection failures.
                 Err(fault) => fault.retry_class() == RetryClass::Other,
             };

@@ -42,7 +42,7 @@ pub(super) fn get(settings: &AwsIam) -> Result<Credentials, Fault> {
             value,
         })
     });
-    cached.map(|it| it.value)
+    cached.map(|credentials| credentials.value)
 }
 
 pub(super) fn renew_early(settings: &AwsIam) {
@@ -106,8 +106,9 @@ fn block_on(
 /// Converts a provider's error. Of an STS error, only the code is reported, because the message can
 /// quote a session token.
 fn fault(settings: &AwsIam, error: &CredentialsError) -> Fault {
-    let causes = || std::iter::successors(Some(error as &(dyn Error + 'static)), |&it| it.source());
-    let code = causes().find_map(|it| it.downcast_ref::<ErrorMetadata>()?.code());
+    let causes =
+        || std::iter::successors(Some(error as &(dyn Error + 'static)), |&cause| cause.source());
+    let code = causes().find_map(|cause| cause.downcast_ref::<ErrorMetadata>()?.code());
     let is_unset = causes().any(|cause| {
         matches!(
             cause.downcast_ref(),
@@ -118,7 +119,7 @@ fn fault(settings: &AwsIam, error: &CredentialsError) -> Fault {
         )
     });
     let sts = format!("AWS STS in {}", settings.region);
-    match code.filter(|it| !TRANSIENT.contains(it)) {
+    match code.filter(|code| !TRANSIENT.contains(code)) {
         Some(code) => {
             let role = settings.role.as_deref().unwrap_or("of the node");
             Fault::new(FaultKind::TargetLogin, sts, format!("refused the role {role}: {code:.64}"))

@@ -55,7 +55,7 @@ pub(super) async fn of_stream(
         return Ok(HashMap::new());
     }
     let (oids, schemas, names): (Vec<_>, Vec<_>, Vec<_>) =
-        types.iter().map(|it| (it.oid, it.schema.as_str(), it.name.as_str())).collect();
+        types.iter().map(|facts| (facts.oid, facts.schema.as_str(), facts.name.as_str())).collect();
     let rows = sql.all(SURVIVORS, &[&oids, &schemas, &names]).await?;
     let pairs = rows.iter().map(|row| Ok((row.value::<u32>(0)?, row.value::<u32>(1)?)));
     let (declared, survivors): (Vec<_>, Vec<_>) = pairs.collect::<Result<_, Fault>>()?;

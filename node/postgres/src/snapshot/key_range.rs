@@ -37,7 +37,8 @@ pub(super) struct KeyRange<'a> {
 impl KeyRange<'_> {
     /// Selects the largest key.
     pub(super) fn upper(&self) -> String {
-        let columns: Vec<_> = self.key.iter().map(|it| it.column.as_str()).collect();
+        let columns: Vec<_> =
+            self.key.iter().map(|key_column| key_column.column.as_str()).collect();
         format!("SELECT {} {} {} LIMIT 1", columns.join(", "), self.source, self.order(true))
     }
 
@@ -131,7 +132,7 @@ impl KeyRange<'_> {
     }
 
     fn within(&self, after: Option<&RowKey>, last: &RowKey) -> String {
-        let start = after.map_or_else(|| "true".to_owned(), |it| any(self.after(it)));
+        let start = after.map_or_else(|| "true".to_owned(), |after| any(self.after(after)));
         format!("({start} AND NOT {})", any(self.after(last)))
     }
 

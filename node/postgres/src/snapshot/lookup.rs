@@ -24,7 +24,9 @@ pub(super) async fn look_up(
 ) -> Result<(LookupResult, bool), Failure> {
     let positions = positions(plan, columns)?;
     let encode = |text: &String| {
-        charset.and_then(|it| it.encode(text)).map_or_else(|| text.clone().into_bytes(), Vec::from)
+        charset
+            .and_then(|charset| charset.encode(text))
+            .map_or_else(|| text.clone().into_bytes(), Vec::from)
     };
     let given: Vec<Vec<_>> = keys
         .iter()
@@ -93,7 +95,8 @@ pub(super) async fn look_up(
 
 /// Returns the index of each of `columns` in the table's rows.
 fn positions(plan: &ScanPlan, columns: &[String]) -> Result<Vec<usize>, Fault> {
-    let position = |name: &String| plan.shape.columns.iter().position(|it| it.name == *name);
+    let position =
+        |name: &String| plan.shape.columns.iter().position(|column| column.name == *name);
     let positions: Option<Vec<_>> = columns.iter().map(position).collect();
     let has_same_key = !plan.key.is_empty() && columns.starts_with(&plan.key_names);
     if has_same_key && let Some(positions) = positions {
@@ -118,7 +121,7 @@ async fn print(
         .map(|name| Ok(format!("(SELECT t.{} {} LIMIT 0)", quote::identifier(name)?, plan.source)));
     let mut list = vec![typed.collect::<Result<Vec<_>, Fault>>()?.join(", ")];
     let value = |value: &Option<Vec<u8>>| {
-        value.as_ref().map_or_else(|| "NULL".to_owned(), |it| literal(it, wire.raw_text))
+        value.as_ref().map_or_else(|| "NULL".to_owned(), |value| literal(value, wire.raw_text))
     };
     list.extend(rows.iter().map(|row| row.iter().map(value).collect::<Vec<_>>().join(", ")));
     let query = format!("VALUES ({}) OFFSET 1", list.join("), ("));

@@ -265,7 +265,7 @@ async fn key_columns(
     let mut order = String::new();
     for row in rows {
         let name: &str = row.value(0)?;
-        let facts = table.columns.iter().find(|it| it.name == name).ok_or_else(changed)?;
+        let facts = table.columns.iter().find(|column| column.name == name).ok_or_else(changed)?;
 
         let [less, at_most, equal, at_least, greater] =
             if table.unordered_keys.contains(&index.name) {

@@ -198,7 +198,9 @@ impl TableReader {
             chunks = Box::pin(self.read_ranges(limits)).await?;
         }
         if chunks.is_empty() {
-            chunks.extend(self.request(Request::Scan(keys), limits).await?.map(|it| it.chunk));
+            chunks.extend(
+                self.request(Request::Scan(keys), limits).await?.map(|result| result.chunk),
+            );
         }
         Ok(chunks)
     }

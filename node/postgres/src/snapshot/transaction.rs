@@ -245,10 +245,10 @@ impl Response {
         let value = |range: &Option<Range<usize>>| row.buffer().get(range.clone()?);
         let location = ranges.pop_if(|_| query.has_location);
         let is_skipped =
-            ranges.pop_if(|_| query.has_filter).is_some_and(|it| value(&it) != Some(b"t"));
+            ranges.pop_if(|_| query.has_filter).is_some_and(|range| value(&range) != Some(b"t"));
         // Omitted values count towards the size, so that a chunk of oversized rows ends before its
         // timeout.
-        let omitted: usize = ranges.iter().filter_map(|it| omitted_bytes(value(it)?)).sum();
+        let omitted: usize = ranges.iter().filter_map(|range| omitted_bytes(value(range)?)).sum();
         let bytes = row.buffer().len() + omitted;
         self.bytes += bytes;
         self.rows.skipped += usize::from(is_skipped);

@@ -32,7 +32,8 @@ pub(super) async fn look_up(
     bytes: usize,
 ) -> Result<(Chunk, bool), Failure> {
     let facts = &plan.shape.facts;
-    let order = lookup.key.iter().map(|name| plan.key_names.iter().position(|it| it == name));
+    let order =
+        lookup.key.iter().map(|name| plan.key_names.iter().position(|key_name| key_name == name));
     let order: Option<Vec<_>> = order.collect();
     let order = order.filter(|order| order.len() == plan.key.len()).ok_or_else(|| {
         let message = "has another replica identity than its changes";

@@ -70,7 +70,7 @@ impl<'a> Collector<'a> {
         subjects: &BTreeSet<String>,
         needs_subjects: bool,
     ) -> Result<(), Fault> {
-        for subject in subjects.iter().filter(|it| topic_of(it) == topic.source) {
+        for subject in subjects.iter().filter(|subject| topic_of(subject) == topic.source) {
             self.add_subject(subject, &subject.replacen(&topic.source, &topic.target, 1))?;
         }
         for name in topic.sample.names() {

@@ -319,7 +319,10 @@ impl Comparisons for Executor<'_> {
         let outcomes = result?;
 
         let other_topics = self.backfills.other_tasks.topics().await?;
-        if other_topics.iter().all(|topic| ended.iter().any(|it| it.other_topics.contains(topic))) {
+        if other_topics
+            .iter()
+            .all(|topic| ended.iter().any(|round| round.other_topics.contains(topic)))
+        {
             return Ok(outcomes);
         }
         Err(Fault::new(FaultKind::TargetBusy, "comparison", "another task has new topics"))

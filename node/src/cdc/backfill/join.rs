@@ -38,7 +38,7 @@ pub(super) async fn run(backfills: &Backfills, link: &TrackerLink) {
         match poll.await {
             Ok(()) => sleep(POLL_INTERVAL).await,
             Err(fault) => {
-                tables.keys().for_each(|it| backfills.status.set_fault(*it, Some(fault.clone())));
+                tables.keys().for_each(|oid| backfills.status.set_fault(*oid, Some(fault.clone())));
                 sql = None;
                 sleep(RETRY_INTERVAL).await;
             }
@@ -57,7 +57,7 @@ async fn poll(
     let status = &backfills.status;
     let pending = &link.view().tables.pending;
     let unchecked: Vec<_> =
-        tables.iter().filter(|(_, it)| it.is_none()).map(|(oid, _)| *oid).collect();
+        tables.iter().filter(|(_, waiting)| waiting.is_none()).map(|(oid, _)| *oid).collect();
     let open =
         if unchecked.is_empty() { Vec::new() } else { open_writers(sql, &unchecked).await? };
     for table in &unchecked {
@@ -75,11 +75,12 @@ async fn poll(
 
     let now = visibility(sql).await?;
     let mut joined = Vec::new();
-    for (table, check) in tables.iter().filter_map(|(oid, it)| Some((*oid, it.as_ref()?))) {
+    for (table, check) in tables.iter().filter_map(|(oid, waiting)| Some((*oid, waiting.as_ref()?)))
+    {
         match check.writers.iter().find(|writer| !now.sees(writer.xid)) {
             None => joined.push((table, check.has_rows)),
             Some(writer) if started.elapsed() >= WRITER_REPORT_TIMEOUT => {
-                let fault = status.table(table).map(|it| writer.fault(&it.name));
+                let fault = status.table(table).map(|status| writer.fault(&status.name));
                 status.set_fault(table, fault);
             }
             Some(_) => {}

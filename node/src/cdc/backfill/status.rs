@@ -257,7 +257,8 @@ struct TableCommit<'a> {
 impl TableCommit<'_> {
     fn log_changes(&self, TaskTable { oid, name, .. }: &TaskTable, log: &ShardLog) {
         let Self { before, started, now, lsn } = *self;
-        let was_joining = [before, started].iter().any(|it| it.joining.contains_key(oid));
+        let was_joining =
+            [before, started].iter().any(|positions| positions.joining.contains_key(oid));
         if was_joining && !now.joining.contains_key(oid) {
             log.info(format!("table {name} is published: its changes after {lsn} are replicated"));
         }
@@ -294,15 +295,15 @@ impl TableCommit<'_> {
             log.info(format!("table {name} has no warning any more"));
         }
 
-        let [earlier, repair] =
-            [started, now].map(|it| it.catalog.get(oid).and_then(|entry| entry.repair.as_ref()));
+        let [earlier, repair] = [started, now]
+            .map(|positions| positions.catalog.get(oid).and_then(|entry| entry.repair.as_ref()));
         // A new warning marks a failed repair as outdated. That change alone is not a new
         // result of the repair.
         let is_new = |now: &Repair| {
             earlier
                 .is_none_or(|before| *before != Repair { outdated: before.outdated, ..now.clone() })
         };
-        match repair.filter(|it| !it.running && is_new(it)) {
+        match repair.filter(|repair| !repair.running && is_new(repair)) {
             Some(Repair { failure: Some(RepairFailure { message, remedy }), .. }) => {
                 log.notice(format!("the repair of table {name} failed: {message}; {remedy}"));
             }

@@ -149,7 +149,7 @@ impl CatalogMonitor {
         self.report_locks(sql).await?;
         let view = self.link.view();
         let mut is_waiting =
-            view.has_observation || self.sending.as_ref().is_some_and(|it| !it.is_finished());
+            view.has_observation || self.sending.as_ref().is_some_and(|task| !task.is_finished());
         if !is_waiting {
             let mut observation = self.observe(sql, &view, without_ddl).await?;
             observation
@@ -284,7 +284,7 @@ impl CatalogMonitor {
     ) -> Result<(), Fault> {
         self.descriptions.retain(|oid, (version, _)| versions.get(oid) == Some(version));
         let outdated: Vec<TableOid> =
-            versions.keys().filter(|it| !self.descriptions.contains_key(it)).copied().collect();
+            versions.keys().filter(|oid| !self.descriptions.contains_key(oid)).copied().collect();
 
         for oids in outdated.chunks(DESCRIBED_TABLES) {
             let money_scale = catalog::money_scale(sql).await?;

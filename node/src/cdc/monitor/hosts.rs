@@ -91,10 +91,13 @@ impl HostMonitor {
         let telemetry = &context.telemetry;
         let mut verdict =
             FailoverCheck { source: &task.source, slot, topology, copies: Some(copies) }.verdict();
-        verdict.problems =
-            verdict.problems.into_iter().map(|it| it.of_task(telemetry.status.task())).collect();
+        verdict.problems = verdict
+            .problems
+            .into_iter()
+            .map(|problem| problem.of_task(telemetry.status.task()))
+            .collect();
 
-        for problem in verdict.problems.iter().filter(|it| !self.logged.contains(it)) {
+        for problem in verdict.problems.iter().filter(|problem| !self.logged.contains(problem)) {
             let Fault { object, message, .. } = problem;
             let line = format!(
                 "survives a failover of the source: {}; {object} {message}",

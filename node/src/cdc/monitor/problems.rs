@@ -77,7 +77,8 @@ impl SourceMonitor {
         reported: &mut Reported,
     ) -> Result<BTreeMap<TableOid, Fault>, Fault> {
         let problems = self.objects.identity_problems(sql).await?;
-        let of_kind = |kind| problems.0.values().flatten().filter(move |it| it.kind == kind);
+        let of_kind =
+            |kind| problems.0.values().flatten().filter(move |problem| problem.kind == kind);
 
         let mismatches = of_kind(ProblemKind::PartitionIdentity).map(|mismatch| {
             let TableProblem { table, message, remedy, .. } = mismatch;
@@ -87,7 +88,9 @@ impl SourceMonitor {
         let mismatches = problem::of_tables(problem::ProblemKind::Warning, mismatches);
         self.context.telemetry.set_problems("partition_identity", mismatches);
 
-        let line = |it: &TableProblem| format!("table {} {}; {}", it.table, it.message, it.remedy);
+        let line = |problem: &TableProblem| {
+            format!("table {} {}; {}", problem.table, problem.message, problem.remedy)
+        };
         let lines: BTreeSet<_> = of_kind(ProblemKind::BreaksWrites).map(line).collect();
         for line in lines.difference(&reported.identities) {
             self.context.telemetry.log.notice(line.clone());

@@ -227,7 +227,7 @@ impl SourceMonitor {
                         .insert(server::is_polardb(&self.source, sql).await?),
                 };
                 if !restart_may_regress {
-                    self.end.send_modify(|it| it.slot_restart = restart);
+                    self.end.send_modify(|wal_end| wal_end.slot_restart = restart);
                 }
             }
         }

@@ -222,7 +222,7 @@ impl SourceMonitor {
 
     /// Returns the topics that were missing at startup and exist now.
     async fn created_topics(&self) -> Result<Vec<String>, Fault> {
-        let missing = self.objects.missing_topics.iter().filter(|(_, it)| !it.exists);
+        let missing = self.objects.missing_topics.iter().filter(|(_, topic)| !topic.exists);
         let missing: Vec<_> = missing.map(|(name, _)| name.clone()).collect();
         if missing.is_empty() {
             return Ok(missing);
@@ -249,12 +249,12 @@ impl SourceMonitor {
     ) -> Result<Vec<String>, Fault> {
         let mut waiting = self.objects.still_deferred(sql).await?;
         let mut publishable = self.objects.deferred();
-        publishable.retain(|table| waiting.iter().all(|it| it.oid != table.oid));
+        publishable.retain(|table| waiting.iter().all(|other| other.oid != table.oid));
         waiting.extend(
-            self.objects.without_topic().into_iter().filter(|it| !dropped.contains(&it.name)),
+            self.objects.without_topic().into_iter().filter(|table| !dropped.contains(&table.name)),
         );
         for UnpublishedTable { fault, .. } in
-            waiting.iter().filter(|it| !tracker.waiting.contains(it))
+            waiting.iter().filter(|table| !tracker.waiting.contains(table))
         {
             self.context.telemetry.log.notice(format!(
                 "{fault}; the table waits until this is fixed, and its changes in the meantime are \

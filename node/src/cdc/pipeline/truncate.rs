@@ -66,7 +66,8 @@ impl Truncates {
         };
         let result = timeout(limit, read).await;
         result.unwrap_or_else(|_| {
-            self.timed_out_at.extend(tables.iter().map(|it| (it.relation.topic, Instant::now())));
+            self.timed_out_at
+                .extend(tables.iter().map(|table| (table.relation.topic, Instant::now())));
             too_slow()
         })
     }

@@ -18,8 +18,11 @@ impl SourceObjects {
     /// matched tables that are not published because DDL has changed them since the listing. Must
     /// follow each read of the publications.
     pub(super) async fn absorb_concurrent_ddl(&mut self, sql: &Sql) -> Result<(), Fault> {
-        let names: HashMap<_, _> = self.matched.values().map(|it| (it.oid, &it.name)).collect();
-        for observed in self.publications.list.iter_mut().flat_map(|it| &mut it.observed) {
+        let names: HashMap<_, _> =
+            self.matched.values().map(|table| (table.oid, &table.name)).collect();
+        for observed in
+            self.publications.list.iter_mut().flat_map(|publication| &mut publication.observed)
+        {
             observed.tables.retain_mut(|table| match names.get(&table.oid) {
                 Some(name) => {
                     table.name.clone_from(name);

@@ -155,8 +155,9 @@ impl SourceObjects {
     fn unpublished_tables(&self) -> Vec<PublishTable> {
         let published = self.publications.published();
         let planned = self.publications.planned();
-        let is_new =
-            |it: &&PublishTable| it.oid != TableOid::INVALID && !published.contains_key(&it.oid);
-        planned.filter(|it| self.publications.managed && is_new(it)).cloned().collect()
+        let is_new = |table: &&PublishTable| {
+            table.oid != TableOid::INVALID && !published.contains_key(&table.oid)
+        };
+        planned.filter(|table| self.publications.managed && is_new(table)).cloned().collect()
     }
 }

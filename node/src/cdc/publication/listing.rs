@@ -19,8 +19,9 @@ impl SourceObjects {
         stored: &TablePositions,
     ) -> Result<Listing, Fault> {
         let published = self.publications.published();
-        let waits =
-            |it: &ListedTable| self.deferred.contains(it) && !published.contains_key(&it.oid);
+        let waits = |table: &ListedTable| {
+            self.deferred.contains(table) && !published.contains_key(&table.oid)
+        };
         let mut listing = self.selection.survey(sql, waits).await?;
         self.selection.review_restrictions(sql, stored, &mut listing).await?;
         Ok(listing)

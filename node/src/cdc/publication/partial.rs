@@ -22,8 +22,10 @@ impl Publications {
         }
         let narrowed = publication::filtered_tables(sql, &self.names(), tables).await?;
         let mut unplanned = narrowed.into_iter().filter(|(name, table)| {
-            let mut matching = self.list.iter().filter(|it| it.name == *name);
-            matching.any(|it| it.plan.narrowed_in(std::slice::from_ref(table)).is_some())
+            let mut matching = self.list.iter().filter(|publication| publication.name == *name);
+            matching.any(|publication| {
+                publication.plan.narrowed_in(std::slice::from_ref(table)).is_some()
+            })
         });
         Ok(unplanned.next().map(|(_, table)| {
             let message =
@@ -43,10 +45,10 @@ impl Publications {
         let expected = self
             .expected()
             .into_iter()
-            .find(|it| current.is_some_and(|current| current.name == it.name));
-        if let Some(Err(omission)) =
-            expected.map(|it| ExpectedPublication { actual: current, ..it }.verify_operations())
-        {
+            .find(|publication| current.is_some_and(|current| current.name == publication.name));
+        if let Some(Err(omission)) = expected.map(|publication| {
+            ExpectedPublication { actual: current, ..publication }.verify_operations()
+        }) {
             let growing = format!(
                 "note that the publication {}, so the gap is still growing. Once the \
                  publication is fixed, the task's next start reports the whole gap",
@@ -60,10 +62,13 @@ impl Publications {
             Some(current) if !self.managed => current.tables.as_slice(),
             _ => &[],
         };
-        let is_partial = |it: &&PublishedTable| it.columns.is_some() || it.row_filter.is_some();
-        let task_tables =
-            tables.iter().filter(|it| self.planned().any(|table| table.name == it.name));
-        let names: Vec<_> = task_tables.filter(is_partial).map(|it| it.name.to_string()).collect();
+        let is_partial =
+            |table: &&PublishedTable| table.columns.is_some() || table.row_filter.is_some();
+        let task_tables = tables
+            .iter()
+            .filter(|published| self.planned().any(|table| table.name == published.name));
+        let names: Vec<_> =
+            task_tables.filter(is_partial).map(|table| table.name.to_string()).collect();
         if names.is_empty() {
             return fault;
         }

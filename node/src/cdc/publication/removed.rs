@@ -64,8 +64,9 @@ impl Publications {
             let excepted = current.iter().flat_map(|current| &current.excepted);
             let excepted: BTreeSet<_> = excepted.map(|table| table.oid).collect();
             before.tables.retain(|entry| {
-                let has =
-                    snapshot.as_ref().is_some_and(|it| it.mark.tables.contains_key(&entry.oid.0));
+                let has = snapshot
+                    .as_ref()
+                    .is_some_and(|snapshot| snapshot.mark.tables.contains_key(&entry.oid.0));
                 // Unless its EXCEPT list applies, a FOR ALL TABLES publication omits an existing
                 // table only if the table has been attached as a partition.
                 let is_covered = all_tables
@@ -120,7 +121,8 @@ impl Publications {
         let existing = catalog::list(sql).await?;
         // A matched table that has become unlogged leaves the task like a dropped one.
         let is_unlogged = |entry: &&&PublishedTable| {
-            !tables.names_explicitly(&entry.name) && existing.iter().all(|it| it.oid != entry.oid)
+            !tables.names_explicitly(&entry.name)
+                && existing.iter().all(|table| table.oid != entry.oid)
         };
         dropped_oids.extend(unpublished.iter().filter(is_unlogged).map(|entry| entry.oid));
 

@@ -80,7 +80,7 @@ impl Publications {
 
     pub(super) async fn read(&mut self, sql: &Sql) -> Result<(), Fault> {
         let fetched =
-            try_join_all(self.list.iter().map(|it| publication::fetch(sql, &it.name))).await?;
+            try_join_all(self.list.iter().map(|own| publication::fetch(sql, &own.name))).await?;
         for (publication, observed) in self.list.iter_mut().zip(fetched) {
             publication.observed = observed;
         }
@@ -127,7 +127,7 @@ impl Publications {
 
     /// Returns the publication marks to store with the position.
     pub(crate) fn marks(&self) -> Arc<Vec<PublicationMark>> {
-        Arc::new(self.list.iter().filter_map(|it| it.mark.clone()).collect())
+        Arc::new(self.list.iter().filter_map(|publication| publication.mark.clone()).collect())
     }
 
     /// Returns task log lines for the changes made since the last call.
@@ -144,7 +144,7 @@ impl Publications {
         let Some(now) = snapshot else { return Ok(()) };
 
         let stored = self.stored.as_ref().map_or(&[][..], |stored| stored.publications.as_slice());
-        let before = mark.as_ref().or_else(|| stored.iter().find(|it| it.oid == now.mark.oid));
+        let before = mark.as_ref().or_else(|| stored.iter().find(|mark| mark.oid == now.mark.oid));
         let mut new_mark = now.mark.clone();
         if self.managed
             && let Some(before) = before
@@ -195,20 +195,25 @@ impl Publications {
         // A table that is still filtered needs a different remedy than one that has been restored.
         for expected in self.expected() {
             let tables = expected.actual.map_or(&[][..], |observed| &observed.tables);
-            if expected.plan.narrowed_in(tables).is_some_and(|it| rows.affects(it)) {
+            if expected.plan.narrowed_in(tables).is_some_and(|filter| rows.affects(filter)) {
                 expected.verify(Some(self.start_lsn()))?;
             }
         }
         let fault = rows.fault(&gap, self.start_lsn(), server.flush_lsn);
-        let named = self.list.iter().find(|it| it.name == rows.publication);
-        Err(self.with_ongoing_omissions(fault, named.and_then(|it| it.observed.as_ref())))
+        let named = self.list.iter().find(|publication| publication.name == rows.publication);
+        Err(self.with_ongoing_omissions(
+            fault,
+            named.and_then(|publication| publication.observed.as_ref()),
+        ))
     }
 
     /// Omits an insert-only publication that does not exist, until a table needs it. Tasks created
     /// by earlier releases may lack that publication.
     pub(super) fn omit_unused_publication(&mut self) {
         if self.list.first().is_some_and(|first| first.observed.is_some()) {
-            self.list.retain(|it| it.observed.is_some() || !it.plan.tables.is_empty());
+            self.list.retain(|publication| {
+                publication.observed.is_some() || !publication.plan.tables.is_empty()
+            });
         }
     }
 
@@ -219,7 +224,7 @@ impl Publications {
 
     /// The publications that existed when they were last read.
     pub(crate) fn observed(&self) -> impl Iterator<Item = &PublicationFacts> {
-        self.list.iter().filter_map(|it| it.observed.as_ref())
+        self.list.iter().filter_map(|publication| publication.observed.as_ref())
     }
 
     pub(crate) fn expected(&self) -> Vec<ExpectedPublication<'_>> {

@@ -30,9 +30,10 @@ pub(super) async fn remove(
         obstacles.push(ProblemKind::NotPublished);
 
         // Ignore an unpublished root table if the publication contains its partitions instead.
-        let partitions = listed.iter().filter(|it| published.contains(&it.oid));
-        let roots: BTreeSet<_> = partitions.flat_map(|it| &it.ancestors).copied().collect();
-        listed.retain(|it| published.contains(&it.oid) || !roots.contains(&it.oid));
+        let partitions = listed.iter().filter(|table| published.contains(&table.oid));
+        let roots: BTreeSet<_> =
+            partitions.flat_map(|partition| &partition.ancestors).copied().collect();
+        listed.retain(|table| published.contains(&table.oid) || !roots.contains(&table.oid));
     }
 
     // Ignore unpublished tables in the schema of an extension, unless a rule names that schema.
@@ -43,7 +44,7 @@ pub(super) async fn remove(
 
     let matched = selection.matched_by_patterns(listed)?;
     let (members, mut suspects): (Vec<_>, Vec<_>) =
-        matched.iter().copied().partition(|it| published.contains(&it.oid));
+        matched.iter().copied().partition(|table| published.contains(&table.oid));
     if selection.is_managed() {
         suspects.extend(removable(sql, members).await?);
     }
@@ -52,8 +53,9 @@ pub(super) async fn remove(
 
     let selected = matched.iter().map(|table| table.oid).collect();
     let mut left_out = unlogged_tables(selection, sql, &selected).await?;
-    left_out
-        .extend(matched.iter().filter_map(|it| Some(unpublished(it, faults.remove(&it.name)?))));
+    left_out.extend(
+        matched.iter().filter_map(|table| Some(unpublished(table, faults.remove(&table.name)?))),
+    );
 
     let oids: BTreeSet<_> = left_out.iter().map(|table| table.oid).collect();
     listed.retain(|table| {
@@ -75,7 +77,7 @@ async fn unlogged_tables(
     unlogged.retain(|table| !table.is_partitioned);
     let (tables, mut partitions): (Vec<_>, Vec<_>) =
         unlogged.into_iter().partition(|table| table.ancestors.is_empty());
-    partitions.retain(|it| it.ancestors.iter().any(|oid| selected.contains(oid)));
+    partitions.retain(|partition| partition.ancestors.iter().any(|oid| selected.contains(oid)));
 
     let left_out = |table: &ListedTable| {
         let fault =
@@ -111,7 +113,8 @@ async fn removable<'a>(
 fn names_schema(rule: &ObjectRule, schema: &str) -> bool {
     let mut patterns = rule.patterns.iter().chain(&rule.exclude);
     rule.tables.iter().any(|table| table.schema == schema)
-        || patterns.any(|it| matches!(&it.schema, NamePattern::Exact(name) if name == schema))
+        || patterns
+            .any(|pattern| matches!(&pattern.schema, NamePattern::Exact(name) if name == schema))
 }
 
 fn names(tables: &[&ListedTable]) -> Vec<TableName> {

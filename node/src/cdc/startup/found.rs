@@ -25,7 +25,8 @@ pub(super) async fn read(
     settings: &Settings,
     position: &PgPosition,
 ) -> Result<FoundRecords, Fault> {
-    let ahead = task.already_delivered.iter().filter(|it| it.before > Some(position.lsn));
+    let ahead =
+        task.already_delivered.iter().filter(|delivered| delivered.before > Some(position.lsn));
     let offsets: Offsets = ahead
         .filter_map(|delivered| {
             Some((

@@ -91,7 +91,8 @@ impl PipelineBuilder<'_> {
             heartbeat.as_ref().map(|writer| Arc::clone(&writer.heartbeats.requested));
         let encoder = self.encoder(stream.server_version.clone(), found)?;
         let options = self.decoder_options(&stream, &encoder, table_positions);
-        let schema_topic = task.schema_changes.as_ref().and_then(|it| self.topic_index(&it.topic));
+        let schema_topic =
+            task.schema_changes.as_ref().and_then(|changes| self.topic_index(&changes.topic));
         let truncates = self.truncates(&stream, &target);
 
         let route_writer = PostgresWriter::new(PostgresWriterParts {
@@ -112,7 +113,10 @@ impl PipelineBuilder<'_> {
 
         let throttle = Throttle::new(&task.limits, 1);
         let catch_up = stream.may_catch_up.then(|| catch_up::permit(&stream.source, context));
-        let guard = stream.standby.clone().map(|it| TimelineGuard::new(it, start.params.timeline));
+        let guard = stream
+            .standby
+            .clone()
+            .map(|standby| TimelineGuard::new(standby, start.params.timeline));
         Ok(PostgresParts {
             context: context.clone(),
             fetcher: self.fetcher(&stream, &options, heartbeat_request.clone()),
@@ -123,7 +127,12 @@ impl PipelineBuilder<'_> {
             backfills: self.backfills(&stream, &target, heartbeat_request.clone(), tables.clone()),
             reader: ChangeReader::new(stream.reader, catch_up).guarded_by(guard),
             encoding: self.encoding(encoder)?,
-            tick: task.format.debezium.heartbeats.as_ref().map(|it| it.interval.duration()),
+            tick: task
+                .format
+                .debezium
+                .heartbeats
+                .as_ref()
+                .map(|heartbeats| heartbeats.interval.duration()),
             source_monitor: SourceMonitor {
                 source: stream.source.clone(),
                 slot: stream.slot,
@@ -178,7 +187,7 @@ impl PipelineBuilder<'_> {
         positions.change_restrictions(&stream.objects.restriction_changes);
 
         let adopted =
-            target.provenance.topics.iter().filter(|(_, it)| !it.first_offsets.is_empty());
+            target.provenance.topics.iter().filter(|(_, topic)| !topic.first_offsets.is_empty());
         let changelogs = Changelogs {
             snapshot: self.task.snapshot,
             eligible: &stream.changelogs,
@@ -329,7 +338,11 @@ impl PipelineBuilder<'_> {
         // deletes need Kafka commits within their source transaction, and a replay could not count
         // them.
         let can_delete = !self.task.atomic && self.task.format.debezium.transactions.is_none();
-        let bounds = self.task.already_delivered.iter().filter_map(|it| it.before.max(it.lsn));
+        let bounds = self
+            .task
+            .already_delivered
+            .iter()
+            .filter_map(|delivered| delivered.before.max(delivered.lsn));
         options.truncate_deletes_after = can_delete.then(|| bounds.fold(Lsn::ZERO, Lsn::max));
 
         options.table_positions = tables;
@@ -353,11 +366,12 @@ impl PipelineBuilder<'_> {
             .iter()
             .find(|entry| entry.topic.is_none())
             .and_then(|entry| entry.before);
-        options.previous_commit = Some(delivered).filter(|it| *it > Lsn::ZERO).or(inherited);
+        options.previous_commit = Some(delivered).filter(|lsn| *lsn > Lsn::ZERO).or(inherited);
 
         let messages = self.task.format.debezium.messages.as_deref();
-        options.messages = messages
-            .and_then(|it| Some((it.clone(), self.topic_index(&it.topic)?.try_into().ok()?)));
+        options.messages = messages.and_then(|messages| {
+            Some((messages.clone(), self.topic_index(&messages.topic)?.try_into().ok()?))
+        });
 
         let size = |max: usize, requested: Option<u64>| {
             requested
@@ -388,7 +402,7 @@ impl PipelineBuilder<'_> {
     ) -> Result<Encoder, Fault> {
         let task = self.task;
         let pins: BTreeMap<_, _> =
-            self.start.claim.topics.iter().map(|it| (&it.name, it.partitions)).collect();
+            self.start.claim.topics.iter().map(|pin| (&pin.name, pin.partitions)).collect();
         let partitions = |name| pins.get(name).copied().ok_or_else(step_out_of_order);
         let limits = |name| self.topic_limits.get(name).copied().ok_or_else(step_out_of_order);
         let mut format = task.format.clone();

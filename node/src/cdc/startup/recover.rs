@@ -41,7 +41,11 @@ impl SourceRewind<'_> {
             history: &history,
             slot: slot.as_ref(),
             fingerprint: objects.publications.fingerprint(&server),
-            has_publications: objects.publications.expected().iter().all(|it| it.actual.is_some()),
+            has_publications: objects
+                .publications
+                .expected()
+                .iter()
+                .all(|publication| publication.actual.is_some()),
             tables: &tables,
         };
 

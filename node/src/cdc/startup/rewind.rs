@@ -96,8 +96,10 @@ impl StoppedShard<'_> {
         let recovery = course.recovery.take();
         let RewindPlan { entry, summary } = rewind.prepare(&latest, objects, course).await?;
         let moved = [rewind.log_lines, summary].concat();
-        let recovery = recovery
-            .map(|it| wire::Recovery { effects: [moved.clone(), it.effects].concat(), ..it });
+        let recovery = recovery.map(|recovery| wire::Recovery {
+            effects: [moved.clone(), recovery.effects].concat(),
+            ..recovery
+        });
         let mut done = pb::RewindDone { moved, recovery, ..pb::RewindDone::default() };
 
         if !dry_run {

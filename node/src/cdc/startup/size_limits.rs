@@ -49,9 +49,9 @@ fn alter(
 ) -> Result<BTreeMap<String, Fault>, Fault> {
     let change = Changes::from([(SIZE_LIMIT.to_owned(), Some(bytes.to_string()))]);
     let changes: Vec<_> = names.iter().map(|name| (name.as_str(), change.clone())).collect();
-    let outcomes = topics
-        .alter_configs(&changes, REQUEST_TIMEOUT)
-        .unwrap_or_else(|fault| names.iter().map(|it| (it.clone(), Err(fault.clone()))).collect());
+    let outcomes = topics.alter_configs(&changes, REQUEST_TIMEOUT).unwrap_or_else(|fault| {
+        names.iter().map(|name| (name.clone(), Err(fault.clone()))).collect()
+    });
     let mut refused = BTreeMap::new();
     let mut raised = Vec::new();
     for (name, outcome) in &outcomes {

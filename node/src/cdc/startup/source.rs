@@ -194,10 +194,11 @@ impl SourceSide {
     ) -> Result<(TaskTables, Option<PgPosition>), Fault> {
         self.objects.set_topic_names(topic_names);
         let server = server::facts(self.sql().await?).await?;
-        let upgraded = match self.position.clone().filter(|it| it.system_id != server.system_id) {
-            Some(position) => Some(self.follow_upgrade(&position, &server).await?),
-            None => None,
-        };
+        let upgraded =
+            match self.position.clone().filter(|position| position.system_id != server.system_id) {
+                Some(position) => Some(self.follow_upgrade(&position, &server).await?),
+                None => None,
+            };
         let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
         self.objects.resolve(sql).await?;
         self.objects.align(sql).await?;
@@ -248,7 +249,10 @@ impl SourceSide {
         tables.retain(|table| self.objects.tables().rule(&table.name).is_some());
         let oids: Vec<_> = tables.iter().map(|table| table.oid).collect();
         let mut keys = catalog::keys(self.sql().await?, &oids).await?;
-        Ok(tables.into_iter().filter_map(|it| Some((it.name, keys.remove(&it.oid)?))).collect())
+        Ok(tables
+            .into_iter()
+            .filter_map(|table| Some((table.name, keys.remove(&table.oid)?)))
+            .collect())
     }
 
     /// Sets the topics whose tables wait, each with the reason.
@@ -354,7 +358,7 @@ impl SourceSide {
             client.request_messages();
         }
 
-        let standby = self.slot_server.filter(SlotServer::is_standby).map(|it| it.source);
+        let standby = self.slot_server.filter(SlotServer::is_standby).map(|server| server.source);
         let may_catch_up = self.wants_catch_up
             && standby.is_none()
             && catch_up::is_suitable(&self.source, &sql, &server, &client).await?;

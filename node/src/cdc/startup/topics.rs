@@ -299,14 +299,14 @@ impl TopicRequest {
         // The refusal may concern only an optional topic. Create the required topics first, and
         // then each optional topic separately.
         let required: Vec<_> =
-            creatable.iter().copied().filter(|it| !self.optional.contains(*it)).collect();
+            creatable.iter().copied().filter(|name| !self.optional.contains(*name)).collect();
         let mut responses = create(names, &required)?;
         for (name, response) in
             responses.iter_mut().filter(|(name, _)| self.optional.contains(name))
         {
             let created = create(&[name], &[name]);
-            *response =
-                created.and_then(|mut created| created.pop().map_or(Ok(None), |(_, it)| it));
+            *response = created
+                .and_then(|mut created| created.pop().map_or(Ok(None), |(_, response)| response));
         }
         Ok(responses)
     }

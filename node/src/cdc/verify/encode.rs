@@ -60,7 +60,7 @@ impl RowEncoder {
             addresses: (format.encoder(Output::Addresses)?, EncodedBatch::new()),
             registry: registry
                 .transpose()?
-                .map(|it| if mode == Mode::Repair { it } else { it.read_only() }),
+                .map(|registry| if mode == Mode::Repair { registry } else { registry.read_only() }),
             key_subject: format!("{topic}-key"),
         })
     }

@@ -50,7 +50,7 @@ impl Run<'_> {
             |(window, tables): (_, &'a mut Vec<_>)| self.begin(window, tables, windows.len());
         let mut group: Vec<_> = windows.iter().zip(tables).map(begin).collect();
         Box::pin(self.scan_all(&mut group)).await?;
-        group.retain(|it| is_comparable(it.tables));
+        group.retain(|member| is_comparable(member.tables));
         if group.is_empty() {
             return Ok(());
         }
@@ -95,8 +95,8 @@ impl Run<'_> {
         let mut unread = BTreeMap::new();
         for (topic, comparison) in group.iter().enumerate() {
             let tables =
-                comparison.tables.iter().enumerate().filter(|(_, it)| it.obstacle.is_none());
-            unread.extend(tables.map(|(table, it)| (it.oid, Place { topic, table })));
+                comparison.tables.iter().enumerate().filter(|(_, table)| table.obstacle.is_none());
+            unread.extend(tables.map(|(table, compared)| (compared.oid, Place { topic, table })));
         }
         // Other errors are ignored here, because the remaining tables get them again when they are
         // read one by one.
@@ -177,7 +177,7 @@ impl Run<'_> {
             self.verification.progress(format!("waiting for writers of table {}", table.name))?;
             tokio::time::sleep(WAIT_INTERVAL).await;
             let now = open_writers(sql, &[table.oid]).await?;
-            open.retain(|writer| now.iter().any(|it| it.xid == writer.xid));
+            open.retain(|writer| now.iter().any(|current| current.xid == writer.xid));
         }
         Ok(open.is_empty())
     }
@@ -213,7 +213,7 @@ impl Run<'_> {
         }
 
         let mut accept = |difference: Difference| {
-            let table = tables.iter().find(|it| it.index == Some(difference.table));
+            let table = tables.iter().find(|compared| compared.index == Some(difference.table));
             table.map_or(Ok(()), |table| accept(table, difference))
         };
         let tallies = topic.fold(&|activity| self.verification.progress(activity), &mut accept)?;

@@ -233,7 +233,8 @@ impl Collected {
         self.add_listed(&table, &columns)?;
 
         let mut unreadable = [Caveat::Unreadable, Caveat::KeyNotCarried].into_iter();
-        let unreadable = unreadable.find(|it| tally.caveats.contains(it)).map(Caveat::explain);
+        let unreadable =
+            unreadable.find(|caveat| tally.caveats.contains(caveat)).map(Caveat::explain);
         let kept_extra = self.kept_extra.or(unreadable).map(|(why, remedy)| {
             refusal(&format!("its topic's extra rows were not deleted, because {why}"), remedy)
         });
@@ -285,7 +286,7 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
     for (topic, mut tables) in run.select()? {
         if let Some(obstacles) = tables
             .iter()
-            .map(|it| Some((it.oid, Err(it.obstacle.clone()?))))
+            .map(|table| Some((table.oid, Err(table.obstacle.clone()?))))
             .collect::<Option<Vec<_>>>()
         {
             outcomes.extend(obstacles);
@@ -302,17 +303,17 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
         for window in &mut windows {
             window.skip_to(first_offsets);
         }
-        if mode == Mode::Check && windows.iter().any(|it| it.offsets > MAX_RECORDS) {
+        if mode == Mode::Check && windows.iter().any(|window| window.offsets > MAX_RECORDS) {
             return Err(too_large(format!("topic {topic}"), MAX_RECORDS, "offsets"));
         }
         let mut collected = BTreeMap::<TableOid, Collected>::new();
         let mut deletes = DeleteCheck::new(task, &input.owner, target);
-        let only_values = |table| requested.get(&table).is_some_and(|it| it.only_values);
+        let only_values = |table| requested.get(&table).is_some_and(|request| request.only_values);
         let mut accept = |table: &Table, mut difference: Difference| {
             // If the table's rule omits deletes, the topic is meant to keep rows that the table no
             // longer has.
             let is_meant = difference.correction.is_for_extra_row()
-                && rules.rule(&table.name).is_some_and(|it| !it.operations.delete);
+                && rules.rule(&table.name).is_some_and(|rule| !rule.operations.delete);
             let is_ignored =
                 difference.correction != Correction::Overwrite && only_values(table.oid);
             // After the table's rule has changed, an extra row is not ignored, because it may have
@@ -339,7 +340,10 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
             let oid = table.oid;
             let differences = collected.remove(&oid).unwrap_or_default().finish(task, table);
             let only_values = only_values(oid);
-            outcomes.push((oid, differences.map(|it| Differences { only_values, ..it })));
+            outcomes.push((
+                oid,
+                differences.map(|differences| Differences { only_values, ..differences }),
+            ));
         }
     }
     outcomes.retain(|(oid, _)| requested.contains_key(oid));

@@ -85,7 +85,8 @@ impl Run<'_> {
             let first = table.relation.get_or_insert_with(|| Arc::clone(relation));
             let ScanRange { relation: scanned, order: hash, file, .. } = chunk.range;
             let previous = order.replace((scanned, (hash, file)));
-            let restarted = previous.is_some_and(|it| it.0 == scanned && it.1 != (hash, file));
+            let restarted = previous
+                .is_some_and(|previous| previous.0 == scanned && previous.1 != (hash, file));
             let types = |relation: &Relation| {
                 relation
                     .columns

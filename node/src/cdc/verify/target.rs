@@ -187,8 +187,9 @@ impl<'a> Target<'a> {
             });
         reader.assign(&from.collect::<Vec<_>>(), ends)?;
 
-        let remaining =
-            |reader: &PartitionReader| -> i64 { reader.unread().map(|it| it.end - it.start).sum() };
+        let remaining = |reader: &PartitionReader| -> i64 {
+            reader.unread().map(|range| range.end - range.start).sum()
+        };
         let total = remaining(&reader);
         let mut advanced_at = Instant::now();
         self.last_read.take();
@@ -229,7 +230,9 @@ impl<'a> Target<'a> {
             if remaining(&reader) < before {
                 advanced_at = Instant::now();
             } else if advanced_at.elapsed() > STALL_TIMEOUT {
-                return Err(reader.unreachable().map_or_else(|| stalled(topic), |it| it.fault));
+                return Err(reader
+                    .unreachable()
+                    .map_or_else(|| stalled(topic), |outage| outage.fault));
             }
         }
         Ok(logs.iter().filter(|log| log.offsets.start > first(log)).map(|log| log.topic).collect())

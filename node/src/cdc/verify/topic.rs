@@ -125,8 +125,8 @@ fn add_records(
 ) -> Result<(), Fault> {
     let mut decoded = Vec::with_capacity(records.len());
     for record in records {
-        let [key, value] =
-            [record.key, record.value].map(|bytes| bytes.map(|it| avro.decode(it)).transpose());
+        let [key, value] = [record.key, record.value]
+            .map(|bytes| bytes.map(|bytes| avro.decode(bytes)).transpose());
         decoded.push((key?, value?));
     }
     let readable = records.iter().zip(&decoded).map(|(record, (key, value))| TopicRecord {

@@ -122,11 +122,12 @@ impl TruncateReader {
         state: &TablePositions,
         group_size: usize,
     ) -> TopicComparison {
-        let has_topic =
-            |name| self.rules.rule(name).is_some_and(|it| self.rules.topic_of(it) == window.topic);
+        let has_topic = |name| {
+            self.rules.rule(name).is_some_and(|rule| self.rules.topic_of(rule) == window.topic)
+        };
         let published = self.names.iter().filter(|(_, name)| has_topic(name)).map(|(oid, _)| *oid);
         let in_topic: BTreeSet<_> =
-            published.chain(tables.iter().map(|it| it.relation.oid)).collect();
+            published.chain(tables.iter().map(|table| table.relation.oid)).collect();
 
         // Skip earlier records only if the topic has one table, because another table's earlier
         // record may have the key of a row.
@@ -176,7 +177,7 @@ impl Found {
 
         for (table, tally) in tables.iter().zip(tallies) {
             let mut unreadable = [Caveat::Unreadable, Caveat::KeyNotCarried].into_iter();
-            if let Some(caveat) = unreadable.find(|it| tally.caveats.contains(it)) {
+            if let Some(caveat) = unreadable.find(|caveat| tally.caveats.contains(caveat)) {
                 self.caveats.insert(table.relation.oid, caveat);
             } else if has_expired_records {
                 self.caveats.entry(table.relation.oid).or_insert(Caveat::Retention);

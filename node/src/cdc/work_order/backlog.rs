@@ -23,7 +23,7 @@ pub(crate) async fn count(cluster: &ClusterId, order: CountBacklog) -> Result<Ba
     let slot_server = SlotServer::find(&source, &sql, &name).await?;
     slot_server.searched.check_slot_is_known(spec.source.read_from)?;
     let Some(facts) =
-        slot::fetch(slot_server.sql(&sql), &name).await?.filter(|it| !is_lost(Some(it)))
+        slot::fetch(slot_server.sql(&sql), &name).await?.filter(|slot| !is_lost(Some(slot)))
     else {
         return Ok(Backlog { changes: Some(0), wal_bytes: 0 });
     };

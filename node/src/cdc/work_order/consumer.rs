@@ -42,7 +42,8 @@ pub(crate) async fn define(
     let mut decoder = decoder(&mut reader, tables).await?;
 
     let wanted = order.tables.iter().filter_map(|oid| tables.rule(published.get(&TableOid(*oid))?));
-    let topics = wanted.map(|rule| tables.topic_of(rule).to_owned()).filter(|it| !it.is_empty());
+    let topics =
+        wanted.map(|rule| tables.topic_of(rule).to_owned()).filter(|topic| !topic.is_empty());
     let mut policies = BTreeMap::new();
     if consumer == Consumer::Flink && changelog::is_enabled(task) {
         let settings = Settings::new(&task.target, task.limits.record_bytes)?;

@@ -53,7 +53,7 @@ impl<'a> ClientChecks<'a> {
                 }
             }
             let problems = setting_warnings(&task.spec, copied, target_partitions, source, target);
-            warnings.extend(problems.into_iter().map(|it| it.fault.to_string()));
+            warnings.extend(problems.into_iter().map(|problem| problem.fault.to_string()));
         }
 
         Ok(Self { task, topics: topics.topics, findings, warnings, uncompacted })
@@ -74,7 +74,7 @@ impl<'a> ClientChecks<'a> {
         }
 
         let acls = [of_source, client_acls(&target.topics, REQUEST_TIMEOUT)?];
-        let groups: Vec<_> = groups.iter().map(|it| it.name.as_str()).collect();
+        let groups: Vec<_> = groups.iter().map(|group| group.name.as_str()).collect();
         Ok(acl_findings(spec, &self.topics, &groups, &acls))
     }
 }

@@ -70,7 +70,7 @@ impl GroupInspection<'_> {
                 }
                 Err(fault) => (Vec::new(), Some(fault)),
             };
-            if fault.as_ref().is_none_or(|it| it.retry_class() != RetryClass::Other)
+            if fault.as_ref().is_none_or(|fault| fault.retry_class() != RetryClass::Other)
                 || started.elapsed() > RETRY_TIMEOUT
             {
                 facts.group_fault = fault.map(Into::into);
@@ -102,10 +102,9 @@ impl GroupInspection<'_> {
         // Skip the permanent errors of groups that are not synchronized, because those errors are
         // reported as findings.
         let fault = groups.iter().find_map(|group| {
-            group
-                .fault
-                .clone()
-                .filter(|it| group.is_synchronized || it.retry_class() != RetryClass::Permanent)
+            group.fault.clone().filter(|fault| {
+                group.is_synchronized || fault.retry_class() != RetryClass::Permanent
+            })
         });
 
         let ends =
@@ -117,13 +116,13 @@ impl GroupInspection<'_> {
             offsets
                 .source
                 .as_ref()
-                .is_some_and(|it| Some(it.offset + 1) < ends.get(at).copied().flatten())
+                .is_some_and(|commit| Some(commit.offset + 1) < ends.get(at).copied().flatten())
         };
         let behind = groups.iter().filter(|group| group.partitions.iter().any(is_behind));
         let has_unread: BTreeSet<_> = behind.map(|group| group.name.as_str()).collect();
         facts.groups = groups
             .iter()
-            .filter_map(|it| self.report(it, has_unread.contains(it.name.as_str())))
+            .filter_map(|group| self.report(group, has_unread.contains(group.name.as_str())))
             .collect();
         facts.warnings = groups.iter().filter_map(|group| share_warning(group, &ends)).collect();
 
@@ -157,7 +156,7 @@ impl GroupInspection<'_> {
             !group.is_share && group.partitions.keys().any(|at| !self.cut_over.contains(&at.0))
         };
         let moving: BTreeMap<_, _> =
-            groups.iter().filter(is_moving).map(|it| (&*it.name, it)).collect();
+            groups.iter().filter(is_moving).map(|group| (&*group.name, group)).collect();
         if spec.delivery != Delivery::ExactlyOnce || moving.is_empty() {
             return Ok(Vec::new());
         }
@@ -213,7 +212,7 @@ impl GroupInspection<'_> {
                 OffsetState::NotSynchronized => GroupState::NotSynchronized,
             };
             let [source_offset, target_offset] =
-                [&offsets.source, &offsets.target].map(|it| Some(it.as_ref()?.offset));
+                [&offsets.source, &offsets.target].map(|commit| Some(commit.as_ref()?.offset));
             Some(pb::GroupOffset {
                 topic: topic.clone(),
                 partition: *partition,
@@ -232,7 +231,7 @@ impl GroupInspection<'_> {
 
         Some(pb::Group {
             name: group.name.clone(),
-            state: offsets.iter().map(|it| it.state).max()?,
+            state: offsets.iter().map(|offsets| offsets.state).max()?,
             detail: String::new(),
             is_consuming: has_committed || (has_unread && group.on_source == Membership::Active),
             offsets,

@@ -120,7 +120,7 @@ impl SchemaInspection<'_> {
         if !unread.is_empty() {
             examined.extend(shared.used);
             let subject = registries.first_undecodable(&foreign, &examined, &progress)?;
-            findings.extend(subject.map(|it| Finding::foreign_schemas(&unread, it)));
+            findings.extend(subject.map(|subject| Finding::foreign_schemas(&unread, subject)));
         }
         Ok(())
     }

@@ -70,8 +70,8 @@ impl CommitLog {
             |key| index(key).is_some(),
             |key, record| {
                 let Some(((group, _), index)) = parse_key(key).zip(index(key)) else { return };
-                let stored = record.and_then(|it| it.commits);
-                let history = stored.map(|it| from_wire(&it, task)).unwrap_or_default();
+                let stored = record.and_then(|record| record.commits);
+                let history = stored.map(|commits| from_wire(&commits, task)).unwrap_or_default();
                 if set(histories, group, index, history) && !changed.contains(group) {
                     changed.insert(group.to_owned());
                 }

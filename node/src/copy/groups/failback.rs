@@ -103,19 +103,22 @@ fn translate(
     maps: &Maps,
 ) -> Result<Translations, Fault> {
     let inverted: Vec<_> =
-        maps.iter().map(|(at, it)| (at, &it.target_topic, invert(&it.map))).collect();
+        maps.iter().map(|(at, mapped)| (at, &mapped.target_topic, invert(&mapped.map))).collect();
     let lookups = inverted.iter().map(|(at, copy, map)| Lookup {
         offsets: groups.iter().filter_map(|group| group.partitions.get(at)?.consumed()).collect(),
         ..Lookup::new(((*copy).clone(), at.1), &at.0, map)
     });
-    let mut lookups: Vec<_> = lookups.filter(|it| !it.offsets.is_empty()).collect();
+    let mut lookups: Vec<_> = lookups.filter(|lookup| !lookup.offsets.is_empty()).collect();
     let clusters = Clusters { from: Some(&forward.target), to: &forward.source };
     let started = Instant::now();
     clusters.fetch_bounds(&mut lookups)?;
     clusters.run(&mut lookups, &|| started.elapsed() > READ_TIMEOUT, |translator, _, offset| {
         translator.translate(offset)
     });
-    Ok(lookups.into_iter().map(|it| ((it.to_topic.to_owned(), it.from.1), it.results)).collect())
+    Ok(lookups
+        .into_iter()
+        .map(|lookup| ((lookup.to_topic.to_owned(), lookup.from.1), lookup.results))
+        .collect())
 }
 
 /// Advances a group on the source, and updates its histories. Returns a warning, if any.
@@ -143,7 +146,7 @@ fn return_group(
         };
         let Some(&Translation { offset, precision, .. }) = translation else { continue };
 
-        let current = offsets.source.as_ref().map(|it| it.offset);
+        let current = offsets.source.as_ref().map(|commit| commit.offset);
         let topic = &at.0;
         if precision == Precision::Inexact {
             warning = Some(format!(

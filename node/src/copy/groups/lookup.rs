@@ -64,9 +64,9 @@ impl Clusters<'_> {
     ) -> Result<(), Fault> {
         for (side, cluster) in [self.from, Some(self.to)].into_iter().enumerate() {
             let Some(cluster) = cluster else { continue };
-            let names = lookups
-                .iter()
-                .map(|it| (if side == 0 { it.from.0.as_str() } else { it.to_topic }, it.from.1));
+            let names = lookups.iter().map(|lookup| {
+                (if side == 0 { lookup.from.0.as_str() } else { lookup.to_topic }, lookup.from.1)
+            });
             let names: Vec<_> = names.collect();
             let starts = cluster.topics.offsets(&names, OffsetSpec::Earliest, REQUEST_TIMEOUT)?;
             let ends = cluster.topics.offsets(
@@ -116,7 +116,7 @@ impl Clusters<'_> {
 
                 let new = offsets.iter().filter(|offset| !known.contains_key(offset));
                 match new
-                    .map(|it| Ok((*it, translate(&mut translator, from, *it)?)))
+                    .map(|offset| Ok((*offset, translate(&mut translator, from, *offset)?)))
                     .collect::<Result<Vec<_>, Fault>>()
                 {
                     Ok(new) => known.extend(new),
@@ -190,7 +190,7 @@ pub(in crate::copy) fn lookups_for<'m, T>(groups: &[Group], maps: &'m Maps) -> V
         let lookup = lookups
             .entry(at)
             .or_insert_with(|| Lookup::new(at.clone(), &partition.target_topic, &partition.map));
-        lookup.offsets.extend(offsets.source.as_ref().map(|it| it.offset));
+        lookup.offsets.extend(offsets.source.as_ref().map(|commit| commit.offset));
     }
     lookups.into_values().collect()
 }
@@ -202,22 +202,26 @@ pub(in crate::copy) fn distribute<T>(
     lookups: &[Lookup<'_, T>],
     accept: impl Fn(&mut PartitionOffsets, &T),
 ) -> Option<Fault> {
-    let by_partition: BTreeMap<_, _> = lookups.iter().map(|it| (&it.from, it)).collect();
-    for group in groups.iter_mut().filter(|it| it.is_synchronized) {
+    let by_partition: BTreeMap<_, _> =
+        lookups.iter().map(|lookup| (&lookup.from, lookup)).collect();
+    for group in groups.iter_mut().filter(|group| group.is_synchronized) {
         group.partitions.retain(|at, offsets| {
             let Some(Lookup { results: Ok(results), bounds, .. }) = by_partition.get(at) else {
                 return false;
             };
-            if let Some(result) = offsets.source.as_ref().and_then(|it| results.get(&it.offset)) {
+            if let Some(result) =
+                offsets.source.as_ref().and_then(|commit| results.get(&commit.offset))
+            {
                 accept(offsets, result);
             }
             // Skip the partition if the group's source offset has vanished and the source now ends
             // before the offset that was last translated. That suggests a recreated source topic:
             // Kafka deletes a group's offsets together with their topic, so the missing offset does
             // not mean that the group wants to read the target topic again.
-            let source_end = bounds[0].as_ref().map(|it| it.end);
-            !offsets.is_orphaned() || offsets.own_commit().map(|it| it.source_offset) <= source_end
+            let source_end = bounds[0].as_ref().map(|bounds| bounds.end);
+            !offsets.is_orphaned()
+                || offsets.own_commit().map(|commit| commit.source_offset) <= source_end
         });
     }
-    lookups.iter().find_map(|it| it.results.as_ref().err().cloned())
+    lookups.iter().find_map(|lookup| lookup.results.as_ref().err().cloned())
 }

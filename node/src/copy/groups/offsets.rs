@@ -58,7 +58,8 @@ impl GroupOffsets {
         store: &MapStore,
         maps: &Maps,
     ) -> Self {
-        let pairs = || maps.iter().map(|(at, it)| (at.clone(), (it.target_topic.clone(), at.1)));
+        let pairs =
+            || maps.iter().map(|(at, mapped)| (at.clone(), (mapped.target_topic.clone(), at.1)));
         Self {
             sync: sync.clone(),
             target: target.clone(),
@@ -153,7 +154,7 @@ impl GroupOffsets {
         });
         let mut groups = self.complete(groups)?;
         if source.is_none() {
-            for offsets in groups.iter_mut().flat_map(|it| it.partitions.values_mut()) {
+            for offsets in groups.iter_mut().flat_map(|group| group.partitions.values_mut()) {
                 let last = offsets.last_translation().zip(offsets.target.clone());
                 offsets.source =
                     last.map(|(last, commit)| Commit { offset: last.source_offset, ..commit });
@@ -218,8 +219,9 @@ impl GroupOffsets {
             if changed.is_empty() {
                 break;
             }
-            let (mut stale, current): (Vec<_>, Vec<_>) =
-                groups.into_iter().partition(|it| it.fault.is_none() && changed.contains(&it.name));
+            let (mut stale, current): (Vec<_>, Vec<_>) = groups
+                .into_iter()
+                .partition(|group| group.fault.is_none() && changed.contains(&group.name));
             for_each(&mut stale, |group| self.read_target(group));
             groups = current.into_iter().chain(stale).collect();
         }
@@ -259,13 +261,13 @@ impl GroupOffsets {
                     CommitHistory { written, pending: Some(*pending), ..offsets.history };
             }
         }
-        self.record(updates.iter().map(|it| &*it.group))?;
+        self.record(updates.iter().map(|update| &*update.group))?;
         in_parallel(&mut updates, THREADS, |updates| {
-            for update in updates.iter_mut().filter(|it| !it.changes.is_empty()) {
+            for update in updates.iter_mut().filter(|update| !update.changes.is_empty()) {
                 update.group.fault = self.apply(update).err();
             }
         });
-        self.record(updates.iter().map(|it| &*it.group))
+        self.record(updates.iter().map(|update| &*update.group))
     }
 
     fn plan<'g>(
@@ -297,7 +299,8 @@ impl GroupOffsets {
                 let is_written = (offsets.target.as_ref()).is_some_and(|current| {
                     (current.offset, &current.metadata) == (commit.offset, &commit.metadata)
                 });
-                is_different |= offsets.target.as_ref().is_none_or(|it| it.offset != commit.offset);
+                is_different |=
+                    offsets.target.as_ref().is_none_or(|stored| stored.offset != commit.offset);
                 if is_written {
                     offsets.history =
                         CommitHistory { written: Some(wanted), ..CommitHistory::default() };
@@ -331,7 +334,8 @@ impl GroupOffsets {
     /// Makes the changes, except to offsets that another client has changed since they were read.
     fn apply(&self, Update { group, changes }: &mut Update<'_>) -> Result<(), Fault> {
         let now = self.fetch(&self.target, &self.sources, group)?;
-        let progress = |it: &Commit| (it.offset, it.is_exceeded(), it.metadata.clone());
+        let progress =
+            |commit: &Commit| (commit.offset, commit.is_exceeded(), commit.metadata.clone());
         changes.retain(|(at, _)| {
             now.get(&self.targets[at]).map(progress)
                 == group.partitions[at].target.as_ref().map(progress)
@@ -355,10 +359,9 @@ impl GroupOffsets {
         {
             let (written, target) = wanted.unzip();
             let history = CommitHistory { written, ..CommitHistory::default() };
-            group
-                .partitions
-                .entry(at)
-                .and_modify(|it| *it = PartitionOffsets { target, history, ..it.clone() });
+            group.partitions.entry(at).and_modify(|offsets| {
+                *offsets = PartitionOffsets { target, history, ..offsets.clone() }
+            });
         }
         removed
     }
@@ -395,7 +398,7 @@ fn for_each(groups: &mut [Group], work: impl Fn(&mut Group) -> Result<(), Fault>
 
 /// Returns a group's error if further requests would probably wait for the same timeout.
 pub(super) fn outage_of(group: &Group) -> Option<Fault> {
-    group.fault.clone().filter(|it| it.retry_class() == RetryClass::Connection)
+    group.fault.clone().filter(|fault| fault.retry_class() == RetryClass::Connection)
 }
 
 /// Returns the offsets of the listed groups. A group that cannot be read gets an empty map.
@@ -414,7 +417,11 @@ pub(in crate::copy) fn read_all(
         Ok(())
     });
     let offsets = |group: Group| {
-        group.partitions.into_iter().filter_map(|(at, it)| Some((at, it.source?.offset))).collect()
+        group
+            .partitions
+            .into_iter()
+            .filter_map(|(at, offsets)| Some((at, offsets.source?.offset)))
+            .collect()
     };
     groups.into_iter().map(|group| (group.name.clone(), offsets(group))).collect()
 }

@@ -30,7 +30,7 @@ impl ClusterClient {
     /// Lists the groups of all types. A share group that cannot be read is [`Membership::Unknown`].
     pub(in crate::copy) fn list_groups(&self) -> Result<Listing, Fault> {
         let mut members = self.topics.groups_of_any_type(REQUEST_TIMEOUT)?;
-        let has_other_types = members.values().any(|it| *it == Membership::Unknown);
+        let has_other_types = members.values().any(|membership| *membership == Membership::Unknown);
         let shares = if has_other_types { self.share_groups()? } else { BTreeMap::new() };
         members.extend(shares.clone());
         Ok(Listing { members, shares: shares.into_keys().collect() })
@@ -72,13 +72,15 @@ impl ClusterClient {
         if known.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let names: Vec<_> = known.iter().map(|it| (it.at.0.as_str(), it.at.1)).collect();
+        let names: Vec<_> =
+            known.iter().map(|request| (request.at.0.as_str(), request.at.1)).collect();
         let ends = self.topics.offsets(
             &names,
             OffsetSpec::Latest(Isolation::Uncommitted),
             REQUEST_TIMEOUT,
         )?;
-        let ends = known.iter().zip(ends).map(|(it, end)| Ok((&it.at, unless_refused(end)?)));
+        let ends =
+            known.iter().zip(ends).map(|(request, end)| Ok((&request.at, unless_refused(end)?)));
         let ends = ends.collect::<Result<BTreeMap<_, _>, Fault>>()?;
         let offsets = self.shares.partitions(group)?.into_iter().map(|partition| {
             let end = ends.get(&partition.at).copied().flatten();
@@ -99,7 +101,8 @@ impl ClusterClient {
         let offsets = self.topics.group_offsets_in(&group.name, partitions, REQUEST_TIMEOUT);
         // If the request is refused, fetch all offsets of the group instead, so that a deleted or
         // denied topic does not stop the other topics.
-        unless_refused(offsets)?.map_or_else(|| self.offsets(group), |it| Ok(by_partition(it)))
+        unless_refused(offsets)?
+            .map_or_else(|| self.offsets(group), |committed| Ok(by_partition(committed)))
     }
 
     pub(super) fn set_offsets(&self, group: &Group, offsets: &[GroupOffset]) -> Result<(), Fault> {

@@ -136,9 +136,9 @@ impl GroupSync {
         }
         let listed = self.source.list_groups()?;
         let mut others = listed.clone();
-        others
-            .members
-            .retain(|name, it| *it == Membership::Unknown || listed.shares.contains(name));
+        others.members.retain(|name, membership| {
+            *membership == Membership::Unknown || listed.shares.contains(name)
+        });
         self.other_types = Some((Instant::now(), others));
         Ok(listed)
     }
@@ -192,9 +192,12 @@ impl GroupSync {
         let mut lookups = lookups_for(groups, maps);
         clusters.fetch_bounds(&mut lookups)?;
         for lookup in &mut lookups {
-            let earlier = self.translated.get(&lookup.from).filter(|it| it.0 == basis(lookup));
+            let earlier =
+                self.translated.get(&lookup.from).filter(|cached| cached.0 == basis(lookup));
             if let (Some((_, earlier)), Ok(results)) = (earlier, &mut lookup.results) {
-                results.extend(lookup.offsets.iter().filter_map(|it| earlier.get_key_value(it)));
+                results.extend(
+                    lookup.offsets.iter().filter_map(|offset| earlier.get_key_value(offset)),
+                );
             }
         }
         clusters
@@ -233,7 +236,7 @@ impl GroupSync {
         self.last_turn = if round.is_last_turn { None } else { last_turn };
         if round.is_last_turn {
             self.renewed = self.renews.then(Instant::now).or(self.renewed);
-            self.renews = self.renewed.is_none_or(|it| it.elapsed() >= RENEWAL_INTERVAL);
+            self.renews = self.renewed.is_none_or(|time| time.elapsed() >= RENEWAL_INTERVAL);
         }
         self.translated = round.translated;
         self.faults = round.faults;
@@ -266,7 +269,9 @@ impl GroupSync {
             ));
         }
         let inexact = copy_where(|offsets| {
-            offsets.translation.is_some_and(|it| it.precision == Precision::Inexact)
+            offsets
+                .translation
+                .is_some_and(|translation| translation.precision == Precision::Inexact)
         });
         if group.on_target == Membership::Active
             && let Some(in_use) = group.fault.as_ref().and_then(error_text)
@@ -293,12 +298,14 @@ impl GroupSync {
 impl Round {
     /// Keeps the translations that the growth of their map cannot change.
     fn keep(&mut self, lookups: Vec<Lookup<'_, Translation>>) {
-        if self.translated.values().map(|(_, it)| it.len()).sum::<usize>() >= KEPT_TRANSLATIONS {
+        if self.translated.values().map(|(_, results)| results.len()).sum::<usize>()
+            >= KEPT_TRANSLATIONS
+        {
             return;
         }
         for lookup in lookups {
             let basis = basis(&lookup);
-            let end = lookup.map.points.last().map(|it| it.source);
+            let end = lookup.map.points.last().map(|point| point.source);
             let (kept_basis, kept) =
                 self.translated.entry(lookup.from).or_insert((basis, BTreeMap::new()));
             if *kept_basis == basis {
@@ -313,8 +320,8 @@ fn basis<T>(lookup: &Lookup<'_, T>) -> Basis {
     let points = &lookup.map.points;
     (
         points.first().copied(),
-        points.last().map(|it| it.pass),
-        lookup.bounds[1].as_ref().map(|it| it.start),
+        points.last().map(|point| point.pass),
+        lookup.bounds[1].as_ref().map(|bounds| bounds.start),
     )
 }
 

@@ -44,13 +44,14 @@ impl Source {
     ) -> Result<Option<Polled>, Fault> {
         match self {
             Self::Librdkafka(consumer) => {
-                let max_bytes = max_bytes.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX);
+                let max_bytes =
+                    max_bytes.and_then(|bytes| bytes.try_into().ok()).unwrap_or(usize::MAX);
                 Ok(consumer.next_up_to(max_bytes, timeout)?.map(Polled::Records))
             }
             Self::Batch { fetcher, limits, pending } => {
                 if pending.len() == 0 {
                     let [records, bytes] = [limits.rows_per_second, limits.bytes_per_second.0]
-                        .map(|it| (it > 0).then_some(it));
+                        .map(|rate| (rate > 0).then_some(rate));
                     let bytes = bytes.into_iter().chain(max_bytes).min();
                     *pending = divide(fetcher.next(timeout)?, records, bytes).into_iter();
                 }

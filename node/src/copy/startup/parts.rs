@@ -70,7 +70,7 @@ impl PipelineBuilder<'_> {
         let has_diverged =
             self.state.lock().record_truncations(&mut self.start.claim.position, &self.layout);
         let (maps, has_new_maps) = self.maps().await?;
-        let recent = RecentMaps::new(maps.values().map(|it| it.map.clone()).collect());
+        let recent = RecentMaps::new(maps.values().map(|mapped| mapped.map.clone()).collect());
         let checks = self.checks(&topics, &target, &kill, recent.clone()).await?;
 
         if let BadCopyRecord::DeadLetterTopic(name) = &self.task.on_bad_record {
@@ -157,8 +157,8 @@ impl PipelineBuilder<'_> {
         let clients = self.clients.clone();
         let listed = copied.clone();
         let (of_source, of_target) = blocking(move || {
-            let of_source = configs(&clients.source, &listed, |it| &it.source.name)?;
-            Ok((of_source, configs(&clients.target, &listed, |it| &it.target)?))
+            let of_source = configs(&clients.source, &listed, |topic| &topic.source.name)?;
+            Ok((of_source, configs(&clients.target, &listed, |topic| &topic.target)?))
         })
         .await?;
 
@@ -244,7 +244,7 @@ impl PipelineBuilder<'_> {
         let needs_samples = setting == Compression::Keep && matches!(path, PathChoice::Librdkafka);
         let source = self.source.clone();
         let names: Vec<_> =
-            self.layout.topics_of_shard().map(|it| it.source.name.clone()).collect();
+            self.layout.topics_of_shard().map(|topic| topic.source.name.clone()).collect();
         blocking(move || {
             let mut sampled = codec::Codecs::new();
             if needs_samples {
@@ -274,17 +274,21 @@ impl PipelineBuilder<'_> {
                 target_topic: at.copied.target.clone(),
                 next: start.offset,
                 stored: (self.start.claim.position.topics.get(&start.topic))
-                    .and_then(|it| it.maps.get(&start.partition).cloned()),
+                    .and_then(|stored| stored.maps.get(&start.partition).cloned()),
             });
         let partitions: Vec<_> = partitions.collect();
         let target = Arc::clone(&self.clients.target);
-        let has_new = partitions.iter().any(|it| !is_current(it.stored.as_ref(), it.next));
+        let has_new =
+            partitions.iter().any(|resumed| !is_current(resumed.stored.as_ref(), resumed.next));
         Ok((blocking(move || open_maps(&target, partitions)).await?, has_new))
     }
 
     fn slots(&self, topics: &[SinkTopic], maps: &Maps) -> Result<Vec<PartitionSlot>, Fault> {
-        let numbers: BTreeMap<&str, usize> =
-            topics.iter().enumerate().map(|(number, it)| (it.name.as_str(), number)).collect();
+        let numbers: BTreeMap<&str, usize> = topics
+            .iter()
+            .enumerate()
+            .map(|(number, topic)| (topic.name.as_str(), number))
+            .collect();
         let slots = maps.iter().zip(&self.facts).map(|(((topic, partition), mapped), facts)| {
             let target = numbers.get(mapped.target_topic.as_str()).ok_or_else(step_out_of_order)?;
             let recorder =
@@ -330,7 +334,7 @@ impl PipelineBuilder<'_> {
 
     fn identity(&self) -> SourceIdentity {
         let expected = self.layout.topics_of_shard();
-        let expected = expected.map(|it| (it.source.name.clone(), it.source.id)).collect();
+        let expected = expected.map(|topic| (topic.source.name.clone(), topic.source.id)).collect();
         let cluster = self.layout.cluster().cloned();
         SourceIdentity {
             topics: Arc::clone(&self.clients.source),
@@ -377,7 +381,7 @@ impl PipelineBuilder<'_> {
                 .layout
                 .topics()
                 .iter()
-                .filter(|it| is_wanted(&it.source.name))
+                .filter(|topic| is_wanted(&topic.source.name))
                 .cloned()
                 .collect(),
         };

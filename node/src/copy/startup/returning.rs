@@ -38,7 +38,7 @@ impl KafkaStartup<'_> {
         let topics = self
             .layout
             .topics_of_shard()
-            .map(|it| ((it.source.name.clone(), it.source.id), it.target.clone()));
+            .map(|topic| ((topic.source.name.clone(), topic.source.id), topic.target.clone()));
         let topics = topics.collect();
         let maps = blocking(move || {
             let topics = identify(&target, topics)?;
@@ -66,7 +66,7 @@ impl KafkaStartup<'_> {
 
         for ((topic, partition), details) in &maps {
             let mut map = details.clone();
-            let start = position.of(topic, *partition).map_or(0, |it| it.next);
+            let start = position.of(topic, *partition).map_or(0, |stored| stored.next);
             let next = map.points.last().map_or(start, |last| last.source.max(start));
             append(&mut map, &[], Detail::POSITION);
             move_source(&mut map, next, false);

@@ -68,7 +68,8 @@ pub(crate) async fn rewind(
         }
     }
 
-    let positions: Vec<&KafkaPosition> = stopped.iter().map(|it| &it.latest.position).collect();
+    let positions: Vec<&KafkaPosition> =
+        stopped.iter().map(|shard| &shard.latest.position).collect();
     let (requested, source) =
         fetch_move_facts(task, moves(targets, &positions, &task.topics)?).await?;
 
@@ -187,7 +188,7 @@ async fn fetch_move_facts(
         let topics = KafkaAdmin::new(&source)?;
         let existing: BTreeMap<String, SourceTopic> = topics
             .list(REQUEST_TIMEOUT)?
-            .with_all(|name| requested.iter().flatten().any(|it| it.topic == name))?
+            .with_all(|name| requested.iter().flatten().any(|request| request.topic == name))?
             .into_iter()
             .map(|topic| (topic.name.clone(), topic))
             .collect();

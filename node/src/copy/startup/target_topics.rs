@@ -44,7 +44,11 @@ impl TargetTopics<'_> {
         let mut log_lines = Vec::new();
         let described = self.target.retry_if_stale(
             || self.describe(topics),
-            |described| described.iter().any(|it| self.was_deleted(it) || self.has_shrunk(it)),
+            |described| {
+                described
+                    .iter()
+                    .any(|response| self.was_deleted(response) || self.has_shrunk(response))
+            },
         )?;
 
         self.reject_loop(&described)?;
@@ -137,8 +141,10 @@ impl TargetTopics<'_> {
         described: &TopicDescriptions,
         log_lines: &mut Vec<String>,
     ) -> Result<bool, Fault> {
-        let missing =
-            topics.iter().zip(described).filter(|(_, it)| it.1.is_none() && !self.was_deleted(it));
+        let missing = topics
+            .iter()
+            .zip(described)
+            .filter(|(_, response)| response.1.is_none() && !self.was_deleted(response));
         let missing: Vec<&CopiedTopic> = missing.map(|(topic, _)| *topic).collect();
         if missing.is_empty() {
             return Ok(false);
@@ -217,7 +223,7 @@ impl TargetTopics<'_> {
         self.target
             .create(&[plan], REQUEST_TIMEOUT)?
             .into_iter()
-            .try_for_each(|(_, it)| it.map(drop))
+            .try_for_each(|(_, result)| result.map(drop))
     }
 
     fn add_partitions(
@@ -230,8 +236,10 @@ impl TargetTopics<'_> {
             .iter()
             .zip(described)
             .filter(|(topic, described)| {
-                let undersized =
-                    described.1.as_ref().is_some_and(|it| it.partitions < topic.source.partitions);
+                let undersized = described
+                    .1
+                    .as_ref()
+                    .is_some_and(|facts| facts.partitions < topic.source.partitions);
                 undersized && !self.has_shrunk(described)
             })
             .map(|(topic, _)| (topic.target.as_str(), topic.source.partitions))

@@ -48,14 +48,16 @@ impl ReadTopics {
         // If the task copies schemas, plan that copy, which shows why missing schemas are not being
         // copied.
         let action = if settings.sync { Action::Plan } else { Action::Compare };
-        let check = Registries::new(settings)
-            .and_then(|mut it| SchemaCheck::run(&mut it, self.topics, action, &progress));
+        let check = Registries::new(settings).and_then(|mut registries| {
+            SchemaCheck::run(&mut registries, self.topics, action, &progress)
+        });
         verification.check()?;
         let check = match check {
             Ok(check) => check,
             Err(fault) => {
-                let failed =
-                    |it: &CopiedTopic| unknown(subject(&it.source.name, &it.target), &fault);
+                let failed = |topic: &CopiedTopic| {
+                    unknown(subject(&topic.source.name, &topic.target), &fault)
+                };
                 return Ok(topics.iter().map(failed).collect());
             }
         };

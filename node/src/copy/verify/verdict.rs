@@ -29,8 +29,11 @@ impl Evidence {
             allowed_in_target,
             ..
         } = self.outcome;
-        let first_difference = (self.outcome.first_difference)
-            .map(|it| pb::RecordDifference { source_offset: it.source, target_offset: it.target });
+        let first_difference =
+            (self.outcome.first_difference).map(|difference| pb::RecordDifference {
+                source_offset: difference.source,
+                target_offset: difference.target,
+            });
         let verdict =
             if first_difference.is_some() { pb::Verdict::Differs } else { pb::Verdict::Match };
         let counted = pb::Comparison {

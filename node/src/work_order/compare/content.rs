@@ -38,7 +38,7 @@ pub(super) struct ContentReader<'a> {
 impl<'a> ContentReader<'a> {
     pub(super) fn new(spec: &'a TaskSpec) -> Result<Self, Fault> {
         let task = spec.as_postgres();
-        Ok(Self { cdc: task.zip(task.map(|it| AvroDecoder::new(&it.format)).transpose()?) })
+        Ok(Self { cdc: task.zip(task.map(|task| AvroDecoder::new(&task.format)).transpose()?) })
     }
 
     pub(super) fn read(
@@ -73,13 +73,14 @@ impl<'a> ContentReader<'a> {
         let provenance = envelopes.next(task.topic_prefix(), record.key, value);
 
         let flatten = task.format.debezium.flatten.as_deref();
-        let (fields, headers) = flatten.map_or((&[][..], &[][..]), |it| (&it.fields, &it.headers));
+        let (fields, headers) =
+            flatten.map_or((&[][..], &[][..]), |flatten| (&flatten.fields, &flatten.headers));
         let is_of_run = |added: &&AddedField| RUN_FIELDS.contains(&added.from.as_str());
         let pointers = match provenance {
             Provenance::Unknown => fields
                 .iter()
                 .filter(is_of_run)
-                .map(|it| format!("/{}", it.name))
+                .map(|field| format!("/{}", field.name))
                 .collect::<Vec<_>>(),
             _ => RUN_FIELDS.map(|path| format!("/{}", path.replace('.', "/"))).into(),
         };
@@ -88,13 +89,15 @@ impl<'a> ContentReader<'a> {
         }
 
         for (name, value) in &mut content.headers {
-            if name == RUN_HEADER || headers.iter().filter(is_of_run).any(|it| it.name == *name) {
+            if name == RUN_HEADER
+                || headers.iter().filter(is_of_run).any(|header| header.name == *name)
+            {
                 *value = None;
             }
         }
 
-        content.has_column_names =
-            provenance != Provenance::Unknown || task.objects.iter().all(|it| it.outbox.is_none());
+        content.has_column_names = provenance != Provenance::Unknown
+            || task.objects.iter().all(|rule| rule.outbox.is_none());
         Ok((content, provenance))
     }
 }
@@ -115,12 +118,12 @@ impl Content {
             DifferenceKind::Headers => {
                 let mut all = self.headers.iter().chain(&other.headers);
                 let differing =
-                    all.find(|it| !self.headers.contains(it) || !other.headers.contains(it));
+                    all.find(|name| !self.headers.contains(name) || !other.headers.contains(name));
                 Some(differing.map_or("their order", |(name, _)| name).to_owned())
             }
             DifferenceKind::Value if self.has_column_names => {
                 let path = differing_path(&self.json, &other.json);
-                Some(path.join(".")).filter(|it| !it.is_empty())
+                Some(path.join(".")).filter(|path| !path.is_empty())
             }
             _ => None,
         }

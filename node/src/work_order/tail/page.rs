@@ -51,7 +51,8 @@ impl<'a> PageReader<'a> {
         let offsets = match start {
             Start::Offset(offset) => vec![Some(offset); self.partitions.len()],
             Start::TimestampMs(at) => {
-                let times: Vec<_> = self.partitions.iter().map(|it| (it.0, it.1, at)).collect();
+                let times: Vec<_> =
+                    self.partitions.iter().map(|range| (range.0, range.1, at)).collect();
                 let found = self.topics.offsets_for_times(&times, PAGE_TIMEOUT)?;
                 found.into_iter().collect::<Result<_, _>>()?
             }

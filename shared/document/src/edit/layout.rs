@@ -47,7 +47,7 @@ impl<'a> Layout<'a> {
         let mut entries: Vec<_> =
             keys.iter().map(|(key, value)| (key, Self { value, depth })).collect();
         entries.sort_by_key(|(key, _)| {
-            FIRST_KEYS.iter().position(|it| it == key).unwrap_or(usize::MAX)
+            FIRST_KEYS.iter().position(|first| first == key).unwrap_or(usize::MAX)
         });
         entries
     }

@@ -17,7 +17,7 @@ type Addresses = Either<String, Vec<String>>;
 pub(super) fn register(types: &mut Registry) {
     types.of::<Hosts>().form(|at, _: Addresses| Some(addresses(at, POSTGRES_PORT, |host| host)));
     types.of::<Brokers>().form(|at, _: Addresses| {
-        Some(addresses(at, KAFKA_PORT, |broker| listener(broker).map_or(broker, |it| it.1)))
+        Some(addresses(at, KAFKA_PORT, |broker| listener(broker).map_or(broker, |parts| parts.1)))
     });
 }
 
@@ -76,7 +76,8 @@ fn listener(text: &str) -> Option<(&'static str, &str)> {
 /// connection is never less secure than any part of the document says.
 pub(super) fn expand_listeners(at: &Cursor<'_>) -> Option<Node> {
     let brokers = at.key("brokers");
-    let mut schemes = entries(&brokers).flat_map(|it| it.text().split(',')).filter_map(listener);
+    let mut schemes =
+        entries(&brokers).flat_map(|entry| entry.text().split(',')).filter_map(listener);
     let (scheme, _) = schemes.next()?;
     if schemes.any(|(other, _)| other != scheme) {
         return brokers.fail("mixes security protocols", "use the same scheme for every broker");

@@ -49,8 +49,9 @@ pub(super) fn check(at: &Cursor<'_>, alerts: &[AlertRule], has_slot: bool) {
 }
 
 fn mail(at: &Cursor<'_>, Mail { server, security, user, .. }: &mut Mail) {
-    let is_valid = HostPort::parse(server)
-        .is_some_and(|it| !it.host.is_empty() && !it.host.contains('@') && it.port != 0);
+    let is_valid = HostPort::parse(server).is_some_and(|address| {
+        !address.host.is_empty() && !address.host.contains('@') && address.port != 0
+    });
     if !is_valid {
         at.key("server").error("is not HOST:PORT", "use the form smtp.example.com:587");
     }

@@ -195,9 +195,10 @@ pub(crate) fn check_unwritable(at: &Cursor<'_>, spec: &TaskSpec) {
             let mut patterns =
                 task.objects.iter().flat_map(|rule| rule.patterns.iter().chain(&rule.exclude));
             let any_schema = NamePattern::Glob("*".to_owned());
-            if patterns
-                .any(|it| it.schema.is_regex() || (it.table.is_regex() && it.schema != any_schema))
-            {
+            if patterns.any(|pattern| {
+                pattern.schema.is_regex()
+                    || (pattern.table.is_regex() && pattern.schema != any_schema)
+            }) {
                 at.key("objects").error(
                     "has a regular expression for a part of a name",
                     "match SCHEMA.TABLE in `table`, and leave `schema` as the glob *",

@@ -31,7 +31,7 @@ pub(super) fn register(types: &mut Registry) {
     });
     types.of::<Flatten>().check(|at, flatten: &mut Flatten| {
         let mut names = BTreeSet::new();
-        if let Some(field) = flatten.fields.iter().find(|it| !names.insert(&it.name)) {
+        if let Some(field) = flatten.fields.iter().find(|field| !names.insert(&field.name)) {
             at.key("fields")
                 .error(format!("has two fields named {}", field.name), "rename one of them");
         }
@@ -77,14 +77,14 @@ pub(super) fn check(at: &Cursor<'_>, task: &PostgresTask) {
         _ => {}
     }
     let topics = [
-        ("heartbeats", options.heartbeats.as_ref().map(|it| &it.topic)),
-        ("transactions", options.transactions.as_ref().map(|it| &it.topic)),
-        ("messages", options.messages.as_ref().map(|it| &it.topic)),
+        ("heartbeats", options.heartbeats.as_ref().map(|heartbeats| &heartbeats.topic)),
+        ("transactions", options.transactions.as_ref().map(|transactions| &transactions.topic)),
+        ("messages", options.messages.as_ref().map(|messages| &messages.topic)),
     ];
     for (key, topic) in topics {
         let all =
             task.objects.iter().map(|rule| rule.topic.as_str()).chain(task.auxiliary_topics());
-        if all.filter(|other| topic.is_some_and(|it| it == other)).count() > 1 {
+        if all.filter(|other| topic.is_some_and(|topic| topic == other)).count() > 1 {
             at.key(key)
                 .key("topic")
                 .error("is also used for other records", "use a separate topic");

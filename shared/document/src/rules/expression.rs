@@ -17,7 +17,7 @@ pub(super) fn register(types: &mut Registry) {
 
 /// Returns a regular expression that is written with or without slashes around it.
 pub(super) fn parse(text: &str) -> NameRegex {
-    let inner = text.strip_prefix('/').and_then(|it| it.strip_suffix('/')).unwrap_or(text);
+    let inner = text.strip_prefix('/').and_then(|rest| rest.strip_suffix('/')).unwrap_or(text);
     inner.to_owned().into()
 }
 
@@ -55,7 +55,7 @@ pub(super) fn check_rewrites(at: &Cursor<'_>, rule: &ObjectRule, database: &str)
 fn sample_topic(rule: &ObjectRule, database: &str) -> Result<String, MatchError> {
     const UNKNOWN: &str = "x";
     let unknown = TableName { schema: UNKNOWN.to_owned(), table: UNKNOWN.to_owned() };
-    let longest = rule.tables.iter().max_by_key(|it| it.schema.len() + it.table.len());
+    let longest = rule.tables.iter().max_by_key(|table| table.schema.len() + table.table.len());
     let database = if database.is_empty() { UNKNOWN } else { database };
     let topic = rule.topic_of(database, longest.unwrap_or(&unknown))?;
     if rule.routes_rows() {

@@ -71,10 +71,11 @@ fn oauth(at: &Cursor<'_>, oauth: &mut OAuth) {
 
 fn aws_iam(at: &Cursor<'_>, aws: &mut AwsIam) {
     // The region becomes a part of host names.
-    if !aws.region.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-')) {
+    if !aws.region.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-')) {
         at.key("region").error("is not a region code", "use a code such as eu-west-1");
     }
-    if aws.role.as_ref().is_some_and(|it| !(it.starts_with("arn:") && it.contains(":role/"))) {
+    if aws.role.as_ref().is_some_and(|role| !(role.starts_with("arn:") && role.contains(":role/")))
+    {
         at.key("role")
             .error("is not the ARN of a role", "use the form arn:aws:iam::123456789012:role/NAME");
     }

@@ -50,7 +50,8 @@ pub(super) fn register(types: &mut Registry) {
     types
         .of::<Operations>()
         .form(|_, list: Vec<Operation>| {
-            let [insert, update, delete, truncate] = OPERATIONS.map(|it| list.contains(&it));
+            let [insert, update, delete, truncate] =
+                OPERATIONS.map(|operation| list.contains(&operation));
             Some(Operations { insert, update, delete, truncate })
         })
         .write(|Operations { insert, update, delete, truncate }| {

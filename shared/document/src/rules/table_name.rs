@@ -75,7 +75,8 @@ pub(super) fn table(text: &str) -> Result<TableName, Problem> {
 /// # Errors
 /// If `text` is not the name of a single table.
 pub fn parse_table_reference(text: &str) -> Result<(Option<String>, String), Problem> {
-    let mut parts = identifiers(text, Wildcards::Refused)?.into_iter().map(|it| it.to_string());
+    let mut parts =
+        identifiers(text, Wildcards::Refused)?.into_iter().map(|identifier| identifier.to_string());
     match (parts.next_back(), parts.next_back(), parts.next()) {
         (Some(table), schema, None) => Ok((schema, table)),
         _ => invalid("has more than two parts", "use TABLE or SCHEMA.TABLE"),

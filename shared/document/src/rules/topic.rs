@@ -75,11 +75,13 @@ fn unquoted(at: &Cursor<'_>) -> Option<Node> {
 
 fn template(text: &str, variables: &[&str]) -> Result<(), Problem> {
     let placeholders: Vec<_> = variables.iter().map(|name| format!("{{{name}}}")).collect();
-    let plain = placeholders.iter().fold(text.to_owned(), |plain, it| plain.replace(it, "x"));
+    let plain = placeholders
+        .iter()
+        .fold(text.to_owned(), |plain, placeholder| plain.replace(placeholder, "x"));
     let known = format!("placeholders are {}", placeholders.join(", "));
     if let Some((name, _)) = plain.split_once('{').and_then(|(_, rest)| rest.split_once('}')) {
         let remedy = nearest(name, variables.iter().copied())
-            .map_or(known, |it| format!("did you mean {{{it}}}?"));
+            .map_or(known, |variable| format!("did you mean {{{variable}}}?"));
         return Err(Problem::new(format!("unknown {{{name}}}"), remedy));
     }
     if plain.contains(['{', '}']) {

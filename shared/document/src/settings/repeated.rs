@@ -54,7 +54,7 @@ pub(super) fn remove(node: &mut Node, section: Option<&'static str>) -> Result<(
 }
 
 fn security_key(key: &str) -> Option<&'static str> {
-    SECURITY_KEYS.into_iter().find(|it| *it == key)
+    SECURITY_KEYS.into_iter().find(|known| *known == key)
 }
 
 fn security_key_within(key: &str, value: &Node) -> Option<&'static str> {

@@ -10,9 +10,10 @@ impl TaskSpec {
     pub fn may_reveal_more_than(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::PostgresToKafka(own), Self::PostgresToKafka(other)) => !is_covered(own, other),
-            (Self::KafkaToKafka(own), Self::KafkaToKafka(other)) => {
-                !own.topics.iter().all(|rule| other.topics.iter().any(|it| covers_topics(it, rule)))
-            }
+            (Self::KafkaToKafka(own), Self::KafkaToKafka(other)) => !own
+                .topics
+                .iter()
+                .all(|rule| other.topics.iter().any(|other_rule| covers_topics(other_rule, rule))),
             _ => true,
         }
     }
@@ -22,7 +23,7 @@ impl TaskSpec {
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         let sources = [self, other].map(Self::source_connection);
-        let targets = [self, other].map(|it| it.target().connection.as_ref());
+        let targets = [self, other].map(|task| task.target().connection.as_ref());
         if !may_be_same(targets, &self.target().brokers, &other.target().brokers) {
             return false;
         }
@@ -30,7 +31,8 @@ impl TaskSpec {
             (Self::PostgresToKafka(own), Self::PostgresToKafka(other)) => {
                 let databases = [&own.source.database, &other.source.database];
                 may_be_same(sources, &own.source.hosts, &other.source.hosts)
-                    && (databases[0] == databases[1] || databases.iter().any(|it| it.is_empty()))
+                    && (databases[0] == databases[1]
+                        || databases.iter().any(|database| database.is_empty()))
                     && any_pair(&own.objects, &other.objects, shares_table)
             }
             (Self::KafkaToKafka(own), Self::KafkaToKafka(other)) => {
@@ -56,7 +58,9 @@ fn covers_table(wider: &[ObjectRule], rules: &[ObjectRule], table: &TableName) -
     match (ObjectRule::find(rules, table), ObjectRule::find(wider, table)) {
         (Ok(Some(rule)), Ok(Some(other))) => has_same_output(rule, other),
         // Only `wider` selects this table, but a pattern in `rules` may select its partitions.
-        (Ok(None), Ok(Some(other))) => with_patterns(rules).all(|it| has_same_output(it, other)),
+        (Ok(None), Ok(Some(other))) => {
+            with_patterns(rules).all(|rule| has_same_output(rule, other))
+        }
         _ => false,
     }
 }
@@ -116,7 +120,7 @@ fn covers_topics(wider: &TopicRule, rule: &TopicRule) -> bool {
 }
 
 fn is_subset<T: PartialEq>(part: &[T], whole: &[T]) -> bool {
-    part.iter().all(|it| whole.contains(it))
+    part.iter().all(|element| whole.contains(element))
 }
 
 /// Whether two endpoints may be the same server. The addresses behind a connection are unknown
@@ -142,7 +146,7 @@ fn shares_table(rule: &ObjectRule, other: &ObjectRule) -> bool {
     let is_selected = |table| ObjectRule::index_of(std::slice::from_ref(other), table) != Ok(None);
     (&rule.topic, &rule.topic_rewrites) == (&other.topic, &other.topic_rewrites)
         && (rule.tables.iter().any(is_selected)
-            || rule.patterns.iter().any(|it| other.patterns.contains(it)))
+            || rule.patterns.iter().any(|pattern| other.patterns.contains(pattern)))
 }
 
 fn shares_topic(rule: &TopicRule, other: &TopicRule) -> bool {

@@ -268,7 +268,7 @@ impl MessageRecords {
     /// If an expression cannot be evaluated.
     pub fn selects(&self, prefix: &str) -> Result<bool, MatchError> {
         let matches = |list: &[NameRegex]| {
-            try_any(list, |it| it.matches(prefix))
+            try_any(list, |pattern| pattern.matches(prefix))
                 .map_err(|error| error.describing_name_as("the prefix of a message"))
         };
         Ok(prefix != Self::HEARTBEAT_PREFIX

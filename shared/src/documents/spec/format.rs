@@ -150,13 +150,14 @@ impl DebeziumOptions {
     #[must_use]
     pub fn encodings(&self) -> [Encoding; 2] {
         let default = if self.schemas { Encoding::JsonWithSchema } else { Encoding::Json };
-        [self.key_encoding, self.value_encoding].map(|it| it.unwrap_or(default))
+        [self.key_encoding, self.value_encoding].map(|encoding| encoding.unwrap_or(default))
     }
 
     /// Whether records reproduce a release of Debezium from `major.minor` on.
     #[must_use]
     pub fn is_at_least(&self, major: u16, minor: u16) -> bool {
-        self.debezium_version.is_some_and(|it| (it.major, it.minor) >= (major, minor))
+        self.debezium_version
+            .is_some_and(|version| (version.major, version.minor) >= (major, minor))
     }
 
     /// Returns the options that release 0.2.0 has.

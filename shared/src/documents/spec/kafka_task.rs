@@ -304,7 +304,8 @@ impl TopicRule {
         if is_named(&self.exclude, topic) {
             return Ok(false);
         }
-        let matches = |patterns: &[NamePattern]| try_any(patterns, |it| it.matches(topic));
+        let matches =
+            |patterns: &[NamePattern]| try_any(patterns, |pattern| pattern.matches(topic));
         let selected = is_named(&self.topics, topic)
             || (!is_internal(topic) && (self.topics.is_empty() || matches(&self.topics)?));
         Ok(selected && !matches(&self.exclude)?)
@@ -356,7 +357,7 @@ pub fn target_of(rules: &[TopicRule], topic: &str) -> Result<Option<String>, Mat
 }
 
 fn is_named(patterns: &[NamePattern], topic: &str) -> bool {
-    patterns.iter().any(|it| matches!(it, NamePattern::Exact(name) if name == topic))
+    patterns.iter().any(|pattern| matches!(pattern, NamePattern::Exact(name) if name == topic))
 }
 
 /// Whether a topic is internal to Kafka or a tool, such as `__consumer_offsets` or the positions
@@ -407,7 +408,8 @@ impl SyncGroups {
     #[must_use]
     pub fn selects(&self, group: &str) -> bool {
         // Groups are selected only by names and globs, which cannot fail.
-        let matches = |patterns: &[NamePattern]| try_any(patterns, |it| it.matches(group));
+        let matches =
+            |patterns: &[NamePattern]| try_any(patterns, |pattern| pattern.matches(group));
         matches(&self.groups) == Ok(true) && matches(&self.exclude) == Ok(false)
     }
 }

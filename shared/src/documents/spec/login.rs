@@ -202,9 +202,12 @@ impl OAuth {
     pub fn is_private(url: &str) -> bool {
         let Some(origin) = origin(url) else { return false };
         let Some(authority) = origin.strip_prefix("http://") else { return true };
-        let host = HostPort::parse(authority).map_or(authority, |it| it.host);
+        let host = HostPort::parse(authority).map_or(authority, |parsed| parsed.host);
         host == "localhost"
-            || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
+            || host
+                .trim_matches(['[', ']'])
+                .parse::<IpAddr>()
+                .is_ok_and(|address| address.is_loopback())
     }
 }
 

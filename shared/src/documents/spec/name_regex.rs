@@ -65,7 +65,8 @@ impl NameRegex {
     /// # Errors
     /// If the expression is invalid, or backtracks too much.
     pub fn matches(&self, name: &str) -> Result<bool, MatchError> {
-        let regex = self.compiled().map_err(|it| self.error(name, MatchFailure::Invalid(it)))?;
+        let regex =
+            self.compiled().map_err(|error| self.error(name, MatchFailure::Invalid(error)))?;
         regex.is_match(name).map_err(|_| self.error(name, MatchFailure::TooComplex))
     }
 
@@ -100,7 +101,8 @@ impl NameRegex {
     /// # Errors
     /// As for [`Self::matches`], or if the result is too long for a topic name.
     pub fn rewrite(&self, name: &str, template: &str) -> Result<Option<String>, MatchError> {
-        let regex = self.compiled().map_err(|it| self.error(name, MatchFailure::Invalid(it)))?;
+        let regex =
+            self.compiled().map_err(|error| self.error(name, MatchFailure::Invalid(error)))?;
         let groups =
             regex.captures(name).map_err(|_| self.error(name, MatchFailure::TooComplex))?;
         let Some(groups) = groups else { return Ok(None) };
@@ -108,7 +110,7 @@ impl NameRegex {
         let rewritten = fill(template, |group| {
             let found =
                 group.parse().map_or_else(|_| groups.name(group), |number| groups.get(number));
-            let text = found.map_or("", |it| it.as_str());
+            let text = found.map_or("", |matched| matched.as_str());
             inserted += text.len();
             if inserted > MAX_LENGTH { "" } else { text }
         });
@@ -237,7 +239,7 @@ fn example(syntax: &Hir) -> Option<String> {
                 Class::Unicode(class) => class.to_byte_class()?,
             };
             let is_in_class =
-                |byte: &u8| ranges.iter().any(|it| (it.start()..=it.end()).contains(byte));
+                |byte: &u8| ranges.iter().any(|range| (range.start()..=range.end()).contains(byte));
             NAME_CHARACTERS.bytes().find(is_in_class).map(|byte| char::from(byte).to_string())
         }
         HirKind::Repetition(repetition) => {

@@ -132,7 +132,8 @@ impl ObjectRule {
         if let Some(named) = rules.iter().position(|rule| rule.tables.contains(name)) {
             return Ok(Some(named));
         }
-        let matches = |patterns: &[TablePattern]| try_any(patterns, |it| it.matches(name));
+        let matches =
+            |patterns: &[TablePattern]| try_any(patterns, |pattern| pattern.matches(name));
         let found = try_find(rules.iter().enumerate(), |(_, rule)| {
             Ok(matches(&rule.patterns)? && !matches(&rule.exclude)?)
         })?;
@@ -183,7 +184,7 @@ impl TableName {
     /// # Errors
     /// If an expression cannot be evaluated.
     pub fn has_match(&self, column: &str, expressions: &[NameRegex]) -> Result<bool, MatchError> {
-        try_any(expressions, |it| it.matches(&format!("{self}.{column}")))
+        try_any(expressions, |expression| expression.matches(&format!("{self}.{column}")))
     }
 }
 

@@ -96,10 +96,10 @@ impl PostgresTask {
         };
         let options = &self.format.debezium;
         let others = [
-            self.schema_changes.as_ref().map(|it| &it.topic),
-            options.heartbeats.as_ref().map(|it| &it.topic),
-            options.transactions.as_ref().map(|it| &it.topic),
-            options.messages.as_ref().map(|it| &it.topic),
+            self.schema_changes.as_ref().map(|changes| &changes.topic),
+            options.heartbeats.as_ref().map(|heartbeats| &heartbeats.topic),
+            options.transactions.as_ref().map(|transactions| &transactions.topic),
+            options.messages.as_ref().map(|messages| &messages.topic),
         ];
         dead_letters.into_iter().chain(others.into_iter().flatten().map(String::as_str))
     }

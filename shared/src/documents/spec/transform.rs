@@ -128,7 +128,7 @@ impl Outbox {
 
     /// Every column that an event is made of.
     pub fn columns(&self) -> impl Iterator<Item = &String> {
-        let added = self.headers.iter().chain(&self.fields).map(|it| &it.column);
+        let added = self.headers.iter().chain(&self.fields).map(|field| &field.column);
         [&self.id, &self.key, &self.payload, &self.route].into_iter().chain(added)
     }
 }
@@ -160,8 +160,8 @@ impl TopicRewrite {
     /// # Errors
     /// If an expression cannot be evaluated, or any result is too long for a topic name.
     pub fn apply_all(rewrites: &[Self], topic: String) -> Result<String, MatchError> {
-        rewrites
-            .iter()
-            .try_fold(topic, |topic, it| Ok(it.from.rewrite(&topic, &it.to)?.unwrap_or(topic)))
+        rewrites.iter().try_fold(topic, |topic, rewrite| {
+            Ok(rewrite.from.rewrite(&topic, &rewrite.to)?.unwrap_or(topic))
+        })
     }
 }

@@ -29,7 +29,7 @@ impl Offset {
         // types, they do not belong to the same change.
         let is_change = ["INSERT", "UPDATE", "DELETE", "TRUNCATE"]
             .iter()
-            .any(|it| offset["messageType"] == *it);
+            .any(|kind| offset["messageType"] == *kind);
         let change = xid(&offset["txId"]).zip(lsn(&offset["lsn"]));
         if is_change
             && !is_in_snapshot

@@ -34,7 +34,7 @@ impl Shape {
     /// Fails if another minor release of Debezium wrote the record than `options` name. Keys and
     /// schemas differ between minor releases.
     pub(super) fn check_version(self, topic: &str, options: &DebeziumOptions) -> Result<(), Fault> {
-        let given = options.debezium_version.map(|it| (it.major, it.minor));
+        let given = options.debezium_version.map(|version| (version.major, version.minor));
         let Some((major, minor)) = self.version.filter(|found| Some(*found) != given) else {
             return Ok(());
         };

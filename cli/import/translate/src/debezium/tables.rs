@@ -70,11 +70,11 @@ pub(super) fn translate(translation: &mut Translation<'_>, prefix: &str, chain: 
         {
             tables.extend(patterns.iter().cloned());
             let exclude: Vec<_> = exclude.iter().chain(router.and(unrouted.as_ref())).collect();
-            rule["exclude"] = json!(Some(exclude).filter(|it| !it.is_empty()));
+            rule["exclude"] = json!(Some(exclude).filter(|patterns| !patterns.is_empty()));
         }
 
         let rewrites = chain.rewrites.get(router.map_or(0, |router| router.position)..);
-        rule["topicRewrites"] = json!(rewrites.filter(|it| !it.is_empty()));
+        rule["topicRewrites"] = json!(rewrites.filter(|rewrites| !rewrites.is_empty()));
         rule["topic"] = json!(router.map_or(&topic, |router| &router.topic));
         match router {
             Some(router) => rule["outbox"] = router.outbox.clone(),
@@ -94,7 +94,7 @@ fn columns(translation: &mut Translation<'_>, fields: &Fields) -> Value {
     // Put the masks of transforms first, so that they take precedence. In Kafka Connect, a
     // transform overwrites the value that Debezium has masked.
     let masks = [fields.masks.clone(), masks(translation)].concat();
-    let mut rule = json!({"masks": Some(masks).filter(|it| !it.is_empty())});
+    let mut rule = json!({"masks": Some(masks).filter(|masks| !masks.is_empty())});
     for (key, field, more) in [
         ("column.include.list", "includeMatching", &fields.include),
         ("column.exclude.list", "excludeMatching", &fields.exclude),
@@ -150,7 +150,8 @@ fn unrouted_tables(router: &Router, prefix: &str) -> Option<String> {
         return None;
     }
     let (regex, wanted) = router.condition.as_ref()?;
-    let text = Some(regex.as_str().trim_start_matches('^')).filter(|it| !it.contains('|'))?;
+    let text = Some(regex.as_str().trim_start_matches('^'))
+        .filter(|expression| !expression.contains('|'))?;
     let starts = [format!(r"{}\.", prefix.replace('.', r"\.")), format!("{prefix}.")];
     let table = match starts.iter().find_map(|start| text.strip_prefix(start)) {
         Some(rest) => {
@@ -258,7 +259,7 @@ fn checked(translation: &mut Translation<'_>, key: &str) -> Vec<String> {
 /// Reads a list as expressions for a document. Returns `None` if it is empty.
 pub(super) fn expressions(translation: &mut Translation<'_>, key: &str) -> Option<Vec<String>> {
     Some(checked(translation, key).iter().map(|entry| format!("(?i){entry}")).collect::<Vec<_>>())
-        .filter(|it| !it.is_empty())
+        .filter(|columns| !columns.is_empty())
 }
 
 /// Returns the operations that the connector delivers, or `None` for the default.

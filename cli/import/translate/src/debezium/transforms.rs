@@ -198,7 +198,7 @@ fn router(translation: &mut Translation<'_>, prefix: &str, position: usize) -> R
         }
     }
     for (field, list) in [("headers", headers), ("fields", fields)] {
-        outbox[field] = json!(Some(list).filter(|it| !it.is_empty()));
+        outbox[field] = json!(Some(list).filter(|list| !list.is_empty()));
     }
 
     for name in [

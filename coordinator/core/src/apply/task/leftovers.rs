@@ -21,7 +21,7 @@ pub(super) fn insert(state: &mut ClusterState, task: &Task, left: &[String], at_
     };
     state.leftovers.insert(task.id.clone(), leftovers);
     while state.leftovers.len() > MAX_LEFTOVERS {
-        let oldest = state.leftovers.iter().min_by_key(|(_, it)| it.since_ms);
+        let oldest = state.leftovers.iter().min_by_key(|(_, leftover)| leftover.since_ms);
         let Some(oldest) = oldest.map(|(id, _)| id.clone()) else { return };
         state.leftovers.remove(&oldest);
     }

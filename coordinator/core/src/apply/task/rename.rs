@@ -60,7 +60,8 @@ fn check(task: &Task) -> Result<(), Rejection> {
     }
     let has_name_in_schemas = task.spec.as_postgres().is_some_and(|spec| {
         let options = &spec.format.debezium;
-        let has_schema = |it: &Encoding| matches!(it, Encoding::JsonWithSchema | Encoding::Avro);
+        let has_schema =
+            |encoding: &Encoding| matches!(encoding, Encoding::JsonWithSchema | Encoding::Avro);
         options.topic_prefix.is_none() && options.encodings().iter().any(has_schema)
     });
     if has_name_in_schemas && task.has_run() {

@@ -32,7 +32,7 @@ impl From<Facts> for TaskObservation {
             Some(object) if object.counts_as_failure && phase == Phase::Synchronizing => {
                 Some(object.fault)
             }
-            object => fault.or_else(|| object.map(|it| it.fault)).or(warning),
+            object => fault.or_else(|| object.map(|object| object.fault)).or(warning),
         };
         Self { phase, delay_ms, wal_bytes, fault: fault.map(truncated) }
     }
@@ -124,7 +124,9 @@ impl AlertEvaluator {
             let facts = facts(task, observations, now);
             for rule in task.spec().alerts() {
                 let alert_state = state.alerts().alert_state(task.id(), &rule.name);
-                let is_due = |repeat| alert_state.is_some_and(|it| it.is_due(repeat, now.wall_ms));
+                let is_due = |repeat| {
+                    alert_state.is_some_and(|alert_state| alert_state.is_due(repeat, now.wall_ms))
+                };
                 let firing = is_firing(state, task.id(), &rule.name);
                 let clear_ms = rule.when.lasting.0.max(clear_ms);
                 let has_worsened =
@@ -170,7 +172,8 @@ impl AlertEvaluator {
     pub fn phase(&self, state: &ClusterState, task: &TaskId, alert: &AlertName) -> AlertPhase {
         if is_firing(state, task, alert) {
             AlertPhase::Firing
-        } else if self.timers.get(&(task.clone(), alert.clone())).is_some_and(|it| !it.firing) {
+        } else if self.timers.get(&(task.clone(), alert.clone())).is_some_and(|timer| !timer.firing)
+        {
             AlertPhase::Pending
         } else {
             AlertPhase::Quiet

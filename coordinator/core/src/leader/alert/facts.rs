@@ -61,8 +61,9 @@ pub fn wal_bytes(
     task.spec().as_postgres()?;
     let reports = task.shards().filter_map(|(id, shard)| observed.owner_report(&id, shard));
     // An owner reports zero until it has streamed, which is not a measurement.
-    let measured = reports.filter(|it| it.phase == ShardPhase::Synchronizing || it.wal_bytes > 0);
-    idle_wal.get(task.id()).copied().or_else(|| measured.map(|it| it.wal_bytes).max())
+    let measured =
+        reports.filter(|report| report.phase == ShardPhase::Synchronizing || report.wal_bytes > 0);
+    idle_wal.get(task.id()).copied().or_else(|| measured.map(|measured| measured.wal_bytes).max())
 }
 
 /// Collects the current facts about a task.
@@ -122,7 +123,8 @@ fn phase_is_known(task: &Task, observed: &Observed) -> bool {
 /// Evaluates a condition. Returns `None` if the result is not known yet.
 #[must_use]
 pub fn evaluate(when: &When, facts: &Facts) -> Option<bool> {
-    let has_failed_object = facts.object_fault.as_ref().is_some_and(|it| it.counts_as_failure);
+    let has_failed_object =
+        facts.object_fault.as_ref().is_some_and(|fault| fault.counts_as_failure);
     let phase = match when.phases.as_slice() {
         [] => Some(true),
         phases if has_failed_object && phases.contains(&Phase::Failed) => Some(true),

@@ -55,13 +55,16 @@ pub fn plan(
     } else {
         survivors.retain(|candidate| candidate.node != *owner.name());
         if fault == DrillFault::IsolateNode {
-            survivors.retain(|it| observed.supports(&it.node, Some(Feature::ISOLATION_FAILOVER)));
+            survivors.retain(|survivor| {
+                observed.supports(&survivor.node, Some(Feature::ISOLATION_FAILOVER))
+            });
         }
         place_shards(view, owner, &mut survivors)?;
         Victim::Node(owner.name().clone(), owner.instance())
     };
 
-    let measured = task.shards().filter(|(_, it)| victim.node().is_none_or(|node| it.is_on(node)));
+    let measured =
+        task.shards().filter(|(_, shard)| victim.node().is_none_or(|node| shard.is_on(node)));
     let others = state.shards().filter(|(id, other, shard)| {
         other.id() != task.id()
             && victim.node().is_some_and(|node| shard.is_on(node))
@@ -137,19 +140,23 @@ fn place_shards(
         return Err(refused(object, "is already draining", remedy));
     }
 
-    for (id, task, shard) in state.shards().filter(|(_, task, it)| task.may_run() && it.is_on(name))
+    for (id, task, shard) in
+        state.shards().filter(|(_, task, shard)| task.may_run() && shard.is_on(name))
     {
         if observed.runs_empty(task, &id, shard) {
             continue;
         }
 
         let feature = state.newest_feature(task.spec());
-        let capable = survivors.iter().filter(|it| observed.supports(&it.node, feature));
+        let capable =
+            survivors.iter().filter(|survivor| observed.supports(&survivor.node, feature));
         let avoid = shard.crashed_on().iter().chain(observed.nodes_missing_resource(task.id()));
         let chosen = choose(capable, &Placement::of(&id), &avoid.cloned().collect())
-            .map(|it| it.node.clone());
+            .map(|survivor| survivor.node.clone());
 
-        let Some(next) = survivors.iter_mut().find(|it| Some(&it.node) == chosen.as_ref()) else {
+        let Some(next) =
+            survivors.iter_mut().find(|survivor| Some(&survivor.node) == chosen.as_ref())
+        else {
             let message = format!(
                 "no other live node has the capacity to take over shard {} of task {}",
                 id.index,

@@ -66,7 +66,7 @@ impl Recovery {
         let others = plan.other_shards.iter();
         for id in others.filter(|id| view.state.task(&id.task).is_some_and(is_wanted)) {
             let is_connected =
-                |it: &ShardObservation| !it.fault.as_ref().is_some_and(is_unreachable);
+                |shard: &ShardObservation| !shard.fault.as_ref().is_some_and(is_unreachable);
             let streaming = view.streaming(id).filter(|(_, report)| is_connected(report));
             streaming.ok_or_else(|| view.not_streaming(id))?;
         }

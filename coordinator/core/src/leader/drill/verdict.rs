@@ -43,7 +43,8 @@ impl Drill {
     /// Adds the checks that follow from the observer's findings.
     pub fn conclude(&mut self, findings: &[ShardFindings]) {
         let complete = findings.iter().map(|found| &found.shard).eq(self.plan.shards.keys());
-        let longest = findings.iter().map(|found| self.interruption(found)).max_by_key(|it| it.ms);
+        let longest =
+            findings.iter().map(|found| self.interruption(found)).max_by_key(|found| found.ms);
         let interruption = match longest {
             Some(longest) if complete => longest,
             _ => {

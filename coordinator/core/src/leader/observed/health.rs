@@ -45,7 +45,9 @@ impl Observed {
     pub(crate) fn has_live_owner(&self, shard: &Shard, now_ms: u64) -> bool {
         shard.assignment().is_some_and(|owner| {
             self.liveness(&owner.node, now_ms) == NodeLiveness::Live
-                && self.session(&owner.node).is_some_and(|it| it.instance == owner.instance)
+                && self
+                    .session(&owner.node)
+                    .is_some_and(|session| session.instance == owner.instance)
         })
     }
 
@@ -98,16 +100,18 @@ impl Observed {
 
         let owner = shard.assignment().map(|owner| &owner.node);
         if let Some(node) = owner.filter(|node| self.liveness(node, now_ms) == NodeLiveness::Gone) {
-            let message =
-                match self.session(node).map(|it| now_ms.saturating_sub(it.last_heartbeat_ms)) {
-                    Some(silent_ms) => format!("has sent no heartbeat for {}s", silent_ms / 1_000),
-                    None => "has sent no heartbeat to the current leader".to_owned(),
-                };
+            let message = match self
+                .session(node)
+                .map(|session| now_ms.saturating_sub(session.last_heartbeat_ms))
+            {
+                Some(silent_ms) => format!("has sent no heartbeat for {}s", silent_ms / 1_000),
+                None => "has sent no heartbeat to the current leader".to_owned(),
+            };
             let fault = Fault::new(FaultKind::NodeState, format!("node {node}"), message);
             let remedy = format!("restart node {node}, or start another node with free capacity");
             return Some(self.explain_unavailable_nodes(fault.remedy(remedy)));
         }
-        let unreported_since_ms = self.health.get(id).and_then(|it| it.unreported_since_ms);
+        let unreported_since_ms = self.health.get(id).and_then(|health| health.unreported_since_ms);
         if let Some(node) = owner
             && self.outlasts_failover(unreported_since_ms)
         {
@@ -169,8 +173,10 @@ fn should_replicate(task: &Task) -> bool {
 /// newer than its data. The last indicators cover both cases, to within their one-minute interval.
 fn replicated_until_ms(task: &Task, shard: &Shard) -> i64 {
     let checkpoint_ms = shard.checkpoint().map(|checkpoint| checkpoint.at_ms);
-    let minute =
-        task.indicators().rev().find(|it| it.phase == Phase::Synchronizing || it.delay_ms > 0);
+    let minute = task
+        .indicators()
+        .rev()
+        .find(|indicator| indicator.phase == Phase::Synchronizing || indicator.delay_ms > 0);
     match (minute, checkpoint_ms) {
         // The shard recovered after the outage that this minute recorded.
         (Some(minute), Some(at_ms))

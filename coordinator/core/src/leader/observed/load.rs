@@ -62,9 +62,10 @@ impl Observed {
         node: &NodeName,
     ) -> Result<(), Rejection> {
         let load = self.loads(state).get(node).copied().unwrap_or(0);
-        let is_full = state.node(node).is_some_and(|it| load >= it.capacity());
-        let is_new =
-            state.shard(id).is_some_and(|it| !it.is_on(node) && it.move_target() != Some(node));
+        let is_full = state.node(node).is_some_and(|node| load >= node.capacity());
+        let is_new = state
+            .shard(id)
+            .is_some_and(|shard| !shard.is_on(node) && shard.move_target() != Some(node));
         let is_empty = state.task(&id.task).is_some_and(|task| self.is_known_empty(task, id));
         if is_full && is_new && !is_empty { Err(Rejection::full_node(node)) } else { Ok(()) }
     }

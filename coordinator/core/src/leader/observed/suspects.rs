@@ -64,7 +64,8 @@ impl Observed {
     pub(super) fn update_suspects(&mut self, state: &ClusterState, now_ms: u64) {
         let mut histories = std::mem::take(&mut self.owner_histories);
         histories.retain(|id, _| {
-            state.shard(id).is_some() && state.task(&id.task).is_some_and(|it| self.should_run(it))
+            state.shard(id).is_some()
+                && state.task(&id.task).is_some_and(|task| self.should_run(task))
         });
 
         let mut suspects_by_node = BTreeMap::<&NodeName, Vec<ShardId>>::new();
@@ -118,18 +119,23 @@ impl Observed {
     /// Whether the owner's process has ended without notice. Silence alone may be a network fault.
     fn has_died(&self, state: &ClusterState, owner: &Assignment, now_ms: u64) -> bool {
         let Some(node) = state.node(&owner.node) else { return false };
-        let has_closed = self.session(&owner.node).is_some_and(|it| it.closed_ms.is_some())
-            && self.liveness(&owner.node, now_ms) == NodeLiveness::Gone;
+        let has_closed =
+            self.session(&owner.node).is_some_and(|session| session.closed_ms.is_some())
+                && self.liveness(&owner.node, now_ms) == NodeLiveness::Gone;
         node.instance() != owner.instance || (has_closed && !node.is_draining())
     }
 
     /// Whether the shard may start only on a node where no other shard is starting.
     pub(crate) fn must_start_alone(&self, id: &ShardId) -> bool {
-        self.owner_histories.get(id).is_some_and(|it| it.deaths.len() >= DEATHS_TO_START_ALONE)
+        self.owner_histories
+            .get(id)
+            .is_some_and(|history| history.deaths.len() >= DEATHS_TO_START_ALONE)
     }
 
     fn is_last_attempt(&self, id: &ShardId) -> bool {
-        self.owner_histories.get(id).is_some_and(|it| it.sole_deaths + 1 >= DEATHS_TO_FAIL)
+        self.owner_histories
+            .get(id)
+            .is_some_and(|history| history.sole_deaths + 1 >= DEATHS_TO_FAIL)
     }
 
     /// Returns the nodes on which a shard other than `suspect` has started recently, and could
@@ -156,7 +162,7 @@ impl Observed {
     pub(crate) fn has_starting_shard(&self, now_ms: u64) -> bool {
         self.owner_histories
             .values()
-            .any(|it| it.status == Status::Starting && it.is_recent(now_ms))
+            .any(|history| history.status == Status::Starting && history.is_recent(now_ms))
     }
 
     /// Returns the error of a shard whose owners keep dying, unless it reports an error itself.

@@ -24,7 +24,7 @@ const FLAPPING_TIMEOUT_MS: u64 = 300_000;
 const MIN_IMBALANCE: u32 = 2;
 
 pub(super) fn reconcile(plan: &mut Plan<'_>) {
-    let highest = plan.candidates().iter().map(|it| it.load).max().unwrap_or(0);
+    let highest = plan.candidates().iter().map(|candidate| candidate.load).max().unwrap_or(0);
     // Until the upgrade is finalized, shards without partitions also count against a node's
     // capacity, and a move to a full node is refused.
     let has_capacity = |candidate: &Candidate| {
@@ -50,12 +50,17 @@ pub(super) fn reconcile(plan: &mut Plan<'_>) {
                 .is_some_and(|session| since(session.flapping_since_ms) >= FLAPPING_TIMEOUT_MS)
     };
 
-    let mut destinations: Vec<&Candidate> =
-        plan.candidates().iter().filter(|it| is_underloaded(it) && !is_flapping(it)).collect();
-    destinations.sort_by_cached_key(|it| (it.load, is_new(it), it.node.clone()));
+    let mut destinations: Vec<&Candidate> = plan
+        .candidates()
+        .iter()
+        .filter(|candidate| is_underloaded(candidate) && !is_flapping(candidate))
+        .collect();
+    destinations.sort_by_cached_key(|candidate| {
+        (candidate.load, is_new(candidate), candidate.node.clone())
+    });
 
     // Wait for a less loaded new node to become eligible. Otherwise a shard could move twice.
-    let mut ready = destinations.into_iter().take_while(|it| !is_new(it));
+    let mut ready = destinations.into_iter().take_while(|candidate| !is_new(candidate));
     let movable = movable_shards(plan);
     let moved = ready.find_map(|to| Some((shard_to_move(plan, &movable, to)?, to.node.clone())));
     if let Some((shard, node)) = moved {
@@ -75,7 +80,7 @@ impl Movable<'_> {
     /// How many more shards of this task the owner has than `node`.
     fn surplus_over(&self, node: &NodeName, plan: &Plan<'_>) -> usize {
         let siblings = plan.placement(self.task, &self.id).siblings;
-        let count = |node| siblings.iter().filter(|it| **it == node).count();
+        let count = |node| siblings.iter().filter(|sibling| **sibling == node).count();
         self.shard
             .assignment()
             .map_or(0, |owner| count(&owner.node) + 1)

@@ -83,8 +83,9 @@ fn dismiss(plan: &mut Plan<'_>, node: &Node) {
 
 fn forget(plan: &mut Plan<'_>, node: &Node) {
     let observed = plan.observed;
-    let last_heartbeat_ms =
-        observed.session(node.name()).map_or(observed.grace_from_ms, |it| it.last_heartbeat_ms);
+    let last_heartbeat_ms = observed
+        .session(node.name())
+        .map_or(observed.grace_from_ms, |session| session.last_heartbeat_ms);
     let silent_ms = plan.now.mono_ms.saturating_sub(last_heartbeat_ms.max(observed.grace_from_ms));
     if plan.liveness(node.name()) == NodeLiveness::Gone
         && silent_ms >= observed.timing().forget_ms

@@ -36,7 +36,7 @@ pub(super) struct Plan<'r> {
 impl<'r> Plan<'r> {
     pub(super) fn new(state: &'r ClusterState, observed: &'r Observed, now: Now) -> Self {
         let wrong_clocks =
-            observed.sessions.iter().filter(|(_, it)| it.clock.is_wrong(now.mono_ms));
+            observed.sessions.iter().filter(|(_, session)| session.clock.is_wrong(now.mono_ms));
         let mut plan = Self {
             state,
             observed,
@@ -103,7 +103,7 @@ impl<'r> Plan<'r> {
             && self
                 .observed
                 .session(node)
-                .is_some_and(|it| it.instance == instance && it.closed_ms.is_none())
+                .is_some_and(|session| session.instance == instance && session.closed_ms.is_none())
     }
 
     pub(super) fn liveness(&self, node: &NodeName) -> NodeLiveness {
@@ -137,7 +137,8 @@ impl<'r> Plan<'r> {
 
     /// Returns a node with its planned load, if it accepts shards.
     pub(super) fn candidate(&self, node: &NodeName) -> Option<&Candidate> {
-        self.candidates.get(self.candidates.binary_search_by_key(&node, |it| &it.node).ok()?)
+        self.candidates
+            .get(self.candidates.binary_search_by_key(&node, |candidate| &candidate.node).ok()?)
     }
 
     /// Returns the number of shards assigned to a node before this round.
@@ -164,8 +165,9 @@ impl<'r> Plan<'r> {
             busy = self.observed.busy_nodes(self.state, id, self.now.mono_ms);
             busy.extend(self.assigned.values());
         }
-        let can_start =
-            |it: &&Candidate| self.observed.supports(&it.node, feature) && !busy.contains(&it.node);
+        let can_start = |candidate: &&Candidate| {
+            self.observed.supports(&candidate.node, feature) && !busy.contains(&candidate.node)
+        };
         let capable = || self.candidates.iter().filter(can_start);
         let avoided = &self.avoided(id, shard);
         let prepared = self.observed.prepared.get(id).map(|(node, _)| node);

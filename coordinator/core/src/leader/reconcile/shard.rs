@@ -164,7 +164,7 @@ impl OwnedShard<'_> {
             count: self.task.shard_count(),
             predecessors,
             hint: checkpoint.map(|checkpoint| checkpoint.hint),
-            record: checkpoint.map_or_else(Vec::new, |it| it.record.clone()),
+            record: checkpoint.map_or_else(Vec::new, |checkpoint| checkpoint.record.clone()),
             acknowledgements: self.task.acknowledgements(),
         };
         plan.send(&self.owner.node, self.owner.instance, directive);
@@ -215,15 +215,17 @@ impl OwnedShard<'_> {
     /// Revokes the shard from an owner whose clock is wrong, if a suitable node can take it.
     /// Otherwise the owner keeps retrying.
     fn leave_wrong_clock(&self, plan: &mut Plan<'_>) {
-        let clock_of = |node| plan.observed.session(node).map(|it| it.clock).unwrap_or_default();
+        let clock_of =
+            |node| plan.observed.session(node).map(|session| session.clock).unwrap_or_default();
         let own = clock_of(&self.owner.node);
-        if plan.candidates().iter().all(|it| clock_of(&it.node).agrees_with(&own)) {
+        if plan.candidates().iter().all(|candidate| clock_of(&candidate.node).agrees_with(&own)) {
             return;
         }
 
         let avoided = plan.avoided(&self.id, self.shard);
         let next = plan.choose_node(&self.id, self.shard);
-        if avoided.contains(&self.owner.node) && next.is_some_and(|it| !avoided.contains(&it.node))
+        if avoided.contains(&self.owner.node)
+            && next.is_some_and(|candidate| !avoided.contains(&candidate.node))
         {
             self.revoke(plan);
         }

@@ -109,8 +109,8 @@ impl Logs {
         let received = Received { sequence, instance: line.instance, serial: line.serial };
         self.received.insert(line.node.clone(), received);
         if self.received.len() > NODES_MAX {
-            let oldest = self.received.values().map(|it| it.sequence).min();
-            self.received.retain(|_, it| Some(it.sequence) != oldest);
+            let oldest = self.received.values().map(|received| received.sequence).min();
+            self.received.retain(|_, received| Some(received.sequence) != oldest);
         }
         let is_new_task = !self.tasks.contains_key(&line.shard.task);
         let share = TOTAL_BYTES_MAX / (self.tasks.len() + usize::from(is_new_task));

@@ -75,7 +75,7 @@ impl ShardTotals {
     }
 
     pub(super) fn record(&mut self, reading: Reading) {
-        match self.open.binary_search_by_key(&reading.epoch, |it| it.epoch) {
+        match self.open.binary_search_by_key(&reading.epoch, |open| open.epoch) {
             Ok(index) => {
                 let known = &mut self.open[index];
                 if known.instance == reading.instance {

@@ -62,7 +62,8 @@ impl ClusterState {
     #[must_use]
     pub fn revisions_of(&self, task: &Task) -> SpecRevisions {
         let revision_of = |name: Option<&ConnectionName>| {
-            name.and_then(|name| self.connections.get(name)).map_or(0, |it| it.revision)
+            name.and_then(|name| self.connections.get(name))
+                .map_or(0, |connection| connection.revision)
         };
         let spec = task.spec();
         SpecRevisions {

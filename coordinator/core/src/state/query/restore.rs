@@ -21,7 +21,7 @@ impl ClusterState {
     /// Returns whether a task comes from the restored backup and has had no checkpoint since.
     pub(crate) fn is_idle_since_restore(&self, task: &Task) -> bool {
         let checkpoints = task.shards.values().filter_map(|shard| shard.checkpoint());
-        let mut times = checkpoints.map(|it| it.at_ms).chain([task.created_at_ms]);
+        let mut times = checkpoints.map(|checkpoint| checkpoint.at_ms).chain([task.created_at_ms]);
         self.restored.is_some_and(|restored| times.all(|at_ms| at_ms <= restored.backup_at_ms))
     }
 }

@@ -72,7 +72,7 @@ impl ClusterState {
     /// Returns the resources that reference a secret.
     #[must_use]
     pub fn users_of_secret(&self, name: &SecretName) -> SecretUsers {
-        let tasks = self.documents().filter(|spec| spec.stored_secrets().any(|it| it == name));
+        let tasks = self.documents().filter(|spec| spec.stored_secrets().any(|used| used == name));
         let mut tasks: Vec<String> = tasks.map(|spec| spec.name().to_string()).collect();
         tasks.sort();
         tasks.dedup();

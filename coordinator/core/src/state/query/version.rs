@@ -89,7 +89,8 @@ impl ClusterState {
     /// `Refused` if a coordinator of the previous release could not read the command.
     pub fn check_version(&self, command: &CommandKind) -> Result<(), Rejection> {
         let current = self.cluster_version;
-        let Some(feature) = command.newest_feature().filter(|it| it.version > current) else {
+        let Some(feature) = command.newest_feature().filter(|feature| feature.version > current)
+        else {
             return Ok(());
         };
         let message = format!(

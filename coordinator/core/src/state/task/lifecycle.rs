@@ -79,7 +79,7 @@ impl Task {
         let recovers = self
             .spec()
             .as_postgres()
-            .is_some_and(|it| it.source.on_slot_loss == OnSlotLoss::Repair);
+            .is_some_and(|task| task.source.on_slot_loss == OnSlotLoss::Repair);
         // A `SourceHistory` failure is not recovered from, because a restored server looks
         // continuous once its WAL has passed the task's position.
         let has_failed = self.failure().is_some_and(|failure| {
@@ -91,13 +91,14 @@ impl Task {
         }
         let recent = self.history().filter(|entry| now_ms - entry.at_ms < RECOVERY_PERIOD_MS);
         let recoveries =
-            recent.filter(|it| it.by.is_empty() && it.event == Some(TaskEvent::Rewound));
+            recent.filter(|entry| entry.by.is_empty() && entry.event == Some(TaskEvent::Rewound));
         let events = self.history().rev().filter_map(|entry| entry.event.as_ref());
         // Do not recover after a restore conflict, because a recovery would replace the position
         // records that show the conflict.
-        let has_restore_conflict = events
-            .take_while(|event| **event != TaskEvent::Resumed)
-            .any(|it| matches!(it, TaskEvent::Failed(Acknowledgement::RestoreConflict { .. })));
+        let has_restore_conflict =
+            events.take_while(|event| **event != TaskEvent::Resumed).any(|event| {
+                matches!(event, TaskEvent::Failed(Acknowledgement::RestoreConflict { .. }))
+            });
         recoveries.count() < MAX_RECOVERIES && !has_restore_conflict
     }
 

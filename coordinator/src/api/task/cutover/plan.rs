@@ -132,7 +132,7 @@ impl Situation<'_> {
     /// Returns the groups that have an offset in this state in a topic that is not cut over yet.
     fn groups(&self, state: GroupState) -> impl Iterator<Item = &Group> {
         let is_in_state =
-            move |it: &GroupOffset| it.state() == state && !self.is_cut_over(&it.topic);
+            move |offset: &GroupOffset| offset.state() == state && !self.is_cut_over(&offset.topic);
         self.facts.groups.iter().filter(move |group| group.offsets.iter().any(is_in_state))
     }
 
@@ -153,8 +153,11 @@ impl Situation<'_> {
         let offsets = partitions.map(|at| {
             format!("{}/{} at {}", at.topic, at.partition, at.copied_offset.unwrap_or(0))
         });
-        let accepted =
-            self.facts.findings.iter().map(|it| format!("accepted {}", it.name.escape_debug()));
+        let accepted = self
+            .facts
+            .findings
+            .iter()
+            .map(|finding| format!("accepted {}", finding.name.escape_debug()));
         self.request
             .force
             .then(|| "forced".to_owned())

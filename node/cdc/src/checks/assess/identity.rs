@@ -43,7 +43,7 @@ impl<'a> Advice<'a> {
         }
 
         let has_primary_key =
-            !table.deferrable_key.is_empty() || table.unique_keys.iter().any(|it| it.primary);
+            !table.deferrable_key.is_empty() || table.unique_keys.iter().any(|key| key.primary);
         // Prefer a primary key for a partitioned table, because a partition that is created later
         // inherits a primary key, but not REPLICA IDENTITY FULL.
         let prefers_key = !allows_full || table.kind == RelationKind::Partitioned;
@@ -223,12 +223,14 @@ fn published_generated_columns(
     }
 
     let list = [rule.columns.include.clone(), filter_column_names(rule)].concat();
-    let is_listable =
-        |name: &String| table.columns.iter().any(|it| it.name == *name && !it.is_virtual);
+    let is_listable = |name: &String| {
+        table.columns.iter().any(|column| column.name == *name && !column.is_virtual)
+    };
     let has_list = table.kind == RelationKind::Table
         && !rule.columns.include.is_empty()
         && list.iter().all(is_listable)
-        && identity_columns(table).is_some_and(|names| names.iter().all(|it| list.contains(it)));
+        && identity_columns(table)
+            .is_some_and(|names| names.iter().all(|name| list.contains(name)));
     if has_list {
         return list;
     }
@@ -289,7 +291,8 @@ fn outside_identity(
     identity: &[String],
 ) -> Vec<(ProblemKind, String)> {
     // Ignore the columns of an invalid filter, because no replica identity can fix that filter.
-    let is_valid = condition(rule).is_some_and(|it| it.bind(&filter_columns(table)).is_ok());
+    let is_valid =
+        condition(rule).is_some_and(|expression| expression.bind(&filter_columns(table)).is_ok());
     let filtering = if is_valid { filter_column_names(rule) } else { Vec::new() };
 
     let mut locating = Vec::new();

@@ -142,7 +142,7 @@ impl Plan<'_> {
     }
 
     fn wait(&self, state: &TablePositions, table: TableOid) -> Duration {
-        match state.comparison(table).map_or(0, |it| it.unfinished_attempts) {
+        match state.comparison(table).map_or(0, |comparison| comparison.unfinished_attempts) {
             0 => self.interval,
             attempts => {
                 let factor = BACKOFF_FACTOR.saturating_pow(attempts - 1);

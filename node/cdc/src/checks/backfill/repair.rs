@@ -83,7 +83,8 @@ impl Repairs {
             Ok(()) => session.steps.finish_comparison().await,
             Err(fault) => Err(fault),
         };
-        let failed = |fault: Fault| tables.iter().map(|it| (*it, Err(fault.clone()))).collect();
+        let failed =
+            |fault: Fault| tables.iter().map(|table| (*table, Err(fault.clone()))).collect();
         for (table, outcome) in result.unwrap_or_else(failed) {
             self.handle_outcome(session, mode, table, outcome).await;
 
@@ -379,7 +380,9 @@ fn warnings<S: Steps>(
     found: &Differences<S::Keys>,
 ) -> Vec<TableEvent<'static>> {
     let mut warnings = Vec::new();
-    if found.may_lack_deletes(mode) && session.rule(table).is_some_and(|it| it.operations.delete) {
+    if found.may_lack_deletes(mode)
+        && session.rule(table).is_some_and(|rule| rule.operations.delete)
+    {
         warnings.push(TableEvent::RecordsExpired);
     }
 

@@ -220,7 +220,8 @@ impl<'a, S: Steps> Session<'a, S> {
         if waited >= patience {
             others.push(self.schedule.uncounted(&tables, now));
             others.extend(
-                [Mode::Repair, Mode::Check].map(|it| self.schedule.comparisons(it, &tables, now)),
+                [Mode::Repair, Mode::Check]
+                    .map(|mode| self.schedule.comparisons(mode, &tables, now)),
             );
         }
 
@@ -247,7 +248,9 @@ impl<'a, S: Steps> Session<'a, S> {
     /// rate limit, small chunks also keep the load even.
     pub(super) fn chunk_limits(&self) -> ChunkLimits {
         let cap = |most: usize, limit: Option<u64>| {
-            limit.and_then(|limit| usize::try_from(limit).ok()).map_or(most, |it| it.min(most))
+            limit
+                .and_then(|limit| usize::try_from(limit).ok())
+                .map_or(most, |limit| limit.min(most))
         };
         let (rows, bytes) = self.throttle.batch_limits();
         let most = if self.settings.has_small_inputs { SMALL_CHUNK_BYTES } else { MAX_CHUNK_BYTES };

@@ -24,10 +24,11 @@ pub fn child_table_problem(rules: &[ObjectRule], children: &[ChildTable]) -> Opt
 
 pub(super) fn check(facts: &SourcePrecheck) -> Finding {
     let children = &facts.environment.uncaptured_children;
-    let hypertables = facts.tables.iter().filter(|it| it.kind == RelationKind::Hypertable);
+    let hypertables = facts.tables.iter().filter(|table| table.kind == RelationKind::Hypertable);
     let found: Vec<_> =
         hypertables.map(|table| format!("hypertable {}", qualified(&table.name))).collect();
-    let has_all_chunks = facts.publication.as_ref().is_some_and(|it| it.all_tables);
+    let has_all_chunks =
+        facts.publication.as_ref().is_some_and(|publication| publication.all_tables);
     if !children.is_empty() || found.is_empty() || has_all_chunks {
         return uncaptured(children);
     }

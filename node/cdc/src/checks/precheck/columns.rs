@@ -105,7 +105,7 @@ fn unused_expressions(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option
 /// Refuses new rules whose order exposes a column. A task that already runs with such rules gets a
 /// table warning instead.
 fn exposed(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
-    let is_unchanged = input.before.is_none_or(|it| it.objects == input.spec.objects);
+    let is_unchanged = input.before.is_none_or(|before| before.objects == input.spec.objects);
     if input.started_before && is_unchanged && !input.is_continued {
         return None;
     }

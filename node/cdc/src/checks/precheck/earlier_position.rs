@@ -31,8 +31,8 @@ impl Successor for CdcSuccessor<'_> {
     /// and the same name or slot. A renamed task is recognised by its predecessor's slot. Auxiliary
     /// topics do not count, because unrelated tasks may share them.
     fn follows(&self, earlier: &Earlier) -> bool {
-        let is_auxiliary = |name: &str| self.spec.auxiliary_topics().any(|it| it == name);
-        let mut topics = self.target.existing_topics().filter(|it| !is_auxiliary(&it.name));
+        let is_auxiliary = |name: &str| self.spec.auxiliary_topics().any(|topic| topic == name);
+        let mut topics = self.target.existing_topics().filter(|topic| !is_auxiliary(&topic.name));
         earlier.position.system_id == self.source.server.system_id
             && (earlier.task_name == self.spec.name.as_str() || self.has_slot_of(&earlier.shard))
             && topics.any(|topic| earlier.wrote_to(&topic.name, topic.id))

@@ -11,8 +11,9 @@ use crate::values::facts::{SourcePrecheck, TableFacts};
 use crate::values::identifier::qualified;
 
 pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
-    let before =
-        input.before.filter(|it| input.started_before && it.objects != input.spec.objects)?;
+    let before = input
+        .before
+        .filter(|before| input.started_before && before.objects != input.spec.objects)?;
     // Other items report rules that cannot be resolved.
     let resolve = |rules: &[ObjectRule]| {
         TaskTables::resolve(rules, &input.spec.source.database, input.listed).ok()

@@ -32,7 +32,7 @@ pub(super) fn long_transactions(facts: &SourcePrecheck) -> Finding {
         })
         .collect();
     if long.is_empty() {
-        return match open.iter().filter(|it| it.age_ms.is_none()).count() {
+        return match open.iter().filter(|transaction| transaction.age_ms.is_none()).count() {
             0 => Finding::pass("none"),
             hidden => Finding::pass(format!(
                 "none found; the role cannot see the age of {hidden} of the open transactions"
@@ -47,7 +47,7 @@ pub(super) fn long_transactions(facts: &SourcePrecheck) -> Finding {
             None => transaction.description.clone(),
         })
         .collect();
-    let statements = long.iter().take(MAX_LISTED).map(|it| &it.end_statement);
+    let statements = long.iter().take(MAX_LISTED).map(|transaction| &transaction.end_statement);
     let message = if is_new_slot {
         "slot creation will wait for these transactions to finish"
     } else {
@@ -179,7 +179,7 @@ fn unpublished(
     let table = qualified(named);
     let privileges = facts.environment.heartbeat;
     let includes_table = |publication: &PublicationFacts| {
-        publication.all_tables || publication.tables.iter().any(|it| it.name == *named)
+        publication.all_tables || publication.tables.iter().any(|table| table.name == *named)
     };
     if facts.publication.as_ref().is_some_and(includes_table) {
         return None;

@@ -75,10 +75,10 @@ pub(super) fn slot_failover(input: &SourceInput<'_>, facts: &SourcePrecheck) -> 
         });
     }
 
-    let found: Vec<_> = warnings.iter().map(|it| it.found.clone()).collect();
-    let mut messages: Vec<_> = warnings.iter().map(|it| it.message.as_str()).collect();
+    let found: Vec<_> = warnings.iter().map(|warning| warning.found.clone()).collect();
+    let mut messages: Vec<_> = warnings.iter().map(|warning| warning.message.as_str()).collect();
     messages.dedup();
-    let remedies: Vec<_> = warnings.iter().map(|it| it.remedy.clone()).collect();
+    let remedies: Vec<_> = warnings.iter().map(|warning| warning.remedy.clone()).collect();
     Finding::warn(lines(&found), messages.join("; "), combined(&remedies))
 }
 

@@ -151,7 +151,8 @@ fn omissions(
 fn filtered_tables(input: &SourceInput<'_>, published: &PublicationFacts) -> Option<Finding> {
     let mut found = Vec::new();
     let mut filtered = Vec::new();
-    let members: BTreeMap<_, _> = published.tables.iter().map(|it| (&it.name, it)).collect();
+    let members: BTreeMap<_, _> =
+        published.tables.iter().map(|table| (&table.name, table)).collect();
     for table in tables::selected(input).filter_map(|name| members.get(name)) {
         let name = qualified(&table.name);
         found.extend(table.row_filter.as_ref().map(|_| format!("{name} has a row filter")));

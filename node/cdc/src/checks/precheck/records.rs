@@ -26,7 +26,8 @@ pub(super) fn completeness(input: &SourceInput<'_>, facts: &SourcePrecheck) -> F
         tables::present(input, facts).filter(|&(table, rule)| loses_key(input.spec, table, rule));
     for (table, _) in without_key {
         let name = qualified(&table.name);
-        let columns: Vec<_> = table.deferrable_key.iter().map(|it| identifier(it)).collect();
+        let columns: Vec<_> =
+            table.deferrable_key.iter().map(|column| identifier(column)).collect();
         found.push(format!("{name} has a DEFERRABLE primary key"));
         messages.push(DEFERRABLE);
         let index = Remedy::run(

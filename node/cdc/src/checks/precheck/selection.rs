@@ -50,7 +50,7 @@ pub(super) fn exposed_columns(
     let shadowed = ShadowedPatterns::find(rules, input.tables)?;
     let mut exposed = Vec::new();
     for (table, _) in tables::present(input, facts) {
-        let columns: Vec<_> = table.columns.iter().map(|it| it.name.as_str()).collect();
+        let columns: Vec<_> = table.columns.iter().map(|column| column.name.as_str()).collect();
         if let Some(what) = shadowed.exposure(rules, &table.name, &columns)? {
             exposed.push(format!("{}: {what}", qualified(&table.name)));
         }
@@ -86,12 +86,12 @@ fn unpublished_filter_column<'a>(
     let mut needed = table.columns.iter().filter(|column| names.contains(&column.name));
     needed
         .find(|column| !is_published(input, facts, table, list, column))
-        .map(|it| it.name.as_str())
+        .map(|column| column.name.as_str())
 }
 
 /// Returns the error from parsing the row filter or binding it to `table`.
 fn filter_error(table: &TableFacts, rule: &ObjectRule) -> Option<String> {
-    condition(rule)?.and_then(|it| it.bind(&filter_columns(table))).err()
+    condition(rule)?.and_then(|expression| expression.bind(&filter_columns(table))).err()
 }
 
 /// Whether the condition names a column that a table does not have.
@@ -202,7 +202,8 @@ fn selection_errors(
         }
     }
 
-    let selected = try_filter(&table.columns, |it| rule.columns.selects(&table.name, &it.name))?;
+    let selected =
+        try_filter(&table.columns, |column| rule.columns.selects(&table.name, &column.name))?;
     let locating = [&key, identity_columns(table).unwrap_or_default(), &rule.partition_by].concat();
     for column @ ColumnFacts { name, .. } in &selected {
         let Some(mask) = try_find(&rule.masks, |mask| mask.selects(&table.name, name))? else {
@@ -216,7 +217,7 @@ fn selection_errors(
 
     let mut seen = std::collections::BTreeSet::new();
     let mut output_names =
-        selected.iter().map(|it| rule.rename.columns.get(&it.name).unwrap_or(&it.name));
+        selected.iter().map(|column| rule.rename.columns.get(&column.name).unwrap_or(&column.name));
     if let Some(duplicate) = output_names.find(|name| !seen.insert(*name)) {
         problems.push(format!("{quoted}: two columns would be named {}", identifier(duplicate)));
     }

@@ -25,7 +25,7 @@ pub(super) fn check(
     let snapshot_tables = || {
         let tables = tables::present(input, facts);
         tables
-            .filter(|(_, rule)| rule.is_none_or(|it| it.operations.insert))
+            .filter(|(_, rule)| rule.is_none_or(|rule| rule.operations.insert))
             .map(|(table, _)| table)
     };
     let (found, remedies) = tables::of_kinds(problems, &[ProblemKind::HiddenRows]);
@@ -35,13 +35,14 @@ pub(super) fn check(
     }
 
     let is_keyless = |table: &&TableFacts| {
-        let is_stored =
-            |name: &str| table.columns.iter().any(|it| it.name == name && !it.generated);
+        let is_stored = |name: &str| {
+            table.columns.iter().any(|column| column.name == name && !column.generated)
+        };
         scan_key(table, is_stored).is_none()
     };
     let keyless = snapshot_tables()
         .filter(is_keyless)
-        .map(|it| format!("{} has no key", qualified(&it.name)));
+        .map(|table| format!("{} has no key", qualified(&table.name)));
     let keyless: Vec<_> = keyless.collect();
     if keyless.is_empty() {
         return Finding::pass("every table can be read in key order");

@@ -468,7 +468,7 @@ fn in_use(owners: &[SlotOwner], slot: &SlotFacts) -> Option<Finding> {
 fn lost_wal_remedy(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Remedy {
     confirmed_lsn(ExpectedSlot::new(input.slot, &input.spec.source), facts.slot.as_ref(), None)
         .err()
-        .map_or_else(Remedy::default, |it| it.remedy)
+        .map_or_else(Remedy::default, |fault| fault.remedy)
 }
 
 /// Checks that the start LSN is within the range that the slot can provide.

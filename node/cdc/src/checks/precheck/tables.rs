@@ -96,7 +96,7 @@ pub(super) fn exist(
         let is_shown = found.len() < MAX_LINES;
         let similar = is_shown.then(|| similar_table(name, &observed.all_tables)).flatten();
         let suggestion =
-            similar.map(|it| format!("did you mean {it}? Otherwise ")).unwrap_or_default();
+            similar.map(|name| format!("did you mean {name}? Otherwise ")).unwrap_or_default();
         found.push(format!("{quoted} does not exist"));
         remedies.push(format!("{suggestion}create {quoted}, or remove it from objects").into());
     }
@@ -133,11 +133,12 @@ pub(super) fn keyed(
     let harm = "publishing such tables would make the application's UPDATE and DELETE fail";
     let loss =
         "the key, partition or row filter result of an UPDATE or DELETE could not be determined";
-    let message = match problems.iter().filter(|it| it.kind == ProblemKind::BreaksWrites).count() {
-        0 => loss.to_owned(),
-        harmful if harmful == found.len() => harm.to_owned(),
-        _ => format!("{harm}; {loss}"),
-    };
+    let message =
+        match problems.iter().filter(|problem| problem.kind == ProblemKind::BreaksWrites).count() {
+            0 => loss.to_owned(),
+            harmful if harmful == found.len() => harm.to_owned(),
+            _ => format!("{harm}; {loss}"),
+        };
     Finding::fail(lines(&found), message, combined(&remedies))
 }
 
@@ -156,7 +157,8 @@ pub(super) fn logged(problems: &[TableProblem]) -> Finding {
 
 /// Returns the table that `name` probably misspells, preferring one in the same schema.
 fn similar_table<'a>(name: &TableName, tables: &'a [TableName]) -> Option<&'a TableName> {
-    let nearest = spelling::nearest(&name.table, tables.iter().map(|it| it.table.as_str()))?;
+    let nearest =
+        spelling::nearest(&name.table, tables.iter().map(|problem| problem.table.as_str()))?;
     tables
         .iter()
         .filter(|other| other.table == nearest)
@@ -213,11 +215,11 @@ fn is_published_without_identity(
     observed: &SourcePrecheck,
     table: &TableFacts,
 ) -> bool {
-    let mut published = observed.publication.iter().flat_map(|it| &it.tables);
+    let mut published = observed.publication.iter().flat_map(|publication| &publication.tables);
     input.spec.format.debezium.debezium_version.is_some()
         && input.spec.source.publication != Managed::Managed
         && !has_replica_identity(table)
-        && published.any(|it| it.name == table.name)
+        && published.any(|other| other.name == table.name)
 }
 
 /// Returns the rule's `columns.include` list.
@@ -227,7 +229,7 @@ pub(super) fn included(rule: Option<&ObjectRule>) -> &[String] {
 
 /// Whether the existing publication includes this generated column.
 pub(super) fn publishes(observed: &SourcePrecheck, table: &TableFacts, column: &str) -> bool {
-    let mut published = observed.publication.iter().flat_map(|it| &it.tables);
+    let mut published = observed.publication.iter().flat_map(|publication| &publication.tables);
     published
         .any(|entry| entry.name == table.name && entry.generated.iter().any(|name| name == column))
 }
@@ -238,8 +240,9 @@ pub(super) fn debezium_key(
     table: &TableFacts,
 ) -> Result<Vec<String>, MatchError> {
     let options = &spec.format.debezium;
-    let chosen =
-        try_filter(&table.columns, |it| table.name.has_match(&it.name, &options.key_columns))?;
+    let chosen = try_filter(&table.columns, |column| {
+        table.name.has_match(&column.name, &options.key_columns)
+    })?;
     Ok(if chosen.is_empty() && options.debezium_version.is_some() {
         table.debezium_key().to_vec()
     } else {

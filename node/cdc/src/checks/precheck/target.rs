@@ -61,7 +61,7 @@ pub fn check_target(input: &TargetInput<'_>) -> Vec<CheckItem> {
     ]);
     let rate_limit = spec.limits.bytes_per_second;
     items.extend(
-        observed.cluster.link.map(|it| network::check(it, rate_limit).item("target_network")),
+        observed.cluster.link.map(|link| network::check(link, rate_limit).item("target_network")),
     );
     items
 }
@@ -265,7 +265,7 @@ fn read_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
         || spec.snapshot.verify_interval.is_some();
     let is_read = |topic: &String| reads && spec.auxiliary_topics().all(|other| other != topic);
     let (topics, remedies): (Vec<_>, Vec<_>) =
-        observed.unreadable.iter().filter(|(it, _)| is_read(it)).cloned().unzip();
+        observed.unreadable.iter().filter(|(topic, _)| is_read(topic)).cloned().unzip();
     if !topics.is_empty() {
         return Finding::warn(
             format!("no Read ACL on {}", listed(&topics, ", ")),
@@ -343,7 +343,7 @@ fn keyless(input: &TargetInput<'_>, topic: &str) -> Option<Keyless> {
     let mut tables = input.tables.iter().filter(of_topic);
     let facts = input.source.map_or(&[][..], |observed| &observed.tables);
     let has_key = |table: &TableFacts| {
-        !key(table).is_empty() || debezium_key(spec, table).is_ok_and(|it| !it.is_empty())
+        !key(table).is_empty() || debezium_key(spec, table).is_ok_and(|key| !key.is_empty())
     };
 
     tables.find_map(|table| {

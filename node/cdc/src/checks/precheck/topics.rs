@@ -93,7 +93,9 @@ pub(super) fn partitions(spec: &PostgresTask, facts: &TargetPrecheck) -> Finding
 
 /// Describes existing topics whose partition count differs from `createTopics`.
 fn partition_mismatches(spec: &PostgresTask, facts: &TargetPrecheck) -> Vec<String> {
-    let Some(wanted) = spec.target.create_topics.as_ref().filter(|it| it.partitions > 0) else {
+    let Some(wanted) =
+        spec.target.create_topics.as_ref().filter(|creation| creation.partitions > 0)
+    else {
         return Vec::new();
     };
     let topics = facts.existing_topics();

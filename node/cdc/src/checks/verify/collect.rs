@@ -202,20 +202,23 @@ impl Collector {
             .debezium
             .flatten
             .as_ref()
-            .is_some_and(|it| it.deletes != FlattenedDelete::Rewrite)
+            .is_some_and(|flatten| flatten.deletes != FlattenedDelete::Rewrite)
     }
 
     /// Adds a table of `database` and returns its index, which counts up from 0.
     pub fn add_table(&mut self, database: &str, relation: &Relation) -> usize {
-        let columns: Vec<_> =
-            relation.columns.iter().map(|it| column_name(&self.format, &it.out_name)).collect();
+        let columns: Vec<_> = relation
+            .columns
+            .iter()
+            .map(|column| column_name(&self.format, &column.out_name))
+            .collect();
         let key = relation.key.iter().filter_map(|at| columns.get(*at).cloned()).collect();
         let index = self.tables.len();
         let name = self.reader.table_name(relation.database(database), &relation.out_name);
         self.by_name.insert(name, vec![index]);
         let locating = if self.repairs { relation.locating_columns() } else { Vec::new() };
         let locating_columns = locating.into_iter().map(|at| columns[at].clone()).collect();
-        let source_columns = relation.columns.iter().map(|it| it.name.clone()).collect();
+        let source_columns = relation.columns.iter().map(|column| column.name.clone()).collect();
         self.tables.push(CollectedTable {
             columns,
             source_columns,
@@ -318,7 +321,8 @@ impl Collector {
     /// Appends the entries for records. They must follow all source rows, and be in offset order
     /// within each partition.
     pub fn add_records(&mut self, records: &[TopicRecord<'_>], out: &mut Vec<Entry>) {
-        let findings = parallel::flat_map(records, self.threads, |it, out| self.parse(*it, out));
+        let findings =
+            parallel::flat_map(records, self.threads, |record, out| self.parse(*record, out));
         out.extend(findings.filter_map(|finding| self.apply(finding)));
     }
 
@@ -438,8 +442,11 @@ impl Collector {
 
         // Look for signs of another table's key in the record itself, because release 0.5.0 did not
         // store that a table was renamed.
-        let mut others =
-            self.tables.iter().filter(|it| !it.key.is_empty() && it.key != own.key).peekable();
+        let mut others = self
+            .tables
+            .iter()
+            .filter(|other| !other.key.is_empty() && other.key != own.key)
+            .peekable();
         if others.peek().is_none() {
             return false;
         }
@@ -464,7 +471,7 @@ impl Collector {
         let Some(key) = columns.or_else(|| self.deletes_by_address().then(Row::new)) else {
             return Finding::UnreadableTombstone { partition };
         };
-        let has_table = self.exclusive && self.tables.iter().any(|it| !it.key.is_empty());
+        let has_table = self.exclusive && self.tables.iter().any(|other| !other.key.is_empty());
         let delete = || self.entry(0, Some(event), (partition, record.key), [&key; 2]);
         Finding::Tombstone { partition, delete: has_table.then(delete).flatten() }
     }
@@ -540,7 +547,8 @@ impl Collector {
         let mut entry = Entry::new(index, 0, event);
 
         if table.needs_old_rows && event.is_some_and(|event| event.effect != Effect::Delete) {
-            entry.values = table.values(rows).map(|it| it.flatten().map(str::to_owned)).collect();
+            entry.values =
+                table.values(rows).map(|values| values.flatten().map(str::to_owned)).collect();
             entry.record_key = record_key.map(<[u8]>::to_vec);
         }
 

@@ -44,7 +44,7 @@ impl CollectedTable {
             // A search would take quadratic time for the usual record, which has all columns in
             // order.
             let in_order = rows[0].get(index).filter(|(column, _)| column == name);
-            in_order.map(|(_, it)| it.as_deref()).or_else(|| value(rows, name))
+            in_order.map(|(_, value)| value.as_deref()).or_else(|| value(rows, name))
         })
     }
 

@@ -34,7 +34,7 @@ impl Difference {
                 relation.locating_columns().into_iter().map(|at| &relation.columns[at].name);
             row.values = names
                 .zip(self.locator)
-                .filter_map(|(name, it)| Some((name.clone(), it?)))
+                .filter_map(|(name, value)| Some((name.clone(), value?)))
                 .collect();
             row.is_partial = true;
         }

@@ -176,12 +176,15 @@ impl Fold {
             return state.add(event);
         }
         let tables = self.keyed.entry(key).or_default();
-        let at = tables.iter().position(|it| it.table == index).unwrap_or_else(|| {
-            self.bucket_bytes += row_bytes + label.len() + size_of_texts(&locator);
-            tables.reserve_exact(1);
-            tables.push(Keyed { table: index, label, ..Keyed::default() });
-            tables.len() - 1
-        });
+        let at = tables
+            .iter()
+            .position(|state_of_table| state_of_table.table == index)
+            .unwrap_or_else(|| {
+                self.bucket_bytes += row_bytes + label.len() + size_of_texts(&locator);
+                tables.reserve_exact(1);
+                tables.push(Keyed { table: index, label, ..Keyed::default() });
+                tables.len() - 1
+            });
         let state = &mut tables[at];
         if state.source.is_none() && !locator.is_empty() {
             state.locator = locator;
@@ -248,7 +251,7 @@ impl Fold {
                 if self.preparing {
                     state.moved_across().for_each(|(at, row)| self.keep_old_row(at, row.clone()));
                 } else if self.collected.tables[state.table].is_scanned {
-                    self.evaluate(state, tables.iter().filter(|it| it.table != state.table));
+                    self.evaluate(state, tables.iter().filter(|other| other.table != state.table));
                 }
             }
         }
@@ -272,19 +275,22 @@ impl Fold {
         let outcome =
             outcome.or_else(|| is_deleted_by_other.then_some((Mismatch::Unverified, None)));
 
-        let is_partial =
-            self.collected.restores_values && state.latest().is_some_and(|it| it.lacks_value);
+        let is_partial = self.collected.restores_values
+            && state.latest().is_some_and(|version| version.lacks_value);
         let is_outdated = state.source.is_some()
-            && state.latest().is_some_and(|it| it.row.is_some() && it.has_other_column);
+            && state
+                .latest()
+                .is_some_and(|version| version.row.is_some() && version.has_other_column);
         let changelog = tables[state.table].history.changelog.as_ref();
         let is_listed = state.source.is_some()
-            && changelog.is_some_and(|it| it.listed.contains(&state.locator));
+            && changelog.is_some_and(|changelog| changelog.listed.contains(&state.locator));
         let outcome = outcome.or_else(|| {
             (is_partial || is_outdated || is_listed).then_some((Mismatch::Different, None))
         });
 
         let Some((mismatch, column)) = outcome else { return };
-        let may_have_moved = state.moved || changelog.is_some_and(|it| it.is_withheld);
+        let may_have_moved =
+            state.moved || changelog.is_some_and(|changelog| changelog.is_withheld);
         // Rows whose different keys the format writes alike are counted instead of repaired,
         // because no record can tell them apart.
         if self.collected.repairs && (!state.ambiguous || may_have_moved) {
@@ -361,11 +367,13 @@ impl Fold {
 impl Keyed {
     /// Returns the index of a partition's state, which it adds if necessary.
     fn partition_index(&mut self, partition: u32) -> usize {
-        self.partitions.iter().position(|it| it.partition == partition).unwrap_or_else(|| {
-            self.partitions.reserve_exact(1);
-            self.partitions.push(KeyInPartition { partition, ..<_>::default() });
-            self.partitions.len() - 1
-        })
+        self.partitions.iter().position(|version| version.partition == partition).unwrap_or_else(
+            || {
+                self.partitions.reserve_exact(1);
+                self.partitions.push(KeyInPartition { partition, ..<_>::default() });
+                self.partitions.len() - 1
+            },
+        )
     }
 
     /// Applies a record. Returns the row that it deletes, if any.
@@ -419,9 +427,10 @@ impl Keyed {
     /// update that changes the key is written only to the new key's partition under `keyChange:
     /// keep`.
     fn moved_across(&self) -> impl Iterator<Item = (Position, &FoldedRow)> {
-        self.partitions.iter().filter(|it| it.row.is_none()).filter_map(|delete| {
-            let earlier = self.partitions.iter().filter(|it| it.position < delete.position);
-            Some((delete.position, earlier.max_by_key(|it| it.version())?.row.as_ref()?))
+        self.partitions.iter().filter(|version| version.row.is_none()).filter_map(|delete| {
+            let earlier =
+                self.partitions.iter().filter(|version| version.position < delete.position);
+            Some((delete.position, earlier.max_by_key(|version| version.version())?.row.as_ref()?))
         })
     }
 
@@ -465,17 +474,17 @@ impl Keyed {
     }
 
     fn latest(&self) -> Option<&KeyInPartition> {
-        self.partitions.iter().max_by_key(|it| it.version())
+        self.partitions.iter().max_by_key(|version| version.version())
     }
 
     /// Whether the table may have a row with this key.
     fn is_alive(&self, is_scanned: bool) -> bool {
-        let is_delivered = self.latest().is_some_and(|it| it.row.is_some());
+        let is_delivered = self.latest().is_some_and(|version| version.row.is_some());
         self.source.is_some() || (is_delivered && (self.is_in_window() || !is_scanned))
     }
 
     fn is_in_window(&self) -> bool {
-        self.partitions.iter().any(|it| it.at_window_start.is_some())
+        self.partitions.iter().any(|version| version.at_window_start.is_some())
     }
 
     /// Whether this table's last record is a delete that follows a row of `other`.
@@ -486,7 +495,7 @@ impl Keyed {
     }
 
     fn has_copies(&self) -> bool {
-        self.partitions.iter().filter(|it| it.row.is_some()).count() > 1
+        self.partitions.iter().filter(|version| version.row.is_some()).count() > 1
     }
 }
 
@@ -495,7 +504,9 @@ impl KeyInPartition {
         let values = columns.iter().zip(&self.values);
         DeliveredRow {
             address: Address { partition: self.partition, key: self.record_key.clone() },
-            values: values.filter_map(|(name, it)| Some((name.clone(), it.clone()?))).collect(),
+            values: values
+                .filter_map(|(name, value)| Some((name.clone(), value.clone()?)))
+                .collect(),
             is_partial: false,
         }
     }
@@ -577,7 +588,7 @@ fn size_of_texts(values: &[Option<String>]) -> usize {
 }
 
 fn inherit(cells: &mut [Cell], earlier: &[Cell]) {
-    for (cell, earlier) in cells.iter_mut().zip(earlier).filter(|(it, _)| **it == NOT_CARRIED) {
+    for (cell, earlier) in cells.iter_mut().zip(earlier).filter(|(cell, _)| **cell == NOT_CARRIED) {
         *cell = *earlier;
     }
 }

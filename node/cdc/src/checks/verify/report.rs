@@ -170,7 +170,7 @@ pub fn format_obstacle(
 ) -> Option<(&'static str, &'static str)> {
     const CONSUMERS: &str = "compare what consumers have stored instead";
     let options = &format.debezium;
-    match options.flatten.as_deref().map(|it| it.deletes) {
+    match options.flatten.as_deref().map(|flatten| flatten.deletes) {
         _ if rule.purpose != Purpose::Table => {
             Some(("outbox events are not the rows of their table", CONSUMERS))
         }

@@ -55,7 +55,7 @@ impl Fingerprint {
     /// publication.
     #[must_use]
     pub fn same_publications(self, current: Self) -> bool {
-        let inserts = |it: Self| (it.0 >> 24) & 0xFFFF;
+        let inserts = |fingerprint: Self| (fingerprint.0 >> 24) & 0xFFFF;
         self.0 >> 40 == current.0 >> 40 && (inserts(self) == 0 || inserts(self) == inserts(current))
     }
 

@@ -85,7 +85,8 @@ pub fn confirmed_lsn(
     reached: Option<Lsn>,
 ) -> Result<Lsn, Fault> {
     let Some(slot) = slot else {
-        let suffix = reached.map_or_else(String::new, |it| format!("; the task had reached {it}"));
+        let suffix =
+            reached.map_or_else(String::new, |lsn| format!("; the task had reached {lsn}"));
         return Err(state_error(expected.name, &format!("does not exist any more{suffix}"))
             .remedy(lost_wal_remedy(expected)));
     };

@@ -68,7 +68,7 @@ impl CopyTracker {
     }
 
     pub(super) fn motion(&self, host: &HostFacts) -> Motion {
-        self.by_host.get(&host.address).map_or(Motion::Unknown, |it| it.motion)
+        self.by_host.get(&host.address).map_or(Motion::Unknown, |copy| copy.motion)
     }
 
     /// Returns the hosts whose slot is superseded by the task's, and is maintained by nothing.
@@ -95,8 +95,10 @@ impl CopyTracker {
                 is_older && (blocks_synchronization || self.motion(host) == Motion::Abandoned)
             }
         };
-        let others =
-            topology.standbys().chain([&topology.primary]).filter(|it| it.address != home.address);
+        let others = topology
+            .standbys()
+            .chain([&topology.primary])
+            .filter(|other| other.address != home.address);
         others.filter(|host| host.slot.as_ref().is_some_and(|copy| is_stale(host, copy))).collect()
     }
 }

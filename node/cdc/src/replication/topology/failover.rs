@@ -65,7 +65,7 @@ impl FailoverCheck<'_> {
         }
         let mut obstacles: Vec<Fault> = Vec::new();
         for obstacle in self.topology.standbys().filter_map(|host| self.obstacle(host)) {
-            match obstacles.iter_mut().find(|it| it.message == obstacle.message) {
+            match obstacles.iter_mut().find(|known| known.message == obstacle.message) {
                 Some(same) => same.object = format!("{} or {}", same.object, obstacle.object),
                 None => obstacles.push(obstacle),
             }
@@ -193,7 +193,7 @@ impl FailoverCheck<'_> {
         if self.is_failover_slot()
             && !host.has_patroni
             && let Some(name) =
-                host.awaited_slots.iter().find(|it| !host.physical_slots.contains(it))
+                host.awaited_slots.iter().find(|slot| !host.physical_slots.contains(slot))
         {
             let message = format!("has {name} in synchronized_standby_slots, but no such slot");
             return Some(host.problem(

@@ -95,7 +95,7 @@ pub(crate) fn set_failover(source: &PostgresSource, slot: &str, failover: bool) 
     let uri = format!("postgresql://{hosts}?replication=database&target_session_attrs=read-write");
     let statement = format!("ALTER_REPLICATION_SLOT {} (FAILOVER {failover})", identifier(slot));
     let [database, user, uri, statement] =
-        [&source.database, &source.user, &uri, &statement].map(|it| shell_word(it));
+        [&source.database, &source.user, &uri, &statement].map(|word| shell_word(word));
     let verb = if failover { "enable" } else { "disable" };
     Remedy::run(
         format!("{verb} failover on the slot, with the task paused"),

@@ -35,12 +35,13 @@ impl ObservedTable {
         let rewrite = if self.rule.purpose == Purpose::Table { self.rewrite(entry) } else { None };
 
         let has_lost_partition =
-            entry.occupied.iter().any(|it| !self.definition.files.contains_key(it));
+            entry.occupied.iter().any(|partition| !self.definition.files.contains_key(partition));
         let was_away = |(partition, by): (&TableOid, &Xid)| {
             self.definition.attached_by.get(partition).is_some_and(|now| now != by)
                 && (entry.occupied.contains(partition) || self.storage.occupied.contains(partition))
         };
-        let has_returned = entry.definition.iter().flat_map(|it| &it.attached_by).any(was_away);
+        let has_returned =
+            entry.definition.iter().flat_map(|definition| &definition.attached_by).any(was_away);
 
         let (attached, removed) = match self.kind {
             RelationKind::Hypertable => (
@@ -85,7 +86,9 @@ impl ObservedTable {
             let former = &mut entry.former_partitions;
             let partitions: BTreeSet<_> = before.files.keys().chain(&entry.occupied).collect();
             former.extend(
-                partitions.into_iter().filter(|it| !self.definition.files.contains_key(it)),
+                partitions
+                    .into_iter()
+                    .filter(|partition| !self.definition.files.contains_key(partition)),
             );
             former.drain(..former.len().saturating_sub(FORMER_PARTITIONS_MAX));
         }
@@ -95,11 +98,11 @@ impl ObservedTable {
         if entry.has_records {
             entry
                 .dropped_columns
-                .extend(before.columns.into_iter().filter(is_dropped).map(|it| it.name));
+                .extend(before.columns.into_iter().filter(is_dropped).map(|column| column.name));
         }
-        entry
-            .occupied
-            .extend(self.storage.occupied.iter().filter(|it| !before.files.contains_key(it)));
+        entry.occupied.extend(
+            self.storage.occupied.iter().filter(|partition| !before.files.contains_key(partition)),
+        );
         entry.occupied.retain(|partition| self.definition.files.contains_key(partition));
         entry.definition = Some(self.definition);
         entry.keys = self.keys;
@@ -133,7 +136,8 @@ impl ObservedTable {
     /// Compression truncates the chunk, so a newly compressed chunk has a new file.
     fn compression(&self, entry: &CatalogEntry) -> Option<String> {
         let is_new = |chunk: &TableOid| {
-            let before = entry.definition.as_ref().and_then(|it| it.files.get(chunk));
+            let before =
+                entry.definition.as_ref().and_then(|definition| definition.files.get(chunk));
             before != self.definition.files.get(chunk)
         };
         let message = "has a compressed chunk, whose changes the stream does not carry reliably";
@@ -143,7 +147,9 @@ impl ObservedTable {
     fn has_attached_rows(&self, entry: &CatalogEntry) -> bool {
         let mut attached = self.storage.occupied.difference(&self.storage.native);
         let before = entry.definition.as_ref();
-        attached.any(|partition| before.is_some_and(|it| !it.files.contains_key(partition)))
+        attached.any(|partition| {
+            before.is_some_and(|definition| !definition.files.contains_key(partition))
+        })
     }
 
     /// Describes the first column whose existing values differ from those that were delivered.
@@ -159,7 +165,9 @@ impl ObservedTable {
                 Some(old) if old.name != *name => format!("was renamed from {}", old.name),
                 Some(old) if has_other_type(old, column) => "has another type".to_owned(),
                 Some(old) if !keeps_labels(old, column) => "has a renamed enum label".to_owned(),
-                Some(old) if old.fields_hash.is_some_and(|it| column.fields_hash != Some(it)) => {
+                Some(old)
+                    if old.fields_hash.is_some_and(|hash| column.fields_hash != Some(hash)) =>
+                {
                     "has a composite type whose fields have changed".to_owned()
                 }
                 Some(_) => return None,
@@ -210,8 +218,12 @@ impl ObservedTable {
     }
 
     fn money_mismatch(&self, entry: &CatalogEntry, delivered: u32) -> Option<String> {
-        let is_new =
-            |scale: &u32| entry.definition.as_ref().is_none_or(|it| it.money_scale != Some(*scale));
+        let is_new = |scale: &u32| {
+            entry
+                .definition
+                .as_ref()
+                .is_none_or(|definition| definition.money_scale != Some(*scale))
+        };
         let scale =
             self.definition.money_scale.filter(|scale| *scale != delivered && is_new(scale))?;
         Some(format!(

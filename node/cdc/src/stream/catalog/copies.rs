@@ -105,7 +105,7 @@ fn looks_like_copy(table: &TableDefinition, original: &TableDefinition) -> bool 
     let has_column = |name: &String| table.columns.iter().any(|column| column.name == *name);
     TableName::displayed_as(&original.name).any(|name| has_word(&table.name, &name.table))
         || (original.columns.len() >= MIN_COMMON_COLUMNS
-            && original.columns.iter().all(|it| has_column(&it.name)))
+            && original.columns.iter().all(|column| has_column(&column.name)))
 }
 
 /// Whether `name` contains `word` between characters that are no lowercase letters.

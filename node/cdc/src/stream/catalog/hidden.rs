@@ -38,15 +38,23 @@ impl<'a> HiddenColumns<'a> {
         let mut earlier = Vec::new();
         if rule.task_hides_any() {
             let parents =
-                catalog.iter().filter(|(other, it)| **other != oid && had_partition(it, oid));
-            merge(&mut earlier, parents.flat_map(|(_, it)| inherited(it, rule, columns)));
-            if parent.is_some() && catalog.get(&oid).is_none_or(|it| it.definition.is_none()) {
-                let has_parent = |it: &TableDefinition| it.parent == parent;
-                let sibling =
-                    catalog.values().find(|it| it.definition.as_ref().is_some_and(has_parent));
-                merge(&mut earlier, sibling.iter().flat_map(|it| renamed_in(it, rule, columns)));
+                catalog.iter().filter(|(other, entry)| **other != oid && had_partition(entry, oid));
+            merge(&mut earlier, parents.flat_map(|(_, entry)| inherited(entry, rule, columns)));
+            if parent.is_some() && catalog.get(&oid).is_none_or(|entry| entry.definition.is_none())
+            {
+                let has_parent = |definition: &TableDefinition| definition.parent == parent;
+                let sibling = catalog
+                    .values()
+                    .find(|entry| entry.definition.as_ref().is_some_and(has_parent));
+                merge(
+                    &mut earlier,
+                    sibling.iter().flat_map(|entry| renamed_in(entry, rule, columns)),
+                );
             }
-            merge(&mut earlier, catalog.get(&oid).iter().flat_map(|it| still_hidden(it, rule)));
+            merge(
+                &mut earlier,
+                catalog.get(&oid).iter().flat_map(|entry| still_hidden(entry, rule)),
+            );
         }
         Self { rule, columns, earlier }
     }
@@ -55,8 +63,8 @@ impl<'a> HiddenColumns<'a> {
     pub(crate) fn exposed(&self) -> Option<(&HiddenColumn, &'a str)> {
         self.earlier.iter().find_map(|hidden| {
             let mut candidates =
-                self.columns.iter().filter(|it| it.numbers.contains(&hidden.number));
-            let namesake = candidates.clone().find(|it| it.name == hidden.name);
+                self.columns.iter().filter(|column| column.numbers.contains(&hidden.number));
+            let namesake = candidates.clone().find(|column| column.name == hidden.name);
             let is_delivered = |column: &&NumberedColumn<'_>| {
                 !self.rule.hides(column.name) && self.rule.includes_column(column.name) == Ok(true)
             };
@@ -119,7 +127,7 @@ pub(super) fn logical_type(column: &ColumnDefinition) -> LogicalType {
 /// truncatable remains so.
 pub(crate) fn merge(list: &mut Vec<HiddenColumn>, columns: impl IntoIterator<Item = HiddenColumn>) {
     for column in columns {
-        match list.binary_search_by_key(&column.number, |it| it.number) {
+        match list.binary_search_by_key(&column.number, |listed| listed.number) {
             Ok(index) => {
                 let was_truncatable = column.was_truncatable || list[index].was_truncatable;
                 list[index] = HiddenColumn { was_truncatable, ..column };
@@ -130,7 +138,7 @@ pub(crate) fn merge(list: &mut Vec<HiddenColumn>, columns: impl IntoIterator<Ite
 }
 
 fn had_partition(entry: &CatalogEntry, partition: TableOid) -> bool {
-    entry.definition.as_ref().is_some_and(|it| it.files.contains_key(&partition))
+    entry.definition.as_ref().is_some_and(|definition| definition.files.contains_key(&partition))
         || entry.occupied.contains(&partition)
         || entry.former_partitions.contains(&partition)
 }
@@ -150,7 +158,7 @@ pub(crate) fn still_hidden(entry: &CatalogEntry, rule: &TableRule) -> Vec<Hidden
     let mut hidden = Vec::new();
     merge(
         &mut hidden,
-        defined.chain(entry.hidden.iter().cloned()).filter(|it| is_hidden(it, rule)),
+        defined.chain(entry.hidden.iter().cloned()).filter(|column| is_hidden(column, rule)),
     );
     hidden
 }
@@ -164,13 +172,14 @@ fn inherited(
 ) -> Vec<HiddenColumn> {
     let mut inherited = Vec::new();
     for hidden in still_hidden(parent, rule) {
-        let mut defined = parent.definition.iter().flat_map(|it| &it.columns);
+        let mut defined = parent.definition.iter().flat_map(|definition| &definition.columns);
         let name = defined
             .find(|column| column.number == hidden.number)
             .map_or(&hidden.name, |column| &column.name);
         // The parent's column may have been renamed before or after the partition left.
-        let namesakes = columns.iter().filter(|it| it.name == name || it.name == hidden.name);
-        let numbers = namesakes.flat_map(|it| &it.numbers);
+        let namesakes =
+            columns.iter().filter(|column| column.name == name || column.name == hidden.name);
+        let numbers = namesakes.flat_map(|column| &column.numbers);
         inherited.extend(numbers.map(|number| HiddenColumn { number: *number, ..hidden.clone() }));
     }
     inherited
@@ -184,13 +193,15 @@ fn renamed_in(
     rule: &TableRule,
     columns: &[NumberedColumn<'_>],
 ) -> Vec<HiddenColumn> {
-    let defined = sibling.definition.as_ref().map_or(&[][..], |it| &it.columns);
+    let defined = sibling.definition.as_ref().map_or(&[][..], |definition| &definition.columns);
     let mut renamed = Vec::new();
     for hidden in still_hidden(sibling, rule) {
-        let Some(known) = defined.iter().find(|it| it.number == hidden.number) else { continue };
+        let Some(known) = defined.iter().find(|column| column.number == hidden.number) else {
+            continue;
+        };
         // The sibling's stored definition may be older than the rename. If the partition lacks the
         // stored name, every column that the definition lacks is a candidate.
-        let is_gone = columns.iter().all(|it| it.name != known.name);
+        let is_gone = columns.iter().all(|column| column.name != known.name);
         let candidates = columns.iter().filter(|column| {
             if is_gone {
                 defined.iter().all(|old| old.name != column.name)
@@ -198,7 +209,7 @@ fn renamed_in(
                 column.name == known.name && known.name != hidden.name
             }
         });
-        let numbers = candidates.flat_map(|it| &it.numbers);
+        let numbers = candidates.flat_map(|column| &column.numbers);
         renamed.extend(numbers.map(|number| HiddenColumn { number: *number, ..hidden.clone() }));
     }
     renamed

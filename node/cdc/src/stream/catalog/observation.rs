@@ -81,13 +81,18 @@ impl ObservedTable {
             type_oid: column.type_oid,
             type_modifier: Some(column.type_modifier),
             base: built_in::name_of(column.type_oid).is_none().then(|| column.base.clone()),
-            fields_hash: storage.composite_columns.get(&column.name).map(|it| name_hash(it)),
+            fields_hash: storage
+                .composite_columns
+                .get(&column.name)
+                .map(|fields| name_hash(fields)),
             is_delivered: is_delivered(column),
             treatment: Some(treatment(&rule, &column.name)),
         });
 
-        let has_money = table.columns.iter().any(|it| is_delivered(it) && is_money(&it.base));
-        let defaulted = table.columns.iter().filter(|it| it.default.is_some() || it.not_null);
+        let has_money =
+            table.columns.iter().any(|column| is_delivered(column) && is_money(&column.base));
+        let defaulted =
+            table.columns.iter().filter(|column| column.default.is_some() || column.not_null);
         let columns: Vec<_> = columns.collect();
         let hidden =
             HiddenColumns::new(&Catalog::new(), table.oid, None, &rule, &numbered(&columns)).all();
@@ -147,7 +152,9 @@ impl ObservedTable {
         entry.definition.as_ref().is_some_and(|before| {
             (&before.files, &before.attached_by) == (&now.files, &now.attached_by)
                 && now.columns.starts_with(&before.columns)
-                && columns.iter().all(|name| before.columns.iter().any(|it| it.name == *name))
+                && columns
+                    .iter()
+                    .all(|name| before.columns.iter().any(|column| column.name == *name))
         })
     }
 
@@ -163,11 +170,14 @@ impl ObservedTable {
             &numbered(columns),
         )
         .all();
-        hidden.retain(|hidden| columns.iter().any(|it| it.number == hidden.number));
+        hidden.retain(|hidden| columns.iter().any(|column| column.number == hidden.number));
         hidden
     }
 }
 
 fn numbered(columns: &[ColumnDefinition]) -> Vec<NumberedColumn<'_>> {
-    columns.iter().map(|it| NumberedColumn { name: &it.name, numbers: vec![it.number] }).collect()
+    columns
+        .iter()
+        .map(|column| NumberedColumn { name: &column.name, numbers: vec![column.number] })
+        .collect()
 }

@@ -31,7 +31,7 @@ pub fn compare_rule(table: TableOid, rule: &TableRule, tables: &mut TableStates)
     // Even a table without records can have rows that an earlier filter has left out.
     let is_read = !tables.is_unread(table) || tables.scans.contains_key(&table);
     let rows = if is_read && follows_table(rule) {
-        entry.rule.and_then(|it| row_change(it, now))
+        entry.rule.and_then(|before| row_change(before, now))
     } else {
         None
     };
@@ -42,8 +42,10 @@ pub fn compare_rule(table: TableOid, rule: &TableRule, tables: &mut TableStates)
 
 /// Whether replacing the rule of a table changes the rows or values that its topic should hold.
 pub(crate) fn has_other_effect(old: &TableRule, new: &TableRule, table: &TableFacts) -> bool {
-    let has_other_values =
-        table.columns.iter().any(|it| treatment(old, &it.name) != treatment(new, &it.name));
+    let has_other_values = table
+        .columns
+        .iter()
+        .any(|column| treatment(old, &column.name) != treatment(new, &column.name));
     follows_table(new) && (has_other_values || row_change(digest(old), digest(new)).is_some())
 }
 
@@ -77,10 +79,11 @@ fn value_change(entry: &CatalogEntry, rule: &TableRule, now: RuleDigest) -> Opti
         ));
     }
 
-    let is_observed = |name: &String| delivered().any(|it| rule.out_column(&it.name) == *name);
+    let is_observed =
+        |name: &String| delivered().any(|column| rule.out_column(&column.name) == *name);
     let mut in_records = entry.layout.iter().flat_map(|layout| &layout.columns);
-    let has_unobserved_column =
-        in_records.any(|it| !is_observed(&it.name) && !entry.dropped_columns.contains(&it.name));
+    let has_unobserved_column = in_records
+        .any(|column| !is_observed(&column.name) && !entry.dropped_columns.contains(&column.name));
     has_unobserved_column.then(|| {
         "earlier records may have columns as they were before the document changed".to_owned()
     })
@@ -111,7 +114,8 @@ pub(super) fn treatment(rule: &TableRule, column: &str) -> u32 {
 }
 
 fn effect(mask: &Mask) -> serde_json::Value {
-    let digest = mask.hash.as_ref().map(|it| json!([it.algorithm, it.salt, it.java_serialization]));
+    let digest =
+        mask.hash.as_ref().map(|hash| json!([hash.algorithm, hash.salt, hash.java_serialization]));
     json!([mask.replace, mask.keep_null, mask.truncate, digest])
 }
 

@@ -71,7 +71,7 @@ impl CatalogTracker {
         // Look for copies before the entries are updated. Otherwise the tables of a first
         // observation would be taken for copies of each other.
         let mut found = NewDrift::new();
-        for (table, observed) in changed.iter().filter(|(_, it)| it.rule.task_hides_any()) {
+        for (table, observed) in changed.iter().filter(|(_, table)| table.rule.task_hides_any()) {
             let copy = copies::find(tables, *table, observed);
             found.extend(copy.map(|message| (*table, drift(DriftCause::ColumnCopied, &message))));
         }
@@ -86,7 +86,9 @@ impl CatalogTracker {
             let mut drift = observed.drift(entry, money_scale);
             // A rewrite needs no warning if the table's snapshot has delivered nothing yet, because
             // the snapshot reads the rewritten table.
-            drift.retain(|it| !(tables.is_unread(table) && it.cause == DriftCause::Rewritten));
+            drift.retain(|warning| {
+                !(tables.is_unread(table) && warning.cause == DriftCause::Rewritten)
+            });
             found.extend(drift.into_iter().map(|drift| (table, drift)));
 
             let hidden = observed.hidden_columns(&tables.catalog, table);
@@ -121,7 +123,7 @@ impl CatalogTracker {
         let columns: Vec<_> =
             relation.key.iter().map(|at| relation.columns[*at].name.clone()).collect();
         if relation.key_known
-            && record_key(&before.keys).map_or(&[][..], |it| &it.columns) != columns
+            && record_key(&before.keys).map_or(&[][..], |key| &key.columns) != columns
         {
             self.changed_by.insert(table, xid);
             let key = UniqueKey { primary: true, not_null: true, columns, ..UniqueKey::default() };
@@ -137,20 +139,22 @@ impl CatalogTracker {
             entry.has_records = true;
         });
         if let Some(former) =
-            before.layout.as_ref().filter(|it| it.destination != layout.destination)
+            before.layout.as_ref().filter(|earlier| earlier.destination != layout.destination)
         {
             tables.depart(former.destination);
             tables.describe(table, |entry| add_former_name(entry, former));
         }
 
-        let mut found: NewDrift =
-            layout_drift(relation, &before, layout).into_iter().map(|it| (table, it)).collect();
+        let mut found: NewDrift = layout_drift(relation, &before, layout)
+            .into_iter()
+            .map(|warning| (table, warning))
+            .collect();
         // The stream can still deliver rows of a table after another table with the same name and
         // topic has joined. Those rows outdate the topic for the new table, so the new table gets
         // the warning.
         if tables.known.get(&table) != Some(&layout.destination)
             && let Some((successor, _)) =
-                tables.known.iter().find(|(_, it)| **it == layout.destination)
+                tables.known.iter().find(|(_, destination)| **destination == layout.destination)
         {
             found.push((*successor, drift(DriftCause::Replaced, REPLACED)));
         }
@@ -213,10 +217,12 @@ fn has_replaced_unobserved_column(entry: &CatalogEntry, layout: &RecordLayout) -
     };
     // Ignore PolarDB's row ID, because the definition does not show whether records have that
     // column.
-    let defined =
-        definition.columns.iter().filter(|it| it.is_delivered && it.name != POLARDB_ROWID);
+    let defined = definition
+        .columns
+        .iter()
+        .filter(|column| column.is_delivered && column.name != POLARDB_ROWID);
     let mut unobserved =
-        before.columns.iter().filter(|it| it.name != POLARDB_ROWID).skip(defined.count());
+        before.columns.iter().filter(|column| column.name != POLARDB_ROWID).skip(defined.count());
     unobserved.any(|column| !layout.columns.contains(column))
         && layout.columns.iter().any(|column| !before.columns.contains(column))
 }

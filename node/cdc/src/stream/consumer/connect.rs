@@ -47,8 +47,9 @@ fn converter(encoding: Encoding, registry: Option<&SchemaRegistry>) -> Vec<(&'st
         Encoding::String => vec![("", "org.apache.kafka.connect.storage.StringConverter")],
         Encoding::Avro => {
             let mut properties = vec![("", "io.confluent.connect.avro.AvroConverter")];
-            properties.extend(registry.map(|it| (".schema.registry.url", it.url.as_str())));
-            if registry.is_some_and(|it| it.user.is_some()) {
+            properties
+                .extend(registry.map(|registry| (".schema.registry.url", registry.url.as_str())));
+            if registry.is_some_and(|registry| registry.user.is_some()) {
                 properties.push((".basic.auth.credentials.source", "USER_INFO"));
                 properties.push((".basic.auth.user.info", "<REGISTRY_USER>:<REGISTRY_PASSWORD>"));
             }

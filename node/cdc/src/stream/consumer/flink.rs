@@ -103,7 +103,9 @@ fn upserts(rows: &Rows<'_>) -> Result<Source, Fault> {
     let key_name = |field: &Field| identifier(&format!("key_{}", field.name));
     let (key_columns, key) = match (format.key, format.debezium.encodings()) {
         (RecordKey::Json, [Encoding::Json, _]) => (
-            list(&rows.key, ",\n  ", |it| format!("{} {}", key_name(it), json_type(&it.value))),
+            list(&rows.key, ",\n  ", |field| {
+                format!("{} {}", key_name(field), json_type(&field.value))
+            }),
             list(&rows.key, ", ", key_name),
         ),
         (RecordKey::Json, [Encoding::JsonWithSchema, _]) => (

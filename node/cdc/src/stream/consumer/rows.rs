@@ -43,7 +43,8 @@ impl<'a> Rows<'a> {
             )),
         };
         let fields = RowField::all(relation, options);
-        let key = relation.key.iter().map(|index| fields.iter().find(|it| it.column == *index));
+        let key =
+            relation.key.iter().map(|index| fields.iter().find(|field| field.column == *index));
         let Some(key) = key.collect::<Option<Vec<_>>>().filter(|key| !key.is_empty()) else {
             return Err(table.refusal(
                 "its records have no key, so they do not show which row they replace",

@@ -38,8 +38,9 @@ pub(super) fn definition(rows: &Rows<'_>) -> Result<String, Fault> {
         }
     }
 
-    let key =
-        list(&rows.key, ", ", |it| format!("coalesce(c.after, c.before).{}", identifier(&it.name)));
+    let key = list(&rows.key, ", ", |field| {
+        format!("coalesce(c.after, c.before).{}", identifier(&field.name))
+    });
     let values = list(&rows.fields, ",\n  ", |field| {
         let name = identifier(&field.name);
         format!("{} AS {name}", convert(&field.value, &format!("c.after.{name}")))

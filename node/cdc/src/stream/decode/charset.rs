@@ -33,7 +33,8 @@ impl Charset {
     pub fn decode(&self, mut text: &[u8], out: &mut Vec<u8>) -> bool {
         let start = out.len();
         loop {
-            let (ascii, rest) = text.split_at(text.iter().take_while(|it| it.is_ascii()).count());
+            let (ascii, rest) =
+                text.split_at(text.iter().take_while(|byte| byte.is_ascii()).count());
             out.extend_from_slice(ascii);
             let Some(first) = rest.first() else { return true };
             let (bytes, rest) = rest.split_at(self.lengths[usize::from(*first)].min(rest.len()));
@@ -60,7 +61,8 @@ impl Charset {
             let matches = self.characters.iter().filter_map(|(bytes, character)| {
                 text.strip_prefix(character.as_str()).map(|rest| (rest, bytes))
             });
-            let (rest, bytes) = matches.min_by_key(|(rest, it)| (rest.len(), it.len(), *it))?;
+            let (rest, bytes) =
+                matches.min_by_key(|(rest, encoded)| (rest.len(), encoded.len(), *encoded))?;
             out.extend_from_slice(bytes);
             text = rest;
         }

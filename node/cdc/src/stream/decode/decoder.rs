@@ -285,7 +285,8 @@ impl Decoder {
         while let Next::Frame(frame, length) = frames::next(bytes) {
             bytes = bytes.get(length..).unwrap_or_default();
             let Frame::XLogData { payload: payload @ [b'R', ..], .. } = frame else { continue };
-            let converted = self.options.charset.as_ref().and_then(|it| it.convert_names(payload));
+            let converted =
+                self.options.charset.as_ref().and_then(|charset| charset.convert_names(payload));
             let payload = converted.as_deref().unwrap_or(payload);
             let Ok(Message::Relation(relation)) = pgoutput::parse(payload) else { break };
             let included = self.relations.needs_lookup(&relation, &self.options.tables);
@@ -320,7 +321,7 @@ impl Decoder {
 
     /// Makes batches smaller than the options allow, or restores their size.
     pub fn limit_batches(&mut self, bytes: Option<u64>) {
-        let bytes = bytes.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX);
+        let bytes = bytes.and_then(|bytes| bytes.try_into().ok()).unwrap_or(usize::MAX);
         self.batch_bytes = self.options.batch_bytes.min(bytes);
     }
 
@@ -360,8 +361,11 @@ impl Decoder {
                     open.lsn = start;
                 }
                 self.server_wal_end = self.server_wal_end.max(wal_end);
-                let converted =
-                    self.options.charset.as_ref().and_then(|it| it.convert_names(payload));
+                let converted = self
+                    .options
+                    .charset
+                    .as_ref()
+                    .and_then(|charset| charset.convert_names(payload));
                 let payload = converted.as_deref().unwrap_or(payload);
                 let message = pgoutput::parse(payload)
                     .map_err(|reason| DecodeError::malformed(self.current_lsn(), reason))?;
@@ -507,7 +511,9 @@ impl Decoder {
             let in_batch = open
                 .batch_index
                 .and_then(|batch_index| batch.transactions.get_mut(batch_index as usize));
-            match in_batch.filter(|it| it.final_lsn == final_lsn && open.in_one_batch) {
+            match in_batch
+                .filter(|transaction| transaction.final_lsn == final_lsn && open.in_one_batch)
+            {
                 Some(transaction) if open.holdable() => {
                     transaction.size = open.sequence + open.truncate_deletes
                 }

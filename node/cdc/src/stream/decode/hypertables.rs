@@ -23,12 +23,13 @@ impl DescribedChunks {
         message: &RelationMessage<'a>,
         hypertables: &'a [Hypertable],
     ) -> Option<RelationMessage<'a>> {
-        let Hypertable { oid, name, .. } = hypertables.iter().find(|it| has_chunk(it, message))?;
+        let Hypertable { oid, name, .. } =
+            hypertables.iter().find(|hypertable| has_chunk(hypertable, message))?;
 
         // If the columns have changed, forget the hypertable's other chunks, so that no chunk's
         // rows are read with another chunk's columns. After DDL, the server sends a new Relation
         // message for each chunk.
-        let columns: Vec<_> = message.columns.iter().map(|it| it.name.to_owned()).collect();
+        let columns: Vec<_> = message.columns.iter().map(|column| column.name.to_owned()).collect();
         if self.columns.get(oid) != Some(&columns) {
             self.hypertables.retain(|_, hypertable| hypertable != oid);
             self.columns.insert(*oid, columns);
@@ -53,7 +54,7 @@ impl DescribedChunks {
 /// has been dropped, is recognized by its name.
 fn has_chunk(hypertable: &Hypertable, message: &RelationMessage<'_>) -> bool {
     let expected = &hypertable.chunk_prefix;
-    let numbered = message.name.strip_suffix("_chunk").and_then(|it| it.rsplit_once('_'));
+    let numbered = message.name.strip_suffix("_chunk").and_then(|stem| stem.rsplit_once('_'));
     hypertable.chunks.contains(&message.oid)
         || (message.schema == expected.schema
             && numbered.is_some_and(|(prefix, _)| prefix == expected.table))

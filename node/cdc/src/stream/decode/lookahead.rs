@@ -285,9 +285,11 @@ impl Lookahead {
         let layout = &oldest.layout;
         let table = layout.table;
         // Each other table whose values wait in the queue makes the response smaller.
-        let waiting = self.last_lookups.values().filter(|it| it.last_offset > oldest.offset);
+        let waiting =
+            self.last_lookups.values().filter(|lookup| lookup.last_offset > oldest.offset);
         let bytes = REQUEST_BYTES / (waiting.count() + 1);
-        let row_bytes = self.last_lookups.get(&table).map_or(FIRST_ROW_BYTES, |it| it.row_bytes);
+        let row_bytes =
+            self.last_lookups.get(&table).map_or(FIRST_ROW_BYTES, |lookup| lookup.row_bytes);
 
         let mut rows = BTreeSet::new();
         let mut keys = BTreeSet::new();
@@ -356,7 +358,8 @@ impl Lookahead {
     /// Releases all queued changes that still wait, without their missing values. Used when the
     /// stream cannot be read ahead to the end of their transaction.
     pub fn give_up_transaction(&mut self) {
-        for change in partial_changes(&mut self.queue).filter(|it| it.outcome.is_pending()) {
+        for change in partial_changes(&mut self.queue).filter(|change| change.outcome.is_pending())
+        {
             change.outcome = Outcome::Unknown;
         }
     }

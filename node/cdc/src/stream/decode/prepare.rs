@@ -44,10 +44,11 @@ pub(super) fn relation(
 ) -> Result<(Relation, Option<Selection>), String> {
     let oracle_types = policy.format.oracle_types;
     let sent = message.columns.iter();
-    let sent: Vec<_> =
-        sent.map(|it| types.column(it, rule.out_column(it.name), facts, oracle_types)).collect();
+    let sent: Vec<_> = sent
+        .map(|column| types.column(column, rule.out_column(column.name), facts, oracle_types))
+        .collect();
     let mut columns =
-        try_filter(sent.clone(), |it| rule.includes_column(&it.name)).map_err(explain)?;
+        try_filter(sent.clone(), |column| rule.includes_column(&column.name)).map_err(explain)?;
     columns.retain(|column| policy.deliverable.position(&column.name).is_some());
     check_unique_names(&columns)?;
 

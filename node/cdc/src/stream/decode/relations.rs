@@ -115,7 +115,8 @@ impl IncludedTable {
         operation: Operation,
         tuples: &'a [u8],
     ) -> StreamedChange<'a> {
-        let columns = self.selection.as_ref().map_or(&self.relation.columns, |it| &it.sent);
+        let columns =
+            self.selection.as_ref().map_or(&self.relation.columns, |selection| &selection.sent);
         let table = self.relation.oid;
         let layout = self.layout;
         StreamedChange { table, xid, operation, tuples, columns, layout }
@@ -140,7 +141,7 @@ impl IncludedTable {
         let mut text = Vec::new();
         for image in batch.columns[images.old as usize..].chunks_mut(columns.len()) {
             for at in &self.money_columns {
-                let Some(value) = image.get_mut(*at).filter(|it| it.kind == ColumnKind::Text)
+                let Some(value) = image.get_mut(*at).filter(|value| value.kind == ColumnKind::Text)
                 else {
                     continue;
                 };
@@ -171,7 +172,8 @@ impl IncludedTable {
 
     /// The names of the columns that the server sends, if the task leaves some out or masks them.
     fn sent_columns(&self) -> Vec<String> {
-        let sent = self.selection.as_ref().map_or(&self.relation.columns, |it| &it.sent);
+        let sent =
+            self.selection.as_ref().map_or(&self.relation.columns, |selection| &selection.sent);
         let hides_any = self.has_masks || sent.len() > self.relation.columns.len();
         if !hides_any {
             return Vec::new();
@@ -218,12 +220,16 @@ impl Relations {
         for (oid, keys) in stored_keys.chain(std::mem::take(&mut options.keys)) {
             relations.key_history.entry(oid).or_default().push(keys);
         }
-        let columns =
-            stored.values().flat_map(|entry| &entry.definition).flat_map(|it| &it.columns);
-        relations.types.remember(columns.filter_map(|it| Some((it.type_oid, it.base.clone()?))));
+        let columns = stored
+            .values()
+            .flat_map(|entry| &entry.definition)
+            .flat_map(|definition| &definition.columns);
+        relations
+            .types
+            .remember(columns.filter_map(|column| Some((column.type_oid, column.base.clone()?))));
         relations.types.remember(std::mem::take(&mut options.types));
         relations.types.money_scale =
-            options.table_positions.money_scale.filter(|it| *it != money::C_SCALE);
+            options.table_positions.money_scale.filter(|scale| *scale != money::C_SCALE);
         relations
     }
 
@@ -292,7 +298,7 @@ impl Relations {
             return Ok(true);
         }
 
-        let parent = table.and_then(|it| it.parent);
+        let parent = table.and_then(|table| table.parent);
         match options.tables.excludes_new_partition(&name, parent).map_err(failed)? {
             Some(false) => {}
             Some(true) => {
@@ -315,7 +321,8 @@ impl Relations {
             hidden => hidden?,
         };
         let history = self.key_history.get(&message.oid).map_or(&[][..], Vec::as_slice);
-        let is_stored = self.stored.get(&message.oid).is_some_and(|it| it.definition.is_some());
+        let is_stored =
+            self.stored.get(&message.oid).is_some_and(|entry| entry.definition.is_some());
         let history_is_older = is_stored || options.catalog_lsn <= lsn;
         let deliverable =
             &prepare::without_generated(message, &options.tables, &rule, table, catalog);
@@ -394,7 +401,8 @@ impl Relations {
         let name = message.table_name();
         let Some(rule) = tables.rule(&name) else { return Ok(None) };
         let hidden = Exposure { message, rule, facts: Some(facts), catalog }.check(lsn)?;
-        self.types.remember(facts.columns.iter().map(|it| (it.type_oid, it.base.clone())));
+        self.types
+            .remember(facts.columns.iter().map(|column| (column.type_oid, column.base.clone())));
         let table = Some(facts);
         let deliverable = &prepare::without_generated(message, tables, rule, table, catalog);
         let evidence =
@@ -431,7 +439,7 @@ impl Relations {
                     money_columns: (0..relation.columns.len()).filter(is_rescaled).collect(),
                     is_recorded: false,
                     hidden: Some(hidden.into()),
-                    has_masks: relation.columns.iter().any(|it| it.detail.mask.is_some()),
+                    has_masks: relation.columns.iter().any(|column| column.detail.mask.is_some()),
                     relation,
                     selection,
                     operations,

@@ -110,7 +110,8 @@ pub(super) fn copy_repair_delete(
     charset: Option<&Charset>,
     batch: &mut ChangeBatch,
 ) -> Result<Images, RowError> {
-    let sent = table.selection.as_ref().map_or(&table.relation.columns, |it| &it.sent);
+    let sent =
+        table.selection.as_ref().map_or(&table.relation.columns, |selection| &selection.sent);
     let mut images = copy_tuples(Operation::Delete, rows, table, sent, charset, batch)?;
     if let Some(selection) = &table.selection {
         selection.project(&mut images, &mut batch.columns);
@@ -172,7 +173,8 @@ pub(super) fn has_default_identity(
     if !matches!(operation, Operation::Update | Operation::Delete) {
         return false;
     }
-    let sent = keyed.selection.as_ref().map_or(&keyed.relation.columns, |it| &it.sent);
+    let sent =
+        keyed.selection.as_ref().map_or(&keyed.relation.columns, |selection| &selection.sent);
     match rows.header() {
         Ok((TupleKind::New, _)) => operation == Operation::Update,
         Ok((_, width)) => sent.iter().take(width).any(|column| {

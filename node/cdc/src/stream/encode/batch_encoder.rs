@@ -120,7 +120,8 @@ impl<F: RecordFormat> BatchEncoder<F> {
         let topics = config.context.tables.topics();
         let index =
             |topic: &String| u16::try_from(topics.iter().position(|name| name == topic)?).ok();
-        let transaction_topic = options.transactions.as_ref().and_then(|it| index(&it.topic));
+        let transaction_topic =
+            options.transactions.as_ref().and_then(|transactions| index(&transactions.topic));
         let heartbeats = options.heartbeats.as_ref().and_then(|heartbeats| {
             let topic = index(&heartbeats.topic)?;
             let interval_us = i64::try_from(heartbeats.interval.duration().as_micros()).ok()?;
@@ -136,7 +137,8 @@ impl<F: RecordFormat> BatchEncoder<F> {
         let dead_letters = config.dead_letters.map(|destination| {
             let partitions = partitions.get(usize::from(destination.topic)).copied().unwrap_or(1);
             let limits = config.context.topic_limits.get(usize::from(destination.topic));
-            let record_bytes = limits.and_then(|it| it.record_bytes).unwrap_or(record_bytes);
+            let record_bytes =
+                limits.and_then(|limits| limits.record_bytes).unwrap_or(record_bytes);
             DeadLetterWriter { destination, partitions, partitioner, record_bytes }
         });
 
@@ -199,7 +201,8 @@ impl<F: RecordFormat> BatchEncoder<F> {
         self.drop_plans_of_read_tables(batch);
         self.batch_plans.clear();
         for decoded in batch.relations() {
-            let known = self.plans.get(&decoded.oid).filter(|it| Arc::ptr_eq(&it.decoded, decoded));
+            let known =
+                self.plans.get(&decoded.oid).filter(|plan| Arc::ptr_eq(&plan.decoded, decoded));
             if let Some(plan) = known {
                 self.batch_plans.push(Arc::clone(plan));
                 continue;

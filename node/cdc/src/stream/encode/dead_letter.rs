@@ -119,7 +119,8 @@ impl DeadLetterWriter {
 
 /// Serializes the change's row images as `{"old":{…},"new":{…}}`, using source column names.
 fn row(rejected: &Row<'_>) -> Vec<u8> {
-    let columns = Columns::new(rejected.relation.columns.iter().map(|it| &it.name).enumerate());
+    let columns =
+        Columns::new(rejected.relation.columns.iter().map(|column| &column.name).enumerate());
     let mut out = Vec::new();
     for (name, image) in [("old", rejected.old), ("new", rejected.new)] {
         if image.is_empty() {

@@ -46,18 +46,22 @@ pub(super) struct DeliveredFilter {
 
 impl DeliveredFilter {
     pub(super) fn new(bounds: Vec<Delivered>, found: FoundRecords, topics: &[String]) -> Self {
-        let horizon = bounds.iter().filter_map(|it| it.before.max(it.lsn)).max();
+        let horizon = bounds.iter().filter_map(|bound| bound.before.max(bound.lsn)).max();
         let indexes: HashMap<_, _> = topics.iter().zip(0..).collect();
-        let scoped = bounds.into_iter().filter(|it| it.from_offset.is_none()).filter_map(|bound| {
-            let scope = match bound.topic.as_ref().zip(bound.partition) {
-                Some((topic, partition)) => {
-                    Some((*indexes.get(topic)?, partition.try_into().ok()?))
-                }
-                None => None,
-            };
-            Some((scope, bound))
-        });
-        let found = found.0.into_iter().filter_map(|(topic, it)| Some((*indexes.get(&topic)?, it)));
+        let scoped =
+            bounds.into_iter().filter(|bound| bound.from_offset.is_none()).filter_map(|bound| {
+                let scope = match bound.topic.as_ref().zip(bound.partition) {
+                    Some((topic, partition)) => {
+                        Some((*indexes.get(topic)?, partition.try_into().ok()?))
+                    }
+                    None => None,
+                };
+                Some((scope, bound))
+            });
+        let found = found
+            .0
+            .into_iter()
+            .filter_map(|(topic, records)| Some((*indexes.get(&topic)?, records)));
         Self { bounds: scoped.collect(), found: found.collect(), horizon }
     }
 

@@ -26,7 +26,7 @@ impl Marker<'_> {
             Self::Heartbeat => Identity { commit_lsn: position, sequence: 0, xid: Xid::INVALID },
             Self::Boundary { transaction, counts, .. } => Identity {
                 commit_lsn: transaction.final_lsn,
-                sequence: counts.map_or(0, |it| it.total),
+                sequence: counts.map_or(0, |counts| counts.total),
                 xid: transaction.xid,
             },
         }
@@ -57,7 +57,7 @@ pub(crate) struct TableEvents {
 impl EventCounts {
     pub(super) fn count(&mut self, relation: &Relation) -> EventOrder {
         let index =
-            self.tables.iter().rposition(|it| it.oid == relation.oid).unwrap_or_else(|| {
+            self.tables.iter().rposition(|table| table.oid == relation.oid).unwrap_or_else(|| {
                 let name = match relation.purpose {
                     Purpose::Messages => "LOGICAL_DECODING_MESSAGE".to_owned(),
                     _ => relation.out_name.to_string(),

@@ -123,7 +123,10 @@ impl Headers {
 
     fn append(&mut self, other: &Self) {
         self.entries.extend(other.entries.iter().map(|(name, value)| {
-            (shift(name, self.names.len()), value.as_ref().map(|it| shift(it, self.values.len())))
+            (
+                shift(name, self.names.len()),
+                value.as_ref().map(|range| shift(range, self.values.len())),
+            )
         }));
         self.names.push_str(&other.names);
         self.values.extend_from_slice(&other.values);
@@ -224,7 +227,7 @@ impl EncodedBatch {
         entries.get(record.headers.clone()).unwrap_or_default().iter().map(|(name, value)| {
             (
                 names.get(name.clone()).unwrap_or_default(),
-                value.clone().and_then(|it| values.get(it)),
+                value.clone().and_then(|range| values.get(range)),
             )
         })
     }

@@ -80,7 +80,7 @@ impl Rejection {
             Self::InvalidRoute(reason) => format!("the topic of the outbox row is {reason}"),
             Self::RouteRewrite(error) => return (error.to_string(), error.remedy()),
             Self::Unrepresentable(index, what) => {
-                let name = relation.columns.get(*index).map_or("", |it| it.name.as_str());
+                let name = relation.columns.get(*index).map_or("", |column| column.name.as_str());
                 format!("column {name} is NOT NULL and has {what}, which its schema cannot hold")
             }
             Self::MissingTopic(topic) => {

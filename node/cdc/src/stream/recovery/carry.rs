@@ -26,7 +26,8 @@ pub fn carry_over(
         .iter()
         .filter_map(|(oid, entry)| Some((entry.definition.as_ref()?.name.clone(), *oid)))
         .collect();
-    let by_destination: BTreeMap<_, _> = before.known.iter().map(|(oid, it)| (*it, *oid)).collect();
+    let by_destination: BTreeMap<_, _> =
+        before.known.iter().map(|(oid, destination)| (*destination, *oid)).collect();
     let predecessor = |table: &SourceTable| {
         let name = &table.facts.name;
         let named = by_name.get(&name.to_string());
@@ -51,8 +52,9 @@ pub fn carry_over(
     let missing = before.known.iter().filter(|(oid, _)| !new_oids.contains_key(oid));
     let mut departed = before.departed.clone();
     departed.extend(missing.map(|(_, destination)| *destination));
-    let translate =
-        |oids: &BTreeSet<TableOid>| oids.iter().flat_map(|it| new_oids.get(it)).copied().collect();
+    let translate = |oids: &BTreeSet<TableOid>| {
+        oids.iter().flat_map(|oid| new_oids.get(oid)).copied().collect()
+    };
     let mut state = TableStates::new(TablePositions {
         known: Arc::new(with_new_oids(&before.known, &new_oids)),
         joining: with_new_oids(&before.joining, &new_oids),
@@ -73,7 +75,7 @@ pub fn carry_over(
         topic_origins: Arc::clone(&before.topic_origins),
     });
 
-    for outbox in tables.iter().filter(|it| it.rule.purpose != Purpose::Table) {
+    for outbox in tables.iter().filter(|table| table.rule.purpose != Purpose::Table) {
         let scan = predecessor(outbox).and_then(|oid| before.scans.get(&oid));
         if scan.is_some_and(|scan| scan.rows > 0) {
             let message = "its snapshot started over on another database";
@@ -122,7 +124,7 @@ fn entry_of_new_table(orphans: &[&CatalogEntry], table: &SourceTable) -> Option<
     let columns = numbered_columns(table);
     let mut hidden = Vec::new();
     for (column, name) in orphans.iter().flat_map(|entry| hidden_names(entry, table)) {
-        let namesakes = columns.iter().filter(|(_, it)| *it == name);
+        let namesakes = columns.iter().filter(|(_, column)| *column == name);
         merge(&mut hidden, namesakes.map(|(number, _)| renumbered(&column, *number)));
     }
     let keys = table.facts.unique_keys.clone();
@@ -144,7 +146,8 @@ fn renumber_hidden(before: &CatalogEntry, table: &SourceTable) -> Vec<HiddenColu
     let known: BTreeSet<_> =
         defined.chain(before.sent_columns.iter().map(String::as_str)).collect();
 
-    let number = |name: &str| columns.iter().find(|(_, it)| *it == name).map(|(number, _)| *number);
+    let number =
+        |name: &str| columns.iter().find(|(_, column)| *column == name).map(|(number, _)| *number);
     let last_known = known.iter().filter_map(|name| number(name)).max();
     let gone = earlier.iter().find(|(_, name)| number(name).is_none());
     let are_all_known = columns.iter().all(|(_, name)| known.contains(name));
@@ -171,7 +174,7 @@ fn renumber_hidden(before: &CatalogEntry, table: &SourceTable) -> Vec<HiddenColu
 /// Returns the columns of `entry` that the document hides, each with its last known name.
 fn hidden_names(entry: &CatalogEntry, table: &SourceTable) -> Vec<(HiddenColumn, String)> {
     let with_name = |hidden: HiddenColumn| {
-        let mut defined = entry.definition.iter().flat_map(|it| &it.columns);
+        let mut defined = entry.definition.iter().flat_map(|definition| &definition.columns);
         let name = defined
             .find(|column| column.number == hidden.number)
             .map_or(&hidden.name, |column| &column.name);

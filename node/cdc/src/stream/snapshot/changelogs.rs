@@ -80,7 +80,7 @@ impl Changelogs<'_> {
         if !self.before.has_records(table.oid) || state.has_records(table.oid) {
             return false;
         }
-        let id = self.topics.iter().find(|it| it.name == table.topic).and_then(id_hash);
+        let id = self.topics.iter().find(|pin| pin.name == table.topic).and_then(id_hash);
         id.is_none_or(|id| [0, id].contains(&self.before.catalog[&table.oid].topic_id))
     }
 }

@@ -65,7 +65,7 @@ pub fn scan_key(table: &TableFacts, is_published: impl Fn(&str) -> bool) -> Opti
     let identity = table
         .unique_keys
         .iter()
-        .find(|it| table.identity == ReplicaIdentity::Index && it.replica_identity);
+        .find(|key| table.identity == ReplicaIdentity::Index && key.replica_identity);
     let key = identity.or_else(|| record_key(&table.unique_keys))?;
     let is_ordered = !table.unordered_keys.contains(&key.name);
     (is_ordered && key.columns.iter().all(|name| is_published(name))).then_some(key)
@@ -115,7 +115,8 @@ impl Chunk {
 
     /// The indexes of the range's key columns.
     pub(super) fn key_columns(&self) -> Vec<usize> {
-        let position = |name: &String| self.shape.columns.iter().position(|it| it.name == *name);
+        let position =
+            |name: &String| self.shape.columns.iter().position(|column| column.name == *name);
         self.range.key.iter().filter_map(position).collect()
     }
 
@@ -123,7 +124,8 @@ impl Chunk {
     /// the whole row.
     pub(super) fn identifying_columns(&self) -> Option<Vec<usize>> {
         let message = self.shape.message();
-        let positions = |names: &[String]| names.iter().map(|it| message.position(it)).collect();
+        let positions =
+            |names: &[String]| names.iter().map(|name| message.position(name)).collect();
         if !self.range.key.is_empty() {
             return positions(&self.range.key);
         }
@@ -149,7 +151,7 @@ impl Chunk {
         let mut has_moved_row = false;
         for RepairKey { key, deletes, replaced } in keys {
             let Some(own) = live.get(key) else { continue };
-            *replaced = deletes.extract_if(.., |it| it.row.address == *own).last();
+            *replaced = deletes.extract_if(.., |delete| delete.row.address == *own).last();
             has_moved_row |= !deletes.is_empty();
         }
         has_moved_row

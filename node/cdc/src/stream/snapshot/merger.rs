@@ -252,7 +252,8 @@ impl Merger {
     /// Indexes the tail for the oldest chunk. If the tail cannot be applied to the chunk, removes
     /// the chunk's table from the attempt.
     fn start_emission(&mut self, states: &mut TableStates) {
-        let Some(attempt) = self.attempt.as_mut().filter(|it| it.emission.is_none()) else {
+        let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.emission.is_none())
+        else {
             return;
         };
         let Some(chunk) = attempt.chunks.front() else { return };

@@ -83,12 +83,12 @@ impl Roster<'_> {
     #[must_use]
     pub fn first(&self) -> TablePositions {
         let initial =
-            self.tables.iter().filter(|it| it.inserts && self.mode == SnapshotMode::Initial);
+            self.tables.iter().filter(|table| table.inserts && self.mode == SnapshotMode::Initial);
         TablePositions {
             known: Arc::new(self.destinations(|_| true)),
             pending: initial.map(|table| table.oid).collect(),
             catalog: Arc::new(
-                self.tables.iter().map(|it| (it.oid, Arc::new(it.entry(false)))).collect(),
+                self.tables.iter().map(|table| (table.oid, Arc::new(table.entry(false)))).collect(),
             ),
             ..TablePositions::default()
         }
@@ -115,9 +115,9 @@ impl Roster<'_> {
         self.add_published(&before, &mut state);
         state.prune_streamed_events();
 
-        for request in requests.iter().filter(|it| it.id > before.last_request) {
+        for request in requests.iter().filter(|request| request.id > before.last_request) {
             state.note_request(request.id);
-            for table in self.requested(request).filter(|it| it.inserts) {
+            for table in self.requested(request).filter(|table| table.inserts) {
                 let event = if request.cancel {
                     TableEvent::SnapshotCancelled
                 } else {
@@ -126,7 +126,7 @@ impl Roster<'_> {
                 state.apply(table.oid, event);
             }
         }
-        for request in repairs.iter().filter(|it| it.id > before.last_request) {
+        for request in repairs.iter().filter(|request| request.id > before.last_request) {
             state.note_request(request.id);
             for table in self.requested(request) {
                 let event = if request.cancel {
@@ -188,7 +188,7 @@ impl Roster<'_> {
             }
         }
         // A table that stays has no entry if an earlier release delivered it.
-        for table in self.tables.iter().filter(|it| !before.catalog.contains_key(&it.oid)) {
+        for table in self.tables.iter().filter(|table| !before.catalog.contains_key(&table.oid)) {
             state.describe(table.oid, |entry| *entry = table.entry(stays(table)));
         }
 

@@ -50,7 +50,7 @@ impl Round {
         let key = key.0.join(&0);
         if self.released.contains(&*key) {
             KeyState::Released
-        } else if self.listed.as_ref().is_some_and(|it| it.contains(&*key)) {
+        } else if self.listed.as_ref().is_some_and(|keys| keys.contains(&*key)) {
             KeyState::Listed
         } else if self.changed.contains(&*key) {
             KeyState::Changed
@@ -122,7 +122,7 @@ impl RepairRounds {
 
     pub(crate) fn begin(&mut self, states: &TableStates, table: TableOid) {
         let before = self.rounds.remove(&table).unwrap_or_default();
-        let entry = states.catalog.get(&table).filter(|it| it.changelog.is_some());
+        let entry = states.catalog.get(&table).filter(|entry| entry.changelog.is_some());
         let Some(key) = entry.and_then(|entry| record_key(&entry.keys)) else { return };
 
         let columns = key.columns.clone();
@@ -150,7 +150,8 @@ impl RepairRounds {
     ) -> [bool; 2] {
         let table = change.table;
         let is_withheld = states.is_withheld(table);
-        let Some(round) = self.rounds.get_mut(&table).filter(|it| !it.has_overflowed()) else {
+        let Some(round) = self.rounds.get_mut(&table).filter(|round| !round.has_overflowed())
+        else {
             return [is_withheld; 2];
         };
         let Some(keys) = change.keys(&round.columns) else {

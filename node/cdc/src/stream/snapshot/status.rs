@@ -143,7 +143,8 @@ impl StatusBoard {
             snapshot: (self.mode != SnapshotMode::Never).then(SnapshotProgress::default),
             ..TableReport::streaming(table.oid.0, table.name.to_string())
         });
-        let left_out = self.left_out.iter().filter(|it| !self.durable.known.contains_key(&it.oid));
+        let left_out =
+            self.left_out.iter().filter(|table| !self.durable.known.contains_key(&table.oid));
         let left_out = left_out.map(|table| self.report_left_out(table));
         let restricted =
             self.restricted.iter().filter(|table| !self.durable.known.contains_key(&table.oid));
@@ -154,7 +155,7 @@ impl StatusBoard {
         self.add_revealed_values(&mut reports);
         for former in self.durable.former_tables.iter().rev() {
             if self.listed_topics.contains(&former.topic)
-                && reports.iter().all(|it| it.name != former.table)
+                && reports.iter().all(|report| report.name != former.table)
             {
                 reports.push(report_former(former));
             }
@@ -212,7 +213,7 @@ impl StatusBoard {
         // Until such a repair ends, the topic lacks rows or changes, as it does during a snapshot.
         let owes_rows = is_repairing
             && (self.durable.is_withheld(oid)
-                || entry.changelog.is_some_and(|it| it.replaces_snapshot));
+                || entry.changelog.is_some_and(|changelog| changelog.replaces_snapshot));
 
         let is_awaited = pending
             || phase == SnapshotPhase::Joining
@@ -280,13 +281,15 @@ impl StatusBoard {
 
     fn will_be_repaired(&self, table: TableOid) -> bool {
         let is_within_limit = !self.above_repair_limit.contains(&table);
-        let has_given_up =
-            self.durable.repair(table).is_some_and(|it| it.failure.is_some() && !it.outdated);
+        let has_given_up = self
+            .durable
+            .repair(table)
+            .is_some_and(|repair| repair.failure.is_some() && !repair.outdated);
         !has_given_up
             && self
                 .durable
                 .drift(table)
-                .any(|it| self.automatic_repairs.covers(it, is_within_limit))
+                .any(|cause| self.automatic_repairs.covers(cause, is_within_limit))
     }
 
     fn verdict(&self, table: TableOid) -> TopicVerdict {

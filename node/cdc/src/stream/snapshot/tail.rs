@@ -32,7 +32,7 @@ pub(crate) struct StreamedChange<'a> {
 impl StreamedChange<'_> {
     /// Returns the indexes of these columns, if the change has them all.
     pub(super) fn positions(&self, names: &[String]) -> Option<Vec<usize>> {
-        let position = |name: &String| self.columns.iter().position(|it| it.name == *name);
+        let position = |name: &String| self.columns.iter().position(|column| column.name == *name);
         names.iter().map(position).collect()
     }
 
@@ -128,7 +128,7 @@ impl Tail {
     fn unseen(&self, chunk: &Chunk) -> impl Iterator<Item = (usize, &Entry)> {
         let mut replay = Replay::new(&chunk.visibility);
         let entries = self.entries.iter().enumerate();
-        entries.filter(move |(_, it)| it.table == chunk.table() && replay.includes(it.xid))
+        entries.filter(move |(_, entry)| entry.table == chunk.table() && replay.includes(entry.xid))
     }
 
     /// Returns which columns of `chunk` its unseen changes carry, or `None` if the columns of such
@@ -199,7 +199,7 @@ impl Tail {
     pub(super) fn keys(&self, chunk: &Chunk, patches: &Patches) -> BTreeSet<RowKey> {
         let key = &chunk.key_columns();
         let images = self.unseen(chunk).filter_map(|(_, entry)| patches.sent.parse(&entry.tuples));
-        images.flat_map(|it| [it.old_key(key), it.new_key(key)]).flatten().collect()
+        images.flat_map(|image| [image.old_key(key), image.new_key(key)]).flatten().collect()
     }
 }
 

@@ -31,7 +31,8 @@ impl TableTracker {
     /// changelog](Self::has_changelog).
     pub(crate) fn admit(&mut self, change: &StreamedChange<'_>) -> Admission {
         let table = change.table;
-        if change.operation != Operation::Insert && !change.columns.iter().all(|it| it.in_identity)
+        if change.operation != Operation::Insert
+            && !change.columns.iter().all(|column| column.in_identity)
         {
             let reason = "it or one of its partitions lacks REPLICA IDENTITY FULL";
             self.apply(table, TableEvent::ChangelogBroken(reason));

@@ -18,7 +18,8 @@ const INTEGER_TYPES: [u32; 3] = [20, 21, 23];
 /// Returns the table and the key of the batch's last change, if that is an event with a key.
 fn last_event(batch: &ChangeBatch) -> Option<(TableOid, RowKey)> {
     let change = batch.changes.last()?;
-    let relation = batch.relation(change).filter(|it| matches!(it.purpose, Purpose::Outbox(_)))?;
+    let relation =
+        batch.relation(change).filter(|relation| matches!(relation.purpose, Purpose::Outbox(_)))?;
     let text = |at: &usize| match batch.new_image(change).value(*at) {
         Value::Text(text) => Some(text.to_vec()),
         Value::Null | Value::Missing => None,
@@ -65,7 +66,8 @@ impl TableTracker {
         {
             return;
         }
-        if self.states.streamed_events.get(&table).is_some_and(|it| it.len() >= MAX_EVENTS) {
+        if self.states.streamed_events.get(&table).is_some_and(|events| events.len() >= MAX_EVENTS)
+        {
             let message = "received so many events during its snapshot that some may be repeated";
             return self.raise(table, DriftCause::EventsRepeated, message);
         }

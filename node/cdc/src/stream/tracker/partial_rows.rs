@@ -43,8 +43,9 @@ impl TableTracker {
             return;
         }
 
-        let identity = change.columns.iter().enumerate().filter(|(_, it)| it.in_identity);
-        let (positions, names): (Vec<_>, Vec<_>) = identity.map(|(at, it)| (at, &it.name)).unzip();
+        let identity = change.columns.iter().enumerate().filter(|(_, column)| column.in_identity);
+        let (positions, names): (Vec<_>, Vec<_>) =
+            identity.map(|(at, column)| (at, &column.name)).unzip();
         let images = RowImages::parse(change.tuples).unwrap_or_default();
         let superseded = match listed {
             Some(rows) if change.operation != Operation::Insert => {

@@ -122,7 +122,7 @@ impl ColumnMask {
                     && now != Value::Text(&masked)
                     && value.len() == masked.len()
                     && value.len() >= MIN_DIGITS
-                    && value.iter().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
+                    && value.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
             }
             Self::Replace { .. } | Self::Truncate(_) => masked == value,
         }

@@ -42,7 +42,7 @@ impl Router {
     pub(crate) fn topic(&self, relation: &Relation, image: Image<'_>) -> Result<u16, RouteError> {
         let Purpose::Outbox(route) = &relation.purpose else { return Ok(relation.topic) };
         let Some(template) = &route.template else { return Ok(relation.topic) };
-        let column = relation.columns.iter().position(|it| it.name == route.columns.route);
+        let column = relation.columns.iter().position(|column| column.name == route.columns.route);
         let Some(Value::Text(value)) = column.map(|index| image.value(index)) else {
             return Err(RouteError::Null);
         };

@@ -40,7 +40,7 @@ pub fn without_suffix(topic: &str) -> &str {
 #[must_use]
 pub fn may_write_to(patterns: &[String], topic: &str) -> bool {
     // A failed match does not prove that the topic is exclusive.
-    patterns.iter().map(|it| NamePattern::parse_topic(it)).any(|pattern| {
+    patterns.iter().map(|pattern| NamePattern::parse_topic(pattern)).any(|pattern| {
         pattern.matches(topic) != Ok(false) || pattern.matches(without_suffix(topic)) != Ok(false)
     })
 }
@@ -117,7 +117,7 @@ fn unaltered_topic(rule: &ObjectRule, database: &str, table: &TableName, plain: 
     for (first, second, name) in [("{schema}", "{table}", schema), ("{table}", "{schema}", table)] {
         if let Some((_, rest)) = rule.topic.split_once(first)
             && let Some((separator, _)) = rest.split_once(second)
-            && (separator.is_empty() || name.contains(|it| separator.contains(it)))
+            && (separator.is_empty() || name.contains(|character| separator.contains(character)))
             && topic.contains(&format!("{name}{separator}"))
         {
             return format!("{topic}\0{name}");
@@ -209,14 +209,16 @@ impl TopicNames {
             Some(position) => position.tables.is_none(),
             None => task.format.debezium.debezium_version.is_some(),
         };
-        let Some(tables) = position.and_then(|it| it.tables.as_ref()) else { return names };
+        let Some(tables) = position.and_then(|position| position.tables.as_ref()) else {
+            return names;
+        };
 
         let origins = tables.topic_origins.iter().filter(|(topic, _)| names.is_taken(topic));
         names.origins = origins.map(|(topic, origin)| (topic.clone(), *origin)).collect();
         names.departed = tables.departed.iter().copied().collect();
         let entries = tables.catalog.iter();
         let streamed =
-            entries.filter_map(|(oid, it)| Some((oid, &it.layout.as_ref()?.destination)));
+            entries.filter_map(|(oid, entry)| Some((oid, &entry.layout.as_ref()?.destination)));
         for (oid, destination) in tables.known.iter().chain(streamed) {
             names.delivered.entry(*destination).or_default().insert(*oid);
         }

@@ -20,7 +20,9 @@ impl ShadowedPatterns {
                 continue;
             }
             for pattern in &rule.patterns {
-                if !try_any(tables, |it| Ok(it.rule == index && pattern.matches(&it.name)?))? {
+                if !try_any(tables, |resolved| {
+                    Ok(resolved.rule == index && pattern.matches(&resolved.name)?)
+                })? {
                     shadowed.push((index, pattern.clone()));
                 }
             }
@@ -38,10 +40,12 @@ impl ShadowedPatterns {
     ) -> Result<Option<String>, MatchError> {
         for (index, pattern) in &self.0 {
             let shadowed = &rules[*index];
-            if !pattern.matches(table)? || try_any(&shadowed.exclude, |it| it.matches(table))? {
+            if !pattern.matches(table)?
+                || try_any(&shadowed.exclude, |exclusion| exclusion.matches(table))?
+            {
                 continue;
             }
-            let own = ObjectRule::find(rules, table)?.filter(|it| !it.tables.contains(table));
+            let own = ObjectRule::find(rules, table)?.filter(|rule| !rule.tables.contains(table));
             let Some(own) = own else { return Ok(None) };
             for column in columns {
                 if hides(shadowed, table, column)? && !hides(own, table, column)? {

@@ -26,7 +26,7 @@ impl TableStates {
         } else if self.is_folding(table) {
             self.discard_scan(table);
         } else if !is_successor && !self.has_records(table) {
-            self.edit_changelog(table, |it| it.is_folding = true);
+            self.edit_changelog(table, |changelog| changelog.is_folding = true);
         } else if is_successor || self.has_drift(table, DriftCause::ChangelogBroken) {
             self.break_changelog(table, "a snapshot repeats its rows");
         } else {
@@ -95,7 +95,7 @@ impl TableStates {
     }
 
     fn require_repair(&mut self, table: TableOid) {
-        let only_values = self.repair(table).is_some_and(|it| it.only_values);
+        let only_values = self.repair(table).is_some_and(|repair| repair.only_values);
         if only_values || self.repair_phase(table) != RepairPhase::Running {
             self.queue_repair(table, false);
         }
@@ -103,7 +103,7 @@ impl TableStates {
 
     pub(super) fn complete_changelog(&mut self, table: TableOid) {
         self.remove_warnings(table, |cause| cause == DriftCause::ChangesWithheld);
-        self.edit_changelog(table, |it| it.replaces_snapshot = false);
+        self.edit_changelog(table, |changelog| changelog.replaces_snapshot = false);
     }
 
     /// Delivers changes again, although the topic lacks some earlier ones.
@@ -125,9 +125,9 @@ impl TableStates {
     pub(super) fn give_up_repair(&mut self, table: TableOid) {
         const REASON: &str = "its repair did not finish";
         self.stop_withholding(table, REASON);
-        if self.changelog(table).is_some_and(|it| it.replaces_snapshot) {
+        if self.changelog(table).is_some_and(|changelog| changelog.replaces_snapshot) {
             self.break_changelog(table, REASON);
-            self.edit_changelog(table, |it| it.replaces_snapshot = false);
+            self.edit_changelog(table, |changelog| changelog.replaces_snapshot = false);
             self.apply(table, TableEvent::SnapshotRequested);
         }
     }
@@ -144,8 +144,8 @@ impl TableStates {
     /// record is not newer than the last break. Each comparison finds the same records again, even
     /// after their warning was dismissed.
     pub(super) fn note_invalid_record(&mut self, table: TableOid, at_ms: i64) {
-        if self.changelog(table).is_some_and(|it| it.last_break_ms < at_ms) {
-            self.edit_changelog(table, |it| it.last_break_ms = at_ms);
+        if self.changelog(table).is_some_and(|changelog| changelog.last_break_ms < at_ms) {
+            self.edit_changelog(table, |changelog| changelog.last_break_ms = at_ms);
             self.break_changelog(table, "one does not continue the previous record of its key");
         }
     }

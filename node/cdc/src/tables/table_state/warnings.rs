@@ -56,14 +56,14 @@ impl TableStates {
     /// other drift this warning leaves running comparisons valid.
     pub(super) fn note_placeholder(&mut self, table: TableOid) {
         self.without_placeholders.remove(&table);
-        if self.catalog.get(&table).is_some_and(|it| !it.accepts_placeholders) {
+        if self.catalog.get(&table).is_some_and(|entry| !entry.accepts_placeholders) {
             let message = "a change was delivered without a TOASTed value that it left unchanged";
             self.add_warning(table, DriftCause::ValueOmitted, message);
         }
     }
 
     pub(super) fn note_shared_topic(&mut self, table: TableOid, message: &str) {
-        if self.catalog.get(&table).is_some_and(|it| !it.accepts_shared_topic) {
+        if self.catalog.get(&table).is_some_and(|entry| !entry.accepts_shared_topic) {
             self.add_warning(table, DriftCause::TopicShared, message);
         }
     }
@@ -111,7 +111,9 @@ impl TableStates {
     pub(super) fn note_rejected_rows(&mut self, table: TableOid, message: String) {
         self.edit_existing(table, |entry| {
             let mut warnings = entry.drift.iter_mut();
-            if let Some(warning) = warnings.find(|it| it.cause == DriftCause::ChangesRejected) {
+            if let Some(warning) =
+                warnings.find(|warning| warning.cause == DriftCause::ChangesRejected)
+            {
                 warning.message = message;
             }
         });
@@ -138,7 +140,7 @@ impl TableStates {
         self.edit_existing(table, |entry| {
             entry.accepts_placeholders |= entry.has_drift(DriftCause::ValueOmitted);
             entry.accepts_shared_topic |= entry.has_drift(DriftCause::TopicShared);
-            entry.drift.retain(|it| it.cause == DriftCause::ChangesWithheld);
+            entry.drift.retain(|warning| warning.cause == DriftCause::ChangesWithheld);
             entry.repair = None;
         });
         self.give_up_repair(table);
@@ -148,9 +150,10 @@ impl TableStates {
         self.edit_existing(table, |entry| entry.repair = Some(Repair::queued()));
 
         let mut warnings = self.catalog.get(&table).into_iter().flat_map(|entry| &entry.drift);
-        let unconfirmed = warnings.find(|it| it.cause == DriftCause::SourceReplaced).cloned();
+        let unconfirmed =
+            warnings.find(|warning| warning.cause == DriftCause::SourceReplaced).cloned();
         if is_confirmed && let Some(Drift { cause, message }) = unconfirmed {
-            self.remove_warnings(table, |it| it == cause);
+            self.remove_warnings(table, |other| other == cause);
             self.raise(table, DriftCause::Recovery, &message);
         }
     }
@@ -170,7 +173,7 @@ impl TableStates {
         if is_unfinished || self.repair_phase(table) != RepairPhase::Running {
             return;
         }
-        let outdated = result.is_err() && self.repair(table).is_some_and(|it| it.outdated);
+        let outdated = result.is_err() && self.repair(table).is_some_and(|repair| repair.outdated);
         if result.is_err() {
             self.give_up_repair(table);
         }
@@ -211,7 +214,7 @@ impl TableStates {
         is_resolved: impl Fn(DriftCause) -> bool,
     ) {
         self.edit_existing(table, |entry| {
-            entry.drift.retain(|it| !is_resolved(it.cause));
+            entry.drift.retain(|warning| !is_resolved(warning.cause));
             entry.has_unmasked_records &= !is_resolved(DriftCause::RuleChanged);
         });
         if self.differs(table) && !self.drift(table).any(DriftCause::implies_difference) {

@@ -118,7 +118,7 @@ pub(crate) fn element_of(type_oid: u32) -> Option<u32> {
 /// The OID of the built-in type with this `pg_type.typname`.
 pub(crate) fn oid_of(type_name: &str) -> Option<u32> {
     let element = type_name.strip_prefix('_');
-    let (oid, array, ..) = BUILT_IN.iter().find(|it| it.2 == element.unwrap_or(type_name))?;
+    let (oid, array, ..) = BUILT_IN.iter().find(|entry| entry.2 == element.unwrap_or(type_name))?;
     Some(if element.is_some() { *array } else { *oid })
 }
 

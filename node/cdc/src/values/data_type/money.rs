@@ -22,7 +22,7 @@ pub(crate) fn rescale(text: &[u8], scale: usize, out: &mut Vec<u8>) {
         let point = part.iter().position(|byte| *byte == b'.').unwrap_or(part.len());
         let (amount, rest) = part.split_at(part.len().min(point + 3));
         let digits =
-            amount.iter().filter(|byte| byte.is_ascii_digit()).skip_while(|it| **it == b'0');
+            amount.iter().filter(|byte| byte.is_ascii_digit()).skip_while(|digit| **digit == b'0');
         let count = digits.clone().count();
         out.push(b'$');
         out.extend(std::iter::repeat_n(b'0', (scale + 1).saturating_sub(count)));

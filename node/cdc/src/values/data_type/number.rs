@@ -93,7 +93,7 @@ impl<'a> Decimal<'a> {
     #[inline]
     fn mantissa(text: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let split_digits = |text: &'a [u8]| {
-            text.split_at(text.iter().take_while(|it| it.is_ascii_digit()).count())
+            text.split_at(text.iter().take_while(|byte| byte.is_ascii_digit()).count())
         };
         let unsigned = text.strip_prefix(b"-");
         let (whole, rest) = split_digits(unsigned.unwrap_or(text));

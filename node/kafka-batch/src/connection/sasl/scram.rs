@@ -57,10 +57,12 @@ impl Scram {
         let challenge = std::str::from_utf8(challenge).ok()?;
         let mut attributes = challenge.split(',');
         let mut next = |name| attributes.next()?.strip_prefix(name);
-        let nonce = next("r=").filter(|it| it.starts_with(&self.nonce))?;
+        let nonce = next("r=").filter(|nonce| nonce.starts_with(&self.nonce))?;
         let salt = STANDARD.decode(next("s=")?).ok()?;
-        let iterations =
-            next("i=")?.parse::<NonZeroU32>().ok().filter(|it| it.get() <= MAX_ITERATIONS)?;
+        let iterations = next("i=")?
+            .parse::<NonZeroU32>()
+            .ok()
+            .filter(|iterations| iterations.get() <= MAX_ITERATIONS)?;
 
         let algorithm = self.hash.hmac.digest_algorithm();
         let mut salted = vec![0; algorithm.output_len()];

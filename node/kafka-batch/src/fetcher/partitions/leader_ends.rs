@@ -32,7 +32,9 @@ impl Partitions {
     /// serve.
     pub(in crate::fetcher) fn ends_request(&self, leader: i32) -> ListOffsetsRequest {
         let mut topics = BTreeMap::<_, Vec<_>>::new();
-        for partition in self.all.iter().filter(|it| it.delegating_leader() == Some(leader)) {
+        for partition in
+            self.all.iter().filter(|partition| partition.delegating_leader() == Some(leader))
+        {
             let entry = ListOffsetsPartition::default()
                 .with_partition_index(partition.number)
                 .with_current_leader_epoch(partition.leader_epoch)
@@ -75,7 +77,9 @@ impl Partitions {
         fault: &Fault,
         late: Duration,
     ) {
-        for partition in self.all.iter_mut().filter(|it| it.delegating_leader() == Some(leader)) {
+        for partition in
+            self.all.iter_mut().filter(|partition| partition.delegating_leader() == Some(leader))
+        {
             partition.interrupt(fault.clone(), late);
         }
     }

@@ -68,7 +68,8 @@ impl SmallTables {
             let mut bytes = tables.next()?.bytes;
             let mut count = 1;
             while count < MAX_GROUP_TABLES
-                && let Some(table) = tables.next_if(|it| bytes + it.bytes <= group_bytes(limits))
+                && let Some(table) =
+                    tables.next_if(|table| bytes + table.bytes <= group_bytes(limits))
             {
                 bytes += table.bytes;
                 count += 1;
@@ -208,7 +209,8 @@ async fn read_group(
     limits: ChunkLimits,
 ) -> Result<Vec<Response>, Failure> {
     let versions: Vec<_> = group.iter().map(|table| &table.definition.version).collect();
-    let names = versions.iter().map(|it| quote::only(&it.name)).collect::<Result<Vec<_>, _>>()?;
+    let names =
+        versions.iter().map(|table| quote::only(&table.name)).collect::<Result<Vec<_>, _>>()?;
     let lock = format!("{LOCK_TIMEOUT}; LOCK TABLE {} IN ACCESS SHARE MODE", names.join(", "));
 
     let texts = group.iter().map(|table| table.query(wire.row_limit));

@@ -28,13 +28,15 @@ pub(super) fn read_all(
     maps: &Maps,
     topics: &mut [SampledTopic],
 ) -> Result<Vec<String>, Fault> {
-    let originals = retained(&task.source.topics, topics.iter().map(|it| it.source.as_str()))?;
+    let originals =
+        retained(&task.source.topics, topics.iter().map(|topic| topic.source.as_str()))?;
     // Also read the target, which may have copies of records that the source has deleted. Read only
     // the copied range, because other producers may have written before or after it.
-    let mut copies = retained(&task.target.topics, topics.iter().map(|it| it.target.as_str()))?;
+    let mut copies =
+        retained(&task.target.topics, topics.iter().map(|topic| topic.target.as_str()))?;
     for (topic, PartitionRange { partition, offsets, .. }) in &mut copies {
         let mapped = maps.get(&(topics[*topic].source.clone(), *partition));
-        let copied = mapped.and_then(|it| copied_range(&it.map)).unwrap_or_default();
+        let copied = mapped.and_then(|mapped| copied_range(&mapped.map)).unwrap_or_default();
         *offsets = offsets.start.max(copied.start)..offsets.end.min(copied.end);
     }
 

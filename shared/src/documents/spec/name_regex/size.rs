@@ -56,7 +56,7 @@ pub(super) fn measure(text: &str) -> Result<usize, InvalidRegex> {
     }
     let syntax = Expr::parse_tree(text)?.expr;
     // The engine expands calls in place, to a size that is exponential in their depth.
-    if syntax.has_descendant_or_self(|it| matches!(it, Expr::SubroutineCall(_))) {
+    if syntax.has_descendant_or_self(|node| matches!(node, Expr::SubroutineCall(_))) {
         return Err(InvalidRegex::SubroutineCall);
     }
     let size = expanded_size(&syntax)
@@ -101,8 +101,8 @@ fn case_folding_size(class: &str) -> usize {
     // The outermost negation is applied after folding.
     let members = class.strip_prefix("[^").unwrap_or(class);
     let wide_members = ["[^", ":^", r"\D", r"\S", r"\W", r"\p", r"\P", r"\x", r"\u", r"\U"];
-    let may_be_wide =
-        members.contains(|it| it > '\u{7ff}') || occurrences(members, &wide_members) > 0;
+    let may_be_wide = members.contains(|character| character > '\u{7ff}')
+        || occurrences(members, &wide_members) > 0;
     let folded_sets = occurrences(class, &["[", "&&", "--", "~~", r"\p", r"\P"]);
     folded_sets * if may_be_wide { WIDE_CASE_FOLDING } else { class_size(class) }
 }

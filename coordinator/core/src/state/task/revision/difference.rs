@@ -215,7 +215,8 @@ fn format_fields(path: &str, fields: &Map<String, Value>) -> String {
         let child_path = format!("{path}.{key}");
         let value = format_value(&child_path, value).filter(|text| !text.is_empty())?;
         let rendered = document_path(&child_path);
-        let key = rendered.strip_prefix(path).and_then(|it| it.strip_prefix('.')).unwrap_or(key);
+        let key =
+            rendered.strip_prefix(path).and_then(|rest| rest.strip_prefix('.')).unwrap_or(key);
         Some(format!("{key}: {value}"))
     });
     rendered.collect::<Vec<_>>().join("; ")
@@ -230,9 +231,9 @@ fn document_path(path: &str) -> String {
         "syncGroups.groups" => "syncGroups.match".to_owned(),
         _ => {
             let token = || {
-                path.strip_prefix("source.passwordToken").map(|it| format!("source.password{it}"))
+                path.strip_prefix("source.passwordToken").map(|key| format!("source.password{key}"))
             };
-            let option = path.strip_prefix("format.debezium.").map(|it| format!("format.{it}"));
+            let option = path.strip_prefix("format.debezium.").map(|key| format!("format.{key}"));
             let filter = || path.strip_suffix(".filter").map(|rule| format!("{rule}.where"));
             let names = || path.strip_suffix("].topics").map(|rule| format!("{rule}].match"));
             option.or_else(token).or_else(filter).or_else(names).unwrap_or_else(|| path.to_owned())

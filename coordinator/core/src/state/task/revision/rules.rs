@@ -141,7 +141,10 @@ pub fn output_settings(spec: &TaskSpec) -> String {
     });
     let mut changes = full_difference(&defaults, spec);
     changes.retain(|change| mutability(&change.path) != Some(Mutable));
-    changes.into_iter().map(|it| format!("{}={}\n", it.path, it.new.unwrap_or_default())).collect()
+    changes
+        .into_iter()
+        .map(|change| format!("{}={}\n", change.path, change.new.unwrap_or_default()))
+        .collect()
 }
 
 fn changes_partitioning(old: &PostgresTask, new: &PostgresTask) -> bool {
@@ -165,8 +168,9 @@ fn changes_partitioning(old: &PostgresTask, new: &PostgresTask) -> bool {
 /// at the backtrack limit. This runs when the log is applied, where it cannot fail. Nodes report
 /// the failure.
 fn known_rule<'r>(rules: &'r [ObjectRule], table: &TableName) -> Option<&'r ObjectRule> {
-    let matches =
-        |patterns: &[TablePattern]| patterns.iter().any(|it| it.matches(table) == Ok(true));
+    let matches = |patterns: &[TablePattern]| {
+        patterns.iter().any(|pattern| pattern.matches(table) == Ok(true))
+    };
     let named = rules.iter().find(|rule| rule.tables.contains(table));
     named.or_else(|| rules.iter().find(|rule| matches(&rule.patterns) && !matches(&rule.exclude)))
 }

@@ -42,7 +42,8 @@ impl Situation<'_> {
     /// Returns the first obstacle of each topic.
     fn topic_obstacles(&self) -> Vec<Fault> {
         let obstacle = |at: &Partition| {
-            let blocked = self.problems.iter().find(|it| it.blocked && it.topic == at.topic);
+            let blocked =
+                self.problems.iter().find(|problem| problem.blocked && problem.topic == at.topic);
             let (message, remedy) = if let Some(problem) = blocked {
                 return Some(problem.fault.clone());
             } else if at.has_producer {
@@ -119,7 +120,10 @@ impl Situation<'_> {
     /// Returns the step that deletes the offsets that a group has committed on the target.
     fn delete_on_target(&self, group: &Group) -> Remedy {
         let is_moved = |at: &&Partition| {
-            group.offsets.iter().any(|it| it.topic == at.topic && it.state() == GroupState::Moved)
+            group
+                .offsets
+                .iter()
+                .any(|offset| offset.topic == at.topic && offset.state() == GroupState::Moved)
         };
         let partitions = self.facts.partitions.iter().filter(is_moved);
         let topics: BTreeSet<_> =
@@ -167,14 +171,17 @@ impl Situation<'_> {
         }));
 
         let is_selected = |topic: &String| partitions.iter().any(|at| at.topic == *topic);
-        let problems = self.problems.iter().filter(|it| !it.blocked && is_selected(&it.topic));
+        let problems =
+            self.problems.iter().filter(|problem| !problem.blocked && is_selected(&problem.topic));
         let problems = problems.map(|problem| problem.fault.to_string());
         warnings
             .extend(problems.chain(self.facts.warnings.iter().cloned()).collect::<BTreeSet<_>>());
 
-        let accepted = self.facts.findings.iter().filter(|it| it.is_accepted);
+        let accepted = self.facts.findings.iter().filter(|finding| finding.is_accepted);
         warnings.extend(
-            accepted.filter_map(|it| parsed(it.fault.as_ref())).map(|fault| fault.to_string()),
+            accepted
+                .filter_map(|finding| parsed(finding.fault.as_ref()))
+                .map(|fault| fault.to_string()),
         );
         if is_forced && let Some(fault) = parsed(self.facts.group_fault.as_ref()) {
             warnings.push(fault.to_string());
@@ -184,8 +191,9 @@ impl Situation<'_> {
         if self.remaining().next().is_none() {
             return warnings;
         }
-        let is_unused =
-            |name: &&String| !self.facts.findings.iter().any(|it| glob_matches(name, &it.name));
+        let is_unused = |name: &&String| {
+            !self.facts.findings.iter().any(|finding| glob_matches(name, &finding.name))
+        };
         let unused = self.request.accept.iter().filter(is_unused);
         warnings.extend(unused.map(|name| {
             format!(
@@ -252,8 +260,8 @@ pub(in crate::api::task::cutover) fn prepare_findings(
     task: &TaskName,
 ) {
     for finding in findings {
-        finding.is_accepted =
-            request.force || request.accept.iter().any(|it| glob_matches(it, &finding.name));
+        finding.is_accepted = request.force
+            || request.accept.iter().any(|pattern| glob_matches(pattern, &finding.name));
         finding.fault = parsed(finding.fault.as_ref()).map(|fault| fault.of_task(task).into());
     }
 }

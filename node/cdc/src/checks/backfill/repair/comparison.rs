@@ -133,7 +133,8 @@ impl<K> Differences<K> {
         has_all_records: bool,
     ) -> bool {
         let has_new_keys = self.extra > 0 && !tables.is_withheld(table);
-        let replaces_snapshot = tables.changelog(table).is_some_and(|it| it.replaces_snapshot);
+        let replaces_snapshot =
+            tables.changelog(table).is_some_and(|changelog| changelog.replaces_snapshot);
         tables.incomplete.contains(&table)
             || (replaces_snapshot && !self.has_expired_records)
             || tables.drift(table).any(|cause| match cause {

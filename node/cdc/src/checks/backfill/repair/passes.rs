@@ -196,8 +196,9 @@ impl<'s, 'a, S: Steps> Passes<'s, 'a, S> {
 
     async fn wait_until_durable(&mut self) {
         let table = self.table;
-        let counts =
-            |tables: &TablePositions| tables.repair(table).map(|it| (it.written, it.deleted));
+        let counts = |tables: &TablePositions| {
+            tables.repair(table).map(|repair| (repair.written, repair.deleted))
+        };
         while counts(&self.session.steps.durable()) != counts(&self.session.tables()) {
             self.session.steps.sleep(POLL_INTERVAL / 5).await;
         }

@@ -60,7 +60,8 @@ pub(super) fn note(
         let layout = layout_of(&table.relation, topic);
         let before = tracker.note_layout(&table.relation, &layout, record.xid);
         table.note_hidden(tracker);
-        let columns: Vec<_> = table.relation.columns.iter().map(|it| it.name.as_str()).collect();
+        let columns: Vec<_> =
+            table.relation.columns.iter().map(|column| column.name.as_str()).collect();
         if let Some(message) = options.tables.exposure(&table.relation.name, &columns) {
             tracker.raise(table.relation.oid, DriftCause::ColumnExposed, &message);
         }
@@ -85,7 +86,8 @@ fn note_values(
     tracker: &mut TableTracker,
     batch: &ChangeBatch,
 ) {
-    let mut values = batch.changes.last().into_iter().flat_map(|it| batch.new_image(it).values());
+    let mut values =
+        batch.changes.last().into_iter().flat_map(|change| batch.new_image(change).values());
     let is_partial =
         table.relation.purpose == Purpose::Table && values.any(|value| value == Value::Missing);
     // Fetching requires inserts among the table's operations, because the fetched row is delivered
@@ -103,7 +105,7 @@ fn note_values(
 /// Whether the last change is delivered as an insert.
 fn is_insert(batch: &ChangeBatch, splits_key_changes: bool) -> bool {
     let Some((change, relation)) =
-        batch.changes.last().and_then(|it| Some((it, batch.relation(it)?)))
+        batch.changes.last().and_then(|change| Some((change, batch.relation(change)?)))
     else {
         return false;
     };

@@ -66,7 +66,7 @@ impl Decoder {
         if is_selected {
             let images = copy(message, batch)
                 .map_err(|reason| DecodeError::malformed(message.lsn, reason))?;
-            let known = batch.relations.iter().position(|it| Arc::ptr_eq(it, &relation));
+            let known = batch.relations.iter().position(|known| Arc::ptr_eq(known, &relation));
             let index = known.unwrap_or_else(|| {
                 batch.relations.push(relation);
                 batch.relations.len() - 1

@@ -113,7 +113,9 @@ impl Decoder {
         tracker.emit(|tuple| {
             let count = batch.changes.len();
             self.snapshot_row(Operation::Insert, tuple, table, open, batch)?;
-            if streamed.as_ref().is_some_and(|it| TableTracker::is_streamed_event(it, batch)) {
+            if streamed.as_ref().is_some_and(|streamed_table| {
+                TableTracker::is_streamed_event(streamed_table, batch)
+            }) {
                 batch.changes.truncate(count);
             }
             Ok(!self.is_full(batch))
@@ -198,7 +200,9 @@ impl Decoder {
         shape: Arc<TableShape>,
         xid: Xid,
     ) -> Result<SnapshotTable, DecodeError> {
-        if let Some(cached) = self.snapshot_table.take().filter(|it| Arc::ptr_eq(&it.0, &shape)) {
+        if let Some(cached) =
+            self.snapshot_table.take().filter(|cached| Arc::ptr_eq(&cached.0, &shape))
+        {
             return Ok(cached);
         }
         let mut message = shape.message();

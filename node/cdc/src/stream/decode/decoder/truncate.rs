@@ -146,7 +146,7 @@ impl Decoder {
         let mut change = batch.changes[index];
 
         let may_predate_masks =
-            self.tracker.catalog().get(&oid).is_some_and(|it| it.has_unmasked_records);
+            self.tracker.catalog().get(&oid).is_some_and(|entry| entry.has_unmasked_records);
         let is_whole = set_old_row(&mut change, row, &table.relation, may_predate_masks, batch)
             .map_err(|reason| DecodeError::configuration(lsn, &table.relation.name, reason))?;
         batch.changes[index] = change;

@@ -50,7 +50,8 @@ impl ValueCache {
     }
 
     pub(super) fn remove(&mut self, table: TableOid, key: &RowKey, column: usize) {
-        let removed = self.tables.get_mut(&table).and_then(|it| it.get_mut(&column)?.remove(key));
+        let removed =
+            self.tables.get_mut(&table).and_then(|columns| columns.get_mut(&column)?.remove(key));
         self.bytes -= removed.map_or(0, |value| size(key, &value));
     }
 

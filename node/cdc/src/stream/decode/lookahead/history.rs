@@ -124,7 +124,7 @@ impl History {
             }
         };
 
-        let converted = self.charset.as_ref().and_then(|it| it.convert_names(payload));
+        let converted = self.charset.as_ref().and_then(|charset| charset.convert_names(payload));
         let Ok(message) = pgoutput::parse(converted.as_deref().unwrap_or(payload)) else { return };
         match message {
             Message::Insert { relation, rows } => {
@@ -206,7 +206,11 @@ impl History {
             self.tables.remove(&message.oid);
             return;
         };
-        if !self.tables.get(&message.oid).is_some_and(|it| it.layout.has_same_columns(&layout)) {
+        if !self
+            .tables
+            .get(&message.oid)
+            .is_some_and(|known| known.layout.has_same_columns(&layout))
+        {
             let table =
                 Table { layout, reset_at: offset, omitted: BTreeSet::new(), last_partial: None };
             self.tables.insert(message.oid, table);

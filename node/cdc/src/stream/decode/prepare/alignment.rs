@@ -136,8 +136,10 @@ impl<'a> Alignment<'a> {
     fn pairs(&self, assumption: Assumption) -> Vec<(usize, usize)> {
         let attributes = &self.attributes;
         let width = self.message.columns.len();
-        let namesakes: Vec<_> =
-            attributes.iter().map(|it| self.message.position(&it.as_ref()?.name)).collect();
+        let namesakes: Vec<_> = attributes
+            .iter()
+            .map(|attribute| self.message.position(&attribute.as_ref()?.name))
+            .collect();
         let has_namesake: Vec<_> = (0..width).map(|at| namesakes.contains(&Some(at))).collect();
 
         let may_pair = |attribute: usize, position: usize| {
@@ -146,7 +148,8 @@ impl<'a> Alignment<'a> {
         };
         let may_skip = |attribute: usize| {
             assumption == Assumption::ColumnsOmitted
-                || attributes[attribute].is_none_or(|it| it.generated || it.name == POLARDB_ROWID)
+                || attributes[attribute]
+                    .is_none_or(|column| column.generated || column.name == POLARDB_ROWID)
         };
 
         // `fits[a][p]`: the message from position `p` on aligns with the attributes from `a` on.

@@ -28,13 +28,16 @@ impl ColumnPolicy<'_> {
         rule: &TableRule,
         key: &[String],
     ) -> bool {
-        let Some(column) = message.columns.iter().find(|it| it.name == POLARDB_ROWID) else {
+        let Some(column) = message.columns.iter().find(|column| column.name == POLARDB_ROWID)
+        else {
             return false;
         };
 
-        let identifies_rows = key.iter().chain(&rule.partition_by).any(|it| it == POLARDB_ROWID)
-            || (column.in_identity && message.identity != ReplicaIdentity::Full)
-            || rule.table.has_match(POLARDB_ROWID, &self.format.debezium.key_columns) != Ok(false);
+        let identifies_rows =
+            key.iter().chain(&rule.partition_by).any(|name| name == POLARDB_ROWID)
+                || (column.in_identity && message.identity != ReplicaIdentity::Full)
+                || rule.table.has_match(POLARDB_ROWID, &self.format.debezium.key_columns)
+                    != Ok(false);
 
         // If the rule lists the columns to include, that list alone decides whether the row ID is
         // delivered.
@@ -43,13 +46,17 @@ impl ColumnPolicy<'_> {
             || rule.rename.columns.contains_key(POLARDB_ROWID);
 
         let was_delivered =
-            self.catalog.get(&message.oid).is_some_and(|it| has_delivered_rowid(it));
+            self.catalog.get(&message.oid).is_some_and(|entry| has_delivered_rowid(entry));
         !(identifies_rows || is_requested || was_delivered)
     }
 }
 
 fn has_delivered_rowid(entry: &CatalogEntry) -> bool {
-    entry.layout.iter().flat_map(|layout| &layout.columns).any(|it| it.name == POLARDB_ROWID)
+    entry
+        .layout
+        .iter()
+        .flat_map(|layout| &layout.columns)
+        .any(|column| column.name == POLARDB_ROWID)
 }
 
 /// Returns the part of a task's state with which a second decoder gives rows the same columns and

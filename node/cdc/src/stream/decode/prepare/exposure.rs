@@ -35,8 +35,9 @@ impl<'a> Exposure<'a> {
             return Err(self.refusal(lsn, &rule.table.to_string(), &before, now));
         }
         let columns = facts.and_then(|table| {
-            let may_be_unsent =
-                |it: &ColumnFacts| it.generated || (table.has_column_list && rule.hides(&it.name));
+            let may_be_unsent = |column: &ColumnFacts| {
+                column.generated || (table.has_column_list && rule.hides(&column.name))
+            };
             Alignment::new(message, table).numbered(may_be_unsent)
         });
         let is_certain = columns.is_some();
@@ -62,14 +63,18 @@ impl<'a> Exposure<'a> {
     ) -> Result<(), DecodeError> {
         let Self { message, rule, facts, catalog } = *self;
         let (Some(table), Some(entry)) = (facts, catalog.get(&message.oid)) else { return Ok(()) };
-        for (number, now) in table.numbered_columns().filter(|(_, it)| rule.hides(&it.name)) {
+        for (number, now) in table.numbered_columns().filter(|(_, column)| rule.hides(&column.name))
+        {
             let before = entry
                 .hidden
                 .iter()
                 .find(|hidden| hidden.number == number)
                 .map(|hidden| &hidden.name);
             let Some(before) = before.filter(|name| !rule.hides(name)) else { continue };
-            if columns.iter().any(|it| it.name == before && it.numbers.contains(&number)) {
+            if columns
+                .iter()
+                .any(|column| column.name == before && column.numbers.contains(&number))
+            {
                 let name = message.table_name();
                 let reason = format!(
                     "masked or excluded column {} is still called {before} in pending changes",
@@ -88,7 +93,7 @@ impl<'a> Exposure<'a> {
     /// been renamed, so it may have the number of any stored column.
     fn numbered_by(&self, definition: &TableDefinition) -> Vec<NumberedColumn<'a>> {
         let number =
-            |name: &str| Some(definition.columns.iter().find(|it| it.name == name)?.number);
+            |name: &str| Some(definition.columns.iter().find(|column| column.name == name)?.number);
         let sent: Vec<_> =
             self.message.columns.iter().map(|column| (column.name, number(column.name))).collect();
         let column = |(at, (name, number)): (usize, &(&'a str, Option<u32>))| {
@@ -177,7 +182,9 @@ fn renamed_by_position<'a>(
     // because the table then delivers no rows.
     let is_exposed =
         |name: &str| rule.includes_column(name) == Ok(true) && rule.mask(name) == Ok(None);
-    let mut missing = sent.iter().filter(|it| !is_exposed(it) && message.position(it).is_none());
+    let mut missing = sent
+        .iter()
+        .filter(|sent_name| !is_exposed(sent_name) && message.position(sent_name).is_none());
     missing.find_map(|missing| {
         let at = sent.iter().position(|column| column == missing)?;
         let (before, after) = sent.split_at(at);
@@ -186,7 +193,7 @@ fn renamed_by_position<'a>(
         let existing = message
             .columns
             .get(from.map_or(0, |at| at + 1)..to.unwrap_or(message.columns.len()))?;
-        let now = existing.iter().find(|it| is_new(it.name) && is_exposed(it.name))?;
+        let now = existing.iter().find(|column| is_new(column.name) && is_exposed(column.name))?;
         Some((missing.clone(), now.name))
     })
 }

@@ -165,7 +165,7 @@ impl KeyEvidence<'_> {
     /// The message's names for those of `positions` that are known.
     fn names(&self, positions: &[Position]) -> Vec<String> {
         let name = |position: &Position| match position {
-            Position::At(at) => self.message.columns.get(*at).map(|it| it.name.to_owned()),
+            Position::At(at) => self.message.columns.get(*at).map(|column| column.name.to_owned()),
             Position::Absent | Position::Ambiguous => None,
         };
         positions.iter().filter_map(name).collect()
@@ -176,7 +176,7 @@ impl KeyEvidence<'_> {
         let columns = self.message.columns.iter().filter(|column| column.in_identity);
         if self.message.identity == ReplicaIdentity::Full
             || (self.message.identity == ReplicaIdentity::Index
-                && columns.clone().any(|it| it.name == POLARDB_ROWID))
+                && columns.clone().any(|column| column.name == POLARDB_ROWID))
         {
             return Vec::new();
         }

@@ -58,7 +58,8 @@ impl Types {
         oracle_types: bool,
     ) -> RelationColumn {
         let mut current = table.iter().flat_map(|table| &table.columns);
-        let current = current.find(|it| it.name == sent.name && it.type_oid == sent.type_oid);
+        let current =
+            current.find(|column| column.name == sent.name && column.type_oid == sent.type_oid);
         let base = self.base(sent.type_oid);
         let money_scale =
             if money::is_money(&base) { self.money_scale.map(u32::cast_signed) } else { None };

@@ -64,7 +64,7 @@ impl Attempt {
 
     pub(super) fn push(&mut self, chunks: Vec<Chunk>) {
         self.received += chunks.len() as u64;
-        self.chunks.extend(chunks.into_iter().filter(|it| self.tables.contains(&it.table())));
+        self.chunks.extend(chunks.into_iter().filter(|chunk| self.tables.contains(&chunk.table())));
         self.advance_horizon();
     }
 
@@ -93,7 +93,7 @@ impl Attempt {
     fn advance_horizon(&mut self) {
         let mut waiting = self.chunks.iter().map(|chunk| &chunk.visibility);
         if let Some(oldest) = waiting.next() {
-            let others = waiting.filter(|it| *it != oldest);
+            let others = waiting.filter(|table| *table != oldest);
             self.horizon = Some(others.fold(oldest.clone(), Visibility::intersection));
         }
         // Do not prune during an emission, whose patches refer to the tail by index.

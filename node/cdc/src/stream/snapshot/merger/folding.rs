@@ -51,7 +51,7 @@ enum Region {
 
 impl Region {
     fn unread(scan: Option<&Scan>) -> Self {
-        let Some(scan) = scan.filter(|it| has_final_range(it.checked_pages)) else {
+        let Some(scan) = scan.filter(|scan| has_final_range(scan.checked_pages)) else {
             return Self::All;
         };
         match scan.range.upper.clone() {
@@ -216,7 +216,7 @@ impl Merger {
             Region::Nothing => Some(false),
             Region::All => Some(true),
             Region::Inside(interval) => is_inside(interval),
-            Region::Outside(interval) => is_inside(interval).map(|it| !it),
+            Region::Outside(interval) => is_inside(interval).map(|inside| !inside),
         }
     }
 }

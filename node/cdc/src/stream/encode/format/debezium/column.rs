@@ -161,7 +161,7 @@ impl Column {
 
     /// Returns the schema of a structure with these columns.
     pub(super) fn structure<'c>(columns: impl IntoIterator<Item = &'c Self>) -> Schema {
-        Schema::structure(columns.into_iter().map(|it| (&it.field, it.schema.clone())))
+        Schema::structure(columns.into_iter().map(|column| (&column.field, column.schema.clone())))
     }
 
     pub(super) fn invalid(&self) -> InvalidValue {

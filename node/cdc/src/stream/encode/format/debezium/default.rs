@@ -118,7 +118,9 @@ fn as_debezium_reads(
     };
     match logical_type {
         Type::Bool => Some(if text.eq_ignore_ascii_case("true") { "t" } else { "f" }.to_owned()),
-        Type::Int2 | Type::Int4 | Type::Int8 => text.parse::<i64>().ok().map(|it| it.to_string()),
+        Type::Int2 | Type::Int4 | Type::Int8 => {
+            text.parse::<i64>().ok().map(|number| number.to_string())
+        }
         _ => Some(text),
     }
 }
@@ -128,7 +130,7 @@ fn is_generated(expression: &str) -> bool {
     let call = expression.strip_prefix('(').unwrap_or(expression).split_once('(');
     let is_name = |name: &str| {
         !name.is_empty()
-            && name.bytes().all(|it| it.is_ascii_alphanumeric() || matches!(it, b'_' | b'.'))
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.'))
     };
     call.is_some_and(|(name, _)| is_name(name))
         || ["CURRENT_TIMESTAMP", "CURRENT_TIME", "CURRENT_DATE", "LOCALTIME", "LOCALTIMESTAMP"]

@@ -41,8 +41,8 @@ fn parse(value: Value<'_>, schema: &Schema) -> Json {
 fn fits(value: &Json, schema: &Schema) -> bool {
     match (&schema.kind, value) {
         (_, Json::Null) => schema.is_optional,
-        (Type::Int16, _) => value.as_i64().is_some_and(|it| i16::try_from(it).is_ok()),
-        (Type::Int32, _) => value.as_i64().is_some_and(|it| i32::try_from(it).is_ok()),
+        (Type::Int16, _) => value.as_i64().is_some_and(|number| i16::try_from(number).is_ok()),
+        (Type::Int32, _) => value.as_i64().is_some_and(|number| i32::try_from(number).is_ok()),
         (Type::Int64, _) => value.is_i64(),
         // NaN and the infinities are strings.
         (Type::Float | Type::Double, Json::String(text)) => text.parse::<f64>().is_ok(),
@@ -50,8 +50,10 @@ fn fits(value: &Json, schema: &Schema) -> bool {
         | (Type::Boolean, Json::Bool(_))
         | (Type::String, Json::String(_)) => true,
         (Type::Bytes, Json::String(text)) => STANDARD.decode(text).is_ok(),
-        (Type::Array(item), Json::Array(items)) => items.iter().all(|it| fits(it, item)),
-        (Type::Map(parts), Json::Object(entries)) => entries.values().all(|it| fits(it, &parts[1])),
+        (Type::Array(item), Json::Array(items)) => items.iter().all(|element| fits(element, item)),
+        (Type::Map(parts), Json::Object(entries)) => {
+            entries.values().all(|entry| fits(entry, &parts[1]))
+        }
         (Type::Map(parts), Json::Array(pairs)) => {
             pairs.iter().all(|pair| fits(&pair[0], &parts[0]) && fits(&pair[1], &parts[1]))
         }

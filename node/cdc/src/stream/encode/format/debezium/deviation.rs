@@ -46,7 +46,9 @@ pub(super) fn replace(out: &mut Vec<u8>, json: &[u8], replacements: &[Replacemen
             piece.len() - usize::from(piece.last().is_some_and(|byte| b"[,]".contains(byte))),
         );
         let replaced = replacements.iter().find(|(exact, _)| exact.as_bytes() == value);
-        out.extend([replaced.map_or(value, |(_, it)| it.as_bytes()), rest].concat());
+        out.extend(
+            [replaced.map_or(value, |(_, replacement)| replacement.as_bytes()), rest].concat(),
+        );
     }
 }
 

@@ -80,8 +80,8 @@ fn infer(name: &str, node: &Node<'_>) -> Option<Option<Schema>> {
             let first = schemas.next()?;
             let merged = schemas.try_fold(first.clone(), merge)?;
             // Debezium's union of different structures is required.
-            let is_optional =
-                merged == first || items.iter().any(|it| matches!(it, Node::Scalar(Token::Null)));
+            let is_optional = merged == first
+                || items.iter().any(|item| matches!(item, Node::Scalar(Token::Null)));
             Schema { is_optional, ..merged }.array()
         }
         Node::Object(members) => {

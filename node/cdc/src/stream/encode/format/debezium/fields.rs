@@ -75,7 +75,11 @@ impl RowField {
         let profile = Profile { options: options.clone(), ..Profile::default() };
         (0..relation.columns.len())
             .filter_map(|index| Column::new(relation, index, &profile))
-            .map(|it| Self { column: it.index, value: FieldType::of(&it.kind), name: it.field })
+            .map(|column| Self {
+                column: column.index,
+                value: FieldType::of(&column.kind),
+                name: column.field,
+            })
             .collect()
     }
 }

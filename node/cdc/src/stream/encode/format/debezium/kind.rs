@@ -112,7 +112,7 @@ impl Kind {
             // dimensions.
             let is_base_type = column.type_kind != 'c' && column.detail.element_kind != 'c';
             let known = Self::of_extension(column, profile);
-            kind = known.filter(|it| is_base_type && *it != Self::SparseVector).unwrap_or(kind);
+            kind = known.filter(|kind| is_base_type && *kind != Self::SparseVector).unwrap_or(kind);
         }
         (kind != Self::Omitted && (options.unknown_types || !kind.is_unknown())).then_some(kind)
     }

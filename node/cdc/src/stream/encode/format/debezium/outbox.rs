@@ -42,8 +42,9 @@ impl OutboxPlan {
         table: &str,
         profile: &Profile,
     ) -> Self {
-        let index =
-            |name: &str| relation.columns.iter().position(|it| it.name == name).unwrap_or(0);
+        let index = |name: &str| {
+            relation.columns.iter().position(|column| column.name == name).unwrap_or(0)
+        };
         let column = |name: &str| Column::required(relation, index(name), profile);
         let named = |field: &tidewire_shared::documents::spec::OutboxColumn| {
             (field.name.clone(), column(&field.column))

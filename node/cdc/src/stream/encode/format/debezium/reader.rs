@@ -91,7 +91,7 @@ impl RecordReader for Reader {
     fn is_snapshot(&self, value: &[u8]) -> bool {
         let record: serde_json::Value = serde_json::from_slice(value).unwrap_or_default();
         let envelope = record.get("payload").unwrap_or(&record);
-        envelope["source"]["snapshot"].as_str().is_some_and(|it| it != "false")
+        envelope["source"]["snapshot"].as_str().is_some_and(|snapshot| snapshot != "false")
     }
 
     fn has_tombstones(&self) -> bool {
@@ -135,7 +135,7 @@ impl RecordReader for FlattenedReader {
 
 /// Parses an object or null, with or without a schema.
 fn payload(json: &[u8]) -> Option<Option<JsonRow<'_>>> {
-    let payload = json_row::parse(json).map(|it: WithSchema<'_>| it.payload);
+    let payload = json_row::parse(json).map(|envelope: WithSchema<'_>| envelope.payload);
     payload.or_else(|| json_row::parse(json))
 }
 

@@ -90,7 +90,7 @@ fn date_and_time(days: Option<i64>, micros: Option<i64>) -> Option<String> {
     }
     if let Some(micros) = micros {
         text.extend(days.map(|_| b' '));
-        iso_time(&mut text, Some(micros).filter(|it| (0..=DAY_US).contains(it))?, 0);
+        iso_time(&mut text, Some(micros).filter(|micros| (0..=DAY_US).contains(micros))?, 0);
     }
     String::from_utf8(text).ok()
 }

@@ -46,7 +46,8 @@ fn elements(
     write: impl Fn(&mut Vec<u8>, &[u8]) -> Option<()>,
 ) -> Option<()> {
     out.push(b'[');
-    for (index, element) in text.split(|byte| *byte == b',').filter(|it| !it.is_empty()).enumerate()
+    for (index, element) in
+        text.split(|byte| *byte == b',').filter(|element| !element.is_empty()).enumerate()
     {
         out.extend((index > 0).then_some(b','));
         write(out, element)?;

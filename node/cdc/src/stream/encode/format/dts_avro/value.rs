@@ -149,8 +149,8 @@ fn instant(out: &mut Vec<u8>, text: &[u8], value: Instant) {
 #[inline]
 fn date_time(out: &mut Vec<u8>, date: Option<Date>, time: Option<Time>, zone: Option<Zone>) {
     out.push(branch(if zone.is_some() { TIMESTAMP_WITH_TIME_ZONE } else { DATE_TIME }));
-    parts(out, date.map(|it| [it.year, it.month, it.day]));
-    parts(out, time.map(|it| [it.hour, it.minute, it.second, it.micro]));
+    parts(out, date.map(|date| [date.year, date.month, date.day]));
+    parts(out, time.map(|time| [time.hour, time.minute, time.second, time.micro]));
     if let Some(zone) = zone {
         offset(out, zone);
     }
