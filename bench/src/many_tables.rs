@@ -33,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_mins(40);
 const WARM_UP: Duration = Duration::from_secs(15);
 /// Covers every periodic job at least once.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
-/// Covers the poll that finds a new table, and the pause that follows.
+/// The shortest time for which the stream is watched after a new table or a failover.
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(20);
 
 const LOAD_FIGURES: [&str; 4] =
@@ -207,7 +207,8 @@ impl LargeTask<'_> {
         let mut pauses = Vec::new();
         for table in self.tables - self.rounds..self.tables {
             create_table(sql, table)?;
-            pauses.push(longest_gap(&mut reader, OBSERVATION_INTERVAL)?);
+            pauses.push(longest_gap(&mut reader, self.observation_interval())?);
+            self.ensure_joined(table)?;
         }
         self.note_median("pause for a new table, s", &pauses, 2);
         self.note("node's peak RSS, MiB", usage::peak_mib(self.owner()?)?, 0);
@@ -220,6 +221,20 @@ impl LargeTask<'_> {
             self.cluster.restart(&owner.name)?;
         }
         self.note_median("pause for a failover, s", &pauses, 2);
+        Ok(())
+    }
+
+    /// Covers the polls that find a new table, which take longer with more tables, and the pause.
+    fn observation_interval(&self) -> Duration {
+        OBSERVATION_INTERVAL + Duration::from_millis(self.tables.into())
+    }
+
+    /// Fails if the measured interval did not include the restart for a new table.
+    fn ensure_joined(&self, table: u32) -> Result<()> {
+        let name = table_name(table);
+        let status = self.cluster.task(TASK)?;
+        let tables = status["tables"].as_array().context("the task has no tables")?;
+        ensure!(tables.iter().any(|table| table["name"] == name), "{name} has not joined yet");
         Ok(())
     }
 
