@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::topics::{KafkaAdmin, NewTopic, NewTopicConfigs};
 use tidewire_testbed::delay_proxy::DelayProxy;
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
@@ -54,7 +54,7 @@ pub(crate) fn create_topics(
     partitions: u32,
 ) -> Result<KafkaAdmin> {
     const TIMEOUT: Duration = Duration::from_secs(300);
-    let client = KafkaAdmin::new(&Settings::for_inspection(
+    let client = KafkaAdmin::new(&KafkaSettings::for_inspection(
         &[kafka.inner_bootstrap()],
         &Default::default(),
     )?)?;

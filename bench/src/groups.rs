@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::topics::{GroupOffset, KafkaAdmin};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::document::Document;
@@ -149,5 +149,5 @@ impl Groups {
 }
 
 fn client(kafka: &Kafka) -> Result<KafkaAdmin> {
-    Ok(KafkaAdmin::new(&Settings::for_inspection(&[kafka.bootstrap()], &Default::default())?)?)
+    Ok(KafkaAdmin::new(&KafkaSettings::for_inspection(&[kafka.bootstrap()], &Default::default())?)?)
 }

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use tidewire_testbed::cluster::{Cluster, ClusterOptions};
 use tidewire_testbed::process::{self, Signal};
-use tidewire_tls::issue::{Authority, MEMBER_VALIDITY};
-use tidewire_tls::{Dialer, PeerIdentity, Role, TlsConfig, TlsMode};
+use tidewire_tls::issue::{CertificateAuthority, MEMBER_VALIDITY};
+use tidewire_tls::{CertificateRole, ClusterTlsMode, Dialer, PeerIdentity, TlsConfig};
 
 use crate::report::{ResultTable, step};
 use crate::usage;
@@ -91,14 +91,14 @@ fn measure_size(nodes: u32) -> Result<Vec<String>> {
 /// Issues one certificate that all simulated nodes share.
 fn node_dialer(cluster: &Cluster) -> Result<Dialer> {
     let ca = cluster.ca.clone().context("the cluster has no CA")?;
-    let authority = Authority::load(&ca, &ca.with_extension("key"))?;
-    let identity = PeerIdentity { role: Role::Node, name: None };
+    let authority = CertificateAuthority::load(&ca, &ca.with_extension("key"))?;
+    let identity = PeerIdentity { role: CertificateRole::Node, name: None };
     let issued = authority.issue(&identity, &[], MEMBER_VALIDITY)?;
     let (cert, key) = (cluster.folder().join("nodes.crt"), cluster.folder().join("nodes.key"));
     std::fs::write(&cert, issued.cert)?;
     std::fs::write(&key, issued.key)?;
-    let config = TlsConfig { ca, cert, key, mode: TlsMode::Require };
-    Ok(Dialer::for_member(Some(&config), Role::Node, "simulated")?)
+    let config = TlsConfig { ca, cert, key, mode: ClusterTlsMode::Require };
+    Ok(Dialer::for_member(Some(&config), CertificateRole::Node, "simulated")?)
 }
 
 /// Creates and starts tasks. No process connects to the hosts that they name.

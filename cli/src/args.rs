@@ -35,8 +35,8 @@ use clap::builder::PossibleValuesParser;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use tidewire_shared::{NodeName, Period, TaskName};
 
-use crate::output::Format;
-use crate::target::Target;
+use crate::output::OutputFormat;
+use crate::target::ClusterTarget;
 
 /// Replicate PostgreSQL changes and Kafka topics into Kafka, exactly once, on a cluster.
 #[derive(Debug, Parser)]
@@ -54,16 +54,16 @@ pub(crate) struct Args {
     )]
     pub(crate) log_format: LogFormat,
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArgs,
     #[command(subcommand)]
-    pub(crate) command: Command,
+    pub(crate) command: CliCommand,
 }
 
 impl Args {
     /// Returns the output format of the command.
-    pub(crate) fn format(&self) -> Format {
+    pub(crate) fn format(&self) -> OutputFormat {
         match &self.command {
-            Command::Dev(server::DevArgs { json: true, .. }) => Format::Json,
+            CliCommand::Dev(server::DevArgs { json: true, .. }) => OutputFormat::Json,
             _ => self.common.output,
         }
     }
@@ -83,7 +83,7 @@ pub(crate) enum LogFormat {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum CliCommand {
     /// Inspect a source and a target, and print a task document for them.
     ///
     /// Changes nothing. Exits with 5, after printing the document, if its precheck needs further
@@ -94,7 +94,7 @@ pub(crate) enum Command {
   tidewire init --source postgres://tidewire@db1:5432/shop --brokers kafka1:9092 --format dts_avro > tasks.yaml
   tidewire init --source old1:9092 --brokers new1:9092 --target-config client.properties > tasks.yaml"
     )]
-    Init(init::InitArgs),
+    Init(init::InitTaskArgs),
     /// Run the tasks of some documents in one process, which is a coordinator, a node and the
     /// console.
     ///
@@ -137,7 +137,7 @@ pub(crate) enum Command {
     /// first.
     #[command(after_help = "Example:
   tidewire delete -f tasks/")]
-    Delete(apply::DeleteArgs),
+    Delete(apply::DeleteDocumentsArgs),
     /// Print the tasks that replace a Debezium connector or MirrorMaker 2, with the same topics and
     /// records.
     ///
@@ -170,7 +170,7 @@ pub(crate) enum Command {
     Secret(secret::SecretCommand),
     /// Manage the tokens that grant access to a secure cluster.
     #[command(subcommand, alias = "tokens")]
-    Token(token::TokenCommand),
+    Token(token::TokenSubcommand),
     /// List and drain nodes.
     #[command(subcommand)]
     Nodes(NodesCommand),
@@ -229,7 +229,7 @@ pub(crate) enum Command {
     },
 }
 
-impl Command {
+impl CliCommand {
     /// Whether the command runs a server, which needs more verbose logging.
     pub(crate) fn is_server(&self) -> bool {
         matches!(
@@ -241,22 +241,22 @@ impl Command {
 
 /// Options shared by all commands that contact the coordinators.
 #[derive(Debug, ClapArgs)]
-pub(crate) struct Common {
+pub(crate) struct CommonArgs {
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: ClusterTarget,
     /// Profile with the cluster's endpoints and credentials. Defaults to TIDEWIRE_PROFILE, then the
     /// current profile.
     #[arg(long, global = true, value_name = "NAME", help_heading = crate::target::HELP_HEADING)]
     pub(crate) profile: Option<String>,
     /// Output format.
     #[arg(short, long, global = true, value_enum, default_value = "table")]
-    pub(crate) output: Format,
+    pub(crate) output: OutputFormat,
     /// Total time limit including retries, such as `30s`; the default depends on the command.
     #[arg(long, global = true, value_name = "DURATION")]
     timeout: Option<Period>,
 }
 
-impl Common {
+impl CommonArgs {
     pub(crate) fn timeout(&self) -> Option<Duration> {
         self.timeout.map(Period::duration)
     }
@@ -352,7 +352,7 @@ pub(crate) struct ShowArgs {
 mod tests {
     use clap::{CommandFactory, Parser};
 
-    use super::{Args, Format};
+    use super::{Args, OutputFormat};
 
     #[test]
     fn clap_definition_is_valid() {
@@ -368,7 +368,7 @@ mod tests {
         ];
         for argv in orders {
             let args = Args::parse_from(argv);
-            assert_eq!(args.format(), Format::Json);
+            assert_eq!(args.format(), OutputFormat::Json);
             assert_eq!(args.common.target.endpoints, ["http://a:1"]);
         }
     }

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use tidewire_client::Failure;
-use tidewire_tls::issue::{Authority, Issued};
-use tidewire_tls::{TlsConfig, TlsMode};
+use tidewire_client::CommandError;
+use tidewire_tls::issue::{CertificateAuthority, IssuedCertificate};
+use tidewire_tls::{ClusterTlsMode, TlsConfig};
 
 use crate::private_file;
 
@@ -20,32 +20,39 @@ pub(crate) const ADMIN_DIR: &str = "admin";
 /// Returns the TLS settings of the member whose credentials are in `dir`.
 pub(crate) fn tls_config(dir: &Path) -> TlsConfig {
     let [ca, cert, key] = [CA_CERT, CERT, KEY].map(|name| dir.join(name));
-    TlsConfig { ca, cert, key, mode: TlsMode::Require }
+    TlsConfig { ca, cert, key, mode: ClusterTlsMode::Require }
 }
 
 /// Stores a member's credentials. The certificate comes last, so it marks a complete directory.
-pub(crate) fn store_member(dir: &Path, ca: &str, issued: &Issued) -> Result<(), Failure> {
+pub(crate) fn store_member(
+    dir: &Path,
+    ca: &str,
+    issued: &IssuedCertificate,
+) -> Result<(), CommandError> {
     private_file::replace(&dir.join(CA_CERT), ca)?;
     private_file::replace(&dir.join(KEY), &issued.key)?;
     private_file::replace(&dir.join(CERT), &issued.cert)
 }
 
-pub(crate) fn store_authority(dir: &Path, authority: &Authority) -> Result<(), Failure> {
+pub(crate) fn store_authority(
+    dir: &Path,
+    authority: &CertificateAuthority,
+) -> Result<(), CommandError> {
     private_file::create(&dir.join(CA_KEY), authority.key_pem())?;
     private_file::create(&dir.join(CA_CERT), authority.cert_pem())
 }
 
-pub(crate) fn load_authority(dir: &Path) -> Result<Authority, Failure> {
-    Ok(Authority::load(&dir.join(CA_CERT), &dir.join(CA_KEY))?)
+pub(crate) fn load_authority(dir: &Path) -> Result<CertificateAuthority, CommandError> {
+    Ok(CertificateAuthority::load(&dir.join(CA_CERT), &dir.join(CA_KEY))?)
 }
 
 /// Fails unless `dir` is missing or empty. The root of a new volume counts as empty.
-pub(crate) fn require_empty(dir: &Path) -> Result<(), Failure> {
+pub(crate) fn require_empty(dir: &Path) -> Result<(), CommandError> {
     if dir.read_dir().into_iter().flatten().flatten().all(|entry| entry.file_name() == "lost+found")
     {
         return Ok(());
     }
     let reason = "is not empty, and existing credentials are never overwritten";
-    Err(Failure::refused(format!("directory {}", dir.display()), reason)
+    Err(CommandError::refused(format!("directory {}", dir.display()), reason)
         .remedy("choose a new or empty directory"))
 }

@@ -4,18 +4,18 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 use tidewire_document::{
-    ApiVersion, ChannelDocument, ConnectionDocument, Document, MAX_BYTES, Problems, Settings,
-    api_version,
+    ApiVersion, ChannelDocument, ConnectionDocument, Document, DocumentProblems, MAX_BYTES,
+    SettingsMapping, api_version,
 };
 use tidewire_shared::{ByteSize, Channel, Connection, TaskSpec};
 
-use crate::output::{Format, warn};
+use crate::output::{OutputFormat, warn};
 
 const MAX_SIZE: ByteSize = ByteSize(MAX_BYTES as u64);
 
-pub(crate) fn task(file: &Path, format: Format) -> Result<TaskSpec, Failure> {
+pub(crate) fn task(file: &Path, format: OutputFormat) -> Result<TaskSpec, CommandError> {
     document(file, format, |text| {
         Document::parse(text).map(|document| (document.spec, document.warnings))
     })
@@ -23,8 +23,8 @@ pub(crate) fn task(file: &Path, format: Format) -> Result<TaskSpec, Failure> {
 
 pub(crate) fn task_for_display(
     file: &Path,
-    format: Format,
-) -> Result<(TaskSpec, ApiVersion), Failure> {
+    format: OutputFormat,
+) -> Result<(TaskSpec, ApiVersion), CommandError> {
     document(file, format, |text| {
         let Document { spec, warnings } = Document::parse_for_display(text)?;
         let version = api_version(text).expect("a valid document has a version");
@@ -32,13 +32,13 @@ pub(crate) fn task_for_display(
     })
 }
 
-pub(crate) fn connection(file: &Path, format: Format) -> Result<Connection, Failure> {
+pub(crate) fn connection(file: &Path, format: OutputFormat) -> Result<Connection, CommandError> {
     document(file, format, |text| {
         ConnectionDocument::parse(text).map(|document| (document.connection, document.warnings))
     })
 }
 
-pub(crate) fn channel(file: &Path, format: Format) -> Result<Channel, Failure> {
+pub(crate) fn channel(file: &Path, format: OutputFormat) -> Result<Channel, CommandError> {
     document(file, format, |text| {
         ChannelDocument::parse(text).map(|document| (document.channel, document.warnings))
     })
@@ -47,9 +47,9 @@ pub(crate) fn channel(file: &Path, format: Format) -> Result<Channel, Failure> {
 /// Reads a file with one document and prints its warnings.
 fn document<T>(
     file: &Path,
-    format: Format,
-    parser: impl Fn(&str) -> Result<(T, Vec<String>), Problems>,
-) -> Result<T, Failure> {
+    format: OutputFormat,
+    parser: impl Fn(&str) -> Result<(T, Vec<String>), DocumentProblems>,
+) -> Result<T, CommandError> {
     let (value, warnings) = parse(file, parser)?;
     warnings.iter().for_each(|warning| warn(format, warning));
     Ok(value)
@@ -58,32 +58,32 @@ fn document<T>(
 /// Reads and parses `file`.
 pub(crate) fn parse<T>(
     file: &Path,
-    parser: impl Fn(&str) -> Result<T, Problems>,
-) -> Result<T, Failure> {
+    parser: impl Fn(&str) -> Result<T, DocumentProblems>,
+) -> Result<T, CommandError> {
     parser(&read_text(file)?).map_err(|problems| failure(file, &problems))
 }
 
 /// Reads a server configuration or profiles, and logs the warnings.
-pub(crate) fn settings(file: &Path) -> Result<Settings, Failure> {
-    let settings = parse(file, Settings::parse)?;
+pub(crate) fn settings(file: &Path) -> Result<SettingsMapping, CommandError> {
+    let settings = parse(file, SettingsMapping::parse)?;
     settings.warnings.iter().for_each(|warning| tracing::warn!("{}:{warning}", file.display()));
     Ok(settings)
 }
 
 /// Converts the problems of a file. The object of each is `FILE:LINE:COLUMN: PATH`.
-pub(crate) fn failure(file: &Path, problems: &Problems) -> Failure {
+pub(crate) fn failure(file: &Path, problems: &DocumentProblems) -> CommandError {
     let failures = problems.iter().map(|problem| {
         let object = match problem.location() {
             location if location.is_empty() => file.display().to_string(),
             location => format!("{}:{location}", file.display()),
         };
-        Failure::invalid(object, &problem.problem).remedy(&problem.remedy)
+        CommandError::invalid(object, &problem.problem).remedy(&problem.remedy)
     });
-    Failure::all(failures).expect("Problems is never empty")
+    CommandError::all(failures).expect("Problems is never empty")
 }
 
 /// Returns `path` itself or, for a directory, its visible YAML and JSON files sorted by name.
-pub(crate) fn document_files(path: &Path) -> Result<Vec<PathBuf>, Failure> {
+pub(crate) fn document_files(path: &Path) -> Result<Vec<PathBuf>, CommandError> {
     if is_stdin(path) || !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
@@ -105,7 +105,7 @@ pub(crate) fn document_files(path: &Path) -> Result<Vec<PathBuf>, Failure> {
 }
 
 /// Reads at most [`MAX_SIZE`] of UTF-8 or UTF-16 text from `file`, or from stdin if it is `-`.
-pub(crate) fn read_text(file: &Path) -> Result<String, Failure> {
+pub(crate) fn read_text(file: &Path) -> Result<String, CommandError> {
     let Some(bytes) = read_bounded(file).map_err(|error| unreadable(file, &error))? else {
         return Err(invalid(file, &format!("the file is larger than {MAX_SIZE}")).remedy(
             "check that this is the right file, or split its documents into several files",
@@ -148,11 +148,11 @@ fn is_stdin(file: &Path) -> bool {
     file == Path::new("-")
 }
 
-fn invalid(file: &Path, reason: &str) -> Failure {
-    Failure::invalid(file.display().to_string(), reason)
+fn invalid(file: &Path, reason: &str) -> CommandError {
+    CommandError::invalid(file.display().to_string(), reason)
 }
 
-fn unreadable(file: &Path, error: &io::Error) -> Failure {
+fn unreadable(file: &Path, error: &io::Error) -> CommandError {
     invalid(file, &error.to_string()).remedy("specify a readable file, or - for stdin")
 }
 

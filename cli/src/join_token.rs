@@ -4,30 +4,30 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 
-use crate::target::Token;
+use crate::target::TokenText;
 
 pub(crate) const PREFIX: &str = "twjoin_";
 
 #[derive(Debug)]
 pub(crate) struct JoinToken {
     pub(crate) ca_fingerprint: [u8; 32],
-    pub(crate) secret: Token,
+    pub(crate) secret: TokenText,
 }
 
 pub(crate) fn encode(ca_fingerprint: &[u8], secret: &str) -> String {
     format!("{PREFIX}{}.{secret}", URL_SAFE_NO_PAD.encode(ca_fingerprint))
 }
 
-pub(crate) fn decode(token: &Token) -> Result<JoinToken, Failure> {
+pub(crate) fn decode(token: &TokenText) -> Result<JoinToken, CommandError> {
     let decoded = || {
         let (fingerprint, secret) = token.expose().strip_prefix(PREFIX)?.split_once('.')?;
         let ca_fingerprint = URL_SAFE_NO_PAD.decode(fingerprint).ok()?.try_into().ok()?;
         Some(JoinToken { ca_fingerprint, secret: secret.to_owned().into() })
     };
     decoded().ok_or_else(|| {
-        Failure::invalid(
+        CommandError::invalid(
             "join token",
             format_args!("is incomplete or does not start with {PREFIX}"),
         )

@@ -34,15 +34,15 @@ use std::io::{ErrorKind, Write};
 use bytesize::ByteSize;
 use clap::ValueEnum;
 use serde::Serialize;
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 use tidewire_shared::Remedy;
 
-use self::table::Table;
+use self::table::TextTable;
 use crate::{logs, terminal};
 
 /// Output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
+pub(crate) enum OutputFormat {
     Table,
     Json,
     Yaml,
@@ -51,57 +51,57 @@ pub(crate) enum Format {
 
 /// Prints `value` in `format`. `table` renders the text form and receives `true` for wide output.
 pub(crate) fn print<T: Serialize>(
-    format: Format,
+    format: OutputFormat,
     value: &T,
     table: impl FnOnce(bool) -> String,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     match format {
-        Format::Table | Format::Wide => write(&table(format == Format::Wide)),
-        Format::Json => print_json(value),
-        Format::Yaml => print_yaml(value),
+        OutputFormat::Table | OutputFormat::Wide => write(&table(format == OutputFormat::Wide)),
+        OutputFormat::Json => print_json(value),
+        OutputFormat::Yaml => print_yaml(value),
     }
 }
 
 /// Prints `value` as one line of JSON.
-pub(crate) fn print_json(value: &impl Serialize) -> Result<(), Failure> {
+pub(crate) fn print_json(value: &impl Serialize) -> Result<(), CommandError> {
     write(&json_line(value)?)
 }
 
-pub(crate) fn json_line(value: &impl Serialize) -> Result<String, Failure> {
+pub(crate) fn json_line(value: &impl Serialize) -> Result<String, CommandError> {
     serde_json::to_string(value).map_err(unprintable)
 }
 
-pub(crate) fn print_yaml(value: &impl Serialize) -> Result<(), Failure> {
+pub(crate) fn print_yaml(value: &impl Serialize) -> Result<(), CommandError> {
     write(&serde_saphyr::to_string(value).map_err(unprintable)?)
 }
 
-fn unprintable(error: impl std::fmt::Display) -> Failure {
-    Failure::failed("output", error).remedy("try another -o")
+fn unprintable(error: impl std::fmt::Display) -> CommandError {
+    CommandError::failed("output", error).remedy("try another -o")
 }
 
 /// Writes `text` to stdout with a final newline, and with its control characters as text. Ignores a
 /// broken pipe.
-pub(crate) fn write(text: &str) -> Result<(), Failure> {
+pub(crate) fn write(text: &str) -> Result<(), CommandError> {
     try_write(text).map(drop)
 }
 
 /// Like [`write()`], but returns `false` if the reader has closed the pipe.
-pub(crate) fn try_write(text: &str) -> Result<bool, Failure> {
+pub(crate) fn try_write(text: &str) -> Result<bool, CommandError> {
     write_escaped(&terminal::escape(text))
 }
 
 /// Replaces the screen with `text`, cut to the given size.
-pub(crate) fn redraw(text: &str, width: usize, height: usize) -> Result<(), Failure> {
+pub(crate) fn redraw(text: &str, width: usize, height: usize) -> Result<(), CommandError> {
     write_escaped(&top::frame(text, width, height)).map(drop)
 }
 
-fn write_escaped(text: &str) -> Result<bool, Failure> {
+fn write_escaped(text: &str) -> Result<bool, CommandError> {
     let mut stdout = std::io::stdout().lock();
     let end = if text.ends_with('\n') { "" } else { "\n" };
     let written = write!(stdout, "{text}{end}").and_then(|()| stdout.flush());
     match written {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            Err(Failure::failed("stdout", error)
+            Err(CommandError::failed("stdout", error)
                 .remedy("check that the output is writable and has free space"))
         }
         written => Ok(written.is_ok()),
@@ -121,25 +121,25 @@ fn write_stderr(text: &str) {
 }
 
 /// Prints a warning to stderr, as a single-line object if the format is JSON.
-pub(crate) fn warn(format: Format, text: &str) {
+pub(crate) fn warn(format: OutputFormat, text: &str) {
     match format {
-        Format::Json => write_stderr(&serde_json::json!({"warning": text}).to_string()),
+        OutputFormat::Json => write_stderr(&serde_json::json!({"warning": text}).to_string()),
         _ if logs::is_structured() => tracing::warn!("{text}"),
         _ => write_stderr(&format!("warning: {text}")),
     }
 }
 
 /// Prints a note to stderr, unless the format is JSON.
-pub(crate) fn progress(format: Format, text: &str) {
-    if format != Format::Json {
+pub(crate) fn progress(format: OutputFormat, text: &str) {
+    if format != OutputFormat::Json {
         note(text);
     }
 }
 
 /// Prints an error to stderr.
-pub(crate) fn error(format: Format, failure: &Failure) {
+pub(crate) fn error(format: OutputFormat, failure: &CommandError) {
     match format {
-        Format::Json => write_stderr(&failure.json().to_string()),
+        OutputFormat::Json => write_stderr(&failure.json().to_string()),
         _ if logs::is_structured() && tracing::enabled!(tracing::Level::ERROR) => {
             tracing::error!("{}", failure.lines());
         }

@@ -5,10 +5,10 @@
 
 use std::io::Read;
 
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 
 /// Spawns a thread that exits this process when stdin closes.
-pub(crate) fn exit_with_parent() -> Result<(), Failure> {
+pub(crate) fn exit_with_parent() -> Result<(), CommandError> {
     let watch = || {
         let mut byte = [0];
         while matches!(std::io::stdin().read(&mut byte), Ok(1..)) {}
@@ -17,7 +17,8 @@ pub(crate) fn exit_with_parent() -> Result<(), Failure> {
     };
     std::thread::Builder::new().name("parent-watchdog".to_owned()).spawn(watch).map(drop).map_err(
         |error| {
-            Failure::failed("parent watchdog thread", error).remedy("raise the limit on threads")
+            CommandError::failed("parent watchdog thread", error)
+                .remedy("raise the limit on threads")
         },
     )
 }

@@ -6,16 +6,16 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
 use std::path::Path;
 
 use tempfile::NamedTempFile;
-use tidewire_client::{Exit, Failure};
+use tidewire_client::{CommandError, ExitStatus};
 
 /// Creates a file and its missing parent directories. Fails if the file exists.
-pub(crate) fn create(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Failure> {
+pub(crate) fn create(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), CommandError> {
     write(path, contents.as_ref(), |staged| Ok(staged.persist_noclobber(path)?))
 }
 
 /// Creates or replaces a file. Follows symbolic links, and keeps the owner so that a server can
 /// still read a file that root has replaced.
-pub(crate) fn replace(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Failure> {
+pub(crate) fn replace(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), CommandError> {
     let Ok(old) = fs::metadata(path) else { return create(path, contents) };
     if !old.is_file() {
         return Err(unwritable(path, &io::Error::other("is not a regular file")));
@@ -30,7 +30,7 @@ pub(crate) fn replace(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Fai
 }
 
 /// Creates a directory and its missing parents, accessible only to their owner.
-pub(crate) fn create_dir(dir: &Path) -> Result<(), Failure> {
+pub(crate) fn create_dir(dir: &Path) -> Result<(), CommandError> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -42,7 +42,7 @@ fn write(
     path: &Path,
     contents: &[u8],
     persist: impl FnOnce(NamedTempFile) -> io::Result<File>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let dir = path.parent().filter(|dir| *dir != Path::new("")).unwrap_or_else(|| Path::new("."));
     create_dir(dir)?;
     let written = NamedTempFile::new_in(dir).and_then(|mut staged| {
@@ -54,11 +54,11 @@ fn write(
     written.map_err(|error| unwritable(path, &error))
 }
 
-pub(crate) fn unwritable(path: &Path, error: &io::Error) -> Failure {
+pub(crate) fn unwritable(path: &Path, error: &io::Error) -> CommandError {
     let object = path.display().to_string();
     if error.kind() == ErrorKind::AlreadyExists {
-        return Failure::new(Exit::Refused, "already_exists", object, "already exists")
+        return CommandError::new(ExitStatus::Refused, "already_exists", object, "already exists")
             .remedy("choose another path, or move the existing file away");
     }
-    Failure::failed(object, error).remedy("choose a path that this user can write to")
+    CommandError::failed(object, error).remedy("choose a path that this user can write to")
 }

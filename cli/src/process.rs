@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, setrlimit};
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -15,8 +15,8 @@ pub(crate) const SERVER_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) fn block_on(
     mut builder: Builder,
     exit_timeout: Duration,
-    work: impl Future<Output = Result<(), Failure>>,
-) -> Result<(), Failure> {
+    work: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
     let runtime = builder.enable_all().build().map_err(|error| exhausted("runtime", &error))?;
     let result = runtime.block_on(work);
     runtime.shutdown_timeout(exit_timeout);
@@ -31,13 +31,13 @@ pub(crate) fn disable_core_dumps() {
 }
 
 /// Listeners for the shutdown signals SIGINT and SIGTERM.
-pub(crate) struct Signals {
+pub(crate) struct ShutdownSignals {
     interrupt: Signal,
     terminate: Signal,
 }
 
-impl Signals {
-    pub(crate) fn listen() -> Result<Self, Failure> {
+impl ShutdownSignals {
+    pub(crate) fn listen() -> Result<Self, CommandError> {
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
@@ -52,12 +52,12 @@ impl Signals {
     }
 }
 
-pub(crate) fn listen(kind: SignalKind) -> Result<Signal, Failure> {
+pub(crate) fn listen(kind: SignalKind) -> Result<Signal, CommandError> {
     signal(kind).map_err(|error| exhausted("signal handler", &error))
 }
 
-fn exhausted(object: &str, error: &std::io::Error) -> Failure {
-    Failure::failed(object, error).remedy("raise the limits on threads and open files")
+fn exhausted(object: &str, error: &std::io::Error) -> CommandError {
+    CommandError::failed(object, error).remedy("raise the limits on threads and open files")
 }
 
 #[cfg(test)]

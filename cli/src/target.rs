@@ -1,11 +1,11 @@
 //! The cluster that a command addresses and the credentials for it. Flags, environment variables
-//! and profiles each yield a [`Target`].
+//! and profiles each yield a [`ClusterTarget`].
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 
 use crate::input;
 
@@ -16,7 +16,7 @@ pub(crate) const HELP_HEADING: &str = "Client options";
 // over them.
 #[derive(Clone, Debug, Default, clap::Args, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(crate) struct Target {
+pub(crate) struct ClusterTarget {
     /// Coordinator endpoints; the next one is tried if one does not respond. Defaults to
     /// TIDEWIRE_ENDPOINT, then the profile, then 127.0.0.1:7400.
     #[arg(long = "endpoint", global = true, help_heading = HELP_HEADING, value_delimiter = ',', value_name = "URL[,URL]")]
@@ -24,7 +24,7 @@ pub(crate) struct Target {
     /// API token; prefer TIDEWIRE_TOKEN or --token-file, which other users cannot see.
     #[arg(long, global = true, help_heading = HELP_HEADING, conflicts_with = "token_file")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) token: Option<Token>,
+    pub(crate) token: Option<TokenText>,
     /// File that contains the API token. Defaults to TIDEWIRE_TOKEN_FILE.
     #[arg(long, global = true, help_heading = HELP_HEADING, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,7 +47,7 @@ pub(crate) struct Target {
     pub(crate) insecure: bool,
 }
 
-impl Target {
+impl ClusterTarget {
     pub(crate) fn from_env() -> Self {
         let endpoints = variable("TIDEWIRE_ENDPOINT");
         Self {
@@ -56,7 +56,7 @@ impl Target {
                 .flat_map(|list| list.split(','))
                 .map(str::to_owned)
                 .collect(),
-            token: variable("TIDEWIRE_TOKEN").map(Token),
+            token: variable("TIDEWIRE_TOKEN").map(TokenText),
             token_file: variable("TIDEWIRE_TOKEN_FILE").map(PathBuf::from),
             ca: variable("TIDEWIRE_CA").map(PathBuf::from),
             ..Self::default()
@@ -116,25 +116,27 @@ pub(crate) fn variable(name: &str) -> Option<String> {
 /// The text of an API token or a join token. `Debug` hides it.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct Token(String);
+pub(crate) struct TokenText(String);
 
-impl Token {
+impl TokenText {
     /// Returns `inline` unless it is empty, and otherwise the contents of `file`.
     pub(crate) fn read(
         inline: Option<&Self>,
         file: Option<&Path>,
-    ) -> Result<Option<Self>, Failure> {
+    ) -> Result<Option<Self>, CommandError> {
         match inline.filter(|token| !token.expose().is_empty()) {
             Some(token) => Ok(Some(token.clone())),
             None => file.map(Self::from_file).transpose(),
         }
     }
 
-    pub(crate) fn from_file(file: &Path) -> Result<Self, Failure> {
+    pub(crate) fn from_file(file: &Path) -> Result<Self, CommandError> {
         match input::read_text(file)?.split_whitespace().collect::<Vec<_>>()[..] {
             [token] => Ok(Self(token.to_owned())),
-            _ => Err(Failure::invalid(file.display().to_string(), "does not contain one token")
-                .remedy("save the token on one line, with nothing else in the file")),
+            _ => {
+                Err(CommandError::invalid(file.display().to_string(), "does not contain one token")
+                    .remedy("save the token on one line, with nothing else in the file"))
+            }
         }
     }
 
@@ -143,13 +145,13 @@ impl Token {
     }
 }
 
-impl From<String> for Token {
+impl From<String> for TokenText {
     fn from(text: String) -> Self {
         Self(text)
     }
 }
 
-impl fmt::Debug for Token {
+impl fmt::Debug for TokenText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("***")
     }

@@ -19,8 +19,8 @@ use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use self::attempts::Attempts;
-use crate::{Failure, Service};
+use self::attempts::CallAttempts;
+use crate::{CommandError, GrpcClient};
 
 /// Delay before retrying after all coordinators have failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,7 +36,7 @@ enum CallKind {
 
 /// A client for the configured coordinator endpoints.
 #[derive(Clone, Debug)]
-pub struct Client {
+pub struct AdminClient {
     /// Each endpoint with its channel.
     coordinators: Vec<(String, Channel)>,
     /// The cluster ID and the order in which endpoints are tried. The first call determines both.
@@ -52,7 +52,7 @@ pub struct Client {
     metadata: MetadataMap,
 }
 
-impl Client {
+impl AdminClient {
     /// Creates a client whose calls time out after `timeout`, including retries. `channels` pairs
     /// each endpoint with its channel. A cluster without tokens records `caller` in its audit log.
     #[must_use]
@@ -77,9 +77,9 @@ impl Client {
     ///
     /// # Errors
     /// If the token cannot be sent in a header.
-    pub fn with_token(&self, token: &str) -> Result<Self, Failure> {
+    pub fn with_token(&self, token: &str) -> Result<Self, CommandError> {
         let mut value = AsciiMetadataValue::try_from(format!("Bearer {token}")).map_err(|_| {
-            Failure::invalid("token", "contains control characters")
+            CommandError::invalid("token", "contains control characters")
                 .remedy("copy the token as one line")
         })?;
         value.set_sensitive(true);
@@ -117,46 +117,46 @@ impl Client {
 
     /// Sends a request to the first coordinator that can serve it. `object` names the subject in
     /// errors.
-    pub async fn call<S: Service, M: Clone, R>(
+    pub async fn call<S: GrpcClient, M: Clone, R>(
         &self,
         object: &str,
         message: M,
         send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
-    ) -> Result<R, Failure> {
+    ) -> Result<R, CommandError> {
         Box::pin(self.route(CallKind::Repeatable, object, message, send)).await
     }
 
-    /// Like [`Client::call`], for requests whose response differs when repeated. Retries only if
-    /// the request certainly had no effect.
-    pub async fn call_once<S: Service, M: Clone, R>(
+    /// Like [`AdminClient::call`], for requests whose response differs when repeated. Retries only
+    /// if the request certainly had no effect.
+    pub async fn call_once<S: GrpcClient, M: Clone, R>(
         &self,
         object: &str,
         message: M,
         send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
-    ) -> Result<R, Failure> {
+    ) -> Result<R, CommandError> {
         Box::pin(self.route(CallKind::Once, object, message, send)).await
     }
 
-    /// Like [`Client::call`], for a stream. The timeout applies only to opening it.
-    pub async fn stream<S: Service, M: Clone, R>(
+    /// Like [`AdminClient::call`], for a stream. The timeout applies only to opening it.
+    pub async fn stream<S: GrpcClient, M: Clone, R>(
         &self,
         object: &str,
         message: M,
         send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
-    ) -> Result<R, Failure> {
+    ) -> Result<R, CommandError> {
         Box::pin(self.route(CallKind::Stream, object, message, send)).await
     }
 
     /// Makes attempts until one succeeds. Callers box the future, which holds several copies of the
     /// message.
-    async fn route<S: Service, M: Clone, R>(
+    async fn route<S: GrpcClient, M: Clone, R>(
         &self,
         kind: CallKind,
         object: &str,
         message: M,
         send: impl AsyncFn(&mut S, Request<M>) -> Result<Response<R>, Status>,
-    ) -> Result<R, Failure> {
-        let mut attempts = Attempts::begin(self, kind, object).await?;
+    ) -> Result<R, CommandError> {
+        let mut attempts = CallAttempts::begin(self, kind, object).await?;
         loop {
             let (channel, head) = attempts.next().await?;
             let mut service = S::on(channel);

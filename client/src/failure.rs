@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 /// Exit codes. The doc comments appear in docs/reference/cli.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumIter, strum::EnumMessage)]
-pub enum Exit {
+pub enum ExitStatus {
     /// Failure, including an awaited task that is `Failed` and an undelivered test alert.
     Failed = 1,
     /// Invalid usage or document. Do not retry unchanged.
@@ -34,10 +34,10 @@ pub enum Exit {
 
 /// The error that ends a command or a request to the console.
 #[derive(Clone, Debug, Serialize)]
-pub struct Failure {
+pub struct CommandError {
     /// The class of the error, and the exit code of a command.
     #[serde(skip)]
-    pub exit: Exit,
+    pub exit: ExitStatus,
     /// Stable error code for scripts.
     pub code: String,
     /// The affected object, such as `task orders`.
@@ -48,31 +48,36 @@ pub struct Failure {
     pub remedy: Remedy,
     /// Further lines and problems.
     #[serde(skip)]
-    pub details: Box<Details>,
+    pub details: Box<ErrorDetails>,
 }
 
-/// The parts of a [`Failure`] that most errors leave empty.
+/// The parts of a [`CommandError`] that most errors leave empty.
 #[derive(Clone, Debug, Default)]
-pub struct Details {
+pub struct ErrorDetails {
     /// The separate causes of the failure. If there are any, the text form shows them instead of
     /// the failure's own message and remedy.
-    pub causes: Vec<Cause>,
+    pub causes: Vec<ErrorCause>,
     /// All problems found in the input. The failure itself repeats the first.
-    problems: Vec<Failure>,
+    problems: Vec<CommandError>,
 }
 
-/// One of several reasons for a [`Failure`].
+/// One of several reasons for a [`CommandError`].
 #[derive(Clone, Debug)]
-pub struct Cause {
+pub struct ErrorCause {
     /// What is wrong.
     pub message: String,
     /// How to fix it.
     pub remedy: Remedy,
 }
 
-impl Failure {
+impl CommandError {
     /// Creates an error without a remedy.
-    pub fn new(exit: Exit, code: &str, object: impl Into<String>, message: impl Display) -> Self {
+    pub fn new(
+        exit: ExitStatus,
+        code: &str,
+        object: impl Into<String>,
+        message: impl Display,
+    ) -> Self {
         Self {
             exit,
             code: code.to_owned(),
@@ -85,27 +90,27 @@ impl Failure {
 
     /// Creates an error for an operation that did not succeed.
     pub fn failed(object: impl Into<String>, message: impl Display) -> Self {
-        Self::new(Exit::Failed, "failed", object, message)
+        Self::new(ExitStatus::Failed, "failed", object, message)
     }
 
     /// Creates an error for invalid input.
     pub fn invalid(object: impl Into<String>, message: impl Display) -> Self {
-        Self::new(Exit::Usage, "invalid", object, message)
+        Self::new(ExitStatus::Usage, "invalid", object, message)
     }
 
     /// Creates an error for a missing object.
     pub fn not_found(object: impl Into<String>, message: impl Display) -> Self {
-        Self::new(Exit::NotFound, "not_found", object, message)
+        Self::new(ExitStatus::NotFound, "not_found", object, message)
     }
 
     /// Creates an error for a request that the current state does not allow.
     pub fn refused(object: impl Into<String>, message: impl Display) -> Self {
-        Self::new(Exit::Refused, "refused", object, message)
+        Self::new(ExitStatus::Refused, "refused", object, message)
     }
 
     /// Creates an error for missing or insufficient credentials.
     pub fn not_allowed(object: impl Into<String>, message: impl Display) -> Self {
-        Self::new(Exit::NotAllowed, "not_allowed", object, message)
+        Self::new(ExitStatus::NotAllowed, "not_allowed", object, message)
     }
 
     /// Combines `failures` into one error, or returns `None` if there are none.
@@ -133,19 +138,19 @@ impl Failure {
     /// Converts a coordinator's gRPC error about `object`.
     pub fn from_status(status: &Status, object: &str) -> Self {
         if let Some(Fault { object, message, remedy, .. }) = tidewire_tls::handshake_fault(status) {
-            return Self::new(Exit::NotAllowed, "tls_failed", object, message).remedy(remedy);
+            return Self::new(ExitStatus::NotAllowed, "tls_failed", object, message).remedy(remedy);
         }
         let (exit, code, remedy) = by_grpc_code(effective_code(status));
         let Some(detail) = detail_of(status) else {
             return Self::new(exit, code, object, status.message()).remedy(remedy);
         };
         let exit = match detail.code.as_str() {
-            "invalid" => Exit::Usage,
-            "not_found" => Exit::NotFound,
-            "already_exists" | "refused" => Exit::Refused,
-            "precheck_failed" => Exit::PrecheckFailed,
+            "invalid" => ExitStatus::Usage,
+            "not_found" => ExitStatus::NotFound,
+            "already_exists" | "refused" => ExitStatus::Refused,
+            "precheck_failed" => ExitStatus::PrecheckFailed,
             "unavailable" | "unreachable" | "unknown_outcome" | "too_many_connections" => {
-                Exit::Unreachable
+                ExitStatus::Unreachable
             }
             _ => exit,
         };
@@ -165,13 +170,13 @@ impl Failure {
 
     /// Returns the text form: for each problem, what failed, why, and the fix.
     pub fn lines(&self) -> String {
-        let Details { causes, problems } = &*self.details;
+        let ErrorDetails { causes, problems } = &*self.details;
         if !problems.is_empty() {
             return problems.iter().map(Self::lines).collect::<Vec<_>>().join("\n");
         }
         let remedy =
             if self.remedy.is_empty() { "try again later".into() } else { self.remedy.clone() };
-        let own = [Cause { message: self.message.clone(), remedy }];
+        let own = [ErrorCause { message: self.message.clone(), remedy }];
         let mut text = format!("error: {} ({})", self.object, self.code.replace('_', " "));
         for cause in if causes.is_empty() { own.as_slice() } else { causes } {
             let why = cause.message.replace('\n', "\n       ");
@@ -185,46 +190,48 @@ const RETRY_REMEDY: &str = "check the current state with `get` or `list`, then r
 const START_COORDINATOR_REMEDY: &str = "start a coordinator, or point --endpoint at a running one";
 
 /// Returns the exit code, error code and remedy for a status without an error detail.
-fn by_grpc_code(code: Code) -> (Exit, &'static str, &'static str) {
+fn by_grpc_code(code: Code) -> (ExitStatus, &'static str, &'static str) {
     match code {
-        Code::InvalidArgument | Code::OutOfRange => (Exit::Usage, "invalid", "correct the request"),
-        Code::NotFound => {
-            (Exit::NotFound, "not_found", "check the name with the `list` subcommand")
+        Code::InvalidArgument | Code::OutOfRange => {
+            (ExitStatus::Usage, "invalid", "correct the request")
         }
-        Code::AlreadyExists => (Exit::Refused, "already_exists", "choose another name"),
-        Code::FailedPrecondition | Code::Aborted => (Exit::Refused, "refused", RETRY_REMEDY),
-        Code::Unavailable => (Exit::Unreachable, "unavailable", START_COORDINATOR_REMEDY),
+        Code::NotFound => {
+            (ExitStatus::NotFound, "not_found", "check the name with the `list` subcommand")
+        }
+        Code::AlreadyExists => (ExitStatus::Refused, "already_exists", "choose another name"),
+        Code::FailedPrecondition | Code::Aborted => (ExitStatus::Refused, "refused", RETRY_REMEDY),
+        Code::Unavailable => (ExitStatus::Unreachable, "unavailable", START_COORDINATOR_REMEDY),
         Code::Unknown | Code::DeadlineExceeded | Code::Cancelled => {
-            (Exit::Unreachable, "unknown_outcome", RETRY_REMEDY)
+            (ExitStatus::Unreachable, "unknown_outcome", RETRY_REMEDY)
         }
         Code::PermissionDenied | Code::Unauthenticated => {
-            (Exit::NotAllowed, "not_allowed", "ask an administrator for access")
+            (ExitStatus::NotAllowed, "not_allowed", "ask an administrator for access")
         }
         Code::Unimplemented => {
-            (Exit::Failed, "unimplemented", "run the same version of tidewire on both sides")
+            (ExitStatus::Failed, "unimplemented", "run the same version of tidewire on both sides")
         }
-        _ => (Exit::Failed, "failed", "see the coordinator's log"),
+        _ => (ExitStatus::Failed, "failed", "see the coordinator's log"),
     }
 }
 
-impl From<Fault> for Failure {
+impl From<Fault> for CommandError {
     fn from(fault: Fault) -> Self {
         use tidewire_shared::FaultKind as Kind;
         let (exit, code) = match fault.kind {
             Kind::SourceUnreachable | Kind::TargetUnreachable | Kind::Coordination => {
-                (Exit::Unreachable, "unreachable")
+                (ExitStatus::Unreachable, "unreachable")
             }
             Kind::SourceDenied | Kind::TargetDenied | Kind::SourceLogin | Kind::TargetLogin => {
-                (Exit::NotAllowed, "not_allowed")
+                (ExitStatus::NotAllowed, "not_allowed")
             }
-            Kind::Configuration | Kind::NodeState => (Exit::Usage, "invalid"),
-            _ => (Exit::Failed, "failed"),
+            Kind::Configuration | Kind::NodeState => (ExitStatus::Usage, "invalid"),
+            _ => (ExitStatus::Failed, "failed"),
         };
         Self::new(exit, code, fault.object, fault.message).remedy(fault.remedy)
     }
 }
 
-impl From<ConvertError> for Failure {
+impl From<ConvertError> for CommandError {
     fn from(error: ConvertError) -> Self {
         Self::failed(format!("coordinator response: {}", error.path), error.problem)
             .remedy("run the same version of tidewire on both sides")
@@ -252,18 +259,18 @@ mod tests {
         ];
         for (error_code, code, exit) in cases {
             let detail = ErrorDetail { code: error_code.into(), ..ErrorDetail::default() };
-            let failure = Failure::from_status(&status(code, &detail), "task orders");
+            let failure = CommandError::from_status(&status(code, &detail), "task orders");
             assert_eq!((failure.exit as u8, failure.code.as_str()), (exit, error_code));
             assert_eq!(failure.object, "task orders");
         }
-        let bare = Failure::from_status(&Status::aborted("elsewhere"), "task orders");
+        let bare = CommandError::from_status(&Status::aborted("elsewhere"), "task orders");
         assert_eq!(bare.remedy.text(), RETRY_REMEDY);
     }
 
     #[test]
     fn errors_are_aligned_lines_or_one_object() {
         let remedy = Remedy::run("list the tasks", "tidewire task list").then("correct the name");
-        let failure = Failure::not_found("task orders", "there is none").remedy(remedy);
+        let failure = CommandError::not_found("task orders", "there is none").remedy(remedy);
         let lines = [
             "error: task orders (not found)",
             "  why: there is none",

@@ -1,8 +1,8 @@
 //! The admin API client that the CLI and the console share.
 //!
-//! [`Client`] calls the coordinators, [`Failure`] is the error that users see, [`task`] derives
-//! values from a task's status, [`wait`] decides when a task meets a condition, and [`report`]
-//! words the results of verifications and cutovers.
+//! [`AdminClient`] calls the coordinators, [`CommandError`] is the error that users see, [`task`]
+//! derives values from a task's status, [`wait`] decides when a task meets a condition, and
+//! [`report`] words the results of verifications and cutovers.
 
 mod client;
 mod failure;
@@ -16,7 +16,7 @@ mod service;
 pub mod task;
 pub mod wait;
 
-pub use client::{CALL_TIMEOUT, Client, request_id};
-pub use failure::{Cause, Details, Exit, Failure};
+pub use client::{AdminClient, CALL_TIMEOUT, request_id};
+pub use failure::{CommandError, ErrorCause, ErrorDetails, ExitStatus};
 pub use secret::secret_users;
-pub use service::{Admin, Callers, Drills, Enrollment, Membership, Recovery, Service, Tokens};
+pub use service::{Admin, Callers, Drills, Enrollment, GrpcClient, Membership, Recovery, Tokens};

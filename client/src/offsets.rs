@@ -2,7 +2,7 @@
 
 use tidewire_proto::cutover::v1::{OffsetTranslation, PartitionOffset};
 
-use crate::Failure;
+use crate::CommandError;
 
 const FORM: &str = "use the form TOPIC:PARTITION:OFFSET, such as orders:0:1200, with the offset of the next record to read";
 
@@ -11,16 +11,16 @@ const FORM: &str = "use the form TOPIC:PARTITION:OFFSET, such as orders:0:1200, 
 ///
 /// # Errors
 /// If there is none, or one has another form.
-pub fn parse(text: &str) -> Result<Vec<PartitionOffset>, Failure> {
+pub fn parse(text: &str) -> Result<Vec<PartitionOffset>, CommandError> {
     let words = text.split(|c: char| c.is_whitespace() || c == ',').filter(|word| !word.is_empty());
     let offsets = words.map(|word| {
         let invalid =
-            || Failure::invalid(format!("{:.300}", format!("{word:?}")), "is not an offset");
+            || CommandError::invalid(format!("{:.300}", format!("{word:?}")), "is not an offset");
         parse_one(word).ok_or_else(|| invalid().remedy(FORM))
     });
     let offsets: Vec<_> = offsets.collect::<Result<_, _>>()?;
     if offsets.is_empty() {
-        Err(Failure::invalid("offsets", "are missing").remedy(FORM))
+        Err(CommandError::invalid("offsets", "are missing").remedy(FORM))
     } else {
         Ok(offsets)
     }

@@ -9,14 +9,14 @@ use crate::task;
 
 /// The problems in a task's status.
 #[derive(Clone, Debug, Default)]
-pub struct Problems {
+pub struct TaskProblems {
     /// The problems, the most harmful first. A task in a list of tasks has only its first problem.
     pub entries: Vec<Problem>,
     /// The number of all problems, or `None` if the leader runs a release before 0.6.0.
     pub count: Option<usize>,
 }
 
-impl Problems {
+impl TaskProblems {
     /// Reads the problems of a task.
     ///
     /// # Errors

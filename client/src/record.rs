@@ -5,18 +5,18 @@ use jiff::tz::TimeZone;
 use tidewire_proto::tail::v1::Search;
 use tidewire_proto::tail::v1::search::Start;
 
-use crate::Failure;
+use crate::CommandError;
 
 /// Returns the search for a key and from a start, either of which may be empty. A start is
 /// `OFFSET`, `PARTITION@OFFSET`, or a time, which is in UTC unless it has an offset.
 ///
 /// # Errors
 /// If the start has none of these forms.
-pub fn search(key: &str, start: &str) -> Result<Option<Search>, Failure> {
+pub fn search(key: &str, start: &str) -> Result<Option<Search>, CommandError> {
     let mut search = Search { key: (!key.is_empty()).then(|| key.to_owned()), ..Search::default() };
     if !start.is_empty() {
         let (partition, at) = parse_start(start.trim()).ok_or_else(|| {
-            Failure::invalid(format!("start `{start}`"), "is neither an offset nor a time")
+            CommandError::invalid(format!("start `{start}`"), "is neither an offset nor a time")
                 .remedy("use 1500, 2@1500 for partition 2, or a time such as 2026-01-31T08:00:00Z")
         })?;
         search.partition = partition;

@@ -4,8 +4,8 @@ use tidewire_proto::transport::MESSAGE_BYTES_MAX;
 use tidewire_proto::{admin, caller, drill, enroll, membership, recovery, token};
 use tonic::transport::Channel;
 
-/// A generated gRPC client. Its methods select the RPC in [`crate::Client::call`].
-pub trait Service {
+/// A generated gRPC client. Its methods select the RPC in [`crate::AdminClient::call`].
+pub trait GrpcClient {
     /// Creates a client that sends its calls over `channel`.
     fn on(channel: Channel) -> Self;
 }
@@ -15,7 +15,7 @@ macro_rules! services {
         #[doc = concat!("Short for [`", stringify!($client), "`].")]
         pub type $name = $client;
 
-        impl Service for $name {
+        impl GrpcClient for $name {
             fn on(channel: Channel) -> Self {
                 Self::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
             }

@@ -10,7 +10,7 @@ use tidewire_shared::{
     ByteSize, Counters, Phase, SourceFailover, TableReport, TopicProblem, TopicVerdict,
 };
 
-use crate::{Admin, Client};
+use crate::{Admin, AdminClient};
 
 /// Returns whether the task copies Kafka topics.
 #[must_use]
@@ -68,7 +68,7 @@ pub fn wal_retained_bytes(task: &pb::Task) -> u64 {
 
 /// Describes what dropping the slot of a stopped task loses, or returns `None` if that is known to
 /// be nothing.
-pub async fn undelivered_changes(client: &Client, name: &str) -> Option<String> {
+pub async fn undelivered_changes(client: &AdminClient, name: &str) -> Option<String> {
     let request = pb::GetTaskRequest { name: name.to_owned() };
     let object = format!("task {name}");
     let changes = match client.call(&object, request, Admin::count_backlog).await {

@@ -13,8 +13,8 @@ use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{Desired, Phase, Remedy, TopicHold};
 use tonic::Status;
 
-use self::catch_up::CatchUp;
-use crate::Failure;
+use self::catch_up::CatchUpWait;
+use crate::CommandError;
 use crate::task::{reports, startup_step};
 
 /// The time between two readings of the task's status.
@@ -22,7 +22,7 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Condition {
+pub enum WaitCondition {
     /// A specific phase.
     Phase(Phase),
     /// Everything committed at the source before the wait began is durable at the target, and no
@@ -35,7 +35,7 @@ pub enum Condition {
     RequestsApplied,
 }
 
-impl Condition {
+impl WaitCondition {
     /// Returns the name in `WaitTaskRequest.condition`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -54,7 +54,7 @@ impl Condition {
     }
 }
 
-impl FromStr for Condition {
+impl FromStr for WaitCondition {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -75,25 +75,25 @@ impl FromStr for Condition {
 /// One wait. For each status of the task, call [`Self::update`], [`Self::check`] and then
 /// [`Self::needs_end`].
 #[derive(Debug)]
-pub struct Wait {
-    condition: Condition,
-    catch_up: CatchUp,
+pub struct TaskWait {
+    condition: WaitCondition,
+    catch_up: CatchUpWait,
 }
 
-impl Wait {
+impl TaskWait {
     /// Begins a wait.
     #[must_use]
-    pub fn new(condition: Condition) -> Self {
-        Self { condition, catch_up: CatchUp::default() }
+    pub fn new(condition: WaitCondition) -> Self {
+        Self { condition, catch_up: CatchUpWait::default() }
     }
 
     /// Returns whether the task meets the condition, or what is missing.
     pub fn update(&mut self, task: &pb::Task) -> pb::WaitTaskResponse {
         let done = match self.condition {
-            Condition::Phase(phase) => task.phase == phase.as_str(),
-            Condition::CaughtUp => self.catch_up.is_reached(task) && snapshots_done(task, true),
-            Condition::SnapshotsDone => snapshots_done(task, false),
-            Condition::RequestsApplied => {
+            WaitCondition::Phase(phase) => task.phase == phase.as_str(),
+            WaitCondition::CaughtUp => self.catch_up.is_reached(task) && snapshots_done(task, true),
+            WaitCondition::SnapshotsDone => snapshots_done(task, false),
+            WaitCondition::RequestsApplied => {
                 reports(task).any(|report| report.snapshot_request >= task.snapshot_request)
             }
         };
@@ -109,7 +109,7 @@ impl Wait {
     ///
     /// # Errors
     /// If the task needs the user's help to meet the condition.
-    pub fn check(&self, task: &pb::Task) -> Result<(), Failure> {
+    pub fn check(&self, task: &pb::Task) -> Result<(), CommandError> {
         let pb::Task { name, phase, .. } = task;
         let run =
             |text: &str, verb: &str| Remedy::run(text, format!("tidewire task {verb} {name}"));
@@ -142,7 +142,7 @@ impl Wait {
                 )
             }
         };
-        Err(Failure::refused(format!("task {name}"), reason).remedy(remedy))
+        Err(CommandError::refused(format!("task {name}"), reason).remedy(remedy))
     }
 
     /// Whether the caller has to read the end of the source now, for [`Self::set_end`].
@@ -157,7 +157,7 @@ impl Wait {
     }
 
     fn is_catching_up(&self, task: &pb::Task) -> bool {
-        self.condition == Condition::CaughtUp && task.phase == Phase::Synchronizing.as_str()
+        self.condition == WaitCondition::CaughtUp && task.phase == Phase::Synchronizing.as_str()
     }
 
     fn pending(&self, task: &pb::Task) -> String {
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn caught_up_needs_an_end_that_was_read_for_the_current_revision() {
-        let mut wait = Wait::new(Condition::CaughtUp);
+        let mut wait = TaskWait::new(WaitCondition::CaughtUp);
         assert!(!wait.update(&task_at(5)).done && wait.needs_end(&task_at(5)));
 
         wait.set_end(&task_at(5), Err(Status::unavailable("no route")));
@@ -256,9 +256,9 @@ mod tests {
     #[test]
     fn conditions_are_read_in_any_spelling() {
         for text in ["caught-up", "caughtUp", "CAUGHT_UP"] {
-            assert_eq!(text.parse(), Ok(Condition::CaughtUp));
+            assert_eq!(text.parse(), Ok(WaitCondition::CaughtUp));
         }
-        assert_eq!("paused".parse(), Ok(Condition::Phase(Phase::Paused)));
-        assert!("done".parse::<Condition>().unwrap_err().contains("snapshots-done"));
+        assert_eq!("paused".parse(), Ok(WaitCondition::Phase(Phase::Paused)));
+        assert!("done".parse::<WaitCondition>().unwrap_err().contains("snapshots-done"));
     }
 }

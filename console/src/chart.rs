@@ -9,7 +9,7 @@ use plotters::prelude::{
     AreaSeries, BLACK, BLUE, ChartBuilder, Circle, Color, IntoDrawingArea, SVGBackend,
 };
 
-use crate::format::Quantity;
+use crate::format::FormatNumber;
 
 const SIZE: (u32, u32) = (400, 200);
 /// The largest distance between two points that are still connected by a line.

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 use askama::Template;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{Html, IntoResponse, Redirect, Response};
-use tidewire_client::{Client, Exit, Failure};
+use tidewire_client::{AdminClient, CommandError, ExitStatus};
 use tidewire_proto::caller::v1::Caller;
 
-use crate::format::Text;
+use crate::format::FormatText;
 use crate::lru::Lru;
 use crate::params::Params;
-use crate::remedy::Fix;
-use crate::samples::Samples;
-use crate::session::{Session, Sessions};
+use crate::remedy::RenderRemedy;
+use crate::samples::TaskSamples;
+use crate::session::{BrowserSession, Sessions};
 
 /// The timeout for reading the cluster's state, which outlasts a leader election. An open page is
 /// marked as stale earlier, by its script.
@@ -36,21 +36,21 @@ const NOTICES: [(&str, &str); 9] = [
 ];
 
 /// The result of a handler.
-pub(crate) type Page = Result<Response, Failure>;
+pub(crate) type PageResult = Result<Response, CommandError>;
 
 /// The state that all requests share.
 #[derive(Debug)]
 pub(crate) struct App {
     pub(crate) sessions: Sessions,
-    pub(crate) samples: Samples,
-    /// Recent results of `Status::is_cut_over`, with their times.
+    pub(crate) samples: TaskSamples,
+    /// Recent results of `ReportedTask::is_cut_over`, with their times.
     pub(crate) cutovers: Lru<(Instant, bool), 100>,
 }
 
 /// One request, with its user.
-pub(crate) struct Context {
+pub(crate) struct RequestContext {
     pub(crate) app: Arc<App>,
-    pub(crate) session: Arc<Session>,
+    pub(crate) session: Arc<BrowserSession>,
     /// The user's identity and permitted RPCs. No RPC is permitted if the user is not signed in or
     /// the cluster did not answer.
     pub(crate) caller: Caller,
@@ -66,7 +66,7 @@ pub(crate) struct Context {
 #[derive(Template)]
 #[template(path = "layout.html")]
 struct Layout<'a> {
-    cx: &'a Context,
+    cx: &'a RequestContext,
     title: &'a str,
     notice: Option<&'static str>,
     body: String,
@@ -76,19 +76,19 @@ struct Layout<'a> {
 #[template(path = "error.html")]
 struct ErrorPage<'a> {
     title: &'a str,
-    failure: &'a Failure,
+    failure: &'a CommandError,
     /// Whether the page reloads itself until the cluster answers.
     retries: bool,
 }
 
-impl Context {
+impl RequestContext {
     /// Returns the client for reading the cluster's state.
-    pub(crate) fn reader(&self) -> Client {
+    pub(crate) fn reader(&self) -> AdminClient {
         self.session.client.with_timeout(READ_TIMEOUT)
     }
 
     /// Returns the client for changes and other slow calls.
-    pub(crate) fn worker(&self) -> Client {
+    pub(crate) fn worker(&self) -> AdminClient {
         self.session.client.with_timeout(WORK_TIMEOUT)
     }
 
@@ -103,15 +103,15 @@ impl Context {
     }
 
     /// Refuses a page whose only purpose is an RPC that the user may not call.
-    pub(crate) fn require(&self, method: &str) -> Result<(), Failure> {
+    pub(crate) fn require(&self, method: &str) -> Result<(), CommandError> {
         let Caller { token, role, .. } = &self.caller;
         match (self.may(method), token.is_empty()) {
             (true, _) => Ok(()),
-            (false, true) => Err(Failure::not_allowed("this action", "needs an admin token")
+            (false, true) => Err(CommandError::not_allowed("this action", "needs an admin token")
                 .remedy("secure the cluster, then sign in; see docs/guides/tls.md")),
             (false, false) => {
                 let reason = format!("has the role {role}, which does not permit this action");
-                Err(Failure::not_allowed(format!("token {token}"), reason)
+                Err(CommandError::not_allowed(format!("token {token}"), reason)
                     .remedy("sign in with a token that has a higher role"))
             }
         }
@@ -133,25 +133,25 @@ impl Context {
         }
     }
 
-    pub(crate) fn render(&self, title: &str, body: &impl Template) -> Page {
+    pub(crate) fn render(&self, title: &str, body: &impl Template) -> PageResult {
         let done = NOTICES.iter().find(|(key, _)| !self.is_post && *key == self.params.get("done"));
         let page = body.render().and_then(|body| {
             Layout { cx: self, title, notice: done.map(|(_, text)| *text), body }.render()
         });
-        let page = page.map_err(|error| Failure::failed(format!("page {title}"), error))?;
+        let page = page.map_err(|error| CommandError::failed(format!("page {title}"), error))?;
         Ok(Html(page).into_response())
     }
 
-    pub(crate) fn render_error(&self, failure: &Failure) -> Response {
+    pub(crate) fn render_error(&self, failure: &CommandError) -> Response {
         let (status, title) = match failure.exit {
-            Exit::Usage => (StatusCode::BAD_REQUEST, "Invalid request"),
-            Exit::NotFound => (StatusCode::NOT_FOUND, "Not found"),
-            Exit::Refused | Exit::PrecheckFailed => (StatusCode::CONFLICT, "Refused"),
-            Exit::NotAllowed => (StatusCode::FORBIDDEN, "Not allowed"),
-            Exit::Unreachable => (StatusCode::SERVICE_UNAVAILABLE, "Unavailable"),
-            Exit::Failed | Exit::Removed => (StatusCode::BAD_GATEWAY, "Request failed"),
+            ExitStatus::Usage => (StatusCode::BAD_REQUEST, "Invalid request"),
+            ExitStatus::NotFound => (StatusCode::NOT_FOUND, "Not found"),
+            ExitStatus::Refused | ExitStatus::PrecheckFailed => (StatusCode::CONFLICT, "Refused"),
+            ExitStatus::NotAllowed => (StatusCode::FORBIDDEN, "Not allowed"),
+            ExitStatus::Unreachable => (StatusCode::SERVICE_UNAVAILABLE, "Unavailable"),
+            ExitStatus::Failed | ExitStatus::Removed => (StatusCode::BAD_GATEWAY, "Request failed"),
         };
-        let retries = failure.exit == Exit::Unreachable && !self.is_post;
+        let retries = failure.exit == ExitStatus::Unreachable && !self.is_post;
         match self.render(title, &ErrorPage { title, failure, retries }) {
             Ok(page) => (status, page).into_response(),
             Err(_) => (status, failure.lines()).into_response(),
@@ -159,6 +159,6 @@ impl Context {
     }
 }
 
-pub(crate) fn redirect(path: &str) -> Page {
+pub(crate) fn redirect(path: &str) -> PageResult {
     Ok(Redirect::to(path).into_response())
 }

@@ -1,6 +1,6 @@
-//! Forms that edit a [`Document`].
+//! Forms that edit a [`EditableDocument`].
 //!
-//! A page lists its [`Field`]s with their labels. Choices, defaults, help texts, dependencies
+//! A page lists its [`FormField`]s with their labels. Choices, defaults, help texts, dependencies
 //! between fields and all validation come from the document's schema. `input` converts between a
 //! key's value and what the browser shows, and `view` renders the fields with their problems.
 
@@ -11,15 +11,15 @@ mod view;
 
 use tidewire_shared::documents::key_path::is_within;
 
-use self::input::Input;
+use self::input::FieldInput;
 pub(crate) use self::input::NEW_SECRET;
-pub(crate) use self::view::Form;
-use crate::document::{Document, digest};
+pub(crate) use self::view::FormView;
+use crate::document::{EditableDocument, digest};
 use crate::params::Params;
 
 /// How a key is edited.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Control {
+pub(crate) enum FormControl {
     /// Shown, but not editable.
     Fixed,
     Text,
@@ -52,10 +52,10 @@ pub(crate) enum Control {
 
 /// One key of a document in a form.
 #[derive(Clone, Debug)]
-pub(crate) struct Field {
+pub(crate) struct FormField {
     pub(crate) path: String,
     label: &'static str,
-    pub(crate) control: Control,
+    pub(crate) control: FormControl,
     /// Replaces the schema's description.
     help: Option<&'static str>,
     required: bool,
@@ -63,11 +63,15 @@ pub(crate) struct Field {
     omitted: Option<&'static str>,
 }
 
-pub(crate) fn field(path: impl Into<String>, label: &'static str, control: Control) -> Field {
-    Field { path: path.into(), label, control, help: None, required: false, omitted: None }
+pub(crate) fn field(
+    path: impl Into<String>,
+    label: &'static str,
+    control: FormControl,
+) -> FormField {
+    FormField { path: path.into(), label, control, help: None, required: false, omitted: None }
 }
 
-impl Field {
+impl FormField {
     /// Stores an empty input as an empty value, so that validation reports it at this field.
     pub(crate) fn required(self) -> Self {
         Self { required: true, ..self }
@@ -81,15 +85,15 @@ impl Field {
         Self { omitted: Some(choice), ..self }
     }
 
-    fn apply(&self, document: &mut Document, params: &Params) {
-        let input = Input::submitted(self, params);
+    fn apply(&self, document: &mut EditableDocument, params: &Params) {
+        let input = FieldInput::submitted(self, params);
         // Leave the key unset if the user kept the default that the page showed. Another field may
         // have changed the default since.
         if self.shows_default(document) && params.get(&self.default_name()) == digest(&input) {
             return;
         }
 
-        let shown = Input::shown(self, document);
+        let shown = FieldInput::shown(self, document);
         let is_missing = self.required && document.get(&self.path).is_none();
         // Skip the OAuth or AWS IAM fields unless that login is selected, because they would
         // overwrite the password.
@@ -99,7 +103,7 @@ impl Field {
         // An untouched field keeps its value, even one that the control cannot express.
         let is_untouched = input.chosen == shown.chosen
             && [&*shown.text, shown.text.trim()].contains(&&*input.text);
-        if self.control == Control::Fixed || is_hidden || (is_untouched && !is_missing) {
+        if self.control == FormControl::Fixed || is_hidden || (is_untouched && !is_missing) {
             return;
         }
         let changes_form =
@@ -123,28 +127,31 @@ impl Field {
 
 /// Fields under a heading.
 #[derive(Clone, Debug)]
-pub(crate) struct Group {
+pub(crate) struct FieldGroup {
     title: &'static str,
     /// Whether the group starts collapsed, unless it has a problem.
     is_advanced: bool,
-    pub(crate) fields: Vec<Field>,
+    pub(crate) fields: Vec<FormField>,
 }
 
-pub(crate) fn group(title: &'static str, fields: impl IntoIterator<Item = Field>) -> Group {
-    Group { title, is_advanced: false, fields: fields.into_iter().collect() }
+pub(crate) fn group(
+    title: &'static str,
+    fields: impl IntoIterator<Item = FormField>,
+) -> FieldGroup {
+    FieldGroup { title, is_advanced: false, fields: fields.into_iter().collect() }
 }
 
-impl Group {
+impl FieldGroup {
     pub(crate) fn advanced(self) -> Self {
         Self { is_advanced: true, ..self }
     }
 }
 
 /// Makes the fields read-only that lie within `immutable` keys.
-pub(crate) fn lock(mut groups: Vec<Group>, immutable: &[String]) -> Vec<Group> {
+pub(crate) fn lock(mut groups: Vec<FieldGroup>, immutable: &[String]) -> Vec<FieldGroup> {
     for field in groups.iter_mut().flat_map(|group| &mut group.fields) {
         if immutable.iter().any(|key| is_within(&field.path, key)) {
-            field.control = Control::Fixed;
+            field.control = FormControl::Fixed;
             field.help = Some("Cannot change after the task has run.");
         }
     }
@@ -152,6 +159,6 @@ pub(crate) fn lock(mut groups: Vec<Group>, immutable: &[String]) -> Vec<Group> {
 }
 
 /// Writes a submitted form into the document.
-pub(crate) fn apply(groups: &[Group], document: &mut Document, params: &Params) {
+pub(crate) fn apply(groups: &[FieldGroup], document: &mut EditableDocument, params: &Params) {
     groups.iter().flat_map(|group| &group.fields).for_each(|field| field.apply(document, params));
 }

@@ -47,7 +47,7 @@ const LABELS: [(&str, &str); 24] = [
 ];
 
 /// Formats a number, which may be absent.
-pub(crate) trait Quantity {
+pub(crate) trait FormatNumber {
     fn number(&self) -> Option<u64>;
 
     /// Separates thousands with commas.
@@ -80,36 +80,36 @@ fn or_absent(number: Option<u64>, format: impl FnOnce(u64) -> String) -> String 
     number.map_or_else(|| ABSENT.to_owned(), format)
 }
 
-impl Quantity for u64 {
+impl FormatNumber for u64 {
     fn number(&self) -> Option<u64> {
         Some(*self)
     }
 }
 
-impl Quantity for usize {
+impl FormatNumber for usize {
     fn number(&self) -> Option<u64> {
         u64::try_from(*self).ok()
     }
 }
 
-impl Quantity for i64 {
+impl FormatNumber for i64 {
     fn number(&self) -> Option<u64> {
         u64::try_from(*self).ok()
     }
 }
 
-impl Quantity for Option<u64> {
+impl FormatNumber for Option<u64> {
     fn number(&self) -> Option<u64> {
         *self
     }
 }
 
 /// Formats Unix milliseconds.
-pub(crate) trait Moment {
+pub(crate) trait FormatTime {
     fn time(&self) -> Time;
 }
 
-impl Moment for i64 {
+impl FormatTime for i64 {
     fn time(&self) -> Time {
         if *self == 0 {
             return Time { at: None };
@@ -129,7 +129,7 @@ pub(crate) struct Time {
 }
 
 /// Formats text from the API.
-pub(crate) trait Text: AsRef<str> {
+pub(crate) trait FormatText: AsRef<str> {
     /// Turns a keyword such as `PrecheckFailed` or `by_table` into a label.
     fn label(&self) -> String {
         let word = self.as_ref();
@@ -168,7 +168,7 @@ pub(crate) trait Text: AsRef<str> {
     }
 }
 
-impl<T: AsRef<str> + ?Sized> Text for T {}
+impl<T: AsRef<str> + ?Sized> FormatText for T {}
 
 /// A status word with its colour.
 #[derive(Template)]
@@ -199,7 +199,8 @@ mod tests {
 
     #[test]
     fn values_are_readable() {
-        let labels = ["PrecheckFailed", "all_to_partition_0", "SCRAM-SHA-256"].map(Text::label);
+        let labels =
+            ["PrecheckFailed", "all_to_partition_0", "SCRAM-SHA-256"].map(FormatText::label);
         assert_eq!(labels, ["Precheck failed", "All to partition 0", "SCRAM-SHA-256"]);
         let durations = [999_u64, 1_250, 3_725_000].map(|ms| ms.duration());
         assert_eq!(durations, ["999 ms", "1.2 s", "1h 2m"]);

@@ -4,9 +4,9 @@
 //! no credentials and no rules of its own: coordinators decide what is permitted, and
 //! `tidewire-document` decides what is valid.
 //!
-//! A request passes through `server`, `guard` and `routes`, which hands a `Context` to a handler in
-//! `pages`. Handlers render the templates in `templates/`. `assets/console.js` updates a page by
-//! fetching it again, so there is no second rendering path.
+//! A request passes through `server`, `guard` and `routes`, which hands a `RequestContext` to a
+//! handler in `pages`. Handlers render the templates in `templates/`. `assets/console.js` updates a
+//! page by fetching it again, so there is no second rendering path.
 
 mod chart;
 mod context;
@@ -25,4 +25,4 @@ mod server;
 mod session;
 mod sorting;
 
-pub use server::{Console, Settings};
+pub use server::{Console, ConsoleSettings};

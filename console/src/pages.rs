@@ -18,16 +18,16 @@ pub(crate) mod wizard;
 
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::IntoResponse;
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 use tidewire_shared::TaskName;
 
-pub(crate) use self::task::Verification;
-pub(crate) use self::wizard::Draft;
-use crate::context::Page;
-use crate::document::Document;
+pub(crate) use self::task::ConsoleVerification;
+pub(crate) use self::wizard::WizardDraft;
+use crate::context::PageResult;
+use crate::document::EditableDocument;
 
 /// Responds with a task's document as a file.
-fn download(document: &Document) -> Page {
+fn download(document: &EditableDocument) -> PageResult {
     // The name in a draft may be any text.
     let name = document.text("name").parse::<TaskName>();
     let file = format!(
@@ -39,7 +39,7 @@ fn download(document: &Document) -> Page {
 }
 
 /// Turns the absence of an object into `None`.
-fn found<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+fn found<T>(result: Result<T, CommandError>) -> Result<Option<T>, CommandError> {
     match result {
         Err(failure) if failure.code == "not_found" => Ok(None),
         result => result.map(Some),

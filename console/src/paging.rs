@@ -36,9 +36,9 @@ impl<T> Paged<T> {
 }
 
 /// The words of a search. A match contains all of them, in any case.
-pub(crate) struct Search(Vec<String>);
+pub(crate) struct SearchWords(Vec<String>);
 
-impl Search {
+impl SearchWords {
     pub(crate) fn new(text: &str) -> Self {
         Self(text.split_whitespace().map(str::to_lowercase).collect())
     }

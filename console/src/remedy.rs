@@ -2,22 +2,22 @@
 
 use askama::Template;
 use askama::filters::HtmlSafe;
-use tidewire_shared::errors::remedy::{Remedy, Step};
+use tidewire_shared::errors::remedy::{Remedy, RemedyStep};
 
-use crate::format::Text;
+use crate::format::FormatText;
 
 /// Lets templates render the remedy of a domain type and of a protobuf message alike.
-pub(crate) trait Fix {
+pub(crate) trait RenderRemedy {
     fn fix(&self) -> Steps;
 }
 
-impl Fix for Remedy {
+impl RenderRemedy for Remedy {
     fn fix(&self) -> Steps {
         Steps { steps: self.steps() }
     }
 }
 
-impl Fix for String {
+impl RenderRemedy for String {
     fn fix(&self) -> Steps {
         Remedy::from_text(self).fix()
     }
@@ -27,7 +27,7 @@ impl Fix for String {
 #[derive(Template)]
 #[template(path = "remedy.html")]
 pub(crate) struct Steps {
-    steps: Vec<Step>,
+    steps: Vec<RemedyStep>,
 }
 
 // The template has escaped its own contents.

@@ -12,10 +12,10 @@ use axum::http::Method;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{self, MethodFilter, MethodRouter};
-use tidewire_client::{Callers, Failure};
+use tidewire_client::{Callers, CommandError};
 use tidewire_proto::caller::v1::{Caller, GetCallerRequest};
 
-use crate::context::{App, Context, Page};
+use crate::context::{App, PageResult, RequestContext};
 use crate::guard::{AllowedHosts, guard};
 use crate::pages::{
     alerts, audit, cluster, connections, drills, editor, import, secrets, sign_in, task, tasks,
@@ -109,25 +109,32 @@ pub(crate) fn router(app: App, hosts: AllowedHosts) -> Router {
         .layer(axum::middleware::from_fn_with_state(hosts, guard))
 }
 
-async fn not_found(cx: Arc<Context>) -> Page {
-    Err(Failure::not_found(format!("page {}", cx.uri.path()), "does not exist")
+async fn not_found(cx: Arc<RequestContext>) -> PageResult {
+    Err(CommandError::not_found(format!("page {}", cx.uri.path()), "does not exist")
         .remedy("check the address, or choose a page from the navigation"))
 }
 
 type Route = MethodRouter<Arc<App>>;
-type Handler =
-    Arc<dyn Fn(Arc<Context>) -> Pin<Box<dyn Future<Output = Page> + Send>> + Send + Sync>;
+type Handler = Arc<
+    dyn Fn(Arc<RequestContext>) -> Pin<Box<dyn Future<Output = PageResult> + Send>> + Send + Sync,
+>;
 
-fn get<F: Future<Output = Page> + Send + 'static>(handler: fn(Arc<Context>) -> F) -> Route {
+fn get<F: Future<Output = PageResult> + Send + 'static>(
+    handler: fn(Arc<RequestContext>) -> F,
+) -> Route {
     on(MethodFilter::GET, Arc::new(move |cx| Box::pin(handler(cx))))
 }
 
-fn post<F: Future<Output = Page> + Send + 'static>(handler: fn(Arc<Context>) -> F) -> Route {
+fn post<F: Future<Output = PageResult> + Send + 'static>(
+    handler: fn(Arc<RequestContext>) -> F,
+) -> Route {
     on(MethodFilter::POST, Arc::new(move |cx| Box::pin(handler(cx))))
 }
 
 /// A page that also receives its own form. It may change something only if `is_post` is set.
-fn form<F: Future<Output = Page> + Send + 'static>(handler: fn(Arc<Context>) -> F) -> Route {
+fn form<F: Future<Output = PageResult> + Send + 'static>(
+    handler: fn(Arc<RequestContext>) -> F,
+) -> Route {
     on(MethodFilter::GET.or(MethodFilter::POST), Arc::new(move |cx| Box::pin(handler(cx))))
 }
 
@@ -142,7 +149,7 @@ async fn serve(app: Arc<App>, request: Request, handler: Handler) -> Response {
         segments.iter().for_each(|(name, value)| path.add(name, value));
     }
 
-    let mut cx = Context {
+    let mut cx = RequestContext {
         session: app.sessions.find(&parts.headers),
         app,
         caller: Caller::default(),
@@ -167,7 +174,7 @@ async fn serve(app: Arc<App>, request: Request, handler: Handler) -> Response {
     let body = body.ok().and_then(Result::ok);
     let Some(body) = body.filter(|body| body.split(|byte| *byte == b'&').count() <= FIELDS_MAX)
     else {
-        let failure = Failure::invalid("form", "is incomplete or too large");
+        let failure = CommandError::invalid("form", "is incomplete or too large");
         return cx.render_error(&failure.remedy("send it again with less text"));
     };
     cx.params.add_encoded(&body);
@@ -179,7 +186,7 @@ async fn serve(app: Arc<App>, request: Request, handler: Handler) -> Response {
 
 /// Asks the cluster who the caller is. This happens for every request, so that a revoked token ends
 /// its sessions at once.
-async fn identify(cx: &Context) -> Result<Caller, Failure> {
+async fn identify(cx: &RequestContext) -> Result<Caller, CommandError> {
     static WARNING: Once = Once::new();
     let caller = cx.reader().call("cluster", GetCallerRequest {}, Callers::get_caller).await?;
     if caller.token.is_empty() {
@@ -192,7 +199,7 @@ async fn identify(cx: &Context) -> Result<Caller, Failure> {
     Ok(caller)
 }
 
-fn to_sign_in(cx: &Context) -> Response {
+fn to_sign_in(cx: &RequestContext) -> Response {
     // End the session, because polling with a revoked token would count towards the coordinator's
     // limit of failed logins.
     cx.app.sessions.close(&cx.headers);

@@ -18,7 +18,7 @@ const MINUTE_MS: i64 = 60_000;
 
 /// A task's state at one time. An absent value is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Sample {
+pub(crate) struct TaskSample {
     pub(crate) at_ms: i64,
     pub(crate) delay_ms: Option<u64>,
     pub(crate) records_per_second: Option<u64>,
@@ -26,7 +26,7 @@ pub(crate) struct Sample {
     pub(crate) backlog: Option<u64>,
 }
 
-impl Sample {
+impl TaskSample {
     pub(crate) fn of_minute(minute: &Indicators, is_copy: bool) -> Self {
         // The cluster records 0 for a value that it has not measured.
         let known =
@@ -46,17 +46,17 @@ impl Sample {
 
 /// The recent samples of the tasks that users have opened, by task ID.
 #[derive(Debug, Default)]
-pub(crate) struct Samples(Lru<Arc<Mutex<VecDeque<Sample>>>, TASKS_MAX>);
+pub(crate) struct TaskSamples(Lru<Arc<Mutex<VecDeque<TaskSample>>>, TASKS_MAX>);
 
-impl Samples {
+impl TaskSamples {
     /// Adds `current`. Returns all samples in order, with the cluster's per-minute values in
     /// `minutes` for the times that have no samples.
     pub(crate) fn record(
         &self,
         task: &str,
-        current: Sample,
-        mut minutes: Vec<Sample>,
-    ) -> Vec<Sample> {
+        current: TaskSample,
+        mut minutes: Vec<TaskSample>,
+    ) -> Vec<TaskSample> {
         let samples = self.0.get(task).unwrap_or_default();
         self.0.insert(task, Arc::clone(&samples));
         let mut samples = samples.lock().unwrap_or_else(PoisonError::into_inner);
@@ -90,8 +90,8 @@ mod tests {
 
     #[test]
     fn minutes_fill_only_the_time_without_samples() {
-        let at = |at_ms| Sample { at_ms, ..Sample::default() };
-        let samples = Samples::default();
+        let at = |at_ms| TaskSample { at_ms, ..TaskSample::default() };
+        let samples = TaskSamples::default();
         samples.record("t", at(119_000), Vec::new());
         samples.record("t", at(119_100), Vec::new());
         let all = samples.record("t", at(121_000), vec![at(60_000), at(120_000)]);
@@ -100,12 +100,12 @@ mod tests {
 
     #[test]
     fn one_outage_is_one_peak() {
-        let at = |seconds: i64, delay| Sample {
+        let at = |seconds: i64, delay| TaskSample {
             at_ms: seconds * 1_000,
             delay_ms: Some(delay),
-            ..Sample::default()
+            ..TaskSample::default()
         };
-        let samples = Samples::default();
+        let samples = TaskSamples::default();
         samples.record("t", at(122, 122), Vec::new());
         samples.record("t", at(140, 0), Vec::new());
         let all = samples.record("t", at(200, 0), vec![at(60, 60), at(120, 120), at(180, 130)]);

@@ -9,7 +9,7 @@ use axum::Router;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tidewire_client::{Client, Failure};
+use tidewire_client::{AdminClient, CommandError};
 use tidewire_tls::HttpsAcceptor;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -32,7 +32,7 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How the console accepts connections.
 #[derive(Debug, Default)]
-pub struct Settings {
+pub struct ConsoleSettings {
     /// `HOST:PORT`. `:PORT` means all IPv4 interfaces.
     pub listen: String,
     /// Host names under which users open the console, besides `localhost` and the one in `listen`.
@@ -57,11 +57,14 @@ impl Console {
     ///
     /// # Errors
     /// If the address is unusable, or would expose plain HTTP without `allow_http`.
-    pub async fn bind(settings: Settings, client: Client) -> Result<Self, Failure> {
-        let Settings { listen, mut hosts, tls, allow_http } = settings;
+    pub async fn bind(
+        settings: ConsoleSettings,
+        client: AdminClient,
+    ) -> Result<Self, CommandError> {
+        let ConsoleSettings { listen, mut hosts, tls, allow_http } = settings;
         let object = format!("console address {listen}");
         let unusable = |error| {
-            Failure::invalid(&object, format_args!("cannot listen: {error}"))
+            CommandError::invalid(&object, format_args!("cannot listen: {error}"))
                 .remedy("use HOST:PORT with an address of this machine and a free port")
         };
         let any = if listen.starts_with(':') { "0.0.0.0" } else { "" };
@@ -69,7 +72,7 @@ impl Console {
         let address = socket.local_addr().map_err(unusable)?;
         if tls.is_none() && !allow_http && !address.ip().is_loopback() {
             let reason = "is not a loopback address, so tokens would travel in plaintext";
-            return Err(Failure::invalid(object, reason).remedy(
+            return Err(CommandError::invalid(object, reason).remedy(
                 "add --tls-cert and --tls-key, or --allow-http behind a proxy that terminates TLS",
             ));
         }

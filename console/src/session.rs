@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use axum::http::HeaderMap;
 use axum::http::header::COOKIE;
 use cookie::{Cookie, SameSite};
-use tidewire_client::Client;
+use tidewire_client::AdminClient;
 
 use crate::guard::header;
 use crate::lru::Lru;
-use crate::pages::{Draft, Verification};
+use crate::pages::{ConsoleVerification, WizardDraft};
 
 const SESSION_TIMEOUT: Duration = Duration::from_hours(12);
 const SESSIONS_MAX: usize = 1_000;
@@ -21,17 +21,17 @@ const VERIFICATIONS_MAX: usize = 20;
 /// What the console keeps for one signed-in browser, or for all visitors of a cluster without
 /// tokens.
 #[derive(Debug)]
-pub(crate) struct Session {
-    pub(crate) client: Client,
+pub(crate) struct BrowserSession {
+    pub(crate) client: AdminClient,
     /// Unfinished wizards, by ID.
-    pub(crate) drafts: Lru<Arc<tokio::sync::Mutex<Draft>>, DRAFTS_MAX>,
+    pub(crate) drafts: Lru<Arc<tokio::sync::Mutex<WizardDraft>>, DRAFTS_MAX>,
     /// The latest verification of each task, by task ID.
-    pub(crate) verifications: Lru<Arc<Verification>, VERIFICATIONS_MAX>,
+    pub(crate) verifications: Lru<Arc<ConsoleVerification>, VERIFICATIONS_MAX>,
     created: Instant,
 }
 
-impl Session {
-    fn new(client: Client) -> Arc<Self> {
+impl BrowserSession {
+    fn new(client: AdminClient) -> Arc<Self> {
         let (drafts, verifications) = Default::default();
         Arc::new(Self { client, drafts, verifications, created: Instant::now() })
     }
@@ -41,31 +41,31 @@ impl Session {
 #[derive(Debug)]
 pub(crate) struct Sessions {
     /// The session of requests without a valid cookie. It has no token.
-    pub(crate) anonymous: Arc<Session>,
-    signed_in: Lru<Arc<Session>, SESSIONS_MAX>,
+    pub(crate) anonymous: Arc<BrowserSession>,
+    signed_in: Lru<Arc<BrowserSession>, SESSIONS_MAX>,
     /// The name of the session cookie. It includes the port, because browsers share cookies between
     /// the ports of a host.
     cookie_name: String,
 }
 
 impl Sessions {
-    pub(crate) fn new(client: Client, port: u16) -> Self {
+    pub(crate) fn new(client: AdminClient, port: u16) -> Self {
         let cookie_name = format!("tidewire-{port}");
-        Self { anonymous: Session::new(client), signed_in: Lru::default(), cookie_name }
+        Self { anonymous: BrowserSession::new(client), signed_in: Lru::default(), cookie_name }
     }
 
     /// Returns the session that a request's cookie names.
-    pub(crate) fn find(&self, headers: &HeaderMap) -> Arc<Session> {
+    pub(crate) fn find(&self, headers: &HeaderMap) -> Arc<BrowserSession> {
         let session = self.id(headers).and_then(|id| self.signed_in.get(&id));
         let session = session.filter(|session| session.created.elapsed() < SESSION_TIMEOUT);
         session.unwrap_or_else(|| Arc::clone(&self.anonymous))
     }
 
     /// Replaces a request's session with a new one, and returns the `Set-Cookie` value.
-    pub(crate) fn open(&self, headers: &HeaderMap, client: Client) -> String {
+    pub(crate) fn open(&self, headers: &HeaderMap, client: AdminClient) -> String {
         self.close(headers);
         let id = random_id();
-        self.signed_in.insert(&id, Session::new(client));
+        self.signed_in.insert(&id, BrowserSession::new(client));
         self.cookie(headers, id).to_string()
     }
 

@@ -12,7 +12,7 @@ use askama::filters::HtmlSafe;
 use axum::http::Uri;
 use heck::ToKebabCase;
 
-use crate::format::Quantity;
+use crate::format::FormatNumber;
 use crate::params::Params;
 
 /// The digits of the largest `u64`.
@@ -21,7 +21,7 @@ const DIGITS_MAX: usize = 20;
 /// Takes the columns of a table from left to right, and sorts the rows by the chosen one.
 ///
 /// Equal rows keep their order. Rows without a value come last in both directions.
-pub(crate) struct Columns<'a, T> {
+pub(crate) struct SortableColumns<'a, T> {
     rows: &'a mut [T],
     /// The parameters that the links keep. Form fields are not among them, because they may be
     /// secret.
@@ -58,7 +58,7 @@ enum Content {
     Time,
 }
 
-impl<'a, T> Columns<'a, T> {
+impl<'a, T> SortableColumns<'a, T> {
     pub(crate) fn new(uri: &Uri, rows: &'a mut [T]) -> Self {
         let mut query = Params::default();
         query.add_encoded(uri.query().unwrap_or_default().as_bytes());
@@ -77,7 +77,11 @@ impl<'a, T> Columns<'a, T> {
     }
 
     /// Adds a column of counts, sizes or durations.
-    pub(crate) fn number<Q: Quantity>(self, label: &'static str, value: impl Fn(&T) -> Q) -> Self {
+    pub(crate) fn number<Q: FormatNumber>(
+        self,
+        label: &'static str,
+        value: impl Fn(&T) -> Q,
+    ) -> Self {
         self.sortable(label, Content::Number, |row| value(row).number())
     }
 
@@ -162,7 +166,7 @@ mod tests {
     fn sorted(uri: &'static str) -> ([&'static str; 4], Headings) {
         let mut rows =
             [("t10", Some(900_u64)), ("T2", None), ("b", Some(61_000)), ("a", Some(900))];
-        let headings = Columns::new(&Uri::from_static(uri), &mut rows)
+        let headings = SortableColumns::new(&Uri::from_static(uri), &mut rows)
             .text("Name", |row| row.0)
             .number("Delay", |row| row.1)
             .headings();

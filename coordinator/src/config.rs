@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidewire_coordinator_core::Timing;
+use tidewire_coordinator_core::LeaderTiming;
 use tidewire_coordinator_core::state::token::TokenHash;
 use tidewire_shared::{Fault, FaultKind, HostPort, NodeName, Period};
 
@@ -15,7 +15,7 @@ use crate::raft::restore::DATA_FILES;
 /// Configuration of one coordinator. File keys are camelCase, and unknown keys are rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Config {
+pub struct CoordinatorConfig {
     /// Coordinator name, unique in the cluster: 1 to 64 characters from a-z, 0-9 and interior
     /// hyphens.
     pub name: String,
@@ -73,7 +73,7 @@ pub struct Config {
     #[serde(default)]
     pub tls: Option<tidewire_tls::TlsConfig>,
     /// Maximum number of client connections. Nodes and coordinators are counted separately.
-    #[serde(default = "Config::default_max_connections")]
+    #[serde(default = "CoordinatorConfig::default_max_connections")]
     pub max_connections: NonZeroUsize,
     /// Hash of an admin token, from `tidewire token generate`. The leader imports each hash once,
     /// so a revoked token stays revoked. Give all coordinators the same hash.
@@ -128,7 +128,7 @@ pub struct TimingConfig {
 
 impl Default for TimingConfig {
     fn default() -> Self {
-        let core = Timing::default();
+        let core = LeaderTiming::default();
         Self {
             raft_heartbeat: Period(250),
             election_min: Period(1_000),
@@ -150,9 +150,9 @@ impl Default for TimingConfig {
 }
 
 impl TimingConfig {
-    /// Converts the settings to the core's [`Timing`].
-    pub(crate) fn timing(&self) -> Timing {
-        Timing {
+    /// Converts the settings to the core's [`LeaderTiming`].
+    pub(crate) fn timing(&self) -> LeaderTiming {
+        LeaderTiming {
             heartbeat_ms: self.heartbeat.0,
             gone_after_close_ms: self.gone_after_close.0,
             gone_after_silence_ms: self.gone_after_silence.0,
@@ -165,7 +165,7 @@ impl TimingConfig {
             checkpoint_ms: self.fold.0,
             alert_clear_ms: self.alert_clear.0,
             reassign_ms: self.reassign_ms(),
-            ..Timing::default()
+            ..LeaderTiming::default()
         }
     }
 
@@ -173,14 +173,14 @@ impl TimingConfig {
     /// owner. A deposed leader can renew that owner's lease for up to `quorum`, so the wait grows
     /// with both `lease` and `quorum`.
     fn reassign_ms(&self) -> u64 {
-        let default = Timing::default();
+        let default = LeaderTiming::default();
         let longest_lease_ms = self.lease.0.saturating_add(self.quorum.0);
         let increase_ms = longest_lease_ms.saturating_sub(default.lease_ms + default.quorum_ms);
         default.reassign_ms.saturating_add(increase_ms)
     }
 }
 
-impl Config {
+impl CoordinatorConfig {
     fn default_max_connections() -> NonZeroUsize {
         const { NonZeroUsize::new(1_024).unwrap() }
     }
@@ -272,7 +272,7 @@ fn is_host_and_port(address: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn config() -> Config {
+    fn config() -> CoordinatorConfig {
         let text = r#"{"name":"c1","listen":"127.0.0.1:0","dataDir":"/nowhere","bootstrap":true}"#;
         serde_json::from_str(text).expect("config")
     }
@@ -284,14 +284,14 @@ mod tests {
 
     #[test]
     fn errors_name_the_invalid_setting() {
-        let both = Config { join: vec!["c2:7400".to_owned()], ..config() };
+        let both = CoordinatorConfig { join: vec!["c2:7400".to_owned()], ..config() };
         assert_eq!(both.validate().expect_err("both").object, "bootstrap, join, peers");
-        let bad_name = Config { name: "C 1".to_owned(), ..config() };
+        let bad_name = CoordinatorConfig { name: "C 1".to_owned(), ..config() };
         assert_eq!(bad_name.validate().expect_err("name").object, "name");
-        let no_port = Config { listen: "localhost".to_owned(), ..config() };
+        let no_port = CoordinatorConfig { listen: "localhost".to_owned(), ..config() };
         assert_eq!(no_port.validate().expect_err("port").object, "address");
         let peers = BTreeMap::from([("c2".to_owned(), "c2:7400".to_owned())]);
-        let unlisted = Config { bootstrap: false, peers, ..config() };
+        let unlisted = CoordinatorConfig { bootstrap: false, peers, ..config() };
         assert_eq!(unlisted.validate().expect_err("not listed in peers").object, "peers");
         let mut short_election = config();
         short_election.timing.election_min = Period(100);
@@ -312,9 +312,9 @@ mod tests {
     #[test]
     fn an_unknown_key_is_an_error() {
         let text = r#"{"name":"c1","listen":"a:1","dataDir":"/d","boostrap":true}"#;
-        assert!(serde_json::from_str::<Config>(text).is_err());
+        assert!(serde_json::from_str::<CoordinatorConfig>(text).is_err());
         let text = r#"{"name":"c1","listen":"a:1","dataDir":"/d","timing":{"lease":"6s"}}"#;
-        let config: Config = serde_json::from_str(text).expect("config");
+        let config: CoordinatorConfig = serde_json::from_str(text).expect("config");
         assert_eq!(config.timing.lease, Period(6_000));
         assert_eq!(config.timing.fold, Period(10_000));
     }

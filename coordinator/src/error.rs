@@ -1,6 +1,6 @@
 //! Builds API errors: gRPC statuses that carry an `ErrorDetail` with a remedy.
 
-use tidewire_coordinator_core::{ClusterState, Rejection, RejectionCode};
+use tidewire_coordinator_core::{ClusterState, CommandRejection, RejectionCode};
 use tidewire_proto::admin::v1::ErrorDetail;
 use tidewire_proto::convert::{LEADER_METADATA, status};
 use tidewire_proto::transport::{NO_QUORUM_METADATA, REVOKED_CODE};
@@ -9,7 +9,7 @@ use tidewire_shared::{Remedy, TaskName};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-use crate::raft::{Handle, ProposeError, ReadError};
+use crate::raft::{ProposeError, RaftHandle, ReadError};
 
 fn detailed_status(
     code: Code,
@@ -135,7 +135,7 @@ pub(crate) fn rewind_outcome_unknown(task: &TaskName, reason: &str) -> Status {
 }
 
 /// Converts a state machine rejection to a status.
-pub(crate) fn rejected(rejection: &Rejection) -> Status {
+pub(crate) fn rejected(rejection: &CommandRejection) -> Status {
     let (code, label) = match rejection.code {
         RejectionCode::NotFound | RejectionCode::NoConnection => (Code::NotFound, "not_found"),
         RejectionCode::AlreadyExists => (Code::AlreadyExists, "already_exists"),
@@ -149,17 +149,17 @@ pub(crate) fn rejected(rejection: &Rejection) -> Status {
 }
 
 /// No leader is known or reachable.
-pub(crate) async fn no_leader(handle: &Handle) -> Status {
+pub(crate) async fn no_leader(handle: &RaftHandle) -> Status {
     quorum_diagnosis(handle, "cluster", "no leader:").await
 }
 
 /// The leader at `address` did not answer a forwarded call.
-pub(crate) async fn leader_unresponsive(handle: &Handle, address: &str) -> Status {
+pub(crate) async fn leader_unresponsive(handle: &RaftHandle, address: &str) -> Status {
     quorum_diagnosis(handle, &format!("leader {address}"), "not responding;").await
 }
 
 /// Reports `symptom` together with the coordinators that are down.
-async fn quorum_diagnosis(handle: &Handle, object: &str, symptom: &str) -> Status {
+async fn quorum_diagnosis(handle: &RaftHandle, object: &str, symptom: &str) -> Status {
     let reachability = handle.reachability().await;
     let mut status = unavailable(
         object,
@@ -185,7 +185,11 @@ pub(crate) fn not_leader(leader: Option<&str>) -> Status {
 }
 
 /// Converts a failed proposal about `object` to a status.
-pub(crate) async fn propose_failed(handle: &Handle, object: &str, error: ProposeError) -> Status {
+pub(crate) async fn propose_failed(
+    handle: &RaftHandle,
+    object: &str,
+    error: ProposeError,
+) -> Status {
     match error {
         ProposeError::Rejected(rejection) => rejected(&rejection),
         ProposeError::NotLeader(_) => no_leader(handle).await,
@@ -194,7 +198,7 @@ pub(crate) async fn propose_failed(handle: &Handle, object: &str, error: Propose
 }
 
 /// Converts a failed linearizable read to a status.
-pub(crate) async fn read_failed(handle: &Handle, error: ReadError) -> Status {
+pub(crate) async fn read_failed(handle: &RaftHandle, error: ReadError) -> Status {
     match error {
         ReadError::NotLeader(_) | ReadError::NoQuorum => no_leader(handle).await,
     }

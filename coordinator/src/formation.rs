@@ -19,8 +19,8 @@ use tidewire_tls::{Dialer, handshake_fault};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
 
-use crate::config::Config;
-use crate::raft::Identity;
+use crate::config::CoordinatorConfig;
+use crate::raft::CoordinatorIdentity;
 use crate::raft::start::FIRST_ID;
 use crate::random_id;
 
@@ -33,7 +33,7 @@ const REDIRECTS_MAX: usize = 3;
 
 /// The result of a join attempt at one address.
 enum JoinOutcome {
-    Admitted(Identity),
+    Admitted(CoordinatorIdentity),
     /// The peer does not belong to a cluster. Holds the newest version that it supports.
     NoCluster(u32),
     /// The peer is unreachable, or its cluster cannot admit members at the moment. Holds the cause.
@@ -57,11 +57,11 @@ pub(crate) fn supported_version(metadata: &MetadataMap) -> u32 {
 /// Fails if no cluster is configured, the leader rejects this coordinator, or bootstrapping would
 /// create a second cluster.
 pub(crate) async fn join_or_create(
-    config: &Config,
+    config: &CoordinatorConfig,
     address: &str,
     contacted_by: &OnceLock<ClusterId>,
     dialer: &Dialer,
-) -> Result<(Identity, u32), Fault> {
+) -> Result<(CoordinatorIdentity, u32), Fault> {
     let others: Vec<&String> = if config.peers.is_empty() {
         config.join.iter().collect()
     } else {
@@ -112,7 +112,7 @@ pub(crate) async fn join_or_create(
     Err(Fault::new(FaultKind::Internal, "join", "exhausted all join attempts"))
 }
 
-fn already_a_member(config: &Config, address: &str, cluster: &ClusterId) -> Fault {
+fn already_a_member(config: &CoordinatorConfig, address: &str, cluster: &ClusterId) -> Fault {
     let flag = if config.bootstrap { "--bootstrap" } else { "--peers" };
     Fault::new(
         FaultKind::Configuration,
@@ -130,16 +130,16 @@ fn already_a_member(config: &Config, address: &str, cluster: &ClusterId) -> Faul
     )
 }
 
-fn create_cluster(config: &Config) -> Result<Identity, Fault> {
+fn create_cluster(config: &CoordinatorConfig) -> Result<CoordinatorIdentity, Fault> {
     let cluster = random_id::random()
         .parse()
         .map_err(|error| Fault::new(FaultKind::Internal, "cluster id", error))?;
     tracing::info!("creating a new cluster");
-    Ok(Identity { id: FIRST_ID, name: config.name.clone(), cluster })
+    Ok(CoordinatorIdentity { id: FIRST_ID, name: config.name.clone(), cluster })
 }
 
 async fn try_join(
-    config: &Config,
+    config: &CoordinatorConfig,
     address: &str,
     other: &str,
     dialer: &Dialer,
@@ -181,11 +181,11 @@ async fn try_join(
 }
 
 async fn request(
-    config: &Config,
+    config: &CoordinatorConfig,
     address: &str,
     at: &str,
     dialer: &Dialer,
-) -> Result<Identity, Status> {
+) -> Result<CoordinatorIdentity, Status> {
     let channel = dialer.channel(at).map_err(|error| Status::unavailable(error.to_string()))?;
     let mut join =
         Request::new(JoinRequest { address: address.to_owned(), name: config.name.clone() });
@@ -198,5 +198,5 @@ async fn request(
     let cluster = response.cluster_id.parse();
     let cluster =
         cluster.map_err(|_| Status::internal("the join response has no valid cluster ID"))?;
-    Ok(Identity { id: response.id, name: config.name.clone(), cluster })
+    Ok(CoordinatorIdentity { id: response.id, name: config.name.clone(), cluster })
 }

@@ -35,7 +35,7 @@ use tonic_health::server::HealthReporter;
 use self::admission::AdmissionLayer;
 use crate::api::{access, admin, cluster, protocol, task};
 use crate::auth::AuthLayer;
-use crate::config::Config;
+use crate::config::CoordinatorConfig;
 use crate::startup::ApiContext;
 
 /// HTTP/2 keepalive interval and timeout. A dead host is detected after twice this time.
@@ -57,7 +57,7 @@ type Serving = JoinHandle<Result<(), tonic::transport::Error>>;
 /// Serves all APIs on `socket` until `stop` is cancelled.
 pub(crate) fn serve(
     socket: TcpListener,
-    config: &Config,
+    config: &CoordinatorConfig,
     dialer: &Dialer,
     context: ApiContext,
     stop: CancellationToken,
@@ -80,14 +80,14 @@ pub(crate) fn serve(
         .max_concurrent_streams(STREAMS_MAX)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .layer(AdmissionLayer::transport(dialer.mode()))
-        .layer(AuthLayer::new(config, context.clone(), access::token::Service(context)))
+        .layer(AuthLayer::new(config, context.clone(), access::token::TokenApi(context)))
         .layer(AdmissionLayer::limits(dialer.mode()))
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
     Ok((tokio::spawn(serving), health))
 }
 
-fn services(config: &Config, context: &ApiContext) -> Routes {
+fn services(config: &CoordinatorConfig, context: &ApiContext) -> Routes {
     let context = || context.clone();
     // Adds the size limit and the cluster ID check. The generated servers share no trait for this.
     macro_rules! checked {
@@ -102,30 +102,33 @@ fn services(config: &Config, context: &ApiContext) -> Routes {
         };
     }
 
-    let raft = RaftServiceServer::new(protocol::raft::Service(context()));
-    let member = MemberServiceServer::new(protocol::member::Service(context()));
+    let raft = RaftServiceServer::new(protocol::raft::RaftApi(context()));
+    let member = MemberServiceServer::new(protocol::member::MemberApi(context()));
     Routes::new(raft.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(member.max_decoding_message_size(SMALL_REQUEST_BYTES_MAX))
         .add_service(checked!(
             NodeServiceServer,
-            protocol::node::Service(context()),
+            protocol::node::NodeApi(context()),
             MESSAGE_BYTES_MAX
         ))
         .add_service(checked!(
             AdminServiceServer,
-            admin::Service(context()),
+            admin::AdminApi(context()),
             ADMIN_REQUEST_BYTES_MAX
         ))
-        .add_service(checked!(CallerServiceServer, access::caller::Service(context())))
-        .add_service(checked!(DrillServiceServer, task::drill::Service(context())))
+        .add_service(checked!(CallerServiceServer, access::caller::CallerApi(context())))
+        .add_service(checked!(DrillServiceServer, task::drill::DrillApi(context())))
         .add_service(checked!(
             EnrollmentServiceServer,
-            access::enroll::Service::new(context(), config)
+            access::enroll::EnrollApi::new(context(), config)
         ))
-        .add_service(checked!(MembershipServiceServer, cluster::membership::Service(context())))
-        .add_service(checked!(PeerServiceServer, protocol::peer::Service(context())))
-        .add_service(checked!(RecoveryServiceServer, cluster::recovery::Service(context())))
-        .add_service(checked!(SealKeyServiceServer, cluster::recovery::Service(context())))
-        .add_service(checked!(TokenLookupServiceServer, access::token::Service(context())))
-        .add_service(checked!(TokenServiceServer, access::token::Service(context())))
+        .add_service(checked!(
+            MembershipServiceServer,
+            cluster::membership::MembershipApi(context())
+        ))
+        .add_service(checked!(PeerServiceServer, protocol::peer::PeerApi(context())))
+        .add_service(checked!(RecoveryServiceServer, cluster::recovery::RecoveryApi(context())))
+        .add_service(checked!(SealKeyServiceServer, cluster::recovery::RecoveryApi(context())))
+        .add_service(checked!(TokenLookupServiceServer, access::token::TokenApi(context())))
+        .add_service(checked!(TokenServiceServer, access::token::TokenApi(context())))
 }

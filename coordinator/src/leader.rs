@@ -1,9 +1,9 @@
 //! Work that runs only while this coordinator is the Raft leader.
 //!
-//! A [`Term`] holds the leader's in-memory state. It starts empty and is dropped when leadership
-//! ends, which closes all sessions. The core (`reconcile`) decides what to do, and this module
-//! executes its actions: Raft proposals, directives on node sessions, and work orders on work
-//! streams.
+//! A [`LeaderTerm`] holds the leader's in-memory state. It starts empty and is dropped when
+//! leadership ends, which closes all sessions. The core (`reconcile`) decides what to do, and this
+//! module executes its actions: Raft proposals, directives on node sessions, and work orders on
+//! work streams.
 //!
 //! ```text
 //!   heartbeats, releases ─► Term.observed ─┐
@@ -36,39 +36,39 @@ mod work;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tidewire_coordinator_core::{Timing, may_renew};
+use tidewire_coordinator_core::{LeaderTiming, may_renew};
 use tidewire_shared::NodeName;
 use tokio::sync::Notify;
 
-pub(crate) use audit::Access;
+pub(crate) use audit::DocumentAccess;
 pub(crate) use drill::DrillError;
 pub(crate) use failback::are_opposite;
 pub(crate) use limits::SizeError;
 pub(crate) use neighbours::{in_use, other_topics, target_topic_rules};
 pub(crate) use observation::{wire_generation, wire_hint};
 pub(crate) use session::{OpenError, SessionKey};
-pub(crate) use term::Term;
-pub(crate) use verify::Verification;
+pub(crate) use term::LeaderTerm;
+pub(crate) use verify::RemoteVerification;
 pub(crate) use work::{WorkError, order};
 
 use crate::clock;
-use crate::raft::Handle;
+use crate::raft::RaftHandle;
 use crate::vault::Vault;
 
-/// A cheaply cloneable handle to the leader's state. On a follower it holds no [`Term`].
+/// A cheaply cloneable handle to the leader's state. On a follower it holds no [`LeaderTerm`].
 #[derive(Clone, Debug)]
-pub(crate) struct Leader {
-    handle: Handle,
-    timing: Timing,
+pub(crate) struct LeaderHandle {
+    handle: RaftHandle,
+    timing: LeaderTiming,
     vault: Vault,
-    term: Arc<Mutex<Option<Term>>>,
+    term: Arc<Mutex<Option<LeaderTerm>>>,
     files: Arc<files::LatestFiles>,
     /// Triggers a reconcile round before the next tick.
     wakeup: Arc<Notify>,
     /// Serializes the requests that count against the size limits.
     used_space: Arc<tokio::sync::Mutex<limits::UsedSpace>>,
     /// What the members have reported about their certificates.
-    certificates: Arc<certificates::Reports>,
+    certificates: Arc<certificates::CertificateReports>,
     /// Audit name of the API caller that uses this clone.
     caller: Arc<str>,
     recent_accesses: Arc<audit::RecentAccesses>,
@@ -80,9 +80,10 @@ pub(crate) struct Leader {
     allow_drills: bool,
 }
 
-impl Leader {
-    /// Creates a handle with no term. [`Leader::run`] starts one when this coordinator is elected.
-    pub(crate) fn new(handle: Handle, timing: Timing, vault: Vault) -> Self {
+impl LeaderHandle {
+    /// Creates a handle with no term. [`LeaderHandle::run`] starts one when this coordinator is
+    /// elected.
+    pub(crate) fn new(handle: RaftHandle, timing: LeaderTiming, vault: Vault) -> Self {
         Self {
             handle,
             timing,
@@ -118,7 +119,7 @@ impl Leader {
     }
 
     /// Returns the Raft handle.
-    pub(crate) fn handle(&self) -> &Handle {
+    pub(crate) fn handle(&self) -> &RaftHandle {
         &self.handle
     }
 
@@ -128,14 +129,14 @@ impl Leader {
     }
 
     /// Returns the configured timeouts and intervals.
-    pub(crate) fn timing(&self) -> &Timing {
+    pub(crate) fn timing(&self) -> &LeaderTiming {
         &self.timing
     }
 
     /// Locks the current term, which is `None` on a follower.
     ///
     /// Hold the lock briefly, and never across an `await`.
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Option<Term>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Option<LeaderTerm>> {
         self.term.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -30,7 +30,7 @@ mod vault;
 
 pub use auth::{generate_token, hash_token};
 pub use backup::MAGIC as BACKUP_MAGIC;
-pub use config::{Config, TimingConfig};
-pub use server::{Hooks, run, run_with};
+pub use config::{CoordinatorConfig, TimingConfig};
+pub use server::{StartupHooks, run, run_with};
 pub use tidewire_coordinator_core::state::token::TokenHash;
 pub use vault::create_key_file;

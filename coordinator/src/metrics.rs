@@ -4,43 +4,43 @@ mod task;
 
 use std::sync::atomic::Ordering;
 
-use tidewire_coordinator_core::{ClusterState, NodeState, Now, node_state, phase_of};
+use tidewire_coordinator_core::{ClusterState, LeaderTime, NodeState, node_state, phase_of};
 use tidewire_metrics::catalog::{coordinator, leader};
-use tidewire_metrics::{Listener, Scrape, Source};
+use tidewire_metrics::{HttpListener, Scrape, StatusSource};
 use tidewire_shared::{Fault, Phase};
-use tidewire_supervisor::Supervisor;
-use tidewire_tls::{Dialer, Role};
+use tidewire_supervisor::MemberSupervisor;
+use tidewire_tls::{CertificateRole, Dialer};
 use tokio::sync::watch;
 
 use crate::clock;
-use crate::config::Config;
-use crate::leader::Term;
-use crate::raft::Handle;
+use crate::config::CoordinatorConfig;
+use crate::leader::LeaderTerm;
+use crate::raft::RaftHandle;
 use crate::readiness::{readiness, task_health};
 use crate::startup::StartupState;
 
 /// Starts the HTTP listener if one is configured.
 pub(crate) async fn listen(
-    config: &Config,
+    config: &CoordinatorConfig,
     dialer: &Dialer,
-    supervisor: &Supervisor,
+    supervisor: &MemberSupervisor,
     startup_state: watch::Receiver<StartupState>,
-) -> Result<Option<Listener>, Fault> {
+) -> Result<Option<HttpListener>, Fault> {
     let Some(address) = &config.http_listen else { return Ok(None) };
     let source = CoordinatorStatus(startup_state);
     let routes = tidewire_metrics::routes(
-        Role::Coordinator,
+        CertificateRole::Coordinator,
         &config.name,
         dialer.credentials(),
         supervisor,
         source,
     );
-    Listener::start(address, routes).await.map(Some)
+    HttpListener::start(address, routes).await.map(Some)
 }
 
 struct CoordinatorStatus(watch::Receiver<StartupState>);
 
-impl Source for CoordinatorStatus {
+impl StatusSource for CoordinatorStatus {
     fn readiness(&self) -> Result<String, String> {
         let state = self.0.borrow().clone();
         readiness(&state)
@@ -87,7 +87,7 @@ impl Source for CoordinatorStatus {
     }
 }
 
-fn collect_raft(scrape: &mut Scrape, handle: &Handle) {
+fn collect_raft(scrape: &mut Scrape, handle: &RaftHandle) {
     let raft = handle.watch_raft().borrow().clone();
     scrape.add(coordinator::RAFT_TERM, [], raft.current_term);
     scrape.add(coordinator::RAFT_LAST_LOG_INDEX, [], raft.last_log_index);
@@ -102,7 +102,7 @@ fn collect_raft(scrape: &mut Scrape, handle: &Handle) {
     }
 }
 
-fn collect_counts(scrape: &mut Scrape, state: &ClusterState, term: &Term, now: Now) {
+fn collect_counts(scrape: &mut Scrape, state: &ClusterState, term: &LeaderTerm, now: LeaderTime) {
     use NodeState::{Drained, Draining, Gone, Ready, Silent};
     let nodes: Vec<_> =
         state.nodes().map(|node| node_state(state, &term.observed, node, now.mono_ms)).collect();

@@ -1,7 +1,7 @@
 //! The replicated log: openraft over redb and gRPC.
 //!
-//! openraft types stay inside this module; other modules use a [`Handle`]. This module stores and
-//! replicates commands and applies them in the same order on every member.
+//! openraft types stay inside this module; other modules use a [`RaftHandle`]. This module stores
+//! and replicates commands and applies them in the same order on every member.
 //! `tidewire-coordinator-core` defines their effect.
 //!
 //! ```text
@@ -29,11 +29,11 @@ pub(crate) mod start;
 mod state_machine;
 mod types;
 
-pub(crate) use handle::{Handle, ProposeError, ReadError};
-pub(crate) use identity::Identity;
-pub(crate) use membership::{Change, ChangeError};
-pub(crate) use network::Addressed;
-pub(crate) use types::Member;
+pub(crate) use handle::{ProposeError, RaftHandle, ReadError};
+pub(crate) use identity::CoordinatorIdentity;
+pub(crate) use membership::{ChangeError, MembershipPermit};
+pub(crate) use network::AddressedMessage;
+pub(crate) use types::RaftMember;
 
 #[cfg(test)]
 mod tests;

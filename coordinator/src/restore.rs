@@ -13,14 +13,14 @@ use tempfile::TempDir;
 pub use tidewire_coordinator_core::apply::restore::{RestoreNotice, RestoreOptions};
 use tidewire_coordinator_core::state::task::revision::output_settings;
 use tidewire_coordinator_core::state::token::{TokenCommand, TokenHash};
-use tidewire_coordinator_core::{ClusterState, Command, CommandKind, apply};
+use tidewire_coordinator_core::{ClusterState, CommandKind, RaftCommand, apply};
 use tidewire_proto::transport::MESSAGE_BYTES_MAX;
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{
     ClusterId, Fault, FaultKind, NodeName, Predecessor, Remedy, Secret, TaskSpec,
 };
 
-use crate::raft::Identity;
+use crate::raft::CoordinatorIdentity;
 use crate::raft::restore::{DATA_FILES, read_state, write_sole_voter};
 use crate::vault::{SealKey, unreadable_secrets};
 use crate::{backup, clock, generate_token, hash_token};
@@ -28,8 +28,8 @@ use crate::{backup, clock, generate_token, hash_token};
 /// The source that stands for a backup on standard input.
 pub const STDIN: &str = "-";
 
-/// The coordinator that starts the restored cluster: the keys of its [`crate::Config`] that matter
-/// here.
+/// The coordinator that starts the restored cluster: the keys of its [`crate::CoordinatorConfig`]
+/// that matter here.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreTarget {
@@ -158,7 +158,7 @@ async fn write_directory(
     state: &ClusterState,
 ) -> Result<(), Fault> {
     let id = state.restored().unwrap_or_default().counter_floor();
-    let identity = Identity { id, name: name.to_owned(), cluster: cluster.clone() };
+    let identity = CoordinatorIdentity { id, name: name.to_owned(), cluster: cluster.clone() };
     let staging = staging_in(directory)?;
     let written = write_sole_voter(staging.path(), &identity, state).await;
     written.map_err(|error| unwritable(directory, error))?;
@@ -209,7 +209,7 @@ async fn read_directory(source: &Path, staging: &Path) -> Result<ClusterState, F
 fn add_admin_token(state: &mut ClusterState) -> Result<Secret, Fault> {
     let token = generate_token();
     let kind = CommandKind::Token { command: TokenCommand::Import { hash: hash_token(&token) } };
-    apply(state, &Command::internal(clock::wall_ms(), kind))
+    apply(state, &RaftCommand::internal(clock::wall_ms(), kind))
         .map_err(|rejection| Fault::new(FaultKind::Internal, "admin token", rejection))?;
     Ok(Secret::new(token))
 }

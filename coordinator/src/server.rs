@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tidewire_shared::{Fault, FaultKind, Predecessor, TaskSpec, version};
-use tidewire_supervisor::Supervisor;
-use tidewire_tls::{Dialer, Role};
+use tidewire_supervisor::MemberSupervisor;
+use tidewire_tls::{CertificateRole, Dialer};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -17,13 +17,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::task::recover::recover_lost_slots;
 use crate::auth::{import_initial_token, publish_revocations};
-use crate::config::Config;
+use crate::config::CoordinatorConfig;
 use crate::formation;
 use crate::grpc;
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 use crate::leader::certificates::AuthorityFiles;
-use crate::raft::Identity;
-use crate::raft::start::{FIRST_ID, Stores};
+use crate::raft::CoordinatorIdentity;
+use crate::raft::start::{FIRST_ID, RaftStores};
 use crate::readiness::report_health;
 use crate::restore;
 use crate::startup::{ApiContext, StartupState};
@@ -37,13 +37,16 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// # Errors
 /// Fails if the configuration is invalid, the address is in use, storage is corrupt or fails, or
 /// the cluster rejects this coordinator.
-pub async fn run(config: Config, shutdown: impl Future<Output = ()> + Send) -> Result<(), Fault> {
-    run_with(config, Hooks::default(), Box::pin(shutdown)).await
+pub async fn run(
+    config: CoordinatorConfig,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), Fault> {
+    run_with(config, StartupHooks::default(), Box::pin(shutdown)).await
 }
 
 /// Startup callbacks, supplied by the program that runs the coordinator.
 #[expect(missing_debug_implementations, reason = "a future does not implement Debug")]
-pub struct Hooks<'a> {
+pub struct StartupHooks<'a> {
     /// Finds the tasks of an earlier cluster that a new cluster should continue. This future is
     /// awaited only when this coordinator is about to create a cluster.
     pub predecessors: BoxFuture<'a, Result<Vec<(TaskSpec, Predecessor)>, Fault>>,
@@ -51,7 +54,7 @@ pub struct Hooks<'a> {
     pub on_started: fn(),
 }
 
-impl Default for Hooks<'_> {
+impl Default for StartupHooks<'_> {
     fn default() -> Self {
         Self { predecessors: Box::pin(async { Ok(Vec::new()) }), on_started: || {} }
     }
@@ -61,19 +64,23 @@ impl Default for Hooks<'_> {
 // The boxes let the coordinator be compiled here and not in each calling crate.
 #[inline(never)]
 pub fn run_with<'a>(
-    config: Config,
-    hooks: Hooks<'a>,
+    config: CoordinatorConfig,
+    hooks: StartupHooks<'a>,
     shutdown: BoxFuture<'a, ()>,
 ) -> BoxFuture<'a, Result<(), Fault>> {
     Box::pin(serve(config, hooks, shutdown))
 }
 
-async fn serve(config: Config, hooks: Hooks<'_>, shutdown: BoxFuture<'_, ()>) -> Result<(), Fault> {
+async fn serve(
+    config: CoordinatorConfig,
+    hooks: StartupHooks<'_>,
+    shutdown: BoxFuture<'_, ()>,
+) -> Result<(), Fault> {
     config.validate()?;
     let dialer = Dialer::for_member_in(
         Some(&config.data_dir),
         config.tls.as_ref(),
-        Role::Coordinator,
+        CertificateRole::Coordinator,
         &config.name,
     )?;
     let vault = Vault::for_config(&config)?;
@@ -81,7 +88,7 @@ async fn serve(config: Config, hooks: Hooks<'_>, shutdown: BoxFuture<'_, ()>) ->
     let address = advertised(&config, &listener)?;
     tracing::info!(name = config.name, listen = config.listen, %address, "coordinator starting");
     let (startup_state, watcher) = watch::channel(StartupState::Opening);
-    let supervisor = Supervisor::default();
+    let supervisor = MemberSupervisor::default();
     let _http =
         crate::metrics::listen(&config, &dialer, &supervisor, startup_state.subscribe()).await?;
     let stop = CancellationToken::new();
@@ -145,7 +152,7 @@ async fn listen(address: &str) -> Result<TcpListener, Fault> {
 }
 
 /// Returns the address to advertise to nodes and other coordinators.
-fn advertised(config: &Config, listener: &TcpListener) -> Result<String, Fault> {
+fn advertised(config: &CoordinatorConfig, listener: &TcpListener) -> Result<String, Fault> {
     if let Some(address) = &config.advertise {
         return Ok(address.clone());
     }
@@ -163,21 +170,21 @@ fn advertised(config: &Config, listener: &TcpListener) -> Result<String, Fault> 
     Ok(local.to_string())
 }
 
-async fn open_stores(config: &Config) -> Result<Stores, Fault> {
+async fn open_stores(config: &CoordinatorConfig) -> Result<RaftStores, Fault> {
     let directory = config.data_dir.clone();
-    let opened = tokio::task::spawn_blocking(move || Stores::open(&directory)).await;
+    let opened = tokio::task::spawn_blocking(move || RaftStores::open(&directory)).await;
     opened.map_err(|error| Fault::new(FaultKind::Internal, "disk", error))?
 }
 
 /// Opens storage, and joins or creates a cluster if it holds none. Also returns the version to
 /// bootstrap with.
 async fn become_member(
-    config: &Config,
+    config: &CoordinatorConfig,
     dialer: &Dialer,
     address: &str,
-    hooks: Hooks<'_>,
+    hooks: StartupHooks<'_>,
     startup_state: &watch::Sender<StartupState>,
-) -> Result<(Stores, Identity, u32), Fault> {
+) -> Result<(RaftStores, CoordinatorIdentity, u32), Fault> {
     let mut stores = open_stores(config).await?;
     (hooks.on_started)();
     if let Some(identity) = stores.identity().cloned() {
@@ -203,13 +210,13 @@ async fn become_member(
 
 /// Becomes a member, and runs the background tasks until Raft fails or this coordinator is removed.
 async fn run_member(
-    config: &Config,
+    config: &CoordinatorConfig,
     dialer: &Dialer,
     address: &str,
     vault: Vault,
-    hooks: Hooks<'_>,
+    hooks: StartupHooks<'_>,
     startup_state: &watch::Sender<StartupState>,
-    supervisor: &Supervisor,
+    supervisor: &MemberSupervisor,
 ) -> Result<(), Fault> {
     let (stores, identity, initial_version) =
         become_member(config, dialer, address, hooks, startup_state).await?;
@@ -221,7 +228,7 @@ async fn run_member(
     }
     tracing::info!(id = identity.id, cluster = %identity.cluster, "starting Raft as a cluster member");
     let handle = stores.start(identity, address, &config.timing, dialer).await?;
-    let leader = Leader::new(handle.clone(), config.timing.timing(), vault)
+    let leader = LeaderHandle::new(handle.clone(), config.timing.timing(), vault)
         .allowing_drills(config.allow_drills);
     startup_state.send_replace(StartupState::Member(Box::new(leader.clone())));
 
@@ -235,9 +242,9 @@ async fn run_member(
 }
 
 fn start_tasks(
-    supervisor: &Supervisor,
-    leader: &Leader,
-    config: &Config,
+    supervisor: &MemberSupervisor,
+    leader: &LeaderHandle,
+    config: &CoordinatorConfig,
     address: &str,
     initial_version: u32,
 ) -> JoinSet<()> {

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use crate::error;
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 
 /// The startup state of this coordinator.
 #[derive(Clone, Debug)]
@@ -17,7 +17,7 @@ pub(crate) enum StartupState {
     /// Not yet a member of a cluster. Holds the ID of the first cluster that sent a Raft message.
     Unjoined(Arc<OnceLock<ClusterId>>),
     /// A member of a cluster.
-    Member(Box<Leader>),
+    Member(Box<LeaderHandle>),
 }
 
 /// Gives the gRPC services access to the coordinator once it has started.
@@ -35,8 +35,8 @@ impl ApiContext {
         self.0.borrow().clone()
     }
 
-    /// Returns this coordinator's [`Leader`] handle, even if it is currently a follower.
-    pub(crate) fn leader(&self) -> Result<Leader, Status> {
+    /// Returns this coordinator's [`LeaderHandle`] handle, even if it is currently a follower.
+    pub(crate) fn leader(&self) -> Result<LeaderHandle, Status> {
         match self.startup_state() {
             StartupState::Member(leader) => Ok(*leader),
             StartupState::Opening => Err(error::unavailable(

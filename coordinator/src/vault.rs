@@ -25,7 +25,7 @@ use tidewire_shared::{Fault, FaultKind, Remedy, SecretName, SecretRef, TaskSpec}
 pub(crate) use self::key::SealKey;
 pub use self::key::create_key_file;
 use self::key::generate_key;
-use crate::config::Config;
+use crate::config::CoordinatorConfig;
 
 /// A coordinator's access to secrets: the keys for stored ones, and the allow list for local ones.
 #[derive(Clone, Debug, Default)]
@@ -52,7 +52,7 @@ impl Vault {
     ///
     /// # Errors
     /// Fails if either is invalid.
-    pub(crate) fn for_config(config: &Config) -> Result<Self, Fault> {
+    pub(crate) fn for_config(config: &CoordinatorConfig) -> Result<Self, Fault> {
         let files = config.allow_files.as_deref();
         let variables = config.allow_env.as_deref();
         let allow_list = AllowList::new(files, variables, config.tls.is_some())?

@@ -17,15 +17,15 @@ use std::time::{Duration, Instant};
 
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::{ClusterId, Fault, FaultKind};
-use tidewire_supervisor::Supervisor;
+use tidewire_supervisor::MemberSupervisor;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::NodeConfig;
 use crate::drill::DrillRoles;
-use crate::leader::Leader;
+use crate::leader::LeaderClient;
 use crate::lease::Lease;
-use crate::shard::{Command, ReportBoard};
+use crate::shard::{ReportBoard, ShardCommand};
 use crate::task_log::TaskLog;
 
 /// Capacity of the queue of shard events that wait for a session. Each shard sends about one per
@@ -43,12 +43,12 @@ pub(crate) struct Agent {
     /// Task log lines, which are sent over the work stream.
     pub(crate) log: TaskLog,
     /// Commands for the shard supervisor.
-    pub(crate) commands: mpsc::Sender<Command>,
+    pub(crate) commands: mpsc::Sender<ShardCommand>,
     /// Shard events to forward to the leader.
     pub(crate) outbox: mpsc::Receiver<pb::from_node::Message>,
     /// The cluster ID, set by the first successful registration.
     pub(crate) cluster: Arc<watch::Sender<Option<ClusterId>>>,
-    pub(crate) leader: Leader,
+    pub(crate) leader: LeaderClient,
     /// Cancelled when a graceful shutdown is requested.
     pub(crate) leaving: CancellationToken,
     /// Cancelled by the agent when the leader dismisses the node, or by the node when it has to
@@ -58,7 +58,10 @@ pub(crate) struct Agent {
 
 impl Agent {
     /// Starts the agent's thread, which returns a fault if the node's certificate is revoked.
-    pub(crate) fn start(self, supervisor: Supervisor) -> Result<JoinHandle<Option<Fault>>, Fault> {
+    pub(crate) fn start(
+        self,
+        supervisor: MemberSupervisor,
+    ) -> Result<JoinHandle<Option<Fault>>, Fault> {
         let internal = |error| Fault::new(FaultKind::Internal, "node agent", error);
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(internal)?;
@@ -72,7 +75,7 @@ impl Agent {
             .map_err(internal)
     }
 
-    fn start_tasks(&self, supervisor: &Supervisor) {
+    fn start_tasks(&self, supervisor: &MemberSupervisor) {
         let orders = work::serve(
             self.config.name.clone(),
             self.instance,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use actix::prelude::{Arbiter, ArbiterHandle};
-use tidewire_supervisor::Supervisor;
+use tidewire_supervisor::MemberSupervisor;
 
 /// A fixed set of arbiters, assigned round-robin. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -19,7 +19,7 @@ struct Set {
 impl Arbiters {
     /// Starts two arbiters per core. Each shard uses two consecutive ones, so a busy shard can use
     /// two cores.
-    pub(crate) fn start(supervisor: &Supervisor) -> Self {
+    pub(crate) fn start(supervisor: &MemberSupervisor) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let arbiters: Vec<_> = (0..cores * 2).map(|_| Arbiter::new()).collect();
 

@@ -9,19 +9,19 @@ use tidewire_proto::node::v1::{DrillOrder, DrillStepDone};
 use tidewire_shared::{ClusterId, Fault};
 
 use crate::runtime::work_order::invalid;
-use observer::{Observer, Request};
-use victim::Victim;
+use observer::{DrillObserver, ObserverRequest};
+use victim::VictimRole;
 
 /// The state that a node keeps between the steps of a drill, also across leader changes.
 #[derive(Debug)]
 pub(crate) struct DrillRoles {
-    victim: Victim,
-    observer: Observer,
+    victim: VictimRole,
+    observer: DrillObserver,
 }
 
 impl DrillRoles {
     pub(crate) fn new(allow_drills: bool) -> Self {
-        Self { victim: Victim::new(allow_drills), observer: Observer::default() }
+        Self { victim: VictimRole::new(allow_drills), observer: DrillObserver::default() }
     }
 
     /// Executes one step of a drill.
@@ -38,8 +38,10 @@ impl DrillRoles {
             Step::Isolate(fault) => self.victim.isolate(id, fault)?,
             Step::EndIsolation(_) => return Ok(self.victim.end_isolation(&id)),
             Step::Watch(target) => self.observer.start(id, cluster.clone(), target).await?,
-            Step::Begin(at) => return self.observer.request(&id, Request::Begin(at)).await,
-            Step::Verify(at) => return self.observer.request(&id, Request::Verify(at)).await,
+            Step::Begin(at) => return self.observer.request(&id, ObserverRequest::Begin(at)).await,
+            Step::Verify(at) => {
+                return self.observer.request(&id, ObserverRequest::Verify(at)).await;
+            }
             Step::Stop(_) => self.observer.stop(&id),
         }
         Ok(DrillStepDone::default())

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidewire_proto::node::v1::{ConfirmOwnershipRequest, ConfirmOwnershipResponse};
 use tidewire_proto::transport::node_client;
 use tidewire_shared::{Fault, FaultKind, Remedy};
-use tidewire_tls::{Credentials, Dialer, dns_problem};
+use tidewire_tls::{Dialer, MemberCredentials, dns_problem};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
@@ -23,7 +23,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The node's view of the current leader. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Leader {
+pub(crate) struct LeaderClient {
     state: Arc<watch::Sender<LeaderState>>,
     dialer: Dialer,
 }
@@ -36,7 +36,7 @@ struct LeaderState {
     channel: Option<Channel>,
 }
 
-impl Leader {
+impl LeaderClient {
     pub(crate) fn new(dialer: Dialer) -> Self {
         let dialer = dialer.with_timeouts(CONNECT_TIMEOUT, KEEPALIVE_INTERVAL);
         Self { state: Arc::default(), dialer }
@@ -66,7 +66,7 @@ impl Leader {
     }
 
     /// Returns the node's credentials if it connects with TLS.
-    pub(crate) fn credentials(&self) -> Option<&Credentials> {
+    pub(crate) fn credentials(&self) -> Option<&MemberCredentials> {
         if self.dialer.uses_tls() { self.dialer.credentials() } else { None }
     }
 

@@ -31,4 +31,4 @@ mod timing;
 mod work_order;
 
 pub use config::NodeConfig;
-pub use run::Node;
+pub use run::NodeServer;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use tidewire_metrics::catalog::node;
-use tidewire_metrics::{Listener, Scrape, Source};
+use tidewire_metrics::{HttpListener, Scrape, StatusSource};
 use tidewire_shared::{Fault, ShardPhase};
-use tidewire_supervisor::Supervisor;
-use tidewire_tls::{Dialer, Role};
+use tidewire_supervisor::MemberSupervisor;
+use tidewire_tls::{CertificateRole, Dialer};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::NodeConfig;
@@ -17,11 +17,11 @@ use crate::shard::ReportBoard;
 pub(crate) async fn listen(
     config: &NodeConfig,
     dialer: &Dialer,
-    supervisor: &Supervisor,
+    supervisor: &MemberSupervisor,
     board: &ReportBoard,
     lease: &Lease,
     leaving: &CancellationToken,
-) -> Result<Option<Listener>, Fault> {
+) -> Result<Option<HttpListener>, Fault> {
     let Some(address) = &config.http_listen else { return Ok(None) };
     let source = NodeStatus {
         capacity: config.capacity,
@@ -30,13 +30,13 @@ pub(crate) async fn listen(
         leaving: leaving.clone(),
     };
     let routes = tidewire_metrics::routes(
-        Role::Node,
+        CertificateRole::Node,
         config.name.as_str(),
         dialer.credentials(),
         supervisor,
         source,
     );
-    Listener::start(address, routes).await.map(Some)
+    HttpListener::start(address, routes).await.map(Some)
 }
 
 struct NodeStatus {
@@ -46,7 +46,7 @@ struct NodeStatus {
     leaving: CancellationToken,
 }
 
-impl Source for NodeStatus {
+impl StatusSource for NodeStatus {
     fn readiness(&self) -> Result<String, String> {
         if self.leaving.is_cancelled() {
             Err("shutting down and handing shards over to other nodes".to_owned())

@@ -9,8 +9,8 @@ use futures::future::BoxFuture;
 use rand::Rng;
 use tidewire_secret::{AllowList, restrict_node};
 use tidewire_shared::{Fault, FaultKind};
-use tidewire_supervisor::Supervisor;
-use tidewire_tls::{Dialer, Role};
+use tidewire_supervisor::MemberSupervisor;
+use tidewire_tls::{CertificateRole, Dialer};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -18,11 +18,11 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::{Agent, OUTBOX_CAPACITY};
 use crate::arbiters::Arbiters;
 use crate::config::NodeConfig;
-use crate::leader::Leader;
+use crate::leader::LeaderClient;
 use crate::lease::Lease;
 use crate::runtime::lineage::LineageChecker;
 use crate::shard::ReportBoard;
-use crate::shard::manager::{COMMAND_CAPACITY, Manager};
+use crate::shard::manager::{COMMAND_CAPACITY, ShardManager};
 use crate::shard::supervisor::NodeContext;
 use crate::task_log::TaskLog;
 
@@ -35,11 +35,11 @@ const DISMISSAL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A node that has not started yet. A process can have only one.
 #[derive(Debug)]
-pub struct Node {
+pub struct NodeServer {
     config: NodeConfig,
 }
 
-impl Node {
+impl NodeServer {
     /// Limits the secrets that this process reads from now on to those that `config` allows.
     /// Documents can never read the node's own credentials, or `private_files`.
     ///
@@ -94,18 +94,19 @@ async fn run(config: NodeConfig, shutdown: BoxFuture<'_, ()>) -> Result<(), Faul
         )
         .remedy("specify at least one coordinator as http://host:port"));
     }
-    let dialer = Dialer::for_member(config.tls.as_ref(), Role::Node, config.name.as_str())?;
+    let dialer =
+        Dialer::for_member(config.tls.as_ref(), CertificateRole::Node, config.name.as_str())?;
     let (commands, command_rx) = mpsc::channel(COMMAND_CAPACITY);
     let (events, outbox) = mpsc::channel(OUTBOX_CAPACITY);
     let (cluster, cluster_rx) = watch::channel(None);
     let leaving = CancellationToken::new();
     let ended = CancellationToken::new();
     let board = ReportBoard::default();
-    let leader = Leader::new(dialer.clone());
+    let leader = LeaderClient::new(dialer.clone());
     let instance = rand::rng().random();
     let lease = Lease::default();
 
-    let supervisor = Supervisor::default();
+    let supervisor = MemberSupervisor::default();
     if let Some(credentials) = dialer.credentials() {
         tokio::spawn(supervisor.watch("tls-reload", credentials.clone().reload_stopped()));
     }
@@ -140,7 +141,7 @@ async fn run(config: NodeConfig, shutdown: BoxFuture<'_, ()>) -> Result<(), Faul
         ended: ended.clone(),
     };
     let agent = agent.start(supervisor.clone())?;
-    let shards = Box::pin(Manager::new(context, events).run(command_rx, ended.clone()));
+    let shards = Box::pin(ShardManager::new(context, events).run(command_rx, ended.clone()));
     tracing::info!(node = %config.name, "node started");
 
     let serve = futures::future::try_join(

@@ -15,21 +15,21 @@ use tidewire_proto::convert::each;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::{Acknowledgement, Epoch, Fault, ShardId, TaskId, TaskSpec};
 
-use crate::runtime::assignment::{Assignment, generations, rank, shard_id, unreadable};
+use crate::runtime::assignment::{ShardAssignment, generations, rank, shard_id, unreadable};
 use crate::runtime::status::StatusRecorder;
 
 /// A shard command from the leader.
 #[derive(Clone, Debug)]
-pub(crate) enum Command {
+pub(crate) enum ShardCommand {
     /// Run the shard under the assignment's epoch.
-    Run(Box<Assignment>),
+    Run(Box<ShardAssignment>),
     /// Warm up connections ahead of an assignment, and log the reason for the move if there is one.
     Prepare { shard: ShardId, epoch: Epoch, spec: Box<TaskSpec>, reason: String },
     /// Stop the shard cleanly and confirm its release.
     Stop(ShardId, Epoch),
 }
 
-impl Command {
+impl ShardCommand {
     /// Parses an assignment.
     pub(crate) fn assign(assign: pb::Assign) -> Result<Self, Fault> {
         let bad = |error: &dyn std::fmt::Display| unreadable("assignment", error);
@@ -46,7 +46,7 @@ impl Command {
             assign.resumed_over.into_iter().map(Acknowledgement::ErrorText).collect()
         };
 
-        Ok(Self::Run(Box::new(Assignment {
+        Ok(Self::Run(Box::new(ShardAssignment {
             predecessors: generations(&shard, assign.before)?,
             rank: rank(shard.index, assign.first_shard, assign.shard_count)?,
             shard,

@@ -5,19 +5,19 @@ mod abandoned;
 mod heartbeat;
 mod predecessor;
 
-use tidewire_cdc::checks::setup::Inventory;
-use tidewire_delivery::facts::Release;
-use tidewire_kafka::Settings;
+use tidewire_cdc::checks::setup::DatabaseInventory;
+use tidewire_delivery::facts::KafkaRelease;
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::precheck::CONNECT_TIMEOUT;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_postgres::Source;
+use tidewire_postgres::SourceConnector;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::documents::spec::{KafkaTask, Limits, PostgresSource};
 use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{Fault, TaskSpec};
 
 pub use self::abandoned::{AbandonedSlot, abandoned_slots};
-pub use self::heartbeat::{Heartbeat, has_heartbeat};
+pub use self::heartbeat::{ProcessHeartbeat, has_heartbeat};
 pub use self::predecessor::{FoundTask, predecessor};
 use crate::copy::clients::source_settings;
 use crate::runtime::blocking::blocking;
@@ -39,8 +39,11 @@ pub async fn precheck(spec: TaskSpec) -> Result<PrecheckReport, Fault> {
 ///
 /// # Errors
 /// If the server cannot be reached, or refuses the login.
-pub async fn inventory(source: &PostgresSource, publication: &str) -> Result<Inventory, Fault> {
-    let source = Source::new(source, APPLICATION_NAME)?;
+pub async fn inventory(
+    source: &PostgresSource,
+    publication: &str,
+) -> Result<DatabaseInventory, Fault> {
+    let source = SourceConnector::new(source, APPLICATION_NAME)?;
     Box::pin(tidewire_postgres::inventory::read(&source, publication))
         .await
         .map_err(addresses::add_to_fault)
@@ -50,8 +53,8 @@ pub async fn inventory(source: &PostgresSource, publication: &str) -> Result<Inv
 ///
 /// # Errors
 /// If the brokers cannot be reached, or refuse the login.
-pub async fn target_release(spec: &TaskSpec) -> Result<Option<Release>, Fault> {
-    let settings = Settings::new(spec.target(), Limits::default().record_bytes)?;
+pub async fn target_release(spec: &TaskSpec) -> Result<Option<KafkaRelease>, Fault> {
+    let settings = KafkaSettings::new(spec.target(), Limits::default().record_bytes)?;
     blocking(move || {
         let topics = KafkaAdmin::new(&settings)?;
         // The client learns the version with its first request.

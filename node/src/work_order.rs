@@ -10,10 +10,10 @@ mod tail;
 
 use std::time::Duration;
 
-use readers::Readers;
+use readers::ReaderLimit;
 use tidewire_cdc::values::facts::SlotOwner;
 use tidewire_delivery::facts::OtherTask;
-use tidewire_kafka::{Positions, Settings, positions};
+use tidewire_kafka::{KafkaSettings, PositionsTopic, positions};
 use tidewire_proto::cutover::v1::TranslateOffsetsResponse;
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::node::v1::work_done::Outcome;
@@ -27,9 +27,9 @@ use tidewire_shared::{
 use tidewire_supervisor::fault_point;
 use tokio::sync::Semaphore;
 
-use crate::cdc::work_order::clean_up::{Occasion, clean_source};
+use crate::cdc::work_order::clean_up::{CleanUpOccasion, clean_source};
 use crate::cdc::work_order::parse_postgres;
-use crate::cdc::work_order::reposition::{Executor, release_slot};
+use crate::cdc::work_order::reposition::{ExecutingNode, release_slot};
 use crate::clock::now_ms;
 use crate::copy::groups::failback;
 use crate::drill::DrillRoles;
@@ -53,7 +53,7 @@ pub(crate) async fn run(
 ) -> Outcome {
     fault_point::panic_if_armed("panic-work-order");
     let task = work.as_ref().and_then(task_of);
-    let executor = Executor { node, cluster, log };
+    let executor = ExecutingNode { node, cluster, log };
 
     let outcome = match work {
         Some(Work::Precheck(order)) => {
@@ -141,7 +141,7 @@ async fn translate(
     cluster: ClusterId,
     order: pb::Translate,
 ) -> Result<TranslateOffsetsResponse, Fault> {
-    static READERS: Readers = Readers {
+    static READERS: ReaderLimit = ReaderLimit {
         command: "task translate",
         permits: Semaphore::const_new(2),
         acl_remedy: "grant the task's user Describe and Read on its target topics",
@@ -266,7 +266,8 @@ async fn clean_up(cluster: &ClusterId, order: pb::CleanUp) -> Result<Vec<String>
     let first = first_shard(&order.task_id)?;
     let mut leftovers = Vec::new();
     if let TaskSpec::PostgresToKafka(task) = &spec {
-        leftovers = clean_source(cluster, task, &first, &order.in_use, Occasion::Deletion).await;
+        leftovers =
+            clean_source(cluster, task, &first, &order.in_use, CleanUpOccasion::Deletion).await;
     }
 
     let shards = order.shards.into_iter().map(|entry| {
@@ -279,8 +280,9 @@ async fn clean_up(cluster: &ClusterId, order: pb::CleanUp) -> Result<Vec<String>
     let erased = blocking(move || {
         // An at_least_once task stores its position only in the coordinators.
         if spec.delivery() == Delivery::ExactlyOnce {
-            let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
-            let positions = Positions::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT)?;
+            let settings = KafkaSettings::new(spec.target(), spec.limits().record_bytes)?;
+            let positions =
+                PositionsTopic::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT)?;
             for (id, key, ordinal) in &shards {
                 positions.erase(id, key, positions.partition_of(*ordinal), REQUEST_TIMEOUT)?;
             }

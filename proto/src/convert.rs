@@ -17,7 +17,7 @@ mod status;
 mod table_catalog;
 mod table_position;
 
-pub use mapping::{Decoder, Mapped};
+pub use mapping::{Mapped, MessageDecoder};
 pub use status::{
     CALLER_METADATA, ERROR_METADATA, LEADER_METADATA, detail_of, invalid_spec, status,
 };

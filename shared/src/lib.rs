@@ -38,7 +38,7 @@ pub use positions::rewind::{CopyRewindTarget, RewindOffset, RewindTarget, WalRew
 pub use positions::table_catalog::{Catalog, CatalogEntry};
 pub use positions::table_oid::TableOid;
 pub use positions::table_position::{
-    Gap, PartialRows, RepairPhase, RowKey, Scan, ScanRange, SnapshotPhase, TablePositions,
+    Gap, PartialRows, RepairPhase, RowKey, ScanRange, SnapshotPhase, TablePositions, TableScan,
 };
 pub use positions::topic_id::TopicId;
 pub use positions::xid::Xid;

@@ -6,7 +6,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use tidewire_kafka::Isolation;
+use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::{self, OffsetSpec};
 use tidewire_testbed::servers::kafka::Kafka;
 use tidewire_testbed::wait;
@@ -43,7 +43,7 @@ impl Topics {
 
     pub(super) fn mark_start(&mut self) -> Result<()> {
         wait::within(TIMEOUT, "the topics have leaders", || {
-            self.starts = self.ends(Isolation::Committed, 0..self.topics.len())?;
+            self.starts = self.ends(IsolationLevel::Committed, 0..self.topics.len())?;
             anyhow::Ok(true)
         })
     }
@@ -65,13 +65,14 @@ impl Topics {
     /// Waits for the records of a run. Polling thousands of topics would slow the broker, so this
     /// polls one until it is complete, and then checks the others.
     pub(super) fn wait(&self) -> Result<Arrival> {
-        let first = self.poll(Isolation::Uncommitted, 0, 1, Duration::ZERO)?;
+        let first = self.poll(IsolationLevel::Uncommitted, 0, 1, Duration::ZERO)?;
         let all = 0..self.topics.len();
         let mut awaited = all.end - 1;
         let settle = if awaited == 0 { SETTLE_INTERVAL } else { Duration::ZERO };
         loop {
-            let last = self.poll(Isolation::Committed, awaited, self.topics[awaited].1, settle)?;
-            let ends = self.ends(Isolation::Committed, all.clone())?;
+            let last =
+                self.poll(IsolationLevel::Committed, awaited, self.topics[awaited].1, settle)?;
+            let ends = self.ends(IsolationLevel::Committed, all.clone())?;
             let written = |index: usize| ends[index] - self.starts[index];
             match all.clone().rfind(|index| written(*index) < self.topics[*index].1) {
                 Some(index) => awaited = index,
@@ -84,7 +85,7 @@ impl Topics {
     /// `settle`.
     fn poll(
         &self,
-        isolation: Isolation,
+        isolation: IsolationLevel,
         index: usize,
         count: u32,
         settle: Duration,
@@ -103,7 +104,7 @@ impl Topics {
         }
     }
 
-    fn ends(&self, isolation: Isolation, indexes: Range<usize>) -> Result<Vec<u32>> {
+    fn ends(&self, isolation: IsolationLevel, indexes: Range<usize>) -> Result<Vec<u32>> {
         let partitions =
             Vec::from_iter(self.topics[indexes].iter().map(|(name, _)| (name.as_str(), 0)));
         let ends = self.client.all_offsets(&partitions, OffsetSpec::Latest(isolation))?;

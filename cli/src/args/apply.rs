@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args as ClapArgs;
 use tidewire_proto::admin::v1 as pb;
 
-use super::goal::Goal;
+use super::goal::WaitGoal;
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ApplyArgs {
@@ -30,7 +30,7 @@ pub(crate) struct ApplyArgs {
 }
 
 #[derive(Debug, ClapArgs)]
-pub(crate) struct DeleteArgs {
+pub(crate) struct DeleteDocumentsArgs {
     /// File with one or more documents, directory of .yaml, .yml and .json files, or `-` for stdin.
     #[arg(short, long = "file", value_name = "PATH", required = true, num_args = 1..)]
     pub(crate) files: Vec<PathBuf>,
@@ -49,7 +49,7 @@ pub(crate) struct TaskOptions {
     pub(crate) start_new: bool,
     /// Wait until each started task reaches a phase; defaults to Synchronizing.
     #[arg(long, value_name = "PHASE", num_args = 0..=1, require_equals = true, default_missing_value = "Synchronizing")]
-    pub(crate) wait: Option<Goal>,
+    pub(crate) wait: Option<WaitGoal>,
     #[command(flatten)]
     pub(crate) waive: WaiveArgs,
 }

@@ -10,7 +10,7 @@ pub(crate) struct ConsumerArgs {
     pub(crate) name: TaskName,
     /// System that is to read the topics.
     #[arg(long = "for", value_name = "CONSUMER", ignore_case = true)]
-    pub(crate) consumer: Consumer,
+    pub(crate) consumer: ConsumerArg,
     /// Only this source table, as TABLE or SCHEMA.TABLE; repeatable.
     #[arg(long = "table", value_name = "TABLE")]
     pub(crate) tables: Vec<String>,
@@ -18,7 +18,7 @@ pub(crate) struct ConsumerArgs {
 
 #[derive(Clone, Copy, Debug, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Consumer {
+pub(crate) enum ConsumerArg {
     Flink,
     Spark,
     Clickhouse,

@@ -11,7 +11,7 @@ pub(crate) enum DrillCommand {
     #[command(after_help = "Examples:
   tidewire drill run --fault drain-node
   tidewire drill run --fault kill-node --task orders --max-interruption 5s --yes -o json")]
-    Run(RunArgs),
+    Run(RunDrillArgs),
     /// List the last 100 drills.
     #[command(after_help = "Example:
   tidewire drill list")]
@@ -30,7 +30,7 @@ pub(crate) enum DrillCommand {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct RunArgs {
+pub(crate) struct RunDrillArgs {
     /// One of kill-node, freeze-node, isolate-node, drain-node and kill-leader. Except for
     /// drain-node, the victim must run with --allow-drills.
     #[arg(long)]

@@ -2,28 +2,28 @@
 
 use std::str::FromStr;
 
-use tidewire_client::wait::Condition;
+use tidewire_client::wait::WaitCondition;
 use tidewire_shared::Phase;
 
 /// The condition to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Goal {
+pub(crate) enum WaitGoal {
     /// The phase that the command leads to.
     Auto,
-    Given(Condition),
+    Given(WaitCondition),
 }
 
-impl Goal {
+impl WaitGoal {
     /// Resolves `Auto` to `phase`.
-    pub(crate) fn or(self, phase: Phase) -> Condition {
+    pub(crate) fn or(self, phase: Phase) -> WaitCondition {
         match self {
-            Self::Auto => Condition::Phase(phase),
+            Self::Auto => WaitCondition::Phase(phase),
             Self::Given(condition) => condition,
         }
     }
 }
 
-impl FromStr for Goal {
+impl FromStr for WaitGoal {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -37,8 +37,11 @@ mod tests {
 
     #[test]
     fn wait_defaults_to_the_commands_phase() {
-        let goal: Goal = "auto".parse().expect("a goal");
-        assert_eq!(goal.or(Phase::Paused), Condition::Phase(Phase::Paused));
-        assert_eq!(Goal::Given(Condition::CaughtUp).or(Phase::Paused), Condition::CaughtUp);
+        let goal: WaitGoal = "auto".parse().expect("a goal");
+        assert_eq!(goal.or(Phase::Paused), WaitCondition::Phase(Phase::Paused));
+        assert_eq!(
+            WaitGoal::Given(WaitCondition::CaughtUp).or(Phase::Paused),
+            WaitCondition::CaughtUp
+        );
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use tidewire_shared::TaskName;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct InitArgs {
+pub(crate) struct InitTaskArgs {
     /// `postgres://USER@HOST:PORT/DATABASE`, or the brokers of a Kafka cluster to copy. The
     /// password of a database can be in PGPASSWORD.
     #[arg(long, value_name = "URL|HOST:PORT,…")]
@@ -31,7 +31,7 @@ pub(crate) struct InitArgs {
     /// Record format of a PostgreSQL task; debezium_json by default. The others are those of
     /// Alibaba Cloud DTS.
     #[arg(long, value_enum, ignore_case = true)]
-    pub(crate) format: Option<RecordFormat>,
+    pub(crate) format: Option<RecordFormatArg>,
     /// Properties file of a Java or librdkafka client, with the TLS and SASL settings of a Kafka
     /// source.
     #[arg(long, value_name = "FILE")]
@@ -43,7 +43,7 @@ pub(crate) struct InitArgs {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 #[value(rename_all = "snake_case")]
-pub(crate) enum RecordFormat {
+pub(crate) enum RecordFormatArg {
     #[default]
     #[value(aliases = ["debezium", "debezium-json"])]
     DebeziumJson,

@@ -63,9 +63,9 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-    use crate::args::Command;
+    use crate::args::CliCommand;
 
-    fn command(line: &str) -> Result<Command, Error> {
+    fn command(line: &str) -> Result<CliCommand, Error> {
         let words = ["tidewire"].into_iter().chain(line.split(' ')).map(OsString::from);
         parse(&words.collect::<Vec<_>>()).map(|args| args.command)
     }
@@ -83,8 +83,8 @@ mod tests {
                 assert_eq!(command(&line).unwrap_err().kind(), ErrorKind::DisplayHelp, "{line}");
             }
         }
-        assert!(matches!(command("node drain a b"), Ok(Command::Nodes(_))));
-        assert!(matches!(command("node --name list"), Ok(Command::Node(_))));
+        assert!(matches!(command("node drain a b"), Ok(CliCommand::Nodes(_))));
+        assert!(matches!(command("node --name list"), Ok(CliCommand::Node(_))));
     }
 
     #[test]

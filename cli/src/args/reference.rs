@@ -6,7 +6,7 @@ use heck::ToSnakeCase;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tidewire_client::Exit;
+use tidewire_client::ExitStatus;
 
 use super::Args;
 
@@ -19,7 +19,7 @@ fn cli_reference_is_current() {
         [Automation](../guides/automation.md) describes timeouts and JSON output.\n\n\
         ## Exit codes\n\n| Code | Meaning |\n|---|---|\n| 0 | Success. |\n"
         .to_owned();
-    for exit in <Exit as strum::IntoEnumIterator>::iter() {
+    for exit in <ExitStatus as strum::IntoEnumIterator>::iter() {
         let meaning = strum::EnumMessage::get_documentation(&exit).unwrap();
         page += &row(&[(exit as u8).to_string(), meaning.to_owned()]);
     }
@@ -81,7 +81,7 @@ fn server_configuration_reference_is_current() {
          Conflicting values of a security setting are refused: `tls` and its keys, `adminTokenHash`, `certDir`, \
          and the keys\nthat start with `allow` or end in `File`.\n\n\
          See also [Deployment](../guides/deployment.md) and the [log options](cli.md#global-options).\n",
-        &settings::<tidewire_coordinator::Config>(
+        &settings::<tidewire_coordinator::CoordinatorConfig>(
             "coordinator",
             include_str!("../../../coordinator/src/config.rs"),
             &json!({"name": "c1", "listen": "c1:7400", "dataDir": "/data"}),

@@ -6,9 +6,9 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args as ClapArgs, Subcommand};
 use serde::Serialize;
 use tidewire_shared::{HostPort, NodeName, Period};
-use tidewire_tls::Role;
+use tidewire_tls::CertificateRole;
 
-use crate::target::Token;
+use crate::target::TokenText;
 
 const DEFAULT_PORT: u16 = 7400;
 
@@ -20,7 +20,7 @@ pub(crate) enum SetupCommand {
     #[command(after_help = "Example:
   tidewire cluster init --dir cluster --nodes node-1,node-2 \\
       --coordinators c1=c1.example:7400,c2=c2.example:7400,c3=c3.example:7400")]
-    Init(InitArgs),
+    Init(InitClusterArgs),
     /// Create an expiring token with which new members obtain their certificates.
     #[command(after_help = "Examples:
   (umask 077; tidewire cluster join-token > join.token)
@@ -28,7 +28,7 @@ pub(crate) enum SetupCommand {
     JoinToken {
         /// Kind of member that may enroll.
         #[arg(long, default_value = "node", value_parser = role())]
-        role: Role,
+        role: CertificateRole,
         /// Time until the token expires.
         #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = positive)]
         ttl: Period,
@@ -54,7 +54,7 @@ pub(crate) enum SetupCommand {
 }
 
 #[derive(Debug, ClapArgs)]
-pub(crate) struct InitArgs {
+pub(crate) struct InitClusterArgs {
     /// Output directory, which must be new or empty.
     #[arg(long, default_value = "tidewire-cluster")]
     pub(crate) dir: PathBuf,
@@ -112,7 +112,7 @@ pub(crate) struct EnrollArgs {
     /// Token from `tidewire cluster join-token`; used only if there is no valid stored certificate.
     #[arg(long, value_name = "TOKEN", env = "TIDEWIRE_JOIN_TOKEN", hide_env_values = true)]
     #[serde(skip)]
-    pub(crate) join_token: Option<Token>,
+    pub(crate) join_token: Option<TokenText>,
     /// File that contains the join token.
     #[arg(long, value_name = "FILE", env = "TIDEWIRE_JOIN_TOKEN_FILE")]
     pub(crate) join_token_file: Option<PathBuf>,
@@ -149,8 +149,9 @@ fn coordinator(text: &str) -> Result<CoordinatorAddress, String> {
     Ok(CoordinatorAddress { name: name(member)?, host: host.to_owned(), port })
 }
 
-fn role() -> impl TypedValueParser<Value = Role> {
-    PossibleValuesParser::new(["node", "coordinator"]).try_map(|text| text.parse::<Role>())
+fn role() -> impl TypedValueParser<Value = CertificateRole> {
+    PossibleValuesParser::new(["node", "coordinator"])
+        .try_map(|text| text.parse::<CertificateRole>())
 }
 
 fn name(text: &str) -> Result<NodeName, String> {

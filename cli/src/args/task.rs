@@ -8,7 +8,7 @@ use tidewire_shared::{NodeName, Period, TaskName};
 
 use super::apply::{TaskOptions, WaiveArgs};
 use super::consumer::ConsumerArgs;
-use super::goal::Goal;
+use super::goal::WaitGoal;
 use super::tail::TailArgs;
 use super::verify::{DismissArgs, VerifyArgs};
 
@@ -72,7 +72,7 @@ pub(crate) enum TaskCommand {
   tidewire task delete orders
   tidewire task delete -f orders.yaml --yes
   tidewire task delete --forget orders")]
-    Delete(DeleteArgs),
+    Delete(DeleteTaskArgs),
     /// Move a paused or failed task, or paused or blocked topics, to another position that the
     /// source still retains.
     #[command(
@@ -228,7 +228,7 @@ pub(crate) enum TaskCommand {
         names: Vec<TaskName>,
         /// Phase to wait for, such as Synchronizing, or caught-up.
         #[arg(long = "for", value_name = "PHASE|caught-up")]
-        goal: Goal,
+        goal: WaitGoal,
     },
     /// Print a document with every default filled in.
     #[command(after_help = EXPLAIN_EXAMPLE)]
@@ -297,7 +297,7 @@ pub(crate) struct PrecheckSubject {
 }
 
 #[derive(Debug, ClapArgs)]
-pub(crate) struct DeleteArgs {
+pub(crate) struct DeleteTaskArgs {
     /// Task names.
     #[arg(required_unless_present = "file", value_name = "NAME")]
     pub(crate) names: Vec<TaskName>,
@@ -319,7 +319,7 @@ pub(crate) struct TaskActionArgs {
     pub(crate) names: Vec<TaskName>,
     /// Wait until the task reaches a phase; defaults to the phase that this command leads to.
     #[arg(long, value_name = "PHASE", num_args = 0..=1, require_equals = true, default_missing_value = "auto")]
-    pub(crate) wait: Option<Goal>,
+    pub(crate) wait: Option<WaitGoal>,
 }
 
 #[derive(Debug, ClapArgs)]

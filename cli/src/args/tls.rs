@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde::Serialize;
-use tidewire_tls::TlsMode;
+use tidewire_tls::ClusterTlsMode;
 
 #[derive(Debug, Default, PartialEq, Args, Serialize)]
 pub(crate) struct TlsArgs {
@@ -20,7 +20,7 @@ pub(crate) struct TlsArgs {
     /// `require` (the default), or `allow` and then `prefer` while a plaintext cluster moves to
     /// TLS; `tls.mode` in the configuration file.
     #[arg(long = "tls-mode", value_name = "MODE", env = "TIDEWIRE_TLS_MODE")]
-    mode: Option<TlsMode>,
+    mode: Option<ClusterTlsMode>,
 }
 
 impl TlsArgs {

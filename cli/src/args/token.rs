@@ -4,7 +4,7 @@ use clap::Subcommand;
 use tidewire_shared::TokenName;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum TokenCommand {
+pub(crate) enum TokenSubcommand {
     /// Create an API token and print it; it cannot be shown again.
     #[command(after_help = "Examples:
   tidewire token create alice --role operator --ttl 30d

@@ -3,7 +3,7 @@
 use clap::Args;
 use tidewire_shared::Period;
 
-use crate::output::top::Sort;
+use crate::output::top::TopOrder;
 
 const MIN_INTERVAL: Period = Period(500);
 
@@ -18,7 +18,7 @@ pub(crate) struct TopArgs {
     pub(crate) interval: Period,
     /// Order of the tasks.
     #[arg(long, value_enum, default_value = "delay")]
-    pub(crate) sort: Sort,
+    pub(crate) sort: TopOrder,
     /// Print one sample and exit. Implied if stdout is not a terminal, and by JSON or YAML output.
     #[arg(long)]
     pub(crate) once: bool,

@@ -1,7 +1,7 @@
 //! Implements `tidewire alert`.
 
 use serde_json::json;
-use tidewire_client::{Admin, Client, Exit, Failure, request_id};
+use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::test_channel_request::Subject;
 use tidewire_shared::{Channel, ChannelName, TaskName};
@@ -12,13 +12,13 @@ use crate::input;
 use crate::output::alert::{
     AlertsView, ChannelView, MessageView, PushView, alerts_table, channel_table, history_table,
 };
-use crate::output::{Format, print, print_yaml, progress};
+use crate::output::{OutputFormat, print, print_yaml, progress};
 
 pub(super) async fn run(
-    client: &Client,
+    client: &AdminClient,
     command: AlertCommand,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     match command {
         AlertCommand::Apply { file } => {
             let channel = input::channel(&file, format)?;
@@ -40,51 +40,55 @@ pub(super) async fn run(
 }
 
 pub(super) async fn apply(
-    client: &Client,
+    client: &AdminClient,
     channel: Channel,
-) -> Result<pb::ApplyChannelResponse, Failure> {
+) -> Result<pb::ApplyChannelResponse, CommandError> {
     let object = object_name(&channel.name);
     let request =
         pb::ApplyChannelRequest { request_id: request_id(), channel: Some(channel.into()) };
     client.call(&object, request, Admin::apply_channel).await
 }
 
-async fn get(client: &Client, name: &ChannelName, format: Format) -> Result<(), Failure> {
+async fn get(
+    client: &AdminClient,
+    name: &ChannelName,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let request = pb::GetChannelRequest { name: name.to_string() };
     let response = client.call(&object_name(name), request, Admin::get_channel).await?;
     show(response.channel.unwrap_or_default().try_into()?, format)
 }
 
 /// Prints a channel. The YAML form is a document that can be edited and reapplied.
-fn show(view: ChannelView, format: Format) -> Result<(), Failure> {
+fn show(view: ChannelView, format: OutputFormat) -> Result<(), CommandError> {
     match format {
-        Format::Yaml => print_yaml(&view.document),
+        OutputFormat::Yaml => print_yaml(&view.document),
         _ => print(format, &view, |wide| channel_table(std::slice::from_ref(&view), wide)),
     }
 }
 
-async fn list(client: &Client, format: Format) -> Result<(), Failure> {
+async fn list(client: &AdminClient, format: OutputFormat) -> Result<(), CommandError> {
     let response = client.call("alerts", pb::ListAlertsRequest {}, Admin::list_alerts).await?;
     let view = AlertsView::try_from(response)?;
     print(format, &view, |wide| alerts_table(&view, wide))
 }
 
 pub(super) async fn delete(
-    client: &Client,
+    client: &AdminClient,
     name: &ChannelName,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let request = pb::ChannelRequest { request_id: request_id(), name: name.to_string() };
     client.call(&object_name(name), request, Admin::delete_channel).await?;
     print(format, &json!({"name": name}), |_| format!("channel {name} deleted"))
 }
 
 async fn history(
-    client: &Client,
+    client: &AdminClient,
     task: Option<&TaskName>,
     last: usize,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let task = task.map_or_else(String::new, TaskName::to_string);
     let response =
         client.call("alerts", pb::AlertHistoryRequest { task }, Admin::alert_history).await?;
@@ -94,7 +98,11 @@ async fn history(
     print(format, &views, |wide| history_table(&views, wide))
 }
 
-async fn test(client: &Client, args: ChannelTestArgs, format: Format) -> Result<(), Failure> {
+async fn test(
+    client: &AdminClient,
+    args: ChannelTestArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let (object, subject) = match (args.name, &args.file) {
         (Some(name), _) => (object_name(&name), Subject::Name(name.to_string())),
         (None, Some(file)) => {
@@ -111,7 +119,7 @@ async fn test(client: &Client, args: ChannelTestArgs, format: Format) -> Result<
         return Ok(());
     }
     let reason = view.why.unwrap_or_default();
-    Err(Failure::new(Exit::Failed, "not_delivered", object, reason)
+    Err(CommandError::new(ExitStatus::Failed, "not_delivered", object, reason)
         .remedy("fix the channel or its receiver, then test again"))
 }
 

@@ -7,18 +7,22 @@ mod diff;
 mod documents;
 mod prune;
 
-use tidewire_client::{Client, Exit, Failure};
-use tidewire_document::Resource;
+use tidewire_client::{AdminClient, CommandError, ExitStatus};
+use tidewire_document::DocumentResource;
 
 use self::documents::check_waivers;
-pub(super) use self::documents::{Entry, check_references, load};
+pub(super) use self::documents::{DocumentEntry, check_references, load};
 use super::task::change;
 use super::{alert, confirm, connection, for_each, task};
-use crate::args::apply::{ApplyArgs, DeleteArgs, TaskOptions, WaiveArgs};
+use crate::args::apply::{ApplyArgs, DeleteDocumentsArgs, TaskOptions, WaiveArgs};
 use crate::output::apply::{AppliedView, applied_table};
-use crate::output::{Format, print};
+use crate::output::{OutputFormat, print};
 
-pub(super) async fn run(client: &Client, args: ApplyArgs, format: Format) -> Result<(), Failure> {
+pub(super) async fn run(
+    client: &AdminClient,
+    args: ApplyArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let mut entries = load(&args.files, format)?;
     check_waivers(&entries, &args.tasks.waive)?;
     check_references(client, &entries).await?;
@@ -32,7 +36,7 @@ pub(super) async fn run(client: &Client, args: ApplyArgs, format: Format) -> Res
         undeclared.iter_mut().for_each(|view| view.outcome = "to delete".into());
         if args.diff {
             let refusals = diff::compare_all(client, &mut entries, format).await?;
-            Failure::all(refusals).map_or(Ok(()), Err)
+            CommandError::all(refusals).map_or(Ok(()), Err)
         } else {
             entries.iter_mut().for_each(|entry| entry.view.outcome = "valid".into());
             Ok(())
@@ -47,14 +51,16 @@ pub(super) async fn run(client: &Client, args: ApplyArgs, format: Format) -> Res
         }
     };
 
-    let view =
-        |entry: Entry| AppliedView { phase: entry.task.map(|task| task.phase), ..entry.view };
+    let view = |entry: DocumentEntry| AppliedView {
+        phase: entry.task.map(|task| task.phase),
+        ..entry.view
+    };
     let views: Vec<_> = entries.into_iter().map(view).chain(undeclared).collect();
     // The table is omitted if the only document has failed its precheck, because the outcome
     // `created` would contradict the error.
     if !change::is_rejected(&result)
         || views.len() > 1
-        || matches!(format, Format::Json | Format::Yaml)
+        || matches!(format, OutputFormat::Json | OutputFormat::Yaml)
     {
         print(format, &views, |_| applied_table(&views))?;
     }
@@ -63,10 +69,10 @@ pub(super) async fn run(client: &Client, args: ApplyArgs, format: Format) -> Res
 
 /// Deletes the objects that the documents define, each before the objects that it uses.
 pub(super) async fn delete(
-    client: &Client,
-    args: DeleteArgs,
-    format: Format,
-) -> Result<(), Failure> {
+    client: &AdminClient,
+    args: DeleteDocumentsArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let mut entries = load(&args.files, format)?;
     entries.reverse();
     if !args.yes && confirm::is_interactive() {
@@ -81,9 +87,9 @@ pub(super) async fn delete(
         )?;
     }
     for_each(&entries, format, async |entry| match &entry.resource {
-        Resource::Task(spec) => task::delete(client, spec.name(), true, format).await,
-        Resource::Channel(channel) => alert::delete(client, &channel.name, format).await,
-        Resource::Connection(connection) => {
+        DocumentResource::Task(spec) => task::delete(client, spec.name(), true, format).await,
+        DocumentResource::Channel(channel) => alert::delete(client, &channel.name, format).await,
+        DocumentResource::Connection(connection) => {
             connection::delete(client, &connection.name, format).await
         }
     })
@@ -92,22 +98,22 @@ pub(super) async fn delete(
 
 /// Applies all documents, then starts all tasks, then waits for them.
 async fn apply_all(
-    client: &Client,
-    entries: &mut [Entry],
+    client: &AdminClient,
+    entries: &mut [DocumentEntry],
     options: &TaskOptions,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     for entry in entries.iter_mut() {
         if let Err(failure) = Box::pin(apply(client, entry, &options.waive, format)).await {
             // An earlier attempt may have taken effect before the coordinators stopped answering.
-            let is_unknown = failure.exit == Exit::Unreachable;
+            let is_unknown = failure.exit == ExitStatus::Unreachable;
             entry.view.outcome = if is_unknown { "unknown" } else { "failed" }.into();
             return Err(failure);
         }
     }
 
-    for Entry { resource, task, .. } in entries.iter_mut() {
-        if let (Resource::Task(spec), Some(applied)) = (resource, task.take()) {
+    for DocumentEntry { resource, task, .. } in entries.iter_mut() {
+        if let (DocumentResource::Task(spec), Some(applied)) = (resource, task.take()) {
             *task = Some(
                 Box::pin(change::start_if_requested(client, spec.name(), applied, options, format))
                     .await?,
@@ -115,8 +121,8 @@ async fn apply_all(
         }
     }
 
-    for Entry { resource, task, .. } in entries {
-        if let (Resource::Task(spec), Some(started)) = (resource, task.take()) {
+    for DocumentEntry { resource, task, .. } in entries {
+        if let (DocumentResource::Task(spec), Some(started)) = (resource, task.take()) {
             *task = Some(
                 change::wait_if_requested(client, spec.name(), started, options, format).await?,
             );
@@ -127,17 +133,17 @@ async fn apply_all(
 
 /// Creates or updates one object, without starting it.
 pub(super) async fn apply(
-    client: &Client,
-    entry: &mut Entry,
+    client: &AdminClient,
+    entry: &mut DocumentEntry,
     waive: &WaiveArgs,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     entry.view.outcome = match &entry.resource {
-        Resource::Connection(connection) => {
+        DocumentResource::Connection(connection) => {
             connection::apply(client, connection.clone()).await?.outcome
         }
-        Resource::Channel(channel) => alert::apply(client, channel.clone()).await?.outcome,
-        Resource::Task(spec) => {
+        DocumentResource::Channel(channel) => alert::apply(client, channel.clone()).await?.outcome,
+        DocumentResource::Task(spec) => {
             let (task, outcome) =
                 change::apply(client, spec.clone(), waive.clone(), format).await?;
             entry.task = Some(task);

@@ -1,20 +1,24 @@
 //! Implements `tidewire audit`.
 
-use tidewire_client::{Admin, Client, Failure};
+use tidewire_client::{Admin, AdminClient, CommandError};
 use tidewire_proto::admin::v1 as pb;
 
 use crate::args::AuditArgs;
 use crate::output::audit::{EntryView, audit_table};
-use crate::output::{Format, print};
+use crate::output::{OutputFormat, print};
 
 /// Object kinds that appear in the audit log.
 const KINDS: [&str; 9] =
     ["task", "node", "coordinator", "connection", "channel", "secret", "token", "drill", "cluster"];
 
-pub(super) async fn run(client: &Client, args: AuditArgs, format: Format) -> Result<(), Failure> {
+pub(super) async fn run(
+    client: &AdminClient,
+    args: AuditArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     if let Some(unknown) = args.object.first().filter(|kind| !KINDS.contains(&kind.as_str())) {
         let reason = "unknown object kind";
-        return Err(Failure::invalid(unknown, reason).remedy(format!(
+        return Err(CommandError::invalid(unknown, reason).remedy(format!(
             "use one of {}, followed by a name: `tidewire audit task orders`",
             KINDS.join(", ")
         )));

@@ -6,21 +6,21 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use tidewire_client::{Client, Failure, Recovery};
+use tidewire_client::{AdminClient, CommandError, Recovery};
 use tidewire_coordinator::restore::{RestoreOptions, RestoreTarget, STDIN};
 use tidewire_coordinator::{BACKUP_MAGIC, create_key_file};
 use tidewire_proto::recovery::v1::BackupRequest;
 
 use super::server::settings;
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::args::backup::{BackupArgs, BackupCommand, RestoreArgs};
 use crate::cert_dir::CERT;
 use crate::connect;
 use crate::output::backup::{BackupView, RestoreView};
-use crate::output::{Format, print, progress, warn};
+use crate::output::{OutputFormat, print, progress, warn};
 use crate::{input, private_file};
 
-pub(super) async fn run(command: BackupCommand, common: &Common) -> Result<(), Failure> {
+pub(super) async fn run(command: BackupCommand, common: &CommonArgs) -> Result<(), CommandError> {
     match command {
         BackupCommand::Backup(args) => {
             backup(&connect::client(common)?, &args, common.output).await
@@ -29,7 +29,11 @@ pub(super) async fn run(command: BackupCommand, common: &Common) -> Result<(), F
     }
 }
 
-async fn backup(client: &Client, args: &BackupArgs, format: Format) -> Result<(), Failure> {
+async fn backup(
+    client: &AdminClient,
+    args: &BackupArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let key = args.secret_key_file.as_deref().map(|path| {
         create_key_file(path)?;
         input::read_text(path)
@@ -39,12 +43,12 @@ async fn backup(client: &Client, args: &BackupArgs, format: Format) -> Result<()
     let to_stdout = args.file == Path::new("-");
     if to_stdout && stdout().is_terminal() {
         return Err(
-            Failure::invalid("stdout", "is a terminal").remedy("redirect it, or name a file")
+            CommandError::invalid("stdout", "is a terminal").remedy("redirect it, or name a file")
         );
     }
     if !to_stdout && holds_other_data(&args.file) {
         let path = args.file.display().to_string();
-        let failure = Failure::refused(path, "exists and is not a backup");
+        let failure = CommandError::refused(path, "exists and is not a backup");
         return Err(failure.remedy("choose another path"));
     }
 
@@ -100,10 +104,10 @@ impl CertificateSettings {
     }
 }
 
-async fn restore(args: &RestoreArgs, format: Format) -> Result<(), Failure> {
+async fn restore(args: &RestoreArgs, format: OutputFormat) -> Result<(), CommandError> {
     if args.source == Path::new(STDIN) && stdin().is_terminal() {
         return Err(
-            Failure::invalid("stdin", "is a terminal").remedy("redirect it, or name a file")
+            CommandError::invalid("stdin", "is a terminal").remedy("redirect it, or name a file")
         );
     }
 

@@ -1,15 +1,15 @@
 //! Implements `tidewire cluster`.
 
-use tidewire_client::{Admin, Client, Failure, request_id};
+use tidewire_client::{Admin, AdminClient, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 
 use super::{backup, membership, setup};
-use crate::args::{ClusterCommand, Common};
+use crate::args::{ClusterCommand, CommonArgs};
 use crate::connect;
 use crate::output::cluster::{ClusterView, cluster_table};
-use crate::output::{Format, print};
+use crate::output::{OutputFormat, print};
 
-pub(super) async fn run(command: ClusterCommand, common: &Common) -> Result<(), Failure> {
+pub(super) async fn run(command: ClusterCommand, common: &CommonArgs) -> Result<(), CommandError> {
     let client = || connect::client(common);
     let format = common.output;
     match command {
@@ -21,13 +21,13 @@ pub(super) async fn run(command: ClusterCommand, common: &Common) -> Result<(), 
     }
 }
 
-async fn finalize_upgrade(client: &Client, format: Format) -> Result<(), Failure> {
+async fn finalize_upgrade(client: &AdminClient, format: OutputFormat) -> Result<(), CommandError> {
     let request = pb::FinalizeUpgradeRequest { request_id: request_id() };
     let response = match client.call("cluster", request, Admin::finalize_upgrade).await {
         Err(failure) if failure.code == "unimplemented" => {
             let reason = "the leader or the contacted coordinator runs release 0.1.0";
             return Err(
-                Failure::refused("cluster", reason).remedy("upgrade all coordinators first")
+                CommandError::refused("cluster", reason).remedy("upgrade all coordinators first")
             );
         }
         response => response?,
@@ -39,13 +39,13 @@ async fn finalize_upgrade(client: &Client, format: Format) -> Result<(), Failure
     print(format, &view, |_| format!("cluster version {verb} {version}"))
 }
 
-async fn show_status(client: &Client, format: Format) -> Result<(), Failure> {
+async fn show_status(client: &AdminClient, format: OutputFormat) -> Result<(), CommandError> {
     let view = view(client).await?;
     print(format, &view, |wide| cluster_table(&view, wide))
 }
 
 /// Fetches the cluster status for display. Fails early if the cluster has no quorum.
-pub(super) async fn view(client: &Client) -> Result<ClusterView, Failure> {
+pub(super) async fn view(client: &AdminClient) -> Result<ClusterView, CommandError> {
     tokio::select! {
         status = status(client) => Ok(status?.into()),
         // Do not fail early if `--timeout` is given, because scripts use it to wait for a cluster
@@ -55,6 +55,8 @@ pub(super) async fn view(client: &Client) -> Result<ClusterView, Failure> {
 }
 
 /// Fetches the cluster status.
-pub(super) async fn status(client: &Client) -> Result<pb::ClusterStatusResponse, Failure> {
+pub(super) async fn status(
+    client: &AdminClient,
+) -> Result<pb::ClusterStatusResponse, CommandError> {
     client.call("cluster", pb::ClusterStatusRequest {}, Admin::cluster_status).await
 }

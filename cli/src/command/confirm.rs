@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, IsTerminal, Write};
 
-use tidewire_client::{Client, Failure};
+use tidewire_client::{AdminClient, CommandError};
 use tidewire_shared::{Desired, TaskName};
 
 use super::wait;
@@ -12,7 +12,7 @@ use crate::terminal::escape_line;
 ///
 /// # Errors
 /// If the user declines or the task cannot be fetched.
-pub(super) async fn deletion(client: &Client, name: &TaskName) -> Result<(), Failure> {
+pub(super) async fn deletion(client: &AdminClient, name: &TaskName) -> Result<(), CommandError> {
     if !is_interactive() {
         return Ok(());
     }
@@ -28,7 +28,7 @@ pub(super) async fn deletion(client: &Client, name: &TaskName) -> Result<(), Fai
     if confirm(&question, &mut std::io::stdin().lock(), &mut std::io::stderr().lock()) {
         return Ok(());
     }
-    Err(Failure::invalid(format!("task {name}"), "nothing was deleted")
+    Err(CommandError::invalid(format!("task {name}"), "nothing was deleted")
         .remedy("answer y or add --yes to confirm"))
 }
 
@@ -36,7 +36,7 @@ pub(super) async fn deletion(client: &Client, name: &TaskName) -> Result<(), Fai
 ///
 /// # Errors
 /// If the user declines or the task cannot be fetched.
-pub(super) async fn termination(client: &Client, name: &TaskName) -> Result<(), Failure> {
+pub(super) async fn termination(client: &AdminClient, name: &TaskName) -> Result<(), CommandError> {
     if !is_interactive() {
         return Ok(());
     }
@@ -56,7 +56,7 @@ pub(super) fn is_interactive() -> bool {
 ///
 /// # Errors
 /// If the user declines or there is no terminal.
-pub(super) fn rewind(name: &TaskName, effects: &[String]) -> Result<(), Failure> {
+pub(super) fn rewind(name: &TaskName, effects: &[String]) -> Result<(), CommandError> {
     required(&format!("task {name}"), &effects.join("; "), "Rewind")
 }
 
@@ -64,19 +64,19 @@ pub(super) fn rewind(name: &TaskName, effects: &[String]) -> Result<(), Failure>
 ///
 /// # Errors
 /// If the user declines or there is no terminal.
-pub(super) fn required(object: &str, effects: &str, action: &str) -> Result<(), Failure> {
+pub(super) fn required(object: &str, effects: &str, action: &str) -> Result<(), CommandError> {
     if is_interactive() {
         let question = format!("{object}: {effects}. {action}? [y/N] ");
         if confirm(&question, &mut std::io::stdin().lock(), &mut std::io::stderr().lock()) {
             return Ok(());
         }
     }
-    Err(Failure::invalid(object, effects).remedy("add --yes to confirm"))
+    Err(CommandError::invalid(object, effects).remedy("add --yes to confirm"))
 }
 
 /// Returns the error for a rewind that was not confirmed.
-pub(super) fn unconfirmed(name: &TaskName, effects: &str) -> Failure {
-    Failure::invalid(format!("task {name}"), effects).remedy("add --yes to confirm")
+pub(super) fn unconfirmed(name: &TaskName, effects: &str) -> CommandError {
+    CommandError::invalid(format!("task {name}"), effects).remedy("add --yes to confirm")
 }
 
 /// Prompts and returns whether the answer is yes. Empty input means no.

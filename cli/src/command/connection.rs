@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tidewire_client::{Admin, Client, Exit, Failure, request_id};
+use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::test_connection_request::Subject;
 use tidewire_proto::convert::required;
@@ -16,16 +16,16 @@ use crate::input;
 use crate::output::connection::{
     ConnectionView, DiscoveryView, TestView, connection_list, discovery_table, test_table,
 };
-use crate::output::{Format, print, print_yaml, progress, warn};
+use crate::output::{OutputFormat, print, print_yaml, progress, warn};
 
 /// Timeout for `test` and `discover`, which contact servers that may be slow or unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(
-    client: &Client,
+    client: &AdminClient,
     command: ConnectionCommand,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     match command {
         ConnectionCommand::Apply { file } => {
             let connection = input::connection(&file, format)?;
@@ -51,9 +51,9 @@ pub(super) async fn run(
 }
 
 pub(super) async fn apply(
-    client: &Client,
+    client: &AdminClient,
     connection: Connection,
-) -> Result<pb::ApplyConnectionResponse, Failure> {
+) -> Result<pb::ApplyConnectionResponse, CommandError> {
     let object = object_name(&connection.name);
     let request = pb::ApplyConnectionRequest {
         request_id: request_id(),
@@ -64,15 +64,15 @@ pub(super) async fn apply(
 
 /// Fetches a registered connection, with inline secrets redacted.
 pub(super) async fn get(
-    client: &Client,
+    client: &AdminClient,
     name: &ConnectionName,
-) -> Result<pb::RegisteredConnection, Failure> {
+) -> Result<pb::RegisteredConnection, CommandError> {
     let request = pb::GetConnectionRequest { name: name.to_string() };
     let response = client.call(&object_name(name), request, Admin::get_connection).await?;
     Ok(response.connection.unwrap_or_default())
 }
 
-async fn list(client: &Client, format: Format) -> Result<(), Failure> {
+async fn list(client: &AdminClient, format: OutputFormat) -> Result<(), CommandError> {
     let response =
         client.call("connections", pb::ListConnectionsRequest {}, Admin::list_connections).await?;
     let views = response.connections.into_iter().map(ConnectionView::try_from);
@@ -81,16 +81,20 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
 }
 
 pub(super) async fn delete(
-    client: &Client,
+    client: &AdminClient,
     name: &ConnectionName,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let request = pb::ConnectionRequest { request_id: request_id(), name: name.to_string() };
     client.call(&object_name(name), request, Admin::delete_connection).await?;
     print(format, &json!({"name": name}), |_| format!("connection {name} deleted"))
 }
 
-async fn test(client: &Client, args: TestArgs, format: Format) -> Result<(), Failure> {
+async fn test(
+    client: &AdminClient,
+    args: TestArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let (object, subject) = match (args.name, &args.file) {
         (Some(name), _) => (object_name(&name), Subject::Name(name.to_string())),
         (None, Some(file)) => {
@@ -110,20 +114,27 @@ async fn test(client: &Client, args: TestArgs, format: Format) -> Result<(), Fai
         return Ok(());
     }
     let failure = match fault {
-        Some(fault) => Failure::new(Exit::PrecheckFailed, "test_failed", object, fault.to_string())
-            .remedy(fault.remedy),
-        None => Failure::new(Exit::PrecheckFailed, "test_failed", object, "no host accepts writes")
-            .remedy("add the primary to hosts, or promote a standby"),
+        Some(fault) => {
+            CommandError::new(ExitStatus::PrecheckFailed, "test_failed", object, fault.to_string())
+                .remedy(fault.remedy)
+        }
+        None => CommandError::new(
+            ExitStatus::PrecheckFailed,
+            "test_failed",
+            object,
+            "no host accepts writes",
+        )
+        .remedy("add the primary to hosts, or promote a standby"),
     };
     Err(failure)
 }
 
 async fn discover(
-    client: &Client,
+    client: &AdminClient,
     name: &ConnectionName,
     database: Option<String>,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let request = pb::DiscoverConnectionRequest {
         name: name.to_string(),
         database: database.unwrap_or_default(),
@@ -138,10 +149,10 @@ async fn discover(
 }
 
 /// Prints a connection. The YAML form is a document that can be edited and reapplied.
-fn show(connection: pb::RegisteredConnection, format: Format) -> Result<(), Failure> {
+fn show(connection: pb::RegisteredConnection, format: OutputFormat) -> Result<(), CommandError> {
     let view = ConnectionView::try_from(connection)?;
     match format {
-        Format::Yaml => print_yaml(&view.document),
+        OutputFormat::Yaml => print_yaml(&view.document),
         _ => print(format, &view, |wide| connection_list(std::slice::from_ref(&view), wide)),
     }
 }

@@ -1,24 +1,24 @@
 //! Implements `tidewire console`.
 
-use tidewire_client::Failure;
-use tidewire_console::{Console, Settings};
+use tidewire_client::CommandError;
+use tidewire_console::{Console, ConsoleSettings};
 use tidewire_tls::HttpsAcceptor;
 use tokio::runtime::Builder;
 
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::args::console::{ConsoleArgs, DEFAULT_ADDRESS};
-use crate::process::{SERVER_EXIT_TIMEOUT, Signals, block_on, disable_core_dumps};
-use crate::target::Target;
+use crate::process::{SERVER_EXIT_TIMEOUT, ShutdownSignals, block_on, disable_core_dumps};
+use crate::target::ClusterTarget;
 use crate::{connect, profile};
 
-pub(super) fn run(args: ConsoleArgs, common: &Common) -> Result<(), Failure> {
+pub(super) fn run(args: ConsoleArgs, common: &CommonArgs) -> Result<(), CommandError> {
     disable_core_dumps();
     let ConsoleArgs { listen, host: hosts, tls_cert, tls_key, allow_http } = args;
     let target = profile::resolve(&common.target, common.profile.as_deref())?;
     let tls = tls_cert.zip(tls_key).map(|(cert, key)| HttpsAcceptor::load(&cert, &key));
-    let settings = Settings { listen, hosts, tls: tls.transpose()?, allow_http };
+    let settings = ConsoleSettings { listen, hosts, tls: tls.transpose()?, allow_http };
     block_on(Builder::new_multi_thread(), SERVER_EXIT_TIMEOUT, async {
-        let mut signals = Signals::listen()?;
+        let mut signals = ShutdownSignals::listen()?;
         let console = bind(settings, &target).await?;
         tracing::info!("serving the console at {}", console.url());
         tokio::select! {
@@ -31,11 +31,12 @@ pub(super) fn run(args: ConsoleArgs, common: &Common) -> Result<(), Failure> {
 /// Binds a console at `listen`, or else at the default address, or else at a free port.
 pub(super) async fn bind_local(
     listen: Option<String>,
-    target: &Target,
-    tls: impl Fn() -> Result<Option<HttpsAcceptor>, Failure>,
-) -> Result<Console, Failure> {
-    let at =
-        async |listen| bind(Settings { listen, tls: tls()?, ..Settings::default() }, target).await;
+    target: &ClusterTarget,
+    tls: impl Fn() -> Result<Option<HttpsAcceptor>, CommandError>,
+) -> Result<Console, CommandError> {
+    let at = async |listen| {
+        bind(ConsoleSettings { listen, tls: tls()?, ..ConsoleSettings::default() }, target).await
+    };
     if listen.is_none()
         && let Ok(console) = at(DEFAULT_ADDRESS.to_owned()).await
     {
@@ -46,9 +47,9 @@ pub(super) async fn bind_local(
 
 /// Binds a console for `target`. It gets none of the target's credentials, which every visitor
 /// would share.
-async fn bind(settings: Settings, target: &Target) -> Result<Console, Failure> {
+async fn bind(settings: ConsoleSettings, target: &ClusterTarget) -> Result<Console, CommandError> {
     let endpoints = target.endpoints.clone();
     let ca = target.ca.clone();
-    let anonymous = Target { endpoints, ca, ..Target::default() };
+    let anonymous = ClusterTarget { endpoints, ca, ..ClusterTarget::default() };
     Console::bind(settings, connect::without_token(&anonymous, "console", None)?).await
 }

@@ -8,21 +8,21 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use tidewire_client::{Exit, Failure};
+use tidewire_client::{CommandError, ExitStatus};
 use tidewire_console::Console;
 use tidewire_shared::status::drill::KILLED_EXIT_STATUS;
 
-use self::child::Child;
-use self::credentials::Credentials;
-use self::plan::Plan;
+use self::child::DevProcess;
+use self::credentials::DevCredentials;
+use self::plan::DevPlan;
 use super::cluster::status;
 use super::console;
 use crate::args::server::DevArgs;
 use crate::cert_dir::{ADMIN_DIR, ADMIN_TOKEN};
 use crate::connect;
 use crate::output::{note, print_json, write};
-use crate::process::Signals;
-use crate::target::Target;
+use crate::process::ShutdownSignals;
+use crate::target::ClusterTarget;
 
 /// Timeout for the whole cluster to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,16 +39,16 @@ struct ReadyReport<'a> {
     endpoints: &'a [String],
     console: &'a str,
     dir: &'a Path,
-    coordinators: &'a [Child],
-    nodes: &'a [Child],
+    coordinators: &'a [DevProcess],
+    nodes: &'a [DevProcess],
     #[serde(flatten)]
-    credentials: Option<&'a Credentials>,
+    credentials: Option<&'a DevCredentials>,
 }
 
-pub(super) async fn run(args: DevArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: DevArgs) -> Result<(), CommandError> {
     let dir = directory(args.dir.clone())?;
-    let mut plan = Plan::new(&args, &dir)?;
-    let mut signals = Signals::listen()?;
+    let mut plan = DevPlan::new(&args, &dir)?;
+    let mut signals = ShutdownSignals::listen()?;
     let mut children = Vec::new();
     let outcome = supervise(&mut plan, &mut children, &args, &mut signals).await;
     stop(children).await;
@@ -64,13 +64,13 @@ pub(super) async fn run(args: DevArgs) -> Result<(), Failure> {
 
 /// Starts the children and monitors them until a shutdown signal arrives.
 async fn supervise(
-    plan: &mut Plan,
-    children: &mut Vec<Child>,
+    plan: &mut DevPlan,
+    children: &mut Vec<DevProcess>,
     args: &DevArgs,
-    signals: &mut Signals,
-) -> Result<(), Failure> {
+    signals: &mut ShutdownSignals,
+) -> Result<(), CommandError> {
     for member in plan.members() {
-        children.push(Child::start(member)?);
+        children.push(DevProcess::start(member)?);
     }
     plan.save()?;
     tokio::select! {
@@ -92,10 +92,11 @@ async fn supervise(
 
 /// Binds the console. The members have their ports by now, so the console's default port cannot
 /// take a member's port.
-async fn bind_console(plan: &Plan, port: Option<u16>) -> Result<Console, Failure> {
+async fn bind_console(plan: &DevPlan, port: Option<u16>) -> Result<Console, CommandError> {
     let credentials = plan.credentials.as_ref();
     let ca = credentials.map(|credentials| credentials.ca.clone());
-    let target = Target { endpoints: plan.endpoints.clone(), ca, ..Target::default() };
+    let target =
+        ClusterTarget { endpoints: plan.endpoints.clone(), ca, ..ClusterTarget::default() };
     let tls = || {
         credentials
             .map(|credentials| credentials.for_console(&plan.dir.join("tls/console")))
@@ -106,7 +107,7 @@ async fn bind_console(plan: &Plan, port: Option<u16>) -> Result<Console, Failure
 
 /// Reports the children that exited since the last poll, and restarts those that a drill killed.
 /// Others stay down, so that users can test failover with `kill`.
-fn handle_exits(plan: &mut Plan, children: &mut [Child]) -> Result<(), Failure> {
+fn handle_exits(plan: &mut DevPlan, children: &mut [DevProcess]) -> Result<(), CommandError> {
     let mut restarted = false;
     for (member, child) in plan.members().zip(children) {
         if let Some(status) = child.take_exit_status() {
@@ -117,7 +118,7 @@ fn handle_exits(plan: &mut Plan, children: &mut [Child]) -> Result<(), Failure> 
             }
         }
         if child.restart_at.is_some_and(|at| at <= Instant::now()) {
-            *child = Child::start(member)?;
+            *child = DevProcess::start(member)?;
             note(&format!("{} was killed by a drill; restarted as pid {}", child.name, child.pid));
             restarted = true;
         }
@@ -125,23 +126,23 @@ fn handle_exits(plan: &mut Plan, children: &mut [Child]) -> Result<(), Failure> 
     if restarted { plan.save() } else { Ok(()) }
 }
 
-async fn wait_until_up(plan: &Plan, children: &mut [Child]) -> Result<(), Failure> {
+async fn wait_until_up(plan: &DevPlan, children: &mut [DevProcess]) -> Result<(), CommandError> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        if let Some(child) = children.iter_mut().find_map(Child::startup_failure) {
+        if let Some(child) = children.iter_mut().find_map(DevProcess::startup_failure) {
             return Err(child);
         }
         let missing = match not_ready_reason(plan).await {
             Ok(None) => return Ok(()),
             Ok(Some(missing)) => missing,
-            Err(failure) if failure.exit == Exit::NotAllowed => {
+            Err(failure) if failure.exit == ExitStatus::NotAllowed => {
                 let file = plan.dir.join(ADMIN_DIR).join(ADMIN_TOKEN);
                 return Err(failure.remedy(format!("delete {} to get a new token", file.display())));
             }
             Err(failure) => failure.message,
         };
         if Instant::now() >= deadline {
-            return Err(Failure::failed(
+            return Err(CommandError::failed(
                 "cluster",
                 format_args!("did not start in time: {missing}"),
             )
@@ -152,14 +153,19 @@ async fn wait_until_up(plan: &Plan, children: &mut [Child]) -> Result<(), Failur
 }
 
 /// Queries every coordinator. Returns why the cluster is not ready, or `None` if it is.
-async fn not_ready_reason(plan: &Plan) -> Result<Option<String>, Failure> {
+async fn not_ready_reason(plan: &DevPlan) -> Result<Option<String>, CommandError> {
     for endpoint in &plan.endpoints {
         let (ca, token) = plan
             .credentials
             .as_ref()
             .map(|credentials| (credentials.ca.clone(), credentials.token.clone()))
             .unzip();
-        let target = Target { endpoints: vec![endpoint.clone()], ca, token, ..Target::default() };
+        let target = ClusterTarget {
+            endpoints: vec![endpoint.clone()],
+            ca,
+            token,
+            ..ClusterTarget::default()
+        };
         let client = connect::to_target(&target, Some(STATUS_TIMEOUT))?;
         let status = status(&client).await?;
         if status.leader.is_empty() {
@@ -182,11 +188,16 @@ async fn not_ready_reason(plan: &Plan) -> Result<Option<String>, Failure> {
     Ok(None)
 }
 
-fn announce(plan: &Plan, children: &[Child], console: &str, json: bool) -> Result<(), Failure> {
+fn announce(
+    plan: &DevPlan,
+    children: &[DevProcess],
+    console: &str,
+    json: bool,
+) -> Result<(), CommandError> {
     let (coordinators, nodes) = children.split_at(plan.coordinators.len().min(children.len()));
     let credentials = plan.credentials.as_ref();
     if json {
-        let Plan { endpoints, dir, .. } = plan;
+        let DevPlan { endpoints, dir, .. } = plan;
         return print_json(&ReadyReport {
             endpoints,
             console,
@@ -196,12 +207,13 @@ fn announce(plan: &Plan, children: &[Child], console: &str, json: bool) -> Resul
             credentials,
         });
     }
-    let list = |of: &[Child]| {
-        let line =
-            |child: &Child| format!("{} (pid {})  {}/metrics", child.name, child.pid, child.http);
+    let list = |of: &[DevProcess]| {
+        let line = |child: &DevProcess| {
+            format!("{} (pid {})  {}/metrics", child.name, child.pid, child.http)
+        };
         of.iter().map(line).collect::<Vec<_>>().join("\n                ")
     };
-    let exports = credentials.map(|Credentials { ca, token_file, .. }| {
+    let exports = credentials.map(|DevCredentials { ca, token_file, .. }| {
         let ca = ca.display();
         let token = token_file.display();
         format!("  export TIDEWIRE_CA='{ca}'\n  export TIDEWIRE_TOKEN_FILE='{token}'\n")
@@ -225,7 +237,7 @@ Ctrl-C stops it",
 }
 
 /// Stops the nodes first, so that they can commit or hand over their shards, then the coordinators.
-async fn stop(children: Vec<Child>) {
+async fn stop(children: Vec<DevProcess>) {
     let (nodes, coordinators): (Vec<_>, Vec<_>) =
         children.into_iter().partition(|child| child.is_node);
     for mut group in [nodes, coordinators] {
@@ -240,12 +252,12 @@ async fn stop(children: Vec<Child>) {
 }
 
 /// Returns the directory for data and logs, creating it if necessary.
-fn directory(given: Option<PathBuf>) -> Result<PathBuf, Failure> {
+fn directory(given: Option<PathBuf>) -> Result<PathBuf, CommandError> {
     let dir = given.unwrap_or_else(|| {
         std::env::temp_dir().join(format!("tidewire-dev-{}", std::process::id()))
     });
     std::fs::create_dir_all(&dir).and_then(|()| dir.canonicalize()).map_err(|error| {
-        Failure::failed(format!("directory {}", dir.display()), error)
+        CommandError::failed(format!("directory {}", dir.display()), error)
             .remedy("choose another directory with --dir")
     })
 }

@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_client::{Client, Drills, Exit, Failure, request_id};
+use tidewire_client::{AdminClient, CommandError, Drills, ExitStatus, request_id};
 use tidewire_proto::drill::v1 as pb;
 use tidewire_shared::{Period, Remedy};
 
 use super::confirm;
-use crate::args::drill::{DrillCommand, RunArgs};
+use crate::args::drill::{DrillCommand, RunDrillArgs};
 use crate::output::drill::{DrillView, drill_table};
-use crate::output::{Format, print, progress};
+use crate::output::{OutputFormat, print, progress};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Default of `--timeout`. The cluster ends a drill sooner.
@@ -18,10 +18,10 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(
-    client: &Client,
+    client: &AdminClient,
     command: DrillCommand,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     match command {
         DrillCommand::Run(args) => follow(client, start(client, args).await?, format).await,
         DrillCommand::Get { id, wait } => {
@@ -40,7 +40,7 @@ pub(super) async fn run(
     }
 }
 
-async fn start(client: &Client, args: RunArgs) -> Result<DrillView, Failure> {
+async fn start(client: &AdminClient, args: RunDrillArgs) -> Result<DrillView, CommandError> {
     let millis = |limit: Period| u64::try_from(limit.duration().as_millis()).unwrap_or(u64::MAX);
     let mut request = pb::RunDrillRequest {
         request_id: request_id(),
@@ -63,13 +63,17 @@ async fn start(client: &Client, args: RunArgs) -> Result<DrillView, Failure> {
     Ok(client.call("drill", request, Drills::run_drill).await?.into())
 }
 
-async fn get(client: &Client, id: &str) -> Result<DrillView, Failure> {
+async fn get(client: &AdminClient, id: &str) -> Result<DrillView, CommandError> {
     let request = pb::GetDrillRequest { id: id.to_owned() };
     Ok(client.call("drill", request, Drills::get_drill).await?.into())
 }
 
 /// Shows each stage until the drill has finished, then prints the report.
-async fn follow(client: &Client, mut drill: DrillView, format: Format) -> Result<(), Failure> {
+async fn follow(
+    client: &AdminClient,
+    mut drill: DrillView,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let deadline = client.with_default_timeout(WAIT_TIMEOUT).deadline();
     let id = drill.id.clone();
     let mut shown = String::new();
@@ -88,7 +92,8 @@ async fn follow(client: &Client, mut drill: DrillView, format: Format) -> Result
         }
         if Instant::now() >= deadline {
             let reason = "did not finish within the timeout";
-            return Err(Failure::new(Exit::Unreachable, "timeout", object, reason).remedy(remedy));
+            return Err(CommandError::new(ExitStatus::Unreachable, "timeout", object, reason)
+                .remedy(remedy));
         }
 
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -98,7 +103,8 @@ async fn follow(client: &Client, mut drill: DrillView, format: Format) -> Result
                 answered = Instant::now();
             }
             Err(error)
-                if error.exit == Exit::Unreachable && answered.elapsed() < RESTART_TIMEOUT => {}
+                if error.exit == ExitStatus::Unreachable
+                    && answered.elapsed() < RESTART_TIMEOUT => {}
             Err(error) => return Err(error.remedy(remedy)),
         }
     }
@@ -106,5 +112,6 @@ async fn follow(client: &Client, mut drill: DrillView, format: Format) -> Result
     print(format, &drill, |_| drill.report())?;
     let Some(reason) = drill.failure() else { return Ok(()) };
     let logs = format!("tidewire task logs {}", drill.task);
-    Err(Failure::failed(object, reason).remedy(Remedy::run("read the log of the failover", logs)))
+    Err(CommandError::failed(object, reason)
+        .remedy(Remedy::run("read the log of the failover", logs)))
 }

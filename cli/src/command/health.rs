@@ -4,11 +4,11 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use serde::Serialize;
-use tidewire_client::{Exit, Failure};
+use tidewire_client::{CommandError, ExitStatus};
 use tidewire_shared::HostPort;
 use ureq::Agent;
 
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::args::health::HealthArgs;
 use crate::output;
 use crate::target::variable;
@@ -24,14 +24,14 @@ struct Response {
     body: String,
 }
 
-pub(super) fn run(args: &HealthArgs, common: &Common) -> Result<(), Failure> {
+pub(super) fn run(args: &HealthArgs, common: &CommonArgs) -> Result<(), CommandError> {
     let addresses = match &args.url {
         Some(url) => vec![url.clone()],
         None if args.tasks => Vec::from_iter(variable(COORDINATOR_VARIABLE)),
         None => LISTEN_VARIABLES.into_iter().filter_map(variable).collect::<Vec<_>>(),
     };
     if addresses.is_empty() {
-        return Err(Failure::invalid("health", "has no address to check")
+        return Err(CommandError::invalid("health", "has no address to check")
             .remedy("pass the server's --http-listen, as in `tidewire health 127.0.0.1:7480`"));
     }
     let config = Agent::config_builder().proxy(None).max_redirects(0).http_status_as_error(false);
@@ -41,7 +41,7 @@ pub(super) fn run(args: &HealthArgs, common: &Common) -> Result<(), Failure> {
     let mut responses = Vec::new();
     for address in &addresses {
         let url = url_of(address, args.tasks).ok_or_else(|| {
-            Failure::invalid(address, "is not an address with a port")
+            CommandError::invalid(address, "is not an address with a port")
                 .remedy("use the server's --http-listen, such as 127.0.0.1:7480")
         })?;
         match get(&agent, &url) {
@@ -62,7 +62,7 @@ pub(super) fn run(args: &HealthArgs, common: &Common) -> Result<(), Failure> {
         None => Ok(()),
         Some(Response { url, status, .. }) => {
             let details = if args.tasks { "`tidewire task list`" } else { "the server's log" };
-            Err(Failure::failed(url, format_args!("answers with HTTP status {status}"))
+            Err(CommandError::failed(url, format_args!("answers with HTTP status {status}"))
                 .remedy(format!("see the response, and {details}")))
         }
     }
@@ -97,8 +97,8 @@ fn get(agent: &Agent, url: &str) -> Result<Response, ureq::Error> {
     Ok(Response { url: url.to_owned(), status: response.status().as_u16(), body })
 }
 
-fn unreachable(object: &str, reason: &str) -> Failure {
-    Failure::new(Exit::Unreachable, "unreachable", object, reason).remedy(
+fn unreachable(object: &str, reason: &str) -> CommandError {
+    CommandError::new(ExitStatus::Unreachable, "unreachable", object, reason).remedy(
         "check that the server is running, and that this address is its --http-listen and not \
          its API port",
     )

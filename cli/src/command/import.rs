@@ -5,20 +5,20 @@ mod dry_run;
 use std::path::Path;
 
 use serde_json::json;
-use tidewire_client::{Admin, Failure, request_id, secret_users};
-use tidewire_document::Problem;
-use tidewire_import::{Import, Purpose, Reference, Request};
+use tidewire_client::{Admin, CommandError, request_id, secret_users};
+use tidewire_document::DocumentProblem;
+use tidewire_import::{Import, ImportInput, ImportPurpose, VariableReference};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Fault, FaultKind, Remedy};
-use tidewire_takeover::{ConnectApi, Connectors, Options, Report, take_over};
+use tidewire_takeover::{ConnectApi, Connectors, TakeoverOptions, TakeoverReport, take_over};
 
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::args::import::ImportArgs;
 use crate::connect;
 use crate::input::read_text;
-use crate::output::{Format, print_json, progress, warn, write};
+use crate::output::{OutputFormat, print_json, progress, warn, write};
 
-pub(super) async fn run(args: ImportArgs, common: &Common) -> Result<(), Failure> {
+pub(super) async fn run(args: ImportArgs, common: &CommonArgs) -> Result<(), CommandError> {
     let format = common.output;
     let api = args.connect.as_deref().map(ConnectApi::new).transpose()?;
     let mut import = translate(&args, api.as_ref())?;
@@ -28,7 +28,8 @@ pub(super) async fn run(args: ImportArgs, common: &Common) -> Result<(), Failure
 
     if args.take_over {
         let is_version_known = api.is_some() && args.from_version.is_none();
-        let options = Options { api: api.as_ref(), is_dry_run: args.dry_run, is_version_known };
+        let options =
+            TakeoverOptions { api: api.as_ref(), is_dry_run: args.dry_run, is_version_known };
         let mut report = Messages { format, warnings: &mut import.warnings };
         for task in &mut import.tasks {
             take_over(task, &import.secrets, options, &mut report).await.map_err(refusal)?;
@@ -47,7 +48,7 @@ pub(super) async fn run(args: ImportArgs, common: &Common) -> Result<(), Failure
     }
 
     secrets(&import, args.store_secrets, common).await?;
-    if format != Format::Json {
+    if format != OutputFormat::Json {
         return write(&import.yaml());
     }
     let documents: Vec<_> = import.tasks.iter().map(|task| &task.document).collect();
@@ -56,7 +57,7 @@ pub(super) async fn run(args: ImportArgs, common: &Common) -> Result<(), Failure
     )
 }
 
-fn translate(args: &ImportArgs, api: Option<&ConnectApi>) -> Result<Import, Failure> {
+fn translate(args: &ImportArgs, api: Option<&ConnectApi>) -> Result<Import, CommandError> {
     let (origin, Connectors { configuration, version }) = match (api, &args.file) {
         (Some(api), name) => {
             let name = name.as_ref().map(|name| name.to_string_lossy());
@@ -69,34 +70,36 @@ fn translate(args: &ImportArgs, api: Option<&ConnectApi>) -> Result<Import, Fail
         (None, None) => unreachable!("clap requires a file or --connect"),
     };
     let worker = args.worker.as_deref().map(read_text).transpose()?;
-    let request = Request {
+    let request = ImportInput {
         configuration: &configuration,
         worker: worker.as_deref(),
         version: args.from_version.as_deref().or(version.as_deref()),
         resolver: Some(&resolve),
         purpose: match (args.take_over, args.rehearse) {
-            (true, _) => Purpose::Takeover,
-            (_, true) => Purpose::Rehearsal,
-            _ => Purpose::NewTask,
+            (true, _) => ImportPurpose::Takeover,
+            (_, true) => ImportPurpose::Rehearsal,
+            _ => ImportPurpose::NewTask,
         },
     };
     tidewire_import::import(request).map_err(|problems| failure(&origin, &problems))
 }
 
-pub(super) fn resolve(reference: &Reference<'_>) -> Option<String> {
+pub(super) fn resolve(reference: &VariableReference<'_>) -> Option<String> {
     let text = |path: &str| read_text(Path::new(path)).ok();
     match reference {
-        Reference::Variable(name) => std::env::var(name).ok(),
-        Reference::File(path) => {
+        VariableReference::Variable(name) => std::env::var(name).ok(),
+        VariableReference::File(path) => {
             text(path).map(|content| content.trim_end_matches(['\r', '\n']).to_owned())
         }
-        Reference::Property { path, name } => Reference::property(&text(path)?, name),
-        Reference::External => None,
+        VariableReference::Property { path, name } => {
+            VariableReference::property(&text(path)?, name)
+        }
+        VariableReference::External => None,
     }
 }
 
 /// Fails if a secret that the import would store is in use.
-async fn check_unused(import: &Import, common: &Common) -> Result<(), Failure> {
+async fn check_unused(import: &Import, common: &CommonArgs) -> Result<(), CommandError> {
     let is_stored =
         |name: &String| import.secrets.get(name).is_some_and(|secret| secret.value.is_some());
     if !import.secrets.keys().any(is_stored) {
@@ -113,7 +116,7 @@ async fn check_unused(import: &Import, common: &Common) -> Result<(), Failure> {
                     .or("leave out --store-secrets to use the stored value")
                     .or("add --overwrite-secrets to replace it")
                     .or("give the connector another name in the configuration");
-            return Err(Failure::refused(
+            return Err(CommandError::refused(
                 format!("secret {}", secret.name),
                 format!("is used by {users}"),
             )
@@ -125,7 +128,7 @@ async fn check_unused(import: &Import, common: &Common) -> Result<(), Failure> {
 
 /// Stores the secrets if `stores` is set and their values are known, and says how to store the
 /// others.
-async fn secrets(import: &Import, stores: bool, common: &Common) -> Result<(), Failure> {
+async fn secrets(import: &Import, stores: bool, common: &CommonArgs) -> Result<(), CommandError> {
     for (name, secret) in &import.secrets {
         if stores && let Some(value) = secret.value.as_ref() {
             let request = pb::SetSecretRequest {
@@ -151,33 +154,33 @@ async fn secrets(import: &Import, stores: bool, common: &Common) -> Result<(), F
     Ok(())
 }
 
-pub(super) fn failure(origin: &str, problems: &[Problem]) -> Failure {
+pub(super) fn failure(origin: &str, problems: &[DocumentProblem]) -> CommandError {
     let failures = problems.iter().map(|problem| {
         let object = match (problem.line, problem.path.as_str()) {
             (0, "") => origin.to_owned(),
             (_, "") => format!("{origin}:{}", problem.location()),
             _ => problem.location(),
         };
-        Failure::invalid(object, &problem.problem).remedy(&problem.remedy)
+        CommandError::invalid(object, &problem.problem).remedy(&problem.remedy)
     });
-    Failure::all(failures).expect("a failed import has a problem")
+    CommandError::all(failures).expect("a failed import has a problem")
 }
 
-fn refusal(fault: Fault) -> Failure {
+fn refusal(fault: Fault) -> CommandError {
     match fault.kind {
         FaultKind::SourceBusy | FaultKind::SourceState => {
-            Failure::refused(fault.object, fault.message).remedy(fault.remedy)
+            CommandError::refused(fault.object, fault.message).remedy(fault.remedy)
         }
         _ => fault.into(),
     }
 }
 
 struct Messages<'a> {
-    format: Format,
+    format: OutputFormat,
     warnings: &'a mut Vec<String>,
 }
 
-impl Report for Messages<'_> {
+impl TakeoverReport for Messages<'_> {
     fn progress(&mut self, text: &str) {
         progress(self.format, text);
     }

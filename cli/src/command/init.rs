@@ -8,45 +8,45 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use tidewire_cdc::replication::publish::publishes_roots;
-use tidewire_client::Failure;
-use tidewire_document::edit::Document;
+use tidewire_client::CommandError;
+use tidewire_document::edit::EditableDocument;
 use tidewire_node::standalone;
 use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::documents::{service_topics, topic_name};
 use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_shared::{Fault, TaskName, TaskSpec};
 
-use self::document::{CDC, COPY, Objects};
-use self::script::Script;
-use self::selection::Selection;
+use self::document::{CDC, COPY, DocumentObjects};
+use self::script::SetupScript;
+use self::selection::SelectedTables;
 use super::run::node_name;
 use super::{import, wait};
-use crate::args::init::{InitArgs, RecordFormat};
+use crate::args::init::{InitTaskArgs, RecordFormatArg};
 use crate::input::read_text;
 use crate::output::precheck::PrecheckView;
-use crate::output::{Format, print_json, progress, warn, write};
+use crate::output::{OutputFormat, print_json, progress, warn, write};
 use crate::target::variable;
 
-pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
+pub(super) async fn run(args: InitTaskArgs, format: OutputFormat) -> Result<(), CommandError> {
     let target = cluster(&args.brokers, args.target_config.as_deref(), format)?;
     let prefix = topic_prefix(args.topic_prefix.as_deref())?;
     let (document, script) = if args.source.starts_with("postgres") && args.source.contains("://") {
         if args.source_config.is_some() {
-            return Err(Failure::invalid("--source-config", "applies only to a Kafka source")
+            return Err(CommandError::invalid("--source-config", "applies only to a Kafka source")
                 .remedy("put sslmode and the certificates into the URL"));
         }
         postgres(&args, target, &prefix, format).await?
     } else {
         if !args.tables.is_empty() || !args.exclude.is_empty() || args.publication.is_some() {
             let flags = "--tables, --exclude and --publication";
-            return Err(Failure::invalid(flags, "apply only to a PostgreSQL source")
+            return Err(CommandError::invalid(flags, "apply only to a PostgreSQL source")
                 .remedy("edit `topics` in the document instead"));
         }
         if args.format.is_some() {
-            return Err(Failure::invalid("--format", "applies only to a PostgreSQL source")
+            return Err(CommandError::invalid("--format", "applies only to a PostgreSQL source")
                 .remedy("omit it; a copy keeps its records as they are"));
         }
-        (copy(&args, target, &prefix, format).await?, Script::default())
+        (copy(&args, target, &prefix, format).await?, SetupScript::default())
     };
 
     let text = document::text(&document);
@@ -80,7 +80,7 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
         warn(format, &format!("{name}: {found}: {message}{fix}"));
     }
     match format {
-        Format::Json => {
+        OutputFormat::Json => {
             let precheck = PrecheckView::from(report.clone());
             print_json(&json!({
                 "document": text,
@@ -99,7 +99,8 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
         return Err(wait::precheck_failed(&object, &report));
     }
     progress(format, "precheck passed; start the task with `tidewire run -f FILE`");
-    if spec.as_postgres().is_some() && args.format.unwrap_or_default() == RecordFormat::DebeziumJson
+    if spec.as_postgres().is_some()
+        && args.format.unwrap_or_default() == RecordFormatArg::DebeziumJson
     {
         let command = format!("tidewire task consumer {} --for flink", spec.name());
         progress(
@@ -114,10 +115,10 @@ pub(super) async fn run(args: InitArgs, format: Format) -> Result<(), Failure> {
 }
 
 /// Validates `--topic-prefix`, and appends `.` unless the prefix already ends with a separator.
-fn topic_prefix(given: Option<&str>) -> Result<String, Failure> {
+fn topic_prefix(given: Option<&str>) -> Result<String, CommandError> {
     let Some(prefix) = given else { return Ok(String::new()) };
     topic_name::check(prefix).map_err(|error| {
-        Failure::invalid("--topic-prefix", format_args!("is {error}"))
+        CommandError::invalid("--topic-prefix", format_args!("is {error}"))
             .remedy("use a word such as staging")
     })?;
     let separator = if prefix.ends_with(['.', '_', '-']) { "" } else { "." };
@@ -126,11 +127,11 @@ fn topic_prefix(given: Option<&str>) -> Result<String, Failure> {
 
 /// Returns the document for the topics of a cluster.
 async fn copy(
-    args: &InitArgs,
+    args: &InitTaskArgs,
     target: Value,
     prefix: &str,
-    format: Format,
-) -> Result<Document, Failure> {
+    format: OutputFormat,
+) -> Result<EditableDocument, CommandError> {
     let source = cluster(&args.source, args.source_config.as_deref(), format)?;
     let name = args.name.as_ref().map_or("copy", TaskName::as_str);
     let mut document = document::begin(COPY, name, source, target);
@@ -152,7 +153,10 @@ async fn copy(
 
 /// Limits the document to what the target's brokers support, and warns about each feature that the
 /// task loses.
-async fn fit_to_target(document: &mut Document, format: Format) -> Result<(), Failure> {
+async fn fit_to_target(
+    document: &mut EditableDocument,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     // Ignore an unreadable target here. The precheck reports it, and also refuses brokers that are
     // too old.
     if let Ok(Some(release)) = standalone::target_release(&parse(document)?).await {
@@ -162,7 +166,11 @@ async fn fit_to_target(document: &mut Document, format: Format) -> Result<(), Fa
 }
 
 /// Builds the document's `source` or `target` section for a Kafka cluster.
-fn cluster(brokers: &str, properties: Option<&Path>, format: Format) -> Result<Value, Failure> {
+fn cluster(
+    brokers: &str,
+    properties: Option<&Path>,
+    format: OutputFormat,
+) -> Result<Value, CommandError> {
     let addresses: Vec<_> = brokers.split([',', ' ']).filter(|broker| !broker.is_empty()).collect();
     let mut section = json!({"brokers": addresses});
     let Some(file) = properties else { return Ok(section) };
@@ -181,13 +189,13 @@ fn cluster(brokers: &str, properties: Option<&Path>, format: Format) -> Result<V
 
 /// Returns the document for the tables of a database, and the script that it needs.
 async fn postgres(
-    args: &InitArgs,
+    args: &InitTaskArgs,
     target: Value,
     prefix: &str,
-    format: Format,
-) -> Result<(Document, Script), Failure> {
+    format: OutputFormat,
+) -> Result<(EditableDocument, SetupScript), CommandError> {
     let trimmed = |names: &[String]| names.iter().map(|name| name.trim().to_owned()).collect();
-    let requested = Objects {
+    let requested = DocumentObjects {
         tables: trimmed(&args.tables),
         exclude: trimmed(&args.exclude),
         publication: args.publication.clone(),
@@ -221,11 +229,12 @@ async fn postgres(
 
     fit_to_target(&mut document, format).await?;
     let task = parse_postgres(&document)?;
-    let selection = Selection::new(&inventory, requested, &task, proposed).map_err(Fault::from)?;
+    let selection =
+        SelectedTables::new(&inventory, requested, &task, proposed).map_err(Fault::from)?;
     selection.objects.write(&mut document, prefix);
     describe(&selection, format);
 
-    let script = Script {
+    let script = SetupScript {
         required: selection.plan.required,
         optional: selection.plan.optional,
         alternative: match selection.objects.publication {
@@ -236,7 +245,7 @@ async fn postgres(
     Ok((document, script))
 }
 
-fn describe(selection: &Selection<'_>, format: Format) {
+fn describe(selection: &SelectedTables<'_>, format: OutputFormat) {
     let included = selection.plan.included.len();
     let total = included + selection.plan.left_out.len();
     progress(format, &format!("selected {included} of {total} tables"));
@@ -259,7 +268,7 @@ fn describe(selection: &Selection<'_>, format: Format) {
 }
 
 /// Parses a generated document. Only the flags can make it invalid.
-fn parse(document: &Document) -> Result<TaskSpec, Failure> {
+fn parse(document: &EditableDocument) -> Result<TaskSpec, CommandError> {
     tidewire_document::Document::parse(&document::text(document)).map(|parsed| parsed.spec).map_err(
         |problems| {
             let problem = problems.first();
@@ -270,13 +279,13 @@ fn parse(document: &Document) -> Result<TaskSpec, Failure> {
                 path if path.starts_with("objects") => "--tables",
                 _ => "--source",
             };
-            Failure::invalid(format!("{flag} ({})", problem.path), &problem.problem)
+            CommandError::invalid(format!("{flag} ({})", problem.path), &problem.problem)
                 .remedy(&problem.remedy)
         },
     )
 }
 
-fn parse_postgres(document: &Document) -> Result<PostgresTask, Failure> {
+fn parse_postgres(document: &EditableDocument) -> Result<PostgresTask, CommandError> {
     match parse(document)? {
         TaskSpec::PostgresToKafka(task) => Ok(task),
         TaskSpec::KafkaToKafka(_) => unreachable!("the document names its kind"),

@@ -4,26 +4,26 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use tidewire_client::{Client, Failure, Membership, request_id};
+use tidewire_client::{AdminClient, CommandError, Membership, request_id};
 use tidewire_proto::membership::v1 as pb;
 use tidewire_shared::{NodeName, Remedy};
-use tidewire_tls::Role;
+use tidewire_tls::CertificateRole;
 
 use super::cluster::view;
 use crate::args::membership::{AddMemberArgs, MembershipCommand, RevokeArgs};
 use crate::output::certificate::{CertificatesView, certificate_tables};
 use crate::output::cluster::{MemberView, member_table, quorum_summary};
-use crate::output::{Format, print, progress, warn};
+use crate::output::{OutputFormat, print, progress, warn};
 
 /// Default timeout of `add-member --wait`, which includes the time to start the coordinator.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(
-    client: &Client,
+    client: &AdminClient,
     command: MembershipCommand,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     match command {
         MembershipCommand::Members => {
             let members = view(client).await?.members;
@@ -47,7 +47,11 @@ pub(super) async fn run(
     }
 }
 
-async fn add(client: &Client, args: &AddMemberArgs, format: Format) -> Result<(), Failure> {
+async fn add(
+    client: &AdminClient,
+    args: &AddMemberArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let name = args.name.as_str();
     let object = format!("coordinator {}", args.name);
     let address = args.address.trim_start_matches("http://").trim_start_matches("https://");
@@ -60,7 +64,8 @@ async fn add(client: &Client, args: &AddMemberArgs, format: Format) -> Result<()
     loop {
         let members = view(client).await?.members;
         let member = members.iter().rfind(|member| member.id == name);
-        let member = member.ok_or_else(|| Failure::failed(&object, "it was removed meanwhile"))?;
+        let member =
+            member.ok_or_else(|| CommandError::failed(&object, "it was removed meanwhile"))?;
 
         let state = match (member.is_voter(), member.healthy) {
             (true, true) => "is a voter".to_owned(),
@@ -76,7 +81,7 @@ async fn add(client: &Client, args: &AddMemberArgs, format: Format) -> Result<()
         }
         if Instant::now() >= deadline {
             let remove = Remedy::run("remove it", format!("tidewire cluster remove-member {name}"));
-            return Err(Failure::failed(object, "timed out waiting for it to become a voter")
+            return Err(CommandError::failed(object, "timed out waiting for it to become a voter")
                 .remedy(Remedy::from("check its log").or(remove)));
         }
 
@@ -107,7 +112,11 @@ fn start_instructions(member: &MemberView, members: &[MemberView]) -> String {
     )
 }
 
-async fn remove(client: &Client, name: &NodeName, format: Format) -> Result<(), Failure> {
+async fn remove(
+    client: &AdminClient,
+    name: &NodeName,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let object = format!("coordinator {name}");
     let request = pb::RemoveMemberRequest { request_id: request_id(), name: name.to_string() };
     let voters = client.call(&object, request, Membership::remove_member).await?.voters;
@@ -120,8 +129,13 @@ async fn remove(client: &Client, name: &NodeName, format: Format) -> Result<(), 
     })
 }
 
-async fn revoke(client: &Client, args: RevokeArgs, format: Format) -> Result<(), Failure> {
-    let role = if args.node.is_some() { Role::Node } else { Role::Coordinator };
+async fn revoke(
+    client: &AdminClient,
+    args: RevokeArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
+    let role =
+        if args.node.is_some() { CertificateRole::Node } else { CertificateRole::Coordinator };
     let name = args.node.or(args.coordinator).map(|name| name.to_string()).unwrap_or_default();
     let object = format!("{role} {name}");
     let request = pb::RevokeMemberRequest {
@@ -133,7 +147,7 @@ async fn revoke(client: &Client, args: RevokeArgs, format: Format) -> Result<(),
     if !was_member {
         warn(format, &format!("{object} is not a member; unless it was removed, check the name"));
     }
-    if role == Role::Coordinator {
+    if role == CertificateRole::Coordinator {
         let text = "whoever has a coordinator's ca.key can issue new certificates. If that file \
             may have leaked, replace the CA as docs/guides/tls.md describes";
         warn(format, text);
@@ -142,7 +156,11 @@ async fn revoke(client: &Client, args: RevokeArgs, format: Format) -> Result<(),
     print(format, &view, |_| format!("revoked the certificates of {object}"))
 }
 
-async fn transfer(client: &Client, to: Option<NodeName>, format: Format) -> Result<(), Failure> {
+async fn transfer(
+    client: &AdminClient,
+    to: Option<NodeName>,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let request =
         pb::TransferLeaderRequest { name: to.map(|name| name.to_string()).unwrap_or_default() };
     let pb::TransferLeaderResponse { previous_leader, leader } =

@@ -1,20 +1,20 @@
 //! Implements `tidewire nodes`.
 
 use serde_json::json;
-use tidewire_client::{Admin, Client, Failure, request_id};
+use tidewire_client::{Admin, AdminClient, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::NodeName;
 
 use super::for_each;
 use crate::args::NodesCommand;
 use crate::output::cluster::{NodeView, node_table};
-use crate::output::{Format, print};
+use crate::output::{OutputFormat, print};
 
 pub(super) async fn run(
-    client: &Client,
+    client: &AdminClient,
     command: NodesCommand,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let object = |name: &NodeName| format!("node {name}");
     let request =
         |name: &NodeName| pb::NodeRequest { request_id: request_id(), name: name.to_string() };
@@ -42,13 +42,13 @@ pub(super) async fn run(
     }
 }
 
-async fn list(client: &Client, format: Format) -> Result<(), Failure> {
+async fn list(client: &AdminClient, format: OutputFormat) -> Result<(), CommandError> {
     let response = client.call("nodes", pb::ListNodesRequest {}, Admin::list_nodes).await?;
     let nodes: Vec<_> = response.nodes.into_iter().map(NodeView::from).collect();
     print(format, &nodes, |wide| node_table(&nodes, wide))
 }
 
-fn show(response: pb::NodeResponse, format: Format) -> Result<(), Failure> {
+fn show(response: pb::NodeResponse, format: OutputFormat) -> Result<(), CommandError> {
     let node = NodeView::from(response.node.unwrap_or_default());
     print(format, &node, |wide| node_table(std::slice::from_ref(&node), wide))
 }

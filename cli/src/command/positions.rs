@@ -1,8 +1,8 @@
 //! Implements `tidewire positions show`. Positions are read from the target; coordinators are used
 //! only to locate it.
 
-use tidewire_client::{CALL_TIMEOUT, Exit, Failure};
-use tidewire_kafka::Settings;
+use tidewire_client::{CALL_TIMEOUT, CommandError, ExitStatus};
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::positions::show;
 use tidewire_proto::convert::required;
 use tidewire_shared::documents::connection::Endpoint;
@@ -11,14 +11,14 @@ use tidewire_shared::{Connection, Fault, FaultKind, TaskSpec};
 
 use super::connection;
 use super::wait::get;
-use crate::args::{Common, ShowArgs};
-use crate::output::positions::{PositionView, position_table};
+use crate::args::{CommonArgs, ShowArgs};
+use crate::output::positions::{PositionRecordView, position_table};
 use crate::output::print;
 use crate::{connect, input};
 
-pub(super) async fn run(args: ShowArgs, common: &Common) -> Result<(), Failure> {
+pub(super) async fn run(args: ShowArgs, common: &CommonArgs) -> Result<(), CommandError> {
     let (brokers, security, name) = target(&args, common).await?;
-    let settings = Settings::for_inspection(&brokers, &security)?;
+    let settings = KafkaSettings::for_inspection(&brokers, &security)?;
     let fetched = show(&settings, name.as_deref(), common.timeout().unwrap_or(CALL_TIMEOUT))
         .map_err(map_missing_topic)?;
     if let Some(name) = &name
@@ -26,18 +26,18 @@ pub(super) async fn run(args: ShowArgs, common: &Common) -> Result<(), Failure> 
     {
         let object = format!("positions of task {name}");
         let reason = format!("not found on {}", brokers.join(","));
-        return Err(Failure::not_found(object, reason)
+        return Err(CommandError::not_found(object, reason)
             .remedy("check the brokers; a task has no positions until its first start"));
     }
-    let views: Vec<_> = fetched.into_iter().map(PositionView::from).collect();
+    let views: Vec<_> = fetched.into_iter().map(PositionRecordView::from).collect();
     print(common.output, &views, |wide| position_table(&views, wide))
 }
 
 /// Maps a missing positions topic to `not_found`: the topic does not exist until a task has
 /// started.
-fn map_missing_topic(fault: Fault) -> Failure {
+fn map_missing_topic(fault: Fault) -> CommandError {
     match fault.kind {
-        FaultKind::TargetState => Failure::not_found(fault.object, fault.message)
+        FaultKind::TargetState => CommandError::not_found(fault.object, fault.message)
             .remedy("check the brokers; a task has no positions until its first start"),
         _ => fault.into(),
     }
@@ -46,15 +46,15 @@ fn map_missing_topic(fault: Fault) -> Failure {
 /// Returns the target brokers, their security settings and the name of the task to show.
 async fn target(
     args: &ShowArgs,
-    common: &Common,
-) -> Result<(Vec<String>, KafkaSecurity, Option<String>), Failure> {
+    common: &CommonArgs,
+) -> Result<(Vec<String>, KafkaSecurity, Option<String>), CommandError> {
     let client = || connect::client(common);
     let name = args.name.as_ref().map(ToString::to_string);
     let spec: TaskSpec = match (&args.file, &args.name) {
         (Some(file), _) => input::task(file, common.output)?,
         (None, Some(task)) if args.brokers.is_empty() => {
             required("spec", get(&client()?, task).await?.spec).map_err(|error| {
-                Failure::new(Exit::Failed, "unreadable", format!("task {task}"), error)
+                CommandError::new(ExitStatus::Failed, "unreadable", format!("task {task}"), error)
                     .remedy("use the same tidewire release as the coordinators")
             })?
         }

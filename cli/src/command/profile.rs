@@ -3,17 +3,17 @@
 use std::path::Path;
 
 use serde_json::json;
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::args::profile::ProfileCommand;
 use crate::connect;
 use crate::output::profile::{ProfileView, profile_table};
-use crate::output::{Format, print};
+use crate::output::{OutputFormat, print};
 use crate::profile::{self, Profiles};
-use crate::target::{Target, Token};
+use crate::target::{ClusterTarget, TokenText};
 
-pub(super) async fn run(command: ProfileCommand, common: &Common) -> Result<(), Failure> {
+pub(super) async fn run(command: ProfileCommand, common: &CommonArgs) -> Result<(), CommandError> {
     let mut file = Profiles::load()?;
     let (name, outcome) = match command {
         ProfileCommand::List => return list(&file, common.output),
@@ -52,30 +52,30 @@ pub(super) async fn run(command: ProfileCommand, common: &Common) -> Result<(), 
 /// Applies `flags` to the profile in `from`, or else to `old`, and validates the result offline.
 fn updated(
     name: &str,
-    mut old: Target,
-    mut flags: Target,
+    mut old: ClusterTarget,
+    mut flags: ClusterTarget,
     from: Option<&Path>,
-) -> Result<Target, Failure> {
+) -> Result<ClusterTarget, CommandError> {
     if let Some(stdin) = flags.token_file.take_if(|file| file == Path::new("-")) {
-        flags.token = Some(Token::from_file(&stdin)?);
+        flags.token = Some(TokenText::from_file(&stdin)?);
     }
     if let Some(file) = from {
-        old = profile::parse::<Target>(file)?.relative_to(file.parent().unwrap_or(file));
+        old = profile::parse::<ClusterTarget>(file)?.relative_to(file.parent().unwrap_or(file));
     }
     // Consent to plaintext does not extend to new endpoints.
     old.insecure &= flags.endpoints.is_empty();
-    let here =
-        std::env::current_dir().map_err(|error| Failure::failed("working directory", error))?;
+    let here = std::env::current_dir()
+        .map_err(|error| CommandError::failed("working directory", error))?;
     let target = flags.or(old).relative_to(&here);
     if target.endpoints.is_empty() {
-        return Err(Failure::invalid(format!("profile {name}"), "has no endpoint")
+        return Err(CommandError::invalid(format!("profile {name}"), "has no endpoint")
             .remedy("add --endpoint URL, or --from with the profile.yaml of `cluster init`"));
     }
     connect::to_target(&target, None)?;
     Ok(target)
 }
 
-fn list(file: &Profiles, format: Format) -> Result<(), Failure> {
+fn list(file: &Profiles, format: OutputFormat) -> Result<(), CommandError> {
     let views = file.profiles.iter().map(|(name, target)| ProfileView {
         name,
         current: file.current.as_ref() == Some(name),

@@ -14,25 +14,25 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use tidewire_client::{Client, Exit, Failure};
-use tidewire_coordinator::Hooks;
-use tidewire_node::Node;
+use tidewire_client::{AdminClient, CommandError, ExitStatus};
+use tidewire_coordinator::StartupHooks;
+use tidewire_node::NodeServer;
 use tidewire_proto::admin::v1 as pb;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::sync::oneshot;
 
-use self::members::Members;
+use self::members::RunMembers;
 pub(super) use self::members::node_name;
-use self::predecessors::Search;
+use self::predecessors::PredecessorSearch;
 use self::reconciler::Reconciler;
-use super::apply::{self, Entry};
+use super::apply::{self, DocumentEntry};
 use super::cluster::status;
 use super::console;
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::args::run::RunArgs;
-use crate::output::{Format, progress};
-use crate::process::{SERVER_EXIT_TIMEOUT, Signals, block_on, disable_core_dumps, listen};
+use crate::output::{OutputFormat, progress};
+use crate::process::{SERVER_EXIT_TIMEOUT, ShutdownSignals, block_on, disable_core_dumps, listen};
 use crate::{connect, parent_watchdog};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -40,13 +40,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// one node.
 const WORKERS: usize = 2;
 
-pub(super) fn run(args: &RunArgs, common: &Common) -> Result<(), Failure> {
+pub(super) fn run(args: &RunArgs, common: &CommonArgs) -> Result<(), CommandError> {
     disable_core_dumps();
     if args.exit_with_parent {
         parent_watchdog::exit_with_parent()?;
     }
     if args.files.iter().any(|file| file == Path::new("-")) {
-        return Err(Failure::invalid("-f -", "stdin cannot be read again after SIGHUP")
+        return Err(CommandError::invalid("-f -", "stdin cannot be read again after SIGHUP")
             .remedy("save the documents in a file"));
     }
     let entries = load(args, common.output)?;
@@ -54,14 +54,14 @@ pub(super) fn run(args: &RunArgs, common: &Common) -> Result<(), Failure> {
         progress(common.output, "the documents are valid");
         return Ok(());
     }
-    let members = Members::configure(args, common).map_err(remedies::with_own_flags)?;
+    let members = RunMembers::configure(args, common).map_err(remedies::with_own_flags)?;
 
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(WORKERS);
     block_on(builder, SERVER_EXIT_TIMEOUT, start(members, entries, args, common.output))
 }
 
-fn load(args: &RunArgs, format: Format) -> Result<Vec<Entry>, Failure> {
+fn load(args: &RunArgs, format: OutputFormat) -> Result<Vec<DocumentEntry>, CommandError> {
     let entries = apply::load(&args.files, format)?;
     waivers::check(&args.waive, &entries)?;
     Ok(entries)
@@ -70,12 +70,12 @@ fn load(args: &RunArgs, format: Format) -> Result<Vec<Entry>, Failure> {
 /// Checks that the coordinator's address is free, and runs the servers. With `--wait-for-stop`,
 /// first waits until no other process holds the address or the data directory.
 async fn start(
-    members: Members,
-    mut entries: Vec<Entry>,
+    members: RunMembers,
+    mut entries: Vec<DocumentEntry>,
     args: &RunArgs,
-    format: Format,
-) -> Result<(), Failure> {
-    let mut signals = Signals::listen()?;
+    format: OutputFormat,
+) -> Result<(), CommandError> {
+    let mut signals = ShutdownSignals::listen()?;
     let hangups = listen(SignalKind::hangup())?;
     if args.wait_for_stop {
         let has_waited = tokio::select! {
@@ -94,14 +94,14 @@ async fn start(
 ///
 /// The coordinator's error takes precedence, because calls to it fail before it has ended.
 async fn serve(
-    members: Members,
-    entries: Vec<Entry>,
-    mut signals: Signals,
+    members: RunMembers,
+    entries: Vec<DocumentEntry>,
+    mut signals: ShutdownSignals,
     hangups: Signal,
     args: &RunArgs,
-    format: Format,
-) -> Result<(), Failure> {
-    let Members { coordinator, node, target, private_files } = members;
+    format: OutputFormat,
+) -> Result<(), CommandError> {
+    let RunMembers { coordinator, node, target, private_files } = members;
     let client = connect::to_target(&target, None)?;
     let console = console::bind_local(args.console_listen.clone(), &target, || Ok(None)).await?;
     tracing::info!("keeping the state in {}", coordinator.data_dir.display());
@@ -109,16 +109,16 @@ async fn serve(
     let data_files = coordinator.data_files();
     let is_new = coordinator.bootstrap && !data_files.iter().any(|file| file.exists());
     let name = node.name.clone();
-    let search = Search::new(&entries, name.clone(), args);
-    let hooks = Hooks { predecessors: Box::pin(search.run()), ..Hooks::default() };
-    let node = Node::new(node, private_files)?;
+    let search = PredecessorSearch::new(&entries, name.clone(), args);
+    let hooks = StartupHooks { predecessors: Box::pin(search.run()), ..StartupHooks::default() };
+    let node = NodeServer::new(node, private_files)?;
     let (stop_coordinator, stopped) = oneshot::channel::<()>();
     let shutdown = Box::pin(async { drop(stopped.await) });
     let mut coordinator =
         tokio::spawn(tidewire_coordinator::run_with(coordinator, hooks, shutdown));
     let mut ended = pin!(async {
         let crashed =
-            |error| Failure::failed("coordinator", error).remedy("see the log, and restart");
+            |error| CommandError::failed("coordinator", error).remedy("see the log, and restart");
         (&mut coordinator)
             .await
             .map_err(crashed)?
@@ -149,7 +149,8 @@ async fn serve(
     let shutdown = Box::pin(async { drop(stopped.await) });
     let node = tokio::task::spawn_blocking(move || node.run_blocking(shutdown));
     let mut node = pin!(async {
-        let crashed = |error| Failure::failed("node", error).remedy("see the log, and restart");
+        let crashed =
+            |error| CommandError::failed("node", error).remedy("see the log, and restart");
         node.await.map_err(crashed)?.map_err(remedies::of_node)
     });
     let url = console.url();
@@ -191,12 +192,12 @@ async fn serve(
 }
 
 /// Waits until the coordinator belongs to a cluster with a leader.
-async fn wait_for_leader(client: &Client) -> Result<pb::ClusterStatusResponse, Failure> {
+async fn wait_for_leader(client: &AdminClient) -> Result<pb::ClusterStatusResponse, CommandError> {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         match status(client).await {
             Ok(status) if !status.leader.is_empty() => return Ok(status),
-            Err(failure) if failure.exit != Exit::Unreachable => return Err(failure),
+            Err(failure) if failure.exit != ExitStatus::Unreachable => return Err(failure),
             _ => {}
         }
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use console::Term;
 use serde_json::json;
-use tidewire_client::{Admin, Client, Failure, Recovery, request_id};
+use tidewire_client::{Admin, AdminClient, CommandError, Recovery, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::recovery::v1::ResealSecretsRequest;
 use tidewire_shared::SecretName;
@@ -14,13 +14,13 @@ use super::for_each;
 use crate::args::secret::SecretCommand;
 use crate::input::read_text;
 use crate::output::secret::{SecretView, secret_list};
-use crate::output::{Format, print, progress};
+use crate::output::{OutputFormat, print, progress};
 
 pub(super) async fn run(
-    client: &Client,
+    client: &AdminClient,
     command: SecretCommand,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     match command {
         SecretCommand::Set { name, file } => set(client, &name, file.as_deref(), format).await,
         SecretCommand::List => list(client, format).await,
@@ -32,11 +32,11 @@ pub(super) async fn run(
 }
 
 async fn set(
-    client: &Client,
+    client: &AdminClient,
     name: &SecretName,
     file: Option<&Path>,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let value = match file {
         None if std::io::stdin().is_terminal() => prompt(name)?,
         _ => strip_final_newline(read_text(file.unwrap_or_else(|| Path::new("-")))?),
@@ -49,12 +49,13 @@ async fn set(
 }
 
 /// Prompts for the secret value without echoing it.
-fn prompt(name: &SecretName) -> Result<String, Failure> {
+fn prompt(name: &SecretName) -> Result<String, CommandError> {
     let screen = Term::stderr();
     let typed =
         screen.write_str(&format!("secret {name}: ")).and_then(|()| screen.read_secure_line());
     typed.map_err(|error| {
-        Failure::invalid(object_name(name), error).remedy("pass the value on stdin or with --file")
+        CommandError::invalid(object_name(name), error)
+            .remedy("pass the value on stdin or with --file")
     })
 }
 
@@ -68,13 +69,13 @@ fn strip_final_newline(mut text: String) -> String {
     text
 }
 
-async fn list(client: &Client, format: Format) -> Result<(), Failure> {
+async fn list(client: &AdminClient, format: OutputFormat) -> Result<(), CommandError> {
     let response = client.call("secrets", pb::ListSecretsRequest {}, Admin::list_secrets).await?;
     let views: Vec<SecretView> = response.secrets.into_iter().map(SecretView::from).collect();
     print(format, &views, |_| secret_list(&views))
 }
 
-async fn reseal(client: &Client, format: Format) -> Result<(), Failure> {
+async fn reseal(client: &AdminClient, format: OutputFormat) -> Result<(), CommandError> {
     let response =
         client.call("secrets", ResealSecretsRequest {}, Recovery::reseal_secrets).await?;
     let key = response.key_id;
@@ -88,7 +89,11 @@ async fn reseal(client: &Client, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn delete(client: &Client, name: &SecretName, format: Format) -> Result<(), Failure> {
+async fn delete(
+    client: &AdminClient,
+    name: &SecretName,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let request = pb::SecretRequest { request_id: request_id(), name: name.to_string() };
     client.call(&object_name(name), request, Admin::delete_secret).await?;
     print(format, &json!({"name": name}), |_| format!("secret {name} deleted"))

@@ -7,20 +7,20 @@ use std::path::Path;
 
 use jiff::Timestamp;
 use serde_json::json;
-use tidewire_client::{Client, Enrollment, Failure};
+use tidewire_client::{AdminClient, CommandError, Enrollment};
 use tidewire_proto::enroll::v1::CreateJoinTokenRequest;
 use tidewire_shared::Period;
 use tidewire_tls::issue::MemberCertificate;
-use tidewire_tls::{PeerIdentity, Role};
+use tidewire_tls::{CertificateRole, PeerIdentity};
 
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::args::setup::{CertificateArgs, IssueArgs, SetupCommand};
 use crate::cert_dir::{self, CA_CERT, CERT};
 use crate::connect;
-use crate::output::{Format, print, progress};
+use crate::output::{OutputFormat, print, progress};
 use crate::{input, join_token, private_file};
 
-pub(super) async fn run(command: SetupCommand, common: &Common) -> Result<(), Failure> {
+pub(super) async fn run(command: SetupCommand, common: &CommonArgs) -> Result<(), CommandError> {
     let format = common.output;
     match command {
         SetupCommand::Init(args) => init::run(&args, format),
@@ -36,11 +36,11 @@ pub(super) async fn run(command: SetupCommand, common: &Common) -> Result<(), Fa
 }
 
 async fn create_join_token(
-    client: &Client,
-    role: Role,
+    client: &AdminClient,
+    role: CertificateRole,
     ttl: Period,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let request = CreateJoinTokenRequest { role: role.to_string(), ttl_ms: ttl.0 };
     let created = client.call_once("join token", request, Enrollment::create_join_token).await?;
     let name = created.name;
@@ -51,8 +51,10 @@ async fn create_join_token(
     print(format, &view, |_| token)?;
     let addresses = client.addresses().join(",");
     let flags = match role {
-        Role::Node => format!("--cert-dir DIR --coordinators {addresses}"),
-        Role::Coordinator => format!("--listen HOST:PORT --data-dir DIR --join {addresses}"),
+        CertificateRole::Node => format!("--cert-dir DIR --coordinators {addresses}"),
+        CertificateRole::Coordinator => {
+            format!("--listen HOST:PORT --data-dir DIR --join {addresses}")
+        }
     };
     let next = format!(
         "token {name} enrolls {role}s for {ttl}; save it in a file on the new host and run
@@ -62,8 +64,9 @@ async fn create_join_token(
     Ok(())
 }
 
-fn issue(args: IssueArgs, format: Format) -> Result<(), Failure> {
-    let role = if args.node.is_some() { Role::Node } else { Role::Coordinator };
+fn issue(args: IssueArgs, format: OutputFormat) -> Result<(), CommandError> {
+    let role =
+        if args.node.is_some() { CertificateRole::Node } else { CertificateRole::Coordinator };
     let name = args.node.or(args.coordinator).map(|name| name.to_string());
     let CertificateArgs { san, valid_for } = args.certificate;
     let authority = cert_dir::load_authority(&args.ca_dir)?;
@@ -73,7 +76,12 @@ fn issue(args: IssueArgs, format: Format) -> Result<(), Failure> {
     describe(&args.out.join(CERT), format)
 }
 
-fn renew(file: &Path, ca_dir: &Path, args: CertificateArgs, format: Format) -> Result<(), Failure> {
+fn renew(
+    file: &Path,
+    ca_dir: &Path,
+    args: CertificateArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let mut certificate = MemberCertificate::read(file)?;
     certificate.hosts.extend(args.san);
     let renewed =
@@ -87,7 +95,7 @@ fn renew(file: &Path, ca_dir: &Path, args: CertificateArgs, format: Format) -> R
     describe(file, format)
 }
 
-fn describe(file: &Path, format: Format) -> Result<(), Failure> {
+fn describe(file: &Path, format: OutputFormat) -> Result<(), CommandError> {
     let MemberCertificate { identity, hosts, expires, .. } = MemberCertificate::read(file)?;
     let expires = Timestamp::try_from(expires).unwrap_or(Timestamp::MAX);
     let file = file.display().to_string();

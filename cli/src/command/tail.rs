@@ -2,16 +2,20 @@
 
 use std::time::Duration;
 
-use tidewire_client::{Admin, Client, Failure};
+use tidewire_client::{Admin, AdminClient, CommandError};
 use tidewire_proto::tail::v1::TailTaskRequest;
 
 use crate::args::tail::TailArgs;
-use crate::output::{Format, note, tail, try_write, warn};
+use crate::output::{OutputFormat, note, tail, try_write, warn};
 
 /// Delay before asking for new records. Each request makes a node connect to the brokers.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(client: &Client, args: TailArgs, format: Format) -> Result<(), Failure> {
+pub(super) async fn run(
+    client: &AdminClient,
+    args: TailArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let object = format!("task {}", args.name);
     let [key, start] =
         [&args.with_key, &args.from].map(|argument| argument.as_deref().unwrap_or_default());
@@ -24,7 +28,7 @@ pub(super) async fn run(client: &Client, args: TailArgs, format: Format) -> Resu
     };
 
     let mut page = client.call(&object, request.clone(), Admin::tail_task).await?;
-    if page.records.is_empty() && args.records > 0 && format != Format::Json {
+    if page.records.is_empty() && args.records > 0 && format != OutputFormat::Json {
         let topics = args.topic.as_deref().unwrap_or("its target topics");
         let next = if args.follow { "waiting for new ones" } else { "use -f to wait for new ones" };
         let which = if request.search.is_some() { "such" } else { "delivered" };

@@ -16,20 +16,20 @@ mod verify;
 use std::path::Path;
 use std::time::Duration;
 
-use tidewire_client::{Admin, Client, Failure, request_id};
-use tidewire_document::Explained;
-use tidewire_document::edit::Document;
+use tidewire_client::{Admin, AdminClient, CommandError, request_id};
+use tidewire_document::ExplainedDocument;
+use tidewire_document::edit::EditableDocument;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::{each, required};
 use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{Fault, Phase, ProblemKind, TaskName, TaskSpec};
 
-use self::action::Action;
+use self::action::RequestedAction;
 use super::{confirm, for_each, tail, wait};
 use crate::args::apply::TaskOptions;
 use crate::args::task::{
-    DeleteArgs, PauseArgs, PrecheckArgs, PrecheckSubject, RelocateArgs, StartArgs, TaskCommand,
+    DeleteTaskArgs, PauseArgs, PrecheckArgs, PrecheckSubject, RelocateArgs, StartArgs, TaskCommand,
 };
 use crate::input;
 use crate::output::history::{HistoryView, history_table};
@@ -37,16 +37,16 @@ use crate::output::indicators::{IndicatorsView, indicators_table};
 use crate::output::leftovers::{LeftoversView, leftovers_table};
 use crate::output::precheck::{PrecheckView, precheck_table};
 use crate::output::task::{TaskView, state_table, tables, task_list, task_table, verdicts};
-use crate::output::{Format, print, print_json, progress, warn, write};
+use crate::output::{OutputFormat, print, print_json, progress, warn, write};
 
 /// Timeout for prechecks and deletions, which contact servers that may be slow or unreachable.
 pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(
-    client: &Client,
+    client: &AdminClient,
     command: TaskCommand,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     match command {
         TaskCommand::Apply { file, options } => {
             Box::pin(apply(client, &file, options, format)).await
@@ -55,19 +55,19 @@ pub(super) async fn run(
             precheck(&client.with_default_timeout(WORK_TIMEOUT), args, format).await
         }
         TaskCommand::Start(StartArgs { change, waive }) => {
-            action::run(client, change, Action::Start(waive), format).await
+            action::run(client, change, RequestedAction::Start(waive), format).await
         }
         TaskCommand::Pause { args, release_slot: true, yes } => {
-            action::run(client, args.change, Action::ReleaseSlot { yes }, format).await
+            action::run(client, args.change, RequestedAction::ReleaseSlot { yes }, format).await
         }
         TaskCommand::Pause { args: PauseArgs { change, topics }, release_slot: false, .. } => {
-            action::run(client, change, Action::Pause { topics }, format).await
+            action::run(client, change, RequestedAction::Pause { topics }, format).await
         }
         TaskCommand::Resume(PauseArgs { change, topics }) => {
-            action::run(client, change, Action::Resume { topics }, format).await
+            action::run(client, change, RequestedAction::Resume { topics }, format).await
         }
         TaskCommand::Terminate { change, yes } => {
-            action::run(client, change, Action::Terminate { yes }, format).await
+            action::run(client, change, RequestedAction::Terminate { yes }, format).await
         }
         TaskCommand::Delete(args) => delete_all(client, args, format).await,
         TaskCommand::Rewind(args) => {
@@ -99,7 +99,7 @@ pub(super) async fn run(
         TaskCommand::Cutover(args) => cutover::run(client, args, format).await,
         TaskCommand::Translate(args) => translate::run(client, args, format).await,
         TaskCommand::Get { names, document: true, short } => {
-            let format = if format == Format::Json { format } else { Format::Yaml };
+            let format = if format == OutputFormat::Json { format } else { OutputFormat::Yaml };
             for_each(&names, format, async |name| show_document(client, name, short, format).await)
                 .await
         }
@@ -122,11 +122,11 @@ pub(super) async fn run(
 }
 
 async fn apply(
-    client: &Client,
+    client: &AdminClient,
     file: &Path,
     options: TaskOptions,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let spec = input::task(file, format)?;
     let name = spec.name().clone();
     let (task, outcome) = change::apply(client, spec, options.waive.clone(), format).await?;
@@ -141,7 +141,11 @@ async fn apply(
     show(task, format)
 }
 
-async fn precheck(client: &Client, args: PrecheckArgs, format: Format) -> Result<(), Failure> {
+async fn precheck(
+    client: &AdminClient,
+    args: PrecheckArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let PrecheckArgs { subject: PrecheckSubject { name, file }, waive } = args;
     let (object, subject) = match (name, &file) {
         (Some(name), _) => (object_name(&name), Subject::Name(name.to_string())),
@@ -160,18 +164,19 @@ async fn precheck(client: &Client, args: PrecheckArgs, format: Format) -> Result
         return Ok(());
     }
     // Omit the details: the printed report already lists every item.
-    let failure = Failure { details: Box::default(), ..wait::precheck_failed(&object, &report) };
+    let failure =
+        CommandError { details: Box::default(), ..wait::precheck_failed(&object, &report) };
     Err(match format {
-        Format::Json => failure,
+        OutputFormat::Json => failure,
         _ => failure.remedy("apply the fixes above, then run the precheck again"),
     })
 }
 
 async fn rename(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
     new_name: &TaskName,
-) -> Result<pb::Task, Failure> {
+) -> Result<pb::Task, CommandError> {
     let request = pb::RenameTaskRequest {
         request_id: request_id(),
         name: name.to_string(),
@@ -180,7 +185,7 @@ async fn rename(
     Ok(client.call(&object_name(name), request, Admin::rename_task).await?.task.unwrap_or_default())
 }
 
-async fn relocate(client: &Client, args: RelocateArgs) -> Result<pb::Task, Failure> {
+async fn relocate(client: &AdminClient, args: RelocateArgs) -> Result<pb::Task, CommandError> {
     let request = pb::MoveTaskRequest {
         request_id: request_id(),
         name: args.shard.task.to_string(),
@@ -192,42 +197,50 @@ async fn relocate(client: &Client, args: RelocateArgs) -> Result<pb::Task, Failu
     Ok(response.task.unwrap_or_default())
 }
 
-async fn indicators(client: &Client, name: &TaskName, format: Format) -> Result<(), Failure> {
+async fn indicators(
+    client: &AdminClient,
+    name: &TaskName,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let request = pb::GetTaskRequest { name: name.to_string() };
     let response = client.call(&object_name(name), request, Admin::task_indicators).await?;
     let view = IndicatorsView::new(name.as_str(), response);
     print(format, &view, |_| indicators_table(&view))
 }
 
-async fn history(client: &Client, name: &TaskName) -> Result<HistoryView, Failure> {
+async fn history(client: &AdminClient, name: &TaskName) -> Result<HistoryView, CommandError> {
     let request = pb::GetTaskRequest { name: name.to_string() };
     let response = client.call(&object_name(name), request, Admin::task_history).await?;
     Ok(HistoryView::new(name.as_str(), response))
 }
 
 async fn show_document(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
     short: bool,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let spec: TaskSpec = required("spec", wait::get(client, name).await?.spec)?;
     if short {
         return show_shortest(&spec, format);
     }
-    print(format, &Explained::new(&spec), |_| String::new())
+    print(format, &ExplainedDocument::new(&spec), |_| String::new())
 }
 
-fn show_shortest(spec: &TaskSpec, format: Format) -> Result<(), Failure> {
-    let format = if format == Format::Json { format } else { Format::Yaml };
-    print(format, &Document::shortest(spec), |_| String::new())
+fn show_shortest(spec: &TaskSpec, format: OutputFormat) -> Result<(), CommandError> {
+    let format = if format == OutputFormat::Json { format } else { OutputFormat::Yaml };
+    print(format, &EditableDocument::shortest(spec), |_| String::new())
 }
 
-async fn describe(client: &Client, name: &TaskName, format: Format) -> Result<(), Failure> {
+async fn describe(
+    client: &AdminClient,
+    name: &TaskName,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let task = wait::get(client, name).await?;
     let spec: TaskSpec = required("spec", task.spec.clone())?;
-    let document = Explained::new(&spec).yaml();
-    let document = document.map_err(|error| Failure::failed(object_name(name), error))?;
+    let document = ExplainedDocument::new(&spec).yaml();
+    let document = document.map_err(|error| CommandError::failed(object_name(name), error))?;
     let view = TaskView::try_from(task)?;
     let history = history(client, name).await?;
     print(format, &view, |wide| {
@@ -242,7 +255,11 @@ async fn describe(client: &Client, name: &TaskName, format: Format) -> Result<()
     })
 }
 
-async fn delete_all(client: &Client, mut args: DeleteArgs, format: Format) -> Result<(), Failure> {
+async fn delete_all(
+    client: &AdminClient,
+    mut args: DeleteTaskArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     if let Some(file) = &args.file {
         let (spec, _) = input::task_for_display(file, format)?;
         args.names.push(spec.name().clone());
@@ -257,7 +274,11 @@ async fn delete_all(client: &Client, mut args: DeleteArgs, format: Format) -> Re
     .await
 }
 
-async fn forget(client: &Client, name: &TaskName, format: Format) -> Result<(), Failure> {
+async fn forget(
+    client: &AdminClient,
+    name: &TaskName,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let response = change::request(client, name, Admin::forget_leftovers).await?;
     let view = serde_json::json!({"name": name.as_str(), "left": response.left});
     print(format, &view, |_| {
@@ -270,11 +291,11 @@ async fn forget(client: &Client, name: &TaskName, format: Format) -> Result<(), 
 }
 
 pub(super) async fn delete(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
     yes: bool,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     if !yes {
         confirm::deletion(client, name).await?;
     }
@@ -287,11 +308,15 @@ pub(super) async fn delete(
     })
 }
 
-pub(super) async fn all(client: &Client) -> Result<pb::ListTasksResponse, Failure> {
+pub(super) async fn all(client: &AdminClient) -> Result<pb::ListTasksResponse, CommandError> {
     client.call("tasks", pb::ListTasksRequest {}, Admin::list_tasks).await
 }
 
-async fn list(client: &Client, leftovers: bool, format: Format) -> Result<(), Failure> {
+async fn list(
+    client: &AdminClient,
+    leftovers: bool,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let response = all(client).await?;
     if leftovers {
         let left: Vec<_> = response.leftovers.into_iter().map(LeftoversView::from).collect();
@@ -309,32 +334,32 @@ async fn list(client: &Client, leftovers: bool, format: Format) -> Result<(), Fa
     print(format, &tasks, |wide| task_list(&tasks, wide))
 }
 
-pub(super) fn explain(file: &Path, short: bool, format: Format) -> Result<(), Failure> {
+pub(super) fn explain(file: &Path, short: bool, format: OutputFormat) -> Result<(), CommandError> {
     let (spec, version) = input::task_for_display(file, format)?;
     if short {
         return show_shortest(&spec, format);
     }
 
-    let explained = Explained::in_version(&spec, version);
+    let explained = ExplainedDocument::in_version(&spec, version);
     match format {
-        Format::Json => print_json(&explained),
+        OutputFormat::Json => print_json(&explained),
         _ => write(
             &explained
                 .yaml()
-                .map_err(|error| Failure::failed(file.display().to_string(), error))?,
+                .map_err(|error| CommandError::failed(file.display().to_string(), error))?,
         ),
     }
 }
 
-fn show(task: pb::Task, format: Format) -> Result<(), Failure> {
+fn show(task: pb::Task, format: OutputFormat) -> Result<(), CommandError> {
     let view = TaskView::try_from(task)?;
     print(format, &view, |wide| task_table(&view, wide))
 }
 
 /// Prints a task whose error the user has just addressed. Only JSON output still includes the
 /// error.
-fn show_without_error(mut task: pb::Task, format: Format) -> Result<(), Failure> {
-    if format != Format::Json {
+fn show_without_error(mut task: pb::Task, format: OutputFormat) -> Result<(), CommandError> {
+    if format != OutputFormat::Json {
         task.error = None;
 
         let count = task.problems.len();
@@ -347,7 +372,7 @@ fn show_without_error(mut task: pb::Task, format: Format) -> Result<(), Failure>
 }
 
 /// Prints a task's state, without pending or rejected revisions.
-fn show_state(task: pb::Task, format: Format) -> Result<(), Failure> {
+fn show_state(task: pb::Task, format: OutputFormat) -> Result<(), CommandError> {
     let view = TaskView::try_from(task)?;
     print(format, &view, |wide| state_table(&view, wide))
 }

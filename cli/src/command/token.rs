@@ -1,38 +1,38 @@
 //! Implements `tidewire token`.
 
 use serde_json::json;
-use tidewire_client::{Client, Failure, Tokens, request_id};
+use tidewire_client::{AdminClient, CommandError, Tokens, request_id};
 use tidewire_coordinator::{generate_token, hash_token};
 use tidewire_proto::token::v1 as pb;
 use tidewire_shared::{Remedy, TokenName};
 
 use super::for_each;
-use crate::args::token::TokenCommand;
+use crate::args::token::TokenSubcommand;
 use crate::output::token::{NewTokenView, TokenView, token_list};
-use crate::output::{Format, print, progress, warn};
+use crate::output::{OutputFormat, print, progress, warn};
 
 pub(super) async fn run(
-    client: &Client,
-    command: TokenCommand,
-    format: Format,
-) -> Result<(), Failure> {
+    client: &AdminClient,
+    command: TokenSubcommand,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     match command {
-        TokenCommand::Create { name, role, ttl } => {
+        TokenSubcommand::Create { name, role, ttl } => {
             create(client, pb::CreateTokenRequest { name: name.into(), role, ttl }, format).await
         }
-        TokenCommand::List => list(client, format).await,
-        TokenCommand::Revoke { names } => {
+        TokenSubcommand::List => list(client, format).await,
+        TokenSubcommand::Revoke { names } => {
             for_each(&names, format, async |name| revoke(client, name, format).await).await
         }
-        TokenCommand::Generate => generate(format),
+        TokenSubcommand::Generate => generate(format),
     }
 }
 
 async fn create(
-    client: &Client,
+    client: &AdminClient,
     request: pb::CreateTokenRequest,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let object = format!("token {}", request.name);
     let response = match client.call_once(&object, request, Tokens::create_token).await {
         Err(failure) if failure.code == "unknown_outcome" => {
@@ -55,19 +55,23 @@ async fn create(
     print(format, &view, |_| view.token.clone())
 }
 
-async fn list(client: &Client, format: Format) -> Result<(), Failure> {
+async fn list(client: &AdminClient, format: OutputFormat) -> Result<(), CommandError> {
     let response = client.call("tokens", pb::ListTokensRequest {}, Tokens::list_tokens).await?;
     let views: Vec<_> = response.tokens.into_iter().map(TokenView::from).collect();
     print(format, &views, |_| token_list(&views))
 }
 
-async fn revoke(client: &Client, name: &TokenName, format: Format) -> Result<(), Failure> {
+async fn revoke(
+    client: &AdminClient,
+    name: &TokenName,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let request = pb::RevokeTokenRequest { request_id: request_id(), name: name.to_string() };
     client.call(&format!("token {name}"), request, Tokens::revoke_token).await?;
     print(format, &json!({"name": name}), |_| format!("token {name} revoked"))
 }
 
-pub(super) fn generate(format: Format) -> Result<(), Failure> {
+pub(super) fn generate(format: OutputFormat) -> Result<(), CommandError> {
     let token = generate_token();
     let hash = hash_token(&token);
     progress(format, "keep the token, and start every coordinator with this adminTokenHash");

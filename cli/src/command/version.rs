@@ -1,15 +1,15 @@
 //! Implements `tidewire version`.
 
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 
 use super::cluster;
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::connect;
 use crate::output::print;
 use crate::output::version::{version_table, versions};
 
 /// Prints the client's release even if the cluster is unreachable.
-pub(super) async fn run(is_offline: bool, common: &Common) -> Result<(), Failure> {
+pub(super) async fn run(is_offline: bool, common: &CommonArgs) -> Result<(), CommandError> {
     let status = if is_offline {
         Ok(Default::default())
     } else {

@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 
 use tidewire_client::node::is_absent;
 use tidewire_client::task::tables;
-use tidewire_client::wait::{Condition, POLL_INTERVAL, Wait};
-use tidewire_client::{Admin, Cause, Client, Exit, Failure};
+use tidewire_client::wait::{POLL_INTERVAL, TaskWait, WaitCondition};
+use tidewire_client::{Admin, AdminClient, CommandError, ErrorCause, ExitStatus};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::optional;
 use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::{Fault, Phase, Remedy, TaskName};
 
-use self::progress::Progress;
+use self::progress::WaitDisplay;
 use crate::output::precheck::precheck_remedy;
-use crate::output::{Format, warn};
+use crate::output::{OutputFormat, warn};
 
 /// Default of `--timeout` for waits.
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -27,7 +27,7 @@ pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 const PRECHECK_TIMEOUT: Duration = Duration::from_secs(110);
 
 /// Fetches a task.
-pub(super) async fn get(client: &Client, name: &TaskName) -> Result<pb::Task, Failure> {
+pub(super) async fn get(client: &AdminClient, name: &TaskName) -> Result<pb::Task, CommandError> {
     let request = pb::GetTaskRequest { name: name.to_string() };
     let response = client.call(&format!("task {name}"), request, Admin::get_task).await?;
     Ok(response.task.unwrap_or_default())
@@ -35,11 +35,11 @@ pub(super) async fn get(client: &Client, name: &TaskName) -> Result<pb::Task, Fa
 
 /// Waits until a task meets `condition`, can no longer meet it, or the timeout expires.
 pub(super) async fn until(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
-    condition: Condition,
-    format: Format,
-) -> Result<pb::Task, Failure> {
+    condition: WaitCondition,
+    format: OutputFormat,
+) -> Result<pb::Task, CommandError> {
     let client = &client.with_default_timeout(WAIT_TIMEOUT);
     let request =
         pb::WaitTaskRequest { name: name.to_string(), condition: condition.as_str().to_owned() };
@@ -54,19 +54,21 @@ pub(super) async fn until(
         };
 
     let aim = match condition {
-        Condition::Phase(_) | Condition::CaughtUp => &format!("become {}", condition.as_str()),
-        Condition::SnapshotsDone => "finish its snapshots",
-        Condition::RequestsApplied => "take its latest request",
+        WaitCondition::Phase(_) | WaitCondition::CaughtUp => {
+            &format!("become {}", condition.as_str())
+        }
+        WaitCondition::SnapshotsDone => "finish its snapshots",
+        WaitCondition::RequestsApplied => "take its latest request",
     };
     outcome(name, last, aim)
 }
 
 /// Returns a function that shows each update, and gives a failed task its own error and exit code.
 pub(super) fn observer(
-    condition: Condition,
-    format: Format,
-) -> impl FnMut(&pb::WaitTaskResponse) -> Result<(), Failure> {
-    let mut progress = Progress::new(format);
+    condition: WaitCondition,
+    format: OutputFormat,
+) -> impl FnMut(&pb::WaitTaskResponse) -> Result<(), CommandError> {
+    let mut progress = WaitDisplay::new(format);
     move |update| {
         let Some(task) = &update.task else { return Ok(()) };
         let tables = if condition.awaits_data() { tables(task)? } else { Vec::new() };
@@ -81,7 +83,7 @@ pub(super) fn outcome(
     name: &TaskName,
     last: pb::WaitTaskResponse,
     aim: &str,
-) -> Result<pb::Task, Failure> {
+) -> Result<pb::Task, CommandError> {
     let task = last.task.unwrap_or_default();
     if last.done {
         return Ok(task);
@@ -91,7 +93,7 @@ pub(super) fn outcome(
     if !last.pending.is_empty() {
         reason = format!("{reason}: {}", last.pending);
     }
-    Err(Failure::new(Exit::Unreachable, "timed_out", format!("task {name}"), reason)
+    Err(CommandError::new(ExitStatus::Unreachable, "timed_out", format!("task {name}"), reason)
         .remedy(inspect(name, "get").or("wait again with a longer --timeout")))
 }
 
@@ -101,11 +103,11 @@ pub(super) fn outcome(
 /// # Errors
 /// `precheck_failed`, listing every blocking item.
 pub(super) async fn prechecked(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
     mut task: pb::Task,
-    format: Format,
-) -> Result<pb::Task, Failure> {
+    format: OutputFormat,
+) -> Result<pb::Task, CommandError> {
     let client = &client.with_default_timeout(WAIT_TIMEOUT);
     let deadline = client.deadline().min(Instant::now() + PRECHECK_TIMEOUT);
     warn_if_no_node(client, format).await;
@@ -122,11 +124,11 @@ pub(super) async fn prechecked(
 
 /// Waits until the precheck of `revision` accepts or rejects it, and returns the updated task.
 pub(super) async fn revision(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
     revision: u64,
-    format: Format,
-) -> Result<pb::Task, Failure> {
+    format: OutputFormat,
+) -> Result<pb::Task, CommandError> {
     let client = &client.with_default_timeout(WAIT_TIMEOUT);
     let deadline = client.deadline();
     warn_if_no_node(client, format).await;
@@ -151,8 +153,13 @@ pub(super) async fn revision(
         if Instant::now() + POLL_INTERVAL >= deadline {
             let object = format!("task {name}");
             let reason = format!("the precheck of revision {revision} is still running");
-            return Err(Failure::new(Exit::Unreachable, "unknown_outcome", object, reason)
-                .remedy(inspect(name, "history")));
+            return Err(CommandError::new(
+                ExitStatus::Unreachable,
+                "unknown_outcome",
+                object,
+                reason,
+            )
+            .remedy(inspect(name, "history")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -160,18 +167,18 @@ pub(super) async fn revision(
 
 /// Checks that a revision that is no longer pending was applied. It is abandoned if the task ended
 /// or was updated again in the meantime.
-fn check_applied(name: &TaskName, revision: u64, task: pb::Task) -> Result<pb::Task, Failure> {
+fn check_applied(name: &TaskName, revision: u64, task: pb::Task) -> Result<pb::Task, CommandError> {
     if task.revision >= revision {
         return Ok(task);
     }
     let reason =
         format!("revision {revision} was abandoned; revision {} remains active", task.revision);
-    Err(Failure::refused(format!("task {name}"), reason).remedy(inspect(name, "history")))
+    Err(CommandError::refused(format!("task {name}"), reason).remedy(inspect(name, "history")))
 }
 
 /// Warns if no node is connected to run a precheck. This is not an error, because a node may be
 /// starting.
-async fn warn_if_no_node(client: &Client, format: Format) {
+async fn warn_if_no_node(client: &AdminClient, format: OutputFormat) {
     let response = client.call("nodes", pb::ListNodesRequest {}, Admin::list_nodes).await;
     if response.is_ok_and(|response| response.nodes.iter().all(is_absent)) {
         warn(format, "no node is connected to run the precheck; start one with `tidewire node`");
@@ -180,7 +187,7 @@ async fn warn_if_no_node(client: &Client, format: Format) {
 
 /// Prints the precheck warnings that have no waiver, and the overridden failures. An override is
 /// stored, so it may cover a failure that the user has never seen.
-fn print_warnings(task: &pb::Task, format: Format) -> Result<(), Failure> {
+fn print_warnings(task: &pb::Task, format: OutputFormat) -> Result<(), CommandError> {
     let report: Option<PrecheckReport> = optional("precheck", task.precheck.clone())?;
     let items = report.iter().flat_map(|report| &report.items);
     for item in items {
@@ -197,12 +204,12 @@ fn print_warnings(task: &pb::Task, format: Format) -> Result<(), Failure> {
 }
 
 /// Checks that the task is running, or will be without the user's help.
-pub(super) fn check_active(task: &pb::Task) -> Result<(), Failure> {
-    terminal_failure(task)?.map_or_else(|| Wait::new(Condition::CaughtUp).check(task), Err)
+pub(super) fn check_active(task: &pb::Task) -> Result<(), CommandError> {
+    terminal_failure(task)?.map_or_else(|| TaskWait::new(WaitCondition::CaughtUp).check(task), Err)
 }
 
 /// Returns an error if the task has failed, failed its precheck or been terminated.
-fn terminal_failure(task: &pb::Task) -> Result<Option<Failure>, Failure> {
+fn terminal_failure(task: &pb::Task) -> Result<Option<CommandError>, CommandError> {
     let object = format!("task {}", task.name);
     if task.phase == Phase::PrecheckFailed.as_str() {
         let report = optional("precheck", task.precheck.clone())?;
@@ -215,7 +222,7 @@ fn terminal_failure(task: &pb::Task) -> Result<Option<Failure>, Failure> {
     }
     let terminated = task.phase == Phase::Terminated.as_str();
     Ok(terminated.then(|| {
-        Failure::failed(object, "is Terminated, which is final")
+        CommandError::failed(object, "is Terminated, which is final")
             .remedy("recreate the task under another name, or delete it first")
     }))
 }
@@ -224,20 +231,21 @@ fn inspect(name: &TaskName, subcommand: &str) -> Remedy {
     Remedy::run("inspect the task", format!("tidewire task {subcommand} {name}"))
 }
 
-fn failed(object: &str, fault: Option<Fault>) -> Failure {
+fn failed(object: &str, fault: Option<Fault>) -> CommandError {
     match fault {
         Some(fault) => {
             let object = format!("{object}: {}", fault.object);
-            Failure::failed(object, fault.message).remedy(fault.remedy)
+            CommandError::failed(object, fault.message).remedy(fault.remedy)
         }
-        None => Failure::failed(object, "is Failed"),
+        None => CommandError::failed(object, "is Failed"),
     }
 }
 
 /// Returns an error that lists every blocking precheck item.
-pub(super) fn precheck_failed(object: &str, report: &PrecheckReport) -> Failure {
+pub(super) fn precheck_failed(object: &str, report: &PrecheckReport) -> CommandError {
     let failed: Vec<_> = report.items.iter().filter(|item| item.blocks()).collect();
-    let failure = |reason| Failure::new(Exit::PrecheckFailed, "precheck_failed", object, reason);
+    let failure =
+        |reason| CommandError::new(ExitStatus::PrecheckFailed, "precheck_failed", object, reason);
     if let Some(item) = failed.iter().find(|item| item.name == CheckItem::NOT_RUN) {
         return failure(format!("{}: {}", item.found, item.message)).remedy(&item.remedy);
     }
@@ -250,7 +258,7 @@ pub(super) fn precheck_failed(object: &str, report: &PrecheckReport) -> Failure 
         } else {
             format!(", found {found}: {message}")
         };
-        Cause { message: format!("{name} failed{what}"), remedy: precheck_remedy(item) }
+        ErrorCause { message: format!("{name} failed{what}"), remedy: precheck_remedy(item) }
     });
     let names: Vec<_> = failed.iter().map(|item| item.name.as_str()).collect();
     let reason = format!("precheck failed at {}", names.join(", "));
@@ -271,7 +279,7 @@ mod tests {
         let has = |revision| pb::Task { revision, ..pb::Task::default() };
         assert!(check_applied(&name, 3, has(3)).is_ok() && check_applied(&name, 3, has(4)).is_ok());
         let failure = check_applied(&name, 3, has(2)).expect_err("given up");
-        assert_eq!(failure.exit, Exit::Refused);
+        assert_eq!(failure.exit, ExitStatus::Refused);
         assert_eq!(failure.message, "revision 3 was abandoned; revision 2 remains active");
     }
 }

@@ -7,7 +7,7 @@ use tidewire_proto::alert::v1 as wire;
 use tidewire_proto::convert::{ConvertError, required};
 use tidewire_shared::{AlertRule, Channel};
 
-use super::{Table, time};
+use super::{TextTable, time};
 
 /// JSON view of a channel.
 #[derive(Debug, Serialize)]
@@ -42,7 +42,7 @@ impl TryFrom<wire::RegisteredChannel> for ChannelView {
 }
 
 pub(crate) fn channel_table(views: &[ChannelView], wide: bool) -> String {
-    Table::of(views)
+    TextTable::of(views)
         .column("CHANNEL", |channel| &channel.name)
         .column("KIND", |channel| &channel.kind)
         .column("DESTINATION", |channel| &channel.leads_to)
@@ -115,7 +115,7 @@ impl TryFrom<pb::ListAlertsResponse> for AlertsView {
 }
 
 pub(crate) fn alerts_table(view: &AlertsView, wide: bool) -> String {
-    let alerts = Table::of(&view.alerts)
+    let alerts = TextTable::of(&view.alerts)
         .column("TASK", |alert| &alert.task)
         .column("ALERT", |alert| &alert.alert)
         .column("CONDITION", |alert| &alert.condition)
@@ -222,7 +222,7 @@ impl From<wire::Message> for MessageView {
 }
 
 pub(crate) fn history_table(views: &[MessageView], wide: bool) -> String {
-    Table::of(views)
+    TextTable::of(views)
         .column("AT", |push| push.at.as_deref().unwrap_or_default())
         .column("KIND", |push| &push.kind)
         .column("TASK", |push| &push.task)

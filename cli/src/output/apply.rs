@@ -3,33 +3,33 @@
 use std::fmt;
 
 use serde::Serialize;
-use tidewire_document::Resource;
+use tidewire_document::DocumentResource;
 
-use super::{Table, or_dash};
+use super::{TextTable, or_dash};
 
 /// The type of an object that documents declare or use.
 ///
 /// `--prune` and the list of missing references follow the order of the variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Kind {
+pub(crate) enum ObjectKind {
     Channel,
     Connection,
     Secret,
     Task,
 }
 
-impl Kind {
-    pub(crate) fn of(resource: &Resource) -> Self {
+impl ObjectKind {
+    pub(crate) fn of(resource: &DocumentResource) -> Self {
         match resource {
-            Resource::Channel(_) => Self::Channel,
-            Resource::Connection(_) => Self::Connection,
-            Resource::Task(_) => Self::Task,
+            DocumentResource::Channel(_) => Self::Channel,
+            DocumentResource::Connection(_) => Self::Connection,
+            DocumentResource::Task(_) => Self::Task,
         }
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for ObjectKind {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
             Self::Channel => "channel",
@@ -45,7 +45,7 @@ impl fmt::Display for Kind {
 pub(crate) struct AppliedView {
     /// `connection`, `channel` or `task`.
     #[serde(rename = "type")]
-    pub(crate) kind: Kind,
+    pub(crate) kind: ObjectKind,
     pub(crate) name: String,
     /// `FILE:LINE` of the document. Empty for an object that `--prune` deletes.
     pub(crate) location: String,
@@ -60,7 +60,7 @@ pub(crate) struct AppliedView {
 
 impl AppliedView {
     /// Returns the view of an object to which nothing has happened yet.
-    pub(crate) fn skipped(kind: Kind, name: String) -> Self {
+    pub(crate) fn skipped(kind: ObjectKind, name: String) -> Self {
         let outcome = "skipped".to_owned();
         Self { kind, name, location: String::new(), outcome, phase: None, diff: None }
     }
@@ -68,7 +68,7 @@ impl AppliedView {
 
 pub(crate) fn applied_table(views: &[AppliedView]) -> String {
     let diffs = views.iter().filter_map(|outcome| Some(format!("{}\n", outcome.diff.as_ref()?)));
-    let table = Table::of(views)
+    let table = TextTable::of(views)
         .column("TYPE", |outcome| outcome.kind)
         .column("NAME", |outcome| &outcome.name)
         .column("OUTCOME", |outcome| &outcome.outcome)

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tidewire_proto::admin::v1 as pb;
 
-use super::{Table, time};
+use super::{TextTable, time};
 
 /// JSON view of an audit log entry.
 #[derive(Clone, Debug, Serialize)]
@@ -29,7 +29,7 @@ impl From<pb::AuditEntry> for EntryView {
 }
 
 pub(crate) fn audit_table(views: &[EntryView]) -> String {
-    Table::of(views)
+    TextTable::of(views)
         .column("AT", |entry| entry.at.as_deref().unwrap_or_default())
         .column("BY", |entry| &entry.by)
         .column("OBJECT", |entry| &entry.object)

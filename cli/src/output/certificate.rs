@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tidewire_proto::membership::v1 as pb;
 
-use super::{Table, time};
+use super::{TextTable, time};
 
 /// JSON view of `cluster certs`.
 #[derive(Debug, Serialize)]
@@ -56,7 +56,7 @@ impl From<pb::ListCertificatesResponse> for CertificatesView {
 }
 
 pub(crate) fn certificate_tables(view: &CertificatesView) -> String {
-    let certificates = Table::of(&view.certificates)
+    let certificates = TextTable::of(&view.certificates)
         .column("MEMBER", |certificate| format!("{} {}", certificate.role, certificate.name))
         .column("EXPIRES", |certificate| certificate.expires_at.as_deref().unwrap_or_default())
         .column("CA EXPIRES", |certificate| {
@@ -65,7 +65,7 @@ pub(crate) fn certificate_tables(view: &CertificatesView) -> String {
         .column("RENEWAL", |certificate| &certificate.renewal)
         .column("SHARED", |certificate| if certificate.shared { "yes" } else { "no" })
         .render_or("no member has reported a certificate");
-    let revocations = Table::of(&view.revocations)
+    let revocations = TextTable::of(&view.revocations)
         .column("REVOKED MEMBER", |revocation| format!("{} {}", revocation.role, revocation.name))
         .column("AT", |revocation| revocation.revoked_at.as_deref().unwrap_or_default())
         .column("BY", |revocation| &revocation.by)

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use tidewire_client::node::is_notable_clock_offset;
 use tidewire_proto::admin::v1 as pb;
-use tidewire_tls::{TlsMode, insecure_warning};
+use tidewire_tls::{ClusterTlsMode, insecure_warning};
 
-use super::{Table, duration, or_dash};
+use super::{TextTable, duration, or_dash};
 
 /// JSON view of the cluster.
 #[derive(Clone, Debug, Serialize)]
@@ -47,7 +47,7 @@ impl MemberView {
     }
 
     /// Returns `None` unless the coordinator is known to have TLS configured.
-    pub(crate) fn tls_mode(&self) -> Option<TlsMode> {
+    pub(crate) fn tls_mode(&self) -> Option<ClusterTlsMode> {
         self.tls_mode.as_ref()?.parse().ok()
     }
 }
@@ -144,7 +144,7 @@ pub(crate) fn quorum_summary(members: &[MemberView]) -> String {
 }
 
 pub(crate) fn member_table(members: &[MemberView]) -> String {
-    Table::of(members)
+    TextTable::of(members)
         .column("COORDINATOR", |member| &member.id)
         .column("ADDRESS", |member| &member.address)
         .column("ROLE", |member| &member.role)
@@ -191,7 +191,7 @@ fn clock_offset(ms: i64) -> String {
 pub(crate) fn node_table(nodes: &[NodeView], wide: bool) -> String {
     let clocks_differ =
         nodes.iter().filter_map(|node| node.clock_offset_ms).any(is_notable_clock_offset);
-    Table::of(nodes)
+    TextTable::of(nodes)
         .column("NODE", |node| &node.id)
         .column("ADDRESS", |node| &node.address)
         .column("STATE", |node| &node.state)

@@ -7,11 +7,11 @@ use tidewire_client::report::describe_location;
 use tidewire_proto::compare::v1 as pb;
 use tidewire_shared::Period;
 
-use super::table::Table;
+use super::table::TextTable;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ComparisonView {
+pub(crate) struct RehearsalComparisonView {
     task: String,
     pub(crate) result: String,
     period_ms: u64,
@@ -31,7 +31,7 @@ struct DifferenceView {
     detail: String,
 }
 
-impl ComparisonView {
+impl RehearsalComparisonView {
     pub(crate) fn new(task: &str, response: pb::CompareTaskResponse) -> Self {
         let pb::CompareTaskResponse { result, period_ms, common, equal, uncompared, .. } = response;
         let difference = |difference: pb::Difference| DifferenceView {
@@ -65,7 +65,7 @@ impl ComparisonView {
         }
         let counts: Vec<_> =
             self.counts.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
-        let table = Table::of(&self.differences)
+        let table = TextTable::of(&self.differences)
             .column("DIFFERENCE", |difference| &difference.kind)
             .column("PRODUCTION", |difference| difference.production.as_deref().unwrap_or("-"))
             .column("REHEARSAL", |difference| difference.rehearsal.as_deref().unwrap_or("-"))

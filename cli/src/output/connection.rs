@@ -10,7 +10,7 @@ use tidewire_shared::documents::connection::{
 };
 use tidewire_shared::documents::spec::Sasl;
 
-use super::{Table, duration, size, time};
+use super::{TextTable, duration, size, time};
 
 /// JSON view of a connection.
 #[derive(Debug, Serialize)]
@@ -46,7 +46,7 @@ impl TryFrom<pb::RegisteredConnection> for ConnectionView {
 }
 
 pub(crate) fn connection_list(views: &[ConnectionView], wide: bool) -> String {
-    Table::of(views)
+    TextTable::of(views)
         .column("CONNECTION", |view| &view.name)
         .column("KIND", |view| &view.kind)
         .column("ADDRESS", |view| view.connection.addresses().join(","))
@@ -95,7 +95,7 @@ pub(crate) fn test_table(view: &TestView) -> String {
     let if_reached = |host: &HostTest, text: &str| {
         if host.verdict == Verdict::Failed { String::new() } else { text.to_owned() }
     };
-    let mut text = Table::of(&view.hosts)
+    let mut text = TextTable::of(&view.hosts)
         .column("HOST", |host| &host.address)
         .column("RESULT", |host| match host.verdict {
             Verdict::Usable => "usable",
@@ -115,7 +115,7 @@ pub(crate) fn test_table(view: &TestView) -> String {
     }
 
     if !view.rights.is_empty() {
-        let privileges = Table::of(&view.rights)
+        let privileges = TextTable::of(&view.rights)
             .column("PRIVILEGE", |right| &right.name)
             .column("GRANTED", |right| yes_no(right.granted))
             .column("NEEDED BY", |right| &right.remark)
@@ -173,7 +173,7 @@ fn yes_no(value: bool) -> &'static str {
 }
 
 fn database_table(databases: &[DatabaseRow]) -> String {
-    Table::of(databases)
+    TextTable::of(databases)
         .column("DATABASE", |database| &database.name)
         .column("SIZE", |database| database.bytes.map_or_else(String::new, size))
         .column("MAY CONNECT", |database| yes_no(database.may_connect))
@@ -184,7 +184,7 @@ fn table_table(database: &str, tables: &[TableRow]) -> String {
     if tables.is_empty() {
         return format!("no tables in database {database}");
     }
-    let table = Table::of(tables)
+    let table = TextTable::of(tables)
         .column("TABLE", |table| format!("{}.{}", table.schema, table.name))
         .column("KIND", |table| &table.kind)
         .column("KEY", |table| table.key.join(","))
@@ -198,7 +198,7 @@ fn table_table(database: &str, tables: &[TableRow]) -> String {
 }
 
 fn topic_table(topics: &[TopicRow]) -> String {
-    Table::of(topics)
+    TextTable::of(topics)
         .column("TOPIC", |topic| &topic.name)
         .column("PARTITIONS", |topic| &topic.partitions)
         .column("REPLICAS", |topic| &topic.replicas)

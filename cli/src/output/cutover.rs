@@ -4,7 +4,7 @@ use serde::Serialize;
 use tidewire_client::report::{CutoverTopic, cutover_topics, describe_group};
 use tidewire_proto::cutover::v1::{self as pb, Stage};
 
-use super::{Table, or_dash};
+use super::{TextTable, or_dash};
 
 const UNCOPIED_SHOWN: usize = 50;
 
@@ -120,7 +120,7 @@ impl<'a> CutoverView<'a> {
     pub(crate) fn report(&self) -> String {
         let topics: Vec<CutoverTopic<'_>> = cutover_topics(self.response).collect();
         let mut sections = vec![
-            Table::of(&topics)
+            TextTable::of(&topics)
                 .column("TOPIC", |topic| topic.source)
                 .column("TARGET TOPIC", |topic| topic.target)
                 .column("NOT COPIED", |topic| or_dash(topic.lag()))
@@ -129,7 +129,7 @@ impl<'a> CutoverView<'a> {
         ];
 
         if !self.groups.is_empty() {
-            let groups = Table::of(&self.response.groups)
+            let groups = TextTable::of(&self.response.groups)
                 // A group ID may contain control characters.
                 .column("GROUP", |group| group.name.escape_debug().to_string())
                 .column("STATE", |group| describe_group(group).0)

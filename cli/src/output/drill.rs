@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tidewire_proto::drill::v1 as pb;
 
-use super::{Table, duration, or_dash, time};
+use super::{TextTable, duration, or_dash, time};
 
 /// JSON view of a drill.
 #[derive(Clone, Debug, Serialize)]
@@ -72,7 +72,7 @@ impl DrillView {
     }
 
     pub(crate) fn report(&self) -> String {
-        let checks = Table::of(&self.checks)
+        let checks = TextTable::of(&self.checks)
             .column("CHECK", |check| &check.name)
             .column("RESULT", |check| if check.passed { "passed" } else { "failed" })
             .column("DETAIL", |check| &check.detail)
@@ -90,7 +90,7 @@ impl DrillView {
 }
 
 pub(crate) fn drill_table(drills: &[DrillView], wide: bool) -> String {
-    Table::of(drills)
+    TextTable::of(drills)
         .column("ID", |drill| &drill.id)
         .column("STARTED", |drill| or_dash(drill.started_at.as_ref()))
         .column("FAULT", |drill| &drill.fault)

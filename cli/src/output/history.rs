@@ -110,7 +110,7 @@ fn author(name: &str) -> &str {
 
 /// A line of a task's log.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct LogView {
+pub(crate) struct LogLineView {
     at: Option<String>,
     level: String,
     node: String,
@@ -119,7 +119,7 @@ pub(crate) struct LogView {
     text: String,
 }
 
-impl From<pb::TaskLogLine> for LogView {
+impl From<pb::TaskLogLine> for LogLineView {
     fn from(line: pb::TaskLogLine) -> Self {
         Self {
             at: time(line.at_ms),
@@ -133,7 +133,7 @@ impl From<pb::TaskLogLine> for LogView {
 }
 
 /// Renders a log line as text.
-pub(crate) fn log_line(line: &LogView) -> String {
+pub(crate) fn log_line(line: &LogLineView) -> String {
     let at = line.at.clone().unwrap_or_default();
     format!("{at} {:<5} {} /{} e{}  {}", line.level, line.node, line.shard, line.epoch, line.text)
 }

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tidewire_proto::admin::v1 as pb;
 
-use super::{Table, duration, or_dash, size, time};
+use super::{TextTable, duration, or_dash, size, time};
 
 /// Per-minute metrics of a task, oldest first.
 #[derive(Clone, Debug, Serialize)]
@@ -41,7 +41,7 @@ impl IndicatorsView {
 
 /// Renders the metrics with one row per minute.
 pub(crate) fn indicators_table(view: &IndicatorsView) -> String {
-    Table::of(&view.minutes)
+    TextTable::of(&view.minutes)
         .column("MINUTE", |minute| minute.at.as_deref().unwrap_or_default())
         .column("PHASE", |minute| &minute.phase)
         .column("LONGEST DELAY", |minute| duration(minute.delay_ms))

@@ -7,11 +7,11 @@ use tidewire_kafka::positions::ShownPosition;
 use tidewire_proto::position::v1::{KafkaPosition, PgPosition, PositionRecord, TopicPosition};
 use tidewire_shared::{Fault, Lsn, counted};
 
-use super::{Table, or_dash, time};
+use super::{TextTable, or_dash, time};
 
 /// JSON view of a shard's latest position record.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct PositionView {
+pub(crate) struct PositionRecordView {
     /// `CLUSTER/TASK/SHARD`, using IDs rather than names.
     key: String,
     partition: u32,
@@ -63,7 +63,7 @@ struct TopicView {
     partitions: u32,
 }
 
-impl From<ShownPosition> for PositionView {
+impl From<ShownPosition> for PositionRecordView {
     fn from(shown: ShownPosition) -> Self {
         let (record, error) = match shown.record {
             Ok(record) => (Some(RecordView::from(record)), None),
@@ -120,8 +120,8 @@ impl From<PgPosition> for PgView {
     }
 }
 
-pub(crate) fn position_table(views: &[PositionView], wide: bool) -> String {
-    Table::of(views)
+pub(crate) fn position_table(views: &[PositionRecordView], wide: bool) -> String {
+    TextTable::of(views)
         .column("TASK", |position| position.record.as_ref().map_or("?", |record| &record.task))
         .column("KEY", |position| &position.key)
         .column("POSITION", |position| or_dash(position.summary()))
@@ -146,7 +146,7 @@ pub(crate) fn position_table(views: &[PositionView], wide: bool) -> String {
         .render_or("no positions")
 }
 
-impl PositionView {
+impl PositionRecordView {
     fn cell<'a, C: ToString>(&'a self, field: impl Fn(&'a RecordView) -> Option<C>) -> String {
         or_dash(self.record.as_ref().and_then(field))
     }

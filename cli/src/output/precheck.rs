@@ -6,7 +6,7 @@ use tidewire_shared::status::precheck::{
     CheckItem, CheckResult, PrecheckReport, Waiver, WaiverKind, item_rule,
 };
 
-use super::{Table, time, why_and_do};
+use super::{TextTable, time, why_and_do};
 
 /// The `precheck` object in a task's JSON.
 #[derive(Clone, Debug, Serialize)]
@@ -80,7 +80,7 @@ pub(crate) fn precheck_remedy(item: &CheckItem) -> Remedy {
 /// Renders one row per item, and below the table the advice for the items that did not pass. A
 /// table cell would wrap the commands in the advice. Wide output adds the item's title.
 pub(crate) fn precheck_table(view: &PrecheckView, wide: bool) -> String {
-    let table = Table::of(&view.items)
+    let table = TextTable::of(&view.items)
         .column("ITEM", |item| &item.name)
         .column_if(wide, "TITLE", |item| item.title.unwrap_or_default())
         .column("RESULT", ItemView::label)

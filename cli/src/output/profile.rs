@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::{Table, or_dash};
+use super::{TextTable, or_dash};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -18,7 +18,7 @@ pub(crate) struct ProfileView<'a> {
 
 pub(crate) fn profile_table(profiles: &[ProfileView<'_>], wide: bool) -> String {
     let yes_no = |yes| if yes { "yes" } else { "no" };
-    Table::of(profiles)
+    TextTable::of(profiles)
         .column("NAME", |profile| profile.name)
         .column("CURRENT", |profile| yes_no(profile.current))
         .column("TOKEN", |profile| yes_no(profile.has_token))

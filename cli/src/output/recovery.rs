@@ -4,7 +4,7 @@ use serde::Serialize;
 use tidewire_proto::task::v1::{RecoveredTable, Recovery};
 use tidewire_shared::TableReport;
 
-use super::Table;
+use super::TextTable;
 use super::repair::RepairView;
 
 #[derive(Serialize)]
@@ -62,7 +62,7 @@ impl RecoveryView {
             (Some(rows), false) => rows.to_string(),
             (None, _) => "unknown".to_owned(),
         };
-        let tables = Table::of(&self.source_tables)
+        let tables = TextTable::of(&self.source_tables)
             .column("TABLE", |table| &table.table)
             .column_if(self.other_database, "ROWS", rows)
             .column("REPAIR", |table| {

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tidewire_shared::{Repair, RepairFailure, TableReport};
 
-use super::{Table, why_and_do};
+use super::{TextTable, why_and_do};
 
 #[derive(Serialize)]
 pub(crate) struct RepairView {
@@ -51,7 +51,7 @@ impl RepairView {
     }
 
     pub(crate) fn report(&self) -> String {
-        let mut text = Table::of(&self.tables)
+        let mut text = TextTable::of(&self.tables)
             .column("TABLE", |table| &table.table)
             .column("RESULT", |table| table.result)
             .column("WRITTEN", |table| table.written)

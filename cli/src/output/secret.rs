@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tidewire_proto::admin::v1 as pb;
 
-use super::{Table, time};
+use super::{TextTable, time};
 
 /// JSON view of a secret's metadata.
 #[derive(Clone, Debug, Serialize)]
@@ -44,7 +44,7 @@ pub(crate) fn secret_list(views: &[SecretView]) -> String {
             .flat_map(|(what, names)| names.iter().map(move |name| format!("{what} {name}")));
         users.collect::<Vec<_>>().join(", ")
     };
-    Table::of(views)
+    TextTable::of(views)
         .column("SECRET", |secret| &secret.name)
         .column("SINCE", |secret| secret.updated_at.as_deref().unwrap_or_default())
         .column("USED BY", used_by)

@@ -5,13 +5,13 @@ use comfy_table::{ContentArrangement, presets};
 use crate::terminal::escape_line;
 
 /// A table with one row per item.
-pub(super) struct Table<'a, T> {
+pub(super) struct TextTable<'a, T> {
     items: &'a [T],
     header: Vec<&'static str>,
     rows: Vec<Vec<String>>,
 }
 
-impl<'a, T> Table<'a, T> {
+impl<'a, T> TextTable<'a, T> {
     pub(super) fn of(items: &'a [T]) -> Self {
         Self { items, header: Vec::new(), rows: vec![Vec::new(); items.len()] }
     }

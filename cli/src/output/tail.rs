@@ -6,16 +6,16 @@ use tidewire_client::record::{as_text, bytes_text};
 use tidewire_proto::tail::v1::record::Value;
 use tidewire_proto::tail::v1::{ColumnValue, Record, RowChange};
 
-use super::{Format, time};
+use super::{OutputFormat, time};
 use crate::terminal::escape_line;
 
 /// Renders a record. Control characters become JSON escapes in every format, so that a value can
 /// neither break the line nor control the terminal.
-pub(crate) fn line(record: &Record, format: Format) -> String {
+pub(crate) fn line(record: &Record, format: OutputFormat) -> String {
     let line = match format {
-        Format::Json | Format::Yaml => record_json(record).to_string(),
-        Format::Table => record_text(record, false),
-        Format::Wide => record_text(record, true),
+        OutputFormat::Json | OutputFormat::Yaml => record_json(record).to_string(),
+        OutputFormat::Table => record_text(record, false),
+        OutputFormat::Wide => record_text(record, true),
     };
     escape_line(&line).into_owned()
 }
@@ -126,8 +126,8 @@ mod tests {
             ),
         ] {
             let record = record(value);
-            assert_eq!(line(&record, Format::Table), format!("- t/0@7  {text}"));
-            let parsed: Json = serde_json::from_str(&line(&record, Format::Json)).unwrap();
+            assert_eq!(line(&record, OutputFormat::Table), format!("- t/0@7  {text}"));
+            let parsed: Json = serde_json::from_str(&line(&record, OutputFormat::Json)).unwrap();
             assert_eq!(parsed["value"], expected);
         }
     }
@@ -146,7 +146,10 @@ mod tests {
         record.headers =
             [Some(b"v".to_vec()), None].map(|value| Header { name: "h".into(), value }).into();
         let change = r#"UPDATE d.s.t {"id":"1"} -> {"id":"1","a":null}"#;
-        assert_eq!(line(&record, Format::Table), format!("- t/0@7  {change}"));
-        assert_eq!(line(&record, Format::Wide), format!("- t/0@7  key=k  [h=v]  [h]  {change}"));
+        assert_eq!(line(&record, OutputFormat::Table), format!("- t/0@7  {change}"));
+        assert_eq!(
+            line(&record, OutputFormat::Wide),
+            format!("- t/0@7  key=k  [h=v]  [h]  {change}")
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! JSON and table output for tasks.
 
 use serde::Serialize;
-use tidewire_client::problem::Problems;
+use tidewire_client::problem::TaskProblems;
 use tidewire_client::task::{
     caught_up, delay_ms, reports, source_failover, totals, wal_retained_bytes,
 };
@@ -22,13 +22,13 @@ pub(crate) mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use position::PositionView;
-use tables::TableView;
+use position::ShardPositionView;
+use tables::TableStatusView;
 
 use super::alert::AlertView;
 use super::precheck::{PrecheckView, precheck_table};
 use super::retry::RetryView;
-use super::{Table, duration, or_dash, size, time};
+use super::{TextTable, duration, or_dash, size, time};
 
 /// JSON view of a task, with stable keys, RFC 3339 timestamps and durations in milliseconds.
 #[derive(Clone, Debug, Serialize)]
@@ -64,7 +64,7 @@ pub(crate) struct TaskView {
     error: Option<Fault>,
     /// In a list of tasks, only the first problem.
     #[serde(serialize_with = "problems::serialize")]
-    problems: Problems,
+    problems: TaskProblems,
     /// Null if a release before 0.6.0 answered.
     problem_count: Option<u32>,
     precheck: Option<PrecheckView>,
@@ -76,7 +76,7 @@ pub(crate) struct TaskView {
     alerts: Vec<AlertView>,
     /// Absent in a list of tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
-    tables: Option<Vec<TableView>>,
+    tables: Option<Vec<TableStatusView>>,
     /// Absent in a list of tasks, and for a PostgreSQL source.
     #[serde(skip_serializing_if = "Option::is_none")]
     topic_problems: Option<Vec<TopicProblem>>,
@@ -112,7 +112,7 @@ struct ShardView {
     node: Option<String>,
     epoch: u64,
     phase: Option<&'static str>,
-    position: PositionView,
+    position: ShardPositionView,
     delay_ms: Option<u64>,
     records: u64,
     bytes: u64,
@@ -215,7 +215,8 @@ impl TryFrom<pb::Task> for TaskView {
 
         let delivery = spec.as_ref().map(TaskSpec::delivery).unwrap_or_default();
         let tables = tidewire_client::task::tables(&task)?.into_iter();
-        let tables = tables.map(|table| TableView::new(table, &task.name, delivery)).collect();
+        let tables =
+            tables.map(|table| TableStatusView::new(table, &task.name, delivery)).collect();
         let is_copy = matches!(spec, Some(TaskSpec::KafkaToKafka(_)));
         let verdicts = tidewire_client::task::topic_verdicts(&task)?.into_iter();
         let verdicts =
@@ -228,7 +229,7 @@ impl TryFrom<pb::Task> for TaskView {
             wal_retained_bytes: retained,
             wal: WalView::new(&budget, retained, task.wal_stale),
             table_warnings: task.table_warnings,
-            problems: Problems::of(&task)?,
+            problems: TaskProblems::of(&task)?,
             problem_count: task.problem_count,
             predicted_failover_ms: reports(&task)
                 .map(|report| report.predicted_failover_ms)
@@ -290,7 +291,7 @@ impl ShardView {
             node: (!shard.node.is_empty()).then(|| shard.node.clone()),
             epoch: shard.epoch,
             phase: report.map(|report| phase(report.phase())),
-            position: PositionView::new(&task.kind, shard),
+            position: ShardPositionView::new(&task.kind, shard),
             delay_ms: report.map(|report| report.delay_ms),
             records: counters.records,
             bytes: counters.bytes,
@@ -324,8 +325,12 @@ pub(crate) fn task_list(tasks: &[TaskView], wide: bool) -> String {
     task_rows(tasks, wide, problems::headline)
 }
 
-fn task_rows(tasks: &[TaskView], wide: bool, describe: fn(&Problems) -> Option<String>) -> String {
-    Table::of(tasks)
+fn task_rows(
+    tasks: &[TaskView],
+    wide: bool,
+    describe: fn(&TaskProblems) -> Option<String>,
+) -> String {
+    TextTable::of(tasks)
         .column("NAME", |task| &task.name)
         .column("PHASE", |task| &task.phase)
         .column("NODE", |task| {
@@ -435,7 +440,7 @@ fn failover_lines(failover: &SourceFailover, has_list: bool) -> String {
 
 /// Renders one row per shard.
 fn shard_table(shards: &[ShardView]) -> String {
-    Table::of(shards)
+    TextTable::of(shards)
         .column("SHARD", |shard| &shard.id)
         .column("NODE", |shard| or_dash(shard.node.as_ref()))
         .column("EPOCH", |shard| &shard.epoch)

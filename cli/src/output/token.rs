@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tidewire_proto::token::v1 as pb;
 
-use super::{Table, time};
+use super::{TextTable, time};
 
 /// JSON view of a token, without its secret.
 #[derive(Debug, Serialize)]
@@ -46,7 +46,7 @@ impl TokenView {
 }
 
 pub(crate) fn token_list(views: &[TokenView]) -> String {
-    Table::of(views)
+    TextTable::of(views)
         .column("TOKEN", |token| &token.name)
         .column("ROLE", |token| &token.role)
         .column("STATE", |token| if token.expired { "expired" } else { "valid" })

@@ -5,21 +5,21 @@ use std::collections::BTreeSet;
 
 use clap::ValueEnum;
 use serde::Serialize;
-use tidewire_client::problem::Problems;
+use tidewire_client::problem::TaskProblems;
 use tidewire_client::task::{delay_ms, is_copy, totals, wal_retained_bytes};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::task::v1::ShardReport;
 
 use super::task::problems::headline;
-use super::{Table, duration, or_dash, size, time};
+use super::{TextTable, duration, or_dash, size, time};
 use crate::terminal::escape_line;
 
 /// Rows of the summary, the two table headers and the gaps before them.
 const FIXED_ROWS: usize = 6;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum Sort {
+pub(crate) enum TopOrder {
     /// Tasks with errors first, then the longest delay.
     Delay,
     /// Most records per second first.
@@ -95,18 +95,18 @@ impl TaskRow {
             wal_retained_bytes: (!is_copy && !task.wal_stale).then(|| wal_retained_bytes(task)),
             failovers: task.failovers,
             error: task.error.as_ref().map(|error| format!("{}: {}", error.object, error.message)),
-            problem: headline(&Problems::of(task)?),
+            problem: headline(&TaskProblems::of(task)?),
         })
     }
 
-    fn compare(&self, other: &Self, sort: Sort) -> Ordering {
+    fn compare(&self, other: &Self, sort: TopOrder) -> Ordering {
         let urgency = |task: &Self| (task.error.is_some(), task.delay_ms);
         let rate = |task: &Self| task.records_per_second.unwrap_or_default();
         let order = match sort {
-            Sort::Delay => urgency(other).cmp(&urgency(self)),
-            Sort::Rate => rate(other).total_cmp(&rate(self)),
-            Sort::Wal => other.wal_retained_bytes.cmp(&self.wal_retained_bytes),
-            Sort::Name => Ordering::Equal,
+            TopOrder::Delay => urgency(other).cmp(&urgency(self)),
+            TopOrder::Rate => rate(other).total_cmp(&rate(self)),
+            TopOrder::Wal => other.wal_retained_bytes.cmp(&self.wal_retained_bytes),
+            TopOrder::Name => Ordering::Equal,
         };
         order.then_with(|| self.name.cmp(&other.name))
     }
@@ -121,7 +121,7 @@ impl TopView {
         at_ms: i64,
         cluster: pb::ClusterStatusResponse,
         tasks: &[pb::Task],
-        sort: Sort,
+        sort: TopOrder,
     ) -> Result<Self, ConvertError> {
         let is_live = |node: &&pb::Node| !matches!(node.state.as_str(), "silent" | "gone");
         let live_nodes =
@@ -195,7 +195,7 @@ fn first_rows<T>(items: &[T], rows: usize, table: fn(&[T]) -> String) -> String 
 }
 
 fn task_table(tasks: &[TaskRow]) -> String {
-    Table::of(tasks)
+    TextTable::of(tasks)
         .column("TASK", |task| &task.name)
         .column("PHASE", |task| &task.phase)
         .column("DELAY", |task| or_dash(task.delay_ms.map(duration)))
@@ -212,7 +212,7 @@ fn task_table(tasks: &[TaskRow]) -> String {
 }
 
 fn node_table(nodes: &[NodeRow]) -> String {
-    Table::of(nodes)
+    TextTable::of(nodes)
         .column("NODE", |node| &node.name)
         .column("STATE", |node| &node.state)
         .column("SHARDS", |node| {
@@ -250,7 +250,7 @@ mod tests {
         pb::Task { name: name.into(), shards, problem_count: Some(0), ..pb::Task::default() }
     }
 
-    fn view(tasks: &[pb::Task], sort: Sort) -> TopView {
+    fn view(tasks: &[pb::Task], sort: TopOrder) -> TopView {
         let node = |(name, state): (&str, &str)| pb::Node {
             name: name.into(),
             state: state.into(),
@@ -269,7 +269,7 @@ mod tests {
         let order =
             |sort| view(&tasks, sort).tasks.into_iter().map(|it| it.name).collect::<String>();
         assert_eq!(
-            [Sort::Delay, Sort::Rate, Sort::Wal, Sort::Name].map(order),
+            [TopOrder::Delay, TopOrder::Rate, TopOrder::Wal, TopOrder::Name].map(order),
             ["cba", "acb", "bac", "abc"]
         );
     }
@@ -285,7 +285,7 @@ mod tests {
         let problems = vec![problem];
         let tasks = [pb::Task { problems, problem_count: Some(3), ..task("shop", "n1", 0, 1.0) }];
 
-        let screen = view(&tasks, Sort::Name).render(40);
+        let screen = view(&tasks, TopOrder::Name).render(40);
         assert!(screen.contains("1 with problems"), "{screen}");
         assert!(
             screen.ends_with("shop: left out: table public.t: has no key (and 2 more)"),
@@ -296,7 +296,7 @@ mod tests {
     #[test]
     fn last_values_of_a_dead_node_are_unknown() {
         let tasks = [pb::Task { wal_stale: true, ..task("orders", "n2", 0, 50.0) }];
-        let view = json!(view(&tasks, Sort::Name));
+        let view = json!(view(&tasks, TopOrder::Name));
         for key in
             ["/tasks/0/recordsPerSecond", "/tasks/0/walRetainedBytes", "/nodes/0/recordsPerSecond"]
         {
@@ -306,7 +306,7 @@ mod tests {
 
     #[test]
     fn screen_fits_the_terminal_and_counts_hidden_rows() {
-        let view = view(&vec![task("orders", "n1", 0, 1.0); 100], Sort::Name);
+        let view = view(&vec![task("orders", "n1", 0, 1.0); 100], TopOrder::Name);
         let screen = view.render(23);
         assert_eq!(screen.lines().count(), 23, "{screen}");
         assert!(screen.contains("... and 86 more") && screen.contains("gone"), "{screen}");

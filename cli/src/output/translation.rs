@@ -4,7 +4,7 @@ use serde::Serialize;
 use tidewire_client::offsets;
 use tidewire_proto::cutover::v1::{OffsetTranslation, PartitionOffset};
 
-use super::table::Table;
+use super::table::TextTable;
 
 #[derive(Serialize)]
 pub(crate) struct TranslationsView<'a> {
@@ -47,7 +47,7 @@ impl<'a> TranslationsView<'a> {
 pub(crate) fn translations_table(translations: &[OffsetTranslation]) -> String {
     let describe =
         |offset: Option<&PartitionOffset>| offset.map_or_else(|| "-".to_owned(), offsets::describe);
-    Table::of(translations)
+    TextTable::of(translations)
         .column("FROM", |translation| describe(translation.from.as_ref()))
         .column("TO", |translation| describe(translation.to.as_ref()))
         .column("RESULT", offsets::result)

@@ -7,15 +7,15 @@ use serde::Serialize;
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::{Remedy, counted};
 
-use super::Table;
-use partitions::PartitionView;
+use super::TextTable;
+use partitions::PartitionVerdictView;
 use schemas::SchemasView;
 
 /// The verdict on a table, a partition or a task. A task gets the worst verdict of its parts, which
 /// is the greatest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Verdict {
+pub(crate) enum VerifyVerdict {
     Match,
     Inconclusive,
     Differs,
@@ -24,11 +24,11 @@ pub(crate) enum Verdict {
 #[derive(Serialize)]
 pub(crate) struct VerificationView {
     task: String,
-    pub(crate) result: Verdict,
+    pub(crate) result: VerifyVerdict,
     /// Empty for a copy task.
     tables: Vec<TableView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    partitions: Vec<PartitionView>,
+    partitions: Vec<PartitionVerdictView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     schemas: Vec<SchemasView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -40,7 +40,7 @@ pub(crate) struct VerificationView {
 struct TableView {
     table: String,
     topic: String,
-    result: Verdict,
+    result: VerifyVerdict,
     rows: u64,
     missing: u64,
     extra: u64,
@@ -64,7 +64,7 @@ struct ReasonView {
     remedy: Remedy,
 }
 
-impl From<pb::Verdict> for Verdict {
+impl From<pb::Verdict> for VerifyVerdict {
     fn from(verdict: pb::Verdict) -> Self {
         match verdict {
             pb::Verdict::Match => Self::Match,
@@ -74,7 +74,7 @@ impl From<pb::Verdict> for Verdict {
     }
 }
 
-impl Verdict {
+impl VerifyVerdict {
     fn label(self) -> String {
         format!("{self:?}").to_lowercase()
     }
@@ -124,7 +124,7 @@ impl VerificationView {
         let partitions = partitions::sorted(partitions);
         Self {
             task: task.to_owned(),
-            result: result.unwrap_or(Verdict::Inconclusive),
+            result: result.unwrap_or(VerifyVerdict::Inconclusive),
             tables,
             partitions,
             schemas: schemas.into_iter().map(SchemasView::from).collect(),
@@ -145,8 +145,11 @@ impl VerificationView {
     pub(crate) fn summary(&self) -> String {
         if self.concerns_only_schemas() {
             let count = self.schemas.iter().filter(|schemas| schemas.result == self.result).count();
-            let outcome =
-                if self.result == Verdict::Differs { "differ" } else { "could not be compared" };
+            let outcome = if self.result == VerifyVerdict::Differs {
+                "differ"
+            } else {
+                "could not be compared"
+            };
             return format!("the schemas of {count} of {} topics {outcome}", self.schemas.len());
         }
         let results = self
@@ -158,7 +161,9 @@ impl VerificationView {
         let parts = if self.is_copy() { "partitions" } else { "tables" };
         match (self.result, results.count()) {
             (_, 0) => "has no tables or topics".to_owned(),
-            (Verdict::Differs, all) => format!("the target differs in {count} of {all} {parts}"),
+            (VerifyVerdict::Differs, all) => {
+                format!("the target differs in {count} of {all} {parts}")
+            }
             (_, all) => format!("{count} of {all} {parts} could not be compared"),
         }
     }
@@ -172,7 +177,7 @@ impl VerificationView {
                 format!("{report}\n\n{}", schemas::report(&self.schemas))
             };
         }
-        let table = Table::of(&self.tables)
+        let table = TextTable::of(&self.tables)
             .column("TABLE", |table| &table.table)
             .column_if(wide, "TOPIC", |table| &table.topic)
             .column("RESULT", |table| table.result.label())

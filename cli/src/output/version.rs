@@ -4,7 +4,7 @@ use serde::Serialize;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::version::RELEASE;
 
-use super::{Table, or_dash};
+use super::{TextTable, or_dash};
 
 /// The release of one process.
 #[derive(Debug, Serialize)]
@@ -35,7 +35,7 @@ pub(crate) fn versions(status: pb::ClusterStatusResponse) -> Vec<VersionView> {
 }
 
 pub(crate) fn version_table(views: &[VersionView]) -> String {
-    Table::of(views)
+    TextTable::of(views)
         .column("ROLE", |process| process.role)
         .column("NAME", |process| or_dash(process.name.as_ref()))
         .column("VERSION", |process| process.version.as_deref().unwrap_or("unknown"))

@@ -11,15 +11,15 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use super::probe::Routing;
-use super::{CallKind, Client, RETRY_INTERVAL};
-use crate::{Exit, Failure};
+use super::{AdminClient, CallKind, RETRY_INTERVAL};
+use crate::{CommandError, ExitStatus};
 
 /// The error code of a coordinator that has reached its connection limit.
 const AT_CAPACITY: &str = "too_many_connections";
 
 /// The attempts of one call.
-pub(super) struct Attempts<'a> {
-    client: &'a Client,
+pub(super) struct CallAttempts<'a> {
+    client: &'a AdminClient,
     kind: CallKind,
     object: &'a str,
     routing: Routing,
@@ -38,12 +38,12 @@ struct Round {
     error: Option<Status>,
 }
 
-impl<'a> Attempts<'a> {
+impl<'a> CallAttempts<'a> {
     pub(super) async fn begin(
-        client: &'a Client,
+        client: &'a AdminClient,
         kind: CallKind,
         object: &'a str,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, CommandError> {
         let deadline = Instant::now() + client.timeout;
         let routing = client.routing().await?;
         Ok(Self {
@@ -58,7 +58,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Returns the channel of the next attempt, and its request without the message.
-    pub(super) async fn next(&mut self) -> Result<(Channel, Request<()>), Failure> {
+    pub(super) async fn next(&mut self) -> Result<(Channel, Request<()>), CommandError> {
         if self.round.attempts == self.routing.channels.len() {
             let round = std::mem::take(&mut self.round);
             // Fail at once if no coordinator accepted a connection, because there is then no
@@ -81,21 +81,21 @@ impl<'a> Attempts<'a> {
     }
 
     /// Records the error of an attempt. Fails if the call must not be repeated.
-    pub(super) async fn record_error(&mut self, status: Status) -> Result<(), Failure> {
+    pub(super) async fn record_error(&mut self, status: Status) -> Result<(), CommandError> {
         if detail_of(&status).is_some() {
             self.explained = Some(status.clone());
         } else if is_timeout(&status) && self.is_last_round() {
             // Report a coordinator's earlier error as the cause, but with an unknown outcome,
             // because this attempt may still take effect.
             let failure =
-                Failure::from_status(self.explained.as_ref().unwrap_or(&status), self.object);
-            return self.fail(Failure { code: "unknown_outcome".to_owned(), ..failure }).await;
+                CommandError::from_status(self.explained.as_ref().unwrap_or(&status), self.object);
+            return self.fail(CommandError { code: "unknown_outcome".to_owned(), ..failure }).await;
         }
 
         let should_retry = if self.kind == CallKind::Once { had_no_effect } else { is_retryable };
         if !should_retry(&status) {
             return self
-                .fail(Failure::from_status(&mark_unknown_outcome(status), self.object))
+                .fail(CommandError::from_status(&mark_unknown_outcome(status), self.object))
                 .await;
         }
 
@@ -114,10 +114,10 @@ impl<'a> Attempts<'a> {
         Instant::now() + RETRY_INTERVAL >= self.deadline
     }
 
-    async fn fail<T>(&self, failure: Failure) -> Result<T, Failure> {
+    async fn fail<T>(&self, failure: CommandError) -> Result<T, CommandError> {
         // Make the next call order the endpoints again. The first endpoint may have frozen, and
         // would time out every later call too.
-        if failure.exit == Exit::Unreachable
+        if failure.exit == ExitStatus::Unreachable
             && let Some(routing) = self.client.routing.lock().await.as_mut()
         {
             routing.is_outdated = true;
@@ -125,11 +125,11 @@ impl<'a> Attempts<'a> {
         Err(failure)
     }
 
-    fn final_error(&self, last: Option<Status>) -> Failure {
+    fn final_error(&self, last: Option<Status>) -> CommandError {
         match last {
-            Some(status) => Failure::from_status(&status, self.object),
-            None => Failure::new(
-                Exit::Unreachable,
+            Some(status) => CommandError::from_status(&status, self.object),
+            None => CommandError::new(
+                ExitStatus::Unreachable,
                 "unreachable",
                 self.object,
                 format_args!("no coordinator is listening at {}", self.client.names),

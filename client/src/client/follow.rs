@@ -6,10 +6,10 @@ use tokio::time::{self, Instant};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::attempts::is_retryable;
-use super::{Client, RETRY_INTERVAL};
-use crate::{Admin, Failure};
+use super::{AdminClient, RETRY_INTERVAL};
+use crate::{Admin, CommandError};
 
-impl Client {
+impl AdminClient {
     /// Passes each update of a stream to `observe`, and repeats the call if the stream breaks.
     /// Returns the last update, which is not `done` if the client's timeout has expired.
     pub async fn follow<M: Clone>(
@@ -21,8 +21,8 @@ impl Client {
             &mut Admin,
             Request<M>,
         ) -> tonic::Result<Response<Streaming<WaitTaskResponse>>>,
-        mut observe: impl FnMut(&WaitTaskResponse) -> Result<(), Failure>,
-    ) -> Result<WaitTaskResponse, Failure> {
+        mut observe: impl FnMut(&WaitTaskResponse) -> Result<(), CommandError>,
+    ) -> Result<WaitTaskResponse, CommandError> {
         let deadline = Instant::now() + self.timeout;
         let has_expired = || Instant::now() + RETRY_INTERVAL >= deadline;
         let mut last = None;
@@ -37,7 +37,7 @@ impl Client {
                 let update = match received {
                     Ok(Some(update)) => update,
                     Err(status) if detail_of(&status).is_some() && !is_retryable(&status) => {
-                        return Err(Failure::from_status(&status, object));
+                        return Err(CommandError::from_status(&status, object));
                     }
                     Err(status) => {
                         // Store the error in the last update, so that it explains the timeout if no
@@ -58,7 +58,7 @@ impl Client {
 
             if has_expired() {
                 let timeout = Status::deadline_exceeded("the request timed out");
-                return last.ok_or_else(|| Failure::from_status(&timeout, object));
+                return last.ok_or_else(|| CommandError::from_status(&timeout, object));
             }
             time::sleep(RETRY_INTERVAL).await;
         }

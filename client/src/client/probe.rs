@@ -14,8 +14,8 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::Client;
-use crate::{Exit, Failure};
+use super::AdminClient;
+use crate::{CommandError, ExitStatus};
 
 /// An endpoint that does not report its cluster ID within this time is tried last.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,14 +37,14 @@ pub(super) struct Routing {
     pub(super) is_outdated: bool,
 }
 
-impl Client {
+impl AdminClient {
     /// Tries the endpoints in the given order, for a token that may not query cluster IDs.
     #[must_use]
     pub fn without_endpoint_check(self) -> Self {
         Self { checks_endpoints: false, ..self }
     }
 
-    pub(super) async fn routing(&self) -> Result<Routing, Failure> {
+    pub(super) async fn routing(&self) -> Result<Routing, CommandError> {
         let mut known = self.routing.lock().await;
         if let Some(routing) = known.as_ref().filter(|routing| !routing.is_outdated) {
             return Ok(routing.clone());
@@ -55,7 +55,7 @@ impl Client {
     }
 
     /// Compares the cluster IDs of the endpoints, and fails if they differ.
-    async fn check_endpoints(&self) -> Result<Routing, Failure> {
+    async fn check_endpoints(&self) -> Result<Routing, CommandError> {
         let mut endpoints = self.coordinators.clone();
         let mut clusters = EndpointClusters::default();
         if self.checks_endpoints && endpoints.len() > 1 {
@@ -70,7 +70,7 @@ impl Client {
             clusters = probes.join_all().await.into_iter().flatten().collect();
         }
         let cluster = clusters.unanimous().map_err(|mismatch| {
-            Failure::new(Exit::Refused, "cluster_mismatch", "endpoints", mismatch)
+            CommandError::new(ExitStatus::Refused, "cluster_mismatch", "endpoints", mismatch)
                 .remedy(MISMATCH_REMEDY)
         })?;
         endpoints.sort_by_key(|(endpoint, _)| !clusters.contains(endpoint));
@@ -80,7 +80,7 @@ impl Client {
 
     /// Resolves once no endpoint can reach a quorum, with an error that names who is down.
     /// Stays pending during an election and while the cluster is forming.
-    pub async fn quorum_lost(&self) -> Failure {
+    pub async fn quorum_lost(&self) -> CommandError {
         loop {
             sleep(QUORUM_INTERVAL).await;
             if let Err(failure) = self.check_quorum().await {
@@ -89,7 +89,7 @@ impl Client {
         }
     }
 
-    async fn check_quorum(&self) -> Result<(), Failure> {
+    async fn check_quorum(&self) -> Result<(), CommandError> {
         let probes = self.coordinators.iter().map(|(_, channel)| {
             let mut client = MemberServiceClient::new(channel.clone());
             let request = request_with(&self.metadata, CheckQuorumRequest {});
@@ -107,7 +107,7 @@ impl Client {
                 }
                 // Without a quorum, a coordinator may be unable to verify the token.
                 Err(status) if status.metadata().contains_key(NO_QUORUM_METADATA) => {
-                    summary = Some(Failure::from_status(&status, "cluster").message);
+                    summary = Some(CommandError::from_status(&status, "cluster").message);
                 }
                 Err(status) => inconclusive |= is_running(&status),
             }
@@ -118,7 +118,7 @@ impl Client {
             None if inconclusive => return Ok(()),
             None => ("unreachable", format!("no coordinator answers at {}", self.names)),
         };
-        Err(Failure::new(Exit::Unreachable, code, "cluster", why).remedy(
+        Err(CommandError::new(ExitStatus::Unreachable, code, "cluster", why).remedy(
             Remedy::from(
                 "start the coordinators that are down, because more than half must answer. \
              Meanwhile, running tasks continue, except those with delivery: at_least_once",

@@ -9,13 +9,13 @@ use tokio::net::TcpListener;
 use tonic::Code;
 
 use super::*;
-use crate::{Admin, Exit};
+use crate::{Admin, ExitStatus};
 
 /// Fails the first attempt with "no leader", and the second with `late` once the deadline passes.
-async fn cut_short(late: Option<Status>) -> Failure {
+async fn cut_short(late: Option<Status>) -> CommandError {
     let channel = |url: &'static str| (url.to_owned(), Channel::from_static(url).connect_lazy());
     let endpoints = ["http://a.invalid:1", "http://b.invalid:1", "http://c.invalid:1"];
-    let client = Client::new(endpoints.map(channel).to_vec(), "test", None);
+    let client = AdminClient::new(endpoints.map(channel).to_vec(), "test", None);
     let attempts = Cell::new(0);
     let send = async |_: &mut Admin, _: Request<()>| -> Result<Response<()>, Status> {
         if attempts.replace(attempts.get() + 1) == 0 {
@@ -38,13 +38,13 @@ async fn deadline_during_a_retry_keeps_the_earlier_error() {
     for late in [None, Some(Status::cancelled("Timeout expired"))] {
         let failure = cut_short(late).await;
         assert_eq!((&*failure.message, failure.remedy.text()), ("no leader", "start c2"));
-        assert_eq!((failure.exit, &*failure.code), (Exit::Unreachable, "unknown_outcome"));
+        assert_eq!((failure.exit, &*failure.code), (ExitStatus::Unreachable, "unknown_outcome"));
     }
 }
 
 /// Connects to a server that resets the first request, and answers later ones with an internal
 /// error.
-async fn reset_once(reason: Reason) -> Client {
+async fn reset_once(reason: Reason) -> AdminClient {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
@@ -59,7 +59,7 @@ async fn reset_once(reason: Reason) -> Client {
     });
 
     let channel = Channel::from_shared(url.clone()).unwrap().connect_lazy();
-    Client::new(vec![(url, channel)], "test", None)
+    AdminClient::new(vec![(url, channel)], "test", None)
 }
 
 /// A coordinator that stops gives `NO_ERROR` as the reason.
@@ -77,7 +77,11 @@ async fn http2_error_is_retried_but_an_internal_error_of_the_coordinator_is_not(
         };
 
         let failure = client.call("cluster", ClusterStatusRequest {}, send).await.unwrap_err();
-        assert_eq!((failure.exit, &*failure.message), (Exit::Failed, "answered"), "{reason:?}");
+        assert_eq!(
+            (failure.exit, &*failure.message),
+            (ExitStatus::Failed, "answered"),
+            "{reason:?}"
+        );
         assert_eq!(attempts.get(), 2, "{reason:?}");
     }
 }
@@ -88,7 +92,7 @@ async fn http2_error_of_a_call_that_cannot_be_repeated_has_an_unknown_outcome() 
         let client = reset_once(reason).await;
         let call = client.call_once("cluster", ClusterStatusRequest {}, Admin::cluster_status);
 
-        let Failure { exit, code, .. } = call.await.unwrap_err();
-        assert_eq!((exit, &*code), (Exit::Unreachable, "unknown_outcome"), "{reason:?}");
+        let CommandError { exit, code, .. } = call.await.unwrap_err();
+        assert_eq!((exit, &*code), (ExitStatus::Unreachable, "unknown_outcome"), "{reason:?}");
     }
 }

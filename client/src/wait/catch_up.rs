@@ -22,7 +22,7 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// The state of one wait.
 #[derive(Debug, Default)]
-pub(super) struct CatchUp {
+pub(super) struct CatchUpWait {
     /// The task ID and revision that `target` belongs to. Another revision may select other topics.
     version: (String, u64),
     target: Option<Target>,
@@ -42,7 +42,7 @@ enum Target {
     },
 }
 
-impl CatchUp {
+impl CatchUpWait {
     /// Whether `task` has reached the target.
     pub(super) fn is_reached(&mut self, task: &pb::Task) -> bool {
         let version = (task.id.clone(), task.revision);

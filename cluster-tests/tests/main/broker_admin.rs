@@ -3,7 +3,7 @@
 
 use tidewire_cluster_tests::prelude::Broker;
 use tidewire_kafka::topics::{GroupOffset, KafkaAdmin};
-use tidewire_kafka::{Headers, Idempotence, PlainProducer, Record, Settings};
+use tidewire_kafka::{Idempotence, KafkaSettings, PlainProducer, ProducerHeaders, ProducerRecord};
 use tidewire_testbed::wait;
 
 pub(crate) trait BrokerAdmin {
@@ -35,8 +35,8 @@ impl BrokerAdmin for Broker {
         let mut producer = PlainProducer::create(&settings(self), Idempotence::On).unwrap();
         let topic = producer.topic(topic, None);
         for value in values {
-            let (value, headers) = (Some(value.as_slice()), Headers::None);
-            let record = Record { partition, value, headers, ..Record::default() };
+            let (value, headers) = (Some(value.as_slice()), ProducerHeaders::None);
+            let record = ProducerRecord { partition, value, headers, ..ProducerRecord::default() };
             producer.send_record(topic, &record).unwrap();
         }
         producer.flush(wait::TIMEOUT, || Ok(())).unwrap();
@@ -47,6 +47,6 @@ impl BrokerAdmin for Broker {
     }
 }
 
-fn settings(broker: &Broker) -> Settings {
-    Settings::for_inspection(&[broker.bootstrap()], &Default::default()).unwrap()
+fn settings(broker: &Broker) -> KafkaSettings {
+    KafkaSettings::for_inspection(&[broker.bootstrap()], &Default::default()).unwrap()
 }

@@ -1,10 +1,10 @@
 //! Converts between the value of a key and the state of its controls.
 
 use serde_json::{Map, Value, json};
-use tidewire_document::Key;
+use tidewire_document::KeySchema;
 
-use super::{Control, Field};
-use crate::document::{Document, TOKEN_SOURCES};
+use super::{FormControl, FormField};
+use crate::document::{EditableDocument, TOKEN_SOURCES};
 use crate::params::Params;
 
 /// The choice for a value that the console stores as a cluster secret when the form is saved. Until
@@ -21,17 +21,19 @@ pub(super) const OFFSETS: &str = "offsets";
 
 /// The state of a field's controls.
 #[derive(Default, PartialEq, Eq, Hash)]
-pub(super) struct Input {
+pub(super) struct FieldInput {
     /// The selected options.
     pub(super) chosen: Vec<String>,
     pub(super) text: String,
 }
 
-impl Field {
+impl FormField {
     /// Returns the name of the text input. Options use the field's path.
     pub(super) fn text_name(&self) -> String {
         match self.control {
-            Control::Select | Control::Secret | Control::Pem => format!("{}:value", self.path),
+            FormControl::Select | FormControl::Secret | FormControl::Pem => {
+                format!("{}:value", self.path)
+            }
             _ => self.path.clone(),
         }
     }
@@ -42,25 +44,25 @@ impl Field {
     }
 
     /// Whether the selected option is only the key's default.
-    pub(super) fn shows_default(&self, document: &Document) -> bool {
-        matches!(self.control, Control::Checkbox | Control::Select | Control::Cards)
+    pub(super) fn shows_default(&self, document: &EditableDocument) -> bool {
+        matches!(self.control, FormControl::Checkbox | FormControl::Select | FormControl::Cards)
             && !self.required
             && document.get(&self.path).is_none()
     }
 
     pub(super) fn is_secret(&self) -> bool {
-        matches!(self.control, Control::Secret | Control::Pem)
+        matches!(self.control, FormControl::Secret | FormControl::Pem)
     }
 
     pub(super) fn has_options(&self) -> bool {
-        use Control::{Fixed, List, LongText, Map, Number, Suggest, Text};
+        use FormControl::{Fixed, List, LongText, Map, Number, Suggest, Text};
         !matches!(self.control, Fixed | Text | LongText | Suggest(_) | Number | List | Map)
     }
 }
 
-impl Input {
+impl FieldInput {
     /// Returns what a form shows for the document. It never contains an inline secret.
-    pub(super) fn shown(field: &Field, document: &Document) -> Self {
+    pub(super) fn shown(field: &FormField, document: &EditableDocument) -> Self {
         if !field.has_options() {
             let text = document.get(&field.path).map(text_of).unwrap_or_default();
             return Self { chosen: Vec::new(), text };
@@ -85,7 +87,7 @@ impl Input {
         Self { chosen, text }
     }
 
-    pub(super) fn submitted(field: &Field, params: &Params) -> Self {
+    pub(super) fn submitted(field: &FormField, params: &Params) -> Self {
         let chosen = if field.has_options() { params.all(&field.path) } else { Vec::new() };
         let name = field.text_name();
         let is_value = field.is_secret()
@@ -114,29 +116,34 @@ impl Input {
 
     /// Returns the key's value, or `None` to remove the key. Text that does not have the control's
     /// syntax is kept as a string, for validation to report.
-    pub(super) fn value(self, field: &Field, key: Option<&Key>) -> Option<Value> {
+    pub(super) fn value(self, field: &FormField, key: Option<&KeySchema>) -> Option<Value> {
         let Self { chosen, text } = self;
         let choice = chosen.first().map_or("", String::as_str);
-        let variants = key.map(Key::variants).unwrap_or_default();
+        let variants = key.map(KeySchema::variants).unwrap_or_default();
         let has_value = variants.iter().any(|variant| variant.name == choice && variant.has_value);
         let value = match &field.control {
-            Control::Secret if TOKEN_SOURCES.contains(&choice) => return Some(json!({choice: {}})),
-            Control::Secret | Control::Pem if text.is_empty() || choice == NO_SECRET => {
+            FormControl::Secret if TOKEN_SOURCES.contains(&choice) => {
+                return Some(json!({choice: {}}));
+            }
+            FormControl::Secret | FormControl::Pem if text.is_empty() || choice == NO_SECRET => {
                 return field.required.then(|| json!({STORED: ""}));
             }
-            Control::Secret | Control::Pem if choice == NEW_SECRET => json!({INLINE: text}),
-            Control::Secret | Control::Pem => json!({choice: text}),
-            Control::Select if choice == OFFSETS => {
+            FormControl::Secret | FormControl::Pem if choice == NEW_SECRET => json!({INLINE: text}),
+            FormControl::Secret | FormControl::Pem => json!({choice: text}),
+            FormControl::Select if choice == OFFSETS => {
                 json!({OFFSETS: offsets(&text).unwrap_or_else(|| text.clone().into())})
             }
-            Control::Select if has_value => json!({choice: text}),
-            Control::Select | Control::Cards | Control::OneOf(_) => choice.into(),
-            Control::Keywords | Control::AnyOf(_) => chosen.into(),
-            Control::Checkbox => (!chosen.is_empty()).into(),
-            Control::Number => text.parse::<u64>().map_or_else(|_| text.into(), Value::from),
-            Control::List => entries(&text).into(),
-            Control::Map => pairs(&text).map_or_else(|| text.clone().into(), Value::from_iter),
-            Control::Fixed | Control::Text | Control::LongText | Control::Suggest(_) => text.into(),
+            FormControl::Select if has_value => json!({choice: text}),
+            FormControl::Select | FormControl::Cards | FormControl::OneOf(_) => choice.into(),
+            FormControl::Keywords | FormControl::AnyOf(_) => chosen.into(),
+            FormControl::Checkbox => (!chosen.is_empty()).into(),
+            FormControl::Number => text.parse::<u64>().map_or_else(|_| text.into(), Value::from),
+            FormControl::List => entries(&text).into(),
+            FormControl::Map => pairs(&text).map_or_else(|| text.clone().into(), Value::from_iter),
+            FormControl::Fixed
+            | FormControl::Text
+            | FormControl::LongText
+            | FormControl::Suggest(_) => text.into(),
         };
         let is_empty = [json!(""), json!([]), json!({})].contains(&value);
         (field.required || !is_empty).then_some(value)

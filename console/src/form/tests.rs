@@ -2,21 +2,21 @@
 
 use serde_json::json;
 
-use super::Control::{Cards, Checkbox, List, Map, Secret, Select, Text};
+use super::FormControl::{Cards, Checkbox, List, Map, Secret, Select, Text};
 use super::*;
 
-fn submit(document: &mut Document, fields: &[Field], form: &[(&str, &str)]) -> String {
+fn submit(document: &mut EditableDocument, fields: &[FormField], form: &[(&str, &str)]) -> String {
     let mut params = Params::default();
     form.iter().for_each(|(name, value)| params.add(name, value));
     let groups = vec![group("", fields.to_vec())];
     apply(&groups, document, &params);
     let problems = document.parse().err().unwrap_or_default();
-    Form::new(groups, document, &params, &problems).to_string()
+    FormView::new(groups, document, &params, &problems).to_string()
 }
 
 #[test]
 fn keys_that_do_not_apply_are_hidden_but_return_with_their_choice() {
-    let mut document = Document::new("postgres_to_kafka");
+    let mut document = EditableDocument::new("postgres_to_kafka");
     document.set("format", json!({"type": "debezium_json", "decimal": "string", "key": "none"}));
     document.set("atomic", true);
     let fields = [field("format.type", "", Cards), field("atomic", "", Checkbox)];
@@ -29,9 +29,9 @@ fn keys_that_do_not_apply_are_hidden_but_return_with_their_choice() {
 
 #[test]
 fn untouched_field_follows_its_default_even_from_an_outdated_page() {
-    let mut document = Document::new("postgres_to_kafka");
+    let mut document = EditableDocument::new("postgres_to_kafka");
     let fields = [field("delivery", "", Select), field("snapshot.mode", "", Cards)];
-    let shown = digest(Input::shown(&fields[1], &document));
+    let shown = digest(FieldInput::shown(&fields[1], &document));
     let form = [
         ("delivery", "at_least_once"),
         ("snapshot.mode", "initial"),
@@ -45,14 +45,15 @@ fn untouched_field_follows_its_default_even_from_an_outdated_page() {
 
 #[test]
 fn typed_value_is_stored_even_if_it_equals_the_default() {
-    let (mut document, path) = (Document::new("postgres_to_kafka"), "source.walBudget.warn");
+    let (mut document, path) =
+        (EditableDocument::new("postgres_to_kafka"), "source.walBudget.warn");
     submit(&mut document, &[field(path, "", Text)], &[(path, "10GiB")]);
     assert_eq!(document.text(path), "10GiB");
 }
 
 #[test]
 fn lists_and_offsets_are_read_as_people_type_them() {
-    let mut document = Document::new("kafka_to_kafka");
+    let mut document = EditableDocument::new("kafka_to_kafka");
     let fields = [field("syncGroups.match", "", List), field("start", "", Select)];
     let mut form = [
         ("syncGroups.match", " a，\"b,c\" ,,d,"),
@@ -70,7 +71,7 @@ fn lists_and_offsets_are_read_as_people_type_them() {
 
 #[test]
 fn problems_appear_at_their_fields_and_secrets_are_not_echoed() {
-    let mut document = Document::new("kafka_connection");
+    let mut document = EditableDocument::new("kafka_connection");
     let fields = [
         field("name", "", Text).required(),
         field("brokers", "", List).required(),
@@ -96,7 +97,7 @@ fn problems_appear_at_their_fields_and_secrets_are_not_echoed() {
 
 #[test]
 fn secret_is_removed_only_on_request() {
-    let mut document = Document::new("postgres_connection");
+    let mut document = EditableDocument::new("postgres_connection");
     document.set("password.value", "***");
     let fields = [field("password", "", Secret)];
     for choice in ["value", NEW_SECRET, "env"] {
@@ -109,7 +110,7 @@ fn secret_is_removed_only_on_request() {
 
 #[test]
 fn password_changes_between_a_secret_and_a_token_source() {
-    let mut document = Document::new("postgres_connection");
+    let mut document = EditableDocument::new("postgres_connection");
     let fields = [
         field("password", "", Secret),
         field("password.oauth.clientId", "", Text),
@@ -135,7 +136,7 @@ fn password_changes_between_a_secret_and_a_token_source() {
 
 #[test]
 fn stored_password_is_replaced_in_a_masked_field_and_never_repeated() {
-    let mut document = Document::new("postgres_connection");
+    let mut document = EditableDocument::new("postgres_connection");
     document.set("password.secret", "shop");
     let fields = [field("password", "", Secret)];
     let html = submit(&mut document, &fields, &[]);

@@ -3,13 +3,13 @@
 use askama::Template;
 use askama::filters::HtmlSafe;
 use serde_json::Value;
-use tidewire_document::{Key, Problem};
+use tidewire_document::{DocumentProblem, KeySchema};
 use tidewire_shared::documents::key_path::is_within;
 
-use super::input::{INLINE, Input, NEW_SECRET, NO_SECRET, OFFSETS, STORED};
-use super::{Control, Field, Group};
-use crate::document::{Document, TOKEN_SOURCES, digest};
-use crate::format::Text;
+use super::input::{FieldInput, INLINE, NEW_SECRET, NO_SECRET, OFFSETS, STORED};
+use super::{FieldGroup, FormControl, FormField};
+use crate::document::{EditableDocument, TOKEN_SOURCES, digest};
+use crate::format::FormatText;
 use crate::params::Params;
 
 /// The choices of a secret: value, label and description.
@@ -32,13 +32,13 @@ const SYNTAX: [(&str, &str); 2] = [
 /// The fields of a form. The page supplies the `form` element and the buttons.
 #[derive(Template)]
 #[template(path = "form.html")]
-pub(crate) struct Form {
+pub(crate) struct FormView {
     /// Problems that belong to none of the fields.
     other_problems: Vec<String>,
     groups: Vec<GroupView>,
 }
 
-impl HtmlSafe for Form {}
+impl HtmlSafe for FormView {}
 
 struct GroupView {
     title: &'static str,
@@ -53,7 +53,7 @@ impl GroupView {
 }
 
 struct FieldView {
-    field: Field,
+    field: FormField,
     text_name: String,
     text: String,
     /// Shown in the text input while it is empty.
@@ -61,7 +61,7 @@ struct FieldView {
     help: String,
     options: Vec<OptionView>,
     is_checked: bool,
-    /// The value of the input [`Field::default_name`].
+    /// The value of the input [`FormField::default_name`].
     shown_default: Option<String>,
     /// The field on which this one depends, and the values for which it is shown.
     only_with: Option<(String, String)>,
@@ -78,22 +78,22 @@ struct OptionView {
     input: &'static str,
 }
 
-impl Form {
+impl FormView {
     /// Builds the form for `document`, with each problem at its field. `submitted` keeps the chosen
     /// source of a secret, which the document does not record.
     pub(crate) fn new(
-        groups: Vec<Group>,
-        document: &Document,
+        groups: Vec<FieldGroup>,
+        document: &EditableDocument,
         submitted: &Params,
-        problems: &[Problem],
+        problems: &[DocumentProblem],
     ) -> Self {
-        let view = |Group { title, is_advanced, fields }| {
+        let view = |FieldGroup { title, is_advanced, fields }| {
             let fields = fields.into_iter().map(|field| FieldView::new(field, document, submitted));
             GroupView { title, is_advanced, fields: fields.collect() }
         };
         let mut groups: Vec<_> = groups.into_iter().map(view).collect();
         let mut other_problems = Vec::new();
-        for Problem { path, problem, remedy, .. } in problems {
+        for DocumentProblem { path, problem, remedy, .. } in problems {
             let mut fields = groups.iter_mut().flat_map(|group| &mut group.fields);
             match fields.find(|view| is_within(path, &view.field.path)) {
                 Some(view) => view.add_error(problem, remedy, document.get(path)),
@@ -105,10 +105,10 @@ impl Form {
 }
 
 impl FieldView {
-    fn new(field: Field, document: &Document, submitted: &Params) -> Self {
-        let shown = Input::shown(&field, document);
+    fn new(field: FormField, document: &EditableDocument, submitted: &Params) -> Self {
+        let shown = FieldInput::shown(&field, document);
         let shown_default = field.shows_default(document).then(|| digest(&shown));
-        let Input { mut chosen, text } = shown;
+        let FieldInput { mut chosen, text } = shown;
         if field.is_secret() && submitted.has(&field.path) {
             chosen = submitted.all(&field.path);
         }
@@ -117,8 +117,8 @@ impl FieldView {
         let key = key.as_ref();
         let hint = match document.default(&field.path) {
             _ if field.is_secret() && document.get(&field.path).is_some() => "Unchanged".to_owned(),
-            _ if field.control == Control::Map => "name=value".to_owned(),
-            _ if field.control == Control::Select => String::new(),
+            _ if field.control == FormControl::Map => "name=value".to_owned(),
+            _ if field.control == FormControl::Select => String::new(),
             Some(Value::String(default)) => default,
             Some(Value::Number(default)) => default.to_string(),
             _ => String::new(),
@@ -127,10 +127,14 @@ impl FieldView {
         let help = match (field.help, &field.control) {
             (Some(help), _) => help.to_owned(),
             // The options describe themselves.
-            (None, Control::Select | Control::Cards | Control::OneOf(_) | Control::Secret) => {
-                String::new()
-            }
-            (None, _) => key.map(Key::description).unwrap_or_default(),
+            (
+                None,
+                FormControl::Select
+                | FormControl::Cards
+                | FormControl::OneOf(_)
+                | FormControl::Secret,
+            ) => String::new(),
+            (None, _) => key.map(KeySchema::description).unwrap_or_default(),
         };
 
         let mut options = options(&field, key, &chosen);
@@ -166,7 +170,7 @@ impl FieldView {
                 self.text.clear();
                 "This is not a valid name or path. To enter the value itself, choose the first option.".to_owned()
             }
-            Control::Map if text.is_some() => "Write one `NAME=VALUE` per line.".to_owned(),
+            FormControl::Map if text.is_some() => "Write one `NAME=VALUE` per line.".to_owned(),
             _ if text.is_some() && self.selected().is_some_and(|option| option.value == OFFSETS) => {
                 "Use the form `orders/0=120, orders/1=95`.".to_owned()
             }
@@ -188,7 +192,7 @@ impl FieldView {
     }
 }
 
-fn options(field: &Field, key: Option<&Key>, chosen: &[String]) -> Vec<OptionView> {
+fn options(field: &FormField, key: Option<&KeySchema>, chosen: &[String]) -> Vec<OptionView> {
     let option = |value: &str, label: &str, description: &str, input| OptionView {
         value: value.to_owned(),
         label: label.to_owned(),
@@ -197,16 +201,16 @@ fn options(field: &Field, key: Option<&Key>, chosen: &[String]) -> Vec<OptionVie
         input,
     };
     match &field.control {
-        Control::OneOf(objects) | Control::AnyOf(objects) => {
+        FormControl::OneOf(objects) | FormControl::AnyOf(objects) => {
             objects.iter().map(|(name, label)| option(name, label, "", "")).collect()
         }
-        Control::Secret | Control::Pem => {
+        FormControl::Secret | FormControl::Pem => {
             let source = |[value, label, description]: [&str; 3]| {
                 let is_hidden = [NEW_SECRET, INLINE].contains(&value);
                 option(value, label, description, if is_hidden { "password" } else { "text" })
             };
             let none = (!field.required).then(|| option(NO_SECRET, "None", "", ""));
-            let variants = key.map(Key::variants).unwrap_or_default();
+            let variants = key.map(KeySchema::variants).unwrap_or_default();
             let tokens = TOKEN_SOURCES
                 .into_iter()
                 .zip(["OAuth token", "AWS IAM token"])
@@ -221,7 +225,7 @@ fn options(field: &Field, key: Option<&Key>, chosen: &[String]) -> Vec<OptionVie
             SECRET_SOURCES.map(source).into_iter().chain(tokens).chain(none).collect()
         }
         _ => {
-            let variants = key.map(Key::variants).unwrap_or_default();
+            let variants = key.map(KeySchema::variants).unwrap_or_default();
             let variant = |variant: &tidewire_document::Variant| {
                 let syntax = SYNTAX.iter().find(|(name, _)| *name == variant.name);
                 let description = syntax.map_or(&*variant.description, |(_, syntax)| syntax);

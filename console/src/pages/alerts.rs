@@ -4,32 +4,32 @@ use std::sync::Arc;
 
 use askama::Template;
 use serde_json::json;
-use tidewire_client::{Admin, Failure, request_id};
-use tidewire_document::Resource;
+use tidewire_client::{Admin, CommandError, request_id};
+use tidewire_document::DocumentResource;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::test_channel_request::Subject;
 use tidewire_proto::alert::v1::channel::Way;
 use tidewire_proto::alert::v1::{Alert, Channel, Message, Push, RegisteredChannel};
 
 use super::confirm::Confirmation;
-use super::task::{self, Status};
+use super::task::{self, ReportedTask};
 use super::tasks;
-use crate::context::{Context, Page, redirect};
-use crate::document::{Document, check_digest, digest};
-use crate::form::{self, Control, Form, Group, field, group};
-use crate::format::{Moment, Text};
+use crate::context::{PageResult, RequestContext, redirect};
+use crate::document::{EditableDocument, check_digest, digest};
+use crate::form::{self, FieldGroup, FormControl, FormView, field, group};
+use crate::format::{FormatText, FormatTime};
 use crate::paging::Paged;
-use crate::remedy::Fix;
-use crate::sorting::{Columns, Headings};
+use crate::remedy::RenderRemedy;
+use crate::sorting::{Headings, SortableColumns};
 
-async fn fetch(cx: &Context) -> Result<pb::ListAlertsResponse, Failure> {
+async fn fetch(cx: &RequestContext) -> Result<pb::ListAlertsResponse, CommandError> {
     cx.reader().call("alerts", pb::ListAlertsRequest {}, Admin::list_alerts).await
 }
 
 #[derive(Template)]
 #[template(path = "alerts/rules.html")]
 struct Rules<'a> {
-    cx: &'a Context,
+    cx: &'a RequestContext,
     alerts: Paged<Alert>,
     headings: Headings,
     tasks: Vec<String>,
@@ -41,10 +41,10 @@ fn rank(alert: &Alert) -> (bool, bool) {
     (alert.state != "firing", alert.state != "pending")
 }
 
-pub(crate) async fn rules(cx: Arc<Context>) -> Page {
+pub(crate) async fn rules(cx: Arc<RequestContext>) -> PageResult {
     let pb::ListAlertsResponse { channels, mut alerts } = fetch(&cx).await?;
     alerts.sort_by_key(rank);
-    let headings = Columns::new(&cx.uri, &mut alerts)
+    let headings = SortableColumns::new(&cx.uri, &mut alerts)
         .text("Rule", |alert| alert.rule.as_ref().map_or("", |rule| rule.name.as_str()))
         .ranked("State", rank)
         .text("Task", |alert| &alert.task)
@@ -69,15 +69,15 @@ struct RuleEditor<'a> {
     digest: String,
     /// The name under which the rule is stored, or an empty string for a new rule.
     stored_name: &'a str,
-    form: Form,
-    failure: Option<Failure>,
+    form: FormView,
+    failure: Option<CommandError>,
 }
 
 /// Adds, changes or removes a rule. Rules are part of their task's document.
-pub(crate) async fn edit_rule(cx: Arc<Context>) -> Page {
+pub(crate) async fn edit_rule(cx: Arc<RequestContext>) -> PageResult {
     cx.require("ApplyTask")?;
-    let task = Status::fetch(&cx, cx.params.get("task")).await?;
-    let mut document = Document::of(&task.spec()?);
+    let task = ReportedTask::fetch(&cx, cx.params.get("task")).await?;
+    let mut document = EditableDocument::of(&task.spec()?);
 
     let rules = document.list("alerts");
     let rule = cx.params.get("rule");
@@ -119,7 +119,7 @@ pub(crate) async fn edit_rule(cx: Arc<Context>) -> Page {
         }
 
         match document.parse() {
-            Ok(Resource::Task(spec)) => {
+            Ok(DocumentResource::Task(spec)) => {
                 let spec = Some(spec.into());
                 let request = pb::ApplyTaskRequest { request_id: request_id(), spec, waive: None };
                 match cx.worker().call("task", request, Admin::apply_task).await {
@@ -133,7 +133,7 @@ pub(crate) async fn edit_rule(cx: Arc<Context>) -> Page {
         }
     }
 
-    let form = Form::new(groups, &document, &cx.params, &problems);
+    let form = FormView::new(groups, &document, &cx.params, &problems);
     let stored_name = existing.map_or("", |_| rule);
     cx.render(
         "Alert rule",
@@ -141,50 +141,57 @@ pub(crate) async fn edit_rule(cx: Arc<Context>) -> Page {
     )
 }
 
-fn rule_fields(rule: &str, channels: Vec<(String, String)>, task: &Status) -> Vec<Group> {
+fn rule_fields(
+    rule: &str,
+    channels: Vec<(String, String)>,
+    task: &ReportedTask,
+) -> Vec<FieldGroup> {
     let key = |key, label, control| field(format!("{rule}.{key}"), label, control);
-    let wal = key("when.walAbove", "Retained WAL above", Control::Text);
+    let wal = key("when.walAbove", "Retained WAL above", FormControl::Text);
     let limits = [
-        key("when.delayAbove", "Delay above", Control::Text),
-        key("when.for", "For at least", Control::Text),
+        key("when.delayAbove", "Delay above", FormControl::Text),
+        key("when.for", "For at least", FormControl::Text),
     ];
     let states = [
-        key("when.health", "Health", Control::Keywords),
-        key("when.phase", "Phase", Control::Keywords),
+        key("when.health", "Health", FormControl::Keywords),
+        key("when.phase", "Phase", FormControl::Keywords),
     ];
-    let warning = key("when.warning", "A table has a warning", Control::Checkbox);
+    let warning = key("when.warning", "A table has a warning", FormControl::Checkbox);
 
     let mut conditions = Vec::from(limits);
     if !task.is_copy() {
         conditions.extend([wal, warning]);
     }
-    conditions.push(key("when.problem", "The task has a problem", Control::Checkbox));
+    conditions.push(key("when.problem", "The task has a problem", FormControl::Checkbox));
     conditions.extend(states);
 
-    let to = key("to", "Channels", Control::AnyOf(channels)).required();
+    let to = key("to", "Channels", FormControl::AnyOf(channels)).required();
     vec![
-        group("", [key("name", "Name", Control::Text).required()]),
+        group("", [key("name", "Name", FormControl::Text).required()]),
         group("Fires when all of these hold", conditions),
-        group("Notification", [to, key("repeat", "Repeat every", Control::Text)]),
+        group("Notification", [to, key("repeat", "Repeat every", FormControl::Text)]),
     ]
 }
 
 #[derive(Template)]
 #[template(path = "alerts/channels.html")]
-struct Channels<'a> {
-    cx: &'a Context,
+struct ChannelsPage<'a> {
+    cx: &'a RequestContext,
     channels: Vec<RegisteredChannel>,
     headings: Headings,
     push: Option<Push>,
 }
 
-impl Channels<'_> {
+impl ChannelsPage<'_> {
     fn kind(channel: &Channel) -> &'static str {
         if matches!(channel.way, Some(Way::Mail(_))) { "Mail" } else { "Webhook" }
     }
 }
 
-pub(super) async fn test_channel(cx: &Context, subject: Subject) -> Result<Push, Failure> {
+pub(super) async fn test_channel(
+    cx: &RequestContext,
+    subject: Subject,
+) -> Result<Push, CommandError> {
     let request = pb::TestChannelRequest { subject: Some(subject) };
     Ok(cx
         .worker()
@@ -194,23 +201,23 @@ pub(super) async fn test_channel(cx: &Context, subject: Subject) -> Result<Push,
         .unwrap_or_default())
 }
 
-pub(crate) async fn channels(cx: Arc<Context>) -> Page {
+pub(crate) async fn channels(cx: Arc<RequestContext>) -> PageResult {
     let mut push = None;
     if cx.is_post {
         push = Some(test_channel(&cx, Subject::Name(cx.params.get("test").to_owned())).await?);
     }
 
     let mut channels = fetch(&cx).await?.channels;
-    let headings = Columns::new(&cx.uri, &mut channels)
+    let headings = SortableColumns::new(&cx.uri, &mut channels)
         .text("Channel", |row| row.channel.as_ref().map_or("", |channel| channel.name.as_str()))
         .text("Destination", |row| &row.leads_to)
         .plain("Tasks")
         .unseen("Actions")
         .headings();
-    cx.render("Alert channels", &Channels { cx: &cx, channels, headings, push })
+    cx.render("Alert channels", &ChannelsPage { cx: &cx, channels, headings, push })
 }
 
-pub(crate) async fn delete_channel(cx: Arc<Context>) -> Page {
+pub(crate) async fn delete_channel(cx: Arc<RequestContext>) -> PageResult {
     cx.require("DeleteChannel")?;
     let confirmation = Confirmation::new(&cx, "Delete channel", "/channels");
     if !confirmation.is_given() {
@@ -227,17 +234,17 @@ pub(crate) async fn delete_channel(cx: Arc<Context>) -> Page {
 #[derive(Template)]
 #[template(path = "alerts/history.html")]
 struct History<'a> {
-    cx: &'a Context,
+    cx: &'a RequestContext,
     messages: Paged<Message>,
     headings: Headings,
 }
 
-pub(crate) async fn history(cx: Arc<Context>) -> Page {
+pub(crate) async fn history(cx: Arc<RequestContext>) -> PageResult {
     let request = pb::AlertHistoryRequest::default();
     let mut messages = cx.reader().call("alerts", request, Admin::alert_history).await?.messages;
     messages.reverse();
 
-    let headings = Columns::new(&cx.uri, &mut messages)
+    let headings = SortableColumns::new(&cx.uri, &mut messages)
         .time("Time", |message| message.at_ms)
         .text("Event", |message| &message.kind)
         .text("Task and message", |message| &message.task)

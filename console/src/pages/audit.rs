@@ -6,30 +6,30 @@ use askama::Template;
 use tidewire_client::Admin;
 use tidewire_proto::admin::v1 as pb;
 
-use crate::context::{Context, Page};
-use crate::format::Moment;
-use crate::paging::{Paged, Search};
-use crate::sorting::{Columns, Headings};
+use crate::context::{PageResult, RequestContext};
+use crate::format::FormatTime;
+use crate::paging::{Paged, SearchWords};
+use crate::sorting::{Headings, SortableColumns};
 
 #[derive(Template)]
 #[template(path = "audit.html")]
 struct List<'a> {
-    cx: &'a Context,
+    cx: &'a RequestContext,
     entries: Paged<pb::AuditEntry>,
     headings: Headings,
 }
 
-pub(crate) async fn list(cx: Arc<Context>) -> Page {
+pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
     cx.require("AuditLog")?;
     let log =
         cx.reader().call("audit log", pb::AuditLogRequest::default(), Admin::audit_log).await?;
-    let search = Search::new(cx.params.get("search"));
+    let search = SearchWords::new(cx.params.get("search"));
     let entries = log.entries.into_iter().rev();
     let mut entries: Vec<_> = entries
         .filter(|entry| search.matches(&[&entry.by, &entry.object, &entry.action]))
         .collect();
 
-    let headings = Columns::new(&cx.uri, &mut entries)
+    let headings = SortableColumns::new(&cx.uri, &mut entries)
         .time("Time", |entry| entry.at_ms)
         .text("Caller", |entry| &entry.by)
         .text("Object", |entry| &entry.object)

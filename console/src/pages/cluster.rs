@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::{Admin, Failure, Membership, request_id};
+use tidewire_client::{Admin, CommandError, Membership, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::membership::v1::{
     ListCertificatesRequest, ListCertificatesResponse, RevokeMemberRequest,
@@ -12,9 +12,9 @@ use tidewire_proto::membership::v1::{
 
 use super::confirm::Confirmation;
 use super::tasks;
-use crate::context::{Context, Page, redirect};
-use crate::format::{Moment, Quantity, Text};
-use crate::sorting::{Columns, Headings};
+use crate::context::{PageResult, RequestContext, redirect};
+use crate::format::{FormatNumber, FormatText, FormatTime};
+use crate::sorting::{Headings, SortableColumns};
 
 /// The most tasks that are shown for a node. The task list, filtered by node, shows the others.
 const TASKS_PER_NODE: usize = 12;
@@ -22,18 +22,18 @@ const TASKS_PER_NODE: usize = 12;
 #[derive(Template)]
 #[template(path = "cluster.html")]
 struct Overview<'a> {
-    cx: &'a Context,
+    cx: &'a RequestContext,
     status: pb::ClusterStatusResponse,
     headings: Headings,
     /// For each node, the tasks with the numbers of their shards on it.
     placement: BTreeMap<&'a str, BTreeMap<&'a str, Vec<String>>>,
 }
 
-pub(crate) async fn overview(cx: Arc<Context>) -> Page {
+pub(crate) async fn overview(cx: Arc<RequestContext>) -> PageResult {
     let request = pb::ClusterStatusRequest {};
     let mut status = cx.reader().call("cluster", request, Admin::cluster_status).await?;
     status.members.sort_by(|a, b| a.id.cmp(&b.id));
-    let headings = Columns::new(&cx.uri, &mut status.members)
+    let headings = SortableColumns::new(&cx.uri, &mut status.members)
         .text("Name", |member| &member.id)
         .text("Role", |member| &member.role)
         .ranked("Status", |member| member.healthy)
@@ -53,7 +53,7 @@ pub(crate) async fn overview(cx: Arc<Context>) -> Page {
     cx.render("Cluster", &Overview { cx: &cx, status, headings, placement })
 }
 
-pub(crate) async fn change_node(cx: Arc<Context>) -> Page {
+pub(crate) async fn change_node(cx: Arc<RequestContext>) -> PageResult {
     let client = cx.worker();
     let object = format!("node {}", cx.name());
     let request = pb::NodeRequest { request_id: request_id(), name: cx.name() };
@@ -71,38 +71,38 @@ pub(crate) async fn change_node(cx: Arc<Context>) -> Page {
         }
         "resume" => client.call(&object, request, Admin::resume_node).await.map(drop),
         "remove" => client.call(&object, request, Admin::remove_node).await.map(drop),
-        action => Err(Failure::not_found(format!("action {action}"), "does not exist")),
+        action => Err(CommandError::not_found(format!("action {action}"), "does not exist")),
     }?;
     redirect("/cluster?done=requested")
 }
 
 #[derive(Template)]
 #[template(path = "certificates.html")]
-struct Certificates<'a> {
-    cx: &'a Context,
+struct CertificatesPage<'a> {
+    cx: &'a RequestContext,
     list: ListCertificatesResponse,
     headings: Headings,
     revocation_headings: Headings,
 }
 
-pub(crate) async fn certificates(cx: Arc<Context>) -> Page {
+pub(crate) async fn certificates(cx: Arc<RequestContext>) -> PageResult {
     let request = ListCertificatesRequest {};
     let mut list = cx.reader().call("certificates", request, Membership::list_certificates).await?;
 
-    let headings = Columns::new(&cx.uri, &mut list.certificates)
+    let headings = SortableColumns::new(&cx.uri, &mut list.certificates)
         .text("Member", |certificate| &certificate.name)
         .time("Expires", |certificate| certificate.expires_at_ms)
         .time("CA expires", |certificate| certificate.ca_expires_at_ms)
         .text("Renewal", |certificate| &certificate.renewal)
         .headings();
-    let revocation_headings = Columns::new(&cx.uri, &mut list.revocations)
+    let revocation_headings = SortableColumns::new(&cx.uri, &mut list.revocations)
         .text("Revoked member", |revocation| &revocation.name)
         .time("Revoked", |revocation| revocation.revoked_at_ms)
         .headings();
-    cx.render("Certificates", &Certificates { cx: &cx, list, headings, revocation_headings })
+    cx.render("Certificates", &CertificatesPage { cx: &cx, list, headings, revocation_headings })
 }
 
-pub(crate) async fn revoke(cx: Arc<Context>) -> Page {
+pub(crate) async fn revoke(cx: Arc<RequestContext>) -> PageResult {
     cx.require("RevokeMember")?;
     let [role, name] = ["role", "name"].map(|name| cx.params.get(name).to_owned());
     let object = format!("{role} {name}");

@@ -2,13 +2,13 @@
 
 use askama::Template;
 
-use crate::context::{Context, Page};
-use crate::format::Text;
+use crate::context::{PageResult, RequestContext};
+use crate::format::FormatText;
 
 #[derive(Template)]
 #[template(path = "confirm.html")]
 pub(super) struct Confirmation<'a> {
-    cx: &'a Context,
+    cx: &'a RequestContext,
     /// The label of the button, such as `Delete task`.
     action: &'static str,
     name: String,
@@ -23,7 +23,11 @@ pub(super) struct Confirmation<'a> {
 
 impl<'a> Confirmation<'a> {
     /// Confirms `action` on the object in the request's path.
-    pub(super) fn new(cx: &'a Context, action: &'static str, back: impl Into<String>) -> Self {
+    pub(super) fn new(
+        cx: &'a RequestContext,
+        action: &'static str,
+        back: impl Into<String>,
+    ) -> Self {
         let (effects, hidden) = Default::default();
         Self {
             cx,
@@ -65,7 +69,7 @@ impl<'a> Confirmation<'a> {
         self.cx.is_post && self.cx.params.has("confirm")
     }
 
-    pub(super) fn ask(self, effects: impl IntoIterator<Item = impl Into<String>>) -> Page {
+    pub(super) fn ask(self, effects: impl IntoIterator<Item = impl Into<String>>) -> PageResult {
         let page = Self { effects: effects.into_iter().map(Into::into).collect(), ..self };
         page.cx.render(page.action, &page)
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use askama::Template;
 use askama::filters::HtmlSafe;
-use tidewire_client::{Admin, Failure, request_id};
+use tidewire_client::{Admin, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::test_connection_request::Subject;
 use tidewire_proto::convert::required;
@@ -12,23 +12,27 @@ use tidewire_shared::Connection;
 use tidewire_shared::documents::connection::{ConnectionTest, HostTest, Verdict};
 
 use super::confirm::Confirmation;
-use crate::context::{Context, Page, redirect};
-use crate::format::{Moment, Quantity, Text};
-use crate::remedy::Fix;
-use crate::sorting::{Columns, Headings};
+use crate::context::{PageResult, RequestContext, redirect};
+use crate::format::{FormatNumber, FormatText, FormatTime};
+use crate::remedy::RenderRemedy;
+use crate::sorting::{Headings, SortableColumns};
 
 /// A registered connection.
-pub(super) struct Registered {
+pub(super) struct RegisteredConnection {
     pub(super) connection: Connection,
     tasks: Vec<String>,
     updated_at_ms: i64,
 }
 
-pub(super) async fn fetch(cx: &Context) -> Result<Vec<Registered>, Failure> {
+pub(super) async fn fetch(cx: &RequestContext) -> Result<Vec<RegisteredConnection>, CommandError> {
     let request = pb::ListConnectionsRequest {};
     let listed = cx.reader().call("connections", request, Admin::list_connections).await?;
     let convert = |pb::RegisteredConnection { connection, tasks, updated_at_ms, .. }| {
-        Ok(Registered { connection: required("connection", connection)?, tasks, updated_at_ms })
+        Ok(RegisteredConnection {
+            connection: required("connection", connection)?,
+            tasks,
+            updated_at_ms,
+        })
     };
     listed.connections.into_iter().map(convert).collect()
 }
@@ -38,13 +42,13 @@ pub(super) async fn fetch(cx: &Context) -> Result<Vec<Registered>, Failure> {
 #[template(path = "connection_test.html")]
 pub(super) struct TestResult {
     name: String,
-    result: Result<ConnectionTest, Failure>,
+    result: Result<ConnectionTest, CommandError>,
 }
 
 impl HtmlSafe for TestResult {}
 
 impl TestResult {
-    pub(super) async fn of(cx: &Context, name: &str, subject: Subject) -> Self {
+    pub(super) async fn of(cx: &RequestContext, name: &str, subject: Subject) -> Self {
         let object = format!("connection {name}");
         let request = pb::TestConnectionRequest { subject: Some(subject) };
         let response = cx.worker().call(&object, request, Admin::test_connection).await;
@@ -74,13 +78,13 @@ impl TestResult {
 #[derive(Template)]
 #[template(path = "connections.html")]
 struct List<'a> {
-    cx: &'a Context,
-    connections: Vec<Registered>,
+    cx: &'a RequestContext,
+    connections: Vec<RegisteredConnection>,
     headings: Headings,
     test: Option<TestResult>,
 }
 
-pub(crate) async fn list(cx: Arc<Context>) -> Page {
+pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
     let mut test = None;
     if cx.is_post {
         cx.require("TestConnection")?;
@@ -89,7 +93,7 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
     }
 
     let mut connections = fetch(&cx).await?;
-    let headings = Columns::new(&cx.uri, &mut connections)
+    let headings = SortableColumns::new(&cx.uri, &mut connections)
         .text("Connection", |row| row.connection.name.as_str())
         .plain("Addresses")
         .plain("Tasks")
@@ -99,7 +103,7 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
     cx.render("Connections", &List { cx: &cx, connections, headings, test })
 }
 
-pub(crate) async fn delete(cx: Arc<Context>) -> Page {
+pub(crate) async fn delete(cx: Arc<RequestContext>) -> PageResult {
     cx.require("DeleteConnection")?;
     let confirmation = Confirmation::new(&cx, "Delete connection", "/connections");
     if !confirmation.is_given() {

@@ -3,21 +3,21 @@
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::{Drills, Failure, request_id};
+use tidewire_client::{CommandError, Drills, request_id};
 use tidewire_proto::drill::v1 as pb;
 use tidewire_shared::Period;
 use tidewire_shared::status::drill::DrillFault;
 
 use super::confirm::Confirmation;
 use super::tasks;
-use crate::context::{Context, Page, redirect};
-use crate::format::{Moment, Quantity, Text};
-use crate::sorting::{Columns, Headings};
+use crate::context::{PageResult, RequestContext, redirect};
+use crate::format::{FormatNumber, FormatText, FormatTime};
+use crate::sorting::{Headings, SortableColumns};
 
 #[derive(Template)]
 #[template(path = "drills.html")]
 struct List<'a> {
-    cx: &'a Context,
+    cx: &'a RequestContext,
     drills: Vec<pb::Drill>,
     headings: Headings,
     tasks: Vec<String>,
@@ -34,14 +34,14 @@ impl Outcome for pb::Drill {
     }
 }
 
-pub(crate) async fn list(cx: Arc<Context>) -> Page {
+pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
     if cx.is_post {
         return run(&cx).await;
     }
     let request = pb::ListDrillsRequest {};
     let mut drills = cx.reader().call("drills", request, Drills::list_drills).await?.drills;
     drills.reverse();
-    let headings = Columns::new(&cx.uri, &mut drills)
+    let headings = SortableColumns::new(&cx.uri, &mut drills)
         .time("Started", |drill| drill.started_at_ms)
         .text("Result", |drill| drill.outcome())
         .text("Fault", |drill| &drill.fault)
@@ -54,10 +54,10 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
     cx.render("Drills", &List { cx: &cx, drills, headings, tasks })
 }
 
-async fn run(cx: &Context) -> Page {
+async fn run(cx: &RequestContext) -> PageResult {
     let limit = cx.params.get("limit");
     let parsed = (!limit.is_empty()).then(|| limit.parse::<Period>()).transpose();
-    let parsed = parsed.map_err(|error| Failure::invalid("longest interruption", error))?;
+    let parsed = parsed.map_err(|error| CommandError::invalid("longest interruption", error))?;
     let is_confirmed = Confirmation::new(cx, "", "").is_given();
     let request = pb::RunDrillRequest {
         request_id: request_id(),
@@ -98,7 +98,7 @@ struct Event {
     state: &'static str,
 }
 
-pub(crate) async fn report(cx: Arc<Context>) -> Page {
+pub(crate) async fn report(cx: Arc<RequestContext>) -> PageResult {
     let request = pb::GetDrillRequest { id: cx.name() };
     let drill = &cx.reader().call("drill", request, Drills::get_drill).await?;
     cx.render(&format!("Drill {}", drill.id), &Report { drill, timeline: timeline(drill) })

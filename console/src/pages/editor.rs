@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use askama::Template;
 use serde_json::json;
-use tidewire_client::{Admin, Failure, request_id};
-use tidewire_document::{Problem, Resource};
+use tidewire_client::{Admin, CommandError, request_id};
+use tidewire_document::{DocumentProblem, DocumentResource};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::{test_channel_request, test_connection_request};
 use tidewire_proto::alert::v1::Push;
@@ -17,11 +17,11 @@ use tidewire_shared::{Channel, Connection};
 
 use super::connections::TestResult;
 use super::{alerts, found, secrets, wizard};
-use crate::context::{Context, Page, redirect};
-use crate::document::{Document, check_digest, digest, problem};
-use crate::form::{self, Form, Group, NEW_SECRET};
-use crate::format::Text;
-use crate::remedy::Fix;
+use crate::context::{PageResult, RequestContext, redirect};
+use crate::document::{EditableDocument, check_digest, digest, problem};
+use crate::form::{self, FieldGroup, FormView, NEW_SECRET};
+use crate::format::FormatText;
+use crate::remedy::RenderRemedy;
 
 #[derive(Template)]
 #[template(path = "editor.html")]
@@ -29,45 +29,45 @@ struct Editor<'a> {
     title: &'a str,
     back: &'a str,
     digest: String,
-    form: Form,
+    form: FormView,
     outcome: Outcome,
 }
 
 /// What a submitted form led to, if the user stays on the page.
 #[derive(Default)]
 struct Outcome {
-    problems: Vec<Problem>,
-    failure: Option<Failure>,
+    problems: Vec<DocumentProblem>,
+    failure: Option<CommandError>,
     test: Option<TestResult>,
     push: Option<Push>,
     /// The tasks that use a connection that was not saved because its test failed.
     affected: Vec<String>,
 }
 
-pub(crate) async fn create(cx: Arc<Context>) -> Page {
-    edit(&cx, Document::new(cx.path.get("kind")), true).await
+pub(crate) async fn create(cx: Arc<RequestContext>) -> PageResult {
+    edit(&cx, EditableDocument::new(cx.path.get("kind")), true).await
 }
 
-pub(crate) async fn connection(cx: Arc<Context>) -> Page {
+pub(crate) async fn connection(cx: Arc<RequestContext>) -> PageResult {
     edit(&cx, fetch(&cx, true, cx.name()).await?, false).await
 }
 
-pub(crate) async fn channel(cx: Arc<Context>) -> Page {
+pub(crate) async fn channel(cx: Arc<RequestContext>) -> PageResult {
     edit(&cx, fetch(&cx, false, cx.name()).await?, false).await
 }
 
 pub(super) async fn fetch(
-    cx: &Context,
+    cx: &RequestContext,
     is_connection: bool,
     name: String,
-) -> Result<Document, Failure> {
+) -> Result<EditableDocument, CommandError> {
     Ok(if is_connection {
         let stored = stored_connection(cx, name).await?.connection;
-        Document::of(&required::<_, Connection>("connection", stored)?)
+        EditableDocument::of(&required::<_, Connection>("connection", stored)?)
     } else {
         let request = pb::GetChannelRequest { name };
         let stored = cx.reader().call("channel", request, Admin::get_channel).await?;
-        Document::of(&required::<_, Channel>(
+        EditableDocument::of(&required::<_, Channel>(
             "channel",
             stored.channel.and_then(|registered| registered.channel),
         )?)
@@ -75,18 +75,19 @@ pub(super) async fn fetch(
 }
 
 async fn stored_connection(
-    cx: &Context,
+    cx: &RequestContext,
     name: String,
-) -> Result<pb::RegisteredConnection, Failure> {
+) -> Result<pb::RegisteredConnection, CommandError> {
     let request = pb::GetConnectionRequest { name };
     let response = cx.reader().call("connection", request, Admin::get_connection).await?;
     Ok(response.connection.unwrap_or_default())
 }
 
-async fn edit(cx: &Context, mut document: Document, is_new: bool) -> Page {
+async fn edit(cx: &RequestContext, mut document: EditableDocument, is_new: bool) -> PageResult {
     let kind = document.kind().to_owned();
     let groups = fields::groups(&kind, is_new);
-    let groups = groups.ok_or_else(|| Failure::not_found(format!("kind {kind}"), "has no form"))?;
+    let groups =
+        groups.ok_or_else(|| CommandError::not_found(format!("kind {kind}"), "has no form"))?;
     let (product, noun) = kind.split_once('_').unwrap_or_default();
     cx.require(if noun == "connection" { "ApplyConnection" } else { "ApplyChannel" })?;
     let back = wizard::return_path(cx).unwrap_or_else(|| format!("/{noun}s"));
@@ -110,17 +111,17 @@ async fn edit(cx: &Context, mut document: Document, is_new: bool) -> Page {
     } else {
         format!("{} {noun} {}", product.label(), document.text("name"))
     };
-    let form = Form::new(groups, &document, &cx.params, &outcome.problems);
+    let form = FormView::new(groups, &document, &cx.params, &outcome.problems);
     cx.render(&title, &Editor { title: &title, back: &back, digest, form, outcome })
 }
 
 /// Tests or saves the document. Returns `None` if it was saved.
 async fn submit(
-    cx: &Context,
-    groups: &[Group],
-    document: &Document,
-    stored: Option<&Document>,
-) -> Result<Option<Outcome>, Failure> {
+    cx: &RequestContext,
+    groups: &[FieldGroup],
+    document: &EditableDocument,
+    stored: Option<&EditableDocument>,
+) -> Result<Option<Outcome>, CommandError> {
     let mut outcome = Outcome::default();
     let name = document.text("name");
     // A redacted secret can be tested only under the name of the stored object.
@@ -128,7 +129,7 @@ async fn submit(
 
     match document.parse() {
         Err(problems) => outcome.problems = problems,
-        Ok(Resource::Connection(connection)) if cx.params.has("test") => {
+        Ok(DocumentResource::Connection(connection)) if cx.params.has("test") => {
             use test_connection_request::Subject;
             let subject = if is_stored {
                 Subject::Name(name.to_owned())
@@ -137,7 +138,7 @@ async fn submit(
             };
             outcome.test = Some(TestResult::of(cx, name, subject).await);
         }
-        Ok(Resource::Channel(channel)) if cx.params.has("test") => {
+        Ok(DocumentResource::Channel(channel)) if cx.params.has("test") => {
             use test_channel_request::Subject;
             let subject = if is_stored {
                 Subject::Name(name.to_owned())
@@ -147,8 +148,8 @@ async fn submit(
             outcome.push = Some(alerts::test_channel(cx, subject).await?);
         }
         Ok(resource) => {
-            let is_connection = matches!(resource, Resource::Connection(_));
-            if let Resource::Connection(connection) = resource
+            let is_connection = matches!(resource, DocumentResource::Connection(_));
+            if let DocumentResource::Connection(connection) = resource
                 && stored.is_some()
                 && !is_stored
                 && !cx.params.has("force")
@@ -170,7 +171,10 @@ async fn submit(
 }
 
 /// Tests a changed connection if tasks use it. Returns the outcome if the test fails.
-async fn test_for_tasks(cx: &Context, connection: Connection) -> Result<Option<Outcome>, Failure> {
+async fn test_for_tasks(
+    cx: &RequestContext,
+    connection: Connection,
+) -> Result<Option<Outcome>, CommandError> {
     let name = connection.name.to_string();
     let affected = stored_connection(cx, name.clone()).await?.tasks;
     if affected.is_empty() {
@@ -183,7 +187,11 @@ async fn test_for_tasks(cx: &Context, connection: Connection) -> Result<Option<O
 
 /// Stores the typed secret values, then the document that refers to them. Each value gets an unused
 /// name, so running tasks see no change unless the whole save succeeds.
-async fn save(cx: &Context, groups: &[Group], mut document: Document) -> Result<(), Failure> {
+async fn save(
+    cx: &RequestContext,
+    groups: &[FieldGroup],
+    mut document: EditableDocument,
+) -> Result<(), CommandError> {
     let mut stored = Vec::new();
     let result = match store_secrets(cx, groups, &mut document, &mut stored).await {
         Ok(()) => apply(cx, &document).await,
@@ -199,11 +207,11 @@ async fn save(cx: &Context, groups: &[Group], mut document: Document) -> Result<
 }
 
 async fn store_secrets(
-    cx: &Context,
-    groups: &[Group],
-    document: &mut Document,
+    cx: &RequestContext,
+    groups: &[FieldGroup],
+    document: &mut EditableDocument,
     stored: &mut Vec<String>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     for field in groups.iter().flat_map(|group| &group.fields) {
         let path = &field.path;
         let value = document.text(&format!("{}.value", field.path));
@@ -218,7 +226,7 @@ async fn store_secrets(
     Ok(())
 }
 
-async fn apply(cx: &Context, document: &Document) -> Result<(), Failure> {
+async fn apply(cx: &RequestContext, document: &EditableDocument) -> Result<(), CommandError> {
     let text = json!(document).to_string();
     let request = pb::ApplyDocumentsRequest { request_id: request_id(), text };
     cx.worker().call(document.text("name"), request, Admin::apply_documents).await.map(drop)

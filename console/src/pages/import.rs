@@ -3,26 +3,26 @@
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::{Admin, Failure, request_id, secret_users};
-use tidewire_document::Problem;
-use tidewire_import::{Import, Purpose, Request};
+use tidewire_client::{Admin, CommandError, request_id, secret_users};
+use tidewire_document::DocumentProblem;
+use tidewire_import::{Import, ImportInput, ImportPurpose};
 use tidewire_proto::admin::v1 as pb;
 
 use super::{found, secrets};
-use crate::context::{Context, Page, redirect};
-use crate::format::Text;
-use crate::remedy::Fix;
+use crate::context::{PageResult, RequestContext, redirect};
+use crate::format::FormatText;
+use crate::remedy::RenderRemedy;
 
 #[derive(Template)]
 #[template(path = "import.html")]
 struct Form<'a> {
-    cx: &'a Context,
-    problems: Vec<Problem>,
+    cx: &'a RequestContext,
+    problems: Vec<DocumentProblem>,
     import: Option<Import>,
-    failure: Option<Failure>,
+    failure: Option<CommandError>,
 }
 
-pub(crate) async fn import(cx: Arc<Context>) -> Page {
+pub(crate) async fn import(cx: Arc<RequestContext>) -> PageResult {
     cx.require("ApplyDocuments")?;
     let mut form = Form { cx: &cx, problems: Vec::new(), import: None, failure: None };
     if cx.is_post {
@@ -31,8 +31,12 @@ pub(crate) async fn import(cx: Arc<Context>) -> Page {
         let configuration = cx.params.raw("configuration");
         let worker = optional("worker");
         let version = optional("version");
-        let purpose = if cx.params.has("rehearse") { Purpose::Rehearsal } else { Purpose::NewTask };
-        let translated = tidewire_import::import(Request {
+        let purpose = if cx.params.has("rehearse") {
+            ImportPurpose::Rehearsal
+        } else {
+            ImportPurpose::NewTask
+        };
+        let translated = tidewire_import::import(ImportInput {
             configuration,
             worker,
             version,
@@ -53,12 +57,12 @@ pub(crate) async fn import(cx: Arc<Context>) -> Page {
 }
 
 /// Stores the secrets and creates the tasks, without replacing anything that is in use.
-async fn create(cx: &Context, import: &Import) -> Result<(), Failure> {
+async fn create(cx: &RequestContext, import: &Import) -> Result<(), CommandError> {
     for task in &import.tasks {
         let name = task.document.get("name").as_str().unwrap_or_default().to_owned();
         let request = pb::GetTaskRequest { name: name.clone() };
         if found(cx.reader().call("task", request, Admin::get_task).await)?.is_some() {
-            return Err(Failure::refused(format!("task {name}"), "already exists")
+            return Err(CommandError::refused(format!("task {name}"), "already exists")
                 .remedy("change `name` in the configuration"));
         }
     }
@@ -66,7 +70,7 @@ async fn create(cx: &Context, import: &Import) -> Result<(), Failure> {
     for (name, secret) in &import.secrets {
         let Some(value) = &secret.value else { continue };
         if existing.iter().any(|secret| secret.name == *name && !secret_users(secret).is_empty()) {
-            return Err(Failure::refused(format!("secret {name}"), "is already in use")
+            return Err(CommandError::refused(format!("secret {name}"), "is already in use")
                 .remedy("change `name` in the configuration"));
         }
         secrets::set(cx, name, value.expose()).await?;

@@ -5,14 +5,14 @@ use askama::filters::HtmlSafe;
 use tidewire_proto::admin::v1::Waive;
 use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport, WaiverKind};
 
-use crate::format::{Moment, Text};
+use crate::format::{FormatText, FormatTime};
 use crate::params::Params;
-use crate::remedy::Fix;
+use crate::remedy::RenderRemedy;
 
 /// A report inside a form.
 #[derive(Template)]
 #[template(path = "precheck.html")]
-pub(super) struct Report {
+pub(super) struct PrecheckForm {
     /// Distinguishes the reports on one page.
     id: &'static str,
     at_ms: i64,
@@ -20,13 +20,13 @@ pub(super) struct Report {
     /// Failures, then warnings.
     findings: Vec<CheckItem>,
     passes: Vec<CheckItem>,
-    waivers: Waivers,
+    waivers: WaiverOptions,
 }
 
-impl HtmlSafe for Report {}
+impl HtmlSafe for PrecheckForm {}
 
 /// What the user can do about a finding.
-pub(super) enum Waivers {
+pub(super) enum WaiverOptions {
     None,
     /// The user can add waivers, which the task stores permanently.
     Permanent,
@@ -34,12 +34,12 @@ pub(super) enum Waivers {
     Reversible(Waive),
 }
 
-impl Report {
+impl PrecheckForm {
     pub(super) fn with_id(self, id: &'static str) -> Self {
         Self { id, ..self }
     }
 
-    pub(super) fn new(report: PrecheckReport, waivers: Waivers) -> Self {
+    pub(super) fn new(report: PrecheckReport, waivers: WaiverOptions) -> Self {
         let passed = report.passed();
         let (passes, mut findings): (_, Vec<_>) =
             report.items.into_iter().partition(|item| item.result == CheckResult::Pass);
@@ -62,14 +62,14 @@ impl Report {
 
     /// Whether the report belongs to a wizard's draft. Only a draft can be changed from its report.
     fn is_of_draft(&self) -> bool {
-        matches!(self.waivers, Waivers::Reversible(_))
+        matches!(self.waivers, WaiverOptions::Reversible(_))
     }
 
     /// Returns the name of the button that an item gets, if any.
     fn button(&self, item: &CheckItem) -> Option<&'static str> {
         match (&self.waivers, &item.waiver, item.result) {
-            (Waivers::None, ..) | (Waivers::Permanent, Some(_), _) => None,
-            (Waivers::Reversible(own), Some(_), _) => (own.ignore.contains(&item.name)
+            (WaiverOptions::None, ..) | (WaiverOptions::Permanent, Some(_), _) => None,
+            (WaiverOptions::Reversible(own), Some(_), _) => (own.ignore.contains(&item.name)
                 || own.r#override.contains(&item.name))
             .then_some("undo"),
             (_, None, CheckResult::Fail) => item.overridable.then_some("override"),

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use askama::Template;
 use heck::ToKebabCase;
-use tidewire_client::{Admin, Failure, request_id, secret_users};
+use tidewire_client::{Admin, CommandError, request_id, secret_users};
 use tidewire_proto::admin::v1 as pb;
 
 use super::confirm::Confirmation;
-use crate::context::{Context, Page, redirect};
-use crate::format::{Moment, Text};
-use crate::remedy::Fix;
-use crate::sorting::{Columns, Headings};
+use crate::context::{PageResult, RequestContext, redirect};
+use crate::format::{FormatText, FormatTime};
+use crate::remedy::RenderRemedy;
+use crate::sorting::{Headings, SortableColumns};
 
 /// The maximum length of a generated secret name without its number. A name has up to 64
 /// characters.
@@ -20,29 +20,33 @@ const STEM_CHARS_MAX: usize = 57;
 #[derive(Template)]
 #[template(path = "secrets.html")]
 struct List<'a> {
-    cx: &'a Context,
+    cx: &'a RequestContext,
     secrets: Vec<pb::StoredSecret>,
     headings: Headings,
-    failure: Option<Failure>,
+    failure: Option<CommandError>,
 }
 
-pub(super) async fn fetch(cx: &Context) -> Result<Vec<pb::StoredSecret>, Failure> {
+pub(super) async fn fetch(cx: &RequestContext) -> Result<Vec<pb::StoredSecret>, CommandError> {
     Ok(cx.reader().call("secrets", pb::ListSecretsRequest {}, Admin::list_secrets).await?.secrets)
 }
 
-pub(super) async fn set(cx: &Context, name: &str, value: &str) -> Result<(), Failure> {
+pub(super) async fn set(cx: &RequestContext, name: &str, value: &str) -> Result<(), CommandError> {
     let request =
         pb::SetSecretRequest { request_id: request_id(), name: name.into(), value: value.into() };
     cx.worker().call(&format!("secret {name}"), request, Admin::set_secret).await.map(drop)
 }
 
-pub(super) async fn remove(cx: &Context, name: String) -> Result<(), Failure> {
+pub(super) async fn remove(cx: &RequestContext, name: String) -> Result<(), CommandError> {
     let request = pb::SecretRequest { request_id: request_id(), name };
     cx.worker().call("secret", request, Admin::delete_secret).await.map(drop)
 }
 
 /// Returns a name such as `shop-db-password` that no secret has yet.
-pub(super) async fn unused_name(cx: &Context, owner: &str, key: &str) -> Result<String, Failure> {
+pub(super) async fn unused_name(
+    cx: &RequestContext,
+    owner: &str,
+    key: &str,
+) -> Result<String, CommandError> {
     let existing = fetch(cx).await?;
     let stem = name_stem(owner, key);
     let mut names =
@@ -57,7 +61,7 @@ fn name_stem(owner: &str, key: &str) -> String {
     format!("{owner:.owner_chars$}{suffix}")
 }
 
-pub(crate) async fn list(cx: Arc<Context>) -> Page {
+pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
     let mut failure = None;
     if cx.is_post {
         cx.require("SetSecret")?;
@@ -70,7 +74,7 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
     }
 
     let mut secrets = fetch(&cx).await?;
-    let headings = Columns::new(&cx.uri, &mut secrets)
+    let headings = SortableColumns::new(&cx.uri, &mut secrets)
         .text("Name", |secret| &secret.name)
         .plain("Used by")
         .number("Revision", |secret| secret.revision)
@@ -80,7 +84,7 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
     cx.render("Secrets", &List { cx: &cx, secrets, headings, failure })
 }
 
-pub(crate) async fn delete(cx: Arc<Context>) -> Page {
+pub(crate) async fn delete(cx: Arc<RequestContext>) -> PageResult {
     cx.require("DeleteSecret")?;
     let confirmation = Confirmation::new(&cx, "Delete secret", "/secrets");
     if !confirmation.is_given() {

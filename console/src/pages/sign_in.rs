@@ -5,12 +5,12 @@ use std::sync::Arc;
 use askama::Template;
 use axum::http::header::SET_COOKIE;
 use axum::response::{IntoResponse, Redirect};
-use tidewire_client::{CALL_TIMEOUT, Callers, Client, Failure};
+use tidewire_client::{AdminClient, CALL_TIMEOUT, Callers, CommandError};
 use tidewire_proto::caller::v1::GetCallerRequest;
 
-use crate::context::{Context, Page};
-use crate::format::Text;
-use crate::remedy::Fix;
+use crate::context::{PageResult, RequestContext};
+use crate::format::FormatText;
+use crate::remedy::RenderRemedy;
 
 pub(crate) const PATH: &str = "/sign-in";
 pub(crate) const SIGN_OUT_PATH: &str = "/sign-out";
@@ -19,10 +19,10 @@ pub(crate) const SIGN_OUT_PATH: &str = "/sign-out";
 #[template(path = "sign_in.html")]
 struct SignIn<'a> {
     next: &'a str,
-    failure: Option<Failure>,
+    failure: Option<CommandError>,
 }
 
-pub(crate) async fn sign_in(cx: Arc<Context>) -> Page {
+pub(crate) async fn sign_in(cx: Arc<RequestContext>) -> PageResult {
     let next = local_path(cx.params.get("next"));
     let mut failure = None;
     if cx.is_post {
@@ -37,15 +37,15 @@ pub(crate) async fn sign_in(cx: Arc<Context>) -> Page {
     cx.render("Sign in", &SignIn { next, failure })
 }
 
-pub(crate) async fn sign_out(cx: Arc<Context>) -> Page {
+pub(crate) async fn sign_out(cx: Arc<RequestContext>) -> PageResult {
     Ok(([(SET_COOKIE, cx.app.sessions.close(&cx.headers))], Redirect::to(PATH)).into_response())
 }
 
-async fn authenticate(cx: &Context) -> Result<Client, Failure> {
+async fn authenticate(cx: &RequestContext) -> Result<AdminClient, CommandError> {
     let anonymous = &cx.app.sessions.anonymous.client;
     if !anonymous.is_encrypted() {
         let reason = "was not sent, because the console reaches the coordinators without TLS";
-        return Err(Failure::invalid("the token", reason)
+        return Err(CommandError::invalid("the token", reason)
             .remedy("start the console with --ca and https:// endpoints"));
     }
     let client = anonymous.with_token(cx.params.get("token"))?.with_timeout(CALL_TIMEOUT);

@@ -17,7 +17,7 @@ mod verify;
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::{Admin, Failure};
+use tidewire_client::{Admin, CommandError};
 use tidewire_import::REHEARSAL_SUFFIX;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
@@ -30,15 +30,15 @@ pub(crate) use self::cutover::cutover;
 pub(crate) use self::objects::{partitions, tables};
 pub(crate) use self::overview::overview;
 pub(crate) use self::records::records;
-pub(crate) use self::status::Status;
+pub(crate) use self::status::ReportedTask;
 pub(crate) use self::translate::translate;
-pub(crate) use self::verify::{Verification, verify};
+pub(crate) use self::verify::{ConsoleVerification, verify};
 
 use super::confirm::Confirmation;
-use super::precheck::{Report, Waivers, update_waivers};
-use crate::context::{Context, Page, redirect};
-use crate::document::Document;
-use crate::format::{Moment, Text};
+use super::precheck::{PrecheckForm, WaiverOptions, update_waivers};
+use crate::context::{PageResult, RequestContext, redirect};
+use crate::document::EditableDocument;
+use crate::format::{FormatText, FormatTime};
 
 /// The RPC behind each action of a task.
 const ACTIONS: [(&str, &str); 13] = [
@@ -65,18 +65,18 @@ pub(super) fn notice(applied: &pb::ApplyTaskResponse) -> &'static str {
 }
 
 /// What every tab shows.
-struct Header<'a> {
-    cx: &'a Context,
-    task: Status,
+struct TaskHeader<'a> {
+    cx: &'a RequestContext,
+    task: ReportedTask,
     /// The path of the task's page.
     url: String,
     /// Whether all topics are known to be cut over.
     is_cut_over: bool,
 }
 
-impl<'a> Header<'a> {
-    async fn fetch(cx: &'a Context) -> Result<Self, Failure> {
-        let task = Status::fetch(cx, &cx.name()).await?;
+impl<'a> TaskHeader<'a> {
+    async fn fetch(cx: &'a RequestContext) -> Result<Self, CommandError> {
+        let task = ReportedTask::fetch(cx, &cx.name()).await?;
         let is_cut_over = task.is_cut_over(cx);
         Ok(Self { cx, is_cut_over, url: format!("/tasks/{}", task.name), task })
     }
@@ -140,7 +140,7 @@ impl<'a> Header<'a> {
         format!("task {}", self.task.name)
     }
 
-    fn render(&self, tab: &impl Template) -> Page {
+    fn render(&self, tab: &impl Template) -> PageResult {
         self.cx.render(self.task.title(), tab)
     }
 }
@@ -148,14 +148,14 @@ impl<'a> Header<'a> {
 #[derive(Template)]
 #[template(path = "task/precheck.html")]
 struct Precheck<'a> {
-    page: &'a Header<'a>,
-    report: Option<Report>,
+    page: &'a TaskHeader<'a>,
+    report: Option<PrecheckForm>,
     /// The report that rejected the latest revision.
-    refused: Option<Report>,
+    refused: Option<PrecheckForm>,
 }
 
-pub(crate) async fn precheck(cx: Arc<Context>) -> Page {
-    let page = &Header::fetch(&cx).await?;
+pub(crate) async fn precheck(cx: Arc<RequestContext>) -> PageResult {
+    let page = &TaskHeader::fetch(&cx).await?;
     if cx.is_post {
         let item = cx.params.get("override");
         let confirmation =
@@ -171,36 +171,40 @@ pub(crate) async fn precheck(cx: Arc<Context>) -> Page {
         cx.worker().call(&page.object(), request, Admin::precheck_task).await?;
         return redirect(cx.uri.path());
     }
-    let waivers = if cx.may("PrecheckTask") { Waivers::Permanent } else { Waivers::None };
+    let waivers =
+        if cx.may("PrecheckTask") { WaiverOptions::Permanent } else { WaiverOptions::None };
     let report = optional("task.precheck", page.task.precheck.clone())?;
     let refused = page.task.modification.clone().and_then(|modification| modification.refused);
     page.render(&Precheck {
         page,
-        report: report.map(|report| Report::new(report, waivers)),
+        report: report.map(|report| PrecheckForm::new(report, waivers)),
         refused: optional("task.modification", refused)?
-            .map(|report| Report::new(report, Waivers::None).with_id("refused")),
+            .map(|report| PrecheckForm::new(report, WaiverOptions::None).with_id("refused")),
     })
 }
 
 #[derive(Template)]
 #[template(path = "task/yaml.html")]
 struct Yaml<'a> {
-    page: &'a Header<'a>,
+    page: &'a TaskHeader<'a>,
     yaml: String,
     is_complete: bool,
 }
 
-pub(crate) async fn yaml(cx: Arc<Context>) -> Page {
-    let page = &Header::fetch(&cx).await?;
+pub(crate) async fn yaml(cx: Arc<RequestContext>) -> PageResult {
+    let page = &TaskHeader::fetch(&cx).await?;
     let is_complete = cx.params.has("complete");
     page.render(&Yaml { page, yaml: document(&page.task, is_complete)?.yaml(), is_complete })
 }
 
-pub(crate) async fn download(cx: Arc<Context>) -> Page {
-    super::download(&document(&Status::fetch(&cx, &cx.name()).await?, cx.params.has("complete"))?)
+pub(crate) async fn download(cx: Arc<RequestContext>) -> PageResult {
+    super::download(&document(
+        &ReportedTask::fetch(&cx, &cx.name()).await?,
+        cx.params.has("complete"),
+    )?)
 }
 
-fn document(task: &Status, is_complete: bool) -> Result<Document, Failure> {
+fn document(task: &ReportedTask, is_complete: bool) -> Result<EditableDocument, CommandError> {
     let spec = task.spec()?;
-    Ok(if is_complete { Document::of(&spec) } else { Document::shortest(&spec) })
+    Ok(if is_complete { EditableDocument::of(&spec) } else { EditableDocument::shortest(&spec) })
 }

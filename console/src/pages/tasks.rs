@@ -4,24 +4,24 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::node::is_absent;
-use tidewire_client::{Admin, Failure};
+use tidewire_client::{Admin, CommandError};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::task::v1::Fault;
 use tidewire_shared::{Health, Phase};
 
-use super::task::Status;
+use super::task::ReportedTask;
 use super::wizard::{self, KINDS};
-use crate::context::{Context, Page};
-use crate::format::{Moment, Quantity, Text};
-use crate::paging::{Paged, Search};
-use crate::remedy::Fix;
-use crate::sorting::{Columns, Headings};
+use crate::context::{PageResult, RequestContext};
+use crate::format::{FormatNumber, FormatText, FormatTime};
+use crate::paging::{Paged, SearchWords};
+use crate::remedy::RenderRemedy;
+use crate::sorting::{Headings, SortableColumns};
 
 #[derive(Template)]
 #[template(path = "tasks.html")]
 struct List<'a> {
-    cx: &'a Context,
-    tasks: Paged<Status>,
+    cx: &'a RequestContext,
+    tasks: Paged<ReportedTask>,
     headings: Headings,
     /// The number of tasks. Like the next three fields, it ignores the filters.
     total: usize,
@@ -38,21 +38,21 @@ struct List<'a> {
     drafts: Vec<(String, String)>,
 }
 
-pub(super) async fn fetch(cx: &Context) -> Result<pb::ListTasksResponse, Failure> {
+pub(super) async fn fetch(cx: &RequestContext) -> Result<pb::ListTasksResponse, CommandError> {
     cx.reader().call("tasks", pb::ListTasksRequest {}, Admin::list_tasks).await
 }
 
-pub(crate) async fn list(cx: Arc<Context>) -> Page {
+pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
     let pb::ListTasksResponse { tasks, leftovers, file_problems } = fetch(&cx).await?;
-    let tasks = tasks.into_iter().map(Status::new).collect::<Result<Vec<_>, _>>()?;
+    let tasks = tasks.into_iter().map(ReportedTask::new).collect::<Result<Vec<_>, _>>()?;
     let total = tasks.len();
     let synchronizing = tasks.iter().filter(|task| task.is(Phase::Synchronizing)).count();
     let needing_attention = tasks.iter().filter(|task| task.needs_attention()).count();
-    let records_per_second = tasks.iter().filter_map(Status::records_per_second).sum();
+    let records_per_second = tasks.iter().filter_map(ReportedTask::records_per_second).sum();
 
-    let search = Search::new(cx.params.get("search"));
+    let search = SearchWords::new(cx.params.get("search"));
     let passes = |filter, value: &str| ["", value].contains(&cx.params.get(filter));
-    let is_selected = |task: &Status| {
+    let is_selected = |task: &ReportedTask| {
         search.matches(&[&task.name, &task.display_name, &task.nodes().join(" ")])
             && passes("phase", &task.phase)
             && passes("health", &task.health)
@@ -60,13 +60,13 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
     };
     let mut selected: Vec<_> = tasks.into_iter().filter(is_selected).collect();
     // The sort is stable, and the API lists tasks by name.
-    selected.sort_by_key(Status::rank);
-    let headings = Columns::new(&cx.uri, &mut selected)
-        .text("Task", Status::title)
+    selected.sort_by_key(ReportedTask::rank);
+    let headings = SortableColumns::new(&cx.uri, &mut selected)
+        .text("Task", ReportedTask::title)
         .text("Phase", |task| &task.phase)
-        .ranked("Health", Status::rank)
-        .number("Delay", Status::delay)
-        .number("Records/s", Status::records_per_second)
+        .ranked("Health", ReportedTask::rank)
+        .number("Delay", ReportedTask::delay)
+        .number("Records/s", ReportedTask::records_per_second)
         .text("Node", |task| task.nodes().first().copied().unwrap_or_default())
         .headings();
 

@@ -3,26 +3,26 @@
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::{Failure, Tokens, request_id};
+use tidewire_client::{CommandError, Tokens, request_id};
 use tidewire_proto::token::v1 as pb;
 
 use super::confirm::Confirmation;
-use crate::context::{Context, Page, redirect};
-use crate::format::{Moment, Text};
-use crate::remedy::Fix;
-use crate::sorting::{Columns, Headings};
+use crate::context::{PageResult, RequestContext, redirect};
+use crate::format::{FormatText, FormatTime};
+use crate::remedy::RenderRemedy;
+use crate::sorting::{Headings, SortableColumns};
 
 #[derive(Template)]
 #[template(path = "tokens.html")]
 struct List<'a> {
-    cx: &'a Context,
+    cx: &'a RequestContext,
     tokens: Vec<pb::Token>,
     headings: Headings,
     /// The result of the form. The response is the only place where the new token's secret appears.
-    created: Option<Result<pb::CreateTokenResponse, Failure>>,
+    created: Option<Result<pb::CreateTokenResponse, CommandError>>,
 }
 
-pub(crate) async fn list(cx: Arc<Context>) -> Page {
+pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
     cx.require(if cx.is_post { "CreateToken" } else { "ListTokens" })?;
     // List the tokens before creating one, so that a failed listing cannot hide the new token's
     // secret.
@@ -37,7 +37,7 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
         created = Some(result);
     }
 
-    let headings = Columns::new(&cx.uri, &mut tokens)
+    let headings = SortableColumns::new(&cx.uri, &mut tokens)
         .text("Name", |token| &token.name)
         .text("Role", |token| &token.role)
         .time("Created", |token| token.created_at_ms)
@@ -47,7 +47,7 @@ pub(crate) async fn list(cx: Arc<Context>) -> Page {
     cx.render("Tokens", &List { cx: &cx, tokens, headings, created })
 }
 
-pub(crate) async fn revoke(cx: Arc<Context>) -> Page {
+pub(crate) async fn revoke(cx: Arc<RequestContext>) -> PageResult {
     cx.require("RevokeToken")?;
     let confirmation = Confirmation::new(&cx, "Revoke token", "/tokens");
     if !confirmation.is_given() {

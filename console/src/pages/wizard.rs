@@ -1,7 +1,7 @@
 //! The wizard that creates or modifies a task.
 //!
-//! Its state is a [`Draft`] in the session. Every button submits the current step, which is saved
-//! whether or not it is valid, and then redirects. Only Next requires a valid step.
+//! Its state is a [`WizardDraft`] in the session. Every button submits the current step, which is
+//! saved whether or not it is valid, and then redirects. Only Next requires a valid step.
 
 mod columns;
 mod connections;
@@ -16,15 +16,15 @@ mod selection;
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::Failure;
-use tidewire_document::Problem;
+use tidewire_client::CommandError;
+use tidewire_document::DocumentProblem;
 use tokio::sync::Mutex;
 
-pub(crate) use self::draft::Draft;
-use self::draft::Step;
-use super::task::Status;
-use crate::context::{Context, Page, redirect};
-use crate::document::Document;
+pub(crate) use self::draft::WizardDraft;
+use self::draft::WizardStep;
+use super::task::ReportedTask;
+use crate::context::{PageResult, RequestContext, redirect};
+use crate::document::EditableDocument;
 use crate::session::random_id;
 
 const CDC: &str = "postgres_to_kafka";
@@ -37,57 +37,57 @@ pub(super) const KINDS: [&str; 2] = [CDC, COPY];
 struct Start;
 
 /// What every step shows. The templates extend `wizard/base.html`.
-struct Frame<'a> {
-    cx: &'a Context,
-    draft: &'a Draft,
-    step: Step,
+struct WizardFrame<'a> {
+    cx: &'a RequestContext,
+    draft: &'a WizardDraft,
+    step: WizardStep,
     /// The problems of this step, once the user has tried to continue from it.
-    problems: Vec<Problem>,
+    problems: Vec<DocumentProblem>,
     yaml: String,
 }
 
-impl<'a> Frame<'a> {
-    fn new(cx: &'a Context, draft: &'a Draft, step: Step) -> Self {
+impl<'a> WizardFrame<'a> {
+    fn new(cx: &'a RequestContext, draft: &'a WizardDraft, step: WizardStep) -> Self {
         let problems =
             if draft.validated.contains(&step) { draft.problems(step) } else { Vec::new() };
         Self { cx, draft, step, problems, yaml: draft.document.yaml() }
     }
 
-    fn render(&self, step: &impl Template) -> Page {
+    fn render(&self, step: &impl Template) -> PageResult {
         self.cx.render(&self.draft.title(), step)
     }
 }
 
-pub(crate) async fn create(cx: Arc<Context>) -> Page {
+pub(crate) async fn create(cx: Arc<RequestContext>) -> PageResult {
     cx.require("ApplyTask")?;
     let kind = cx.params.get("kind");
     if !cx.is_post || !KINDS.contains(&kind) {
         return cx.render("New task", &Start);
     }
-    open(&cx, Draft::new(Document::new(kind), None), Step::Connections)
+    open(&cx, WizardDraft::new(EditableDocument::new(kind), None), WizardStep::Connections)
 }
 
-pub(crate) async fn modify(cx: Arc<Context>) -> Page {
+pub(crate) async fn modify(cx: Arc<RequestContext>) -> PageResult {
     cx.require("ApplyTask")?;
-    let task = Status::fetch(&cx, &cx.name()).await?;
+    let task = ReportedTask::fetch(&cx, &cx.name()).await?;
     let base = Some((task.id.clone(), task.revision));
     // Edit the document with all defaults filled in, so that changing one key does not change the
     // default of another key.
-    let mut draft = Draft::new(Document::of(&task.spec()?), base);
+    let mut draft = WizardDraft::new(EditableDocument::of(&task.spec()?), base);
     draft.immutable = task.reported.immutable_keys;
-    open(&cx, draft, Step::Objects)
+    open(&cx, draft, WizardStep::Objects)
 }
 
-fn open(cx: &Context, draft: Draft, step: Step) -> Page {
+fn open(cx: &RequestContext, draft: WizardDraft, step: WizardStep) -> PageResult {
     let id = random_id();
     cx.session.drafts.insert(&id, Arc::new(Mutex::new(draft)));
     redirect(&step.path(&id))
 }
 
-fn find(cx: &Context) -> Result<Arc<Mutex<Draft>>, Failure> {
+fn find(cx: &RequestContext) -> Result<Arc<Mutex<WizardDraft>>, CommandError> {
     cx.require("ApplyTask")?;
     cx.session.drafts.get(&cx.name()).ok_or_else(|| {
-        Failure::not_found(
+        CommandError::not_found(
             "this draft",
             "was submitted, or ended with its session or a restart of the console",
         )
@@ -96,8 +96,8 @@ fn find(cx: &Context) -> Result<Arc<Mutex<Draft>>, Failure> {
 }
 
 /// Returns the ID and the title of each draft that has been edited.
-pub(super) fn unfinished(cx: &Context) -> Vec<(String, String)> {
-    let entry = |(id, draft): (String, Arc<Mutex<Draft>>)| {
+pub(super) fn unfinished(cx: &RequestContext) -> Vec<(String, String)> {
+    let entry = |(id, draft): (String, Arc<Mutex<WizardDraft>>)| {
         // Use a generic title instead of waiting for the lock, which is held throughout a draft's
         // precheck.
         let Ok(draft) = draft.try_lock() else { return Some((id, "Draft".to_owned())) };
@@ -110,41 +110,41 @@ pub(super) fn unfinished(cx: &Context) -> Vec<(String, String)> {
     cx.session.drafts.list().into_iter().filter_map(entry).collect()
 }
 
-pub(crate) async fn discard(cx: Arc<Context>) -> Page {
+pub(crate) async fn discard(cx: Arc<RequestContext>) -> PageResult {
     cx.session.drafts.remove(&cx.name());
     redirect("/")
 }
 
-pub(crate) async fn download(cx: Arc<Context>) -> Page {
+pub(crate) async fn download(cx: Arc<RequestContext>) -> PageResult {
     super::download(&find(&cx)?.lock().await.document)
 }
 
-pub(crate) async fn step(cx: Arc<Context>) -> Page {
+pub(crate) async fn step(cx: Arc<RequestContext>) -> PageResult {
     let shared = find(&cx)?;
     let draft = &mut *shared.lock().await;
-    let step = Step::named(cx.path.get("step"));
-    let step = step.ok_or_else(|| Failure::not_found("this step", "does not exist"))?;
+    let step = WizardStep::named(cx.path.get("step"));
+    let step = step.ok_or_else(|| CommandError::not_found("this step", "does not exist"))?;
     if !cx.is_post {
         return match step {
-            Step::Connections => connections::show(&cx, draft).await,
-            Step::Objects => objects::show(&cx, draft).await,
-            Step::Mapping => mapping::show(&cx, draft).await,
-            Step::Options => options::show(&cx, draft),
-            Step::Precheck => precheck::show(&cx, draft),
+            WizardStep::Connections => connections::show(&cx, draft).await,
+            WizardStep::Objects => objects::show(&cx, draft).await,
+            WizardStep::Mapping => mapping::show(&cx, draft).await,
+            WizardStep::Options => options::show(&cx, draft),
+            WizardStep::Precheck => precheck::show(&cx, draft),
         };
     }
     let elsewhere = match step {
-        Step::Connections => connections::submit(&cx, draft).await?,
-        Step::Objects => objects::submit(&cx, draft).await,
-        Step::Mapping => mapping::submit(&cx, draft)?,
-        Step::Options => options::submit(&cx, draft),
-        Step::Precheck => precheck::submit(&cx, draft).await?,
+        WizardStep::Connections => connections::submit(&cx, draft).await?,
+        WizardStep::Objects => objects::submit(&cx, draft).await,
+        WizardStep::Mapping => mapping::submit(&cx, draft)?,
+        WizardStep::Options => options::submit(&cx, draft),
+        WizardStep::Precheck => precheck::submit(&cx, draft).await?,
     };
     redirect(&elsewhere.unwrap_or_else(|| destination(&cx, draft, step)))
 }
 
 /// Returns the path to which the parameter `go` leads: `next`, a step's name, or the same page.
-fn destination(cx: &Context, draft: &mut Draft, step: Step) -> String {
+fn destination(cx: &RequestContext, draft: &mut WizardDraft, step: WizardStep) -> String {
     let target = match cx.params.get("go") {
         "next" => {
             draft.validated.insert(step);
@@ -153,19 +153,19 @@ fn destination(cx: &Context, draft: &mut Draft, step: Step) -> String {
                 draft.problems(step).iter().any(|problem| mapping::is_on_page(cx, problem));
             if has_problem { None } else { next }
         }
-        name => Step::named(name),
+        name => WizardStep::named(name),
     };
     target.map_or_else(|| cx.uri.path().to_owned(), |step| step.path(&cx.name()))
 }
 
 /// Returns the wizard's first step, if the wizard has opened the editor for a new connection.
-pub(super) fn return_path(cx: &Context) -> Option<String> {
+pub(super) fn return_path(cx: &RequestContext) -> Option<String> {
     let id = cx.params.get("draft");
-    cx.session.drafts.get(id).map(|_| Step::Connections.path(id))
+    cx.session.drafts.get(id).map(|_| WizardStep::Connections.path(id))
 }
 
 /// Selects a connection that was created from the wizard.
-pub(super) async fn adopt_connection(cx: &Context, name: &str) {
+pub(super) async fn adopt_connection(cx: &RequestContext, name: &str) {
     let side = cx.params.get("side");
     if let Some(draft) = cx.session.drafts.get(cx.params.get("draft"))
         && connections::SIDES.contains(&side)

@@ -25,10 +25,10 @@ use self::task::{
     snapshot_request, topic_holds,
 };
 use crate::state::cluster::ClusterState;
-use crate::state::command::{Command, CommandKind};
-use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::command::{CommandKind, RaftCommand};
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 use crate::state::query::snapshot_request::TableWork;
-use crate::state::task::shard::{Assignment, SpecRevisions};
+use crate::state::task::shard::{ShardOwner, SpecRevisions};
 
 /// Applies one command from the Raft log.
 ///
@@ -37,7 +37,7 @@ use crate::state::task::shard::{Assignment, SpecRevisions};
 ///
 /// # Errors
 /// Returns the rejection if the state does not allow the command.
-pub fn apply(state: &mut ClusterState, command: &Command) -> ApplyResult {
+pub fn apply(state: &mut ClusterState, command: &RaftCommand) -> ApplyResult {
     if let Some(id) = &command.request_id
         && let Some(outcome) = state.requests.outcome(id)
     {
@@ -53,14 +53,16 @@ pub fn apply(state: &mut ClusterState, command: &Command) -> ApplyResult {
 }
 
 #[expect(clippy::too_many_lines, reason = "a plain dispatch with one arm per command")]
-fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
+fn dispatch(state: &mut ClusterState, command: &RaftCommand) -> ApplyResult {
     let at_ms = command.at_ms;
     match &command.kind {
         CommandKind::Bootstrap { cluster } => cluster::bootstrap(state, cluster),
         CommandKind::RaiseClusterVersion { version } => cluster::raise_version(state, *version),
-        _ if state.cluster_id.is_none() => {
-            Err(Rejection::new(RejectionCode::NotBootstrapped, "cluster", "not bootstrapped yet"))
-        }
+        _ if state.cluster_id.is_none() => Err(CommandRejection::new(
+            RejectionCode::NotBootstrapped,
+            "cluster",
+            "not bootstrapped yet",
+        )),
         CommandKind::RegisterNode { node } => node::register(state, node, at_ms),
         CommandKind::ForgetNode { node } => node::forget(state, node),
         CommandKind::DrainNode { node, cause } => drill::drain_node(state, node, *cause),
@@ -76,7 +78,7 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
             lifecycle::record_precheck(state, task, *revision, report, at_ms)
         }
         CommandKind::Assign { shard, node, instance, expect_epoch } => {
-            let to = Assignment {
+            let to = ShardOwner {
                 node: node.clone(),
                 instance: *instance,
                 since_ms: at_ms,
@@ -148,7 +150,7 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
         }
         CommandKind::RecordBackup { taken_at_ms } => {
             state.last_backup_ms = state.last_backup_ms.max(Some(*taken_at_ms));
-            Ok(Outcome::Done)
+            Ok(CommandOutcome::Done)
         }
         CommandKind::RecordTables { task, summary } => {
             Ok(activity::record_tables(state, task, summary))
@@ -165,7 +167,7 @@ fn dispatch(state: &mut ClusterState, command: &Command) -> ApplyResult {
             Ok(activity::edit_verdicts(state, task, |verdicts| verdicts.dismiss(Some(topics))))
         }
         CommandKind::DeleteSecret { name } => vault::delete(state, name),
-        CommandKind::RecordAction { .. } => Ok(Outcome::Done),
+        CommandKind::RecordAction { .. } => Ok(CommandOutcome::Done),
         CommandKind::RecordClusters { task, clusters } => {
             lifecycle::record_clusters(state, task, clusters)
         }

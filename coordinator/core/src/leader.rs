@@ -1,6 +1,6 @@
 //! The leader's memory and its decisions. Nothing here is replicated.
 //!
-//! [`observed::Observed`] collects what nodes report. [`reconcile`], [`alert`] and [`drill`]
+//! [`observed::ObservedCluster`] collects what nodes report. [`reconcile`], [`alert`] and [`drill`]
 //! compare it with the replicated state, and return what the leader should propose or send.
 
 pub mod action;

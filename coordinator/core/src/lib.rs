@@ -21,38 +21,41 @@ pub mod state;
 
 pub use apply::apply;
 pub use apply::task::topic_holds::MAX_HELD_TOPICS;
-pub use leader::action::{Action, Directive, WorkKind};
+pub use leader::action::{Directive, LeaderAction, WorkKind};
 pub use leader::delay::{Delay, DelayBasis};
 pub use leader::liveness::{NodeLiveness, may_renew};
 pub use leader::node_state::{NodeState, admit, node_state};
-pub use leader::observed::Observed;
+pub use leader::observed::ObservedCluster;
 pub use leader::phase::phase_of;
 pub use leader::reconcile::reconcile;
-pub use leader::session::{CloseCause, Location, Session, ShardObservation, ShardPhase};
+pub use leader::session::{
+    CloseCause, NodeLocation, NodeSession, ObservedShardPhase, ShardObservation,
+};
 pub use leader::task_health::ObjectFault;
-pub use leader::timing::{Now, Timing};
-pub use state::alert::{AlertTransition, Alerts, Message, MessageKind, PushStatus};
+pub use leader::timing::{LeaderTime, LeaderTiming};
+pub use state::alert::{AlertMessage, AlertTransition, Alerts, MessageKind, PushStatus};
 pub use state::audit::AuditEntry;
 pub use state::cluster::{ClusterState, TopicHolds};
-pub use state::command::{CheckpointReport, Command, CommandKind};
-pub use state::invariant::{Violation, check, check_step};
-pub use state::node::{DrainCause, Node, NodeRegistration};
-pub use state::outcome::{Outcome, Rejection, RejectionCode};
+pub use state::command::{CheckpointReport, CommandKind, RaftCommand};
+pub use state::invariant::{InvariantViolation, check, check_step};
+pub use state::node::{DrainCause, NodeRegistration, RegisteredNode};
+pub use state::outcome::{CommandOutcome, CommandRejection, RejectionCode};
 pub use state::query::secrets::SecretUsers;
 pub use state::query::snapshot_request::TableWork;
-pub use state::registered::Registered;
+pub use state::registered::RegisteredResource;
 pub use state::request::RequestId;
 pub use state::table_summary::TableSummary;
 pub use state::task::action::{TaskAction, allowed_actions};
-pub use state::task::generation::{Generation, RetiredShard};
+pub use state::task::generation::{Generation, StoredRetiredShard};
 pub use state::task::history::TaskHistoryEntry;
 pub use state::task::indicators::{Indicators, MINUTES_KEPT};
 pub use state::task::lifecycle::{is_crash, is_missing_resource, settled_phase};
 pub use state::task::removed::{Leftovers, RemovedTask};
 pub use state::task::revision::{
-    Change, Draft, Revision, RevisionVerdict, changed_immutable_key, difference, immutable_keys,
+    KeyDifference, Revision, RevisionVerdict, SpecDraft, changed_immutable_key, difference,
+    immutable_keys,
 };
-pub use state::task::shard::{Assignment, Checkpoint, PositionHint, Shard, SpecRevisions};
-pub use state::task::{Failure, PrecheckState, Task};
+pub use state::task::shard::{Checkpoint, Shard, ShardOwner, SpecRevisions, StoredPositionHint};
+pub use state::task::{PrecheckState, Task, TaskFailure};
 pub use state::vault::Sealed;
 pub use state::verdicts::{CopyVerdicts, TopicResult};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tidewire_secret::{AllowList, Reader, resolve_by};
+use tidewire_secret::{AllowList, SecretReader, resolve_by};
 use tidewire_shared::documents::channel::ChannelTransport;
 use tidewire_shared::{Channel, Fault, Secret, SecretRef};
 
@@ -14,7 +14,7 @@ const MAX_REASON_CHARS: usize = 300;
 
 /// Whether another attempt can succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RetryClass {
+pub(super) enum NotificationRetry {
     /// The receiver would reject the notification again.
     Permanent,
     /// The receiver is unavailable.
@@ -30,13 +30,13 @@ pub(crate) struct DeliveryError {
     /// The failure reason, with secrets redacted.
     pub(crate) why: String,
     /// Whether trying again can help.
-    pub(super) class: RetryClass,
+    pub(super) class: NotificationRetry,
 }
 
 impl DeliveryError {
     /// An error that retrying cannot fix.
     pub(super) fn permanent(why: impl Into<String>) -> Self {
-        Self { why: why.into(), class: RetryClass::Permanent }
+        Self { why: why.into(), class: NotificationRetry::Permanent }
     }
 
     /// A secret could not be read. This is transient: an operator may provide it, or the next
@@ -47,16 +47,16 @@ impl DeliveryError {
 
     /// An error that may not recur on a later attempt.
     pub(super) fn transient(why: impl Into<String>) -> Self {
-        Self { why: why.into(), class: RetryClass::Transient }
+        Self { why: why.into(), class: NotificationRetry::Transient }
     }
 
     /// The receiver's rate limit was exceeded.
     pub(super) fn rate_limited(why: impl Into<String>) -> Self {
-        Self { why: why.into(), class: RetryClass::RateLimited }
+        Self { why: why.into(), class: NotificationRetry::RateLimited }
     }
 
     /// Redacts `secrets` from the reason and reduces it to one line of bounded length.
-    pub(super) fn redact(mut self, secrets: &Secrets) -> Self {
+    pub(super) fn redact(mut self, secrets: &ChannelSecrets) -> Self {
         for secret in secrets.sensitive_strings() {
             self.why = self.why.replace(secret, "***");
         }
@@ -68,7 +68,7 @@ impl DeliveryError {
 
 /// A channel's secrets, resolved on this machine.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Secrets {
+pub(super) struct ChannelSecrets {
     /// The webhook URL.
     pub(super) url: Option<Secret>,
     pub(super) sign: Option<Secret>,
@@ -77,11 +77,11 @@ pub(super) struct Secrets {
     pub(super) ca: Option<Secret>,
 }
 
-impl Secrets {
+impl ChannelSecrets {
     pub(super) fn read(channel: &Channel, allowed: &AllowList) -> Result<Self, DeliveryError> {
         let find = |reference: Option<&SecretRef>| {
             let found = reference
-                .map(|reference| resolve_by(Reader::Coordinator, allowed, reference))
+                .map(|reference| resolve_by(SecretReader::Coordinator, allowed, reference))
                 .transpose();
             found.map_err(DeliveryError::secret_unavailable)
         };
@@ -128,10 +128,10 @@ mod tests {
     #[test]
     fn failure_reason_redacts_secrets() {
         let secret = |text: &str| Some(Secret::new(text.to_owned()));
-        let secrets = Secrets {
+        let secrets = ChannelSecrets {
             url: secret("https://oapi.example.com/robot/send?access_token=abcdef123456"),
             sign: secret("SECxyz000"),
-            ..Secrets::default()
+            ..ChannelSecrets::default()
         };
         let error = |why: &str| DeliveryError::transient(why).redact(&secrets).why;
         assert_eq!(error("token abcdef123456 is not known"), "token *** is not known");

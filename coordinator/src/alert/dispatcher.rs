@@ -8,17 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_coordinator_core::{ClusterState, Command, CommandKind, Message, PushStatus};
+use tidewire_coordinator_core::{AlertMessage, ClusterState, CommandKind, PushStatus, RaftCommand};
 use tidewire_shared::{Channel, ChannelName};
 use tokio::task::JoinSet;
 
 use super::Notification;
-use super::attempt::{DeliveryError, RetryClass};
-use super::pacing::{Pacer, merge, merges};
+use super::attempt::{DeliveryError, NotificationRetry};
+use super::pacing::{WebhookPacer, merge, merges};
 use super::retry::with_retries;
 use super::send::send_to_channel;
 use crate::clock;
-use crate::leader::{Access, Leader};
+use crate::leader::{DocumentAccess, LeaderHandle};
 
 /// Maximum time between two checks of the outbox.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -26,13 +26,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The delivery task of each channel that has a post in flight.
 type InFlight = BTreeMap<ChannelName, tokio::task::Id>;
 
-impl Leader {
+impl LeaderHandle {
     /// Delivers alerts until the coordinator stops. Idle while this coordinator is not the leader.
     pub(crate) async fn deliver_alerts(self) {
         let mut states = self.handle().watch_state();
         let mut deliveries = JoinSet::new();
         let mut in_flight = InFlight::new();
-        let pacer = Pacer::default();
+        let pacer = WebhookPacer::default();
 
         loop {
             if !self.is_leader() {
@@ -62,7 +62,7 @@ impl Leader {
     }
 
     /// Sends the channel's oldest waiting messages in one post, and records the results.
-    async fn deliver(self, channel: ChannelName, pacer: Pacer) {
+    async fn deliver(self, channel: ChannelName, pacer: WebhookPacer) {
         // The linearizable read prevents a deposed leader from sending.
         let Ok(state) = self.handle().read_linearizable().await else {
             return tokio::time::sleep(POLL_INTERVAL).await;
@@ -77,8 +77,8 @@ impl Leader {
         let (attempts, result) = self.send_alert(&channel, &post, merged, &pacer).await;
         // A receiver can reject a post for the content of one message, which must not fail the
         // others.
-        let split =
-            merged && result.as_ref().is_err_and(|error| error.class == RetryClass::Permanent);
+        let split = merged
+            && result.as_ref().is_err_and(|error| error.class == NotificationRetry::Permanent);
 
         for message in messages {
             let (extra_attempts, result) = if split {
@@ -103,7 +103,7 @@ impl Leader {
         }
     }
 
-    fn render(&self, message: &Message) -> Notification {
+    fn render(&self, message: &AlertMessage) -> Notification {
         let state = self.handle().state();
         let problems = match (state.task(&message.task_id), self.lock().as_ref()) {
             (Some(task), Some(term)) => term.problems(&state, task, clock::mono_ms()),
@@ -112,7 +112,12 @@ impl Leader {
         Notification::from_message(message, &problems, &self.handle().identity().cluster)
     }
 
-    async fn record_delivery(&self, channel: ChannelName, message: &Message, push: PushStatus) {
+    async fn record_delivery(
+        &self,
+        channel: ChannelName,
+        message: &AlertMessage,
+        push: PushStatus,
+    ) {
         match &push {
             PushStatus::Failed { why, .. } => {
                 tracing::warn!(%channel, message = message.id, why, "alert delivery failed");
@@ -123,7 +128,7 @@ impl Leader {
         }
         let kind = CommandKind::RecordPush { message: message.id, channel, push };
         while self.is_leader() {
-            let command = Command::internal(clock::wall_ms(), kind.clone());
+            let command = RaftCommand::internal(clock::wall_ms(), kind.clone());
             match self.handle().propose(command).await {
                 Ok(_) => return,
                 Err(error) => tracing::warn!(%error, "could not record the alert delivery status"),
@@ -141,19 +146,19 @@ impl Leader {
         channel: &Channel,
         notification: &Notification,
     ) -> Result<(), DeliveryError> {
-        self.send_once(channel, notification, &Pacer::default()).await
+        self.send_once(channel, notification, &WebhookPacer::default()).await
     }
 
     async fn send_once(
         &self,
         channel: &Channel,
         notification: &Notification,
-        pacer: &Pacer,
+        pacer: &WebhookPacer,
     ) -> Result<(), DeliveryError> {
         let mut channel = channel.clone();
         let filled = self.vault().fill(&self.handle().state(), channel.secrets_mut());
         filled.map_err(DeliveryError::secret_unavailable)?;
-        let audited = self.audit(Access::of_channel("test", channel.clone())).await;
+        let audited = self.audit(DocumentAccess::of_channel("test", channel.clone())).await;
         audited.map_err(|error| {
             DeliveryError::transient(format!("not sent, because it could not be audited: {error}"))
         })?;
@@ -165,7 +170,7 @@ impl Leader {
         name: &ChannelName,
         post: &Notification,
         merged: bool,
-        pacer: &Pacer,
+        pacer: &WebhookPacer,
     ) -> (u32, Result<(), DeliveryError>) {
         let age = Duration::from_millis(post.at_ms.abs_diff(clock::wall_ms()));
         let attempt = || async move {
@@ -198,8 +203,8 @@ fn ready_channels(state: &ClusterState, in_flight: &InFlight) -> BTreeSet<Channe
 fn next_post(
     state: &ClusterState,
     channel: &ChannelName,
-    render: impl Fn(&Message) -> Notification,
-) -> Option<(Notification, Vec<Arc<Message>>)> {
+    render: impl Fn(&AlertMessage) -> Notification,
+) -> Option<(Notification, Vec<Arc<AlertMessage>>)> {
     let alerts = state.alerts();
     let mut waiting = alerts
         .outbox()

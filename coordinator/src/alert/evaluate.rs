@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use tidewire_coordinator_core::{AlertTransition, Command, CommandKind, may_renew};
+use tidewire_coordinator_core::{AlertTransition, CommandKind, RaftCommand, may_renew};
 
 use crate::clock;
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 
 const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Leader {
+impl LeaderHandle {
     /// Evaluates alerts until the coordinator stops. Idle while this coordinator is not the leader.
     pub(crate) async fn watch_alerts(self) {
         loop {
@@ -25,7 +25,7 @@ impl Leader {
             // Await the proposal so that the next evaluation sees its effect. Transitions that are
             // not committed are detected again.
             if let Err(error) =
-                self.handle().propose(Command::internal(clock::wall_ms(), kind)).await
+                self.handle().propose(RaftCommand::internal(clock::wall_ms(), kind)).await
             {
                 tracing::warn!(%error, "could not record alert transitions");
             }

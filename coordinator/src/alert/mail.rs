@@ -9,7 +9,7 @@ use lettre::{AsyncSmtpTransport, AsyncTransport, Message, Tokio1Executor};
 use tidewire_shared::documents::channel::{Mail, MailSecurity};
 use tidewire_shared::{HostPort, Secret};
 
-use super::attempt::{ATTEMPT_TIMEOUT, DeliveryError, Secrets};
+use super::attempt::{ATTEMPT_TIMEOUT, ChannelSecrets, DeliveryError};
 use super::{Notification, ehlo};
 
 /// Sends a notification to all recipients.
@@ -18,7 +18,7 @@ use super::{Notification, ehlo};
 /// Fails if the server is unreachable or rejects the email.
 pub(super) async fn send(
     to: &Mail,
-    secrets: &Secrets,
+    secrets: &ChannelSecrets,
     notification: &Notification,
 ) -> Result<(), DeliveryError> {
     let mail = build_email(to, notification)?;
@@ -172,7 +172,9 @@ mod tests {
             BufReader::new(client).lines().next_line().await.expect("read")
         });
         let to = Mail { server: address.to_string(), security: MailSecurity::None, ..mail() };
-        send(&to, &Secrets::default(), &notification()).await.expect_err("the server hangs up");
+        send(&to, &ChannelSecrets::default(), &notification())
+            .await
+            .expect_err("the server hangs up");
         let name = ehlo::client_id("127.0.0.1", address.port()).await;
         assert_eq!(server.await.expect("server"), Some(format!("EHLO {name}")));
     }

@@ -5,7 +5,7 @@ use std::iter::once;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use tidewire_coordinator_core::state::alert::{ResolveReason, TaskObservation};
-use tidewire_coordinator_core::{Message, MessageKind};
+use tidewire_coordinator_core::{AlertMessage, MessageKind};
 use tidewire_shared::{ByteSize, ChannelName, ClusterId, Fault, Period, Problem, Remedy, counted};
 
 use super::quorum::QuorumLoss;
@@ -38,7 +38,7 @@ pub(crate) struct Notification {
 impl Notification {
     /// Renders an alert message from the outbox, with the `problems` that its task has now.
     pub(crate) fn from_message(
-        message: &Message,
+        message: &AlertMessage,
         problems: &[Problem],
         cluster: &ClusterId,
     ) -> Self {
@@ -146,7 +146,7 @@ impl Notification {
 }
 
 /// Formats the subject line, such as `[FIRED] task orders: late (delay above 30s for 1m)`.
-pub(crate) fn subject(message: &Message) -> String {
+pub(crate) fn subject(message: &AlertMessage) -> String {
     let label = match message.kind {
         MessageKind::Fired => "FIRED",
         MessageKind::Repeated => "STILL FIRING",
@@ -157,12 +157,12 @@ pub(crate) fn subject(message: &Message) -> String {
         MessageKind::Resolved(ResolveReason::TaskGone) => "; the task was deleted",
         _ => "",
     };
-    let Message { task, alert, condition, .. } = message;
+    let AlertMessage { task, alert, condition, .. } = message;
     format!("[{label}] task {task}: {alert} ({condition}){suffix}")
 }
 
 /// How long the alert fired, in whole seconds: `1h 2m 5s`.
-fn firing_duration(message: &Message) -> String {
+fn firing_duration(message: &AlertMessage) -> String {
     let seconds = message.at_ms.saturating_sub(message.since_ms).max(0) / 1_000;
     let parts = [(seconds / 3_600, 'h'), (seconds / 60 % 60, 'm'), (seconds % 60, 's')];
     let components =
@@ -279,11 +279,11 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub(in super::super) fn message(kind: MessageKind) -> Message {
+    pub(in super::super) fn message(kind: MessageKind) -> AlertMessage {
         let fault =
             Fault::new(FaultKind::SourceState, "slot tidewire_k3v9", "it is lost\n<at all>")
                 .remedy("drop it & start again");
-        Message {
+        AlertMessage {
             id: 42,
             kind,
             at_ms: 1_790_000_060_000,
@@ -315,7 +315,7 @@ pub(super) mod tests {
              resolved 3 more times since the last message\ncluster: c1, message 42";
         assert_eq!(notification().text, expected);
         let resolved = Notification::from_message(
-            &Message { seen: None, ..message(MessageKind::Resolved(ResolveReason::TaskGone)) },
+            &AlertMessage { seen: None, ..message(MessageKind::Resolved(ResolveReason::TaskGone)) },
             &[],
             &"c1".parse().expect("an id"),
         );
@@ -326,7 +326,7 @@ pub(super) mod tests {
             "{}",
             resolved.text
         );
-        let longer = Message { at_ms: 1_790_003_725_999, ..message(MessageKind::Fired) };
+        let longer = AlertMessage { at_ms: 1_790_003_725_999, ..message(MessageKind::Fired) };
         assert_eq!(firing_duration(&longer), "1h 2m 5s");
         assert_eq!(resolved.fields["ending"], "task_deleted");
     }

@@ -33,9 +33,9 @@ fn post_interval(shape: Shape) -> Option<Duration> {
 ///
 /// Keyed by URL because several channels can share a robot, and hashed because the URL is a secret.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pacer(Arc<Mutex<BTreeMap<[u8; 32], Instant>>>);
+pub(super) struct WebhookPacer(Arc<Mutex<BTreeMap<[u8; 32], Instant>>>);
 
-impl Pacer {
+impl WebhookPacer {
     /// Reserves the webhook's next free time and waits for it.
     pub(super) async fn wait(&self, shape: Shape, url: &str) {
         if let Some(interval) = post_interval(shape) {
@@ -79,7 +79,7 @@ mod tests {
             (Shape::Feishu, 5, 1),
             (Shape::Slack, 1, 1),
         ] {
-            let pacer = Pacer::default();
+            let pacer = WebhookPacer::default();
             let posts = (0..120).map(|_| async {
                 pacer.wait(shape, "robot").await;
                 Instant::now()
@@ -94,7 +94,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn other_robots_and_plain_webhooks_do_not_wait() {
-        let (pacer, start) = (Pacer::default(), Instant::now());
+        let (pacer, start) = (WebhookPacer::default(), Instant::now());
         for robot in ["a", "b"] {
             pacer.wait(Shape::DingTalk, robot).await;
             pacer.wait(Shape::Plain, "hook").await;

@@ -11,7 +11,7 @@ pub(super) const TEXT_MAX: usize = 2_000;
 
 /// An HTTP POST request.
 #[derive(Debug)]
-pub(super) struct Post {
+pub(super) struct HttpPost {
     pub(super) url: String,
     pub(super) headers: Vec<(&'static str, String)>,
     pub(super) body: String,
@@ -25,8 +25,8 @@ pub(super) fn post(
     sign: Option<&str>,
     notification: &Notification,
     at_ms: i64,
-) -> Post {
-    let mut post = Post { url: url.to_owned(), headers: Vec::new(), body: String::new() };
+) -> HttpPost {
+    let mut post = HttpPost { url: url.to_owned(), headers: Vec::new(), body: String::new() };
     let text = &truncate(&notification.text);
     let body = match shape {
         Shape::Plain => notification.fields.clone(),
@@ -144,13 +144,13 @@ fn check_result_code(shape: Shape, body: &str) -> Result<(), DeliveryError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::attempt::RetryClass::{Permanent, RateLimited, Transient};
+    use super::super::attempt::NotificationRetry::{Permanent, RateLimited, Transient};
     use super::super::notification::tests::notification;
     use super::*;
 
     const AT_MS: i64 = 1_577_262_236_757;
 
-    fn posted(shape: Shape, sign: Option<&str>) -> (Post, Value) {
+    fn posted(shape: Shape, sign: Option<&str>) -> (HttpPost, Value) {
         let post =
             post(shape, "https://host/robot/send?access_token=t", sign, &notification(), AT_MS);
         let body = serde_json::from_str(&post.body).expect("JSON");

@@ -10,9 +10,9 @@ use tidewire_shared::{Fault, FaultKind, Remedy};
 use tokio::time::{sleep, timeout};
 
 use super::Notification;
-use super::pacing::Pacer;
+use super::pacing::WebhookPacer;
 use crate::clock;
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 
 /// The alert fires after this many election timeouts without a leader.
 const ELECTION_TIMEOUTS: u32 = 15;
@@ -25,12 +25,12 @@ pub(super) struct QuorumLoss {
     pub(super) fault: Fault,
 }
 
-impl Leader {
+impl LeaderHandle {
     /// Sends the alert about a lost quorum, and its resolution, until the coordinator stops.
     pub(crate) async fn alert_on_quorum_loss(self, election_timeout: Duration) {
         let cluster = &self.handle().identity().cluster;
         let clear_time = Duration::from_millis(self.timing().alert_clear_ms);
-        let pacer = Pacer::default();
+        let pacer = WebhookPacer::default();
         loop {
             self.wait_until_steady(false, election_timeout * ELECTION_TIMEOUTS).await;
             let loss = self.describe_loss().await;
@@ -71,7 +71,7 @@ impl Leader {
         }
     }
 
-    async fn send_to_all(&self, notification: &Notification, pacer: &Pacer) {
+    async fn send_to_all(&self, notification: &Notification, pacer: &WebhookPacer) {
         let state = self.handle().state();
         let channels: Vec<_> =
             state.alerts().channels().map(|channel| channel.document().name.clone()).collect();

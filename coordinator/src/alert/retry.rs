@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::attempt::{DeliveryError, RetryClass};
+use super::attempt::{DeliveryError, NotificationRetry};
 
 /// Seconds to wait before each retry. When the list is used up, only rate-limited attempts are
 /// retried, at its last interval.
@@ -30,8 +30,8 @@ pub(super) async fn with_retries<F: Future<Output = Result<(), DeliveryError>>>(
         let result = send().await;
         let age = age + started.elapsed();
         let pause = match result.as_ref().map_err(|error| error.class) {
-            Err(RetryClass::Transient) if age < TRANSIENT_TIMEOUT => transient.next(),
-            Err(RetryClass::RateLimited) if age < RATE_LIMIT_TIMEOUT => rate_limited.next(),
+            Err(NotificationRetry::Transient) if age < TRANSIENT_TIMEOUT => transient.next(),
+            Err(NotificationRetry::RateLimited) if age < RATE_LIMIT_TIMEOUT => rate_limited.next(),
             Ok(()) | Err(_) => None,
         };
         let Some(seconds) = pause else { return (attempts, result) };

@@ -6,8 +6,8 @@ use tidewire_shared::Channel;
 use tidewire_shared::documents::channel::ChannelTransport;
 use tokio::time::timeout;
 
-use super::attempt::{ATTEMPT_TIMEOUT, DeliveryError, Secrets};
-use super::pacing::Pacer;
+use super::attempt::{ATTEMPT_TIMEOUT, ChannelSecrets, DeliveryError};
+use super::pacing::WebhookPacer;
 use super::{Notification, mail, webhook};
 
 /// Sends a notification once, as soon as `pacer` allows.
@@ -18,11 +18,12 @@ pub(super) async fn send_to_channel(
     channel: &Channel,
     allowed: AllowList,
     content: &Notification,
-    pacer: &Pacer,
+    pacer: &WebhookPacer,
 ) -> Result<(), DeliveryError> {
     let owned_channel = channel.clone();
     let content = content.clone();
-    let read = tokio::task::spawn_blocking(move || Secrets::read(&owned_channel, &allowed)).await;
+    let read =
+        tokio::task::spawn_blocking(move || ChannelSecrets::read(&owned_channel, &allowed)).await;
     let secrets =
         read.map_err(|_| DeliveryError::transient("could not read the channel's secrets"))??;
     if let (ChannelTransport::Webhook(hook), Some(url)) = (&channel.way, &secrets.url) {

@@ -6,7 +6,7 @@ use tidewire_shared::documents::channel::{Shape, origin};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, Error};
 
-use super::attempt::{ATTEMPT_TIMEOUT, DeliveryError, Secrets};
+use super::attempt::{ATTEMPT_TIMEOUT, ChannelSecrets, DeliveryError};
 use super::{Notification, payload};
 use crate::clock;
 
@@ -19,7 +19,7 @@ const MAX_RESPONSE_BYTES: u64 = 16 << 10;
 /// Fails if the receiver is unreachable or rejects the notification.
 pub(super) async fn post(
     shape: Shape,
-    secrets: &Secrets,
+    secrets: &ChannelSecrets,
     notification: Notification,
 ) -> Result<(), DeliveryError> {
     let url = secrets.url.as_ref().map_or("", Secret::expose).trim();
@@ -65,7 +65,7 @@ fn agent(ca: Option<&Secret>) -> Result<Agent, DeliveryError> {
     Ok(config.build().new_agent())
 }
 
-fn send_request(agent: &Agent, post: &payload::Post) -> Result<(u16, String), Error> {
+fn send_request(agent: &Agent, post: &payload::HttpPost) -> Result<(u16, String), Error> {
     let mut request = agent.post(&post.url).header("content-type", "application/json");
     for (name, value) in &post.headers {
         request = request.header(*name, value);

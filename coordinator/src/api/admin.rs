@@ -26,10 +26,10 @@ use crate::startup::ApiContext;
 
 /// The `AdminService` implementation.
 #[derive(Debug)]
-pub(crate) struct Service(pub(crate) ApiContext);
+pub(crate) struct AdminApi(pub(crate) ApiContext);
 
 leader_service! {
-    AdminService via AdminServiceClient;
+    AdminService for AdminApi via AdminServiceClient;
     unary {
         Write apply_documents(pb::ApplyDocumentsRequest) -> pb::ApplyDocumentsResponse =
             document::apply;

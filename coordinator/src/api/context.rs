@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use tidewire_coordinator_core::{ClusterState, Command, CommandKind, Outcome, RequestId, Task};
+use tidewire_coordinator_core::{
+    ClusterState, CommandKind, CommandOutcome, RaftCommand, RequestId, Task,
+};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
 use tidewire_shared::{RetryClass, TaskId, TaskName};
 use tonic::Status;
 
 use super::view;
-use crate::leader::{Access, Leader, Term, WorkError};
+use crate::leader::{DocumentAccess, LeaderHandle, LeaderTerm, WorkError};
 use crate::{clock, error};
 
 /// Parses a request's idempotency key, or generates one if the caller sent none.
@@ -25,7 +27,7 @@ pub(crate) fn request_id(mut text: String) -> Result<RequestId, Status> {
 /// This read costs a round of Raft heartbeats, so handlers normally use the local state. That state
 /// is current enough: [`super::relay::at_leader`] does this read before a handler runs, and the
 /// handler's own proposals are applied locally before they return.
-pub(crate) async fn read(leader: &Leader) -> Result<Arc<ClusterState>, Status> {
+pub(crate) async fn read(leader: &LeaderHandle) -> Result<Arc<ClusterState>, Status> {
     match leader.handle().read_linearizable().await {
         Ok(state) => Ok(state),
         Err(error) => Err(error::read_failed(leader.handle(), error).await),
@@ -43,18 +45,18 @@ pub(crate) fn find_task<'s>(
 }
 
 /// Like [`find_task`], for a handler that needs only the task's ID.
-pub(crate) fn resolve(leader: &Leader, name: &str) -> Result<(TaskId, String), Status> {
+pub(crate) fn resolve(leader: &LeaderHandle, name: &str) -> Result<(TaskId, String), Status> {
     find_task(&leader.handle().state(), name).map(|(task, object)| (task.id().clone(), object))
 }
 
 /// Commits a command on the caller's behalf. `object` names its subject in errors.
 pub(crate) async fn propose(
-    leader: &Leader,
+    leader: &LeaderHandle,
     request_id: RequestId,
     kind: CommandKind,
     object: &str,
-) -> Result<Outcome, Status> {
-    if let Some(access) = Access::of_command(&kind)
+) -> Result<CommandOutcome, Status> {
+    if let Some(access) = DocumentAccess::of_command(&kind)
         && leader.audit(access).await.is_err()
     {
         return Err(error::no_leader(leader.handle()).await);
@@ -63,7 +65,7 @@ pub(crate) async fn propose(
     let _permit = reserved
         .map_err(|refusal| error::invalid(object, &refusal.to_string(), refusal.remedy()))?;
     let command =
-        Command::requested(clock::wall_ms(), request_id, kind).requested_by(leader.caller());
+        RaftCommand::requested(clock::wall_ms(), request_id, kind).requested_by(leader.caller());
     match leader.handle().propose(command).await {
         Ok(outcome) => Ok(outcome),
         Err(error) => Err(error::propose_failed(leader.handle(), object, error).await),
@@ -71,7 +73,10 @@ pub(crate) async fn propose(
 }
 
 /// Reads the leader's in-memory state, such as node reports.
-pub(crate) fn with_term<T>(leader: &Leader, inspect: impl FnOnce(&Term) -> T) -> Result<T, Status> {
+pub(crate) fn with_term<T>(
+    leader: &LeaderHandle,
+    inspect: impl FnOnce(&LeaderTerm) -> T,
+) -> Result<T, Status> {
     let term = leader.lock();
     let term = term.as_ref();
     term.map(inspect).ok_or_else(|| {
@@ -80,7 +85,11 @@ pub(crate) fn with_term<T>(leader: &Leader, inspect: impl FnOnce(&Term) -> T) ->
 }
 
 /// Returns the API view of a task as it is now.
-pub(crate) fn view_task(leader: &Leader, id: &TaskId, object: &str) -> Result<pb::Task, Status> {
+pub(crate) fn view_task(
+    leader: &LeaderHandle,
+    id: &TaskId,
+    object: &str,
+) -> Result<pb::Task, Status> {
     let state = leader.handle().state();
     let task = state.task(id).ok_or_else(|| error::task_not_found(object))?;
     with_term(leader, |term| view::task_with_tables(&state, task, term))

@@ -10,13 +10,13 @@ use tonic::{Code, Request, Response, Status};
 use super::context::read;
 use crate::auth::{Caller, RELAYED_METADATA};
 use crate::error;
-use crate::leader::Leader;
-use crate::raft::Handle;
+use crate::leader::LeaderHandle;
+use crate::raft::RaftHandle;
 use crate::startup::ApiContext;
 
 /// Whether a call has effects, which decides whether it is safe to retry after a lost response.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
+pub(crate) enum CallEffect {
     Read,
     Write,
 }
@@ -30,9 +30,9 @@ pub(crate) enum Access {
 /// Fails on a follower if no leader is known or the call has already been forwarded.
 pub(crate) async fn at_leader<In, Out, Handled, Forwarded>(
     context: &ApiContext,
-    access: Access,
+    access: CallEffect,
     request: Request<In>,
-    handle: impl FnOnce(Leader, In) -> Handled,
+    handle: impl FnOnce(LeaderHandle, In) -> Handled,
     forward: impl FnOnce(Channel, Request<In>) -> Forwarded,
 ) -> Result<Response<Out>, Status>
 where
@@ -56,9 +56,9 @@ where
 /// Where a call is handled.
 enum Route {
     /// By this coordinator, on behalf of the caller.
-    Local(Leader),
+    Local(LeaderHandle),
     /// By the leader at `address`.
-    Forward { raft: Handle, address: String, channel: Channel, head: Box<Request<()>> },
+    Forward { raft: RaftHandle, address: String, channel: Channel, head: Box<Request<()>> },
 }
 
 /// Decides where a call is handled. `head` is the request without its message, so that this
@@ -106,33 +106,39 @@ fn client_address(request: &Request<()>) -> Option<AsciiMetadataValue> {
 ///
 /// If no connection was established, the call had no effect. If the connection broke during a
 /// write, the outcome is unknown.
-async fn relay_failed(raft: &Handle, address: &str, access: Access, status: Status) -> Status {
+async fn relay_failed(
+    raft: &RaftHandle,
+    address: &str,
+    access: CallEffect,
+    status: Status,
+) -> Status {
     if is_answer(&status, access) {
         return status;
     }
-    if access == Access::Write && !never_connected(&status) {
+    if access == CallEffect::Write && !never_connected(&status) {
         return error::unknown_outcome("cluster");
     }
     error::leader_unresponsive(raft, address).await
 }
 
 /// Whether `status` is the leader's answer, and not a failure of the connection.
-fn is_answer(status: &Status, access: Access) -> bool {
+fn is_answer(status: &Status, access: CallEffect) -> bool {
     match effective_code(status) {
         _ if detail_of(status).is_some() => true,
         Code::Unavailable | Code::Unknown | Code::Cancelled => false,
         // tonic also gives a truncated response this code, and the write may then have succeeded.
-        Code::Internal => access == Access::Read,
+        Code::Internal => access == CallEffect::Read,
         _ => true,
     }
 }
 
-/// Implements a gRPC service for `Service(ApiContext)` by passing every method to [`at_leader`].
+/// Implements a gRPC service for a type such as `AdminApi(ApiContext)`, by passing every method to
+/// [`at_leader`].
 ///
-/// Each entry gives a method's [`Access`], signature and handler. A handler takes the leader, the
-/// request and the argument that follows it in the entry, if there is one.
+/// Each entry gives a method's [`CallEffect`], signature and handler. A handler takes the leader,
+/// the request and the argument that follows it in the entry, if there is one.
 macro_rules! leader_service {
-    ($service:ident via $client:ident; $(unary {$(
+    ($service:ident for $api:ident via $client:ident; $(unary {$(
         $access:ident $method:ident($request:ty) -> $response:ty = $handler:path $(, $arg:expr)?;
     )+})? $(streaming {$(
         $open:ident($query:ty) -> $stream:ident<$item:ty> = $producer:path;
@@ -140,7 +146,7 @@ macro_rules! leader_service {
         use tidewire_proto::transport::MESSAGE_BYTES_MAX;
         use tonic::transport::Channel;
         use tonic::{Request, Response};
-        use $crate::api::relay::{Access, at_leader};
+        use $crate::api::relay::{CallEffect, at_leader};
 
         type Reply<'a, T> = futures::future::BoxFuture<'a, tonic::Result<Response<T>>>;
 
@@ -148,15 +154,15 @@ macro_rules! leader_service {
             $client::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
         }
 
-        impl $service for Service {
-            $($(leader_service!(@method $access $method($request) -> $response,
+        impl $service for $api {
+            $($(leader_service!(@method $api $access $method($request) -> $response,
                 |leader, request| $handler(leader, request $(, $arg)?),
                 |channel, request| async move { leader_client(channel).$method(request).await }
             );)+)?
 
             $($(type $stream = futures::stream::BoxStream<'static, tonic::Result<$item>>;
 
-            leader_service!(@method Read $open($query) -> <Service as $service>::$stream,
+            leader_service!(@method $api Read $open($query) -> <$api as $service>::$stream,
                 $producer,
                 |channel, request| async move {
                     let response = leader_client(channel).$open(request).await?;
@@ -169,13 +175,14 @@ macro_rules! leader_service {
     // This is the signature that `async_trait` generates. Under these lifetime bounds, the compiler
     // cannot cache its proofs of `Send`, so the future is boxed in `serve`, which has no such
     // bounds.
-    (@method $access:ident $method:ident($request:ty) -> $response:ty, $handle:expr, $forward:expr) => {
+    (@method $api:ident $access:ident $method:ident($request:ty) -> $response:ty,
+        $handle:expr, $forward:expr) => {
         fn $method<'service: 'future, 'future>(
             &'service self,
             request: Request<$request>,
         ) -> Reply<'future, $response> {
-            fn serve(service: &Service, request: Request<$request>) -> Reply<'_, $response> {
-                Box::pin(at_leader(&service.0, Access::$access, request, $handle, $forward))
+            fn serve(service: &$api, request: Request<$request>) -> Reply<'_, $response> {
+                Box::pin(at_leader(&service.0, CallEffect::$access, request, $handle, $forward))
             }
             serve(self, request)
         }
@@ -190,7 +197,7 @@ mod tests {
 
     #[test]
     fn truncated_response_to_a_write_is_no_answer() {
-        assert!(!is_answer(&Status::internal("Missing response message."), Access::Write));
-        assert!(is_answer(&error::unavailable("node n1", "is gone", ""), Access::Write));
+        assert!(!is_answer(&Status::internal("Missing response message."), CallEffect::Write));
+        assert!(is_answer(&error::unavailable("node n1", "is gone", ""), CallEffect::Write));
     }
 }

@@ -17,25 +17,26 @@ use super::context;
 use super::resource::connection;
 use super::task::control;
 use crate::TimingConfig;
-use crate::leader::{Leader, WorkError, other_topics, target_topic_rules};
-use crate::raft::Identity;
-use crate::raft::start::{FIRST_ID, Stores};
+use crate::leader::{LeaderHandle, WorkError, other_topics, target_topic_rules};
+use crate::raft::CoordinatorIdentity;
+use crate::raft::start::{FIRST_ID, RaftStores};
 use crate::vault::Vault;
 
-async fn sole_leader(directory: &Path) -> Leader {
+async fn sole_leader(directory: &Path) -> LeaderHandle {
     leader_at(directory, version::OLDEST).await
 }
 
-async fn leader_at(directory: &Path, cluster_version: u32) -> Leader {
-    let identity = Identity { id: FIRST_ID, name: "c1".into(), cluster: "c1".parse().expect("ID") };
+async fn leader_at(directory: &Path, cluster_version: u32) -> LeaderHandle {
+    let identity =
+        CoordinatorIdentity { id: FIRST_ID, name: "c1".into(), cluster: "c1".parse().expect("ID") };
     let timing = TimingConfig::default();
-    let stores = Stores::open(directory).expect("opened");
+    let stores = RaftStores::open(directory).expect("opened");
     let handle = stores
         .start(identity, "127.0.0.1:0", &timing, &tidewire_tls::Dialer::plaintext())
         .await
         .expect("started");
     tokio::spawn(handle.clone().maintain_membership("127.0.0.1:0".into(), cluster_version));
-    let leader = Leader::new(handle, timing.timing(), Vault::default());
+    let leader = LeaderHandle::new(handle, timing.timing(), Vault::default());
     tokio::spawn(leader.clone().run());
     let elected = async {
         while context::with_term(&leader, |_| ()).is_err() {
@@ -47,7 +48,7 @@ async fn leader_at(directory: &Path, cluster_version: u32) -> Leader {
 }
 
 /// Commits a command without validation, as release 0.1.0 did.
-async fn commit(leader: &Leader, kind: CommandKind) {
+async fn commit(leader: &LeaderHandle, kind: CommandKind) {
     let request_id = context::request_id(String::new()).expect("generated");
     context::propose(leader, request_id, kind, "test").await.expect("committed");
 }

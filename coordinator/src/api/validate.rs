@@ -5,10 +5,12 @@
 //! rule keeps running until the operator corrects it.
 
 use prost::Message;
-use tidewire_document::{Parsed, Problems, validate_channel, validate_connection, validate_task};
-use tidewire_import::{Import, Purpose};
+use tidewire_document::{
+    DocumentProblems, ParsedDocument, validate_channel, validate_connection, validate_task,
+};
+use tidewire_import::{Import, ImportPurpose};
 use tidewire_proto::admin::v1 as pb;
-use tidewire_proto::convert::{ConvertError, Decoder, Mapped, invalid_spec};
+use tidewire_proto::convert::{ConvertError, Mapped, MessageDecoder, invalid_spec};
 use tidewire_proto::{alert, connection, task};
 use tidewire_shared::documents::connection::{
     Endpoint, KAFKA_PORT, POSTGRES_PORT, REDACTED, with_default_port,
@@ -17,7 +19,7 @@ use tidewire_shared::{ByteSize, Channel, Connection, SecretRef, TaskSpec};
 use tonic::Status;
 
 use crate::error;
-use crate::leader::{Leader, SizeError};
+use crate::leader::{LeaderHandle, SizeError};
 
 /// Maximum encoded size of a spec that is validated: the largest request that release 0.1.0
 /// accepted. A larger spec could never be stored, because `leader::limits` has a lower limit for
@@ -25,7 +27,7 @@ use crate::leader::{Leader, SizeError};
 const SPEC_BYTES_MAX: ByteSize = ByteSize(4 << 20);
 
 pub(crate) async fn task(
-    leader: &Leader,
+    leader: &LeaderHandle,
     wire: Option<task::v1::TaskSpec>,
 ) -> Result<TaskSpec, Status> {
     let mut spec = validated("spec", wire, validate_task).await?;
@@ -46,7 +48,7 @@ pub(crate) async fn task(
 }
 
 pub(crate) async fn connection(
-    leader: &Leader,
+    leader: &LeaderHandle,
     wire: Option<connection::v1::Connection>,
 ) -> Result<Connection, Status> {
     let mut connection = validated("connection", wire, validate_connection).await?;
@@ -64,7 +66,7 @@ pub(crate) async fn channel(wire: Option<alert::v1::Channel>) -> Result<Channel,
 }
 
 /// Parses documents of any kinds, and returns them in dependency order.
-pub(crate) async fn documents(text: String) -> Result<Vec<Parsed>, Status> {
+pub(crate) async fn documents(text: String) -> Result<Vec<ParsedDocument>, Status> {
     in_background(move || {
         tidewire_document::parse_all(&text).map_err(|problems| wire_problems(&problems))
     })
@@ -79,12 +81,16 @@ pub(crate) async fn import(
     in_background(move || {
         let [worker, version] = [&request.worker, &request.from_version]
             .map(|field| Some(field.as_str()).filter(|text| !text.is_empty()));
-        let request = tidewire_import::Request {
+        let request = tidewire_import::ImportInput {
             configuration: &request.configuration,
             worker,
             version,
             resolver: None,
-            purpose: if request.rehearse { Purpose::Rehearsal } else { Purpose::NewTask },
+            purpose: if request.rehearse {
+                ImportPurpose::Rehearsal
+            } else {
+                ImportPurpose::NewTask
+            },
         };
         tidewire_import::import(request).map_err(|problems| wire_problems(&problems))
     })
@@ -105,7 +111,7 @@ pub(crate) fn unredacted(object: &str, secrets: &[Option<&mut SecretRef>]) -> Re
 async fn validated<W: Message + 'static, T: Mapped<W> + Send + 'static>(
     field: &'static str,
     wire: Option<W>,
-    validate: fn(&T) -> Result<(), Problems>,
+    validate: fn(&T) -> Result<(), DocumentProblems>,
 ) -> Result<T, Status> {
     let wire = wire.ok_or_else(|| ConvertError::new(field, "is missing"))?;
     let bytes = wire.encoded_len() as u64;
@@ -114,7 +120,7 @@ async fn validated<W: Message + 'static, T: Mapped<W> + Send + 'static>(
         return Err(error::invalid(field, &too_large.to_string(), too_large.remedy()));
     }
     in_background(move || {
-        let mut decoder = Decoder::default();
+        let mut decoder = MessageDecoder::default();
         let value: Option<T> = decoder.field(field, wire);
         let mut problems: Vec<_> = decoder.into_errors().into_iter().map(Into::into).collect();
         if let Some(Err(more)) = value.as_ref().map(validate) {
@@ -136,8 +142,8 @@ pub(crate) async fn in_background<T: Send + 'static>(
     checked.map_err(|_| Status::internal("validation did not finish; see the coordinator's log"))?
 }
 
-fn wire_problems(problems: &[tidewire_document::Problem]) -> Vec<pb::Problem> {
-    let convert = |tidewire_document::Problem { line, column, path, problem, remedy }| {
+fn wire_problems(problems: &[tidewire_document::DocumentProblem]) -> Vec<pb::Problem> {
+    let convert = |tidewire_document::DocumentProblem { line, column, path, problem, remedy }| {
         pb::Problem { path, message: problem, remedy, line, column }
     };
     problems.iter().cloned().map(convert).collect()

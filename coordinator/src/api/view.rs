@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 
 use tidewire_coordinator_core::{
-    ClusterState, CopyVerdicts, DelayBasis, Leftovers, Node, Observed, Outcome, Shard,
-    TableSummary, TableWork, Task, allowed_actions, immutable_keys, node_state, phase_of,
-    settled_phase,
+    ClusterState, CommandOutcome, CopyVerdicts, DelayBasis, Leftovers, ObservedCluster,
+    RegisteredNode, Shard, TableSummary, TableWork, Task, allowed_actions, immutable_keys,
+    node_state, phase_of, settled_phase,
 };
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1::Alert;
@@ -16,7 +16,7 @@ use tidewire_shared::{AlertRule, Phase, ShardId, TableReport, TaskId, TopicHold,
 
 use super::task::rewindable;
 use crate::clock;
-use crate::leader::Term;
+use crate::leader::LeaderTerm;
 
 /// A report is stale after its node has been silent for this long. Nodes normally send a heartbeat
 /// every 500 ms.
@@ -33,7 +33,7 @@ fn adjust_for_silence(mut report: ShardReport, silent_ms: u64) -> ShardReport {
 }
 
 /// Returns a shard with its owner's last report, corrected for the time since that report.
-fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> pb::Shard {
+fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &LeaderTerm, now_ms: u64) -> pb::Shard {
     let node = shard.assignment().map(|owner| &owner.node);
     let session = node.and_then(|node| term.observed.session(node));
     let silent_ms = session.map_or(0, |session| now_ms.saturating_sub(session.last_heartbeat_ms));
@@ -69,7 +69,7 @@ fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &Term, now_ms: u64) -> 
 
 /// Like [`task()`], but includes all problems, the immutable keys, held topics and verdicts, and
 /// the tables and topic problems in the shard reports.
-pub(crate) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Term) -> pb::Task {
+pub(crate) fn task_with_tables(state: &ClusterState, stored: &Task, term: &LeaderTerm) -> pb::Task {
     let mut view = task_with_problems(state, stored, term);
     if stored.has_run() {
         view.immutable_keys = immutable_keys().map(str::to_owned).collect();
@@ -98,7 +98,7 @@ pub(crate) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Term)
 }
 
 /// Returns the API view of a task and its shards. Its size does not depend on the number of tables.
-pub(crate) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
+pub(crate) fn task(state: &ClusterState, task: &Task, term: &LeaderTerm) -> pb::Task {
     let mut view = task_with_problems(state, task, term);
     view.problems.truncate(1);
     if let Some(first) = view.problems.first_mut() {
@@ -108,7 +108,7 @@ pub(crate) fn task(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
     view
 }
 
-fn task_with_problems(state: &ClusterState, task: &Task, term: &Term) -> pb::Task {
+fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> pb::Task {
     let now = clock::now();
     let mut shards: Vec<_> =
         task.shards().map(|(id, stored)| shard(task, &id, stored, term, now.mono_ms)).collect();
@@ -174,7 +174,7 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &Term) -> pb::Tas
 pub(crate) fn awaited_end(
     state: &ClusterState,
     task: &Task,
-    term: &Term,
+    term: &LeaderTerm,
     mut end: SourceEnd,
 ) -> SourceEnd {
     let reports =
@@ -194,7 +194,7 @@ pub(crate) fn awaited_end(
 }
 
 /// Returns what a user can do with a task in the reported `phase`.
-fn actions(state: &ClusterState, task: &Task, term: &Term, phase: Phase) -> Vec<String> {
+fn actions(state: &ClusterState, task: &Task, term: &LeaderTerm, phase: Phase) -> Vec<String> {
     let settled = settled_phase(task);
     let is_copy = task.spec().as_copy().is_some();
     let lifecycle = allowed_actions(settled).iter().map(|action| action.as_str());
@@ -226,10 +226,14 @@ pub(crate) fn leftovers(id: &TaskId, left: &Leftovers) -> pb::Leftovers {
 }
 
 /// Returns the API views of all nodes and their loads.
-pub(crate) fn nodes(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<pb::Node> {
+pub(crate) fn nodes(
+    state: &ClusterState,
+    observed: &ObservedCluster,
+    now_ms: u64,
+) -> Vec<pb::Node> {
     let assigned = state.loads();
     let empty = observed.empty_shards(state);
-    let view = |member: &Node| {
+    let view = |member: &RegisteredNode| {
         let [tasks, empty_shards] =
             [&assigned, &empty].map(|of| of.get(member.name()).copied().unwrap_or(0));
         pb::Node { tasks, empty_shards, ..node(state, observed, member, now_ms) }
@@ -237,7 +241,12 @@ pub(crate) fn nodes(state: &ClusterState, observed: &Observed, now_ms: u64) -> V
     state.nodes().map(view).collect()
 }
 
-fn node(state: &ClusterState, observed: &Observed, node: &Node, now_ms: u64) -> pb::Node {
+fn node(
+    state: &ClusterState,
+    observed: &ObservedCluster,
+    node: &RegisteredNode,
+    now_ms: u64,
+) -> pb::Node {
     let last_seen_ms = observed.session(node.name()).map(|session| session.last_heartbeat_ms);
     let location =
         observed.session(node.name()).map(|session| session.location.clone()).unwrap_or_default();
@@ -258,7 +267,7 @@ fn node(state: &ClusterState, observed: &Observed, node: &Node, now_ms: u64) -> 
 }
 
 /// Returns a task's alert rules with their current states.
-pub(crate) fn task_alerts(state: &ClusterState, task: &Task, term: &Term) -> Vec<Alert> {
+pub(crate) fn task_alerts(state: &ClusterState, task: &Task, term: &LeaderTerm) -> Vec<Alert> {
     let view = |rule: &AlertRule| {
         let alert_state = state.alerts().alert_state(task.id(), &rule.name);
         let progress = term.alerts.phase(state, task.id(), &rule.name);
@@ -276,9 +285,9 @@ pub(crate) fn task_alerts(state: &ClusterState, task: &Task, term: &Term) -> Vec
 
 /// Returns `unchanged`, `created` or `changed` for an applied document. `revision` is the
 /// document's revision after it was applied.
-pub(crate) fn apply_outcome(outcome: &Outcome, revision: u64) -> &'static str {
+pub(crate) fn apply_outcome(outcome: &CommandOutcome, revision: u64) -> &'static str {
     match outcome {
-        Outcome::Unchanged | Outcome::Exists(_) => "unchanged",
+        CommandOutcome::Unchanged | CommandOutcome::Exists(_) => "unchanged",
         _ if revision == 1 => "created",
         _ => "changed",
     }

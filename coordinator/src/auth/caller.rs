@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 
 use tidewire_coordinator_core::ClusterState;
-use tidewire_coordinator_core::state::token::{Token, TokenHash};
+use tidewire_coordinator_core::state::token::{StoredToken, TokenHash};
 use tidewire_proto::convert::CALLER_METADATA;
 use tidewire_shared::{NodeName, Remedy};
-use tidewire_tls::{ConnectionInfo, PeerIdentity, Role, TlsMode};
+use tidewire_tls::{CertificateRole, ClusterTlsMode, ConnectionInfo, PeerIdentity};
 use tonic::{Request, Status};
 
 use crate::{clock, error};
@@ -37,7 +37,7 @@ impl Caller {
 
     /// Returns the name to record in the audit log and in task histories. `mode` is the TLS mode of
     /// this coordinator.
-    pub(crate) fn audit_name(&self, request: &Request<()>, mode: Option<TlsMode>) -> String {
+    pub(crate) fn audit_name(&self, request: &Request<()>, mode: Option<ClusterTlsMode>) -> String {
         match self {
             Self::Bearer(bearer) => format!("token:{}", bearer.token.name),
             Self::Member(peer) => peer.to_string(),
@@ -72,11 +72,15 @@ impl Caller {
 ///
 /// Only a coordinator's certificate proves that address. Where followers relay in plaintext, it is
 /// shown beside the address of the connection, which a client cannot choose.
-fn origin(connection: &ConnectionInfo, relayed: Option<&str>, mode: Option<TlsMode>) -> String {
+fn origin(
+    connection: &ConnectionInfo,
+    relayed: Option<&str>,
+    mode: Option<ClusterTlsMode>,
+) -> String {
     let remote = connection.remote.ip().to_canonical();
     let is_coordinator =
-        connection.peer.as_ref().is_some_and(|peer| peer.role == Role::Coordinator);
-    let may_be_follower = !connection.tls && matches!(mode, None | Some(TlsMode::Allow));
+        connection.peer.as_ref().is_some_and(|peer| peer.role == CertificateRole::Coordinator);
+    let may_be_follower = !connection.tls && matches!(mode, None | Some(ClusterTlsMode::Allow));
     match relayed.map(str::parse::<IpAddr>) {
         Some(Ok(client)) if is_coordinator => format!("@{client}"),
         Some(Ok(client)) if may_be_follower => format!("@{client} via {remote}"),
@@ -90,7 +94,7 @@ fn origin(connection: &ConnectionInfo, relayed: Option<&str>, mode: Option<TlsMo
 #[derive(Clone, Debug)]
 pub(crate) struct Bearer {
     pub(crate) hash: TokenHash,
-    pub(crate) token: Token,
+    pub(crate) token: StoredToken,
     /// Whether the hash is this coordinator's `adminTokenHash`.
     is_configured: bool,
 }
@@ -138,16 +142,16 @@ mod tests {
 
     #[test]
     fn only_a_coordinator_certificate_vouches_for_a_relayed_address() {
-        let (client, prefer) = (Some("192.0.2.1"), Some(TlsMode::Prefer));
+        let (client, prefer) = (Some("192.0.2.1"), Some(ClusterTlsMode::Prefer));
         for (tls, role, relayed, mode, expected) in [
             (false, None, None, None, "@10.0.0.2"),
             (false, None, client, None, "@192.0.2.1 via 10.0.0.2"),
-            (false, None, client, Some(TlsMode::Allow), "@192.0.2.1 via 10.0.0.2"),
+            (false, None, client, Some(ClusterTlsMode::Allow), "@192.0.2.1 via 10.0.0.2"),
             (false, None, Some("1"), None, " via 10.0.0.2"),
-            (true, Some(Role::Coordinator), client, prefer, "@192.0.2.1"),
-            (true, Some(Role::Coordinator), Some("1"), prefer, " via 10.0.0.2"),
-            (true, Some(Role::Node), client, prefer, " via 10.0.0.2"),
-            (true, None, client, Some(TlsMode::Allow), " via 10.0.0.2"),
+            (true, Some(CertificateRole::Coordinator), client, prefer, "@192.0.2.1"),
+            (true, Some(CertificateRole::Coordinator), Some("1"), prefer, " via 10.0.0.2"),
+            (true, Some(CertificateRole::Node), client, prefer, " via 10.0.0.2"),
+            (true, None, client, Some(ClusterTlsMode::Allow), " via 10.0.0.2"),
             (false, None, client, prefer, " via 10.0.0.2"),
         ] {
             let remote = "[::ffff:10.0.0.2]:5000".parse().expect("an address");

@@ -6,18 +6,18 @@
 use std::time::Duration;
 
 use tidewire_coordinator_core::state::token::{TokenCommand, TokenHash};
-use tidewire_coordinator_core::{Command, CommandKind};
+use tidewire_coordinator_core::{CommandKind, RaftCommand};
 
 use super::is_enforced;
 use crate::clock;
-use crate::raft::Handle;
+use crate::raft::RaftHandle;
 
 /// Delay after a failed proposal.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Imports `hash` as soon as this coordinator leads a cluster that can store tokens, unless it has
 /// been imported before. Then warns if no one can administer the cluster.
-pub(crate) async fn import_initial_token(raft: Handle, hash: Option<TokenHash>) {
+pub(crate) async fn import_initial_token(raft: RaftHandle, hash: Option<TokenHash>) {
     let mut changes = raft.watch_raft();
     while raft.leader_term().is_none() || !try_import(&raft, hash.as_ref()).await {
         if changes.changed().await.is_err() {
@@ -33,7 +33,7 @@ pub(crate) async fn import_initial_token(raft: Handle, hash: Option<TokenHash>) 
 }
 
 /// Returns whether nothing is left to import.
-async fn try_import(raft: &Handle, hash: Option<&TokenHash>) -> bool {
+async fn try_import(raft: &RaftHandle, hash: Option<&TokenHash>) -> bool {
     let state = raft.state();
     let now_ms = clock::wall_ms();
     let Some(hash) = hash else { return true };
@@ -42,7 +42,7 @@ async fn try_import(raft: &Handle, hash: Option<&TokenHash>) -> bool {
     if state.check_version(&kind).is_err() {
         return false;
     }
-    if let Err(error) = raft.propose(Command::internal(now_ms, kind)).await {
+    if let Err(error) = raft.propose(RaftCommand::internal(now_ms, kind)).await {
         tracing::debug!(%error, "could not import the configured admin token; retrying");
         tokio::time::sleep(RETRY_INTERVAL).await;
         return false;

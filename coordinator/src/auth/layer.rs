@@ -8,41 +8,41 @@ use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{Request, Response};
 use tidewire_proto::token::v1::token_lookup_service_server::TokenLookupService;
-use tidewire_tls::{ConnectionInfo, TlsMode};
+use tidewire_tls::{ClusterTlsMode, ConnectionInfo};
 use tonic::Status;
 use tonic::body::Body;
 use tower::{Layer, Service, ServiceExt};
 
 use super::policy::Requirement;
 use super::revocation::while_valid;
-use super::verify::Verifier;
+use super::verify::TokenVerifier;
 use super::{Caller, RELAYED_METADATA, revoked_members};
-use crate::config::Config;
+use crate::config::CoordinatorConfig;
 use crate::error;
-use crate::raft::Handle;
+use crate::raft::RaftHandle;
 use crate::startup::ApiContext;
 
 /// Returns whether this coordinator refuses callers without credentials.
-pub(crate) fn is_enforced(raft: &Handle) -> bool {
-    raft.dialer().mode() == Some(TlsMode::Require)
+pub(crate) fn is_enforced(raft: &RaftHandle) -> bool {
+    raft.dialer().mode() == Some(ClusterTlsMode::Require)
 }
 
 /// Checks each call against the access policy, and adds its [`Caller`] to the extensions.
 #[derive(Clone)]
 pub(crate) struct AuthLayer {
     context: ApiContext,
-    tls_mode: Option<TlsMode>,
-    verifier: Arc<Verifier>,
+    tls_mode: Option<ClusterTlsMode>,
+    verifier: Arc<TokenVerifier>,
 }
 
 impl AuthLayer {
     pub(crate) fn new(
-        config: &Config,
+        config: &CoordinatorConfig,
         context: ApiContext,
         lookup: impl TokenLookupService,
     ) -> Self {
         let verifier =
-            Arc::new(Verifier::new(context.clone(), lookup, config.admin_token_hash.clone()));
+            Arc::new(TokenVerifier::new(context.clone(), lookup, config.admin_token_hash.clone()));
         Self { context, tls_mode: config.tls.as_ref().map(|tls| tls.mode), verifier }
     }
 
@@ -84,7 +84,7 @@ impl AuthLayer {
         }
 
         // While plaintext is accepted, members and clients may not have credentials yet.
-        if self.tls_mode != Some(TlsMode::Require) && !required.holds_in_every_mode() {
+        if self.tls_mode != Some(ClusterTlsMode::Require) && !required.holds_in_every_mode() {
             return Ok(Caller::Anonymous);
         }
         Err(match (&connection.peer, required) {

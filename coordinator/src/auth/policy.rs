@@ -2,15 +2,15 @@
 
 use std::fmt;
 
-use tidewire_coordinator_core::state::token::Role;
+use tidewire_coordinator_core::state::token::TokenRole;
 use tidewire_shared::Remedy;
-use tidewire_tls::Role as MemberRole;
+use tidewire_tls::CertificateRole;
 
-const VIEWER: Requirement = Requirement::Token(Role::Viewer);
-const OPERATOR: Requirement = Requirement::Token(Role::Operator);
-const ADMIN: Requirement = Requirement::Token(Role::Admin);
-const COORDINATOR: Requirement = Requirement::Certificate(MemberRole::Coordinator);
-const NODE: Requirement = Requirement::Certificate(MemberRole::Node);
+const VIEWER: Requirement = Requirement::Token(TokenRole::Viewer);
+const OPERATOR: Requirement = Requirement::Token(TokenRole::Operator);
+const ADMIN: Requirement = Requirement::Token(TokenRole::Admin);
+const COORDINATOR: Requirement = Requirement::Certificate(CertificateRole::Coordinator);
+const NODE: Requirement = Requirement::Certificate(CertificateRole::Node);
 
 const ADMIN_SERVICE: &str = "tidewire.admin.v1.AdminService";
 
@@ -63,10 +63,10 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
 
 /// Returns the client methods that a token with `role` may call. `None` stands for an anonymous
 /// caller on a coordinator that does not require tokens.
-pub(crate) fn permitted_methods(role: Option<Role>) -> impl Iterator<Item = &'static str> {
+pub(crate) fn permitted_methods(role: Option<TokenRole>) -> impl Iterator<Item = &'static str> {
     let permits = move |required: Requirement| match role {
         Some(role) => required.accepts_token(role),
-        None => required.accepts_token(Role::Admin) && !required.holds_in_every_mode(),
+        None => required.accepts_token(TokenRole::Admin) && !required.holds_in_every_mode(),
     };
     let rows = POLICY.iter().filter(move |(required, ..)| permits(*required));
     rows.flat_map(|(.., methods)| methods.iter().copied())
@@ -83,12 +83,12 @@ pub(super) enum Requirement {
     /// The certificate of any member, required even if the coordinator accepts plaintext.
     Member,
     /// An API token with at least this role.
-    Token(Role),
+    Token(TokenRole),
     /// An admin token, required even if the coordinator accepts plaintext, because the call decides
     /// who has access later.
     AdminInEveryMode,
     /// A client certificate with this role.
-    Certificate(MemberRole),
+    Certificate(CertificateRole),
 }
 
 impl Requirement {
@@ -105,18 +105,18 @@ impl Requirement {
         matches!(self, Self::JoinToken | Self::Member | Self::AdminInEveryMode)
     }
 
-    pub(super) fn accepts_token(self, role: Role) -> bool {
+    pub(super) fn accepts_token(self, role: TokenRole) -> bool {
         match self {
             Self::Nothing => true,
             Self::JoinToken => role.is_join(),
-            Self::ViewerOrMember => role.includes(Role::Viewer),
+            Self::ViewerOrMember => role.includes(TokenRole::Viewer),
             Self::Token(required) => role.includes(required),
-            Self::AdminInEveryMode => role == Role::Admin,
+            Self::AdminInEveryMode => role == TokenRole::Admin,
             Self::Member | Self::Certificate(_) => false,
         }
     }
 
-    pub(super) fn accepts_certificate(self, role: MemberRole) -> bool {
+    pub(super) fn accepts_certificate(self, role: CertificateRole) -> bool {
         match self {
             Self::Nothing | Self::ViewerOrMember | Self::Member => true,
             Self::JoinToken | Self::Token(_) | Self::AdminInEveryMode => false,
@@ -154,8 +154,8 @@ impl fmt::Display for Requirement {
             Self::JoinToken => f.write_str("a join token"),
             Self::ViewerOrMember => f.write_str("an API token or a member certificate"),
             Self::Member => f.write_str("a member certificate"),
-            Self::Token(Role::Viewer) => f.write_str("an API token"),
-            Self::Token(Role::Operator) => f.write_str("an operator or admin token"),
+            Self::Token(TokenRole::Viewer) => f.write_str("an API token"),
+            Self::Token(TokenRole::Operator) => f.write_str("an operator or admin token"),
             Self::Token(_) | Self::AdminInEveryMode => f.write_str("an admin token"),
             Self::Certificate(role) => write!(f, "a {role} certificate"),
         }

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use tidewire_coordinator_core::state::revocation::{Revocation, Revocations};
 use tidewire_shared::Remedy;
-use tidewire_tls::Role;
+use tidewire_tls::CertificateRole;
 use tidewire_tls::issue::MemberCertificate;
 use tonic::Status;
 
 use crate::error;
 use crate::leader::certificates::member_name;
-use crate::raft::Handle;
+use crate::raft::RaftHandle;
 
 fn revocation_of<'a>(
     revocations: &'a Revocations,
@@ -28,7 +28,7 @@ fn revocation_of<'a>(
 /// Refuses a revoked certificate. `is_relayed` is set if the certificate belongs to a follower that
 /// forwards a client's call.
 pub(super) fn check(
-    raft: &Handle,
+    raft: &RaftHandle,
     certificate: &MemberCertificate,
     is_relayed: bool,
 ) -> Result<(), Status> {
@@ -42,8 +42,8 @@ pub(super) fn check(
         return Err(error::unavailable(&object, &message, "remove it from the endpoints"));
     }
     let data = match certificate.identity.role {
-        Role::Coordinator => " and data directory",
-        Role::Node => "",
+        CertificateRole::Coordinator => " and data directory",
+        CertificateRole::Node => "",
     };
     let remedy = Remedy::from("disable its service").or(format!(
         "to admit it again, replace its certificate{data}, as \
@@ -53,7 +53,7 @@ pub(super) fn check(
 }
 
 /// Keeps this coordinator's TLS credentials informed of the revocations.
-pub(crate) async fn publish_revocations(raft: Handle) {
+pub(crate) async fn publish_revocations(raft: RaftHandle) {
     let Some(credentials) = raft.dialer().credentials() else { return };
     let mut states = raft.watch_state();
     loop {

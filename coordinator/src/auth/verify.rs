@@ -21,7 +21,7 @@ use tonic::Status;
 use super::caller::Bearer;
 use super::failed_logins::{FAILURES_MAX, FailedLogins};
 use super::secret::parse_bearer;
-use crate::raft::Handle;
+use crate::raft::RaftHandle;
 use crate::startup::ApiContext;
 use crate::{clock, error};
 
@@ -34,7 +34,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const REMEDY: &str = "check the token, or ask an administrator for a new one";
 
 /// Checks tokens and limits failed logins.
-pub(super) struct Verifier {
+pub(super) struct TokenVerifier {
     context: ApiContext,
     /// Asks the leader whether a token exists.
     lookup: Box<dyn TokenLookupService>,
@@ -43,7 +43,7 @@ pub(super) struct Verifier {
     lookups: Semaphore,
 }
 
-impl Verifier {
+impl TokenVerifier {
     pub(super) fn new(
         context: ApiContext,
         lookup: impl TokenLookupService,
@@ -77,7 +77,7 @@ impl Verifier {
     }
 
     /// Returns once the local state has the token, or the leader has confirmed that there is none.
-    async fn catch_up(&self, raft: &Handle, hash: &TokenHash) -> Result<(), Status> {
+    async fn catch_up(&self, raft: &RaftHandle, hash: &TokenHash) -> Result<(), Status> {
         let retry = |message| error::unavailable("coordinator", message, "retry the request");
         let permit = self.lookups.try_acquire();
         let _permit = permit.map_err(|_| retry("is verifying too many unknown tokens"))?;

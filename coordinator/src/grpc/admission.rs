@@ -14,37 +14,37 @@ use tidewire_proto::convert::status;
 use tidewire_proto::node::v1::node_service_server::SERVICE_NAME as NODE_SERVICE;
 use tidewire_proto::raft::v1::member_service_server::SERVICE_NAME as MEMBER_SERVICE;
 use tidewire_proto::raft::v1::raft_service_server::SERVICE_NAME as RAFT_SERVICE;
-use tidewire_tls::{ConnectionInfo, Role, TlsMode};
+use tidewire_tls::{CertificateRole, ClusterTlsMode, ConnectionInfo};
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
-use super::listener::{LogThrottle, Origin};
-use super::slots::Pool;
+use super::listener::{LogThrottle, RequestConnection};
+use super::slots::ConnectionClass;
 use crate::auth::{Caller, RELAYED_METADATA};
 
 /// A tower layer that checks either TLS, before authorization, or the connection limits, after
 /// authorization.
 #[derive(Clone, Debug)]
 pub(super) struct AdmissionLayer {
-    check: fn(&Self, &mut Parts, &Origin) -> Result<(), Status>,
-    mode: Option<TlsMode>,
+    check: fn(&Self, &mut Parts, &RequestConnection) -> Result<(), Status>,
+    mode: Option<ClusterTlsMode>,
     warnings: Arc<LogThrottle>,
 }
 
 impl AdmissionLayer {
     /// The outermost layer. Checks for TLS, and adds [`ConnectionInfo`] to requests.
-    pub(super) fn transport(mode: Option<TlsMode>) -> Self {
+    pub(super) fn transport(mode: Option<ClusterTlsMode>) -> Self {
         Self { check: Self::check_transport, mode, warnings: Arc::default() }
     }
 
     /// Counts a connection against its limit. This layer follows authorization, so a connection
     /// whose calls are all refused stays pending and times out.
-    pub(super) fn limits(mode: Option<TlsMode>) -> Self {
+    pub(super) fn limits(mode: Option<ClusterTlsMode>) -> Self {
         Self { check: Self::check_limit, mode, warnings: Arc::default() }
     }
 
     fn admit(&self, call: &mut Parts) -> Result<(), Status> {
-        let origin = call.extensions.get::<Origin>().cloned();
+        let origin = call.extensions.get::<RequestConnection>().cloned();
         let origin = origin.ok_or_else(|| Status::internal("the request has no connection"))?;
         (self.check)(self, call, &origin).inspect_err(|status| {
             if self.warnings.allows() {
@@ -57,9 +57,9 @@ impl AdmissionLayer {
     fn check_transport(
         &self,
         call: &mut Parts,
-        Origin { info, .. }: &Origin,
+        RequestConnection { info, .. }: &RequestConnection,
     ) -> Result<(), Status> {
-        if self.mode == Some(TlsMode::Require) && !info.tls {
+        if self.mode == Some(ClusterTlsMode::Require) && !info.tls {
             return Err(refusal(
                 Code::Unauthenticated,
                 "unauthenticated",
@@ -69,7 +69,7 @@ impl AdmissionLayer {
                  require",
             ));
         }
-        if self.mode == Some(TlsMode::Prefer) && !info.tls && self.warnings.allows() {
+        if self.mode == Some(ClusterTlsMode::Prefer) && !info.tls && self.warnings.allows() {
             let remote = info.remote;
             tracing::warn!(%remote, "served a plaintext request, which tls.mode require will refuse");
         }
@@ -77,8 +77,12 @@ impl AdmissionLayer {
         Ok(())
     }
 
-    fn check_limit(&self, call: &mut Parts, Origin { info, slot }: &Origin) -> Result<(), Status> {
-        call.extensions.remove::<Origin>();
+    fn check_limit(
+        &self,
+        call: &mut Parts,
+        RequestConnection { info, slot }: &RequestConnection,
+    ) -> Result<(), Status> {
+        call.extensions.remove::<RequestConnection>();
         match slot.admit(self.pool(call, info)) {
             Ok(()) => Ok(()),
             // Serve a plaintext `MemberService` call even at the limit, because it may be a
@@ -94,22 +98,22 @@ impl AdmissionLayer {
         }
     }
 
-    fn pool(&self, call: &Parts, info: &ConnectionInfo) -> Pool {
+    fn pool(&self, call: &Parts, info: &ConnectionInfo) -> ConnectionClass {
         match (&info.peer, call.extensions.get::<Caller>()) {
             (Some(peer), Some(Caller::Anonymous | Caller::Bearer(_)))
-                if peer.role == Role::Coordinator
+                if peer.role == CertificateRole::Coordinator
                     && call.headers.contains_key(RELAYED_METADATA) =>
             {
-                Pool::Relayed
+                ConnectionClass::Relayed
             }
-            (Some(peer), _) => Pool::Members(peer.role),
+            (Some(peer), _) => ConnectionClass::Members(peer.role),
             (None, _) if !info.tls && matches!(service(call), RAFT_SERVICE | NODE_SERVICE) => {
-                Pool::PlaintextMembers
+                ConnectionClass::PlaintextMembers
             }
-            (None, Some(Caller::Anonymous)) if self.mode == Some(TlsMode::Require) => {
-                Pool::HealthChecks
+            (None, Some(Caller::Anonymous)) if self.mode == Some(ClusterTlsMode::Require) => {
+                ConnectionClass::HealthChecks
             }
-            (None, _) => Pool::Clients,
+            (None, _) => ConnectionClass::Clients,
         }
     }
 }
@@ -130,21 +134,21 @@ fn refusal(code: Code, label: &str, message: &str, remedy: &str) -> Status {
 }
 
 impl<S> Layer<S> for AdmissionLayer {
-    type Service = Admission<S>;
+    type Service = ConnectionAdmission<S>;
 
-    fn layer(&self, inner: S) -> Admission<S> {
-        Admission { layer: self.clone(), inner }
+    fn layer(&self, inner: S) -> ConnectionAdmission<S> {
+        ConnectionAdmission { layer: self.clone(), inner }
     }
 }
 
 /// The service that [`AdmissionLayer`] creates.
 #[derive(Clone, Debug)]
-pub(super) struct Admission<S> {
+pub(super) struct ConnectionAdmission<S> {
     layer: AdmissionLayer,
     inner: S,
 }
 
-impl<S, In, Out> Service<Request<In>> for Admission<S>
+impl<S, In, Out> Service<Request<In>> for ConnectionAdmission<S>
 where
     S: Service<Request<In>, Response = Response<Out>>,
     Out: Default,
@@ -174,16 +178,16 @@ mod tests {
 
     #[test]
     fn relayed_client_calls_do_not_count_as_coordinators() {
-        let follower = PeerIdentity::new(Role::Coordinator, "c2");
+        let follower = PeerIdentity::new(CertificateRole::Coordinator, "c2");
         let (remote, peer) = (([127, 0, 0, 1], 1).into(), Some(follower.clone()));
         let info = ConnectionInfo { remote, tls: true, peer, certificate: None };
         let pool = |caller: Caller, header: &str| {
             let request = Request::builder().header(header, "1").extension(caller).body(());
-            AdmissionLayer::limits(Some(TlsMode::Prefer))
+            AdmissionLayer::limits(Some(ClusterTlsMode::Prefer))
                 .pool(&request.unwrap().into_parts().0, &info)
         };
-        assert_eq!(pool(Caller::Anonymous, RELAYED_METADATA), Pool::Relayed);
-        let coordinators = Pool::Members(Role::Coordinator);
+        assert_eq!(pool(Caller::Anonymous, RELAYED_METADATA), ConnectionClass::Relayed);
+        let coordinators = ConnectionClass::Members(CertificateRole::Coordinator);
         assert_eq!(pool(Caller::Anonymous, "other"), coordinators, "a health probe");
         assert_eq!(
             pool(Caller::Member(follower), RELAYED_METADATA),

@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use futures::{Stream, stream};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tidewire_tls::{ConnectionInfo, Credentials, ServerStream};
+use tidewire_tls::{ConnectionInfo, MemberCredentials, ServerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::transport::server::Connected;
 
-use super::slots::{PENDING_MAX, Slot, Slots};
+use super::slots::{ConnectionSlot, ConnectionSlots, PENDING_MAX};
 
 /// Time for a new connection to complete its handshakes and have a request admitted.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,20 +44,20 @@ impl LogThrottle {
 
 struct Listener {
     socket: TcpListener,
-    credentials: Option<Credentials>,
-    slots: Arc<Slots>,
-    handshakes: JoinSet<Option<Connection>>,
+    credentials: Option<MemberCredentials>,
+    slots: Arc<ConnectionSlots>,
+    handshakes: JoinSet<Option<AcceptedConnection>>,
     warnings: Arc<LogThrottle>,
 }
 
 /// Returns the connections that complete their handshake.
 pub(super) fn incoming(
     socket: TcpListener,
-    credentials: Option<Credentials>,
+    credentials: Option<MemberCredentials>,
     clients_max: usize,
-) -> impl Stream<Item = io::Result<Connection>> {
+) -> impl Stream<Item = io::Result<AcceptedConnection>> {
     raise_open_file_limit(clients_max.saturating_add(PENDING_MAX + RESERVED_FILES));
-    let slots = Slots::new(clients_max);
+    let slots = ConnectionSlots::new(clients_max);
     let handshakes = JoinSet::new();
     let listener = Listener { socket, credentials, slots, handshakes, warnings: Arc::default() };
     stream::unfold(
@@ -81,7 +81,7 @@ fn raise_open_file_limit(needed: usize) {
 }
 
 impl Listener {
-    async fn next(&mut self) -> Connection {
+    async fn next(&mut self) -> AcceptedConnection {
         loop {
             tokio::select! {
                 biased;
@@ -123,7 +123,11 @@ impl Listener {
                         close_when_revoked(&slot, credentials, &info);
                     }
                     let closed = Box::pin(slot.closed.clone().cancelled_owned());
-                    Some(Connection { stream, closed, origin: Origin { info, slot } })
+                    Some(AcceptedConnection {
+                        stream,
+                        closed,
+                        origin: RequestConnection { info, slot },
+                    })
                 }
                 Err(error) => {
                     // Other kinds are disconnects, for example those of a TCP health check.
@@ -141,7 +145,11 @@ impl Listener {
 ///
 /// A connection whose certificate is already revoked stays open until it times out, so that its
 /// calls are refused with the reason.
-fn close_when_revoked(slot: &Slot, credentials: Credentials, info: &ConnectionInfo) {
+fn close_when_revoked(
+    slot: &ConnectionSlot,
+    credentials: MemberCredentials,
+    info: &ConnectionInfo,
+) {
     let Some(certificate) =
         info.certificate.clone().filter(|certificate| !credentials.is_revoked(certificate))
     else {
@@ -156,19 +164,19 @@ fn close_when_revoked(slot: &Slot, credentials: Credentials, info: &ConnectionIn
 
 /// The connection that a request arrived on. tonic adds it to the request's extensions.
 #[derive(Clone, Debug)]
-pub(super) struct Origin {
+pub(super) struct RequestConnection {
     pub(super) info: ConnectionInfo,
-    pub(super) slot: Arc<Slot>,
+    pub(super) slot: Arc<ConnectionSlot>,
 }
 
-/// A stream whose operations fail once its [`Slot`] is closed.
-pub(super) struct Connection {
+/// A stream whose operations fail once its [`ConnectionSlot`] is closed.
+pub(super) struct AcceptedConnection {
     stream: ServerStream,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
-    origin: Origin,
+    origin: RequestConnection,
 }
 
-impl Connection {
+impl AcceptedConnection {
     fn open_stream(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut ServerStream>> {
         match self.closed.as_mut().poll(cx) {
             Poll::Ready(()) => Err(io::ErrorKind::ConnectionAborted.into()),
@@ -177,15 +185,15 @@ impl Connection {
     }
 }
 
-impl Connected for Connection {
-    type ConnectInfo = Origin;
+impl Connected for AcceptedConnection {
+    type ConnectInfo = RequestConnection;
 
-    fn connect_info(&self) -> Origin {
+    fn connect_info(&self) -> RequestConnection {
         self.origin.clone()
     }
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for AcceptedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -199,7 +207,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for AcceptedConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -1,15 +1,16 @@
 //! Counts connections against their limits.
 //!
 //! A connection is *pending* until one of its requests is admitted, and then counts in one
-//! [`Pool`]. A new connection is never turned away before it can show that it is a member's: when
-//! too many are pending, the oldest one from the address that has the most is closed instead.
+//! [`ConnectionClass`]. A new connection is never turned away before it can show that it is a
+//! member's: when too many are pending, the oldest one from the address that has the most is closed
+//! instead.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use tidewire_tls::Role;
+use tidewire_tls::CertificateRole;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of pending connections.
@@ -19,13 +20,13 @@ const MEMBER_CONNECTIONS_MAX: usize = 4_096;
 
 /// A group of connections with its own limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Pool {
+pub(super) enum ConnectionClass {
     Clients,
     /// Connections without credentials on a coordinator that requires credentials. They can only
     /// check health.
     HealthChecks,
     /// Connections with a member's certificate.
-    Members(Role),
+    Members(CertificateRole),
     /// Connections on which a follower with a certificate forwards a client's call.
     Relayed,
     /// Plaintext connections that call the Raft or node API.
@@ -34,7 +35,7 @@ pub(super) enum Pool {
 
 /// The connections of one listener.
 #[derive(Debug)]
-pub(super) struct Slots {
+pub(super) struct ConnectionSlots {
     clients_max: usize,
     counts: Mutex<Counts>,
 }
@@ -43,26 +44,26 @@ pub(super) struct Slots {
 struct Counts {
     last_id: u64,
     pending: BTreeMap<u64, (IpAddr, CancellationToken)>,
-    admitted: HashMap<Pool, usize>,
+    admitted: HashMap<ConnectionClass, usize>,
 }
 
 /// One connection's share of the limits. Dropping it releases the share.
 #[derive(Debug)]
-pub(super) struct Slot {
-    slots: Arc<Slots>,
+pub(super) struct ConnectionSlot {
+    slots: Arc<ConnectionSlots>,
     id: u64,
-    pool: OnceLock<Pool>,
+    pool: OnceLock<ConnectionClass>,
     /// Cancelled when the connection has to close or has closed.
     pub(super) closed: CancellationToken,
 }
 
-impl Slots {
+impl ConnectionSlots {
     pub(super) fn new(clients_max: usize) -> Arc<Self> {
         Arc::new(Self { clients_max, counts: Mutex::default() })
     }
 
     /// Registers a pending connection.
-    pub(super) fn open(self: &Arc<Self>, remote: IpAddr) -> Slot {
+    pub(super) fn open(self: &Arc<Self>, remote: IpAddr) -> ConnectionSlot {
         let mut counts = self.lock();
         if counts.pending.len() >= PENDING_MAX
             && let Some(id) = counts.eviction_candidate()
@@ -73,7 +74,7 @@ impl Slots {
         let id = counts.last_id;
         let closed = CancellationToken::new();
         counts.pending.insert(id, (remote, closed.clone()));
-        Slot { slots: Arc::clone(self), id, pool: OnceLock::new(), closed }
+        ConnectionSlot { slots: Arc::clone(self), id, pool: OnceLock::new(), closed }
     }
 
     fn lock(&self) -> MutexGuard<'_, Counts> {
@@ -97,19 +98,21 @@ impl Counts {
     }
 }
 
-impl Slot {
+impl ConnectionSlot {
     /// Moves a pending connection to `pool`. An admitted connection stays in its pool.
     ///
     /// # Errors
     /// Returns the pool's limit if it is full.
-    pub(super) fn admit(&self, pool: Pool) -> Result<(), usize> {
+    pub(super) fn admit(&self, pool: ConnectionClass) -> Result<(), usize> {
         let mut counts = self.slots.lock();
         if self.pool.get().is_some() {
             return Ok(());
         }
         let limit = match pool {
-            Pool::Clients | Pool::HealthChecks => self.slots.clients_max,
-            Pool::Members(_) | Pool::Relayed | Pool::PlaintextMembers => MEMBER_CONNECTIONS_MAX,
+            ConnectionClass::Clients | ConnectionClass::HealthChecks => self.slots.clients_max,
+            ConnectionClass::Members(_)
+            | ConnectionClass::Relayed
+            | ConnectionClass::PlaintextMembers => MEMBER_CONNECTIONS_MAX,
         };
         let count = counts.admitted.entry(pool).or_default();
         if *count >= limit {
@@ -127,7 +130,7 @@ impl Slot {
     }
 }
 
-impl Drop for Slot {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut counts = self.slots.lock();
         counts.pending.remove(&self.id);
@@ -148,20 +151,23 @@ mod tests {
 
     #[test]
     fn a_full_pool_refuses_only_its_own_kind_until_a_connection_closes() {
-        let slots = Slots::new(1);
+        let slots = ConnectionSlots::new(1);
         let [first, second, node] = [1, 1, 1].map(|it| slots.open(host(it)));
-        assert_eq!((first.admit(Pool::Clients), first.admit(Pool::Clients)), (Ok(()), Ok(())));
-        assert_eq!(second.admit(Pool::Clients), Err(1));
-        assert_eq!(node.admit(Pool::Members(Role::Node)), Ok(()));
+        assert_eq!(
+            (first.admit(ConnectionClass::Clients), first.admit(ConnectionClass::Clients)),
+            (Ok(()), Ok(()))
+        );
+        assert_eq!(second.admit(ConnectionClass::Clients), Err(1));
+        assert_eq!(node.admit(ConnectionClass::Members(CertificateRole::Node)), Ok(()));
         drop(first);
-        assert_eq!(second.admit(Pool::Clients), Ok(()));
+        assert_eq!(second.admit(ConnectionClass::Clients), Ok(()));
     }
 
     #[test]
     fn a_host_with_many_pending_connections_displaces_only_its_own() {
-        let slots = Slots::new(1);
+        let slots = ConnectionSlots::new(1);
         let (other_host, admitted) = (slots.open(host(1)), slots.open(host(2)));
-        admitted.admit(Pool::Clients).unwrap();
+        admitted.admit(ConnectionClass::Clients).unwrap();
         admitted.close_if_pending();
         let idle: Vec<_> = (0..PENDING_MAX + 9).map(|_| slots.open(host(2))).collect();
         assert!(!other_host.closed.is_cancelled() && !admitted.closed.is_cancelled());

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use tidewire_coordinator_core::state::activity::{ActivityUpdate, LogLine};
-use tidewire_coordinator_core::{Command, CommandKind, TableSummary, Task};
+use tidewire_coordinator_core::{CommandKind, RaftCommand, TableSummary, Task};
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{Epoch, NodeName, ShardId};
 
-use super::Leader;
+use super::LeaderHandle;
 use crate::clock;
 
 /// Interval between updates of the totals and log lines. Together with the size limits of an
@@ -18,7 +18,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of table summaries that are written in one interval.
 const SUMMARIES_MAX: usize = 16;
 
-impl Leader {
+impl LeaderHandle {
     /// Appends a node's log lines to their tasks.
     pub(super) fn append_logs(&self, node: &NodeName, instance: u64, lines: Vec<pb::LogLine>) {
         let state = self.handle.state();
@@ -62,7 +62,7 @@ impl Leader {
             let update = self.next_update(&mut cursor);
             let update = update.map(|update| CommandKind::RecordActivity { update });
             for kind in update.into_iter().chain(self.changed_tables()) {
-                let command = Command::internal(clock::wall_ms(), kind);
+                let command = RaftCommand::internal(clock::wall_ms(), kind);
                 if let Err(error) = self.handle.propose(command).await {
                     tracing::debug!(%error, "could not replicate the activity of tasks");
                     break;

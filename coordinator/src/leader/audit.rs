@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use sha2::{Digest, Sha256};
-use tidewire_coordinator_core::{AuditEntry, ClusterState, Command, CommandKind};
+use tidewire_coordinator_core::{AuditEntry, ClusterState, CommandKind, RaftCommand};
 use tidewire_proto::node::v1::work_order::Work;
 use tidewire_shared::{Channel, Connection, SecretRef, TaskSpec};
 
-use super::{Leader, WorkError};
+use super::{LeaderHandle, WorkError};
 use crate::clock;
 use crate::raft::ProposeError;
 
@@ -33,7 +33,7 @@ const READ_SOURCE_END: &str = "read end of source";
 
 /// A use of a document's hosts and secrets.
 #[derive(Debug)]
-pub(crate) struct Access {
+pub(crate) struct DocumentAccess {
     object: String,
     verb: &'static str,
     hosts: Vec<String>,
@@ -41,7 +41,7 @@ pub(crate) struct Access {
     secrets: BTreeSet<String>,
 }
 
-impl Access {
+impl DocumentAccess {
     /// Describes a command that stores a reference to a secret, which the cluster will then send to
     /// the document's hosts.
     pub(crate) fn of_command(command: &CommandKind) -> Option<Self> {
@@ -167,10 +167,10 @@ impl<const INTERVAL_MS: u64> Throttle<INTERVAL_MS> {
     }
 }
 
-impl Leader {
+impl LeaderHandle {
     /// Audits a work order, if it runs on a caller's behalf.
     pub(super) async fn audit_work(&self, work: &Work) -> Result<(), WorkError> {
-        let access = (!self.caller.is_empty()).then(|| Access::of_work(work)).flatten();
+        let access = (!self.caller.is_empty()).then(|| DocumentAccess::of_work(work)).flatten();
         let Some(access) = access else { return Ok(()) };
         // Either error means that no quorum follows this coordinator. Nothing has been sent.
         Box::pin(self.audit(access)).await.map_err(|_| WorkError::NotLeader)
@@ -181,7 +181,7 @@ impl Leader {
     ///
     /// # Errors
     /// Fails if the entry is not known to be committed. The access must then not happen.
-    pub(crate) async fn audit(&self, mut access: Access) -> Result<(), ProposeError> {
+    pub(crate) async fn audit(&self, mut access: DocumentAccess) -> Result<(), ProposeError> {
         if self.caller.is_empty() {
             return Ok(());
         }
@@ -223,7 +223,7 @@ impl Leader {
         if self.handle.state().check_version(&kind).is_err() {
             return Ok(false);
         }
-        let command = Command::internal(clock::wall_ms(), kind).requested_by(self.caller());
+        let command = RaftCommand::internal(clock::wall_ms(), kind).requested_by(self.caller());
         self.handle.propose(command).await.map(|_| true)
     }
 

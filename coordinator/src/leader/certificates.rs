@@ -10,25 +10,25 @@ use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
 use tidewire_coordinator_core::state::revocation::MemberName;
-use tidewire_coordinator_core::{Command, CommandKind};
+use tidewire_coordinator_core::{CommandKind, RaftCommand};
 use tidewire_proto::cluster_id::request_for;
 use tidewire_proto::enroll::v1::RenewCertificateRequest;
 use tidewire_proto::enroll::v1::enrollment_service_client::EnrollmentServiceClient;
 use tidewire_shared::{Fault, NodeName};
-use tidewire_tls::issue::{Authority, MemberCertificate};
-use tidewire_tls::{EXPIRY_WARNING, Expiry, Role};
+use tidewire_tls::issue::{CertificateAuthority, MemberCertificate};
+use tidewire_tls::{CertificateExpiry, CertificateRole, EXPIRY_WARNING};
 use tonic::Status;
 
-use super::Leader;
-use crate::config::Config;
-use crate::raft::{Handle, ProposeError};
+use super::LeaderHandle;
+use crate::config::CoordinatorConfig;
+use crate::raft::{ProposeError, RaftHandle};
 use crate::{clock, error};
 
 /// Returns the name under which the replicated state knows a member.
-pub(crate) fn member_name(role: Role, name: NodeName) -> MemberName {
+pub(crate) fn member_name(role: CertificateRole, name: NodeName) -> MemberName {
     match role {
-        Role::Coordinator => MemberName::Coordinator(name),
-        Role::Node => MemberName::Node(name),
+        CertificateRole::Coordinator => MemberName::Coordinator(name),
+        CertificateRole::Node => MemberName::Node(name),
     }
 }
 
@@ -37,13 +37,13 @@ pub(crate) fn member_name(role: Role, name: NodeName) -> MemberName {
 pub(crate) struct AuthorityFiles(Option<(PathBuf, PathBuf)>);
 
 impl AuthorityFiles {
-    pub(crate) fn of(config: &Config) -> Self {
+    pub(crate) fn of(config: &CoordinatorConfig) -> Self {
         Self(config.tls.as_ref().map(|tls| tls.ca.clone()).zip(config.ca_key_file.clone()))
     }
 
     /// Loads the CA from its files. Returns `None` if this coordinator has no CA key.
-    pub(crate) fn load(&self) -> Option<Result<Authority, Fault>> {
-        self.0.as_ref().map(|(ca, key)| Authority::load(ca, key))
+    pub(crate) fn load(&self) -> Option<Result<CertificateAuthority, Fault>> {
+        self.0.as_ref().map(|(ca, key)| CertificateAuthority::load(ca, key))
     }
 }
 
@@ -65,7 +65,7 @@ pub(crate) enum Renewal {
 pub(crate) struct Report {
     /// The certificate that the member presented.
     pub(crate) certificate: Arc<MemberCertificate>,
-    pub(crate) expiry: Expiry,
+    pub(crate) expiry: CertificateExpiry,
     pub(crate) renewal: Renewal,
     term: u64,
     /// The renewal of `certificate`. It is sent again if the member keeps asking, so that one
@@ -75,16 +75,16 @@ pub(crate) struct Report {
 
 /// The reports of the current members in the current term.
 #[derive(Debug, Default)]
-pub(super) struct Reports(Mutex<BTreeMap<MemberName, Report>>);
+pub(super) struct CertificateReports(Mutex<BTreeMap<MemberName, Report>>);
 
-impl Reports {
+impl CertificateReports {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<MemberName, Report>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Returns whether a coordinator or node belongs to the cluster.
-pub(crate) fn is_member(raft: &Handle, member: &MemberName) -> bool {
+pub(crate) fn is_member(raft: &RaftHandle, member: &MemberName) -> bool {
     match member {
         MemberName::Node(name) => raft.state().node(name).is_some(),
         MemberName::Coordinator(name) => {
@@ -93,7 +93,7 @@ pub(crate) fn is_member(raft: &Handle, member: &MemberName) -> bool {
     }
 }
 
-impl Leader {
+impl LeaderHandle {
     /// Returns the reports of the current members.
     pub(crate) fn certificate_reports(&self) -> BTreeMap<MemberName, Report> {
         let term = self.handle().leader_term();
@@ -109,7 +109,7 @@ impl Leader {
         authority: &AuthorityFiles,
         member: MemberName,
         certificate: Arc<MemberCertificate>,
-        expiry: Expiry,
+        expiry: CertificateExpiry,
     ) -> Result<Option<String>, Status> {
         let raft = self.handle();
         let term = raft.leader_term().ok_or_else(|| error::not_leader(None))?;
@@ -169,7 +169,7 @@ impl Leader {
         &self,
         authority: &AuthorityFiles,
         certificate: Arc<MemberCertificate>,
-        expiry: Expiry,
+        expiry: CertificateExpiry,
     ) -> Result<Option<String>, Status> {
         let raft = self.handle();
         let name = self.handle().identity().name.clone();
@@ -180,7 +180,7 @@ impl Leader {
         }
         let channel = raft.dialer().channel(&leader.address);
         let channel = channel.map_err(|fault| Status::unavailable(fault.message))?;
-        let Expiry { certificate: expires_at_s, ca: ca_expires_at_s } = expiry;
+        let CertificateExpiry { certificate: expires_at_s, ca: ca_expires_at_s } = expiry;
         let request = RenewCertificateRequest { name, expires_at_s, ca_expires_at_s };
         let request = request_for(Some(&raft.identity().cluster), request);
         let response = EnrollmentServiceClient::new(channel).renew_certificate(request).await?;
@@ -188,11 +188,11 @@ impl Leader {
     }
 }
 
-async fn audit_renewal(raft: &Handle, member: &MemberName) -> Result<(), Status> {
+async fn audit_renewal(raft: &RaftHandle, member: &MemberName) -> Result<(), Status> {
     let object = member.to_string();
     let action = "renew certificate".to_owned();
     let kind = CommandKind::RecordAction { object, action, refused: None };
-    match raft.propose(Command::internal(clock::wall_ms(), kind)).await {
+    match raft.propose(RaftCommand::internal(clock::wall_ms(), kind)).await {
         // Cluster version 1 rejects the audit entry. Renew anyway, so that the certificate does not
         // expire.
         Ok(_) | Err(ProposeError::Rejected(_)) => Ok(()),
@@ -262,13 +262,18 @@ mod tests {
 
     /// Counts the warnings about a certificate with this lifetime and these days left.
     fn count(renewal: Renewal, lifetime_days: u32, days_left: u32, ca_days_left: u32) -> usize {
-        let (file, node) =
-            (tempfile::NamedTempFile::new().unwrap(), PeerIdentity::new(Role::Node, "n1"));
-        let issued = Authority::generate().unwrap().issue(&node, &[], DAY * lifetime_days).unwrap();
+        let (file, node) = (
+            tempfile::NamedTempFile::new().unwrap(),
+            PeerIdentity::new(CertificateRole::Node, "n1"),
+        );
+        let issued = CertificateAuthority::generate()
+            .unwrap()
+            .issue(&node, &[], DAY * lifetime_days)
+            .unwrap();
         std::fs::write(&file, issued.cert).unwrap();
         let certificate = Arc::new(MemberCertificate::read(file.path()).unwrap());
         let [own, ca] = [days_left, ca_days_left].map(|days| i64::from(days) * 86_400);
-        let expiry = Expiry { certificate: own, ca };
+        let expiry = CertificateExpiry { certificate: own, ca };
         let report = Report { certificate, expiry, renewal, term: 1, renewed: None };
         let reports = BTreeMap::from([(MemberName::Node("n1".parse().unwrap()), report)]);
         warnings(&reports, SystemTime::UNIX_EPOCH).len()

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tidewire_coordinator_core::leader::comparisons::{ComparisonIntervals, ComparisonSchedule};
 use tidewire_coordinator_core::{
-    ClusterState, Command, CommandKind, CopyVerdicts, Task, TopicResult,
+    ClusterState, CommandKind, CopyVerdicts, RaftCommand, Task, TopicResult,
 };
 use tidewire_proto::verify::v1::{ComparedTopic, VerifyTaskRequest};
 use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
@@ -17,7 +17,7 @@ use tidewire_shared::{Epoch, Remedy, TaskId, TopicVerdict, VerdictKind};
 use tidewire_supervisor::fault_point;
 use tokio::time::{Instant, sleep};
 
-use super::{Leader, Verification, WorkError};
+use super::{LeaderHandle, RemoteVerification, WorkError};
 use crate::clock;
 
 /// The pause between two searches for topics that are due.
@@ -30,7 +30,7 @@ const PAUSE_FACTOR: u32 = 3;
 /// The most results in one Raft command.
 const MAX_RESULTS: usize = 200;
 
-impl Leader {
+impl LeaderHandle {
     /// Compares the topics that are due, until the coordinator stops. One comparison runs in the
     /// cluster at a time. Idle while this coordinator is not the leader.
     pub(crate) async fn compare_copies(self) {
@@ -169,7 +169,7 @@ impl Leader {
         let state = self.handle.state();
         let Some(task) = state.task(id) else { return Ok(()) };
         let request = VerifyTaskRequest { topics: topics.to_vec(), ..VerifyTaskRequest::default() };
-        let verification = Verification::start_scheduled(self.clone(), task, request).await?;
+        let verification = RemoteVerification::start_scheduled(self.clone(), task, request).await?;
         loop {
             sleep(POLL_INTERVAL).await;
             let update = verification.poll().await?;
@@ -216,7 +216,8 @@ impl Leader {
     /// lost, and the next leader then finds the topics that are still due or suspected.
     async fn edit_verdicts(&self, kind: CommandKind) {
         if self.handle.state().allows(Feature::COPY_VERDICTS)
-            && let Err(error) = self.handle.propose(Command::internal(clock::wall_ms(), kind)).await
+            && let Err(error) =
+                self.handle.propose(RaftCommand::internal(clock::wall_ms(), kind)).await
         {
             tracing::warn!(%error, "could not store the verdicts of a copy");
         }

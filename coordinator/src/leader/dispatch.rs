@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use tidewire_coordinator_core::leader::routes::RoundId;
-use tidewire_coordinator_core::{Action, ClusterState, Command, Directive, WorkKind};
+use tidewire_coordinator_core::{ClusterState, Directive, LeaderAction, RaftCommand, WorkKind};
 use tidewire_proto::node::v1::to_node::Message;
 use tidewire_proto::node::v1::work_order::Work;
 use tidewire_proto::node::v1::{Assign, Dismissed, Prepare, ProbeRoute, Revoke, ToNode};
@@ -14,7 +14,7 @@ use tidewire_shared::version::Feature;
 use tidewire_shared::{Acknowledgement, Fault, FaultKind, NodeName, SnapshotRequest, TaskId};
 
 use super::observation::{wire_generation, wire_hint};
-use super::term::{Purpose, Term};
+use super::term::{LeaderTerm, WorkPurpose};
 use super::work::step_order;
 use crate::restore::output_digest;
 use crate::vault::Vault;
@@ -31,22 +31,22 @@ type SpecContext<'s> = (&'s ClusterState, &'s Vault);
 /// has a secret that this coordinator cannot decrypt, the shard waits instead of failing: the task
 /// may be running, and a later leader may have the key.
 pub(super) fn dispatch(
-    term: &mut Term,
+    term: &mut LeaderTerm,
     context: SpecContext<'_>,
-    actions: Vec<Action>,
+    actions: Vec<LeaderAction>,
     may_propose: bool,
     now_ms: u64,
-) -> Vec<Command> {
+) -> Vec<RaftCommand> {
     let mut commands = Vec::new();
     for action in actions {
         let executed = match &action {
-            Action::Propose(command) => {
+            LeaderAction::Propose(command) => {
                 if may_propose {
                     commands.push(command.clone());
                 }
                 may_propose
             }
-            Action::Send(node, directive) => match message(context, directive) {
+            LeaderAction::Send(node, directive) => match message(context, directive) {
                 Ok(message) => {
                     if let Directive::Assign { shard, .. } = directive {
                         term.withheld.remove(shard);
@@ -55,11 +55,11 @@ pub(super) fn dispatch(
                 }
                 Err(fault) => withhold(term, directive, fault),
             },
-            Action::Order { kind, task, node, .. } => {
+            LeaderAction::Order { kind, task, node, .. } => {
                 send_step(term, context, task, *kind, node, now_ms)
             }
             // A probe that could not be sent counts as executed, and is treated as unanswered.
-            Action::Probe { round, task, nodes } => {
+            LeaderAction::Probe { round, task, nodes } => {
                 send_probes(term, context, *round, task, nodes);
                 true
             }
@@ -73,7 +73,7 @@ pub(super) fn dispatch(
     commands
 }
 
-fn send(term: &Term, node: &NodeName, message: Message) -> bool {
+fn send(term: &LeaderTerm, node: &NodeName, message: Message) -> bool {
     let Some(outbox) = term.sessions.get(node) else { return false };
     outbox.sender.try_send(Ok(ToNode { message: Some(message) })).is_ok()
 }
@@ -83,7 +83,7 @@ fn send(term: &Term, node: &NodeName, message: Message) -> bool {
 ///
 /// `Assign` is marked, so the leader retries it after a delay rather than in every round. `Prepare`
 /// is not marked, because the node would otherwise be considered ready.
-fn withhold(term: &mut Term, directive: &Directive, fault: Fault) -> bool {
+fn withhold(term: &mut LeaderTerm, directive: &Directive, fault: Fault) -> bool {
     let (Directive::Assign { shard, .. } | Directive::Prepare { shard, .. }) = directive else {
         return false;
     };
@@ -166,7 +166,7 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
 }
 
 fn send_probes(
-    term: &mut Term,
+    term: &mut LeaderTerm,
     (state, vault): SpecContext<'_>,
     round: RoundId,
     task: &TaskId,
@@ -176,13 +176,13 @@ fn send_probes(
     if let Some(Ok(spec)) = spec.map(|spec| vault.for_node(state, &spec)) {
         for node in nodes {
             let work = Work::ProbeRoute(ProbeRoute { spec: Some(spec.clone()) });
-            term.send_order(node, work, Purpose::Probe(round, node.clone()));
+            term.send_order(node, work, WorkPurpose::Probe(round, node.clone()));
         }
     }
 }
 
 fn send_step(
-    term: &mut Term,
+    term: &mut LeaderTerm,
     (state, vault): SpecContext<'_>,
     task: &TaskId,
     kind: WorkKind,

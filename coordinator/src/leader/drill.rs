@@ -4,11 +4,13 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use tidewire_coordinator_core::leader::drill::{
-    self, Coordinators, LeaderView, Recovery, VictimReport, fault_evidence,
+    self, LeaderView, RaftVoters, RecoveryTracker, VictimReport, fault_evidence,
 };
 use tidewire_coordinator_core::leader::routes::addresses;
-use tidewire_coordinator_core::state::drill::{Drill, DrillPlan, DrillStage, Takeover, Victim};
-use tidewire_coordinator_core::{Command, CommandKind, Rejection, RejectionCode, Task};
+use tidewire_coordinator_core::state::drill::{
+    Drill, DrillPlan, DrillStage, DrillVictim, TakeoverTimes,
+};
+use tidewire_coordinator_core::{CommandKind, CommandRejection, RaftCommand, RejectionCode, Task};
 use tidewire_proto::node::v1::drill_order::Step;
 use tidewire_proto::node::v1::{self as pb, NoArguments};
 use tidewire_shared::documents::spec::Delivery;
@@ -16,7 +18,7 @@ use tidewire_shared::status::drill::{DrillFault, KILLED_EXIT_STATUS, RecordTally
 use tidewire_shared::{NodeName, Remedy, ShardId, TaskId};
 use tokio::time::{sleep, timeout};
 
-use super::{Leader, Term, WorkError, wire_hint};
+use super::{LeaderHandle, LeaderTerm, WorkError, wire_hint};
 use crate::clock;
 use crate::raft::ProposeError;
 
@@ -45,13 +47,13 @@ pub(crate) enum DrillError {
     #[error("a leader change is in progress")]
     NotLeader,
     #[error(transparent)]
-    Refused(Box<Rejection>),
+    Refused(Box<CommandRejection>),
     #[error("{0}")]
     Failed(String),
 }
 
-impl From<Rejection> for DrillError {
-    fn from(rejection: Rejection) -> Self {
+impl From<CommandRejection> for DrillError {
+    fn from(rejection: CommandRejection) -> Self {
         Self::Refused(Box::new(rejection))
     }
 }
@@ -70,27 +72,27 @@ impl From<WorkError> for DrillError {
 }
 
 fn refused(object: &str, message: &str, remedy: impl Into<Remedy>) -> DrillError {
-    Rejection::new(RejectionCode::Refused, object, message).with_remedy(remedy).into()
+    CommandRejection::new(RejectionCode::Refused, object, message).with_remedy(remedy).into()
 }
 
-impl Leader {
+impl LeaderHandle {
     /// Sets whether a drill may kill this process.
     pub(crate) fn allowing_drills(self, allow_drills: bool) -> Self {
         Self { allow_drills, ..self }
     }
 
     /// Probes the Raft voters, and returns how many there are and how many are healthy.
-    pub(crate) async fn count_coordinators(&self) -> Coordinators {
+    pub(crate) async fn count_coordinators(&self) -> RaftVoters {
         let mut voters = self.handle.probed_status().await.members;
         voters.retain(|member| member.role.is_voter());
         let healthy = voters.iter().filter(|member| member.healthy).count();
-        Coordinators { voters: voters.len(), healthy }
+        RaftVoters { voters: voters.len(), healthy }
     }
 
     /// Plans a drill, and confirms that its victim would accept the fault.
     pub(crate) async fn plan_drill(
         &self,
-        coordinators: Coordinators,
+        coordinators: RaftVoters,
         fault: DrillFault,
         task: &TaskId,
     ) -> Result<DrillPlan, DrillError> {
@@ -193,7 +195,9 @@ impl Leader {
         let stored = self.store(drill).await;
         // The next leader takes the stored `Recovering` stage as proof that this process has
         // exited. The process therefore exits whenever that stage may have committed.
-        if let (Victim::Leader(..), Ok(()) | Err(ProposeError::Unknown)) = (&plan.victim, &stored) {
+        if let (DrillVictim::Leader(..), Ok(()) | Err(ProposeError::Unknown)) =
+            (&plan.victim, &stored)
+        {
             tracing::warn!(drill = id, "exiting abruptly for a drill");
             std::process::exit(KILLED_EXIT_STATUS);
         }
@@ -250,9 +254,9 @@ impl Leader {
         self.store(drill).await.map_err(|_| DrillError::NotLeader)
     }
 
-    async fn await_delivery(&self, drill: &Drill) -> Result<(Takeover, String), DrillError> {
-        let mut recovery = Recovery::default();
-        let delivers = |view: LeaderView<'_>, term: &Term| {
+    async fn await_delivery(&self, drill: &Drill) -> Result<(TakeoverTimes, String), DrillError> {
+        let mut recovery = RecoveryTracker::default();
+        let delivers = |view: LeaderView<'_>, term: &LeaderTerm| {
             recovery.observe(drill, view, |node, id| {
                 term.report(node, id).is_some_and(|report| report.caught_up)
             })
@@ -288,10 +292,13 @@ impl Leader {
 
     async fn store(&self, drill: &Drill) -> Result<(), ProposeError> {
         let kind = CommandKind::RecordDrill { drill: Arc::new(drill.clone()) };
-        self.handle.propose(Command::internal(clock::wall_ms(), kind)).await.map(drop)
+        self.handle.propose(RaftCommand::internal(clock::wall_ms(), kind)).await.map(drop)
     }
 
-    fn view<T>(&self, inspect: impl FnOnce(LeaderView<'_>, &Term) -> T) -> Result<T, DrillError> {
+    fn view<T>(
+        &self,
+        inspect: impl FnOnce(LeaderView<'_>, &LeaderTerm) -> T,
+    ) -> Result<T, DrillError> {
         let state = self.handle.state();
         let term = self.lock();
         let term = term.as_ref().ok_or(DrillError::NotLeader)?;
@@ -310,7 +317,7 @@ impl Leader {
     async fn poll<T>(
         &self,
         plan: &DrillPlan,
-        mut condition: impl FnMut(LeaderView<'_>, &Term) -> Result<T, String>,
+        mut condition: impl FnMut(LeaderView<'_>, &LeaderTerm) -> Result<T, String>,
     ) -> Result<T, DrillError> {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {

@@ -14,7 +14,7 @@ use tidewire_shared::version::Feature;
 use tidewire_shared::{Desired, TaskId};
 use tokio::time::timeout;
 
-use super::{Leader, WorkError};
+use super::{LeaderHandle, WorkError};
 
 /// Pause between rounds.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -29,7 +29,7 @@ struct Logged {
     is_failing: bool,
 }
 
-impl Leader {
+impl LeaderHandle {
     /// Periodically translates group offsets back for each pair of opposite copy tasks, until the
     /// coordinator stops. Idle while this coordinator is not the leader.
     pub(crate) async fn translate_offsets_back(self) {

@@ -2,9 +2,9 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use tidewire_coordinator_core::leader::files::Files;
+use tidewire_coordinator_core::leader::files::DeclaredFiles;
 
-use super::{Leader, Term};
+use super::{LeaderHandle, LeaderTerm};
 use crate::clock;
 
 /// Time after which a declaration expires. `tidewire run` repeats its declaration every few
@@ -13,18 +13,18 @@ const EXPIRY_MS: u64 = 120_000;
 
 /// The latest declaration, with its arrival time on the monotonic clock.
 #[derive(Debug, Default)]
-pub(super) struct LatestFiles(Mutex<Option<(Files, u64)>>);
+pub(super) struct LatestFiles(Mutex<Option<(DeclaredFiles, u64)>>);
 
 impl LatestFiles {
-    fn lock(&self) -> MutexGuard<'_, Option<(Files, u64)>> {
+    fn lock(&self) -> MutexGuard<'_, Option<(DeclaredFiles, u64)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Leader {
+impl LeaderHandle {
     /// Replaces what the files of `tidewire run` declare. After this call, no reconcile round
     /// assigns a task that the new declaration keeps from running.
-    pub(crate) fn declare(&self, mut files: Files) {
+    pub(crate) fn declare(&self, mut files: DeclaredFiles) {
         // Compare before taking the lock, so that large documents do not hold up heartbeats.
         files.compare(&self.handle.state());
         let mut term = self.lock();
@@ -35,7 +35,7 @@ impl Leader {
         self.wake();
     }
 
-    pub(super) fn inherit_files(&self, term: &mut Term) {
+    pub(super) fn inherit_files(&self, term: &mut LeaderTerm) {
         if let Some((files, _)) = self.files.lock().as_ref() {
             term.observed.declare(files.clone());
         }
@@ -43,7 +43,7 @@ impl Leader {
 
     /// Expires the declaration of a `tidewire run` process that has stopped repeating it. A sole
     /// coordinator runs inside that process, so its declaration never expires.
-    pub(super) fn expire_files(&self, term: &mut Term, now_ms: u64) {
+    pub(super) fn expire_files(&self, term: &mut LeaderTerm, now_ms: u64) {
         if let Some((files, at_ms)) = self.files.lock().as_mut()
             && now_ms > *at_ms + EXPIRY_MS
             && self.handle.status().members.len() > 1

@@ -8,12 +8,12 @@
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use tidewire_coordinator_core::{ClusterState, Command, CommandKind, Task};
+use tidewire_coordinator_core::{ClusterState, CommandKind, RaftCommand, Task};
 use tidewire_proto::node::v1::WeighWal;
 use tidewire_shared::{Fault, TaskId};
 use tokio::time::timeout;
 
-use super::{Leader, Term};
+use super::{LeaderHandle, LeaderTerm};
 use crate::clock;
 
 /// Pause between rounds of measurements.
@@ -30,7 +30,7 @@ fn retains_wal(state: &ClusterState, task: &Task) -> bool {
     task.may_hold_wal() && !state.is_slot_taken_over(task)
 }
 
-impl Term {
+impl LeaderTerm {
     /// Whether the task may retain WAL that no node is currently measuring.
     pub(crate) fn wal_is_stale(&self, state: &ClusterState, task: &Task, now_ms: u64) -> bool {
         let is_recent = |at_ms: &u64| now_ms.saturating_sub(*at_ms) < MEASUREMENT_TIMEOUT_MS;
@@ -40,7 +40,7 @@ impl Term {
     }
 }
 
-impl Leader {
+impl LeaderHandle {
     /// Measures idle slots until the coordinator stops. Idle while this coordinator is not the
     /// leader.
     pub(crate) async fn monitor_idle_wal(self) {
@@ -131,7 +131,8 @@ impl Leader {
         let (Some((shard, _)), Ok(node)) = (task.shards().next(), node.parse()) else { return };
         tracing::error!(task = %task.name(), %fault, "the slot was dropped at walBudget.limit");
         let kind = CommandKind::SlotDropped { shard, node, fault };
-        if let Err(error) = self.handle.propose(Command::internal(clock::wall_ms(), kind)).await {
+        if let Err(error) = self.handle.propose(RaftCommand::internal(clock::wall_ms(), kind)).await
+        {
             // The task's next start detects and reports the missing slot.
             tracing::warn!(%error, "could not record the dropped slot in the Raft log");
         }

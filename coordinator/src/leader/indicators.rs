@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use tidewire_coordinator_core::leader::alert::wal_bytes;
 use tidewire_coordinator_core::{
-    ClusterState, Command, CommandKind, Indicators, Now, Task, phase_of,
+    ClusterState, CommandKind, Indicators, LeaderTime, RaftCommand, Task, phase_of,
 };
 use tidewire_proto::task::v1::ShardReport;
 use tidewire_shared::{Counters, TaskId};
 
 use super::observation::offset_lag;
-use super::{Leader, Term};
+use super::{LeaderHandle, LeaderTerm};
 use crate::clock;
 
 /// Interval between samples of the delay.
@@ -36,7 +36,7 @@ struct TaskMinute {
     longest_delay_ms: u64,
 }
 
-impl Leader {
+impl LeaderHandle {
     /// Records indicators until the coordinator stops. Idle while this coordinator is not the
     /// leader.
     pub(crate) async fn record_indicators(self) {
@@ -46,7 +46,7 @@ impl Leader {
             let Some(minutes) = self.sample_indicators(&mut minute) else { continue };
             let kind = CommandKind::RecordIndicators { minutes };
             if let Err(error) =
-                self.handle().propose(Command::internal(clock::wall_ms(), kind)).await
+                self.handle().propose(RaftCommand::internal(clock::wall_ms(), kind)).await
             {
                 tracing::debug!(%error, "could not record indicators for the last minute");
             }
@@ -79,14 +79,14 @@ impl Leader {
 }
 
 /// Returns the latest report from the current owner of each shard.
-fn reports<'t>(task: &'t Task, term: &'t Term) -> impl Iterator<Item = &'t ShardReport> {
+fn reports<'t>(task: &'t Task, term: &'t LeaderTerm) -> impl Iterator<Item = &'t ShardReport> {
     task.shards().filter_map(|(id, shard)| {
         term.report(&shard.assignment()?.node, &id).filter(|report| report.epoch == shard.epoch().0)
     })
 }
 
 impl Minute {
-    fn start(state: &ClusterState, term: &Term, now: Now) -> Self {
+    fn start(state: &ClusterState, term: &LeaderTerm, now: LeaderTime) -> Self {
         let tasks = state.tasks().map(|task| {
             let baseline = term.activity.task_totals(task.id()).counters;
             (task.id().clone(), TaskMinute { baseline, longest_delay_ms: 0 })
@@ -94,7 +94,7 @@ impl Minute {
         Self { term: term.number, since_ms: now.mono_ms, tasks: tasks.collect() }
     }
 
-    fn sample_delays(&mut self, state: &ClusterState, term: &Term, now: Now) {
+    fn sample_delays(&mut self, state: &ClusterState, term: &LeaderTerm, now: LeaderTime) {
         for task in state.tasks() {
             if let Some(delay) = term.observed.delay(task, now) {
                 let minute = self.tasks.entry(task.id().clone()).or_default();
@@ -103,7 +103,13 @@ impl Minute {
         }
     }
 
-    fn indicators(&self, state: &ClusterState, task: &Task, term: &Term, now: Now) -> Indicators {
+    fn indicators(
+        &self,
+        state: &ClusterState,
+        task: &Task,
+        term: &LeaderTerm,
+        now: LeaderTime,
+    ) -> Indicators {
         let minute = self.tasks.get(task.id()).copied().unwrap_or_default();
         let totals = term.activity.task_totals(task.id()).counters;
         let elapsed_ms = now.mono_ms.saturating_sub(self.since_ms).max(1);

@@ -12,7 +12,7 @@ use tidewire_proto::{alert, connection, task};
 use tidewire_shared::ByteSize;
 use tokio::sync::MutexGuard;
 
-use super::Leader;
+use super::LeaderHandle;
 
 /// Largest document in protobuf encoding. Leaves 1 MiB for status within gRPC's default limit of 4
 /// MiB.
@@ -71,7 +71,7 @@ impl UsedSpace {
     }
 }
 
-impl Leader {
+impl LeaderHandle {
     /// Checks a command against the size limits. Hold the guard until the command is applied, so
     /// that concurrent requests cannot claim the same space.
     pub(crate) async fn reserve_space(

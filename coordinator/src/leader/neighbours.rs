@@ -329,7 +329,7 @@ fn sanitize(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_coordinator_core::{Command, CommandKind, apply};
+    use tidewire_coordinator_core::{CommandKind, RaftCommand, apply};
     use tidewire_document::Document;
     use tidewire_shared::documents::spec::TableName;
 
@@ -346,7 +346,7 @@ mod tests {
             Arc::new(Document::parse(&yaml).unwrap().spec)
         };
         let mut state = ClusterState::default();
-        let mut commit = |kind| apply(&mut state, &Command::internal(0, kind)).unwrap();
+        let mut commit = |kind| apply(&mut state, &RaftCommand::internal(0, kind)).unwrap();
         commit(CommandKind::Bootstrap { cluster: "c1".parse().unwrap() });
         for (name, tables) in [("a", "public.a"), ("b", "sales.b"), ("c", "archive.*")] {
             let spec = spec(name, tables, "{schema}.{table}");

@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::Leader;
+use super::LeaderHandle;
 use crate::clock;
 
 /// For how long after a node's call this coordinator counts as reachable by nodes. A node that
@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// audit entry.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-impl Leader {
+impl LeaderHandle {
     /// Records a heartbeat, or an attempt to open a session.
     pub(crate) fn record_node_contact(&self) {
         self.node_contact_ms.store(clock::mono_ms(), Ordering::Relaxed);

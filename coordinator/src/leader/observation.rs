@@ -8,22 +8,24 @@ use tidewire_shared::{Lsn, ShardPhase, ShardReport};
 
 /// Extracts the fields that the core needs. Rates and similar fields are only displayed.
 pub(super) fn observation(report: ShardReport) -> core::ShardObservation {
-    let hint = report.position.map_or_else(core::PositionHint::default, |at| core::PositionHint {
-        topic_id_high: at.topic_id.0,
-        topic_id_low: at.topic_id.1,
-        partition: at.partition,
-        offset: at.offset,
-        serial: at.serial,
+    let hint = report.position.map_or_else(core::StoredPositionHint::default, |at| {
+        core::StoredPositionHint {
+            topic_id_high: at.topic_id.0,
+            topic_id_low: at.topic_id.1,
+            partition: at.partition,
+            offset: at.offset,
+            serial: at.serial,
+        }
     });
     let durable_lsn = progress(&report);
 
     core::ShardObservation {
         epoch: report.epoch,
         phase: match report.phase {
-            ShardPhase::Initializing => core::ShardPhase::Initializing,
-            ShardPhase::Synchronizing => core::ShardPhase::Synchronizing,
-            ShardPhase::Retrying => core::ShardPhase::Retrying,
-            ShardPhase::Failed => core::ShardPhase::Failed,
+            ShardPhase::Initializing => core::ObservedShardPhase::Initializing,
+            ShardPhase::Synchronizing => core::ObservedShardPhase::Synchronizing,
+            ShardPhase::Retrying => core::ObservedShardPhase::Retrying,
+            ShardPhase::Failed => core::ObservedShardPhase::Failed,
         },
         fault: report.fault,
         has_progressed: report.caught_up || report.counters.records > 0,
@@ -35,7 +37,7 @@ pub(super) fn observation(report: ShardReport) -> core::ShardObservation {
         tables: report.tables,
         topic_problems: report.topic_problems,
         empty_shards: report.empty_shards,
-        diagnosis: Box::new(core::leader::session::Diagnosis {
+        diagnosis: Box::new(core::leader::session::ShardDiagnosis {
             delay_cause: report.delay_cause,
             wal_holder: report.wal_holder,
             problems: report.problems,
@@ -73,7 +75,7 @@ pub(super) fn offset_lag(report: &wire::ShardReport) -> u64 {
 }
 
 /// Converts the hint from which a starting shard reads the positions topic.
-pub(crate) fn wire_hint(hint: core::PositionHint) -> WireHint {
+pub(crate) fn wire_hint(hint: core::StoredPositionHint) -> WireHint {
     WireHint {
         topic_id_high: hint.topic_id_high,
         topic_id_low: hint.topic_id_low,

@@ -1,13 +1,13 @@
 //! Gathers the evidence for the error and the problems of a task.
 
 use tidewire_coordinator_core::leader::alert::wal_bytes;
-use tidewire_coordinator_core::leader::problems::Evidence;
-use tidewire_coordinator_core::{ClusterState, Now, Task};
+use tidewire_coordinator_core::leader::problems::TaskEvidence;
+use tidewire_coordinator_core::{ClusterState, LeaderTime, Task};
 use tidewire_shared::{Desired, Fault, Problem};
 
-use super::Term;
+use super::LeaderTerm;
 
-impl Term {
+impl LeaderTerm {
     /// Returns why a task has failed, or what keeps one of its shards from delivering.
     pub(crate) fn error(&self, state: &ClusterState, task: &Task, now_ms: u64) -> Option<Fault> {
         let withheld = || {
@@ -34,7 +34,7 @@ impl Term {
     /// Returns what is wrong with a task, the most harmful first.
     pub(crate) fn problems(&self, state: &ClusterState, task: &Task, now_ms: u64) -> Vec<Problem> {
         let wal_error = self.idle_wal_errors.get(task.id()).map(String::as_str);
-        let evidence = Evidence {
+        let evidence = TaskEvidence {
             state,
             task,
             observed: &self.observed,
@@ -50,7 +50,7 @@ impl Term {
     }
 
     /// Notes which problems each task has now.
-    pub(crate) fn record_problems(&mut self, state: &ClusterState, now: Now) {
+    pub(crate) fn record_problems(&mut self, state: &ClusterState, now: LeaderTime) {
         self.observed.problems.begin_round(state, now.wall_ms);
         for task in state.tasks() {
             let problems = self.problems(state, task, now.mono_ms);

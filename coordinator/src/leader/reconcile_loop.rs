@@ -4,13 +4,13 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use tidewire_coordinator_core::{Command, CommandKind, may_renew, reconcile};
+use tidewire_coordinator_core::{CommandKind, RaftCommand, may_renew, reconcile};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
-use super::Leader;
+use super::LeaderHandle;
 use super::dispatch::dispatch;
-use super::term::Term;
+use super::term::LeaderTerm;
 use crate::clock;
 use crate::raft::ProposeError;
 
@@ -19,7 +19,7 @@ const MAX_ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum time between rounds.
 const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(5);
 
-impl Leader {
+impl LeaderHandle {
     /// Reconciles whenever this coordinator is the leader. Runs until dropped.
     pub(crate) async fn run(self) {
         let mut period = tokio::time::interval(MAX_ROUND_INTERVAL);
@@ -60,7 +60,7 @@ impl Leader {
         *self.lock() = None;
     }
 
-    fn round(&self, may_propose: bool) -> Vec<Command> {
+    fn round(&self, may_propose: bool) -> Vec<RaftCommand> {
         let leading = self.handle.leader_term();
         let acked_ms = self.handle.quorum_acked_ms();
         let now = clock::now();
@@ -76,7 +76,12 @@ impl Leader {
         };
         if guard.as_ref().is_none_or(|term| term.number != number) {
             tracing::info!(term = number, "this coordinator is now the leader");
-            self.inherit_files(guard.insert(Term::new(number, &state, self.timing, now.mono_ms)));
+            self.inherit_files(guard.insert(LeaderTerm::new(
+                number,
+                &state,
+                self.timing,
+                now.mono_ms,
+            )));
         }
         let Some(term) = guard.as_mut() else { return Vec::new() };
 
@@ -97,7 +102,7 @@ impl Leader {
 
     /// Proposes the commands of a round concurrently, except that checkpoints are applied first:
     /// another command may end the epoch in which they were reported.
-    async fn submit_round(self, commands: Vec<Command>) {
+    async fn submit_round(self, commands: Vec<RaftCommand>) {
         let (checkpoints, others): (Vec<_>, Vec<_>) = commands
             .into_iter()
             .partition(|command| matches!(command.kind, CommandKind::Checkpoints { .. }));
@@ -106,7 +111,7 @@ impl Leader {
         }
     }
 
-    async fn submit(&self, command: Command) {
+    async fn submit(&self, command: RaftCommand) {
         match self.handle.propose(command).await {
             Ok(outcome) => tracing::debug!(?outcome, "proposal applied"),
             // The state changed after this round. The next round reconciles again.

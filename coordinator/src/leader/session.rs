@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_coordinator_core::state::activity::Reading;
+use tidewire_coordinator_core::state::activity::CounterReading;
 use tidewire_coordinator_core::{
-    CloseCause, ClusterState, Command, CommandKind, DrainCause, Location, NodeRegistration,
-    Rejection, ShardObservation, admit, may_renew,
+    CloseCause, ClusterState, CommandKind, CommandRejection, DrainCause, NodeLocation,
+    NodeRegistration, RaftCommand, ShardObservation, admit, may_renew,
 };
 use tidewire_proto::convert::{ConvertError, optional, parsed};
 use tidewire_proto::node::v1::to_node::Message;
@@ -14,9 +14,9 @@ use tidewire_proto::task::v1::ShardReport as WireReport;
 use tidewire_shared::{Epoch, NodeName, ShardId, ShardReport};
 use tokio::sync::mpsc;
 
-use super::Leader;
+use super::LeaderHandle;
 use super::observation::observation;
-use super::term::Outbox;
+use super::term::NodeOutbox;
 use crate::clock;
 use crate::raft::ProposeError;
 
@@ -31,7 +31,7 @@ pub(crate) enum OpenError {
     NotLeader,
     /// The name is in use, or the state machine rejected the node.
     #[error(transparent)]
-    Refused(Box<Rejection>),
+    Refused(Box<CommandRejection>),
     /// The registration did not commit in time.
     #[error("the coordinators could not commit the registration")]
     NotCommitted,
@@ -61,22 +61,22 @@ impl SessionKey {
 }
 
 /// The receiving end of a stream's send queue.
-pub(crate) type Inbox<T> = mpsc::Receiver<Result<T, tonic::Status>>;
+pub(crate) type StreamInbox<T> = mpsc::Receiver<Result<T, tonic::Status>>;
 
-impl Leader {
+impl LeaderHandle {
     /// Registers a node and opens its session. The returned inbox already holds the `Registered`
     /// message.
     pub(crate) async fn open_session(
         &self,
         node: NodeRegistration,
         supported_version: u32,
-        location: Location,
-    ) -> Result<(SessionKey, Inbox<ToNode>), OpenError> {
+        location: NodeLocation,
+    ) -> Result<(SessionKey, StreamInbox<ToNode>), OpenError> {
         let name = node.name.clone();
         let instance = node.instance;
         self.check_admission(&name, instance)?;
 
-        let command = Command::internal(clock::wall_ms(), CommandKind::RegisterNode { node });
+        let command = RaftCommand::internal(clock::wall_ms(), CommandKind::RegisterNode { node });
         match self.handle.propose(command).await {
             Ok(_) => {}
             Err(ProposeError::NotLeader(_)) => return Err(OpenError::NotLeader),
@@ -102,7 +102,7 @@ impl Leader {
         let serial = term.next_serial();
         term.observed.session_opened(name.clone(), instance, supported_version, clock::mono_ms());
         term.observed.set_location(&name, location);
-        term.sessions.insert(name.clone(), Outbox { serial, instance, sender });
+        term.sessions.insert(name.clone(), NodeOutbox { serial, instance, sender });
 
         tracing::info!(node = %name, "session opened");
         self.wake();
@@ -155,7 +155,7 @@ impl Leader {
                 partial_reports.push((report.shard.clone(), &changes.indexes));
             }
             reports.insert(report.shard.clone(), wire);
-            let reading = Reading {
+            let reading = CounterReading {
                 epoch: report.epoch,
                 instance: key.instance,
                 counters: report.counters,
@@ -236,8 +236,13 @@ impl Leader {
         if let Some(term) = self.lock().as_mut()
             && term.sessions.get(&key.node).is_some_and(|outbox| outbox.serial == key.serial)
         {
-            let reading =
-                Reading { epoch, instance: key.instance, counters, errors: 0, released: true };
+            let reading = CounterReading {
+                epoch,
+                instance: key.instance,
+                counters,
+                errors: 0,
+                released: true,
+            };
             term.activity.record_reading(&state, &shard, reading);
             if state.owns(&key.node, key.instance, &shard, epoch) {
                 term.observed.shard_released(shard, epoch, report.map(observation));
@@ -250,7 +255,7 @@ impl Leader {
     /// Drains a node that is shutting down.
     pub(crate) async fn leaving(&self, key: &SessionKey) {
         let kind = CommandKind::DrainNode { node: key.node.clone(), cause: DrainCause::Leaving };
-        let drained = self.handle.propose(Command::internal(clock::wall_ms(), kind)).await;
+        let drained = self.handle.propose(RaftCommand::internal(clock::wall_ms(), kind)).await;
         if let Err(error) = drained {
             tracing::warn!(node = %key.node, %error, "could not drain a node that is shutting down; the node must retry");
         }

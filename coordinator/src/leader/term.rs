@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use tidewire_coordinator_core::leader::alert::AlertEvaluator;
 use tidewire_coordinator_core::leader::routes::RoundId;
-use tidewire_coordinator_core::state::activity::Activity;
+use tidewire_coordinator_core::state::activity::TaskActivity;
 use tidewire_coordinator_core::{
-    CloseCause, ClusterState, NodeLiveness, Observed, Task, Timing, WorkKind,
+    CloseCause, ClusterState, LeaderTiming, NodeLiveness, ObservedCluster, Task, WorkKind,
 };
 use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::{ToNode, WorkOrder};
@@ -19,15 +19,15 @@ use super::observation::lag;
 /// Sessions, reports and pending work orders. Except for `activity`, it starts empty in each term
 /// and is not replicated.
 #[derive(Debug)]
-pub(crate) struct Term {
+pub(crate) struct LeaderTerm {
     /// The Raft term.
     pub(super) number: u64,
     /// The observations passed to the reconciler.
-    pub(crate) observed: Observed,
+    pub(crate) observed: ObservedCluster,
     /// Open sessions.
-    pub(super) sessions: BTreeMap<NodeName, Outbox<ToNode>>,
+    pub(super) sessions: BTreeMap<NodeName, NodeOutbox<ToNode>>,
     /// Open work streams.
-    pub(super) workers: BTreeMap<NodeName, Outbox<WorkOrder>>,
+    pub(super) workers: BTreeMap<NodeName, NodeOutbox<WorkOrder>>,
     /// Work orders awaiting a response.
     pub(super) orders: BTreeMap<u64, PendingOrder>,
     /// Each node's latest report for each shard, as received but without its tables.
@@ -46,7 +46,7 @@ pub(crate) struct Term {
     /// Tracks how long each alert condition has held.
     pub(crate) alerts: AlertEvaluator,
     /// The replicated totals and logs at the start of the term, plus everything reported since.
-    pub(crate) activity: Activity,
+    pub(crate) activity: TaskActivity,
     /// Notifies the clients that follow a log.
     pub(crate) logs_appended: watch::Sender<()>,
     /// Counter for session, work stream and work order IDs. IDs are unique across terms, so a late
@@ -56,7 +56,7 @@ pub(crate) struct Term {
 
 /// The sending end of a stream to a node.
 #[derive(Debug)]
-pub(super) struct Outbox<T> {
+pub(super) struct NodeOutbox<T> {
     /// Distinguishes this stream from the node's earlier streams.
     pub(super) serial: u64,
     /// Identifies the node process.
@@ -69,12 +69,12 @@ pub(super) struct Outbox<T> {
 #[derive(Debug)]
 pub(super) struct PendingOrder {
     pub(super) node: NodeName,
-    pub(super) purpose: Purpose,
+    pub(super) purpose: WorkPurpose,
 }
 
 /// Determines how a work order's result is used.
 #[derive(Debug)]
-pub(super) enum Purpose {
+pub(super) enum WorkPurpose {
     /// A task lifecycle step requested by the reconciler.
     Step(TaskId, WorkKind),
     /// A precheck of the given revision, current or draft, requested by the reconciler.
@@ -85,11 +85,16 @@ pub(super) enum Purpose {
     Call(oneshot::Sender<Result<Outcome, Fault>>),
 }
 
-impl Term {
-    pub(super) fn new(number: u64, state: &ClusterState, timing: Timing, now_ms: u64) -> Self {
+impl LeaderTerm {
+    pub(super) fn new(
+        number: u64,
+        state: &ClusterState,
+        timing: LeaderTiming,
+        now_ms: u64,
+    ) -> Self {
         Self {
             number,
-            observed: Observed::new(timing, now_ms),
+            observed: ObservedCluster::new(timing, now_ms),
             sessions: BTreeMap::new(),
             workers: BTreeMap::new(),
             orders: BTreeMap::new(),
@@ -157,12 +162,12 @@ impl Term {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_coordinator_core::{Command, CommandKind, NodeRegistration, apply};
+    use tidewire_coordinator_core::{CommandKind, NodeRegistration, RaftCommand, apply};
 
     use super::*;
 
-    fn term(number: u64) -> Term {
-        Term::new(number, &ClusterState::default(), Timing::default(), 0)
+    fn term(number: u64) -> LeaderTerm {
+        LeaderTerm::new(number, &ClusterState::default(), LeaderTiming::default(), 0)
     }
 
     #[test]
@@ -186,13 +191,13 @@ mod tests {
             pid: 1,
         };
         for kind in [CommandKind::Bootstrap { cluster }, CommandKind::RegisterNode { node }] {
-            apply(&mut state, &Command::internal(0, kind)).expect("applied");
+            apply(&mut state, &RaftCommand::internal(0, kind)).expect("applied");
         }
         let mut term = term(1);
         let inboxes = names.clone().map(|name| {
             let (sender, inbox) = mpsc::channel(1);
             term.observed.session_opened(name.clone(), 1, 1, 0);
-            term.sessions.insert(name, Outbox { serial: 1, instance: 1, sender });
+            term.sessions.insert(name, NodeOutbox { serial: 1, instance: 1, sender });
             inbox
         });
         term.close_unknown(&state, 5);

@@ -12,7 +12,7 @@ use tidewire_shared::{Fault, FaultKind, NodeName, Phase, Remedy, TableReport, Ta
 
 use super::neighbours::other_topics;
 use super::work::copy_shards;
-use super::{Leader, WorkError};
+use super::{LeaderHandle, WorkError};
 use crate::clock;
 
 /// Timeout for a node's response. A node answers at once, because it compares on another thread.
@@ -20,8 +20,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A verification that is running on a node. The node abandons it when the polls stop.
 #[derive(Debug)]
-pub(crate) struct Verification {
-    leader: Leader,
+pub(crate) struct RemoteVerification {
+    leader: LeaderHandle,
     id: u64,
     node: NodeName,
     task: TaskId,
@@ -29,9 +29,12 @@ pub(crate) struct Verification {
     began_at_ms: i64,
 }
 
-impl Verification {
+impl RemoteVerification {
     /// Returns the reported tables of a task, or an error if it cannot be verified right now.
-    pub(crate) fn tables(leader: &Leader, task: &Task) -> Result<Vec<TableReport>, WorkError> {
+    pub(crate) fn tables(
+        leader: &LeaderHandle,
+        task: &Task,
+    ) -> Result<Vec<TableReport>, WorkError> {
         let name = task.name();
         let wait = Remedy::run(
             "wait until it has caught up",
@@ -59,7 +62,7 @@ impl Verification {
     /// Starts to verify a task. `tables` are the reported tables of a CDC task, and empty for a
     /// copy task.
     pub(crate) async fn start(
-        leader: Leader,
+        leader: LeaderHandle,
         task: &Task,
         tables: &[TableReport],
         request: VerifyTaskRequest,
@@ -76,7 +79,7 @@ impl Verification {
 
     /// Starts a comparison of a copy's topics that samples the large ones.
     pub(super) async fn start_scheduled(
-        leader: Leader,
+        leader: LeaderHandle,
         task: &Task,
         request: VerifyTaskRequest,
     ) -> Result<Self, WorkError> {
@@ -86,7 +89,11 @@ impl Verification {
     }
 
     /// Adds the task to `start`, and sends the order.
-    async fn begin(leader: Leader, task: &Task, start: VerifyStart) -> Result<Self, WorkError> {
+    async fn begin(
+        leader: LeaderHandle,
+        task: &Task,
+        start: VerifyStart,
+    ) -> Result<Self, WorkError> {
         let state = leader.handle().state();
         let cut_over =
             state.topic_holds(task.name()).iter().filter(|(_, hold)| **hold != TopicHold::Paused);
@@ -160,7 +167,7 @@ impl Verification {
 /// Sends the first order of a verification. The owner of a CDC task gets it if possible, because
 /// only the owner can store the verdicts.
 async fn send_start(
-    leader: &Leader,
+    leader: &LeaderHandle,
     task: &Task,
     order: Verify,
 ) -> Result<VerifyTaskResponse, WorkError> {
@@ -181,7 +188,7 @@ async fn in_time<T>(order: impl Future<Output = Result<T, WorkError>>) -> Result
 }
 
 /// Returns the task's phase and the latest report of its shard's owner.
-fn status(leader: &Leader, task: &Task) -> Result<(Phase, Option<ShardReport>), WorkError> {
+fn status(leader: &LeaderHandle, task: &Task) -> Result<(Phase, Option<ShardReport>), WorkError> {
     let term = leader.lock();
     let term = term.as_ref().ok_or(WorkError::NotLeader)?;
     let report = task.shards().find_map(|(id, shard)| {

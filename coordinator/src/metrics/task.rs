@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use tidewire_coordinator_core::leader::alert::facts;
 use tidewire_coordinator_core::state::activity::Totals;
-use tidewire_coordinator_core::{ClusterState, DelayBasis, NodeLiveness, Now, Task};
+use tidewire_coordinator_core::{ClusterState, DelayBasis, LeaderTime, NodeLiveness, Task};
 use tidewire_metrics::Scrape;
 use tidewire_metrics::catalog::leader;
 use tidewire_shared::{Desired, Problem, TableReport, TableState, TopicHold, TopicProblem};
 
-use crate::leader::Term;
+use crate::leader::LeaderTerm;
 
 pub(super) fn collect(
     scrape: &mut Scrape,
     state: &ClusterState,
     task: &Task,
-    term: &Term,
-    now: Now,
+    term: &LeaderTerm,
+    now: LeaderTime,
 ) {
     let name = task.name().as_str();
     let facts = facts(task, (&term.observed, &term.idle_wal), now);
@@ -74,7 +74,7 @@ pub(super) fn collect(
 
 /// Whether an owner has yet to report to this leader. Until it does, the totals may be lower than
 /// those of the previous leader, which Prometheus would take for a counter reset.
-fn awaits_first_heartbeat(task: &Task, term: &Term, now: Now) -> bool {
+fn awaits_first_heartbeat(task: &Task, term: &LeaderTerm, now: LeaderTime) -> bool {
     task.shards().filter_map(|(_, shard)| shard.assignment()).any(|owner| {
         term.observed.session(&owner.node).is_none_or(|session| session.shards.is_none())
             && term.observed.liveness(&owner.node, now.mono_ms) != NodeLiveness::Gone

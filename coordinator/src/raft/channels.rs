@@ -17,9 +17,9 @@ const MAX_AGE: Duration = Duration::from_secs(10);
 
 /// Recently created channels, by address. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Channels(Arc<Mutex<BTreeMap<String, (Channel, Instant)>>>);
+pub(super) struct PeerChannels(Arc<Mutex<BTreeMap<String, (Channel, Instant)>>>);
 
-impl Channels {
+impl PeerChannels {
     /// Returns a channel to `address`, which reconnects by itself.
     pub(super) fn get(&self, dialer: &Dialer, address: &str) -> Result<Channel, Fault> {
         let mut channels = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -18,7 +18,7 @@ use tidewire_coordinator_core::state::stored::{
 use tidewire_coordinator_core::{ClusterState, CommandKind};
 use tidewire_shared::version;
 
-use super::types::{Entry, Proposal};
+use super::types::{Proposal, RaftEntry};
 
 const MAGIC: [u8; 4] = *b"TDWR";
 const HEADER_BYTES: usize = 14;
@@ -54,7 +54,7 @@ fn format_of(cluster_version: u32) -> u16 {
 }
 
 /// Returns the format in which log entries must be stored and sent.
-pub(super) fn format_of_entries<'e>(entries: impl IntoIterator<Item = &'e Entry>) -> u16 {
+pub(super) fn format_of_entries<'e>(entries: impl IntoIterator<Item = &'e RaftEntry>) -> u16 {
     let raised = entries.into_iter().filter_map(|entry| {
         let EntryPayload::Normal(Proposal::Command(command)) = &entry.payload else { return None };
         let CommandKind::RaiseClusterVersion { version } = command.kind else { return None };
@@ -161,7 +161,7 @@ fn checksum(version: u16, length: u32, body: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_coordinator_core::{Command, apply};
+    use tidewire_coordinator_core::{RaftCommand, apply};
 
     use super::*;
 
@@ -199,7 +199,7 @@ mod tests {
             (CommandKind::RaiseClusterVersion { version: 6 }, 12),
             (CommandKind::RaiseClusterVersion { version: 7 }, 13),
         ] {
-            apply(&mut state, &Command::internal(0, kind)).expect("done");
+            apply(&mut state, &RaftCommand::internal(0, kind)).expect("done");
             let bytes = encode_state(&state).expect("encode");
             assert_eq!(read_envelope(&bytes).expect("an envelope").0, format);
             assert_eq!(decode_state(&bytes).expect("decode"), state);

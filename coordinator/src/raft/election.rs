@@ -15,10 +15,10 @@ use tidewire_proto::peer::v1::peer_service_client::PeerServiceClient;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::handle::{Handle, is_leader};
-use super::types::{Member, MemberId};
+use super::handle::{RaftHandle, is_leader};
+use super::types::{MemberId, RaftMember};
 
-impl Handle {
+impl RaftHandle {
     /// Enables and disables elections until Raft stops. `interval` is the time between checks.
     pub(crate) async fn control_elections(self, interval: Duration) {
         let mut metrics = self.raft.metrics();
@@ -110,14 +110,19 @@ impl Handle {
     }
 
     /// Asks a voter until it agrees, and returns its ID.
-    async fn wait_for_grant(&self, id: MemberId, voter: &Member, interval: Duration) -> MemberId {
+    async fn wait_for_grant(
+        &self,
+        id: MemberId,
+        voter: &RaftMember,
+        interval: Duration,
+    ) -> MemberId {
         while !self.request_pre_vote(id, voter).await {
             tokio::time::sleep(interval).await;
         }
         id
     }
 
-    pub(super) async fn request_pre_vote(&self, member_id: MemberId, voter: &Member) -> bool {
+    pub(super) async fn request_pre_vote(&self, member_id: MemberId, voter: &RaftMember) -> bool {
         let Ok(channel) = self.channels.get(&self.dialer, &voter.address) else { return false };
         let request = request_for(Some(&self.identity.cluster), PreVoteRequest { member_id });
         let mut client = PeerServiceClient::new(channel);

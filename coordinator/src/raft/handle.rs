@@ -12,16 +12,16 @@ use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, RaftError};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, VoteRequest, VoteResponse,
 };
-use tidewire_coordinator_core::{ClusterState, Command, Outcome, Rejection};
+use tidewire_coordinator_core::{ClusterState, CommandOutcome, CommandRejection, RaftCommand};
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_tls::Dialer;
 use tokio::sync::{Mutex, RwLock, watch};
 
-use super::channels::Channels;
+use super::channels::PeerChannels;
 use super::disk_health::DiskHealth;
-use super::identity::Identity;
+use super::identity::CoordinatorIdentity;
 use super::network::{InstallResult, PeerContacts};
-use super::types::{Applied, Member, MemberId, Metrics, Proposal, Raft, TypeConfig};
+use super::types::{AppliedEntry, MemberId, Proposal, Raft, RaftMember, RaftMetrics, TypeConfig};
 use crate::clock;
 
 /// A proposal was not applied, or its outcome is unknown.
@@ -33,7 +33,7 @@ pub(crate) enum ProposeError {
     NotLeader(Option<String>),
     /// The state machine rejected the command, or the cluster version does not allow it.
     #[error(transparent)]
-    Rejected(Box<Rejection>),
+    Rejected(Box<CommandRejection>),
     /// No result arrived in time. The command may have been applied, or may still be.
     #[error("the outcome is unknown")]
     Unknown,
@@ -97,9 +97,9 @@ pub(crate) struct GroupStatus {
 
 /// A cheaply cloneable handle to the local Raft instance.
 #[derive(Clone)]
-pub(crate) struct Handle {
+pub(crate) struct RaftHandle {
     pub(super) raft: Raft,
-    pub(super) identity: Arc<Identity>,
+    pub(super) identity: Arc<CoordinatorIdentity>,
     pub(super) state: watch::Receiver<Arc<ClusterState>>,
     /// The index of the first entry in the term of the last applied entry.
     pub(super) term_start: Arc<AtomicU64>,
@@ -107,7 +107,7 @@ pub(crate) struct Handle {
     /// When this process last accepted an `AppendEntries` request, on the monotonic clock.
     pub(super) followed_ms: watch::Sender<Option<u64>>,
     pub(super) dialer: Dialer,
-    pub(super) channels: Channels,
+    pub(super) channels: PeerChannels,
     /// Held for the duration of a membership change or leadership transfer.
     pub(super) changes: Arc<Mutex<()>>,
     /// A lock that proposals in flight share. A leadership transfer takes it exclusively to stop
@@ -129,15 +129,18 @@ const READ_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long shutdown waits for the database files to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl std::fmt::Debug for Handle {
+impl std::fmt::Debug for RaftHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Handle").field("identity", &self.identity).finish_non_exhaustive()
     }
 }
 
-impl Handle {
+impl RaftHandle {
     /// Proposes a command and returns the result of applying it.
-    pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
+    pub(crate) async fn propose(
+        &self,
+        command: RaftCommand,
+    ) -> Result<CommandOutcome, ProposeError> {
         let allowed = self.state().check_version(&command.kind);
         allowed.map_err(|rejection| ProposeError::Rejected(Box::new(rejection)))?;
         let write = async {
@@ -147,11 +150,11 @@ impl Handle {
         let result = tokio::time::timeout(self.propose_timeout, write).await;
         match result {
             Ok(Ok(response)) => match response.data {
-                Applied::Command(Ok(outcome)) => Ok(outcome),
-                Applied::Command(Err(rejection)) => {
+                AppliedEntry::Command(Ok(outcome)) => Ok(outcome),
+                AppliedEntry::Command(Err(rejection)) => {
                     Err(ProposeError::Rejected(Box::new(rejection)))
                 }
-                Applied::Nothing => Err(ProposeError::Unknown),
+                AppliedEntry::Nothing => Err(ProposeError::Unknown),
             },
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => {
                 Err(ProposeError::NotLeader(to.leader_node.map(|leader| leader.address)))
@@ -198,7 +201,7 @@ impl Handle {
     }
 
     /// Returns this coordinator's identity.
-    pub(crate) fn identity(&self) -> &Identity {
+    pub(crate) fn identity(&self) -> &CoordinatorIdentity {
         &self.identity
     }
 
@@ -218,7 +221,7 @@ impl Handle {
     }
 
     /// Returns a receiver for the Raft metrics.
-    pub(crate) fn watch_raft(&self) -> watch::Receiver<Metrics> {
+    pub(crate) fn watch_raft(&self) -> watch::Receiver<RaftMetrics> {
         self.raft.metrics()
     }
 
@@ -264,7 +267,7 @@ impl Handle {
     }
 
     /// The leader, if it is live. Raft names the last leader until an election starts.
-    pub(crate) fn leader(&self) -> Option<Member> {
+    pub(crate) fn leader(&self) -> Option<RaftMember> {
         let (_, leader) = leader_of(&self.raft.metrics().borrow())?;
         self.has_live_leader().then_some(leader)
     }
@@ -408,11 +411,11 @@ impl Handle {
     }
 }
 
-pub(super) fn is_leader(metrics: &Metrics) -> bool {
+pub(super) fn is_leader(metrics: &RaftMetrics) -> bool {
     metrics.state == ServerState::Leader && metrics.current_leader == Some(metrics.id)
 }
 
-fn leader_of(metrics: &Metrics) -> Option<(MemberId, Member)> {
+fn leader_of(metrics: &RaftMetrics) -> Option<(MemberId, RaftMember)> {
     let id = metrics.current_leader?;
     let member = metrics.membership_config.membership().get_node(&id)?;
     Some((id, member.clone()))

@@ -10,7 +10,7 @@ use super::types::MemberId;
 
 /// The identity stored in a coordinator's data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Identity {
+pub(crate) struct CoordinatorIdentity {
     /// The Raft member ID.
     pub(crate) id: MemberId,
     /// The name under which the coordinator joined.

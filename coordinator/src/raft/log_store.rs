@@ -19,9 +19,9 @@ use tokio::sync::watch;
 
 use super::codec::{self, CodecError};
 use super::disk::{Disk, DiskError, damaged, unreadable};
-use super::identity::Identity;
+use super::identity::CoordinatorIdentity;
 use super::snapshot::SnapshotStore;
-use super::types::{Entry, LogId, StorageError, StorageIOError, TypeConfig, Vote};
+use super::types::{LogId, RaftEntry, StorageError, StorageIOError, TypeConfig, Vote};
 
 const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
 const METADATA: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("marks");
@@ -100,7 +100,7 @@ impl LogStore {
             if expected.is_some_and(|next| next != index) {
                 return Err(format!("log entries before {index} are missing").into());
             }
-            let entry: Entry = codec::decode(bytes.value()).map_err(|error| match error {
+            let entry: RaftEntry = codec::decode(bytes.value()).map_err(|error| match error {
                 CodecError::OtherFormat(_) => DiskError::from(error),
                 _ => format!("log entry {index}: {error}").into(),
             })?;
@@ -117,12 +117,15 @@ impl LogStore {
     }
 
     /// Returns the stored identity, if this coordinator has joined a cluster.
-    pub(crate) fn identity(&self) -> Result<Option<Identity>, DiskError> {
+    pub(crate) fn identity(&self) -> Result<Option<CoordinatorIdentity>, DiskError> {
         self.metadata(IDENTITY)
     }
 
     /// Persists this coordinator's identity.
-    pub(crate) async fn set_identity(&self, identity: &Identity) -> Result<(), DiskError> {
+    pub(crate) async fn set_identity(
+        &self,
+        identity: &CoordinatorIdentity,
+    ) -> Result<(), DiskError> {
         self.set_metadata(IDENTITY, identity).await
     }
 
@@ -151,7 +154,7 @@ impl LogStore {
         &self,
         range: R,
         bytes_max: usize,
-    ) -> Result<Vec<Entry>, DiskError> {
+    ) -> Result<Vec<RaftEntry>, DiskError> {
         let transaction = self.disk.read()?;
         let Some(table) = existing(transaction.open_table(ENTRIES))? else { return Ok(Vec::new()) };
         let mut entries = Vec::new();
@@ -172,7 +175,7 @@ impl LogStore {
         let transaction = self.disk.read()?;
         let Some(table) = existing(transaction.open_table(ENTRIES))? else { return Ok(None) };
         let Some((_, bytes)) = table.last()? else { return Ok(None) };
-        let entry: Entry = codec::decode(bytes.value())?;
+        let entry: RaftEntry = codec::decode(bytes.value())?;
         Ok(Some(entry.log_id))
     }
 }
@@ -203,7 +206,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> Result<Vec<RaftEntry>, StorageError> {
         self.entries(range, usize::MAX).map_err(read_error)
     }
 
@@ -211,7 +214,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         start: u64,
         end: u64,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> Result<Vec<RaftEntry>, StorageError> {
         self.entries(start..end, BATCH_BYTES).map_err(read_error)
     }
 }
@@ -264,7 +267,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         callback: LogFlushed<TypeConfig>,
     ) -> Result<(), StorageError>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut records = Vec::new();

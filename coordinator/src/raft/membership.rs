@@ -4,8 +4,8 @@
 //! Once it has caught up, the current leader promotes it and, in the same change, removes any older
 //! member with the same name. No other state is kept between the two steps.
 //!
-//! Every change goes through a [`Change`], of which only one exists at a time. Two changes that are
-//! each safe alone therefore cannot lose the quorum together.
+//! Every change goes through a [`MembershipPermit`], of which only one exists at a time. Two
+//! changes that are each safe alone therefore cannot lose the quorum together.
 
 mod maintain;
 mod quorum;
@@ -16,14 +16,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use openraft::ChangeMembers;
-use tidewire_coordinator_core::{Command, CommandKind, Rejection, RejectionCode, RequestId};
+use tidewire_coordinator_core::{
+    CommandKind, CommandRejection, RaftCommand, RejectionCode, RequestId,
+};
 use tidewire_shared::Remedy;
 use tokio::sync::MutexGuard;
 
 pub(super) use registration::check_not_running;
 
-use super::handle::{Handle, ProposeError};
-use super::types::{Member, MemberId, Membership, Proposal};
+use super::handle::{ProposeError, RaftHandle};
+use super::types::{MemberId, Proposal, RaftMember, RaftMembership};
 use crate::clock;
 
 /// Limit on the coordinators of one cluster, including learners.
@@ -37,7 +39,7 @@ pub(crate) enum ChangeError {
     NotLeader(Option<String>),
     /// The change is invalid or unsafe.
     #[error(transparent)]
-    Refused(Box<Rejection>),
+    Refused(Box<CommandRejection>),
     /// The change did not commit in time. Retrying is safe.
     #[error("could not commit the membership change: {0}")]
     NotCommitted(String),
@@ -49,7 +51,7 @@ fn rejected(
     message: &str,
     remedy: impl Into<Remedy>,
 ) -> ChangeError {
-    let rejection = Rejection::new(code, format!("coordinator {name}"), message);
+    let rejection = CommandRejection::new(code, format!("coordinator {name}"), message);
     ChangeError::Refused(Box::new(rejection.with_remedy(remedy)))
 }
 
@@ -65,17 +67,20 @@ fn conflict(name: &str, message: &str, remedy: impl Into<Remedy>) -> ChangeError
 
 /// The leader's exclusive permit to change the membership or transfer the leadership.
 #[derive(Debug)]
-pub(crate) struct Change<'a> {
-    handle: &'a Handle,
+pub(crate) struct MembershipPermit<'a> {
+    handle: &'a RaftHandle,
     /// The caller's name for the audit log; empty for the cluster's own changes.
     by: &'a str,
     _exclusive: MutexGuard<'a, ()>,
 }
 
-impl Handle {
+impl RaftHandle {
     /// Waits until no other change is in progress. `by` names the caller in the audit log.
-    pub(crate) async fn begin_change<'a>(&'a self, by: &'a str) -> Result<Change<'a>, ChangeError> {
-        let change = Change { handle: self, by, _exclusive: self.changes.lock().await };
+    pub(crate) async fn begin_change<'a>(
+        &'a self,
+        by: &'a str,
+    ) -> Result<MembershipPermit<'a>, ChangeError> {
+        let change = MembershipPermit { handle: self, by, _exclusive: self.changes.lock().await };
         if self.leader_term().is_none() {
             return Err(self.not_leader());
         }
@@ -90,7 +95,7 @@ impl Handle {
     /// Adds a starting coordinator as a learner and returns its member ID.
     pub(crate) async fn admit(
         &self,
-        member: Member,
+        member: RaftMember,
         supported_version: u32,
     ) -> Result<MemberId, ChangeError> {
         let change = self.begin_change("").await?;
@@ -118,7 +123,7 @@ impl Handle {
     }
 
     /// Returns the newest membership in the local log, which may be uncommitted.
-    pub(super) fn membership(&self) -> Membership {
+    pub(super) fn membership(&self) -> RaftMembership {
         self.raft.metrics().borrow().membership_config.membership().clone()
     }
 
@@ -138,12 +143,12 @@ impl Handle {
     }
 }
 
-impl Change<'_> {
+impl MembershipPermit<'_> {
     /// Registers a coordinator that has yet to start. Returns false if it is already registered.
     ///
     /// It is added as a learner, which reserves its name and address. When the coordinator joins,
     /// it replaces that learner under a new member ID, so that no ID is ever given out twice.
-    pub(crate) async fn add(&self, member: Member) -> Result<bool, ChangeError> {
+    pub(crate) async fn add(&self, member: RaftMember) -> Result<bool, ChangeError> {
         let membership = self.handle.membership();
         match membership.nodes().filter(|(_, other)| other.name == member.name).last() {
             None => self.add_learner(member, "add").await.map(|_| true),
@@ -211,7 +216,7 @@ impl Change<'_> {
         let object = format!("coordinator {name}");
         tracing::info!(by = self.by, refused, "{object}: {action}");
         let kind = CommandKind::RecordAction { object, action: action.to_owned(), refused };
-        let command = Command { request_id, ..Command::internal(clock::wall_ms(), kind) };
+        let command = RaftCommand { request_id, ..RaftCommand::internal(clock::wall_ms(), kind) };
         match self.handle.propose(command.requested_by(self.by)).await {
             // Cluster version 1 rejects the entry. The change must still be possible, because a
             // dead member prevents finalizing the upgrade.
@@ -221,7 +226,7 @@ impl Change<'_> {
         }
     }
 
-    async fn add_learner(&self, member: Member, verb: &str) -> Result<MemberId, ChangeError> {
+    async fn add_learner(&self, member: RaftMember, verb: &str) -> Result<MemberId, ChangeError> {
         self.check_address_is_free(&member)?;
         let mut names = self.names();
         if names.insert(member.name.clone()) && names.len() > MEMBERS_MAX {
@@ -237,14 +242,14 @@ impl Change<'_> {
         Ok(id)
     }
 
-    fn check_address_is_free(&self, member: &Member) -> Result<(), ChangeError> {
-        let Member { name, address } = member;
+    fn check_address_is_free(&self, member: &RaftMember) -> Result<(), ChangeError> {
+        let RaftMember { name, address } = member;
         let membership = self.handle.membership();
         let mut others =
             membership.nodes().map(|(_, member)| member).filter(|member| member.name != *name);
         match others.find(|other| other.address.eq_ignore_ascii_case(address)) {
             None => Ok(()),
-            Some(Member { name: owner, .. }) => Err(conflict(
+            Some(RaftMember { name: owner, .. }) => Err(conflict(
                 name,
                 &format!("the address {address} belongs to coordinator {owner}"),
                 Remedy::from("use another address").or(Remedy::run(
@@ -272,8 +277,11 @@ impl Change<'_> {
         Ok(ids)
     }
 
-    /// Commits a change, and waits until [`Handle::membership`] includes it.
-    async fn commit(&self, changes: ChangeMembers<MemberId, Member>) -> Result<(), ChangeError> {
+    /// Commits a change, and waits until [`RaftHandle::membership`] includes it.
+    async fn commit(
+        &self,
+        changes: ChangeMembers<MemberId, RaftMember>,
+    ) -> Result<(), ChangeError> {
         tracing::debug!(?changes, "changing the Raft membership");
         let handle = self.handle;
         let raft = &self.handle.raft;

@@ -23,8 +23,8 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::codec;
-use super::outage::Outage;
-use super::types::{Member, MemberId, TypeConfig};
+use super::outage::PeerOutage;
+use super::types::{MemberId, RaftMember, TypeConfig};
 use crate::clock;
 
 /// Minimum age at which a channel is replaced after a failed request. A younger channel is kept,
@@ -35,11 +35,11 @@ const SLOW_LINK_BYTES_PER_MS: u64 = 250;
 
 pub(super) type AppendResult = Result<AppendEntriesResponse<MemberId>, RpcError>;
 pub(super) type RpcError<E = openraft::error::Infallible> =
-    RPCError<MemberId, Member, RaftError<MemberId, E>>;
+    RPCError<MemberId, RaftMember, RaftError<MemberId, E>>;
 
 /// A Raft message with its destination cluster and member.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Addressed<T> {
+pub(crate) struct AddressedMessage<T> {
     pub(crate) cluster: ClusterId,
     pub(crate) to: MemberId,
     pub(crate) message: T,
@@ -58,7 +58,7 @@ struct PeerContact {
     responded_ms: Option<u64>,
     /// Send time of the latest request for which the peer accepted this coordinator as leader.
     acked_ms: Option<u64>,
-    outage: Outage,
+    outage: PeerOutage,
 }
 
 impl PeerContacts {
@@ -73,7 +73,11 @@ impl PeerContacts {
     }
 
     /// Records a response, and logs the end of a reported outage.
-    pub(super) fn record_response(&self, peer: MemberId, Member { name, address }: &Member) {
+    pub(super) fn record_response(
+        &self,
+        peer: MemberId,
+        RaftMember { name, address }: &RaftMember,
+    ) {
         let recovered = self.update(peer, |contact| {
             contact.responded_ms = Some(clock::mono_ms());
             contact.outage.end()
@@ -84,11 +88,11 @@ impl PeerContacts {
     }
 
     /// Records a failed request, and logs the outage if a report is due.
-    pub(super) fn record_failure(&self, peer: MemberId, member: &Member, error: &str) {
+    pub(super) fn record_failure(&self, peer: MemberId, member: &RaftMember, error: &str) {
         if let Some(failed_requests) =
             self.update(peer, |contact| contact.outage.fail(clock::mono_ms()))
         {
-            let Member { name, address } = member;
+            let RaftMember { name, address } = member;
             let error = dns_problem(address).unwrap_or_else(|| error.to_owned());
             tracing::warn!(%address, failed_requests, error, "coordinator {name} is unreachable");
         }
@@ -118,18 +122,18 @@ pub(crate) async fn is_up(dialer: &Dialer, address: &str) -> bool {
 
 /// State shared by all peer connections.
 #[derive(Clone, Debug)]
-pub(crate) struct Network {
+pub(crate) struct PeerNetwork {
     cluster: ClusterId,
     contacts: PeerContacts,
     dialer: Dialer,
-    /// The channels of [`Connection::shared`], by address.
+    /// The channels of [`PeerConnection::shared`], by address.
     shared: Arc<Mutex<BTreeMap<String, Weak<CachedChannel>>>>,
 }
 
 /// A channel and the time of its creation.
 type CachedChannel = Mutex<Option<(Channel, Instant)>>;
 
-impl Network {
+impl PeerNetwork {
     pub(crate) fn new(cluster: ClusterId, contacts: PeerContacts, dialer: Dialer) -> Self {
         Self { cluster, contacts, dialer, shared: Arc::default() }
     }
@@ -137,22 +141,23 @@ impl Network {
 
 /// A connection to one other coordinator. Clones share it.
 #[derive(Clone, Debug)]
-pub(super) struct Connection {
-    network: Network,
+pub(super) struct PeerConnection {
+    network: PeerNetwork,
     pub(super) target: MemberId,
-    member: Member,
+    member: RaftMember,
     channel: Arc<CachedChannel>,
 }
 
-impl Connection {
+impl PeerConnection {
     /// Creates a connection that dials on first use.
-    pub(super) fn new(network: &Network, target: MemberId, member: &Member) -> Self {
+    pub(super) fn new(network: &PeerNetwork, target: MemberId, member: &RaftMember) -> Self {
         Self { network: network.clone(), target, member: member.clone(), channel: Arc::default() }
     }
 
-    /// Like [`Connection::new`], but reuses the channel of any other shared connection to the peer.
-    /// openraft creates a client for every linearizable read, which must not cost a TLS handshake.
-    pub(super) fn shared(network: &Network, target: MemberId, member: &Member) -> Self {
+    /// Like [`PeerConnection::new`], but reuses the channel of any other shared connection to the
+    /// peer. openraft creates a client for every linearizable read, which must not cost a TLS
+    /// handshake.
+    pub(super) fn shared(network: &PeerNetwork, target: MemberId, member: &RaftMember) -> Self {
         let mut shared = network.shared.lock().unwrap_or_else(PoisonError::into_inner);
         shared.retain(|_, channel| channel.strong_count() > 0);
         let channel = shared.get(&member.address).and_then(Weak::upgrade).unwrap_or_default();
@@ -185,9 +190,9 @@ impl Connection {
         format: u16,
         message: T,
         timeout: Duration,
-    ) -> Result<R, RPCError<MemberId, Member, E>> {
+    ) -> Result<R, RPCError<MemberId, RaftMember, E>> {
         let cluster = self.network.cluster.clone();
-        let addressed = Addressed { cluster, to: self.target, message };
+        let addressed = AddressedMessage { cluster, to: self.target, message };
         let body =
             codec::encode_as(format, &addressed).map_err(|error| NetworkError::new(&error))?;
         let timeout = timeout + Duration::from_millis(body.len() as u64 / SLOW_LINK_BYTES_PER_MS);

@@ -7,13 +7,13 @@ const FAILURES_MIN: u64 = 3;
 
 /// The consecutive failed requests to one peer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Outage {
+pub(super) struct PeerOutage {
     failures: u64,
     reported: bool,
     next_report_ms: u64,
 }
 
-impl Outage {
+impl PeerOutage {
     /// Counts a failure. Returns the number of consecutive failures if a warning is due.
     pub(super) fn fail(&mut self, now_ms: u64) -> Option<u64> {
         self.failures += 1;
@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn outage_is_reported_once_a_minute_and_its_end_once() {
-        let mut outage = Outage::default();
+        let mut outage = PeerOutage::default();
         let reports: Vec<_> = (0..130).filter_map(|second| outage.fail(second * 1_000)).collect();
         assert_eq!(reports, [3, 63, 123]);
         assert!(outage.end());

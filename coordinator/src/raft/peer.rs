@@ -16,8 +16,8 @@ use openraft::raft::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::codec::OLDEST_FORMAT;
-use super::network::{AppendResult, Connection, InstallResult, Network, RpcError};
-use super::types::{LogId, Member, MemberId, TypeConfig, Vote};
+use super::network::{AppendResult, InstallResult, PeerConnection, PeerNetwork, RpcError};
+use super::types::{LogId, MemberId, RaftMember, TypeConfig, Vote};
 
 /// Pause before an unreachable peer is tried again. It is short, because a restarted peer is back
 /// soon.
@@ -27,12 +27,12 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
-impl RaftNetworkFactory<TypeConfig> for Network {
+impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
     type Network = Peer;
 
-    async fn new_client(&mut self, target: MemberId, node: &Member) -> Peer {
-        let control = Connection::shared(self, target, node);
-        Peer { control, data: Connection::new(self, target, node), transfer: None }
+    async fn new_client(&mut self, target: MemberId, node: &RaftMember) -> Peer {
+        let control = PeerConnection::shared(self, target, node);
+        Peer { control, data: PeerConnection::new(self, target, node), transfer: None }
     }
 }
 
@@ -40,9 +40,9 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 #[derive(Debug)]
 pub(crate) struct Peer {
     /// Carries heartbeats and votes.
-    control: Connection,
+    control: PeerConnection,
     /// Carries entries and snapshots.
-    data: Connection,
+    data: PeerConnection,
     transfer: Option<Transfer>,
 }
 
@@ -56,7 +56,7 @@ struct Transfer {
 }
 
 impl Transfer {
-    fn start(connection: Connection, request: Append, last: LogId, timeout: Duration) -> Self {
+    fn start(connection: PeerConnection, request: Append, last: LogId, timeout: Duration) -> Self {
         let vote = request.vote;
         let previous = request.prev_log_id;
         let task = tokio::spawn(async move { connection.append(request, timeout).await });
@@ -83,7 +83,7 @@ impl Transfer {
 
 /// Sends a heartbeat in place of a transfer that is still running, and acknowledges no new entry.
 async fn interim_heartbeat(
-    connection: &Connection,
+    connection: &PeerConnection,
     heartbeat: Append,
     option: &RPCOption,
 ) -> AppendResult {

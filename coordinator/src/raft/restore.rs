@@ -9,10 +9,10 @@ use tidewire_coordinator_core::{ClusterState, apply};
 
 use super::codec;
 use super::disk::DiskError;
-use super::identity::Identity;
+use super::identity::CoordinatorIdentity;
 use super::log_store::LogStore;
 use super::snapshot::{SnapshotStore, StoredSnapshot};
-use super::types::{LogId, Member, Proposal, SnapshotMeta, StoredMembership, Vote};
+use super::types::{LogId, Proposal, RaftMember, SnapshotMeta, StoredMembership, Vote};
 
 /// The log file and the snapshot file of a data directory.
 pub(crate) const DATA_FILES: [&str; 2] = ["log.redb", "state.redb"];
@@ -48,7 +48,7 @@ pub(crate) async fn read_state(directory: &Path) -> Result<ClusterState, DiskErr
 /// higher ones. The member registers its address when it starts.
 pub(crate) async fn write_sole_voter(
     directory: &Path,
-    identity: &Identity,
+    identity: &CoordinatorIdentity,
     state: &ClusterState,
 ) -> Result<(), DiskError> {
     let [log, snapshots] = DATA_FILES.map(|name| directory.join(name));
@@ -56,7 +56,7 @@ pub(crate) async fn write_sole_voter(
     let (snapshots, _) = SnapshotStore::open(&snapshots)?;
     let id = identity.id;
     let last = LogId::new(CommittedLeaderId::new(1, id), id);
-    let member = Member { name: identity.name.clone(), address: String::new() };
+    let member = RaftMember { name: identity.name.clone(), address: String::new() };
     let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, member)]));
     let meta = SnapshotMeta {
         last_log_id: Some(last),

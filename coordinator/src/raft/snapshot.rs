@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::codec;
 use super::disk::{Disk, DiskError, unreadable};
-use super::identity::Identity;
+use super::identity::CoordinatorIdentity;
 use super::types::{LogId, SnapshotMeta};
 
 const RECORDS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("snapshot");
@@ -101,13 +101,16 @@ impl SnapshotStore {
     }
 
     /// Returns the stored identity. Both files hold a copy so that the loss of either is detected.
-    pub(crate) fn identity(&self) -> Result<Option<Identity>, DiskError> {
+    pub(crate) fn identity(&self) -> Result<Option<CoordinatorIdentity>, DiskError> {
         let [Some(bytes)] = self.records([IDENTITY])? else { return Ok(None) };
         Ok(Some(codec::decode(&bytes)?))
     }
 
     /// Persists this coordinator's identity.
-    pub(crate) async fn set_identity(&self, identity: &Identity) -> Result<(), DiskError> {
+    pub(crate) async fn set_identity(
+        &self,
+        identity: &CoordinatorIdentity,
+    ) -> Result<(), DiskError> {
         let bytes = codec::encode(identity)?;
         self.disk
             .write(move |transaction| {

@@ -11,16 +11,16 @@ use tidewire_coordinator_core::ClusterState;
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_tls::Dialer;
 
-use super::channels::Channels;
+use super::channels::PeerChannels;
 use super::disk::damaged;
-use super::handle::Handle;
-use super::identity::Identity;
+use super::handle::RaftHandle;
+use super::identity::CoordinatorIdentity;
 use super::log_store::LogStore;
 use super::membership::check_not_running;
-use super::network::{Network, PeerContacts};
+use super::network::{PeerContacts, PeerNetwork};
 use super::snapshot::{SnapshotStore, StoredSnapshot};
 use super::state_machine::StateMachine;
-use super::types::{Member, MemberId, Raft, StorageError, Vote};
+use super::types::{MemberId, Raft, RaftMember, StorageError, Vote};
 use crate::config::TimingConfig;
 
 /// The member ID of the coordinator that creates a cluster. Every other member's ID is the log
@@ -38,14 +38,14 @@ const CHUNK_TIMEOUT_MS: u64 = 10_000;
 
 /// A coordinator's persistent storage.
 #[derive(Debug)]
-pub(crate) struct Stores {
+pub(crate) struct RaftStores {
     log: LogStore,
     snapshots: SnapshotStore,
     newest: Option<(StoredSnapshot, ClusterState)>,
-    identity: Option<Identity>,
+    identity: Option<CoordinatorIdentity>,
 }
 
-impl Stores {
+impl RaftStores {
     /// Opens the log and snapshot files and verifies every record.
     ///
     /// # Errors
@@ -78,12 +78,15 @@ impl Stores {
     }
 
     /// Returns the stored identity, if this coordinator has joined a cluster.
-    pub(crate) fn identity(&self) -> Option<&Identity> {
+    pub(crate) fn identity(&self) -> Option<&CoordinatorIdentity> {
         self.identity.as_ref()
     }
 
     /// Permanently records this coordinator's identity in both files.
-    pub(crate) async fn become_member(&mut self, identity: Identity) -> Result<(), Fault> {
+    pub(crate) async fn become_member(
+        &mut self,
+        identity: CoordinatorIdentity,
+    ) -> Result<(), Fault> {
         let failed = |error| Fault::new(FaultKind::Internal, "data directory", error);
         self.snapshots.set_identity(&identity).await.map_err(failed)?;
         self.log.set_identity(&identity).await.map_err(failed)?;
@@ -91,22 +94,23 @@ impl Stores {
         Ok(())
     }
 
-    /// Starts Raft as the given member. It campaigns only while [`Handle::control_elections`] runs.
+    /// Starts Raft as the given member. It campaigns only while [`RaftHandle::control_elections`]
+    /// runs.
     ///
     /// # Errors
     /// Fails if a file cannot be written, or this coordinator is already running at another
     /// address.
     pub(crate) async fn start(
         self,
-        identity: Identity,
+        identity: CoordinatorIdentity,
         address: &str,
         timing: &TimingConfig,
         dialer: &Dialer,
-    ) -> Result<Handle, Fault> {
+    ) -> Result<RaftHandle, Fault> {
         let id = identity.id;
-        let me = Member { name: identity.name.clone(), address: address.to_owned() };
+        let me = RaftMember { name: identity.name.clone(), address: address.to_owned() };
         let contacts = PeerContacts::default();
-        let network = Network::new(identity.cluster.clone(), contacts.clone(), dialer.clone());
+        let network = PeerNetwork::new(identity.cluster.clone(), contacts.clone(), dialer.clone());
         let log_health = self.log.disk().health();
         let snapshot_health = self.snapshots.disk().health();
         #[cfg(test)]
@@ -141,7 +145,7 @@ impl Stores {
             raft.initialize(members).await.map_err(stopped)?;
         }
 
-        Ok(Handle {
+        Ok(RaftHandle {
             raft,
             identity: Arc::new(identity),
             state,
@@ -149,7 +153,7 @@ impl Stores {
             contacts,
             followed_ms: tokio::sync::watch::Sender::default(),
             dialer: dialer.clone(),
-            channels: Channels::default(),
+            channels: PeerChannels::default(),
             changes: Arc::default(),
             proposals: Arc::default(),
             log_health,
@@ -185,7 +189,7 @@ fn settings(timing: &TimingConfig) -> Result<openraft::Config, Fault> {
         snapshot_max_chunk_size: CHUNK_BYTES,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(ENTRIES_PER_SNAPSHOT),
         max_in_snapshot_log_to_keep: ENTRIES_KEPT,
-        // `Handle::control_elections` enables elections when they are needed.
+        // `RaftHandle::control_elections` enables elections when they are needed.
         enable_elect: false,
         ..openraft::Config::default()
     };

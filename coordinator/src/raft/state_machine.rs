@@ -17,8 +17,8 @@ use super::codec;
 use super::disk::DiskError;
 use super::snapshot::{SnapshotStore, StoredSnapshot};
 use super::types::{
-    Applied, Entry, LogId, Proposal, Snapshot, SnapshotMeta, StorageError, StorageIOError,
-    StoredMembership, TypeConfig,
+    AppliedEntry, LogId, Proposal, RaftEntry, RaftSnapshot, SnapshotMeta, StorageError,
+    StorageIOError, StoredMembership, TypeConfig,
 };
 
 /// The replicated state and the last applied log entry.
@@ -53,21 +53,21 @@ impl StateMachine {
         Arc::clone(&self.term_start)
     }
 
-    fn apply_entry(&mut self, entry: Entry) -> Applied {
+    fn apply_entry(&mut self, entry: RaftEntry) -> AppliedEntry {
         self.applied = Some(entry.log_id);
         match entry.payload {
             // A leader begins its term with a blank entry.
             EntryPayload::Blank => {
                 self.term_start.store(entry.log_id.index, Ordering::Relaxed);
-                Applied::Nothing
+                AppliedEntry::Nothing
             }
-            EntryPayload::Normal(Proposal::TakeMemberId) => Applied::Nothing,
+            EntryPayload::Normal(Proposal::TakeMemberId) => AppliedEntry::Nothing,
             EntryPayload::Membership(members) => {
                 self.membership = StoredMembership::new(Some(entry.log_id), members);
-                Applied::Nothing
+                AppliedEntry::Nothing
             }
             EntryPayload::Normal(Proposal::Command(command)) => {
-                Applied::Command(apply(Arc::make_mut(&mut self.state), &command))
+                AppliedEntry::Command(apply(Arc::make_mut(&mut self.state), &command))
             }
         }
     }
@@ -80,9 +80,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok((self.applied, self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Applied>, StorageError>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<AppliedEntry>, StorageError>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let applied = entries.into_iter().map(|entry| self.apply_entry(entry)).collect();
@@ -124,12 +124,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot>, StorageError> {
         let newest = self
             .store
             .newest()
             .map_err(|error| StorageIOError::read_snapshot(None, AnyError::error(error)))?;
-        Ok(newest.map(|stored| Snapshot {
+        Ok(newest.map(|stored| RaftSnapshot {
             meta: stored.meta,
             snapshot: Box::new(Cursor::new(stored.bytes)),
         }))
@@ -146,7 +146,7 @@ pub(crate) struct Builder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
+    async fn build_snapshot(&mut self) -> Result<RaftSnapshot, StorageError> {
         let snapshot_id = self.applied.map_or_else(String::new, |id| id.to_string());
         let meta = SnapshotMeta {
             last_log_id: self.applied,
@@ -157,7 +157,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             .map_err(|error| write_error(&meta, error.into()))?;
         let stored = StoredSnapshot { meta: meta.clone(), bytes: bytes.clone() };
         self.store.save(stored).await.map_err(|error| write_error(&meta, error))?;
-        Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) })
+        Ok(RaftSnapshot { meta, snapshot: Box::new(Cursor::new(bytes)) })
     }
 }
 

@@ -14,7 +14,7 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload, RaftLogReader};
 use tempfile::TempDir;
-use tidewire_coordinator_core::{ClusterState, Command, CommandKind};
+use tidewire_coordinator_core::{ClusterState, CommandKind, RaftCommand};
 use tidewire_shared::Period;
 use tidewire_tls::Dialer;
 
@@ -22,10 +22,10 @@ use super::codec;
 use super::log_store::LogStore;
 use super::restore::DATA_FILES;
 use super::snapshot::{SnapshotStore, StoredSnapshot};
-use super::start::Stores;
+use super::start::RaftStores;
 use super::state_machine::StateMachine;
-use super::types::{Entry, LogId, Proposal, SnapshotMeta, StorageError, TypeConfig, Vote};
-use super::{Handle, Identity};
+use super::types::{LogId, Proposal, RaftEntry, SnapshotMeta, StorageError, TypeConfig, Vote};
+use super::{CoordinatorIdentity, RaftHandle};
 use crate::TimingConfig;
 
 struct OnDisk;
@@ -46,20 +46,20 @@ fn openraft_storage_suite_passes() {
     Suite::test_all(OnDisk).expect("suite");
 }
 
-fn identity(id: u64) -> Identity {
-    Identity { id, name: format!("c{id}"), cluster: "c1".parse().expect("cluster ID") }
+fn identity(id: u64) -> CoordinatorIdentity {
+    CoordinatorIdentity { id, name: format!("c{id}"), cluster: "c1".parse().expect("cluster ID") }
 }
 
 /// Starts a member of cluster `c1` with the default heartbeat interval. Its election and proposal
 /// timeouts outlast any stall of a busy machine.
-async fn start(directory: &Path, id: u64) -> Result<Handle, tidewire_shared::Fault> {
+async fn start(directory: &Path, id: u64) -> Result<RaftHandle, tidewire_shared::Fault> {
     let timing = TimingConfig {
         election_min: Period::from_mins(10),
         election_max: Period::from_mins(11),
         propose_timeout: Period::from_mins(1),
         ..TimingConfig::default()
     };
-    let mut stores = Stores::open(directory)?;
+    let mut stores = RaftStores::open(directory)?;
     stores.become_member(identity(id)).await?;
     let handle = stores.start(identity(id), "127.0.0.1:0", &timing, &Dialer::plaintext()).await?;
     tokio::spawn(handle.clone().control_elections(timing.raft_heartbeat.duration()));
@@ -67,18 +67,18 @@ async fn start(directory: &Path, id: u64) -> Result<Handle, tidewire_shared::Fau
 }
 
 /// Starts the only member of a cluster at version 1.
-async fn start_leader(directory: &Path) -> Handle {
+async fn start_leader(directory: &Path) -> RaftHandle {
     let leader = start(directory, 1).await.expect("start");
     leader.raft.wait(None).current_leader(1, "election").await.expect("election");
     let bootstrap = CommandKind::Bootstrap { cluster: leader.identity().cluster.clone() };
-    leader.propose(Command::internal(0, bootstrap)).await.expect("bootstrap");
+    leader.propose(RaftCommand::internal(0, bootstrap)).await.expect("bootstrap");
     leader
 }
 
-fn entry(index: u64) -> Entry {
+fn entry(index: u64) -> RaftEntry {
     let cluster = "c1".parse().expect("cluster id");
-    let command = Command::internal(7, CommandKind::Bootstrap { cluster });
-    Entry {
+    let command = RaftCommand::internal(7, CommandKind::Bootstrap { cluster });
+    RaftEntry {
         log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
         payload: EntryPayload::Normal(Proposal::Command(Box::new(command))),
     }
@@ -183,16 +183,16 @@ async fn a_truncated_file_is_refused() {
     start(directory.path(), 1).await.expect("start").shut_down().await;
     let path = directory.path().join("log.redb");
     let bytes = std::fs::read(&path).expect("read");
-    assert_eq!(Stores::open(directory.path()).expect("opens").identity(), Some(&identity(1)));
+    assert_eq!(RaftStores::open(directory.path()).expect("opens").identity(), Some(&identity(1)));
     let length = bytes.len();
     for keep in [length - 1, length - 4096, length / 2, 4096, 100, 0] {
         replace_file(&path, &bytes[..keep]);
-        let fault = Stores::open(directory.path()).expect_err("refused");
+        let fault = RaftStores::open(directory.path()).expect_err("refused");
         assert!(fault.object.contains("log.redb"), "{keep}: {fault:?}");
         assert!(fault.remedy.text().contains("--join"), "{keep}: {fault:?}");
     }
     std::fs::remove_file(&path).expect("remove");
-    assert!(Stores::open(directory.path()).is_err(), "a lost log is refused");
+    assert!(RaftStores::open(directory.path()).is_err(), "a lost log is refused");
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn new_and_existing_files_are_private() {
     let files = DATA_FILES.map(|name| directory.join(name));
     let mode = |path: &Path| path.metadata().expect("metadata").permissions().mode() & 0o777;
     for _ in ["new", "readable by everyone"] {
-        drop(Stores::open(&directory).expect("open"));
+        drop(RaftStores::open(&directory).expect("open"));
         for file in &files {
             assert_eq!(mode(file), 0o600, "{}", file.display());
             std::fs::set_permissions(file, PermissionsExt::from_mode(0o644)).expect("chmod");

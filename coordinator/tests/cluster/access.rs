@@ -15,7 +15,7 @@ use tidewire_proto::membership::v1::membership_service_client::MembershipService
 use tidewire_proto::node::v1::{ConfirmOwnershipRequest, FromNode, Register, WorkDone, from_node};
 use tidewire_proto::raft::v1::{Envelope, JoinRequest};
 use tidewire_proto::transport::{node_client, raft_client, revocation_fault};
-use tidewire_tls::{Role, TlsMode};
+use tidewire_tls::{CertificateRole, ClusterTlsMode};
 use tonic::body::Body;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -108,7 +108,7 @@ impl Credential {
     }
 }
 
-fn member_channel(cluster: &SecureGroup, at: &str, role: Role, name: &str) -> Channel {
+fn member_channel(cluster: &SecureGroup, at: &str, role: CertificateRole, name: &str) -> Channel {
     cluster.group.member_dialer(role, name).channel(&cluster.group.address(at)).expect("a channel")
 }
 
@@ -137,10 +137,10 @@ async fn credentials(cluster: &SecureGroup, at: &str) -> Vec<Credential> {
     // Once it accepts the newest token, the coordinator has applied all of the above.
     assert_eq!(cluster.login(at, &tokens.last().expect("a token").1).await, "ok");
     let channel = cluster.group.channel(at);
-    let relay = member_channel(cluster, at, Role::Coordinator, "c2");
+    let relay = member_channel(cluster, at, CertificateRole::Coordinator, "c2");
     let others = [
         ("none", channel.clone(), None),
-        (NODE, member_channel(cluster, at, Role::Node, "n1"), None),
+        (NODE, member_channel(cluster, at, CertificateRole::Node, "n1"), None),
         (COORDINATOR, relay.clone(), None),
         (COORDINATOR, relay, Some(generate_token())),
     ];
@@ -150,7 +150,7 @@ async fn credentials(cluster: &SecureGroup, at: &str) -> Vec<Credential> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_rpc_admits_exactly_the_credentials_that_it_should() {
-    let cluster = SecureGroup::start(2, TlsMode::Require).await;
+    let cluster = SecureGroup::start(2, ClusterTlsMode::Require).await;
     for at in ["c1", "c2"] {
         let credentials = credentials(&cluster, at).await;
         for path in all_paths() {
@@ -173,8 +173,8 @@ async fn every_rpc_admits_exactly_the_credentials_that_it_should() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_can_act_only_under_the_name_in_its_certificate() {
-    let cluster = SecureGroup::start(1, TlsMode::Require).await;
-    let mut client = node_client(member_channel(&cluster, "c1", Role::Node, "n1"));
+    let cluster = SecureGroup::start(1, ClusterTlsMode::Require).await;
+    let mut client = node_client(member_channel(&cluster, "c1", CertificateRole::Node, "n1"));
     for (name, is_denied) in [("n1", false), ("n2", true)] {
         let register = Register { name: name.into(), capacity: 1, ..Register::default() };
         let register = FromNode { message: Some(from_node::Message::Register(register)) };
@@ -196,7 +196,7 @@ async fn node_can_act_only_under_the_name_in_its_certificate() {
     }
 }
 
-async fn revoke_member(cluster: &SecureGroup, role: Role, name: &str) {
+async fn revoke_member(cluster: &SecureGroup, role: CertificateRole, name: &str) {
     let request =
         RevokeMemberRequest { role: role.to_string(), name: name.into(), ..Default::default() };
     let mut client = MembershipServiceClient::new(cluster.group.channel("c1"));
@@ -205,8 +205,9 @@ async fn revoke_member(cluster: &SecureGroup, role: Role, name: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_coordinator_refuses_raft_calls_with_a_revoked_certificate() {
-    let cluster = SecureGroup::start(2, TlsMode::Require).await;
-    let client = |at: &str| raft_client(member_channel(&cluster, at, Role::Coordinator, "c9"));
+    let cluster = SecureGroup::start(2, ClusterTlsMode::Require).await;
+    let client =
+        |at: &str| raft_client(member_channel(&cluster, at, CertificateRole::Coordinator, "c9"));
     let mut clients = [client("c1"), client("c2")];
     for client in &mut clients {
         let admitted = client.vote(Envelope::default()).await.expect_err("an empty vote");
@@ -216,7 +217,7 @@ async fn every_coordinator_refuses_raft_calls_with_a_revoked_certificate() {
     let refused = clients[0].join(under_another_name).await.expect_err("c9 is not c8");
     assert_eq!(refused.code(), Code::PermissionDenied);
 
-    revoke_member(&cluster, Role::Coordinator, "c9").await;
+    revoke_member(&cluster, CertificateRole::Coordinator, "c9").await;
     for client in &clients {
         eventually("the refusal", async || {
             revocation_fault(&client.clone().vote(Envelope::default()).await.err()?)
@@ -227,8 +228,8 @@ async fn every_coordinator_refuses_raft_calls_with_a_revoked_certificate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revocation_ends_an_open_session_and_prevents_renewal() {
-    let cluster = SecureGroup::start(1, TlsMode::Require).await;
-    let channel = || member_channel(&cluster, "c1", Role::Node, "n1");
+    let cluster = SecureGroup::start(1, ClusterTlsMode::Require).await;
+    let channel = || member_channel(&cluster, "c1", CertificateRole::Node, "n1");
     let renew = async |name: &str| {
         let request = RenewCertificateRequest { name: name.into(), ..Default::default() };
         EnrollmentServiceClient::new(channel()).renew_certificate(request).await
@@ -243,7 +244,7 @@ async fn revocation_ends_an_open_session_and_prevents_renewal() {
     assert_eq!(renew("n1").await.expect("not due").into_inner().certificate, None);
     assert_eq!(renew("n2").await.expect_err("n1 is not n2").code(), Code::PermissionDenied);
 
-    revoke_member(&cluster, Role::Node, "n1").await;
+    revoke_member(&cluster, CertificateRole::Node, "n1").await;
     let ended = tokio::time::timeout(WAIT_TIMEOUT, session.message()).await.expect("in time");
     ended.expect_err("the connection is closed");
     eventually("the refusal", async || revocation_fault(&renew("n1").await.err()?)).await;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_coordinator::Config;
+use tidewire_coordinator::CoordinatorConfig;
 use tidewire_proto::admin::v1::ListTasksRequest;
 use tidewire_proto::cluster_id::request_for;
 use tidewire_proto::raft::v1::JoinRequest;
@@ -52,8 +52,10 @@ async fn new_and_wiped_coordinators_can_join() {
 async fn duplicate_coordinator_name_is_rejected() {
     let mut group = Group::ready(1).await;
     let directory = tempfile::TempDir::new().expect("directory");
-    let second =
-        Config { data_dir: directory.path().to_path_buf(), ..group.join_config("c1", "c1") };
+    let second = CoordinatorConfig {
+        data_dir: directory.path().to_path_buf(),
+        ..group.join_config("c1", "c1")
+    };
     let fault = tidewire_coordinator::run(second, std::future::pending()).await.expect_err("fault");
     assert!(fault.message.contains("running at"), "{fault:?}");
     assert!(!fault.remedy.is_empty());
@@ -134,7 +136,7 @@ async fn coordinator_of_another_cluster_does_not_count_towards_quorum() {
     group.kill("c1");
     std::fs::remove_dir_all(group.directory("c1")).expect("remove");
     // The test configuration skips the bootstrap wait, so this creates a second cluster.
-    group.run(Config { bootstrap: true, peers: [].into(), ..group.config("c1") });
+    group.run(CoordinatorConfig { bootstrap: true, peers: [].into(), ..group.config("c1") });
     let cause = format!("down: c1 at {} (the address belongs to cluster", group.address("c1"));
     eventually("c2 names the cause", async || {
         let status = group.status("c2").await.expect_err("not relayed to the new cluster");

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tidewire_coordinator::{Config, TimingConfig};
+use tidewire_coordinator::{CoordinatorConfig, TimingConfig};
 use tidewire_proto::admin::v1::admin_service_client::AdminServiceClient;
 use tidewire_proto::admin::v1::{
     ApplyTaskRequest, ApplyTaskResponse, ClusterStatusRequest, ClusterStatusResponse,
@@ -27,8 +27,8 @@ use tidewire_proto::transport::MESSAGE_BYTES_MAX;
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{Fault, Period, TaskSpec};
 use tidewire_testbed::servers::free_port;
-use tidewire_tls::issue::{Authority, MEMBER_VALIDITY};
-use tidewire_tls::{Dialer, PeerIdentity, Role, TlsConfig, TlsMode};
+use tidewire_tls::issue::{CertificateAuthority, MEMBER_VALIDITY};
+use tidewire_tls::{CertificateRole, ClusterTlsMode, Dialer, PeerIdentity, TlsConfig};
 use tokio::sync::oneshot;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -55,8 +55,8 @@ pub(crate) struct Group {
     addresses: BTreeMap<String, String>,
     running: BTreeMap<String, Running>,
     /// The CA of a secure group.
-    authority: Option<Authority>,
-    configure: Box<dyn Fn(&mut Config) + Send + Sync>,
+    authority: Option<CertificateAuthority>,
+    configure: Box<dyn Fn(&mut CoordinatorConfig) + Send + Sync>,
     token: Bearer,
 }
 
@@ -98,7 +98,7 @@ fn test_timing() -> TimingConfig {
 }
 
 /// Makes a member notice a lost leader or quorum within about a second, and campaign.
-pub(crate) fn electing(config: &mut Config) {
+pub(crate) fn electing(config: &mut CoordinatorConfig) {
     let timing = &mut config.timing;
     (timing.election_min, timing.election_max) = (Period(600), Period(1_000));
     (timing.quorum, timing.propose_timeout) = (Period(2_000), Period(5_000));
@@ -115,7 +115,7 @@ impl Group {
     /// Starts a plaintext group. `configure` adjusts the configuration of every member.
     pub(crate) fn start_with(
         size: usize,
-        configure: impl Fn(&mut Config) + Send + Sync + 'static,
+        configure: impl Fn(&mut CoordinatorConfig) + Send + Sync + 'static,
     ) -> Self {
         Self::launch(size, None, Box::new(configure))
     }
@@ -123,15 +123,19 @@ impl Group {
     /// Starts a group that requires TLS. `configure` adjusts the configuration of every member.
     pub(crate) fn start_secure(
         size: usize,
-        configure: impl Fn(&mut Config) + Send + Sync + 'static,
+        configure: impl Fn(&mut CoordinatorConfig) + Send + Sync + 'static,
     ) -> Self {
-        Self::launch(size, Some(Authority::generate().expect("a CA")), Box::new(configure))
+        Self::launch(
+            size,
+            Some(CertificateAuthority::generate().expect("a CA")),
+            Box::new(configure),
+        )
     }
 
     fn launch(
         size: usize,
-        authority: Option<Authority>,
-        configure: Box<dyn Fn(&mut Config) + Send + Sync>,
+        authority: Option<CertificateAuthority>,
+        configure: Box<dyn Fn(&mut CoordinatorConfig) + Send + Sync>,
     ) -> Self {
         let log = tracing_subscriber::EnvFilter::from_default_env();
         drop(tracing_subscriber::fmt().with_env_filter(log).with_test_writer().try_init());
@@ -156,7 +160,7 @@ impl Group {
     }
 
     /// Returns the configuration of an initial member.
-    pub(crate) fn config(&self, name: &str) -> Config {
+    pub(crate) fn config(&self, name: &str) -> CoordinatorConfig {
         let listen = &self.addresses[name];
         self.complete(
             name,
@@ -165,24 +169,24 @@ impl Group {
     }
 
     /// Returns the configuration of a new member that joins through `at`.
-    pub(crate) fn join_config(&self, name: &str, at: &str) -> Config {
+    pub(crate) fn join_config(&self, name: &str, at: &str) -> CoordinatorConfig {
         self.complete(name, json!({"listen": free_address(), "join": [self.addresses[at]]}))
     }
 
     /// Adds the settings that all members have, and the defaults.
-    fn complete(&self, name: &str, mut keys: Value) -> Config {
+    fn complete(&self, name: &str, mut keys: Value) -> CoordinatorConfig {
         keys["name"] = json!(name);
         keys["dataDir"] = json!(self.directory(name));
         keys["secretKeyFile"] = json!(self.secret_key());
-        let mut config: Config = serde_json::from_value(keys).expect("a configuration");
+        let mut config: CoordinatorConfig = serde_json::from_value(keys).expect("a configuration");
         config.timing = test_timing();
-        config.tls = self.authority.as_ref().map(|_| self.tls(Role::Coordinator, name));
+        config.tls = self.authority.as_ref().map(|_| self.tls(CertificateRole::Coordinator, name));
         (self.configure)(&mut config);
         config
     }
 
     /// Returns a member's certificate files, which are issued on first use.
-    pub(crate) fn tls(&self, role: Role, name: &str) -> TlsConfig {
+    pub(crate) fn tls(&self, role: CertificateRole, name: &str) -> TlsConfig {
         let [cert, key] = ["crt", "key"].map(|it| self.directory(&format!("{role}-{name}.{it}")));
         if !cert.exists() {
             let authority = self.authority.as_ref().expect("a secure group");
@@ -191,11 +195,11 @@ impl Group {
             std::fs::write(&cert, &issued.cert).expect("writes");
             std::fs::write(&key, &issued.key).expect("writes");
         }
-        TlsConfig { ca: self.directory("ca.crt"), cert, key, mode: TlsMode::Require }
+        TlsConfig { ca: self.directory("ca.crt"), cert, key, mode: ClusterTlsMode::Require }
     }
 
     /// Returns a dialer that presents a member's certificate.
-    pub(crate) fn member_dialer(&self, role: Role, name: &str) -> Dialer {
+    pub(crate) fn member_dialer(&self, role: CertificateRole, name: &str) -> Dialer {
         let dialer = Dialer::for_member(Some(&self.tls(role, name)), role, name);
         dialer.expect("valid files").with_timeouts(WAIT_TIMEOUT, WAIT_TIMEOUT)
     }
@@ -245,7 +249,7 @@ impl Group {
     }
 
     /// Starts a coordinator.
-    pub(crate) fn run(&mut self, config: Config) {
+    pub(crate) fn run(&mut self, config: CoordinatorConfig) {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
@@ -264,7 +268,7 @@ impl Group {
     pub(crate) async fn restart_with_metrics(&mut self, name: &str) -> String {
         let address = free_address();
         self.stop(name).await;
-        self.run(Config { http_listen: Some(address.clone()), ..self.config(name) });
+        self.run(CoordinatorConfig { http_listen: Some(address.clone()), ..self.config(name) });
         self.settled(self.running.len()).await;
         address
     }
@@ -358,7 +362,7 @@ impl Group {
     async fn end_term(&self, voter: &str, term: u64, campaign: bool) {
         eventually("the voter ends its term", async || {
             let dialer = match self.authority {
-                Some(_) => self.member_dialer(Role::Coordinator, voter),
+                Some(_) => self.member_dialer(CertificateRole::Coordinator, voter),
                 None => self.client_dialer(),
             };
             let channel = dialer.channel(&self.addresses[voter]).expect("address");

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use tidewire_coordinator::Config;
+use tidewire_coordinator::CoordinatorConfig;
 use tidewire_proto::admin::v1::admin_service_server::SERVICE_NAME as ADMIN_SERVICE;
 use tidewire_proto::caller::v1::GetCallerRequest;
 use tidewire_proto::caller::v1::caller_service_client::CallerServiceClient;
 use tidewire_proto::node::v1::node_service_server::SERVICE_NAME as NODE_SERVICE;
 use tidewire_shared::Period;
-use tidewire_tls::TlsMode;
+use tidewire_tls::ClusterTlsMode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -55,7 +55,7 @@ fn forward(from: &str, to: &str) -> AbortOnDropHandle<()> {
 async fn follower_that_was_cut_off_does_not_depose_the_leader() {
     let mut group = Group::ready(2).await;
     let (advertised, http) = (free_address(), free_address());
-    let mut config = Config {
+    let mut config = CoordinatorConfig {
         advertise: Some(advertised.clone()),
         http_listen: Some(http.clone()),
         ..group.join_config("c3", "c1")
@@ -119,7 +119,7 @@ async fn grpc_health_agrees_with_readiness() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn coordinator_that_missed_a_revocation_does_not_confirm_the_token() {
-    let mut cluster = SecureGroup::start(3, TlsMode::Require).await;
+    let mut cluster = SecureGroup::start(3, ClusterTlsMode::Require).await;
     let token = cluster.create("old", "admin", "").await;
     let mut client = CallerServiceClient::new(cluster.group.channel("c2"));
     let caller = client.get_caller(with_token(&token, GetCallerRequest {})).await.unwrap();
@@ -144,7 +144,7 @@ async fn restarted_follower_is_not_ready_until_a_leader_contacts_it() {
     group.kill("c2");
     group.kill("c1");
     let address = free_address();
-    group.run(Config { http_listen: Some(address.clone()), ..group.config("c2") });
+    group.run(CoordinatorConfig { http_listen: Some(address.clone()), ..group.config("c2") });
     eventually("it reports that there is no leader", async || {
         let response = readiness(&address).await?;
         assert!(!response.starts_with("HTTP/1.1 200"), "{response}");

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use tidewire_coordinator::Config;
+use tidewire_coordinator::CoordinatorConfig;
 use tidewire_proto::admin::v1::AuditLogRequest;
 use tidewire_proto::membership::v1::membership_service_client::MembershipServiceClient;
 use tidewire_proto::membership::v1::{
@@ -152,11 +152,11 @@ async fn coordinator_moves_with_its_data_but_not_onto_another_member() {
     add(&group, "c3", &taken).await.expect("registered");
     let (old, new) = (group.address("c2"), free_address());
     group.stop("c2").await;
-    group.run(Config { advertise: Some(taken), ..group.config("c2") });
+    group.run(CoordinatorConfig { advertise: Some(taken), ..group.config("c2") });
     assert!(group.fault("c2").await.message.contains("belongs to coordinator c3"));
 
     // The quorum depends on the member that moves.
-    group.run(Config { listen: new.clone(), ..group.config("c2") });
+    group.run(CoordinatorConfig { listen: new.clone(), ..group.config("c2") });
     group.settled(2).await;
     let action = format!("change address from {old} to {new}");
     eventually(&action, async || audited(&group, "c2").await.contains(&action).then_some(())).await;
@@ -173,7 +173,7 @@ async fn copy_of_a_running_coordinator_does_not_start() {
     }
     group.start_one("c1");
     group.settled(1).await;
-    let copy = Config { data_dir, listen: free_address(), ..group.config("c1") };
+    let copy = CoordinatorConfig { data_dir, listen: free_address(), ..group.config("c1") };
     let give_up = tokio::time::sleep(crate::group::WAIT_TIMEOUT);
     let fault = tidewire_coordinator::run(copy, give_up).await.expect_err("refused");
     assert_eq!(fault.message, format!("it is already running at {}", group.address("c1")));

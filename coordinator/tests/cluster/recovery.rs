@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use tidewire_coordinator::restore::{RestoreOptions, RestoreReport, RestoreTarget, restore};
-use tidewire_coordinator::{Config, create_key_file, generate_token, hash_token};
+use tidewire_coordinator::{CoordinatorConfig, create_key_file, generate_token, hash_token};
 use tidewire_proto::recovery::v1::recovery_service_client::RecoveryServiceClient;
 use tidewire_proto::recovery::v1::{
     BackupRequest, BackupResponse, ResealSecretsRequest, ResealSecretsResponse,
@@ -31,7 +31,8 @@ impl Group {
         name: &str,
         options: RestoreOptions,
     ) -> Result<RestoreReport, Fault> {
-        let Config { data_dir, secret_key_file, admin_token_hash, .. } = self.config(name);
+        let CoordinatorConfig { data_dir, secret_key_file, admin_token_hash, .. } =
+            self.config(name);
         let name = name.parse().expect("a name");
         let target = RestoreTarget { name, data_dir, secret_key_file, admin_token_hash };
         restore(&self.directory(source), &target, options).await
@@ -230,7 +231,7 @@ async fn restored_group(size: usize) -> Group {
 async fn join_and_restart_recover_from_snapshot() {
     let mut group = restored_group(2).await;
     group.names().iter().for_each(|name| group.kill(name));
-    group.run(Config { listen: group.address("c2"), ..group.join_config("c2", "c1") });
+    group.run(CoordinatorConfig { listen: group.address("c2"), ..group.join_config("c2", "c1") });
     group.start_one("c1");
     group.elect().await;
     // A call reads the leader's state.

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use tidewire_coordinator::Config;
+use tidewire_coordinator::CoordinatorConfig;
 use tidewire_proto::admin::v1::{
     ApplyChannelRequest, ApplyTaskRequest, ListSecretsRequest, PrecheckTaskRequest, SecretRequest,
     SetSecretRequest, SetSecretResponse, TestChannelRequest, precheck_task_request,
@@ -120,7 +120,7 @@ async fn wrong_key_fails_only_tasks_that_use_the_secret() {
     let other = group.directory("c1").join("other.key");
     tidewire_coordinator::create_key_file(&other).expect("a key");
     let config = group.config("c1");
-    group.run(Config { secret_key_file: Some(other), ..config });
+    group.run(CoordinatorConfig { secret_key_file: Some(other), ..config });
     group.settled(1).await;
 
     let node = group.connect_node("node-1", 7).await;
@@ -175,7 +175,7 @@ async fn started_task_waits_for_leader_with_correct_key() {
     let other = group.directory("c1").join("other.key");
     tidewire_coordinator::create_key_file(&other).expect("a key");
     let config = group.config("c1");
-    group.run(Config { secret_key_file: Some(other), ..config });
+    group.run(CoordinatorConfig { secret_key_file: Some(other), ..config });
     group.settled(1).await;
     let next = group.connect_node("node-2", 8).await;
     let task = eventually("the task reports the secret error", async || {

@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use tidewire_coordinator::{Config, generate_token, hash_token};
+use tidewire_coordinator::{CoordinatorConfig, generate_token, hash_token};
 use tidewire_proto::admin::v1::{
     AuditLogRequest, ListTasksRequest, SetSecretRequest, TaskLogsRequest,
 };
@@ -12,7 +12,7 @@ use tidewire_proto::raft::v1::member_service_client::MemberServiceClient;
 use tidewire_proto::token::v1::token_service_client::TokenServiceClient;
 use tidewire_proto::token::v1::{CreateTokenRequest, RevokeTokenRequest};
 use tidewire_proto::transport::{NO_QUORUM_METADATA, admin_client};
-use tidewire_tls::TlsMode;
+use tidewire_tls::ClusterTlsMode;
 use tokio::time::timeout;
 use tonic::{Code, Request, Status};
 
@@ -25,7 +25,7 @@ pub(crate) struct SecureGroup {
 }
 
 impl SecureGroup {
-    pub(crate) async fn start(size: usize, mode: TlsMode) -> Self {
+    pub(crate) async fn start(size: usize, mode: ClusterTlsMode) -> Self {
         let admin = generate_token();
         let hash = hash_token(&admin);
         let mut group = Group::start_secure(size, move |config| {
@@ -96,7 +96,7 @@ async fn assert_anonymous_callers_cannot_change_tokens(group: &Group) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lagging_follower_neither_refuses_new_tokens_nor_accepts_revoked_ones() {
-    let mut cluster = SecureGroup::start(3, TlsMode::Require).await;
+    let mut cluster = SecureGroup::start(3, ClusterTlsMode::Require).await;
     for _ in 0..5 {
         let token = cluster.create("brief", "viewer", "").await;
         assert_eq!(cluster.login("c2", &token).await, "ok");
@@ -133,7 +133,7 @@ async fn lagging_follower_neither_refuses_new_tokens_nor_accepts_revoked_ones() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revocation_and_expiry_end_open_streams() {
-    let cluster = SecureGroup::start(2, TlsMode::Require).await;
+    let cluster = SecureGroup::start(2, ClusterTlsMode::Require).await;
     cluster.group.apply("c1", "r1", "orders").await.expect("created");
     let follow = async |at: &str, token: &str| {
         let request = with_token(token, TaskLogsRequest { name: "orders".into(), follow: true });
@@ -159,7 +159,7 @@ async fn revocation_and_expiry_end_open_streams() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_login_limit_spares_valid_tokens_and_members_at_the_same_address() {
-    let mut cluster = SecureGroup::start(2, TlsMode::Require).await;
+    let mut cluster = SecureGroup::start(2, ClusterTlsMode::Require).await;
     for at in ["c2", "c1"] {
         for _ in 0..20 {
             assert_eq!(cluster.login(at, &generate_token()).await, "unauthenticated");
@@ -177,14 +177,14 @@ async fn failed_login_limit_spares_valid_tokens_and_members_at_the_same_address(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revoked_initial_token_stays_revoked_and_a_new_hash_restores_access() {
-    let mut cluster = SecureGroup::start(1, TlsMode::Require).await;
+    let mut cluster = SecureGroup::start(1, ClusterTlsMode::Require).await;
     let successor = cluster.create("ann", "admin", "never").await;
     cluster.revoke("initial-admin").await;
     let rescue = generate_token();
     for (configured, expected) in [(&cluster.admin, "unauthenticated"), (&rescue, "ok")] {
         cluster.group.stop("c1").await;
         let admin_token_hash = Some(hash_token(configured));
-        cluster.group.run(Config { admin_token_hash, ..cluster.group.config("c1") });
+        cluster.group.run(CoordinatorConfig { admin_token_hash, ..cluster.group.config("c1") });
         assert_eq!(cluster.login("c1", configured).await, expected);
         assert_eq!(cluster.login("c1", &successor).await, "ok");
     }
@@ -192,7 +192,7 @@ async fn revoked_initial_token_stays_revoked_and_a_new_hash_restores_access() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transitional_modes_admit_anonymous_callers_but_check_tokens() {
-    for mode in [TlsMode::Allow, TlsMode::Prefer] {
+    for mode in [ClusterTlsMode::Allow, ClusterTlsMode::Prefer] {
         let cluster = SecureGroup::start(1, mode).await;
         let (group, admin) = (&cluster.group, Some(cluster.admin.as_str()));
         assert_eq!(audited_as(group, "c1", None, "ann").await, "anonymous@127.0.0.1 (ann)");
@@ -218,7 +218,7 @@ async fn plaintext_cluster_ignores_tokens_and_audits_callers_as_anonymous() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_coordinator_can_report_the_address_of_a_client() {
-    let cluster = SecureGroup::start(2, TlsMode::Prefer).await;
+    let cluster = SecureGroup::start(2, ClusterTlsMode::Prefer).await;
     let group = &cluster.group;
     assert_eq!(audited_as(group, "c2", None, "").await, "anonymous@127.0.0.1");
     let claiming_an_address = async |at: &str| {
@@ -236,7 +236,7 @@ async fn only_a_coordinator_can_report_the_address_of_a_client() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_show_failed_logins_token_expiry_fsyncs_and_the_process() {
-    let mut cluster = SecureGroup::start(1, TlsMode::Require).await;
+    let mut cluster = SecureGroup::start(1, ClusterTlsMode::Require).await;
     cluster.create("ann", "viewer", "1h").await;
     let http = cluster.group.restart_with_metrics("c1").await;
     let expiry = |name| format!("tidewire_token_expiry_timestamp_seconds{{token=\"{name}\"}}");

@@ -2,12 +2,12 @@
 
 use std::num::NonZeroUsize;
 
-use tidewire_coordinator::{Config, generate_token, hash_token};
+use tidewire_coordinator::{CoordinatorConfig, generate_token, hash_token};
 use tidewire_proto::admin::v1::GetTaskRequest;
 use tidewire_proto::convert::detail_of;
 use tidewire_proto::raft::v1::Envelope;
 use tidewire_proto::transport::raft_client;
-use tidewire_tls::{Dialer, Role, handshake_fault};
+use tidewire_tls::{CertificateRole, Dialer, handshake_fault};
 use tokio::net::TcpStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
@@ -29,9 +29,9 @@ async fn admitted(group: &Group) -> Channel {
 
 #[tokio::test]
 async fn clients_at_their_limit_are_refused_and_members_are_not() {
-    let one_client = |config: &mut Config| config.max_connections = NonZeroUsize::MIN;
+    let one_client = |config: &mut CoordinatorConfig| config.max_connections = NonZeroUsize::MIN;
     let (plain, secure) = (Group::start_with(1, one_client), Group::start_secure(1, one_client));
-    let members = [plain.client_dialer(), secure.member_dialer(Role::Coordinator, "c1")];
+    let members = [plain.client_dialer(), secure.member_dialer(CertificateRole::Coordinator, "c1")];
     for (group, member) in [plain, secure].iter().zip(members) {
         let first = admitted(group).await;
         let _stalled_handshake = TcpStream::connect(group.address("c1")).await.unwrap();

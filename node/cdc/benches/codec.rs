@@ -9,7 +9,7 @@ use std::hint::black_box;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use stream::{Stream, described, facts, name, options, primary_key, text};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderOptions};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_shared::TableOid;
 use tidewire_shared::documents::spec::{
@@ -88,8 +88,8 @@ fn decode(
     batch: &mut ChangeBatch,
     mut each: impl FnMut(&ChangeBatch),
 ) {
-    let options = Options { hold, ..options(&[("public", "orders", "orders")]) };
-    let mut decoder = Decoder::new(options);
+    let options = DecoderOptions { hold, ..options(&[("public", "orders", "orders")]) };
+    let mut decoder = ChangeDecoder::new(options);
     let facts = facts(OID, name("public", "orders"), &[], vec![primary_key(&["id"])]);
     decoder.provide(OID, Some(facts));
     let mut at = 0;

@@ -11,7 +11,7 @@ use std::cell::Cell as Counter;
 
 use stream::{Cell, Stream, described, facts, name, options, primary_key, text};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderOptions};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_shared::TableOid;
 use tidewire_shared::documents::spec::{
@@ -136,7 +136,8 @@ fn run(
     encoder: &mut Encoder,
     reused: &mut (ChangeBatch, EncodedBatch),
 ) -> (u64, u64) {
-    let mut decoder = Decoder::new(Options { hold, ..options(&[("public", "orders", "orders")]) });
+    let mut decoder =
+        ChangeDecoder::new(DecoderOptions { hold, ..options(&[("public", "orders", "orders")]) });
     let described = facts(OID, name("public", "orders"), &[], vec![primary_key(&["id"])]);
     decoder.provide(OID, Some(described));
     let (batch, out) = reused;

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::CopiedTopic;
-use super::facts::Operation;
+use super::facts::AclOperation;
 
 /// A Kafka ACL (KIP-11, KIP-290). Deny rules sort before allow rules.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,7 +23,7 @@ pub struct Acl {
     /// Client host, or `*` for any host.
     pub host: String,
     /// The operation that is allowed or denied.
-    pub operation: Operation,
+    pub operation: AclOperation,
 }
 
 impl Acl {
@@ -40,8 +40,8 @@ impl Acl {
     /// writes to the target, and a copied rule must not deny an operation that the task needs.
     fn for_target(&self, copy: &str) -> Option<Self> {
         let operation = match self.operation {
-            Operation::All | Operation::Read => Operation::Read,
-            Operation::Describe | Operation::DescribeConfigs if self.allows => self.operation,
+            AclOperation::All | AclOperation::Read => AclOperation::Read,
+            AclOperation::Describe | AclOperation::DescribeConfigs if self.allows => self.operation,
             _ => return None,
         };
         Some(Self { name: copy.to_owned(), prefixed: false, operation, ..self.clone() })
@@ -52,7 +52,7 @@ impl Acl {
         let Acl { principal, host, operation, allows, .. } = self;
         self.applies_to(&other.name)
             && (principal, host, allows) == (&other.principal, &other.host, &other.allows)
-            && (*operation == other.operation || *operation == Operation::All)
+            && (*operation == other.operation || *operation == AclOperation::All)
     }
 }
 
@@ -106,7 +106,7 @@ pub fn missing_acls(
                 prefixed: false,
                 principal: task_principal.to_owned(),
                 host: "*".to_owned(),
-                operation: Operation::All,
+                operation: AclOperation::All,
             }),
             (false, _) => {}
         }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
     use crate::SourceTopic;
 
-    fn rule(topic: &str, principal: &str, operation: Operation) -> Acl {
+    fn rule(topic: &str, principal: &str, operation: AclOperation) -> Acl {
         let (topic, prefixed) = match topic.strip_suffix("…") {
             Some(prefix) => (prefix, true),
             None => (topic, false),
@@ -156,7 +156,7 @@ mod tests {
         ["clicks", "orders"].iter().map(copied).collect()
     }
 
-    use Operation::{All, Alter, Describe, Read, Write};
+    use AclOperation::{All, Alter, Describe, Read, Write};
 
     #[test]
     fn only_read_access_is_copied() {

@@ -22,7 +22,7 @@ pub struct BatchPart {
 
 /// What a fetch has found in a partition.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub enum FetchStep {
     /// Records to copy.
     Records(BatchPart),
     /// Nothing below this position is left to copy.
@@ -31,7 +31,7 @@ pub enum Step {
     End(i64),
 }
 
-impl Step {
+impl FetchStep {
     /// Returns the stored size of its batch, if it has one.
     #[must_use]
     pub fn size(&self) -> usize {
@@ -40,7 +40,7 @@ impl Step {
 }
 
 /// Steps in order, each with the index of its partition in the shard.
-pub type Steps = Vec<(usize, Step)>;
+pub type FetchSteps = Vec<(usize, FetchStep)>;
 
 /// Returns the steps for a partition's data, and advances `position` past them. If a batch cannot
 /// be read, the steps end before that batch.
@@ -48,7 +48,7 @@ pub fn read_steps(
     mut data: Bytes,
     mut filter: CommittedFilter,
     position: &mut PartitionPosition,
-) -> (Vec<Step>, Result<(), BatchError>) {
+) -> (Vec<FetchStep>, Result<(), BatchError>) {
     let mut steps = Vec::new();
     let mut skipped = None;
 
@@ -61,7 +61,7 @@ pub fn read_steps(
                     PartitionPosition { next: offsets.end, leader_epoch: batch.leader_epoch() };
                 skipped = (!is_visible).then_some(*position);
                 if is_visible {
-                    steps.push(Step::Records(BatchPart { batch, offsets, is_alone: false }));
+                    steps.push(FetchStep::Records(BatchPart { batch, offsets, is_alone: false }));
                 }
             }
         }
@@ -69,19 +69,19 @@ pub fn read_steps(
     };
     let outcome = read_all();
 
-    if let [Step::Records(only)] = steps.as_mut_slice() {
+    if let [FetchStep::Records(only)] = steps.as_mut_slice() {
         only.is_alone = true;
     }
-    steps.extend(skipped.map(Step::Skip));
+    steps.extend(skipped.map(FetchStep::Skip));
     (steps, outcome)
 }
 
 /// Copies the batches out of a response that consists mostly of other data, such as aborted
 /// records. The batches would otherwise keep the whole response in memory.
-pub fn release_response(steps: &mut Steps, response_bytes: usize) {
+pub fn release_response(steps: &mut FetchSteps, response_bytes: usize) {
     if steps.iter().map(|(_, step)| step.size()).sum::<usize>() < response_bytes / 2 {
         for (_, step) in steps {
-            if let Step::Records(part) = step {
+            if let FetchStep::Records(part) = step {
                 part.batch.detach();
             }
         }
@@ -91,7 +91,11 @@ pub fn release_response(steps: &mut Steps, response_bytes: usize) {
 /// Divides steps into groups, because a task can commit or be throttled only between two groups.
 /// The limits apply to each group, and `max_bytes` counts keys and values.
 #[must_use]
-pub fn divide(steps: Steps, max_records: Option<u64>, max_bytes: Option<u64>) -> Vec<Steps> {
+pub fn divide(
+    steps: FetchSteps,
+    max_records: Option<u64>,
+    max_bytes: Option<u64>,
+) -> Vec<FetchSteps> {
     let mut groups = Vec::new();
     let mut group = Vec::new();
     let mut stored = 0;
@@ -109,7 +113,7 @@ pub fn divide(steps: Steps, max_records: Option<u64>, max_bytes: Option<u64>) ->
 
         // A batch that cannot be read stays undivided. The delivery thread reports its error.
         if max_records.or(max_bytes).is_some()
-            && let Step::Records(BatchPart { batch, offsets, .. }) = &mut step
+            && let FetchStep::Records(BatchPart { batch, offsets, .. }) = &mut step
             && let Ok(body) = batch.records()
         {
             for record in body.iter().flatten() {
@@ -123,7 +127,7 @@ pub fn divide(steps: Steps, max_records: Option<u64>, max_bytes: Option<u64>) ->
                     if !head.is_empty() {
                         let part =
                             BatchPart { batch: batch.clone(), offsets: head, is_alone: false };
-                        group.push((slot, Step::Records(part)));
+                        group.push((slot, FetchStep::Records(part)));
                     }
                     groups.push(std::mem::take(&mut group));
                     records = 0;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, TopicProblem};
 
-use super::layout::Layout;
+use super::layout::CopyLayout;
 
 /// With more blocks than this, the cause is not confined to some topics, and the task fails.
 const BLOCKS_MAX: usize = 1_000;
@@ -21,7 +21,7 @@ const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(120);
 
 /// The blocked topics and partitions of one shard.
 #[derive(Debug, Default)]
-pub struct Blocks {
+pub struct BlockedTopics {
     /// Topics that an operator has paused. They are left out like blocked topics, but are not
     /// reported as problems.
     paused: Vec<String>,
@@ -39,7 +39,7 @@ pub struct Blocks {
     rounds: u32,
 }
 
-impl Blocks {
+impl BlockedTopics {
     /// Starts without blocks.
     #[must_use]
     pub fn new(paused: Vec<String>) -> Self {
@@ -47,7 +47,7 @@ impl Blocks {
     }
 
     /// Removes the blocked and paused topics and partitions from a layout.
-    pub fn apply(&mut self, layout: Layout) -> Layout {
+    pub fn apply(&mut self, layout: CopyLayout) -> CopyLayout {
         self.is_changed = false;
         let blocked = self.active.iter().map(|block| (block.topic.clone(), block.partition));
         layout.without(blocked.chain(self.paused.iter().map(|topic| (topic.clone(), None))))
@@ -59,7 +59,7 @@ impl Blocks {
     }
 
     /// Handles the error that ended an attempt. Returns whether another attempt can avoid it.
-    pub fn confine(&mut self, fault: &Fault, layout: &Layout) -> bool {
+    pub fn confine(&mut self, fault: &Fault, layout: &CopyLayout) -> bool {
         if let Some(bad_record) = self.bad_record.take().filter(|block| block.fault == *fault) {
             self.insert(bad_record);
             return std::mem::take(&mut self.is_changed);
@@ -79,7 +79,7 @@ impl Blocks {
     }
 
     /// Blocks the topic or partition that an error names, if there is one.
-    pub fn add(&mut self, fault: &Fault, layout: &Layout) {
+    pub fn add(&mut self, fault: &Fault, layout: &CopyLayout) {
         if let Some((topic, partition)) = subject(fault, layout) {
             self.insert(block(topic, partition, fault));
         }
@@ -186,7 +186,7 @@ fn block(topic: &str, partition: Option<u32>, fault: &Fault) -> TopicProblem {
 
 /// Returns the source topic and partition to which an error is confined. The object of such an
 /// error ends with `topic NAME` or `topic NAME, partition NUMBER`.
-fn subject<'a>(fault: &'a Fault, layout: &'a Layout) -> Option<(&'a str, Option<u32>)> {
+fn subject<'a>(fault: &'a Fault, layout: &'a CopyLayout) -> Option<(&'a str, Option<u32>)> {
     use FaultKind::{
         Decode, Encode, SourceDenied, SourceHistory, SourceState, TargetDenied, TargetHistory,
         TargetState,
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
     use crate::SourceTopic;
 
-    fn layout() -> Layout {
+    fn layout() -> CopyLayout {
         let topic = |name: &str| SourceTopic {
             name: name.to_owned(),
             id: TopicId(1, 1),
@@ -226,14 +226,14 @@ mod tests {
             replicas: 1,
         };
         let rule = TopicRule { rename: "dr.{topic}".to_owned(), ..TopicRule::default() };
-        Layout::new(&[rule], &["a", "b"].map(topic), (0, 1)).expect("a layout")
+        CopyLayout::new(&[rule], &["a", "b"].map(topic), (0, 1)).expect("a layout")
     }
 
-    fn confine(blocks: &mut Blocks, kind: FaultKind, object: &str) -> bool {
+    fn confine(blocks: &mut BlockedTopics, kind: FaultKind, object: &str) -> bool {
         blocks.confine(&Fault::new(kind, object, "is broken"), &layout())
     }
 
-    fn copied(blocks: &mut Blocks) -> String {
+    fn copied(blocks: &mut BlockedTopics) -> String {
         let layout = blocks.apply(layout());
         layout
             .partitions()
@@ -250,7 +250,7 @@ mod tests {
             (TargetDenied, "topic dr.b, partition 0", "a0 a1 "),
             (TargetDenied, "configuration of topic dr.a", "b0 b1 "),
         ] {
-            let blocks = &mut Blocks::default();
+            let blocks = &mut BlockedTopics::default();
             assert!(confine(blocks, kind, object), "{object}");
             assert_eq!(copied(blocks), rest, "{object}");
             assert!(!confine(blocks, kind, object), "the block did not avoid {object}");
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn bad_record_blocks_its_partition_only_if_its_error_ends_the_attempt() {
-        let blocks = &mut Blocks::default();
+        let blocks = &mut BlockedTopics::default();
         let fault = Fault::new(Encode, "a record", "is too large");
         blocks.stop_at_record("b", 0, &fault);
         assert!(!confine(blocks, SourceHistory, "source"));
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn paused_topic_is_left_out_without_being_a_problem() {
-        let blocks = &mut Blocks::new(vec!["a".to_owned()]);
+        let blocks = &mut BlockedTopics::new(vec!["a".to_owned()]);
         assert_eq!((copied(blocks).as_str(), blocks.reported().count()), ("b0 b1 ", 0));
     }
 
@@ -285,13 +285,13 @@ mod tests {
             (Configuration, "topic dr.a"),
             (TargetState, "topic __tidewire_positions"),
         ] {
-            assert!(!confine(&mut Blocks::default(), kind, object), "{object}");
+            assert!(!confine(&mut BlockedTopics::default(), kind, object), "{object}");
         }
     }
 
     #[test]
     fn rejection_is_rechecked_once_then_blocks_and_is_retried() {
-        let blocks = &mut Blocks::default();
+        let blocks = &mut BlockedTopics::default();
         assert!(confine(blocks, Encode, "topic dr.a, partition 0"));
         assert_eq!((copied(blocks).as_str(), blocks.retry_interval()), ("a0 a1 b0 b1 ", None));
         assert!(confine(blocks, Encode, "topic dr.a, partition 0"));
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn truncation_is_remembered_after_the_log_has_grown() {
-        let (blocks, mut position) = (&mut Blocks::default(), KafkaPosition::default());
+        let (blocks, mut position) = (&mut BlockedTopics::default(), KafkaPosition::default());
         let at = tidewire_shared::PartitionPosition { next: 5, leader_epoch: None };
         let topic =
             TopicPosition { id: TopicId(1, 1), partitions: [(1, at)].into(), ..Default::default() };

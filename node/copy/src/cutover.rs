@@ -11,7 +11,7 @@ pub use groups::{GroupChecks, share_warning, unsupported_client};
 use tidewire_shared::documents::spec::TopicRule;
 use tidewire_shared::{Fault, FaultKind, counted};
 
-use super::offset_map::Count;
+use super::offset_map::RecordCount;
 use super::verify::copy_again;
 
 /// The topics that Kafka and Tidewire keep in every cluster.
@@ -28,7 +28,7 @@ pub fn uncopied_topics(rules: &[TopicRule], mut listed: BTreeSet<String>) -> Vec
 
 /// One reason why a client would or might miss or repeat records after a cutover.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct CutoverFinding {
     /// `KIND:SUBJECT`.
     pub name: String,
     /// The cause and the fix.
@@ -37,12 +37,12 @@ pub struct Finding {
     pub records: Option<u64>,
 }
 
-impl Finding {
+impl CutoverFinding {
     /// Returns the finding for a topic whose copy back to the original cluster omits records.
     /// Producers wrote those records to the new cluster while the first task was still copying into
     /// it.
     #[must_use]
-    pub fn unreturned(topic: &str, count: Count) -> Self {
+    pub fn unreturned(topic: &str, count: RecordCount) -> Self {
         let message = format!(
             "has {count} that producers wrote before its last cutover, which are not copied back"
         );

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_delivery::facts::{ClusterFacts, PartitionHealth, Release, TopicFacts};
+use tidewire_delivery::facts::{ClusterFacts, KafkaRelease, PartitionHealth, TopicFacts};
 use tidewire_shared::{Fault, TopicId};
 
 use super::{Acl, PartitionFacts, SourceTopic};
@@ -11,7 +11,7 @@ use super::{Acl, PartitionFacts, SourceTopic};
 /// A Kafka ACL operation on a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
 #[allow(missing_docs, reason = "variants are named after Kafka's ACL operations")]
-pub enum Operation {
+pub enum AclOperation {
     /// All operations. Appears only in ACL bindings.
     All,
     Read,
@@ -26,7 +26,7 @@ pub enum Operation {
     Other,
 }
 
-impl Operation {
+impl AclOperation {
     /// Returns the operation's name in Kafka ACLs.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -36,7 +36,7 @@ impl Operation {
 
 /// One configuration entry of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Setting {
+pub struct TopicSetting {
     /// The effective value.
     pub value: String,
     /// Whether the value is a topic-level override.
@@ -44,7 +44,7 @@ pub struct Setting {
 }
 
 /// A topic's configuration. Empty before Kafka 0.11, which does not report it.
-pub type TopicSettings = BTreeMap<String, Setting>;
+pub type TopicSettings = BTreeMap<String, TopicSetting>;
 
 /// A source or target topic of a copy task.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub struct CopyTopicFacts {
     /// Leader and in-sync replica status.
     pub health: PartitionHealth,
     /// Operations authorized for the task's principal; `None` before Kafka 2.3.
-    pub operations: Option<Vec<Operation>>,
+    pub operations: Option<Vec<AclOperation>>,
     /// The topic configuration, or the error from reading it.
     pub settings: Result<TopicSettings, Fault>,
     /// Start and end offsets of each partition. A failed timestamp lookup is also reported here.
@@ -83,13 +83,13 @@ impl CopyTopicFacts {
     /// Whether `operation` is authorized. Assumes so if the brokers do not report authorized
     /// operations.
     #[must_use]
-    pub fn allows(&self, operation: Operation) -> bool {
+    pub fn allows(&self, operation: AclOperation) -> bool {
         self.operations.as_ref().is_none_or(|allowed| allowed.contains(&operation))
     }
 
     /// Returns a setting, if the brokers reported it.
     #[must_use]
-    pub fn setting(&self, name: &str) -> Option<&Setting> {
+    pub fn setting(&self, name: &str) -> Option<&TopicSetting> {
         self.settings.as_ref().ok()?.get(name)
     }
 
@@ -114,7 +114,7 @@ pub struct EndpointFacts {
     /// Topics requested by name. `Ok(None)` means that the topic does not exist.
     pub topics: BTreeMap<String, Result<Option<CopyTopicFacts>, Fault>>,
     /// The brokers' feature level, if it could be determined.
-    pub release: Option<Release>,
+    pub release: Option<KafkaRelease>,
 }
 
 impl EndpointFacts {
@@ -131,7 +131,7 @@ impl EndpointFacts {
 
     /// Whether the brokers are known to be older than `release`.
     #[must_use]
-    pub fn is_before(&self, release: Release) -> bool {
+    pub fn is_before(&self, release: KafkaRelease) -> bool {
         self.release.is_some_and(|reached| reached < release)
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use tidewire_shared::Fault;
 
-use super::offset_map::{Losses, Precision, Translation};
+use super::offset_map::{GroupLosses, OffsetTranslation, TranslationPrecision};
 
 /// The prefix of the commit metadata by which release 0.2.0 and earlier recognized their own
 /// commits. The source offset follows, after a `+` if the translation was not exact. A task that
@@ -22,7 +22,7 @@ pub type PartitionKey = (String, u32);
 
 /// A committed offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Commit {
+pub struct OffsetCommit {
     /// The offset of the next record to read.
     pub offset: i64,
     /// The metadata committed with it.
@@ -31,7 +31,7 @@ pub struct Commit {
     pub acknowledged: Option<u64>,
 }
 
-impl Commit {
+impl OffsetCommit {
     /// Returns the progress of a share group. `end` is an end offset of the partition from before
     /// `lag` was read. If the lag is zero, `end` replaces the start offset, which Kafka advances
     /// late.
@@ -71,7 +71,7 @@ impl TranslatedOffset {
         format!("{MARK}{}{}", if self.is_exact { "" } else { "+" }, self.source_offset)
     }
 
-    fn from_mark(commit: &Commit) -> Option<Self> {
+    fn from_mark(commit: &OffsetCommit) -> Option<Self> {
         let text = commit.metadata.strip_prefix(MARK)?;
         let is_exact = !text.starts_with('+');
         Some(Self { source_offset: text.parse().ok()?, target_offset: commit.offset, is_exact })
@@ -131,21 +131,21 @@ pub enum OffsetState {
 
 /// A group's offsets in a source partition and in its copy.
 #[derive(Clone, Debug, Default)]
-pub struct PartitionOffsets {
+pub struct GroupPartition {
     /// The offset on the source.
-    pub source: Option<Commit>,
+    pub source: Option<OffsetCommit>,
     /// The offset on the target.
-    pub target: Option<Commit>,
+    pub target: Option<OffsetCommit>,
     /// The history of the commits on the target.
     pub history: CommitHistory,
     /// The translation of the source offset, if it has been looked up.
-    pub translation: Option<Translation>,
+    pub translation: Option<OffsetTranslation>,
     /// The records that the group would not read if it continued at the translated offset. Only a
     /// cutover counts them.
-    pub losses: Losses,
+    pub losses: GroupLosses,
 }
 
-impl PartitionOffsets {
+impl GroupPartition {
     /// Returns the translation that produced the target offset, or `None` if a consumer committed
     /// that offset.
     #[must_use]
@@ -191,11 +191,12 @@ impl PartitionOffsets {
     /// offset beyond the translated one counts only if the group is active on the target, because a
     /// trial run could have left it.
     #[must_use]
-    pub fn has_moved_exactly(&self, on_target: Membership) -> bool {
+    pub fn has_moved_exactly(&self, on_target: GroupMembership) -> bool {
         let [source, target] =
             [&self.source, &self.target].map(|commit| Some(commit.as_ref()?.offset));
-        let Some(translation) =
-            self.translation.filter(|translation| translation.precision == Precision::Exact)
+        let Some(translation) = self
+            .translation
+            .filter(|translation| translation.precision == TranslationPrecision::Exact)
         else {
             return false;
         };
@@ -206,9 +207,9 @@ impl PartitionOffsets {
         };
         let has_continued =
             !self.history.is_of_other_task && self.history.written.is_some_and(is_start);
-        let is_exceeded = self.target.as_ref().is_some_and(Commit::is_exceeded);
+        let is_exceeded = self.target.as_ref().is_some_and(OffsetCommit::is_exceeded);
         (Some(translation.offset) == target && !is_exceeded)
-            || (has_continued && on_target == Membership::Active)
+            || (has_continued && on_target == GroupMembership::Active)
     }
 
     /// Whether the task wrote the target offset, and the group no longer has an offset on the
@@ -221,12 +222,12 @@ impl PartitionOffsets {
     /// Returns the translation and the commit that the group should have on the target, or `None`
     /// if the group has moved or has no translated offset.
     #[must_use]
-    pub fn wanted(&self) -> Option<(TranslatedOffset, Commit)> {
+    pub fn wanted(&self) -> Option<(TranslatedOffset, OffsetCommit)> {
         if self.has_moved() {
             return None;
         }
         let (source, translation) = self.source.as_ref().zip(self.translation)?;
-        let is_exact = translation.precision == Precision::Exact;
+        let is_exact = translation.precision == TranslationPrecision::Exact;
         // The translation that this task committed before also skips no unread record, so it may be
         // kept. It can be more precise than a new inexact translation, or lie after a transaction
         // marker or after records that the group has read on the target.
@@ -245,7 +246,7 @@ impl PartitionOffsets {
         let metadata = if is_marked { String::new() } else { source.metadata.clone() };
         Some((
             TranslatedOffset { source_offset: source.offset, target_offset: offset, is_exact },
-            Commit { offset, metadata, acknowledged: None },
+            OffsetCommit { offset, metadata, acknowledged: None },
         ))
     }
 
@@ -263,10 +264,12 @@ impl PartitionOffsets {
             }
             Some(_) if self.has_moved() => OffsetState::Moved,
             Some(_) if !is_synchronized => OffsetState::NotSynchronized,
-            Some(_) if precision == Some(Precision::Inexact) || !self.losses.is_empty() => {
+            Some(_)
+                if precision == Some(TranslationPrecision::Inexact) || !self.losses.is_empty() =>
+            {
                 OffsetState::Untranslatable
             }
-            Some(_) if precision == Some(Precision::Exact) && is_written() => {
+            Some(_) if precision == Some(TranslationPrecision::Exact) && is_written() => {
                 OffsetState::Translated
             }
             Some(_) => OffsetState::Outdated,
@@ -276,7 +279,7 @@ impl PartitionOffsets {
 
 /// Whether a group has members, according to a cluster's list of groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Membership {
+pub enum GroupMembership {
     /// The group is not listed, or it has committed offsets but no consumer has ever joined it.
     #[default]
     Never,
@@ -290,7 +293,7 @@ pub enum Membership {
 
 /// A consumer group in both clusters.
 #[derive(Clone, Debug, Default)]
-pub struct Group {
+pub struct ConsumerGroup {
     /// The group ID.
     pub name: String,
     /// Whether `syncGroups` selects it.
@@ -298,11 +301,11 @@ pub struct Group {
     /// Whether it is a share group. Its offsets are then start offsets, which have no metadata.
     pub is_share: bool,
     /// Its members on the source.
-    pub on_source: Membership,
+    pub on_source: GroupMembership,
     /// Its members on the target.
-    pub on_target: Membership,
+    pub on_target: GroupMembership,
     /// Its offsets in the partitions at hand.
-    pub partitions: BTreeMap<PartitionKey, PartitionOffsets>,
+    pub partitions: BTreeMap<PartitionKey, GroupPartition>,
     /// The other topics in which the group has offsets on the source. The value is whether the
     /// group also has offsets in a target topic of that name.
     pub other_topics: BTreeMap<String, bool>,
@@ -310,7 +313,7 @@ pub struct Group {
     pub fault: Option<Fault>,
 }
 
-impl Group {
+impl ConsumerGroup {
     /// Returns the group's type: `share` or `consumer`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
@@ -321,8 +324,8 @@ impl Group {
     /// those on the source, which expire after a move.
     #[must_use]
     pub fn has_used_target(&self) -> bool {
-        self.on_target != Membership::Never
-            || self.partitions.values().any(PartitionOffsets::has_moved)
+        self.on_target != GroupMembership::Never
+            || self.partitions.values().any(GroupPartition::has_moved)
     }
 }
 
@@ -330,8 +333,8 @@ impl Group {
 mod tests {
     use super::*;
 
-    fn commit(offset: i64, metadata: &str) -> Option<Commit> {
-        Some(Commit { offset, metadata: metadata.to_owned(), acknowledged: None })
+    fn commit(offset: i64, metadata: &str) -> Option<OffsetCommit> {
+        Some(OffsetCommit { offset, metadata: metadata.to_owned(), acknowledged: None })
     }
 
     fn exact(source_offset: i64, target_offset: i64) -> Option<TranslatedOffset> {
@@ -340,13 +343,17 @@ mod tests {
 
     /// A group at source offset 60, which translates to 70.
     fn offsets(
-        target: Option<Commit>,
+        target: Option<OffsetCommit>,
         history: CommitHistory,
-        precision: Precision,
-    ) -> PartitionOffsets {
-        let translation =
-            Some(Translation { offset: 70, precision, replaces_until: Some(5), next_copy: 70 });
-        PartitionOffsets {
+        precision: TranslationPrecision,
+    ) -> GroupPartition {
+        let translation = Some(OffsetTranslation {
+            offset: 70,
+            precision,
+            replaces_until: Some(5),
+            next_copy: 70,
+        });
+        GroupPartition {
             source: commit(60, "state"),
             target,
             history,
@@ -359,7 +366,8 @@ mod tests {
     fn interrupted_commit_is_recognized_whether_or_not_it_happened() {
         let history =
             CommitHistory { written: exact(30, 40), pending: exact(50, 55), ..Default::default() };
-        let wanted = |target| offsets(target, history, Precision::Exact).wanted().map(|it| it.1);
+        let wanted =
+            |target| offsets(target, history, TranslationPrecision::Exact).wanted().map(|it| it.1);
         for own in [None, commit(40, ""), commit(55, ""), commit(9, "tidewire +3")] {
             assert_eq!(wanted(own), commit(70, "state"));
         }
@@ -370,15 +378,16 @@ mod tests {
     fn later_offset_continues_the_translation_only_while_its_consumers_run() {
         let history = CommitHistory { written: exact(60, 70), ..Default::default() };
         let is_exact = |offset, members| {
-            offsets(commit(offset, ""), history, Precision::Exact).has_moved_exactly(members)
+            offsets(commit(offset, ""), history, TranslationPrecision::Exact)
+                .has_moved_exactly(members)
         };
-        assert!(is_exact(90, Membership::Active));
-        assert!(!is_exact(90, Membership::Empty) && !is_exact(10, Membership::Active));
+        assert!(is_exact(90, GroupMembership::Active));
+        assert!(!is_exact(90, GroupMembership::Empty) && !is_exact(10, GroupMembership::Active));
     }
 
     #[test]
     fn share_group_is_judged_by_its_lag() {
-        let progress = |lag| Commit::of_share_group(70, lag, Some(100));
+        let progress = |lag| OffsetCommit::of_share_group(70, lag, Some(100));
         let parts = [None, Some(0), Some(10), Some(30), Some(35)]
             .map(progress)
             .map(|it| (it.offset, it.acknowledged));
@@ -388,9 +397,12 @@ mod tests {
         );
 
         let history = CommitHistory { written: exact(60, 70), ..Default::default() };
-        let on_target = |lag| offsets(Some(progress(Some(lag))), history, Precision::Exact);
+        let on_target =
+            |lag| offsets(Some(progress(Some(lag))), history, TranslationPrecision::Exact);
         assert!(!on_target(30).has_moved());
-        assert!(on_target(10).has_moved() && !on_target(10).has_moved_exactly(Membership::Empty));
+        assert!(
+            on_target(10).has_moved() && !on_target(10).has_moved_exactly(GroupMembership::Empty)
+        );
     }
 
     #[test]
@@ -399,7 +411,7 @@ mod tests {
             offsets(
                 commit(5, ""),
                 CommitHistory { written, ..Default::default() },
-                Precision::Exact,
+                TranslationPrecision::Exact,
             )
             .has_moved()
         };
@@ -410,7 +422,11 @@ mod tests {
     fn inexact_translation_keeps_an_earlier_offset_only_if_that_skips_nothing() {
         let wanted = |written, is_of_other_task| {
             let history = CommitHistory { written, is_of_other_task, ..Default::default() };
-            offsets(commit(80, ""), history, Precision::Inexact).wanted().unwrap().1.offset
+            offsets(commit(80, ""), history, TranslationPrecision::Inexact)
+                .wanted()
+                .unwrap()
+                .1
+                .offset
         };
         assert_eq!(wanted(exact(59, 80), false), 80);
         assert_eq!(wanted(exact(61, 80), false), 70);

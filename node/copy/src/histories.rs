@@ -9,7 +9,7 @@ const GROWTH: usize = 16;
 
 /// Histories by the index of their partition. The default history takes no entry.
 #[derive(Debug, Default)]
-pub struct Histories {
+pub struct PartitionHistories {
     /// The histories that have only a written translation, sorted by index.
     written: Vec<Written>,
     others: BTreeMap<u32, CommitHistory>,
@@ -41,7 +41,7 @@ impl Written {
     }
 }
 
-impl Histories {
+impl PartitionHistories {
     /// Returns the number of partitions that have a history.
     #[must_use]
     pub fn count(&self) -> usize {
@@ -120,7 +120,7 @@ mod tests {
     proptest! {
         #[test]
         fn histories_equal_a_map(changes in prop::collection::vec((0..6_u32, history()), 0..40)) {
-            let (mut histories, mut model) = (Histories::default(), BTreeMap::new());
+            let (mut histories, mut model) = (PartitionHistories::default(), BTreeMap::new());
             for (index, history) in changes {
                 histories.set(index, history);
                 model.insert(index, history);

@@ -30,7 +30,7 @@ pub struct CopiedTopic {
 /// A partition that a shard copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CopiedPartition<'l> {
-    /// Index of the topic in [`Layout::topics`].
+    /// Index of the topic in [`CopyLayout::topics`].
     pub topic: usize,
     /// The topic.
     pub copied: &'l CopiedTopic,
@@ -40,7 +40,7 @@ pub struct CopiedPartition<'l> {
 
 /// A task's current topics, and the partitions assigned to one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Layout {
+pub struct CopyLayout {
     rules: Vec<TopicRule>,
     /// All topics of the task, sorted by source name.
     topics: Vec<CopiedTopic>,
@@ -54,7 +54,7 @@ pub struct Layout {
     blocked: BTreeMap<String, BTreeSet<Option<u32>>>,
 }
 
-impl Layout {
+impl CopyLayout {
     /// Applies `rules` to the listed source topics, for shard number `shard` of `shards`.
     ///
     /// # Errors
@@ -131,7 +131,7 @@ impl Layout {
     /// Rebuilds this shard's layout from a new topic listing.
     ///
     /// # Errors
-    /// See [`Layout::new`].
+    /// See [`CopyLayout::new`].
     pub fn refreshed(&self, listed: &[SourceTopic]) -> Result<Self, Fault> {
         let result = Self::new(&self.rules, listed, (self.shard, self.shards))?;
         Ok(Self { cluster: self.cluster.clone(), blocked: self.blocked.clone(), ..result })

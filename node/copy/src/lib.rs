@@ -33,7 +33,7 @@ pub mod verify;
 mod waiting;
 
 pub use acls::{Acl, MissingAcls, missing_acls};
-pub use blocks::Blocks;
+pub use blocks::BlockedTopics;
 pub use configs::{
     compacts, config_changes, defer_compaction, inherited_configs, is_synced_config, may_relax,
     new_topic_configs, replication_factor, synced_configs,
@@ -41,11 +41,13 @@ pub use configs::{
 pub use dead_letter::RejectedRecord;
 pub use divergence::{diverged_source, lost_copies, recorded_divergence};
 pub use groups::{
-    Commit, CommitHistory, Group, Membership, OffsetState, PartitionKey, PartitionOffsets,
-    TranslatedOffset,
+    CommitHistory, ConsumerGroup, GroupMembership, GroupPartition, OffsetCommit, OffsetState,
+    PartitionKey, TranslatedOffset,
 };
-pub use histories::Histories;
-pub use layout::{CopiedPartition, CopiedTopic, Layout, SourceTopic, selected_topics, shard_of};
+pub use histories::PartitionHistories;
+pub use layout::{
+    CopiedPartition, CopiedTopic, CopyLayout, SourceTopic, selected_topics, shard_of,
+};
 pub use new_partitions::{NewPartitions, has_new_partitions, new_topics};
 pub use predecessors::{LastPosition, PredecessorPositions};
 pub use progress::CopyProgress;
@@ -57,7 +59,7 @@ pub use resume::{
 pub use retention::MIN_COMPACTION_LAG;
 pub use rewind::{MoveFacts, PartitionMove, moves, rewound};
 pub use start::{FirstStart, TargetPartition};
-pub use target_limits::{RecordShape, TargetLimits, Violation};
+pub use target_limits::{LimitViolation, RecordShape, TargetLimits};
 pub use tidewire_shared::documents::spec::{rule_of, target_of};
 pub use tombstones::TombstoneWatch;
 pub use waiting::{PartitionEnds, WaitingRecords};

@@ -11,7 +11,7 @@
 use tidewire_shared::documents::spec::ExistingData;
 use tidewire_shared::{Fault, KafkaPosition};
 
-use super::layout::{CopiedTopic, Layout};
+use super::layout::{CopiedTopic, CopyLayout};
 use super::resume::PartitionFacts;
 use super::start::{TargetPartition, clearing, set_offset};
 
@@ -19,8 +19,8 @@ use super::start::{TargetPartition, clearing, set_offset};
 #[derive(Clone, Copy, Debug)]
 pub struct NewPartitions<'a> {
     /// The shard's topics and partitions.
-    pub layout: &'a Layout,
-    /// Source offsets of each partition, in the order of [`Layout::partitions`].
+    pub layout: &'a CopyLayout,
+    /// Source offsets of each partition, in the order of [`CopyLayout::partitions`].
     pub facts: &'a [PartitionFacts],
     /// The shard's last recorded position.
     pub position: &'a KafkaPosition,
@@ -32,13 +32,13 @@ pub struct NewPartitions<'a> {
 
 /// Whether the shard has a partition without a recorded offset.
 #[must_use]
-pub fn has_new_partitions(layout: &Layout, position: &KafkaPosition) -> bool {
+pub fn has_new_partitions(layout: &CopyLayout, position: &KafkaPosition) -> bool {
     layout.partitions().any(|at| position.of(&at.copied.source.name, at.partition).is_none())
 }
 
 /// Returns the shard's topics that are not yet in `position`.
 pub fn new_topics<'a>(
-    layout: &'a Layout,
+    layout: &'a CopyLayout,
     position: &'a KafkaPosition,
 ) -> impl Iterator<Item = &'a CopiedTopic> {
     layout.topics_of_shard().filter(|topic| !position.topics.contains_key(&topic.source.name))
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
     use crate::SourceTopic;
 
-    fn layout(topics: &[(&str, u32)]) -> Layout {
+    fn layout(topics: &[(&str, u32)]) -> CopyLayout {
         let topic = |(name, partitions): &(&str, u32)| SourceTopic {
             name: (*name).to_owned(),
             id: TopicId(1, 2),
@@ -84,13 +84,13 @@ mod tests {
         };
         let listed: Vec<SourceTopic> = topics.iter().map(topic).collect();
         let rule = TopicRule { rename: "dr.{topic}".to_owned(), ..TopicRule::default() };
-        Layout::new(&[rule], &listed, (0, 1)).expect("a layout")
+        CopyLayout::new(&[rule], &listed, (0, 1)).expect("a layout")
     }
 
     const FACTS: PartitionFacts = PartitionFacts { low: 10, end: 50, high: 50 };
 
     fn extended_position(
-        layout: &Layout,
+        layout: &CopyLayout,
         position: &KafkaPosition,
         existing: ExistingData,
         target: &[TargetPartition],

@@ -14,20 +14,20 @@ use std::sync::Arc;
 
 use tidewire_shared::{MapPoint, OffsetMap};
 
-pub use losses::{Count, Losses};
+pub use losses::{GroupLosses, RecordCount};
 pub use recorder::MapRecorder;
-pub use thin::{Detail, append, trim};
+pub use thin::{MapDetail, append, trim};
 pub(super) use translate::READ_LIMIT;
-pub use translate::{Precision, RangeLog, Translation, Translator};
+pub use translate::{OffsetTranslation, RangeLog, TranslationPrecision, Translator};
 
 /// The part of a map between two of its points.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Span {
+pub(super) struct MapSpan {
     start: MapPoint,
     end: MapPoint,
 }
 
-impl Span {
+impl MapSpan {
     pub(super) fn all(points: &[MapPoint]) -> impl Iterator<Item = Self> {
         points
             .iter()
@@ -108,7 +108,7 @@ pub fn move_source(map: &mut OffsetMap, source: i64, is_recreated: bool) {
     } else {
         MapPoint { source, skipped: last.skipped + source - last.source, ..last }
     };
-    append(map, &[moved], Detail::POSITION);
+    append(map, &[moved], MapDetail::POSITION);
 }
 
 /// Adds the points of an earlier version of the same map. Does nothing if `earlier` is another map,
@@ -124,14 +124,14 @@ pub fn add_details(map: &mut OffsetMap, earlier: &OffsetMap) {
     let mut points: Vec<_> = map.points.iter().chain(details).copied().collect();
     points.sort_unstable();
     points.dedup();
-    let is_possible = |span: Span| {
+    let is_possible = |span: MapSpan| {
         let source = span.source();
         let target = span.target();
         span.copied().min(span.skipped()).min(span.foreign()) >= 0
             && target.end - target.start >= span.copied() + span.foreign()
             && (span.is_rewound() || source.end - source.start >= span.copied() + span.skipped())
     };
-    if Span::all(&points).all(is_possible) {
+    if MapSpan::all(&points).all(is_possible) {
         map.points = Arc::new(points);
     }
 }
@@ -161,6 +161,6 @@ pub fn invert(map: &OffsetMap) -> OffsetMap {
 /// that contain no copied record, in ascending order.
 #[must_use]
 pub fn foreign_ranges(map: &OffsetMap) -> Vec<Range<i64>> {
-    let spans = Span::all(&map.points).filter(|span| span.foreign() > 0 && span.copied() == 0);
-    spans.map(Span::target).collect()
+    let spans = MapSpan::all(&map.points).filter(|span| span.foreign() > 0 && span.copied() == 0);
+    spans.map(MapSpan::target).collect()
 }

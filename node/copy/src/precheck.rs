@@ -19,7 +19,9 @@ pub use configs::setting_warnings;
 pub use earlier_position::CopySuccessor;
 use tidewire_delivery::facts::OtherTask;
 use tidewire_delivery::precheck::exactly_once::ExactlyOnceFacts;
-use tidewire_delivery::precheck::{Finding, auth, lines, listed, network, task_size, topics};
+use tidewire_delivery::precheck::{
+    PrecheckFinding, auth, lines, listed, network, task_size, topics,
+};
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{Fault, Remedy, TopicId};
@@ -66,7 +68,7 @@ pub fn check_copy(input: &CopyInput<'_>) -> Vec<CheckItem> {
     let listed = facts.listed.as_deref().unwrap_or_default();
     let copies = match selected_topics(&task.topics, listed) {
         Ok(copies) => copies,
-        Err(error) => return vec![Finding::from_fault(&error.into()).item("topics_match")],
+        Err(error) => return vec![PrecheckFinding::from_fault(&error.into()).item("topics_match")],
     };
     let context = CopyContext { task, positions_in, previous_targets, other_tasks, facts, copies };
     let mut items = context.source();
@@ -131,7 +133,7 @@ impl CopyContext<'_> {
     }
 
     /// Checks that no other task writes to the target topics.
-    fn collision(&self) -> Finding {
+    fn collision(&self) -> PrecheckFinding {
         let facts = self.facts.target.cluster.iter().flat_map(|cluster| {
             if self.cluster_ids_are_reliable() {
                 cluster.names().collect::<Vec<_>>()

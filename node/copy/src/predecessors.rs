@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use tidewire_delivery::startup::{PositionEntry, TopicPin};
 use tidewire_shared::{Clearing, KafkaPosition};
 
-use super::layout::{CopiedTopic, Layout, shard_of};
+use super::layout::{CopiedTopic, CopyLayout, shard_of};
 use super::resume::clusters_differ;
 
 /// A shard's latest position record, or `None` if the shard never started.
@@ -55,7 +55,7 @@ impl PredecessorPositions {
     /// Returns the inherited offsets of this shard's partitions. Includes topics that are currently
     /// excluded, because they may be included again.
     #[must_use]
-    pub fn position(&self, layout: &Layout) -> KafkaPosition {
+    pub fn position(&self, layout: &CopyLayout) -> KafkaPosition {
         let mut position = KafkaPosition { clearing: self.clearing(layout), ..Default::default() };
         for name in self.topics_without_offsets() {
             position.topics.entry(name.to_owned()).or_default();
@@ -110,7 +110,7 @@ impl PredecessorPositions {
     /// Returns the predecessors' target topic pins, except for topics that only other shards now
     /// write to.
     #[must_use]
-    pub fn pins(&self, layout: &Layout) -> Vec<TopicPin> {
+    pub fn pins(&self, layout: &CopyLayout) -> Vec<TopicPin> {
         let is_others = |copied: &&CopiedTopic| {
             !(0..copied.source.partitions)
                 .any(|partition| layout.owns(&copied.source.name, partition))
@@ -123,7 +123,7 @@ impl PredecessorPositions {
 
     /// Returns the pending record deletions for this shard's partitions. Repeating them is safe,
     /// because their bounds were fixed before the first record was copied.
-    fn clearing(&self, layout: &Layout) -> Vec<Clearing> {
+    fn clearing(&self, layout: &CopyLayout) -> Vec<Clearing> {
         let all = self.records().flat_map(|record| &record.position.clearing);
         all.filter(|clearing| layout.clears(clearing)).cloned().collect()
     }

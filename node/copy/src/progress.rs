@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use tidewire_delivery::startup::{PositionEntry, SourcePartition};
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition, TopicId};
 
-use super::layout::Layout;
+use super::layout::CopyLayout;
 
 /// The progress of one shard under one owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl CopyProgress {
     #[must_use]
     pub fn resume(
         claim: &PositionEntry<KafkaPosition>,
-        layout: &Layout,
+        layout: &CopyLayout,
         starts: &[SourcePartition],
     ) -> Self {
         let slot = |start: &SourcePartition| {

@@ -1,13 +1,13 @@
 //! Verifies that a copy can resume from its recorded position. If a source topic was replaced, or
 //! has lost records that were not copied yet, the error identifies the gap.
 
-use tidewire_delivery::startup::{SourcePartition, Verdict};
+use tidewire_delivery::startup::{SourcePartition, SourceVerdict};
 use tidewire_shared::{
     Fault, FaultKind, KafkaPosition, PartitionPosition, Remedy, TopicId, TopicPosition, counted,
 };
 
 use super::divergence::recorded_divergence;
-use super::layout::{CopiedPartition, Layout};
+use super::layout::{CopiedPartition, CopyLayout};
 
 /// Current offsets of a source partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,30 +21,30 @@ pub struct PartitionFacts {
 }
 
 /// Verifies every partition of the shard and returns the start offsets. `facts` must be in the
-/// order of [`Layout::partitions`].
+/// order of [`CopyLayout::partitions`].
 ///
 /// A partition without a recorded offset was added later and starts at its earliest record. A
 /// selected topic that no longer exists is an error, as it would be while running.
 #[must_use]
 pub fn verify_source(
-    layout: &Layout,
+    layout: &CopyLayout,
     position: &KafkaPosition,
     facts: &[PartitionFacts],
-) -> Verdict<Vec<SourcePartition>> {
+) -> SourceVerdict<Vec<SourcePartition>> {
     let checked = check_cluster(layout, position).and_then(|()| {
         recorded_topics(layout, position)
             .try_for_each(|(name, recorded)| check_topic(layout, name, recorded))
     });
     match checked.and_then(|()| starts(layout, position, facts)) {
-        Ok(starts) => Verdict::Stream(starts),
-        Err(fault) => Verdict::Stop(fault),
+        Ok(starts) => SourceVerdict::Stream(starts),
+        Err(fault) => SourceVerdict::Stop(fault),
     }
 }
 
 /// Returns the errors of all topics and partitions, of which [`verify_source`] reports the first.
 #[must_use]
 pub fn source_faults(
-    layout: &Layout,
+    layout: &CopyLayout,
     position: &KafkaPosition,
     facts: &[PartitionFacts],
 ) -> Vec<Fault> {
@@ -58,7 +58,7 @@ pub fn source_faults(
 /// Returns the previously copied, still selected topics that are missing from the source's listing.
 /// The cause may be briefly stale broker metadata.
 pub fn unlisted<'a>(
-    layout: &'a Layout,
+    layout: &'a CopyLayout,
     position: &'a KafkaPosition,
 ) -> impl Iterator<Item = (&'a str, TopicId)> {
     recorded_topics(layout, position)
@@ -68,7 +68,7 @@ pub fn unlisted<'a>(
 
 /// Like [`owned_topics`], but without those whose recorded partitions are all blocked.
 fn recorded_topics<'a>(
-    layout: &'a Layout,
+    layout: &'a CopyLayout,
     position: &'a KafkaPosition,
 ) -> impl Iterator<Item = (&'a str, &'a TopicPosition)> {
     owned_topics(layout, position).filter(|(name, recorded)| {
@@ -78,7 +78,7 @@ fn recorded_topics<'a>(
 
 /// Returns the selected topics for which this shard has recorded offsets.
 fn owned_topics<'a>(
-    layout: &'a Layout,
+    layout: &'a CopyLayout,
     position: &'a KafkaPosition,
 ) -> impl Iterator<Item = (&'a str, &'a TopicPosition)> {
     let topics = position.topics.iter().map(|(name, recorded)| (name.as_str(), recorded));
@@ -90,7 +90,7 @@ fn owned_topics<'a>(
 
 /// Checks the cluster ID. Offsets are meaningless in another cluster, and before Kafka 2.8 there
 /// are no topic IDs to reveal the change.
-fn check_cluster(layout: &Layout, position: &KafkaPosition) -> Result<(), Fault> {
+fn check_cluster(layout: &CopyLayout, position: &KafkaPosition) -> Result<(), Fault> {
     // A shard without recorded offsets can use any cluster.
     if owned_topics(layout, position).next().is_none() {
         return Ok(());
@@ -101,7 +101,7 @@ fn check_cluster(layout: &Layout, position: &KafkaPosition) -> Result<(), Fault>
 /// Adopts a new source cluster if the shard has no offsets for selected topics. Drops the offsets
 /// of excluded topics, which are meaningless there. Returns `None` if the position is unchanged.
 #[must_use]
-pub fn adopt_cluster(layout: &Layout, position: &KafkaPosition) -> Option<KafkaPosition> {
+pub fn adopt_cluster(layout: &CopyLayout, position: &KafkaPosition) -> Option<KafkaPosition> {
     let cluster_changed = clusters_differ(position.cluster.as_ref(), layout.cluster());
     (cluster_changed && owned_topics(layout, position).next().is_none()).then(|| {
         let mut adopted = position.clone();
@@ -146,13 +146,17 @@ pub fn check_same_cluster(
 /// # Errors
 /// [`FaultKind::Configuration`] if a target name has changed, because the new topic would be
 /// missing the earlier records.
-pub fn check_same_targets(layout: &Layout, position: &KafkaPosition) -> Result<(), Fault> {
+pub fn check_same_targets(layout: &CopyLayout, position: &KafkaPosition) -> Result<(), Fault> {
     check_cluster(layout, position)?;
     recorded_topics(layout, position)
         .try_for_each(|(name, recorded)| check_same_target(layout, name, recorded))
 }
 
-fn check_same_target(layout: &Layout, name: &str, recorded: &TopicPosition) -> Result<(), Fault> {
+fn check_same_target(
+    layout: &CopyLayout,
+    name: &str,
+    recorded: &TopicPosition,
+) -> Result<(), Fault> {
     let current = layout.find(name).map(|copied| copied.target.as_str());
     let (Some(before), Some(current)) = (recorded.target.as_deref(), current) else {
         return Ok(());
@@ -177,7 +181,7 @@ fn check_same_target(layout: &Layout, name: &str, recorded: &TopicPosition) -> R
     ))
 }
 
-fn check_topic(layout: &Layout, name: &str, recorded: &TopicPosition) -> Result<(), Fault> {
+fn check_topic(layout: &CopyLayout, name: &str, recorded: &TopicPosition) -> Result<(), Fault> {
     check_same_target(layout, name, recorded)?;
     let current = layout.find(name).map(|copied| &copied.source);
     check_same_topic(name, recorded.id, current.map(|topic| topic.id))?;
@@ -212,7 +216,7 @@ fn check_topic(layout: &Layout, name: &str, recorded: &TopicPosition) -> Result<
 }
 
 fn starts(
-    layout: &Layout,
+    layout: &CopyLayout,
     position: &KafkaPosition,
     facts: &[PartitionFacts],
 ) -> Result<Vec<SourcePartition>, Fault> {

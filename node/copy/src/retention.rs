@@ -49,7 +49,7 @@ pub(super) const CLEANUP_TIMING: [&str; 6] = [
 
 /// A limit under which a target topic removes records that its source must retain.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Shortfall {
+pub(super) struct RetentionShortfall {
     pub(super) name: &'static str,
     /// The target's value, or Kafka's default if the brokers do not report this setting.
     pub(super) present: i64,
@@ -62,7 +62,7 @@ pub(super) fn shortfalls(
     task: &KafkaTask,
     source: &TopicSettings,
     target: &TopicSettings,
-) -> Vec<Shortfall> {
+) -> Vec<RetentionShortfall> {
     let Some((source_policy, target_policy)) =
         source.get(CLEANUP_POLICY).zip(target.get(CLEANUP_POLICY))
     else {
@@ -83,7 +83,7 @@ pub(super) fn shortfalls(
         };
         let present = capacity(target, name).unwrap_or(kafka_default);
         let is_short = present < if needed < 0 { i64::MAX } else { needed };
-        is_short.then_some(Shortfall { name, present, needed })
+        is_short.then_some(RetentionShortfall { name, present, needed })
     };
     LIMITS.iter().filter_map(shortfall).collect()
 }
@@ -95,7 +95,7 @@ mod tests {
 
     use super::*;
     use crate::cutover::{retention_finding, setting_differences};
-    use crate::facts::Setting;
+    use crate::facts::TopicSetting;
     use crate::precheck::setting_warnings;
     use crate::{CopiedTopic, SourceTopic};
 
@@ -103,7 +103,7 @@ mod tests {
     fn inherited(text: &str) -> TopicSettings {
         let setting = |word: &str| {
             let (name, value) = word.split_once('=').unwrap_or((CLEANUP_POLICY, word));
-            (name.to_owned(), Setting { value: value.to_owned(), is_override: false })
+            (name.to_owned(), TopicSetting { value: value.to_owned(), is_override: false })
         };
         text.split(' ').map(setting).collect()
     }

@@ -8,7 +8,7 @@ use tidewire_delivery::precheck::listed;
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
-use super::cutover::Finding;
+use super::cutover::CutoverFinding;
 
 /// The headers in which newer serializers name the schemas of the key and of the value.
 const HEADERS: [&[u8]; 2] = [b"__key_schema_id", b"__value_schema_id"];
@@ -52,7 +52,7 @@ impl fmt::Display for SchemaName {
 
 /// The schemas that some or all records of a topic name.
 #[derive(Clone, Debug, Default)]
-pub struct Sample {
+pub struct SchemaSample {
     keys: Names,
     values: Names,
 }
@@ -98,7 +98,7 @@ impl Names {
     }
 }
 
-impl Sample {
+impl SchemaSample {
     /// Adds a record.
     pub fn add<'r>(
         &mut self,
@@ -249,7 +249,7 @@ impl SchemaReport {
     }
 }
 
-impl Finding {
+impl CutoverFinding {
     /// Returns the finding for the [`SchemaReport::problem`] of a topic.
     #[must_use]
     pub fn schemas(topic: &str, fault: Fault) -> Self {
@@ -333,8 +333,8 @@ fn ids(names: &BTreeSet<SchemaName>) -> String {
 mod tests {
     use super::*;
 
-    fn sample(values: &[&[u8]]) -> Sample {
-        let mut sample = Sample::default();
+    fn sample(values: &[&[u8]]) -> SchemaSample {
+        let mut sample = SchemaSample::default();
         values.iter().for_each(|value| sample.add([Some(b"key"), Some(value)], []));
         sample
     }
@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn too_many_names_are_inconclusive_unless_the_highest_are_no_schemas() {
-        let mut sample = Sample::default();
+        let mut sample = SchemaSample::default();
         for id in (1..=2_000_u64).rev() {
             sample.add([None, Some(&id.to_be_bytes()[3..])], []);
         }
@@ -373,7 +373,7 @@ mod tests {
 
     #[test]
     fn header_takes_the_place_of_the_prefix() {
-        let (mut sample, guid) = (Sample::default(), [1; 17]);
+        let (mut sample, guid) = (SchemaSample::default(), [1; 17]);
         sample.add([None, Some(&[0, 0, 0, 0, 7])], [(HEADERS[1], Some(&guid[..]))]);
         let names: Vec<_> = sample.names().map(|it| it.to_string()).collect();
         assert_eq!(names, ["01010101-0101-0101-0101-010101010101"]);

@@ -9,7 +9,7 @@ use tidewire_shared::{
     Clearing, Fault, FaultKind, KafkaPosition, OffsetMap, PartitionPosition, Remedy, counted,
 };
 
-use super::layout::{CopiedPartition, CopiedTopic, Layout};
+use super::layout::{CopiedPartition, CopiedTopic, CopyLayout};
 use super::predecessors::PredecessorPositions;
 use super::resume::PartitionFacts;
 
@@ -30,8 +30,8 @@ pub struct TargetPartition {
 #[derive(Clone, Copy, Debug)]
 pub struct FirstStart<'a> {
     /// The shard's topics and partitions.
-    pub layout: &'a Layout,
-    /// Source offsets of each partition, in the order of [`Layout::partitions`].
+    pub layout: &'a CopyLayout,
+    /// Source offsets of each partition, in the order of [`CopyLayout::partitions`].
     pub facts: &'a [PartitionFacts],
     /// For each partition, the offset of the first record at or after the start timestamp. `None`
     /// if there is no such record or `start` is not a timestamp.

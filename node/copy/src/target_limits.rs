@@ -23,7 +23,7 @@ pub struct RecordShape {
 
 /// Why a topic rejects a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Violation {
+pub enum LimitViolation {
     /// The record has no key, and the topic is compacted.
     NoKey,
     /// The timestamp is too far in the future.
@@ -100,26 +100,26 @@ impl TargetLimits {
 
     /// Returns a reason why the topic would reject the record. Its size is checked last.
     #[must_use]
-    pub fn check(&self, record: RecordShape, now_ms: i64) -> Option<Violation> {
+    pub fn check(&self, record: RecordShape, now_ms: i64) -> Option<LimitViolation> {
         let ahead_ms = match record.timestamp {
             -1 => 0,
             timestamp => timestamp.saturating_sub(now_ms),
         };
         if self.is_compacted && !record.has_key {
-            Some(Violation::NoKey)
+            Some(LimitViolation::NoKey)
         } else if ahead_ms > self.after_ms.min(self.difference_ms) {
-            Some(Violation::TooNew)
+            Some(LimitViolation::TooNew)
         } else if ahead_ms.saturating_neg() > self.before_ms.min(self.difference_ms) {
-            Some(Violation::TooOld)
+            Some(LimitViolation::TooOld)
         } else {
-            self.exceeded_by(record.bytes).next().map(|_| Violation::TooLarge(record.bytes))
+            self.exceeded_by(record.bytes).next().map(|_| LimitViolation::TooLarge(record.bytes))
         }
     }
 
     /// Returns the settings with which the topic accepts a record that has this violation, and
     /// retains no less.
     #[must_use]
-    pub fn relaxed(&self, violation: Violation) -> Vec<(&'static str, String)> {
+    pub fn relaxed(&self, violation: LimitViolation) -> Vec<(&'static str, String)> {
         let unlimited = |own: (&'static str, i64)| {
             let limits = [own, (DIFFERENCE, self.difference_ms)].into_iter();
             limits
@@ -129,7 +129,7 @@ impl TargetLimits {
         };
 
         match violation {
-            Violation::NoKey => {
+            LimitViolation::NoKey => {
                 let retention =
                     ["retention.ms", "retention.bytes"].map(|name| (name, "-1".to_owned()));
                 let mut settings = vec![(CLEANUP_POLICY, "delete".to_owned())];
@@ -138,11 +138,11 @@ impl TargetLimits {
                 }
                 settings
             }
-            Violation::TooNew => unlimited((AFTER, self.after_ms)),
-            Violation::TooOld => unlimited((BEFORE, self.before_ms)),
+            LimitViolation::TooNew => unlimited((AFTER, self.after_ms)),
+            LimitViolation::TooOld => unlimited((BEFORE, self.before_ms)),
             // Leave a margin, because compression can enlarge a record, and the next record may be
             // a little larger.
-            Violation::TooLarge(bytes) => {
+            LimitViolation::TooLarge(bytes) => {
                 let needed = bytes + bytes / 8 + BATCH_OVERHEAD;
                 // Raise one setting at a time, because the task may be allowed to change only one
                 // of the two.
@@ -156,7 +156,7 @@ impl TargetLimits {
 
     /// Explains a violation, as the predicate of a sentence about the record.
     #[must_use]
-    pub fn explain(&self, violation: Violation, topic: &str) -> String {
+    pub fn explain(&self, violation: LimitViolation, topic: &str) -> String {
         let time = |direction, own: i64| {
             let ms = own.min(self.difference_ms);
             format!(
@@ -164,10 +164,12 @@ impl TargetLimits {
             )
         };
         match violation {
-            Violation::NoKey => format!("has no key, which the compacted topic {topic} requires"),
-            Violation::TooNew => time("future", self.after_ms),
-            Violation::TooOld => time("past", self.before_ms),
-            Violation::TooLarge(bytes) => {
+            LimitViolation::NoKey => {
+                format!("has no key, which the compacted topic {topic} requires")
+            }
+            LimitViolation::TooNew => time("future", self.after_ms),
+            LimitViolation::TooOld => time("past", self.before_ms),
+            LimitViolation::TooLarge(bytes) => {
                 let limits = self.exceeded_by(bytes).map(|(name, limit)| format!("{name} {limit}"));
                 let limits = limits.collect::<Vec<_>>().join(" and ");
                 format!("has {bytes} bytes, but topic {topic} has {limits}")

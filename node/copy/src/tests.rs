@@ -1,4 +1,4 @@
-use tidewire_delivery::startup::{PositionEntry, SourcePartition, Verdict};
+use tidewire_delivery::startup::{PositionEntry, SourcePartition, SourceVerdict};
 use tidewire_shared::documents::spec::{
     ExistingData, KafkaStart, NamePattern, StartOffset, TopicRule,
 };
@@ -22,8 +22,8 @@ fn rule(names: &[&str], rename: &str) -> TopicRule {
     TopicRule { topics, exclude: Vec::new(), rename: rename.to_owned() }
 }
 
-fn all(topics: &[SourceTopic]) -> Layout {
-    Layout::new(&[rule(&[], "dr.{topic}")], topics, (0, 1)).expect("a layout")
+fn all(topics: &[SourceTopic]) -> CopyLayout {
+    CopyLayout::new(&[rule(&[], "dr.{topic}")], topics, (0, 1)).expect("a layout")
 }
 
 fn no_predecessors() -> &'static PredecessorPositions {
@@ -34,7 +34,7 @@ fn no_predecessors() -> &'static PredecessorPositions {
 const FACTS: PartitionFacts = PartitionFacts { low: 10, end: 50, high: 50 };
 
 fn first<'a>(
-    layout: &'a Layout,
+    layout: &'a CopyLayout,
     facts: &'a [PartitionFacts],
     start: &'a KafkaStart,
 ) -> FirstStart<'a> {
@@ -56,7 +56,7 @@ fn next(position: &KafkaPosition, topic: &str, partition: u32) -> i64 {
 #[test]
 fn exact_name_takes_precedence_over_pattern() {
     let rules = [rule(&["or*"], "first.{topic}"), rule(&["orders"], "second")];
-    let layout = Layout::new(&rules, &[topic("orders", 1), topic("organs", 1)], (0, 1));
+    let layout = CopyLayout::new(&rules, &[topic("orders", 1), topic("organs", 1)], (0, 1));
     let layout = layout.expect("a layout");
     let names: Vec<_> = layout.topics().iter().map(|it| it.target.as_str()).collect();
     assert_eq!(names, ["second", "first.organs"]);
@@ -64,7 +64,7 @@ fn exact_name_takes_precedence_over_pattern() {
 
 #[test]
 fn colliding_target_names_are_rejected() {
-    let result = Layout::new(&[rule(&[], "all")], &[topic("a", 1), topic("b", 1)], (0, 1));
+    let result = CopyLayout::new(&[rule(&[], "all")], &[topic("a", 1), topic("b", 1)], (0, 1));
     let fault = result.expect_err("targets collide");
     assert_eq!((fault.kind, fault.object.as_str()), (FaultKind::Configuration, "topics a and b"));
 }
@@ -73,7 +73,7 @@ fn colliding_target_names_are_rejected() {
 fn every_partition_has_one_shard_and_growth_moves_none() {
     let rules = [rule(&[], "{topic}")];
     let of = |partitions, shard| {
-        let layout = Layout::new(&rules, &[topic("orders", partitions)], (shard, 6));
+        let layout = CopyLayout::new(&rules, &[topic("orders", partitions)], (shard, 6));
         layout.expect("a layout").partitions().map(|it| it.partition).collect::<Vec<_>>()
     };
     let mut assigned: Vec<u32> = (0..6).flat_map(|shard| of(64, shard)).collect();
@@ -88,7 +88,7 @@ fn every_partition_has_one_shard_and_growth_moves_none() {
 #[test]
 fn shards_without_partitions_are_not_active() {
     let working = |topics: &[SourceTopic]| {
-        Layout::new(&[rule(&[], "{topic}")], topics, (4, 6)).expect("a layout").active_shards()
+        CopyLayout::new(&[rule(&[], "{topic}")], topics, (4, 6)).expect("a layout").active_shards()
     };
     assert_eq!(working(&[]), 1);
     assert_eq!(working(&[topic("orders", 1)]), 1);
@@ -177,14 +177,14 @@ fn copied(next: i64) -> KafkaPosition {
     position
 }
 
-fn verify(position: &KafkaPosition, source: SourceTopic) -> Verdict<Vec<SourcePartition>> {
+fn verify(position: &KafkaPosition, source: SourceTopic) -> SourceVerdict<Vec<SourcePartition>> {
     let partitions = usize::try_from(source.partitions).expect("few");
     verify_source(&all(&[source]), position, &vec![FACTS; partitions])
 }
 
 #[test]
 fn copy_resumes_and_includes_new_partitions() {
-    let Verdict::Stream(starts) = verify(&copied(20), topic("orders", 2)) else {
+    let SourceVerdict::Stream(starts) = verify(&copied(20), topic("orders", 2)) else {
         panic!("expected to resume")
     };
     let at: Vec<_> = starts.iter().map(|start| (start.partition, start.offset)).collect();
@@ -199,7 +199,7 @@ fn lost_records_or_recreated_topic_stop_the_copy() {
         (copied(51), topic("orders", 1), "the log was truncated", "orders/0=latest"),
         (copied(20), other, "deleted and recreated", "orders=earliest"),
     ] {
-        let Verdict::Stop(fault) = verify(&position, source) else {
+        let SourceVerdict::Stop(fault) = verify(&position, source) else {
             panic!("expected to stop: {message}")
         };
         assert_eq!(fault.kind, FaultKind::SourceHistory);
@@ -208,22 +208,22 @@ fn lost_records_or_recreated_topic_stop_the_copy() {
         assert!(fault.remedy.text().contains(&command), "{}", fault.remedy);
     }
     let old_brokers = SourceTopic { id: TopicId::UNKNOWN, ..topic("orders", 1) };
-    assert!(matches!(verify(&copied(20), old_brokers), Verdict::Stream(_)));
+    assert!(matches!(verify(&copied(20), old_brokers), SourceVerdict::Stream(_)));
 }
 
 #[test]
 fn offsets_are_not_reused_in_another_cluster() {
     let of_cluster = |id: &str| all(&[topic("orders", 1)]).with_cluster(Some(id.to_owned()));
     let mut position = copied(20);
-    let resume = |layout: &Layout, position: &KafkaPosition| {
+    let resume = |layout: &CopyLayout, position: &KafkaPosition| {
         let outcome = verify_source(layout, position, &[FACTS]);
         assert_eq!(
-            matches!(outcome, Verdict::Stream(_)),
+            matches!(outcome, SourceVerdict::Stream(_)),
             check_same_targets(layout, position).is_ok()
         );
         match outcome {
-            Verdict::Stream(_) => None,
-            Verdict::Stop(fault) => Some(fault),
+            SourceVerdict::Stream(_) => None,
+            SourceVerdict::Stop(fault) => Some(fault),
         }
     };
     assert_eq!(
@@ -248,7 +248,8 @@ fn offsets_are_not_reused_in_another_cluster() {
         None,
         "the shard has offsets from the old cluster"
     );
-    let excluded = Layout::new(&[rule(&["clicks"], "dr.{topic}")], &[topic("orders", 1)], (0, 1));
+    let excluded =
+        CopyLayout::new(&[rule(&["clicks"], "dr.{topic}")], &[topic("orders", 1)], (0, 1));
     let excluded = excluded.expect("a layout").with_cluster(Some("east".to_owned()));
     let now = adopt_cluster(&excluded, &position).expect("no offsets for selected topics");
     assert_eq!((now.cluster.as_deref(), now.topics.len()), (Some("east"), 0));
@@ -257,9 +258,11 @@ fn offsets_are_not_reused_in_another_cluster() {
 #[test]
 fn changed_target_name_stops_the_copy() {
     let listed = [topic("orders", 1)];
-    let renamed = |rename| Layout::new(&[rule(&[], rename)], &listed, (0, 1)).expect("a layout");
+    let renamed =
+        |rename| CopyLayout::new(&[rule(&[], rename)], &listed, (0, 1)).expect("a layout");
     let mut position = copied(20);
-    let Verdict::Stop(fault) = verify_source(&renamed("far.{topic}"), &position, &[FACTS]) else {
+    let SourceVerdict::Stop(fault) = verify_source(&renamed("far.{topic}"), &position, &[FACTS])
+    else {
         panic!("expected to stop")
     };
     assert_eq!(
@@ -278,7 +281,7 @@ fn changed_target_name_stops_the_copy() {
     // Earlier releases did not record the target name, so the current one is adopted.
     position.topics.get_mut("orders").expect("known").target = None;
     let layout = renamed("far.{topic}");
-    let Verdict::Stream(starts) = verify_source(&layout, &position, &[FACTS]) else {
+    let SourceVerdict::Stream(starts) = verify_source(&layout, &position, &[FACTS]) else {
         panic!("expected to resume")
     };
     let topics = Vec::new();
@@ -293,18 +296,18 @@ fn deleted_topic_stops_the_copy_unless_excluded() {
     let position = copied(20);
     let others = [topic("clicks", 1)];
     let outcome = |rule: TopicRule| {
-        let layout = Layout::new(&[rule], &others, (0, 1)).expect("a layout");
+        let layout = CopyLayout::new(&[rule], &others, (0, 1)).expect("a layout");
         let unlisted: Vec<_> =
             unlisted(&layout, &position).map(|(name, id)| (name.to_owned(), id)).collect();
         (unlisted, verify_source(&layout, &position, &[FACTS]))
     };
     let (gone, verdict) = outcome(rule(&[], "dr.{topic}"));
     assert_eq!(gone, [("orders".to_owned(), TopicId(1, 2))]);
-    let Verdict::Stop(fault) = verdict else { panic!("resumed without orders") };
+    let SourceVerdict::Stop(fault) = verdict else { panic!("resumed without orders") };
     assert_eq!((fault.kind, fault.message.as_str()), (FaultKind::SourceHistory, "was deleted"));
     let exclude = vec![NamePattern::Exact("orders".to_owned())];
     let (gone, verdict) = outcome(TopicRule { exclude, ..rule(&[], "dr.{topic}") });
-    assert!(gone.is_empty() && matches!(verdict, Verdict::Stream(_)));
+    assert!(gone.is_empty() && matches!(verdict, SourceVerdict::Stream(_)));
 }
 
 #[test]
@@ -314,11 +317,11 @@ fn fewer_partitions_indicate_a_recreated_topic() {
     known.id = TopicId::UNKNOWN;
     let at = known.partitions[&0];
     known.partitions.insert(3, at);
-    let Verdict::Stop(fault) = verify(&position, topic("orders", 3)) else {
+    let SourceVerdict::Stop(fault) = verify(&position, topic("orders", 3)) else {
         panic!("expected to stop")
     };
     assert!(fault.message.contains("3 partitions, but partition 3"), "{fault}");
-    assert!(matches!(verify(&position, topic("orders", 4)), Verdict::Stream(_)));
+    assert!(matches!(verify(&position, topic("orders", 4)), SourceVerdict::Stream(_)));
 }
 
 #[test]
@@ -328,7 +331,7 @@ fn fewer_partitions_with_same_id_indicate_stale_metadata() {
     assert_ne!(known.id, TopicId::UNKNOWN);
     let at = known.partitions[&0];
     known.partitions.insert(3, at);
-    let Verdict::Stop(fault) = verify(&position, topic("orders", 3)) else {
+    let SourceVerdict::Stop(fault) = verify(&position, topic("orders", 3)) else {
         panic!("expected to stop")
     };
     assert_eq!(fault.kind, FaultKind::SourceBusy, "{fault}");
@@ -338,13 +341,13 @@ fn fewer_partitions_with_same_id_indicate_stale_metadata() {
 fn offset_past_last_stable_offset_is_not_truncation() {
     let facts = [PartitionFacts { low: 10, end: 15, high: 50 }];
     let outcome = |next| verify_source(&all(&[topic("orders", 1)]), &copied(next), &facts);
-    assert!(matches!(outcome(20), Verdict::Stream(_)));
-    assert!(matches!(outcome(51), Verdict::Stop(_)));
+    assert!(matches!(outcome(20), SourceVerdict::Stream(_)));
+    assert!(matches!(outcome(51), SourceVerdict::Stop(_)));
 }
 
 #[test]
 fn only_current_target_topics_are_cleared() {
-    let layout = |rule| Layout::new(&[rule], &[topic("orders", 2)], (0, 1)).expect("a layout");
+    let layout = |rule| CopyLayout::new(&[rule], &[topic("orders", 2)], (0, 1)).expect("a layout");
     let clearing = Clearing { topic: "dr.orders".to_owned(), partition: 1, before: 9 };
     assert!(layout(rule(&[], "dr.{topic}")).clears(&clearing));
     assert!(!layout(rule(&[], "elsewhere.{topic}")).clears(&clearing));
@@ -353,7 +356,7 @@ fn only_current_target_topics_are_cleared() {
 
 fn progress() -> CopyProgress {
     let (layout, position) = (all(&[topic("orders", 1)]), copied(20));
-    let Verdict::Stream(starts) = verify_source(&layout, &position, &[FACTS]) else {
+    let SourceVerdict::Stream(starts) = verify_source(&layout, &position, &[FACTS]) else {
         panic!("expected to resume")
     };
     let topics = Vec::new();
@@ -417,7 +420,7 @@ fn exclusion_that_cannot_be_evaluated_copies_nothing() {
     let name = "customer_payment_methods.card_number";
     let exclude = vec![NamePattern::parse_topic(r"/(?:[\w.]+_?)*ssn(?!_hash)|.*card_number/")];
     let layout =
-        Layout::new(&[TopicRule { exclude, ..rule(&[], "{topic}") }], &[], (0, 1)).unwrap();
+        CopyLayout::new(&[TopicRule { exclude, ..rule(&[], "{topic}") }], &[], (0, 1)).unwrap();
     assert_eq!(layout.refreshed(&[topic(name, 1)]).unwrap_err().kind, FaultKind::Configuration);
     assert!(layout.selects(name), "its offsets are kept");
 }

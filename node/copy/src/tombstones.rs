@@ -11,7 +11,7 @@ use tidewire_delivery::startup::SourcePartition;
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, Remedy, TopicProblem};
 
 use super::configs::compacts;
-use super::layout::Layout;
+use super::layout::CopyLayout;
 
 /// How many times per `delete.retention.ms` an idle shard renews the recorded time of a compacted
 /// topic. Renewals are at least [`MIN_RENEWAL_MS`] apart.
@@ -73,7 +73,7 @@ impl TombstoneWatch {
     #[must_use]
     pub fn new(
         position: &KafkaPosition,
-        layout: &Layout,
+        layout: &CopyLayout,
         starts: &[SourcePartition],
         configs: &BTreeMap<String, BTreeMap<String, String>>,
         now_ms: i64,
@@ -198,7 +198,7 @@ mod tests {
             ("delete.retention.ms".into(), RETENTION_MS.to_string()),
         ];
         let configs = [("t".into(), config.into())].into();
-        TombstoneWatch::new(position, &Layout::default(), &[start], &configs, now_ms)
+        TombstoneWatch::new(position, &CopyLayout::default(), &[start], &configs, now_ms)
     }
 
     fn complete_at(complete_at_ms: i64) -> KafkaPosition {

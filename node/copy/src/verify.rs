@@ -18,13 +18,13 @@ use std::collections::HashMap;
 use tidewire_shared::{Fault, MapPoint};
 
 use super::{LogRecord, RecordFingerprint};
-use cursor::Cursor;
+use cursor::LogCursor;
 use start::find_common_start;
-use tally::Tally;
+use tally::PartitionTally;
 
-pub use cursor::Log;
+pub use cursor::CommittedLog;
 pub use sample::{ForeignWatch, PartitionSample, SAMPLE_BYTES, SampleRange, deleted_copies};
-pub use tally::{Difference, Outcome};
+pub use tally::{ComparisonOutcome, DifferingOffsets};
 pub use topic::{DoubtKind, PartitionDoubt, TopicFinding, TopicTally, copy_again};
 
 /// The number of records per side that a search for a common record keeps in memory. The search
@@ -33,7 +33,7 @@ const WINDOW_RECORDS: usize = 100_000;
 
 /// The reasons for which one side may legitimately be missing records that the other has.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Allowances {
+pub struct ComparisonAllowances {
     /// All source records below this offset have been copied. Later ones may be in the target too.
     pub copied: i64,
     /// Whether the target may have records that precede the source's first record, because the
@@ -64,30 +64,30 @@ pub struct Allowances {
 /// # Errors
 /// If a log cannot be read.
 pub fn compare(
-    source: impl Log,
-    target: impl Log,
+    source: impl CommittedLog,
+    target: impl CommittedLog,
     map: &[MapPoint],
-    allowed: Allowances,
-) -> Result<Outcome, Fault> {
+    allowed: ComparisonAllowances,
+) -> Result<ComparisonOutcome, Fault> {
     Comparison::new(source, target, allowed, WINDOW_RECORDS).run(map)
 }
 
 struct Comparison<S, T> {
-    source: Cursor<S>,
-    target: Cursor<T>,
+    source: LogCursor<S>,
+    target: LogCursor<T>,
     copied: i64,
     window: usize,
-    tally: Tally,
+    tally: PartitionTally,
 }
 
-impl<S: Log, T: Log> Comparison<S, T> {
-    fn new(source: S, target: T, allowed: Allowances, window: usize) -> Self {
-        let source = Cursor::new(source, window);
-        let target = Cursor::new(target, window);
-        Self { source, target, copied: allowed.copied, window, tally: Tally::new(allowed) }
+impl<S: CommittedLog, T: CommittedLog> Comparison<S, T> {
+    fn new(source: S, target: T, allowed: ComparisonAllowances, window: usize) -> Self {
+        let source = LogCursor::new(source, window);
+        let target = LogCursor::new(target, window);
+        Self { source, target, copied: allowed.copied, window, tally: PartitionTally::new(allowed) }
     }
 
-    fn run(mut self, map: &[MapPoint]) -> Result<Outcome, Fault> {
+    fn run(mut self, map: &[MapPoint]) -> Result<ComparisonOutcome, Fault> {
         if let Some((source, target)) = find_common_start(&mut self.source, &mut self.target, map)?
         {
             self.tally_gap(source, target)?;

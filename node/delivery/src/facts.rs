@@ -117,7 +117,7 @@ impl ClusterFacts {
 
 /// The Kafka feature level that every broker in a cluster supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Release {
+pub enum KafkaRelease {
     /// 0.10: no headers, transactions or DescribeConfigs.
     V0_10,
     /// 0.11: adds headers, transactions and DescribeConfigs.
@@ -132,7 +132,7 @@ pub enum Release {
     V2_8,
 }
 
-impl Release {
+impl KafkaRelease {
     /// Returns the version range for display.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -172,7 +172,7 @@ pub struct TargetPrecheck {
     /// The cluster.
     pub cluster: ClusterFacts,
     /// The brokers' feature level, if it could be determined.
-    pub release: Option<Release>,
+    pub release: Option<KafkaRelease>,
     /// Partition health of the existing topics.
     pub health: Vec<PartitionHealth>,
     /// The task's topics. `Ok(None)` means that the topic does not exist.

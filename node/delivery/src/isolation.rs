@@ -4,16 +4,16 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, Weak};
 
-static ISOLATIONS: RwLock<Vec<Weak<Isolation>>> = RwLock::new(Vec::new());
+static ISOLATIONS: RwLock<Vec<Weak<NetworkIsolation>>> = RwLock::new(Vec::new());
 
 /// Cuts the process off from some servers until it is dropped.
 #[derive(Debug)]
-pub struct Isolation {
+pub struct NetworkIsolation {
     addresses: Vec<String>,
     cut_connections: AtomicU64,
 }
 
-impl Isolation {
+impl NetworkIsolation {
     /// Starts to cut the connections to these `host:port` addresses.
     #[must_use]
     pub fn begin(addresses: Vec<String>) -> Arc<Self> {
@@ -56,11 +56,11 @@ mod tests {
 
     #[test]
     fn only_listed_servers_are_cut_until_the_isolation_is_dropped() {
-        let isolation = Isolation::begin(vec!["db:5432".to_owned(), "k2:9092".to_owned()]);
-        assert!(Isolation::cuts("db:5432") && Isolation::cuts("k1:9092,k2:9092"));
-        assert!(!Isolation::cuts("db:54321"));
+        let isolation = NetworkIsolation::begin(vec!["db:5432".to_owned(), "k2:9092".to_owned()]);
+        assert!(NetworkIsolation::cuts("db:5432") && NetworkIsolation::cuts("k1:9092,k2:9092"));
+        assert!(!NetworkIsolation::cuts("db:54321"));
         assert_eq!(isolation.cut_connections(), 2);
         drop(isolation);
-        assert!(!Isolation::cuts("db:5432"));
+        assert!(!NetworkIsolation::cuts("db:5432"));
     }
 }

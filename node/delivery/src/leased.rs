@@ -2,7 +2,8 @@
 //! log.
 //!
 //! ```text
-//! ConfirmOwnership ► VerifyTopics ─┬────────────────────────────────────────────► TakeSource ► VerifySource ► Stream
+//! ConfirmOwnership ► VerifyTopics ─┬────────────────────────────────────────────► TakeSource ►
+//! VerifySource ► Stream
 //!                 │  no checkpoint: └ PrepareSource ► FindStart ─┬► CommitClaim ─┘
 //!                 └ topics or partitions appeared ───────────────┘
 //! ```
@@ -16,8 +17,8 @@
 use tidewire_shared::{Epoch, Fault, FaultKind, ShardId};
 
 use super::startup::{
-    Fact, Ownership, PinPolicy, PositionEntry, SourcePosition, Start, Step, Stop, TopicPin,
-    Verdict, check_pins, inherit_pins,
+    OwnershipCheck, PinPolicy, PositionEntry, SourcePosition, SourceVerdict, StartupFact,
+    StartupStep, StartupStop, StreamStart, TopicPin, check_pins, inherit_pins,
 };
 use super::transaction::EndVerdict;
 
@@ -56,25 +57,33 @@ impl<P: SourcePosition> LeasedStartup<P> {
         checkpoint: Option<PositionEntry<P>>,
         policy: PinPolicy,
         brokers: String,
-    ) -> (Self, Step<P>) {
+    ) -> (Self, StartupStep<P>) {
         (
             Self { shard, epoch, policy, brokers, state: State::Confirming(checkpoint) },
-            Step::ConfirmOwnership,
+            StartupStep::ConfirmOwnership,
         )
     }
 
     /// Consumes the result of the previous step and returns the next step.
     #[must_use = "the step must be executed"]
-    pub fn step(&mut self, fact: Fact<P>) -> Step<P> {
+    pub fn step(&mut self, fact: StartupFact<P>) -> StartupStep<P> {
         let (state, step) = match (std::mem::replace(&mut self.state, State::Stopped), fact) {
             (State::Stopped, _) => return self.stop("was already stopped"),
-            (_, Fact::Failed(fault)) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
-            (State::Confirming(checkpoint), Fact::Ownership(answer)) => confirm(checkpoint, answer),
-            (State::VerifyingTopics(checkpoint), Fact::TopicsFetched(observed)) => {
+            (_, StartupFact::Failed(fault)) => {
+                (State::Stopped, StartupStep::Stop(StartupStop::Fault(fault)))
+            }
+            (State::Confirming(checkpoint), StartupFact::Ownership(answer)) => {
+                confirm(checkpoint, answer)
+            }
+            (State::VerifyingTopics(checkpoint), StartupFact::TopicsFetched(observed)) => {
                 let pins = checkpoint.as_ref().map_or(&[][..], |entry| &entry.topics);
                 match (check_pins(pins, &observed, self.policy, &self.brokers), checkpoint) {
-                    (Err(fault), _) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
-                    (Ok(topics), None) => (State::PreparingSource(topics), Step::PrepareSource),
+                    (Err(fault), _) => {
+                        (State::Stopped, StartupStep::Stop(StartupStop::Fault(fault)))
+                    }
+                    (Ok(topics), None) => {
+                        (State::PreparingSource(topics), StartupStep::PrepareSource)
+                    }
                     (Ok(topics), Some(checkpoint)) => {
                         self.take_source(checkpoint.serial, checkpoint.position, topics)
                     }
@@ -82,38 +91,42 @@ impl<P: SourcePosition> LeasedStartup<P> {
             }
             (
                 State::VerifyingTopics(Some(checkpoint)),
-                Fact::PositionAmended(observed, position),
+                StartupFact::PositionAmended(observed, position),
             ) => match check_pins(&checkpoint.topics, &observed, self.policy, &self.brokers) {
                 Ok(topics) => {
                     self.store_checkpoint(checkpoint.serial.saturating_add(1), position, topics)
                 }
-                Err(fault) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
+                Err(fault) => (State::Stopped, StartupStep::Stop(StartupStop::Fault(fault))),
             },
-            (State::PreparingSource(topics), Fact::SourcePrepared) => {
-                (State::FindingStart(topics), Step::FindStart)
+            (State::PreparingSource(topics), StartupFact::SourcePrepared) => {
+                (State::FindingStart(topics), StartupStep::FindStart)
             }
-            (State::FindingStart(topics), Fact::StartFound(position)) => {
+            (State::FindingStart(topics), StartupFact::StartFound(position)) => {
                 self.store_checkpoint(1, position, topics)
             }
-            (State::FindingStart(topics), Fact::StartInherited(position, pins)) => {
+            (State::FindingStart(topics), StartupFact::StartInherited(position, pins)) => {
                 match inherit_pins(topics, &pins, self.policy, &self.brokers) {
                     Ok(topics) => self.store_checkpoint(1, position, topics),
-                    Err(fault) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
+                    Err(fault) => (State::Stopped, StartupStep::Stop(StartupStop::Fault(fault))),
                 }
             }
-            (State::StoringCheckpoint(entry), Fact::ClaimEnded(EndVerdict::Clean)) => {
-                (State::TakingSource(entry), Step::TakeSource)
+            (State::StoringCheckpoint(entry), StartupFact::ClaimEnded(EndVerdict::Clean)) => {
+                (State::TakingSource(entry), StartupStep::TakeSource)
             }
-            (State::TakingSource(entry), Fact::SourceTaken) => {
-                let step = Step::VerifySource(entry.position.clone());
+            (State::TakingSource(entry), StartupFact::SourceTaken) => {
+                let step = StartupStep::VerifySource(entry.position.clone());
                 (State::VerifyingSource(entry), step)
             }
-            (State::VerifyingSource(claim), Fact::SourceVerified(verdict)) => match verdict {
-                Verdict::Stream(params) => {
-                    (State::Streaming, Step::Stream(Start { claim, params }))
+            (State::VerifyingSource(claim), StartupFact::SourceVerified(verdict)) => {
+                match verdict {
+                    SourceVerdict::Stream(params) => {
+                        (State::Streaming, StartupStep::Stream(StreamStart { claim, params }))
+                    }
+                    SourceVerdict::Stop(fault) => {
+                        (State::Stopped, StartupStep::Stop(StartupStop::Fault(fault)))
+                    }
                 }
-                Verdict::Stop(fault) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
-            },
+            }
             _ => return self.stop("received a result that does not match the current step"),
         };
 
@@ -126,34 +139,43 @@ impl<P: SourcePosition> LeasedStartup<P> {
         serial: u64,
         position: P,
         topics: Vec<TopicPin>,
-    ) -> (State<P>, Step<P>) {
+    ) -> (State<P>, StartupStep<P>) {
         let entry = PositionEntry { serial, epoch: self.epoch, claim: false, position, topics };
-        (State::StoringCheckpoint(entry.clone()), Step::CommitClaim(entry))
+        (State::StoringCheckpoint(entry.clone()), StartupStep::CommitClaim(entry))
     }
 
-    fn take_source(&self, serial: u64, position: P, topics: Vec<TopicPin>) -> (State<P>, Step<P>) {
+    fn take_source(
+        &self,
+        serial: u64,
+        position: P,
+        topics: Vec<TopicPin>,
+    ) -> (State<P>, StartupStep<P>) {
         let entry = PositionEntry { serial, epoch: self.epoch, claim: false, position, topics };
-        (State::TakingSource(entry), Step::TakeSource)
+        (State::TakingSource(entry), StartupStep::TakeSource)
     }
 
-    fn stop(&self, reason: &str) -> Step<P> {
+    fn stop(&self, reason: &str) -> StartupStep<P> {
         let object = format!("shard {}", self.shard);
         let fault = Fault::new(FaultKind::Internal, object, format!("startup {reason}"));
-        Step::Stop(Stop::Fault(fault))
+        StartupStep::Stop(StartupStop::Fault(fault))
     }
 }
 
 fn confirm<P: SourcePosition>(
     checkpoint: Option<PositionEntry<P>>,
-    answer: Ownership,
-) -> (State<P>, Step<P>) {
+    answer: OwnershipCheck,
+) -> (State<P>, StartupStep<P>) {
     match answer {
-        Ownership::Current => {
+        OwnershipCheck::Current => {
             let position = checkpoint.as_ref().map(|entry| entry.position.clone());
-            (State::VerifyingTopics(checkpoint), Step::VerifyTopics(position))
+            (State::VerifyingTopics(checkpoint), StartupStep::VerifyTopics(position))
         }
-        Ownership::Superseded(epoch) => (State::Stopped, Step::Stop(Stop::NotOwner(epoch))),
-        Ownership::Unreachable => (State::Confirming(checkpoint), Step::ConfirmOwnership),
+        OwnershipCheck::Superseded(epoch) => {
+            (State::Stopped, StartupStep::Stop(StartupStop::NotOwner(epoch)))
+        }
+        OwnershipCheck::Unreachable => {
+            (State::Confirming(checkpoint), StartupStep::ConfirmOwnership)
+        }
     }
 }
 
@@ -172,32 +194,36 @@ mod tests {
 
     fn run_steps(
         start: &mut LeasedStartup<PgPosition>,
-        facts: Vec<Fact<PgPosition>>,
-    ) -> Vec<Step<PgPosition>> {
+        facts: Vec<StartupFact<PgPosition>>,
+    ) -> Vec<StartupStep<PgPosition>> {
         facts.into_iter().map(|fact| start.step(fact)).collect()
     }
 
-    fn source_verified() -> Fact<PgPosition> {
-        Fact::SourceVerified(Verdict::Stream(PARAMS))
+    fn source_verified() -> StartupFact<PgPosition> {
+        StartupFact::SourceVerified(SourceVerdict::Stream(PARAMS))
     }
 
     #[test]
     fn resume_from_checkpoint_skips_source_preparation() {
         let (mut start, first) =
             LeasedStartup::begin(shard(), Epoch(2), Some(entry(9)), STOP, BROKERS.into());
-        assert_eq!(first, Step::ConfirmOwnership);
-        let current = Fact::Ownership(Ownership::Current);
-        let facts =
-            vec![current, Fact::TopicsFetched(Vec::new()), Fact::SourceTaken, source_verified()];
+        assert_eq!(first, StartupStep::ConfirmOwnership);
+        let current = StartupFact::Ownership(OwnershipCheck::Current);
+        let facts = vec![
+            current,
+            StartupFact::TopicsFetched(Vec::new()),
+            StartupFact::SourceTaken,
+            source_verified(),
+        ];
         let steps = run_steps(&mut start, facts);
         let claim = PositionEntry { epoch: Epoch(2), ..entry(9) };
         assert_eq!(
             steps,
             [
-                Step::VerifyTopics(Some(position(100))),
-                Step::TakeSource,
-                Step::VerifySource(position(100)),
-                Step::Stream(Start { claim, params: PARAMS }),
+                StartupStep::VerifyTopics(Some(position(100))),
+                StartupStep::TakeSource,
+                StartupStep::VerifySource(position(100)),
+                StartupStep::Stream(StreamStart { claim, params: PARAMS }),
             ]
         );
     }
@@ -206,42 +232,45 @@ mod tests {
     fn first_start_prepares_source_and_stores_a_checkpoint() {
         let (mut start, _) = LeasedStartup::begin(shard(), Epoch(1), None, STOP, BROKERS.into());
         let facts = vec![
-            Fact::Ownership(Ownership::Unreachable),
-            Fact::Ownership(Ownership::Current),
-            Fact::TopicsFetched(Vec::new()),
-            Fact::SourcePrepared,
-            Fact::StartFound(position(100)),
+            StartupFact::Ownership(OwnershipCheck::Unreachable),
+            StartupFact::Ownership(OwnershipCheck::Current),
+            StartupFact::TopicsFetched(Vec::new()),
+            StartupFact::SourcePrepared,
+            StartupFact::StartFound(position(100)),
         ];
         let steps = run_steps(&mut start, facts);
         let expected = [
-            Step::ConfirmOwnership,
-            Step::VerifyTopics(None),
-            Step::PrepareSource,
-            Step::FindStart,
-            Step::CommitClaim(PositionEntry { epoch: Epoch(1), ..entry(1) }),
+            StartupStep::ConfirmOwnership,
+            StartupStep::VerifyTopics(None),
+            StartupStep::PrepareSource,
+            StartupStep::FindStart,
+            StartupStep::CommitClaim(PositionEntry { epoch: Epoch(1), ..entry(1) }),
         ];
         assert_eq!(steps, expected);
-        assert_eq!(start.step(Fact::ClaimEnded(EndVerdict::Clean)), Step::TakeSource);
+        assert_eq!(start.step(StartupFact::ClaimEnded(EndVerdict::Clean)), StartupStep::TakeSource);
     }
 
     #[test]
     fn new_partition_offsets_are_stored_before_writing() {
         let (mut start, _) =
             LeasedStartup::begin(shard(), Epoch(2), Some(entry(9)), STOP, BROKERS.into());
-        let _topics = start.step(Fact::Ownership(Ownership::Current));
-        let step = start.step(Fact::PositionAmended(Vec::new(), position(120)));
+        let _topics = start.step(StartupFact::Ownership(OwnershipCheck::Current));
+        let step = start.step(StartupFact::PositionAmended(Vec::new(), position(120)));
         let stored = PositionEntry { epoch: Epoch(2), position: position(120), ..entry(10) };
-        assert_eq!(step, Step::CommitClaim(stored));
-        assert_eq!(start.step(Fact::ClaimEnded(EndVerdict::Clean)), Step::TakeSource);
-        assert_eq!(start.step(Fact::SourceTaken), Step::VerifySource(position(120)));
+        assert_eq!(step, StartupStep::CommitClaim(stored));
+        assert_eq!(start.step(StartupFact::ClaimEnded(EndVerdict::Clean)), StartupStep::TakeSource);
+        assert_eq!(start.step(StartupFact::SourceTaken), StartupStep::VerifySource(position(120)));
     }
 
     #[test]
     fn ownership_is_confirmed_before_any_other_step() {
         let (mut start, _) =
             LeasedStartup::begin(shard(), Epoch(1), Some(entry(3)), STOP, BROKERS.into());
-        let step = start.step(Fact::Ownership(Ownership::Superseded(Epoch(4))));
-        assert_eq!(step, Step::Stop(Stop::NotOwner(Epoch(4))));
-        assert!(matches!(start.step(Fact::SourceTaken), Step::Stop(Stop::Fault(_))));
+        let step = start.step(StartupFact::Ownership(OwnershipCheck::Superseded(Epoch(4))));
+        assert_eq!(step, StartupStep::Stop(StartupStop::NotOwner(Epoch(4))));
+        assert!(matches!(
+            start.step(StartupFact::SourceTaken),
+            StartupStep::Stop(StartupStop::Fault(_))
+        ));
     }
 }

@@ -1,9 +1,10 @@
 //! Decides whether an exactly-once shard may continue after its cluster was restored from a backup.
 //!
 //! A position record is only meaningful together with the cluster state that it was written under,
-//! its [`Lineage`]. A restore turns that state back, so before its first claim a shard compares the
-//! records in the target with its assignment, and stops if they show a change that the backup does
-//! not contain. Resuming the task acknowledges a change, unless continuing is certain to be wrong.
+//! its [`ClusterLineage`]. A restore turns that state back, so before its first claim a shard
+//! compares the records in the target with its assignment, and stops if they show a change that the
+//! backup does not contain. Resuming the task acknowledges a change, unless continuing is certain
+//! to be wrong.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -13,7 +14,7 @@ use tidewire_shared::{Acknowledgement, Fault, FaultKind, Remedy, ShardId, TaskId
 
 /// The cluster state under which a shard runs. All zero for records of release 0.1.0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lineage {
+pub struct ClusterLineage {
     /// When the cluster was last restored, in Unix milliseconds; 0 if never.
     pub restored_at_ms: i64,
     /// When the task was created, in Unix milliseconds.
@@ -32,7 +33,7 @@ pub struct PriorRecord {
     /// The name of the shard's task.
     pub task_name: String,
     /// The cluster state under which the record was written.
-    pub lineage: Lineage,
+    pub lineage: ClusterLineage,
     /// The partition of the positions topic that holds it.
     pub partition: u32,
     /// The shard's target topics.
@@ -47,7 +48,7 @@ pub struct LineageCheck<'a> {
     /// The shard.
     pub shard: &'a ShardId,
     /// The cluster state under which the shard was assigned.
-    pub lineage: Lineage,
+    pub lineage: ClusterLineage,
     /// The time of the last change that the restored backup contains, in Unix milliseconds.
     pub backup_at_ms: i64,
     /// Tasks that the backup contains without a position, and that have not run since the restore.
@@ -67,7 +68,7 @@ impl LineageCheck<'_> {
     ///
     /// # Errors
     /// If a cluster that was restored later has claimed the shard.
-    pub fn check_own_record(&self, written: Option<Lineage>) -> Result<bool, Fault> {
+    pub fn check_own_record(&self, written: Option<ClusterLineage>) -> Result<bool, Fault> {
         let restored_at_ms = self.lineage.restored_at_ms;
         let written_under = written.map(|lineage| lineage.restored_at_ms);
         if let Some(later) = written_under.filter(|at_ms| *at_ms > restored_at_ms) {

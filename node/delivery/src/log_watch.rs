@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::new_topic::CLEANUP_POLICY;
-use crate::signals::Signal;
+use crate::signals::ComparisonSignal;
 
 /// The topic settings that [`minimum_retention_ms`] needs.
 pub const RETENTION_SETTINGS: [&str; 3] = [CLEANUP_POLICY, "retention.ms", "retention.bytes"];
@@ -78,7 +78,12 @@ impl LogWatch {
     ///
     /// A shorter retention explains a deletion, but is not adopted at once. Someone may have set it
     /// only to empty the topic.
-    pub fn renew(&mut self, start: i64, retained: RetainedRecords, now_ms: i64) -> Option<Signal> {
+    pub fn renew(
+        &mut self,
+        start: i64,
+        retained: RetainedRecords,
+        now_ms: i64,
+    ) -> Option<ComparisonSignal> {
         let earlier = self.retained.filter(|(_, at_ms)| now_ms - at_ms < VALIDITY_MS);
         let earlier = earlier.map(|(earlier, _)| earlier);
         if earlier.is_some_and(|earlier| retained.retention_ms < earlier.retention_ms) {
@@ -90,10 +95,10 @@ impl LogWatch {
         self.retained = Some((retained, now_ms));
         self.first_lookup_ms.get_or_insert(now_ms);
         if earlier.is_some_and(|earlier| start > earlier.first_offset) {
-            return Some(Signal::DeletedRecords);
+            return Some(ComparisonSignal::DeletedRecords);
         }
         (start > 0 && retained.retention_ms == i64::MAX && !was_kept_for_good)
-            .then_some(Signal::MissingStart)
+            .then_some(ComparisonSignal::MissingStart)
     }
 
     /// Notes the last `stable` offset and the `end` of the log. Returns for how long one
@@ -120,7 +125,10 @@ mod tests {
         assert_eq!(watch.renew(0, retained(40, WEEK_MS), 0), None);
         assert!(!watch.needs_renewal(40, 1));
         assert!(watch.needs_renewal(60, 1));
-        assert_eq!(watch.renew(60, retained(60, WEEK_MS), 1), Some(Signal::DeletedRecords));
+        assert_eq!(
+            watch.renew(60, retained(60, WEEK_MS), 1),
+            Some(ComparisonSignal::DeletedRecords)
+        );
         assert_eq!(watch.renew(90, retained(90, WEEK_MS), VALIDITY_MS + 1), None);
     }
 
@@ -138,7 +146,7 @@ mod tests {
     fn missing_start_of_a_topic_without_retention_is_noticed_once() {
         let mut watch = LogWatch::default();
         let signals = [0, RENEWAL_MS].map(|now_ms| watch.renew(9, retained(9, i64::MAX), now_ms));
-        assert_eq!(signals, [Some(Signal::MissingStart), None]);
+        assert_eq!(signals, [Some(ComparisonSignal::MissingStart), None]);
     }
 
     #[test]

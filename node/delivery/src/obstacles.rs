@@ -16,7 +16,7 @@ pub const STALL_THRESHOLD_MS: i64 = 30_000;
 /// The side that a monitor watches. An obstacle at the target is reported first, because it also
 /// stops the reading of the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Side {
+pub enum ObstacleSide {
     /// The target brokers and topics.
     Target,
     /// The fetches of a copy. Their errors explain why records wait at the source.
@@ -28,7 +28,7 @@ pub enum Side {
 /// The obstacles of one shard.
 #[derive(Debug, Default)]
 pub struct Obstacles {
-    named: BTreeMap<Side, Fault>,
+    named: BTreeMap<ObstacleSide, Fault>,
     /// `None` until the shard streams.
     progressed_ms: Option<i64>,
     /// The error that ended an earlier pipeline, if there has been no progress since.
@@ -37,7 +37,7 @@ pub struct Obstacles {
 
 impl Obstacles {
     /// Sets or clears the obstacle at one side. Returns whether it names a new object.
-    pub fn set(&mut self, side: Side, fault: Option<Fault>) -> bool {
+    pub fn set(&mut self, side: ObstacleSide, fault: Option<Fault>) -> bool {
         let before = self.named.remove(&side);
         let Some(fault) = fault else { return false };
         let is_new = before.is_none_or(|before| before.object != fault.object);
@@ -47,7 +47,7 @@ impl Obstacles {
 
     /// Returns the obstacle that a monitor has named at one side.
     #[must_use]
-    pub fn at(&self, side: Side) -> Option<&Fault> {
+    pub fn at(&self, side: ObstacleSide) -> Option<&Fault> {
         self.named.get(&side)
     }
 
@@ -66,7 +66,7 @@ impl Obstacles {
     /// Records that a pipeline has started. A start after an error does not count as progress.
     /// Otherwise a shard whose every pipeline starts and then fails would never count as stalled.
     pub fn on_streaming(&mut self, now_ms: i64) {
-        self.named.remove(&Side::Target);
+        self.named.remove(&ObstacleSide::Target);
         if self.unrecovered.is_none() || self.progressed_ms.is_none() {
             self.on_progress(now_ms);
         }
@@ -134,13 +134,13 @@ mod tests {
     fn named_obstacle_is_reported_at_once_and_replaces_the_stall() {
         let mut obstacles = streaming();
         let fault = |object| Some(Fault::new(FaultKind::SourceBusy, object, "waits"));
-        assert!(obstacles.set(Side::Source, fault("slot")));
-        assert!(!obstacles.set(Side::Source, fault("slot")));
+        assert!(obstacles.set(ObstacleSide::Source, fault("slot")));
+        assert!(!obstacles.set(ObstacleSide::Source, fault("slot")));
         assert_eq!(obstacles.current(0), fault("slot"));
         assert_eq!(obstacles.current(STALL_THRESHOLD_MS), fault("slot"));
-        obstacles.set(Side::Target, fault("broker"));
+        obstacles.set(ObstacleSide::Target, fault("broker"));
         assert_eq!(obstacles.current(0), fault("broker"));
-        obstacles.set(Side::Target, None);
+        obstacles.set(ObstacleSide::Target, None);
         assert_eq!(obstacles.current(0), fault("slot"));
     }
 

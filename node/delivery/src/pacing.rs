@@ -36,7 +36,7 @@ const NEAR_BYTES: u64 = 4 << 20;
 
 /// How quickly the target responds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Timing {
+pub struct TargetTiming {
     /// The duration of the previous commit.
     pub last_commit: Duration,
     /// The network round-trip time to the brokers.
@@ -94,7 +94,7 @@ impl TransactionSizeLimit {
     }
 
     /// Adjusts the limit after a commit of `bytes` that took `timing.last_commit`.
-    pub fn adjust(&mut self, bytes: u64, timing: Timing) {
+    pub fn adjust(&mut self, bytes: u64, timing: TargetTiming) {
         let partitions = u32::try_from(timing.partitions).unwrap_or(u32::MAX);
         let overhead = (PARTITION_OVERHEAD * partitions).min(SLOW_COMMIT);
         let quick = QUICK_COMMIT + timing.round_trip * COMMIT_ROUND_TRIPS + overhead;
@@ -110,14 +110,14 @@ impl TransactionSizeLimit {
 
 /// How far the task lags behind the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Backlog {
+pub enum SourceLag {
     /// Little or no backlog: optimize for latency.
     Near,
     /// Large backlog: optimize for throughput.
     CatchUp,
 }
 
-impl Backlog {
+impl SourceLag {
     /// Classifies the lag between the last received LSN and the last reported end of WAL.
     #[must_use]
     pub fn between(received: Lsn, source_end: Lsn) -> Self {
@@ -131,7 +131,7 @@ impl Backlog {
 
 /// The next action for an open, non-empty transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pace {
+pub enum TransactionPace {
     /// Commit now.
     Commit,
     /// Check again after this long, or earlier if more data arrives.
@@ -147,19 +147,24 @@ pub enum Pace {
 /// The brokers then spend at most a third of the time on a shard's commits, however slow the
 /// commits become.
 #[must_use]
-pub fn pace(full: bool, since_commit: Duration, timing: Timing, backlog: Backlog) -> Pace {
+pub fn pace(
+    full: bool,
+    since_commit: Duration,
+    timing: TargetTiming,
+    backlog: SourceLag,
+) -> TransactionPace {
     let minimum = match backlog {
-        Backlog::Near => {
+        SourceLag::Near => {
             let work = timing.last_commit.saturating_sub(timing.round_trip * COMMIT_ROUND_TRIPS);
             NEAR_INTERVAL.max(timing.last_commit + work)
         }
-        Backlog::CatchUp => CATCH_UP_INTERVAL.max(timing.round_trip * CATCH_UP_ROUND_TRIPS),
+        SourceLag::CatchUp => CATCH_UP_INTERVAL.max(timing.round_trip * CATCH_UP_ROUND_TRIPS),
     };
     let wait = timing.last_commit.max(minimum).min(MAX_COMMIT_INTERVAL);
     if full || since_commit >= wait {
-        Pace::Commit
+        TransactionPace::Commit
     } else {
-        Pace::Wait(wait.saturating_sub(since_commit))
+        TransactionPace::Wait(wait.saturating_sub(since_commit))
     }
 }
 
@@ -172,15 +177,15 @@ mod tests {
     }
 
     /// A commit to local brokers that took `millis`.
-    fn took(millis: u64) -> Timing {
-        Timing { last_commit: ms(millis), ..Timing::default() }
+    fn took(millis: u64) -> TargetTiming {
+        TargetTiming { last_commit: ms(millis), ..TargetTiming::default() }
     }
 
     #[test]
     fn round_trip_lengthens_transactions_only_with_a_backlog() {
-        let far = Timing { round_trip: ms(60), ..took(200) };
-        assert_eq!(pace(false, ms(0), far, Backlog::CatchUp), Pace::Wait(ms(3_840)));
-        assert_eq!(pace(false, ms(200), far, Backlog::Near), Pace::Commit);
+        let far = TargetTiming { round_trip: ms(60), ..took(200) };
+        assert_eq!(pace(false, ms(0), far, SourceLag::CatchUp), TransactionPace::Wait(ms(3_840)));
+        assert_eq!(pace(false, ms(200), far, SourceLag::Near), TransactionPace::Commit);
     }
 
     #[test]
@@ -188,9 +193,9 @@ mod tests {
         let mut limit = TransactionSizeLimit::default();
         limit.adjust(INITIAL_BYTES, took(1_200));
         assert_eq!(limit.0, INITIAL_BYTES);
-        limit.adjust(INITIAL_BYTES, Timing { round_trip: ms(300), ..took(1_200) });
+        limit.adjust(INITIAL_BYTES, TargetTiming { round_trip: ms(300), ..took(1_200) });
         assert_eq!(limit.0, 4 * INITIAL_BYTES);
-        limit.adjust(limit.0, Timing { round_trip: ms(60), ..took(1_200) });
+        limit.adjust(limit.0, TargetTiming { round_trip: ms(60), ..took(1_200) });
         assert_eq!(limit.0, 8 * INITIAL_BYTES);
     }
 
@@ -198,7 +203,7 @@ mod tests {
     fn many_partitions_do_not_keep_transactions_small() {
         let mut limit = TransactionSizeLimit::default();
         let mut after = |millis| {
-            limit.adjust(limit.0, Timing { partitions: 2_000, ..took(millis) });
+            limit.adjust(limit.0, TargetTiming { partitions: 2_000, ..took(millis) });
             limit.0 / INITIAL_BYTES
         };
         assert_eq!([4_000, 4_000, 6_000, 9_500].map(&mut after), [2, 4, 4, 2]);
@@ -206,21 +211,27 @@ mod tests {
 
     #[test]
     fn first_change_after_idle_commits_immediately() {
-        assert_eq!(pace(false, ms(5_000), took(8), Backlog::Near), Pace::Commit);
+        assert_eq!(pace(false, ms(5_000), took(8), SourceLag::Near), TransactionPace::Commit);
     }
 
     #[test]
     fn slow_commit_lengthens_the_wait() {
-        assert_eq!(pace(false, ms(0), took(8), Backlog::Near), Pace::Wait(ms(20)));
-        assert_eq!(pace(false, ms(30), took(70), Backlog::Near), Pace::Wait(ms(110)));
-        assert_eq!(pace(false, ms(140), took(70), Backlog::Near), Pace::Commit);
-        assert_eq!(pace(false, ms(100), took(8), Backlog::CatchUp), Pace::Wait(ms(150)));
-        assert_eq!(pace(false, ms(0), took(60_000), Backlog::CatchUp), Pace::Wait(ms(10_000)));
+        assert_eq!(pace(false, ms(0), took(8), SourceLag::Near), TransactionPace::Wait(ms(20)));
+        assert_eq!(pace(false, ms(30), took(70), SourceLag::Near), TransactionPace::Wait(ms(110)));
+        assert_eq!(pace(false, ms(140), took(70), SourceLag::Near), TransactionPace::Commit);
+        assert_eq!(
+            pace(false, ms(100), took(8), SourceLag::CatchUp),
+            TransactionPace::Wait(ms(150))
+        );
+        assert_eq!(
+            pace(false, ms(0), took(60_000), SourceLag::CatchUp),
+            TransactionPace::Wait(ms(10_000))
+        );
     }
 
     #[test]
     fn full_transaction_commits_immediately() {
-        assert_eq!(pace(true, ms(0), took(8), Backlog::CatchUp), Pace::Commit);
+        assert_eq!(pace(true, ms(0), took(8), SourceLag::CatchUp), TransactionPace::Commit);
     }
 
     #[test]
@@ -286,7 +297,7 @@ mod tests {
                 assert!(elapsed < Duration::from_secs(18), "{elapsed:?}");
                 limit.adjust(
                     bytes,
-                    Timing { last_commit: elapsed, partitions, ..Timing::default() },
+                    TargetTiming { last_commit: elapsed, partitions, ..TargetTiming::default() },
                 );
             }
         }
@@ -297,7 +308,7 @@ mod tests {
 
     #[test]
     fn backlog_is_measured_in_wal_bytes() {
-        assert_eq!(Backlog::between(Lsn(10), Lsn(5)), Backlog::Near);
-        assert_eq!(Backlog::between(Lsn(0), Lsn(NEAR_BYTES)), Backlog::CatchUp);
+        assert_eq!(SourceLag::between(Lsn(10), Lsn(5)), SourceLag::Near);
+        assert_eq!(SourceLag::between(Lsn(0), Lsn(NEAR_BYTES)), SourceLag::CatchUp);
     }
 }

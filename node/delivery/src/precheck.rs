@@ -11,12 +11,12 @@ pub mod topics;
 
 use std::collections::HashSet;
 
-use tidewire_shared::status::precheck::{CheckItem, CheckResult, Setting};
+use tidewire_shared::status::precheck::{CheckItem, CheckResult, SuggestedSetting};
 use tidewire_shared::{Fault, FaultKind, Problem, ProblemKind, Remedy, RetryClass};
 
 /// The result of a check, before it is given an item name.
 #[derive(Debug)]
-pub struct Finding {
+pub struct PrecheckFinding {
     /// Whether the check has passed.
     pub result: CheckResult,
     /// What was observed.
@@ -28,10 +28,10 @@ pub struct Finding {
     /// Whether the user may override a failure.
     pub overridable: bool,
     /// A setting of the document that resolves the finding.
-    pub setting: Option<Box<Setting>>,
+    pub setting: Option<Box<SuggestedSetting>>,
 }
 
-impl Finding {
+impl PrecheckFinding {
     /// Returns a finding that needs no action.
     pub fn pass(found: impl Into<String>) -> Self {
         Self {
@@ -77,7 +77,10 @@ impl Finding {
     /// Names a setting that resolves the finding without weakening a guarantee or deleting data.
     pub fn fixed_by(self, key: &str, value: impl ToString) -> Self {
         Self {
-            setting: Some(Box::new(Setting { key: key.to_owned(), value: value.to_string() })),
+            setting: Some(Box::new(SuggestedSetting {
+                key: key.to_owned(),
+                value: value.to_string(),
+            })),
             ..self
         }
     }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 pub use builder::BatchBuilder;
 pub use codec::Codec;
 pub use committed::{AbortedTransaction, CommittedFilter};
-pub use records::{BatchRecord, Header, RecordHeaders, Records};
+pub use records::{BatchRecord, BatchRecords, RecordHeader, RecordHeaders};
 
 /// The size of a batch without records.
 pub const HEADER_BYTES: usize = 61;
@@ -179,8 +179,8 @@ impl RecordBatch {
     ///
     /// # Errors
     /// Fails if it is malformed or too large.
-    pub fn records(&self) -> Result<Records<'_>, BatchError> {
-        Ok(Records { batch: self, body: self.codec.decompress(&self.bytes[HEADER_BYTES..])? })
+    pub fn records(&self) -> Result<BatchRecords<'_>, BatchError> {
+        Ok(BatchRecords { batch: self, body: self.codec.decompress(&self.bytes[HEADER_BYTES..])? })
     }
 
     /// Returns a copy to produce, or `None` if the records must be encoded again. A broker rejects

@@ -21,7 +21,7 @@ const ENTRY_BYTES: usize = 270;
 
 /// A partition of one of a producer's topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Destination {
+pub struct ProducerPartition {
     /// Index of the topic in the producer.
     pub topic: usize,
     /// The partition number.
@@ -54,11 +54,11 @@ pub enum OrderError {
 
 /// The next sequence number of each partition, within one producer epoch.
 #[derive(Debug, Default)]
-pub struct Sequences(BTreeMap<Destination, i32>);
+pub struct SequenceNumbers(BTreeMap<ProducerPartition, i32>);
 
-impl Sequences {
+impl SequenceNumbers {
     /// Returns the sequence number for a batch of `count` records. The numbers wrap around to 0.
-    pub fn assign(&mut self, to: Destination, count: u32) -> i32 {
+    pub fn assign(&mut self, to: ProducerPartition, count: u32) -> i32 {
         let next = self.0.entry(to).or_default();
         std::mem::replace(next, next.wrapping_add_unsigned(count) & i32::MAX)
     }
@@ -80,13 +80,13 @@ struct Window<B> {
 #[derive(Clone, Debug, Hash)]
 pub struct SendQueue<B> {
     /// The partitions of the open transaction.
-    windows: BTreeMap<Destination, Window<B>>,
+    windows: BTreeMap<ProducerPartition, Window<B>>,
     /// Partitions that have batches and need a leader.
-    unrouted: BTreeSet<Destination>,
+    unrouted: BTreeSet<ProducerPartition>,
     /// For each broker, the partitions that can send a batch. They take turns.
-    ready: BTreeMap<i32, VecDeque<Destination>>,
+    ready: BTreeMap<i32, VecDeque<ProducerPartition>>,
     /// The offset after each partition's last acknowledged batch, across transactions.
-    ends: BTreeMap<Destination, i64>,
+    ends: BTreeMap<ProducerPartition, i64>,
     records: u32,
 }
 
@@ -99,7 +99,7 @@ impl<B> Default for SendQueue<B> {
 
 impl<B: SealedBatch> SendQueue<B> {
     /// Appends a batch to its partition.
-    pub fn push(&mut self, to: Destination, batch: B) {
+    pub fn push(&mut self, to: ProducerPartition, batch: B) {
         self.records += batch.count();
         let empty = || Window {
             batches: VecDeque::new(),
@@ -121,12 +121,12 @@ impl<B: SealedBatch> SendQueue<B> {
     /// Returns the partitions that wait for [`Self::route`]: those that are new to the transaction,
     /// and those that must resend.
     #[must_use]
-    pub fn unrouted(&self) -> &BTreeSet<Destination> {
+    pub fn unrouted(&self) -> &BTreeSet<ProducerPartition> {
         &self.unrouted
     }
 
     /// Records `leader` as the broker to which an unrouted partition's batches are sent.
-    pub fn route(&mut self, to: Destination, leader: i32) {
+    pub fn route(&mut self, to: ProducerPartition, leader: i32) {
         if let Some(window) = self.windows.get_mut(&to)
             && self.unrouted.remove(&to)
         {
@@ -150,7 +150,7 @@ impl<B: SealedBatch> SendQueue<B> {
     }
 
     /// Returns the batches of a broker's next request, sorted by partition.
-    pub fn next_request(&mut self, broker: i32) -> Vec<(Destination, B)> {
+    pub fn next_request(&mut self, broker: i32) -> Vec<(ProducerPartition, B)> {
         let mut request = Vec::new();
         let mut bytes = 0;
         while let Some(ready) = self.ready.get_mut(&broker)
@@ -176,7 +176,7 @@ impl<B: SealedBatch> SendQueue<B> {
     ///
     /// # Errors
     /// The transaction must not commit after an error.
-    pub fn accept(&mut self, to: Destination, offset: i64) -> Result<(), OrderError> {
+    pub fn accept(&mut self, to: ProducerPartition, offset: i64) -> Result<(), OrderError> {
         let end = self.ends.get(&to).copied().unwrap_or(0);
         let window = self.unanswered(to)?;
         if window.refused > 0 {
@@ -197,7 +197,7 @@ impl<B: SealedBatch> SendQueue<B> {
     ///
     /// # Errors
     /// The transaction must not commit after an error.
-    pub fn refuse(&mut self, to: Destination) -> Result<(), OrderError> {
+    pub fn refuse(&mut self, to: ProducerPartition) -> Result<(), OrderError> {
         let window = self.unanswered(to)?;
         window.refused += 1;
         if window.refused == window.sent {
@@ -210,7 +210,7 @@ impl<B: SealedBatch> SendQueue<B> {
 
     /// Whether an earlier batch of the partition was refused, which explains a gap in the sequence.
     #[must_use]
-    pub fn follows_refusal(&self, to: Destination) -> bool {
+    pub fn follows_refusal(&self, to: ProducerPartition) -> bool {
         self.windows.get(&to).is_some_and(|window| window.refused > 0)
     }
 
@@ -219,7 +219,7 @@ impl<B: SealedBatch> SendQueue<B> {
         self.windows.retain(|_, window| !window.batches.is_empty());
     }
 
-    fn unanswered(&mut self, to: Destination) -> Result<&mut Window<B>, OrderError> {
+    fn unanswered(&mut self, to: ProducerPartition) -> Result<&mut Window<B>, OrderError> {
         self.windows
             .get_mut(&to)
             .filter(|window| window.sent > window.refused)
@@ -228,7 +228,7 @@ impl<B: SealedBatch> SendQueue<B> {
 
     /// Makes a partition resend from its first unacknowledged batch. None of its batches may be
     /// awaiting a response.
-    fn rewind(&mut self, to: Destination) {
+    fn rewind(&mut self, to: ProducerPartition) {
         self.unlist(to);
         if let Some(window) = self.windows.get_mut(&to) {
             window.sent = 0;
@@ -238,7 +238,7 @@ impl<B: SealedBatch> SendQueue<B> {
         self.update(to);
     }
 
-    fn unlist(&mut self, to: Destination) {
+    fn unlist(&mut self, to: ProducerPartition) {
         if let Some(window) = self.windows.get_mut(&to)
             && std::mem::take(&mut window.is_listed)
             && let Some(ready) = window.leader.and_then(|leader| self.ready.get_mut(&leader))
@@ -249,7 +249,7 @@ impl<B: SealedBatch> SendQueue<B> {
     }
 
     /// Lists a partition as unrouted or as ready, if it is either.
-    fn update(&mut self, to: Destination) {
+    fn update(&mut self, to: ProducerPartition) {
         let Some(window) = self.windows.get_mut(&to) else { return };
         // The producer's first batch for a partition is sent alone, because the broker could not
         // tell if a later batch overtook it.
@@ -285,7 +285,7 @@ mod tests {
     fn only_a_single_batch_makes_a_request_too_large_for_event_hubs() {
         let mut queue = SendQueue::default();
         for (partition, size) in (0..).zip([400_000, 400_000, 400_000, 1_000_000, 3_000_000, 10]) {
-            let to = Destination { topic: 0, partition };
+            let to = ProducerPartition { topic: 0, partition };
             queue.push(to, size);
             queue.route(to, 1);
         }
@@ -295,7 +295,8 @@ mod tests {
 
     #[test]
     fn sequence_numbers_wrap_around_to_zero() {
-        let (mut sequences, to) = (Sequences::default(), Destination { topic: 0, partition: 0 });
+        let (mut sequences, to) =
+            (SequenceNumbers::default(), ProducerPartition { topic: 0, partition: 0 });
         let assigned =
             [i32::MAX.cast_unsigned() - 1, 5, 1].map(|count| sequences.assign(to, count));
         assert_eq!(assigned, [0, i32::MAX - 1, 3]);

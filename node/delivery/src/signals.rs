@@ -9,7 +9,7 @@ const BACKOFF_FACTOR: u32 = 4;
 
 /// A reason to compare a topic before its turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Signal {
+pub enum ComparisonSignal {
     /// The topic has offsets that the task has not written.
     ForeignRecords,
     /// The topic has deleted records that its retention should have kept.
@@ -33,7 +33,7 @@ pub struct SignalWaits {
 /// The signals of each table or topic `K`. Many have harmless causes that last, such as rollbacks,
 /// so each recurrence waits longer. Times are those of a monotonic clock.
 #[derive(Debug)]
-pub struct SignalQueue<K>(BTreeMap<(K, Signal), Backoff>);
+pub struct SignalQueue<K>(BTreeMap<(K, ComparisonSignal), Backoff>);
 
 #[derive(Debug, Default)]
 struct Backoff {
@@ -50,12 +50,12 @@ impl<K> Default for SignalQueue<K> {
 
 impl<K: Ord + Clone> SignalQueue<K> {
     /// Queues a signal, unless it is queued already.
-    pub fn raise(&mut self, subject: K, signal: Signal) {
+    pub fn raise(&mut self, subject: K, signal: ComparisonSignal) {
         self.0.entry((subject, signal)).or_default().is_raised = true;
     }
 
     /// Takes the signals that have waited long enough.
-    pub fn take_due(&mut self, waits: SignalWaits, now: Duration) -> Vec<(K, Signal)> {
+    pub fn take_due(&mut self, waits: SignalWaits, now: Duration) -> Vec<(K, ComparisonSignal)> {
         self.0.retain(|_, backoff| backoff.is_raised || now < backoff.taken_at + waits.longest);
 
         let mut due = Vec::new();
@@ -87,7 +87,7 @@ mod tests {
     /// Raises a signal in each of `seconds`, and returns those in which it passes.
     fn passes(
         queue: &mut SignalQueue<u8>,
-        signal: Signal,
+        signal: ComparisonSignal,
         seconds: std::ops::Range<u64>,
     ) -> Vec<u64> {
         let passed = seconds.filter(|second| {
@@ -105,17 +105,17 @@ mod tests {
         let mut passed = Vec::new();
         for second in 0..130 {
             let now = Duration::from_secs(second);
-            queue.raise(1, Signal::ForeignRecords);
+            queue.raise(1, ComparisonSignal::ForeignRecords);
             passed.extend(queue.take_due(WAITS, now).iter().map(|_| second));
         }
         assert_eq!(passed, [0, 1, 5, 21, 71, 121]);
-        assert_eq!(passes(&mut queue, Signal::DeletedRecords, 130..131), [130]);
+        assert_eq!(passes(&mut queue, ComparisonSignal::DeletedRecords, 130..131), [130]);
     }
 
     #[test]
     fn signal_starts_over_after_a_long_absence() {
         let mut queue = SignalQueue::default();
-        assert_eq!(passes(&mut queue, Signal::ForeignRecords, 0..2), [0, 1]);
-        assert_eq!(passes(&mut queue, Signal::ForeignRecords, 60..62), [60, 61]);
+        assert_eq!(passes(&mut queue, ComparisonSignal::ForeignRecords, 0..2), [0, 1]);
+        assert_eq!(passes(&mut queue, ComparisonSignal::ForeignRecords, 60..62), [60, 61]);
     }
 }

@@ -1,7 +1,8 @@
 //! The exactly-once startup sequence, which a shard's new owner runs before it produces any output.
 //!
 //! ```text
-//! InitProducer ► ReadPositions ► ConfirmOwnership ► VerifyTopics ─┬──────────────► CommitClaim ► TakeSource
+//! InitProducer ► ReadPositions ► ConfirmOwnership ► VerifyTopics ─┬──────────────► CommitClaim ►
+//! TakeSource
 //!      ▲              │ higher epoch: Stop     first start only:  └ PrepareSource ► FindStart ┘  │
 //!      └ ConfirmOwnership ◄── claim or any later transaction not ended cleanly ◄── Stream ◄ VerifySource
 //! ```
@@ -43,7 +44,7 @@ pub enum PriorProgress {
 
 /// The next action for the startup driver, which performs the I/O.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step<P: SourcePosition> {
+pub enum StartupStep<P: SourcePosition> {
     /// Replace any existing producer with a new one that uses the shard's `transactional.id`, and
     /// initialize transactions. This fences all previous owners and ends their open transactions.
     InitProducer,
@@ -72,20 +73,20 @@ pub enum Step<P: SourcePosition> {
     /// ([`crate::leased`]), wait until the coordinators have stored it.
     CommitClaim(PositionEntry<P>),
     /// Acquire exclusive use of the source. For PostgreSQL, terminate sessions of older owners
-    /// (`Owner::classify_holder`) until the slot is free. Kafka needs no action.
+    /// (`SessionOwner::classify_holder`) until the slot is free. Kafka needs no action.
     TakeSource,
     /// Verify that the source can resume from this position
     /// (`tidewire_cdc::replication::reconnect`).
     VerifySource(P),
     /// Start replication and produce.
-    Stream(Start<P>),
+    Stream(StreamStart<P>),
     /// Release the shard without further changes.
-    Stop(Stop),
+    Stop(StartupStop),
 }
 
 /// The result of a successful startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Start<P: SourcePosition> {
+pub struct StreamStart<P: SourcePosition> {
     /// The claim that this owner committed. The next position record uses the following serial.
     pub claim: PositionEntry<P>,
     /// Parameters for opening the source stream.
@@ -94,7 +95,7 @@ pub struct Start<P: SourcePosition> {
 
 /// The reason why a startup ended without streaming.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub enum StartupStop {
     /// The positions topic contains a higher epoch, so this owner is a zombie. The node must report
     /// it (`seen_epoch`): coordinators that do not know the epoch were restored from a backup and
     /// will assign a higher one.
@@ -105,15 +106,15 @@ pub enum Stop {
     Fault(Fault),
 }
 
-/// The result of a [`Step`], reported by the startup driver.
+/// The result of a [`StartupStep`], reported by the startup driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fact<P: SourcePosition> {
+pub enum StartupFact<P: SourcePosition> {
     /// `init_transactions` returned success.
     ProducerInitialised,
     /// The shard's latest committed record below the fetched end offset, if any.
     PositionsRead(Option<PositionEntry<P>>),
     /// The coordinators' response to the ownership check.
-    Ownership(Ownership),
+    Ownership(OwnershipCheck),
     /// No quorum responded to the ownership check of a restart, but the driver has an earlier
     /// producer. That producer has passed the check after its InitProducerId, and all of its
     /// transactions have ended cleanly.
@@ -135,7 +136,7 @@ pub enum Fact<P: SourcePosition> {
     /// No other session is streaming from the source for this shard.
     SourceTaken,
     /// The result of source verification.
-    SourceVerified(Verdict<P::StreamParams>),
+    SourceVerified(SourceVerdict<P::StreamParams>),
     /// The producer is unusable: it was fenced, it failed, or a transaction did not end cleanly.
     /// Valid in any state.
     ProducerLost,
@@ -145,7 +146,7 @@ pub enum Fact<P: SourcePosition> {
 
 /// The result of asking the coordinators whether an epoch is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Ownership {
+pub enum OwnershipCheck {
     /// A linearizable read confirmed the epoch.
     Current,
     /// The shard has been reassigned under this epoch.
@@ -199,10 +200,10 @@ impl<P: SourcePosition> FencedStartup<P> {
         prior: PriorProgress,
         policy: PinPolicy,
         brokers: String,
-    ) -> (Self, Step<P>) {
+    ) -> (Self, StartupStep<P>) {
         (
             Self { shard, epoch, prior, policy, brokers, state: State::Initialising },
-            Step::InitProducer,
+            StartupStep::InitProducer,
         )
     }
 
@@ -215,63 +216,66 @@ impl<P: SourcePosition> FencedStartup<P> {
         prior: PriorProgress,
         policy: PinPolicy,
         brokers: String,
-    ) -> (Self, Step<P>) {
+    ) -> (Self, StartupStep<P>) {
         (
             Self { shard, epoch, prior, policy, brokers, state: State::Reentering },
-            Step::ConfirmOwnership,
+            StartupStep::ConfirmOwnership,
         )
     }
 
     /// Consumes the result of the previous step and returns the next step.
     #[must_use = "the step must be executed"]
-    pub fn step(&mut self, fact: Fact<P>) -> Step<P> {
+    pub fn step(&mut self, fact: StartupFact<P>) -> StartupStep<P> {
         let (state, step) = match (std::mem::replace(&mut self.state, State::Stopped), fact) {
             (State::Stopped, _) => return self.stop("was already stopped"),
-            (_, Fact::Failed(fault)) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
-            (_, Fact::ProducerLost) => (State::Reentering, Step::ConfirmOwnership),
-            (State::Reentering, Fact::Ownership(answer)) => self.reenter(answer),
-            (State::Reentering, Fact::ProducerReused) => {
-                (State::Rereading, Step::ReadPositions { hint: self.hint() })
+            (_, StartupFact::Failed(fault)) => {
+                (State::Stopped, StartupStep::Stop(StartupStop::Fault(fault)))
             }
-            (State::Rereading, Fact::PositionsRead(newest)) => self.reclaim(newest),
-            (State::Reclaiming(entry), Fact::ClaimEnded(EndVerdict::Clean)) => {
-                confirm(Some(entry), Ownership::Current)
+            (_, StartupFact::ProducerLost) => (State::Reentering, StartupStep::ConfirmOwnership),
+            (State::Reentering, StartupFact::Ownership(answer)) => self.reenter(answer),
+            (State::Reentering, StartupFact::ProducerReused) => {
+                (State::Rereading, StartupStep::ReadPositions { hint: self.hint() })
             }
-            (State::Initialising, Fact::ProducerInitialised) => {
-                (State::Reading, Step::ReadPositions { hint: self.hint() })
+            (State::Rereading, StartupFact::PositionsRead(newest)) => self.reclaim(newest),
+            (State::Reclaiming(entry), StartupFact::ClaimEnded(EndVerdict::Clean)) => {
+                confirm(Some(entry), OwnershipCheck::Current)
             }
-            (State::Reading, Fact::PositionsRead(newest)) => self.check_newest(newest),
-            (State::Confirming(newest), Fact::Ownership(answer)) => confirm(newest, answer),
-            (State::VerifyingTopics(newest), Fact::TopicsFetched(observed)) => {
+            (State::Initialising, StartupFact::ProducerInitialised) => {
+                (State::Reading, StartupStep::ReadPositions { hint: self.hint() })
+            }
+            (State::Reading, StartupFact::PositionsRead(newest)) => self.check_newest(newest),
+            (State::Confirming(newest), StartupFact::Ownership(answer)) => confirm(newest, answer),
+            (State::VerifyingTopics(newest), StartupFact::TopicsFetched(observed)) => {
                 self.check_topics(newest, &observed)
             }
-            (State::VerifyingTopics(Some(newest)), Fact::PositionAmended(observed, position)) => {
-                self.check_topics(Some(PositionEntry { position, ..newest }), &observed)
+            (
+                State::VerifyingTopics(Some(newest)),
+                StartupFact::PositionAmended(observed, position),
+            ) => self.check_topics(Some(PositionEntry { position, ..newest }), &observed),
+            (State::PreparingSource(topics), StartupFact::SourcePrepared) => {
+                (State::FindingStart(topics), StartupStep::FindStart)
             }
-            (State::PreparingSource(topics), Fact::SourcePrepared) => {
-                (State::FindingStart(topics), Step::FindStart)
-            }
-            (State::FindingStart(topics), Fact::StartFound(position)) => {
+            (State::FindingStart(topics), StartupFact::StartFound(position)) => {
                 self.claim(0, position, topics)
             }
-            (State::FindingStart(topics), Fact::StartInherited(position, pins)) => {
+            (State::FindingStart(topics), StartupFact::StartInherited(position, pins)) => {
                 match inherit_pins(topics, &pins, self.policy, &self.brokers) {
                     Ok(topics) => self.claim(0, position, topics),
-                    Err(fault) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
+                    Err(fault) => (State::Stopped, StartupStep::Stop(StartupStop::Fault(fault))),
                 }
             }
-            (State::Claiming(entry), Fact::ClaimEnded(EndVerdict::Clean)) => {
-                (State::TakingSource(entry), Step::TakeSource)
+            (State::Claiming(entry), StartupFact::ClaimEnded(EndVerdict::Clean)) => {
+                (State::TakingSource(entry), StartupStep::TakeSource)
             }
             (
                 State::Claiming(_) | State::Reclaiming(_),
-                Fact::ClaimEnded(EndVerdict::DropProducer),
-            ) => (State::Reentering, Step::ConfirmOwnership),
-            (State::TakingSource(entry), Fact::SourceTaken) => {
-                let step = Step::VerifySource(entry.position.clone());
+                StartupFact::ClaimEnded(EndVerdict::DropProducer),
+            ) => (State::Reentering, StartupStep::ConfirmOwnership),
+            (State::TakingSource(entry), StartupFact::SourceTaken) => {
+                let step = StartupStep::VerifySource(entry.position.clone());
                 (State::VerifyingSource(entry), step)
             }
-            (State::VerifyingSource(entry), Fact::SourceVerified(verdict)) => {
+            (State::VerifyingSource(entry), StartupFact::SourceVerified(verdict)) => {
                 stream(entry, verdict)
             }
             _ => return self.stop("received a result that does not match the current step"),
@@ -288,35 +292,37 @@ impl<P: SourcePosition> FencedStartup<P> {
         }
     }
 
-    fn reenter(&self, answer: Ownership) -> (State<P>, Step<P>) {
+    fn reenter(&self, answer: OwnershipCheck) -> (State<P>, StartupStep<P>) {
         match answer {
-            Ownership::Current => (State::Initialising, Step::InitProducer),
-            Ownership::Superseded(epoch) => (State::Stopped, Step::Stop(Stop::NotOwner(epoch))),
-            Ownership::Unreachable => (State::Reentering, Step::ConfirmOwnership),
+            OwnershipCheck::Current => (State::Initialising, StartupStep::InitProducer),
+            OwnershipCheck::Superseded(epoch) => {
+                (State::Stopped, StartupStep::Stop(StartupStop::NotOwner(epoch)))
+            }
+            OwnershipCheck::Unreachable => (State::Reentering, StartupStep::ConfirmOwnership),
         }
     }
 
-    fn check_newest(&self, newest: Option<PositionEntry<P>>) -> (State<P>, Step<P>) {
+    fn check_newest(&self, newest: Option<PositionEntry<P>>) -> (State<P>, StartupStep<P>) {
         match self.reason_to_stop(newest.as_ref()) {
-            Some(stop) => (State::Stopped, Step::Stop(stop)),
-            None => (State::Confirming(newest), Step::ConfirmOwnership),
+            Some(stop) => (State::Stopped, StartupStep::Stop(stop)),
+            None => (State::Confirming(newest), StartupStep::ConfirmOwnership),
         }
     }
 
-    fn reason_to_stop(&self, newest: Option<&PositionEntry<P>>) -> Option<Stop> {
+    fn reason_to_stop(&self, newest: Option<&PositionEntry<P>>) -> Option<StartupStop> {
         match newest {
-            Some(entry) if entry.epoch > self.epoch => Some(Stop::HigherEpoch(entry.epoch)),
-            _ => missing_record(&self.shard, self.prior, newest).map(Stop::Fault),
+            Some(entry) if entry.epoch > self.epoch => Some(StartupStop::HigherEpoch(entry.epoch)),
+            _ => missing_record(&self.shard, self.prior, newest).map(StartupStop::Fault),
         }
     }
 
     /// Claims the unchanged position. A first start has no position, so it waits for the
     /// coordinators instead.
-    fn reclaim(&self, newest: Option<PositionEntry<P>>) -> (State<P>, Step<P>) {
+    fn reclaim(&self, newest: Option<PositionEntry<P>>) -> (State<P>, StartupStep<P>) {
         if let Some(stop) = self.reason_to_stop(newest.as_ref()) {
-            return (State::Stopped, Step::Stop(stop));
+            return (State::Stopped, StartupStep::Stop(stop));
         }
-        let Some(entry) = newest else { return (State::Reentering, Step::ConfirmOwnership) };
+        let Some(entry) = newest else { return (State::Reentering, StartupStep::ConfirmOwnership) };
 
         match self.claim(entry.serial, entry.position, entry.topics) {
             (State::Claiming(claim), step) => (State::Reclaiming(claim), step),
@@ -328,16 +334,16 @@ impl<P: SourcePosition> FencedStartup<P> {
         &self,
         newest: Option<PositionEntry<P>>,
         observed: &[(String, Option<TopicFacts>)],
-    ) -> (State<P>, Step<P>) {
+    ) -> (State<P>, StartupStep<P>) {
         let pins = newest.as_ref().map_or(&[][..], |entry| &entry.topics);
         match (check_pins(pins, observed, self.policy, &self.brokers), newest) {
-            (Err(fault), _) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
-            (Ok(topics), None) => (State::PreparingSource(topics), Step::PrepareSource),
+            (Err(fault), _) => (State::Stopped, StartupStep::Stop(StartupStop::Fault(fault))),
+            (Ok(topics), None) => (State::PreparingSource(topics), StartupStep::PrepareSource),
             (Ok(topics), Some(entry)) => self.claim(entry.serial, entry.position, topics),
         }
     }
 
-    fn claim(&self, serial: u64, position: P, topics: Vec<TopicPin>) -> (State<P>, Step<P>) {
+    fn claim(&self, serial: u64, position: P, topics: Vec<TopicPin>) -> (State<P>, StartupStep<P>) {
         let Some(serial) = serial.checked_add(1) else {
             let fault = Fault::new(
                 FaultKind::TargetHistory,
@@ -345,46 +351,52 @@ impl<P: SourcePosition> FencedStartup<P> {
                 "the latest record has the maximum possible serial",
             )
             .remedy("another client wrote to the positions topic; restore the topic");
-            return (State::Stopped, Step::Stop(Stop::Fault(fault)));
+            return (State::Stopped, StartupStep::Stop(StartupStop::Fault(fault)));
         };
         let entry = PositionEntry { serial, epoch: self.epoch, claim: true, position, topics };
-        (State::Claiming(entry.clone()), Step::CommitClaim(entry))
+        (State::Claiming(entry.clone()), StartupStep::CommitClaim(entry))
     }
 
-    fn stop(&self, reason: &str) -> Step<P> {
+    fn stop(&self, reason: &str) -> StartupStep<P> {
         let object = format!("shard {}", self.shard);
         let fault = Fault::new(FaultKind::Internal, object, format!("startup {reason}"));
-        Step::Stop(Stop::Fault(fault))
+        StartupStep::Stop(StartupStop::Fault(fault))
     }
 }
 
 fn confirm<P: SourcePosition>(
     newest: Option<PositionEntry<P>>,
-    answer: Ownership,
-) -> (State<P>, Step<P>) {
+    answer: OwnershipCheck,
+) -> (State<P>, StartupStep<P>) {
     match answer {
-        Ownership::Current => {
+        OwnershipCheck::Current => {
             let position = newest.as_ref().map(|entry| entry.position.clone());
-            (State::VerifyingTopics(newest), Step::VerifyTopics(position))
+            (State::VerifyingTopics(newest), StartupStep::VerifyTopics(position))
         }
-        Ownership::Superseded(epoch) => (State::Stopped, Step::Stop(Stop::NotOwner(epoch))),
-        Ownership::Unreachable => (State::Confirming(newest), Step::ConfirmOwnership),
+        OwnershipCheck::Superseded(epoch) => {
+            (State::Stopped, StartupStep::Stop(StartupStop::NotOwner(epoch)))
+        }
+        OwnershipCheck::Unreachable => (State::Confirming(newest), StartupStep::ConfirmOwnership),
     }
 }
 
 fn stream<P: SourcePosition>(
     claim: PositionEntry<P>,
-    verdict: Verdict<P::StreamParams>,
-) -> (State<P>, Step<P>) {
+    verdict: SourceVerdict<P::StreamParams>,
+) -> (State<P>, StartupStep<P>) {
     match verdict {
-        Verdict::Stream(params) => (State::Streaming, Step::Stream(Start { claim, params })),
-        Verdict::Stop(fault) => (State::Stopped, Step::Stop(Stop::Fault(fault))),
+        SourceVerdict::Stream(params) => {
+            (State::Streaming, StartupStep::Stream(StreamStart { claim, params }))
+        }
+        SourceVerdict::Stop(fault) => {
+            (State::Stopped, StartupStep::Stop(StartupStop::Fault(fault)))
+        }
     }
 }
 
 /// The result of source verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict<O> {
+pub enum SourceVerdict<O> {
     /// Start streaming with these parameters.
     Stream(O),
     /// Stop with this error.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use tidewire_shared::{ClusterId, NodeName, PositionHint, Predecessor, ShardId, TopicId};
 
-use super::lineage::Lineage;
+use super::lineage::ClusterLineage;
 
 /// The last position record of a shard. It may be aborted.
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ pub struct ShardRecord {
     /// The shard that wrote it.
     pub shard: ShardId,
     /// The cluster state under which the record was written.
-    pub lineage: Lineage,
+    pub lineage: ClusterLineage,
     /// See [`Predecessor::output_digest`].
     pub output_digest: u32,
     /// Whether its task has the same name as the new task.
@@ -98,7 +98,7 @@ mod tests {
         ShardRecord {
             cluster: "lost".parse().unwrap(),
             shard: ShardId { task: task.parse().unwrap(), index },
-            lineage: Lineage { shard_count, revision: 1, ..Lineage::default() },
+            lineage: ClusterLineage { shard_count, revision: 1, ..ClusterLineage::default() },
             output_digest: 0,
             has_same_name: true,
             partition: index,

@@ -15,7 +15,7 @@ const NANOS: u128 = 1_000_000_000;
 
 /// The rate limiter for one shard of a task.
 #[derive(Clone, Debug)]
-pub struct Throttle {
+pub struct ShardThrottle {
     bytes: Option<Bucket>,
     rows: Option<Bucket>,
     /// Shards among which the rates are divided.
@@ -32,7 +32,7 @@ struct Bucket {
     updated_at: Duration,
 }
 
-impl Throttle {
+impl ShardThrottle {
     /// Creates a limiter for one of `shards` active shards. A limit of 0 means unlimited. Buckets
     /// start full at time 0.
     #[must_use]
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn without_limits_nothing_waits() {
-        let mut throttle = Throttle::new(&Limits::default(), 1);
+        let mut throttle = ShardThrottle::new(&Limits::default(), 1);
         throttle.spend(ms(0), u64::MAX, u64::MAX);
         assert_eq!(throttle.wait(ms(0)), Duration::ZERO);
         assert_eq!(throttle.batch_limits(), (None, None));
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn overdraft_delays_and_burst_is_capped_at_one_second() {
-        let mut throttle = Throttle::new(&limits(0, 100), 1);
+        let mut throttle = ShardThrottle::new(&limits(0, 100), 1);
         throttle.spend(ms(0), 5_000, 100);
         assert_eq!(throttle.wait(ms(0)), Duration::ZERO, "the bucket was full");
         throttle.spend(ms(0), 5_000, 50);
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn the_slower_limit_decides() {
-        let mut throttle = Throttle::new(&limits(1_000, 100), 1);
+        let mut throttle = ShardThrottle::new(&limits(1_000, 100), 1);
         throttle.spend(ms(0), 4_000, 200);
         assert_eq!(throttle.wait(ms(0)), ms(3_000));
         assert_eq!(throttle.batch_limits(), (Some(10), Some(100)));
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn shards_share_the_task_limit() {
-        let mut shards = vec![Throttle::new(&limits(0, 100), 3); 3];
+        let mut shards = vec![ShardThrottle::new(&limits(0, 100), 3); 3];
         let mut written = 0;
         for turn in 0..1_000_u64 {
             for shard in &mut shards {
@@ -154,13 +154,13 @@ mod tests {
         }
         // Ten seconds plus the initial one-second burst.
         assert!((1_000..=1_150).contains(&written), "{written} rows");
-        assert_eq!(Throttle::new(&limits(600, 600), 6).batch_limits(), (Some(10), Some(10)));
+        assert_eq!(ShardThrottle::new(&limits(600, 600), 6).batch_limits(), (Some(10), Some(10)));
     }
 
     proptest! {
         #[test]
         fn average_rate_matches_the_limit(rate in 1..100_000_u64, batches in prop::collection::vec(0..5_000_u64, 1..50)) {
-            let mut throttle = Throttle::new(&limits(0, rate), 1);
+            let mut throttle = ShardThrottle::new(&limits(0, rate), 1);
             let (mut now, mut sent) = (Duration::ZERO, 0);
             for rows in &batches {
                 now += throttle.wait(now);
@@ -177,7 +177,7 @@ mod tests {
 
         #[test]
         fn no_input_overflows(bytes: u64, rows: u64, spent: u64, at: u64) {
-            let mut throttle = Throttle::new(&limits(bytes, rows), 1);
+            let mut throttle = ShardThrottle::new(&limits(bytes, rows), 1);
             throttle.spend(Duration::from_nanos(at), spent, spent);
             throttle.spend(Duration::MAX, spent, spent);
             let _wait = throttle.wait(Duration::ZERO);

@@ -17,7 +17,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The activities of one shard's stages.
 #[derive(Debug, Default)]
-pub struct Waits {
+pub struct StageWaits {
     /// The activities that have begun and not ended.
     current: Vec<Bottleneck>,
     /// The time up to which `totals` is complete.
@@ -33,7 +33,7 @@ struct Sample {
     backlog: u64,
 }
 
-impl Waits {
+impl StageWaits {
     /// Records that a stage begins an activity.
     pub fn begin(&mut self, activity: Bottleneck, now: Duration) {
         self.count_until(now);
@@ -121,7 +121,7 @@ mod tests {
     }
 
     fn trend(backlogs: &[u64]) -> (bool, Option<u64>) {
-        let mut waits = Waits::default();
+        let mut waits = StageWaits::default();
         for (backlog, second) in backlogs.iter().zip(0..) {
             waits.sample(*backlog, seconds(second));
         }
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn time_counts_for_the_last_busy_stage() {
-        let mut waits = Waits::default();
+        let mut waits = StageWaits::default();
         waits.sample(1, seconds(100));
         waits.begin(Bottleneck::Processing, seconds(101));
         waits.begin(Bottleneck::Target, seconds(102));

@@ -78,7 +78,7 @@ pub struct WrittenTopic {
 
 /// A shard, as its last position record describes it.
 #[derive(Clone, Debug)]
-pub struct Writer {
+pub struct WritingShard {
     /// Its cluster.
     pub cluster: ClusterId,
     /// The shard.
@@ -99,7 +99,7 @@ pub struct Writer {
     pub is_deleted: bool,
 }
 
-impl Writer {
+impl WritingShard {
     /// Whether the shard has pinned this topic, and not an earlier one of the same name.
     #[must_use]
     pub fn has_topic(&self, name: &str, id: TopicId) -> bool {
@@ -107,7 +107,7 @@ impl Writer {
     }
 }
 
-impl fmt::Display for Writer {
+impl fmt::Display for WritingShard {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "task {} of cluster {} (from {})", self.task_name, self.cluster, self.source)
     }
@@ -115,10 +115,10 @@ impl fmt::Display for Writer {
 
 /// The shards that have written to a target cluster, as one task sees them.
 #[derive(Clone, Debug)]
-pub struct Writers {
+pub struct WritingShards {
     pub(crate) cluster: ClusterId,
-    pub(crate) own: Vec<Writer>,
-    pub(crate) others: Vec<Writer>,
+    pub(crate) own: Vec<WritingShard>,
+    pub(crate) others: Vec<WritingShard>,
 }
 
 /// The records of a topic that another writer may have written.
@@ -141,26 +141,27 @@ impl ForeignRecords {
     }
 }
 
-impl Writers {
+impl WritingShards {
     /// Divides `all` into the shards of `task` and the others.
     #[must_use]
-    pub fn new(all: Vec<Writer>, cluster: &ClusterId, task: &TaskId) -> Self {
-        let is_own = |writer: &Writer| writer.cluster == *cluster && writer.shard.task == *task;
+    pub fn new(all: Vec<WritingShard>, cluster: &ClusterId, task: &TaskId) -> Self {
+        let is_own =
+            |writer: &WritingShard| writer.cluster == *cluster && writer.shard.task == *task;
         let (own, others) = all.into_iter().partition(is_own);
         Self { cluster: cluster.clone(), own, others }
     }
 
     /// Whether `writer` belongs to another cluster and may still write. Shards of this cluster do
     /// not count, because the coordinators already know which of their own tasks write to a topic.
-    pub(crate) fn is_owner(&self, writer: &Writer) -> bool {
+    pub(crate) fn is_owner(&self, writer: &WritingShard) -> bool {
         writer.cluster != self.cluster && !writer.is_deleted
     }
 
     /// Returns a shard of another cluster that keeps a running task from using a new topic. A shard
     /// is ignored if the task already shares a topic with it, other than an `auxiliary` topic.
     #[must_use]
-    pub fn owner_of(&self, topic: &str, id: TopicId, auxiliary: &[&str]) -> Option<&Writer> {
-        let is_partner = |other: &Writer| {
+    pub fn owner_of(&self, topic: &str, id: TopicId, auxiliary: &[&str]) -> Option<&WritingShard> {
+        let is_partner = |other: &WritingShard| {
             let mut own = self.own.iter().flat_map(|writer| &writer.topics);
             own.any(|(name, topic)| {
                 !auxiliary.contains(&name.as_str()) && other.has_topic(name, topic.id)
@@ -183,7 +184,7 @@ impl Writers {
         };
         let first = if adopts_earlier { BTreeMap::new() } else { pinned.first_offsets.clone() };
         let is_bounded = !adopts_earlier && pinned.first_offsets_at_ms > 0;
-        let is_mixed_in = |other: &Writer| {
+        let is_mixed_in = |other: &WritingShard| {
             other.written_at_ms > own.created_at_ms.max(pinned.first_offsets_at_ms)
                 || (!is_bounded && other.source != own.source)
         };
@@ -210,13 +211,18 @@ pub(crate) mod tests {
     }
 
     /// The task `own` of cluster `here` is the one that asks.
-    pub(crate) fn writers(all: &[Writer]) -> Writers {
-        Writers::new(all.to_vec(), &"here".parse().unwrap(), &"own".parse().unwrap())
+    pub(crate) fn writers(all: &[WritingShard]) -> WritingShards {
+        WritingShards::new(all.to_vec(), &"here".parse().unwrap(), &"own".parse().unwrap())
     }
 
-    pub(crate) fn writer(cluster: &str, task: &str, system_id: u64, topics: &[&str]) -> Writer {
+    pub(crate) fn writer(
+        cluster: &str,
+        task: &str,
+        system_id: u64,
+        topics: &[&str],
+    ) -> WritingShard {
         let topic = |name: &&str| ((*name).to_owned(), WrittenTopic { id: ID, ..<_>::default() });
-        Writer {
+        WritingShard {
             cluster: cluster.parse().unwrap(),
             shard: ShardId { task: task.parse().unwrap(), index: 0 },
             task_name: task.into(),
@@ -231,14 +237,14 @@ pub(crate) mod tests {
 
     #[test]
     fn new_topic_belongs_to_another_cluster_unless_the_tasks_already_share_one() {
-        let is_owned = |other: Writer, id| {
+        let is_owned = |other: WritingShard, id| {
             let own = writer("here", "own", 1, &["orders", "dead"]);
             writers(&[own, other]).owner_of("new", id, &["dead"]).is_some()
         };
         let other = writer("there", "other", 2, &["new", "dead"]);
         assert!(is_owned(other.clone(), ID));
         assert!(!is_owned(other.clone(), TopicId(3, 4)));
-        assert!(!is_owned(Writer { is_deleted: true, ..other }, ID));
+        assert!(!is_owned(WritingShard { is_deleted: true, ..other }, ID));
         assert!(!is_owned(writer("there", "other", 2, &["new", "orders"]), ID));
     }
 
@@ -249,12 +255,12 @@ pub(crate) mod tests {
         let topic =
             WrittenTopic { id: ID, first_offsets: [(0, 20)].into(), first_offsets_at_ms: 150 };
         own.topics.insert("t".into(), topic);
-        let earlier = Writer { written_at_ms: 120, ..writer("here", "other", 2, &["t"]) };
+        let earlier = WritingShard { written_at_ms: 120, ..writer("here", "other", 2, &["t"]) };
         let source =
             SourceIdentity::Postgres { system_id: 1, database: String::new(), hosts: Vec::new() };
-        let of_release_0_4 = Writer { source, written_at_ms: 50, ..earlier.clone() };
-        let later = Writer { written_at_ms: 200, ..earlier.clone() };
-        let foreign = |all: &[Writer], adopts| {
+        let of_release_0_4 = WritingShard { source, written_at_ms: 50, ..earlier.clone() };
+        let later = WritingShard { written_at_ms: 200, ..earlier.clone() };
+        let foreign = |all: &[WritingShard], adopts| {
             let records = writers(all).foreign_records("t", adopts);
             [(0, 19), (0, 20), (1, 0)]
                 .map(|(partition, offset)| records.contains(partition, offset))

@@ -5,7 +5,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_shared::Lsn;
@@ -40,7 +40,7 @@ fuzz_target!(|bytes: &[u8]| {
     let table = TableName { schema: "s".to_owned(), table: "t".to_owned() };
     let rule = ObjectRule { tables: vec![table], topic: "t".to_owned(), ..ObjectRule::default() };
     let tables = TaskTables::new(&[rule]).expect("rules are valid");
-    let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
+    let mut decoder = ChangeDecoder::new(DecoderOptions::new(tables, Lsn::ZERO));
     let mut batch = ChangeBatch::new();
     let mut rest = bytes;
     while let Ok(fed) = decoder.feed(rest, &mut batch) {

@@ -4,7 +4,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use tidewire_copy::batch_read::{Step, divide, read_steps};
+use tidewire_copy::batch_read::{FetchStep, divide, read_steps};
 use tidewire_delivery::record_batch::{BatchBuilder, CommittedFilter};
 use tidewire_shared::PartitionPosition;
 
@@ -12,7 +12,7 @@ fn copy(data: Vec<u8>) {
     let mut position = PartitionPosition { next: 0, leader_epoch: None };
     let (steps, _outcome) = read_steps(data.into(), CommittedFilter::new(vec![]), &mut position);
     for step in &steps {
-        let Step::Records(part) = step else { continue };
+        let FetchStep::Records(part) = step else { continue };
         let Ok(records) = part.batch.records() else { continue };
         let mut builder = BatchBuilder::new(usize::MAX);
         for it in records.iter().flatten() {

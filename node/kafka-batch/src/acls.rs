@@ -7,13 +7,13 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
 use tidewire_copy::Acl;
 use tidewire_copy::cutover::{AclResource, ClusterAcls};
-use tidewire_kafka::topics::{KafkaAdmin, Operation};
-use tidewire_kafka::{KafkaError, Settings};
+use tidewire_kafka::topics::{AclOperation, KafkaAdmin};
+use tidewire_kafka::{KafkaError, KafkaSettings};
 use tidewire_shared::Fault;
 
-use crate::Fallback;
-use crate::cluster::Cluster;
-use crate::connection::Connector;
+use crate::LibrdkafkaFallback;
+use crate::cluster::AnyBrokerClient;
+use crate::connection::BrokerConnector;
 use crate::io_thread::IoThread;
 
 // The codes of Kafka's protocol.
@@ -22,8 +22,8 @@ const ALLOW: i8 = 3;
 const PREFIXED: i8 = 4;
 const RESOURCES: [(i8, AclResource); 3] =
     [(2, AclResource::Topic), (3, AclResource::Group), (5, AclResource::TransactionalId)];
-const OPERATIONS: [(i8, Operation); 3] =
-    [(2, Operation::All), (3, Operation::Read), (4, Operation::Write)];
+const OPERATIONS: [(i8, AclOperation); 3] =
+    [(2, AclOperation::All), (3, AclOperation::Read), (4, AclOperation::Write)];
 
 /// Returns the ACLs that producers and consumers need. Brokers without an authorizer have none.
 /// If the brokers or the login need librdkafka, this function calls [`KafkaAdmin::client_acls`]
@@ -32,7 +32,7 @@ const OPERATIONS: [(i8, Operation); 3] =
 /// # Errors
 /// If the ACLs are unknown, for example because the user lacks Describe on the cluster.
 pub fn client_acls(cluster: &KafkaAdmin, timeout: Duration) -> Result<ClusterAcls, Fault> {
-    let fallback = Fallback::default();
+    let fallback = LibrdkafkaFallback::default();
     let response = match describe(cluster.settings(), &fallback) {
         Err(_) if fallback.reason().is_some() => return cluster.client_acls(timeout),
         response => response?,
@@ -50,7 +50,10 @@ pub fn client_acls(cluster: &KafkaAdmin, timeout: Duration) -> Result<ClusterAcl
     }
 }
 
-fn describe(settings: &Settings, fallback: &Fallback) -> Result<DescribeAclsResponse, Fault> {
+fn describe(
+    settings: &KafkaSettings,
+    fallback: &LibrdkafkaFallback,
+) -> Result<DescribeAclsResponse, Fault> {
     let request = DescribeAclsRequest::default()
         .with_resource_type_filter(ANY)
         .with_resource_name_filter(None)
@@ -61,7 +64,7 @@ fn describe(settings: &Settings, fallback: &Fallback) -> Result<DescribeAclsResp
         .with_permission_type(ANY);
 
     let io = IoThread::start("acls")?;
-    let mut cluster = Cluster::new(&Connector::for_admin(settings, fallback)?)?;
+    let mut cluster = AnyBrokerClient::new(&BrokerConnector::for_admin(settings, fallback)?)?;
     io.handle.block_on(Box::pin(cluster.call(&request, &[1])))
 }
 

@@ -13,7 +13,9 @@ use tidewire_shared::{Fault, FaultKind};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::connection::{Address, Api, Connection, Connector, is_transient, pause_until};
+use crate::connection::{
+    ApiRequest, BrokerAddress, BrokerConnection, BrokerConnector, is_transient, pause_until,
+};
 
 /// How long a connection attempt to one broker runs alone before an attempt to the next broker
 /// starts.
@@ -24,7 +26,7 @@ const BROKER_TURN: Duration = Duration::from_secs(3);
 
 /// The leader of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Leader {
+pub(crate) struct PartitionLeader {
     pub(crate) broker: i32,
     pub(crate) epoch: i32,
 }
@@ -33,17 +35,17 @@ pub(crate) struct Leader {
 struct Topic {
     error_code: i16,
     id: Uuid,
-    leaders: BTreeMap<i32, Leader>,
+    leaders: BTreeMap<i32, PartitionLeader>,
 }
 
 /// The broker addresses, topic IDs and partition leaders from Metadata responses.
 #[derive(Debug, Default)]
-pub(crate) struct Metadata {
-    pub(crate) brokers: BTreeMap<i32, Address>,
+pub(crate) struct ClusterMetadata {
+    pub(crate) brokers: BTreeMap<i32, BrokerAddress>,
     topics: BTreeMap<TopicName, Topic>,
 }
 
-impl Metadata {
+impl ClusterMetadata {
     /// Adds a newer response, which may cover other topics. A topic keeps its first ID. If a
     /// response has another ID, the topic was recreated, and it then counts as unknown.
     pub(crate) fn update(&mut self, newer: Self) {
@@ -65,7 +67,11 @@ impl Metadata {
         self.topics.get(name).map_or_else(Uuid::nil, |topic| topic.id)
     }
 
-    pub(crate) fn leader(&self, name: &TopicName, partition: i32) -> Result<Leader, KafkaError> {
+    pub(crate) fn leader(
+        &self,
+        name: &TopicName,
+        partition: i32,
+    ) -> Result<PartitionLeader, KafkaError> {
         let error = |code: Code| KafkaError::from_code(code as i16);
         let topic = self.topics.get(name).ok_or_else(|| error(Code::UnknownTopicOrPartition))?;
         KafkaError::check(topic.error_code)?;
@@ -80,17 +86,17 @@ impl Metadata {
 
 /// Sends the requests that any broker can answer.
 #[derive(Debug)]
-pub(crate) struct Cluster {
-    connector: Arc<Connector>,
-    bootstrap: Vec<Address>,
-    advertised: Vec<Address>,
-    connection: Option<Connection>,
+pub(crate) struct AnyBrokerClient {
+    connector: Arc<BrokerConnector>,
+    bootstrap: Vec<BrokerAddress>,
+    advertised: Vec<BrokerAddress>,
+    connection: Option<BrokerConnection>,
     connected_at: Instant,
     turn: usize,
 }
 
-impl Cluster {
-    pub(crate) fn new(connector: &Arc<Connector>) -> Result<Self, Fault> {
+impl AnyBrokerClient {
+    pub(crate) fn new(connector: &Arc<BrokerConnector>) -> Result<Self, Fault> {
         let settings = &connector.settings;
         let parse = |text| {
             let unsupported = || {
@@ -99,7 +105,7 @@ impl Cluster {
                     format_args!("has the address {text}"),
                 )
             };
-            Address::parse(text).ok_or_else(unsupported)
+            BrokerAddress::parse(text).ok_or_else(unsupported)
         };
         Ok(Self {
             connector: Arc::clone(connector),
@@ -111,7 +117,10 @@ impl Cluster {
         })
     }
 
-    pub(crate) async fn metadata(&mut self, topics: Vec<TopicName>) -> Result<Metadata, Fault> {
+    pub(crate) async fn metadata(
+        &mut self,
+        topics: Vec<TopicName>,
+    ) -> Result<ClusterMetadata, Fault> {
         let topics =
             topics.into_iter().map(|name| MetadataRequestTopic::default().with_name(Some(name)));
         let request = MetadataRequest::default()
@@ -123,8 +132,10 @@ impl Cluster {
         let topics = response.topics.into_iter().filter_map(|topic| {
             let leaders = topic.partitions.iter();
             let leaders = leaders.map(|partition| {
-                let leader =
-                    Leader { broker: partition.leader_id.0, epoch: partition.leader_epoch };
+                let leader = PartitionLeader {
+                    broker: partition.leader_id.0,
+                    epoch: partition.leader_epoch,
+                };
                 (partition.partition_index, leader)
             });
             Some((
@@ -139,13 +150,13 @@ impl Cluster {
         let brokers = response
             .brokers
             .iter()
-            .map(|broker| (broker.node_id.0, Address::new(&broker.host, broker.port)));
-        let metadata = Metadata { brokers: brokers.collect(), topics: topics.collect() };
+            .map(|broker| (broker.node_id.0, BrokerAddress::new(&broker.host, broker.port)));
+        let metadata = ClusterMetadata { brokers: brokers.collect(), topics: topics.collect() };
         self.advertised = metadata.brokers.values().cloned().collect();
         Ok(metadata)
     }
 
-    pub(crate) async fn call<R: Api>(
+    pub(crate) async fn call<R: ApiRequest>(
         &mut self,
         request: &R,
         versions: &[i16],
@@ -165,7 +176,7 @@ impl Cluster {
     }
 
     /// Returns the first connection that succeeds.
-    async fn connect(&mut self) -> Result<Connection, Fault> {
+    async fn connect(&mut self) -> Result<BrokerConnection, Fault> {
         let unlisted = self.bootstrap.iter().filter(|address| !self.advertised.contains(address));
         let advertised = self.advertised.iter().map(|address| (address, false));
         let mut addresses: Vec<_> =
@@ -193,8 +204,8 @@ impl Cluster {
 
 /// Starts the attempts one after the other, until one succeeds or fails permanently.
 async fn first_connection(
-    attempts: Vec<impl Future<Output = Result<Connection, Fault>>>,
-) -> Result<Connection, Fault> {
+    attempts: Vec<impl Future<Output = Result<BrokerConnection, Fault>>>,
+) -> Result<BrokerConnection, Fault> {
     let now = Instant::now();
     let mut running = FuturesUnordered::new();
     for (attempt, index) in attempts.into_iter().zip(0..) {

@@ -13,15 +13,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-pub(crate) use api::Api;
+pub(crate) use api::ApiRequest;
 use bytes::{BufMut as _, Bytes};
 use futures::FutureExt as _;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, RequestHeader};
 use kafka_protocol::protocol::{Encodable as _, StrBytes};
 pub(crate) use layout::varint;
-pub(crate) use socket::Address;
-use tidewire_kafka::{Code, KafkaError, Settings};
+pub(crate) use socket::BrokerAddress;
+use tidewire_kafka::{Code, KafkaError, KafkaSettings};
 use tidewire_shared::documents::spec::Sasl;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::io::{
@@ -29,7 +29,7 @@ use tokio::io::{
 };
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::Fallback;
+use crate::LibrdkafkaFallback;
 
 /// How long a broker may be silent before a response that it has no reason to delay, or in the
 /// middle of any response.
@@ -51,14 +51,14 @@ const LIBRDKAFKA_PROPERTY: &str = "compression.level";
 /// The value of `client.dns.lookup` that replaces bootstrap hosts with their canonical names.
 const CANONICAL_LOOKUP: &str = "resolve_canonical_bootstrap_servers_only";
 
-trait Stream: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> Stream for T {}
+trait BrokerStream: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> BrokerStream for T {}
 
 /// Opens the connections of one client.
 #[derive(Debug)]
-pub(crate) struct Connector {
-    pub(crate) settings: Settings,
-    pub(crate) fallback: Fallback,
+pub(crate) struct BrokerConnector {
+    pub(crate) settings: KafkaSettings,
+    pub(crate) fallback: LibrdkafkaFallback,
     tls: Option<Arc<rustls::ClientConfig>>,
     client_id: StrBytes,
     /// The shortest response time so far.
@@ -66,8 +66,11 @@ pub(crate) struct Connector {
     closed_connections: AtomicU64,
 }
 
-impl Connector {
-    pub(crate) fn new(settings: &Settings, fallback: &Fallback) -> Result<Arc<Self>, Fault> {
+impl BrokerConnector {
+    pub(crate) fn new(
+        settings: &KafkaSettings,
+        fallback: &LibrdkafkaFallback,
+    ) -> Result<Arc<Self>, Fault> {
         if settings.property::<String>(LIBRDKAFKA_PROPERTY).is_some() {
             let key = settings.side().key("properties");
             return Err(fallback.unsupported(key, format_args!("sets {LIBRDKAFKA_PROPERTY}")));
@@ -76,7 +79,10 @@ impl Connector {
     }
 
     /// Like [`Self::new`], for a client that neither reads nor writes records.
-    pub(crate) fn for_admin(settings: &Settings, fallback: &Fallback) -> Result<Arc<Self>, Fault> {
+    pub(crate) fn for_admin(
+        settings: &KafkaSettings,
+        fallback: &LibrdkafkaFallback,
+    ) -> Result<Arc<Self>, Fault> {
         let key = |name: &str| settings.side().key(name);
         if let Some(Sasl::Kerberos(_)) = settings.sasl() {
             return Err(fallback.unsupported(key("security"), "uses GSSAPI"));
@@ -104,22 +110,25 @@ impl Connector {
     }
 
     /// Connects and logs in.
-    pub(crate) async fn open(self: &Arc<Self>, address: &Address) -> Result<Connection, Fault> {
-        let peer = Peer { connector: Arc::clone(self), address: address.clone() };
-        let credential = sasl::Credential::obtain(&self.settings).await?;
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        address: &BrokerAddress,
+    ) -> Result<BrokerConnection, Fault> {
+        let peer = BrokerPeer { connector: Arc::clone(self), address: address.clone() };
+        let credential = sasl::SaslCredential::obtain(&self.settings).await?;
         let stream = socket::connect(&peer).await.map_err(|error| peer.io_fault(&error))?;
 
         let (reader, writer) = tokio::io::split(stream);
         let now = Instant::now();
-        let mut connection = Connection {
-            requests: Requests {
+        let mut connection = BrokerConnection {
+            requests: RequestSender {
                 writer,
                 peer: peer.clone(),
                 correlation: 0,
                 used_at: now,
                 expires_at: None,
             },
-            responses: Responses { reader: BufReader::new(reader), peer, correlation: 0 },
+            responses: ResponseReceiver { reader: BufReader::new(reader), peer, correlation: 0 },
             versions: BTreeMap::new(),
             throttled_until: now,
         };
@@ -147,12 +156,15 @@ impl Connector {
     }
 
     /// Returns the addresses that a bootstrap address stands for under `client.dns.lookup`.
-    pub(crate) async fn expand(self: &Arc<Self>, address: &Address) -> Result<Vec<Address>, Fault> {
+    pub(crate) async fn expand(
+        self: &Arc<Self>,
+        address: &BrokerAddress,
+    ) -> Result<Vec<BrokerAddress>, Fault> {
         let lookup = self.settings.property::<String>("client.dns.lookup");
         if !lookup.is_some_and(|lookup| lookup.eq_ignore_ascii_case(CANONICAL_LOOKUP)) {
             return Ok(vec![address.clone()]);
         }
-        let peer = Peer { connector: Arc::clone(self), address: address.clone() };
+        let peer = BrokerPeer { connector: Arc::clone(self), address: address.clone() };
         socket::canonical_names(address, &self.settings)
             .await
             .map_err(|error| peer.io_fault(&error))
@@ -161,9 +173,9 @@ impl Connector {
     /// Returns `cached` if it is still usable for this address, and otherwise a new connection.
     pub(crate) async fn reuse(
         self: &Arc<Self>,
-        mut cached: Option<Connection>,
-        address: &Address,
-    ) -> Result<Connection, Fault> {
+        mut cached: Option<BrokerConnection>,
+        address: &BrokerAddress,
+    ) -> Result<BrokerConnection, Fault> {
         match cached
             .take_if(|connection| connection.peer().address == *address && connection.is_usable())
         {
@@ -173,13 +185,13 @@ impl Connector {
     }
 
     /// Converts an error that concerns a broker.
-    pub(crate) fn fault(&self, address: &Address, code: Code, text: impl Display) -> Fault {
+    pub(crate) fn fault(&self, address: &BrokerAddress, code: Code, text: impl Display) -> Fault {
         let side = self.settings.side();
         KafkaError { code, text: text.to_string() }
             .fault_at(side, format!("{} broker {address}", side.as_str()))
     }
 
-    pub(crate) fn no_response(&self, address: &Address) -> Fault {
+    pub(crate) fn no_response(&self, address: &BrokerAddress) -> Fault {
         self.fault(address, Code::BrokerTransportFailure, "is not responding to requests")
     }
 }
@@ -202,12 +214,12 @@ pub(crate) fn is_retriable(error_code: i16) -> bool {
 
 /// The broker at the other end of a connection.
 #[derive(Clone, Debug)]
-struct Peer {
-    connector: Arc<Connector>,
-    address: Address,
+struct BrokerPeer {
+    connector: Arc<BrokerConnector>,
+    address: BrokerAddress,
 }
 
-impl Peer {
+impl BrokerPeer {
     fn fault(&self, code: Code, text: impl Display) -> Fault {
         self.connector.fault(&self.address, code, text)
     }
@@ -250,23 +262,23 @@ impl Peer {
 
 /// An open connection. It must be dropped after an error or a cancelled call.
 #[derive(Debug)]
-pub(crate) struct Connection {
-    pub(crate) requests: Requests,
-    pub(crate) responses: Responses,
+pub(crate) struct BrokerConnection {
+    pub(crate) requests: RequestSender,
+    pub(crate) responses: ResponseReceiver,
     /// The oldest and newest version of each API.
     versions: BTreeMap<i16, (i16, i16)>,
     /// The end of the pause that a quota has imposed.
     pub(crate) throttled_until: Instant,
 }
 
-impl Connection {
+impl BrokerConnection {
     /// Returns the broker's newest version of an API, or -1.
     pub(crate) fn max_version(&self, key: ApiKey) -> i16 {
         self.versions.get(&(key as i16)).map_or(-1, |(_, max)| *max)
     }
 
     /// Returns the first of `preferred` that the broker supports.
-    pub(crate) fn version<R: Api>(&self, preferred: &[i16]) -> Result<i16, Fault> {
+    pub(crate) fn version<R: ApiRequest>(&self, preferred: &[i16]) -> Result<i16, Fault> {
         let (min, max) = self.versions.get(&(R::KEY as i16)).copied().unwrap_or((-1, -1));
         let version = preferred.iter().copied().find(|version| (min..=max).contains(version));
         version.ok_or_else(|| {
@@ -276,7 +288,7 @@ impl Connection {
 
     /// Sends a request in the first of `versions` that the broker supports, and returns the
     /// response.
-    pub(crate) async fn call<R: Api>(
+    pub(crate) async fn call<R: ApiRequest>(
         &mut self,
         request: &R,
         versions: &[i16],
@@ -286,7 +298,7 @@ impl Connection {
 
     /// Sends a request once the broker's throttle time has passed. The response must begin within
     /// `limit`.
-    pub(crate) async fn exchange<R: Api>(
+    pub(crate) async fn exchange<R: ApiRequest>(
         &mut self,
         request: &R,
         version: i16,
@@ -313,7 +325,7 @@ impl Connection {
             && self.responses.readable().now_or_never().is_none()
     }
 
-    fn peer(&self) -> &Peer {
+    fn peer(&self) -> &BrokerPeer {
         &self.requests.peer
     }
 }
@@ -328,16 +340,16 @@ pub(crate) async fn pause_until(time: Instant) {
 
 /// The sending half of a connection.
 #[derive(Debug)]
-pub(crate) struct Requests {
-    writer: tokio::io::WriteHalf<Box<dyn Stream>>,
-    peer: Peer,
+pub(crate) struct RequestSender {
+    writer: tokio::io::WriteHalf<Box<dyn BrokerStream>>,
+    peer: BrokerPeer,
     correlation: i32,
     used_at: Instant,
     /// When half of the SASL session's lifetime has passed, and the connection must be replaced.
     expires_at: Option<Instant>,
 }
 
-impl Requests {
+impl RequestSender {
     /// Whether a request at this time needs a new connection.
     pub(crate) fn is_expired_at(&self, time: Instant) -> bool {
         let idle_timeout = self
@@ -350,7 +362,11 @@ impl Requests {
             || self.expires_at.is_some_and(|end| time > end)
     }
 
-    pub(crate) async fn send<R: Api>(&mut self, request: &R, version: i16) -> Result<(), Fault> {
+    pub(crate) async fn send<R: ApiRequest>(
+        &mut self,
+        request: &R,
+        version: i16,
+    ) -> Result<(), Fault> {
         self.correlation = next_correlation(self.correlation);
         self.used_at = Instant::now();
         let header = RequestHeader::default()
@@ -381,20 +397,23 @@ fn next_correlation(previous: i32) -> i32 {
 
 /// The receiving half of a connection. Responses arrive in the order of their requests.
 #[derive(Debug)]
-pub(crate) struct Responses {
-    reader: BufReader<tokio::io::ReadHalf<Box<dyn Stream>>>,
-    peer: Peer,
+pub(crate) struct ResponseReceiver {
+    reader: BufReader<tokio::io::ReadHalf<Box<dyn BrokerStream>>>,
+    peer: BrokerPeer,
     correlation: i32,
 }
 
-impl Responses {
+impl ResponseReceiver {
     /// Completes when a response begins or the connection closes. Can be cancelled.
     pub(crate) async fn readable(&mut self) {
         drop(self.reader.fill_buf().await);
     }
 
     /// Reads a response that has begun. It may take any time, as long as its bytes keep arriving.
-    pub(crate) async fn receive<R: Api>(&mut self, version: i16) -> Result<R::Response, Fault> {
+    pub(crate) async fn receive<R: ApiRequest>(
+        &mut self,
+        version: i16,
+    ) -> Result<R::Response, Fault> {
         self.correlation = next_correlation(self.correlation);
         let io_fault = |error| self.peer.io_fault(&error);
         let silence = |_| self.peer.no_response();

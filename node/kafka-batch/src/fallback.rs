@@ -8,9 +8,9 @@ use tidewire_shared::{Fault, FaultKind};
 /// The first reason to use librdkafka that any client of a shard has found. Clones share the
 /// reason.
 #[derive(Clone, Debug, Default)]
-pub struct Fallback(Arc<OnceLock<Fault>>);
+pub struct LibrdkafkaFallback(Arc<OnceLock<Fault>>);
 
-impl Fallback {
+impl LibrdkafkaFallback {
     /// Returns the reason, which the client has also returned as its error.
     #[must_use]
     pub fn reason(&self) -> Option<&Fault> {

@@ -20,19 +20,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use activity::SessionKind;
-use exchange::{Request, Response};
+use exchange::{FetcherRequest, FetcherResponse};
 use kafka_protocol::messages::FetchResponse;
-use partitions::Partitions;
-use session::{FetchLimits, Session};
-use tidewire_copy::batch_read::Steps;
+use partitions::FetchedPartitions;
+use session::{FetchLimits, FetchSession};
+use tidewire_copy::batch_read::FetchSteps;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_kafka::{Settings, SourceLimits, SourcePartition, Unreachable};
+use tidewire_kafka::{KafkaSettings, SourceLimits, SourceOutage, SourcePartition};
 use tidewire_shared::{Fault, FaultKind};
 use tokio::task::JoinSet;
 
-use crate::Fallback;
-use crate::cluster::{Cluster, Metadata};
-use crate::connection::{Connection, Connector, is_transient, pause_until};
+use crate::LibrdkafkaFallback;
+use crate::cluster::{AnyBrokerClient, ClusterMetadata};
+use crate::connection::{BrokerConnection, BrokerConnector, is_transient, pause_until};
 use crate::io_thread::IoThread;
 
 /// The minimum interval between Metadata requests.
@@ -49,11 +49,11 @@ const FRESHNESS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A request that has ended.
 enum Completion {
-    Metadata(Cluster, Result<Metadata, Fault>),
+    Metadata(AnyBrokerClient, Result<ClusterMetadata, Fault>),
     /// A request to one broker. `late` is how long the response was overdue.
     Broker {
         id: LinkId,
-        outcome: Result<(Connection, Response), Fault>,
+        outcome: Result<(BrokerConnection, FetcherResponse), Fault>,
         late: Duration,
     },
 }
@@ -61,7 +61,7 @@ enum Completion {
 /// What a connection is for. Requests for end offsets have their own connection, so that they do
 /// not wait behind a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Purpose {
+enum LinkPurpose {
     Records(SessionKind),
     Ends,
 }
@@ -69,56 +69,56 @@ enum Purpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct LinkId {
     broker: i32,
-    purpose: Purpose,
+    purpose: LinkPurpose,
 }
 
 /// A connection to a broker, with at most one request in flight.
 #[derive(Debug, Default)]
 struct Link {
-    connection: Option<Connection>,
-    session: Session,
+    connection: Option<BrokerConnection>,
+    session: FetchSession,
     /// When the response to the request in flight is due.
     due: Option<Instant>,
 }
 
 /// A blocking reader for partitions of one cluster.
 #[derive(Debug)]
-pub struct Fetcher {
+pub struct BatchFetcher {
     requests: JoinSet<Completion>,
     io: IoThread,
-    connector: Arc<Connector>,
+    connector: Arc<BrokerConnector>,
     limits: FetchLimits,
     /// The client for Metadata requests. `None` while a request in flight owns the client.
-    cluster: Option<Cluster>,
+    cluster: Option<AnyBrokerClient>,
     next_lookup: Instant,
     /// When the leaders of all partitions were last looked up.
     refreshed_at: Instant,
     refresh_interval: Duration,
     metadata_requests: u64,
-    partitions: Partitions,
+    partitions: FetchedPartitions,
     links: BTreeMap<LinkId, Link>,
     error: Option<Fault>,
 }
 
-impl Fetcher {
+impl BatchFetcher {
     /// Creates a fetcher, which connects on its first call. The slot of a partition is its index in
     /// `partitions`. `topics` is a client of the same cluster that explains errors.
     ///
     /// # Errors
     /// `Configuration` if the settings need librdkafka.
     pub fn open(
-        settings: &Settings,
+        settings: &KafkaSettings,
         limits: &SourceLimits,
         partitions: &[SourcePartition],
         topics: Arc<KafkaAdmin>,
-        fallback: &Fallback,
+        fallback: &LibrdkafkaFallback,
     ) -> Result<Self, Fault> {
-        let connector = Connector::new(settings, fallback)?;
+        let connector = BrokerConnector::new(settings, fallback)?;
         Ok(Self {
             requests: JoinSet::new(),
             io: IoThread::start("kafka-fetch")?,
             limits: FetchLimits::new(settings, limits),
-            cluster: Some(Cluster::new(&connector)?),
+            cluster: Some(AnyBrokerClient::new(&connector)?),
             connector,
             next_lookup: Instant::now(),
             refreshed_at: Instant::now(),
@@ -126,7 +126,7 @@ impl Fetcher {
                 .duration("topic.metadata.refresh.interval.ms")
                 .unwrap_or(REFRESH_INTERVAL),
             metadata_requests: 0,
-            partitions: Partitions::new(partitions, topics, fallback.clone()),
+            partitions: FetchedPartitions::new(partitions, topics, fallback.clone()),
             links: BTreeMap::new(),
             error: None,
         })
@@ -136,11 +136,11 @@ impl Fetcher {
     /// partition, and returns those steps. Returns an empty list after `timeout`.
     ///
     /// # Errors
-    /// The errors of `tidewire_kafka::Consumer::next`. An error ends the fetcher. The steps that
-    /// precede it are returned first.
-    pub fn next(&mut self, timeout: Duration) -> Result<Steps, Fault> {
+    /// The errors of `tidewire_kafka::SourceConsumer::next`. An error ends the fetcher. The steps
+    /// that precede it are returned first.
+    pub fn next(&mut self, timeout: Duration) -> Result<FetchSteps, Fault> {
         let deadline = Instant::now() + timeout;
-        let mut steps = Steps::new();
+        let mut steps = FetchSteps::new();
         while steps.is_empty() {
             if let Some(fault) = &self.error {
                 return Err(fault.clone());
@@ -168,13 +168,16 @@ impl Fetcher {
     /// Returns since when and why a leader has been unreachable. The fetcher retries indefinitely.
     /// A partition without a leader does not count, so that the other partitions continue.
     #[must_use]
-    pub fn unreachable(&self) -> Option<Unreachable> {
+    pub fn unreachable(&self) -> Option<SourceOutage> {
         let outages = self
             .partitions
             .outages()
             .filter(|outage| outage.fault.kind == FaultKind::SourceUnreachable);
         let longest = outages.max_by_key(|outage| outage.duration)?;
-        Some(Unreachable { since: Instant::now() - longest.duration, fault: longest.fault.clone() })
+        Some(SourceOutage {
+            since: Instant::now() - longest.duration,
+            fault: longest.fault.clone(),
+        })
     }
 
     /// Returns for how long and why brokers that respond have refused to serve a partition.
@@ -230,7 +233,7 @@ impl Fetcher {
             self.requests.spawn_on(lookup, &self.io.handle);
         }
         for broker in self.partitions.brokers() {
-            self.send_request(LinkId { broker, purpose: Purpose::Records(SessionKind::Main) });
+            self.send_request(LinkId { broker, purpose: LinkPurpose::Records(SessionKind::Main) });
         }
         // Starting a fetch of the main session decides which partitions are busy.
         for id in self.needed_links() {
@@ -240,14 +243,17 @@ impl Fetcher {
 
     fn needed_links(&self) -> Vec<LinkId> {
         let link = |purpose| move |broker| LinkId { broker, purpose };
-        let main =
-            self.partitions.brokers().into_iter().map(link(Purpose::Records(SessionKind::Main)));
+        let main = self
+            .partitions
+            .brokers()
+            .into_iter()
+            .map(link(LinkPurpose::Records(SessionKind::Main)));
         let busy = self
             .partitions
             .busy_brokers()
             .into_iter()
-            .map(link(Purpose::Records(SessionKind::Busy)));
-        let ends = self.partitions.delegating_leaders().into_iter().map(link(Purpose::Ends));
+            .map(link(LinkPurpose::Records(SessionKind::Busy)));
+        let ends = self.partitions.delegating_leaders().into_iter().map(link(LinkPurpose::Ends));
         main.chain(busy).chain(ends).collect()
     }
 
@@ -264,17 +270,17 @@ impl Fetcher {
         let now = Instant::now();
         let wait = self.limits.wait;
         let (request, start, due) = match id.purpose {
-            Purpose::Ends => {
+            LinkPurpose::Ends => {
                 let start =
                     if link.connection.is_some() { now + wait.max(ENDS_INTERVAL) } else { now };
-                (Request::Ends(self.partitions.ends_request(id.broker)), start, start)
+                (FetcherRequest::Ends(self.partitions.ends_request(id.broker)), start, start)
             }
-            Purpose::Records(SessionKind::Main)
+            LinkPurpose::Records(SessionKind::Main)
                 if let Some(request) = self.partitions.validation_request(id.broker) =>
             {
-                (Request::Epochs(request), now, now + wait)
+                (FetcherRequest::Epochs(request), now, now + wait)
             }
-            Purpose::Records(session) => {
+            LinkPurpose::Records(session) => {
                 // Omit the rack after a follower has failed. Otherwise the leader would name the
                 // same follower again, and return no records.
                 let mut rack = self.connector.settings.rack();
@@ -286,7 +292,7 @@ impl Fetcher {
                 let limits = self.limits.of_session(session);
                 let wanted = self.partitions.start_fetch(id.broker, session);
                 (
-                    Request::Fetch(link.session.request(wanted, &limits, rack)),
+                    FetcherRequest::Fetch(link.session.request(wanted, &limits, rack)),
                     now,
                     now + limits.wait,
                 )
@@ -307,7 +313,7 @@ impl Fetcher {
         self.requests.spawn_on(completion, &self.io.handle);
     }
 
-    fn complete(&mut self, completion: Completion, steps: &mut Steps) -> Result<(), Fault> {
+    fn complete(&mut self, completion: Completion, steps: &mut FetchSteps) -> Result<(), Fault> {
         match completion {
             Completion::Metadata(cluster, metadata) => {
                 self.cluster = Some(cluster);
@@ -326,12 +332,14 @@ impl Fetcher {
                 link.connection = Some(connection);
                 link.due = None;
                 match response {
-                    Response::Epochs(response) => self.partitions.validate(id.broker, &response),
-                    Response::Ends(response) => {
+                    FetcherResponse::Epochs(response) => {
+                        self.partitions.validate(id.broker, &response)
+                    }
+                    FetcherResponse::Ends(response) => {
                         self.partitions.compare_ends(id.broker, &response, steps);
                         Ok(())
                     }
-                    Response::Fetch(response) => self.read(id, response, late, steps),
+                    FetcherResponse::Fetch(response) => self.read(id, response, late, steps),
                 }
             }
         }
@@ -342,10 +350,10 @@ impl Fetcher {
         id: LinkId,
         response: FetchResponse,
         late: Duration,
-        steps: &mut Steps,
+        steps: &mut FetchSteps,
     ) -> Result<(), Fault> {
         let link = self.links.entry(id).or_default();
-        let Purpose::Records(session) = id.purpose else {
+        let LinkPurpose::Records(session) = id.purpose else {
             return Err(Fault::new(FaultKind::Internal, "fetch", "has the wrong connection"));
         };
         match link.session.advance(&response) {
@@ -371,10 +379,10 @@ impl Fetcher {
     ) -> Result<(), Fault> {
         self.links.retain(|id, _| Some(*id) != link);
         match link {
-            Some(LinkId { broker, purpose: Purpose::Ends }) => {
+            Some(LinkId { broker, purpose: LinkPurpose::Ends }) => {
                 self.partitions.interrupt_ends(broker, &fault, late);
             }
-            Some(LinkId { broker, purpose: Purpose::Records(SessionKind::Busy) }) => {
+            Some(LinkId { broker, purpose: LinkPurpose::Records(SessionKind::Busy) }) => {
                 tracing::info!(broker, %fault, "returning the busy partitions to the main session");
                 self.partitions.leave_busy_session(broker);
             }

@@ -5,9 +5,9 @@
 //! errors of `tidewire_kafka`, and their calls also block. Their decision logic is in
 //! `tidewire_delivery` and `tidewire_copy`.
 //!
-//! * [`Fetcher`]: reads the committed batches of many partitions.
+//! * [`BatchFetcher`]: reads the committed batches of many partitions.
 //! * [`BatchProducer`]: writes batches and single records in transactions.
-//! * [`Fallback`]: notes that a task needs librdkafka instead.
+//! * [`LibrdkafkaFallback`]: notes that a task needs librdkafka instead.
 //! * [`ShareGroups`]: sends the requests about share groups, over the same kind of connection.
 //! * [`client_acls`]: lists ACLs, and tells a refusal from an empty list.
 //! * [`transaction_owner`]: finds the producer of an open transaction.
@@ -23,8 +23,8 @@ mod transactions;
 mod writer;
 
 pub use acls::client_acls;
-pub use fallback::Fallback;
-pub use fetcher::Fetcher;
+pub use fallback::LibrdkafkaFallback;
+pub use fetcher::BatchFetcher;
 pub use share_groups::ShareGroups;
 pub use share_groups::describe::SharePartition;
 pub use transactions::transaction_owner;

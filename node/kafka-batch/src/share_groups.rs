@@ -16,37 +16,37 @@ use kafka_protocol::messages::{
     AlterShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequest, FindCoordinatorRequest,
     GroupId, ListGroupsRequest,
 };
-use tidewire_copy::Membership;
+use tidewire_copy::GroupMembership;
 use tidewire_kafka::topics::GroupOffset;
-use tidewire_kafka::{KafkaError, Settings};
+use tidewire_kafka::{KafkaError, KafkaSettings};
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::Fallback;
-use crate::cluster::{Cluster, topic_name};
-use crate::connection::{Address, Api, Connection, Connector};
+use crate::LibrdkafkaFallback;
+use crate::cluster::{AnyBrokerClient, topic_name};
+use crate::connection::{ApiRequest, BrokerAddress, BrokerConnection, BrokerConnector};
 use crate::io_thread::IoThread;
 
 /// A client for the share groups of one cluster. It connects at its first request, and sends one
 /// request at a time.
 #[derive(Debug)]
 pub struct ShareGroups {
-    settings: Settings,
+    settings: KafkaSettings,
     /// The connections and their I/O thread. Absent before the first request and after an error.
     session: Mutex<Option<(Session, IoThread)>>,
 }
 
 #[derive(Debug)]
 struct Session {
-    connector: Arc<Connector>,
-    cluster: Cluster,
+    connector: Arc<BrokerConnector>,
+    cluster: AnyBrokerClient,
     /// The open connections, by broker ID.
-    connections: BTreeMap<i32, Connection>,
+    connections: BTreeMap<i32, BrokerConnection>,
 }
 
 impl ShareGroups {
     /// Creates a client without connecting.
     #[must_use]
-    pub fn new(settings: &Settings) -> Self {
+    pub fn new(settings: &KafkaSettings) -> Self {
         Self { settings: settings.clone(), session: Mutex::new(None) }
     }
 
@@ -55,7 +55,7 @@ impl ShareGroups {
     /// # Errors
     /// `Configuration` if the brokers or the login do not support the request. Also fails if any
     /// broker is unreachable.
-    pub fn list(&self) -> Result<BTreeMap<String, Membership>, Fault> {
+    pub fn list(&self) -> Result<BTreeMap<String, GroupMembership>, Fault> {
         let request = ListGroupsRequest::default().with_types_filter(vec!["share".into()]);
         self.run(async |session| {
             let mut groups = BTreeMap::new();
@@ -65,7 +65,8 @@ impl ShareGroups {
                     .map_err(|error| error.fault_at(self.settings.side(), "share groups"))?;
                 groups.extend(response.groups.iter().map(|group| {
                     let is_empty = ["Empty", "Dead"].contains(&group.group_state.as_str());
-                    let membership = if is_empty { Membership::Empty } else { Membership::Active };
+                    let membership =
+                        if is_empty { GroupMembership::Empty } else { GroupMembership::Active };
                     (group.group_id.to_string(), membership)
                 }));
             }
@@ -133,7 +134,7 @@ impl ShareGroups {
         partitions.try_for_each(|partition| self.check(group, partition.error_code))
     }
 
-    fn ask_coordinator<R: Api>(
+    fn ask_coordinator<R: ApiRequest>(
         &self,
         group: &str,
         request: &R,
@@ -144,7 +145,12 @@ impl ShareGroups {
             let found = session.cluster.call(&lookup, &[2]).await?;
             self.check(group, found.error_code)?;
             session
-                .call(found.node_id.0, &Address::new(&found.host, found.port), request, versions)
+                .call(
+                    found.node_id.0,
+                    &BrokerAddress::new(&found.host, found.port),
+                    request,
+                    versions,
+                )
                 .await
         })
     }
@@ -162,9 +168,9 @@ impl ShareGroups {
         result.map_err(|fault| if fallback.reason().is_some() { self.unsupported() } else { fault })
     }
 
-    fn connect(&self, fallback: &Fallback) -> Result<(Session, IoThread), Fault> {
-        let connector = Connector::for_admin(&self.settings, fallback)?;
-        let cluster = Cluster::new(&connector)?;
+    fn connect(&self, fallback: &LibrdkafkaFallback) -> Result<(Session, IoThread), Fault> {
+        let connector = BrokerConnector::for_admin(&self.settings, fallback)?;
+        let cluster = AnyBrokerClient::new(&connector)?;
         let session = Session { connector, cluster, connections: BTreeMap::new() };
         Ok((session, IoThread::start("share-groups")?))
     }
@@ -206,10 +212,10 @@ impl ShareGroups {
 }
 
 impl Session {
-    async fn call<R: Api>(
+    async fn call<R: ApiRequest>(
         &mut self,
         broker: i32,
-        address: &Address,
+        address: &BrokerAddress,
         request: &R,
         versions: &[i16],
     ) -> Result<R::Response, Fault> {

@@ -4,12 +4,12 @@
 use kafka_protocol::messages::describe_producers_request::TopicRequest;
 use kafka_protocol::messages::{DescribeProducersRequest, ListTransactionsRequest};
 use tidewire_delivery::hanging::{BlockingTransaction, TransactionOwner};
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_shared::Fault;
 
-use crate::Fallback;
-use crate::cluster::{Cluster, topic_name};
-use crate::connection::Connector;
+use crate::LibrdkafkaFallback;
+use crate::cluster::{AnyBrokerClient, topic_name};
+use crate::connection::BrokerConnector;
 use crate::io_thread::IoThread;
 
 /// Returns the producer of a transaction, or `None` if the partition's leader does not list it.
@@ -17,7 +17,7 @@ use crate::io_thread::IoThread;
 /// # Errors
 /// If a broker is unreachable or too old, or the login needs librdkafka.
 pub fn transaction_owner(
-    settings: &Settings,
+    settings: &KafkaSettings,
     transaction: BlockingTransaction<'_>,
 ) -> Result<Option<TransactionOwner>, Fault> {
     let io = IoThread::start("transactions")?;
@@ -25,13 +25,13 @@ pub fn transaction_owner(
 }
 
 async fn find_owner(
-    settings: &Settings,
+    settings: &KafkaSettings,
     transaction: BlockingTransaction<'_>,
 ) -> Result<Option<TransactionOwner>, Fault> {
-    let connector = Connector::for_admin(settings, &Fallback::default())?;
+    let connector = BrokerConnector::for_admin(settings, &LibrdkafkaFallback::default())?;
     let name = topic_name(transaction.topic);
     let partition = transaction.partition.cast_signed();
-    let metadata = Cluster::new(&connector)?.metadata(vec![name.clone()]).await?;
+    let metadata = AnyBrokerClient::new(&connector)?.metadata(vec![name.clone()]).await?;
     let leader = metadata
         .leader(&name, partition)
         .map_err(|error| error.fault_at(settings.side(), transaction.topic))?;

@@ -18,23 +18,24 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
-use accumulator::{Accumulator, Label, OpenBatch};
+use accumulator::{BatchAccumulator, OffsetLabel, OpenBatch};
 use compression::{ClosedBatch, CompressionQueue};
-use coordinator::{Coordinator, Session};
-use state::{QueuedBatch, Shared, State};
+use coordinator::{ProducerSession, TransactionCoordinator};
+use state::{ProducerState, QueuedBatch, SharedProducerState};
 use tidewire_delivery::record_batch::Codec;
-use tidewire_delivery::send_queue::{Destination, Sequences};
+use tidewire_delivery::send_queue::{ProducerPartition, SequenceNumbers};
 use tidewire_delivery::transaction::EndKind;
-use tidewire_kafka::producer::{Lifecycle, Phase, check_record_size};
+use tidewire_kafka::producer::{ProducerLifecycle, ProducerPhase, check_record_size};
 use tidewire_kafka::{
-    Batch, EndReport, QueueStatus, Record, Sent, Settings, TopicHandle, Transactional,
+    EndReport, KafkaSettings, ProducerRecord, QueueStatus, SendOutcome, TopicHandle,
+    TransactionalClient, WholeBatch,
 };
 use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, counted};
 use tokio::sync::Mutex;
 
-use crate::Fallback;
-use crate::connection::Connector;
+use crate::LibrdkafkaFallback;
+use crate::connection::BrokerConnector;
 use crate::io_thread::IoThread;
 
 /// The size at which the queue accepts no more records. A node's memory budget is usually the lower
@@ -53,18 +54,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct BatchProducer {
     io: IoThread,
-    shared: Arc<Shared>,
-    coordinator: Arc<Mutex<Coordinator>>,
-    lifecycle: Lifecycle,
-    session: Session,
-    sequences: Sequences,
+    shared: Arc<SharedProducerState>,
+    coordinator: Arc<Mutex<TransactionCoordinator>>,
+    lifecycle: ProducerLifecycle,
+    session: ProducerSession,
+    sequences: SequenceNumbers,
     /// The name and codec of each topic.
     topics: Vec<(String, Codec)>,
     topic_indexes: HashMap<String, usize>,
-    accumulator: Accumulator,
+    accumulator: BatchAccumulator,
     compression: CompressionQueue,
     /// The partitions that the open transaction has queued a batch for.
-    partitions: BTreeSet<Destination>,
+    partitions: BTreeSet<ProducerPartition>,
     bytes_since_wake: usize,
 }
 
@@ -74,12 +75,15 @@ impl BatchProducer {
     /// # Errors
     /// `Configuration` if the settings need librdkafka.
     pub fn create(
-        settings: &Settings,
+        settings: &KafkaSettings,
         transactional_id: &str,
-        fallback: &Fallback,
+        fallback: &LibrdkafkaFallback,
     ) -> Result<Self, Fault> {
-        let shared = Arc::new(Shared::new(Connector::new(settings, fallback)?, transactional_id));
-        let coordinator = Arc::new(Mutex::new(Coordinator::new(&shared)?));
+        let shared = Arc::new(SharedProducerState::new(
+            BrokerConnector::new(settings, fallback)?,
+            transactional_id,
+        ));
+        let coordinator = Arc::new(Mutex::new(TransactionCoordinator::new(&shared)?));
         let io = IoThread::start("kafka-write")?;
         io.handle.spawn(router::run(Arc::clone(&shared), Arc::clone(&coordinator)));
         Ok(Self {
@@ -87,12 +91,12 @@ impl BatchProducer {
             io,
             shared,
             coordinator,
-            lifecycle: Lifecycle::new(transactional_id),
-            session: Session::default(),
-            sequences: Sequences::default(),
+            lifecycle: ProducerLifecycle::new(transactional_id),
+            session: ProducerSession::default(),
+            sequences: SequenceNumbers::default(),
             topics: Vec::new(),
             topic_indexes: HashMap::new(),
-            accumulator: Accumulator::new(settings),
+            accumulator: BatchAccumulator::new(settings),
             partitions: BTreeSet::new(),
             bytes_since_wake: 0,
         })
@@ -100,12 +104,12 @@ impl BatchProducer {
 
     /// Checks that the open transaction can be written to, and returns the destination for this
     /// topic and partition.
-    fn destination(&self, topic: TopicHandle, partition: u32) -> Result<Destination, Fault> {
+    fn destination(&self, topic: TopicHandle, partition: u32) -> Result<ProducerPartition, Fault> {
         let topic = self.lifecycle.writable_topic(topic)?;
         self.shared.check()?;
         let partition =
             i32::try_from(partition).map_err(|_| self.lifecycle.misuse("has no such partition"))?;
-        Ok(Destination { topic, partition })
+        Ok(ProducerPartition { topic, partition })
     }
 
     /// Begins to compress a batch, and queues the batches that are ready.
@@ -145,7 +149,11 @@ impl BatchProducer {
     }
 
     /// Sends what is queued, and waits until `is_done` holds or `timeout` expires.
-    fn wait(&mut self, timeout: Duration, is_done: impl Fn(&State) -> bool) -> Result<(), Fault> {
+    fn wait(
+        &mut self,
+        timeout: Duration,
+        is_done: impl Fn(&ProducerState) -> bool,
+    ) -> Result<(), Fault> {
         self.wake();
         self.shared.wait(timeout, |state| self.shared.has_failed() || is_done(state));
         self.shared.check()
@@ -155,11 +163,11 @@ impl BatchProducer {
     /// the call after `timeout`, or once `is_wanted` returns `false`.
     fn renew_session(
         &mut self,
-        call: impl Future<Output = Result<Session, Fault>> + Send + 'static,
+        call: impl Future<Output = Result<ProducerSession, Fault>> + Send + 'static,
         timeout: Duration,
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<(), Fault> {
-        self.lifecycle.phase = Phase::Unusable;
+        self.lifecycle.phase = ProducerPhase::Unusable;
 
         let deadline = Instant::now() + timeout;
         let (sender, receiver) = sync_channel(1);
@@ -178,18 +186,18 @@ impl BatchProducer {
         };
 
         if session.producer != self.session.producer {
-            self.sequences = Sequences::default();
+            self.sequences = SequenceNumbers::default();
         }
         self.shared.lock().reset(session);
         self.partitions.clear();
         self.session = session;
-        self.lifecycle.phase = Phase::Ready;
+        self.lifecycle.phase = ProducerPhase::Ready;
         Ok(())
     }
 
     fn end(&mut self, kind: EndKind, timeout: Duration) -> EndReport {
         if self.partitions.is_empty() {
-            self.lifecycle.phase = Phase::Ready;
+            self.lifecycle.phase = ProducerPhase::Ready;
             return EndReport { clean: true, outcome: Ok(()), end_requests: 0 };
         }
         let coordinator = Arc::clone(&self.coordinator);
@@ -204,9 +212,9 @@ fn not_ended(fault: Fault) -> EndReport {
     EndReport { clean: false, outcome: Err(fault), end_requests: 0 }
 }
 
-impl Transactional for BatchProducer {
+impl TransactionalClient for BatchProducer {
     fn init_while(&mut self, timeout: Duration, is_wanted: &dyn Fn() -> bool) -> Result<(), Fault> {
-        self.lifecycle.expect(Phase::Created)?;
+        self.lifecycle.expect(ProducerPhase::Created)?;
         let coordinator = Arc::clone(&self.coordinator);
         self.renew_session(
             async move { coordinator.lock().await.init_producer().await },
@@ -227,17 +235,17 @@ impl Transactional for BatchProducer {
     }
 
     fn begin(&mut self) -> Result<(), Fault> {
-        self.lifecycle.expect(Phase::Ready)?;
-        self.lifecycle.phase = Phase::InTransaction;
+        self.lifecycle.expect(ProducerPhase::Ready)?;
+        self.lifecycle.phase = ProducerPhase::InTransaction;
         Ok(())
     }
 
     fn enqueue(
         &mut self,
         topic: &TopicHandle,
-        record: &Record<'_>,
+        record: &ProducerRecord<'_>,
         is_marked: bool,
-    ) -> Result<Sent, Fault> {
+    ) -> Result<SendOutcome, Fault> {
         let to = self.destination(*topic, record.partition)?;
         check_record_size(
             &self.topics[to.topic].0,
@@ -245,19 +253,19 @@ impl Transactional for BatchProducer {
             self.shared.connector.settings.record_bytes(),
         )?;
         if self.bytes() >= MAX_QUEUE_BYTES {
-            return Ok(Sent::Full);
+            return Ok(SendOutcome::Full);
         }
         while let Some(full) = self.accumulator.append(to, record, is_marked) {
             self.compress(full)?;
         }
-        Ok(Sent::Queued)
+        Ok(SendOutcome::Queued)
     }
 
-    fn send_batch(&mut self, topic: &TopicHandle, batch: Batch) -> Result<(), Fault> {
+    fn send_batch(&mut self, topic: &TopicHandle, batch: WholeBatch) -> Result<(), Fault> {
         let to = self.destination(*topic, batch.partition)?;
         let earlier = self.accumulator.take(to);
         self.close(earlier)?;
-        let label = Label { tag: Some(batch.tag), marked: None };
+        let label = OffsetLabel { tag: Some(batch.tag), marked: None };
         self.push(ClosedBatch { to, records: batch.records, label, largest_record: 0 });
         Ok(())
     }
@@ -307,7 +315,7 @@ impl Transactional for BatchProducer {
         let started = Instant::now();
         if let Err(fault) = self
             .lifecycle
-            .expect(Phase::InTransaction)
+            .expect(ProducerPhase::InTransaction)
             .and_then(|()| self.wait_for_delivery(timeout))
         {
             let aborted = self.abort(ABORT_TIMEOUT);
@@ -323,22 +331,22 @@ impl Transactional for BatchProducer {
         // Under transactions v1, abort only when no batch is in flight. A batch that arrives after
         // the abort marker would block the partition's consumers indefinitely. Without an abort,
         // the next InitProducerId or the transaction's timeout fences that batch.
-        let is_safe = |state: &State| {
+        let is_safe = |state: &ProducerState| {
             state.session.is_v2 || state.unanswered.values().all(|count| *count == 0)
         };
-        let report = match self.lifecycle.expect(Phase::InTransaction) {
+        let report = match self.lifecycle.expect(ProducerPhase::InTransaction) {
             Ok(()) if self.shared.wait(timeout, is_safe) => {
                 self.end(EndKind::Abort, timeout.saturating_sub(started.elapsed()))
             }
             Ok(()) => not_ended(self.shared.timed_out("batches are still in flight".to_owned())),
             Err(fault) => not_ended(fault),
         };
-        self.lifecycle.phase = Phase::Unusable;
+        self.lifecycle.phase = ProducerPhase::Unusable;
         report
     }
 
     fn is_unusable(&self) -> bool {
-        self.lifecycle.phase == Phase::Unusable
+        self.lifecycle.phase == ProducerPhase::Unusable
     }
 }
 

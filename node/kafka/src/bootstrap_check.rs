@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidewire_delivery::facts::ClusterFacts;
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::config::Settings;
+use crate::config::KafkaSettings;
 use crate::topics::KafkaAdmin;
 
 /// Queries each bootstrap broker for its cluster ID, unless `cluster` advertises them all. Ignores
@@ -15,7 +15,7 @@ use crate::topics::KafkaAdmin;
 /// # Errors
 /// `Configuration`, naming two brokers of different clusters.
 pub(crate) fn check_same_cluster(
-    settings: &Settings,
+    settings: &KafkaSettings,
     cluster: &ClusterFacts,
     timeout: Duration,
 ) -> Result<(), Fault> {
@@ -40,7 +40,7 @@ fn is_advertised(cluster: &ClusterFacts, broker: &str) -> bool {
 }
 
 /// Returns a broker's cluster ID, or `None` if it is unreachable or too old to have one.
-fn cluster_id(settings: &Settings, broker: &str, timeout: Duration) -> Option<String> {
+fn cluster_id(settings: &KafkaSettings, broker: &str, timeout: Duration) -> Option<String> {
     KafkaAdmin::new(&settings.with_broker(broker)).ok()?.cluster(timeout).ok()?.id
 }
 

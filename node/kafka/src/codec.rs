@@ -12,10 +12,12 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, RetryClass};
 
-use crate::config::Settings;
+use crate::config::KafkaSettings;
 use crate::fault::metadata_not_propagated;
-use crate::ffi::{ConsumerQueue, Kind, MetadataScope, Topic, TopicMetadata, TopicOptions};
-use crate::side::Side;
+use crate::ffi::{
+    ClientKind, ConsumerQueue, MetadataScope, NativeTopic, TopicMetadata, TopicOptions,
+};
+use crate::side::ClusterSide;
 use crate::text::codecs::codec;
 use crate::topics::KafkaAdmin;
 
@@ -33,14 +35,18 @@ const MAX_PARTITIONS: usize = 64;
 const POLL_MESSAGES: usize = 1_000;
 
 /// The codec of each topic, or the reason why it could not be sampled.
-pub type Codecs = BTreeMap<String, Result<Compression, Fault>>;
+pub type SampledCodecs = BTreeMap<String, Result<Compression, Fault>>;
 
 /// Returns the codec of each topic. Omits topics that have neither records nor a configured codec.
 ///
 /// # Errors
 ///
 /// `SourceUnreachable`, `SourceLogin` or `Configuration` if the cluster cannot be queried.
-pub fn codec_of(settings: &Settings, topics: &[&str], timeout: Duration) -> Result<Codecs, Fault> {
+pub fn codec_of(
+    settings: &KafkaSettings,
+    topics: &[&str],
+    timeout: Duration,
+) -> Result<SampledCodecs, Fault> {
     let deadline = Instant::now() + timeout;
     let mut known = configured_codecs(settings, topics, timeout)?;
     let pending: BTreeSet<&str> =
@@ -53,10 +59,10 @@ pub fn codec_of(settings: &Settings, topics: &[&str], timeout: Duration) -> Resu
 
 /// Returns the codecs set by `compression.type`. Skips topics whose configuration cannot be read.
 fn configured_codecs(
-    settings: &Settings,
+    settings: &KafkaSettings,
     topics: &[&str],
     timeout: Duration,
-) -> Result<Codecs, Fault> {
+) -> Result<SampledCodecs, Fault> {
     let responses =
         KafkaAdmin::new(settings)?.selected_configs(topics, &["compression.type"], timeout)?;
     let named = responses.into_iter().filter_map(|(name, response)| {
@@ -68,19 +74,19 @@ fn configured_codecs(
 
 /// Returns the codec of each topic's latest batches.
 fn sample_codecs(
-    settings: &Settings,
+    settings: &KafkaSettings,
     topics: &BTreeSet<&str>,
     deadline: Instant,
-) -> Result<Codecs, Fault> {
+) -> Result<SampledCodecs, Fault> {
     let side = settings.side();
-    let client = settings.client(Kind::Consumer, &settings.codec_reader())?;
+    let client = settings.client(ClientKind::Consumer, &settings.codec_reader())?;
     let mut queue = ConsumerQueue::new(&client);
     let handles = topics
         .iter()
         .zip(0..)
         .map(|(name, index)| {
             let options = TopicOptions { index: Some(index), ..TopicOptions::default() };
-            Topic::with(&client, name, options)
+            NativeTopic::with(&client, name, options)
                 .map_err(|error| error.fault_at(side, format!("topic {name}")))
         })
         .collect::<Result<Vec<_>, _>>()?;
@@ -147,7 +153,7 @@ fn sample_codecs(
 /// Sampling state of one topic.
 struct TopicSampler<'a> {
     name: &'a str,
-    handle: &'a Topic,
+    handle: &'a NativeTopic,
     /// Partitions that may still return a record.
     pending: BTreeSet<i32>,
     /// Partitions whose fetch can be stopped.
@@ -157,7 +163,12 @@ struct TopicSampler<'a> {
 }
 
 impl<'a> TopicSampler<'a> {
-    fn of(name: &'a str, handle: &'a Topic, side: Side, reported: &[TopicMetadata]) -> Self {
+    fn of(
+        name: &'a str,
+        handle: &'a NativeTopic,
+        side: ClusterSide,
+        reported: &[TopicMetadata],
+    ) -> Self {
         let reported = reported.iter().find(|topic| topic.name == name && topic.error.is_none());
         let count = reported.map_or(0, |topic| topic.partitions.min(MAX_PARTITIONS));
         let pending = (0..i32::try_from(count).unwrap_or(0)).collect();

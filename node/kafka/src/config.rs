@@ -8,14 +8,14 @@ use std::str::FromStr;
 use std::time::Duration;
 
 pub(crate) use denials::AclTarget;
-pub(crate) use properties::Properties;
+pub(crate) use properties::ClientProperties;
 use tidewire_shared::documents::spec::{
     Compression, KafkaSecurity, KafkaSource, KafkaTarget, Sasl,
 };
 use tidewire_shared::{ByteSize, Fault, FaultKind, Secret};
 
-use crate::security::{self, Secrets, TlsSettings};
-use crate::side::Side;
+use crate::security::{self, SecretProperties, TlsSettings};
+use crate::side::ClusterSide;
 use crate::throttling::Throttling;
 
 /// The producer's `transaction.timeout.ms`: the broker aborts a transaction that stays open longer.
@@ -45,8 +45,8 @@ const RACK: &str = "client.rack";
 
 /// Validated connection and producer settings from which clients are created.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
-    side: Side,
+pub struct KafkaSettings {
+    side: ClusterSide,
     brokers: String,
     compression: Compression,
     record_bytes: u64,
@@ -55,7 +55,7 @@ pub struct Settings {
     /// Upper bound of `batch.size`, whatever the task sets.
     max_batch_bytes: u64,
     properties: BTreeMap<String, String>,
-    security: Secrets,
+    security: SecretProperties,
     sasl: Option<Sasl>,
     /// The user's ACL principal, if it can be derived from the login settings.
     principal: Option<String>,
@@ -63,7 +63,7 @@ pub struct Settings {
     pub throttling: Throttling,
 }
 
-impl Settings {
+impl KafkaSettings {
     /// Creates the settings for a task's target and resolves its secrets. `record_bytes` limits the
     /// combined size of a record's key and value.
     ///
@@ -71,11 +71,11 @@ impl Settings {
     ///
     /// `Configuration`, naming the invalid property, broker or secret.
     pub fn new(target: &KafkaTarget, record_bytes: ByteSize) -> Result<Self, Fault> {
-        Self::for_writing(Side::Target, target, record_bytes)
+        Self::for_writing(ClusterSide::Target, target, record_bytes)
     }
 
     pub(crate) fn for_writing(
-        side: Side,
+        side: ClusterSide,
         target: &KafkaTarget,
         record_bytes: ByteSize,
     ) -> Result<Self, Fault> {
@@ -106,11 +106,11 @@ impl Settings {
         properties: &BTreeMap<String, String>,
         record_bytes: ByteSize,
     ) -> Result<Self, Fault> {
-        validate_properties(properties, KafkaSource::ALLOWED_PROPERTIES, Side::Source)?;
+        validate_properties(properties, KafkaSource::ALLOWED_PROPERTIES, ClusterSide::Source)?;
         Ok(Self {
             record_bytes: validate_record_bytes(record_bytes)?,
             properties: properties.clone(),
-            ..Self::with_defaults(Side::Source, brokers, security)?
+            ..Self::with_defaults(ClusterSide::Source, brokers, security)?
         })
     }
 
@@ -120,11 +120,11 @@ impl Settings {
     ///
     /// `Configuration` if a broker address or a secret is invalid.
     pub fn for_inspection(brokers: &[String], security: &KafkaSecurity) -> Result<Self, Fault> {
-        Self::with_defaults(Side::Target, brokers, security)
+        Self::with_defaults(ClusterSide::Target, brokers, security)
     }
 
     fn with_defaults(
-        side: Side,
+        side: ClusterSide,
         brokers: &[String],
         security: &KafkaSecurity,
     ) -> Result<Self, Fault> {
@@ -145,7 +145,7 @@ impl Settings {
 
     /// Returns whether the cluster is the source or the target.
     #[must_use]
-    pub fn side(&self) -> Side {
+    pub fn side(&self) -> ClusterSide {
         self.side
     }
 
@@ -262,14 +262,14 @@ impl Settings {
 
 /// A consumer's `isolation.level`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Isolation {
+pub enum IsolationLevel {
     /// Records of committed transactions, and non-transactional records.
     Committed,
     /// All records, including those of open and aborted transactions.
     Uncommitted,
 }
 
-impl Isolation {
+impl IsolationLevel {
     fn as_str(self) -> &'static str {
         match self {
             Self::Committed => "read_committed",
@@ -297,7 +297,7 @@ fn largest_batch(limit: u64) -> u64 {
 fn validate_properties(
     properties: &BTreeMap<String, String>,
     list: &[&str],
-    side: Side,
+    side: ClusterSide,
 ) -> Result<(), Fault> {
     let Some(key) = properties.keys().find(|key| !list.contains(&key.as_str())) else {
         return Ok(());
@@ -322,7 +322,7 @@ fn validate_record_bytes(record_bytes: ByteSize) -> Result<u64, Fault> {
     .remedy(format!("set it to at most {MAX_MESSAGE_BYTES}")))
 }
 
-fn broker_list(brokers: &[String], side: Side) -> Result<String, Fault> {
+fn broker_list(brokers: &[String], side: ClusterSide) -> Result<String, Fault> {
     let usable = |broker: &String| {
         !broker.is_empty() && !broker.contains(|c: char| c == ',' || c.is_whitespace() || c == '\0')
     };
@@ -354,14 +354,15 @@ mod tests {
         }
     }
 
-    fn value(properties: &Properties, key: &str) -> Option<String> {
+    fn value(properties: &ClientProperties, key: &str) -> Option<String> {
         properties.get(key).map(str::to_owned)
     }
 
     #[test]
     fn rejects_reserved_properties_by_name() {
         for key in ["acks", "socket.max.fails", "plugin.library.paths", "transactional.id"] {
-            let fault = Settings::new(&target(&[(key, "1")]), ByteSize(1 << 20)).expect_err(key);
+            let fault =
+                KafkaSettings::new(&target(&[(key, "1")]), ByteSize(1 << 20)).expect_err(key);
             assert_eq!(fault.kind, FaultKind::Configuration);
             assert!(fault.object.contains(key), "{fault}");
         }
@@ -369,16 +370,17 @@ mod tests {
 
     #[test]
     fn allowed_property_overrides_default() {
-        let settings =
-            Settings::new(&target(&[("linger.ms", "3")]), ByteSize(1 << 20)).expect("settings");
+        let settings = KafkaSettings::new(&target(&[("linger.ms", "3")]), ByteSize(1 << 20))
+            .expect("settings");
         assert_eq!(value(&settings.producer("t"), "linger.ms").as_deref(), Some("3"));
-        assert_eq!(value(&settings.reader(Isolation::Committed), "linger.ms"), None);
+        assert_eq!(value(&settings.reader(IsolationLevel::Committed), "linger.ms"), None);
     }
 
     #[test]
     fn batch_size_follows_the_smallest_limit_and_the_distance() {
         let fitted = |limits: &[u64], millis| {
-            let mut settings = Settings::new(&target(&[]), ByteSize(16 << 20)).expect("settings");
+            let mut settings =
+                KafkaSettings::new(&target(&[]), ByteSize(16 << 20)).expect("settings");
             let mut fit =
                 || settings.fit_batches(limits.iter().copied(), Duration::from_millis(millis));
             let changed = fit();
@@ -395,7 +397,7 @@ mod tests {
     #[test]
     fn queue_fits_two_maximum_size_records() {
         let kbytes = |bytes| {
-            let settings = Settings::new(&target(&[]), ByteSize(bytes)).expect("settings");
+            let settings = KafkaSettings::new(&target(&[]), ByteSize(bytes)).expect("settings");
             value(&settings.producer("t"), "queue.buffering.max.kbytes").expect("set")
         };
         assert_eq!(kbytes(1 << 20), "32768");
@@ -407,11 +409,11 @@ mod tests {
         let plaintext = KafkaSecurity::default();
         let brokers = ["127.0.0.1:9092".to_owned()];
         let properties = BTreeMap::from([("linger.ms".to_owned(), "3".to_owned())]);
-        let fault = Settings::source(&brokers, &plaintext, &properties, ByteSize(1 << 20))
+        let fault = KafkaSettings::source(&brokers, &plaintext, &properties, ByteSize(1 << 20))
             .expect_err("linger");
         assert_eq!(fault.object, "source.properties.linger.ms");
         let properties = BTreeMap::from([("fetch.max.bytes".to_owned(), "9000000".to_owned())]);
-        let settings = Settings::source(&brokers, &plaintext, &properties, ByteSize(1 << 20))
+        let settings = KafkaSettings::source(&brokers, &plaintext, &properties, ByteSize(1 << 20))
             .expect("settings");
         let reader = settings.source_reader(&SourceLimits::default());
         assert_eq!(value(&reader, "fetch.max.bytes").as_deref(), Some("9000000"));
@@ -422,8 +424,8 @@ mod tests {
     #[test]
     fn rejects_comma_in_address_and_empty_broker_list() {
         let plaintext = KafkaSecurity::default();
-        assert!(Settings::for_inspection(&["a:1,b:2".to_owned()], &plaintext).is_err());
-        assert!(Settings::for_inspection(&[], &plaintext).is_err());
+        assert!(KafkaSettings::for_inspection(&["a:1,b:2".to_owned()], &plaintext).is_err());
+        assert!(KafkaSettings::for_inspection(&[], &plaintext).is_err());
     }
 
     #[test]
@@ -433,12 +435,12 @@ mod tests {
         {
             let properties = Vec::from_iter(own.map(|rack| (RACK, rack)));
             let mut settings =
-                Settings::new(&target(&properties), ByteSize(1 << 20)).expect("settings");
+                KafkaSettings::new(&target(&properties), ByteSize(1 << 20)).expect("settings");
             settings.default_to_rack("node");
             let limits = SourceLimits::default();
             assert_eq!(settings.copy_reader(&limits).get(RACK), expected);
             assert_eq!(settings.source_reader(&limits).get(RACK), None);
-            assert_eq!(settings.reader(Isolation::Committed).get(RACK), None);
+            assert_eq!(settings.reader(IsolationLevel::Committed).get(RACK), None);
         }
     }
 }

@@ -9,9 +9,9 @@ use tidewire_shared::documents::connection::{
 use tidewire_shared::documents::spec::{KafkaTarget, SecurityProtocol, is_internal};
 use tidewire_shared::{ByteSize, Fault};
 
-use crate::config::Settings;
-use crate::ffi::{DescribedTopic, Kind};
-use crate::side::Side;
+use crate::config::KafkaSettings;
+use crate::ffi::{ClientKind, DescribedTopic};
+use crate::side::ClusterSide;
 use crate::topics::{KafkaAdmin, count};
 use crate::{bootstrap_check, precheck};
 
@@ -27,10 +27,10 @@ const TOPICS_PER_REQUEST: usize = 500;
 ///
 /// # Errors
 /// `Configuration`, naming the invalid property, broker or secret.
-pub fn settings(endpoint: &KafkaEndpoint) -> Result<Settings, Fault> {
+pub fn settings(endpoint: &KafkaEndpoint) -> Result<KafkaSettings, Fault> {
     let mut target = KafkaTarget::default();
     endpoint.fill(&mut target);
-    Settings::for_writing(Side::Connection, &target, ByteSize(1 << 20))
+    KafkaSettings::for_writing(ClusterSide::Connection, &target, ByteSize(1 << 20))
 }
 
 /// Tests each bootstrap broker separately and concurrently. Returns the results in configured
@@ -119,7 +119,7 @@ pub fn discover(endpoint: &KafkaEndpoint, timeout: Duration) -> Result<Discovery
     let admin = KafkaAdmin::new(&settings)?;
     admin.count_brokers(BROKER_TIMEOUT)?;
     let (mut topics, truncated) = list(&admin, timeout)?;
-    let client = settings.client(Kind::Producer, &settings.admin())?;
+    let client = settings.client(ClientKind::Producer, &settings.admin())?;
     for rows in topics.chunks_mut(TOPICS_PER_REQUEST) {
         let names: Vec<&str> = rows.iter().map(|row| row.name.as_str()).collect();
         let described = match client.describe_topics(&names, timeout) {

@@ -6,7 +6,7 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_delivery::record_batch::BatchError;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
-use crate::side::Side;
+use crate::side::ClusterSide;
 use crate::text::{
     broker_of, is_certificate_alert, is_connection_rate_limit, is_sasl_unexpected,
     normalize_message, parse_connection_error,
@@ -61,15 +61,17 @@ impl KafkaError {
 
     /// Converts this error to a fault of the target cluster.
     pub(crate) fn fault(&self, object: impl Into<String>) -> Fault {
-        self.fault_at(Side::Target, object)
+        self.fault_at(ClusterSide::Target, object)
     }
 
     /// Converts this error to a fault of the cluster on `side`. Connection errors name the broker
     /// instead of `object`.
-    pub fn fault_at(&self, side: Side, object: impl Into<String>) -> Fault {
+    pub fn fault_at(&self, side: ClusterSide, object: impl Into<String>) -> Fault {
         let (kind, remedy) = match side {
-            Side::Target | Side::Connection => (kind_of(self.code), remedy_of(self.code, side)),
-            Side::Source => {
+            ClusterSide::Target | ClusterSide::Connection => {
+                (kind_of(self.code), remedy_of(self.code, side))
+            }
+            ClusterSide::Source => {
                 (source_kind_of(self.code), source_remedy_of(self.code, "TOPIC/PARTITION"))
             }
         };
@@ -92,13 +94,18 @@ impl KafkaError {
     }
 
     /// Like [`Self::fault_at`], for an error that a fetch of one partition met.
-    pub(crate) fn fetch_fault(&self, side: Side, topic: &str, partition: impl Display) -> Fault {
+    pub(crate) fn fetch_fault(
+        &self,
+        side: ClusterSide,
+        topic: &str,
+        partition: impl Display,
+    ) -> Fault {
         let fault = self.fault_at(side, format!("topic {topic}, partition {partition}"));
         match side {
-            Side::Source => {
+            ClusterSide::Source => {
                 fault.remedy(source_remedy_of(self.code, &format!("{topic}/{partition}")))
             }
-            Side::Target | Side::Connection => fault,
+            ClusterSide::Target | ClusterSide::Connection => fault,
         }
     }
 }
@@ -113,7 +120,7 @@ pub fn unreadable_batch(topic: &str, partition: u32, offset: i64, error: BatchEr
         }
     };
     let error = KafkaError { code, text: format!("the batch at offset {offset} {error}") };
-    error.fetch_fault(Side::Source, topic, partition)
+    error.fetch_fault(ClusterSide::Source, topic, partition)
 }
 
 /// Returns the error kind for a code from the source cluster.
@@ -172,7 +179,7 @@ fn source_remedy_of(code: Code, partition: &str) -> Remedy {
         Code::UnsupportedFeature | Code::UnsupportedVersion => {
             "upgrade the source brokers, which are too old to support this request".into()
         }
-        code => remedy_of(code, Side::Source),
+        code => remedy_of(code, ClusterSide::Source),
     }
 }
 
@@ -189,7 +196,7 @@ pub(crate) fn is_unknown(code: Code) -> bool {
 
 /// Returns a retryable error for a partition that existed at the last metadata check but is unknown
 /// to a broker. If the topic was deleted, the next check reports that.
-pub(crate) fn metadata_not_propagated(side: Side, object: String) -> Fault {
+pub(crate) fn metadata_not_propagated(side: ClusterSide, object: String) -> Fault {
     Fault::new(side.busy(), object, "not yet in the metadata of the queried brokers")
         .remedy("no action is needed; the task retries automatically")
 }
@@ -275,7 +282,7 @@ fn record_remedy_of(code: Code) -> Option<&'static str> {
     })
 }
 
-fn remedy_of(code: Code, side: Side) -> Remedy {
+fn remedy_of(code: Code, side: ClusterSide) -> Remedy {
     if let Some(remedy) = record_remedy_of(code) {
         return remedy.into();
     }
@@ -370,7 +377,7 @@ mod tests {
             (Code::NotEnoughReplicas, FaultKind::SourceBusy),
         ] {
             let error = KafkaError { code, text: String::new() };
-            let fault = error.fault_at(Side::Source, "x");
+            let fault = error.fault_at(ClusterSide::Source, "x");
             assert_eq!(fault.kind, kind, "{code:?}");
             assert!(!fault.remedy.text().contains("target"), "{fault:?}");
         }

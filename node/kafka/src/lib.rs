@@ -8,11 +8,11 @@
 //! * [`source`]: consumes partitions from given offsets, continuously or up to given ends.
 //! * [`codec`]: detects the compression codec of source topics.
 //! * [`TransactionalProducer`]: writes transactions and reports whether each ended cleanly.
-//!   It shares the trait [`Transactional`] with the producer of the batch path.
+//!   It shares the trait [`TransactionalClient`] with the producer of the batch path.
 //! * [`PlainProducer`]: writes without transactions, for `at_least_once`.
 //! * [`positions`]: reads the compacted topic that holds each shard's authoritative position.
 //! * [`topics`]: describes and administers topics.
-//! * [`TopicIdentity`]: detects deleted and recreated topics.
+//! * [`TopicIdentityChecker`]: detects deleted and recreated topics.
 //! * [`discover`]: tests a connection and lists its topics.
 //! * [`precheck`]: gathers the facts that prechecks evaluate.
 
@@ -34,20 +34,23 @@ mod throttling;
 pub mod topic_identity;
 pub mod topics;
 
-pub use config::{Idempotence, Isolation, Settings};
+pub use config::{Idempotence, IsolationLevel, KafkaSettings};
 pub use fault::{KafkaError, unreadable_batch};
-pub use ffi::{HeaderList, Headers, Record, Timestamp, host_name, limit_allocator_arenas};
+pub use ffi::{
+    HeaderList, ProducerHeaders, ProducerRecord, Timestamp, host_name, limit_allocator_arenas,
+};
 pub use limits::SourceLimits;
-pub use positions::{PositionRead, Positions};
+pub use positions::{PositionRead, PositionsTopic};
 pub use producer::{
-    Batch, EndReport, PlainProducer, QueueStatus, Sent, TopicHandle, Transactional,
-    TransactionalProducer,
+    EndReport, PlainProducer, QueueStatus, SendOutcome, TopicHandle, TransactionalClient,
+    TransactionalProducer, WholeBatch,
 };
 pub use rdkafka::types::RDKafkaErrorCode as Code;
 pub use security::{TlsSettings, obtain_token};
-pub use side::Side;
+pub use side::ClusterSide;
 pub use source::{
-    Consumer, Fetched, Item, PartitionReader, SourcePartition, SourceRecord, Unreachable,
+    FetchedItem, FetchedRecords, RangeReader, SourceConsumer, SourceOutage, SourcePartition,
+    SourceRecord,
 };
 pub use throttling::Throttling;
-pub use topic_identity::TopicIdentity;
+pub use topic_identity::TopicIdentityChecker;

@@ -7,7 +7,7 @@ use crate::config::FAR_ROUND_TRIP;
 /// Prefetch and batch size limits.
 ///
 /// One client uses about `queue_bytes` plus a decompressed `fetch_bytes` per broker, excluding the
-/// `Fetched` batches that the caller holds.
+/// `FetchedRecords` batches that the caller holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SourceLimits {
     /// Maximum bytes prefetched.
@@ -18,12 +18,12 @@ pub struct SourceLimits {
     pub fetch_bytes: u64,
     /// Maximum bytes per partition in one fetch response.
     pub partition_bytes: u64,
-    /// Maximum records in one `Fetched`.
+    /// Maximum records in one `FetchedRecords`.
     pub batch_records: usize,
-    /// Target size of the keys and values in one `Fetched`.
+    /// Target size of the keys and values in one `FetchedRecords`.
     pub batch_bytes: usize,
     /// How long a broker waits for new records before responding to a fetch. This is the delay of
-    /// `Item::EndOfPartition` after the last record, and the request interval of an idle
+    /// `FetchedItem::EndOfPartition` after the last record, and the request interval of an idle
     /// consumer. The librdkafka consumer waits at most 500 ms.
     pub fetch_wait: Duration,
 }

@@ -21,7 +21,7 @@ pub use parts::{PartKind, PositionParts, parse_part_key, part_key, pin_part};
 use prost::Message;
 pub use read::PositionRead;
 pub use scan::ScannedPosition;
-pub use section::Section;
+pub use section::PositionsSection;
 pub use show::{ShownPosition, show};
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_proto::position::v1::{PgPosition, PositionRecord, SplitPosition};
@@ -30,9 +30,9 @@ use tidewire_shared::{Fault, PositionHint};
 pub use topic::partition_of;
 pub(crate) use topic::probe;
 
-use crate::Transactional as _;
-use crate::config::{Isolation, Settings, TRANSACTION_TIMEOUT_MS};
-use crate::ffi::Record;
+use crate::TransactionalClient as _;
+use crate::config::{IsolationLevel, KafkaSettings, TRANSACTION_TIMEOUT_MS};
+use crate::ffi::ProducerRecord;
 use crate::producer::TransactionalProducer;
 use crate::topics::KafkaAdmin;
 
@@ -42,7 +42,7 @@ pub const PARTITIONS: u32 = 64;
 /// The key prefix of the record that lists the topics of a deleted shard. The rest of the key is
 /// the shard's position key.
 pub const FORMER_PREFIX: &str = "former/";
-/// Longest useful timeout for [`Positions::read`]. Another shard's transaction ends within the
+/// Longest useful timeout for [`PositionsTopic::read`]. Another shard's transaction ends within the
 /// transaction timeout, and brokers check for expired transactions every 10 seconds.
 pub const READ_TIMEOUT: Duration = Duration::from_millis(TRANSACTION_TIMEOUT_MS as u64 + 15_000);
 /// How often a position is read before its parts count as lost.
@@ -50,19 +50,23 @@ const READ_ATTEMPTS: u32 = 3;
 
 /// The validated positions topic of a target cluster.
 #[derive(Clone, Debug)]
-pub struct Positions {
-    settings: Settings,
+pub struct PositionsTopic {
+    settings: KafkaSettings,
     facts: TopicFacts,
 }
 
-impl Positions {
+impl PositionsTopic {
     /// Creates the topic with `partitions` partitions if it is missing, then validates it.
     ///
     /// # Errors
     ///
     /// `TargetState`, with a repair command, if the topic's configuration can lose records.
     /// `TargetDenied`, `TargetUnreachable` or `TargetBusy` if it cannot be created or described.
-    pub fn ensure(settings: &Settings, partitions: u32, timeout: Duration) -> Result<Self, Fault> {
+    pub fn ensure(
+        settings: &KafkaSettings,
+        partitions: u32,
+        timeout: Duration,
+    ) -> Result<Self, Fault> {
         let facts = topic::ensure(settings, partitions, timeout)?;
         Ok(Self { settings: settings.clone(), facts })
     }
@@ -72,7 +76,7 @@ impl Positions {
     /// # Errors
     ///
     /// See [`Self::ensure`].
-    pub fn existing(settings: &Settings, timeout: Duration) -> Result<Option<Self>, Fault> {
+    pub fn existing(settings: &KafkaSettings, timeout: Duration) -> Result<Option<Self>, Fault> {
         let facts = topic::describe(&KafkaAdmin::new(settings)?, timeout)?;
         Ok(facts.map(|facts| Self { settings: settings.clone(), facts }))
     }
@@ -139,7 +143,8 @@ impl Positions {
     ) -> Result<(), Fault> {
         let mut producer = TransactionalProducer::create(&self.settings, transactional_id)?;
         producer.init(timeout)?;
-        let stored = self.scan(&[partition], Isolation::Uncommitted, Instant::now() + timeout)?;
+        let stored =
+            self.scan(&[partition], IsolationLevel::Uncommitted, Instant::now() + timeout)?;
         let keys = stored
             .iter()
             .map(|record| record.key.as_str())
@@ -149,11 +154,16 @@ impl Positions {
         let last = stored.iter().find(|record| record.key == key);
         for (key, value) in last.map(former_writer).unwrap_or_default() {
             let key = Some(key.as_bytes());
-            let record = Record { partition, key, value: Some(&value), ..Record::default() };
+            let record =
+                ProducerRecord { partition, key, value: Some(&value), ..ProducerRecord::default() };
             producer.send_waiting(&topic, &record, timeout)?;
         }
         for key in keys.chain([key]) {
-            let tombstone = Record { partition, key: Some(key.as_bytes()), ..Record::default() };
+            let tombstone = ProducerRecord {
+                partition,
+                key: Some(key.as_bytes()),
+                ..ProducerRecord::default()
+            };
             producer.send_waiting(&topic, &tombstone, timeout)?;
         }
         producer.commit(timeout).outcome

@@ -6,13 +6,13 @@ mod copy;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 pub use copy::inspect as inspect_copy;
-use tidewire_copy::facts::Operation;
+use tidewire_copy::facts::AclOperation;
 use tidewire_delivery::facts::{ClusterFacts, PartitionHealth, TargetPrecheck, TopicFacts};
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
-use crate::config::Settings;
+use crate::config::KafkaSettings;
 use crate::ffi::DescribedTopic;
-use crate::producer::{Transactional as _, TransactionalProducer};
+use crate::producer::{TransactionalClient as _, TransactionalProducer};
 use crate::topics::{KafkaAdmin, TopicDetails, TopicResults};
 use crate::{bootstrap_check, positions};
 
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 /// Inspects the target cluster and the named topics within `TIMEOUT`. Each fact that cannot be
 /// read holds its error.
 #[must_use]
-pub fn inspect(settings: &Settings, names: &[&str]) -> TargetPrecheck {
+pub fn inspect(settings: &KafkaSettings, names: &[&str]) -> TargetPrecheck {
     let deadline = Instant::now() + TIMEOUT;
     let inspected = inspect_until(settings, names, deadline);
     if inspected.brokers.is_err() {
@@ -43,7 +43,7 @@ pub fn inspect(settings: &Settings, names: &[&str]) -> TargetPrecheck {
 /// Like [`inspect`], but skips transactions and the positions topic, which `at_least_once` does not
 /// need and old brokers do not support.
 #[must_use]
-pub fn inspect_topics(settings: &Settings, names: &[&str]) -> TargetPrecheck {
+pub fn inspect_topics(settings: &KafkaSettings, names: &[&str]) -> TargetPrecheck {
     inspect_until(settings, names, Instant::now() + TIMEOUT)
 }
 
@@ -51,7 +51,7 @@ fn remaining(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1))
 }
 
-fn inspect_until(settings: &Settings, names: &[&str], deadline: Instant) -> TargetPrecheck {
+fn inspect_until(settings: &KafkaSettings, names: &[&str], deadline: Instant) -> TargetPrecheck {
     let remaining = || remaining(deadline);
     let topics = match KafkaAdmin::new(settings) {
         Ok(topics) => topics,
@@ -81,7 +81,7 @@ fn inspect_until(settings: &Settings, names: &[&str], deadline: Instant) -> Targ
 }
 
 /// Describes the cluster and checks that all bootstrap brokers belong to it.
-fn describe_cluster(settings: &Settings, topics: &KafkaAdmin) -> Result<ClusterFacts, Fault> {
+fn describe_cluster(settings: &KafkaSettings, topics: &KafkaAdmin) -> Result<ClusterFacts, Fault> {
     let deadline = Instant::now() + CONNECT_TIMEOUT;
     let cluster = topics.cluster(remaining(deadline))?;
     // An unreachable broker must not use up the time for the other checks.
@@ -118,7 +118,7 @@ fn facts(result: Result<Option<TopicDetails>, Fault>) -> Result<Option<TopicFact
 }
 
 fn writable(
-    settings: &Settings,
+    settings: &KafkaSettings,
     names: &[&str],
     inspected: Result<&TopicResults<TopicDetails>, &Fault>,
 ) -> Vec<(String, Result<(), Fault>)> {
@@ -139,13 +139,13 @@ fn writable(
 }
 
 fn unreadable(
-    settings: &Settings,
+    settings: &KafkaSettings,
     inspected: &TopicResults<TopicDetails>,
 ) -> Vec<(String, Remedy)> {
     let existing =
         inspected.iter().flat_map(|(_, result)| result).flatten().map(|topic| &topic.described);
     let denied = existing.filter(|topic| {
-        !topic.operations.is_empty() && !topic.operations.contains(&Operation::Read)
+        !topic.operations.is_empty() && !topic.operations.contains(&AclOperation::Read)
     });
     denied
         .map(|topic| (topic.name.clone(), settings.grant_remedy(&["Read"], &topic.name)))
@@ -154,8 +154,8 @@ fn unreadable(
 
 /// Checks the Write ACL. If the brokers do not report authorized operations, the first write
 /// reveals a denial.
-fn check_write_acl(settings: &Settings, topic: &DescribedTopic) -> Result<(), Fault> {
-    if topic.operations.is_empty() || topic.operations.contains(&Operation::Write) {
+fn check_write_acl(settings: &KafkaSettings, topic: &DescribedTopic) -> Result<(), Fault> {
+    if topic.operations.is_empty() || topic.operations.contains(&AclOperation::Write) {
         return Ok(());
     }
     Err(Fault::new(
@@ -167,7 +167,7 @@ fn check_write_acl(settings: &Settings, topic: &DescribedTopic) -> Result<(), Fa
 }
 
 /// Initialises a producer with a unique transactional ID, so that the probe fences no task.
-pub(crate) fn transactions(settings: &Settings, timeout: Duration) -> Result<(), Fault> {
+pub(crate) fn transactions(settings: &KafkaSettings, timeout: Duration) -> Result<(), Fault> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let id = format!("tidewire-precheck-{}-{}", std::process::id(), now.as_nanos());
     TransactionalProducer::create(settings, &id)?.init(timeout)

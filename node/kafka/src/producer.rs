@@ -11,8 +11,8 @@ mod plain;
 mod queue;
 mod transactional;
 
-pub use interface::{Batch, EndReport, QueueStatus, Sent, Transactional};
-pub use lifecycle::{Lifecycle, Phase, TopicHandle};
+pub use interface::{EndReport, QueueStatus, SendOutcome, TransactionalClient, WholeBatch};
+pub use lifecycle::{ProducerLifecycle, ProducerPhase, TopicHandle};
 pub use plain::PlainProducer;
 pub use queue::{check_record_size, rejected_record};
 pub use transactional::TransactionalProducer;

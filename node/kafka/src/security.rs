@@ -9,7 +9,7 @@ mod renewal;
 mod token;
 
 pub(crate) use renewal::log_in;
-use tidewire_login::Certificates;
+use tidewire_login::ResolvedCertificates;
 use tidewire_secret::resolve;
 use tidewire_shared::documents::spec::{
     KafkaSecurity, Sasl, SaslMechanism, SaslPassword, SecurityProtocol,
@@ -17,10 +17,10 @@ use tidewire_shared::documents::spec::{
 use tidewire_shared::{Fault, FaultKind, Secret};
 pub use token::obtain_token;
 
-use crate::side::Side;
+use crate::side::ClusterSide;
 
 /// librdkafka properties whose values are redacted in output.
-pub(crate) type Secrets = Vec<(&'static str, Secret)>;
+pub(crate) type SecretProperties = Vec<(&'static str, Secret)>;
 
 /// The resolved TLS settings, as PEM.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub struct TlsSettings<'a> {
 }
 
 impl<'a> TlsSettings<'a> {
-    pub(crate) fn of(properties: &'a Secrets) -> Option<Self> {
+    pub(crate) fn of(properties: &'a SecretProperties) -> Option<Self> {
         let identification = value(properties, "ssl.endpoint.identification.algorithm")?;
         let [ca, cert, key] = ["ssl.ca.pem", "ssl.certificate.pem", "ssl.key.pem"]
             .map(|name| value(properties, name));
@@ -44,7 +44,7 @@ impl<'a> TlsSettings<'a> {
     }
 }
 
-pub(crate) fn value<'a>(properties: &'a Secrets, key: &str) -> Option<&'a Secret> {
+pub(crate) fn value<'a>(properties: &'a SecretProperties, key: &str) -> Option<&'a Secret> {
     properties.iter().find(|(name, _)| *name == key).map(|(_, value)| value)
 }
 
@@ -54,7 +54,10 @@ pub(crate) fn value<'a>(properties: &'a Secrets, key: &str) -> Option<&'a Secret
 ///
 /// `NodeState` if a secret is missing, a login error if it is empty or not PEM, and `Configuration`
 /// for other invalid settings.
-pub(crate) fn properties(security: &KafkaSecurity, side: Side) -> Result<Secrets, Fault> {
+pub(crate) fn properties(
+    security: &KafkaSecurity,
+    side: ClusterSide,
+) -> Result<SecretProperties, Fault> {
     let protocol: &str = security.protocol.into();
     let mut properties = vec![plain("security.protocol", protocol)];
     if matches!(security.protocol, SecurityProtocol::Ssl | SecurityProtocol::SaslSsl) {
@@ -80,11 +83,16 @@ fn plain(name: &'static str, value: &str) -> (&'static str, Secret) {
     (name, Secret::new(value.to_owned()))
 }
 
-fn add_tls(security: &KafkaSecurity, side: Side, properties: &mut Secrets) -> Result<(), Fault> {
+fn add_tls(
+    security: &KafkaSecurity,
+    side: ClusterSide,
+    properties: &mut SecretProperties,
+) -> Result<(), Fault> {
     properties.push(plain("enable.ssl.certificate.verification", "true"));
     let identification = if security.skip_hostname_verification { "none" } else { "https" };
     properties.push(plain("ssl.endpoint.identification.algorithm", identification));
-    let Certificates { ca, cert, key } = Certificates::of_kafka(security, &side.key("security"))?;
+    let ResolvedCertificates { ca, cert, key } =
+        ResolvedCertificates::of_kafka(security, &side.key("security"))?;
     match ca {
         Some(ca) => properties.push(("ssl.ca.pem", pem(ca, side, "ca", "CERTIFICATE")?)),
         None => properties.push(plain("ssl.ca.location", "probe")),
@@ -106,7 +114,11 @@ fn add_tls(security: &KafkaSecurity, side: Side, properties: &mut Secrets) -> Re
     Ok(())
 }
 
-fn add_password(login: &SaslPassword, side: Side, properties: &mut Secrets) -> Result<(), Fault> {
+fn add_password(
+    login: &SaslPassword,
+    side: ClusterSide,
+    properties: &mut SecretProperties,
+) -> Result<(), Fault> {
     let mechanism = match login.mechanism {
         SaslMechanism::ScramSha256 => "SCRAM-SHA-256",
         SaslMechanism::ScramSha512 => "SCRAM-SHA-512",
@@ -126,7 +138,7 @@ fn add_password(login: &SaslPassword, side: Side, properties: &mut Secrets) -> R
 }
 
 /// Checks that `text` contains a PEM block of type `kind`.
-fn pem(text: Secret, side: Side, field: &str, kind: &str) -> Result<Secret, Fault> {
+fn pem(text: Secret, side: ClusterSide, field: &str, kind: &str) -> Result<Secret, Fault> {
     let is_begin_line = |line: &str| line.starts_with("-----BEGIN ") && line.ends_with("-----");
     let has_block =
         text.expose().lines().any(|line| is_begin_line(line.trim_end()) && line.contains(kind));
@@ -138,11 +150,11 @@ fn pem(text: Secret, side: Side, field: &str, kind: &str) -> Result<Secret, Faul
 }
 
 /// Returns a retryable error, because the secret file may be in the middle of a rotation.
-fn incomplete_secret(side: Side, field: &str, message: impl std::fmt::Display) -> Fault {
+fn incomplete_secret(side: ClusterSide, field: &str, message: impl std::fmt::Display) -> Fault {
     Fault { kind: side.login(), ..invalid_setting(side, field, message) }
 }
 
-fn invalid_setting(side: Side, field: &str, message: impl std::fmt::Display) -> Fault {
+fn invalid_setting(side: ClusterSide, field: &str, message: impl std::fmt::Display) -> Fault {
     let object = side.key(&format!("security.{field}"));
     Fault::new(FaultKind::Configuration, object, message)
         .remedy("provide matching PEM files and a single-line password")
@@ -156,7 +168,7 @@ mod tests {
 
     const CERT: &str = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";
 
-    fn value(properties: &Secrets, key: &str) -> Option<String> {
+    fn value(properties: &SecretProperties, key: &str) -> Option<String> {
         super::value(properties, key).map(|value| value.expose().to_owned())
     }
 
@@ -174,7 +186,7 @@ mod tests {
             let protocol = SecurityProtocol::SaslPlaintext;
             let security =
                 KafkaSecurity { protocol, sasl: sasl(mechanism), ..KafkaSecurity::default() };
-            let properties = properties(&security, Side::Target).expect("properties");
+            let properties = properties(&security, ClusterSide::Target).expect("properties");
             assert_eq!(value(&properties, "sasl.mechanism").as_deref(), Some(expected));
             assert_eq!(value(&properties, "sasl.password").as_deref(), Some("p w"));
             assert!(!format!("{properties:?}").contains("p w"));
@@ -186,10 +198,10 @@ mod tests {
     fn verifies_brokers_with_ca_or_system_store() {
         let mut security =
             KafkaSecurity { protocol: SecurityProtocol::Ssl, ..KafkaSecurity::default() };
-        let without = properties(&security, Side::Target).expect("properties");
+        let without = properties(&security, ClusterSide::Target).expect("properties");
         assert_eq!(value(&without, "ssl.ca.location").as_deref(), Some("probe"));
         security.ca = Some(SecretRef::Value(CERT.to_owned()));
-        let with = properties(&security, Side::Target).expect("properties");
+        let with = properties(&security, ClusterSide::Target).expect("properties");
         assert_eq!(value(&with, "ssl.ca.location"), None);
         assert_eq!(value(&with, "ssl.ca.pem").as_deref(), Some(CERT));
         let checks = "enable.ssl.certificate.verification";
@@ -201,7 +213,7 @@ mod tests {
         let mut security =
             KafkaSecurity { protocol: SecurityProtocol::Ssl, ..KafkaSecurity::default() };
         security.ca = Some(SecretRef::Value("hunter2".to_owned()));
-        let fault = properties(&security, Side::Target).expect_err("no PEM");
+        let fault = properties(&security, ClusterSide::Target).expect_err("no PEM");
         assert_eq!(
             fault.kind,
             FaultKind::TargetLogin,
@@ -212,7 +224,7 @@ mod tests {
         security.ca = None;
         security.cert = Some(SecretRef::Value(CERT.to_owned()));
         assert_eq!(
-            properties(&security, Side::Target).expect_err("cert without key").kind,
+            properties(&security, ClusterSide::Target).expect_err("cert without key").kind,
             FaultKind::Configuration
         );
     }

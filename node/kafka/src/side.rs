@@ -4,7 +4,7 @@ use tidewire_shared::FaultKind;
 
 /// Whether a cluster is the task's source or target. Determines error kinds and remedies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum ClusterSide {
     /// The cluster that the task reads from.
     Source,
     /// The cluster that the task writes to.
@@ -13,7 +13,7 @@ pub enum Side {
     Connection,
 }
 
-impl Side {
+impl ClusterSide {
     /// Returns the task document key that configures this cluster.
     #[must_use]
     pub fn as_str(self) -> &'static str {

@@ -5,8 +5,8 @@
 //! The user therefore needs only Read and Describe on the topics.
 //!
 //! Failures that librdkafka recovers from, such as disconnects and leader changes, appear only in
-//! [`Consumer::unreachable`] and [`Consumer::refusal`]. Any other error ends the consumer, and the
-//! caller recreates it from the last durable positions.
+//! [`SourceConsumer::unreachable`] and [`SourceConsumer::refusal`]. Any other error ends the
+//! consumer, and the caller recreates it from the last durable positions.
 
 mod consumer;
 mod fetch_error;
@@ -19,11 +19,11 @@ mod watch;
 
 use std::time::Instant;
 
-pub use consumer::Consumer;
+pub use consumer::SourceConsumer;
 pub(crate) use fetch_error::diagnose;
-pub use fetched::{Fetched, Item, Items, SourceRecord};
+pub use fetched::{FetchedItem, FetchedItems, FetchedRecords, SourceRecord};
 pub use ranges::PartitionRange;
-pub use reader::{PartitionReader, scan};
+pub use reader::{RangeReader, scan};
 pub use tidewire_delivery::startup::SourcePartition;
 use tidewire_shared::Fault;
 
@@ -31,7 +31,7 @@ use crate::limits::SourceLimits;
 
 /// An ongoing outage of the source.
 #[derive(Clone, Debug)]
-pub struct Unreachable {
+pub struct SourceOutage {
     /// When the source stopped responding.
     pub since: Instant,
     /// The cause of the outage.
@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn consumer_and_batches_are_send() {
         fn assert_send<T: Send>() {}
-        assert_send::<Consumer>();
-        assert_send::<Fetched>();
+        assert_send::<SourceConsumer>();
+        assert_send::<FetchedRecords>();
     }
 }

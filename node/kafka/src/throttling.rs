@@ -24,7 +24,7 @@ impl Throttling {
     }
 }
 
-/// All handles are equal, so that [`Settings`](crate::Settings) compare only by what they
+/// All handles are equal, so that [`Settings`](crate::KafkaSettings) compare only by what they
 /// configure.
 impl PartialEq for Throttling {
     fn eq(&self, _: &Self) -> bool {

@@ -10,22 +10,22 @@ use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::startup::{PinPolicy, TopicDifference};
 use tidewire_shared::{Fault, FaultKind, Remedy, counted};
 
-use crate::config::Settings;
-use crate::topics::{Identity, KafkaAdmin};
+use crate::config::KafkaSettings;
+use crate::topics::{IdentifiedTopic, KafkaAdmin};
 
 /// Compares topics with their pinned identities.
 #[derive(Debug)]
-pub struct TopicIdentity {
+pub struct TopicIdentityChecker {
     topics: Arc<KafkaAdmin>,
 }
 
-impl TopicIdentity {
+impl TopicIdentityChecker {
     /// Creates the client, which connects in the background.
     ///
     /// # Errors
     ///
     /// `Configuration`, naming the property that librdkafka rejects.
-    pub fn new(settings: &Settings) -> Result<Self, Fault> {
+    pub fn new(settings: &KafkaSettings) -> Result<Self, Fault> {
         Ok(Self::with(Arc::new(KafkaAdmin::new(settings)?)))
     }
 
@@ -51,12 +51,13 @@ impl TopicIdentity {
     /// error if the request fails or a topic has too few in-sync replicas.
     pub fn check(
         &self,
-        pins: &[Identity],
+        pins: &[IdentifiedTopic],
         policy: PinPolicy,
         timeout: Duration,
     ) -> Result<bool, Fault> {
         let names: Vec<&str> = pins.iter().map(|pin| pin.name.as_str()).collect();
-        let fewer = |pin: &Identity, current: &Identity| current.partitions < pin.partitions;
+        let fewer =
+            |pin: &IdentifiedTopic, current: &IdentifiedTopic| current.partitions < pin.partitions;
         let results = self.topics.retry_if_stale(
             || self.topics.identify(&names, timeout),
             |results| {
@@ -117,14 +118,14 @@ impl TopicIdentity {
 }
 
 fn compare(
-    pin: &Identity,
-    current: Option<&Identity>,
+    pin: &IdentifiedTopic,
+    current: Option<&IdentifiedTopic>,
     policy: PinPolicy,
     brokers: &str,
 ) -> Result<bool, Fault> {
     let current =
         current.ok_or_else(|| policy.deleted_error(&pin.name, Some(pin.partitions), brokers))?;
-    let id_and_partitions = |topic: &Identity| (topic.id, topic.partitions);
+    let id_and_partitions = |topic: &IdentifiedTopic| (topic.id, topic.partitions);
     match TopicDifference::between(id_and_partitions(pin), id_and_partitions(current)) {
         None => Ok(false),
         Some(difference) if difference.is_accepted(policy) => Ok(true),
@@ -139,8 +140,8 @@ mod tests {
 
     use super::*;
 
-    fn topic(id: TopicId, partitions: u32) -> Identity {
-        Identity { name: "orders".to_owned(), id, partitions, fully_replicated: true }
+    fn topic(id: TopicId, partitions: u32) -> IdentifiedTopic {
+        IdentifiedTopic { name: "orders".to_owned(), id, partitions, fully_replicated: true }
     }
 
     const BROKERS: &str = "kafka1:9092";

@@ -12,21 +12,23 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 pub use groups::GroupOffset;
-pub use list::Listing;
-pub use manage::{CreationProgress, Outcomes};
+pub use list::BrokerTopics;
+pub use manage::{CreationProgress, TopicOutcomes};
 pub use offsets::OffsetSpec;
 use rdkafka::types::RDKafkaErrorCode as Code;
-pub use tidewire_copy::facts::Operation;
-use tidewire_delivery::facts::{ClusterFacts, DistantLink, PartitionHealth, Release, TopicFacts};
+pub use tidewire_copy::facts::AclOperation;
+use tidewire_delivery::facts::{
+    ClusterFacts, DistantLink, KafkaRelease, PartitionHealth, TopicFacts,
+};
 pub use tidewire_delivery::new_topic::NewTopicConfigs;
 use tidewire_shared::documents::spec::CreateTopics;
 use tidewire_shared::{Fault, FaultKind, TopicId};
 
-use crate::config::{FAR_ROUND_TRIP, Settings};
+use crate::config::{FAR_ROUND_TRIP, KafkaSettings};
 use crate::fault::{KafkaError, kind_of};
-pub use crate::ffi::{Changes, Config, NewTopic};
-use crate::ffi::{Client, DescribedTopic, Kind};
-use crate::side::Side;
+use crate::ffi::{ClientKind, DescribedTopic, NativeClient};
+pub use crate::ffi::{ConfigChanges, NewTopic, TopicConfig};
+use crate::side::ClusterSide;
 
 /// One result per topic, in request order. `Ok(None)` means that the topic does not exist.
 pub type TopicResults<T> = Vec<(String, Result<Option<T>, Fault>)>;
@@ -41,7 +43,7 @@ const BROKER_STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Like [`KafkaAdmin::retry_if_stale`], for any client.
 pub(crate) fn retry_if_stale<T>(
-    client: &Client,
+    client: &NativeClient,
     fetch: impl Fn() -> Result<T, Fault>,
     may_be_stale: impl Fn(&T) -> bool,
 ) -> Result<T, Fault> {
@@ -62,7 +64,7 @@ const PROPAGATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Identifies a topic. A changed ID means that the topic was deleted and recreated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct IdentifiedTopic {
     /// The topic name.
     pub name: String,
     /// The topic ID, which is unknown before Kafka 2.8.
@@ -78,7 +80,7 @@ pub struct Identity {
 pub(crate) struct TopicDetails {
     pub(crate) described: DescribedTopic,
     /// The facts and configuration, or the error from reading the configuration.
-    pub(crate) configured: Result<(TopicFacts, Config), Fault>,
+    pub(crate) configured: Result<(TopicFacts, TopicConfig), Fault>,
 }
 
 impl TopicDetails {
@@ -104,10 +106,10 @@ impl DescribedTopic {
 /// An admin client with persistent connections to one cluster.
 #[derive(Debug)]
 pub struct KafkaAdmin {
-    client: Arc<Client>,
+    client: Arc<NativeClient>,
     /// Client for consumer group offsets, created on first use.
-    group_client: Mutex<Option<Arc<Client>>>,
-    settings: Settings,
+    group_client: Mutex<Option<Arc<NativeClient>>>,
+    settings: KafkaSettings,
     leader_timeout: Duration,
     /// Earlier results of [`Self::describe`], by name.
     known_topics: BTreeMap<String, TopicFacts>,
@@ -115,13 +117,13 @@ pub struct KafkaAdmin {
 
 impl KafkaAdmin {
     /// Creates the client, which connects in the background. Blocks if
-    /// [`Settings::obtains_credentials`].
+    /// [`KafkaSettings::obtains_credentials`].
     ///
     /// # Errors
     ///
     /// `Configuration`, naming the property that librdkafka rejects.
-    pub fn new(settings: &Settings) -> Result<Self, Fault> {
-        let client = settings.client(Kind::Producer, &settings.admin())?;
+    pub fn new(settings: &KafkaSettings) -> Result<Self, Fault> {
+        let client = settings.client(ClientKind::Producer, &settings.admin())?;
         let group_client = Mutex::default();
         let settings = settings.clone();
         let leader_timeout = offsets::LEADER_TIMEOUT;
@@ -139,13 +141,13 @@ impl KafkaAdmin {
 
     /// Returns the settings of the cluster.
     #[must_use]
-    pub fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &KafkaSettings {
         &self.settings
     }
 
     /// Returns the lowest release among the brokers contacted so far.
     #[must_use]
-    pub fn release(&self) -> Option<Release> {
+    pub fn release(&self) -> Option<KafkaRelease> {
         self.client.release()
     }
 
@@ -218,8 +220,8 @@ impl KafkaAdmin {
         let round_trip =
             self.client.tcp_round_trip().filter(|round_trip| *round_trip >= FAR_ROUND_TRIP)?;
         let setting = match self.settings.side() {
-            Side::Source => "socket.send.buffer.bytes",
-            Side::Target | Side::Connection => "socket.receive.buffer.bytes",
+            ClusterSide::Source => "socket.send.buffer.bytes",
+            ClusterSide::Target | ClusterSide::Connection => "socket.receive.buffer.bytes",
         };
         let broker = self.client.any_broker(timeout);
         let value = broker.and_then(|id| self.client.broker_setting(id, setting, timeout));
@@ -236,13 +238,13 @@ impl KafkaAdmin {
         &self,
         names: &[&str],
         timeout: Duration,
-    ) -> Result<TopicResults<Identity>, Fault> {
+    ) -> Result<TopicResults<IdentifiedTopic>, Fault> {
         Ok(self
             .descriptions(names, timeout)?
             .into_iter()
             .map(|(name, result)| {
                 let identity = result.map(|topic| {
-                    topic.map(|topic| Identity {
+                    topic.map(|topic| IdentifiedTopic {
                         name: topic.name,
                         id: topic.id,
                         partitions: count(topic.partitions),
@@ -460,7 +462,7 @@ const FACT_KEYS: [&str; 5] =
 
 /// Builds a topic's facts. Any setting may be missing: brokers before 0.11 report none, and
 /// Redpanda omits the replication settings.
-fn facts(topic: &DescribedTopic, config: &Config) -> TopicFacts {
+fn facts(topic: &DescribedTopic, config: &TopicConfig) -> TopicFacts {
     TopicFacts {
         name: topic.name.clone(),
         id: topic.id,
@@ -474,7 +476,7 @@ fn facts(topic: &DescribedTopic, config: &Config) -> TopicFacts {
     }
 }
 
-fn number<T: std::str::FromStr>(config: &Config, key: &str) -> Option<T> {
+fn number<T: std::str::FromStr>(config: &TopicConfig, key: &str) -> Option<T> {
     config.get(key)?.parse().ok()
 }
 

@@ -15,7 +15,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use tidewire_shared::documents::spec::AwsIam;
 use tidewire_shared::{Fault, FaultKind, Secret};
 
-use crate::{Cache, Token, escaped};
+use crate::{CredentialCache, LoginToken, escaped};
 
 /// The lifetime of a token, which is the longest that MSK and RDS accept.
 const LIFETIME: Duration = Duration::from_secs(900);
@@ -24,7 +24,7 @@ const LIFETIME: Duration = Duration::from_secs(900);
 const POD_IDENTITY_VARIABLE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
 
 static POD_IDENTITY_WARNING: Once = Once::new();
-static MSK_TOKENS: Cache<(AwsIam, Credentials), Secret> = Cache::empty();
+static MSK_TOKENS: CredentialCache<(AwsIam, Credentials), Secret> = CredentialCache::empty();
 
 /// Returns a bearer token for the brokers of Amazon MSK.
 ///
@@ -32,7 +32,7 @@ static MSK_TOKENS: Cache<(AwsIam, Credentials), Secret> = Cache::empty();
 /// `NodeState` if the node may not use its own identity or a secret is missing, `TargetLogin` if
 /// there are no credentials or STS rejects them, and `TargetUnreachable` if their provider is
 /// unavailable.
-pub fn msk_token(settings: &AwsIam) -> Result<Token, Fault> {
+pub fn msk_token(settings: &AwsIam) -> Result<LoginToken, Fault> {
     let credentials = credentials::get(settings)?;
     if changes_principal(settings, std::env::var_os(POD_IDENTITY_VARIABLE).is_some()) {
         POD_IDENTITY_WARNING.call_once(|| {
@@ -57,7 +57,7 @@ fn changes_principal(settings: &AwsIam, has_pod_identity: bool) -> bool {
 ///
 /// # Errors
 /// As for [`msk_token`].
-pub fn rds_token(settings: &AwsIam, address: &str, user: &str) -> Result<Token, Fault> {
+pub fn rds_token(settings: &AwsIam, address: &str, user: &str) -> Result<LoginToken, Fault> {
     let credentials = credentials::get(settings)?;
     Signer { credentials, region: &settings.region, time: SystemTime::now() }.rds(address, user)
 }
@@ -74,7 +74,7 @@ struct Signer<'a> {
 }
 
 impl Signer<'_> {
-    fn msk(&self) -> Result<Token, Fault> {
+    fn msk(&self) -> Result<LoginToken, Fault> {
         let url =
             format!("https://kafka.{}.amazonaws.com/?Action=kafka-cluster%3AConnect", self.region);
         let signature = self.signature("kafka-cluster", &url)?;
@@ -82,16 +82,16 @@ impl Signer<'_> {
         Ok(self.token(URL_SAFE_NO_PAD.encode(format!("{url}{signature}&User-Agent={agent}"))))
     }
 
-    fn rds(&self, address: &str, user: &str) -> Result<Token, Fault> {
+    fn rds(&self, address: &str, user: &str) -> Result<LoginToken, Fault> {
         let url =
             format!("{}/?Action=connect&DBUser={}", address.to_ascii_lowercase(), escaped(user));
         let signature = self.signature("rds-db", &format!("https://{url}"))?;
         Ok(self.token(url + &signature))
     }
 
-    fn token(&self, text: String) -> Token {
+    fn token(&self, text: String) -> LoginToken {
         let end = self.time + LIFETIME;
-        Token {
+        LoginToken {
             value: Secret::new(text),
             expires_at: self.credentials.expiry().map_or(end, |expiry| expiry.min(end)),
         }

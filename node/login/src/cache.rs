@@ -14,7 +14,7 @@ const RETENTION: Duration = Duration::from_secs(3_600);
 
 /// A credential with the end of its validity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Expiring<T> {
+pub struct ExpiringCredential<T> {
     /// The credential.
     pub value: T,
     /// When servers stop accepting it.
@@ -23,7 +23,7 @@ pub struct Expiring<T> {
 
 /// Cached credentials, keyed by the settings and secrets with which they are obtained.
 #[derive(Debug)]
-pub struct Cache<K, T> {
+pub struct CredentialCache<K, T> {
     entries: Mutex<Vec<(K, Arc<Entry<T>>)>>,
 }
 
@@ -37,12 +37,12 @@ struct Entry<T> {
 #[derive(Clone, Debug)]
 struct State<T> {
     /// The latest credential, or the latest error if no valid credential is left.
-    result: Result<Expiring<T>, Fault>,
+    result: Result<ExpiringCredential<T>, Fault>,
     requested_at: SystemTime,
     due_at: SystemTime,
 }
 
-impl<K: PartialEq, T: Clone> Cache<K, T> {
+impl<K: PartialEq, T: Clone> CredentialCache<K, T> {
     /// Creates an empty cache.
     #[must_use]
     pub const fn empty() -> Self {
@@ -57,8 +57,8 @@ impl<K: PartialEq, T: Clone> Cache<K, T> {
     pub fn get(
         &self,
         key: K,
-        request: impl FnOnce() -> Result<Expiring<T>, Fault>,
-    ) -> Result<Expiring<T>, Fault> {
+        request: impl FnOnce() -> Result<ExpiringCredential<T>, Fault>,
+    ) -> Result<ExpiringCredential<T>, Fault> {
         self.get_at(key, &SystemTime::now, request)
     }
 
@@ -66,8 +66,8 @@ impl<K: PartialEq, T: Clone> Cache<K, T> {
         &self,
         key: K,
         now: &dyn Fn() -> SystemTime,
-        request: impl FnOnce() -> Result<Expiring<T>, Fault>,
-    ) -> Result<Expiring<T>, Fault> {
+        request: impl FnOnce() -> Result<ExpiringCredential<T>, Fault>,
+    ) -> Result<ExpiringCredential<T>, Fault> {
         let entry = self.entry(key, now());
         let valid =
             || lock(&entry.state).clone()?.result.ok().filter(|token| token.expires_at > now());
@@ -82,7 +82,7 @@ impl<K: PartialEq, T: Clone> Cache<K, T> {
 
         let result = request();
         let requested_at = now();
-        let left = |credential: &Expiring<T>| {
+        let left = |credential: &ExpiringCredential<T>| {
             credential.expires_at.duration_since(requested_at).unwrap_or_default()
         };
         let (result, wait) = match (result, valid()) {
@@ -145,17 +145,19 @@ mod tests {
     }
 
     /// Asks at `second`. A request returns `issued` for 100 seconds, or fails.
-    fn ask(cache: &Cache<(), u32>, second: u64, issued: Option<u32>) -> Option<u32> {
+    fn ask(cache: &CredentialCache<(), u32>, second: u64, issued: Option<u32>) -> Option<u32> {
         let down = || Fault::new(FaultKind::TargetUnreachable, "endpoint", "is down");
         let request = || {
-            issued.map(|value| Expiring { value, expires_at: at(second + 100) }).ok_or_else(down)
+            issued
+                .map(|value| ExpiringCredential { value, expires_at: at(second + 100) })
+                .ok_or_else(down)
         };
         cache.get_at((), &|| at(second), request).ok().map(|it| it.value)
     }
 
     #[test]
     fn renews_halfway_and_serves_a_valid_credential_through_failures() {
-        let cache = Cache::empty();
+        let cache = CredentialCache::empty();
         let steps = [
             (0, Some(1), Some(1)),
             (49, Some(2), Some(1)),
@@ -175,11 +177,11 @@ mod tests {
 
     #[test]
     fn a_valid_credential_is_served_during_its_renewal() {
-        let cache = Cache::empty();
+        let cache = CredentialCache::empty();
         ask(&cache, 0, Some(1));
         let renewed = cache.get_at((), &|| at(60), || {
             assert_eq!(ask(&cache, 60, Some(3)), Some(1));
-            Ok(Expiring { value: 2, expires_at: at(160) })
+            Ok(ExpiringCredential { value: 2, expires_at: at(160) })
         });
         assert_eq!(renewed.unwrap().value, 2);
     }

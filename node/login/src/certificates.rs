@@ -8,12 +8,12 @@ use tidewire_secret::{resolve, resolve_bytes};
 use tidewire_shared::documents::spec::{KafkaSecurity, OAuth, SchemaRegistry, Tls};
 use tidewire_shared::{Fault, FaultKind, Remedy, Secret, SecretRef};
 
-use crate::key_store::{KeyStore, Problem};
+use crate::key_store::{JavaKeyStore, KeyStoreProblem};
 
 /// The resolved values of the document keys `ca`, `cert` and `key`. Text that is not a key store is
 /// passed on unchecked.
 #[derive(Clone, Debug)]
-pub struct Certificates {
+pub struct ResolvedCertificates {
     /// The certificates to trust.
     pub ca: Option<Secret>,
     /// The client's certificate chain.
@@ -47,7 +47,7 @@ macro_rules! constructor {
     };
 }
 
-impl Certificates {
+impl ResolvedCertificates {
     constructor!(of_kafka, KafkaSecurity);
     constructor!(of_postgres, Tls);
     constructor!(of_registry, SchemaRegistry);
@@ -75,7 +75,7 @@ impl Part {
         let compact: Vec<u8> =
             bytes.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
         let decoded = STANDARD.decode(compact);
-        let Some(store) = KeyStore::detect(decoded.as_deref().unwrap_or(&bytes)) else {
+        let Some(store) = JavaKeyStore::detect(decoded.as_deref().unwrap_or(&bytes)) else {
             return Ok(Some(Secret::new(String::from_utf8_lossy(&bytes).into_owned())));
         };
         let password = password.as_ref().map(resolve).transpose()?;
@@ -95,7 +95,7 @@ impl Part {
         ))))
     }
 
-    fn fault(self, problem: Problem, section: &str) -> Fault {
+    fn fault(self, problem: KeyStoreProblem, section: &str) -> Fault {
         let (key, password) = match self {
             Self::Ca => ("ca", "caPassword"),
             Self::Cert => ("cert", "keyPassword"),
@@ -110,7 +110,7 @@ impl Part {
         );
 
         let (message, remedy) = match problem {
-            Problem::Unreadable => (
+            KeyStoreProblem::Unreadable => (
                 "cannot be opened as a JKS or PKCS#12 store: the password is wrong or missing, or \
                  the file is damaged"
                     .to_owned(),
@@ -119,23 +119,23 @@ impl Part {
                     "keytool -list -keystore FILE",
                 ),
             ),
-            Problem::Encoding => (
+            KeyStoreProblem::Encoding => (
                 "is not a PKCS#12 store in DER: it uses BER, is damaged, or is another kind of file"
                     .to_owned(),
                 convert.or("convert a single DER certificate or key to PEM"),
             ),
-            Problem::Algorithm => (
+            KeyStoreProblem::Algorithm => (
                 "is a PKCS#12 store with an unsupported MAC or cipher, such as PBMAC1".to_owned(),
                 convert,
             ),
-            Problem::NoCertificate => (
+            KeyStoreProblem::NoCertificate => (
                 "is a store without certificates".to_owned(),
                 Remedy::run(
                     "add the authority",
                     "keytool -importcert -keystore FILE -file CERTIFICATE",
                 ),
             ),
-            Problem::Keys(count) => (
+            KeyStoreProblem::Keys(count) => (
                 format!("is a store with {count} private keys instead of one"),
                 Remedy::run(
                     "copy the client's entry to a store of its own",

@@ -8,7 +8,7 @@ use ureq::config::ConfigBuilder;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
 use ureq::typestate::AgentScope;
 
-use crate::Certificates;
+use crate::ResolvedCertificates;
 
 /// The time limit of one request.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,7 +19,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 /// # Errors
 /// `Configuration` if a certificate or key is invalid.
 pub fn client(
-    certificates: &Certificates,
+    certificates: &ResolvedCertificates,
     section: &str,
 ) -> Result<ConfigBuilder<AgentScope>, Fault> {
     let invalid = |key: &str| {

@@ -7,7 +7,7 @@ use p12_keystore::error::Error as Pkcs12Error;
 use p12_keystore::{KeyStoreEntry, Pkcs12Archive, Pkcs12ImportPolicy};
 
 #[derive(Clone, Copy)]
-pub(crate) enum KeyStore<'a> {
+pub(crate) enum JavaKeyStore<'a> {
     Jks(&'a [u8]),
     Pkcs12(&'a [u8]),
 }
@@ -19,7 +19,7 @@ pub(crate) struct Identity {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Problem {
+pub(crate) enum KeyStoreProblem {
     Unreadable,
     /// A PKCS#12 store that is not in DER.
     Encoding,
@@ -30,7 +30,7 @@ pub(crate) enum Problem {
     Keys(usize),
 }
 
-impl From<Pkcs12Error> for Problem {
+impl From<Pkcs12Error> for KeyStoreProblem {
     fn from(error: Pkcs12Error) -> Self {
         match error {
             Pkcs12Error::DerError(_) => Self::Encoding,
@@ -50,7 +50,7 @@ struct JksEntries {
     encrypted: Vec<Identity>,
 }
 
-impl<'a> KeyStore<'a> {
+impl<'a> JavaKeyStore<'a> {
     pub(crate) fn detect(bytes: &'a [u8]) -> Option<Self> {
         match bytes {
             _ if bytes.starts_with(&MAGIC.to_be_bytes()) => Some(Self::Jks(bytes)),
@@ -62,11 +62,11 @@ impl<'a> KeyStore<'a> {
 
     /// Returns the certificates that Java trusts with this store, which include the certificates of
     /// the store's own keys.
-    pub(crate) fn trusted(self, password: &str) -> Result<Vec<Vec<u8>>, Problem> {
+    pub(crate) fn trusted(self, password: &str) -> Result<Vec<Vec<u8>>, KeyStoreProblem> {
         let trusted: Vec<_> = match self {
             Self::Jks(bytes) => {
                 let JksEntries { trusted, encrypted } =
-                    jks_entries(bytes).map_err(|_| Problem::Unreadable)?;
+                    jks_entries(bytes).map_err(|_| KeyStoreProblem::Unreadable)?;
                 let own = encrypted.into_iter().filter_map(|key| key.chain.into_iter().next());
                 trusted.into_iter().chain(own).collect()
             }
@@ -81,27 +81,27 @@ impl<'a> KeyStore<'a> {
                 trusted.map(|certificate| certificate.cert.as_der().to_vec()).collect()
             }
         };
-        if trusted.is_empty() { Err(Problem::NoCertificate) } else { Ok(trusted) }
+        if trusted.is_empty() { Err(KeyStoreProblem::NoCertificate) } else { Ok(trusted) }
     }
 
     /// Returns the store's only private key.
-    pub(crate) fn identity(self, password: &str) -> Result<Identity, Problem> {
+    pub(crate) fn identity(self, password: &str) -> Result<Identity, KeyStoreProblem> {
         let only = |all: Vec<Identity>| {
             <[_; 1]>::try_from(all)
                 .map(|[identity]| identity)
-                .map_err(|all| Problem::Keys(all.len()))
+                .map_err(|all| KeyStoreProblem::Keys(all.len()))
         };
 
         match self {
             Self::Jks(bytes) => {
                 let Identity { key, chain } =
-                    only(jks_entries(bytes).map_err(|_| Problem::Unreadable)?.encrypted)?;
+                    only(jks_entries(bytes).map_err(|_| KeyStoreProblem::Unreadable)?.encrypted)?;
                 // Catch the panic of the `jks` crate, which indexes past the end of a truncated
                 // key.
                 let key = std::panic::catch_unwind(|| {
                     keyprotector::decrypt(&key, password.as_bytes(), password_bytes).ok()
                 });
-                Ok(Identity { key: key.ok().flatten().ok_or(Problem::Unreadable)?, chain })
+                Ok(Identity { key: key.ok().flatten().ok_or(KeyStoreProblem::Unreadable)?, chain })
             }
             Self::Pkcs12(bytes) => {
                 let store = p12_keystore::KeyStore::from_pkcs12(

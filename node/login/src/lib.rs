@@ -1,8 +1,8 @@
 //! Credentials for the sources, targets and schema registries of tasks. All calls block.
 //!
 //! * [`oauth`] and [`aws`] obtain tokens, which all connections of a process share through a
-//!   [`Cache`].
-//! * [`Certificates`] reads certificates and keys, as PEM or from Java key stores.
+//!   [`CredentialCache`].
+//! * [`ResolvedCertificates`] reads certificates and keys, as PEM or from Java key stores.
 //! * [`http`] builds the client for token endpoints and registries.
 //!
 //! Errors have the kinds of a target; [`at_source`] converts them. No error quotes a secret or a
@@ -15,14 +15,14 @@ pub mod http;
 mod key_store;
 pub mod oauth;
 
-pub use cache::{Cache, Expiring};
-pub use certificates::Certificates;
+pub use cache::{CredentialCache, ExpiringCredential};
+pub use certificates::ResolvedCertificates;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use tidewire_shared::documents::spec::TokenSource;
 use tidewire_shared::{Fault, FaultKind, Secret};
 
 /// A bearer token or a temporary password.
-pub type Token = Expiring<Secret>;
+pub type LoginToken = ExpiringCredential<Secret>;
 
 /// Reports that a server has rejected a token of `source`, so that it is replaced early.
 pub fn report_rejection(source: &TokenSource) {

@@ -10,7 +10,7 @@ use tidewire_secret::resolve;
 use tidewire_shared::documents::spec::OAuth;
 use tidewire_shared::{Fault, FaultKind, Remedy, Secret, SecretRef};
 
-use crate::{Cache, Certificates, Token, escaped, http};
+use crate::{CredentialCache, LoginToken, ResolvedCertificates, escaped, http};
 
 const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 /// The assumed lifetime of a token for which the endpoint states none.
@@ -29,14 +29,14 @@ const ERRORS: [(&str, &str); 6] = [
 const CHECK_CLIENT: &str = "correct oauth.clientId and oauth.clientSecret";
 const ALLOW_GRANT: &str = "check oauth.clientId and oauth.clientSecret, and allow the client credentials grant for the client";
 
-static TOKENS: Cache<(OAuth, Secret), Secret> = Cache::empty();
+static TOKENS: CredentialCache<(OAuth, Secret), Secret> = CredentialCache::empty();
 
 /// Returns a valid token.
 ///
 /// # Errors
 /// `TargetUnreachable` if the endpoint is unavailable, `TargetLogin` if it refuses or the token is
 /// unusable, and `NodeState` if a secret is missing.
-pub fn token(settings: &OAuth) -> Result<Token, Fault> {
+pub fn token(settings: &OAuth) -> Result<LoginToken, Fault> {
     match settings {
         OAuth { token: Some(reference), .. } => provided(reference),
         OAuth {
@@ -55,14 +55,14 @@ pub fn report_rejection(settings: &OAuth) {
     TOKENS.renew_early(|(other, _)| other == settings);
 }
 
-fn provided(reference: &SecretRef) -> Result<Token, Fault> {
+fn provided(reference: &SecretRef) -> Result<LoginToken, Fault> {
     checked(resolve(reference)?.expose().trim(), None, LIFETIME_MAX).map_err(|problem| {
         Fault::new(FaultKind::TargetLogin, format!("the token in {reference:?}"), problem)
             .remedy("replace it, and check the program that renews it")
     })
 }
 
-fn request(settings: &OAuth, url: &str, id: &str, secret: &Secret) -> Result<Token, Fault> {
+fn request(settings: &OAuth, url: &str, id: &str, secret: &Secret) -> Result<LoginToken, Fault> {
     // Errors omit the URL's query, because it can hold an API key.
     let object = format!("token endpoint {}", url.split('?').next().unwrap_or(url));
     let unavailable = |message: String| {
@@ -76,7 +76,7 @@ fn request(settings: &OAuth, url: &str, id: &str, secret: &Secret) -> Result<Tok
         Fault::new(FaultKind::TargetLogin, &object, message).remedy(remedy)
     };
 
-    let mut config = http::client(&Certificates::of_oauth(settings)?, "oauth")?;
+    let mut config = http::client(&ResolvedCertificates::of_oauth(settings)?, "oauth")?;
     if url.starts_with("http:") {
         config = config.proxy(None);
     }
@@ -130,7 +130,7 @@ fn checked(
     token: &str,
     stated: Option<SystemTime>,
     fallback: Duration,
-) -> Result<Token, &'static str> {
+) -> Result<LoginToken, &'static str> {
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err("is empty, or has characters that tokens cannot have");
     }
@@ -144,7 +144,7 @@ fn checked(
     if expires_at <= now {
         return Err("has expired");
     }
-    Ok(Token {
+    Ok(LoginToken {
         value: Secret::new(token.to_owned()),
         expires_at: expires_at.min(now + LIFETIME_MAX),
     })

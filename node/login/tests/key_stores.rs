@@ -5,12 +5,12 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
-use tidewire_login::Certificates;
+use tidewire_login::ResolvedCertificates;
 use tidewire_shared::{Fault, Secret};
 use tidewire_testbed::authority::{Authority, write_store};
 
-fn read(settings: Value) -> Result<Certificates, Fault> {
-    Certificates::of_postgres(&serde_json::from_value(settings).unwrap(), "tls")
+fn read(settings: Value) -> Result<ResolvedCertificates, Fault> {
+    ResolvedCertificates::of_postgres(&serde_json::from_value(settings).unwrap(), "tls")
 }
 
 fn der(text: &str) -> Vec<Vec<u8>> {
@@ -34,7 +34,7 @@ fn stores_yield_their_certificates_and_key() {
         });
         let (bytes, password) = (std::fs::read(&keys).unwrap(), json!({"value": "swordfish"}));
         let in_base64 = json!({"value": format!("{}\n", STANDARD.encode(&bytes))});
-        let Certificates { ca, cert, key } = read(json!({
+        let ResolvedCertificates { ca, cert, key } = read(json!({
             "ca": {"file": trust}, "caPassword": password, "cert": {"file": keys}, "key": in_base64, "keyPassword": password,
         }))
         .unwrap();

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidewire_login::{Token, oauth};
+use tidewire_login::{LoginToken, oauth};
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_testbed::servers::free_port;
 use tidewire_testbed::servers::identity_provider::{
@@ -14,11 +14,11 @@ use tidewire_testbed::servers::identity_provider::{
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-fn token(settings: Value) -> Result<Token, Fault> {
+fn token(settings: Value) -> Result<LoginToken, Fault> {
     oauth::token(&serde_json::from_value(settings).unwrap())
 }
 
-fn client(url: &str, secret: &str, scope: &str) -> Result<Token, Fault> {
+fn client(url: &str, secret: &str, scope: &str) -> Result<LoginToken, Fault> {
     token(
         json!({"tokenUrl": url, "clientId": CLIENT_ID, "clientSecret": {"value": secret}, "scope": scope}),
     )

@@ -8,7 +8,7 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
 
 use crate::catalog::NAMED_TABLES;
-use crate::row::Columns;
+use crate::row::RowAccess;
 use crate::{Sql, catalog, partitions};
 
 /// Describes the named tables that exist, with the partitions whose replica identity needs an

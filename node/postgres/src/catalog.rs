@@ -32,7 +32,7 @@ pub use version::{CatalogVersion, catalog_version};
 use crate::Sql;
 use crate::fault::query_error;
 use crate::parameter::{Parameter, typed};
-use crate::row::{Columns, oid_array};
+use crate::row::{RowAccess, oid_array};
 
 /// How long a lookup waits for a streamed transaction to become visible. The wait is bounded
 /// because the transaction may be waiting for this task as its synchronous standby.

@@ -20,9 +20,9 @@ use crate::fault::{connection_error, query_error};
 use crate::hypertables::Timescale;
 use crate::parameter::{Parameter, typed};
 use crate::prepared::{GENERIC_PLANS, PreparedStatements};
-use crate::session::{Host, Login, Session, SessionName};
+use crate::session::{PostgresHost, ServerSession, SessionLogin, SessionName};
 use crate::transport::Transport;
-use crate::wire::{Purpose, Wire};
+use crate::wire::{SessionPurpose, WireConnection};
 
 /// Client-side statement timeout. Longer than the session's `statement_timeout`.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(35);
@@ -45,7 +45,7 @@ pub struct Sql {
     pub(crate) timescale: Timescale,
 }
 
-impl Session for Sql {
+impl ServerSession for Sql {
     fn in_recovery(&self) -> bool {
         self.in_recovery
     }
@@ -53,12 +53,12 @@ impl Session for Sql {
 
 impl Sql {
     pub(crate) async fn open(
-        login: &Login,
-        host: &Host,
+        login: &SessionLogin,
+        host: &PostgresHost,
         transport: Transport,
     ) -> Result<Self, Fault> {
-        let Wire { transport, inbox, host: object, session, server, .. } =
-            Wire::log_in(login, host, transport, Purpose::Sql).await?;
+        let WireConnection { transport, inbox, host: object, session, server, .. } =
+            WireConnection::log_in(login, host, transport, SessionPurpose::Sql).await?;
 
         let greeting = [LOGIN_ACCEPTED, &inbox[..]].concat().into();
         let (client, connection) = Config::new()

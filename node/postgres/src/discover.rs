@@ -14,10 +14,10 @@ use tokio::time::timeout;
 
 use crate::fault::connection_error;
 use crate::privilege::probe_replication;
-use crate::row::Columns;
-use crate::session::{Host, Session};
+use crate::row::RowAccess;
+use crate::session::{PostgresHost, ServerSession};
 use crate::transport::Transport;
-use crate::{Source, Sql, partitions};
+use crate::{SourceConnector, Sql, partitions};
 
 /// Timeout for testing one host.
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,12 +30,12 @@ pub const LISTED_MAX: usize = 10_000;
 const MEASURED_MAX: usize = 1_000;
 
 /// Tests all hosts concurrently and returns the results in configured order.
-pub async fn try_hosts(source: &Source) -> Vec<HostTest> {
+pub async fn try_hosts(source: &SourceConnector) -> Vec<HostTest> {
     let hosts = source.hosts.iter().map(|host| try_host(source, host));
     futures::future::join_all(hosts).await
 }
 
-async fn try_host(source: &Source, host: &Host) -> HostTest {
+async fn try_host(source: &SourceConnector, host: &PostgresHost) -> HostTest {
     let started = Instant::now();
     let attempt = async {
         let open = |host, transport: Transport| async move {
@@ -82,7 +82,7 @@ async fn try_host(source: &Source, host: &Host) -> HostTest {
 ///
 /// # Errors
 /// Any error from connecting, or `SourceUnreachable` if the connection fails later.
-pub async fn privileges(source: &Source) -> Result<Vec<AccountPrivilege>, Fault> {
+pub async fn privileges(source: &SourceConnector) -> Result<Vec<AccountPrivilege>, Fault> {
     let sql = source.connect().await?;
     let row = sql
         .one(
@@ -138,7 +138,7 @@ pub async fn privileges(source: &Source) -> Result<Vec<AccountPrivilege>, Fault>
 ///
 /// # Errors
 /// Any error from connecting, or `SourceBusy` if a table is locked for more than 10 s.
-pub async fn discover(source: &Source) -> Result<Discovery, Fault> {
+pub async fn discover(source: &SourceConnector) -> Result<Discovery, Fault> {
     let sql = source.connect().await?;
     let mut databases = databases(&sql).await?;
     let mut tables = tables(&sql).await?;
@@ -153,7 +153,11 @@ pub async fn discover(source: &Source) -> Result<Discovery, Fault> {
 ///
 /// # Errors
 /// Any error from connecting, or `SourceUnreachable` if the connection fails later.
-pub async fn columns(source: &Source, schema: &str, table: &str) -> Result<Vec<ColumnRow>, Fault> {
+pub async fn columns(
+    source: &SourceConnector,
+    schema: &str,
+    table: &str,
+) -> Result<Vec<ColumnRow>, Fault> {
     let statement = "\
         SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), \
           EXISTS (SELECT FROM pg_constraint k \

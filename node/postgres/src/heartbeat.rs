@@ -36,8 +36,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::parameter::Parameter;
 use crate::replication::Feedback;
-use crate::row::Columns;
-use crate::{Source, Sql, quote};
+use crate::row::RowAccess;
+use crate::{SourceConnector, Sql, quote};
 
 /// How heartbeats are written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,8 +144,8 @@ fn object(table: &TableName) -> String {
 
 /// Writes the heartbeats of one stream, and reconnects as needed.
 #[derive(Debug)]
-pub struct Heartbeats {
-    source: Source,
+pub struct SourceHeartbeats {
+    source: SourceConnector,
     sql: Option<Sql>,
     method: HeartbeatMethod,
     /// The idle time before a message is written, or the time between row updates.
@@ -163,11 +163,11 @@ pub struct Heartbeats {
     pub is_failing: bool,
 }
 
-impl Heartbeats {
+impl SourceHeartbeats {
     /// Creates a writer that has not connected yet.
     #[must_use]
     pub fn new(
-        source: Source,
+        source: SourceConnector,
         method: HeartbeatMethod,
         interval: Duration,
         stream_lsn: watch::Receiver<Lsn>,

@@ -8,11 +8,11 @@ use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::ReadFrom;
 
 use crate::fault::connection_error;
-use crate::row::Columns;
+use crate::row::RowAccess;
 use crate::server::DECODABLE_END;
 use crate::slot::STANDBY_SLOTS;
 use crate::wire::within;
-use crate::{Source, Sql, slot};
+use crate::{SourceConnector, Sql, slot};
 
 /// The time limit for inspecting one host. It is longer than the connection timeout, whose error is
 /// more specific.
@@ -69,7 +69,7 @@ pub async fn facts(sql: &Sql, slot: &str) -> Result<HostFacts, Fault> {
 
 /// Connections to the hosts of a source, which stay open from one inspection to the next.
 #[derive(Debug)]
-pub struct Hosts {
+pub struct HostConnections {
     slot: String,
     read_from: ReadFrom,
     links: Vec<Link>,
@@ -78,15 +78,15 @@ pub struct Hosts {
 #[derive(Debug)]
 struct Link {
     address: String,
-    source: Source,
+    source: SourceConnector,
     sql: Option<Sql>,
 }
 
-impl Hosts {
+impl HostConnections {
     /// Creates an inspector for every host in `source.hosts`, without connecting. `slot` is the
     /// name of the slot to look for on each host.
     #[must_use]
-    pub fn new(source: &Source, slot: &str) -> Self {
+    pub fn new(source: &SourceConnector, slot: &str) -> Self {
         let links = source.each_host().map(|(address, source)| Link { address, source, sql: None });
         Self { slot: slot.to_owned(), read_from: source.login.read_from, links: links.collect() }
     }
@@ -152,8 +152,8 @@ impl Hosts {
     /// Takes the connection to a host, or opens one.
     ///
     /// # Errors
-    /// As [`Source::connect`].
-    pub async fn take(&mut self, host: &HostFacts) -> Result<(Source, Sql), Fault> {
+    /// As [`SourceConnector::connect`].
+    pub async fn take(&mut self, host: &HostFacts) -> Result<(SourceConnector, Sql), Fault> {
         let link = self.link(host)?;
         let sql = match link.sql.take() {
             Some(sql) => sql,

@@ -8,7 +8,7 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::Row;
 
-use crate::row::Columns;
+use crate::row::RowAccess;
 use crate::{Sql, quote};
 
 /// A `FROM` clause that joins each hypertable's TimescaleDB catalog row, `hyper`, with its

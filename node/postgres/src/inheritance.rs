@@ -12,7 +12,7 @@ use tokio_postgres::Row;
 
 use crate::Sql;
 use crate::catalog::NAMED_TABLES;
-use crate::row::Columns;
+use crate::row::RowAccess;
 
 /// Descendants of `tables` whose changes a task on `tables` does not receive, in name order:
 /// inheritance children that are not among `tables`, and unlogged or foreign partitions.

@@ -1,13 +1,13 @@
 //! Describes a whole database for `tidewire init`.
 
-use tidewire_cdc::checks::setup::Inventory;
+use tidewire_cdc::checks::setup::DatabaseInventory;
 use tidewire_cdc::replication::publish::publishes_roots;
 use tidewire_shared::Fault;
 
 use crate::hypertables::Timescale;
 use crate::privilege::{lacks_temp_file_limit, probe_replication};
-use crate::row::Columns;
-use crate::{Source, assessment, catalog, publication};
+use crate::row::RowAccess;
+use crate::{SourceConnector, assessment, catalog, publication};
 
 /// The number of tables that one statement describes.
 const DESCRIBED_TABLES: usize = 500;
@@ -29,11 +29,11 @@ const TABLES: &str = "SELECT c.oid, (SELECT min(e.extname::text) FROM pg_depend 
 ///
 /// # Errors
 /// Any error from connecting, or `SourceUnreachable` if the connection fails later.
-pub async fn read(source: &Source, publication: &str) -> Result<Inventory, Fault> {
+pub async fn read(source: &SourceConnector, publication: &str) -> Result<DatabaseInventory, Fault> {
     let mut sql = source.connect().await?;
     let account = sql.one(ACCOUNT, &[]).await?;
     let probe = probe_replication(source, &sql).await?;
-    let mut inventory = Inventory {
+    let mut inventory = DatabaseInventory {
         database: account.value(0)?,
         role: account.value(1)?,
         may_create: account.value(2)?,
@@ -41,7 +41,7 @@ pub async fn read(source: &Source, publication: &str) -> Result<Inventory, Fault
         lacks_replication: probe.granted == Some(false),
         is_rds: probe.rds,
         lacks_temp_file_limit: lacks_temp_file_limit(&sql).await?,
-        ..Inventory::default()
+        ..DatabaseInventory::default()
     };
     if inventory.version_num < 110_000 {
         return Ok(inventory);

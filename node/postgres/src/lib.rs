@@ -1,6 +1,6 @@
 //! The PostgreSQL client: connections, replication stream, slots, publications and catalog.
 //!
-//! * [`source`]: hosts and credentials. Every connection is opened from a [`Source`].
+//! * [`source`]: hosts and credentials. Every connection is opened from a [`SourceConnector`].
 //! * [`connect`]: SQL connections ([`Sql`]) to the first writable host.
 //! * [`hosts`], [`SlotServer`]: the standbys, and the server that has the slot.
 //! * [`replication`]: the streaming replication protocol.
@@ -50,4 +50,4 @@ mod wire;
 pub use connect::Sql;
 pub use replication::{ChangeReader, Feedback, RawBatch, ReplicationClient, StreamReader};
 pub use slot_server::SlotServer;
-pub use source::{Source, Writable};
+pub use source::{SourceConnector, WritableHost};

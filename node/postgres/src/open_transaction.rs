@@ -10,7 +10,7 @@ use tidewire_cdc::values::remedy::terminate_remedy;
 use tidewire_shared::{Fault, Remedy, Xid};
 use tokio_postgres::Row;
 
-use crate::row::Columns;
+use crate::row::RowAccess;
 use crate::{Sql, quote};
 
 /// Selects the IDs of the transactions that have a lock of a kind that is taken for writing WAL.

@@ -4,15 +4,15 @@ use tidewire_login::{at_source, aws, oauth};
 use tidewire_shared::documents::spec::{PostgresSource, TokenSource};
 use tidewire_shared::{Fault, FaultKind, Remedy, Secret};
 
-use crate::session::Host;
+use crate::session::PostgresHost;
 
-pub(crate) enum Password {
+pub(crate) enum PasswordSource {
     None,
     Fixed(Secret),
     Token(Box<TokenSource>),
 }
 
-impl Password {
+impl PasswordSource {
     pub(crate) fn new(spec: &PostgresSource) -> Result<Self, Fault> {
         Ok(match (&spec.password_token, &spec.password) {
             (Some(source), _) => Self::Token(source.clone()),
@@ -22,7 +22,11 @@ impl Password {
     }
 
     /// Returns the password with which `user` can log in on `host` now.
-    pub(crate) async fn get(&self, host: &Host, user: &str) -> Result<Option<Secret>, Fault> {
+    pub(crate) async fn get(
+        &self,
+        host: &PostgresHost,
+        user: &str,
+    ) -> Result<Option<Secret>, Fault> {
         let (source, address, user) = match self {
             Self::None => return Ok(None),
             Self::Fixed(password) => return Ok(Some(password.clone())),

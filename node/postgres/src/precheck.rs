@@ -15,11 +15,11 @@ use tidewire_shared::{Fault, FaultKind};
 use tokio_postgres::Row;
 
 use crate::catalog::NAMED_TABLES;
-use crate::hosts::Hosts;
+use crate::hosts::HostConnections;
 use crate::privilege::probe_replication;
-use crate::row::Columns;
+use crate::row::RowAccess;
 use crate::wire::within;
-use crate::{Source, Sql, assessment, catalog, partitions, publication, server, slot};
+use crate::{SourceConnector, Sql, assessment, catalog, partitions, publication, server, slot};
 
 /// Timeout for collecting the facts of the primary, apart from those of its tables.
 const BASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,7 +47,10 @@ pub struct TaskObjects<'a> {
 /// # Errors
 /// Fails if no writable host accepts the connection, or if collection takes more than 10 s and
 /// a second for every 1,000 tables.
-pub async fn precheck(source: &Source, objects: TaskObjects<'_>) -> Result<SourcePrecheck, Fault> {
+pub async fn precheck(
+    source: &SourceConnector,
+    objects: TaskObjects<'_>,
+) -> Result<SourcePrecheck, Fault> {
     let of_primary = Box::pin(async {
         let mut sql = source.connect().await?;
         Ok((collect_facts(source, &mut sql, objects).await?, sql))
@@ -69,12 +72,12 @@ fn timeout_for(tables: usize) -> Duration {
 /// Adds the topology. If the task reads from a standby, the standby's slot and limits replace the
 /// primary's.
 async fn add_other_hosts(
-    source: &Source,
+    source: &SourceConnector,
     primary: &Sql,
     TaskObjects { slot, publication, .. }: TaskObjects<'_>,
     facts: &mut SourcePrecheck,
 ) -> Result<(), Fault> {
-    let mut hosts = Hosts::new(source, slot);
+    let mut hosts = HostConnections::new(source, slot);
     let topology = hosts.inspect(primary).await?;
     if source.login.read_from == ReadFrom::Standby
         && let Ok(host) = topology.decoding_host()
@@ -92,7 +95,7 @@ async fn add_other_hosts(
 }
 
 async fn collect_facts(
-    source: &Source,
+    source: &SourceConnector,
     sql: &mut Sql,
     objects: TaskObjects<'_>,
 ) -> Result<SourcePrecheck, Fault> {

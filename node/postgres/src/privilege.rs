@@ -6,8 +6,8 @@
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::fault::CONNECT_DIRECTLY;
-use crate::row::Columns;
-use crate::{Source, Sql};
+use crate::row::RowAccess;
+use crate::{SourceConnector, Sql};
 
 const ATTEMPTS: usize = 3;
 
@@ -24,7 +24,7 @@ pub(crate) struct ReplicationProbe {
 /// Opens a replication connection and runs a replication command. `sql` is a working connection
 /// to the same source.
 pub(crate) async fn probe_replication(
-    source: &Source,
+    source: &SourceConnector,
     sql: &Sql,
 ) -> Result<ReplicationProbe, Fault> {
     const ROLE: &str = "SELECT rolreplication OR rolsuper, to_regrole('rds_replication') IS NOT NULL \

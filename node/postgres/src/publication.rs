@@ -11,7 +11,7 @@ use tidewire_cdc::values::remedy::then_repair;
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid, Xid};
 
-use crate::row::{Columns, oid_array};
+use crate::row::{RowAccess, oid_array};
 use crate::{Sql, hypertables, quote};
 
 /// The most tables that one transaction adds to a publication. It holds a lock for each, and with
@@ -44,7 +44,7 @@ fn create_statement(version_num: u32, name: &str, plan: &PublicationPlan) -> Res
 
 /// A publication to create or alter.
 #[derive(Clone, Copy, Debug)]
-pub struct Step<'a> {
+pub struct PublicationStep<'a> {
     /// Publication name.
     pub name: &'a str,
     /// The desired definition.
@@ -62,7 +62,7 @@ pub struct Step<'a> {
 /// stands for the table that `tables` gives for it.
 pub async fn align(
     sql: &Sql,
-    steps: &[Step<'_>],
+    steps: &[PublicationStep<'_>],
     tables: &[(&TableName, TableOid)],
 ) -> Result<(), Fault> {
     const REPLACED: &str = "SELECT FROM unnest($1::text[], $2::oid[]) AS w(name, id) \
@@ -96,8 +96,8 @@ pub async fn align(
     result
 }
 
-fn statements(version_num: u32, steps: &[Step<'_>]) -> Result<String, Fault> {
-    let statement = |step: &Step<'_>| match step.alignment {
+fn statements(version_num: u32, steps: &[PublicationStep<'_>]) -> Result<String, Fault> {
+    let statement = |step: &PublicationStep<'_>| match step.alignment {
         Some(alignment) => align_statement(version_num, step, alignment),
         None => create_statement(version_num, step.name, step.plan),
     };
@@ -107,7 +107,7 @@ fn statements(version_num: u32, steps: &[Step<'_>]) -> Result<String, Fault> {
 
 fn align_statement(
     version_num: u32,
-    step: &Step<'_>,
+    step: &PublicationStep<'_>,
     alignment: &PublicationDiff,
 ) -> Result<String, Fault> {
     let name = quote::identifier(step.name)?;
@@ -446,7 +446,7 @@ mod tests {
             publish: true,
             comment: "it's noted".into(),
         };
-        let step = Step { name: "p", plan: &plan, alignment: Some(&alignment) };
+        let step = PublicationStep { name: "p", plan: &plan, alignment: Some(&alignment) };
         assert_eq!(
             align_statement(130_000, &step, &alignment).expect("statement"),
             "ALTER PUBLICATION \"p\" DROP TABLE ONLY \"s\".\"b\"; \
@@ -457,8 +457,8 @@ mod tests {
         );
         let none = PublicationPlan { tables: Vec::new(), publish: Operations::default() };
         let steps = [
-            Step { name: "p", plan: &plan, alignment: Some(&alignment) },
-            Step { name: "q", plan: &none, alignment: None },
+            PublicationStep { name: "p", plan: &plan, alignment: Some(&alignment) },
+            PublicationStep { name: "q", plan: &none, alignment: None },
         ];
         let both = statements(150_000, &steps).expect("statements");
         assert!(both.contains(" IS 'it''s noted'; CREATE PUBLICATION \"q\" WITH ("), "{both}");

@@ -7,7 +7,7 @@ use tidewire_cdc::values::facts::PublicationFacts;
 use tidewire_shared::{CatalogRow, Fault};
 use tokio_postgres::Row;
 
-use crate::row::Columns;
+use crate::row::RowAccess;
 use crate::{Sql, partitions, publication};
 
 /// Reads the publication's catalog rows for the tables in `plan`, or returns `None` if it does not

@@ -9,7 +9,7 @@ use tokio_postgres::Row;
 use tokio_postgres::types::FromSql;
 
 /// Fallible access to the columns of a row.
-pub(crate) trait Columns {
+pub(crate) trait RowAccess {
     /// The column at `index`. Fails if it has another type, or is NULL and `T` is not an `Option`.
     fn value<'a, T: FromSql<'a>>(&'a self, index: usize) -> Result<T, Fault>;
 
@@ -41,7 +41,7 @@ pub(crate) fn oid_array(tables: &[TableOid]) -> Vec<u32> {
     tables.iter().map(|oid| oid.0).collect()
 }
 
-impl Columns for Row {
+impl RowAccess for Row {
     fn value<'a, T: FromSql<'a>>(&'a self, index: usize) -> Result<T, Fault> {
         self.try_get(index).map_err(|error| {
             let column = self.columns().get(index).map_or("?", |column| column.name());

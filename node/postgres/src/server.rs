@@ -6,8 +6,8 @@ use tidewire_cdc::values::facts::ServerFacts;
 use tidewire_cdc::values::flavor::{DetectedFlavor, FlavorFacts, detect_flavor};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 
-use crate::row::Columns;
-use crate::{Source, Sql};
+use crate::row::RowAccess;
+use crate::{SourceConnector, Sql};
 
 pub(crate) const DECODABLE_END: &str = "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END";
 
@@ -104,7 +104,7 @@ pub(crate) async fn flavor_facts(sql: &Sql) -> Result<FlavorFacts, Fault> {
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
-pub async fn is_polardb(source: &Source, sql: &Sql) -> Result<bool, Fault> {
+pub async fn is_polardb(source: &SourceConnector, sql: &Sql) -> Result<bool, Fault> {
     let reported = flavor_facts(sql).await?;
     Ok(matches!(detect_flavor(source.login.flavor, &reported), DetectedFlavor::PolarDb { .. }))
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use tidewire_shared::HostPort;
 use tidewire_shared::documents::spec::{Flavor, ReadFrom};
 
-use crate::password::Password;
+use crate::password::PasswordSource;
 use crate::tls::TlsPolicy;
 
 /// Pins the text form of values (docs/formats/README.md) and turns silent row filtering by RLS
@@ -47,12 +47,12 @@ pub const TIMEOUT_OPTIONS: &str = "-c statement_timeout=30s -c lock_timeout=10s"
 
 /// One `host:port`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Host {
+pub(crate) struct PostgresHost {
     pub(crate) name: String,
     pub(crate) port: u16,
 }
 
-impl fmt::Display for Host {
+impl fmt::Display for PostgresHost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.name.contains(':') {
             write!(f, "[{}]:{}", self.name, self.port)
@@ -62,7 +62,7 @@ impl fmt::Display for Host {
     }
 }
 
-impl Host {
+impl PostgresHost {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let HostPort { host, port } = HostPort::parse(text)?;
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
@@ -72,10 +72,10 @@ impl Host {
 }
 
 /// Credentials and startup parameters of a session.
-pub(crate) struct Login {
+pub(crate) struct SessionLogin {
     pub(crate) database: String,
     pub(crate) user: String,
-    pub(crate) password: Password,
+    pub(crate) password: PasswordSource,
     pub(crate) tls: TlsPolicy,
     pub(crate) flavor: Flavor,
     pub(crate) hypertables: bool,
@@ -83,9 +83,9 @@ pub(crate) struct Login {
     pub(crate) application_name: String,
 }
 
-impl Login {
+impl SessionLogin {
     /// Returns the name of a session on `host` in error messages.
-    pub(crate) fn session(&self, host: &Host) -> SessionName {
+    pub(crate) fn session(&self, host: &PostgresHost) -> SessionName {
         SessionName { role: self.user.clone(), host: host.to_string() }
     }
 }
@@ -104,6 +104,6 @@ impl fmt::Display for SessionName {
 }
 
 /// Server state available on both SQL and replication sessions.
-pub(crate) trait Session {
+pub(crate) trait ServerSession {
     fn in_recovery(&self) -> bool;
 }

@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
-use tidewire_cdc::replication::holder::{Holder, Owner};
+use tidewire_cdc::replication::holder::{SessionOwner, SlotHolder};
 use tidewire_cdc::values::facts::{HostFacts, SlotFacts};
 use tidewire_cdc::values::remedy::terminate_remedy;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
@@ -19,9 +19,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::Row;
 
 use crate::replication::client::NewSlot;
-use crate::row::Columns;
-use crate::session::Session as _;
-use crate::{ReplicationClient, Source, Sql, quote};
+use crate::row::RowAccess;
+use crate::session::ServerSession as _;
+use crate::{ReplicationClient, SourceConnector, Sql, quote};
 
 /// How long to wait for the previous walsender to exit.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -214,7 +214,7 @@ fn object(name: &str) -> String {
 /// `SourceState` if the slot exists; `SourceBusy` if no slot is free or `keep_waiting` returns
 /// false.
 pub async fn create(
-    source: &Source,
+    source: &SourceConnector,
     name: &str,
     failover: bool,
     wait: Duration,
@@ -229,14 +229,17 @@ pub async fn create(
 ///
 /// # Errors
 /// As [`create`], giving up after `wait`.
-pub async fn lsn_after_open_transactions(source: &Source, wait: Duration) -> Result<Lsn, Fault> {
+pub async fn lsn_after_open_transactions(
+    source: &SourceConnector,
+    wait: Duration,
+) -> Result<Lsn, Fault> {
     let client = source.replicate().await?;
     let name = format!("tidewire_end_{}", client.pid());
     create_with(source, client, &name, NewSlot::Temporary, (wait, |_: &Fault| false)).await
 }
 
 async fn create_with(
-    source: &Source,
+    source: &SourceConnector,
     mut client: ReplicationClient,
     name: &str,
     kind: NewSlot,
@@ -270,7 +273,7 @@ async fn create_with(
     }
 }
 
-async fn holders(source: &Source, pid: i32) -> Result<(Sql, String), Fault> {
+async fn holders(source: &SourceConnector, pid: i32) -> Result<(Sql, String), Fault> {
     let sql = source.connect().await?;
     let holders = open_transactions(&sql, pid).await?;
     Ok((sql, holders))
@@ -305,7 +308,7 @@ async fn open_transactions(sql: &Sql, walsender: i32) -> Result<String, Fault> {
 /// # Errors
 /// `Fenced` if the holder has a higher epoch; `SourceBusy` if it does not belong to this shard or
 /// does not exit in time.
-pub async fn free(sql: &Sql, name: &str, owner: &Owner) -> Result<Option<SlotFacts>, Fault> {
+pub async fn free(sql: &Sql, name: &str, owner: &SessionOwner) -> Result<Option<SlotFacts>, Fault> {
     let deadline = Instant::now() + EVICTION_TIMEOUT;
     loop {
         let Some(slot) = fetch(sql, name).await? else { return Ok(None) };
@@ -315,13 +318,13 @@ pub async fn free(sql: &Sql, name: &str, owner: &Owner) -> Result<Option<SlotFac
         let holder = slot.active_application.clone().unwrap_or_default();
         let gone = holder.is_empty() && !is_running(sql, pid).await?;
         match owner.classify_holder(&slot) {
-            Holder::Terminate(pid) => {
+            SlotHolder::Terminate(pid) => {
                 tracing::info!(slot = name, pid, holder, "ending the old owner's stream");
                 evict(sql, name, pid, &holder).await?;
             }
-            Holder::Other(_) | Holder::Free if gone => {}
-            Holder::Other(fault) => return Err(with_holder_details(sql, pid, fault).await?),
-            Holder::Free => return Ok(Some(slot)),
+            SlotHolder::Other(_) | SlotHolder::Free if gone => {}
+            SlotHolder::Other(fault) => return Err(with_holder_details(sql, pid, fault).await?),
+            SlotHolder::Free => return Ok(Some(slot)),
         }
         if Instant::now() >= deadline {
             let message = format!(

@@ -8,9 +8,9 @@ use tidewire_shared::documents::spec::{ReadFrom, SlotFailover};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 use tokio::time::{Instant, sleep};
 
-use crate::hosts::Hosts;
-use crate::row::Columns;
-use crate::{Source, Sql, heartbeat, server, slot};
+use crate::hosts::HostConnections;
+use crate::row::RowAccess;
+use crate::{SourceConnector, Sql, heartbeat, server, slot};
 
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the primary writes WAL for a standby that creates a slot.
@@ -20,7 +20,7 @@ const ACTIVITY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct SlotServer {
     /// The source from which to open connections to this server.
-    pub source: Source,
+    pub source: SourceConnector,
     /// An open connection, if the server is a standby.
     standby: Option<Sql>,
     /// The hosts that were searched. Empty under `readFrom: primary`.
@@ -32,7 +32,7 @@ impl SlotServer {
     ///
     /// # Errors
     /// `SourceUnreachable` if the connection to the primary fails.
-    pub async fn find(source: &Source, primary: &Sql, slot: &str) -> Result<Self, Fault> {
+    pub async fn find(source: &SourceConnector, primary: &Sql, slot: &str) -> Result<Self, Fault> {
         Self::select(source, primary, slot, |hosts| Ok(hosts.slot_host(ReadFrom::Standby))).await
     }
 
@@ -40,7 +40,11 @@ impl SlotServer {
     ///
     /// # Errors
     /// If the task reads from a standby, and none is suitable.
-    pub async fn for_new_slot(source: &Source, primary: &Sql, slot: &str) -> Result<Self, Fault> {
+    pub async fn for_new_slot(
+        source: &SourceConnector,
+        primary: &Sql,
+        slot: &str,
+    ) -> Result<Self, Fault> {
         Self::select(source, primary, slot, |hosts| hosts.standby_for_new_slot().map(Some)).await
     }
 
@@ -49,7 +53,7 @@ impl SlotServer {
     /// # Errors
     /// `SourceUnreachable`, also if the slot may be on a host that does not answer.
     pub async fn fetch_slot(
-        source: &Source,
+        source: &SourceConnector,
         primary: &Sql,
         slot: &str,
     ) -> Result<Option<SlotFacts>, Fault> {
@@ -59,7 +63,7 @@ impl SlotServer {
     }
 
     async fn select(
-        source: &Source,
+        source: &SourceConnector,
         primary: &Sql,
         slot: &str,
         choose: fn(&Topology) -> Result<Option<&HostFacts>, Fault>,
@@ -69,7 +73,7 @@ impl SlotServer {
         if source.login.read_from == ReadFrom::Primary {
             return Ok(server);
         }
-        let mut hosts = Hosts::new(source, slot);
+        let mut hosts = HostConnections::new(source, slot);
         server.searched = Box::pin(hosts.inspect(primary)).await?;
         if let Some(host) = choose(&server.searched)?.filter(|host| host.in_recovery) {
             let (source, sql) = hosts.take(host).await?;

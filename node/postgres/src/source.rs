@@ -13,11 +13,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::fault::{connection_error, standby};
-use crate::password::Password;
-use crate::session::{Host, Login, Session};
+use crate::password::PasswordSource;
+use crate::session::{PostgresHost, ServerSession, SessionLogin};
 use crate::tls::TlsPolicy;
 use crate::transport::Transport;
-use crate::wire::Wire;
+use crate::wire::WireConnection;
 use crate::{ReplicationClient, Sql};
 
 /// Per-host timeout for connecting, TLS, authentication and the first response.
@@ -27,12 +27,12 @@ const REMAINING_HOSTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection factory for a source, with secrets resolved. Cheap to clone.
 #[derive(Clone)]
-pub struct Source {
-    pub(crate) login: Arc<Login>,
+pub struct SourceConnector {
+    pub(crate) login: Arc<SessionLogin>,
     /// The hosts that a connection tries.
-    pub(crate) hosts: Arc<[Host]>,
+    pub(crate) hosts: Arc<[PostgresHost]>,
     /// All hosts of the document.
-    listed: Arc<[Host]>,
+    listed: Arc<[PostgresHost]>,
     accepts_standby: bool,
     /// The row size above which oversized values are left out.
     pub(crate) row_limit: usize,
@@ -40,14 +40,14 @@ pub struct Source {
 
 /// A host of a source that accepts writes.
 #[derive(Debug)]
-pub struct Writable {
+pub struct WritableHost {
     /// The source, restricted to this host.
-    pub source: Source,
+    pub source: SourceConnector,
     /// An open connection to the host.
     pub sql: Sql,
 }
 
-impl Source {
+impl SourceConnector {
     /// Resolves the secrets in `spec`. All sessions use `application_name`.
     ///
     /// # Errors
@@ -55,22 +55,22 @@ impl Source {
     /// invalid or a host is not `host:port`.
     pub fn new(spec: &PostgresSource, application_name: &str) -> Result<Self, Fault> {
         let hosts = spec.hosts.iter().map(|text| {
-            Host::parse(text).ok_or_else(|| {
+            PostgresHost::parse(text).ok_or_else(|| {
                 Fault::new(FaultKind::Configuration, format!("host {text}"), "is not host:port")
                     .remedy("use the form db1:5432 or [::1]:5432")
             })
         });
-        let hosts = hosts.collect::<Result<Arc<[Host]>, _>>()?;
+        let hosts = hosts.collect::<Result<Arc<[PostgresHost]>, _>>()?;
         if hosts.is_empty() {
             let message = "has no hosts";
             return Err(Fault::new(FaultKind::Configuration, "the source", message)
                 .remedy("specify at least one host:port"));
         }
 
-        let login = Login {
+        let login = SessionLogin {
             database: spec.database.clone(),
             user: spec.user.clone(),
-            password: Password::new(spec)?,
+            password: PasswordSource::new(spec)?,
             tls: TlsPolicy::new(&spec.tls)?,
             flavor: spec.flavor,
             hypertables: spec.hypertables,
@@ -114,14 +114,14 @@ impl Source {
     /// success, waits only one more second, because a failed host may never respond.
     ///
     /// # Errors
-    /// As [`Source::connect`], if no host is writable.
-    pub async fn writable(&self) -> Result<Vec<Writable>, Fault> {
+    /// As [`SourceConnector::connect`], if no host is writable.
+    pub async fn writable(&self) -> Result<Vec<WritableHost>, Fault> {
         let mut attempts = JoinSet::new();
         for (at, host) in self.hosts.iter().enumerate() {
             let source = self.only_at(&host.to_string());
             attempts.spawn(async move {
                 let sql = source.connect().await;
-                (at, sql.map(|sql| Writable { source, sql }))
+                (at, sql.map(|sql| WritableHost { source, sql }))
             });
         }
 
@@ -165,7 +165,7 @@ impl Source {
     /// Returns the connection in `cached`, opening a new one if there is none or it has closed.
     ///
     /// # Errors
-    /// See [`Source::connect`].
+    /// See [`SourceConnector::connect`].
     pub async fn reconnect<'a>(&self, cached: &'a mut Option<Sql>) -> Result<&'a mut Sql, Fault> {
         let sql = match cached.take().filter(|sql| !sql.is_closed()) {
             Some(open) => open,
@@ -177,7 +177,7 @@ impl Source {
     /// Opens a replication connection to the first host that accepts writes.
     ///
     /// # Errors
-    /// As [`Source::connect`].
+    /// As [`SourceConnector::connect`].
     pub async fn replicate(&self) -> Result<ReplicationClient, Fault> {
         let open = |host, transport| ReplicationClient::open(&self.login, host, transport);
         let mut client = self.first_usable(open).await?;
@@ -188,7 +188,7 @@ impl Source {
     /// Returns the server's state and its timeline history, from a new replication connection.
     ///
     /// # Errors
-    /// As [`Source::connect`].
+    /// As [`SourceConnector::connect`].
     pub async fn history(&self) -> Result<(ServerFacts, Vec<TimelineEnd>), Fault> {
         let mut client = Box::pin(self.replicate()).await?;
         let server = client.server().await?;
@@ -204,8 +204,12 @@ impl Source {
     pub async fn check_not_stopping(&self) -> Result<(), Fault> {
         let Some(host) = self.hosts.first() else { return Ok(()) };
         let probe = async {
-            Wire::is_rejecting(&self.login, host, Transport::open(host, &self.login.tls).await?)
-                .await
+            WireConnection::is_rejecting(
+                &self.login,
+                host,
+                Transport::open(host, &self.login.tls).await?,
+            )
+            .await
         };
         match timeout(CONNECT_TIMEOUT, probe).await {
             Ok(Ok(true)) => Err(connection_error(&host.to_string(), "the server is shutting down")),
@@ -214,8 +218,8 @@ impl Source {
     }
 
     /// Opens an ordinary session on the first host that accepts writes.
-    pub(crate) async fn open_wire(&self) -> Result<Wire, Fault> {
-        let open = |host, transport| Wire::open(&self.login, host, transport, false);
+    pub(crate) async fn open_wire(&self) -> Result<WireConnection, Fault> {
+        let open = |host, transport| WireConnection::open(&self.login, host, transport, false);
         let mut wire = self.first_usable(open).await?;
         wire.row_limit = self.row_limit;
         Ok(wire)
@@ -223,10 +227,10 @@ impl Source {
 
     async fn first_usable<'a, S, F>(
         &'a self,
-        open: impl Fn(&'a Host, Transport) -> F,
+        open: impl Fn(&'a PostgresHost, Transport) -> F,
     ) -> Result<S, Fault>
     where
-        S: Session,
+        S: ServerSession,
         F: Future<Output = Result<S, Fault>>,
     {
         let mut faults = Vec::new();
@@ -260,8 +264,8 @@ impl Source {
     /// does, because pg_hba.conf may allow only that. Returns the first error if both are rejected.
     pub(crate) async fn session<'a, S, F>(
         &'a self,
-        host: &'a Host,
-        open: impl Fn(&'a Host, Transport) -> F,
+        host: &'a PostgresHost,
+        open: impl Fn(&'a PostgresHost, Transport) -> F,
     ) -> Result<S, Fault>
     where
         F: Future<Output = Result<S, Fault>>,
@@ -301,9 +305,9 @@ fn rank(fault: &Fault) -> u8 {
     }
 }
 
-impl fmt::Debug for Source {
+impl fmt::Debug for SourceConnector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Login { database, user, application_name, .. } = &*self.login;
+        let SessionLogin { database, user, application_name, .. } = &*self.login;
         f.debug_struct("Source")
             .field("hosts", &self.hosts)
             .field("database", database)
@@ -335,7 +339,7 @@ mod tests {
 
     #[test]
     fn hosts_are_names_or_addresses_with_a_port() {
-        let host = |text| Host::parse(text).map(|host| host.to_string());
+        let host = |text| PostgresHost::parse(text).map(|host| host.to_string());
         assert_eq!(host("db1:5432").as_deref(), Some("db1:5432"));
         assert_eq!(host("[::1]:5432").as_deref(), Some("[::1]:5432"));
         for bad in ["db1", ":5432", "db1:", "db1:0", "db1:70000", "::1:5432", "[]:1"] {

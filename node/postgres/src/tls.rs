@@ -23,7 +23,7 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 use sha2::{Digest, Sha256, Sha384, Sha512};
-use tidewire_login::Certificates;
+use tidewire_login::ResolvedCertificates;
 use tidewire_shared::documents::spec::{Tls, TlsMode};
 use tidewire_shared::{Fault, FaultKind, Secret};
 use webpki::RawPublicKeyEntity;
@@ -53,7 +53,7 @@ impl TlsPolicy {
     /// not match, and `Configuration` if only one of `cert` and `key` is set.
     pub fn new(tls: &Tls) -> Result<Self, Fault> {
         let provider = Arc::new(ring::default_provider());
-        let Certificates { ca, cert, key } = Certificates::of_postgres(tls, "tls")?;
+        let ResolvedCertificates { ca, cert, key } = ResolvedCertificates::of_postgres(tls, "tls")?;
         let verifier = verifier(tls, ca.as_ref(), &provider)?;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

@@ -11,7 +11,7 @@ use postgres_protocol::message::frontend;
 use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use socket2::{SockRef, TcpKeepalive};
-use tidewire_delivery::isolation::Isolation;
+use tidewire_delivery::isolation::NetworkIsolation;
 use tidewire_shared::documents::spec::TlsMode;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -20,7 +20,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::fault::{connection_error, io_error, protocol_error};
-use crate::session::Host;
+use crate::session::PostgresHost;
 use crate::tls::{TlsPolicy, server_end_point};
 
 /// How long sent data may remain unacknowledged before the kernel closes the connection.
@@ -39,7 +39,7 @@ pub(crate) enum Transport {
 
 impl Transport {
     /// Connects to `host` and negotiates TLS according to `tls`. The caller must apply a timeout.
-    pub(crate) async fn open(host: &Host, tls: &TlsPolicy) -> Result<Self, Fault> {
+    pub(crate) async fn open(host: &PostgresHost, tls: &TlsPolicy) -> Result<Self, Fault> {
         match tls.mode {
             TlsMode::Disable => Self::open_plain(host).await,
             _ => encrypt(connect(host).await?, host, tls).await,
@@ -47,7 +47,7 @@ impl Transport {
     }
 
     /// Connects to `host` without TLS. The caller must apply a timeout.
-    pub(crate) async fn open_plain(host: &Host) -> Result<Self, Fault> {
+    pub(crate) async fn open_plain(host: &PostgresHost) -> Result<Self, Fault> {
         connect(host).await.map(Self::Plain)
     }
 
@@ -94,13 +94,13 @@ pub(crate) fn is_on_this_machine(socket: &socket2::Socket) -> bool {
 
 /// Fails while a drill isolates this process from the server.
 pub(crate) fn check_isolation(address: &str) -> Result<(), Fault> {
-    if Isolation::cuts(address) {
+    if NetworkIsolation::cuts(address) {
         return Err(connection_error(address, "the connection was cut by a drill"));
     }
     Ok(())
 }
 
-async fn connect(host: &Host) -> Result<TcpStream, Fault> {
+async fn connect(host: &PostgresHost) -> Result<TcpStream, Fault> {
     let address = host.to_string();
     check_isolation(&address)?;
     let socket = TcpStream::connect((host.name.as_str(), host.port))
@@ -120,7 +120,11 @@ fn tune(socket: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-async fn encrypt(mut socket: TcpStream, host: &Host, tls: &TlsPolicy) -> Result<Transport, Fault> {
+async fn encrypt(
+    mut socket: TcpStream,
+    host: &PostgresHost,
+    tls: &TlsPolicy,
+) -> Result<Transport, Fault> {
     let address = host.to_string();
     let mut request = BytesMut::new();
     frontend::ssl_request(&mut request);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use postgres_protocol::message::backend::{DataRowBody, Header, Message};
 use tidewire_cdc::stream::decode::Charset;
-use tidewire_cdc::values::oversized::{RowMessage, Shortener};
+use tidewire_cdc::values::oversized::{MessageShortener, RowMessage};
 use tidewire_shared::Fault;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -18,7 +18,7 @@ use tokio_postgres::fallible_iterator::FallibleIterator;
 
 use self::settings::ServerState;
 use crate::fault::{ServerError, connection_error, io_error, protocol_error};
-use crate::session::{Host, Login, Session, SessionName};
+use crate::session::{PostgresHost, ServerSession, SessionLogin, SessionName};
 use crate::transport::Transport;
 
 /// Maximum size of a message other than a row.
@@ -34,14 +34,14 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) type TextRow = Vec<Option<String>>;
 
 /// A backend message, or `CopyBothResponse`, which `postgres-protocol` does not parse.
-pub(crate) enum Received {
+pub(crate) enum BackendMessage {
     Message(Message),
     CopyBoth,
 }
 
 /// What a session is opened for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum SessionPurpose {
     /// Short statements, which `tokio-postgres` sends.
     Sql,
     /// Reading rows as text.
@@ -52,7 +52,7 @@ pub(crate) enum Purpose {
 
 /// A connection in request-response mode.
 #[derive(Debug)]
-pub(crate) struct Wire {
+pub(crate) struct WireConnection {
     pub(crate) transport: Transport,
     pub(crate) inbox: BytesMut,
     pub(crate) host: String,
@@ -70,22 +70,22 @@ pub(crate) struct Wire {
     pub(crate) row_kind: RowMessage,
     /// Removes the oversized values of a row above `row_limit`. It is set only while such a row is
     /// being received.
-    shortener: Option<Shortener>,
+    shortener: Option<MessageShortener>,
 }
 
-impl Session for Wire {
+impl ServerSession for WireConnection {
     fn in_recovery(&self) -> bool {
         self.server.in_recovery
     }
 }
 
-impl Wire {
+impl WireConnection {
     /// Logs in, and pins the settings of the session.
     pub(crate) async fn log_in(
-        login: &Login,
-        host: &Host,
+        login: &SessionLogin,
+        host: &PostgresHost,
         transport: Transport,
-        purpose: Purpose,
+        purpose: SessionPurpose,
     ) -> Result<Self, Fault> {
         let mut wire = Self::new(login, host, transport);
         wire.pid = login::log_in(&mut wire, login, host, purpose).await?;
@@ -96,20 +96,20 @@ impl Wire {
     /// Whether the server answers a startup message by saying that it accepts no connections now.
     /// Like `pg_isready`, this does not log in.
     pub(crate) async fn is_rejecting(
-        login: &Login,
-        host: &Host,
+        login: &SessionLogin,
+        host: &PostgresHost,
         transport: Transport,
     ) -> Result<bool, Fault> {
         const CANNOT_CONNECT_NOW: &str = "57P03";
         let mut wire = Self::new(login, host, transport);
-        login::send_startup(&mut wire, login, Purpose::Sql).await?;
-        let Received::Message(Message::ErrorResponse(body)) = wire.receive().await? else {
+        login::send_startup(&mut wire, login, SessionPurpose::Sql).await?;
+        let BackendMessage::Message(Message::ErrorResponse(body)) = wire.receive().await? else {
             return Ok(false);
         };
         Ok(ServerError::from_response(&body).code == CANNOT_CONNECT_NOW)
     }
 
-    fn new(login: &Login, host: &Host, transport: Transport) -> Self {
+    fn new(login: &SessionLogin, host: &PostgresHost, transport: Transport) -> Self {
         Self {
             transport,
             inbox: BytesMut::new(),
@@ -127,12 +127,12 @@ impl Wire {
 
     /// Logs in to read rows, as a walsender if `replication` is set.
     pub(crate) async fn open(
-        login: &Login,
-        host: &Host,
+        login: &SessionLogin,
+        host: &PostgresHost,
         transport: Transport,
         replication: bool,
     ) -> Result<Self, Fault> {
-        let purpose = if replication { Purpose::Replication } else { Purpose::Rows };
+        let purpose = if replication { SessionPurpose::Replication } else { SessionPurpose::Rows };
         let mut wire = Self::log_in(login, host, transport, purpose).await?;
         if wire.server.is_sql_ascii {
             // SQL_ASCII text can contain any bytes. With a UTF-8 client encoding, the server would
@@ -172,11 +172,13 @@ impl Wire {
     }
 
     /// Returns the next message, skipping notices and parameter status reports.
-    pub(crate) async fn receive(&mut self) -> Result<Received, Fault> {
+    pub(crate) async fn receive(&mut self) -> Result<BackendMessage, Fault> {
         loop {
             if let Some(received) = self.parse()? {
                 match received {
-                    Received::Message(Message::NoticeResponse(_) | Message::ParameterStatus(_)) => {
+                    BackendMessage::Message(
+                        Message::NoticeResponse(_) | Message::ParameterStatus(_),
+                    ) => {
                         continue;
                     }
                     received => return Ok(received),
@@ -192,7 +194,7 @@ impl Wire {
         }
     }
 
-    fn parse(&mut self) -> Result<Option<Received>, Fault> {
+    fn parse(&mut self) -> Result<Option<BackendMessage>, Fault> {
         if let Some(shortener) = self.shortener.take() {
             return self.shorten(shortener);
         }
@@ -208,21 +210,26 @@ impl Wire {
             ));
         }
         if header.tag() == b'D' && length > self.row_limit {
-            return self.shorten(Shortener::new(self.row_kind, length + 1, self.row_limit));
+            return self.shorten(MessageShortener::new(self.row_kind, length + 1, self.row_limit));
         }
         if header.tag() == b'W' {
             if self.inbox.len() <= length {
                 return Ok(None);
             }
             self.inbox.advance(length + 1);
-            return Ok(Some(Received::CopyBoth));
+            return Ok(Some(BackendMessage::CopyBoth));
         }
         let message = Message::parse(&mut self.inbox);
-        message.map(|m| m.map(Received::Message)).map_err(|error| protocol_error(&self.host, error))
+        message
+            .map(|m| m.map(BackendMessage::Message))
+            .map_err(|error| protocol_error(&self.host, error))
     }
 
     /// Consumes what has arrived of an oversized row, and returns the row once it is complete.
-    fn shorten(&mut self, mut shortener: Shortener) -> Result<Option<Received>, Fault> {
+    fn shorten(
+        &mut self,
+        mut shortener: MessageShortener,
+    ) -> Result<Option<BackendMessage>, Fault> {
         let consumed = shortener.push(&self.inbox);
         self.inbox.advance(consumed.map_err(|error| protocol_error(&self.host, error))?);
         let Some(row) = shortener.finish() else {
@@ -231,7 +238,7 @@ impl Wire {
         };
 
         let message = Message::parse(&mut Bytes::from(row).into());
-        Ok(message.map_err(|error| protocol_error(&self.host, error))?.map(Received::Message))
+        Ok(message.map_err(|error| protocol_error(&self.host, error))?.map(BackendMessage::Message))
     }
 
     /// Runs one command by the simple query protocol and returns the rows of its last result.
@@ -248,12 +255,12 @@ impl Wire {
                 (Err(fault), None) => return Err(fault),
             };
             match received {
-                Received::Message(Message::DataRow(body)) => rows.push(self.columns(&body)?),
-                Received::Message(Message::RowDescription(_)) => rows.clear(),
-                Received::Message(Message::ErrorResponse(body)) => {
+                BackendMessage::Message(Message::DataRow(body)) => rows.push(self.columns(&body)?),
+                BackendMessage::Message(Message::RowDescription(_)) => rows.clear(),
+                BackendMessage::Message(Message::ErrorResponse(body)) => {
                     failed = Some(ServerError::from_response(&body));
                 }
-                Received::Message(Message::ReadyForQuery(_)) => break,
+                BackendMessage::Message(Message::ReadyForQuery(_)) => break,
                 _ => {}
             }
         }

@@ -18,5 +18,5 @@ mod tests;
 
 pub use chain::{PositionChain, ShardPosition, SourcePoint};
 pub use changes::{ChangeLedger, DeliveredChange};
-pub use copies::{Fingerprint, compare_copy, fingerprint};
-pub use pauses::Pauses;
+pub use copies::{DrillFingerprint, compare_copy, fingerprint};
+pub use pauses::PauseTracker;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A record with the fields that determine its order, and with its size.
 #[derive(Debug)]
-pub struct Entry<T> {
+pub struct MergeEntry<T> {
     /// The caller's index for the partition.
     pub partition: usize,
     /// The record's offset.
@@ -22,7 +22,7 @@ pub struct Entry<T> {
 #[derive(Debug, Default)]
 pub struct RecordMerge<T> {
     /// Keyed by partition and offset.
-    entries: BTreeMap<(usize, i64), Entry<T>>,
+    entries: BTreeMap<(usize, i64), MergeEntry<T>>,
     /// The timestamp, partition and offset of each partition's first entry.
     heads: BTreeSet<(i64, usize, i64)>,
     bytes: usize,
@@ -42,7 +42,7 @@ impl<T> RecordMerge<T> {
     }
 
     /// Adds a record that is not buffered yet.
-    pub fn push(&mut self, entry: Entry<T>) {
+    pub fn push(&mut self, entry: MergeEntry<T>) {
         let partition = entry.partition;
         if let Some(head) = self.head(partition) {
             self.heads.remove(&head);
@@ -53,7 +53,7 @@ impl<T> RecordMerge<T> {
     }
 
     /// Removes the oldest record.
-    pub fn pop(&mut self) -> Option<Entry<T>> {
+    pub fn pop(&mut self) -> Option<MergeEntry<T>> {
         let (_, partition, offset) = self.heads.pop_first()?;
         let entry = self.entries.remove(&(partition, offset))?;
         self.bytes -= entry.bytes;
@@ -78,7 +78,7 @@ mod tests {
         for (partition, offset, timestamp, record) in
             [(0, 9, 5, 'd'), (1, 0, 20, 'b'), (1, 1, 40, 'e'), (0, 2, 10, 'a'), (0, 3, 30, 'c')]
         {
-            merge.push(Entry { partition, offset, timestamp, bytes: 2, record });
+            merge.push(MergeEntry { partition, offset, timestamp, bytes: 2, record });
         }
         assert_eq!((merge.count(), merge.bytes()), (5, 10));
         let order: String = std::iter::from_fn(|| merge.pop()).map(|entry| entry.record).collect();

@@ -16,7 +16,7 @@ const LAG_MAX_MS: i64 = 20_000;
 
 /// A record, with hashes in place of its contents.
 #[derive(Clone, Debug, Default)]
-pub struct Sample {
+pub struct HashedRecord {
     /// The index of the production topic. A rehearsal record has the index of the corresponding
     /// production topic.
     pub topic: usize,
@@ -68,7 +68,7 @@ pub enum DifferenceKind {
 
 /// One difference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Difference {
+pub struct RehearsalDifference {
     /// What differs.
     pub kind: DifferenceKind,
     /// The indexes of the samples of production and of the rehearsal.
@@ -77,7 +77,7 @@ pub struct Difference {
 
 /// The result of [`compare`].
 #[derive(Clone, Debug, Default)]
-pub struct Outcome {
+pub struct RehearsalOutcome {
     /// The number of pairs, each of a production record and a rehearsal record of the same change.
     pub common: u64,
     /// The number of pairs without a difference.
@@ -86,7 +86,7 @@ pub struct Outcome {
     /// precede or follow all pairs.
     pub uncompared: u64,
     /// The differences.
-    pub differences: Vec<Difference>,
+    pub differences: Vec<RehearsalDifference>,
     /// The topics that have a pair.
     pub topics: BTreeSet<usize>,
     /// The topics for which the rehearsal has stopped or fallen behind.
@@ -143,7 +143,7 @@ struct Pair {
     rehearsal: usize,
 }
 
-impl Sample {
+impl HashedRecord {
     /// Returns the parts of the sample that `criterion` compares, or `None` if the sample lacks one
     /// of them.
     fn signature(&self, criterion: Criterion) -> Option<Signature> {
@@ -188,24 +188,24 @@ struct Extent {
 
 /// The samples of production or of the rehearsal.
 struct Side<'a> {
-    samples: &'a [Sample],
+    samples: &'a [HashedRecord],
     is_paired: Vec<bool>,
     extents: HashMap<Sequence, Extent>,
 }
 
 impl<'a> Side<'a> {
-    fn new(samples: &'a [Sample]) -> Self {
+    fn new(samples: &'a [HashedRecord]) -> Self {
         Self { samples, is_paired: vec![false; samples.len()], extents: HashMap::new() }
     }
 
     /// Whether `sample` is settled and lies between two pairs, so that it must have a counterpart.
-    fn is_inside(&self, sample: &Sample) -> bool {
+    fn is_inside(&self, sample: &HashedRecord) -> bool {
         let Some(position) = sample.position() else { return false };
         let Some(extent) = self.extents.get(&sample.sequence()) else { return false };
         sample.is_settled && extent.first < position && position < extent.last
     }
 
-    fn unpaired(&self) -> impl Iterator<Item = (usize, &'a Sample)> {
+    fn unpaired(&self) -> impl Iterator<Item = (usize, &'a HashedRecord)> {
         self.samples.iter().enumerate().filter(|(index, _)| !self.is_paired[*index])
     }
 
@@ -246,7 +246,11 @@ impl<'a> Side<'a> {
 
 /// Compares the samples of production with those of the rehearsal, as they were at `now_ms`.
 #[must_use]
-pub fn compare(production: &[Sample], rehearsal: &[Sample], now_ms: i64) -> Outcome {
+pub fn compare(
+    production: &[HashedRecord],
+    rehearsal: &[HashedRecord],
+    now_ms: i64,
+) -> RehearsalOutcome {
     let mut theirs = Side::new(production);
     let mut ours = Side::new(rehearsal);
     let mut pairs = Vec::new();
@@ -255,7 +259,7 @@ pub fn compare(production: &[Sample], rehearsal: &[Sample], now_ms: i64) -> Outc
     }
     pairs.sort_unstable();
 
-    let mut outcome = Outcome::default();
+    let mut outcome = RehearsalOutcome::default();
     for pair in &pairs {
         outcome.add_pair(pair, &production[pair.production], &rehearsal[pair.rehearsal]);
     }
@@ -286,8 +290,8 @@ fn pair_by(criterion: Criterion, theirs: &mut Side<'_>, ours: &mut Side<'_>) -> 
     pairs
 }
 
-impl Outcome {
-    fn add_pair(&mut self, pair: &Pair, theirs: &Sample, ours: &Sample) {
+impl RehearsalOutcome {
+    fn add_pair(&mut self, pair: &Pair, theirs: &HashedRecord, ours: &HashedRecord) {
         self.common += 1;
         self.topics.insert(ours.topic);
 
@@ -296,7 +300,8 @@ impl Outcome {
             self.equal += 1;
         }
         let samples = [Some(pair.production), Some(pair.rehearsal)];
-        self.differences.extend(kinds.into_iter().map(|kind| Difference { kind, samples }));
+        self.differences
+            .extend(kinds.into_iter().map(|kind| RehearsalDifference { kind, samples }));
     }
 
     /// Accounts for the samples that only production has.
@@ -317,7 +322,8 @@ impl Outcome {
                 self.uncompared += 1;
             } else if production.is_inside(sample) {
                 let samples = [Some(index), None];
-                self.differences.push(Difference { kind: DifferenceKind::Missing, samples });
+                self.differences
+                    .push(RehearsalDifference { kind: DifferenceKind::Missing, samples });
             } else {
                 self.uncompared += 1;
                 if overdue.contains(&sample.timestamp) {
@@ -332,7 +338,7 @@ impl Outcome {
         for (index, sample) in rehearsal.unpaired() {
             if rehearsal.is_inside(sample) {
                 let samples = [None, Some(index)];
-                self.differences.push(Difference { kind: DifferenceKind::Extra, samples });
+                self.differences.push(RehearsalDifference { kind: DifferenceKind::Extra, samples });
             } else {
                 self.uncompared += 1;
             }
@@ -340,7 +346,7 @@ impl Outcome {
     }
 }
 
-fn differences(theirs: &Sample, ours: &Sample) -> Vec<DifferenceKind> {
+fn differences(theirs: &HashedRecord, ours: &HashedRecord) -> Vec<DifferenceKind> {
     let has_moved = ours.placement.is_some_and(|partition| partition != theirs.partition);
     let kinds = [
         (theirs.topic != ours.topic, DifferenceKind::Topic),
@@ -360,8 +366,8 @@ mod tests {
     use super::*;
 
     /// One record for each of these changes, with or without its position.
-    fn samples(changes: Range<u64>, has_lsn: bool) -> Vec<Sample> {
-        let sample = |change: u64| Sample {
+    fn samples(changes: Range<u64>, has_lsn: bool) -> Vec<HashedRecord> {
+        let sample = |change: u64| HashedRecord {
             offset: change.cast_signed(),
             timestamp: change.cast_signed() * 1_000,
             placement: Some(0),
@@ -370,12 +376,12 @@ mod tests {
             key: change % 4,
             value: Some(change),
             is_settled: true,
-            ..Sample::default()
+            ..HashedRecord::default()
         };
         changes.map(sample).collect()
     }
 
-    fn kinds(production: &[Sample], rehearsal: &[Sample]) -> Vec<Kind> {
+    fn kinds(production: &[HashedRecord], rehearsal: &[HashedRecord]) -> Vec<Kind> {
         compare(production, rehearsal, 0).differences.iter().map(|it| it.kind).collect()
     }
 
@@ -390,7 +396,7 @@ mod tests {
 
     #[test]
     fn each_kind_of_difference_is_found() {
-        type Change = fn(&mut Sample);
+        type Change = fn(&mut HashedRecord);
         let changes: [(Change, Kind); 4] = [
             (|it| it.placement = Some(1), Kind::Partition),
             (|it| it.key = 99, Kind::Key),
@@ -414,7 +420,7 @@ mod tests {
     #[test]
     fn change_is_recognized_by_its_lsn_alone() {
         let production = samples(0..1, true);
-        let other = Sample { topic: 1, key: 99, value: Some(99), ..production[0].clone() };
+        let other = HashedRecord { topic: 1, key: 99, value: Some(99), ..production[0].clone() };
         assert_eq!(kinds(&production, &[other]), [Kind::Topic, Kind::Key, Kind::Value]);
     }
 
@@ -445,13 +451,13 @@ mod tests {
 
     #[test]
     fn rehearsal_that_stops_or_omits_a_topic_is_overdue() {
-        let overdue = |production: &[Sample], rehearsal: &[Sample]| {
+        let overdue = |production: &[HashedRecord], rehearsal: &[HashedRecord]| {
             compare(production, rehearsal, 100_000).overdue_topics.into_iter().collect::<Vec<_>>()
         };
         let all = samples(0..100, false);
         assert_eq!(overdue(&all, &all[20..90]), [0; 0]);
         assert_eq!(overdue(&all, &all[20..50]), [0]);
-        let other = Sample { topic: 1, ..all[50].clone() };
+        let other = HashedRecord { topic: 1, ..all[50].clone() };
         assert_eq!(overdue(&[&all[..], &[other]].concat(), &all), [1]);
     }
 

@@ -8,12 +8,12 @@ use tidewire_cdc::stream::encode::AvroReader;
 use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::Format;
 
-use crate::Registry;
+use crate::RegistryClient;
 
 /// Converts the Avro keys and values of a task to JSON, and leaves other formats unchanged.
 #[derive(Debug)]
 pub struct AvroDecoder {
-    registry: Option<Registry>,
+    registry: Option<RegistryClient>,
     /// The readers by schema ID, with `None` for an ID that has no Avro schema.
     readers: HashMap<u32, Option<AvroReader>>,
 }
@@ -22,16 +22,17 @@ impl AvroDecoder {
     /// Creates a decoder for the records of `format`.
     ///
     /// # Errors
-    /// See [`Registry::new`].
+    /// See [`RegistryClient::new`].
     pub fn new(format: &Format) -> Result<Self, Fault> {
-        let registry = format.debezium.schema_registry.as_deref().map(Registry::new).transpose()?;
+        let registry =
+            format.debezium.schema_registry.as_deref().map(RegistryClient::new).transpose()?;
         Ok(Self { registry, readers: HashMap::new() })
     }
 
     /// Returns a key or value as JSON if it is Avro, and otherwise unchanged.
     ///
     /// # Errors
-    /// See [`Registry::schema`].
+    /// See [`RegistryClient::schema`].
     pub fn decode<'b>(&mut self, bytes: &'b [u8]) -> Result<Cow<'b, [u8]>, Fault> {
         let Some((registry, (id, body))) = self.registry.as_ref().zip(AvroReader::split(bytes))
         else {

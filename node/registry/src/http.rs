@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tidewire_login::{Certificates, http, oauth};
+use tidewire_login::{ResolvedCertificates, http, oauth};
 use tidewire_shared::documents::spec::SchemaRegistry;
 use tidewire_shared::{Fault, FaultKind, Secret};
 use ureq::Agent;
@@ -17,19 +17,19 @@ const EXTENSION_HEADERS: [(&str, &str); 2] =
 const CONTENT_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
 #[derive(Clone, Debug)]
-pub(crate) struct Http {
+pub(crate) struct RegistryHttp {
     agent: Agent,
     settings: SchemaRegistry,
     /// The document key of the settings.
     pub(crate) section: &'static str,
 }
 
-pub(crate) struct Response {
+pub(crate) struct RegistryResponse {
     pub(crate) status: u16,
     body: Value,
 }
 
-impl Response {
+impl RegistryResponse {
     /// Parses the body of a successful response.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Option<T> {
         if self.status != 200 {
@@ -54,9 +54,9 @@ impl Response {
     }
 }
 
-impl Http {
+impl RegistryHttp {
     pub(crate) fn new(settings: &SchemaRegistry, section: &'static str) -> Result<Self, Fault> {
-        let config = http::client(&Certificates::of_registry(settings, section)?, section)?;
+        let config = http::client(&ResolvedCertificates::of_registry(settings, section)?, section)?;
         Ok(Self { agent: config.build().new_agent(), settings: settings.clone(), section })
     }
 
@@ -65,7 +65,7 @@ impl Http {
     }
 
     /// Sends a GET request, or a POST request if there is a `body`.
-    pub(crate) fn send(&self, path: &str, body: Option<&str>) -> Result<Response, Fault> {
+    pub(crate) fn send(&self, path: &str, body: Option<&str>) -> Result<RegistryResponse, Fault> {
         self.request(if body.is_some() { "POST" } else { "GET" }, path, body)
     }
 
@@ -74,13 +74,13 @@ impl Http {
         method: &str,
         path: &str,
         body: Option<&str>,
-    ) -> Result<Response, Fault> {
+    ) -> Result<RegistryResponse, Fault> {
         let authorization = self.authorization()?;
         let mut problem = String::new();
         for base in self.settings.url.split(',') {
             let url = format!("{}{path}", base.trim().trim_end_matches('/'));
             problem = match self.send_to(method, &url, body, authorization.as_ref()) {
-                Ok(Response { status: 401, .. }) => {
+                Ok(RegistryResponse { status: 401, .. }) => {
                     if let Some(settings) = &self.settings.oauth {
                         oauth::report_rejection(settings);
                     }
@@ -94,7 +94,7 @@ impl Http {
                         self.section
                     )));
                 }
-                Ok(response @ Response { status: 408 | 429 | 500 | 502.., .. }) => format!(
+                Ok(response @ RegistryResponse { status: 408 | 429 | 500 | 502.., .. }) => format!(
                     "is unavailable with status {}: {}",
                     response.status,
                     response.message()
@@ -134,7 +134,7 @@ impl Http {
         url: &str,
         body: Option<&str>,
         authorization: Option<&Secret>,
-    ) -> Result<Response, ureq::Error> {
+    ) -> Result<RegistryResponse, ureq::Error> {
         let mut request = ureq::http::Request::builder().method(method).uri(url);
         if let Some(authorization) = authorization {
             request = request.header("authorization", authorization.expose());
@@ -154,7 +154,7 @@ impl Http {
             None => self.agent.run(request.body(())?)?,
         };
         let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec()?;
-        Ok(Response {
+        Ok(RegistryResponse {
             status: response.status().as_u16(),
             body: serde_json::from_slice(&body).unwrap_or_default(),
         })

@@ -1,6 +1,6 @@
 //! A client for schema registries with Confluent's REST API. All calls block.
 //!
-//! * [`Registry`] finds and registers the schemas that a task writes.
+//! * [`RegistryClient`] finds and registers the schemas that a task writes.
 //! * [`AvroDecoder`] reads delivered keys and values back as JSON.
 //! * [`Registries`] compares the schemas of copied topics in two registries, and copies them.
 
@@ -14,7 +14,7 @@ mod transfer;
 mod tests;
 
 pub use decoder::AvroDecoder;
-use http::{Http, Response};
+use http::{RegistryHttp, RegistryResponse};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
@@ -22,7 +22,7 @@ pub use subjects::version_url;
 use tidewire_copy::schemas::SchemaName;
 use tidewire_shared::documents::spec::SchemaRegistry;
 use tidewire_shared::{Fault, FaultKind};
-pub use transfer::{Action, Progress, Registries, SampledTopic};
+pub use transfer::{MissingSchemaAction, Registries, SampledTopic, TransferProgress};
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
 /// The registry's error code for a subject that exists, but has no such schema.
@@ -36,8 +36,8 @@ const SCHEMA_TOO_LARGE: u32 = 42_209;
 
 /// A connection to one registry.
 #[derive(Clone, Debug)]
-pub struct Registry {
-    http: Http,
+pub struct RegistryClient {
+    http: RegistryHttp,
     registers: bool,
 }
 
@@ -51,7 +51,7 @@ pub struct SchemaId {
 }
 
 #[derive(Deserialize)]
-struct Identified {
+struct SchemaWithId {
     id: u32,
 }
 
@@ -60,7 +60,7 @@ struct Stored {
     schema: String,
 }
 
-impl Registry {
+impl RegistryClient {
     /// Reads the credentials, without connecting.
     ///
     /// # Errors
@@ -70,7 +70,7 @@ impl Registry {
     }
 
     fn in_section(settings: &SchemaRegistry, section: &'static str) -> Result<Self, Fault> {
-        Ok(Self { http: Http::new(settings, section)?, registers: settings.register })
+        Ok(Self { http: RegistryHttp::new(settings, section)?, registers: settings.register })
     }
 
     /// Returns a client that registers nothing.
@@ -107,7 +107,7 @@ impl Registry {
         if response.status == 404 && self.registers {
             response = self.http.send(&format!("{path}/versions"), Some(&body))?;
         }
-        if let Some(Identified { id }) = response.json() {
+        if let Some(SchemaWithId { id }) = response.json() {
             return Ok(SchemaId { id, is_new_version });
         }
         let Some((kind, problem, remedy)) = self.refusal(subject, &response) else {
@@ -124,7 +124,7 @@ impl Registry {
     fn refusal(
         &self,
         subject: &str,
-        response: &Response,
+        response: &RegistryResponse,
     ) -> Option<(FaultKind, &'static str, String)> {
         const REGISTER: &str = "register the schema, or set format.schemaRegistry.register: true";
         Some(match (response.status, response.error_code()) {
@@ -192,7 +192,7 @@ impl Registry {
         Ok(self.find(SchemaName::Id(id))?.map(|registered| registered.schema))
     }
 
-    fn unexpected(&self, response: &Response) -> Fault {
+    fn unexpected(&self, response: &RegistryResponse) -> Fault {
         let message = format!(
             "answered with status {} instead of a result: {}",
             response.status,

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use tidewire_copy::schemas::SchemaName;
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::http::Response;
-use crate::{Identified, Registry, escaped};
+use crate::http::RegistryResponse;
+use crate::{RegistryClient, SchemaWithId, escaped};
 
 /// A list of at least this length may be only the first page.
 const PAGE_LENGTH: usize = 1_000;
@@ -20,7 +20,7 @@ pub(crate) const READWRITE: &str = "READWRITE";
 
 /// A version of a subject.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-pub(crate) struct Version {
+pub(crate) struct SubjectVersion {
     pub(crate) subject: String,
     pub(crate) version: i32,
 }
@@ -28,7 +28,7 @@ pub(crate) struct Version {
 /// What a registry stores under an ID.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Schema {
+pub(crate) struct RegisteredSchema {
     pub(crate) schema: String,
     /// The schema's type, which is absent for Avro.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -45,7 +45,7 @@ pub(crate) struct Schema {
 struct Reference {
     name: String,
     #[serde(flatten)]
-    target: Version,
+    target: SubjectVersion,
 }
 
 #[derive(Deserialize)]
@@ -59,8 +59,8 @@ struct Config {
     level: Option<String>,
 }
 
-impl Schema {
-    pub(crate) fn references(&self) -> impl Iterator<Item = &Version> {
+impl RegisteredSchema {
+    pub(crate) fn references(&self) -> impl Iterator<Item = &SubjectVersion> {
         self.references.iter().flatten().map(|reference| &reference.target)
     }
 
@@ -77,7 +77,7 @@ impl Schema {
     }
 }
 
-impl Registry {
+impl RegistryClient {
     /// Lists the subjects, including those whose versions are all soft-deleted.
     pub(crate) fn subjects(&self) -> Result<BTreeSet<String>, Fault> {
         let mut subjects = BTreeSet::new();
@@ -102,12 +102,13 @@ impl Registry {
     }
 
     /// Returns the ID of a version, even if it is soft-deleted.
-    pub(crate) fn id_of(&self, version: &Version) -> Result<Option<u32>, Fault> {
-        let found: Option<Identified> = self.get(&format!("{}?deleted=true", path_of(version)))?;
+    pub(crate) fn id_of(&self, version: &SubjectVersion) -> Result<Option<u32>, Fault> {
+        let found: Option<SchemaWithId> =
+            self.get(&format!("{}?deleted=true", path_of(version)))?;
         Ok(found.map(|found| found.id))
     }
 
-    pub(crate) fn find(&self, name: SchemaName) -> Result<Option<Schema>, Fault> {
+    pub(crate) fn find(&self, name: SchemaName) -> Result<Option<RegisteredSchema>, Fault> {
         match name {
             SchemaName::Id(_) => self.get(&format!("/schemas/ids/{name}")),
             SchemaName::Guid(_) => self.get(&format!("/schemas/guids/{name}")),
@@ -115,12 +116,16 @@ impl Registry {
     }
 
     /// Returns the versions that use the schema with this ID.
-    pub(crate) fn uses_of(&self, id: u32) -> Result<Vec<Version>, Fault> {
+    pub(crate) fn uses_of(&self, id: u32) -> Result<Vec<SubjectVersion>, Fault> {
         Ok(self.get(&format!("/schemas/ids/{id}/versions?deleted=true"))?.unwrap_or_default())
     }
 
     /// Returns the ID under which a subject has a schema, by the registry's own notion of equality.
-    pub(crate) fn look_up(&self, subject: &str, schema: &Schema) -> Result<Option<u32>, Fault> {
+    pub(crate) fn look_up(
+        &self,
+        subject: &str,
+        schema: &RegisteredSchema,
+    ) -> Result<Option<u32>, Fault> {
         let path = format!("/subjects/{}?deleted=true", escaped(subject));
         let response = self.http.send(&path, Some(&json!(schema).to_string()))?;
         // The schema is invalid in this registry, for example because a referenced schema is
@@ -128,7 +133,7 @@ impl Registry {
         if [400, 422].contains(&response.status) {
             return Ok(None);
         }
-        Ok(self.optional::<Identified>(&response)?.map(|found| found.id))
+        Ok(self.optional::<SchemaWithId>(&response)?.map(|found| found.id))
     }
 
     /// Returns the mode that applies to a subject, or `None` if the registry has no modes.
@@ -169,17 +174,22 @@ impl Registry {
     }
 
     /// Imports a schema with this version number and ID. Returns the ID that the registry reports.
-    pub(crate) fn import(&self, version: &Version, id: u32, schema: &Schema) -> Result<u32, Fault> {
+    pub(crate) fn import(
+        &self,
+        version: &SubjectVersion,
+        id: u32,
+        schema: &RegisteredSchema,
+    ) -> Result<u32, Fault> {
         let mut body = json!(schema);
         body["id"] = id.into();
         body["version"] = version.version.into();
         let path = format!("/subjects/{}/versions", escaped(&version.subject));
         let response = self.http.send(&path, Some(&body.to_string()))?;
         self.accepted(&response, &format!("import ID {id} into subject {}", version.subject))?;
-        response.json().map(|Identified { id }| id).ok_or_else(|| self.unexpected(&response))
+        response.json().map(|SchemaWithId { id }| id).ok_or_else(|| self.unexpected(&response))
     }
 
-    pub(crate) fn soft_delete(&self, version: &Version) -> Result<(), Fault> {
+    pub(crate) fn soft_delete(&self, version: &SubjectVersion) -> Result<(), Fault> {
         let response = self.http.request("DELETE", &path_of(version), None)?;
         // Another node may have imported and deleted the version at the same time.
         if response.status == 404 {
@@ -192,7 +202,10 @@ impl Registry {
         self.optional(&self.http.send(path, None)?)
     }
 
-    fn optional<T: DeserializeOwned>(&self, response: &Response) -> Result<Option<T>, Fault> {
+    fn optional<T: DeserializeOwned>(
+        &self,
+        response: &RegistryResponse,
+    ) -> Result<Option<T>, Fault> {
         match response.json() {
             Some(found) => Ok(Some(found)),
             // A 404 means "not found" only if it has an error code. Otherwise it comes from a proxy
@@ -202,7 +215,7 @@ impl Registry {
         }
     }
 
-    fn accepted(&self, response: &Response, action: &str) -> Result<(), Fault> {
+    fn accepted(&self, response: &RegistryResponse, action: &str) -> Result<(), Fault> {
         if response.status == 200 {
             return Ok(());
         }
@@ -216,10 +229,10 @@ impl Registry {
 /// Returns the URL of a subject's version in the registry at `registry_url`.
 #[must_use]
 pub fn version_url(registry_url: &str, subject: &str, version: i32) -> String {
-    let path = path_of(&Version { subject: subject.to_owned(), version });
+    let path = path_of(&SubjectVersion { subject: subject.to_owned(), version });
     format!("{}{path}", registry_url.trim_end_matches('/'))
 }
 
-fn path_of(Version { subject, version }: &Version) -> String {
+fn path_of(SubjectVersion { subject, version }: &SubjectVersion) -> String {
     format!("/subjects/{}/versions/{version}", escaped(subject))
 }

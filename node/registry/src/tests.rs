@@ -6,10 +6,10 @@ use std::net::TcpListener;
 use serde_json::json;
 use tidewire_shared::FaultKind;
 
-use crate::Registry;
+use crate::RegistryClient;
 
 /// Returns a registry that has no subjects, and answers all other requests with this error.
-fn refusing(status: u16, code: Option<u32>) -> Registry {
+fn refusing(status: u16, code: Option<u32>) -> RegistryClient {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
@@ -26,7 +26,8 @@ fn refusing(status: u16, code: Option<u32>) -> Registry {
                 .unwrap();
         }
     });
-    Registry::new(&serde_json::from_value(json!({"url": url, "register": true})).unwrap()).unwrap()
+    RegistryClient::new(&serde_json::from_value(json!({"url": url, "register": true})).unwrap())
+        .unwrap()
 }
 
 #[test]

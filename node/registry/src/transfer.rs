@@ -13,13 +13,13 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use collect::{Collector, Entry};
-use tidewire_copy::schemas::{Sample, SchemaName, SchemaReport};
+use collect::{NeededSchema, SchemaCollector};
+use tidewire_copy::schemas::{SchemaName, SchemaReport, SchemaSample};
 use tidewire_shared::documents::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind, Remedy, RetryClass};
 
-use crate::Registry;
-use crate::subjects::{IMPORT, READWRITE, Version};
+use crate::RegistryClient;
+use crate::subjects::{IMPORT, READWRITE, SubjectVersion};
 
 const READ_BACK_ATTEMPTS: usize = 15;
 const READ_BACK_INTERVAL: Duration = Duration::from_millis(200);
@@ -27,14 +27,14 @@ const OTHER_REGISTRY: &str = "use a target registry with an import mode, such as
                               keep the clients on the source's registry and name it as schemas.target";
 
 /// Receives a description of the current work. Returning an error ends the work.
-pub type Progress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
+pub type TransferProgress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
 
 /// Adds the schemas to compare or copy to a collector.
-type Selection<'a> = &'a dyn Fn(&mut Collector<'_>) -> Result<(), Fault>;
+type Selection<'a> = &'a dyn Fn(&mut SchemaCollector<'_>) -> Result<(), Fault>;
 
 /// What to do about a schema that the target's registry lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum MissingSchemaAction {
     /// Report it as missing.
     Compare,
     /// Report it as pending if it could be copied.
@@ -51,17 +51,17 @@ pub struct SampledTopic {
     /// Its name on the target, from which the names of its subjects on the target are derived.
     pub target: String,
     /// The schemas that a sample of its records refers to.
-    pub sample: Sample,
+    pub sample: SchemaSample,
 }
 
 /// The two registries of a copy task.
 #[derive(Debug)]
 pub struct Registries {
-    source: Registry,
-    target: Registry,
+    source: RegistryClient,
+    target: RegistryClient,
     /// The target's versions that were seen to equal the source's, with their IDs. They are not
     /// read again.
-    confirmed: BTreeMap<Version, u32>,
+    confirmed: BTreeMap<SubjectVersion, u32>,
     /// The error to return once the target has ignored the ID of an import. Every further import
     /// would add another wrong version.
     ignores_ids: Option<Fault>,
@@ -69,10 +69,10 @@ pub struct Registries {
     switched: BTreeSet<String>,
     /// The imported versions that still have to be soft-deleted. Each version follows the versions
     /// to which it refers.
-    deleted: Vec<Version>,
+    deleted: Vec<SubjectVersion>,
     /// The versions that the source has soft-deleted, and whose import has an unknown outcome.
     /// Each moves to `deleted` once the target returns it.
-    deleted_if_imported: BTreeSet<Version>,
+    deleted_if_imported: BTreeSet<SubjectVersion>,
     /// Whether reports have [`SchemaReport::undeleted`], which takes further requests.
     finds_undeleted: bool,
 }
@@ -89,10 +89,10 @@ struct Found {
 /// The state of one pass that compares or copies the selected schemas.
 struct Examination {
     report: SchemaReport,
-    referenced: BTreeSet<Version>,
+    referenced: BTreeSet<SubjectVersion>,
     /// The versions that are missing or different on the target, so that no imported schema may
     /// refer to them.
-    unusable: BTreeSet<Version>,
+    unusable: BTreeSet<SubjectVersion>,
     /// The subjects for which an import was refused. Their later versions are not imported in this
     /// pass.
     refused: BTreeSet<String>,
@@ -102,11 +102,11 @@ impl Registries {
     /// Reads the credentials, without connecting.
     ///
     /// # Errors
-    /// See [`Registry::new`].
+    /// See [`RegistryClient::new`].
     pub fn new(settings: &Schemas) -> Result<Self, Fault> {
         Ok(Self {
-            source: Registry::in_section(&settings.source, "schemas.source")?,
-            target: Registry::in_section(&settings.target, "schemas.target")?,
+            source: RegistryClient::in_section(&settings.source, "schemas.source")?,
+            target: RegistryClient::in_section(&settings.target, "schemas.target")?,
             confirmed: BTreeMap::new(),
             ignores_ids: None,
             switched: BTreeSet::new(),
@@ -129,8 +129,8 @@ impl Registries {
     pub fn examine(
         &mut self,
         topics: &[SampledTopic],
-        action: Action,
-        progress: Progress<'_>,
+        action: MissingSchemaAction,
+        progress: TransferProgress<'_>,
     ) -> Result<Vec<Result<SchemaReport, Fault>>, Fault> {
         let subjects = self.source.subjects()?;
         // Check the target first, because with a wrong URL path every schema would seem to be
@@ -139,8 +139,9 @@ impl Registries {
         let mut reports = Vec::new();
         for topic in topics {
             let progress = || progress(format!("comparing the schemas of {}", topic.source));
-            let select: Selection<'_> =
-                &|collector| collector.add_topic(topic, &subjects, action != Action::Compare);
+            let select: Selection<'_> = &|collector| {
+                collector.add_topic(topic, &subjects, action != MissingSchemaAction::Compare)
+            };
             match self.examine_selection(select, action, &progress) {
                 Err(fault) if fault.retry_class() != RetryClass::Permanent => return Err(fault),
                 report => reports.push(report),
@@ -157,8 +158,8 @@ impl Registries {
     pub fn examine_shared(
         &mut self,
         topics: &BTreeSet<String>,
-        action: Action,
-        progress: Progress<'_>,
+        action: MissingSchemaAction,
+        progress: TransferProgress<'_>,
     ) -> Result<SchemaReport, Fault> {
         let mut subjects = self.source.subjects()?;
         subjects.retain(|subject| is_shared(subject, topics));
@@ -197,7 +198,7 @@ impl Registries {
         &mut self,
         subjects: &'s BTreeSet<String>,
         examined: &BTreeSet<SchemaName>,
-        progress: Progress<'_>,
+        progress: TransferProgress<'_>,
     ) -> Result<Option<&'s str>, Fault> {
         for subject in subjects {
             let progress = || progress(format!("comparing the schemas of {subject}"));
@@ -206,7 +207,7 @@ impl Registries {
             // Keep these subjects out of `confirmed`. They are not the task's, and `make_writable`
             // changes the mode of confirmed subjects.
             let confirmed = std::mem::take(&mut self.confirmed);
-            let report = self.examine_once(select, Action::Compare, &progress);
+            let report = self.examine_once(select, MissingSchemaAction::Compare, &progress);
             self.confirmed = confirmed;
 
             let SchemaReport { missing, different, .. } = report?;
@@ -243,13 +244,13 @@ impl Registries {
     fn examine_selection(
         &mut self,
         select: Selection<'_>,
-        action: Action,
+        action: MissingSchemaAction,
         progress: &dyn Fn() -> Result<(), Fault>,
     ) -> Result<SchemaReport, Fault> {
         let report = self.examine_once(select, action, progress)?;
         // Try once more after a refusal, because another node that copies the same subject may have
         // changed its mode.
-        if action == Action::Copy && report.refusal.is_some() {
+        if action == MissingSchemaAction::Copy && report.refusal.is_some() {
             return self.examine_once(select, action, progress);
         }
         Ok(report)
@@ -258,12 +259,12 @@ impl Registries {
     fn examine_once(
         &mut self,
         select: Selection<'_>,
-        action: Action,
+        action: MissingSchemaAction,
         progress: &dyn Fn() -> Result<(), Fault>,
     ) -> Result<SchemaReport, Fault> {
-        let mut collector = Collector::new(&self.source, &self.confirmed, progress);
+        let mut collector = SchemaCollector::new(&self.source, &self.confirmed, progress);
         select(&mut collector)?;
-        let Collector { entries, referenced, subjects, report, .. } = collector;
+        let SchemaCollector { entries, referenced, subjects, report, .. } = collector;
         let (unusable, refused) = Default::default();
         let mut state = Examination { report, referenced, unusable, refused };
         let examined = entries.iter().try_for_each(|entry| {
@@ -288,7 +289,7 @@ impl Registries {
         // Do not report a GUID as missing if an equal schema is due to be copied under its ID.
         let mut report = state.report;
         for entry in entries.iter().filter(|entry| entry.id().is_none()) {
-            let is_same = |other: &Entry| {
+            let is_same = |other: &NeededSchema| {
                 report.pending.contains(&other.name) && other.schema.equals(&entry.schema)
             };
             if entries.iter().any(is_same) {
@@ -309,7 +310,7 @@ impl Registries {
         }
         for &version in deleted.intersection(&self.target.versions(copy, false)?) {
             let [original, copied] =
-                [subject, copy].map(|name| Version { subject: name.to_owned(), version });
+                [subject, copy].map(|name| SubjectVersion { subject: name.to_owned(), version });
             if self.source.id_of(&original)? == self.target.id_of(&copied)? {
                 undeleted.insert(version);
             }
@@ -343,20 +344,21 @@ impl Registries {
 
     fn examine_entry(
         &mut self,
-        entry: &Entry,
-        action: Action,
+        entry: &NeededSchema,
+        action: MissingSchemaAction,
         state: &mut Examination,
     ) -> Result<(), Fault> {
         let mut found = self.find(entry)?;
         let can_refer =
             entry.schema.references().all(|reference| !state.unusable.contains(reference));
-        let may_import = action != Action::Compare && can_refer && found.is_equal != Some(false);
+        let may_import =
+            action != MissingSchemaAction::Compare && can_refer && found.is_equal != Some(false);
         if let Some((version, id)) = entry.version.as_ref().zip(entry.id())
             && may_import
             && !state.refused.contains(&version.subject)
         {
             match self.import(entry, version, id, &found, action) {
-                Ok(true) if action == Action::Plan => {
+                Ok(true) if action == MissingSchemaAction::Plan => {
                     if found.is_equal.is_none() {
                         state.report.pending.insert(entry.name);
                     }
@@ -396,7 +398,7 @@ impl Registries {
         Ok(())
     }
 
-    fn find(&self, entry: &Entry) -> Result<Found, Fault> {
+    fn find(&self, entry: &NeededSchema) -> Result<Found, Fault> {
         let mut is_equal = self.target.find(entry.name)?.map(|found| found.equals(&entry.schema));
         let Some(version) = &entry.version else { return Ok(Found { is_equal, version_id: None }) };
         // A registry may store an equal schema with different text, so ask the registry to compare.
@@ -406,18 +408,18 @@ impl Registries {
         Ok(Found { is_equal, version_id: self.target.id_of(version)? })
     }
 
-    /// Imports a version if `action` is [`Action::Copy`]. Returns whether the version needed an
-    /// import.
+    /// Imports a version if `action` is [`MissingSchemaAction::Copy`]. Returns whether the version
+    /// needed an import.
     fn import(
         &mut self,
-        entry: &Entry,
-        version: &Version,
+        entry: &NeededSchema,
+        version: &SubjectVersion,
         id: u32,
         found: &Found,
-        action: Action,
+        action: MissingSchemaAction,
     ) -> Result<bool, Fault> {
         if found.version_id == Some(id) {
-            if action == Action::Copy {
+            if action == MissingSchemaAction::Copy {
                 self.deleted.extend(self.deleted_if_imported.take(version));
             }
             return Ok(false);
@@ -454,7 +456,7 @@ impl Registries {
             }
             None => return Err(refusal("has no import mode".to_owned()).remedy(OTHER_REGISTRY)),
         }
-        if action != Action::Copy {
+        if action != MissingSchemaAction::Copy {
             return Ok(true);
         }
 
@@ -480,14 +482,14 @@ impl Registries {
 
     /// Returns the ID of an imported version. A secondary server of the registry may not have it at
     /// once.
-    fn read_back(&self, version: &Version) -> Result<u32, Fault> {
+    fn read_back(&self, version: &SubjectVersion) -> Result<u32, Fault> {
         for _ in 0..READ_BACK_ATTEMPTS {
             match self.target.id_of(version)? {
                 Some(id) => return Ok(id),
                 None => std::thread::sleep(READ_BACK_INTERVAL),
             }
         }
-        let Version { subject, version } = version;
+        let SubjectVersion { subject, version } = version;
         let message =
             format!("has accepted version {version} of subject {subject}, but does not return it");
         Err(Fault::new(FaultKind::TargetState, self.target.http.object(), message)

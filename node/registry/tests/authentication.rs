@@ -14,7 +14,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
-use tidewire_registry::Registry;
+use tidewire_registry::RegistryClient;
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_testbed::authority::Authority;
 use tidewire_testbed::servers::identity_provider::{
@@ -63,7 +63,7 @@ fn password_token_and_certificates_are_used() {
     let check = |changes: Value| -> Result<(), Fault> {
         let mut settings = json!({"url": url, "ca": {"value": authority.pem()}, "cert": {"value": client.cert}, "key": {"value": client.key}});
         settings.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
-        Registry::new(&serde_json::from_value(settings).unwrap())?.check()
+        RegistryClient::new(&serde_json::from_value(settings).unwrap())?.check()
     };
     let token = json!({"value": "token"});
     assert_eq!(check(json!({"user": "user", "password": {"value": "secret"}})), Ok(()));
@@ -87,7 +87,7 @@ fn without_ca_the_system_store_is_trusted_and_its_errors_are_logged() {
     if let Ok(settings) = std::env::var(SETTINGS) {
         tracing_subscriber::fmt().with_writer(std::io::stderr).init();
         assert!(tidewire_tls::roots::system_and_public().len() > 100, "Mozilla's are missing");
-        let registry = Registry::new(&serde_json::from_str(&settings).unwrap()).unwrap();
+        let registry = RegistryClient::new(&serde_json::from_str(&settings).unwrap()).unwrap();
         return eprintln!("trusted: {}", registry.check().is_ok());
     }
     let authority = Authority::new("registry").unwrap();

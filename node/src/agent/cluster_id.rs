@@ -9,7 +9,7 @@ use tidewire_proto::cluster_id::{EndpointClusters, MISMATCH_REMEDY, identify};
 use tidewire_shared::ClusterId;
 use tokio::task::JoinSet;
 
-use crate::leader::Leader;
+use crate::leader::LeaderClient;
 
 /// An endpoint that does not answer within this time is left out of the comparison.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// # Errors
 /// If the endpoints disagree and no cluster has a majority of them.
 pub(super) async fn choose(
-    leader: &Leader,
+    leader: &LeaderClient,
     endpoints: &[String],
 ) -> Result<Option<ClusterId>, String> {
     let clusters = identify_all(leader, endpoints).await;
@@ -32,7 +32,7 @@ pub(super) async fn choose(
 }
 
 /// Logs an error periodically while the endpoints disagree. Never returns.
-pub(super) async fn monitor(leader: Leader, endpoints: Vec<String>) {
+pub(super) async fn monitor(leader: LeaderClient, endpoints: Vec<String>) {
     loop {
         if let Err(mismatch) = identify_all(&leader, &endpoints).await.unanimous() {
             tracing::error!(remedy = MISMATCH_REMEDY, "{mismatch}");
@@ -41,7 +41,7 @@ pub(super) async fn monitor(leader: Leader, endpoints: Vec<String>) {
     }
 }
 
-async fn identify_all(leader: &Leader, endpoints: &[String]) -> EndpointClusters {
+async fn identify_all(leader: &LeaderClient, endpoints: &[String]) -> EndpointClusters {
     if endpoints.len() < 2 {
         return EndpointClusters::default();
     }

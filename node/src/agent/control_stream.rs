@@ -18,7 +18,7 @@ use tonic::{Code, Status, Streaming};
 use super::heartbeats::HeartbeatBuilder;
 use super::{Agent, cluster_id};
 use crate::clock::{mono_ms, set_leader_time};
-use crate::shard::Command;
+use crate::shard::ShardCommand;
 
 /// The reason why a session ended without an error.
 #[derive(Debug)]
@@ -222,9 +222,9 @@ impl Session<'_> {
                 return Ok(None);
             }
             Message::Dismissed(_) => return Ok(Some(SessionEnd::Dismissed)),
-            Message::Assign(assign) => Command::assign(assign),
-            Message::Revoke(revoke) => Command::revoke(&revoke),
-            Message::Prepare(prepare) => Command::prepare(prepare),
+            Message::Assign(assign) => ShardCommand::assign(assign),
+            Message::Revoke(revoke) => ShardCommand::revoke(&revoke),
+            Message::Prepare(prepare) => ShardCommand::prepare(prepare),
         };
         let command = command.map_err(|fault: Fault| fault.to_string())?;
         self.agent.commands.send(command).await.map_err(|_| "the node is stopping".to_owned())?;

@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::drill::DrillRoles;
-use crate::leader::Leader;
+use crate::leader::LeaderClient;
 use crate::task_log::TaskLog;
 use crate::work_order;
 
@@ -27,7 +27,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) async fn serve(
     name: NodeName,
     instance: u64,
-    leader: Leader,
+    leader: LeaderClient,
     cluster: Arc<watch::Sender<Option<ClusterId>>>,
     log: TaskLog,
     drills: Arc<DrillRoles>,
@@ -48,7 +48,7 @@ pub(crate) async fn serve(
 async fn stream(
     name: &NodeName,
     instance: u64,
-    leader: &Leader,
+    leader: &LeaderClient,
     cluster: &watch::Sender<Option<ClusterId>>,
     log: &TaskLog,
     drills: &Arc<DrillRoles>,
@@ -198,7 +198,7 @@ mod tests {
         let serving = server.serve_with_incoming(TcpListenerStream::new(listener));
         let _serving = AbortOnDropHandle::new(tokio::spawn(serving));
 
-        let leader = Leader::new(tidewire_tls::Dialer::plaintext());
+        let leader = LeaderClient::new(tidewire_tls::Dialer::plaintext());
         leader.set_connected(&endpoint, leader.connect(&endpoint).await.expect("connects"));
         let cluster = watch::Sender::new(Some("c1".parse().expect("an identity")));
         let (name, log) = ("node-1".parse().expect("a name"), TaskLog::new());

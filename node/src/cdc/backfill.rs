@@ -14,22 +14,22 @@ use std::time::Duration;
 use actix::prelude::{ArbiterHandle, Recipient};
 pub(crate) use status::TableStatus;
 use tidewire_cdc::checks::backfill::{self, ComparisonRequest, IDLE_INTERVAL, withholding_events};
-use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::stream::decode::{Charset, encoding_state};
 use tidewire_cdc::stream::snapshot::TaskTable;
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::tables::changelog::repairs_truncates;
 use tidewire_cdc::tables::table_rules::TableRule;
 use tidewire_delivery::startup::TopicPin;
-use tidewire_kafka::Settings;
-use tidewire_postgres::{Feedback, Source};
+use tidewire_kafka::KafkaSettings;
+use tidewire_postgres::{Feedback, SourceConnector};
 use tidewire_shared::documents::spec::{Limits, PostgresTask};
 use tidewire_shared::{Fault, Lsn, ShardReport, TableOid};
 use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-use self::executor::Executor;
+use self::executor::BackfillExecutor;
 use self::periodic::ScheduledComparisons;
 use super::pipeline::DecodeInput;
 use super::publication::SourceObjects;
@@ -39,20 +39,20 @@ use crate::clock::now_ms;
 use crate::runtime::exit::PartResult;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::repeating::RepeatingPart;
-use crate::runtime::stage::{Batch, forward};
+use crate::runtime::stage::{BatchMessage, forward};
 use crate::timing::TIMING;
 
 /// What the snapshots and repairs of one pipeline need.
 pub(crate) struct Backfills {
-    pub(crate) source: Source,
+    pub(crate) source: SourceConnector,
     pub(crate) objects: Arc<SourceObjects>,
     pub(crate) task_tables: Arc<[TaskTable]>,
     pub(crate) task: PostgresTask,
-    pub(crate) target: Settings,
+    pub(crate) target: KafkaSettings,
     pub(crate) context: ShardContext,
     pub(crate) other_tasks: OtherTasks,
     pub(crate) topics: Vec<TopicPin>,
-    pub(crate) owner: Owner,
+    pub(crate) owner: SessionOwner,
     /// The rates at which rows are read.
     pub(crate) limits: Limits,
     /// The encoding of the stream's text; `None` for UTF-8.
@@ -69,7 +69,7 @@ pub(crate) struct Backfills {
 /// The connection to the decode stage.
 #[derive(Clone)]
 pub(crate) struct TrackerLink {
-    pub(crate) events: Recipient<Batch<DecodeInput>>,
+    pub(crate) events: Recipient<BatchMessage<DecodeInput>>,
     pub(crate) view: watch::Receiver<TrackerView>,
 }
 
@@ -176,7 +176,7 @@ impl RepeatingPart for TableReads {
     /// Lasts as long as the pipeline, because [`backfill::run`] chooses each next read itself.
     async fn step(&mut self) -> PartResult {
         let Self { backfills, link } = &*self;
-        let settings = backfill::Settings {
+        let settings = backfill::BackfillSettings {
             task: &backfills.task,
             rules: backfills.objects.tables(),
             tables: &backfills.task_tables,
@@ -185,7 +185,8 @@ impl RepeatingPart for TableReads {
             repair_pause: TIMING.automatic_repair,
             has_small_inputs: fault_point::is_enabled(SMALL_INPUTS),
         };
-        let reads = Box::pin(backfill::run(settings, Executor::new(backfills, link.clone())));
+        let reads =
+            Box::pin(backfill::run(settings, BackfillExecutor::new(backfills, link.clone())));
         tokio::join!(join::run(backfills, link), reads, backfills.ask_leader());
         Ok(None)
     }

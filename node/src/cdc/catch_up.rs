@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_cdc::replication::catch_up::{self, Limits, StreamReason};
+use tidewire_cdc::replication::catch_up::{self, CatchUpLimits, StreamReason};
 use tidewire_cdc::values::facts::ServerFacts;
-use tidewire_postgres::replication::catch_up::{CatchUp, Event};
-use tidewire_postgres::{ReplicationClient, Source, Sql, server};
+use tidewire_postgres::replication::catch_up::{CatchUpEvent, CatchUpSettings};
+use tidewire_postgres::{ReplicationClient, SourceConnector, Sql, server};
 use tidewire_shared::documents::spec::{CatchUpMode, PostgresTask};
 use tidewire_shared::{ByteSize, Fault};
 use tidewire_supervisor::fault_point;
@@ -28,7 +28,7 @@ pub(super) fn is_wanted(task: &PostgresTask) -> bool {
 
 /// Whether reading a backlog by SQL is safe on this server, and worthwhile on this connection.
 pub(super) async fn is_suitable(
-    source: &Source,
+    source: &SourceConnector,
     sql: &Sql,
     server: &ServerFacts,
     stream: &ReplicationClient,
@@ -38,12 +38,12 @@ pub(super) async fn is_suitable(
 }
 
 /// Returns the permission for one pipeline to read its backlog by SQL.
-pub(super) fn permit(source: &Source, context: &ShardContext) -> CatchUp {
+pub(super) fn permit(source: &SourceConnector, context: &ShardContext) -> CatchUpSettings {
     let is_small = fault_point::is_enabled(SMALL_BACKLOGS);
-    let limits = if is_small { Limits::SMALL } else { Limits::default() };
+    let limits = if is_small { CatchUpLimits::SMALL } else { CatchUpLimits::default() };
     let not_before = context.state.lock().streams_until.unwrap_or_else(Instant::now);
     let reporter = Reporter { context: context.clone(), suspension: limits.suspension };
-    CatchUp {
+    CatchUpSettings {
         source: source.clone(),
         limits,
         not_before,
@@ -58,25 +58,27 @@ struct Reporter {
 }
 
 impl Reporter {
-    fn report(&self, event: Event) {
+    fn report(&self, event: CatchUpEvent) {
         let ShardContext { telemetry, kill, state, .. } = &self.context;
-        telemetry.status.update(|report| report.reads_by_sql = matches!(event, Event::Began(_)));
+        telemetry
+            .status
+            .update(|report| report.reads_by_sql = matches!(event, CatchUpEvent::Began(_)));
         match &event {
-            Event::Declined(StreamReason::Near) => {}
-            Event::Declined(reason) => {
+            CatchUpEvent::Declined(StreamReason::Near) => {}
+            CatchUpEvent::Declined(reason) => {
                 if state.lock().declined.replace(*reason) != Some(*reason) {
                     telemetry.log.info(format!("the backlog is streamed, because {reason}"));
                 }
             }
-            Event::Began(backlog) => {
+            CatchUpEvent::Began(backlog) => {
                 state.lock().declined = None;
                 let size = ByteSize(*backlog).rounded();
                 telemetry.log.info(format!("reading a backlog of {size} of WAL by SQL"));
             }
-            Event::Ended(lsn, reason) => {
+            CatchUpEvent::Ended(lsn, reason) => {
                 telemetry.log.info(format!("streaming again from {lsn}, because {reason}"));
             }
-            Event::Refused(fault) | Event::Failed(fault) => {
+            CatchUpEvent::Refused(fault) | CatchUpEvent::Failed(fault) => {
                 let seconds = self.suspension.as_secs();
                 state.lock().streams_until = Some(Instant::now() + self.suspension);
                 telemetry.log.notice(format!(
@@ -87,7 +89,7 @@ impl Reporter {
 
         // Restart the pipeline after a failed read, so that startup checks whether the source or
         // the task's ownership has a problem too.
-        if matches!(event, Event::Failed(_)) {
+        if matches!(event, CatchUpEvent::Failed(_)) {
             kill.restart(RestartReason::FailedCatchUp);
         }
     }

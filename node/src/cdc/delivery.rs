@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
-use tidewire_cdc::replication::progress::{Progress, StreamPosition};
+use tidewire_cdc::replication::progress::{CdcProgress, StreamPosition};
 use tidewire_cdc::stream::catalog::SchemaChange;
-use tidewire_cdc::stream::encode::{EncodeError, EncodedBatch, Record as Encoded};
+use tidewire_cdc::stream::encode::{EncodeError, EncodedBatch, EncodedRecord};
 use tidewire_cdc::stream::snapshot::awaits_reconnect;
-use tidewire_delivery::pacing::{Backlog, MAX_COMMIT_INTERVAL};
-use tidewire_kafka::{Headers, Record};
+use tidewire_delivery::pacing::{MAX_COMMIT_INTERVAL, SourceLag};
+use tidewire_kafka::{ProducerHeaders, ProducerRecord};
 use tidewire_postgres::Feedback;
 use tidewire_shared::status::report::{Counters, PositionHint};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TableActivity, TableOid};
@@ -21,11 +21,11 @@ use super::dead_letters::DeadLetterReporter;
 use super::monitor::WalEnd;
 use super::state::ShardContext;
 use crate::clock::now_ms;
-use crate::runtime::delivery::{BatchOutcome, RouteWriter, Writer};
+use crate::runtime::delivery::{BatchOutcome, RouteWriter, TransactionWriter};
 use crate::runtime::exit::RestartReason;
-use crate::runtime::pool::Pool;
+use crate::runtime::pool::BatchPool;
 use crate::runtime::positions::SealedPosition;
-use crate::runtime::sink::{Outgoing, Sink};
+use crate::runtime::sink::{OutgoingRecord, Sink};
 use crate::runtime::status::CommitStats;
 use crate::runtime::telemetry::ShardTelemetry;
 
@@ -34,7 +34,7 @@ const WAL_END_MAX_AGE_MS: i64 = 2_500;
 
 /// Writes encoded PostgreSQL changes to the sink.
 pub(crate) struct PostgresWriter {
-    progress: Progress,
+    progress: CdcProgress,
     /// The source incarnation for identity headers, or `None` for the first incarnation.
     incarnation: Option<String>,
     feedback: Feedback,
@@ -44,7 +44,7 @@ pub(crate) struct PostgresWriter {
     source_end: watch::Receiver<WalEnd>,
     context: ShardContext,
     tables: TableStatus,
-    pool: Pool<Box<EncodedBatch>>,
+    pool: BatchPool<Box<EncodedBatch>>,
     dead_letters: DeadLetterReporter,
     /// Statistics of the uncommitted records.
     pending: Pending,
@@ -83,13 +83,13 @@ struct Pending {
 
 /// The inputs of [`PostgresWriter::new`].
 pub(crate) struct PostgresWriterParts {
-    pub(crate) progress: Progress,
+    pub(crate) progress: CdcProgress,
     pub(crate) feedback: Feedback,
     pub(crate) stream_lsn: watch::Sender<Lsn>,
     pub(crate) source_end: watch::Receiver<WalEnd>,
     pub(crate) context: ShardContext,
     pub(crate) tables: TableStatus,
-    pub(crate) pool: Pool<Box<EncodedBatch>>,
+    pub(crate) pool: BatchPool<Box<EncodedBatch>>,
     pub(crate) dead_letters: DeadLetterReporter,
     pub(crate) atomic: bool,
     /// The LSN that has already been confirmed to the source as persisted.
@@ -133,9 +133,9 @@ impl PostgresWriter {
     fn send<'b>(
         &'b self,
         batch: &'b EncodedBatch,
-        record: &Encoded,
+        record: &EncodedRecord,
         headers: &mut Vec<(&'b str, Option<&'b [u8]>)>,
-        writer: &mut Writer,
+        writer: &mut TransactionWriter,
     ) -> Result<(), Fault> {
         let invalid_index =
             || Fault::new(FaultKind::Internal, "record", "has no topic or no value");
@@ -153,16 +153,21 @@ impl PostgresWriter {
                 self.incarnation.as_ref().map(|text| ("tw.inc", Some(text.as_bytes())));
             identity.chain(incarnation).chain(headers.iter().copied()).collect()
         });
-        let headers = Headers::Pairs(with_identity.as_ref().unwrap_or(headers));
+        let headers = ProducerHeaders::Pairs(with_identity.as_ref().unwrap_or(headers));
         let value = (!record.tombstone).then_some(value);
         let tag = Some(partition as usize * self.topics.len() + topic);
-        let record = Record { partition, key, value, headers, tag, ..Record::default() };
-        writer.send(&Outgoing { topic, record })
+        let record =
+            ProducerRecord { partition, key, value, headers, tag, ..ProducerRecord::default() };
+        writer.send(&OutgoingRecord { topic, record })
     }
 
     /// Advances the pending position to the end of a batch. Returns whether to commit it
     /// immediately.
-    fn accept(&mut self, batch: &EncodedBatch, writer: &mut Writer) -> Result<bool, Fault> {
+    fn accept(
+        &mut self,
+        batch: &EncodedBatch,
+        writer: &mut TransactionWriter,
+    ) -> Result<bool, Fault> {
         let end = &batch.end;
         self.progress.advance_slot_restart(self.source_end.borrow().slot_restart);
         self.progress.note_rejections(&batch.warned_tables, &batch.rejected_tables);
@@ -252,7 +257,7 @@ impl PostgresWriter {
     }
 
     /// Confirms the latest persisted LSN to the source, which can then release WAL.
-    fn confirm(&mut self, writer: &Writer) -> Result<(), Fault> {
+    fn confirm(&mut self, writer: &TransactionWriter) -> Result<(), Fault> {
         if let Some((newest, _)) = self.unpersisted.back() {
             let serial = writer.sink.persisted_serial(*newest);
             while let Some((_, lsn)) =
@@ -268,7 +273,7 @@ impl PostgresWriter {
     }
 
     /// Reports whether everything up to the last polled WAL end is durable.
-    fn report_caught_up(&self, writer: &Writer) {
+    fn report_caught_up(&self, writer: &TransactionWriter) {
         let WalEnd { lsn: source_end, at_ms, .. } = *self.source_end.borrow();
         let inside = self.progress.accepted().position().inside.is_some();
         // The WAL end is unknown before the first poll and while the source is unresponsive.
@@ -292,17 +297,17 @@ impl RouteWriter for PostgresWriter {
     fn write_batch(
         &mut self,
         batch: Box<EncodedBatch>,
-        writer: &mut Writer,
+        writer: &mut TransactionWriter,
     ) -> Result<BatchOutcome, Fault> {
         for (SchemaChange { key, value }, topic) in
             batch.schema_changes.iter().zip(self.schema_topic.into_iter().cycle())
         {
-            let record = Record {
+            let record = ProducerRecord {
                 key: Some(key.as_bytes()),
                 value: Some(value.as_bytes()),
-                ..Record::default()
+                ..ProducerRecord::default()
             };
-            writer.send(&Outgoing { topic, record })?;
+            writer.send(&OutgoingRecord { topic, record })?;
         }
         let mut headers = Vec::new();
         for record in &batch.records {
@@ -335,14 +340,14 @@ impl RouteWriter for PostgresWriter {
         &self.context.telemetry
     }
 
-    fn backlog(&self) -> Backlog {
+    fn backlog(&self) -> SourceLag {
         // Use catch-up mode for a snapshot only while no streamed changes are pending, so that
         // changes do not wait for that mode's large transactions.
         if self.pending.has_snapshot_rows && !self.pending.has_changes {
-            return Backlog::CatchUp;
+            return SourceLag::CatchUp;
         }
         let source_end = self.server_end.max(self.source_end.borrow().lsn);
-        Backlog::between(self.received, source_end)
+        SourceLag::between(self.received, source_end)
     }
 
     fn in_atomic_transaction(&self) -> bool {
@@ -380,7 +385,11 @@ impl RouteWriter for PostgresWriter {
         self.take_acknowledged(sink);
     }
 
-    fn committed(&mut self, at: Option<PositionHint>, writer: &Writer) -> Result<(), Fault> {
+    fn committed(
+        &mut self,
+        at: Option<PositionHint>,
+        writer: &TransactionWriter,
+    ) -> Result<(), Fault> {
         let pending = std::mem::take(&mut self.pending);
         let position = self.progress.committed(writer.elapsed())?.position();
         self.tables.committed(position);
@@ -408,7 +417,7 @@ impl RouteWriter for PostgresWriter {
         self.confirm(writer)
     }
 
-    fn idle(&mut self, writer: &Writer) -> Result<bool, Fault> {
+    fn idle(&mut self, writer: &TransactionWriter) -> Result<bool, Fault> {
         self.log_dead_letters();
         self.confirm(writer)?;
         let commit_now = writer.is_committed()

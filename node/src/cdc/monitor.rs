@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::ArbiterHandle;
-use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::stream::snapshot::TaskTable;
-use tidewire_kafka::Settings;
-use tidewire_postgres::{Feedback, Source};
+use tidewire_kafka::KafkaSettings;
+use tidewire_postgres::{Feedback, SourceConnector};
 use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::{Lsn, TableOid};
 use tokio::sync::{Notify, watch};
@@ -50,19 +50,19 @@ pub(crate) struct WalEnd {
 /// What the monitors of a PostgreSQL source share.
 pub(crate) struct SourceMonitor {
     /// The primary.
-    pub(crate) source: Source,
+    pub(crate) source: SourceConnector,
     /// The server with the slot, unless that is the primary.
-    pub(crate) standby: Option<Source>,
+    pub(crate) standby: Option<SourceConnector>,
     pub(crate) slot: String,
     /// Identifies this shard's sessions on the server.
-    pub(crate) owner: Owner,
+    pub(crate) owner: SessionOwner,
     pub(crate) task: PostgresTask,
     /// The tables that had a changelog at startup.
     pub(crate) changelogs: BTreeSet<TableOid>,
     pub(crate) feedback: Feedback,
     pub(crate) objects: Arc<SourceObjects>,
     pub(crate) task_tables: Arc<[TaskTable]>,
-    pub(crate) target: Settings,
+    pub(crate) target: KafkaSettings,
     /// All topics that the task writes to.
     pub(crate) topics: BTreeSet<String>,
     pub(crate) tables: TableStatus,
@@ -86,7 +86,7 @@ impl SourceMonitor {
         pipeline.spawn_periodic(arbiter, jobs, hosts);
     }
 
-    fn slot_source(&self) -> &Source {
+    fn slot_source(&self) -> &SourceConnector {
         self.standby.as_ref().unwrap_or(&self.source)
     }
 }

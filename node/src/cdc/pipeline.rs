@@ -30,16 +30,16 @@ use actix::prelude::{Arbiter, ArbiterHandle};
 pub(super) use decode::DecodeInput;
 use decode::DecodeStage;
 use encode::EncodeStage;
-pub(super) use encode::Encoding;
-pub(super) use fetch::Fetcher;
-pub(super) use finish::Finish;
+pub(super) use encode::TaskEncoder;
+pub(super) use fetch::ValueFetcher;
+pub(super) use finish::PipelineFinish;
 pub(super) use heartbeat::HeartbeatWriter;
 use source::{SourceStage, Ticker};
-use tidewire_cdc::stream::decode::Decoder;
+use tidewire_cdc::stream::decode::ChangeDecoder;
 use tidewire_cdc::stream::encode::EncodedBatch;
-use tidewire_postgres::{ChangeReader, Source};
+use tidewire_postgres::{ChangeReader, SourceConnector};
 use tokio::sync::mpsc;
-pub(super) use truncate::Truncates;
+pub(super) use truncate::TruncateHandler;
 
 use super::backfill::{Backfills, TrackerLink};
 use super::delivery::PostgresWriter;
@@ -48,31 +48,31 @@ use super::state::ShardContext;
 use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::pipeline::Pipeline;
-use crate::runtime::pool::Pool;
+use crate::runtime::pool::BatchPool;
 
 /// The number of batches that can wait for the produce actor.
 const QUEUED_BATCHES: usize = 2;
 
 /// The components of a PostgreSQL pipeline.
 pub(crate) struct PostgresParts {
-    pub(crate) source: Source,
+    pub(crate) source: SourceConnector,
     pub(crate) context: ShardContext,
     pub(crate) reader: ChangeReader,
     pub(crate) backfills: Backfills,
-    pub(crate) decoder: Decoder,
-    pub(crate) truncates: Truncates,
-    pub(crate) encoding: Encoding,
+    pub(crate) decoder: ChangeDecoder,
+    pub(crate) truncates: TruncateHandler,
+    pub(crate) encoding: TaskEncoder,
     /// The interval of heartbeat records, if the task writes them.
     pub(crate) tick: Option<Duration>,
     pub(crate) delivery: DeliveryParts<PostgresWriter>,
     /// Recycles encoded batches from the produce actor to the encode stage.
-    pub(crate) pool: Pool<Box<EncodedBatch>>,
+    pub(crate) pool: BatchPool<Box<EncodedBatch>>,
     pub(crate) source_monitor: SourceMonitor,
     pub(crate) target_monitor: TargetMonitor,
     pub(crate) heartbeat: Option<HeartbeatWriter>,
     /// Set if the task fetches the TOAST values that updates omit.
-    pub(crate) fetcher: Option<Fetcher>,
-    pub(crate) finish: Finish,
+    pub(crate) fetcher: Option<ValueFetcher>,
+    pub(crate) finish: PipelineFinish,
 }
 
 /// Starts the parts of a CDC pipeline, from the target to the source. The parts that read rows run
@@ -86,7 +86,7 @@ pub(crate) fn build_postgres(
     let context = parts.context;
     let ShardContext { telemetry, kill, .. } = context.clone();
     let mut pipeline = Pipeline::new(kill.clone());
-    let changes = Pool::new();
+    let changes = BatchPool::new();
 
     let (produce, batches) = mpsc::channel(QUEUED_BATCHES);
     pipeline.spawn_produce(parts.delivery, batches);

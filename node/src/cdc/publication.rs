@@ -1,4 +1,4 @@
-//! Resolves the tables of a [`Selection`], and keeps the shard's [`Publications`] in line with
+//! Resolves the tables of a [`TableSelection`], and keeps the shard's [`Publications`] in line with
 //! them.
 
 mod change;
@@ -22,7 +22,7 @@ use tidewire_cdc::replication::publish::{
 use tidewire_cdc::stream::snapshot::{TaskTable, UnpublishedTable};
 use tidewire_cdc::tables::changelog;
 use tidewire_cdc::tables::objects::{ListedTable, TopicNames};
-use tidewire_cdc::tables::relation::Purpose;
+use tidewire_cdc::tables::relation::RelationPurpose;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::tables::table_state::RestrictionChange;
 use tidewire_cdc::values::facts::TableFacts;
@@ -30,17 +30,17 @@ use tidewire_postgres::{Sql, catalog, publication};
 use tidewire_shared::documents::spec::{PostgresTask, TableName};
 use tidewire_shared::{Fault, FaultKind, ShardId, TableOid};
 
-use self::change::Change;
+use self::change::PublicationChange;
 use self::current::CurrentPublication;
 use self::deferred::{DeferredTables, deferrable};
 use self::set::{Publication, Publications};
-use super::selection::{Listing, Selection};
-use crate::runtime::assignment::Assignment;
+use super::selection::{TableListing, TableSelection};
+use crate::runtime::assignment::ShardAssignment;
 
 /// The tables and publications that a shard replicates.
 #[derive(Clone, Debug)]
 pub(crate) struct SourceObjects {
-    selection: Arc<Selection>,
+    selection: Arc<TableSelection>,
     pub(crate) publications: Publications,
     tables: TaskTables,
     /// Tables that are excluded from `tables` until they can be published.
@@ -71,7 +71,7 @@ pub(crate) struct MissingTopic {
 
 impl SourceObjects {
     pub(crate) fn new(spec: &PostgresTask, shard: &ShardId) -> Self {
-        let selection = Selection::new(spec, Some(shard));
+        let selection = TableSelection::new(spec, Some(shard));
         Self {
             publications: Publications::new(&selection),
             selection: Arc::new(selection),
@@ -87,7 +87,7 @@ impl SourceObjects {
     }
 
     /// Like [`Self::new`], for the owner of a shard.
-    pub(crate) fn for_assignment(spec: &PostgresTask, assignment: &Assignment) -> Self {
+    pub(crate) fn for_assignment(spec: &PostgresTask, assignment: &ShardAssignment) -> Self {
         let mut objects = Self::new(spec, &assignment.shard);
         objects.publications.acknowledged.clone_from(&assignment.acknowledged);
         objects.publications.may_publish_generated = assignment.may_publish_generated;
@@ -106,7 +106,7 @@ impl SourceObjects {
         let stored = self.publications.stored.as_ref().and_then(|position| position.tables.clone());
         let listing = self.survey(sql, &stored.unwrap_or_default()).await?;
         self.restricted = listing.restricted_tables();
-        let Listing { tables: listed, excluded_partitions, left_out, restrictions } = listing;
+        let TableListing { tables: listed, excluded_partitions, left_out, restrictions } = listing;
         self.left_out = left_out;
         self.restriction_changes = restrictions.changes;
 
@@ -229,7 +229,7 @@ impl SourceObjects {
                 // The publication comment must record the last transaction that altered it.
                 alignment.publish |= restored || !existing.via_root;
                 // Apply even an empty alignment, to rewrite the publication comment.
-                changes.push(Change::new(name, plan, Some(alignment)));
+                changes.push(PublicationChange::new(name, plan, Some(alignment)));
             }
         }
 
@@ -265,7 +265,7 @@ impl SourceObjects {
         let missing =
             self.publications.list.iter().filter(|publication| publication.observed.is_none());
         let missing: Vec<_> = missing
-            .map(|publication| Change::new(&publication.name, &publication.plan, None))
+            .map(|publication| PublicationChange::new(&publication.name, &publication.plan, None))
             .collect();
         if !self.publications.managed
             && let Some(first) = missing.first()
@@ -330,7 +330,7 @@ impl SourceObjects {
             let align = |plan: &PublicationPlan| {
                 current.as_ref().map(|current| current.align(plan, position)).transpose()
             };
-            let mut change = Change::new(name, plan, align(plan)?);
+            let mut change = PublicationChange::new(name, plan, align(plan)?);
             if plan.publish.update {
                 let unsafe_tables = self.unsafe_tables(sql, change.added()).await?;
 
@@ -355,7 +355,7 @@ impl SourceObjects {
                 if !new.is_empty() {
                     let mut rest = plan.clone();
                     rest.tables.retain(|table| !new.iter().any(|(name, _)| *name == table.name));
-                    change = Change::new(name, &rest, align(&rest)?);
+                    change = PublicationChange::new(name, &rest, align(&rest)?);
                 }
                 let named =
                     unsafe_tables.iter().filter(|refused| self.tables.names_explicitly(&refused.0));
@@ -400,7 +400,11 @@ impl SourceObjects {
 
     /// Applies the changes unless one would make the application's statements fail. Repeats that
     /// precheck because an unreachable target can delay the first start by hours.
-    async fn check_and_apply(&mut self, sql: &mut Sql, changes: &[Change]) -> Result<(), Fault> {
+    async fn check_and_apply(
+        &mut self,
+        sql: &mut Sql,
+        changes: &[PublicationChange],
+    ) -> Result<(), Fault> {
         for change in changes.iter().filter(|change| change.plan.publish.update) {
             let unsafe_tables = self.unsafe_tables(sql, change.added()).await?;
             if let Some((_, fault)) = unsafe_tables.first() {
@@ -410,7 +414,7 @@ impl SourceObjects {
         self.apply(sql, changes).await
     }
 
-    async fn apply(&mut self, sql: &Sql, changes: &[Change]) -> Result<(), Fault> {
+    async fn apply(&mut self, sql: &Sql, changes: &[PublicationChange]) -> Result<(), Fault> {
         if changes.is_empty() {
             return Ok(());
         }
@@ -432,7 +436,7 @@ impl SourceObjects {
                 name,
                 topic,
                 inserts,
-                is_outbox: rule.purpose != Purpose::Table,
+                is_outbox: rule.purpose != RelationPurpose::Table,
                 keys,
             })
         });

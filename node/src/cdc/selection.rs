@@ -6,7 +6,7 @@ mod restricted;
 
 use std::collections::BTreeMap;
 
-use tidewire_cdc::checks::assess::{Assessor, ProblemKind, TableProblem};
+use tidewire_cdc::checks::assess::{Assessor, TableProblem, TableProblemKind};
 use tidewire_cdc::replication::publish::publishes_roots;
 use tidewire_cdc::stream::catalog::ReviewedRestrictions;
 use tidewire_cdc::stream::snapshot::UnpublishedTable;
@@ -21,7 +21,7 @@ use tidewire_shared::{Fault, FaultKind, SecretRef, ShardId, TableOid};
 
 /// The settings of a task that determine which tables it replicates.
 #[derive(Debug)]
-pub(crate) struct Selection {
+pub(crate) struct TableSelection {
     pub(crate) task: PostgresTask,
     pub(crate) rules: Vec<ObjectRule>,
     /// The names of the main publication and, if that is managed, of the insert-only one.
@@ -30,22 +30,22 @@ pub(crate) struct Selection {
 
 /// The tables of the source.
 #[derive(Default)]
-pub(crate) struct Listing {
+pub(crate) struct TableListing {
     /// The tables that patterns may match.
     pub(crate) tables: Vec<ListedTable>,
     pub(crate) excluded_partitions: ExcludedPartitions,
     pub(crate) left_out: Vec<UnpublishedTable>,
-    /// Empty until [`Selection::review_restrictions`].
+    /// Empty until [`TableSelection::review_restrictions`].
     pub(crate) restrictions: ReviewedRestrictions,
 }
 
 /// The problems of some tables.
 #[derive(Default)]
-pub(crate) struct Problems(pub(crate) BTreeMap<TableName, Vec<TableProblem>>);
+pub(crate) struct TableProblems(pub(crate) BTreeMap<TableName, Vec<TableProblem>>);
 
-impl Problems {
+impl TableProblems {
     /// Returns an error for each table that has some of these kinds of problems.
-    pub(crate) fn faults(&self, kinds: &[ProblemKind]) -> Vec<(TableName, Fault)> {
+    pub(crate) fn faults(&self, kinds: &[TableProblemKind]) -> Vec<(TableName, Fault)> {
         let tables = self.0.iter();
         tables
             .filter_map(|(name, problems)| {
@@ -55,7 +55,7 @@ impl Problems {
     }
 }
 
-impl Selection {
+impl TableSelection {
     /// Creates the table selection of a task. `shard` is `None` for a task that has not been
     /// created yet, and so has no managed publications.
     pub(crate) fn new(task: &PostgresTask, shard: Option<&ShardId>) -> Self {
@@ -85,7 +85,7 @@ impl Selection {
         &self,
         sql: &mut Sql,
         waits: impl Fn(&ListedTable) -> bool,
-    ) -> Result<Listing, Fault> {
+    ) -> Result<TableListing, Fault> {
         // Debezium counts `spatial_ref_sys` of PostGIS among the system tables, and excludes a
         // partition only by its own name.
         let follows_debezium = self.task.format.debezium.debezium_version.is_some();
@@ -121,7 +121,12 @@ impl Selection {
                 listed.retain(|table| published.contains_key(&table.name));
             }
         }
-        Ok(Listing { tables: listed, excluded_partitions, left_out, ..Listing::default() })
+        Ok(TableListing {
+            tables: listed,
+            excluded_partitions,
+            left_out,
+            ..TableListing::default()
+        })
     }
 
     async fn fetch_publications(&self, sql: &Sql) -> Result<Vec<PublicationFacts>, Fault> {
@@ -139,8 +144,8 @@ impl Selection {
         sql: &mut Sql,
         names: &[TableName],
         publications: Vec<&PublicationFacts>,
-    ) -> Result<Problems, Fault> {
-        let mut problems = Problems::default();
+    ) -> Result<TableProblems, Fault> {
+        let mut problems = TableProblems::default();
         if names.is_empty() {
             return Ok(problems);
         }

@@ -13,26 +13,26 @@ mod topics;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use parts::PipelineBuilder;
-pub(crate) use rewind::{Goal, StoppedShard};
+use parts::CdcPipelineBuilder;
+pub(crate) use rewind::{RepositionGoal, StoppedCdcShard};
 use source::SourceSide;
 use tidewire_cdc::checks::topic_settings::{compactable_topics, compacts_topics, limits_of};
 use tidewire_cdc::stream::encode::{DeadLetterTopic, TopicLimits};
 use tidewire_cdc::tables::objects::{TopicNames, topic_patterns};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_delivery::facts::TopicFacts;
-use tidewire_delivery::startup::{Fact, PinPolicy, Start, accepted_changes};
+use tidewire_delivery::startup::{PinPolicy, StartupFact, StreamStart, accepted_changes};
 use tidewire_kafka::Idempotence;
-use tidewire_postgres::Source;
+use tidewire_postgres::SourceConnector;
 use tidewire_proto::position::v1::SourceDatabase;
 use tidewire_shared::documents::spec::{BadRecord, PostgresTask};
 use tidewire_shared::{ByteSize, ClusterId, Fault, NodeName, PgPosition};
-use topics::{Demand, TargetTopics};
+use topics::{ResolvedTopics, TopicDemand};
 
 use super::pipeline::PostgresParts;
 use super::state::{CdcState, OtherTasks, ShardContext};
 use crate::lease::Lease;
-use crate::runtime::assignment::Assignment;
+use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::monitor::SharedLogEnds;
 use crate::runtime::startup::RouteStartup;
@@ -62,7 +62,7 @@ pub(crate) struct PostgresStartup<'a> {
 impl<'a> PostgresStartup<'a> {
     pub(crate) fn new(
         task: &'a PostgresTask,
-        assignment: &Assignment,
+        assignment: &ShardAssignment,
         cluster: &ClusterId,
         node: &NodeName,
         state: CdcState,
@@ -87,7 +87,7 @@ impl<'a> PostgresStartup<'a> {
 /// Creates the target side of a shard.
 fn target(
     task: &PostgresTask,
-    assignment: &Assignment,
+    assignment: &ShardAssignment,
     cluster: &ClusterId,
     node: &NodeName,
     log_ends: SharedLogEnds,
@@ -111,7 +111,7 @@ fn target(
 
 /// Connects to the database once and ignores the result.
 pub(crate) async fn warm_up(task: &PostgresTask) {
-    if let Ok(source) = Source::new(&task.source, "tidewire-prepare") {
+    if let Ok(source) = SourceConnector::new(&task.source, "tidewire-prepare") {
         drop(source.writable().await);
     }
 }
@@ -141,7 +141,7 @@ impl RouteStartup for PostgresStartup<'_> {
     async fn verify_topics(
         &mut self,
         known: Option<PgPosition>,
-    ) -> Result<Fact<PgPosition>, Fault> {
+    ) -> Result<StartupFact<PgPosition>, Fault> {
         let pinned = self.target.pins.iter().map(|pin| &pin.name);
         let topic_names = TopicNames::resume(self.task, known.as_ref(), pinned);
         let (mut tables, upgraded) = self.source.resolve(topic_names).await?;
@@ -152,11 +152,11 @@ impl RouteStartup for PostgresStartup<'_> {
         } else {
             BTreeSet::new()
         };
-        let TargetTopics { mut described, missing } = topics::resolve(
+        let ResolvedTopics { mut described, missing } = topics::resolve(
             self.task,
             &mut self.target,
             &mut tables,
-            Demand { streamed, routed, known: self.known_topics.clone() },
+            TopicDemand { streamed, routed, known: self.known_topics.clone() },
             compactable,
             known.as_ref(),
             self.owner_check.clone(),
@@ -179,7 +179,7 @@ impl RouteStartup for PostgresStartup<'_> {
             existing.map(|facts| (facts.name.clone(), limits_of(self.task, facts))).collect();
         self.known_topics = described.iter().filter_map(|(_, facts)| facts.clone()).collect();
         if self.target.fit_batches(self.known_topics.iter().map(TopicFacts::max_batch_bytes)) {
-            return Ok(Fact::ProducerLost);
+            return Ok(StartupFact::ProducerLost);
         }
         self.tables = tables;
         self.log_lines.extend(refusal);
@@ -187,28 +187,34 @@ impl RouteStartup for PostgresStartup<'_> {
 
         // The claim pins the new topics, so it must also say which tables they are for.
         let Some(mut position) = upgraded.or(known) else {
-            return Ok(Fact::TopicsFetched(described));
+            return Ok(StartupFact::TopicsFetched(described));
         };
         if let Some(stored) = &mut position.tables {
             Arc::make_mut(stored).topic_origins =
                 Arc::new(self.tables.topic_names().origins().clone());
         }
-        Ok(Fact::PositionAmended(described, position))
+        Ok(StartupFact::PositionAmended(described, position))
     }
 
-    async fn prepare_source(&mut self) -> Result<Fact<PgPosition>, Fault> {
+    async fn prepare_source(&mut self) -> Result<StartupFact<PgPosition>, Fault> {
         self.source.ensure_publication().await
     }
 
-    async fn find_start(&mut self, telemetry: &ShardTelemetry) -> Result<Fact<PgPosition>, Fault> {
+    async fn find_start(
+        &mut self,
+        telemetry: &ShardTelemetry,
+    ) -> Result<StartupFact<PgPosition>, Fault> {
         self.source.ensure_slot(telemetry).await
     }
 
-    async fn take_source(&mut self) -> Result<Fact<PgPosition>, Fault> {
+    async fn take_source(&mut self) -> Result<StartupFact<PgPosition>, Fault> {
         self.source.take_slot().await
     }
 
-    async fn verify_source(&mut self, position: &PgPosition) -> Result<Fact<PgPosition>, Fault> {
+    async fn verify_source(
+        &mut self,
+        position: &PgPosition,
+    ) -> Result<StartupFact<PgPosition>, Fault> {
         self.source.verify(position).await
     }
 
@@ -220,7 +226,7 @@ impl RouteStartup for PostgresStartup<'_> {
 
     async fn into_parts(
         self,
-        start: Start<PgPosition>,
+        start: StreamStart<PgPosition>,
         telemetry: &ShardTelemetry,
         lease: Lease,
     ) -> Result<Self::Parts, Fault> {
@@ -236,7 +242,7 @@ impl RouteStartup for PostgresStartup<'_> {
             state,
             size_limit: target.size_limit.clone(),
         };
-        let parts = PipelineBuilder { task, tables, topic_limits, start, context, other_tasks }
+        let parts = CdcPipelineBuilder { task, tables, topic_limits, start, context, other_tasks }
             .build(target, stream, found, lease)
             .await?;
         let suffix = match incarnation {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidewire_cdc::checks::backfill::periodic::{Attempt, ChangeCounts, is_busy};
+use tidewire_cdc::checks::backfill::periodic::{ChangeCounts, ComparisonAttempt, is_busy};
 use tidewire_cdc::replication::catch_up::StreamReason;
 use tidewire_cdc::replication::topology::CopyTracker;
 use tidewire_cdc::tables::table_rules::TaskTables;
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::verify::{PeriodicCheck, RepairComparison};
-use crate::leader::Leader;
+use crate::leader::LeaderClient;
 use crate::runtime::delivery::SharedSizeLimit;
 use crate::runtime::exit::RestartReason;
 use crate::runtime::kill::KillSwitch;
@@ -73,7 +73,7 @@ pub(super) struct State {
     pub(super) comparison: Option<RepairComparison>,
     /// The scheduled comparison. It outlives a restart too, because it can take longer than the
     /// time between two restarts.
-    pub(super) periodic_attempt: Option<Attempt>,
+    pub(super) periodic_attempt: Option<ComparisonAttempt>,
     /// The thread of the scheduled comparison, until it has a result.
     pub(super) periodic_check: Option<PeriodicCheck>,
     /// The changes of each table at the last poll of the source's statistics, and when that was.
@@ -155,7 +155,7 @@ impl CdcState {
 /// Asks the leader about the cluster's other tasks.
 #[derive(Clone)]
 pub(crate) struct OtherTasks {
-    pub(crate) leader: Leader,
+    pub(crate) leader: LeaderClient,
     /// The request that identifies the shard to the leader.
     pub(crate) request: ConfirmOwnershipRequest,
     /// The topics in the leader's last response.

@@ -1,15 +1,15 @@
 //! Recognizes the position records that a PostgreSQL task left under a cluster that has lost its
 //! data.
 
-use tidewire_cdc::replication::reconnect::Candidate;
+use tidewire_cdc::replication::reconnect::CandidateServer;
 use tidewire_cdc::tables::objects;
 use tidewire_delivery::precheck::owners::prefix_remedy;
-use tidewire_postgres::{SlotServer, Source, server};
+use tidewire_postgres::{SlotServer, SourceConnector, server};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::documents::spec::{OnSlotLoss, PostgresTask};
 use tidewire_shared::{Fault, FaultKind, PgPosition, Predecessor, ShardId};
 
-use super::selection::Selection;
+use super::selection::TableSelection;
 use super::startup::primary::Primary;
 use super::work_order::{SourceNames, identity, topics};
 use crate::runtime::work_order::invalid;
@@ -22,9 +22,9 @@ pub(crate) async fn are_related(
     task: &PostgresTask,
     records: &[PositionRecord],
 ) -> Result<Vec<bool>, Fault> {
-    let mut sql = Source::new(&task.source, APPLICATION_NAME)?.connect().await?;
+    let mut sql = SourceConnector::new(&task.source, APPLICATION_NAME)?.connect().await?;
     let source = identity(task, server::facts(&sql).await?.system_id);
-    let listed = Selection::new(task, None).list(&mut sql).await?;
+    let listed = TableSelection::new(task, None).list(&mut sql).await?;
     let tables = objects::resolve(&task.objects, &task.source.database, &listed)?;
     let mut topics = topics(task, &tables);
     // Compare only the tables' topics, because unrelated tasks often share a topic for dead letters
@@ -54,13 +54,13 @@ pub(crate) async fn check_same_server(
     let (position, recorded) =
         record.postgres.clone().zip(source_of(record)).ok_or_else(|| invalid("has no position"))?;
     let position = PgPosition::try_from(position).map_err(invalid)?;
-    let hosts = Source::new(&task.source, APPLICATION_NAME)?.writable().await?;
+    let hosts = SourceConnector::new(&task.source, APPLICATION_NAME)?.writable().await?;
     let Primary { source, sql, .. } = Primary::select(hosts, Some(&position)).await?;
     let (server, history) = source.history().await?;
     let slot = SlotServer::fetch_slot(&source, &sql, &slot_of(task, earlier)).await?;
 
     let current = identity(task, server.system_id);
-    let candidate = Candidate {
+    let candidate = CandidateServer {
         server: &server,
         history: &history,
         slot: slot.as_ref().filter(|slot| slot.database == task.source.database),
@@ -84,7 +84,7 @@ pub(crate) async fn slot_holder(
     earlier: &Predecessor,
 ) -> Result<Option<String>, Fault> {
     let name = slot_of(task, earlier);
-    let source = Source::new(&task.source, APPLICATION_NAME)?;
+    let source = SourceConnector::new(&task.source, APPLICATION_NAME)?;
     let sql = source.connect().await?;
     let pid = SlotServer::fetch_slot(&source, &sql, &name).await?.and_then(|slot| slot.active_pid);
     Ok(pid.map(|pid| format!("process {pid} streams from its slot {name}")))

@@ -34,19 +34,19 @@ pub(crate) use periodic::PeriodicCheck;
 pub(crate) use repair::{KeyFile, RepairComparison, RepairInput};
 pub(crate) use requests::RequestedDifferences;
 use requests::VerdictWriter;
-use table::Table;
-use target::{Target, Window};
-use tidewire_cdc::checks::backfill::Mode;
+use table::VerifiedTable;
+use target::{ComparisonWindow, TargetCluster};
+use tidewire_cdc::checks::backfill::ComparisonMode;
 use tidewire_cdc::checks::backfill::periodic::{GROUP_ROWS_MAX, GROUP_TOPICS_MAX};
 use tidewire_cdc::checks::verify::{Caveat, KeyFilter, format_obstacle};
 use tidewire_cdc::tables::objects::{TopicNames, may_write_to};
 use tidewire_cdc::tables::table_rules::TableRule;
 use tidewire_cdc::values::facts::ChildTable;
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_postgres::inheritance::uncaptured_children;
 use tidewire_postgres::server::flushed_end;
 use tidewire_postgres::snapshot::estimate_rows;
-use tidewire_postgres::{Source, Sql, catalog};
+use tidewire_postgres::{SourceConnector, Sql, catalog};
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::documents::spec::{KeyChange, PostgresTask, TableName};
@@ -56,7 +56,7 @@ pub(crate) use truncate::{TopicRows, TruncateReader};
 use super::publication::SourceObjects;
 use super::startup::primary::Primary;
 use super::work_order::{SourceNames, parse_postgres, source};
-use crate::runtime::verification::{self, Verification};
+use crate::runtime::verification::{self, VerificationState};
 use crate::runtime::work_order::first_shard;
 
 const WAIT_INTERVAL: Duration = Duration::from_millis(50);
@@ -71,9 +71,9 @@ pub(crate) fn start(
     let task = parse_postgres(order.spec.take())?;
     let shard = first_shard(&order.task_id)?;
     let source = source(cluster, &task, &shard)?;
-    let settings = Settings::new(&task.target, task.limits.record_bytes)?;
+    let settings = KafkaSettings::new(&task.target, task.limits.record_bytes)?;
 
-    verification::start(id, async move |verification: &Verification| {
+    verification::start(id, async move |verification: &VerificationState| {
         verification.progress("connecting".to_owned())?;
         let slot = SourceNames::new(&task, &shard).slot;
         let Primary { source, mut sql, .. } = Primary::of_stream(&source, &slot).await?;
@@ -85,7 +85,7 @@ pub(crate) fn start(
         let money_scale = Some(catalog::money_scale(&mut sql).await?);
         let task = &task;
         let sql = Some(sql);
-        let mut run = Run {
+        let mut run = TableVerification {
             verification,
             task,
             order,
@@ -94,7 +94,7 @@ pub(crate) fn start(
             sql,
             objects: Arc::new(objects),
             encoding: Arc::new(TablePositions { money_scale, ..TablePositions::default() }),
-            mode: Mode::Verify,
+            mode: ComparisonMode::Verify,
             keys: RefCell::default(),
             verdicts: VerdictWriter::of(&shard, id),
         };
@@ -109,19 +109,19 @@ pub(crate) fn start(
 }
 
 /// A running verification.
-struct Run<'a> {
-    verification: &'a Verification,
+struct TableVerification<'a> {
+    verification: &'a VerificationState,
     task: &'a PostgresTask,
     order: VerifyStart,
     request: pb::VerifyTaskRequest,
-    source: Source,
+    source: SourceConnector,
     /// The SQL connection. It is reopened if the server closes it while a topic is read.
     sql: Option<Sql>,
     objects: Arc<SourceObjects>,
     /// The state with which rows are encoded. A verification uses the database's decimal places of
     /// `money`, and so reports a difference if the task delivers another number of places.
     encoding: Arc<TablePositions>,
-    mode: Mode,
+    mode: ComparisonMode,
     /// The keys that are compared.
     keys: RefCell<KeyFilter>,
     /// Stores the results of `task verify`, if this node runs the task.
@@ -129,13 +129,13 @@ struct Run<'a> {
 }
 
 /// The tables to compare, by topic.
-type TablesByTopic = BTreeMap<String, Vec<Table>>;
+type TablesByTopic = BTreeMap<String, Vec<VerifiedTable>>;
 
-impl Run<'_> {
-    async fn compare_all(&mut self, settings: &Settings) -> Result<(), Fault> {
+impl TableVerification<'_> {
+    async fn compare_all(&mut self, settings: &KafkaSettings) -> Result<(), Fault> {
         let by_topic = self.select()?;
         self.verification.set_total(by_topic.values().map(Vec::len).sum());
-        let target = Target::new(settings)?;
+        let target = TargetCluster::new(settings)?;
         let sizes = self.sizes(&target, &by_topic).await?;
         for group in into_groups(by_topic, &sizes) {
             self.report(&target, group).await?;
@@ -146,7 +146,7 @@ impl Run<'_> {
     /// Estimates the rows and records of each topic that can be compared, if there are several.
     async fn sizes(
         &mut self,
-        target: &Target<'_>,
+        target: &TargetCluster<'_>,
         topics: &TablesByTopic,
     ) -> Result<HashMap<String, u64>, Fault> {
         let names = comparable(topics);
@@ -155,7 +155,7 @@ impl Run<'_> {
         }
         let oids: Vec<_> = topics.values().flatten().map(|table| table.oid).collect();
         let rows = estimate_rows(self.source.reconnect(&mut self.sql).await?, &oids).await?;
-        let size = |window: Window| {
+        let size = |window: ComparisonWindow| {
             let rows: u64 =
                 topics[&window.topic].iter().filter_map(|table| rows.get(&table.oid)).sum();
             (window.topic, rows + window.offsets)
@@ -166,7 +166,11 @@ impl Run<'_> {
     }
 
     /// Compares some topics together, and publishes the result of each table.
-    async fn report(&mut self, target: &Target<'_>, mut group: TablesByTopic) -> Result<(), Fault> {
+    async fn report(
+        &mut self,
+        target: &TargetCluster<'_>,
+        mut group: TablesByTopic,
+    ) -> Result<(), Fault> {
         let state = match &self.verdicts {
             Some(verdicts) => Some(verdicts.begin(group.values_mut().flatten()).await),
             None => None,
@@ -233,7 +237,7 @@ impl Run<'_> {
         rule: &TableRule,
         in_topic: &[TableName],
         oid: Option<TableOid>,
-    ) -> Table {
+    ) -> VerifiedTable {
         let later = Remedy::run("check that the table is streaming", "tidewire task get <task>")
             .then("verify again");
         let topic = self.objects.tables().topic_of(rule);
@@ -246,7 +250,8 @@ impl Run<'_> {
             // The decoder would also filter out every row of the scan.
             .or_else(|| (!rule.operations.insert).then(|| Caveat::OperationsFiltered.explain()))
             .or_else(|| {
-                (has_namesake && self.mode != Mode::Verify).then(|| Caveat::SharedTopic.explain())
+                (has_namesake && self.mode != ComparisonMode::Verify)
+                    .then(|| Caveat::SharedTopic.explain())
             });
         let is_pending = oid.is_some_and(|oid| self.order.pending_tables.contains(&oid.0));
         let obstacle = match chosen {
@@ -270,12 +275,12 @@ impl Run<'_> {
             (!all_operations).then_some(Caveat::OperationsFiltered),
         ];
 
-        Table {
+        VerifiedTable {
             caveats: caveats.into_iter().flatten().collect(),
             obstacle: obstacle.map(|(kind, why, remedy)| {
                 Fault::new(kind, format!("table {name}"), why).remedy(remedy)
             }),
-            ..Table::new(name.clone(), oid.unwrap_or_default())
+            ..VerifiedTable::new(name.clone(), oid.unwrap_or_default())
         }
     }
 
@@ -337,7 +342,7 @@ fn into_groups(topics: TablesByTopic, sizes: &HashMap<String, u64>) -> Vec<Table
     groups
 }
 
-fn is_comparable(tables: &[Table]) -> bool {
+fn is_comparable(tables: &[VerifiedTable]) -> bool {
     tables.iter().any(|table| table.obstacle.is_none())
 }
 

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::replication::topology::CopyTracker;
 use tidewire_cdc::values::facts::{SlotFacts, Topology};
 use tidewire_cdc::values::remedy::recover_remedy;
-use tidewire_postgres::hosts::Hosts;
-use tidewire_postgres::{Source, Sql, slot};
+use tidewire_postgres::hosts::HostConnections;
+use tidewire_postgres::{SourceConnector, Sql, slot};
 use tidewire_shared::documents::spec::{AtLimit, Managed, PostgresSource, WalBudget, WalState};
 use tidewire_shared::{ByteSize, Fault, FaultKind, Lsn, Problem, ProblemKind, Remedy, ShardId};
 
@@ -90,7 +90,7 @@ pub(crate) fn invalidation_problem(slot: &SlotFacts) -> Option<Problem> {
 /// # Errors
 /// `Internal` for any slot but the shard's managed one.
 /// `SourceBusy` if another client is streaming from it. Also returns connection errors.
-pub(crate) async fn drop_now(sql: &Sql, name: &str, owner: &Owner) -> Result<(), Fault> {
+pub(crate) async fn drop_now(sql: &Sql, name: &str, owner: &SessionOwner) -> Result<(), Fault> {
     check_ownership(name, &owner.shard)?;
     slot::free(sql, name, owner).await?;
     slot::drop(sql, name).await
@@ -99,7 +99,7 @@ pub(crate) async fn drop_now(sql: &Sql, name: &str, owner: &Owner) -> Result<(),
 /// Drops the stale copies of a managed slot, and removes them from `topology`. Returns a log line
 /// or an error for each.
 pub(crate) async fn drop_stale_copies(
-    hosts: &mut Hosts,
+    hosts: &mut HostConnections,
     topology: &mut Topology,
     copies: &CopyTracker,
     spec: &PostgresSource,
@@ -146,7 +146,7 @@ fn check_ownership(slot: &str, shard: &ShardId) -> Result<(), Fault> {
 
 /// Drops the slot of a stopping pipeline, retrying until the source allows it or the attempts run
 /// out.
-pub(crate) async fn drop_slot(source: Source, name: String, owner: Owner) {
+pub(crate) async fn drop_slot(source: SourceConnector, name: String, owner: SessionOwner) {
     for _ in 0..DROP_ATTEMPTS {
         let attempt = async { drop_now(&source.connect().await?, &name, &owner).await };
         match attempt.await {

@@ -12,19 +12,19 @@ use tidewire_cdc::checks::precheck::{
     CdcSuccessor, SourceInput, TargetInput, check_schema_registry, check_source, check_target,
     needs_all_topics, unresolved_tables,
 };
-use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::replication::publish::has_replica_identity;
 use tidewire_cdc::tables::objects::{self, ListedTable, ResolvedTable, TopicNames};
 use tidewire_cdc::values::facts::{SlotOwner, SourcePrecheck, TableFacts};
-use tidewire_delivery::facts::{OtherTask, Release, TargetPrecheck};
-use tidewire_delivery::precheck::owners::Output;
+use tidewire_delivery::facts::{KafkaRelease, OtherTask, TargetPrecheck};
+use tidewire_delivery::precheck::owners::PlannedOutput;
 use tidewire_delivery::writers::SourceIdentity;
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::precheck::CONNECT_TIMEOUT;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_postgres::Source;
+use tidewire_postgres::SourceConnector;
 use tidewire_postgres::precheck::TaskObjects;
-use tidewire_registry::Registry;
+use tidewire_registry::RegistryClient;
 use tidewire_shared::documents::spec::{Delivery, Managed, ObjectRule, PostgresTask, TableName};
 use tidewire_shared::documents::topic_name;
 use tidewire_shared::status::precheck::{CheckItem, ClusterIds};
@@ -33,9 +33,9 @@ use tidewire_shared::{
 };
 
 use super::publication::SourceObjects;
-use super::selection::Selection;
+use super::selection::TableSelection;
 use crate::runtime::blocking::blocking;
-use crate::runtime::earlier_position::{Search, TaskOrigin};
+use crate::runtime::earlier_position::{PositionSearch, TaskOrigin};
 use crate::runtime::work_order::parse;
 
 /// The names of a task's slot and publication.
@@ -58,9 +58,9 @@ pub(crate) fn source(
     cluster: &ClusterId,
     spec: &PostgresTask,
     shard: &ShardId,
-) -> Result<Source, Fault> {
-    let owner = Owner { cluster: cluster.clone(), shard: shard.clone(), epoch: Epoch(0) };
-    let source = Source::new(&spec.source, &owner.application_name())?;
+) -> Result<SourceConnector, Fault> {
+    let owner = SessionOwner { cluster: cluster.clone(), shard: shard.clone(), epoch: Epoch(0) };
+    let source = SourceConnector::new(&spec.source, &owner.application_name())?;
     Ok(source.for_records_of(spec.limits.record_bytes))
 }
 
@@ -119,7 +119,7 @@ pub(crate) async fn precheck(
     let target_spec = spec.clone();
     let topics = topics(spec, &tables);
     let target_facts = blocking(move || {
-        let settings = Settings::new(&target_spec.target, target_spec.limits.record_bytes)?;
+        let settings = KafkaSettings::new(&target_spec.target, target_spec.limits.record_bytes)?;
         let topics: Vec<&str> = topics.iter().map(String::as_str).collect();
         Ok(match target_spec.delivery {
             Delivery::ExactlyOnce => tidewire_kafka::precheck::inspect(&settings, &topics),
@@ -218,7 +218,7 @@ async fn list_tables(
         return Ok(Vec::new());
     }
     let mut sql = source(cluster, spec, shard)?.connect().await?;
-    let mut listed = Selection::new(spec, Some(shard)).list(&mut sql).await?;
+    let mut listed = TableSelection::new(spec, Some(shard)).list(&mut sql).await?;
     if let Some(mut objects) = running.map(|running| SourceObjects::new(running, shard)) {
         objects.resolve(&mut sql).await?;
         let waiting = objects.would_defer(&mut sql).await?;
@@ -232,7 +232,7 @@ async fn list_tables(
 /// Lists the topics of a task's target.
 async fn list_topics(spec: PostgresTask) -> Result<Vec<String>, Fault> {
     blocking(move || {
-        let topics = KafkaAdmin::new(&Settings::new(&spec.target, spec.limits.record_bytes)?)?;
+        let topics = KafkaAdmin::new(&KafkaSettings::new(&spec.target, spec.limits.record_bytes)?)?;
         Ok(topics.list_basic(CONNECT_TIMEOUT)?.names().into_iter().collect())
     })
     .await
@@ -288,8 +288,8 @@ pub(super) fn topics(spec: &PostgresTask, tables: &[ResolvedTable]) -> BTreeSet<
 }
 
 /// Returns an owner with the maximum epoch, which may terminate any session of the shard.
-pub(crate) fn max_epoch_owner(cluster: &ClusterId, shard: &ShardId) -> Owner {
-    Owner { cluster: cluster.clone(), shard: shard.clone(), epoch: Epoch(u64::MAX) }
+pub(crate) fn max_epoch_owner(cluster: &ClusterId, shard: &ShardId) -> SessionOwner {
+    SessionOwner { cluster: cluster.clone(), shard: shard.clone(), epoch: Epoch(u64::MAX) }
 }
 
 /// Parses a spec and requires a PostgreSQL task, because only those have slots and LSNs.
@@ -316,13 +316,13 @@ fn search<'a>(
     input: &TargetInput<'a>,
     slot: &str,
     may_have_new_topics: bool,
-) -> Option<Search<'a, CdcSuccessor<'a>>> {
+) -> Option<PositionSearch<'a, CdcSuccessor<'a>>> {
     let TargetInput { spec, observed, .. } = *input;
     let is_new = input.positions_in.is_none();
     let has_positions = matches!(observed.positions_topic, Ok(Some(_)));
     let is_needed = match spec.delivery {
         Delivery::ExactlyOnce => has_positions && (is_new || may_have_new_topics),
-        Delivery::AtLeastOnce => is_new && observed.release == Some(Release::V2_8),
+        Delivery::AtLeastOnce => is_new && observed.release == Some(KafkaRelease::V2_8),
     };
     if !is_needed {
         return None;
@@ -330,7 +330,7 @@ fn search<'a>(
     let source = input.source?;
     let of_tables: BTreeSet<_> = input.tables.iter().map(|table| &table.topic).collect();
     let existing = observed.existing_topics().filter(|topic| of_tables.contains(&topic.name));
-    let output = Output {
+    let output = PlannedOutput {
         source: identity(spec, source.server.system_id),
         slot: Some(slot.to_owned()),
         topics: existing.map(|topic| (topic.name.clone(), topic.id)).collect(),
@@ -338,7 +338,13 @@ fn search<'a>(
     };
     let successor =
         (is_new && has_positions).then_some(CdcSuccessor { spec, source, target: observed });
-    Some(Search { origin, target: &spec.target, delivery: spec.delivery, output, successor })
+    Some(PositionSearch {
+        origin,
+        target: &spec.target,
+        delivery: spec.delivery,
+        output,
+        successor,
+    })
 }
 
 pub(super) fn identity(spec: &PostgresTask, system_id: u64) -> SourceIdentity {
@@ -349,5 +355,5 @@ pub(super) fn identity(spec: &PostgresTask, system_id: u64) -> SourceIdentity {
 /// Checks the task's schema registry. Returns no item if the task has none.
 async fn check_registry(spec: &PostgresTask) -> Option<CheckItem> {
     let settings = spec.format.debezium.schema_registry.clone()?;
-    Some(check_schema_registry(&blocking(move || Registry::new(&settings)?.check()).await))
+    Some(check_schema_registry(&blocking(move || RegistryClient::new(&settings)?.check()).await))
 }

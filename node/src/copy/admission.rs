@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use tidewire_copy::batch_read::BatchPart;
 use tidewire_copy::pass_through::{PassRules, PassedBatch};
-use tidewire_copy::{CopiedTopic, RecordShape, TargetLimits, Violation, may_relax};
+use tidewire_copy::{CopiedTopic, LimitViolation, RecordShape, TargetLimits, may_relax};
 use tidewire_delivery::record_batch::{BatchError, Codec};
 use tidewire_kafka::SourceRecord;
-use tidewire_kafka::topics::{Changes, KafkaAdmin};
+use tidewire_kafka::topics::{ConfigChanges, KafkaAdmin};
 use tidewire_shared::documents::spec::{Compression, KafkaTask, Limits, SyncConfigs};
 use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, RetryClass};
 
@@ -36,7 +36,7 @@ pub(super) fn producer_capacity(task: &KafkaTask, state: &CopyState) -> ByteSize
 }
 
 /// What to do with a record.
-pub(super) enum Decision {
+pub(super) enum RecordDecision {
     Send,
     /// The record fits only if it compresses well, so its delivery must be awaited.
     Probe,
@@ -70,7 +70,7 @@ impl TargetTopic {
 }
 
 /// Checks the records of one pipeline.
-pub(super) struct Admission {
+pub(super) struct RecordAdmission {
     /// The target topics, in the order of the sink's topics.
     pub(super) topics: Vec<TargetTopic>,
     pub(super) source: Arc<KafkaAdmin>,
@@ -94,7 +94,7 @@ pub(super) struct Admission {
     pub(super) kill: KillSwitch,
 }
 
-impl Admission {
+impl RecordAdmission {
     /// Returns a batch that can be sent whole, or `None` if each record needs [`Self::check`].
     pub(super) fn pass(
         &self,
@@ -127,19 +127,19 @@ impl Admission {
         record: &SourceRecord<'_>,
         codec: Option<Compression>,
         now_ms: i64,
-    ) -> Result<Decision, Fault> {
+    ) -> Result<RecordDecision, Fault> {
         let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len) as u64;
         let mut bytes = length(record.key) + length(record.value);
         let reject = |reason: &str, fix: &str| {
             let fix = Remedy::from(fix).or("set onBadRecord to skip or to {deadLetterTopic: NAME}");
-            Ok(Decision::Reject(bad_record(slot, record.offset, reason).remedy(fix)))
+            Ok(RecordDecision::Reject(bad_record(slot, record.offset, reason).remedy(fix)))
         };
 
         if !self.supports_headers && !record.headers.is_empty() {
             // Block the partition instead of rejecting the record, because the broker version is a
             // guess: a newer broker may just have reported no settings.
             let reason = "has headers, which target brokers before 0.11 do not support";
-            return Ok(Decision::Block(bad_record(slot, record.offset, reason).remedy(
+            return Ok(RecordDecision::Block(bad_record(slot, record.offset, reason).remedy(
                 "upgrade the target brokers, or, if they already support headers, grant the \
                  task's user DescribeConfigs on the target topics",
             )));
@@ -183,13 +183,13 @@ impl Admission {
 
             let TargetTopic { copied, limits, .. } = &self.topics[slot.target];
             let id = (slot.topic.clone(), slot.partition, record.offset);
-            if matches!(violation, Violation::TooLarge(_))
+            if matches!(violation, LimitViolation::TooLarge(_))
                 && codec != Some(Compression::None)
                 && self.state.lock().oversized.get(&id) != Some(&limits.max_bytes())
             {
                 return Ok(match codec {
-                    Some(_) => Decision::Probe,
-                    None => Decision::Block(unknown_codec(slot, record.offset)),
+                    Some(_) => RecordDecision::Probe,
+                    None => RecordDecision::Block(unknown_codec(slot, record.offset)),
                 });
             }
 
@@ -201,7 +201,7 @@ impl Admission {
             let fix = format!("set {} on target topic {}", settings.join(","), copied.target);
             return reject(&limits.explain(violation, &copied.target), &fix);
         }
-        Ok(Decision::Send)
+        Ok(RecordDecision::Send)
     }
 
     /// Records that the pipeline stops at a record, so that the error blocks only its partition.
@@ -234,7 +234,7 @@ impl Admission {
 
     /// Changes the settings of a target topic so that the topic accepts records with `violation`.
     /// Returns `false` if the task is not allowed to make such a change.
-    fn relax(&mut self, index: usize, violation: Violation) -> Result<bool, Fault> {
+    fn relax(&mut self, index: usize, violation: LimitViolation) -> Result<bool, Fault> {
         let topic = &self.topics[index];
         let settings = topic.limits.relaxed(violation);
         let Some(&(name, _)) = settings.first() else { return Ok(false) };
@@ -266,11 +266,11 @@ impl Admission {
     fn alter(
         &self,
         copied: &CopiedTopic,
-        violation: Violation,
-        changes: Changes,
+        violation: LimitViolation,
+        changes: ConfigChanges,
     ) -> Result<Option<TargetLimits>, Fault> {
         let name = copied.target.as_str();
-        if violation == Violation::NoKey {
+        if violation == LimitViolation::NoKey {
             // Disable compaction only if the source topic has it as an override, because only then
             // does synchronization restore it.
             let overrides =

@@ -1,13 +1,13 @@
 //! Applies `onBadRecord` to the records that a target topic cannot accept.
 
 use tidewire_copy::RejectedRecord;
-use tidewire_kafka::{Record, SourceRecord};
+use tidewire_kafka::{ProducerRecord, SourceRecord};
 use tidewire_shared::documents::spec::BadCopyRecord;
 use tidewire_shared::{Counters, Fault};
 
 use super::slot::PartitionSlot;
-use crate::runtime::delivery::Writer;
-use crate::runtime::sink::Outgoing;
+use crate::runtime::delivery::TransactionWriter;
+use crate::runtime::sink::OutgoingRecord;
 use crate::runtime::telemetry::ShardTelemetry;
 
 /// The number of bad records that are all logged. After that, a bad record is logged only when the
@@ -29,7 +29,7 @@ impl BadRecords {
         &mut self,
         (slot, record): (&PartitionSlot, &SourceRecord<'_>),
         fault: &Fault,
-        writer: &mut Writer,
+        writer: &mut TransactionWriter,
         counters: &mut Counters,
     ) -> Result<bool, Fault> {
         let action = match &self.policy {
@@ -51,12 +51,12 @@ impl BadRecords {
                 for (key, value) in
                     rejected.dead_letters(self.telemetry.status.task().as_str(), &fault.message)
                 {
-                    let record = Record {
+                    let record = ProducerRecord {
                         key: Some(key.as_bytes()),
                         value: Some(value.as_bytes()),
-                        ..Record::default()
+                        ..ProducerRecord::default()
                     };
-                    writer.send(&Outgoing { topic: self.dead_letter_topic, record })?;
+                    writer.send(&OutgoingRecord { topic: self.dead_letter_topic, record })?;
                 }
                 counters.dead_letters += 1;
                 "wrote a dead letter"

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_kafka::Settings;
-use tidewire_kafka::topics::{Identity, KafkaAdmin, TopicResults};
+use tidewire_kafka::KafkaSettings;
+use tidewire_kafka::topics::{IdentifiedTopic, KafkaAdmin, TopicResults};
 use tidewire_kafka_batch::ShareGroups;
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{Fault, RetryClass, TopicId};
@@ -14,13 +14,13 @@ use crate::runtime::target::REQUEST_TIMEOUT;
 
 /// Admin clients for the source and target clusters.
 #[derive(Clone)]
-pub(super) struct Clients {
+pub(super) struct CopyClients {
     pub(super) source: Arc<KafkaAdmin>,
     pub(super) target: Arc<KafkaAdmin>,
 }
 
-impl Clients {
-    pub(super) fn new(source: &Settings, target: &Settings) -> Result<Self, Fault> {
+impl CopyClients {
+    pub(super) fn new(source: &KafkaSettings, target: &KafkaSettings) -> Result<Self, Fault> {
         Ok(Self {
             source: Arc::new(KafkaAdmin::new(source)?),
             target: Arc::new(KafkaAdmin::new(target)?),
@@ -44,17 +44,17 @@ impl Drop for DetachedClient {
 /// Client settings and admin clients for one cluster.
 #[derive(Clone)]
 pub(crate) struct ClusterClient {
-    pub(crate) settings: Settings,
+    pub(crate) settings: KafkaSettings,
     pub(crate) topics: Arc<KafkaAdmin>,
     pub(crate) shares: Arc<ShareGroups>,
 }
 
 impl ClusterClient {
-    pub(crate) fn new(settings: Settings) -> Result<Self, Fault> {
+    pub(crate) fn new(settings: KafkaSettings) -> Result<Self, Fault> {
         Ok(Self::with(&settings, &Arc::new(KafkaAdmin::new(&settings)?)))
     }
 
-    pub(crate) fn with(settings: &Settings, topics: &Arc<KafkaAdmin>) -> Self {
+    pub(crate) fn with(settings: &KafkaSettings, topics: &Arc<KafkaAdmin>) -> Self {
         let shares = Arc::new(ShareGroups::new(settings));
         Self { settings: settings.clone(), topics: Arc::clone(topics), shares }
     }
@@ -62,7 +62,7 @@ impl ClusterClient {
 
 /// The current identities of some topics, by name. A topic that does not exist has `None`, and a
 /// topic that cannot be described has the error.
-pub(super) struct CurrentTopics(BTreeMap<String, Result<Option<Identity>, Fault>>);
+pub(super) struct CurrentTopics(BTreeMap<String, Result<Option<IdentifiedTopic>, Fault>>);
 
 impl CurrentTopics {
     pub(super) fn read<'n>(
@@ -95,7 +95,7 @@ pub(super) fn identify_confirmed(
     cluster: &KafkaAdmin,
     names: &[&str],
     timeout: Duration,
-) -> Result<TopicResults<Identity>, Fault> {
+) -> Result<TopicResults<IdentifiedTopic>, Fault> {
     cluster.retry_if_stale(
         || cluster.identify(names, timeout),
         |responses| responses.iter().any(|(_, response)| matches!(response, Ok(None))),
@@ -103,9 +103,9 @@ pub(super) fn identify_confirmed(
 }
 
 /// Returns the client settings for the task's source cluster.
-pub(crate) fn source_settings(task: &KafkaTask) -> Result<Settings, Fault> {
+pub(crate) fn source_settings(task: &KafkaTask) -> Result<KafkaSettings, Fault> {
     let from = &task.source;
-    Settings::source(&from.brokers, &from.security, &from.properties, task.limits.record_bytes)
+    KafkaSettings::source(&from.brokers, &from.security, &from.properties, task.limits.record_bytes)
 }
 
 /// Converts a permanent error, such as a missing ACL, to `None`.

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use tidewire_kafka::codec::{Codecs, codec_of};
-use tidewire_kafka::{Fetched, Settings};
+use tidewire_kafka::codec::{SampledCodecs, codec_of};
+use tidewire_kafka::{FetchedRecords, KafkaSettings};
 use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 
@@ -18,7 +18,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The codecs of a shard's topics, in the order of the sink's topics.
 pub(super) struct TopicCodecs {
-    source: Settings,
+    source: KafkaSettings,
     codecs: Vec<Option<Compression>>,
     /// The names of the topics that are sampled when their first records arrive.
     pending: BTreeMap<usize, String>,
@@ -30,10 +30,10 @@ impl TopicCodecs {
     /// Chooses the codec of each topic in `names`. `sampled` lacks the topics that were empty at
     /// the start.
     pub(super) fn new(
-        source: Settings,
+        source: KafkaSettings,
         setting: Compression,
         names: Vec<String>,
-        sampled: &Codecs,
+        sampled: &SampledCodecs,
     ) -> Self {
         let codec = |name: &String| match (setting, sampled.get(name)) {
             (Compression::Keep, Some(Ok(codec))) => Some(*codec),
@@ -54,7 +54,7 @@ impl TopicCodecs {
     /// back those records.
     pub(super) fn sample_pending(
         &mut self,
-        fetched: &Fetched,
+        fetched: &FetchedRecords,
         slots: &[PartitionSlot],
         telemetry: &ShardTelemetry,
     ) {

@@ -11,19 +11,19 @@ use std::time::Instant;
 use clients::ClientChecks;
 use groups::{GroupInspection, SourceOffsets};
 use schemas::SchemaInspection;
-use tidewire_copy::cutover::{Finding, uncopied_topics};
-use tidewire_copy::offset_map::Count;
-use tidewire_copy::{Layout, target_of};
-use tidewire_kafka::Isolation;
+use tidewire_copy::cutover::{CutoverFinding, uncopied_topics};
+use tidewire_copy::offset_map::RecordCount;
+use tidewire_copy::{CopyLayout, target_of};
+use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_proto::cutover::v1::{self as pb, Partition};
 use tidewire_proto::node::v1::{Cutover, CutoverFacts};
 use tidewire_shared::{ClusterId, Fault};
 use tidewire_supervisor::fault_point;
 
-use super::groups::lookup::{Clusters, Lookup};
-use super::inspection::{InspectedTask, Selection, TopicPositions, copied_offset};
-use super::maps::{Maps, identify};
+use super::groups::lookup::{OffsetLookup, TranslationClusters};
+use super::inspection::{InspectedTask, TopicPositions, TopicSelection, copied_offset};
+use super::maps::{PartitionMaps, identify};
 use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::timing::TIMING;
 
@@ -35,7 +35,7 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     let Cutover { task, topics, watch, translate, cut_over, dry_run } = order;
     let started = Instant::now();
     let task = InspectedTask::new(cluster, task)?;
-    let selection = Selection::new(topics);
+    let selection = TopicSelection::new(topics);
     let before = task.layout(&selection).and_then(|layout| Ok((ends(&task, &layout)?, layout)));
     let mut earlier = Ok(SourceOffsets::new());
     if watch && before.is_ok() {
@@ -80,7 +80,8 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     let mut findings = groups.run(&mut facts);
     facts.group_fault = facts.group_fault.or_else(|| earlier.err().map(Into::into));
     findings.extend(clients.acl_findings(&facts.groups));
-    let clusters = Clusters { from: layout.is_some().then_some(&task.source), to: &task.target };
+    let clusters =
+        TranslationClusters { from: layout.is_some().then_some(&task.source), to: &task.target };
     findings.extend(logs::findings(clusters, &copied, &maps, &groups.cut_over));
     if layout.is_some() {
         findings.extend(unreturned(&task, &maps, &groups.cut_over)?);
@@ -108,7 +109,7 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
 fn add_ends(
     task: &InspectedTask,
     copied: &TopicPositions,
-    layout: &Layout,
+    layout: &CopyLayout,
     [before, after]: [&Ends; 2],
     partitions: &mut BTreeMap<(String, u32), Partition>,
 ) -> Result<(), Fault> {
@@ -132,7 +133,7 @@ fn add_uncopied_topics(task: &InspectedTask, facts: &mut CutoverFacts) {
     }
 }
 
-fn to_wire(Finding { name, fault, records }: Finding) -> pb::Finding {
+fn to_wire(CutoverFinding { name, fault, records }: CutoverFinding) -> pb::Finding {
     pb::Finding { name, fault: Some(fault.into()), records, is_accepted: false }
 }
 
@@ -140,35 +141,35 @@ fn to_wire(Finding { name, fault, records }: Finding) -> pb::Finding {
 /// records that this reverse copy does not deliver there.
 fn unreturned(
     task: &InspectedTask,
-    maps: &Maps,
+    maps: &PartitionMaps,
     cut_over: &BTreeSet<String>,
-) -> Result<Vec<Finding>, Fault> {
+) -> Result<Vec<CutoverFinding>, Fault> {
     let returned = maps
         .iter()
         .filter(|(at, mapped)| mapped.map.returned_until.is_some() && !cut_over.contains(&at.0));
-    let lookups = returned.map(|(at, mapped)| Lookup {
+    let lookups = returned.map(|(at, mapped)| OffsetLookup {
         offsets: [0].into(),
-        ..Lookup::new(at.clone(), &mapped.target_topic, &mapped.map)
+        ..OffsetLookup::new(at.clone(), &mapped.target_topic, &mapped.map)
     });
-    let clusters = Clusters { from: Some(&task.source), to: &task.target };
+    let clusters = TranslationClusters { from: Some(&task.source), to: &task.target };
     let mut lookups: Vec<_> = lookups.collect();
     clusters.fetch_bounds(&mut lookups)?;
     clusters.run(&mut lookups, &|| false, |translator, _, _| translator.count_unreturned());
-    let mut counts = BTreeMap::<_, Count>::new();
-    for Lookup { from, results, .. } in lookups {
+    let mut counts = BTreeMap::<_, RecordCount>::new();
+    for OffsetLookup { from, results, .. } in lookups {
         *counts.entry(from.0).or_default() += results?.into_values().next().unwrap_or_default();
     }
     Ok(counts
         .into_iter()
         .filter(|(_, count)| count.records > 0)
-        .map(|(topic, count)| Finding::unreturned(&topic, count))
+        .map(|(topic, count)| CutoverFinding::unreturned(&topic, count))
         .collect())
 }
 
 /// Stores the final maps of the stopped topics, for a later copy in the other direction.
 fn save_maps(
     task: &InspectedTask,
-    maps: &Maps,
+    maps: &PartitionMaps,
     copied: &TopicPositions,
     stopped: &BTreeSet<String>,
 ) -> Result<(), Fault> {
@@ -182,12 +183,12 @@ fn save_maps(
     task.store()?.save_cutover(maps, task.source.topics.cluster_id().as_ref(), &topics)
 }
 
-fn ends(task: &InspectedTask, layout: &Layout) -> Result<Ends, Fault> {
+fn ends(task: &InspectedTask, layout: &CopyLayout) -> Result<Ends, Fault> {
     let names: Vec<_> =
         layout.partitions().map(|at| (at.copied.source.name.as_str(), at.partition)).collect();
     let fetch = |isolation| task.source.topics.all_offsets(&names, OffsetSpec::Latest(isolation));
-    let high = fetch(Isolation::Uncommitted)?;
-    let stable = fetch(Isolation::Committed)?;
+    let high = fetch(IsolationLevel::Uncommitted)?;
+    let stable = fetch(IsolationLevel::Committed)?;
     let ends = names
         .iter()
         .zip(high.into_iter().zip(stable))
@@ -198,7 +199,7 @@ fn ends(task: &InspectedTask, layout: &Layout) -> Result<Ends, Fault> {
 /// Returns the selected partitions that have a position and that the task still copies.
 fn copied_partitions(
     task: &InspectedTask,
-    selection: &Selection,
+    selection: &TopicSelection,
     copied: &TopicPositions,
 ) -> Result<BTreeMap<(String, u32), Partition>, Fault> {
     let selected = copied.iter().filter(|(topic, _)| {

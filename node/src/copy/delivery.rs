@@ -7,20 +7,20 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tidewire_copy::{CopyProgress, TombstoneWatch};
-use tidewire_delivery::pacing::Backlog;
+use tidewire_delivery::pacing::SourceLag;
 use tidewire_shared::status::report::{Counters, PartitionProgress, PositionHint};
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, MapPoint};
 
-use super::admission::Admission;
+use super::admission::RecordAdmission;
 use super::bad_records::BadRecords;
 use super::codecs::TopicCodecs;
 use super::end_offsets::merge_end_offsets;
 use super::map_keeper::RecentMaps;
-use super::monitor::SourceIdentity;
-use super::read::Polled;
+use super::monitor::SourceIdentityChecker;
+use super::read::PolledRecords;
 use super::slot::PartitionSlot;
 use crate::clock::now_ms;
-use crate::runtime::delivery::{BatchOutcome, RouteWriter, Writer};
+use crate::runtime::delivery::{BatchOutcome, RouteWriter, TransactionWriter};
 use crate::runtime::exit::RestartReason;
 use crate::runtime::positions::SealedPosition;
 use crate::runtime::sink::Sink;
@@ -34,9 +34,9 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(400);
 
 /// The components with which the writer checks records, detects lost records, and maps source
 /// offsets to target offsets.
-pub(super) struct Checks {
-    pub(super) source: SourceIdentity,
-    pub(super) admission: Admission,
+pub(super) struct CopyChecks {
+    pub(super) source: SourceIdentityChecker,
+    pub(super) admission: RecordAdmission,
     pub(super) bad_records: BadRecords,
     pub(super) codecs: TopicCodecs,
     pub(super) tombstones: TombstoneWatch,
@@ -47,7 +47,7 @@ pub(super) struct Checks {
 #[derive(Default)]
 pub(crate) struct CopyBatch {
     /// The fetched records, or `None` if the batch only updates end offsets.
-    pub(crate) fetched: Option<Polled>,
+    pub(crate) fetched: Option<PolledRecords>,
     /// The consumer's metadata request count at the time of the fetch. After any such request, it
     /// may have switched to a recreated topic.
     pub(crate) metadata_requests: u64,
@@ -66,7 +66,7 @@ pub(crate) struct CopyWriter {
     behind_since: Option<Instant>,
     /// The shard's blocked and held partitions, which are reported but not read.
     unread: Vec<PartitionProgress>,
-    checks: Checks,
+    checks: CopyChecks,
     /// When the tombstone watch was last updated, in Unix milliseconds.
     watched_ms: i64,
     /// The error of a bad record or batch. It ends the pipeline once the earlier records are
@@ -103,7 +103,7 @@ impl CopyWriter {
         progress: CopyProgress,
         slots: Vec<PartitionSlot>,
         unread: Vec<PartitionProgress>,
-        checks: Checks,
+        checks: CopyChecks,
         telemetry: ShardTelemetry,
     ) -> Self {
         let behind = slots.len();
@@ -170,7 +170,7 @@ impl CopyWriter {
             written_slots.insert(slot);
             self.slots.get_mut(slot).ok_or_else(unknown_slot)?.recorder.acknowledge(offsets);
         }
-        let Admission { state, topics, .. } = &self.checks.admission;
+        let RecordAdmission { state, topics, .. } = &self.checks.admission;
         let mut outcome = Ok(());
         for slot in written_slots.into_iter().map(|number| &self.slots[number]) {
             let Some(offset) = slot.recorder.reused_offset() else { continue };
@@ -186,13 +186,13 @@ impl CopyWriter {
 
     /// Requests a restart if a target partition may have been truncated. Does so only between
     /// transactions, because unacknowledged records could fill the truncated log again.
-    fn restart_if_in_doubt(&self, writer: &Writer) {
+    fn restart_if_in_doubt(&self, writer: &TransactionWriter) {
         if writer.is_committed() && self.checks.maps.is_in_doubt() {
             self.checks.admission.kill.restart(RestartReason::TruncatedTarget);
         }
     }
 
-    fn report_caught_up(&self, writer: &Writer) {
+    fn report_caught_up(&self, writer: &TransactionWriter) {
         let caught_up = self.behind == 0 && writer.is_committed();
         if caught_up {
             let now_ms = now_ms();
@@ -235,7 +235,7 @@ impl RouteWriter for CopyWriter {
     fn write_batch(
         &mut self,
         batch: CopyBatch,
-        writer: &mut Writer,
+        writer: &mut TransactionWriter,
     ) -> Result<BatchOutcome, Fault> {
         let mut outcome = BatchOutcome::default();
         self.requests = self.requests.max(batch.metadata_requests);
@@ -247,8 +247,12 @@ impl RouteWriter for CopyWriter {
             }
         }
         match &batch.fetched {
-            Some(Polled::Records(fetched)) => self.copy_records(fetched, writer, &mut outcome)?,
-            Some(Polled::Batches(steps)) => self.copy_batches(steps, writer, &mut outcome)?,
+            Some(PolledRecords::Records(fetched)) => {
+                self.copy_records(fetched, writer, &mut outcome)?
+            }
+            Some(PolledRecords::Batches(steps)) => {
+                self.copy_batches(steps, writer, &mut outcome)?
+            }
             None => {}
         }
         self.stopped_by = self.stopped_by.take().or(batch.unreadable);
@@ -265,10 +269,10 @@ impl RouteWriter for CopyWriter {
         &self.telemetry
     }
 
-    fn backlog(&self) -> Backlog {
+    fn backlog(&self) -> SourceLag {
         match self.behind_since {
-            Some(since) if since.elapsed() > CATCH_UP_THRESHOLD => Backlog::CatchUp,
-            _ => Backlog::Near,
+            Some(since) if since.elapsed() > CATCH_UP_THRESHOLD => SourceLag::CatchUp,
+            _ => SourceLag::Near,
         }
     }
 
@@ -326,7 +330,11 @@ impl RouteWriter for CopyWriter {
         Ok(true)
     }
 
-    fn committed(&mut self, at: Option<PositionHint>, writer: &Writer) -> Result<(), Fault> {
+    fn committed(
+        &mut self,
+        at: Option<PositionHint>,
+        writer: &TransactionWriter,
+    ) -> Result<(), Fault> {
         let pending = std::mem::take(&mut self.pending);
         if pending.counters.restamped > 0 && !std::mem::replace(&mut self.logged_restamped, true) {
             self.telemetry.log.notice(
@@ -361,7 +369,7 @@ impl RouteWriter for CopyWriter {
 
     /// Updates the reports, and requests a commit if the position has changed without any records.
     /// Otherwise aborted or compacted ranges would be read again after every restart.
-    fn idle(&mut self, writer: &Writer) -> Result<bool, Fault> {
+    fn idle(&mut self, writer: &TransactionWriter) -> Result<bool, Fault> {
         self.watch_tombstones();
         self.report_partitions_if_due();
         self.report_caught_up(writer);

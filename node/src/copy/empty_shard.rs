@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use actix::prelude::Arbiter;
-use tidewire_copy::Layout;
-use tidewire_delivery::obstacles::Side;
-use tidewire_kafka::Settings;
+use tidewire_copy::CopyLayout;
+use tidewire_delivery::obstacles::ObstacleSide;
+use tidewire_kafka::KafkaSettings;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::listing::TopicListing;
@@ -22,8 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A shard that has committed its claim, and has nothing to copy.
 pub(crate) struct EmptyShard {
-    pub(super) layout: Layout,
-    pub(super) source: Settings,
+    pub(super) layout: CopyLayout,
+    pub(super) source: KafkaSettings,
     pub(super) listing: TopicListing,
     pub(super) telemetry: ShardTelemetry,
 }
@@ -54,7 +54,7 @@ impl EmptyShard {
     /// restarts the shard, which then reads its credentials again.
     async fn wait_for_partitions(&self) -> Result<(), Fault> {
         self.set_outage(None);
-        self.telemetry.set_obstacle(Side::Target, None);
+        self.telemetry.set_obstacle(ObstacleSide::Target, None);
 
         let mut version = self.listing.version();
         let mut layout = self.layout.clone();
@@ -82,10 +82,10 @@ impl EmptyShard {
 
     fn set_outage(&self, fault: Option<Fault>) {
         self.telemetry.status.set_source_responsive(fault.is_none());
-        self.telemetry.set_obstacle(Side::Source, fault);
+        self.telemetry.set_obstacle(ObstacleSide::Source, fault);
     }
 
-    fn report_caught_up(&self, layout: &Layout) {
+    fn report_caught_up(&self, layout: &CopyLayout) {
         self.telemetry.status.complete_until(now_ms());
         self.telemetry.status.update(|report| {
             report.caught_up = true;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_copy::{PartitionEnds, WaitingRecords};
-use tidewire_delivery::obstacles::Side;
-use tidewire_kafka::Isolation;
+use tidewire_delivery::obstacles::ObstacleSide;
+use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::status::report::{PartitionProgress, ShardReport};
@@ -132,7 +132,7 @@ async fn poll(
             // A partition may have been deleted; the next startup reports that.
             offsets.map(|offsets| offsets.into_iter().map(Result::ok))
         };
-        let mut ends = fetch(Isolation::Uncommitted)?.zip(fetch(Isolation::Committed)?);
+        let mut ends = fetch(IsolationLevel::Uncommitted)?.zip(fetch(IsolationLevel::Committed)?);
 
         let mut stable = Vec::with_capacity(partitions.len());
         for partition in &mut partitions {
@@ -204,7 +204,7 @@ fn report(
 
     let now = ClockReading::now().monotonic_ms;
     telemetry.set_obstacle(
-        Side::Source,
+        ObstacleSide::Source,
         waiting.observe(&ends, telemetry.status.is_pipeline_caught_up(), now),
     );
     telemetry.status.set_waiting_since(waiting.since_ms());

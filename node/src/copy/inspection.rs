@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use tidewire_copy::{Layout, SourceTopic, target_of};
-use tidewire_kafka::Settings;
+use tidewire_copy::{CopyLayout, SourceTopic, target_of};
+use tidewire_kafka::KafkaSettings;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::documents::spelling;
 use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, ShardId, TaskSpec, TopicPosition};
 
 use super::clients::{ClusterClient, source_settings};
-use super::maps::{MapStore, Maps, Resumed, TaskMaps, open_maps};
+use super::maps::{MapStore, PartitionMaps, ResumedPartition, TaskMaps, open_maps};
 use super::positions::latest_positions;
 use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::runtime::work_order::{first_shard, invalid, parse};
@@ -93,14 +93,14 @@ impl InspectedTask {
         &self,
         copied: &TopicPositions,
         includes: impl Fn(&str) -> bool,
-    ) -> Result<Maps, Fault> {
+    ) -> Result<PartitionMaps, Fault> {
         let mut topics = Vec::new();
         for (topic, known) in copied.iter().filter(|(topic, _)| includes(topic)) {
             topics
                 .extend(target_of(&self.spec.topics, topic)?.map(|target| (topic, target, known)));
         }
         let partitions = topics.into_iter().flat_map(|(topic, target_topic, known)| {
-            known.partitions.iter().map(move |(number, at)| Resumed {
+            known.partitions.iter().map(move |(number, at)| ResumedPartition {
                 at: (topic.clone(), *number),
                 target_topic: target_topic.clone(),
                 next: at.next,
@@ -111,14 +111,14 @@ impl InspectedTask {
     }
 
     /// Lists the source, and returns all partitions of the task's selected topics.
-    pub(super) fn layout(&self, selection: &Selection) -> Result<Layout, Fault> {
+    pub(super) fn layout(&self, selection: &TopicSelection) -> Result<CopyLayout, Fault> {
         // Send a small request first, which detects an unreachable source sooner than the timeout
         // of a large listing would.
         self.source.topics.count_brokers(PROBE_TIMEOUT)?;
         let mut listed: Vec<SourceTopic> =
             self.source.topics.list(REQUEST_TIMEOUT)?.with_all_of(&self.spec.topics)?;
         listed.retain(|topic| selection.includes(&topic.name));
-        Layout::new(&self.spec.topics, &listed, (0, 1))
+        CopyLayout::new(&self.spec.topics, &listed, (0, 1))
     }
 }
 
@@ -134,7 +134,7 @@ pub(super) fn copy_spec(
 
 /// Creates a client for a task's target, which connects in the background.
 pub(super) fn target_client(spec: &KafkaTask) -> Result<ClusterClient, Fault> {
-    ClusterClient::new(Settings::new(&spec.target, spec.limits.record_bytes)?)
+    ClusterClient::new(KafkaSettings::new(&spec.target, spec.limits.record_bytes)?)
 }
 
 /// Returns the offset below which a partition has been copied, if copying has begun.
@@ -144,9 +144,9 @@ pub(super) fn copied_offset(copied: &TopicPositions, topic: &str, partition: u32
 
 /// The source topics that a request names. Naming none selects all.
 #[derive(Default)]
-pub(super) struct Selection(BTreeSet<String>);
+pub(super) struct TopicSelection(BTreeSet<String>);
 
-impl Selection {
+impl TopicSelection {
     pub(super) fn new(topics: Vec<String>) -> Self {
         Self(topics.into_iter().collect())
     }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use tidewire_copy::SourceTopic;
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::{Fault, TaskId};
 
@@ -72,7 +72,7 @@ impl TopicListing {
 
     /// Returns the latest listing if it is newer than `version`, and updates `version`. Starts the
     /// next request if one is due.
-    pub(super) fn newer_than(&self, version: &mut u64, source: &Settings) -> Option<Listed> {
+    pub(super) fn newer_than(&self, version: &mut u64, source: &KafkaSettings) -> Option<Listed> {
         let mut state = self.lock();
         let age = state.requested_at.get_or_insert_with(Instant::now).elapsed();
         if age >= TIMING.topic_discovery && !state.is_requesting {
@@ -85,7 +85,7 @@ impl TopicListing {
         if is_newer { state.latest.clone() } else { None }
     }
 
-    async fn refresh(self, source: Settings) {
+    async fn refresh(self, source: KafkaSettings) {
         let listing = self.clone();
         let listed = blocking(move || {
             Ok(listing.client(&source)?.list_basic(REQUEST_TIMEOUT)?.described().into())
@@ -101,7 +101,7 @@ impl TopicListing {
         state.is_requesting = false;
     }
 
-    fn client(&self, source: &Settings) -> Result<Arc<KafkaAdmin>, Fault> {
+    fn client(&self, source: &KafkaSettings) -> Result<Arc<KafkaAdmin>, Fault> {
         let state = self.lock();
         if let Some(client) = state.borrowed.upgrade().or_else(|| state.own.0.clone()) {
             return Ok(client);

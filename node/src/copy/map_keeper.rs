@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidewire_copy::PartitionKey;
-use tidewire_copy::offset_map::{Detail, add_details, append, trim};
+use tidewire_copy::offset_map::{MapDetail, add_details, append, trim};
 use tidewire_copy::verify::ForeignWatch;
-use tidewire_delivery::signals::{Signal, SignalWaits};
+use tidewire_delivery::signals::{ComparisonSignal, SignalWaits};
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{ClusterId, Fault, MapPoint, OffsetMap, TaskId};
@@ -17,7 +17,7 @@ use tidewire_shared::{ClusterId, Fault, MapPoint, OffsetMap, TaskId};
 use super::clients::ClusterClient;
 use super::groups::REQUEST_TIMEOUT;
 use super::groups::sync::GroupSync;
-use super::maps::{MapStore, Maps};
+use super::maps::{MapStore, PartitionMaps};
 use super::truncation::{TargetOffsets, target_ends};
 use crate::clock::mono_ms;
 use crate::runtime::exit::PartResult;
@@ -37,14 +37,14 @@ static GROUP_SYNC: PeriodicJob =
 #[derive(Clone)]
 pub(crate) struct RecentMaps {
     maps: Arc<Mutex<Vec<OffsetMap>>>,
-    detail: Detail,
+    detail: MapDetail,
     is_in_doubt: Arc<AtomicBool>,
 }
 
 impl RecentMaps {
     pub(super) fn new(maps: Vec<OffsetMap>) -> Self {
         Self {
-            detail: Detail::for_partitions(maps.len()),
+            detail: MapDetail::for_partitions(maps.len()),
             maps: Arc::new(Mutex::new(maps)),
             is_in_doubt: Arc::default(),
         }
@@ -78,7 +78,7 @@ pub(super) struct DetailedMaps {
     target: ClusterClient,
     /// The offset map of each partition, initially as of the start of the pipeline. The partitions
     /// have the same order as in `recent`.
-    maps: Maps,
+    maps: PartitionMaps,
     recent: RecentMaps,
     /// `None` until the saved points of the offset maps have been loaded from the store.
     store: Option<MapStore>,
@@ -124,7 +124,7 @@ impl MapKeeper {
         let signals = &mut self.telemetry.target_logs.lock().signals;
         for ((at, mapped), watch) in maps.iter().zip(self.foreign.values_mut()) {
             if ends.get(at).is_some_and(|end| watch.observe(&mapped.map, *end)) {
-                signals.raise(mapped.target_topic.clone(), Signal::ForeignRecords);
+                signals.raise(mapped.target_topic.clone(), ComparisonSignal::ForeignRecords);
             }
         }
 
@@ -182,7 +182,7 @@ impl DetailedMaps {
         spec: KafkaTask,
         ids: (ClusterId, TaskId),
         target: ClusterClient,
-        maps: Maps,
+        maps: PartitionMaps,
         recent: RecentMaps,
     ) -> Self {
         let saved = maps
@@ -241,7 +241,7 @@ impl DetailedMaps {
         let changed = self.maps.iter().filter_map(|(at, partition)| {
             let saved = *self.saved.get(at)?;
             let last = *partition.map.points.last()?;
-            (saved != last && (is_last || Detail::is_worth_saving(saved, last)))
+            (saved != last && (is_last || MapDetail::is_worth_saving(saved, last)))
                 .then(|| (at.clone(), last))
         });
         let mut changed: BTreeMap<_, _> = changed.collect();
@@ -270,7 +270,7 @@ fn open_store<'s>(
     open: &'s mut Option<MapStore>,
     spec: &KafkaTask,
     ids: &(ClusterId, TaskId),
-    maps: &mut Maps,
+    maps: &mut PartitionMaps,
 ) -> Result<&'s MapStore, Fault> {
     let store = match open.take() {
         Some(store) => store,

@@ -10,7 +10,7 @@ use std::ops::Range;
 use tidewire_copy::PartitionKey;
 use tidewire_copy::offset_map::{add_details, invert, is_current, open};
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
-use tidewire_kafka::{Isolation, Positions, Settings, positions};
+use tidewire_kafka::{IsolationLevel, KafkaSettings, PositionsTopic, positions};
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::documents::spec::{Delivery, KafkaTask};
 use tidewire_shared::{ClusterId, Fault, FaultKind, OffsetMap, TaskId, TopicId};
@@ -37,7 +37,7 @@ impl MappedPartition {
     }
 }
 
-pub(super) type Maps = BTreeMap<PartitionKey, MappedPartition>;
+pub(super) type PartitionMaps = BTreeMap<PartitionKey, MappedPartition>;
 
 /// Returns the target offsets from a map's first copy to its last.
 pub(super) fn copied_range(map: &OffsetMap) -> Option<Range<i64>> {
@@ -46,13 +46,13 @@ pub(super) fn copied_range(map: &OffsetMap) -> Option<Range<i64>> {
 
 /// The maps of a task, as a work order sees them.
 pub(super) struct TaskMaps {
-    pub(super) partitions: Maps,
+    pub(super) partitions: PartitionMaps,
     /// The source topics that a cutover has stopped, even if they were resumed afterwards.
     pub(super) once_cut_over: BTreeSet<String>,
 }
 
 /// A partition's position, with the map that was stored in it.
-pub(super) struct Resumed {
+pub(super) struct ResumedPartition {
     pub(super) at: PartitionKey,
     pub(super) target_topic: String,
     pub(super) next: i64,
@@ -61,15 +61,19 @@ pub(super) struct Resumed {
 
 /// Returns the offset map of each partition. Continues its stored map if that map is current, and
 /// otherwise starts mapping at the end of the target partition.
-pub(super) fn open_maps(target: &KafkaAdmin, partitions: Vec<Resumed>) -> Result<Maps, Fault> {
-    let needs_end = |partition: &Resumed| !is_current(partition.stored.as_ref(), partition.next);
+pub(super) fn open_maps(
+    target: &KafkaAdmin,
+    partitions: Vec<ResumedPartition>,
+) -> Result<PartitionMaps, Fault> {
+    let needs_end =
+        |partition: &ResumedPartition| !is_current(partition.stored.as_ref(), partition.next);
     let names: Vec<_> = partitions
         .iter()
         .filter(|partition| needs_end(partition))
         .map(|partition| (partition.target_topic.as_str(), partition.at.1))
         .collect();
     let mut ends =
-        target.all_offsets(&names, OffsetSpec::Latest(Isolation::Uncommitted))?.into_iter();
+        target.all_offsets(&names, OffsetSpec::Latest(IsolationLevel::Uncommitted))?.into_iter();
     let maps = partitions.into_iter().map(|partition| {
         let end = needs_end(&partition).then(|| ends.next()).flatten().unwrap_or(0);
         (
@@ -109,7 +113,7 @@ pub(super) type TopicIdentity = (String, TopicId);
 pub(crate) struct MapStore {
     /// The positions topic. Absent for an at_least_once task that synchronizes no groups or may not
     /// use the topic.
-    pub(super) positions: Option<Positions>,
+    pub(super) positions: Option<PositionsTopic>,
     /// `CLUSTER/TASK`.
     pub(super) task: String,
 }
@@ -122,8 +126,8 @@ impl MapStore {
         task: &TaskId,
     ) -> Result<Self, Fault> {
         let ensure = || {
-            let settings = Settings::new(&spec.target, spec.limits.record_bytes)?;
-            Positions::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT)
+            let settings = KafkaSettings::new(&spec.target, spec.limits.record_bytes)?;
+            PositionsTopic::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT)
         };
         let positions = match spec.delivery {
             Delivery::ExactlyOnce => Some(ensure()?),
@@ -136,7 +140,7 @@ impl MapStore {
     }
 
     /// Adds the stored details to `maps`. Returns the topics that were once cut over.
-    pub(super) fn load(&self, maps: &mut Maps) -> Result<BTreeSet<String>, Fault> {
+    pub(super) fn load(&self, maps: &mut PartitionMaps) -> Result<BTreeSet<String>, Fault> {
         let mut stored = BTreeMap::new();
         let mut once_cut_over = BTreeSet::new();
         self.read(|key, record| {
@@ -169,7 +173,7 @@ impl MapStore {
     /// Stores the maps of stopped topics for [`returned_maps`].
     pub(super) fn save_cutover(
         &self,
-        maps: &Maps,
+        maps: &PartitionMaps,
         source_cluster: Option<&String>,
         topics: &TopicPairs,
     ) -> Result<(), Fault> {
@@ -232,11 +236,12 @@ impl MapStore {
 /// source, by source partition. Fails with `SourceDenied` if the user may not read the source's
 /// positions topic.
 pub(super) fn returned_maps(
-    source: &Settings,
+    source: &KafkaSettings,
     target_cluster: Option<&String>,
     topics: &TopicPairs,
 ) -> Result<BTreeMap<PartitionKey, OffsetMap>, Fault> {
-    let Some(positions) = Positions::existing(source, REQUEST_TIMEOUT).map_err(of_source)? else {
+    let Some(positions) = PositionsTopic::existing(source, REQUEST_TIMEOUT).map_err(of_source)?
+    else {
         return Ok(BTreeMap::new());
     };
 

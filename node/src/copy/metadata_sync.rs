@@ -10,7 +10,7 @@ use tidewire_copy::{
     CopiedTopic, MissingAcls, config_changes, defer_compaction, inherited_configs, missing_acls,
     synced_configs,
 };
-use tidewire_kafka::topics::{Changes, Config, KafkaAdmin};
+use tidewire_kafka::topics::{ConfigChanges, KafkaAdmin, TopicConfig};
 use tidewire_shared::documents::spec::{KafkaTask, SyncConfigs};
 use tidewire_shared::{Fault, FaultKind, counted};
 
@@ -112,13 +112,17 @@ pub(crate) struct ConfigSync {
     pub(crate) sync: SyncConfigs,
     pub(crate) telemetry: ShardTelemetry,
     /// Each source topic's configuration at the previous poll.
-    pub(crate) previous: BTreeMap<String, Config>,
+    pub(crate) previous: BTreeMap<String, TopicConfig>,
 }
 
 impl ConfigSync {
     /// Replaces the removal of an override by the value that the source topic now inherits, if the
     /// target brokers' default would retain or accept less. The cleanup policy is never removed.
-    fn keep_inherited(&self, topic: &CopiedTopic, changes: &mut Changes) -> Result<(), Fault> {
+    fn keep_inherited(
+        &self,
+        topic: &CopiedTopic,
+        changes: &mut ConfigChanges,
+    ) -> Result<(), Fault> {
         if changes.values().all(Option::is_some) {
             return Ok(());
         }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidewire_copy::{Layout, SourceTopic, check_same_cluster, check_same_topic};
+use tidewire_copy::{CopyLayout, SourceTopic, check_same_cluster, check_same_topic};
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::{Fault, TopicId};
 
@@ -26,7 +26,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Verifies that the source cluster and topics are still those that the task started to read.
 #[derive(Clone)]
-pub(crate) struct SourceIdentity {
+pub(crate) struct SourceIdentityChecker {
     pub(crate) topics: Arc<KafkaAdmin>,
     /// The expected topic names and IDs.
     pub(crate) expected: Arc<Vec<(String, TopicId)>>,
@@ -34,7 +34,7 @@ pub(crate) struct SourceIdentity {
     pub(crate) cluster: Option<String>,
 }
 
-impl SourceIdentity {
+impl SourceIdentityChecker {
     /// Returns an error if a topic was deleted or recreated, the cluster ID changed, or no broker
     /// responded.
     pub(crate) fn verify(&self) -> Result<(), Fault> {
@@ -59,9 +59,9 @@ impl SourceIdentity {
 
 /// Monitors the source topics of one shard.
 pub(crate) struct SourceTopicsMonitor {
-    pub(super) identity: SourceIdentity,
+    pub(super) identity: SourceIdentityChecker,
     /// The topics and partitions that the shard copies.
-    pub(super) layout: Layout,
+    pub(super) layout: CopyLayout,
     /// The check of topic settings, and on the first shard, configuration and ACL synchronization.
     pub(super) metadata_syncs: Vec<SyncRunner>,
     pub(super) state: CopyState,

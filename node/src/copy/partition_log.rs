@@ -5,16 +5,16 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use tidewire_copy::schemas::Sample;
-use tidewire_copy::verify::Log;
+use tidewire_copy::schemas::SchemaSample;
+use tidewire_copy::verify::CommittedLog;
 use tidewire_copy::{LogRecord, RecordFingerprint};
 use tidewire_kafka::{
-    Fetched, PartitionReader, Settings, SourcePartition, SourceRecord, Timestamp,
+    FetchedRecords, KafkaSettings, RangeReader, SourcePartition, SourceRecord, Timestamp,
 };
 use tidewire_shared::{Fault, FaultKind};
 
 /// Receives a description of the current read. An error ends the read.
-pub(super) type Progress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
+pub(super) type ReadProgress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
 
 /// The most bytes that a record takes in a log beyond its contents. That maximum is reached if the
 /// record is alone in its batch.
@@ -28,10 +28,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The consumer of one cluster.
 pub(super) struct ClusterReader<'a> {
-    settings: &'a Settings,
-    progress: Progress<'a>,
+    settings: &'a KafkaSettings,
+    progress: ReadProgress<'a>,
     /// The consumer. Absent at first and after an error, which ends a consumer.
-    reader: Option<PartitionReader>,
+    reader: Option<RangeReader>,
     /// An upper bound of the space that the records of the last opened range take on a broker.
     pub(super) bytes: u64,
 }
@@ -47,12 +47,12 @@ pub(super) struct PartitionLog<'r, 'a> {
     pub(super) foreign: Vec<Range<i64>>,
     /// A sample that collects the schemas referenced by the records at these offsets. Other
     /// producers' records are skipped.
-    pub(super) schemas: Option<(&'r RefCell<Sample>, Range<i64>)>,
+    pub(super) schemas: Option<(&'r RefCell<SchemaSample>, Range<i64>)>,
     fetched: VecDeque<LogRecord>,
 }
 
 impl<'a> ClusterReader<'a> {
-    pub(super) fn new(settings: &'a Settings, progress: Progress<'a>) -> Self {
+    pub(super) fn new(settings: &'a KafkaSettings, progress: ReadProgress<'a>) -> Self {
         Self { settings, progress, reader: None, bytes: 0 }
     }
 
@@ -90,7 +90,7 @@ impl PartitionLog<'_, '_> {
             if Instant::now() >= deadline {
                 return Err(self.stalled());
             }
-            for record in reader.next(POLL_TIMEOUT)?.iter().flat_map(Fetched::records) {
+            for record in reader.next(POLL_TIMEOUT)?.iter().flat_map(FetchedRecords::records) {
                 let summary = self.summarize(&record);
                 self.fetched.push_back(summary);
             }
@@ -134,7 +134,7 @@ impl PartitionLog<'_, '_> {
     }
 }
 
-impl Log for PartitionLog<'_, '_> {
+impl CommittedLog for PartitionLog<'_, '_> {
     fn read(&mut self) -> Result<Option<LogRecord>, Fault> {
         self.fetch()?;
         Ok(self.fetched.pop_front())
@@ -148,7 +148,7 @@ impl Log for PartitionLog<'_, '_> {
         }
         let mut reader = match self.cluster.reader.take() {
             Some(reader) => reader,
-            None => PartitionReader::open(self.cluster.settings, FETCH_WAIT)?,
+            None => RangeReader::open(self.cluster.settings, FETCH_WAIT)?,
         };
         let (topic, partition) = self.at;
         reader.assign(&[SourcePartition::new(topic, partition, offset)], [self.unread.end])?;

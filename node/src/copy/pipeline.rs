@@ -17,7 +17,7 @@ use super::delivery::CopyWriter;
 use super::empty_shard::EmptyShard;
 use super::map_keeper::MapKeeper;
 use super::monitor::SourceTopicsMonitor;
-use super::read::{PartitionReader, ReadAhead, ReadStage};
+use super::read::{ReadAhead, ReadStage, ShardReader};
 use super::schemas::SchemaSync;
 use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::kill::KillSwitch;
@@ -42,7 +42,7 @@ impl CopyShard {
 /// The components of a copy pipeline.
 pub(crate) struct CopyParts {
     pub(crate) kill: KillSwitch,
-    pub(crate) reader: PartitionReader,
+    pub(crate) reader: ShardReader,
     pub(crate) delivery: DeliveryParts<CopyWriter>,
     pub(crate) source_monitor: SourceTopicsMonitor,
     pub(crate) target_monitor: TargetMonitor,

@@ -5,7 +5,9 @@ use std::thread::ScopedJoinHandle;
 
 use tidewire_copy::LastPosition;
 use tidewire_delivery::startup::{PriorProgress, missing_record};
-use tidewire_kafka::{Positions, Settings, Transactional as _, TransactionalProducer, positions};
+use tidewire_kafka::{
+    KafkaSettings, PositionsTopic, TransactionalClient as _, TransactionalProducer, positions,
+};
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::documents::spec::{Delivery, KafkaTask};
@@ -73,9 +75,9 @@ pub(super) fn latest_positions(
     };
     let shards =
         shards.into_iter().map(shard).collect::<Result<Vec<_>, ConvertError>>().map_err(invalid)?;
-    let settings = Settings::new(&task.target, task.limits.record_bytes)?;
+    let settings = KafkaSettings::new(&task.target, task.limits.record_bytes)?;
     let entries = match task.delivery {
-        Delivery::ExactlyOnce => match Positions::existing(&settings, REQUEST_TIMEOUT)? {
+        Delivery::ExactlyOnce => match PositionsTopic::existing(&settings, REQUEST_TIMEOUT)? {
             Some(positions) => {
                 read_all(&shards, |retired| read_latest(&positions, retired, cluster))?
             }
@@ -107,14 +109,18 @@ fn read_all(
 }
 
 /// Fences the last owner of a retired shard so that it cannot commit again.
-fn fence(settings: &Settings, retired: &RetiredShard, cluster: &ClusterId) -> Result<(), Fault> {
+fn fence(
+    settings: &KafkaSettings,
+    retired: &RetiredShard,
+    cluster: &ClusterId,
+) -> Result<(), Fault> {
     let id = retired.shard.transactional_id(cluster);
     TransactionalProducer::create(settings, &id)?.init(REQUEST_TIMEOUT)
 }
 
 /// Reads a shard's latest position record.
 fn read_latest(
-    positions: &Positions,
+    positions: &PositionsTopic,
     retired: &RetiredShard,
     cluster: &ClusterId,
 ) -> Result<LastPosition, Fault> {

@@ -9,13 +9,13 @@ mod source;
 use std::time::{Duration, Instant};
 
 pub(crate) use ahead::ReadAhead;
-pub(crate) use source::{Polled, Source};
-use tidewire_delivery::obstacles::Side;
-use tidewire_kafka::Unreachable;
+pub(crate) use source::{CopySource, PolledRecords};
+use tidewire_delivery::obstacles::ObstacleSide;
+use tidewire_kafka::SourceOutage;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::delivery::CopyBatch;
-use super::monitor::SourceIdentity;
+use super::monitor::SourceIdentityChecker;
 use crate::runtime::blocking::BlockingValue;
 use crate::runtime::delivery::SharedSizeLimit;
 use crate::runtime::exit::PartResult;
@@ -47,10 +47,10 @@ const IDLE_END_OFFSETS_INTERVAL: Duration = Duration::from_secs(5);
 const PER_PARTITION_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The first part of a copy's pipeline.
-pub(crate) struct ReadStage(BlockingValue<(PartitionReader, ReadAhead)>);
+pub(crate) struct ReadStage(BlockingValue<(ShardReader, ReadAhead)>);
 
 impl ReadStage {
-    pub(crate) fn new(reader: PartitionReader, next: ReadAhead) -> Self {
+    pub(crate) fn new(reader: ShardReader, next: ReadAhead) -> Self {
         Self(BlockingValue::new((reader, next)))
     }
 }
@@ -71,11 +71,11 @@ impl RepeatingPart for ReadStage {
 }
 
 /// Reads the partitions of a shard.
-pub(crate) struct PartitionReader {
-    pub(crate) source: Source,
+pub(crate) struct ShardReader {
+    pub(crate) source: CopySource,
     /// The number of assigned partitions. Their slots are numbered from 0.
     pub(crate) slots: usize,
-    pub(crate) identity: SourceIdentity,
+    pub(crate) identity: SourceIdentityChecker,
     pub(crate) telemetry: ShardTelemetry,
     pub(crate) size_limit: SharedSizeLimit,
     /// When the end offsets were last reported.
@@ -83,7 +83,7 @@ pub(crate) struct PartitionReader {
     pub(crate) broker_check: BrokerCheckTimer,
 }
 
-impl PartitionReader {
+impl ShardReader {
     /// Replaces a missing-offset error by its cause if the topic was recreated.
     fn root_cause(&self, fault: Fault) -> Fault {
         if fault.kind != FaultKind::SourceHistory {
@@ -113,7 +113,8 @@ impl PartitionReader {
         let due = self.broker_check.is_due(Instant::now());
         if due || fetched.is_none() {
             let refusal = self.source.refusal().filter(|(time, _)| *time >= REFUSAL_THRESHOLD);
-            self.telemetry.set_obstacle(Side::Fetch, refusal.map(|(_, fault)| fault.clone()));
+            self.telemetry
+                .set_obstacle(ObstacleSide::Fetch, refusal.map(|(_, fault)| fault.clone()));
             self.telemetry.status.set_source_responsive(self.source.is_responsive());
             check_outage(self.source.outage(fetched.is_some()))?;
         }
@@ -156,7 +157,7 @@ impl BrokerCheckTimer {
     }
 }
 
-fn check_outage(outage: Option<Unreachable>) -> Result<(), Fault> {
+fn check_outage(outage: Option<SourceOutage>) -> Result<(), Fault> {
     match outage {
         Some(outage) if outage.since.elapsed() >= UNREACHABLE_TIMEOUT => Err(outage.fault),
         _ => Ok(()),

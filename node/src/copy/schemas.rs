@@ -12,7 +12,7 @@ use tidewire_copy::CopiedTopic;
 use tidewire_copy::schemas::{SchemaReport, framing_warning};
 use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_registry::{Action, Progress, Registries, SampledTopic};
+use tidewire_registry::{MissingSchemaAction, Registries, SampledTopic, TransferProgress};
 use tidewire_shared::documents::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind};
 
@@ -30,7 +30,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Which records of a topic are sampled.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Depth {
+pub(super) enum SampleDepth {
     /// The last records of one partition.
     Latest,
     /// The first and the last records of several partitions.
@@ -47,8 +47,8 @@ impl SchemaCheck {
     pub(super) fn run(
         registries: &mut Registries,
         topics: Vec<SampledTopic>,
-        action: Action,
-        progress: Progress<'_>,
+        action: MissingSchemaAction,
+        progress: TransferProgress<'_>,
     ) -> Result<Self, Fault> {
         let reports = registries.examine(&topics, action, progress)?;
         let mut check = Self { topics: Vec::new(), warnings: Vec::new() };
@@ -67,7 +67,7 @@ impl SchemaCheck {
 /// Returns a warning for a task without the `schemas` setting, if its records appear to refer to a
 /// schema registry or cannot be sampled.
 pub(super) fn unchecked_warning(source: &KafkaAdmin, topics: &[CopiedTopic]) -> Option<String> {
-    match sample(source, topics, Depth::Latest) {
+    match sample(source, topics, SampleDepth::Latest) {
         Ok(topics) => {
             let framed = topics.into_iter().filter(|topic| topic.sample.looks_framed());
             framing_warning(&framed.map(|topic| topic.source).collect::<Vec<_>>())
@@ -84,7 +84,7 @@ pub(super) fn topic_names(source: &KafkaAdmin) -> Result<BTreeSet<String>, Fault
 pub(super) fn sample(
     source: &KafkaAdmin,
     topics: &[CopiedTopic],
-    depth: Depth,
+    depth: SampleDepth,
 ) -> Result<Vec<SampledTopic>, Fault> {
     if topics.is_empty() {
         return Ok(Vec::new());
@@ -100,12 +100,12 @@ pub(super) fn sample(
 
     let mut all = source.ranges(|topic| sampled.contains_key(topic))?;
     all.retain(|range| !range.offsets.is_empty());
-    let count = if depth == Depth::Latest { 1 } else { SAMPLED_PARTITIONS };
+    let count = if depth == SampleDepth::Latest { 1 } else { SAMPLED_PARTITIONS };
     let by_topic = all.chunk_by(|one, next| one.topic == next.topic);
     let chosen: Vec<_> = by_topic.flat_map(|partitions| partitions.iter().take(count)).collect();
 
     let last = chosen.iter().map(|range| range.from(range.offsets.end - SAMPLED_OFFSETS));
-    let from_start = if depth == Depth::BothEnds { &chosen[..] } else { &[] };
+    let from_start = if depth == SampleDepth::BothEnds { &chosen[..] } else { &[] };
     let first = from_start.iter().map(|&range| {
         let end = (range.offsets.start + SAMPLED_OFFSETS).min(range.offsets.end - SAMPLED_OFFSETS);
         PartitionRange { offsets: range.offsets.start..end, ..range.clone() }
@@ -150,12 +150,13 @@ impl SchemaSync {
             }
             Ok(())
         };
-        let topics = sample(&self.source, &self.topics, Depth::Latest)?;
+        let topics = sample(&self.source, &self.topics, SampleDepth::Latest)?;
         let registries = self.registries.take().map_or_else(|| Registries::new(&self.settings), Ok);
         let registries = self.registries.insert(registries?);
-        let shared = topic_names(&self.source)
-            .and_then(|names| registries.examine_shared(&names, Action::Copy, &progress));
-        let reports = registries.examine(&topics, Action::Copy, &progress)?;
+        let shared = topic_names(&self.source).and_then(|names| {
+            registries.examine_shared(&names, MissingSchemaAction::Copy, &progress)
+        });
+        let reports = registries.examine(&topics, MissingSchemaAction::Copy, &progress)?;
         let shared = shared?;
 
         let mut results = topics.iter().zip(reports);

@@ -11,16 +11,16 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use target_topics::TargetTopics;
+use target_topics::TargetPreparation;
 use tidewire_copy::{
-    FirstStart, Layout, NewPartitions, PartitionFacts, PredecessorPositions, TargetPartition,
+    CopyLayout, FirstStart, NewPartitions, PartitionFacts, PredecessorPositions, TargetPartition,
     adopt_cluster, check_same_targets, has_new_partitions, new_topics, source_faults, unlisted,
     verify_source,
 };
 use tidewire_delivery::facts::{ASSUMED_MESSAGE_BYTES, TopicFacts};
-use tidewire_delivery::startup::{Fact, PinPolicy, Start, Verdict};
+use tidewire_delivery::startup::{PinPolicy, SourceVerdict, StartupFact, StreamStart};
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
-use tidewire_kafka::{Idempotence, Isolation, Settings};
+use tidewire_kafka::{Idempotence, IsolationLevel, KafkaSettings};
 use tidewire_shared::documents::spec::{
     BadCopyRecord, ExistingData, KafkaStart, KafkaTask, TopicRule,
 };
@@ -29,15 +29,15 @@ use tidewire_shared::{
 };
 
 use super::admission::producer_capacity;
-use super::clients::{Clients, source_settings, unless_refused};
+use super::clients::{CopyClients, source_settings, unless_refused};
 use super::empty_shard::EmptyShard;
 use super::listing::TopicListing;
-use super::monitor::SourceIdentity;
+use super::monitor::SourceIdentityChecker;
 use super::pipeline::CopyShard;
 use super::positions::final_positions;
 use super::state::CopyState;
 use crate::lease::Lease;
-use crate::runtime::assignment::{Assignment, RetiredShard};
+use crate::runtime::assignment::{RetiredShard, ShardAssignment};
 use crate::runtime::blocking::blocking;
 use crate::runtime::startup::RouteStartup;
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide};
@@ -55,10 +55,10 @@ pub(crate) struct KafkaStartup<'a> {
     cluster: ClusterId,
     task_id: TaskId,
     owner_check: Option<OwnerCheck>,
-    source: Settings,
+    source: KafkaSettings,
     target: TargetSide,
-    clients: Option<Clients>,
-    layout: Layout,
+    clients: Option<CopyClients>,
+    layout: CopyLayout,
     /// The last fetched offset bounds of the shard's partitions, in layout order.
     facts: Vec<PartitionFacts>,
     /// The target topics that have more than one replica.
@@ -71,7 +71,7 @@ pub(crate) struct KafkaStartup<'a> {
 impl<'a> KafkaStartup<'a> {
     pub(crate) fn new(
         task: &'a KafkaTask,
-        assignment: &'a Assignment,
+        assignment: &'a ShardAssignment,
         cluster: &ClusterId,
         node: &NodeName,
         state: CopyState,
@@ -87,7 +87,7 @@ impl<'a> KafkaStartup<'a> {
             source: source_settings(task)?,
             target: TargetSide::new(assignment, cluster, node, producer_capacity(task, &state))?,
             clients: None,
-            layout: Layout::default(),
+            layout: CopyLayout::default(),
             facts: Vec::new(),
             replicated: BTreeSet::new(),
             log_lines: Vec::new(),
@@ -128,13 +128,13 @@ impl<'a> KafkaStartup<'a> {
         EmptyShard { layout, source, listing, telemetry: telemetry.clone() }
     }
 
-    async fn clients(&mut self) -> Result<Clients, Fault> {
+    async fn clients(&mut self) -> Result<CopyClients, Fault> {
         if let Some(clients) = &self.clients {
             return Ok(clients.clone());
         }
         let source = self.source.clone();
         let target = self.target.settings.clone();
-        let clients = blocking(move || Clients::new(&source, &target)).await?;
+        let clients = blocking(move || CopyClients::new(&source, &target)).await?;
         Ok(self.clients.insert(clients).clone())
     }
 
@@ -166,7 +166,7 @@ impl<'a> KafkaStartup<'a> {
         let Some((name, _)) = known.first().cloned() else { return Ok(()) };
         let cluster = self.layout.cluster().cloned();
         let topics = self.clients().await?.source;
-        let identity = SourceIdentity { topics, expected: Arc::new(known), cluster };
+        let identity = SourceIdentityChecker { topics, expected: Arc::new(known), cluster };
         let faults = blocking(move || identity.faults()).await?;
         self.state.block_all(&faults);
         faults.into_iter().next().map_or(Ok(()), Err)?;
@@ -258,7 +258,7 @@ impl<'a> KafkaStartup<'a> {
 
     /// Determines the initial position of a shard from its predecessors or from the task's start
     /// setting.
-    async fn initial_position(&mut self) -> Result<Fact<KafkaPosition>, Fault> {
+    async fn initial_position(&mut self) -> Result<StartupFact<KafkaPosition>, Fault> {
         let inherited = self.predecessor_positions().await?;
         self.fetch_partition_bounds().await?;
 
@@ -287,7 +287,7 @@ impl<'a> KafkaStartup<'a> {
         };
         let position = first.position()?;
         if inherited.is_empty() {
-            return Ok(Fact::StartFound(self.skip_returned(position).await?));
+            return Ok(StartupFact::StartFound(self.skip_returned(position).await?));
         }
 
         let partitions: usize = position.topics.values().map(|topic| topic.partitions.len()).sum();
@@ -299,7 +299,7 @@ impl<'a> KafkaStartup<'a> {
         ));
         check_same_targets(&self.layout, &position)?;
         let position = self.with_new_partitions(position).await?;
-        Ok(Fact::StartInherited(position, inherited.pins(&self.layout)))
+        Ok(StartupFact::StartInherited(position, inherited.pins(&self.layout)))
     }
 }
 
@@ -311,16 +311,20 @@ fn layout(
     source: &KafkaAdmin,
     shard: (u32, u32),
     needs_all: bool,
-) -> Result<Layout, Fault> {
+) -> Result<CopyLayout, Fault> {
     let listing = source.list(REQUEST_TIMEOUT)?;
     let listed = if needs_all { listing.with_all_of(rules)? } else { listing.described() };
-    let layout = Layout::new(rules, &listed, shard)?;
+    let layout = CopyLayout::new(rules, &listed, shard)?;
     Ok(layout.with_cluster(source.cluster_id()))
 }
 
 /// Removes the blocked topics and partitions from a layout. After a denied write that named no
 /// single topic, first blocks those that the task may not write to.
-fn without_blocks(layout: Layout, state: &CopyState, target: &KafkaAdmin) -> Result<Layout, Fault> {
+fn without_blocks(
+    layout: CopyLayout,
+    state: &CopyState,
+    target: &KafkaAdmin,
+) -> Result<CopyLayout, Fault> {
     state.lock().layout = Some(layout.clone());
     if state.lock().blocks.is_rechecking() {
         let names: Vec<&str> =
@@ -331,7 +335,7 @@ fn without_blocks(layout: Layout, state: &CopyState, target: &KafkaAdmin) -> Res
 }
 
 /// Returns the shard's source partitions in layout order.
-fn partitions_of(layout: &Layout) -> Vec<(&str, u32)> {
+fn partitions_of(layout: &CopyLayout) -> Vec<(&str, u32)> {
     layout.partitions().map(|at| (at.copied.source.name.as_str(), at.partition)).collect()
 }
 
@@ -339,8 +343,8 @@ fn partitions_of(layout: &Layout) -> Vec<(&str, u32)> {
 fn bounds(topics: &KafkaAdmin, partitions: &[(&str, u32)]) -> Result<Vec<PartitionFacts>, Fault> {
     let fetch = |at| topics.offsets(partitions, at, REQUEST_TIMEOUT);
     let low = fetch(OffsetSpec::Earliest)?;
-    let end = fetch(OffsetSpec::Latest(Isolation::Committed))?;
-    let high = fetch(OffsetSpec::Latest(Isolation::Uncommitted))?;
+    let end = fetch(OffsetSpec::Latest(IsolationLevel::Committed))?;
+    let high = fetch(OffsetSpec::Latest(IsolationLevel::Uncommitted))?;
     let facts = low
         .into_iter()
         .zip(end)
@@ -368,7 +372,7 @@ impl RouteStartup for KafkaStartup<'_> {
             && !(self.source.obtains_credentials() || self.target.settings.obtains_credentials())
         {
             // The step that needs a client reports any error in creating it.
-            self.clients = Clients::new(&self.source, &self.target.settings).ok();
+            self.clients = CopyClients::new(&self.source, &self.target.settings).ok();
         }
     }
 
@@ -380,7 +384,7 @@ impl RouteStartup for KafkaStartup<'_> {
     async fn verify_topics(
         &mut self,
         known: Option<KafkaPosition>,
-    ) -> Result<Fact<KafkaPosition>, Fault> {
+    ) -> Result<StartupFact<KafkaPosition>, Fault> {
         let clients = self.clients().await?;
         let shard = self.shard;
         let task = self.task.clone();
@@ -413,7 +417,7 @@ impl RouteStartup for KafkaStartup<'_> {
 
             let source = &clients.source;
             let target = &clients.target;
-            let target_topics = TargetTopics {
+            let target_topics = TargetPreparation {
                 source,
                 target,
                 task: &task,
@@ -453,35 +457,38 @@ impl RouteStartup for KafkaStartup<'_> {
         let dead_letter_limit = self.dead_letter_limit().await?;
         let limits = described.iter().flat_map(|(_, facts)| facts).map(TopicFacts::max_batch_bytes);
         if self.target.fit_batches(limits.chain(dead_letter_limit)) {
-            return Ok(Fact::ProducerLost);
+            return Ok(StartupFact::ProducerLost);
         }
 
-        let Some(known) = known else { return Ok(Fact::TopicsFetched(described)) };
+        let Some(known) = known else { return Ok(StartupFact::TopicsFetched(described)) };
         let moved = adopt_cluster(&self.layout, &known);
         if moved.is_none() && !has_new_partitions(&self.layout, &known) {
-            return Ok(Fact::TopicsFetched(described));
+            return Ok(StartupFact::TopicsFetched(described));
         }
         let position = self.with_new_partitions(moved.unwrap_or(known)).await?;
-        Ok(Fact::PositionAmended(described, position))
+        Ok(StartupFact::PositionAmended(described, position))
     }
 
     /// Does nothing: a copy task creates no objects on the source.
-    async fn prepare_source(&mut self) -> Result<Fact<KafkaPosition>, Fault> {
-        Ok(Fact::SourcePrepared)
+    async fn prepare_source(&mut self) -> Result<StartupFact<KafkaPosition>, Fault> {
+        Ok(StartupFact::SourcePrepared)
     }
 
-    async fn find_start(&mut self, _meter: &ShardTelemetry) -> Result<Fact<KafkaPosition>, Fault> {
+    async fn find_start(
+        &mut self,
+        _meter: &ShardTelemetry,
+    ) -> Result<StartupFact<KafkaPosition>, Fault> {
         self.initial_position().await
     }
 
-    async fn take_source(&mut self) -> Result<Fact<KafkaPosition>, Fault> {
-        Ok(Fact::SourceTaken)
+    async fn take_source(&mut self) -> Result<StartupFact<KafkaPosition>, Fault> {
+        Ok(StartupFact::SourceTaken)
     }
 
     async fn verify_source(
         &mut self,
         position: &KafkaPosition,
-    ) -> Result<Fact<KafkaPosition>, Fault> {
+    ) -> Result<StartupFact<KafkaPosition>, Fault> {
         // Topics can be blocked from here on, because the shard now has a position, even on its
         // first start.
         let layout = self.state.lock().blocks.apply(std::mem::take(&mut self.layout));
@@ -491,12 +498,12 @@ impl RouteStartup for KafkaStartup<'_> {
         self.verify_target_logs(position).await?;
         self.fetch_partition_bounds().await?;
         let verdict = verify_source(&self.layout, position, &self.facts);
-        if let Verdict::Stream(_) = verdict {
+        if let SourceVerdict::Stream(_) = verdict {
             self.clear(position.clearing.clone()).await?;
         } else {
             self.state.block_all(&source_faults(&self.layout, position, &self.facts));
         }
-        Ok(Fact::SourceVerified(verdict))
+        Ok(StartupFact::SourceVerified(verdict))
     }
 
     fn take_log_lines(&mut self) -> Vec<String> {
@@ -505,7 +512,7 @@ impl RouteStartup for KafkaStartup<'_> {
 
     async fn into_parts(
         mut self,
-        start: Start<KafkaPosition>,
+        start: StreamStart<KafkaPosition>,
         telemetry: &ShardTelemetry,
         lease: Lease,
     ) -> Result<Self::Parts, Fault> {
@@ -521,7 +528,7 @@ impl RouteStartup for KafkaStartup<'_> {
         let clients = self.clients().await?;
         self.listing.lend(&clients.source);
         telemetry.status.update(|report| report.empty_shards = self.layout.other_empty_shards());
-        let parts = parts::PipelineBuilder {
+        let parts = parts::CopyPipelineBuilder {
             task: self.task,
             ids: (self.cluster, self.task_id),
             source: self.source,
@@ -539,7 +546,7 @@ impl RouteStartup for KafkaStartup<'_> {
 
 fn offsets_for_timestamp(
     topics: &KafkaAdmin,
-    layout: &Layout,
+    layout: &CopyLayout,
     ms: i64,
 ) -> Result<Vec<Option<i64>>, Fault> {
     let times = partitions_of(layout).into_iter().map(|(topic, number)| (topic, number, ms));
@@ -550,7 +557,7 @@ fn offsets_for_timestamp(
 /// partition number. This includes partitions that exist only on the target.
 fn target_partitions(
     topics: &KafkaAdmin,
-    layout: &Layout,
+    layout: &CopyLayout,
     include: impl Fn(&str, u32) -> bool,
 ) -> Result<Vec<TargetPartition>, Fault> {
     let names: Vec<&str> = layout.topics().iter().map(|topic| topic.target.as_str()).collect();

@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tidewire_copy::{Blocks, Layout, PartitionKey};
+use tidewire_copy::{BlockedTopics, CopyLayout, PartitionKey};
 use tidewire_shared::{
     Fault, KafkaPosition, OffsetMap, TaskName, TopicHold, TopicId, TopicProblem,
 };
 
-use crate::runtime::assignment::Assignment;
+use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::telemetry::ShardTelemetry;
 
 /// The most warnings that a shard reports, because every heartbeat carries them.
@@ -21,14 +21,14 @@ pub(crate) struct CopyState(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 pub(crate) struct State {
-    pub(super) blocks: Blocks,
+    pub(super) blocks: BlockedTopics,
     /// The topics that are not read because the user has paused them or cut them over.
     pub(super) holds: BTreeMap<String, TopicHold>,
     /// The recorded IDs of the cut-over topics in which the shard has partitions.
     pub(super) cut_over_ids: BTreeMap<String, TopicId>,
     /// The latest layout. Absent until the shard has a position, because a topic that is blocked on
     /// the first start would lose its configured start offsets.
-    pub(super) layout: Option<Layout>,
+    pub(super) layout: Option<CopyLayout>,
     /// The rights that the task's user lacks, by blocked source topic. Each error is reported in
     /// place of the broker's refusal.
     missing_rights: BTreeMap<String, Fault>,
@@ -97,7 +97,7 @@ impl State {
     pub(super) fn record_truncations(
         &mut self,
         position: &mut KafkaPosition,
-        layout: &Layout,
+        layout: &CopyLayout,
     ) -> bool {
         for ((topic, partition), map) in &self.truncated_maps {
             if let Some(recorded) = position.topics.get_mut(topic) {
@@ -117,11 +117,11 @@ fn blocked_topics(problems: &[TopicProblem]) -> BTreeSet<&str> {
 }
 
 impl CopyState {
-    pub(crate) fn new(assignment: &Assignment) -> Self {
-        let Assignment { paused_topics, cut_over_topics, .. } = assignment;
+    pub(crate) fn new(assignment: &ShardAssignment) -> Self {
+        let ShardAssignment { paused_topics, cut_over_topics, .. } = assignment;
         let paused = paused_topics.iter().map(|topic| (topic.clone(), TopicHold::Paused));
         let cut_over = cut_over_topics.iter().map(|topic| (topic.clone(), TopicHold::CutOver));
-        let blocks = Blocks::new(paused_topics.clone());
+        let blocks = BlockedTopics::new(paused_topics.clone());
         let holds = paused.chain(cut_over).collect();
         Self(Arc::new(Mutex::new(State { blocks, holds, ..State::default() })))
     }

@@ -11,10 +11,10 @@ use tidewire_proto::node::v1::Translate;
 use tidewire_shared::{ClusterId, Fault, FaultKind, RetryClass};
 
 use super::clients::{ClusterClient, CurrentTopics, unless_refused};
-use super::groups::lookup::{Clusters, Lookup};
+use super::groups::lookup::{OffsetLookup, TranslationClusters};
 use super::groups::{READ_TIMEOUT, REQUEST_TIMEOUT};
 use super::inspection::{InspectedTask, PROBE_TIMEOUT, TopicPositions};
-use super::maps::{MappedPartition, Maps};
+use super::maps::{MappedPartition, PartitionMaps};
 
 /// A translated offset, with the reason if the translation is not exact.
 type Assessment = (i64, Option<String>);
@@ -30,15 +30,15 @@ pub(crate) fn run(
     let copied = task.copied()?;
     let maps = maps(&task, &copied, &named, request.reverse)?;
     let clusters = if request.reverse {
-        Clusters { from: Some(&task.target), to: &task.source }
+        TranslationClusters { from: Some(&task.target), to: &task.source }
     } else {
-        Clusters { from: reachable(&task.source)?, to: &task.target }
+        TranslationClusters { from: reachable(&task.source)?, to: &task.target }
     };
 
     let mut lookups = BTreeMap::new();
     for requested in &request.offsets {
         if let Some((at, partition)) = maps.get_key_value(&key(requested)) {
-            let new = || Lookup::new(at.clone(), &partition.target_topic, &partition.map);
+            let new = || OffsetLookup::new(at.clone(), &partition.target_topic, &partition.map);
             lookups.entry(at).or_insert_with(new).offsets.insert(requested.offset);
         }
     }
@@ -84,7 +84,7 @@ fn maps(
     copied: &TopicPositions,
     named: &BTreeSet<&str>,
     reverse: bool,
-) -> Result<Maps, Fault> {
+) -> Result<PartitionMaps, Fault> {
     if !reverse {
         return Ok(task.maps(copied, |topic| named.contains(topic))?.partitions);
     }
@@ -106,9 +106,9 @@ fn refuse_other_logs(
     source: Option<&ClusterClient>,
     copied: &TopicPositions,
     reverse: bool,
-    lookups: &mut [Lookup<'_, Assessment>],
+    lookups: &mut [OffsetLookup<'_, Assessment>],
 ) -> Result<(), Fault> {
-    let names = |lookup: &Lookup<'_, Assessment>| {
+    let names = |lookup: &OffsetLookup<'_, Assessment>| {
         if reverse {
             (lookup.to_topic.to_owned(), lookup.from.0.clone())
         } else {
@@ -165,16 +165,16 @@ fn compacted_topics<'t>(
 
 fn translation(
     from: PartitionOffset,
-    lookup: Option<&Lookup<'_, Assessment>>,
+    lookup: Option<&OffsetLookup<'_, Assessment>>,
     reverse: bool,
 ) -> OffsetTranslation {
     let (to, doubt) = match lookup {
-        Some(Lookup { results: Ok(results), to_topic, .. }) => {
+        Some(OffsetLookup { results: Ok(results), to_topic, .. }) => {
             let (offset, doubt) = results[&from.offset].clone();
             let topic = (*to_topic).to_owned();
             (Some(PartitionOffset { topic, partition: from.partition, offset }), doubt)
         }
-        Some(Lookup { results: Err(fault), .. }) => (None, Some(fault.to_string())),
+        Some(OffsetLookup { results: Err(fault), .. }) => (None, Some(fault.to_string())),
         None => {
             let reason = if reverse {
                 "it is not a target partition of the task; use the topic's name on the target"

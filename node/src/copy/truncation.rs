@@ -3,32 +3,35 @@
 use std::collections::BTreeMap;
 
 use tidewire_copy::PartitionKey;
-use tidewire_kafka::Isolation;
+use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_shared::Fault;
 
-use super::groups::lookup::{Clusters, Lookup};
-use super::maps::{MappedPartition, Maps};
+use super::groups::lookup::{OffsetLookup, TranslationClusters};
+use super::maps::{MappedPartition, PartitionMaps};
 
 /// A target offset for each source partition.
 pub(super) type TargetOffsets = BTreeMap<PartitionKey, i64>;
 
 /// Returns the high watermarks of the target partitions that should hold records.
-pub(super) fn target_ends(target: &KafkaAdmin, maps: &Maps) -> Result<TargetOffsets, Fault> {
+pub(super) fn target_ends(
+    target: &KafkaAdmin,
+    maps: &PartitionMaps,
+) -> Result<TargetOffsets, Fault> {
     let written = || maps.iter().filter(|(_, partition)| partition.target_end() > 0);
     let names: Vec<_> =
         written().map(|(at, mapped)| (mapped.target_topic.as_str(), at.1)).collect();
-    let ends = target.all_offsets(&names, OffsetSpec::Latest(Isolation::Uncommitted))?;
+    let ends = target.all_offsets(&names, OffsetSpec::Latest(IsolationLevel::Uncommitted))?;
     Ok(written().map(|(at, _)| at.clone()).zip(ends).collect())
 }
 
 /// Returns the maps of the committed copies that remain in partitions whose logs were cut at
 /// `cuts`.
 pub(super) fn remaining_maps(
-    clusters: Clusters<'_>,
-    maps: &Maps,
+    clusters: TranslationClusters<'_>,
+    maps: &PartitionMaps,
     cuts: &TargetOffsets,
-) -> Result<Maps, Fault> {
+) -> Result<PartitionMaps, Fault> {
     let names: Vec<_> = cuts.keys().map(|at| (maps[at].target_topic.as_str(), at.1)).collect();
     let (stable_ends, _) = clusters.to.topics.stable_ends(&names)?;
     let mut lookups = Vec::new();
@@ -36,14 +39,14 @@ pub(super) fn remaining_maps(
         let partition = &maps[at];
         let cut = stable_end.min(*cut);
         if cut < partition.target_end() {
-            let lookup = Lookup::new(at.clone(), &partition.target_topic, &partition.map);
-            lookups.push(Lookup { offsets: [cut].into(), ..lookup });
+            let lookup = OffsetLookup::new(at.clone(), &partition.target_topic, &partition.map);
+            lookups.push(OffsetLookup { offsets: [cut].into(), ..lookup });
         }
     }
     clusters.fetch_bounds(&mut lookups)?;
     clusters.run(&mut lookups, &|| false, |translator, _, cut| translator.truncate(cut));
-    let mut remaining = Maps::new();
-    for Lookup { from, to_topic, results, .. } in lookups {
+    let mut remaining = PartitionMaps::new();
+    for OffsetLookup { from, to_topic, results, .. } in lookups {
         if let Some(map) = results?.into_values().next() {
             remaining.insert(from, MappedPartition { target_topic: to_topic.to_owned(), map });
         }

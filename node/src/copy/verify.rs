@@ -6,12 +6,12 @@ mod verdict;
 
 use std::cell::RefCell;
 
-use partition::{Partition, sample_bytes};
+use partition::{ComparedPartition, sample_bytes};
 use schemas::ReadTopics;
-use tidewire_copy::schemas::Sample;
+use tidewire_copy::schemas::SchemaSample;
 use tidewire_copy::verify::{DoubtKind, PartitionDoubt, TopicFinding, TopicTally};
 use tidewire_copy::{CopiedTopic, rule_of};
-use tidewire_kafka::topics::Config;
+use tidewire_kafka::topics::TopicConfig;
 use tidewire_proto::node::v1::{CopyTask, VerifyStart};
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::documents::spec::NamePattern;
@@ -20,11 +20,11 @@ use verdict::inconclusive;
 
 use super::clients::ClusterClient;
 use super::groups::REQUEST_TIMEOUT;
-use super::inspection::{InspectedTask, Selection, TopicPositions};
+use super::inspection::{InspectedTask, TopicPositions, TopicSelection};
 use super::maps::TaskMaps;
 use super::partition_log::ClusterReader;
 use crate::clock::now_ms;
-use crate::runtime::verification::{self, Verification};
+use crate::runtime::verification::{self, VerificationState};
 
 /// A budget that no topic exceeds.
 const UNLIMITED_BYTES: u64 = 1 << 60;
@@ -47,12 +47,12 @@ pub(crate) fn start(
         ..
     } = order;
     let task = InspectedTask::new(cluster, Some(CopyTask { spec, task_id, shards }))?;
-    let selection = Selection::new(request.unwrap_or_default().topics);
-    let compare = async move |verification: &Verification| {
+    let selection = TopicSelection::new(request.unwrap_or_default().topics);
+    let compare = async move |verification: &VerificationState| {
         verification.progress("reading the task's positions".to_owned())?;
         let progress = |activity| verification.progress(activity);
         let copied = task.copied()?;
-        let mut run = Run {
+        let mut run = CopyVerification {
             source: ClusterReader::new(&task.source.settings, &progress),
             target: ClusterReader::new(&task.target.settings, &progress),
             maps: task.maps(&copied, |topic| selection.includes(topic))?,
@@ -79,7 +79,7 @@ pub(crate) fn start(
     }
 }
 
-struct Run<'a> {
+struct CopyVerification<'a> {
     task: &'a InspectedTask,
     copied: TopicPositions,
     maps: TaskMaps,
@@ -90,20 +90,20 @@ struct Run<'a> {
     is_scheduled: bool,
     source: ClusterReader<'a>,
     target: ClusterReader<'a>,
-    verification: &'a Verification,
+    verification: &'a VerificationState,
     /// The schemas that the current topic's records refer to, collected from both the source and
     /// the target.
-    sample: RefCell<Sample>,
+    sample: RefCell<SchemaSample>,
     read: ReadTopics,
 }
 
-impl Run<'_> {
+impl CopyVerification<'_> {
     /// Compares the records of those selected topics that the source still has.
-    fn compare_listed(&mut self, selection: &Selection) -> Result<(), Fault> {
+    fn compare_listed(&mut self, selection: &TopicSelection) -> Result<(), Fault> {
         self.task.layout(selection)?.topics().iter().try_for_each(|topic| self.compare_topic(topic))
     }
 
-    fn compare_all(&mut self, selection: &Selection) -> Result<(), Fault> {
+    fn compare_all(&mut self, selection: &TopicSelection) -> Result<(), Fault> {
         self.verification.progress("listing the source topics".to_owned())?;
         let layout = self.task.layout(selection)?;
         let unlisted = self
@@ -152,7 +152,7 @@ impl Run<'_> {
         for number in 0..topic.source.partitions {
             let subject = subject(&topic.source.name, topic.target.clone(), number);
             let result = configs.as_ref().map_err(Clone::clone).and_then(|(source, target)| {
-                let partition = Partition { topic, number, source, target };
+                let partition = ComparedPartition { topic, number, source, target };
                 self.compare_partition(&partition, subject.clone(), &mut tally)
             });
             self.verification.check()?;
@@ -194,7 +194,7 @@ impl Run<'_> {
 
     fn compare_partition(
         &mut self,
-        partition: &Partition<'_>,
+        partition: &ComparedPartition<'_>,
         subject: pb::Comparison,
         tally: &mut TopicTally,
     ) -> Result<(), Fault> {
@@ -234,7 +234,7 @@ fn subject(source: &str, target: String, partition: u32) -> pb::Comparison {
     }
 }
 
-fn config(cluster: &ClusterClient, topic: &str) -> Result<Config, Fault> {
+fn config(cluster: &ClusterClient, topic: &str) -> Result<TopicConfig, Fault> {
     let reported = cluster.topics.all_configs(&[topic], REQUEST_TIMEOUT)?.pop();
     Ok(reported.map(|(_, config)| config).transpose()?.flatten().unwrap_or_default())
 }

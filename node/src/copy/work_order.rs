@@ -2,11 +2,11 @@
 
 use tidewire_copy::precheck::{CopyInput, CopySuccessor, PreviousTargets, check_copy};
 use tidewire_copy::{CopiedTopic, selected_topics};
-use tidewire_delivery::facts::{OtherTask, Release};
+use tidewire_delivery::facts::{KafkaRelease, OtherTask};
 use tidewire_delivery::precheck::earlier_position::unreadable;
-use tidewire_delivery::precheck::owners::Output;
+use tidewire_delivery::precheck::owners::PlannedOutput;
 use tidewire_delivery::writers::SourceIdentity;
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::precheck::{CONNECT_TIMEOUT, inspect_copy};
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1 as pb;
@@ -23,9 +23,9 @@ use super::inspection::target_client;
 use super::maps::{identify, returned_maps};
 use super::positions::latest_positions;
 use super::startup;
-use crate::runtime::assignment::{Assignment, generations};
+use crate::runtime::assignment::{ShardAssignment, generations};
 use crate::runtime::blocking::blocking;
-use crate::runtime::earlier_position::{Search, TaskOrigin};
+use crate::runtime::earlier_position::{PositionSearch, TaskOrigin};
 use crate::runtime::work_order::{first_shard, invalid, log_rewind, parse, stopped_assignment};
 use crate::task_log::TaskLog;
 
@@ -103,7 +103,7 @@ pub(crate) async fn precheck(
     let spec = task.clone();
     let facts = blocking(move || {
         let source = source_settings(&spec);
-        let target = Settings::new(&spec.target, spec.limits.record_bytes);
+        let target = KafkaSettings::new(&spec.target, spec.limits.record_bytes);
         Ok(inspect_copy(source, target, &spec))
     });
     let (previous, facts) = tokio::join!(previous, facts);
@@ -137,7 +137,7 @@ pub(crate) async fn rewind(
     let predecessors = generations(&first, order.before)?;
     let count = u32::try_from(order.shards.len()).unwrap_or(u32::MAX);
     let shards = order.shards.into_iter().zip(0..).map(|(shard, number)| {
-        Ok(Assignment {
+        Ok(ShardAssignment {
             rank: (number, count),
             may_split_positions: order.may_split_positions,
             ..stopped_assignment(&spec, &first, shard)?
@@ -160,7 +160,7 @@ pub(crate) async fn rewind(
 fn search<'a>(
     origin: TaskOrigin<'a>,
     input: &CopyInput<'a>,
-) -> Result<Option<Search<'a, CopySuccessor<'a>>>, MatchError> {
+) -> Result<Option<PositionSearch<'a, CopySuccessor<'a>>>, MatchError> {
     let CopyInput { task, facts, .. } = *input;
     let Ok(listed) = &facts.listed else { return Ok(None) };
     let mut copies = selected_topics(&task.topics, listed)?;
@@ -177,15 +177,21 @@ fn search<'a>(
     let is_needed = match task.delivery {
         Delivery::ExactlyOnce => has_positions && (is_new || !topics.is_empty()),
         Delivery::AtLeastOnce => {
-            is_new && !topics.is_empty() && facts.target.release == Some(Release::V2_8)
+            is_new && !topics.is_empty() && facts.target.release == Some(KafkaRelease::V2_8)
         }
     };
     if !is_needed {
         return Ok(None);
     }
     let source = SourceIdentity::Kafka(facts.source.cluster_id().cloned().unwrap_or_default());
-    let output = Output { source, slot: None, topics, topic_patterns: Vec::new() };
+    let output = PlannedOutput { source, slot: None, topics, topic_patterns: Vec::new() };
     let successor =
         (is_new && has_positions).then(|| CopySuccessor::new(task, facts)).transpose()?;
-    Ok(Some(Search { origin, target: &task.target, delivery: task.delivery, output, successor }))
+    Ok(Some(PositionSearch {
+        origin,
+        target: &task.target,
+        delivery: task.delivery,
+        output,
+        successor,
+    }))
 }

@@ -1,4 +1,5 @@
-//! Runs a drill's [`Watch`] on a thread of its own, which keeps reading while there is no leader.
+//! Runs a drill's [`DrillWatch`] on a thread of its own, which keeps reading while there is no
+//! leader.
 
 use std::time::{Duration, Instant};
 
@@ -7,25 +8,25 @@ use tidewire_shared::{ClusterId, Fault, FaultKind};
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::watch::Watch;
+use super::watch::DrillWatch;
 use crate::runtime::blocking::blocking;
 
 /// The time after which a watch ends if no leader has stopped it. It is longer than any drill.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(900);
 
 #[derive(Debug)]
-pub(super) enum Request {
+pub(super) enum ObserverRequest {
     Begin(ReportedPositions),
     Verify(ReportedPositions),
 }
 
-type Call = (Request, oneshot::Sender<Result<DrillStepDone, Fault>>);
+type Call = (ObserverRequest, oneshot::Sender<Result<DrillStepDone, Fault>>);
 
 /// The current drill and the queue of its thread, which ends when the queue is dropped.
 #[derive(Debug, Default)]
-pub(super) struct Observer(watch::Sender<Option<(String, mpsc::Sender<Call>)>>);
+pub(super) struct DrillObserver(watch::Sender<Option<(String, mpsc::Sender<Call>)>>);
 
-impl Observer {
+impl DrillObserver {
     /// Starts to read the target, replacing the watch of any earlier drill.
     pub(super) async fn start(
         &self,
@@ -33,7 +34,7 @@ impl Observer {
         cluster: ClusterId,
         target: WatchTarget,
     ) -> Result<(), Fault> {
-        let opened = blocking(move || Watch::open(&cluster, target)).await?;
+        let opened = blocking(move || DrillWatch::open(&cluster, target)).await?;
         let (calls, queue) = mpsc::channel(1);
         std::thread::Builder::new()
             .name("drill".to_owned())
@@ -46,7 +47,7 @@ impl Observer {
     pub(super) async fn request(
         &self,
         drill: &str,
-        request: Request,
+        request: ObserverRequest,
     ) -> Result<DrillStepDone, Fault> {
         let current = self.0.borrow().clone();
         let (_, calls) = current.filter(|(id, _)| id == drill).ok_or_else(not_watching)?;
@@ -66,18 +67,18 @@ fn not_watching() -> Fault {
 }
 
 /// Reads until the findings or an error are final, then repeats them to any leader that asks.
-fn serve(mut watch: Watch, mut queue: mpsc::Receiver<Call>) {
+fn serve(mut watch: DrillWatch, mut queue: mpsc::Receiver<Call>) {
     let deadline = Instant::now() + WATCH_TIMEOUT;
     let outcome = loop {
         if let Err(fault) = watch.poll() {
             break Err(fault);
         }
         match queue.try_recv() {
-            Ok((Request::Begin(reported), reply)) => {
+            Ok((ObserverRequest::Begin(reported), reply)) => {
                 let done = |begun: bool| DrillStepDone { pending: !begun, ..Default::default() };
                 drop(reply.send(watch.begin(&reported).map(done)));
             }
-            Ok((Request::Verify(reported), reply)) => {
+            Ok((ObserverRequest::Verify(reported), reply)) => {
                 let done = |findings| DrillStepDone { findings, ..Default::default() };
                 let outcome = watch.verify(&reported).map(done);
                 drop(reply.send(outcome.clone()));

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use tidewire_delivery::isolation::Isolation;
+use tidewire_delivery::isolation::NetworkIsolation;
 use tidewire_proto::node::v1::{DrillStepDone, InjectFault};
 use tidewire_shared::status::drill::KILLED_EXIT_STATUS;
 use tidewire_shared::{Fault, FaultKind};
@@ -21,7 +21,7 @@ const SHELL: &str = "/bin/sh";
 const TICK_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
-pub(super) struct Victim {
+pub(super) struct VictimRole {
     allowed: bool,
     /// The drill and the measured length of the last completed freeze.
     last_freeze: watch::Sender<(String, u64)>,
@@ -31,7 +31,7 @@ pub(super) struct Victim {
     last_isolation: watch::Sender<(String, u64)>,
 }
 
-impl Victim {
+impl VictimRole {
     pub(super) fn new(allowed: bool) -> Self {
         Self {
             allowed,
@@ -94,7 +94,7 @@ impl Victim {
             return Ok(());
         }
         tracing::warn!(drill, addresses = ?fault.addresses, "cutting connections for a drill");
-        let isolation = Isolation::begin(fault.addresses);
+        let isolation = NetworkIsolation::begin(fault.addresses);
         let mut ended = self.ended_isolation.subscribe();
         let last = self.last_isolation.clone();
         // Detached, because the work stream does not survive a leader change.

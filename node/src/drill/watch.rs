@@ -10,14 +10,14 @@ use tidewire_kafka::positions::PositionParts;
 use tidewire_kafka::source::scan;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{
-    Isolation, Item, PartitionReader, Positions, Settings, SourcePartition, SourceRecord,
-    Timestamp, positions,
+    FetchedItem, IsolationLevel, KafkaSettings, PositionsTopic, RangeReader, SourcePartition,
+    SourceRecord, Timestamp, positions,
 };
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_readback::drill::{
-    ChangeLedger, DeliveredChange, Fingerprint, Pauses, PositionChain, ShardPosition, compare_copy,
-    fingerprint,
+    ChangeLedger, DeliveredChange, DrillFingerprint, PauseTracker, PositionChain, ShardPosition,
+    compare_copy, fingerprint,
 };
 use tidewire_shared::documents::spec::{Delivery, FormatKind, target_of};
 use tidewire_shared::status::drill::RecordTally;
@@ -42,10 +42,10 @@ const COPIED_RECORDS_MAX: usize = 20_000_000;
 /// A topic name and a partition number.
 type Partition = (String, u32);
 
-pub(super) struct Watch {
+pub(super) struct DrillWatch {
     spec: TaskSpec,
     topics: KafkaAdmin,
-    reader: PartitionReader,
+    reader: RangeReader,
     /// The partitions that are read, in the order of the reader's slots.
     slots: Vec<Slot>,
     shards: Vec<WatchedShard>,
@@ -59,11 +59,11 @@ struct Slot {
     contents: Contents,
 }
 
-/// What a partition holds. `shard` is an index into [`Watch::shards`].
+/// What a partition holds. `shard` is an index into [`DrillWatch::shards`].
 enum Contents {
     Positions,
     Changes { shard: usize, format: FormatKind },
-    Copies { shard: usize, source: Partition, records: Vec<Fingerprint> },
+    Copies { shard: usize, source: Partition, records: Vec<DrillFingerprint> },
 }
 
 struct WatchedShard {
@@ -76,19 +76,19 @@ struct WatchedShard {
     initial: ShardPosition,
     begin: ShardPosition,
     chain: PositionChain,
-    pauses: Pauses,
+    pauses: PauseTracker,
     changes: ChangeLedger,
 }
 
-impl Watch {
+impl DrillWatch {
     /// Reads each shard's position, and then starts to consume at the end of its topics.
     pub(super) fn open(cluster: &ClusterId, order: pb::WatchTarget) -> Result<Self, Fault> {
         let spec = parse(order.spec)?;
         let first = first_shard(&order.task_id)?;
-        let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
+        let settings = KafkaSettings::new(spec.target(), spec.limits().record_bytes)?;
         let topics = KafkaAdmin::new(&settings)?;
         let positions = match spec.delivery() {
-            Delivery::ExactlyOnce => Positions::existing(&settings, REQUEST_TIMEOUT)?,
+            Delivery::ExactlyOnce => PositionsTopic::existing(&settings, REQUEST_TIMEOUT)?,
             Delivery::AtLeastOnce => None,
         };
 
@@ -134,7 +134,7 @@ impl Watch {
             slots.push(Slot { partition, contents: Contents::Positions });
         }
 
-        let mut reader = PartitionReader::open(&settings, FETCH_TIMEOUT)?;
+        let mut reader = RangeReader::open(&settings, FETCH_TIMEOUT)?;
         reader.follow(&from)?;
         let started = ClockReading::now();
         Ok(Self { spec, topics, reader, slots, shards, started, copied_records: 0 })
@@ -253,7 +253,7 @@ impl Watch {
 
     /// Reads everything that has been written so far, waiting for open transactions to end.
     fn read_to_end(&mut self) -> Result<(), Fault> {
-        let written = OffsetSpec::Latest(Isolation::Uncommitted);
+        let written = OffsetSpec::Latest(IsolationLevel::Uncommitted);
         let requested_ms = mono_ms();
         let ends = self.topics.all_offsets(&partitions(&self.slots), written)?;
         self.shards.iter_mut().for_each(|shard| shard.pauses.await_end(requested_ms, mono_ms()));
@@ -270,7 +270,7 @@ impl Watch {
 
 impl Slot {
     /// Returns the source partition and the records read, if the shard copies into this partition.
-    fn take_copies(&mut self, of_shard: usize) -> Option<(Partition, Vec<Fingerprint>)> {
+    fn take_copies(&mut self, of_shard: usize) -> Option<(Partition, Vec<DrillFingerprint>)> {
         let Contents::Copies { shard, source, records } = &mut self.contents else { return None };
         (*shard == of_shard).then(|| (source.clone(), std::mem::take(records)))
     }
@@ -278,9 +278,9 @@ impl Slot {
 
 /// One partition of a copy, while its source is read.
 #[derive(Default)]
-struct CopiedPartition {
-    target: Vec<Fingerprint>,
-    source: Vec<Fingerprint>,
+struct WatchedCopy {
+    target: Vec<DrillFingerprint>,
+    source: Vec<DrillFingerprint>,
     /// The records that the target must have, as source offsets and as indexes into `source`.
     offsets: std::ops::Range<i64>,
     required: std::ops::Range<usize>,
@@ -302,7 +302,7 @@ impl WatchedShard {
             parts,
             begin: initial.clone(),
             chain: PositionChain::new(initial.clone()),
-            pauses: Pauses::default(),
+            pauses: PauseTracker::default(),
             changes: ChangeLedger::new(&initial),
             initial,
         })
@@ -331,9 +331,9 @@ impl WatchedShard {
     /// Reads the source from the initial position, as far as the target's records could reach.
     fn compare_with_source(
         &self,
-        source: &Settings,
+        source: &KafkaSettings,
         end: &ShardPosition,
-        copies: impl Iterator<Item = (Partition, Vec<Fingerprint>)>,
+        copies: impl Iterator<Item = (Partition, Vec<DrillFingerprint>)>,
     ) -> Result<RecordTally, Fault> {
         let mut from = Vec::new();
         let mut copied = Vec::new();
@@ -342,12 +342,12 @@ impl WatchedShard {
             let offsets = offset(&self.begin)..offset(end);
             if !offsets.is_empty() || !target.is_empty() {
                 from.push(SourcePartition::new(&partition.0, partition.1, offset(&self.initial)));
-                copied.push(CopiedPartition { target, offsets, ..CopiedPartition::default() });
+                copied.push(WatchedCopy { target, offsets, ..WatchedCopy::default() });
             }
         }
         let finished = scan(source, &from, READ_TIMEOUT, &|| false, |slot, item| {
-            let Item::Record(record) = item else { return false };
-            let CopiedPartition { target, source, offsets, required } = &mut copied[slot];
+            let FetchedItem::Record(record) = item else { return false };
+            let WatchedCopy { target, source, offsets, required } = &mut copied[slot];
             source.push(fingerprint_of(&record));
             required.start += usize::from(record.offset < offsets.start);
             required.end += usize::from(record.offset < offsets.end);
@@ -409,7 +409,7 @@ fn change_of(
     Ok(change)
 }
 
-fn fingerprint_of(record: &SourceRecord<'_>) -> Fingerprint {
+fn fingerprint_of(record: &SourceRecord<'_>) -> DrillFingerprint {
     fingerprint(record.key, record.value, record.headers.iter())
 }
 

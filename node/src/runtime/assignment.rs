@@ -9,7 +9,7 @@ use tidewire_shared::{
 
 /// A shard as assigned to this node.
 #[derive(Clone, Debug)]
-pub(crate) struct Assignment {
+pub(crate) struct ShardAssignment {
     pub(crate) shard: ShardId,
     pub(crate) epoch: Epoch,
     pub(crate) spec: TaskSpec,

@@ -4,14 +4,14 @@
 //! a setting, a broker or a record format that the path does not support, the shard restarts on
 //! librdkafka. Both paths write the same position records.
 
-use tidewire_kafka_batch::Fallback;
+use tidewire_kafka_batch::LibrdkafkaFallback;
 use tidewire_shared::documents::spec::{DataPath, Delivery};
 use tidewire_shared::{Fault, TaskSpec};
 
 /// The data path of one attempt to run a shard.
 #[derive(Clone, Debug)]
 pub(crate) enum PathChoice {
-    Batch(Fallback),
+    Batch(LibrdkafkaFallback),
     Librdkafka,
 }
 
@@ -19,7 +19,7 @@ impl PathChoice {
     pub(crate) fn first(spec: &TaskSpec) -> Self {
         match (spec.delivery(), spec.data_path()) {
             (Delivery::ExactlyOnce, DataPath::Auto | DataPath::Batch) => {
-                Self::Batch(Fallback::default())
+                Self::Batch(LibrdkafkaFallback::default())
             }
             (Delivery::AtLeastOnce, _) | (_, DataPath::Librdkafka) => Self::Librdkafka,
         }

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use tidewire_delivery::memory::MemoryShare;
 use tidewire_delivery::pacing::{
-    Backlog, MAX_COMMIT_INTERVAL, Pace, Timing, TransactionSizeLimit, pace,
+    MAX_COMMIT_INTERVAL, SourceLag, TargetTiming, TransactionPace, TransactionSizeLimit, pace,
 };
-use tidewire_delivery::throttle::Throttle;
-use tidewire_kafka::{Batch, Sent};
+use tidewire_delivery::throttle::ShardThrottle;
+use tidewire_kafka::{SendOutcome, WholeBatch};
 use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{Bottleneck, Fault, FaultKind};
 use tidewire_supervisor::fault_point;
@@ -21,8 +21,8 @@ use tokio::sync::watch;
 use super::kill::KillSwitch;
 use super::memory;
 use super::positions::{SealedPosition, StoredPosition};
-use super::sink::{Outgoing, Sink};
-use super::stage_timer::{Busy, StageTimer};
+use super::sink::{OutgoingRecord, Sink};
+use super::stage_timer::{BusyGuard, StageTimer};
 use super::telemetry::ShardTelemetry;
 
 /// The pipeline fails if a full producer queue makes no progress for this long.
@@ -41,14 +41,14 @@ pub(crate) trait RouteWriter: Send + 'static {
     fn write_batch(
         &mut self,
         batch: Self::Batch,
-        writer: &mut Writer,
+        writer: &mut TransactionWriter,
     ) -> Result<BatchOutcome, Fault>;
 
     /// Returns the handles through which the shard is reported on.
     fn telemetry(&self) -> &ShardTelemetry;
 
     /// Returns how far delivery lags behind the source.
-    fn backlog(&self) -> Backlog;
+    fn backlog(&self) -> SourceLag;
 
     /// Returns whether a commit now would expose part of a source transaction that must be
     /// delivered atomically.
@@ -72,14 +72,18 @@ pub(crate) trait RouteWriter: Send + 'static {
     }
 
     /// Called once the sealed position is durable. `at` locates its record for the coordinators.
-    fn committed(&mut self, at: Option<PositionHint>, writer: &Writer) -> Result<(), Fault>;
+    fn committed(
+        &mut self,
+        at: Option<PositionHint>,
+        writer: &TransactionWriter,
+    ) -> Result<(), Fault>;
 
     /// Called when the pipeline has stopped, after its open transaction was aborted.
     fn abandoned(&mut self, _sink: &Sink) {}
 
     /// Called when no batch has arrived for a while. Returns whether to commit a position without
     /// records.
-    fn idle(&mut self, writer: &Writer) -> Result<bool, Fault>;
+    fn idle(&mut self, writer: &TransactionWriter) -> Result<bool, Fault>;
 }
 
 /// The result of writing one batch.
@@ -97,7 +101,7 @@ pub(crate) struct BatchOutcome {
 pub(crate) struct DeliveryParts<C> {
     pub(crate) route_writer: C,
     pub(crate) sink: Sink,
-    pub(crate) throttle: Throttle,
+    pub(crate) throttle: ShardThrottle,
     pub(crate) size_limit: SharedSizeLimit,
 }
 
@@ -118,22 +122,22 @@ impl SharedSizeLimit {
 }
 
 /// What the produce actor waits for next.
-pub(super) enum Pause {
+pub(super) enum ProduceWait {
     /// The next batch, for at most this long.
     ForBatch(Duration),
     /// The task's rate limit, for this long. The time counts as spent on the limit until the
-    /// [`Busy`] is dropped.
-    ForRateLimit(Duration, Busy),
+    /// [`BusyGuard`] is dropped.
+    ForRateLimit(Duration, BusyGuard),
 }
 
 /// Wraps the sink and tracks what has been sent since the last commit.
-pub(crate) struct Writer {
+pub(crate) struct TransactionWriter {
     pub(crate) sink: Sink,
     kill: KillSwitch,
     started: Instant,
-    open: Option<OpenTransaction>,
+    open: Option<OpenKafkaTransaction>,
     last_commit: Instant,
-    timing: Timing,
+    timing: TargetTiming,
     size_limit: SharedSizeLimit,
     /// The producer queue's part of the node's memory budget.
     memory: MemoryShare<'static>,
@@ -141,13 +145,13 @@ pub(crate) struct Writer {
 }
 
 /// Age and size of the uncommitted output.
-pub(crate) struct OpenTransaction {
+pub(crate) struct OpenKafkaTransaction {
     since: Instant,
     bytes: u64,
     records: u64,
 }
 
-impl Writer {
+impl TransactionWriter {
     /// Time since the pipeline was built.
     pub(crate) fn elapsed(&self) -> Duration {
         self.started.elapsed()
@@ -164,11 +168,11 @@ impl Writer {
     }
 
     /// Returns the open transaction, beginning one if necessary.
-    pub(crate) fn ensure_open(&mut self) -> Result<&mut OpenTransaction, Fault> {
+    pub(crate) fn ensure_open(&mut self) -> Result<&mut OpenKafkaTransaction, Fault> {
         if self.open.is_none() {
             self.sink.begin()?;
         }
-        Ok(self.open.get_or_insert_with(|| OpenTransaction {
+        Ok(self.open.get_or_insert_with(|| OpenKafkaTransaction {
             since: Instant::now(),
             bytes: 0,
             records: 0,
@@ -197,10 +201,10 @@ impl Writer {
     }
 
     /// Enqueues a record, blocking while the producer's queue is full or over its share of memory.
-    pub(crate) fn send(&mut self, outgoing: &Outgoing<'_>) -> Result<(), Fault> {
+    pub(crate) fn send(&mut self, outgoing: &OutgoingRecord<'_>) -> Result<(), Fault> {
         self.count(1, outgoing.record.size() as u64)?;
         let mut stalled = Duration::ZERO;
-        while self.is_over_budget() || self.sink.send(outgoing)? == Sent::Full {
+        while self.is_over_budget() || self.sink.send(outgoing)? == SendOutcome::Full {
             stalled = self.wait_for_capacity(stalled)?;
         }
         Ok(())
@@ -210,7 +214,7 @@ impl Writer {
     pub(crate) fn send_batch(
         &mut self,
         topic: usize,
-        batch: Batch,
+        batch: WholeBatch,
         bytes: u64,
     ) -> Result<(), Fault> {
         self.count(batch.records.count().into(), bytes)?;
@@ -265,7 +269,7 @@ impl Writer {
         }
         let at = self.sink.commit(route_writer.sealed().ok_or_else(no_position)?.entry)?;
         let round_trip = self.sink.queue().round_trip();
-        self.timing = Timing { last_commit: started.elapsed(), round_trip, partitions };
+        self.timing = TargetTiming { last_commit: started.elapsed(), round_trip, partitions };
         self.memory.resize(0);
         let bytes = self.open.take().map_or(0, |open| open.bytes);
         self.size_limit.adjust(|limit| limit.adjust(bytes, self.timing));
@@ -281,21 +285,21 @@ fn no_position() -> Fault {
 /// Writes batches, and commits them when it is due.
 pub(super) struct DeliveryLoop<C> {
     route_writer: C,
-    writer: Writer,
-    throttle: Throttle,
+    writer: TransactionWriter,
+    throttle: ShardThrottle,
 }
 
 impl<C: RouteWriter> DeliveryLoop<C> {
     pub(super) fn new(parts: DeliveryParts<C>, kill: KillSwitch) -> Self {
         let DeliveryParts { route_writer, sink, throttle, size_limit } = parts;
         let now = Instant::now();
-        let writer = Writer {
+        let writer = TransactionWriter {
             sink,
             kill,
             started: now,
             open: None,
             last_commit: now,
-            timing: Timing::default(),
+            timing: TargetTiming::default(),
             size_limit,
             memory: memory::share(),
             timer: route_writer.telemetry().timer.clone(),
@@ -304,15 +308,15 @@ impl<C: RouteWriter> DeliveryLoop<C> {
     }
 
     /// Commits the open transaction if that is due, and returns what to wait for next.
-    pub(super) fn commit_if_due(&mut self) -> Result<Pause, Fault> {
+    pub(super) fn commit_if_due(&mut self) -> Result<ProduceWait, Fault> {
         loop {
             if let Some(pause) = self.pause_for_rate_limit()? {
                 return Ok(pause);
             }
             match self.pace()? {
-                Some(Pace::Commit) => self.commit()?,
-                Some(Pace::Wait(limit)) => return Ok(Pause::ForBatch(limit)),
-                None => return Ok(Pause::ForBatch(IDLE_INTERVAL)),
+                Some(TransactionPace::Commit) => self.commit()?,
+                Some(TransactionPace::Wait(limit)) => return Ok(ProduceWait::ForBatch(limit)),
+                None => return Ok(ProduceWait::ForBatch(IDLE_INTERVAL)),
             }
         }
     }
@@ -347,7 +351,7 @@ impl<C: RouteWriter> DeliveryLoop<C> {
 
     /// Returns a pause if the task's rate limits require one. Commits first so that consumers are
     /// not blocked, unless that would split an atomic source transaction.
-    fn pause_for_rate_limit(&mut self) -> Result<Option<Pause>, Fault> {
+    fn pause_for_rate_limit(&mut self) -> Result<Option<ProduceWait>, Fault> {
         let wait = self.throttle.wait(self.writer.elapsed());
         if wait.is_zero() || self.writer.kill.is_tripped() {
             return Ok(None);
@@ -364,18 +368,18 @@ impl<C: RouteWriter> DeliveryLoop<C> {
         }
 
         let busy = self.writer.timer.busy(Bottleneck::RateLimit);
-        Ok(Some(Pause::ForRateLimit(wait.min(IDLE_INTERVAL), busy)))
+        Ok(Some(ProduceWait::ForRateLimit(wait.min(IDLE_INTERVAL), busy)))
     }
 
     /// Decides whether to commit the open transaction. Returns `None` if there is none.
-    fn pace(&mut self) -> Result<Option<Pace>, Fault> {
+    fn pace(&mut self) -> Result<Option<TransactionPace>, Fault> {
         let writer = &self.writer;
         let Some(open) = &writer.open else { return Ok(None) };
         let full = writer.size_limit.get().is_full(open.bytes);
         let since = writer.last_commit.elapsed();
         let pace = pace(full, since, writer.timing, self.route_writer.backlog());
-        let waits = pace == Pace::Commit && self.must_defer_commit()?;
-        Ok(Some(if waits { Pace::Wait(IDLE_INTERVAL) } else { pace }))
+        let waits = pace == TransactionPace::Commit && self.must_defer_commit()?;
+        Ok(Some(if waits { TransactionPace::Wait(IDLE_INTERVAL) } else { pace }))
     }
 
     /// Returns whether the commit must wait for the rest of a source transaction. Splits that

@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tidewire_delivery::precheck::earlier_position::{EarlierPosition, Successor, unreadable};
-use tidewire_delivery::precheck::owners::{self, Output};
-use tidewire_delivery::writers::Writers;
+use tidewire_delivery::precheck::owners::{self, PlannedOutput};
+use tidewire_delivery::writers::WritingShards;
 use tidewire_kafka::positions::ScannedPosition;
-use tidewire_kafka::{Isolation, Settings};
+use tidewire_kafka::{IsolationLevel, KafkaSettings};
 use tidewire_shared::documents::spec::{Delivery, KafkaTarget, Limits};
 use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{ClusterId, Fault, RetryClass, TaskId};
 
 use super::blocking::blocking;
 use super::positions::{StoredPosition, entry, parse_key};
-use super::writers::Scan;
+use super::writers::PositionsScan;
 
 /// Time allowed for the search. It outlasts a transaction that a dead node left open, and ends
 /// before the leader gives up on the precheck.
@@ -31,16 +31,16 @@ pub(crate) struct TaskOrigin<'a> {
 }
 
 /// The part of a precheck that needs the position records of other tasks.
-pub(crate) struct Search<'a, S> {
+pub(crate) struct PositionSearch<'a, S> {
     pub(crate) origin: TaskOrigin<'a>,
     pub(crate) target: &'a KafkaTarget,
     pub(crate) delivery: Delivery,
-    pub(crate) output: Output,
+    pub(crate) output: PlannedOutput,
     /// Present for an exactly-once task that has not started yet.
     pub(crate) successor: Option<S>,
 }
 
-impl<P: StoredPosition, S: Successor<Position = P>> Search<'_, S> {
+impl<P: StoredPosition, S: Successor<Position = P>> PositionSearch<'_, S> {
     /// Runs the search, and merges its result into the precheck item `topic_collision`. Also adds
     /// the item `earlier_position` if `successor` is set.
     pub(crate) async fn add_to(self, items: &mut Vec<CheckItem>) {
@@ -60,11 +60,14 @@ impl<P: StoredPosition, S: Successor<Position = P>> Search<'_, S> {
         let deadline = Instant::now() + SEARCH_TIMEOUT;
         let target = self.target.clone();
         let scan = blocking(move || {
-            Scan::read(&Settings::new(&target, Limits::default().record_bytes)?, SEARCH_TIMEOUT)
+            PositionsScan::read(
+                &KafkaSettings::new(&target, Limits::default().record_bytes)?,
+                SEARCH_TIMEOUT,
+            )
         });
         let Some(scan) = scan.await? else { return Ok(()) };
 
-        let writers = Writers::new(scan.writers()?, self.origin.cluster, self.origin.task);
+        let writers = WritingShards::new(scan.writers()?, self.origin.cluster, self.origin.task);
         let predecessors = self.predecessors(&scan.records)?.into_iter();
         let predecessors: Vec<_> = predecessors.map(|earlier| earlier.shard).collect();
         owners::merge(items, self.output.check(&writers, &predecessors));
@@ -88,7 +91,7 @@ impl<P: StoredPosition, S: Successor<Position = P>> Search<'_, S> {
     /// delay a precheck.
     async fn committed_predecessors(
         &self,
-        Scan { positions, mut records }: Scan,
+        PositionsScan { positions, mut records }: PositionsScan,
         deadline: Instant,
     ) -> Result<Vec<EarlierPosition<P>>, Fault> {
         let mut with_orphans = BTreeSet::new();
@@ -101,7 +104,7 @@ impl<P: StoredPosition, S: Successor<Position = P>> Search<'_, S> {
             records.retain(|record| !with_orphans.contains(&record.partition));
             let partitions: Vec<_> = with_orphans.into_iter().collect();
             let scan =
-                blocking(move || positions.scan(&partitions, Isolation::Committed, deadline));
+                blocking(move || positions.scan(&partitions, IsolationLevel::Committed, deadline));
             records.extend(scan.await?);
         }
         self.predecessors(&records)

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidewire_delivery::lineage::{Lineage, LineageCheck, PriorRecord};
+use tidewire_delivery::lineage::{ClusterLineage, LineageCheck, PriorRecord};
 use tidewire_kafka::positions::ScannedPosition;
-use tidewire_kafka::{Isolation, Positions};
+use tidewire_kafka::{IsolationLevel, PositionsTopic};
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::{ClusterId, Fault};
 use tokio::sync::Mutex;
 
-use super::assignment::Assignment;
+use super::assignment::ShardAssignment;
 use super::blocking::blocking;
 use super::positions::parse_key;
 use super::target::{TargetSide, step_out_of_order};
@@ -44,7 +44,7 @@ impl LineageChecker {
     /// Checks the lineage of a shard. `target` must have just read the shard's position record.
     pub(crate) async fn check(
         &self,
-        assignment: &Assignment,
+        assignment: &ShardAssignment,
         cluster: &ClusterId,
         target: &TargetSide,
     ) -> Result<(), Fault> {
@@ -86,7 +86,7 @@ impl LineageChecker {
         &self,
         key: ScanKey,
         cluster: &ClusterId,
-        positions: Positions,
+        positions: PositionsTopic,
     ) -> Result<Arc<[PriorRecord]>, Fault> {
         let restored_at_ms = key.1;
         let latest = Arc::clone(self.scans.lock().await.entry(key).or_default());
@@ -100,7 +100,7 @@ impl LineageChecker {
         // transactions then cause no wait.
         let scanned = blocking(move || {
             let partitions: Vec<_> = (0..positions.facts().partitions).collect();
-            positions.scan(&partitions, Isolation::Uncommitted, Instant::now() + SCAN_TIMEOUT)
+            positions.scan(&partitions, IsolationLevel::Uncommitted, Instant::now() + SCAN_TIMEOUT)
         });
         let mut records = Vec::new();
         for position in scanned.await? {
@@ -130,8 +130,8 @@ fn decode(
     }))
 }
 
-pub(crate) fn from_wire(lineage: Option<pb::Lineage>) -> Lineage {
+pub(crate) fn from_wire(lineage: Option<pb::Lineage>) -> ClusterLineage {
     let pb::Lineage { restored_at_ms, task_created_at_ms, revision, shard_count, .. } =
         lineage.unwrap_or_default();
-    Lineage { restored_at_ms, task_created_at_ms, revision, shard_count }
+    ClusterLineage { restored_at_ms, task_created_at_ms, revision, shard_count }
 }

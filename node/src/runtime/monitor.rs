@@ -4,11 +4,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tidewire_delivery::log_ends::{LogEnds, StoredEnds};
-use tidewire_delivery::obstacles::Side;
-use tidewire_delivery::signals::Signal;
+use tidewire_delivery::obstacles::ObstacleSide;
+use tidewire_delivery::signals::ComparisonSignal;
 use tidewire_delivery::startup::PinPolicy;
 use tidewire_kafka::topics::OffsetSpec;
-use tidewire_kafka::{Isolation, TopicIdentity, topics};
+use tidewire_kafka::{IsolationLevel, TopicIdentityChecker, topics};
 use tidewire_proto::position::v1::TopicPin;
 use tidewire_shared::{Fault, FaultKind, TopicId};
 
@@ -66,8 +66,8 @@ impl SharedLogEnds {
 
 /// Detects target topics that were deleted, recreated or repartitioned.
 pub(crate) struct TargetMonitor {
-    pub(crate) identity: TopicIdentity,
-    pub(crate) pins: Vec<topics::Identity>,
+    pub(crate) identity: TopicIdentityChecker,
+    pub(crate) pins: Vec<topics::IdentifiedTopic>,
     /// Which topic changes the task tolerates.
     pub(crate) policy: PinPolicy,
     /// Receives the polled end offsets, if the route has them polled here.
@@ -99,12 +99,12 @@ impl BlockingPart for TargetMonitor {
             // The producer has a longer timeout. Until it expires, report what the task is waiting
             // for.
             Err(fault) => PipelineExit::if_permanent(fault).map(Some).inspect_err(|fault| {
-                self.telemetry.set_obstacle(Side::Target, Some(fault.clone()))
+                self.telemetry.set_obstacle(ObstacleSide::Target, Some(fault.clone()))
             }),
             // Restart to pin the topic's new state.
             Ok(true) if !is_copy => restart,
             Ok(_) => {
-                self.telemetry.set_obstacle(Side::Target, None);
+                self.telemetry.set_obstacle(ObstacleSide::Target, None);
                 self.poll_offsets();
                 Ok(None)
             }
@@ -133,7 +133,7 @@ impl TargetMonitor {
     }
 
     fn poll_ends(&self, partitions: &[(&str, u32)], log_ends: &SharedLogEnds) -> Result<(), Fault> {
-        let latest = OffsetSpec::Latest(Isolation::Uncommitted);
+        let latest = OffsetSpec::Latest(IsolationLevel::Uncommitted);
         let ends = self.identity.topics().all_offsets(partitions, latest)?;
         let mut log_ends = log_ends.lock();
         // Discard the offsets once this pipeline has stopped: the next one may already watch a new
@@ -144,7 +144,11 @@ impl TargetMonitor {
             }
         }
         for topic in log_ends.take_foreign() {
-            self.telemetry.target_logs.lock().signals.raise(topic, Signal::ForeignRecords);
+            self.telemetry
+                .target_logs
+                .lock()
+                .signals
+                .raise(topic, ComparisonSignal::ForeignRecords);
         }
         Ok(())
     }

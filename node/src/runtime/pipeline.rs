@@ -21,15 +21,15 @@ use super::kill::KillSwitch;
 const MAILBOX_CAPACITY: usize = 1;
 
 /// Work that begins when it is awaited.
-pub(crate) type Step = Pin<Box<dyn Future<Output = ()>>>;
+pub(crate) type DeferredWork = Pin<Box<dyn Future<Output = ()>>>;
 
 /// The running parts of one attempt of a shard.
 pub(crate) struct Pipeline {
     pub(crate) kill: KillSwitch,
     /// What the route does before a requested stop, while the pipeline still runs.
-    pub(crate) finish: Step,
+    pub(crate) finish: DeferredWork,
     /// What the route does once the pipeline can no longer write.
-    pub(crate) close: Step,
+    pub(crate) close: DeferredWork,
     /// The part that writes to the target.
     writer: TaskTracker,
     /// The parts on arbiters.

@@ -4,13 +4,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// A small pool of reusable values, shared by a producing and a consuming stage.
 #[derive(Debug)]
-pub(crate) struct Pool<T>(Arc<Mutex<Vec<T>>>);
+pub(crate) struct BatchPool<T>(Arc<Mutex<Vec<T>>>);
 
 /// The most values that a pool keeps. It suffices for the batches in circulation: one being filled,
 /// one queued and one being drained.
 const CAPACITY: usize = 4;
 
-impl<T: Default> Pool<T> {
+impl<T: Default> BatchPool<T> {
     pub(crate) fn new() -> Self {
         Self(Arc::new(Mutex::new(Vec::with_capacity(CAPACITY))))
     }
@@ -29,7 +29,7 @@ impl<T: Default> Pool<T> {
     }
 }
 
-impl<T> Clone for Pool<T> {
+impl<T> Clone for BatchPool<T> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }

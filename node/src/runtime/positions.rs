@@ -19,7 +19,7 @@ use tidewire_shared::{
 
 pub(crate) use self::details::DetailLog;
 use self::split::RoutePosition;
-pub(crate) use self::writer::{PositionWriter, Provenance, SealedPosition};
+pub(crate) use self::writer::{PositionWriter, SealedPosition, WriterProvenance};
 use super::catalog::{store_inline, unstored_restrictions_problem};
 use super::telemetry::ShardTelemetry;
 use crate::clock::now_ms;

@@ -10,7 +10,7 @@ use tidewire_shared::Fault;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::delivery::{DeliveryLoop, DeliveryParts, Pause, RouteWriter};
+use super::delivery::{DeliveryLoop, DeliveryParts, ProduceWait, RouteWriter};
 use super::kill::KillSwitch;
 use super::pipeline::{Pipeline, unexpected_exit};
 
@@ -60,8 +60,8 @@ impl<W: RouteWriter> ProduceActor<W> {
         let Some(delivery) = &mut self.delivery else { return };
 
         match work(delivery).and_then(|()| delivery.commit_if_due()) {
-            Ok(Pause::ForBatch(limit)) => self.idle = Some(context.notify_later(Idle, limit)),
-            Ok(Pause::ForRateLimit(duration, busy)) => {
+            Ok(ProduceWait::ForBatch(limit)) => self.idle = Some(context.notify_later(Idle, limit)),
+            Ok(ProduceWait::ForRateLimit(duration, busy)) => {
                 let pause = sleep_unless_stopped(duration, self.kill.clone());
                 context.wait(pause.into_actor(self).map(move |(), actor, context| {
                     drop(busy);

@@ -12,7 +12,7 @@ use std::time::Duration;
 pub(crate) use fenced::FencedSink;
 pub(crate) use leased::LeasedSink;
 use tidewire_delivery::startup::PositionEntry;
-use tidewire_kafka::{Batch, QueueStatus, Record, Sent};
+use tidewire_kafka::{ProducerRecord, QueueStatus, SendOutcome, WholeBatch};
 use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
 
@@ -21,10 +21,10 @@ use super::positions::{SealedPosition, StoredPosition};
 
 /// A record and its destination topic.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Outgoing<'a> {
+pub(crate) struct OutgoingRecord<'a> {
     /// Index into the sink's topic list.
     pub(crate) topic: usize,
-    pub(crate) record: Record<'a>,
+    pub(crate) record: ProducerRecord<'a>,
 }
 
 /// A shard's producer and its commit protocol.
@@ -42,7 +42,7 @@ impl Sink {
         }
     }
 
-    pub(crate) fn send(&mut self, record: &Outgoing<'_>) -> Result<Sent, Fault> {
+    pub(crate) fn send(&mut self, record: &OutgoingRecord<'_>) -> Result<SendOutcome, Fault> {
         match self {
             Self::Fenced(sink) => {
                 sink.producer.send_record(&sink.topic(record.topic)?, &record.record)
@@ -51,7 +51,7 @@ impl Sink {
         }
     }
 
-    pub(crate) fn send_batch(&mut self, topic: usize, batch: Batch) -> Result<(), Fault> {
+    pub(crate) fn send_batch(&mut self, topic: usize, batch: WholeBatch) -> Result<(), Fault> {
         match self {
             Self::Fenced(sink) => sink.producer.send_batch(&sink.topic(topic)?, batch),
             Self::Leased(_) => {

@@ -6,36 +6,36 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use tidewire_kafka::{Settings, Transactional};
+use tidewire_kafka::{KafkaSettings, TransactionalClient};
 use tidewire_shared::documents::spec::DataPath;
 
 /// A producer between two transactions, whose owner the coordinators have confirmed.
-pub(super) struct Spare {
-    pub(super) producer: Box<dyn Transactional>,
-    pub(super) origin: Origin,
+pub(super) struct IdleProducer {
+    pub(super) producer: Box<dyn TransactionalClient>,
+    pub(super) origin: ProducerOrigin,
 }
 
 /// What a producer was created with.
-pub(super) struct Origin {
-    pub(super) settings: Settings,
+pub(super) struct ProducerOrigin {
+    pub(super) settings: KafkaSettings,
     pub(super) path: DataPath,
 }
 
 /// A shared handle to the producer that a shard's last attempt has left, if any.
 #[derive(Clone, Default)]
-pub(crate) struct SpareProducer(Arc<Mutex<Option<Spare>>>);
+pub(crate) struct SpareProducer(Arc<Mutex<Option<IdleProducer>>>);
 
 impl SpareProducer {
     /// Keeps a producer that has no open transaction, unless its last transaction did not end
     /// cleanly.
-    pub(super) fn put(&self, producer: Box<dyn Transactional>, origin: Origin) {
+    pub(super) fn put(&self, producer: Box<dyn TransactionalClient>, origin: ProducerOrigin) {
         if !producer.is_unusable() {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(Spare { producer, origin });
+                Some(IdleProducer { producer, origin });
         }
     }
 
-    pub(super) fn take(&self) -> Option<Spare> {
+    pub(super) fn take(&self) -> Option<IdleProducer> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }

@@ -24,9 +24,9 @@ pub(crate) trait Stage: Unpin + 'static {
 
 /// The actor message that contains a batch.
 #[derive(Debug)]
-pub(crate) struct Batch<T>(pub(crate) T);
+pub(crate) struct BatchMessage<T>(pub(crate) T);
 
-impl<T: 'static> Message for Batch<T> {
+impl<T: 'static> Message for BatchMessage<T> {
     type Result = ();
 }
 
@@ -37,7 +37,7 @@ impl Pipeline {
         name: &'static str,
         arbiter: &ArbiterHandle,
         stage: S,
-    ) -> Recipient<Batch<S::Batch>> {
+    ) -> Recipient<BatchMessage<S::Batch>> {
         let actor = StageActor { stage: Some(stage), kill: self.kill.clone() };
         self.spawn_actor(name, arbiter, actor).recipient()
     }
@@ -59,10 +59,10 @@ impl<S: Stage> Actor for StageActor<S> {
     }
 }
 
-impl<S: Stage> Handler<Batch<S::Batch>> for StageActor<S> {
+impl<S: Stage> Handler<BatchMessage<S::Batch>> for StageActor<S> {
     type Result = ();
 
-    fn handle(&mut self, Batch(batch): Batch<S::Batch>, ctx: &mut Self::Context) {
+    fn handle(&mut self, BatchMessage(batch): BatchMessage<S::Batch>, ctx: &mut Self::Context) {
         let Some(mut stage) = self.stage.take() else { return };
         let kill = self.kill.clone();
         let work = async move {
@@ -80,8 +80,8 @@ impl<S: Stage> Handler<Batch<S::Batch>> for StageActor<S> {
 ///
 /// Never returns if that stage has stopped. The stopped stage trips the kill switch with the cause,
 /// and the switch cancels the caller, so the caller has no error of its own to report.
-pub(crate) async fn forward<T: Send + 'static>(next: &Recipient<Batch<T>>, batch: T) {
-    if next.send(Batch(batch)).await.is_err() {
+pub(crate) async fn forward<T: Send + 'static>(next: &Recipient<BatchMessage<T>>, batch: T) {
+    if next.send(BatchMessage(batch)).await.is_err() {
         std::future::pending().await
     }
 }
@@ -108,7 +108,7 @@ mod tests {
         System::new().block_on(async {
             let pipeline = Pipeline::new(KillSwitch::new());
             let next = pipeline.spawn_stage("failing", &Arbiter::current(), Failing);
-            while next.send(Batch(())).await.is_ok() {}
+            while next.send(BatchMessage(())).await.is_ok() {}
             tokio::select! {
                 biased;
                 () = forward(&next, ()) => panic!("a stopped stage accepted a batch"),

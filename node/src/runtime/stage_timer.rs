@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use tidewire_delivery::waits::{WINDOW, Waits};
+use tidewire_delivery::waits::{StageWaits, WINDOW};
 use tidewire_kafka::Throttling;
 use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
 use tidewire_shared::{Bottleneck, DelayCause, FaultKind, ShardPhase, ShardReport};
@@ -13,7 +13,7 @@ use tidewire_shared::{Bottleneck, DelayCause, FaultKind, ShardPhase, ShardReport
 /// A shared handle to the times of one shard's stages.
 #[derive(Clone, Debug)]
 pub(crate) struct StageTimer {
-    waits: Arc<Mutex<Waits>>,
+    waits: Arc<Mutex<StageWaits>>,
     started: Instant,
     /// The bytes of WAL that are not delivered yet. The LSNs in the report would not show this
     /// backlog, because they stand still while a commit waits.
@@ -24,7 +24,7 @@ pub(crate) struct StageTimer {
 
 /// An activity, which ends when this is dropped.
 #[must_use]
-pub(crate) struct Busy {
+pub(crate) struct BusyGuard {
     timer: StageTimer,
     activity: Bottleneck,
 }
@@ -40,15 +40,15 @@ impl StageTimer {
         }
     }
 
-    fn with_waits<T>(&self, action: impl FnOnce(&mut Waits, Duration) -> T) -> T {
+    fn with_waits<T>(&self, action: impl FnOnce(&mut StageWaits, Duration) -> T) -> T {
         let mut waits = self.waits.lock().unwrap_or_else(PoisonError::into_inner);
         action(&mut waits, self.started.elapsed())
     }
 
     /// Begins an activity.
-    pub(crate) fn busy(&self, activity: Bottleneck) -> Busy {
+    pub(crate) fn busy(&self, activity: Bottleneck) -> BusyGuard {
         self.with_waits(|waits, now| waits.begin(activity, now));
-        Busy { timer: self.clone(), activity }
+        BusyGuard { timer: self.clone(), activity }
     }
 
     pub(crate) fn set_undelivered_wal(&self, bytes: u64) {
@@ -103,7 +103,7 @@ impl StageTimer {
     }
 }
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.timer.with_waits(|waits, now| waits.end(self.activity, now));
     }

@@ -1,6 +1,6 @@
 //! The interface through which the startup sequence runs the steps of a route.
 
-use tidewire_delivery::startup::{Fact, PinPolicy, Start};
+use tidewire_delivery::startup::{PinPolicy, StartupFact, StreamStart};
 use tidewire_shared::{Fault, FaultKind};
 use tokio_util::sync::CancellationToken;
 
@@ -33,17 +33,17 @@ pub(crate) trait RouteStartup: Sized {
     async fn verify_topics(
         &mut self,
         stored: Option<Self::Position>,
-    ) -> Result<Fact<Self::Position>, Fault>;
-    async fn prepare_source(&mut self) -> Result<Fact<Self::Position>, Fault>;
+    ) -> Result<StartupFact<Self::Position>, Fault>;
+    async fn prepare_source(&mut self) -> Result<StartupFact<Self::Position>, Fault>;
     async fn find_start(
         &mut self,
         telemetry: &ShardTelemetry,
-    ) -> Result<Fact<Self::Position>, Fault>;
-    async fn take_source(&mut self) -> Result<Fact<Self::Position>, Fault>;
+    ) -> Result<StartupFact<Self::Position>, Fault>;
+    async fn take_source(&mut self) -> Result<StartupFact<Self::Position>, Fault>;
     async fn verify_source(
         &mut self,
         position: &Self::Position,
-    ) -> Result<Fact<Self::Position>, Fault>;
+    ) -> Result<StartupFact<Self::Position>, Fault>;
 
     /// Returns task log lines for the changes made to the source or target since the last call.
     fn take_log_lines(&mut self) -> Vec<String>;
@@ -51,7 +51,7 @@ pub(crate) trait RouteStartup: Sized {
     /// Opens the source stream and builds the pipeline components.
     async fn into_parts(
         self,
-        start: Start<Self::Position>,
+        start: StreamStart<Self::Position>,
         telemetry: &ShardTelemetry,
         lease: Lease,
     ) -> Result<Self::Parts, Fault>;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use tidewire_delivery::obstacles::{Obstacles, Side};
+use tidewire_delivery::obstacles::{ObstacleSide, Obstacles};
 use tidewire_metrics::Latency;
 use tidewire_shared::status::report::{Counters, PositionHint, ShardPhase, ShardReport};
 use tidewire_shared::{
@@ -302,7 +302,7 @@ impl StatusRecorder {
     }
 
     /// Sets or clears an obstacle. Returns whether its object is new.
-    pub(super) fn set_obstacle(&self, side: Side, fault: Option<Fault>) -> bool {
+    pub(super) fn set_obstacle(&self, side: ObstacleSide, fault: Option<Fault>) -> bool {
         self.state().obstacles.set(side, fault)
     }
 
@@ -315,7 +315,9 @@ impl StatusRecorder {
     /// a timeout. A stopped broker turns the same timeout into `TargetUnreachable`, which keeps its
     /// kind.
     pub(crate) fn with_blocking_cause(&self, fault: Fault) -> Fault {
-        let Some(cause) = self.state().obstacles.at(Side::Target).cloned() else { return fault };
+        let Some(cause) = self.state().obstacles.at(ObstacleSide::Target).cloned() else {
+            return fault;
+        };
         let message = format!("{}; meanwhile: {}: {}", fault.message, cause.object, cause.message);
         match fault.kind {
             FaultKind::TargetBusy => {
@@ -523,7 +525,7 @@ mod tests {
     fn blocking_error_is_reported_without_replacing_retry_error() {
         let status = status();
         let unreachable = || Some(Fault::new(FaultKind::TargetUnreachable, "k1:9092", "refused"));
-        status.set_obstacle(Side::Target, unreachable());
+        status.set_obstacle(ObstacleSide::Target, unreachable());
         assert_eq!(status.report().fault, unreachable());
         // The blocking error replaces the kind of only `TargetBusy` errors.
         let ended =
@@ -531,7 +533,7 @@ mod tests {
         assert_eq!(ended(FaultKind::TargetBusy), FaultKind::TargetUnreachable);
         assert_eq!(ended(FaultKind::SourceBusy), FaultKind::SourceBusy);
         status.set_obstacle(
-            Side::Target,
+            ObstacleSide::Target,
             Some(Fault::new(FaultKind::TargetBusy, "topic t", "lacks replicas")),
         );
         let explained = status.with_blocking_cause(unreachable().expect("an error"));
@@ -539,12 +541,12 @@ mod tests {
             (explained.kind, explained.message.as_str()),
             (FaultKind::TargetUnreachable, "refused; meanwhile: topic t: lacks replicas")
         );
-        status.set_obstacle(Side::Target, None);
+        status.set_obstacle(ObstacleSide::Target, None);
         assert_eq!(status.report().fault, None);
         assert_eq!(ended(FaultKind::TargetBusy), FaultKind::TargetBusy);
         status
             .update(|report| (report.phase, report.fault) = (ShardPhase::Retrying, unreachable()));
-        status.set_obstacle(Side::Target, None);
+        status.set_obstacle(ObstacleSide::Target, None);
         assert_eq!(status.report().fault, unreachable());
     }
 

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use tidewire_delivery::startup::{PinPolicy, PositionEntry, SourcePosition, TopicPin};
 use tidewire_delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
-use tidewire_kafka::topics::Identity;
+use tidewire_kafka::topics::IdentifiedTopic;
 use tidewire_kafka::{
-    EndReport, Idempotence, PlainProducer, PositionRead, Positions, Settings, TopicIdentity,
-    Transactional, TransactionalProducer, positions,
+    EndReport, Idempotence, KafkaSettings, PlainProducer, PositionRead, PositionsTopic,
+    TopicIdentityChecker, TransactionalClient, TransactionalProducer, positions,
 };
 use tidewire_kafka_batch::BatchProducer;
 use tidewire_proto::node::v1::Rewound;
@@ -22,18 +22,18 @@ use tidewire_shared::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::assignment::Assignment;
+use super::assignment::ShardAssignment;
 use super::blocking::blocking;
 use super::data_path::PathChoice;
 use super::delivery::SharedSizeLimit;
 use super::kill::KillSwitch;
 use super::monitor::{SharedLogEnds, TARGET_OFFSETS, TargetMonitor};
 use super::positions::{
-    DetailLog, PositionWriter, Provenance, StoredPosition, entry, report as report_position,
+    DetailLog, PositionWriter, StoredPosition, WriterProvenance, entry, report as report_position,
     standalone_record, tables_of,
 };
 use super::sink::{FencedSink, LeasedSink, Sink};
-use super::spare_producer::{Origin, Spare, SpareProducer};
+use super::spare_producer::{IdleProducer, ProducerOrigin, SpareProducer};
 use super::startup::StartupProgress;
 use super::target_logs::TARGET_LOGS;
 use super::telemetry::ShardTelemetry;
@@ -49,7 +49,7 @@ const CLAIM_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The target state of one shard during startup.
 pub(crate) struct TargetSide {
-    pub(crate) settings: Settings,
+    pub(crate) settings: KafkaSettings,
     transactional_id: String,
     key: String,
     ordinal: u64,
@@ -63,14 +63,14 @@ pub(crate) struct TargetSide {
     /// The data path to use. Work orders keep the default, librdkafka, which works with every
     /// cluster.
     pub(crate) path: PathChoice,
-    producer: Option<Box<dyn Transactional>>,
+    producer: Option<Box<dyn TransactionalClient>>,
     /// Whether a later attempt may reuse `producer`, because its owner has been confirmed.
     pub(crate) is_confirmed: bool,
     pub(crate) spare: SpareProducer,
     pub(crate) size_limit: SharedSizeLimit,
     /// Off for brokers before 0.11, which support neither idempotent producers nor headers.
     pub(crate) idempotence: Idempotence,
-    pub(crate) positions: Option<Positions>,
+    pub(crate) positions: Option<PositionsTopic>,
     read: Option<PositionRead>,
     details: DetailLog,
     may_split_positions: bool,
@@ -78,7 +78,7 @@ pub(crate) struct TargetSide {
     /// The known end offsets of the target partitions. Absent for a copy, which checks its offset
     /// maps instead.
     pub(crate) log_ends: Option<SharedLogEnds>,
-    pub(crate) provenance: Provenance,
+    pub(crate) provenance: WriterProvenance,
 }
 
 /// A topic to write to.
@@ -91,13 +91,13 @@ pub(crate) struct SinkTopic {
 impl TargetSide {
     /// Creates the target side for records of up to `max_record_bytes`.
     pub(crate) fn new(
-        assignment: &Assignment,
+        assignment: &ShardAssignment,
         cluster: &ClusterId,
         node: &NodeName,
         max_record_bytes: ByteSize,
     ) -> Result<Self, Fault> {
         Ok(Self {
-            settings: Settings::new(assignment.spec.target(), max_record_bytes)?,
+            settings: KafkaSettings::new(assignment.spec.target(), max_record_bytes)?,
             transactional_id: assignment.shard.transactional_id(cluster),
             key: assignment.shard.position_key(cluster),
             ordinal: assignment.ordinal,
@@ -118,7 +118,7 @@ impl TargetSide {
             may_split_positions: assignment.may_split_positions,
             progress: StartupProgress::default(),
             log_ends: None,
-            provenance: Provenance::default(),
+            provenance: WriterProvenance::default(),
         })
     }
 
@@ -135,7 +135,7 @@ impl TargetSide {
         let _guard = abandoned.clone().drop_guard();
         let producer = blocking(move || {
             drop(previous);
-            let mut producer: Box<dyn Transactional> = match path {
+            let mut producer: Box<dyn TransactionalClient> = match path {
                 PathChoice::Batch(fallback) => {
                     Box::new(BatchProducer::create(&settings, &id, &fallback)?)
                 }
@@ -152,7 +152,7 @@ impl TargetSide {
     /// Continues with the producer of the previous attempt. Returns `false` if there is none, or if
     /// this attempt needs another data path or larger records.
     pub(crate) fn reuse_producer(&mut self) -> bool {
-        let Some(Spare { producer, origin }) = self.spare.take() else { return false };
+        let Some(IdleProducer { producer, origin }) = self.spare.take() else { return false };
         let fits = origin.path == self.path.kind()
             && origin.settings.record_bytes() == self.settings.record_bytes();
         if fits {
@@ -163,8 +163,8 @@ impl TargetSide {
         fits
     }
 
-    fn producer_origin(&self) -> Origin {
-        Origin { settings: self.settings.clone(), path: self.path.kind() }
+    fn producer_origin(&self) -> ProducerOrigin {
+        ProducerOrigin { settings: self.settings.clone(), path: self.path.kind() }
     }
 
     /// Sizes batches for the size limits of the topics that the shard writes to. Returns
@@ -187,7 +187,7 @@ impl TargetSide {
         let (positions, mut read) = blocking(move || {
             let positions = match cached {
                 Some(positions) => positions,
-                None => Positions::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT)?,
+                None => PositionsTopic::ensure(&settings, positions::PARTITIONS, REQUEST_TIMEOUT)?,
             };
             let partition = positions.partition_of(ordinal);
             let read = positions.read(&key, partition, hint.as_ref(), positions::READ_TIMEOUT)?;
@@ -307,7 +307,7 @@ impl TargetSide {
     pub(crate) async fn stopped_position<P: StoredPosition>(
         &mut self,
         delivery: Delivery,
-        assignment: &Assignment,
+        assignment: &ShardAssignment,
     ) -> Result<Option<PositionEntry<P>>, Fault> {
         match delivery {
             Delivery::ExactlyOnce => {
@@ -357,7 +357,7 @@ impl TargetSide {
         if committed { Ok(()) } else { Err(fault) }
     }
 
-    fn writer(&self, producer: &mut dyn Transactional) -> Result<PositionWriter, Fault> {
+    fn writer(&self, producer: &mut dyn TransactionalClient) -> Result<PositionWriter, Fault> {
         let read = self.read.as_ref().ok_or_else(step_out_of_order)?;
         Ok(PositionWriter {
             topic: producer.topic(positions::TOPIC),
@@ -421,7 +421,7 @@ impl TargetSide {
     /// that are no longer written to are excluded, so they may be deleted.
     pub(crate) fn monitor<P: SourcePosition>(
         &self,
-        client: TopicIdentity,
+        client: TopicIdentityChecker,
         claim: &PositionEntry<P>,
         written: &[SinkTopic],
         policy: PinPolicy,
@@ -430,7 +430,7 @@ impl TargetSide {
     ) -> TargetMonitor {
         let written: BTreeSet<&str> = written.iter().map(|topic| topic.name.as_str()).collect();
         let pins = claim.topics.iter().filter(|pin| written.contains(pin.name.as_str()));
-        let identity = |pin: &TopicPin| Identity {
+        let identity = |pin: &TopicPin| IdentifiedTopic {
             name: pin.name.clone(),
             id: pin.id,
             partitions: pin.partitions,

@@ -9,7 +9,7 @@ use tidewire_delivery::log_watch::{
     LogWatch, RETENTION_SETTINGS, RetainedRecords, minimum_retention_ms,
 };
 use tidewire_delivery::signals::SignalQueue;
-use tidewire_kafka::Isolation;
+use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka_batch::transaction_owner;
 use tidewire_shared::Fault;
@@ -101,8 +101,10 @@ impl<'a> LogPoll<'a> {
         let Self { target, partitions, .. } = *self;
         let starts = target.all_offsets(partitions, OffsetSpec::Earliest)?;
         // The end is read first, so that a later transaction does not seem to hold back records.
-        let ends = target.all_offsets(partitions, OffsetSpec::Latest(Isolation::Uncommitted))?;
-        let stable = target.all_offsets(partitions, OffsetSpec::Latest(Isolation::Committed))?;
+        let ends =
+            target.all_offsets(partitions, OffsetSpec::Latest(IsolationLevel::Uncommitted))?;
+        let stable =
+            target.all_offsets(partitions, OffsetSpec::Latest(IsolationLevel::Committed))?;
 
         let mut watches = std::mem::take(&mut self.telemetry.target_logs.lock().partitions);
         let logs = partitions.iter().enumerate().map(|(index, &(topic, partition))| PolledLog {

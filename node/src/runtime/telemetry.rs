@@ -1,6 +1,6 @@
 //! The handles through which the parts of a shard report on it.
 
-use tidewire_delivery::obstacles::Side;
+use tidewire_delivery::obstacles::ObstacleSide;
 use tidewire_shared::status::report::ShardReport;
 use tidewire_shared::{Fault, Problem, TaskName};
 
@@ -40,7 +40,7 @@ impl ShardTelemetry {
 
     /// Sets or clears what holds back the data of a streaming pipeline without stopping it. The
     /// task is degraded meanwhile. Logs the obstacle only when its object changes.
-    pub(crate) fn set_obstacle(&self, side: Side, fault: Option<Fault>) {
+    pub(crate) fn set_obstacle(&self, side: ObstacleSide, fault: Option<Fault>) {
         let is_new = self.status.set_obstacle(side, fault.clone());
         if is_new && let Some(fault) = fault {
             self.log.warn(&fault.of_task(self.status.task()), "waiting");

@@ -24,11 +24,11 @@ const MAX_SLEEP: Duration = Duration::from_millis(250);
 static THREADS: Semaphore = Semaphore::const_new(2);
 /// The same for the comparisons that the leader schedules, which leave the others their threads.
 static SCHEDULED_THREADS: Semaphore = Semaphore::const_new(1);
-static RUNNING: Mutex<BTreeMap<u64, Verification>> = Mutex::new(BTreeMap::new());
+static RUNNING: Mutex<BTreeMap<u64, VerificationState>> = Mutex::new(BTreeMap::new());
 
 /// The state that a verification's thread shares with the leader's polls.
 #[derive(Clone)]
-pub(crate) struct Verification(Arc<Mutex<State>>);
+pub(crate) struct VerificationState(Arc<Mutex<State>>);
 
 struct State {
     update: VerifyTaskResponse,
@@ -43,7 +43,7 @@ struct State {
 /// Starts `compare` on a new thread, because it blocks and computes for a long time.
 pub(crate) fn start(
     id: u64,
-    compare: impl AsyncFnOnce(&Verification) -> Result<(), Fault> + Send + 'static,
+    compare: impl AsyncFnOnce(&VerificationState) -> Result<(), Fault> + Send + 'static,
 ) -> Result<VerifyTaskResponse, Fault> {
     let permit = THREADS.try_acquire().map_err(|_| {
         Fault::new(
@@ -59,7 +59,7 @@ pub(crate) fn start(
 /// Like [`start`], for a comparison that nobody has requested.
 pub(crate) fn start_scheduled(
     id: u64,
-    compare: impl AsyncFnOnce(&Verification) -> Result<(), Fault> + Send + 'static,
+    compare: impl AsyncFnOnce(&VerificationState) -> Result<(), Fault> + Send + 'static,
 ) -> Result<VerifyTaskResponse, Fault> {
     let permit = SCHEDULED_THREADS.try_acquire().map_err(|_| {
         Fault::new(
@@ -73,7 +73,7 @@ pub(crate) fn start_scheduled(
 }
 
 /// Lets the leader poll a verification.
-fn register(id: u64, verification: Verification) -> VerifyTaskResponse {
+fn register(id: u64, verification: VerificationState) -> VerifyTaskResponse {
     let mut running = lock(&RUNNING);
     running.retain(|_, other| other.check().is_ok());
     running.insert(id, verification);
@@ -84,9 +84,9 @@ fn register(id: u64, verification: Verification) -> VerifyTaskResponse {
 /// regularly calls `keep_alive` on the returned handle.
 pub(crate) fn spawn(
     permit: SemaphorePermit<'static>,
-    compare: impl AsyncFnOnce(&Verification) -> Result<(), Fault> + Send + 'static,
-) -> Result<Verification, Fault> {
-    let verification = Verification(Arc::new(Mutex::new(State {
+    compare: impl AsyncFnOnce(&VerificationState) -> Result<(), Fault> + Send + 'static,
+) -> Result<VerificationState, Fault> {
+    let verification = VerificationState(Arc::new(Mutex::new(State {
         update: VerifyTaskResponse::default(),
         fault: None,
         delivered: Lsn::ZERO,
@@ -147,7 +147,7 @@ pub(crate) fn poll(order: &Verify) -> Result<VerifyTaskResponse, Fault> {
     state.fault.take().map_or(Ok(update), Err)
 }
 
-impl Verification {
+impl VerificationState {
     /// Tells the comparison how far the task has delivered. Returns the comparison's current
     /// activity.
     pub(crate) fn keep_alive(&self, delivered: Lsn) -> String {

@@ -5,7 +5,7 @@ use tidewire_proto::node::v1 as pb;
 use tidewire_shared::documents::spec::TopicRule;
 use tidewire_shared::{Epoch, Fault, FaultKind, ShardId, TaskId, TaskSpec};
 
-use super::assignment::Assignment;
+use super::assignment::ShardAssignment;
 use crate::task_log::TaskLog;
 
 /// Builds an assignment for a stopped shard from its description in a work order.
@@ -13,8 +13,8 @@ pub(crate) fn stopped_assignment(
     spec: &TaskSpec,
     first: &ShardId,
     shard: pb::ShardAtRest,
-) -> Result<Assignment, ConvertError> {
-    Ok(Assignment {
+) -> Result<ShardAssignment, ConvertError> {
+    Ok(ShardAssignment {
         shard: ShardId { index: shard.shard, ..first.clone() },
         epoch: Epoch(shard.epoch),
         spec: spec.clone(),
@@ -40,7 +40,7 @@ pub(crate) fn stopped_assignment(
 }
 
 /// Records the positions of a rewind in the task log.
-pub(crate) fn log_rewind(log: &TaskLog, shard: &Assignment, moved: &[String]) {
+pub(crate) fn log_rewind(log: &TaskLog, shard: &ShardAssignment, moved: &[String]) {
     let log = log.for_shard(&shard.shard, shard.epoch);
     moved.iter().for_each(|line| log.notice(format!("rewound: {line}")));
 }

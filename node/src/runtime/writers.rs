@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use tidewire_delivery::writers::{SourceIdentity, Writer, Writers, WrittenTopic};
+use tidewire_delivery::writers::{SourceIdentity, WritingShard, WritingShards, WrittenTopic};
 use tidewire_kafka::positions::{FORMER_PREFIX, ScannedPosition};
-use tidewire_kafka::{Isolation, Positions, Settings};
+use tidewire_kafka::{IsolationLevel, KafkaSettings, PositionsTopic};
 use tidewire_proto::position::v1::{PositionRecord, TopicPin};
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TaskId, TaskName, TopicId};
 
-use super::assignment::Assignment;
+use super::assignment::ShardAssignment;
 use super::positions::parse_key;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -18,39 +18,40 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const SCAN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The last value of each key in a positions topic.
-pub(crate) struct Scan {
-    pub(crate) positions: Positions,
+pub(crate) struct PositionsScan {
+    pub(crate) positions: PositionsTopic,
     pub(crate) records: Vec<ScannedPosition>,
 }
 
-impl Scan {
+impl PositionsScan {
     /// Reads the target's positions topic. Returns `None` if there is none. Blocks.
     ///
     /// The scan includes uncommitted and aborted records, so that no open transaction causes a
     /// wait. Such records identify their task just as committed records do.
-    pub(crate) fn read(settings: &Settings, timeout: Duration) -> Result<Option<Self>, Fault> {
+    pub(crate) fn read(settings: &KafkaSettings, timeout: Duration) -> Result<Option<Self>, Fault> {
         let deadline = Instant::now() + timeout;
-        let Some(positions) = Positions::existing(settings, REQUEST_TIMEOUT)? else {
+        let Some(positions) = PositionsTopic::existing(settings, REQUEST_TIMEOUT)? else {
             return Ok(None);
         };
         let partitions: Vec<_> = (0..positions.facts().partitions).collect();
-        let records = positions.scan(&partitions, Isolation::Uncommitted, deadline)?;
+        let records = positions.scan(&partitions, IsolationLevel::Uncommitted, deadline)?;
         Ok(Some(Self { positions, records }))
     }
 
-    pub(crate) fn writers(&self) -> Result<Vec<Writer>, Fault> {
+    pub(crate) fn writers(&self) -> Result<Vec<WritingShard>, Fault> {
         self.records.iter().filter_map(|record| writer(record).transpose()).collect()
     }
 }
 
 /// Returns the writers of a target as `task` sees them. Blocks.
 pub(crate) fn read(
-    settings: &Settings,
+    settings: &KafkaSettings,
     cluster: &ClusterId,
     task: &TaskId,
-) -> Result<Writers, Fault> {
-    let all = Scan::read(settings, SCAN_TIMEOUT)?.map(|scan| scan.writers()).transpose()?;
-    Ok(Writers::new(all.unwrap_or_default(), cluster, task))
+) -> Result<WritingShards, Fault> {
+    let all =
+        PositionsScan::read(settings, SCAN_TIMEOUT)?.map(|scan| scan.writers()).transpose()?;
+    Ok(WritingShards::new(all.unwrap_or_default(), cluster, task))
 }
 
 /// Keeps a running task from starting to write to a topic that a task of another cluster owns.
@@ -64,7 +65,7 @@ pub(crate) struct OwnerCheck {
 impl OwnerCheck {
     /// Creates the check. Returns `None` if the task may share topics, or does not use the
     /// positions topic.
-    pub(crate) fn new(assignment: &Assignment, cluster: &ClusterId) -> Option<Self> {
+    pub(crate) fn new(assignment: &ShardAssignment, cluster: &ClusterId) -> Option<Self> {
         let applies =
             assignment.needs_own_topics && assignment.spec.delivery() == Delivery::ExactlyOnce;
         applies.then(|| Self {
@@ -74,11 +75,11 @@ impl OwnerCheck {
         })
     }
 
-    /// Returns an error for each of `topics` that has an owner, as [`Writers::owner_of`] defines
-    /// it. Blocks.
+    /// Returns an error for each of `topics` that has an owner, as [`WritingShards::owner_of`]
+    /// defines it. Blocks.
     pub(crate) fn refusals(
         &self,
-        settings: &Settings,
+        settings: &KafkaSettings,
         topics: &[(&str, TopicId)],
         auxiliary: &[&str],
     ) -> Result<BTreeMap<String, Fault>, Fault> {
@@ -94,7 +95,7 @@ impl OwnerCheck {
     }
 }
 
-fn refusal(topic: &str, owner: &Writer) -> Fault {
+fn refusal(topic: &str, owner: &WritingShard) -> Fault {
     let share = Remedy::from("share the topics").commands([
         "tidewire task precheck <task> --override topic_collision",
         "tidewire task pause <task> --wait",
@@ -106,7 +107,7 @@ fn refusal(topic: &str, owner: &Writer) -> Fault {
 
 /// Returns the shard that a position record describes, or `None` for the other records of the
 /// positions topic.
-fn writer(scanned: &ScannedPosition) -> Result<Option<Writer>, Fault> {
+fn writer(scanned: &ScannedPosition) -> Result<Option<WritingShard>, Fault> {
     let former = scanned.key.strip_prefix(FORMER_PREFIX).and_then(parse_key);
     let is_deleted = scanned.deleted || former.is_some();
     let Some((cluster, shard)) = former.or_else(|| parse_key(&scanned.key)) else {
@@ -114,7 +115,7 @@ fn writer(scanned: &ScannedPosition) -> Result<Option<Writer>, Fault> {
     };
 
     let Some(record) = scanned.readable_record()? else { return Ok(None) };
-    Ok(source_of(&record).map(|source| Writer {
+    Ok(source_of(&record).map(|source| WritingShard {
         cluster,
         shard,
         source,

@@ -20,7 +20,7 @@ const BRIEF_BUDGET: Period = Period(3_000);
 
 /// The retry state of one shard since data last flowed.
 #[derive(Debug)]
-pub(crate) struct Backoff {
+pub(crate) struct ShardBackoff {
     budget: Retry,
     /// Upper bounds of the next delays, before jitter.
     ceilings: ExponentialBackoff,
@@ -31,7 +31,7 @@ pub(crate) struct Backoff {
     streak: Option<(RetryClass, i64)>,
 }
 
-impl Backoff {
+impl ShardBackoff {
     pub(crate) fn new(budget: Retry) -> Self {
         Self { budget, ceilings: ceilings(), since_ms: None, streak: None }
     }
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn node_local_error_is_retried_briefly() {
         let fault = Fault::new(FaultKind::NodeState, "file pw", "cannot be read");
-        let mut backoff = Backoff::new(budget());
+        let mut backoff = ShardBackoff::new(budget());
         assert!(
             backoff.next_delay(&fault, 0).is_some() && backoff.next_delay(&fault, 2_999).is_some()
         );
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn delay_stays_within_retry_window() {
         let fault = Fault::new(FaultKind::NodeState, "file pw", "cannot be read");
-        let mut backoff = Backoff::new(budget());
+        let mut backoff = ShardBackoff::new(budget());
         for now_ms in (0..3_000).step_by(100) {
             let (_, window) = backoff.next_delay(&fault, now_ms).expect("within the window");
             assert!(window.next_attempt_ms <= window.until_ms, "{window:?}");
@@ -126,13 +126,13 @@ mod tests {
     #[test]
     fn permanent_error_is_not_retried() {
         let fault = Fault::new(FaultKind::SourceHistory, "slot", "gone");
-        assert_eq!(Backoff::new(budget()).next_delay(&fault, 0), None);
+        assert_eq!(ShardBackoff::new(budget()).next_delay(&fault, 0), None);
     }
 
     #[test]
     fn budget_starts_at_first_failure_and_resets_on_recovery() {
         let fault = Fault::new(FaultKind::TargetBusy, "broker", "busy");
-        let mut backoff = Backoff::new(budget());
+        let mut backoff = ShardBackoff::new(budget());
         let (_, window) = backoff.next_delay(&fault, 1_000).expect("retried");
         assert_eq!((window.since_ms, window.until_ms), (1_000, 601_000));
         assert!(backoff.next_delay(&fault, 600_999).is_some());
@@ -143,7 +143,7 @@ mod tests {
 
     /// Fails repeatedly on a simulated clock until retries stop. Returns the time of the last
     /// failure and the number of attempts.
-    fn exhaust_retries(backoff: &mut Backoff, kind: FaultKind, from_ms: i64) -> (i64, u32) {
+    fn exhaust_retries(backoff: &mut ShardBackoff, kind: FaultKind, from_ms: i64) -> (i64, u32) {
         let fault = Fault::new(kind, "server", "away");
         let (mut now_ms, mut attempts) = (from_ms, 0);
         while let Some((wait, window)) = backoff.next_delay(&fault, now_ms) {
@@ -169,7 +169,7 @@ mod tests {
             (FaultKind::TargetBusy, 10),
             (FaultKind::Internal, 10),
         ] {
-            let (ended, attempts) = exhaust_retries(&mut Backoff::new(budget()), kind, 0);
+            let (ended, attempts) = exhaust_retries(&mut ShardBackoff::new(budget()), kind, 0);
             let budget = minutes * minute;
             assert!((budget..budget + slack).contains(&ended), "{kind:?}: {ended}");
             // The average delay is about half the maximum.
@@ -181,7 +181,7 @@ mod tests {
     fn uses_budgets_configured_for_task() {
         let own = Retry { connection: Period::from_mins(30), other: Period::from_mins(2) };
         for (kind, minutes) in [(FaultKind::SourceUnreachable, 30), (FaultKind::TargetBusy, 2)] {
-            let (ended, _) = exhaust_retries(&mut Backoff::new(own), kind, 0);
+            let (ended, _) = exhaust_retries(&mut ShardBackoff::new(own), kind, 0);
             assert!((minutes * 60_000..minutes * 60_000 + 15_010).contains(&ended), "{ended}");
         }
     }
@@ -190,7 +190,7 @@ mod tests {
     fn new_retry_class_gets_own_budget_within_total_limit() {
         let hour = 3_600_000;
         let unreachable = Fault::new(FaultKind::SourceUnreachable, "db", "refused");
-        let mut backoff = Backoff::new(budget());
+        let mut backoff = ShardBackoff::new(budget());
         assert!(backoff.next_delay(&unreachable, 0).is_some());
         assert!(backoff.next_delay(&unreachable, 2 * hour).is_some());
         let busy = Fault::new(FaultKind::SourceBusy, "db", "starting up");
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn waits_are_capped() {
         let fault = Fault::new(FaultKind::SourceUnreachable, "db", "refused");
-        let mut backoff = Backoff::new(budget());
+        let mut backoff = ShardBackoff::new(budget());
         for _ in 0..100 {
             let (wait, _) = backoff.next_delay(&fault, 0).expect("retried");
             assert!(wait <= MAX_DELAY);

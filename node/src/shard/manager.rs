@@ -8,9 +8,9 @@ use tidewire_shared::{Epoch, ShardId, ShardReport};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::Command;
-use super::supervisor::{NodeContext, Supervisor};
-use crate::runtime::assignment::Assignment;
+use super::ShardCommand;
+use super::supervisor::{NodeContext, ShardSupervisor};
+use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::target_logs::TargetLogs;
 use crate::runtime::telemetry::ShardTelemetry;
 
@@ -20,7 +20,7 @@ pub(crate) const COMMAND_CAPACITY: usize = 256;
 const MAX_STOPPED_SHARDS: usize = 256;
 
 /// Holds the supervisors of this node.
-pub(crate) struct Manager {
+pub(crate) struct ShardManager {
     context: NodeContext,
     running: BTreeMap<ShardId, RunningShard>,
     /// The shards that have stopped last, oldest first.
@@ -53,7 +53,7 @@ struct StoppedShard {
     target_logs: TargetLogs,
 }
 
-impl Manager {
+impl ShardManager {
     pub(crate) fn new(context: NodeContext, outbox: mpsc::Sender<pb::from_node::Message>) -> Self {
         Self { context, running: BTreeMap::new(), stopped: VecDeque::new(), outbox }
     }
@@ -61,7 +61,7 @@ impl Manager {
     /// Handles commands until the node shuts down, then stops every shard.
     pub(crate) async fn run(
         mut self,
-        mut commands: mpsc::Receiver<Command>,
+        mut commands: mpsc::Receiver<ShardCommand>,
         ended: CancellationToken,
     ) {
         loop {
@@ -79,7 +79,7 @@ impl Manager {
         }
     }
 
-    fn handle(&mut self, command: Command) {
+    fn handle(&mut self, command: ShardCommand) {
         let ended = self
             .running
             .extract_if(.., |_, running| running.revoked && running.ended.is_cancelled());
@@ -88,9 +88,9 @@ impl Manager {
         }
 
         match command {
-            Command::Run(assignment) => self.assign(*assignment),
-            Command::Stop(shard, epoch) => self.revoke(shard, epoch),
-            Command::Prepare { shard, epoch, spec, reason } => {
+            ShardCommand::Run(assignment) => self.assign(*assignment),
+            ShardCommand::Stop(shard, epoch) => self.revoke(shard, epoch),
+            ShardCommand::Prepare { shard, epoch, spec, reason } => {
                 if !reason.is_empty() {
                     self.context.log.for_shard(&shard, epoch).notice(reason);
                 }
@@ -116,7 +116,7 @@ impl Manager {
 
     /// Starts the shard once its previous supervisor on this node has exited. Ignores stale and
     /// repeated epochs.
-    fn assign(&mut self, assignment: Assignment) {
+    fn assign(&mut self, assignment: ShardAssignment) {
         let shard = assignment.shard.clone();
         let epoch = assignment.epoch;
         if self.running.get(&shard).is_some_and(|running| running.epoch >= epoch) {
@@ -132,7 +132,7 @@ impl Manager {
         let stop = CancellationToken::new();
         let ended = CancellationToken::new();
         let supervisor =
-            Supervisor::new(assignment, self.context.clone(), stop.clone(), target_logs);
+            ShardSupervisor::new(assignment, self.context.clone(), stop.clone(), target_logs);
         let telemetry = supervisor.telemetry().clone();
         let outbox = self.outbox.clone();
         let id = shard.clone();

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use actix::prelude::ArbiterHandle;
 use tidewire_delivery::leased::LeasedStartup;
-use tidewire_delivery::startup::{Fact, FencedStartup, Ownership, PriorProgress, Step, Stop};
+use tidewire_delivery::startup::{
+    FencedStartup, OwnershipCheck, PriorProgress, StartupFact, StartupStep, StartupStop,
+};
 use tidewire_proto::node::v1::ConfirmOwnershipRequest;
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{Epoch, Fault, FaultKind, TaskSpec};
@@ -23,7 +25,7 @@ use crate::copy::pipeline::CopyShard;
 use crate::copy::startup::KafkaStartup;
 use crate::copy::state::CopyState;
 use crate::lease::Lease;
-use crate::runtime::assignment::Assignment;
+use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::data_path::PathChoice;
 use crate::runtime::delivery::SharedSizeLimit;
 use crate::runtime::monitor::SharedLogEnds;
@@ -50,7 +52,7 @@ pub(super) struct ShardState {
 
 impl ShardState {
     pub(super) fn new(
-        assignment: &Assignment,
+        assignment: &ShardAssignment,
         context: &NodeContext,
         log_ends: SharedLogEnds,
     ) -> Self {
@@ -87,13 +89,13 @@ impl From<Fault> for StartError {
 /// Runs the startup sequence until the stream is open. `is_retry` is set after an earlier attempt
 /// under the same epoch.
 pub(super) async fn start(
-    assignment: &Assignment,
+    assignment: &ShardAssignment,
     context: &NodeContext,
     telemetry: &ShardTelemetry,
     state: &ShardState,
     path: &PathChoice,
     is_retry: bool,
-) -> Result<Parts, StartError> {
+) -> Result<PipelineParts, StartError> {
     let cluster = context.cluster.borrow().clone().ok_or_else(no_cluster)?;
     let node = &context.node;
     let ShardState { copy, listing, cdc, other_tasks, .. } = state;
@@ -111,7 +113,9 @@ pub(super) async fn start(
                 other_tasks.clone(),
             )?;
             let driver = StartupDriver { assignment, context, lease, route };
-            Box::pin(driver.run(telemetry, path, state, is_retry)).await.map(Parts::Postgres)
+            Box::pin(driver.run(telemetry, path, state, is_retry))
+                .await
+                .map(PipelineParts::Postgres)
         }
         TaskSpec::KafkaToKafka(task) => {
             let route = KafkaStartup::new(task, assignment, &cluster, node, copy.clone())?
@@ -119,7 +123,7 @@ pub(super) async fn start(
                 .reporting_quota_to(telemetry)
                 .sharing(listing.clone());
             let driver = StartupDriver { assignment, context, lease, route };
-            Box::pin(driver.run(telemetry, path, state, is_retry)).await.map(Parts::Kafka)
+            Box::pin(driver.run(telemetry, path, state, is_retry)).await.map(PipelineParts::Kafka)
         }
     }
 }
@@ -132,7 +136,7 @@ pub(super) async fn prepare(spec: &TaskSpec) {
 }
 
 /// A startup sequence and its first step.
-type InitialState<P> = (StartupSequence<P>, Step<P>);
+type InitialState<P> = (StartupSequence<P>, StartupStep<P>);
 
 /// The startup state machine for the task's delivery mode.
 enum StartupSequence<P> {
@@ -141,7 +145,7 @@ enum StartupSequence<P> {
 }
 
 impl<P: StoredPosition> StartupSequence<P> {
-    fn step(&mut self, fact: Fact<P>) -> Step<P> {
+    fn step(&mut self, fact: StartupFact<P>) -> StartupStep<P> {
         match self {
             Self::Fenced(sequence) => sequence.step(fact),
             Self::Leased(sequence) => sequence.step(fact),
@@ -152,16 +156,16 @@ impl<P: StoredPosition> StartupSequence<P> {
     /// invalidates the producer and restarts the sequence. With at_least_once, it means that a
     /// later epoch holds the source, so the attempt fails and the next one first checks ownership
     /// with the coordinators.
-    fn on_failure(&self, fault: Fault) -> Fact<P> {
+    fn on_failure(&self, fault: Fault) -> StartupFact<P> {
         match self {
-            Self::Fenced(_) if fault.kind == FaultKind::Fenced => Fact::ProducerLost,
-            Self::Fenced(_) | Self::Leased(_) => Fact::Failed(fault),
+            Self::Fenced(_) if fault.kind == FaultKind::Fenced => StartupFact::ProducerLost,
+            Self::Fenced(_) | Self::Leased(_) => StartupFact::Failed(fault),
         }
     }
 }
 
 struct StartupDriver<'a, E> {
-    assignment: &'a Assignment,
+    assignment: &'a ShardAssignment,
     context: &'a NodeContext,
     /// The lease handle taken before the last ownership check.
     lease: Lease,
@@ -189,13 +193,13 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
             tracing::debug!(step = step_name(&step));
             progress.show(step_name(&step));
             let fact = match step {
-                Step::Stream(start) => {
+                StartupStep::Stream(start) => {
                     let parts = self.route.into_parts(start, telemetry, self.lease).await?;
                     telemetry.status.update(|report| report.data_path = path.kind());
                     telemetry.status.set_synchronizing();
                     return Ok(parts);
                 }
-                Step::Stop(stop) => return Err(self.stop(stop).await),
+                StartupStep::Stop(stop) => return Err(self.stop(stop).await),
                 step => self
                     .execute(step, telemetry)
                     .await
@@ -246,41 +250,42 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
     /// Executes one step and returns its result.
     async fn execute(
         &mut self,
-        step: Step<E::Position>,
+        step: StartupStep<E::Position>,
         telemetry: &ShardTelemetry,
-    ) -> Result<Fact<E::Position>, Fault> {
+    ) -> Result<StartupFact<E::Position>, Fault> {
         match step {
-            Step::InitProducer => {
+            StartupStep::InitProducer => {
                 fault_point::reach("before_init_producer");
                 let initialised = self.route.target().init_producer().await;
-                initialised.map(|()| Fact::ProducerInitialised)
+                initialised.map(|()| StartupFact::ProducerInitialised)
             }
-            Step::ReadPositions { hint } => {
+            StartupStep::ReadPositions { hint } => {
                 let newest = self.route.target().read_positions(hint).await?;
                 let cluster = self.context.cluster.borrow().clone().ok_or_else(no_cluster)?;
                 self.context.lineage.check(self.assignment, &cluster, self.route.target()).await?;
                 if let Some(newest) = &newest {
                     self.route.set_position(&newest.position);
                 }
-                Ok(Fact::PositionsRead(newest))
+                Ok(StartupFact::PositionsRead(newest))
             }
-            Step::ConfirmOwnership => {
+            StartupStep::ConfirmOwnership => {
                 self.lease = self.context.lease.fresh_handle();
                 self.route.target().is_confirmed = false;
                 let ownership = self.confirm().await;
-                if ownership == Ownership::Unreachable && self.route.target().reuse_producer() {
+                if ownership == OwnershipCheck::Unreachable && self.route.target().reuse_producer()
+                {
                     telemetry.log.info("the coordinators are unavailable; reusing the producer");
-                    return Ok(Fact::ProducerReused);
+                    return Ok(StartupFact::ProducerReused);
                 }
-                Ok(Fact::Ownership(ownership))
+                Ok(StartupFact::Ownership(ownership))
             }
-            Step::VerifyTopics(stored) => {
+            StartupStep::VerifyTopics(stored) => {
                 self.route.target().is_confirmed = true;
                 self.route.verify_topics(stored).await
             }
-            Step::PrepareSource => self.route.prepare_source().await,
-            Step::FindStart => self.route.find_start(telemetry).await,
-            Step::CommitClaim(entry) => {
+            StartupStep::PrepareSource => self.route.prepare_source().await,
+            StartupStep::FindStart => self.route.find_start(telemetry).await,
+            StartupStep::CommitClaim(entry) => {
                 fault_point::reach("before_claim");
                 let target = self.route.target();
                 let ended = match self.assignment.spec.delivery() {
@@ -288,11 +293,11 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
                     Delivery::AtLeastOnce => Ok(target.persist_claim(&entry, telemetry).await),
                 };
                 fault_point::reach("after_claim");
-                ended.map(Fact::ClaimEnded)
+                ended.map(StartupFact::ClaimEnded)
             }
-            Step::TakeSource => self.route.take_source().await,
-            Step::VerifySource(position) => self.route.verify_source(&position).await,
-            Step::Stream(_) | Step::Stop(_) => {
+            StartupStep::TakeSource => self.route.take_source().await,
+            StartupStep::VerifySource(position) => self.route.verify_source(&position).await,
+            StartupStep::Stream(_) | StartupStep::Stop(_) => {
                 Err(Fault::new(FaultKind::Internal, "startup sequence", "has already finished"))
             }
         }
@@ -302,19 +307,19 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
         self.assignment.spec.delivery() == Delivery::AtLeastOnce
     }
 
-    async fn confirm(&self) -> Ownership {
+    async fn confirm(&self) -> OwnershipCheck {
         match self.superseding_epoch(Epoch(0)).await {
             // The lease expired during the request, so the confirmation cannot be relied on.
             Ok(None) if self.is_leased() && !self.lease.is_valid() => {
                 tokio::time::sleep(CONFIRM_RETRY_INTERVAL).await;
-                Ownership::Unreachable
+                OwnershipCheck::Unreachable
             }
-            Ok(None) => Ownership::Current,
-            Ok(Some(epoch)) => Ownership::Superseded(epoch),
+            Ok(None) => OwnershipCheck::Current,
+            Ok(Some(epoch)) => OwnershipCheck::Superseded(epoch),
             Err(fault) => {
                 tracing::info!(shard = %self.assignment.shard, %fault, "waiting for the coordinators");
                 tokio::time::sleep(CONFIRM_RETRY_INTERVAL).await;
-                Ownership::Unreachable
+                OwnershipCheck::Unreachable
             }
         }
     }
@@ -333,19 +338,24 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
     /// Aborts startup. A higher epoch found in the target is reported to the coordinators. If the
     /// coordinators do not know that epoch, they were restored from a backup, and must assign a
     /// still higher epoch.
-    async fn stop(&self, stop: Stop) -> StartError {
+    async fn stop(&self, stop: StartupStop) -> StartError {
         match stop {
-            Stop::HigherEpoch(seen_epoch) => match self.superseding_epoch(seen_epoch).await {
-                Ok(_) => StartError::Superseded,
-                Err(fault) => StartError::Fault(fault),
-            },
-            Stop::NotOwner(_) => StartError::Superseded,
-            Stop::Fault(fault) => StartError::Fault(fault),
+            StartupStop::HigherEpoch(seen_epoch) => {
+                match self.superseding_epoch(seen_epoch).await {
+                    Ok(_) => StartError::Superseded,
+                    Err(fault) => StartError::Fault(fault),
+                }
+            }
+            StartupStop::NotOwner(_) => StartError::Superseded,
+            StartupStop::Fault(fault) => StartError::Fault(fault),
         }
     }
 }
 
-fn ownership_request(assignment: &Assignment, context: &NodeContext) -> ConfirmOwnershipRequest {
+fn ownership_request(
+    assignment: &ShardAssignment,
+    context: &NodeContext,
+) -> ConfirmOwnershipRequest {
     ConfirmOwnershipRequest {
         node: context.node.to_string(),
         instance: context.instance,
@@ -356,33 +366,37 @@ fn ownership_request(assignment: &Assignment, context: &NodeContext) -> ConfirmO
     }
 }
 
-fn step_name<P: StoredPosition>(step: &Step<P>) -> &'static str {
+fn step_name<P: StoredPosition>(step: &StartupStep<P>) -> &'static str {
     match step {
-        Step::InitProducer => "fencing earlier owners",
-        Step::ReadPositions { .. } => "reading the position",
-        Step::ConfirmOwnership => "confirming the assignment",
-        Step::VerifyTopics(_) => "checking the topics",
-        Step::PrepareSource => "preparing the source",
-        Step::FindStart => "finding the start position",
-        Step::CommitClaim(_) => "claiming the shard",
-        Step::TakeSource => "taking over the source",
-        Step::VerifySource(_) => "checking the source",
-        Step::Stream(_) => "opening the stream",
-        Step::Stop(_) => "stopping",
+        StartupStep::InitProducer => "fencing earlier owners",
+        StartupStep::ReadPositions { .. } => "reading the position",
+        StartupStep::ConfirmOwnership => "confirming the assignment",
+        StartupStep::VerifyTopics(_) => "checking the topics",
+        StartupStep::PrepareSource => "preparing the source",
+        StartupStep::FindStart => "finding the start position",
+        StartupStep::CommitClaim(_) => "claiming the shard",
+        StartupStep::TakeSource => "taking over the source",
+        StartupStep::VerifySource(_) => "checking the source",
+        StartupStep::Stream(_) => "opening the stream",
+        StartupStep::Stop(_) => "stopping",
     }
 }
 
 /// The components of a pipeline, created by the startup sequence.
-pub(crate) enum Parts {
+pub(crate) enum PipelineParts {
     Postgres(Box<PostgresParts>),
     Kafka(CopyShard),
 }
 
 /// Builds and starts a pipeline.
-pub(crate) fn build(parts: Parts, source: &ArbiterHandle, codec: &ArbiterHandle) -> Pipeline {
+pub(crate) fn build(
+    parts: PipelineParts,
+    source: &ArbiterHandle,
+    codec: &ArbiterHandle,
+) -> Pipeline {
     match parts {
-        Parts::Postgres(parts) => build_postgres(*parts, source, codec),
-        Parts::Kafka(shard) => shard.start(source),
+        PipelineParts::Postgres(parts) => build_postgres(*parts, source, codec),
+        PipelineParts::Kafka(shard) => shard.start(source),
     }
 }
 
@@ -415,7 +429,7 @@ mod tests {
         );
         let mut sequence = StartupSequence::Fenced(sequence);
         let fact = sequence.on_failure(fence());
-        assert_eq!(sequence.step(fact), Step::ConfirmOwnership);
+        assert_eq!(sequence.step(fact), StartupStep::ConfirmOwnership);
     }
 
     #[test]
@@ -445,10 +459,10 @@ mod tests {
         let (sequence, _) =
             LeasedStartup::begin(shard(), Epoch(3), Some(stored), POLICY, String::new());
         let mut sequence = StartupSequence::Leased(sequence);
-        let current = Fact::Ownership(Ownership::Current);
+        let current = StartupFact::Ownership(OwnershipCheck::Current);
         let _topics = sequence.step(current);
-        assert_eq!(sequence.step(Fact::TopicsFetched(Vec::new())), Step::TakeSource);
+        assert_eq!(sequence.step(StartupFact::TopicsFetched(Vec::new())), StartupStep::TakeSource);
         let fact = sequence.on_failure(fence());
-        assert_eq!(sequence.step(fact), Step::Stop(Stop::Fault(fence())));
+        assert_eq!(sequence.step(fact), StartupStep::Stop(StartupStop::Fault(fence())));
     }
 }

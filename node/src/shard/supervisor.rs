@@ -10,16 +10,16 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::ReportBoard;
-use super::backoff::Backoff;
-use super::start::{self, Parts, ShardState};
+use super::backoff::ShardBackoff;
+use super::start::{self, PipelineParts, ShardState};
 use crate::addresses;
 use crate::arbiters::Arbiters;
 use crate::clock::{mono_ms, now_ms};
 use crate::copy::end_offsets;
 use crate::copy::listing::TopicListings;
-use crate::leader::Leader;
+use crate::leader::LeaderClient;
 use crate::lease::Lease;
-use crate::runtime::assignment::Assignment;
+use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::data_path::PathChoice;
 use crate::runtime::exit::{PipelineExit, RestartReason};
 use crate::runtime::lineage::LineageChecker;
@@ -35,7 +35,7 @@ pub(crate) struct NodeContext {
     pub(crate) rack: Option<String>,
     pub(crate) instance: u64,
     pub(crate) cluster: watch::Receiver<Option<ClusterId>>,
-    pub(crate) leader: Leader,
+    pub(crate) leader: LeaderClient,
     pub(crate) board: ReportBoard,
     pub(crate) arbiters: Arbiters,
     pub(crate) lease: Lease,
@@ -52,8 +52,8 @@ impl NodeContext {
 }
 
 /// Runs one shard until it is stopped, is superseded or fails permanently.
-pub(crate) struct Supervisor {
-    assignment: Assignment,
+pub(crate) struct ShardSupervisor {
+    assignment: ShardAssignment,
     context: NodeContext,
     stop: CancellationToken,
     telemetry: ShardTelemetry,
@@ -75,9 +75,9 @@ enum AttemptOutcome {
 /// A pipeline that runs for this long counts as recovered even if it produced no records.
 const STABLE_THRESHOLD: Duration = Duration::from_secs(30);
 
-impl Supervisor {
+impl ShardSupervisor {
     pub(crate) fn new(
-        assignment: Assignment,
+        assignment: ShardAssignment,
         context: NodeContext,
         stop: CancellationToken,
         target_logs: TargetLogs,
@@ -99,7 +99,7 @@ impl Supervisor {
     /// Runs the shard in a span that gives each of its log lines the task, shard and epoch. The
     /// span has the highest level, so that no filter hides it.
     pub(crate) async fn run(self) {
-        let Assignment { spec, shard, epoch, .. } = &self.assignment;
+        let ShardAssignment { spec, shard, epoch, .. } = &self.assignment;
         let span = tracing::error_span!("shard", task = %spec.name(), %shard, %epoch);
         let run = async {
             tokio::select! {
@@ -116,7 +116,7 @@ impl Supervisor {
         tracing::info!("assigned");
         self.telemetry.log.info(format!("assigned to {}", self.context.node));
 
-        let mut backoff = Backoff::new(self.assignment.spec.retry());
+        let mut backoff = ShardBackoff::new(self.assignment.spec.retry());
         let mut is_retry = false;
         let mut repeats = RepeatLimiter::default();
         let mut path = PathChoice::first(&self.assignment.spec);
@@ -166,7 +166,7 @@ impl Supervisor {
     async fn wait_for_retry(
         &self,
         fault: Fault,
-        backoff: &mut Backoff,
+        backoff: &mut ShardBackoff,
         repeats: &mut RepeatLimiter,
     ) -> bool {
         let shard = &self.assignment.shard;
@@ -220,7 +220,7 @@ impl Supervisor {
             () = self.stop.cancelled() => return AttemptOutcome::Stopped,
             started = start => started,
         };
-        let parts: Parts = match started {
+        let parts: PipelineParts = match started {
             Ok(parts) => parts,
             Err(start::StartError::Superseded) => return AttemptOutcome::Superseded,
             Err(start::StartError::Fault(fault)) => {
@@ -288,7 +288,7 @@ impl Supervisor {
     }
 }
 
-impl Drop for Supervisor {
+impl Drop for ShardSupervisor {
     /// Marks the shard as failed on a panic, so that its report does not appear healthy.
     fn drop(&mut self) {
         if std::thread::panicking() {

@@ -4,16 +4,16 @@
 use std::collections::BTreeSet;
 
 use tidewire_cdc::values::facts::{HostFacts, ServerFacts};
-use tidewire_delivery::writers::{SourceIdentity, Writer};
-use tidewire_kafka::Settings;
-use tidewire_postgres::hosts::Hosts;
-use tidewire_postgres::{Source, Sql, server};
+use tidewire_delivery::writers::{SourceIdentity, WritingShard};
+use tidewire_kafka::KafkaSettings;
+use tidewire_postgres::hosts::HostConnections;
+use tidewire_postgres::{SourceConnector, Sql, server};
 use tidewire_shared::documents::spec::{Delivery, Managed, ReadFrom};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TaskSpec};
 
 use crate::cdc::succession::APPLICATION_NAME;
 use crate::runtime::blocking::blocking;
-use crate::runtime::writers::{SCAN_TIMEOUT, Scan};
+use crate::runtime::writers::{PositionsScan, SCAN_TIMEOUT};
 
 /// A slot that no task of this cluster reads or would drop.
 #[derive(Debug)]
@@ -50,9 +50,9 @@ pub async fn abandoned_slots(
     }
 
     let mut hosts = BTreeSet::new();
-    let mut servers: Vec<(ServerFacts, Source, Sql)> = Vec::new();
+    let mut servers: Vec<(ServerFacts, SourceConnector, Sql)> = Vec::new();
     for source in sources.iter().filter(|source| hosts.insert(&source.hosts)) {
-        let source = Source::new(source, APPLICATION_NAME)?;
+        let source = SourceConnector::new(source, APPLICATION_NAME)?;
         let sql = Box::pin(source.connect()).await?;
         servers.push((server::facts(&sql).await?, source, sql));
     }
@@ -63,7 +63,8 @@ pub async fn abandoned_slots(
         let is_own = writer.cluster == *cluster;
         match servers.iter().find(|(server, ..)| server.system_id == system_id) {
             Some((_, source, sql)) => {
-                let topology = Hosts::new(source, &writer.shard.slot_name()).inspect(sql).await?;
+                let topology =
+                    HostConnections::new(source, &writer.shard.slot_name()).inspect(sql).await?;
                 if let Some(HostFacts { address, slot: Some(slot), .. }) =
                     topology.slot_host(ReadFrom::Standby)
                     && slot.active_pid.is_none()
@@ -83,20 +84,22 @@ pub async fn abandoned_slots(
     Ok(found)
 }
 
-async fn writers(specs: &[TaskSpec]) -> Result<Vec<Writer>, Fault> {
+async fn writers(specs: &[TaskSpec]) -> Result<Vec<WritingShard>, Fault> {
     let mut writers = Vec::new();
     let mut brokers = BTreeSet::new();
     for spec in specs.iter().filter(|spec| spec.delivery() == Delivery::ExactlyOnce) {
         if brokers.insert(&spec.target().brokers) {
-            let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
-            let scan = blocking(move || Scan::read(&settings, SCAN_TIMEOUT)).await?;
-            writers.extend(scan.as_ref().map(Scan::writers).transpose()?.into_iter().flatten());
+            let settings = KafkaSettings::new(spec.target(), spec.limits().record_bytes)?;
+            let scan = blocking(move || PositionsScan::read(&settings, SCAN_TIMEOUT)).await?;
+            writers.extend(
+                scan.as_ref().map(PositionsScan::writers).transpose()?.into_iter().flatten(),
+            );
         }
     }
     Ok(writers)
 }
 
-fn fault(writer: &Writer, state: &str) -> Fault {
+fn fault(writer: &WritingShard, state: &str) -> Fault {
     let slot = writer.shard.slot_name();
     let message = format!("{state}; it belongs to {writer}, which these files do not declare");
     let drop = Remedy::from("if that task runs nowhere else and is not needed, drop its objects")

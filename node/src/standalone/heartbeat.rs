@@ -6,8 +6,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 use std::{iter, thread};
 
-use tidewire_kafka::positions::Section;
-use tidewire_kafka::{Positions, Settings};
+use tidewire_kafka::positions::PositionsSection;
+use tidewire_kafka::{KafkaSettings, PositionsTopic};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::documents::spec::{KafkaTarget, Limits};
 use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName};
@@ -39,19 +39,20 @@ fn key(cluster: &ClusterId, node: &NodeName) -> String {
 
 /// Opens the part of the positions topic that holds the record. Returns `None` until a task has
 /// created that topic.
-fn open(target: &KafkaTarget) -> Result<Option<Section>, Fault> {
-    let settings = Settings::new(target, Limits::default().record_bytes)?;
-    Ok(Positions::existing(&settings, REQUEST_TIMEOUT)?.map(|positions| positions.heartbeats()))
+fn open(target: &KafkaTarget) -> Result<Option<PositionsSection>, Fault> {
+    let settings = KafkaSettings::new(target, Limits::default().record_bytes)?;
+    Ok(PositionsTopic::existing(&settings, REQUEST_TIMEOUT)?
+        .map(|positions| positions.heartbeats()))
 }
 
 /// Writes the record to one target, until it is stopped or dropped.
 #[derive(Debug)]
-pub struct Heartbeat {
+pub struct ProcessHeartbeat {
     stop: SyncSender<()>,
     ended: oneshot::Receiver<()>,
 }
 
-impl Heartbeat {
+impl ProcessHeartbeat {
     /// Starts writing the heartbeat record on a dedicated thread. A blocking Tokio task would delay
     /// the runtime's shutdown while the brokers are down.
     #[must_use]
@@ -138,7 +139,7 @@ pub async fn has_heartbeat(
 }
 
 struct Watch {
-    section: Section,
+    section: PositionsSection,
     key: String,
     /// The time in the last record, unless that is a tombstone.
     written_at_ms: Option<i64>,

@@ -2,7 +2,7 @@
 //! a document before, so that the new task can continue from its position.
 
 use tidewire_delivery::succession::{self, ShardRecord};
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::positions::ScannedPosition;
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::documents::spec::Delivery;
@@ -11,7 +11,7 @@ use tidewire_shared::{Fault, NodeName, Predecessor, TaskSpec};
 use crate::runtime::blocking::blocking;
 use crate::runtime::lineage;
 use crate::runtime::positions::parse_key;
-use crate::runtime::writers::{SCAN_TIMEOUT, Scan};
+use crate::runtime::writers::{PositionsScan, SCAN_TIMEOUT};
 use crate::{addresses, cdc, copy};
 
 /// A document, and the task that it would continue. That task may still be running.
@@ -60,8 +60,8 @@ async fn search(spec: &TaskSpec, node: &NodeName) -> Result<Option<FoundTask>, F
     if spec.delivery() != Delivery::ExactlyOnce {
         return Ok(None);
     }
-    let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
-    let Some(scan) = blocking(move || Scan::read(&settings, SCAN_TIMEOUT)).await? else {
+    let settings = KafkaSettings::new(spec.target(), spec.limits().record_bytes)?;
+    let Some(scan) = blocking(move || PositionsScan::read(&settings, SCAN_TIMEOUT)).await? else {
         return Ok(None);
     };
     let decoded = scan.records.iter().filter_map(|scanned| decode(scanned, spec).transpose());

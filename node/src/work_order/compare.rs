@@ -6,22 +6,24 @@ mod content;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use content::{Content, ContentReader};
-use tidewire_cdc::values::envelope::{EnvelopeReader, Provenance};
+use content::{ContentReader, RecordContent};
+use tidewire_cdc::values::envelope::{EnvelopeReader, RecordProvenance};
 use tidewire_cdc::values::hash;
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::codec::codec_of;
 use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_proto::compare::v1 as pb;
 use tidewire_proto::node::v1::Compare;
-use tidewire_readback::rehearsal::{self, Difference, DifferenceKind, Outcome, Sample};
+use tidewire_readback::rehearsal::{
+    self, DifferenceKind, HashedRecord, RehearsalDifference, RehearsalOutcome,
+};
 use tidewire_shared::documents::spec::{TopicRule, try_any};
 use tidewire_shared::documents::topic_name::REHEARSAL_PREFIX;
 use tidewire_shared::{Fault, FaultKind, Remedy, TaskSpec};
 use tokio::sync::Semaphore;
 
-use super::readers::Readers;
+use super::readers::ReaderLimit;
 use crate::clock::now_ms;
 use crate::runtime::work_order::{parse, parse_rules};
 
@@ -34,7 +36,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const READ_TIMEOUT: Duration = Duration::from_secs(45);
 
-static READERS: Readers = Readers {
+static READERS: ReaderLimit = ReaderLimit {
     command: "task compare",
     permits: Semaphore::const_new(2),
     acl_remedy: "grant the task's user Describe and Read on its topics and on those of production",
@@ -61,7 +63,8 @@ struct Comparison<'a> {
 
 impl<'a> Comparison<'a> {
     fn new(spec: &'a TaskSpec, rules: &[TopicRule]) -> Result<Self, Fault> {
-        let topics = KafkaAdmin::new(&Settings::new(spec.target(), spec.limits().record_bytes)?)?;
+        let topics =
+            KafkaAdmin::new(&KafkaSettings::new(spec.target(), spec.limits().record_bytes)?)?;
         let task = spec.as_postgres();
 
         // Ignore the auxiliary topics, except the topic for logical decoding messages. Heartbeats
@@ -130,7 +133,7 @@ impl<'a> Comparison<'a> {
         let samples = [self.read(0, &later[0])?, self.read(1, &later[1])?];
         let outcome = rehearsal::compare(&samples[0], &samples[1], now);
 
-        let Outcome { common, equal, uncompared, .. } = outcome;
+        let RehearsalOutcome { common, equal, uncompared, .. } = outcome;
         let mut response =
             pb::CompareTaskResponse { period_ms, common, equal, uncompared, ..Default::default() };
         for difference in &outcome.differences {
@@ -198,7 +201,7 @@ impl<'a> Comparison<'a> {
 
     /// Reads the records of one side (0 for production, 1 for the rehearsal) up to the end offsets
     /// in `later`.
-    fn read(&mut self, side: usize, later: &[PartitionRange]) -> Result<Vec<Sample>, Fault> {
+    fn read(&mut self, side: usize, later: &[PartitionRange]) -> Result<Vec<HashedRecord>, Fault> {
         let ends: BTreeMap<_, _> = later
             .iter()
             .map(|range| ((&range.topic, range.partition), range.offsets.end))
@@ -222,8 +225,8 @@ impl<'a> Comparison<'a> {
             let (topic, [in_production, own], settled_end, envelopes) = &mut partitions[index];
             let (content, provenance) = self.contents.read(record, envelopes)?;
             let position = match provenance {
-                Provenance::Stream(position) => Some(position),
-                Provenance::Unknown => None,
+                RecordProvenance::Stream(position) => Some(position),
+                RecordProvenance::Unknown => None,
                 _ => return Ok(true),
             };
 
@@ -236,7 +239,7 @@ impl<'a> Comparison<'a> {
                 _ => Some(partition),
             };
 
-            samples.push(Sample {
+            samples.push(HashedRecord {
                 topic: *topic,
                 partition,
                 offset: record.offset,
@@ -256,8 +259,8 @@ impl<'a> Comparison<'a> {
 
     fn describe(
         &mut self,
-        difference: &Difference,
-        samples: &[Vec<Sample>; 2],
+        difference: &RehearsalDifference,
+        samples: &[Vec<HashedRecord>; 2],
     ) -> Result<pb::Difference, Fault> {
         let [production, rehearsal] = [0, 1].map(|side| {
             let sample = &samples[side][difference.samples[side]?];
@@ -280,7 +283,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Reads the record at a location. Returns `None` if compaction has removed it.
-    fn content_at(&mut self, at: &pb::Location) -> Result<Option<Content>, Fault> {
+    fn content_at(&mut self, at: &pb::Location) -> Result<Option<RecordContent>, Fault> {
         let offsets = at.offset()..at.offset() + 1;
         let range = PartitionRange { topic: at.topic.clone(), partition: at.partition(), offsets };
         let mut content = None;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidewire_postgres::Source;
+use tidewire_postgres::SourceConnector;
 use tidewire_proto::convert::required;
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::node::v1::work_done::Outcome;
@@ -79,13 +79,13 @@ pub(super) async fn discover(mut work: pb::ConnectionWork) -> Result<Outcome, Fa
     Ok(Outcome::Discovered(found.into()))
 }
 
-fn source(endpoint: &PostgresEndpoint) -> Result<Source, Fault> {
+fn source(endpoint: &PostgresEndpoint) -> Result<SourceConnector, Fault> {
     let mut source = PostgresSource::default();
     endpoint.fill(&mut source);
     if source.database.is_empty() {
         DEFAULT_DATABASE.clone_into(&mut source.database);
     }
-    Source::new(&source, APPLICATION_NAME)
+    SourceConnector::new(&source, APPLICATION_NAME)
 }
 
 fn parse(work: pb::ConnectionWork) -> Result<Connection, Fault> {

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_postgres::Source;
+use tidewire_postgres::SourceConnector;
 use tidewire_proto::node::v1::{ProbeRoute, RouteProbed};
 use tidewire_shared::documents::spec::PostgresSource;
 use tidewire_shared::{Fault, FaultKind, HostPort, TaskSpec};
@@ -37,7 +37,7 @@ pub(super) async fn run(order: ProbeRoute) -> Result<RouteProbed, Fault> {
             }
         }
     };
-    let target = Settings::new(spec.target(), spec.limits().record_bytes)?;
+    let target = KafkaSettings::new(spec.target(), spec.limits().record_bytes)?;
     match tokio::join!(source, kafka(target, FaultKind::TargetUnreachable)) {
         (Ok(source), Ok(target)) => {
             Ok(RouteProbed { unreachable_brokers: [source, target].concat() })
@@ -49,13 +49,13 @@ pub(super) async fn run(order: ProbeRoute) -> Result<RouteProbed, Fault> {
 }
 
 async fn postgres(spec: &PostgresSource) -> Result<(), Fault> {
-    let source = Source::new(spec, APPLICATION_NAME)?;
+    let source = SourceConnector::new(spec, APPLICATION_NAME)?;
     let no_response = |_| no_response(FaultKind::SourceUnreachable, &spec.hosts.join(","));
     timeout(LOGIN_TIMEOUT, source.writable()).await.map_err(no_response)?.map(drop)
 }
 
 /// Returns the advertised brokers that accept no connection.
-async fn kafka(settings: Settings, unreachable: FaultKind) -> Result<Vec<String>, Fault> {
+async fn kafka(settings: KafkaSettings, unreachable: FaultKind) -> Result<Vec<String>, Fault> {
     let no_response = no_response(unreachable, settings.brokers());
     let brokers = blocking(move || KafkaAdmin::new(&settings)?.broker_addresses(METADATA_TIMEOUT));
     let brokers = timeout(LOGIN_TIMEOUT, brokers).await.map_err(|_| no_response)??;

@@ -11,14 +11,14 @@ use crate::runtime::blocking::blocking;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Limits how many requests of one command run concurrently.
-pub(super) struct Readers {
+pub(super) struct ReaderLimit {
     pub(super) command: &'static str,
     pub(super) permits: Semaphore,
     /// What to do if the target denies a read.
     pub(super) acl_remedy: &'static str,
 }
 
-impl Readers {
+impl ReaderLimit {
     /// Runs `read` on a thread that may block.
     pub(super) async fn run<T: Send + 'static>(
         &'static self,

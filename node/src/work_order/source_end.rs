@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use tidewire_copy::Layout;
-use tidewire_kafka::Isolation;
+use tidewire_copy::CopyLayout;
+use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_postgres::server;
 use tidewire_proto::node::v1::ReadSourceEnd;
@@ -14,7 +14,7 @@ use tidewire_proto::position::v1::{PartitionEnd, SourceEnd};
 use tidewire_shared::documents::spec::{KafkaTask, PostgresTask, SnapshotMode};
 use tidewire_shared::{ClusterId, Fault, ShardId, TaskSpec};
 
-use crate::cdc::selection::Selection;
+use crate::cdc::selection::TableSelection;
 use crate::cdc::startup::primary::Primary;
 use crate::cdc::work_order::{SourceNames, source};
 use crate::copy::clients::source_settings;
@@ -43,7 +43,7 @@ async fn postgres_end(
     let slot = SourceNames::new(task, shard).slot;
     let Primary { mut sql, .. } = Primary::of_stream(&source(cluster, task, shard)?, &slot).await?;
     let lsn = server::flushed_end(&sql).await?.0;
-    let selection = Selection::new(task, Some(shard));
+    let selection = TableSelection::new(task, Some(shard));
     selection.check_chunks(&sql).await?;
     let tables = match task.snapshot.mode {
         SnapshotMode::Never => Vec::new(),
@@ -57,12 +57,12 @@ fn partition_ends(task: &KafkaTask) -> Result<Vec<PartitionEnd>, Fault> {
     let topics = KafkaAdmin::new(&source_settings(task)?)?;
     let listed = topics.list_basic(REQUEST_TIMEOUT)?.with_all_of(&task.topics)?;
     // A layout of one shard has every partition of the task.
-    let layout = Layout::new(&task.topics, &listed, (0, 1))?;
+    let layout = CopyLayout::new(&task.topics, &listed, (0, 1))?;
     let partitions: Vec<_> = layout
         .partitions()
         .map(|partition| (partition.copied.source.name.as_str(), partition.partition))
         .collect();
-    let high = topics.all_offsets(&partitions, OffsetSpec::Latest(Isolation::Uncommitted))?;
+    let high = topics.all_offsets(&partitions, OffsetSpec::Latest(IsolationLevel::Uncommitted))?;
     let ends = partitions.iter().zip(high).map(|(&(topic, partition), offset)| PartitionEnd {
         topic: topic.to_owned(),
         partition,

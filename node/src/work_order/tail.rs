@@ -9,11 +9,11 @@ mod page;
 use std::time::Duration;
 
 use page::PageReader;
-use tidewire_cdc::stream::encode::reader::{RecordReader, Row};
+use tidewire_cdc::stream::encode::reader::{DeliveredColumns, RecordReader};
 use tidewire_cdc::stream::encode::reader_for;
-use tidewire_cdc::values::change::Operation;
+use tidewire_cdc::values::change::ChangeOperation;
 use tidewire_copy::SourceTopic;
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_proto::node::v1::Tail;
 use tidewire_proto::tail::v1::record::Value;
@@ -24,15 +24,15 @@ use tidewire_shared::documents::spec::{glob_matches, try_any, try_filter};
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::Semaphore;
 
-use super::readers::Readers;
+use super::readers::ReaderLimit;
 use crate::runtime::work_order::{parse, parse_rules};
 
 const PARTITIONS_MAX: usize = 1_000;
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 const ACL_REMEDY: &str = "grant the task's user Describe and Read on its target topics";
 
-static READERS: Readers =
-    Readers { command: "task tail", permits: Semaphore::const_new(4), acl_remedy: ACL_REMEDY };
+static READERS: ReaderLimit =
+    ReaderLimit { command: "task tail", permits: Semaphore::const_new(4), acl_remedy: ACL_REMEDY };
 
 pub(super) async fn read(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
     READERS.run(move || read_page(order)).await
@@ -42,7 +42,7 @@ fn read_page(order: Tail) -> Result<pb::TailTaskResponse, Fault> {
     let spec = parse(order.spec)?;
     let request = order.request.unwrap_or_default();
     let rules = parse_rules(order.topics)?;
-    let settings = Settings::new(spec.target(), spec.limits().record_bytes)?;
+    let settings = KafkaSettings::new(spec.target(), spec.limits().record_bytes)?;
     let topics = KafkaAdmin::new(&settings)?;
     let listed = topics.list_basic(METADATA_TIMEOUT)?.with_all_of(&rules)?;
     let mut listed = try_filter(listed, |topic| try_any(&rules, |rule| rule.selects(&topic.name)))?;
@@ -130,10 +130,10 @@ fn decode_json(reader: &dyn RecordReader, record: &pb::Record) -> Option<pb::Row
     let Some(Value::Raw(bytes)) = &record.value else { return None };
     let change = reader.change(bytes)?;
     let operation = match change.operation {
-        Operation::Insert => "INSERT",
-        Operation::Update => "UPDATE",
-        Operation::Delete => "DELETE",
-        Operation::Truncate => "DDL",
+        ChangeOperation::Insert => "INSERT",
+        ChangeOperation::Update => "UPDATE",
+        ChangeOperation::Delete => "DELETE",
+        ChangeOperation::Truncate => "DDL",
     };
     Some(pb::RowChange {
         operation: operation.to_owned(),
@@ -145,7 +145,7 @@ fn decode_json(reader: &dyn RecordReader, record: &pb::Record) -> Option<pb::Row
     })
 }
 
-fn columns(row: Row<'_>) -> Vec<pb::ColumnValue> {
+fn columns(row: DeliveredColumns<'_>) -> Vec<pb::ColumnValue> {
     let columns = row.into_iter().map(|(name, value)| pb::ColumnValue {
         name: name.into_owned(),
         value: value.map(Into::into),

@@ -23,16 +23,16 @@ pub trait Mapped<W>: Sized {
     fn encode(self) -> W;
 
     /// Converts from protobuf. After reporting an error, returns a fallback value if there is one.
-    fn decode(wire: W, decoder: &mut Decoder) -> Option<Self>;
+    fn decode(wire: W, decoder: &mut MessageDecoder) -> Option<Self>;
 }
 
 /// Collects the errors of one message.
 #[derive(Debug, Default)]
-pub struct Decoder {
+pub struct MessageDecoder {
     errors: Vec<ConvertError>,
 }
 
-impl Decoder {
+impl MessageDecoder {
     /// Decodes the field `name`. After an error, the result may contain fallback values, and must
     /// be used only to find further errors.
     pub fn field<W, T: Mapped<W>>(&mut self, name: impl Display, wire: W) -> Option<T> {
@@ -90,7 +90,7 @@ impl Decoder {
 
 /// Decodes a message, or returns its first error.
 pub(super) fn decode_strictly<W, T: Mapped<W>>(wire: W) -> Result<T, ConvertError> {
-    let mut decoder = Decoder::default();
+    let mut decoder = MessageDecoder::default();
     let value = T::decode(wire, &mut decoder);
     match decoder.errors.into_iter().next() {
         Some(error) => Err(error),
@@ -132,7 +132,7 @@ macro_rules! map_value {
                 $encode
             }
 
-            fn decode($input: $wire, $decoder: &mut $crate::convert::Decoder) -> Option<Self> {
+            fn decode($input: $wire, $decoder: &mut $crate::convert::MessageDecoder) -> Option<Self> {
                 $decode
             }
         }
@@ -182,7 +182,7 @@ macro_rules! map_oneof {
                 })
             }
 
-            fn decode(wire: Option<$wire>, decoder: &mut $crate::convert::Decoder) -> Option<Self> {
+            fn decode(wire: Option<$wire>, decoder: &mut $crate::convert::MessageDecoder) -> Option<Self> {
                 type Wire = $wire;
                 match wire {
                     $(Some(Wire::$case(value)) => decoder.field($name, value).map(Self::$variant),)+
@@ -223,7 +223,7 @@ macro_rules! map_message {
                 Wire { $($name: $field.encode()),+ }
             }
 
-            fn decode(wire: $wire, decoder: &mut $crate::convert::Decoder) -> Option<Self> {
+            fn decode(wire: $wire, decoder: &mut $crate::convert::MessageDecoder) -> Option<Self> {
                 $(let wire = $prepare(wire, decoder);)?
                 $(let $field = $(if $crate::convert::mapping::is_omitted(&wire.$name) {
                     Some($default)
@@ -287,7 +287,7 @@ impl<W, T: Mapped<W>> Mapped<Vec<W>> for Vec<T> {
         self.into_iter().map(T::encode).collect()
     }
 
-    fn decode(wire: Vec<W>, decoder: &mut Decoder) -> Option<Self> {
+    fn decode(wire: Vec<W>, decoder: &mut MessageDecoder) -> Option<Self> {
         let decode = |(index, item)| decoder.field(format_args!("[{index}]"), item);
         // Collect first, so that an invalid element does not hide the errors of later ones.
         let items: Vec<Option<T>> = wire.into_iter().enumerate().map(decode).collect();
@@ -300,7 +300,7 @@ impl<W, T: Mapped<W>> Mapped<Option<W>> for Option<T> {
         self.map(T::encode)
     }
 
-    fn decode(wire: Option<W>, decoder: &mut Decoder) -> Option<Self> {
+    fn decode(wire: Option<W>, decoder: &mut MessageDecoder) -> Option<Self> {
         wire.map_or(Some(None), |wire| T::decode(wire, decoder).map(Some))
     }
 }
@@ -310,7 +310,7 @@ impl<W, T: Mapped<W>> Mapped<W> for Box<T> {
         T::encode(*self)
     }
 
-    fn decode(wire: W, decoder: &mut Decoder) -> Option<Self> {
+    fn decode(wire: W, decoder: &mut MessageDecoder) -> Option<Self> {
         T::decode(wire, decoder).map(Self::new)
     }
 }
@@ -321,7 +321,7 @@ impl<T: Mapped<String>> Mapped<String> for Option<T> {
         self.map(T::encode).unwrap_or_default()
     }
 
-    fn decode(wire: String, decoder: &mut Decoder) -> Option<Self> {
+    fn decode(wire: String, decoder: &mut MessageDecoder) -> Option<Self> {
         if wire.is_empty() { Some(None) } else { T::decode(wire, decoder).map(Some) }
     }
 }

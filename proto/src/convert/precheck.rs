@@ -1,7 +1,7 @@
 //! Protobuf conversions for precheck reports.
 
 use tidewire_shared::status::precheck::{
-    CheckItem, CheckResult, ClusterIds, PrecheckReport, Setting, Waiver, WaiverKind,
+    CheckItem, CheckResult, ClusterIds, PrecheckReport, SuggestedSetting, Waiver, WaiverKind,
 };
 
 use super::mapping::{map_enum, map_message, non_empty};
@@ -14,7 +14,7 @@ const ID_MAX: usize = 255;
 map_message!(CheckItem => pb::CheckItem {
     name where non_empty, result, found, message, remedy, overridable, waiver, setting,
 });
-map_message!(Setting => pb::Setting { key, value });
+map_message!(SuggestedSetting => pb::Setting { key, value });
 map_enum!(required CheckResult => pb::CheckResult, [Pass, Warn, Fail]);
 map_message!(Waiver => pb::Waiver { kind, by, at_ms });
 map_enum!(required WaiverKind => pb::WaiverKind, [Ignored, Overridden]);

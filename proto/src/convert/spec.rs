@@ -30,7 +30,7 @@ use tidewire_shared::{
 };
 
 use super::mapping::{
-    Decoder, is_omitted, map_enum, map_message, map_oneof, map_value, message_conversions,
+    MessageDecoder, is_omitted, map_enum, map_message, map_oneof, map_value, message_conversions,
 };
 use crate::alert::v1 as alert;
 use crate::connection::v1 as connection;
@@ -245,7 +245,7 @@ map_enum!(AtLimit => pb::AtLimit, [Alert, DropSlot]);
 
 /// Fills in omitted sizes only if `at_limit` is omitted too. With `at_limit`, a zero limit means
 /// no limit, and a default in its place would make `drop_slot` drop slots.
-fn default_wal_sizes(mut budget: pb::WalBudget, _: &mut Decoder) -> pb::WalBudget {
+fn default_wal_sizes(mut budget: pb::WalBudget, _: &mut MessageDecoder) -> pb::WalBudget {
     if is_omitted(&budget.at_limit) {
         if budget.limit_bytes == 0 {
             budget.limit_bytes = WalBudget::default().limit.0;
@@ -323,7 +323,7 @@ map_value!(DecimalMode, TimeMode, IntervalMode, BinaryMode, HstoreMode, LsnMode 
 
 /// Rejects Debezium options without a format kind, because the default format would silently ignore
 /// them.
-fn require_kind_with_options(wire: pb::Format, decoder: &mut Decoder) -> pb::Format {
+fn require_kind_with_options(wire: pb::Format, decoder: &mut MessageDecoder) -> pb::Format {
     if wire.debezium.is_some() && is_omitted(&wire.kind) {
         decoder.report("has debezium options, which need kind FORMAT_KIND_DEBEZIUM_JSON");
     }
@@ -333,7 +333,10 @@ fn require_kind_with_options(wire: pb::Format, decoder: &mut Decoder) -> pb::For
 /// Rejects a false `unknown_types` or `tombstones` unless the message sets all five handling modes.
 /// Both flags default to true, but protobuf encodes false like an omitted field, and a wrong guess
 /// would silently change records.
-fn reject_ambiguous_flags(wire: pb::DebeziumOptions, decoder: &mut Decoder) -> pb::DebeziumOptions {
+fn reject_ambiguous_flags(
+    wire: pb::DebeziumOptions,
+    decoder: &mut MessageDecoder,
+) -> pb::DebeziumOptions {
     let modes = [&wire.decimal, &wire.time, &wire.interval, &wire.binary, &wire.hstore];
     if modes.into_iter().any(is_omitted) && !(wire.unknown_types && wire.tombstones) {
         decoder.report(
@@ -344,7 +347,11 @@ fn reject_ambiguous_flags(wire: pb::DebeziumOptions, decoder: &mut Decoder) -> p
     wire
 }
 
-fn keyword<T: Copy + Default>(text: &str, keywords: &[(&str, T)], decoder: &mut Decoder) -> T {
+fn keyword<T: Copy + Default>(
+    text: &str,
+    keywords: &[(&str, T)],
+    decoder: &mut MessageDecoder,
+) -> T {
     let known = keywords.iter().find(|(keyword, _)| keyword.eq_ignore_ascii_case(text));
     if known.is_none() && !text.is_empty() {
         let allowed: Vec<_> = keywords.iter().map(|(keyword, _)| *keyword).collect();
@@ -376,7 +383,7 @@ map_value!(Schemas => Box<pb::Schemas>,
     |wire, decoder| Self::decode(*wire, decoder)
 );
 
-fn keep_compression_by_default(mut task: pb::KafkaTask, _: &mut Decoder) -> pb::KafkaTask {
+fn keep_compression_by_default(mut task: pb::KafkaTask, _: &mut MessageDecoder) -> pb::KafkaTask {
     if let Some(target) = task.target.as_mut().filter(|target| is_omitted(&target.compression)) {
         target.set_compression(pb::Compression::Keep);
     }
@@ -463,20 +470,23 @@ map_enum!(Shape => alert::Shape, [Plain, Slack, DingTalk, Feishu, WeCom]);
 map_message!(Mail => alert::Mail { server, security, user, password, from, to, ca });
 map_enum!(MailSecurity => alert::MailSecurity, [StartTls, Tls, None]);
 
-fn one_source_password(wire: pb::PostgresSource, decoder: &mut Decoder) -> pb::PostgresSource {
+fn one_source_password(
+    wire: pb::PostgresSource,
+    decoder: &mut MessageDecoder,
+) -> pb::PostgresSource {
     one_password(wire.password.is_some() && wire.password_token.is_some(), decoder);
     wire
 }
 
 fn one_endpoint_password(
     wire: connection::PostgresEndpoint,
-    decoder: &mut Decoder,
+    decoder: &mut MessageDecoder,
 ) -> connection::PostgresEndpoint {
     one_password(wire.password.is_some() && wire.password_token.is_some(), decoder);
     wire
 }
 
-fn one_password(has_both: bool, decoder: &mut Decoder) {
+fn one_password(has_both: bool, decoder: &mut MessageDecoder) {
     decoder.constrain(
         "password_token",
         if has_both { Err("cannot be combined with password") } else { Ok(()) },

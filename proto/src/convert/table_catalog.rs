@@ -13,7 +13,7 @@ use tidewire_shared::{
 };
 
 use super::mapping::{map_message, map_value, message_conversions};
-use super::{Decoder, Mapped};
+use super::{Mapped, MessageDecoder};
 use crate::position::v1 as pb;
 
 map_message!(CatalogEntry => pb::CatalogEntry {
@@ -102,7 +102,7 @@ impl Mapped<pb::ComparisonState> for ComparisonState {
         }
     }
 
-    fn decode(wire: pb::ComparisonState, decoder: &mut Decoder) -> Option<Self> {
+    fn decode(wire: pb::ComparisonState, decoder: &mut MessageDecoder) -> Option<Self> {
         let verdict = match wire.verdict {
             Some(verdict) => Some(decoder.field("verdict", verdict)?),
             None => verdict_of_release_0_6(&wire),

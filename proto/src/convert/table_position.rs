@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{
-    Gap, Lsn, PartialRows, RestrictedTable, RowKey, Scan, ScanRange, TableOid, TablePositions,
+    Gap, Lsn, PartialRows, RestrictedTable, RowKey, ScanRange, TableOid, TablePositions, TableScan,
 };
 
 use super::{ConvertError, required};
@@ -184,7 +184,7 @@ fn encode_events((table, keys): (&TableOid, &BTreeSet<u64>)) -> pb::StreamedEven
     pb::StreamedEvents { table: table.0, keys: keys.iter().copied().collect() }
 }
 
-fn encode_scan(table: TableOid, scan: Scan) -> pb::Scan {
+fn encode_scan(table: TableOid, scan: TableScan) -> pb::Scan {
     let key = |key: RowKey| pb::RowKey { values: key.0 };
     pb::Scan {
         table: table.0,
@@ -202,9 +202,9 @@ fn encode_scan(table: TableOid, scan: Scan) -> pb::Scan {
     }
 }
 
-fn decode_scan(scan: pb::Scan) -> Scan {
+fn decode_scan(scan: pb::Scan) -> TableScan {
     let key = |key: pb::RowKey| RowKey(key.values);
-    Scan {
+    TableScan {
         range: ScanRange {
             relation: TableOid(scan.relation),
             order: scan.order,

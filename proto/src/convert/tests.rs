@@ -14,7 +14,7 @@ use tidewire_shared::{
 };
 use tonic::{Code, Status};
 
-use super::{ConvertError, Decoder, detail_of, invalid_spec, required, status};
+use super::{ConvertError, MessageDecoder, detail_of, invalid_spec, required, status};
 use crate::admin::v1::{ErrorDetail, Problem};
 use crate::alert::v1 as alert;
 use crate::position::v1 as position;
@@ -109,7 +109,7 @@ fn every_undecodable_field_is_reported_by_path() {
 
     let first = required::<_, PostgresTask>("spec", Some(message.clone())).expect_err("invalid");
     assert_eq!(first.path, "spec.name");
-    let mut decoder = Decoder::default();
+    let mut decoder = MessageDecoder::default();
     assert!(decoder.field::<_, PostgresTask>("spec", message).is_some(), "can still be validated");
     let paths: Vec<_> = decoder.into_errors().into_iter().map(|error| error.path).collect();
     let expected = [

@@ -13,8 +13,8 @@ use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{
     CatalogEntry, CatalogRow, Clearing, Drift, DriftCause, Gap, InTransaction, KafkaPosition, Lsn,
     MapPoint, OffsetMap, PartialRows, PartitionPosition, PgPosition, PublicationMark, Repair,
-    RepairFailure, RestrictedTable, RowKey, Scan, ScanRange, ShardId, TableOid, TablePositions,
-    TopicId, TopicPosition, TopicVerdict, VerdictKind, Xid,
+    RepairFailure, RestrictedTable, RowKey, ScanRange, ShardId, TableOid, TablePositions,
+    TableScan, TopicId, TopicPosition, TopicVerdict, VerdictKind, Xid,
 };
 
 fn common_fields() -> PositionRecord {
@@ -119,7 +119,7 @@ fn lineage_is_read_whole() {
 fn snapshot_state_is_read_whole() {
     let key = |text: &str| RowKey(vec![text.into(), vec![0xE9]]);
     let columns = vec!["shop".into(), "id".into()];
-    let scan = Scan {
+    let scan = TableScan {
         range: ScanRange {
             relation: TableOid(16_411),
             order: 77,

@@ -4,23 +4,23 @@ use std::cell::RefCell;
 
 use tidewire_shared::documents::spec::RegexBudget;
 
-use crate::node::{Data, Node};
+use crate::node::{DocumentNode, NodeData};
 use crate::path::join;
-use crate::problem::{MAX_PROBLEMS, Problem, Problems};
+use crate::problem::{DocumentProblem, DocumentProblems, MAX_PROBLEMS};
 
 /// The problems and warnings that have been found while reading a text.
 #[derive(Default)]
-pub(crate) struct Report {
+pub(crate) struct ParseReport {
     /// Whether the tree was rendered from a spec. That spec is used as it is, so it must not depend
     /// on shorthands being expanded.
     pub(crate) from_spec: bool,
     /// The size budget for regular expressions, which all documents of a text share.
     pub(crate) expressions: RefCell<RegexBudget>,
-    pub(crate) problems: RefCell<Vec<Problem>>,
+    pub(crate) problems: RefCell<Vec<DocumentProblem>>,
     pub(crate) warnings: RefCell<Vec<String>>,
 }
 
-impl Report {
+impl ParseReport {
     pub(crate) fn count(&self) -> usize {
         self.problems.borrow().len()
     }
@@ -30,33 +30,34 @@ impl Report {
     }
 
     /// Returns `value` if it was read without problems.
-    pub(crate) fn finish<T>(self, value: Option<T>) -> Result<T, Problems> {
-        match Problems::new(self.problems.into_inner()) {
+    pub(crate) fn finish<T>(self, value: Option<T>) -> Result<T, DocumentProblems> {
+        match DocumentProblems::new(self.problems.into_inner()) {
             Some(problems) => Err(problems),
             None => value.ok_or_else(|| {
-                Problem::new("cannot be converted to a spec", "report this as a bug").into()
+                DocumentProblem::new("cannot be converted to a spec", "report this as a bug").into()
             }),
         }
     }
 }
 
-static ABSENT: Node = Node { data: Data::Null, position: (0, 0), key_position: (0, 0), span: None };
+static ABSENT: DocumentNode =
+    DocumentNode { data: NodeData::Null, position: (0, 0), key_position: (0, 0), span: None };
 
 /// A value and its path. An absent value has the position of the section that lacks it.
 #[derive(Clone)]
-pub(crate) struct Cursor<'a> {
-    pub(crate) node: &'a Node,
+pub(crate) struct DocumentCursor<'a> {
+    pub(crate) node: &'a DocumentNode,
     pub(crate) path: String,
-    pub(crate) report: &'a Report,
+    pub(crate) report: &'a ParseReport,
     pub(crate) position: (u64, u64),
 }
 
-impl<'a> Cursor<'a> {
-    pub(crate) fn root(node: &'a Node, report: &'a Report) -> Self {
+impl<'a> DocumentCursor<'a> {
+    pub(crate) fn root(node: &'a DocumentNode, report: &'a ParseReport) -> Self {
         Self { node, path: String::new(), report, position: node.position }
     }
 
-    fn child(&self, path: String, node: Option<&'a Node>) -> Self {
+    fn child(&self, path: String, node: Option<&'a DocumentNode>) -> Self {
         let known = node.map(|node| node.position).filter(|(line, _)| *line > 0);
         let position = known.unwrap_or(self.position);
         Self { node: node.unwrap_or(&ABSENT), path, report: self.report, position }
@@ -102,14 +103,15 @@ impl<'a> Cursor<'a> {
         if self.report.is_full() {
             return;
         }
-        let problem = likely_cause(self.text()).unwrap_or_else(|| Problem::new(problem, remedy));
+        let problem =
+            likely_cause(self.text()).unwrap_or_else(|| DocumentProblem::new(problem, remedy));
         let quotes_value = problem.problem.contains(['`', '{']) && !problem.problem.contains("${…");
         let problem = if quotes_value && is_connection_string(self.text()) {
-            Problem::new("must not be a connection string", "put a PostgreSQL URL in `url`")
+            DocumentProblem::new("must not be a connection string", "put a PostgreSQL URL in `url`")
         } else {
             problem
         };
-        let problem = Problem { path: self.path.clone(), ..problem.at(self.position) };
+        let problem = DocumentProblem { path: self.path.clone(), ..problem.at(self.position) };
         self.report.problems.borrow_mut().push(problem);
     }
 
@@ -120,7 +122,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Returns the value of `result`, or records its problem.
-    pub(crate) fn ok<T>(&self, result: Result<T, Problem>) -> Option<T> {
+    pub(crate) fn ok<T>(&self, result: Result<T, DocumentProblem>) -> Option<T> {
         result.map_err(|error| self.error(error.problem, error.remedy)).ok()
     }
 
@@ -140,11 +142,12 @@ impl<'a> Cursor<'a> {
 }
 
 /// Recognizes mistakes that explain an invalid value better than the rule that it breaks.
-pub(crate) fn likely_cause(text: &str) -> Option<Problem> {
+pub(crate) fn likely_cause(text: &str) -> Option<DocumentProblem> {
     let word = text.trim();
     let is_padded = word != text && !word.contains(char::is_whitespace);
-    let padded = is_padded.then(|| Problem::new("has leading or trailing spaces", "remove them"));
-    Problem::unexpanded_variable(text).or(padded)
+    let padded =
+        is_padded.then(|| DocumentProblem::new("has leading or trailing spaces", "remove them"));
+    DocumentProblem::unexpanded_variable(text).or(padded)
 }
 
 /// Whether `text` may contain a password: a URL, `user:password@host` or libpq's keyword form.

@@ -11,8 +11,8 @@ use self::Condition::{
     AllTopics, Always, Compactable, CreatesTopics, DebeziumJson, DtsAvro, ExactlyOnce,
     ExistingSlot, ManagedSlot, NoDebeziumVersion, OwnDebeziumJson, Snapshots,
 };
-use crate::kind::{ApiVersion, CDC, COPY, Kind};
-use crate::node::{Data, Node};
+use crate::kind::{ApiVersion, CDC, COPY, DocumentKind};
+use crate::node::{DocumentNode, NodeData};
 use crate::{path, rules};
 
 /// The key that leaves the topics of other services out of a copy.
@@ -61,7 +61,7 @@ const OF_CDC: &[Entry] = &[
 
 const OF_COPY: &[Entry] = &[entry("topics[].excludeServiceTopics", "true", AllTopics)];
 
-pub(crate) fn entries(kind: &Kind) -> &'static [Entry] {
+pub(crate) fn entries(kind: &DocumentKind) -> &'static [Entry] {
     match kind.name {
         name if name == CDC.name => OF_CDC,
         name if name == COPY.name => OF_COPY,
@@ -115,7 +115,7 @@ impl<'a> Defaults<'a> {
     /// from this module.
     pub(crate) fn of(document: &'a Value) -> Self {
         let version = document["apiVersion"].as_str().and_then(ApiVersion::named);
-        let entries = match (version, document["kind"].as_str().and_then(Kind::named)) {
+        let entries = match (version, document["kind"].as_str().and_then(DocumentKind::named)) {
             (Some(ApiVersion::V2), Some(kind)) => entries(kind),
             _ => &[],
         };
@@ -141,11 +141,11 @@ impl<'a> Defaults<'a> {
     }
 
     /// Sets the absent keys in the document's tree.
-    pub(crate) fn fill(self, mut root: Node) -> Node {
+    pub(crate) fn fill(self, mut root: DocumentNode) -> DocumentNode {
         if let Some(enabled @ Value::Bool(_)) = self.written(CREATE_TOPICS)
             && self.entries.iter().any(|entry| entry.path.starts_with(CREATE_TOPICS))
         {
-            root.set(CREATE_TOPICS, Node::of(json!({"enabled": enabled})));
+            root.set(CREATE_TOPICS, DocumentNode::of(json!({"enabled": enabled})));
         }
 
         for entry in self.entries {
@@ -158,8 +158,10 @@ impl<'a> Defaults<'a> {
         root
     }
 
-    fn fill_list(self, root: &mut Node, list: &str, key: &str) {
-        let Some(Node { data: Data::List(items), .. }) = root.get_mut(list) else { return };
+    fn fill_list(self, root: &mut DocumentNode, list: &str, key: &str) {
+        let Some(DocumentNode { data: NodeData::List(items), .. }) = root.get_mut(list) else {
+            return;
+        };
         for (index, item) in items.iter_mut().enumerate() {
             self.fill_key(item, key, &format!("{list}[{index}].{key}"));
         }
@@ -167,11 +169,11 @@ impl<'a> Defaults<'a> {
 
     /// Sets one key to its default, unless the document has the key. `key` is relative to
     /// `section`, and `full_path` to the document.
-    fn fill_key(self, section: &mut Node, key: &str, full_path: &str) {
+    fn fill_key(self, section: &mut DocumentNode, key: &str, full_path: &str) {
         if self.written(full_path).is_none()
             && let Some(default) = self.get(full_path)
         {
-            section.set(key, Node::of(default));
+            section.set(key, DocumentNode::of(default));
         }
     }
 

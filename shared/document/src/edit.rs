@@ -8,33 +8,35 @@ use serde_json::{Value, json};
 use tidewire_shared::TaskSpec;
 use tidewire_shared::documents::service_topics;
 
-use self::layout::Layout;
+use self::layout::YamlLayout;
 use crate::defaults::{Defaults, EXCLUDE_SERVICE_TOPICS};
 use crate::path::{join, pointer, segments};
 use crate::shorten::shorten;
-use crate::{ApiVersion, Explained, Key, Problem, Resource, parse_all};
+use crate::{
+    ApiVersion, DocumentProblem, DocumentResource, ExplainedDocument, KeySchema, parse_all,
+};
 
 /// The logins that can replace a role's password. Each has a section with further document keys.
 pub const TOKEN_SOURCES: [&str; 2] = ["oauth", "awsIam"];
 
 /// The JSON form of a task, connection or channel. Keys are addressed as in `objects[0].topic`.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct Document(Value);
+pub struct EditableDocument(Value);
 
-impl Document {
+impl EditableDocument {
     /// Begins a document of `tidewire/v2`.
     pub fn new(kind: &str) -> Self {
         Self(json!({"apiVersion": ApiVersion::V2.as_str(), "kind": kind}))
     }
 
     /// Returns the complete document of an existing task, connection or channel.
-    pub fn of(resource: impl Into<Explained>) -> Self {
+    pub fn of(resource: impl Into<ExplainedDocument>) -> Self {
         Self(json!(resource.into()))
     }
 
     /// Returns the shortest document of `tidewire/v2` that defines the task.
     pub fn shortest(spec: &TaskSpec) -> Self {
-        Self(shorten(&json!(Explained::in_version(spec, ApiVersion::V2))))
+        Self(shorten(&json!(ExplainedDocument::in_version(spec, ApiVersion::V2))))
     }
 
     /// Returns the value of `kind`.
@@ -43,8 +45,8 @@ impl Document {
     }
 
     /// Returns the schema of a key.
-    pub fn key(&self, path: &str) -> Option<Key> {
-        Key::of(self.kind(), path)
+    pub fn key(&self, path: &str) -> Option<KeySchema> {
+        KeySchema::of(self.kind(), path)
     }
 
     /// Returns a key's value, if it is set.
@@ -149,7 +151,7 @@ impl Document {
     /// it applies.
     pub fn condition(&self, path: &str) -> Option<(String, Vec<String>)> {
         let (section, name) = path.rsplit_once('.').unwrap_or(("", path));
-        match self.key(path).as_ref().and_then(Key::only_with) {
+        match self.key(path).as_ref().and_then(KeySchema::only_with) {
             Some((sibling, values)) => {
                 Some((join(section, sibling), values.into_iter().map(str::to_owned).collect()))
             }
@@ -174,7 +176,7 @@ impl Document {
     ///
     /// # Errors
     /// All its problems.
-    pub fn parse(&self) -> Result<Resource, Vec<Problem>> {
+    pub fn parse(&self) -> Result<DocumentResource, Vec<DocumentProblem>> {
         let mut parsed =
             parse_all(&self.pruned().0.to_string()).map_err(|problems| problems.to_vec())?;
         parsed.pop().map(|document| document.resource).ok_or_else(Vec::new)
@@ -186,14 +188,14 @@ impl Document {
     }
 }
 
-impl Serialize for Document {
+impl Serialize for EditableDocument {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Layout::of(&self.0).serialize(serializer)
+        YamlLayout::of(&self.0).serialize(serializer)
     }
 }
 
 /// Omits the values, which may be secrets.
-impl std::fmt::Debug for Document {
+impl std::fmt::Debug for EditableDocument {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.kind())
     }

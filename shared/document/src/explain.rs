@@ -7,8 +7,8 @@ use tidewire_shared::documents::connection::Endpoint;
 use tidewire_shared::documents::schema::NONE;
 use tidewire_shared::{Channel, Connection, TaskSpec};
 
-use crate::kind::{self, ApiVersion, Kind};
-use crate::node::{Data, Node};
+use crate::kind::{self, ApiVersion, DocumentKind};
+use crate::node::{DocumentNode, NodeData};
 use crate::schema::{applies, keys, referenced};
 use crate::{defaults, rules};
 
@@ -20,14 +20,14 @@ const SHOWN_WHEN_EMPTY: [&str; 3] = ["displayName", "properties", "alerts"];
 /// channel. Inline secrets are not redacted.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-pub struct Explained(pub(crate) Node);
+pub struct ExplainedDocument(pub(crate) DocumentNode);
 
 /// The document of a connection.
-pub type ExplainedConnection = Explained;
+pub type ExplainedConnection = ExplainedDocument;
 /// The document of a channel.
-pub type ExplainedChannel = Explained;
+pub type ExplainedChannel = ExplainedDocument;
 
-impl Explained {
+impl ExplainedDocument {
     /// Builds the document for a task, connection or channel, which need not be valid.
     #[must_use]
     pub fn new(spec: impl Into<Self>) -> Self {
@@ -43,14 +43,14 @@ impl Explained {
             return Self(root);
         }
 
-        root.set("apiVersion", Node::of(version.as_str()));
-        if let Some(Node { data: Data::List(topics), .. }) = root.get_mut("topics") {
+        root.set("apiVersion", DocumentNode::of(version.as_str()));
+        if let Some(DocumentNode { data: NodeData::List(topics), .. }) = root.get_mut("topics") {
             topics.iter_mut().for_each(rules::summarize_service_topics);
         }
         // Write `none` for each unset optional key that would otherwise get a default of
         // `tidewire/v2`.
         for key in defaults::Defaults::of(&json!(root)).absent_keys() {
-            root.set(key, Node::of(NONE));
+            root.set(key, DocumentNode::of(NONE));
         }
         Self(root)
     }
@@ -63,70 +63,74 @@ impl Explained {
         serde_saphyr::to_string(self)
     }
 
-    fn of(kind: &Kind, mut stored: Node) -> Self {
+    fn of(kind: &DocumentKind, mut stored: DocumentNode) -> Self {
         stored.prepend("kind", kind.name);
         stored.prepend("apiVersion", ApiVersion::V1.as_str());
         Self(render(stored, &kind.schema()))
     }
 
-    fn named((kind, mut stored): (&Kind, Node), name: &str, display_name: &str) -> Self {
+    fn named(
+        (kind, mut stored): (&DocumentKind, DocumentNode),
+        name: &str,
+        display_name: &str,
+    ) -> Self {
         stored.prepend("displayName", display_name);
         stored.prepend("name", name);
         Self::of(kind, stored)
     }
 }
 
-impl From<&TaskSpec> for Explained {
+impl From<&TaskSpec> for ExplainedDocument {
     fn from(spec: &TaskSpec) -> Self {
         match rules::effective(spec.clone()) {
-            TaskSpec::PostgresToKafka(task) => Self::of(&kind::CDC, Node::of(task)),
-            TaskSpec::KafkaToKafka(task) => Self::of(&kind::COPY, Node::of(task)),
+            TaskSpec::PostgresToKafka(task) => Self::of(&kind::CDC, DocumentNode::of(task)),
+            TaskSpec::KafkaToKafka(task) => Self::of(&kind::COPY, DocumentNode::of(task)),
         }
     }
 }
 
-impl From<&Connection> for Explained {
+impl From<&Connection> for ExplainedDocument {
     fn from(connection: &Connection) -> Self {
         let body = match &connection.endpoint {
-            Endpoint::Postgres(to) => (&kind::POSTGRES, Node::of(to)),
-            Endpoint::Kafka(to) => (&kind::KAFKA, Node::of(to)),
+            Endpoint::Postgres(to) => (&kind::POSTGRES, DocumentNode::of(to)),
+            Endpoint::Kafka(to) => (&kind::KAFKA, DocumentNode::of(to)),
         };
         Self::named(body, connection.name.as_str(), &connection.display_name)
     }
 }
 
-impl From<&Channel> for Explained {
+impl From<&Channel> for ExplainedDocument {
     fn from(channel: &Channel) -> Self {
         let body = match &channel.way {
-            ChannelTransport::Webhook(hook) => (&kind::WEBHOOK, Node::of(hook)),
-            ChannelTransport::Mail(mail) => (&kind::MAIL, Node::of(mail)),
+            ChannelTransport::Webhook(hook) => (&kind::WEBHOOK, DocumentNode::of(hook)),
+            ChannelTransport::Mail(mail) => (&kind::MAIL, DocumentNode::of(mail)),
         };
         Self::named(body, channel.name.as_str(), &channel.display_name)
     }
 }
 
 /// Converts stored JSON to its document form.
-pub(crate) fn render(mut node: Node, schema: &Value) -> Node {
+pub(crate) fn render(mut node: DocumentNode, schema: &Value) -> DocumentNode {
     if let Some(of) = referenced(schema) {
         of.explain.iter().rev().for_each(|step| step(&mut node));
         return render(node, &of.schema);
     }
     match node.data {
-        Data::List(items) => {
-            Data::List(items.into_iter().map(|item| render(item, &schema["items"])).collect())
+        NodeData::List(items) => {
+            NodeData::List(items.into_iter().map(|item| render(item, &schema["items"])).collect())
                 .into()
         }
-        Data::Map(_) => section(node, schema),
+        NodeData::Map(_) => section(node, schema),
         _ => node,
     }
 }
 
 /// Renders a mapping with fixed keys. It omits only keys that are unset, so that validation sees a
 /// setting that does not apply.
-fn section(mut node: Node, schema: &Value) -> Node {
+fn section(mut node: DocumentNode, schema: &Value) -> DocumentNode {
     for (name, key) in keys(schema) {
         if let (None, Some(default)) = (node.get(name), key.get("default")) {
-            node.set(name, Node::of(default));
+            node.set(name, DocumentNode::of(default));
         }
     }
     let entries = node.entries().iter().filter_map(|(name, stored)| {
@@ -141,5 +145,5 @@ fn section(mut node: Node, schema: &Value) -> Node {
         };
         (!omitted && !value.is_null()).then(|| (name.clone(), value))
     });
-    Data::Map(entries.collect()).into()
+    NodeData::Map(entries.collect()).into()
 }

@@ -8,7 +8,7 @@ use crate::schema::{default, keys, leaves, strings};
 
 /// The schema of one key.
 #[derive(Clone, Debug)]
-pub struct Key(Value);
+pub struct KeySchema(Value);
 
 /// One of the forms that a key's value can take.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct Variant {
     pub has_value: bool,
 }
 
-impl Key {
+impl KeySchema {
     /// Looks up a path such as `objects[0].topic` in documents of one of [`crate::KINDS`]. An empty
     /// path selects the document.
     #[must_use]
@@ -95,13 +95,13 @@ mod tests {
     use super::*;
 
     fn variants(kind: &str, path: &str) -> Vec<(String, bool)> {
-        let variants = Key::of(kind, path).unwrap().variants();
+        let variants = KeySchema::of(kind, path).unwrap().variants();
         variants.into_iter().map(|it| (it.name, it.has_value)).collect()
     }
 
     #[test]
     fn keys_are_described_in_their_document_form() {
-        let key = |path| Key::of("postgres_to_kafka", path);
+        let key = |path| KeySchema::of("postgres_to_kafka", path);
         assert_eq!(
             key("objects[3].topic").unwrap().default().unwrap(),
             "{database}.{schema}.{table}"

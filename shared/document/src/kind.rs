@@ -9,11 +9,11 @@ use tidewire_shared::documents::connection::{KafkaEndpoint, PostgresEndpoint};
 use tidewire_shared::documents::spec::{KafkaTask, PostgresTask};
 use tidewire_shared::{ChannelName, ConnectionName};
 
-use crate::Resource;
-use crate::cursor::Cursor;
+use crate::DocumentResource;
+use crate::cursor::DocumentCursor;
 use crate::defaults::Defaults;
 use crate::read::read;
-use crate::registry::{Registry, Steps};
+use crate::registry::{RuleRegistry, TypeSteps};
 
 /// The value of a document's `apiVersion`. The versions have the same keys, and differ in their
 /// defaults.
@@ -46,35 +46,40 @@ impl ApiVersion {
 pub const KINDS: [&str; 6] =
     [CDC.name, COPY.name, POSTGRES.name, KAFKA.name, WEBHOOK.name, MAIL.name];
 
-pub(crate) const ALL: [Kind; 6] = [CDC, COPY, POSTGRES, KAFKA, WEBHOOK, MAIL];
-pub(crate) const CDC: Kind = Kind::new::<PostgresTask>("postgres_to_kafka", Family::Task);
-pub(crate) const COPY: Kind = Kind::new::<KafkaTask>("kafka_to_kafka", Family::Task);
-pub(crate) const POSTGRES: Kind =
-    Kind::new::<PostgresEndpoint>("postgres_connection", Family::Connection);
-pub(crate) const KAFKA: Kind = Kind::new::<KafkaEndpoint>("kafka_connection", Family::Connection);
-pub(crate) const WEBHOOK: Kind = Kind::new::<Webhook>("webhook_channel", Family::Channel);
-pub(crate) const MAIL: Kind = Kind::new::<Mail>("mail_channel", Family::Channel);
+pub(crate) const ALL: [DocumentKind; 6] = [CDC, COPY, POSTGRES, KAFKA, WEBHOOK, MAIL];
+pub(crate) const CDC: DocumentKind =
+    DocumentKind::new::<PostgresTask>("postgres_to_kafka", KindFamily::Task);
+pub(crate) const COPY: DocumentKind =
+    DocumentKind::new::<KafkaTask>("kafka_to_kafka", KindFamily::Task);
+pub(crate) const POSTGRES: DocumentKind =
+    DocumentKind::new::<PostgresEndpoint>("postgres_connection", KindFamily::Connection);
+pub(crate) const KAFKA: DocumentKind =
+    DocumentKind::new::<KafkaEndpoint>("kafka_connection", KindFamily::Connection);
+pub(crate) const WEBHOOK: DocumentKind =
+    DocumentKind::new::<Webhook>("webhook_channel", KindFamily::Channel);
+pub(crate) const MAIL: DocumentKind =
+    DocumentKind::new::<Mail>("mail_channel", KindFamily::Channel);
 
 /// The type of resource that a kind of document defines. A resource may refer to resources of the
 /// families that are declared before its own.
 #[derive(Clone, Copy, PartialEq, Eq, strum::Display, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
-pub(crate) enum Family {
+pub(crate) enum KindFamily {
     Connection,
     Channel,
     Task,
 }
 
-pub(crate) struct Kind {
+pub(crate) struct DocumentKind {
     pub(crate) name: &'static str,
-    family: Family,
+    family: KindFamily,
     type_name: fn() -> Cow<'static, str>,
-    steps: fn(&mut Registry) -> Steps<'_>,
+    steps: fn(&mut RuleRegistry) -> TypeSteps<'_>,
 }
 
-impl Kind {
-    const fn new<T: JsonSchema>(name: &'static str, family: Family) -> Self {
-        Self { name, family, type_name: T::schema_name, steps: Registry::of::<T> }
+impl DocumentKind {
+    const fn new<T: JsonSchema>(name: &'static str, family: KindFamily) -> Self {
+        Self { name, family, type_name: T::schema_name, steps: RuleRegistry::of::<T> }
     }
 
     pub(crate) fn named(name: &str) -> Option<&'static Self> {
@@ -85,9 +90,9 @@ impl Kind {
         json!({"$ref": format!("#/$defs/{}", (self.type_name)())})
     }
 
-    fn read(&self, at: &Cursor<'_>) -> Option<Resource> {
+    fn read(&self, at: &DocumentCursor<'_>) -> Option<DocumentResource> {
         let filled = Defaults::of(&json!(at.node)).fill(at.node.clone());
-        let body = read(&Cursor { node: &filled, ..at.clone() }, &self.schema())?;
+        let body = read(&DocumentCursor { node: &filled, ..at.clone() }, &self.schema())?;
 
         // `postgres_connection` is stored as the variant `postgres`.
         let variant = self.name.trim_end_matches(&format!("_{}", self.family));
@@ -98,9 +103,11 @@ impl Kind {
             json!({"name": name, "displayName": display_name, field: {variant: body}})
         };
         let resource = match self.family {
-            Family::Connection => from_value(named("endpoint")).map(Resource::Connection),
-            Family::Channel => from_value(named("way")).map(Resource::Channel),
-            Family::Task => from_value(json!({variant: body})).map(Resource::Task),
+            KindFamily::Connection => {
+                from_value(named("endpoint")).map(DocumentResource::Connection)
+            }
+            KindFamily::Channel => from_value(named("way")).map(DocumentResource::Channel),
+            KindFamily::Task => from_value(json!({variant: body})).map(DocumentResource::Task),
         };
         resource.ok()
     }
@@ -111,16 +118,16 @@ fn keywords<'a>(words: impl IntoIterator<Item = &'a str>) -> Value {
 }
 
 /// Adds the keys that every document has.
-pub(crate) fn register(types: &mut Registry) {
+pub(crate) fn register(types: &mut RuleRegistry) {
     const NAME: &str = "The name that tasks use: up to 64 characters from a-z, 0-9 and `-`.";
     for kind in ALL {
         let mut root = (kind.steps)(types);
         root = match kind.family {
-            Family::Connection => root.key::<ConnectionName>("name", NAME),
-            Family::Channel => root.key::<ChannelName>("name", NAME),
-            Family::Task => root,
+            KindFamily::Connection => root.key::<ConnectionName>("name", NAME),
+            KindFamily::Channel => root.key::<ChannelName>("name", NAME),
+            KindFamily::Task => root,
         };
-        if kind.family != Family::Task {
+        if kind.family != KindFamily::Task {
             root = root.require("name").key::<String>("displayName", "Free text.");
             root.schema()["properties"]["displayName"]["minLength"] = 0.into();
         }
@@ -140,11 +147,14 @@ pub(crate) fn register(types: &mut Registry) {
 }
 
 /// Reads a document of the `expected` family, or of any.
-pub(crate) fn read_document(at: &Cursor<'_>, expected: Option<Family>) -> Option<Resource> {
+pub(crate) fn read_document(
+    at: &DocumentCursor<'_>,
+    expected: Option<KindFamily>,
+) -> Option<DocumentResource> {
     let name = at.key("kind");
-    match (Kind::named(name.text()), expected) {
-        (Some(Kind { family, .. }), Some(expected)) if *family != expected => {
-            let command = if *family == Family::Channel { "alert" } else { family.into() };
+    match (DocumentKind::named(name.text()), expected) {
+        (Some(DocumentKind { family, .. }), Some(expected)) if *family != expected => {
+            let command = if *family == KindFamily::Channel { "alert" } else { family.into() };
             let remedy = format!("use `tidewire {command} apply`");
             name.error(format!("is a {family}, not a {expected}"), remedy);
         }

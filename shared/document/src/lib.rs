@@ -31,15 +31,15 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use cursor::{Cursor, Report};
-pub use explain::{Explained, ExplainedChannel, ExplainedConnection};
-pub use key::{Key, Variant};
+use cursor::{DocumentCursor, ParseReport};
+pub use explain::{ExplainedChannel, ExplainedConnection, ExplainedDocument};
+pub use key::{KeySchema, Variant};
 pub use kind::{ApiVersion, KINDS};
-use kind::{Family, read_document};
-pub use problem::{Problem, Problems};
+use kind::{KindFamily, read_document};
+pub use problem::{DocumentProblem, DocumentProblems};
 pub use rules::parse_table_reference;
 pub use schema::{schema, schema_of};
-pub use settings::{Settings, SettingsError};
+pub use settings::{SettingsError, SettingsMapping};
 use tidewire_shared::documents::connection::REDACTED;
 use tidewire_shared::documents::spec::RegexBudget;
 pub use tidewire_shared::documents::spec::quote_identifier;
@@ -49,7 +49,7 @@ pub use yaml::MAX_BYTES;
 /// What a document defines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant, reason = "a text holds few documents")]
-pub enum Resource {
+pub enum DocumentResource {
     /// A registered connection.
     Connection(Connection),
     /// An alert channel.
@@ -58,12 +58,12 @@ pub enum Resource {
     Task(TaskSpec),
 }
 
-impl Resource {
-    fn family(&self) -> Family {
+impl DocumentResource {
+    fn family(&self) -> KindFamily {
         match self {
-            Self::Connection(_) => Family::Connection,
-            Self::Channel(_) => Family::Channel,
-            Self::Task(_) => Family::Task,
+            Self::Connection(_) => KindFamily::Connection,
+            Self::Channel(_) => KindFamily::Channel,
+            Self::Task(_) => KindFamily::Task,
         }
     }
 
@@ -92,24 +92,24 @@ impl Resource {
 
 /// A valid document of any kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Parsed {
+pub struct ParsedDocument {
     /// What the document defines.
-    pub resource: Resource,
+    pub resource: DocumentResource,
     /// Warnings for the user, one line each.
     pub warnings: Vec<String>,
     /// The line on which the document starts.
     pub line: u64,
 }
 
-/// Parses one or more YAML or JSON documents, and sorts them by [`Resource::apply_order`].
+/// Parses one or more YAML or JSON documents, and sorts them by [`DocumentResource::apply_order`].
 ///
 /// # Errors
 /// The problems of all documents.
-pub fn parse_all(text: &str) -> Result<Vec<Parsed>, Problems> {
-    let report = Report::default();
+pub fn parse_all(text: &str) -> Result<Vec<ParsedDocument>, DocumentProblems> {
+    let report = ParseReport::default();
     let mut lines = BTreeMap::new();
     let documents = read::all(yaml::parse(text)?.iter().map(|node| {
-        let at = Cursor::root(node, &report);
+        let at = DocumentCursor::root(node, &report);
         let resource = read_document(&at, None)?;
         let noun = resource.noun();
         let name = resource.name();
@@ -118,9 +118,9 @@ pub fn parse_all(text: &str) -> Result<Vec<Parsed>, Problems> {
             let problem = format!("{noun} {name} is already defined on line {earlier}");
             at.key("name").error(problem, "rename or remove one of them");
         }
-        Some(Parsed { resource, warnings: report.warnings.take(), line })
+        Some(ParsedDocument { resource, warnings: report.warnings.take(), line })
     }));
-    let mut documents: Vec<Parsed> = report.finish(documents)?;
+    let mut documents: Vec<ParsedDocument> = report.finish(documents)?;
     documents.sort_by_key(|document| document.resource.apply_order());
     Ok(documents)
 }
@@ -129,17 +129,24 @@ pub fn parse_all(text: &str) -> Result<Vec<Parsed>, Problems> {
 ///
 /// # Errors
 /// If the text is too large or has a syntax error.
-pub fn parse_values(text: &str) -> Result<Vec<serde_json::Value>, Problem> {
+pub fn parse_values(text: &str) -> Result<Vec<serde_json::Value>, DocumentProblem> {
     Ok(yaml::parse(text)?.iter().map(|node| serde_json::json!(node)).collect())
 }
 
-fn parse_one(text: &str, family: Family, report: &Report) -> Result<Option<Resource>, Problem> {
+fn parse_one(
+    text: &str,
+    family: KindFamily,
+    report: &ParseReport,
+) -> Result<Option<DocumentResource>, DocumentProblem> {
     let documents = yaml::parse(text)?;
     if let Some(second) = documents.get(1) {
-        let problem = Problem::new("contains more than one document", "use `tidewire apply`");
+        let problem =
+            DocumentProblem::new("contains more than one document", "use `tidewire apply`");
         return Err(problem.at(second.position));
     }
-    Ok(documents.first().and_then(|node| read_document(&Cursor::root(node, report), Some(family))))
+    Ok(documents
+        .first()
+        .and_then(|node| read_document(&DocumentCursor::root(node, report), Some(family))))
 }
 
 macro_rules! single_document {
@@ -158,7 +165,7 @@ macro_rules! single_document {
             ///
             /// # Errors
             /// All problems, each with its line, column and path.
-            pub fn parse(text: &str) -> Result<Self, Problems> {
+            pub fn parse(text: &str) -> Result<Self, DocumentProblems> {
                 Self::parse_within(text, &mut RegexBudget::default())
             }
 
@@ -166,10 +173,14 @@ macro_rules! single_document {
             ///
             /// # Errors
             /// Same as [`Self::parse`].
-            pub fn parse_within(text: &str, budget: &mut RegexBudget) -> Result<Self, Problems> {
-                let report = Report { expressions: (*budget).into(), ..Report::default() };
-                let document = match parse_one(text, Family::$family, &report)? {
-                    Some(Resource::$family($field)) => {
+            pub fn parse_within(
+                text: &str,
+                budget: &mut RegexBudget,
+            ) -> Result<Self, DocumentProblems> {
+                let report =
+                    ParseReport { expressions: (*budget).into(), ..ParseReport::default() };
+                let document = match parse_one(text, KindFamily::$family, &report)? {
+                    Some(DocumentResource::$family($field)) => {
                         Some(Self { $field, warnings: report.warnings.take() })
                     }
                     _ => None,
@@ -191,7 +202,7 @@ impl Document {
     ///
     /// # Errors
     /// Same as [`Document::parse`].
-    pub fn parse_for_display(text: &str) -> Result<Self, Problems> {
+    pub fn parse_for_display(text: &str) -> Result<Self, DocumentProblems> {
         let mut document = Self::parse(text)?;
         let roots = yaml::parse(text)?;
         let explicit = roots.first().and_then(|root| root.get("source")?.get("password"));
@@ -214,7 +225,7 @@ pub fn api_version(text: &str) -> Option<ApiVersion> {
 ///
 /// # Errors
 /// The problems of the task's document, with paths but without positions.
-pub fn validate_task(spec: &TaskSpec) -> Result<(), Problems> {
+pub fn validate_task(spec: &TaskSpec) -> Result<(), DocumentProblems> {
     validate(&spec.into(), |at| rules::check_unwritable(at, spec))
 }
 
@@ -222,7 +233,7 @@ pub fn validate_task(spec: &TaskSpec) -> Result<(), Problems> {
 ///
 /// # Errors
 /// As for [`validate_task`].
-pub fn validate_connection(connection: &Connection) -> Result<(), Problems> {
+pub fn validate_connection(connection: &Connection) -> Result<(), DocumentProblems> {
     validate(&connection.into(), |_| ())
 }
 
@@ -230,13 +241,16 @@ pub fn validate_connection(connection: &Connection) -> Result<(), Problems> {
 ///
 /// # Errors
 /// As for [`validate_task`].
-pub fn validate_channel(channel: &Channel) -> Result<(), Problems> {
+pub fn validate_channel(channel: &Channel) -> Result<(), DocumentProblems> {
     validate(&channel.into(), |_| ())
 }
 
-fn validate(document: &Explained, check: impl FnOnce(&Cursor<'_>)) -> Result<(), Problems> {
-    let report = Report { from_spec: true, ..Report::default() };
-    let at = Cursor::root(&document.0, &report);
+fn validate(
+    document: &ExplainedDocument,
+    check: impl FnOnce(&DocumentCursor<'_>),
+) -> Result<(), DocumentProblems> {
+    let report = ParseReport { from_spec: true, ..ParseReport::default() };
+    let at = DocumentCursor::root(&document.0, &report);
     let resource = read_document(&at, None);
     check(&at);
     report.finish(resource).map(drop)

@@ -9,8 +9,8 @@ use serde_saphyr::Spanned;
 
 /// One value of a document.
 #[derive(Clone, Default)]
-pub(crate) struct Node {
-    pub(crate) data: Data,
+pub(crate) struct DocumentNode {
+    pub(crate) data: NodeData,
     /// Line and column, or zeros if the value does not come from text.
     pub(crate) position: (u64, u64),
     /// The position of the value's key, if it is in a mapping.
@@ -20,15 +20,15 @@ pub(crate) struct Node {
 }
 
 #[derive(Clone, Default)]
-pub(crate) enum Data {
+pub(crate) enum NodeData {
     #[default]
     Null,
     Scalar(Value),
-    List(Vec<Node>),
-    Map(Vec<(String, Node)>),
+    List(Vec<DocumentNode>),
+    Map(Vec<(String, DocumentNode)>),
 }
 
-impl Node {
+impl DocumentNode {
     /// Builds the tree of a value's JSON form, with fields in declaration order.
     pub(crate) fn of(value: impl Serialize) -> Self {
         let json = serde_json::to_string(&value).expect("keys are strings or integers");
@@ -43,37 +43,37 @@ impl Node {
     /// Returns the JSON Schema name of the value's type.
     pub(crate) fn json_type(&self) -> &'static str {
         match &self.data {
-            Data::Null => "null",
-            Data::Scalar(Value::Bool(_)) => "boolean",
-            Data::Scalar(Value::String(_)) => "string",
-            Data::Scalar(number) if number.is_f64() => "number",
-            Data::Scalar(_) => "integer",
-            Data::List(_) => "array",
-            Data::Map(_) => "object",
+            NodeData::Null => "null",
+            NodeData::Scalar(Value::Bool(_)) => "boolean",
+            NodeData::Scalar(Value::String(_)) => "string",
+            NodeData::Scalar(number) if number.is_f64() => "number",
+            NodeData::Scalar(_) => "integer",
+            NodeData::List(_) => "array",
+            NodeData::Map(_) => "object",
         }
     }
 
     pub(crate) fn is_null(&self) -> bool {
-        matches!(self.data, Data::Null)
+        matches!(self.data, NodeData::Null)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         match &self.data {
-            Data::Scalar(value) => value == "",
+            NodeData::Scalar(value) => value == "",
             _ => self.items().is_empty() && self.entries().is_empty(),
         }
     }
 
     pub(crate) fn text(&self) -> Option<&str> {
-        if let Data::Scalar(value) = &self.data { value.as_str() } else { None }
+        if let NodeData::Scalar(value) = &self.data { value.as_str() } else { None }
     }
 
     pub(crate) fn items(&self) -> &[Self] {
-        if let Data::List(items) = &self.data { items } else { &[] }
+        if let NodeData::List(items) = &self.data { items } else { &[] }
     }
 
     pub(crate) fn entries(&self) -> &[(String, Self)] {
-        if let Data::Map(entries) = &self.data { entries } else { &[] }
+        if let NodeData::Map(entries) = &self.data { entries } else { &[] }
     }
 
     /// Returns the value of `key`. A key without a value counts as absent.
@@ -83,13 +83,13 @@ impl Node {
     }
 
     pub(crate) fn get_mut(&mut self, key: &str) -> Option<&mut Self> {
-        let Data::Map(entries) = &mut self.data else { return None };
+        let NodeData::Map(entries) = &mut self.data else { return None };
         entries.iter_mut().find(|(name, _)| name == key).map(|(_, value)| value)
     }
 
     /// Replaces the entry `key` of a mapping with `new`, or appends `new` if there is none.
     pub(crate) fn splice(&mut self, key: &str, new: impl IntoIterator<Item = (String, Self)>) {
-        let Data::Map(entries) = &mut self.data else { return };
+        let NodeData::Map(entries) = &mut self.data else { return };
         match entries.iter().position(|(name, _)| name == key) {
             Some(index) => drop(entries.splice(index..=index, new)),
             None => entries.extend(new),
@@ -101,27 +101,27 @@ impl Node {
         let Some((key, rest)) = path.split_once('.') else {
             return self.splice(path, [(path.to_owned(), value)]);
         };
-        let empty = Self { data: Data::Map(Vec::new()), ..value };
+        let empty = Self { data: NodeData::Map(Vec::new()), ..value };
         let mut section = self.get(key).cloned().unwrap_or(empty);
         section.set(rest, value);
         self.set(key, section);
     }
 
     pub(crate) fn prepend(&mut self, key: &str, value: impl Serialize) {
-        if let Data::Map(entries) = &mut self.data {
+        if let NodeData::Map(entries) = &mut self.data {
             entries.insert(0, (key.to_owned(), Self::of(value)));
         }
     }
 }
 
 /// Omits the value, which may be a secret.
-impl fmt::Debug for Node {
+impl fmt::Debug for DocumentNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.json_type())
     }
 }
 
-impl Serialize for Node {
+impl Serialize for DocumentNode {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         // Partition numbers are written without quotes in YAML.
         let key = |name: &str| match name.parse::<u32>() {
@@ -129,16 +129,18 @@ impl Serialize for Node {
             _ => json!(name),
         };
         match &self.data {
-            Data::Null => serializer.serialize_unit(),
-            Data::Scalar(value) => value.serialize(serializer),
-            Data::List(items) => serializer.collect_seq(items),
-            Data::Map(entries) => serializer.collect_map(entries.iter().map(|(k, v)| (key(k), v))),
+            NodeData::Null => serializer.serialize_unit(),
+            NodeData::Scalar(value) => value.serialize(serializer),
+            NodeData::List(items) => serializer.collect_seq(items),
+            NodeData::Map(entries) => {
+                serializer.collect_map(entries.iter().map(|(k, v)| (key(k), v)))
+            }
         }
     }
 }
 
-impl From<Data> for Node {
-    fn from(data: Data) -> Self {
+impl From<NodeData> for DocumentNode {
+    fn from(data: NodeData) -> Self {
         Self { data, ..Self::default() }
     }
 }
@@ -147,15 +149,15 @@ fn position<T>(value: &Spanned<T>) -> (u64, u64) {
     (value.referenced.line(), value.referenced.column())
 }
 
-impl<'de> Deserialize<'de> for Node {
+impl<'de> Deserialize<'de> for DocumentNode {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let data = Spanned::<Data>::deserialize(deserializer)?;
+        let data = Spanned::<NodeData>::deserialize(deserializer)?;
         let span = data.defined.span().byte_offset().zip(data.defined.span().byte_len());
         Ok(Self { position: position(&data), span, ..data.value.into() })
     }
 }
 
-impl<'de> Deserialize<'de> for Data {
+impl<'de> Deserialize<'de> for NodeData {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(Input::Yaml)
     }
@@ -169,26 +171,26 @@ enum Input {
 }
 
 impl<'de> DeserializeSeed<'de> for Input {
-    type Value = Node;
+    type Value = DocumentNode;
 
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Node, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<DocumentNode, D::Error> {
         match self {
-            Self::Yaml => Node::deserialize(deserializer),
-            Self::Json => deserializer.deserialize_any(self).map(Node::from),
+            Self::Yaml => DocumentNode::deserialize(deserializer),
+            Self::Json => deserializer.deserialize_any(self).map(DocumentNode::from),
         }
     }
 }
 
 macro_rules! visit_scalars {
     ($($method:ident($scalar:ty)),+) => {$(
-        fn $method<E>(self, value: $scalar) -> Result<Data, E> {
-            Ok(Data::Scalar(value.into()))
+        fn $method<E>(self, value: $scalar) -> Result<NodeData, E> {
+            Ok(NodeData::Scalar(value.into()))
         }
     )+};
 }
 
 impl<'de> Visitor<'de> for Input {
-    type Value = Data;
+    type Value = NodeData;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a value")
@@ -197,21 +199,21 @@ impl<'de> Visitor<'de> for Input {
     visit_scalars!(visit_bool(bool), visit_i64(i64), visit_u64(u64), visit_f64(f64));
     visit_scalars!(visit_str(&str));
 
-    fn visit_unit<E>(self) -> Result<Data, E> {
-        Ok(Data::Null)
+    fn visit_unit<E>(self) -> Result<NodeData, E> {
+        Ok(NodeData::Null)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Data, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<NodeData, A::Error> {
         let items = std::iter::from_fn(|| list.next_element_seed(self).transpose());
-        items.collect::<Result<_, _>>().map(Data::List)
+        items.collect::<Result<_, _>>().map(NodeData::List)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Data, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<NodeData, A::Error> {
         let mut entries = Vec::new();
         while let Some(key) = map.next_key::<Spanned<String>>()? {
             let key_position = position(&key);
-            entries.push((key.value, Node { key_position, ..map.next_value_seed(self)? }));
+            entries.push((key.value, DocumentNode { key_position, ..map.next_value_seed(self)? }));
         }
-        Ok(Data::Map(entries))
+        Ok(NodeData::Map(entries))
     }
 }

@@ -12,7 +12,7 @@ const MAX_MESSAGE_CHARS: usize = 1_000;
 
 /// One problem in a document, with its location and a remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
+pub struct DocumentProblem {
     /// One-based line, or 0 if unknown.
     pub line: u64,
     /// One-based column in characters, or 0 if unknown.
@@ -25,7 +25,7 @@ pub struct Problem {
     pub remedy: String,
 }
 
-impl Problem {
+impl DocumentProblem {
     pub(crate) fn new(problem: impl AsRef<str>, remedy: impl AsRef<str>) -> Self {
         let cut = |text: &str| text.chars().take(MAX_MESSAGE_CHARS).collect();
         let problem = cut(problem.as_ref());
@@ -68,7 +68,7 @@ impl Problem {
     }
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for DocumentProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let location = self.location();
         if !location.is_empty() {
@@ -80,46 +80,46 @@ impl fmt::Display for Problem {
 
 /// One or more problems, in the order of the text. Displays one per line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problems(Vec<Problem>);
+pub struct DocumentProblems(Vec<DocumentProblem>);
 
-impl Problems {
-    pub(crate) fn new(mut problems: Vec<Problem>) -> Option<Self> {
+impl DocumentProblems {
+    pub(crate) fn new(mut problems: Vec<DocumentProblem>) -> Option<Self> {
         problems.sort_by_key(|problem| (problem.line, problem.column));
         if let Some(extra) = problems.get_mut(MAX_PROBLEMS) {
             let problem = format!("has more than {MAX_PROBLEMS} problems");
-            *extra = Problem::new(problem, "fix these to see the others");
+            *extra = DocumentProblem::new(problem, "fix these to see the others");
         }
         (!problems.is_empty()).then_some(Self(problems))
     }
 
     /// Returns the first problem.
     #[must_use]
-    pub fn first(&self) -> &Problem {
+    pub fn first(&self) -> &DocumentProblem {
         &self.0[0]
     }
 }
 
-impl From<Problem> for Problems {
-    fn from(problem: Problem) -> Self {
+impl From<DocumentProblem> for DocumentProblems {
+    fn from(problem: DocumentProblem) -> Self {
         Self(vec![problem])
     }
 }
 
-impl Deref for Problems {
-    type Target = [Problem];
+impl Deref for DocumentProblems {
+    type Target = [DocumentProblem];
 
-    fn deref(&self) -> &[Problem] {
+    fn deref(&self) -> &[DocumentProblem] {
         &self.0
     }
 }
 
-impl fmt::Display for Problems {
+impl fmt::Display for DocumentProblems {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.iter().map(Problem::to_string).collect::<Vec<_>>().join("\n"))
+        f.write_str(&self.iter().map(DocumentProblem::to_string).collect::<Vec<_>>().join("\n"))
     }
 }
 
-impl std::error::Error for Problems {}
+impl std::error::Error for DocumentProblems {}
 
 /// Suggests the nearest known name, or lists all of them if none is close.
 pub(crate) fn suggestion(text: &str, known: &[&str]) -> String {

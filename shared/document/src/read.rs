@@ -11,13 +11,13 @@ use tidewire_shared::documents::schema::{NEEDS, NONE, ONLY_WITH, OR_NONE, RANGE}
 use tidewire_shared::documents::spelling;
 use tidewire_shared::{ByteSize, Period};
 
-use crate::cursor::{Cursor, likely_cause};
+use crate::cursor::{DocumentCursor, likely_cause};
 use crate::problem::suggestion;
-use crate::registry::Type;
+use crate::registry::TypeRules;
 use crate::schema::{applies, keys, leaves, referenced, strings, type_name, variants};
 
 /// Reads the value at the cursor.
-pub(crate) fn read(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
+pub(crate) fn read(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
     if at.report.is_full() {
         return None;
     }
@@ -44,17 +44,17 @@ pub(crate) fn all<T, C: FromIterator<T>>(items: impl Iterator<Item = Option<T>>)
     items.collect::<Vec<_>>().into_iter().collect()
 }
 
-fn named(at: &Cursor<'_>, of: &Type) -> Option<Value> {
+fn named(at: &DocumentCursor<'_>, of: &TypeRules) -> Option<Value> {
     let before = at.report.count();
     let expanded = of.expand.and_then(|expand| expand(at));
     if at.report.count() > before {
         return None;
     }
-    let at = Cursor { node: expanded.as_ref().unwrap_or(at.node), ..at.clone() };
+    let at = DocumentCursor { node: expanded.as_ref().unwrap_or(at.node), ..at.clone() };
     of.read.iter().try_fold(read(&at, &of.schema)?, |value, step| step(&at, value))
 }
 
-fn accepts(schema: &Value, at: &Cursor<'_>) -> bool {
+fn accepts(schema: &Value, at: &DocumentCursor<'_>) -> bool {
     leaves(schema).iter().any(|leaf| strings(&leaf["type"]).contains(&at.node.json_type()))
 }
 
@@ -84,7 +84,7 @@ fn choices(schema: &Value) -> Vec<String> {
     leaves.iter().map(choice).collect()
 }
 
-fn wrong_type(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
+fn wrong_type(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
     let expected = match choices(schema).as_slice() {
         [only] => only.clone(),
         several => format!("one of {}", several.join(", ")),
@@ -105,7 +105,7 @@ fn wrong_type(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
 }
 
 /// Reads an enum: a keyword, a mapping with one key, or the untagged variant of the value's type.
-fn variant(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
+fn variant(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
     if schema.get("anyOf").is_some() {
         return read(at, variants(schema).iter().find(|variant| accepts(variant, at))?);
     }
@@ -126,7 +126,7 @@ fn variant(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
 }
 
 /// Reads a mapping with fixed keys.
-fn section(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
+fn section(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
     let misspelled = unknown_keys(at, schema);
     let required = strings(&schema["required"]);
     let mut complete = misspelled.is_empty();
@@ -176,7 +176,7 @@ fn section(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
 }
 
 /// Reads the value of a key. If the key can be turned off, the remedy of each problem says how.
-fn read_key(at: &Cursor<'_>, key: &Value) -> Option<Value> {
+fn read_key(at: &DocumentCursor<'_>, key: &Value) -> Option<Value> {
     let earlier = at.report.count();
     let value = read(at, key);
     if key.get(OR_NONE).is_some() {
@@ -187,11 +187,11 @@ fn read_key(at: &Cursor<'_>, key: &Value) -> Option<Value> {
     value
 }
 
-fn is_turned_off(at: &Cursor<'_>, key: &Value) -> bool {
+fn is_turned_off(at: &DocumentCursor<'_>, key: &Value) -> bool {
     key.get(OR_NONE).is_some() && at.text().eq_ignore_ascii_case(NONE)
 }
 
-fn inapplicable(at: &Cursor<'_>, only_with: &Value) {
+fn inapplicable(at: &DocumentCursor<'_>, only_with: &Value) {
     match only_with["key"].as_str() {
         Some(key) => at.error(
             format!("applies only with {key}: {}", strings(&only_with["values"]).join(" or ")),
@@ -205,7 +205,7 @@ fn inapplicable(at: &Cursor<'_>, only_with: &Value) {
 }
 
 /// Reports unknown keys, and returns the absent keys that they seem to misspell.
-fn unknown_keys<'s>(at: &Cursor<'_>, schema: &'s Value) -> HashSet<&'s str> {
+fn unknown_keys<'s>(at: &DocumentCursor<'_>, schema: &'s Value) -> HashSet<&'s str> {
     let known: Vec<_> = keys(schema).map(|(name, _)| name).collect();
     let mut misspelled = HashSet::new();
     let unknown = at.entries().filter(|(name, _)| !known.contains(name));
@@ -229,7 +229,7 @@ fn unknown_keys<'s>(at: &Cursor<'_>, schema: &'s Value) -> HashSet<&'s str> {
 }
 
 /// Reads a mapping whose keys the user chooses.
-fn map(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
+fn map(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
     let allowed = strings(&schema["propertyNames"]["enum"]);
     let remedy = format!("allowed properties: {}", allowed.join(", "));
     all(at.entries().map(|(name, value)| {
@@ -242,7 +242,7 @@ fn map(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
     }))
 }
 
-fn scalar(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
+fn scalar(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
     let value = json!(at.node);
     if schema["type"] == "integer" {
         let min = schema["minimum"].as_i64().unwrap_or(0);
@@ -273,7 +273,7 @@ fn scalar(at: &Cursor<'_>, schema: &Value) -> Option<Value> {
     Some(text.as_str().into())
 }
 
-fn check_list(at: &Cursor<'_>, schema: &Value, value: &Value) {
+fn check_list(at: &DocumentCursor<'_>, schema: &Value, value: &Value) {
     let length = at.node.items().len() as u64;
     if schema["minItems"] == 1 && at.node.is_empty() {
         at.error("is empty", "add at least one entry");
@@ -292,7 +292,7 @@ fn check_list(at: &Cursor<'_>, schema: &Value, value: &Value) {
 }
 
 fn check_range<T: DeserializeOwned + Ord>(
-    at: &Cursor<'_>,
+    at: &DocumentCursor<'_>,
     what: &str,
     range: &Value,
     value: &Value,

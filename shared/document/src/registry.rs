@@ -16,15 +16,16 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use tidewire_shared::documents::schema::ONLY_WITH;
 
-use crate::cursor::Cursor;
-use crate::node::Node;
-use crate::{Problem, kind, rules, schema};
+use crate::cursor::DocumentCursor;
+use crate::node::DocumentNode;
+use crate::{DocumentProblem, kind, rules, schema};
 
 /// All document types, by schema name.
-pub(crate) static TYPES: LazyLock<BTreeMap<String, Type>> = LazyLock::new(|| {
+pub(crate) static TYPES: LazyLock<BTreeMap<String, TypeRules>> = LazyLock::new(|| {
     let settings =
         SchemaSettings::draft2020_12().with_transform(RecursiveTransform(schema::remove_null));
-    let mut registry = Registry { generator: settings.into_generator(), types: BTreeMap::new() };
+    let mut registry =
+        RuleRegistry { generator: settings.into_generator(), types: BTreeMap::new() };
     kind::register(&mut registry);
     rules::register(&mut registry);
     for (name, schema) in registry.generator.take_definitions(true) {
@@ -33,41 +34,41 @@ pub(crate) static TYPES: LazyLock<BTreeMap<String, Type>> = LazyLock::new(|| {
     registry.types
 });
 
-type Expand = fn(&Cursor<'_>) -> Option<Node>;
-type ReadStep = Box<dyn Fn(&Cursor<'_>, Value) -> Option<Value> + Send + Sync>;
-type ExplainStep = Box<dyn Fn(&mut Node) + Send + Sync>;
+type Expand = fn(&DocumentCursor<'_>) -> Option<DocumentNode>;
+type ReadStep = Box<dyn Fn(&DocumentCursor<'_>, Value) -> Option<Value> + Send + Sync>;
+type ExplainStep = Box<dyn Fn(&mut DocumentNode) + Send + Sync>;
 
 #[derive(Default)]
-pub(crate) struct Type {
+pub(crate) struct TypeRules {
     pub(crate) schema: Value,
     pub(crate) expand: Option<Expand>,
     pub(crate) read: Vec<ReadStep>,
     pub(crate) explain: Vec<ExplainStep>,
 }
 
-pub(crate) struct Registry {
+pub(crate) struct RuleRegistry {
     generator: SchemaGenerator,
-    types: BTreeMap<String, Type>,
+    types: BTreeMap<String, TypeRules>,
 }
 
-impl Registry {
+impl RuleRegistry {
     /// Selects the type to add steps to.
-    pub(crate) fn of<T: JsonSchema>(&mut self) -> Steps<'_> {
+    pub(crate) fn of<T: JsonSchema>(&mut self) -> TypeSteps<'_> {
         self.generator.subschema_for::<T>();
         let name = T::schema_name().into_owned();
         let of = self.types.entry(name.clone()).or_default();
-        Steps { generator: &mut self.generator, of, name }
+        TypeSteps { generator: &mut self.generator, of, name }
     }
 }
 
 /// Adds steps to one type, and adjusts its schema to match.
-pub(crate) struct Steps<'a> {
+pub(crate) struct TypeSteps<'a> {
     generator: &'a mut SchemaGenerator,
-    of: &'a mut Type,
+    of: &'a mut TypeRules,
     name: String,
 }
 
-impl Steps<'_> {
+impl TypeSteps<'_> {
     pub(crate) fn schema(&mut self) -> &mut Value {
         &mut self.generator.definitions_mut()[&self.name]
     }
@@ -89,7 +90,7 @@ impl Steps<'_> {
     /// only after reporting a problem.
     pub(crate) fn read<D: DeserializeOwned, S: Serialize>(
         self,
-        read: impl Fn(&Cursor<'_>, D) -> Option<S> + Send + Sync + 'static,
+        read: impl Fn(&DocumentCursor<'_>, D) -> Option<S> + Send + Sync + 'static,
     ) -> Self {
         self.of.read.push(Box::new(move |at, value| {
             read(at, serde_json::from_value(value).ok()?).map(|stored| json!(stored))
@@ -98,7 +99,7 @@ impl Steps<'_> {
     }
 
     /// Adds a step that edits the tree when a stored value is rendered as a document.
-    pub(crate) fn explain(self, edit: impl Fn(&mut Node) + Send + Sync + 'static) -> Self {
+    pub(crate) fn explain(self, edit: impl Fn(&mut DocumentNode) + Send + Sync + 'static) -> Self {
         self.of.explain.push(Box::new(edit));
         self
     }
@@ -110,7 +111,7 @@ impl Steps<'_> {
     ) -> Self {
         self.explain(move |node| {
             if let Some(stored) = node.to() {
-                *node = Node::of(write(stored));
+                *node = DocumentNode::of(write(stored));
             }
         })
     }
@@ -118,7 +119,7 @@ impl Steps<'_> {
     /// Declares that documents contain a `D` in place of the stored type.
     pub(crate) fn form<D: DeserializeOwned + JsonSchema, S: Serialize>(
         self,
-        read: impl Fn(&Cursor<'_>, D) -> Option<S> + Send + Sync + 'static,
+        read: impl Fn(&DocumentCursor<'_>, D) -> Option<S> + Send + Sync + 'static,
     ) -> Self {
         self.like::<D>().read(read)
     }
@@ -126,7 +127,7 @@ impl Steps<'_> {
     /// Adds a rule. It may also fill in a default that depends on another key.
     pub(crate) fn check<T: Serialize + DeserializeOwned + 'static>(
         self,
-        rule: fn(&Cursor<'_>, &mut T),
+        rule: fn(&DocumentCursor<'_>, &mut T),
     ) -> Self {
         self.read(move |at, mut value| {
             rule(at, &mut value);
@@ -137,13 +138,13 @@ impl Steps<'_> {
     /// Parses a string into its stored form.
     pub(crate) fn parse<S: Serialize + 'static>(
         self,
-        parse: fn(&str) -> Result<S, Problem>,
+        parse: fn(&str) -> Result<S, DocumentProblem>,
     ) -> Self {
         self.read(move |at, text: String| at.ok(parse(&text)))
     }
 
     /// Adds a rule for a string that is stored as it is.
-    pub(crate) fn syntax(self, rule: fn(&str) -> Result<(), Problem>) -> Self {
+    pub(crate) fn syntax(self, rule: fn(&str) -> Result<(), DocumentProblem>) -> Self {
         self.read(move |at, text: String| {
             at.ok(rule(&text));
             Some(text)
@@ -179,7 +180,7 @@ impl Steps<'_> {
         })
         .explain(move |node| {
             if node.text() == Some(stored) {
-                *node = Node::of(key);
+                *node = DocumentNode::of(key);
             }
             node.splice(stored, node.get(stored).map(|value| (key.to_owned(), value.clone())));
         })
@@ -196,7 +197,7 @@ impl Steps<'_> {
             Some(keys)
         })
         .explain(move |node| {
-            node.set(key, Node::of((node.get(key), node.get(second))));
+            node.set(key, DocumentNode::of((node.get(key), node.get(second))));
             node.splice(second, []);
         })
     }
@@ -221,7 +222,10 @@ impl Steps<'_> {
                 Some(keys)
             })
             .explain(move |node| {
-                node.splice(field, node.get(field).map(Node::entries).unwrap_or_default().to_vec());
+                node.splice(
+                    field,
+                    node.get(field).map(DocumentNode::entries).unwrap_or_default().to_vec(),
+                );
             })
     }
 }

@@ -31,11 +31,11 @@ use tidewire_shared::{
     AlertName, ByteSize, ChannelName, ConnectionName, Period, SecretName, TaskName, TaskSpec,
 };
 
-use crate::Problem;
-use crate::cursor::Cursor;
-use crate::registry::Registry;
+use crate::DocumentProblem;
+use crate::cursor::DocumentCursor;
+use crate::registry::RuleRegistry;
 
-fn check_data_path(task: &Cursor<'_>, path: DataPath, delivery: Delivery) {
+fn check_data_path(task: &DocumentCursor<'_>, path: DataPath, delivery: Delivery) {
     if path == DataPath::Batch && delivery != Delivery::ExactlyOnce {
         let remedy = "set dataPath: auto, or use exactly_once with Kafka 2.5 or later";
         task.key("dataPath").error("the batch path requires delivery: exactly_once", remedy);
@@ -45,12 +45,12 @@ fn check_data_path(task: &Cursor<'_>, path: DataPath, delivery: Delivery) {
 /// A value with a short form.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
-enum Either<S, L> {
+enum ShortOrLong<S, L> {
     Short(S),
     Long(L),
 }
 
-pub(crate) fn register(types: &mut Registry) {
+pub(crate) fn register(types: &mut RuleRegistry) {
     types.of::<AlertName>().parse(name::<AlertName>);
     types.of::<ChannelName>().parse(name::<ChannelName>);
     types.of::<ConnectionName>().parse(name::<ConnectionName>);
@@ -74,24 +74,29 @@ pub(crate) fn register(types: &mut Registry) {
     topic::register(types);
 }
 
-fn name<T: FromStr<Err = InvalidName>>(text: &str) -> Result<T, Problem> {
-    T::from_str(text)
-        .map_err(|error| Problem::new(format!("`{text}` is not a {}", error.what), error.rule))
+fn name<T: FromStr<Err = InvalidName>>(text: &str) -> Result<T, DocumentProblem> {
+    T::from_str(text).map_err(|error| {
+        DocumentProblem::new(format!("`{text}` is not a {}", error.what), error.rule)
+    })
 }
 
 /// Parses the name of a stored secret. The error does not quote the text, which may be the secret
 /// itself.
-fn secret_name(text: &str) -> Result<SecretName, Problem> {
-    SecretName::from_str(text).map_err(|error| Problem::new("is not a secret name", error.rule))
+fn secret_name(text: &str) -> Result<SecretName, DocumentProblem> {
+    SecretName::from_str(text)
+        .map_err(|error| DocumentProblem::new("is not a secret name", error.rule))
 }
 
-fn quantity<T: FromStr<Err = InvalidQuantity>>(text: &str) -> Result<T, Problem> {
+fn quantity<T: FromStr<Err = InvalidQuantity>>(text: &str) -> Result<T, DocumentProblem> {
     text.parse().map_err(|InvalidQuantity { what, example, .. }| {
-        Problem::new(format!("`{text}` is not a {what}"), format!("use a value such as {example}"))
+        DocumentProblem::new(
+            format!("`{text}` is not a {what}"),
+            format!("use a value such as {example}"),
+        )
     })
 }
 
-fn retry(at: &Cursor<'_>, Retry { connection, other }: &mut Retry) {
+fn retry(at: &DocumentCursor<'_>, Retry { connection, other }: &mut Retry) {
     if other > connection && at.has("other") {
         at.error(
             format!("retry.other ({other}) must not exceed retry.connection ({connection})"),

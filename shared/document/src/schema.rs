@@ -6,9 +6,9 @@ use serde_json::{Map, Value, json};
 use tidewire_shared::documents::schema::{INLINE_ONLY, NONE, ONLY_WITH, OR_NONE};
 
 use crate::explain::render;
-use crate::kind::{self, Kind};
-use crate::node::Node;
-use crate::registry::{TYPES, Type};
+use crate::kind::{self, DocumentKind};
+use crate::node::DocumentNode;
+use crate::registry::{TYPES, TypeRules};
 use crate::{defaults, path};
 
 /// Returns the name of the type that `schema` refers to.
@@ -16,7 +16,7 @@ pub(crate) fn type_name(schema: &Value) -> Option<&str> {
     schema["$ref"].as_str()?.strip_prefix("#/$defs/")
 }
 
-pub(crate) fn referenced(schema: &Value) -> Option<&'static Type> {
+pub(crate) fn referenced(schema: &Value) -> Option<&'static TypeRules> {
     TYPES.get(type_name(schema)?)
 }
 
@@ -51,12 +51,12 @@ pub(crate) fn strings(value: &Value) -> Vec<&str> {
 }
 
 /// Whether the key with the schema `key` may be set in `node`, a section with the schema `section`.
-pub(crate) fn applies(key: &Value, section: &Value, node: &Node) -> bool {
+pub(crate) fn applies(key: &Value, section: &Value, node: &DocumentNode) -> bool {
     let Some(sibling) = key[ONLY_WITH]["key"].as_str() else {
         return key.get(INLINE_ONLY).is_none() || node.get("connection").is_none();
     };
     let default = section["properties"][sibling]["default"].as_str();
-    let value = node.get(sibling).map_or(default, Node::text).unwrap_or_default();
+    let value = node.get(sibling).map_or(default, DocumentNode::text).unwrap_or_default();
     strings(&key[ONLY_WITH]["values"]).iter().any(|listed| listed.eq_ignore_ascii_case(value))
 }
 
@@ -75,9 +75,9 @@ pub(crate) fn remove_null(schema: &mut Schema) {
 }
 
 /// Returns a key's default as a document would write it. Sections and empty values have none.
-pub(crate) fn default(key: &Value) -> Option<Node> {
+pub(crate) fn default(key: &Value) -> Option<DocumentNode> {
     let is_section = leaves(key).iter().all(|leaf| leaf["type"] == "object");
-    let default = render(Node::of(key.get("default")?), key);
+    let default = render(DocumentNode::of(key.get("default")?), key);
     (!is_section && !default.is_empty()).then_some(default)
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn default(key: &Value) -> Option<Node> {
 /// strings and the rules that involve several keys.
 #[must_use]
 pub fn schema() -> Value {
-    publish(json!({"oneOf": kind::ALL.iter().map(Kind::schema).collect::<Vec<_>>()}))
+    publish(json!({"oneOf": kind::ALL.iter().map(DocumentKind::schema).collect::<Vec<_>>()}))
 }
 
 /// Like [`schema`], for one of [`crate::KINDS`].
@@ -112,7 +112,7 @@ fn publish(mut root: Value) -> Value {
 
 /// Appends each default of `tidewire/v2` to the description of its key. The JSON Schema keyword
 /// `default` cannot express a condition, so it has the value of `tidewire/v1`.
-fn describe_v2_defaults(types: &mut Value, kind: &Kind) {
+fn describe_v2_defaults(types: &mut Value, kind: &DocumentKind) {
     for entry in defaults::entries(kind) {
         let mut pointer = String::new();
         let mut key = kind.schema();

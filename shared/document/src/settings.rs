@@ -10,21 +10,21 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 
-use self::reader::{Reader, Stop, scalar_text};
-use crate::cursor::{Cursor, Report};
-use crate::node::{Data, Node};
-use crate::{Problem, Problems, yaml};
+use self::reader::{ReadStop, SettingsReader, scalar_text};
+use crate::cursor::{DocumentCursor, ParseReport};
+use crate::node::{DocumentNode, NodeData};
+use crate::{DocumentProblem, DocumentProblems, yaml};
 
 /// The maximum number of YAML comments before which a missing space is inserted. The text is parsed
 /// again after each insertion.
 const MAX_REPAIRS: usize = 64;
 
 /// A mapping of settings. Keys are addressed by dotted paths, such as `tls.ca`.
-pub struct Settings {
-    root: Node,
+pub struct SettingsMapping {
+    root: DocumentNode,
     text: String,
     /// Warnings about parts of the text that have no effect.
-    pub warnings: Vec<Problem>,
+    pub warnings: Vec<DocumentProblem>,
 }
 
 /// The settings cannot be deserialized into the requested type.
@@ -33,30 +33,32 @@ pub enum SettingsError {
     /// A required key has no value.
     Missing(&'static str),
     /// A key or value is invalid. A value that did not come from the text has line 0.
-    Invalid(Problems),
+    Invalid(DocumentProblems),
 }
 
-impl Settings {
+impl SettingsMapping {
     /// Parses YAML or JSON text. An empty text has no settings.
     ///
     /// # Errors
     /// The text is malformed, exceeds the limits of a document, is not one mapping, or has
     /// conflicting values for a security setting.
-    pub fn parse(text: &str) -> Result<Self, Problems> {
+    pub fn parse(text: &str) -> Result<Self, DocumentProblems> {
         let mut text = text.trim_start_matches('\u{feff}').to_owned();
         let mut documents = parse_leniently(&mut text)?;
         let repeated = documents_with(&text, DuplicateKeyPolicy::Error).err().map(|problem| {
             let remedy = "keep only the intended one; the last one applies";
-            Problem { remedy: remedy.to_owned(), ..problem }
+            DocumentProblem { remedy: remedy.to_owned(), ..problem }
         });
         if let Some(second) = documents.get(1) {
-            let problem = Problem::new("contains more than one document", "remove the `---` line");
+            let problem =
+                DocumentProblem::new("contains more than one document", "remove the `---` line");
             return Err(problem.at(second.position).into());
         }
         let Some(mut root) = documents.pop() else { return Ok(Self::default()) };
-        if !matches!(root.data, Data::Map(_)) {
-            let cause = root.text().and_then(Problem::no_break_space);
-            let problem = Problem::new("is not a mapping", "write one `key: value` on each line");
+        if !matches!(root.data, NodeData::Map(_)) {
+            let cause = root.text().and_then(DocumentProblem::no_break_space);
+            let problem =
+                DocumentProblem::new("is not a mapping", "write one `key: value` on each line");
             return Err(cause.unwrap_or(problem).at(root.position).into());
         }
         repeated::remove(&mut root, None)?;
@@ -64,7 +66,7 @@ impl Settings {
         warn_of_joined_values(&root, &mut warnings);
         // Clear the root's position. A value that does not come from the text inherits the position
         // of its section, so its errors would otherwise point at the first line.
-        Ok(Self { root: Node { position: (0, 0), ..root }, text, warnings })
+        Ok(Self { root: DocumentNode { position: (0, 0), ..root }, text, warnings })
     }
 
     /// Returns whether a top-level key is present, with or without a value.
@@ -76,19 +78,19 @@ impl Settings {
     /// Returns the value at `path`, unless it is absent, a list or a mapping.
     #[must_use]
     pub fn text(&self, path: &str) -> Option<&str> {
-        scalar_text(path.split('.').try_fold(&self.root, Node::get)?, &self.text)
+        scalar_text(path.split('.').try_fold(&self.root, DocumentNode::get)?, &self.text)
     }
 
     /// Sets the value at `path`.
     pub fn set(&mut self, path: &str, value: &Value) {
-        self.root.set(path, Node::of(value));
+        self.root.set(path, DocumentNode::of(value));
     }
 
     /// Lays `overrides` over these settings, section by section. In both, a key without a value
     /// counts as omitted, and so does a section that has only such keys. The entries of the mapping
     /// `verbatim` are exempt, so that a missing value there is an error.
     pub fn merge(&mut self, overrides: &Value, verbatim: &str) {
-        let mut overrides = Node::of(overrides);
+        let mut overrides = DocumentNode::of(overrides);
         remove_unset(&mut self.root, verbatim);
         remove_unset(&mut overrides, verbatim);
         merge(&mut self.root, &overrides);
@@ -99,23 +101,24 @@ impl Settings {
     /// # Errors
     /// The first key that is missing, unknown or invalid.
     pub fn read<T: DeserializeOwned>(&self) -> Result<T, SettingsError> {
-        let report = Report::default();
-        let reader = Reader { at: Cursor::root(&self.root, &report), source: &self.text };
+        let report = ParseReport::default();
+        let reader =
+            SettingsReader { at: DocumentCursor::root(&self.root, &report), source: &self.text };
         match reader.located(T::deserialize) {
-            Err(Stop::Missing(key)) => Err(SettingsError::Missing(key)),
+            Err(ReadStop::Missing(key)) => Err(SettingsError::Missing(key)),
             result => report.finish(result.ok()).map_err(SettingsError::Invalid),
         }
     }
 }
 
-impl Default for Settings {
+impl Default for SettingsMapping {
     fn default() -> Self {
-        Self { root: Data::Map(Vec::new()).into(), text: String::new(), warnings: Vec::new() }
+        Self { root: NodeData::Map(Vec::new()).into(), text: String::new(), warnings: Vec::new() }
     }
 }
 
 /// Omits the text, which may contain tokens.
-impl std::fmt::Debug for Settings {
+impl std::fmt::Debug for SettingsMapping {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Settings").finish_non_exhaustive()
     }
@@ -123,7 +126,7 @@ impl std::fmt::Debug for Settings {
 
 /// Parses YAML, and also accepts two invalid forms that earlier releases accepted: a repeated key,
 /// and a comment directly after a quote or bracket.
-fn parse_leniently(text: &mut String) -> Result<Vec<Node>, Problem> {
+fn parse_leniently(text: &mut String) -> Result<Vec<DocumentNode>, DocumentProblem> {
     let mut repairs = 0..MAX_REPAIRS;
     loop {
         let problem = match documents_with(text, DuplicateKeyPolicy::LastWins) {
@@ -137,7 +140,10 @@ fn parse_leniently(text: &mut String) -> Result<Vec<Node>, Problem> {
     }
 }
 
-fn documents_with(text: &str, duplicates: DuplicateKeyPolicy) -> Result<Vec<Node>, Problem> {
+fn documents_with(
+    text: &str,
+    duplicates: DuplicateKeyPolicy,
+) -> Result<Vec<DocumentNode>, DocumentProblem> {
     let mut options = yaml::options();
     options.duplicate_keys = duplicates;
     // `1e999` is a valid name.
@@ -146,7 +152,7 @@ fn documents_with(text: &str, duplicates: DuplicateKeyPolicy) -> Result<Vec<Node
 }
 
 /// Returns the offset of the problem, if a comment starts there without a space before it.
-fn joined_comment(text: &str, problem: &Problem) -> Option<usize> {
+fn joined_comment(text: &str, problem: &DocumentProblem) -> Option<usize> {
     let index = |number: u64| usize::try_from(number.checked_sub(1)?).ok();
     let start: usize = text.split_inclusive('\n').take(index(problem.line)?).map(str::len).sum();
     let (offset, _) = text.get(start..)?.char_indices().nth(index(problem.column)?)?;
@@ -156,22 +162,24 @@ fn joined_comment(text: &str, problem: &Problem) -> Option<usize> {
 
 /// Warns of each key that lacks the space after its colon. Between braces, YAML reads `lease:5s` as
 /// a key without a value.
-fn warn_of_joined_values(node: &Node, warnings: &mut Vec<Problem>) {
+fn warn_of_joined_values(node: &DocumentNode, warnings: &mut Vec<DocumentProblem>) {
     for (key, value) in node.entries() {
         if value.is_null() && key.contains(':') {
             let problem =
-                Problem::new("has no value and is ignored", "put a space after the colon");
-            warnings.push(Problem::no_break_space(key).unwrap_or(problem).at(value.key_position));
+                DocumentProblem::new("has no value and is ignored", "put a space after the colon");
+            warnings.push(
+                DocumentProblem::no_break_space(key).unwrap_or(problem).at(value.key_position),
+            );
         }
         warn_of_joined_values(value, warnings);
     }
 }
 
-fn remove_unset(node: &mut Node, verbatim: &str) {
-    let Data::Map(entries) = &mut node.data else { return };
+fn remove_unset(node: &mut DocumentNode, verbatim: &str) {
+    let NodeData::Map(entries) = &mut node.data else { return };
     entries.retain_mut(|(key, value)| match value.data {
-        Data::Null => false,
-        Data::Map(_) if key != verbatim => {
+        NodeData::Null => false,
+        NodeData::Map(_) if key != verbatim => {
             remove_unset(value, verbatim);
             !value.is_empty()
         }
@@ -179,8 +187,8 @@ fn remove_unset(node: &mut Node, verbatim: &str) {
     });
 }
 
-fn merge(node: &mut Node, overrides: &Node) {
-    if !matches!((&node.data, &overrides.data), (Data::Map(_), Data::Map(_))) {
+fn merge(node: &mut DocumentNode, overrides: &DocumentNode) {
+    if !matches!((&node.data, &overrides.data), (NodeData::Map(_), NodeData::Map(_))) {
         return node.clone_from(overrides);
     }
     for (key, value) in overrides.entries() {

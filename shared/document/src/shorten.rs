@@ -4,11 +4,11 @@ use serde_json::{Value, json};
 use tidewire_shared::documents::schema::{NONE, OR_NONE};
 use tidewire_shared::documents::spec::WalBudget;
 
-use crate::cursor::{Cursor, Report};
+use crate::cursor::{DocumentCursor, ParseReport};
 use crate::defaults::Defaults;
 use crate::explain::render;
-use crate::kind::Kind;
-use crate::node::Node;
+use crate::kind::DocumentKind;
+use crate::node::DocumentNode;
 use crate::path;
 use crate::read::read;
 use crate::schema::{keys, leaves};
@@ -16,7 +16,7 @@ use crate::schema::{keys, leaves};
 /// Returns the shortest document that has the same spec and version.
 pub(crate) fn shorten(complete: &Value) -> Value {
     let mut short = complete.clone();
-    if let Some(kind) = complete["kind"].as_str().and_then(Kind::named) {
+    if let Some(kind) = complete["kind"].as_str().and_then(DocumentKind::named) {
         Shortener { complete }.value(&mut short, &kind.schema(), "");
     }
     short
@@ -64,9 +64,12 @@ impl Shortener<'_> {
 
     /// Returns a key's default, written as in the complete document.
     fn default(&self, key: &Value, at: &str) -> Option<Value> {
-        let written = |stored: &Value| json!(render(Node::of(stored), key));
+        let written = |stored: &Value| json!(render(DocumentNode::of(stored), key));
         if let Some(default) = Defaults::of(self.complete).get(at) {
-            let stored = read(&Cursor::root(&Node::of(default), &Report::default()), key)?;
+            let stored = read(
+                &DocumentCursor::root(&DocumentNode::of(default), &ParseReport::default()),
+                key,
+            )?;
             return Some(written(&stored));
         }
         if key.get(OR_NONE).is_some() && key["default"].is_null() {
@@ -85,7 +88,7 @@ impl Shortener<'_> {
             "format.topicPrefix" => Some(self.complete["name"].clone()),
             "source.slot.mode" | "source.publication.mode" => Some(section["mode"].clone()),
             "source.walBudget.warn" => {
-                Some(json!(WalBudget::default_warn(Node::of(&section["limit"]).to()?)))
+                Some(json!(WalBudget::default_warn(DocumentNode::of(&section["limit"]).to()?)))
             }
             "objects[].operations" if section.get("outbox").is_some() => Some(json!(["insert"])),
             "topics[].excludeServiceTopics" => Some(false.into()),

@@ -7,7 +7,7 @@ use tidewire_shared::documents::spec::{
 };
 use tidewire_shared::{ByteSize, Period, SecretRef, TaskSpec};
 
-use super::{Document, Explained};
+use super::{Document, ExplainedDocument};
 
 mod channels;
 mod comparisons;
@@ -104,11 +104,11 @@ fn inline_secret_warning_omits_the_value() {
 proptest! {
     #[test]
     fn explained_tasks_round_trip(spec in arbitrary::spec()) {
-        let yaml = Explained::new(&spec).yaml().expect("it writes");
+        let yaml = ExplainedDocument::new(&spec).yaml().expect("it writes");
         let read = Document::parse(&yaml).map(|document| document.spec);
         prop_assert_eq!(read, Ok(spec.clone()), "{}", yaml);
         prop_assert_eq!(crate::validate_task(&spec), Ok(()));
-        let json = serde_json::to_string(&Explained::new(&spec)).expect("it writes");
+        let json = serde_json::to_string(&ExplainedDocument::new(&spec)).expect("it writes");
         prop_assert_eq!(Document::parse(&json).map(|document| document.spec), Ok(spec));
     }
 

@@ -3,8 +3,8 @@
 use serde_saphyr::granit_parser::ErrorKind;
 use serde_saphyr::{Budget, Error, ExternalMessageSource, Options};
 
-use crate::Problem;
-use crate::node::Node;
+use crate::DocumentProblem;
+use crate::node::DocumentNode;
 
 /// The largest text that is parsed, in bytes.
 pub const MAX_BYTES: usize = 1 << 20;
@@ -15,19 +15,22 @@ const MAX_VALUES: usize = 250_000;
 const MAX_EXPANDED_BYTES: usize = 4 * MAX_BYTES;
 
 /// Returns the documents that are not empty. There is at least one.
-pub(crate) fn parse(text: &str) -> Result<Vec<Node>, Problem> {
+pub(crate) fn parse(text: &str) -> Result<Vec<DocumentNode>, DocumentProblem> {
     let documents = documents(text.trim_start_matches('\u{feff}'), options())?;
     if documents.is_empty() {
         let remedy = "add a document; `tidewire task explain --help` shows one";
-        return Err(Problem::new("is empty", remedy));
+        return Err(DocumentProblem::new("is empty", remedy));
     }
     Ok(documents)
 }
 
 /// Returns the documents that are not empty, of a text without a byte order mark.
-pub(crate) fn documents(text: &str, options: Options) -> Result<Vec<Node>, Problem> {
+pub(crate) fn documents(
+    text: &str,
+    options: Options,
+) -> Result<Vec<DocumentNode>, DocumentProblem> {
     if text.len() > MAX_BYTES {
-        return Err(Problem::new("is larger than 1MiB", "split it into several files"));
+        return Err(DocumentProblem::new("is larger than 1MiB", "split it into several files"));
     }
     serde_saphyr::from_str_multiple_with_options(text, options)
         .map_err(|error| syntax_problem(text, &error))
@@ -48,7 +51,7 @@ pub(crate) fn options() -> Options {
     options
 }
 
-fn syntax_problem(text: &str, error: &Error) -> Problem {
+fn syntax_problem(text: &str, error: &Error) -> DocumentProblem {
     let position = error.location().map_or((0, 0), |at| (at.line(), at.column()));
     let message = error.to_string();
     // The parser flattens an error inside an alias to text, so its variant cannot be matched.
@@ -57,7 +60,7 @@ fn syntax_problem(text: &str, error: &Error) -> Problem {
             "use at most {MAX_DOCUMENTS} documents, {MAX_DEPTH} levels and {MAX_VALUES} values, \
              and fewer aliases"
         );
-        return Problem::new("is too complex", remedy).at(position);
+        return DocumentProblem::new("is too complex", remedy).at(position);
     }
     // Cut quoted input, the position and advice about the parser's API.
     let message = [" `", " at line ", ", set DuplicateKeyPolicy"]
@@ -72,10 +75,10 @@ fn syntax_problem(text: &str, error: &Error) -> Problem {
     };
     // `[${BROKERS}]` is a syntax error because of its braces.
     let line = (1..).zip(text.lines()).find(|(number, _)| *number == position.0);
-    let variable = line.and_then(|(_, line)| Problem::unexpanded_variable(line));
+    let variable = line.and_then(|(_, line)| DocumentProblem::unexpanded_variable(line));
     let located = variable.map(|problem| problem.at(position));
     let cause = located.or_else(|| pasted_markup(text, position.0));
-    cause.unwrap_or_else(|| Problem::new(message, remedy).at(position))
+    cause.unwrap_or_else(|| DocumentProblem::new(message, remedy).at(position))
 }
 
 /// Whether the error is the scanner's own limit on nested brackets. The scanner reads ahead of the
@@ -88,13 +91,13 @@ fn has_too_many_brackets(error: &Error) -> bool {
 
 /// Looks for a Markdown code fence or a no-break space, which are left by copying from a web page.
 /// Checks the line before the error too, because the parser may fail one line after the cause.
-fn pasted_markup(text: &str, error_line: u64) -> Option<Problem> {
+fn pasted_markup(text: &str, error_line: u64) -> Option<DocumentProblem> {
     let mut near = (1..=error_line).zip(text.lines()).filter(|(line, _)| line + 1 >= error_line);
     near.find_map(|(number, line)| {
         let problem = if line.starts_with("```") {
-            Problem::new("is a Markdown code fence", "remove the line")
+            DocumentProblem::new("is a Markdown code fence", "remove the line")
         } else {
-            Problem::no_break_space(line)?
+            DocumentProblem::no_break_space(line)?
         };
         Some(problem.at((number, 1)))
     })

@@ -4,7 +4,7 @@
 
 use prometheus::proto::MetricType;
 
-use crate::scrape::{Descriptor, Metric};
+use crate::scrape::{Metric, MetricDescriptor};
 
 /// Metrics that the same processes export.
 #[derive(Debug)]
@@ -14,7 +14,7 @@ pub struct Group {
     /// Which processes export the metrics, and when.
     pub description: &'static str,
     /// The metrics, in declaration order.
-    pub metrics: &'static [Descriptor],
+    pub metrics: &'static [MetricDescriptor],
 }
 
 macro_rules! catalog {
@@ -28,11 +28,11 @@ macro_rules! catalog {
         $(
             $(#[doc = $description])+
             pub mod $group {
-                use super::{Descriptor, Metric, MetricType};
+                use super::{MetricDescriptor, Metric, MetricType};
                 $(
                     $(#[doc = $help])+
                     pub const $constant: Metric<{ <[&str]>::len(&[$(stringify!($label)),*]) }> =
-                        Metric(Descriptor {
+                        Metric(MetricDescriptor {
                             name: $name,
                             kind: MetricType::$kind,
                             help: concat!($($help),+),
@@ -209,7 +209,7 @@ Servers started with `--http-listen` export these metrics at `/metrics`. A value
         for Group { title, description, metrics } in GROUPS {
             page += &format!("\n## {title}\n\n{}\n\n", description.trim());
             page += "| Metric | Type | Labels | Description |\n|---|---|---|---|\n";
-            for Descriptor { name, kind, help, labels } in *metrics {
+            for MetricDescriptor { name, kind, help, labels } in *metrics {
                 let kind = format!("{kind:?}").to_lowercase();
                 let labels: Vec<_> = labels.iter().map(|label| format!("`{label}`")).collect();
                 page += &format!("| `{name}` | {kind} | {} |{help} |\n", labels.join(", "));

@@ -23,9 +23,9 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A running HTTP listener. Dropping it closes the port and all connections.
 #[derive(Debug)]
 #[must_use]
-pub struct Listener(AbortHandle);
+pub struct HttpListener(AbortHandle);
 
-impl Listener {
+impl HttpListener {
     /// Serves `routes` on `HOST:PORT`. `:PORT` means all IPv4 interfaces.
     ///
     /// # Errors
@@ -44,7 +44,7 @@ impl Listener {
     }
 }
 
-impl Drop for Listener {
+impl Drop for HttpListener {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -91,15 +91,15 @@ fn refuse(stream: TcpStream) {
 mod tests {
     use std::net::SocketAddr;
 
-    use tidewire_tls::Role;
+    use tidewire_tls::CertificateRole;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::{Scrape, Source};
+    use crate::{Scrape, StatusSource};
 
     struct Starting;
 
-    impl Source for Starting {
+    impl StatusSource for Starting {
         fn readiness(&self) -> Result<String, String> {
             Err("starting".to_owned())
         }
@@ -112,7 +112,7 @@ mod tests {
         let address = socket.local_addr().unwrap();
         tokio::spawn(accept(
             socket,
-            crate::routes(Role::Node, "n1", None, &Default::default(), Starting),
+            crate::routes(CertificateRole::Node, "n1", None, &Default::default(), Starting),
             header_timeout,
         ));
         address
@@ -180,7 +180,7 @@ mod tests {
     #[tokio::test]
     async fn unusable_address_names_the_flag() {
         for address in [&serve(HEADER_TIMEOUT).await.to_string(), "127.0.0.1"] {
-            let fault = Listener::start(address, Router::new()).await.unwrap_err();
+            let fault = HttpListener::start(address, Router::new()).await.unwrap_err();
             assert_eq!(fault.object, format!("--http-listen {address}"));
         }
     }

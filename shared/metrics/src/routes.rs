@@ -9,8 +9,8 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use tidewire_supervisor::Supervisor;
-use tidewire_tls::{Credentials, Role};
+use tidewire_supervisor::MemberSupervisor;
+use tidewire_tls::{CertificateRole, MemberCredentials};
 use tokio::sync::Semaphore;
 
 use crate::catalog::server;
@@ -18,7 +18,7 @@ use crate::process;
 use crate::scrape::Scrape;
 
 /// A server's view of its own state. The methods read memory only.
-pub trait Source: Send + Sync + 'static {
+pub trait StatusSource: Send + Sync + 'static {
     /// Says why the server is ready.
     ///
     /// # Errors
@@ -38,23 +38,23 @@ pub trait Source: Send + Sync + 'static {
 }
 
 struct Server {
-    role: Role,
+    role: CertificateRole,
     name: String,
-    credentials: Option<Credentials>,
+    credentials: Option<MemberCredentials>,
     started: Option<Duration>,
-    supervisor: Supervisor,
-    source: Box<dyn Source>,
+    supervisor: MemberSupervisor,
+    source: Box<dyn StatusSource>,
     /// Scrapes are collected one at a time, which bounds their memory and CPU use.
     collecting: Arc<Semaphore>,
 }
 
 /// Returns the routes that every server has. A server can merge more into them.
 pub fn routes(
-    role: Role,
+    role: CertificateRole,
     name: &str,
-    credentials: Option<&Credentials>,
-    supervisor: &Supervisor,
-    source: impl Source,
+    credentials: Option<&MemberCredentials>,
+    supervisor: &MemberSupervisor,
+    source: impl StatusSource,
 ) -> Router {
     let server = Server {
         role,
@@ -116,7 +116,7 @@ impl Server {
         scrape.add(server::START_TIME, [], self.started);
         scrape.add(server::READY, [], self.source.readiness().is_ok());
         process::collect(&mut scrape);
-        if let Some(expiry) = self.credentials.as_ref().map(Credentials::expiry) {
+        if let Some(expiry) = self.credentials.as_ref().map(MemberCredentials::expiry) {
             scrape.add(server::CERTIFICATE_EXPIRY, ["member"], expiry.certificate);
             scrape.add(server::CERTIFICATE_EXPIRY, ["ca"], expiry.ca);
         }

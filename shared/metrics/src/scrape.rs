@@ -9,7 +9,7 @@ use prometheus::{Histogram, HistogramOpts, TextEncoder};
 
 /// The name, type, description and label names of a metric.
 #[derive(Clone, Copy, Debug)]
-pub struct Descriptor {
+pub struct MetricDescriptor {
     /// The name, including the prefix.
     pub name: &'static str,
     pub(crate) kind: MetricType,
@@ -19,17 +19,17 @@ pub struct Descriptor {
 
 /// A metric with `LABELS` labels, so that a wrong number of label values does not compile.
 #[derive(Clone, Copy, Debug)]
-pub struct Metric<const LABELS: usize>(pub(crate) Descriptor);
+pub struct Metric<const LABELS: usize>(pub(crate) MetricDescriptor);
 
 /// The value of a gauge or counter.
-pub trait Value {
+pub trait MetricValue {
     /// Returns the value in its base unit, or `None` if it is unknown.
     fn sample(self) -> Option<f64>;
 }
 
 macro_rules! integer_values {
     ($($integer:ty),*) => {$(
-        impl Value for $integer {
+        impl MetricValue for $integer {
             fn sample(self) -> Option<f64> {
                 Some(self as f64)
             }
@@ -39,25 +39,25 @@ macro_rules! integer_values {
 
 integer_values!(u64, i64, usize);
 
-impl Value for f64 {
+impl MetricValue for f64 {
     fn sample(self) -> Option<f64> {
         Some(self)
     }
 }
 
-impl Value for bool {
+impl MetricValue for bool {
     fn sample(self) -> Option<f64> {
         Some(self.into())
     }
 }
 
-impl Value for Duration {
+impl MetricValue for Duration {
     fn sample(self) -> Option<f64> {
         Some(self.as_secs_f64())
     }
 }
 
-impl<V: Value> Value for Option<V> {
+impl<V: MetricValue> MetricValue for Option<V> {
     fn sample(self) -> Option<f64> {
         self?.sample()
     }
@@ -89,7 +89,12 @@ pub struct Scrape(BTreeMap<&'static str, MetricFamily>);
 
 impl Scrape {
     /// Adds a series of a gauge or counter, unless its value is unknown.
-    pub fn add<const N: usize>(&mut self, metric: Metric<N>, labels: [&str; N], value: impl Value) {
+    pub fn add<const N: usize>(
+        &mut self,
+        metric: Metric<N>,
+        labels: [&str; N],
+        value: impl MetricValue,
+    ) {
         let Some(value) = value.sample() else { return };
         let mut series = proto::Metric::default();
         if metric.0.kind == MetricType::COUNTER {
@@ -114,7 +119,7 @@ impl Scrape {
         self.push(metric.0, &labels, latency.0.metric());
     }
 
-    fn push(&mut self, metric: Descriptor, values: &[&str], mut series: proto::Metric) {
+    fn push(&mut self, metric: MetricDescriptor, values: &[&str], mut series: proto::Metric) {
         let labels = metric.labels.iter().zip(values).map(|(&name, &value)| {
             let mut label = LabelPair::default();
             label.set_name(name.to_owned());

@@ -28,14 +28,14 @@ pub struct AllowList {
 
 /// Why a file or variable was not read.
 #[derive(Debug)]
-pub(crate) enum Refusal {
+pub(crate) enum AllowListRefusal {
     NotListed,
     OwnCredential,
     Unset,
     Unreadable(io::ErrorKind),
 }
 
-impl From<io::Error> for Refusal {
+impl From<io::Error> for AllowListRefusal {
     fn from(error: io::Error) -> Self {
         Self::Unreadable(error.kind())
     }
@@ -98,7 +98,7 @@ impl AllowList {
         self.has_cloud_identity || !self.is_server
     }
 
-    pub(crate) fn check_keytab(&self, path: &Path) -> Result<PathBuf, Refusal> {
+    pub(crate) fn check_keytab(&self, path: &Path) -> Result<PathBuf, AllowListRefusal> {
         if self.is_server {
             self.resolve_listed(path)?;
         }
@@ -112,28 +112,28 @@ impl AllowList {
         self
     }
 
-    pub(crate) fn check_variable(&self, name: &str) -> Result<(), Refusal> {
+    pub(crate) fn check_variable(&self, name: &str) -> Result<(), AllowListRefusal> {
         let matches = |entry: &String| match entry.strip_suffix('*') {
             Some(prefix) => name.starts_with(prefix),
             None => name == entry,
         };
         if OWN_VARIABLES.contains(&name) {
-            Err(Refusal::OwnCredential)
+            Err(AllowListRefusal::OwnCredential)
         } else if self.restricted && !self.variables.iter().any(matches) {
-            Err(Refusal::NotListed)
+            Err(AllowListRefusal::NotListed)
         } else {
             Ok(())
         }
     }
 
     /// Returns the path to open for `path`.
-    pub(crate) fn check_file(&self, path: &Path) -> Result<PathBuf, Refusal> {
+    pub(crate) fn check_file(&self, path: &Path) -> Result<PathBuf, AllowListRefusal> {
         let path = if self.restricted { self.resolve_listed(path)? } else { path.to_owned() };
         let inode = |metadata: &Metadata| (metadata.dev(), metadata.ino());
         let file = path.metadata()?;
         let mut own = self.own_files.iter().filter_map(|own| own.metadata().ok());
         if own.any(|own| inode(&own) == inode(&file)) {
-            return Err(Refusal::OwnCredential);
+            return Err(AllowListRefusal::OwnCredential);
         }
         Ok(path)
     }
@@ -141,21 +141,21 @@ impl AllowList {
     /// Returns the canonical form of `path` if the list allows it. Symbolic links in `path` and in
     /// the list are resolved at every read, because Kubernetes updates a mounted secret by
     /// repointing a link.
-    fn resolve_listed(&self, path: &Path) -> Result<PathBuf, Refusal> {
+    fn resolve_listed(&self, path: &Path) -> Result<PathBuf, AllowListRefusal> {
         if !is_plain(path) {
-            return Err(Refusal::NotListed);
+            return Err(AllowListRefusal::NotListed);
         }
         let real = path.canonicalize().map_err(|error| {
             // Do not reveal which files exist outside the list.
             let listed = self.files.iter().any(|entry| path.starts_with(entry));
-            if listed { error.into() } else { Refusal::NotListed }
+            if listed { error.into() } else { AllowListRefusal::NotListed }
         })?;
         let mut entries = self.files.iter().filter_map(|entry| entry.canonicalize().ok());
         if !entries.any(|entry| real.starts_with(entry)) {
-            return Err(Refusal::NotListed);
+            return Err(AllowListRefusal::NotListed);
         }
         // procfs exposes the server's environment and command line.
-        if real.starts_with("/proc") { Err(Refusal::OwnCredential) } else { Ok(real) }
+        if real.starts_with("/proc") { Err(AllowListRefusal::OwnCredential) } else { Ok(real) }
     }
 }
 

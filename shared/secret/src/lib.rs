@@ -14,7 +14,7 @@ use std::sync::OnceLock;
 use tidewire_shared::{Fault, FaultKind, Secret, SecretRef};
 
 pub use allow_list::AllowList;
-use allow_list::Refusal;
+use allow_list::AllowListRefusal;
 
 /// Maximum size of a file, enough for any CA bundle.
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -23,21 +23,21 @@ static NODE_ALLOW_LIST: OnceLock<AllowList> = OnceLock::new();
 
 /// The kind of process that reads a secret, which determines where the secret must be available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reader {
+pub enum SecretReader {
     /// A node, for a task.
     Node,
     /// A coordinator, for an alert.
     Coordinator,
 }
 
-impl Reader {
-    fn file_fault(self, path: &str, refusal: &Refusal) -> Fault {
+impl SecretReader {
+    fn file_fault(self, path: &str, refusal: &AllowListRefusal) -> Fault {
         let allow = "use an absolute path without `..`, and add the file or the target of its link to allowFiles (--allow-file)";
         self.fault(format!("file {path}"), refusal, allow)
     }
 
     /// Builds the error for `object`. `allow` explains how to add it to the allow list.
-    fn fault(self, object: String, refusal: &Refusal, allow: &str) -> Fault {
+    fn fault(self, object: String, refusal: &AllowListRefusal, allow: &str) -> Fault {
         let (role, required_on) = match self {
             Self::Node => ("node", "every node that may run the task"),
             Self::Coordinator => {
@@ -45,15 +45,15 @@ impl Reader {
             }
         };
         let (message, remedy) = match refusal {
-            Refusal::NotListed => (
+            AllowListRefusal::NotListed => (
                 format!("is not allowed by this {role}'s configuration"),
                 format!("{allow} on {required_on}, or use {{secret: NAME}}"),
             ),
-            Refusal::OwnCredential => (
+            AllowListRefusal::OwnCredential => (
                 format!("is not allowed, because it holds this {role}'s own credentials or data"),
                 "use a file or variable that does not hold the server's own credentials".to_owned(),
             ),
-            Refusal::Unset => (
+            AllowListRefusal::Unset => (
                 format!("is not set on this {role}, or is not UTF-8"),
                 format!(
                     "set the variable in the environment of {required_on}, and restart it. \
@@ -61,7 +61,7 @@ impl Reader {
                      the document"
                 ),
             ),
-            Refusal::Unreadable(kind) => (
+            AllowListRefusal::Unreadable(kind) => (
                 format!("cannot be read on this {role}: {kind}"),
                 format!(
                     "create the file on {required_on} and make it readable by the Tidewire process"
@@ -87,7 +87,7 @@ pub fn restrict_node(allowed: AllowList) -> Result<(), Fault> {
 /// # Errors
 /// See [`resolve_by`].
 pub fn resolve(reference: &SecretRef) -> Result<Secret, Fault> {
-    resolve_by(Reader::Node, node_allow_list(), reference)
+    resolve_by(SecretReader::Node, node_allow_list(), reference)
 }
 
 /// Like [`resolve`], but returns the exact content of a file, which need not be text.
@@ -97,7 +97,7 @@ pub fn resolve(reference: &SecretRef) -> Result<Secret, Fault> {
 pub fn resolve_bytes(reference: &SecretRef) -> Result<Vec<u8>, Fault> {
     match reference {
         SecretRef::File(path) => read_bytes(node_allow_list(), Path::new(path))
-            .map_err(|refusal| Reader::Node.file_fault(path, &refusal)),
+            .map_err(|refusal| SecretReader::Node.file_fault(path, &refusal)),
         _ => resolve(reference).map(|text| text.expose().as_bytes().to_vec()),
     }
 }
@@ -110,9 +110,9 @@ pub fn resolve_bytes(reference: &SecretRef) -> Result<Vec<u8>, Fault> {
 pub fn check_keytab(path: &str) -> Result<PathBuf, Fault> {
     let readable = |path: PathBuf| Ok(File::open(&path).map(|_| path)?);
     node_allow_list().check_keytab(Path::new(path)).and_then(readable).map_err(|refusal| {
-        let fault = Reader::Node.file_fault(path, &refusal);
+        let fault = SecretReader::Node.file_fault(path, &refusal);
         match refusal {
-            Refusal::NotListed => fault.remedy(
+            AllowListRefusal::NotListed => fault.remedy(
                 "add the keytab to allowFiles (--allow-file) on every node that may run the task",
             ),
             _ => fault,
@@ -144,7 +144,7 @@ fn node_allow_list() -> &'static AllowList {
 /// `NodeState`, naming the variable or file, if it is not allowed, missing, unreadable or not
 /// UTF-8. `Configuration` for a secret stored by the coordinators.
 pub fn resolve_by(
-    reader: Reader,
+    reader: SecretReader,
     allowed: &AllowList,
     reference: &SecretRef,
 ) -> Result<Secret, Fault> {
@@ -168,21 +168,25 @@ pub fn resolve_by(
     text.map(Secret::new)
 }
 
-fn read_variable(allowed: &AllowList, name: &str) -> Result<String, Refusal> {
+fn read_variable(allowed: &AllowList, name: &str) -> Result<String, AllowListRefusal> {
     allowed.check_variable(name)?;
-    std::env::var(name).map_err(|_| Refusal::Unset)
+    std::env::var(name).map_err(|_| AllowListRefusal::Unset)
 }
 
-fn read_bytes(allowed: &AllowList, path: &Path) -> Result<Vec<u8>, Refusal> {
+fn read_bytes(allowed: &AllowList, path: &Path) -> Result<Vec<u8>, AllowListRefusal> {
     let mut file = File::open(allowed.check_file(path)?)?.take(FILE_BYTES_MAX + 1);
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
-    if file.limit() == 0 { Err(Refusal::Unreadable(ErrorKind::FileTooLarge)) } else { Ok(bytes) }
+    if file.limit() == 0 {
+        Err(AllowListRefusal::Unreadable(ErrorKind::FileTooLarge))
+    } else {
+        Ok(bytes)
+    }
 }
 
-fn read_file(allowed: &AllowList, path: &Path) -> Result<String, Refusal> {
+fn read_file(allowed: &AllowList, path: &Path) -> Result<String, AllowListRefusal> {
     let text = String::from_utf8(read_bytes(allowed, path)?)
-        .map_err(|_| Refusal::Unreadable(ErrorKind::InvalidData))?;
+        .map_err(|_| AllowListRefusal::Unreadable(ErrorKind::InvalidData))?;
     let line = text.strip_suffix('\n').unwrap_or(&text);
     Ok(line.strip_suffix('\r').unwrap_or(line).to_owned())
 }

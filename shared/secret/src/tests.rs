@@ -36,7 +36,7 @@ impl Files {
 
 /// Returns the secret or the error message.
 fn outcome(allowed: &AllowList, reference: &SecretRef) -> String {
-    let resolved = resolve_by(Reader::Node, allowed, reference);
+    let resolved = resolve_by(SecretReader::Node, allowed, reference);
     resolved.map_or_else(|fault| fault.message, |secret| secret.expose().to_owned())
 }
 

@@ -4,7 +4,7 @@ mod lex;
 
 use std::sync::Arc;
 
-use lex::{Token, tokens};
+use lex::{FilterToken, tokens};
 
 /// A summary of the supported syntax, which is the remedy for a parse error.
 pub const SUPPORTED_SYNTAX: &str = "use only column names, numbers, 'strings', TRUE, FALSE, = <> < <= > >=, AND, OR, NOT, IS \
@@ -25,7 +25,7 @@ pub enum Expression {
     /// `NOT`.
     Not(Box<Expression>),
     /// A comparison. The entries of an IN list share their left operand, which may be long.
-    Compare(Arc<Operand>, Comparison, Operand),
+    Compare(Arc<Operand>, ComparisonOperator, Operand),
     /// `column IS NULL`.
     IsNull(String),
     /// `column LIKE pattern`.
@@ -52,7 +52,7 @@ pub enum Operand {
 
 /// A comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Comparison {
+pub enum ComparisonOperator {
     /// `=`.
     Equal,
     /// `<>` or `!=`.
@@ -118,7 +118,7 @@ fn collect<'a>(expression: &'a Expression, columns: &mut Vec<&'a str>) {
 }
 
 struct Parser {
-    tokens: Vec<Token>,
+    tokens: Vec<FilterToken>,
     at: usize,
     depth: usize,
 }
@@ -126,21 +126,22 @@ struct Parser {
 type ParseResult<T> = Result<T, String>;
 
 impl Parser {
-    fn next(&mut self) -> Option<Token> {
+    fn next(&mut self) -> Option<FilterToken> {
         let token = self.tokens.get(self.at).cloned();
         self.at += 1;
         token
     }
 
     fn accept_keyword(&mut self, word: &str) -> bool {
-        let matched = matches!(self.tokens.get(self.at), Some(Token::Word(found)) if found == word);
+        let matched =
+            matches!(self.tokens.get(self.at), Some(FilterToken::Word(found)) if found == word);
         self.at += usize::from(matched);
         matched
     }
 
     fn accept_symbol(&mut self, sign: &str) -> bool {
         let matched =
-            matches!(self.tokens.get(self.at), Some(Token::Symbol(found)) if *found == sign);
+            matches!(self.tokens.get(self.at), Some(FilterToken::Symbol(found)) if *found == sign);
         self.at += usize::from(matched);
         matched
     }
@@ -215,7 +216,7 @@ impl Parser {
         }
         if self.accept_keyword("like") {
             return match self.next() {
-                Some(Token::Text(pattern)) => {
+                Some(FilterToken::Text(pattern)) => {
                     Ok(negate(negated, Expression::Like(column(left)?, pattern)))
                 }
                 _ => Err("needs a string literal after LIKE".to_owned()),
@@ -251,7 +252,7 @@ impl Parser {
                 Operand::Number(digits) if several => Operand::ListNumber(digits),
                 value => value,
             };
-            Expression::Compare(Arc::clone(left), Comparison::Equal, value)
+            Expression::Compare(Arc::clone(left), ComparisonOperator::Equal, value)
         });
         Ok(Expression::Any(parts.collect()))
     }
@@ -263,20 +264,20 @@ impl Parser {
         }
         let high = self.operand()?;
         Ok(Expression::All(vec![
-            Expression::Compare(Arc::clone(&left), Comparison::GreaterOrEqual, low),
-            Expression::Compare(left, Comparison::LessOrEqual, high),
+            Expression::Compare(Arc::clone(&left), ComparisonOperator::GreaterOrEqual, low),
+            Expression::Compare(left, ComparisonOperator::LessOrEqual, high),
         ]))
     }
 
-    fn comparison(&mut self) -> Option<Comparison> {
+    fn comparison(&mut self) -> Option<ComparisonOperator> {
         [
-            ("=", Comparison::Equal),
-            ("<>", Comparison::NotEqual),
-            ("!=", Comparison::NotEqual),
-            ("<", Comparison::Less),
-            ("<=", Comparison::LessOrEqual),
-            (">", Comparison::Greater),
-            (">=", Comparison::GreaterOrEqual),
+            ("=", ComparisonOperator::Equal),
+            ("<>", ComparisonOperator::NotEqual),
+            ("!=", ComparisonOperator::NotEqual),
+            ("<", ComparisonOperator::Less),
+            ("<=", ComparisonOperator::LessOrEqual),
+            (">", ComparisonOperator::Greater),
+            (">=", ComparisonOperator::GreaterOrEqual),
         ]
         .into_iter()
         .find_map(|(sign, comparison)| self.accept_symbol(sign).then_some(comparison))
@@ -286,27 +287,29 @@ impl Parser {
         let minus = self.accept_symbol("-");
         if minus || self.accept_symbol("+") {
             return match self.next() {
-                Some(Token::Number(digits)) if minus => Ok(Operand::Number(format!("-{digits}"))),
-                Some(Token::Number(digits)) => Ok(Operand::Number(digits)),
+                Some(FilterToken::Number(digits)) if minus => {
+                    Ok(Operand::Number(format!("-{digits}")))
+                }
+                Some(FilterToken::Number(digits)) => Ok(Operand::Number(digits)),
                 _ => Err("has a sign without a number".to_owned()),
             };
         }
 
         match self.next() {
-            Some(Token::Number(digits)) => Ok(Operand::Number(digits)),
-            Some(Token::Text(text)) => Ok(Operand::Text(text)),
-            Some(Token::Quoted(name)) => Ok(Operand::Column(name)),
-            Some(Token::Word(word)) => match word.as_str() {
+            Some(FilterToken::Number(digits)) => Ok(Operand::Number(digits)),
+            Some(FilterToken::Text(text)) => Ok(Operand::Text(text)),
+            Some(FilterToken::Quoted(name)) => Ok(Operand::Column(name)),
+            Some(FilterToken::Word(word)) => match word.as_str() {
                 "true" => Ok(Operand::Bool(true)),
                 "false" => Ok(Operand::Bool(false)),
                 "null" => Err("compares with NULL, which is never true: use IS NULL".to_owned()),
                 word if KEYWORDS.contains(&word) => {
                     Err(format!("has {} where a value is expected", word.to_uppercase()))
                 }
-                _ if self.tokens.get(self.at) == Some(&Token::Symbol("(")) => {
+                _ if self.tokens.get(self.at) == Some(&FilterToken::Symbol("(")) => {
                     Err(format!("calls the function {word}"))
                 }
-                _ if matches!(self.tokens.get(self.at), Some(Token::Text(_))) => {
+                _ if matches!(self.tokens.get(self.at), Some(FilterToken::Text(_))) => {
                     Err(format!("has unsupported `{word}` before a string literal"))
                 }
                 _ => Ok(Operand::Column(word)),
@@ -342,12 +345,12 @@ fn one_or(mut parts: Vec<Expression>, many: fn(Vec<Expression>) -> Expression) -
     }
 }
 
-fn describe_token(token: &Token) -> String {
+fn describe_token(token: &FilterToken) -> String {
     match token {
-        Token::Word(word) => format!("`{word}`"),
-        Token::Quoted(name) => format!("\"{name}\""),
-        Token::Number(digits) => format!("`{digits}`"),
-        Token::Text(_) => "a string literal".to_owned(),
-        Token::Symbol(sign) => format!("`{sign}`"),
+        FilterToken::Word(word) => format!("`{word}`"),
+        FilterToken::Quoted(name) => format!("\"{name}\""),
+        FilterToken::Number(digits) => format!("`{digits}`"),
+        FilterToken::Text(_) => "a string literal".to_owned(),
+        FilterToken::Symbol(sign) => format!("`{sign}`"),
     }
 }

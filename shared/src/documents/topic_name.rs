@@ -13,7 +13,7 @@ const RESERVED: [&str; 3] = ["__consumer_offsets", "__transaction_state", POSITI
 
 /// Why a name cannot be used. The text completes the sentence "The name is …".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidName {
+pub enum InvalidTopicName {
     /// The name is empty, `.` or `..`.
     #[error("not a valid Kafka topic name")]
     EmptyOrDots,
@@ -68,11 +68,11 @@ pub fn propose(schema: &str, table: &str) -> Option<String> {
 ///
 /// # Errors
 /// The first rule that the name breaks.
-pub fn check(name: &str) -> Result<(), InvalidName> {
+pub fn check(name: &str) -> Result<(), InvalidTopicName> {
     match name {
-        "" | "." | ".." => Err(InvalidName::EmptyOrDots),
-        _ if name.len() > MAX_LENGTH => Err(InvalidName::TooLong),
-        _ if !name.chars().all(is_legal) => Err(InvalidName::IllegalCharacter),
+        "" | "." | ".." => Err(InvalidTopicName::EmptyOrDots),
+        _ if name.len() > MAX_LENGTH => Err(InvalidTopicName::TooLong),
+        _ if !name.chars().all(is_legal) => Err(InvalidTopicName::IllegalCharacter),
         _ => Ok(()),
     }
 }
@@ -81,8 +81,8 @@ pub fn check(name: &str) -> Result<(), InvalidName> {
 ///
 /// # Errors
 /// The first rule that the name breaks.
-pub fn check_target(name: &str) -> Result<(), InvalidName> {
-    if RESERVED.contains(&name) { Err(InvalidName::Reserved) } else { check(name) }
+pub fn check_target(name: &str) -> Result<(), InvalidTopicName> {
+    if RESERVED.contains(&name) { Err(InvalidTopicName::Reserved) } else { check(name) }
 }
 
 #[cfg(test)]
@@ -95,12 +95,12 @@ mod tests {
             assert_eq!(check(name), Ok(()), "{name}");
         }
         for name in ["", ".", ".."] {
-            assert_eq!(check(name), Err(InvalidName::EmptyOrDots), "{name}");
+            assert_eq!(check(name), Err(InvalidTopicName::EmptyOrDots), "{name}");
         }
         for name in ["my orders", "a/b", "café"] {
-            assert_eq!(check(name), Err(InvalidName::IllegalCharacter), "{name}");
+            assert_eq!(check(name), Err(InvalidTopicName::IllegalCharacter), "{name}");
         }
-        assert_eq!(check(&"x".repeat(MAX_LENGTH + 1)), Err(InvalidName::TooLong));
+        assert_eq!(check(&"x".repeat(MAX_LENGTH + 1)), Err(InvalidTopicName::TooLong));
     }
 
     #[test]
@@ -113,9 +113,9 @@ mod tests {
     #[test]
     fn internal_topics_cannot_be_targets() {
         for name in RESERVED {
-            assert_eq!(check_target(name), Err(InvalidName::Reserved), "{name}");
+            assert_eq!(check_target(name), Err(InvalidTopicName::Reserved), "{name}");
         }
         assert_eq!(check_target("__orders"), Ok(()));
-        assert_eq!(check_target(".."), Err(InvalidName::EmptyOrDots));
+        assert_eq!(check_target(".."), Err(InvalidTopicName::EmptyOrDots));
     }
 }

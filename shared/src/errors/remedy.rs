@@ -37,14 +37,14 @@ pub struct Remedy(String);
 
 /// One numbered step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct RemedyStep {
     /// The ways to take the step, of which the user needs only one. Never empty.
-    pub choices: Vec<Choice>,
+    pub choices: Vec<RemedyChoice>,
 }
 
-/// One way to take a [`Step`].
+/// One way to take a [`RemedyStep`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Choice {
+pub struct RemedyChoice {
     /// What to do, as a fragment without a full stop.
     pub text: String,
     /// Complete shell commands or SQL statements, to be run in order.
@@ -76,7 +76,7 @@ impl Remedy {
     pub fn commands(self, commands: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let mut steps = self.steps();
         if steps.is_empty() {
-            steps.push(Step::new("run"));
+            steps.push(RemedyStep::new("run"));
         }
         if let Some(choice) = last_choice(&mut steps) {
             for command in commands {
@@ -92,7 +92,7 @@ impl Remedy {
     pub fn then(self, next: impl Into<Self>) -> Self {
         let mut steps = self.steps();
         steps.extend(next.into().steps());
-        steps.sort_by_key(Step::follows_resume);
+        steps.sort_by_key(RemedyStep::follows_resume);
         Self::from_steps(&steps)
     }
 
@@ -129,7 +129,9 @@ impl Remedy {
     /// Returns only the steps from [`Remedy::afterwards`].
     #[must_use]
     pub fn after_resume(&self) -> Self {
-        Self::from_steps(&self.steps().into_iter().filter(Step::follows_resume).collect::<Vec<_>>())
+        Self::from_steps(
+            &self.steps().into_iter().filter(RemedyStep::follows_resume).collect::<Vec<_>>(),
+        )
     }
 
     /// Fills the `<task>` placeholders. They let code suggest commands without knowing the task.
@@ -190,7 +192,7 @@ impl Remedy {
     #[must_use]
     pub fn abridged(&self, limit: usize) -> Self {
         let mut steps = self.steps();
-        for Choice { text, commands } in steps.iter_mut().flat_map(|step| &mut step.choices) {
+        for RemedyChoice { text, commands } in steps.iter_mut().flat_map(|step| &mut step.choices) {
             if commands.len() > limit {
                 *text = format!("{text} (the first {limit} of {} commands)", commands.len());
                 commands.truncate(limit);
@@ -241,11 +243,11 @@ impl Remedy {
 
     /// Parses the text form.
     #[must_use]
-    pub fn steps(&self) -> Vec<Step> {
+    pub fn steps(&self) -> Vec<RemedyStep> {
         if !self.0.contains('\n') {
             return steps_of_sentence(&self.0);
         }
-        let mut steps: Vec<Step> = Vec::new();
+        let mut steps: Vec<RemedyStep> = Vec::new();
         for line in self.0.split('\n') {
             let numbered = line.strip_prefix(&format!("{}. ", steps.len() + 1));
             if numbered.is_none()
@@ -253,18 +255,18 @@ impl Remedy {
             {
                 step.add_line(line);
             } else {
-                steps.push(Step::new(numbered.unwrap_or(line)));
+                steps.push(RemedyStep::new(numbered.unwrap_or(line)));
             }
         }
         steps
     }
 
-    fn from_steps(steps: &[Step]) -> Self {
+    fn from_steps(steps: &[RemedyStep]) -> Self {
         let mut lines = Vec::new();
         for (step, number) in steps.iter().zip(1..) {
             let label = if steps.len() > 1 { format!("{number}. ") } else { String::new() };
             let alternative = format!("{}or ", " ".repeat(label.len()));
-            for (index, Choice { text, commands }) in step.choices.iter().enumerate() {
+            for (index, RemedyChoice { text, commands }) in step.choices.iter().enumerate() {
                 let start = if index == 0 { &label } else { &alternative };
                 let end = if commands.is_empty() { "" } else { ":" };
                 lines.push(format!("{start}{text}{end}"));
@@ -280,21 +282,23 @@ impl Remedy {
 
 /// Parses a remedy of a release up to 0.3.0, which stored the step after a resume in the same line
 /// as the other steps.
-fn steps_of_sentence(text: &str) -> Vec<Step> {
+fn steps_of_sentence(text: &str) -> Vec<RemedyStep> {
     match text.split_once(&format!("; {AFTERWARDS}")) {
-        Some((first, later)) => vec![Step::new(first), Step::new(&format!("{AFTERWARDS}{later}"))],
+        Some((first, later)) => {
+            vec![RemedyStep::new(first), RemedyStep::new(&format!("{AFTERWARDS}{later}"))]
+        }
         None if text.is_empty() => Vec::new(),
-        None => vec![Step::new(text)],
+        None => vec![RemedyStep::new(text)],
     }
 }
 
-fn last_choice(steps: &mut [Step]) -> Option<&mut Choice> {
+fn last_choice(steps: &mut [RemedyStep]) -> Option<&mut RemedyChoice> {
     steps.last_mut()?.choices.last_mut()
 }
 
-impl Step {
+impl RemedyStep {
     fn new(text: &str) -> Self {
-        Self { choices: vec![Choice { text: text.to_owned(), commands: Vec::new() }] }
+        Self { choices: vec![RemedyChoice { text: text.to_owned(), commands: Vec::new() }] }
     }
 
     fn follows_resume(&self) -> bool {
@@ -355,7 +359,7 @@ impl fmt::Display for Remedy {
                 _ if step.follows_resume() => f.write_str("; ")?,
                 _ => f.write_str("; then ")?,
             }
-            for (index, Choice { text, commands }) in step.choices.iter().enumerate() {
+            for (index, RemedyChoice { text, commands }) in step.choices.iter().enumerate() {
                 write!(f, "{}{text}", if index == 0 { "" } else { ", or " })?;
                 for (index, command) in commands.iter().enumerate() {
                     let separator = if index == 0 { ":" } else { "," };
@@ -456,6 +460,6 @@ mod tests {
             "1. run `tidewire task rewind a`\n2. resume\n3. afterwards, `tidewire task verify a` repairs it"
         );
         let lines = Remedy::from_text("GRANT a TO b;\nGRANT c TO b;");
-        assert_eq!(lines.steps(), [Step::new("GRANT a TO b; GRANT c TO b;")]);
+        assert_eq!(lines.steps(), [RemedyStep::new("GRANT a TO b; GRANT c TO b;")]);
     }
 }

@@ -28,7 +28,7 @@ pub struct TablePositions {
     /// Tables whose snapshot is queued or running.
     pub pending: BTreeSet<TableOid>,
     /// The progress of those pending tables whose snapshot has begun.
-    pub scans: BTreeMap<TableOid, Scan>,
+    pub scans: BTreeMap<TableOid, TableScan>,
     /// ID of the last snapshot or repair request that was applied, so that each runs once.
     pub last_request: u64,
     /// What the task remembers about each table.
@@ -282,7 +282,7 @@ pub struct PartialRows {
 
 /// The progress of one table's snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Scan {
+pub struct TableScan {
     /// What is being read.
     pub range: ScanRange,
     /// The key of the last row read, or `None` before the first.
@@ -297,7 +297,7 @@ pub struct Scan {
     pub checked_pages: u64,
 }
 
-impl Scan {
+impl TableScan {
     /// The value of `checked_pages` once the check is complete.
     pub const CHECKED: u64 = u64::MAX;
 }
@@ -345,7 +345,7 @@ mod tests {
 
     #[test]
     fn debug_output_has_no_key_values() {
-        let scan = Scan { cursor: Some(RowKey(vec![vec![201, 202]])), ..Scan::default() };
+        let scan = TableScan { cursor: Some(RowKey(vec![vec![201, 202]])), ..TableScan::default() };
         assert!(!format!("{scan:?}").contains("201"), "{scan:?}");
     }
 }

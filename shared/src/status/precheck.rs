@@ -44,12 +44,12 @@ pub struct CheckItem {
     pub waiver: Option<Waiver>,
     /// A change to the document that resolves the finding. It is not stored.
     #[serde(skip)]
-    pub setting: Option<Setting>,
+    pub setting: Option<SuggestedSetting>,
 }
 
 /// A value for one key of a task document.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Setting {
+pub struct SuggestedSetting {
     /// The key's path, such as `target.createTopics.enabled`.
     pub key: String,
     /// The value, as a YAML scalar.

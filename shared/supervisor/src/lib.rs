@@ -24,18 +24,18 @@ const BLOCKED_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// The supervisor of one member. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Supervisor {
-    tasks: Arc<Mutex<Vec<Weak<Task>>>>,
+pub struct MemberSupervisor {
+    tasks: Arc<Mutex<Vec<Weak<SupervisedTask>>>>,
     first_failure: Arc<SetOnce<Fault>>,
 }
 
 #[derive(Debug)]
-struct Task {
+struct SupervisedTask {
     name: &'static str,
     polled_at: Mutex<Instant>,
 }
 
-impl Supervisor {
+impl MemberSupervisor {
     /// Runs `work`, which must neither return nor panic. Dropping the future is no failure.
     pub fn watch(
         &self,
@@ -71,7 +71,7 @@ impl Supervisor {
 
     /// Runs work that ends with the member, and returns its result. Returns `None` after a panic.
     pub async fn run<T>(&self, name: &'static str, work: impl Future<Output = T>) -> Option<T> {
-        let task = Arc::new(Task { name, polled_at: Mutex::new(Instant::now()) });
+        let task = Arc::new(SupervisedTask { name, polled_at: Mutex::new(Instant::now()) });
         lock(&self.tasks).push(Arc::downgrade(&task));
 
         let watched = async {
@@ -124,7 +124,7 @@ impl Supervisor {
     }
 }
 
-impl Task {
+impl SupervisedTask {
     async fn record_polls(&self) -> Infallible {
         let panic_point = format!("panic-{}", self.name);
         let block_point = format!("block-{}", self.name);
@@ -152,7 +152,7 @@ mod tests {
 
     #[tokio::test]
     async fn first_task_that_ends_is_the_cause() {
-        let supervisor = Supervisor::default();
+        let supervisor = MemberSupervisor::default();
         supervisor.watch("a", async {}).await;
         supervisor.watch("b", async { panic!("on purpose") }).await;
         assert_eq!(
@@ -163,7 +163,7 @@ mod tests {
 
     #[tokio::test]
     async fn task_may_be_done_or_cancelled_but_must_not_panic() {
-        let supervisor = Supervisor::default();
+        let supervisor = MemberSupervisor::default();
         assert_eq!(supervisor.watch_until_done("a", async {}).now_or_never(), None);
         assert!(supervisor.problems().is_empty());
 

@@ -10,7 +10,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
 use crate::issue::MemberCertificate;
-use crate::{Credentials, PeerIdentity};
+use crate::{MemberCredentials, PeerIdentity};
 
 /// The first byte of a TLS connection. HTTP/2 in plaintext starts with `PRI`.
 const HANDSHAKE_RECORD: u8 = 0x16;
@@ -40,7 +40,7 @@ pub struct ConnectionInfo {
 /// If the connection breaks, or either side rejects the other's certificate.
 pub async fn accept(
     tcp: TcpStream,
-    credentials: Option<&Credentials>,
+    credentials: Option<&MemberCredentials>,
 ) -> io::Result<(ServerStream, ConnectionInfo)> {
     tcp.set_nodelay(true)?;
     let remote = tcp.peer_addr()?;

@@ -17,14 +17,14 @@ pub struct TlsConfig {
     pub key: PathBuf,
     /// Whether plaintext is still in use.
     #[serde(default)]
-    pub mode: TlsMode,
+    pub mode: ClusterTlsMode,
 }
 
 /// The steps from plaintext to TLS. Members that are at most one step apart can communicate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
-pub enum TlsMode {
+pub enum ClusterTlsMode {
     /// Accepts TLS and plaintext, and dials in plaintext.
     Allow,
     /// Accepts TLS and plaintext, and dials with TLS. Never falls back to plaintext.
@@ -34,7 +34,7 @@ pub enum TlsMode {
     Require,
 }
 
-impl FromStr for TlsMode {
+impl FromStr for ClusterTlsMode {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -47,20 +47,20 @@ impl FromStr for TlsMode {
 
 /// Returns the warning for a member that does not require TLS. `None` stands for no TLS settings.
 #[must_use]
-pub fn insecure_warning(mode: Option<TlsMode>) -> Option<&'static str> {
+pub fn insecure_warning(mode: Option<ClusterTlsMode>) -> Option<&'static str> {
     match mode {
         None => Some(
             "TLS is off: secrets travel in plaintext, and anyone who can reach a coordinator is an \
              administrator; see docs/guides/tls.md to secure the cluster",
         ),
-        Some(TlsMode::Allow) => Some(
+        Some(ClusterTlsMode::Allow) => Some(
             "tls.mode is allow: members still connect in plaintext; once every member has a \
              certificate, restart each with tls.mode prefer",
         ),
-        Some(TlsMode::Prefer) => Some(
+        Some(ClusterTlsMode::Prefer) => Some(
             "tls.mode is prefer: coordinators still accept plaintext; once every member and client \
              uses TLS, restart each member with tls.mode require",
         ),
-        Some(TlsMode::Require) => None,
+        Some(ClusterTlsMode::Require) => None,
     }
 }

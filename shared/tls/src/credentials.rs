@@ -14,11 +14,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::issue::MemberCertificate;
-use crate::material::{Files, Material};
+use crate::material::{CertificateFiles, TlsMaterial};
 use crate::pem::PemFile;
-use crate::renewal::Renewal;
+use crate::renewal::CertificateRenewal;
 use crate::verify::format_time;
-use crate::{Expiry, Role, TlsConfig, TlsMode};
+use crate::{CertificateExpiry, CertificateRole, ClusterTlsMode, TlsConfig};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a warning is repeated while its cause persists.
@@ -34,45 +34,49 @@ type RevocationRule = Box<dyn Fn(&MemberCertificate) -> bool + Send + Sync>;
 
 /// A member's current certificate and trusted CAs. Clones share them.
 #[derive(Clone)]
-pub struct Credentials(Arc<Shared>);
+pub struct MemberCredentials(Arc<Shared>);
 
 struct Shared {
     config: TlsConfig,
-    role: Role,
+    role: CertificateRole,
     name: String,
-    current: RwLock<Arc<Material>>,
+    current: RwLock<Arc<TlsMaterial>>,
     /// Locked while `current` is being replaced.
-    renewal: Mutex<Renewal>,
+    renewal: Mutex<CertificateRenewal>,
     is_revoked: Sender<RevocationRule>,
     reload_stopped: CancellationToken,
 }
 
-impl Credentials {
+impl MemberCredentials {
     /// Loads a member's files, and reloads them on a thread that ends with the last clone.
     ///
     /// # Errors
     /// If a file is unusable, or peers would not accept the certificate as this member's.
-    pub fn load(config: &TlsConfig, role: Role, name: &str) -> Result<Self, Fault> {
+    pub fn load(config: &TlsConfig, role: CertificateRole, name: &str) -> Result<Self, Fault> {
         Self::load_in(None, config, role, name)
     }
 
-    /// Like [`Credentials::load`]. Renewals of a read-only certificate are kept in `data_dir`, or
-    /// without one in the directory that the variable `STATE_DIRECTORY` names.
+    /// Like [`MemberCredentials::load`]. Renewals of a read-only certificate are kept in
+    /// `data_dir`, or without one in the directory that the variable `STATE_DIRECTORY` names.
     ///
     /// # Errors
-    /// As [`Credentials::load`].
+    /// As [`MemberCredentials::load`].
     pub fn load_in(
         data_dir: Option<&Path>,
         config: &TlsConfig,
-        role: Role,
+        role: CertificateRole,
         name: &str,
     ) -> Result<Self, Fault> {
-        let renewal = Renewal::read(data_dir, role, name);
+        let renewal = CertificateRenewal::read(data_dir, role, name);
         let shared = Arc::new(Shared {
             config: config.clone(),
             role,
             name: name.to_owned(),
-            current: RwLock::new(Arc::new(renewal.apply(&Files::read(config)?, role, name)?)),
+            current: RwLock::new(Arc::new(renewal.apply(
+                &CertificateFiles::read(config)?,
+                role,
+                name,
+            )?)),
             renewal: Mutex::new(renewal),
             is_revoked: Sender::new(Box::new(|_| false)),
             reload_stopped: CancellationToken::new(),
@@ -97,7 +101,7 @@ impl Credentials {
 
     /// Returns the configured mode.
     #[must_use]
-    pub fn mode(&self) -> TlsMode {
+    pub fn mode(&self) -> ClusterTlsMode {
         self.0.config.mode
     }
 
@@ -109,7 +113,7 @@ impl Credentials {
 
     /// Returns when the member's certificates expire.
     #[must_use]
-    pub fn expiry(&self) -> Expiry {
+    pub fn expiry(&self) -> CertificateExpiry {
         self.current().expiry
     }
 
@@ -144,7 +148,7 @@ impl Credentials {
     }
 
     /// Calls `report` periodically, and installs each certificate that it returns. Never returns.
-    pub async fn keep_renewed<F>(&self, report: impl Fn(Expiry) -> F)
+    pub async fn keep_renewed<F>(&self, report: impl Fn(CertificateExpiry) -> F)
     where
         F: Future<Output = Result<Option<String>, Status>>,
     {
@@ -174,32 +178,32 @@ impl Credentials {
     pub(crate) fn install(&self, pem: &str) -> Result<(), Fault> {
         let Shared { config, role, name, .. } = &*self.0;
         let mut renewal = self.renewal();
-        let files = Files::read(config)?;
+        let files = CertificateFiles::read(config)?;
         if files != self.current().files {
             return Err(files.cert.fault("is being replaced"));
         }
         files.with_cert(PemFile::new("certificate", pem.to_owned())).validate(*role, name)?;
         renewal.store(config, &files, pem);
-        self.switch_to(renewal.apply(&Files::read(config)?, *role, name)?, "renewed");
+        self.switch_to(renewal.apply(&CertificateFiles::read(config)?, *role, name)?, "renewed");
         Ok(())
     }
 
-    fn renewal(&self) -> MutexGuard<'_, Renewal> {
+    fn renewal(&self) -> MutexGuard<'_, CertificateRenewal> {
         self.0.renewal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn switch_to(&self, material: Material, verb: &str) {
+    fn switch_to(&self, material: TlsMaterial, verb: &str) {
         let expires = format_time(material.expiry.certificate);
         *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(material);
         tracing::info!(expires, "{verb} the TLS certificates");
     }
 
-    pub(crate) fn current(&self) -> Arc<Material> {
+    pub(crate) fn current(&self) -> Arc<TlsMaterial> {
         Arc::clone(&self.0.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Switches to `files` if they are new and valid.
-    pub(crate) fn replace(&self, files: &Files) -> Result<(), Fault> {
+    pub(crate) fn replace(&self, files: &CertificateFiles) -> Result<(), Fault> {
         let renewal = self.renewal();
         if *files != self.current().files {
             self.switch_to(renewal.apply(files, self.0.role, &self.0.name)?, "reloaded");
@@ -208,7 +212,7 @@ impl Credentials {
     }
 
     fn expiry_warning(&self) -> Option<String> {
-        let Expiry { certificate, ca } = self.expiry();
+        let CertificateExpiry { certificate, ca } = self.expiry();
         let config = &self.0.config;
         let (at, path) = (certificate, &config.cert).min((ca, &config.ca));
         (at - jiff::Timestamp::now().as_second() < EXPIRY_WARNING.as_secs().cast_signed()).then(
@@ -223,7 +227,7 @@ impl Credentials {
     }
 }
 
-impl fmt::Debug for Credentials {
+impl fmt::Debug for MemberCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Credentials").field(&self.0.config).finish()
     }
@@ -233,8 +237,8 @@ fn watch(shared: &Weak<Shared>) {
     let mut previous = None;
     let mut rejected = Warning::default();
     let mut expiring = Warning::default();
-    while let Some(credentials) = shared.upgrade().map(Credentials) {
-        let files = Files::read(&credentials.0.config);
+    while let Some(credentials) = shared.upgrade().map(MemberCredentials) {
+        let files = CertificateFiles::read(&credentials.0.config);
         // Load the files only if they are unchanged since the previous poll. Otherwise they may
         // still be being written.
         if previous.as_ref() == Some(&files) {

@@ -31,8 +31,8 @@ use tower::{BoxError, ServiceExt, service_fn};
 use crate::issue::MemberCertificate;
 use crate::pem::PemFile;
 use crate::resolver::RESOLVER;
-use crate::verify::{Trust, explain};
-use crate::{Credentials, Role, TlsConfig, TlsMode, insecure_warning};
+use crate::verify::{ServerTrust, explain};
+use crate::{CertificateRole, ClusterTlsMode, MemberCredentials, TlsConfig, insecure_warning};
 
 /// Default time limit for the TCP and TLS handshakes together. It starts after the DNS lookup.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,7 +52,7 @@ pub struct Dialer {
 
 #[derive(Clone, Debug)]
 enum ClientTls {
-    Member(Credentials),
+    Member(MemberCredentials),
     Fixed(Arc<ClientConfig>),
 }
 
@@ -70,22 +70,26 @@ impl Dialer {
     /// Creates the dialer of a coordinator or node, and logs a warning unless it requires TLS.
     ///
     /// # Errors
-    /// See [`Credentials::load`].
-    pub fn for_member(config: Option<&TlsConfig>, role: Role, name: &str) -> Result<Self, Fault> {
+    /// See [`MemberCredentials::load`].
+    pub fn for_member(
+        config: Option<&TlsConfig>,
+        role: CertificateRole,
+        name: &str,
+    ) -> Result<Self, Fault> {
         Self::for_member_in(None, config, role, name)
     }
 
     /// Like [`Dialer::for_member`], for a member that may have a data directory.
     ///
     /// # Errors
-    /// See [`Credentials::load_in`].
+    /// See [`MemberCredentials::load_in`].
     pub fn for_member_in(
         data_dir: Option<&Path>,
         config: Option<&TlsConfig>,
-        role: Role,
+        role: CertificateRole,
         name: &str,
     ) -> Result<Self, Fault> {
-        let load = |config| Credentials::load_in(data_dir, config, role, name);
+        let load = |config| MemberCredentials::load_in(data_dir, config, role, name);
         let credentials = config.map(load).transpose()?;
         if let Some(warning) = insecure_warning(config.map(|config| config.mode)) {
             // One process can be both a coordinator and a node.
@@ -100,7 +104,7 @@ impl Dialer {
     /// # Errors
     /// If a file is unusable.
     pub fn client(ca: &Path, cert_and_key: Option<(&Path, &Path)>) -> Result<Self, Fault> {
-        let trust = Trust::CaAndHost(PemFile::read("CA file", ca)?.roots()?);
+        let trust = ServerTrust::CaAndHost(PemFile::read("CA file", ca)?.roots()?);
         let certificate = cert_and_key.map(|(cert, key)| {
             PemFile::read("certificate", cert)?.with_key(&PemFile::read("key", key)?)
         });
@@ -110,7 +114,7 @@ impl Dialer {
     /// Creates a dialer that knows the cluster's CA only by its [`crate::fingerprint`].
     #[must_use]
     pub fn pinned(ca_fingerprint: [u8; 32]) -> Self {
-        Self::new(Some(ClientTls::Fixed(Trust::Pinned(ca_fingerprint).client_config(None))))
+        Self::new(Some(ClientTls::Fixed(ServerTrust::Pinned(ca_fingerprint).client_config(None))))
     }
 
     /// Sets the time limit for connecting and the HTTP/2 keepalive interval.
@@ -121,7 +125,7 @@ impl Dialer {
 
     /// Returns the member's credentials, if it has TLS settings.
     #[must_use]
-    pub fn credentials(&self) -> Option<&Credentials> {
+    pub fn credentials(&self) -> Option<&MemberCredentials> {
         match self.tls.as_ref()? {
             ClientTls::Member(credentials) => Some(credentials),
             ClientTls::Fixed(_) => None,
@@ -130,14 +134,14 @@ impl Dialer {
 
     /// Returns the member's mode, if it has TLS settings.
     #[must_use]
-    pub fn mode(&self) -> Option<TlsMode> {
-        self.credentials().map(Credentials::mode)
+    pub fn mode(&self) -> Option<ClusterTlsMode> {
+        self.credentials().map(MemberCredentials::mode)
     }
 
     /// Whether every channel of this dialer is encrypted.
     #[must_use]
     pub fn uses_tls(&self) -> bool {
-        self.tls.is_some() && self.mode() != Some(TlsMode::Allow)
+        self.tls.is_some() && self.mode() != Some(ClusterTlsMode::Allow)
     }
 
     /// Returns a channel that connects on first use. Each reconnect uses the current certificates.

@@ -76,13 +76,13 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::issue::Authority;
+    use crate::issue::CertificateAuthority;
 
     #[test]
     fn renewed_files_take_effect_only_as_a_matching_pair() {
         let dir = tempfile::tempdir().unwrap();
         let (cert, key) = (dir.path().join("cert"), dir.path().join("key"));
-        let authority = Authority::generate().unwrap();
+        let authority = CertificateAuthority::generate().unwrap();
         let [old, new] = ["old", "new"].map(|name| authority.issue_for_loopback(name).unwrap());
         fs::write(&cert, old.cert).unwrap();
         fs::write(&key, old.key).unwrap();

@@ -12,7 +12,7 @@ const SCHEME: &str = "tidewire://";
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, strum::Display, strum::EnumString,
 )]
 #[strum(serialize_all = "lowercase")]
-pub enum Role {
+pub enum CertificateRole {
     /// Takes part in Raft and serves the APIs.
     Coordinator,
     /// Runs shards.
@@ -23,7 +23,7 @@ pub enum Role {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerIdentity {
     /// The member's role.
-    pub role: Role,
+    pub role: CertificateRole,
     /// The member's name, or `None` for a certificate that all members of the role can share.
     pub name: Option<String>,
 }
@@ -31,7 +31,7 @@ pub struct PeerIdentity {
 impl PeerIdentity {
     /// Creates the identity of one member.
     #[must_use]
-    pub fn new(role: Role, name: &str) -> Self {
+    pub fn new(role: CertificateRole, name: &str) -> Self {
         Self { role, name: Some(name.to_owned()) }
     }
 

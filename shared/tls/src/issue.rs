@@ -23,7 +23,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use tidewire_shared::{Fault, FaultKind, Remedy};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use crate::{PeerIdentity, Role};
+use crate::{CertificateRole, PeerIdentity};
 
 /// Default lifetime of a member certificate.
 pub const MEMBER_VALIDITY: Duration = Duration::from_hours(365 * 24);
@@ -36,7 +36,7 @@ const FIRST_ISSUED_PREFIX: &str = "first issued ";
 const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// A CA certificate with its private key.
-pub struct Authority {
+pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
     cert: CertificateDer<'static>,
     expires: SystemTime,
@@ -44,7 +44,7 @@ pub struct Authority {
 
 /// A new certificate with its private key.
 #[derive(Clone)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The certificate followed by its issuer, in PEM.
     pub cert: String,
     /// The private key, in PEM.
@@ -77,7 +77,7 @@ pub struct MemberCertificate {
     der: CertificateDer<'static>,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates an authority that is valid for ten years.
     ///
     /// # Errors
@@ -143,23 +143,23 @@ impl Authority {
         identity: &PeerIdentity,
         hosts: &[String],
         valid_for: Duration,
-    ) -> Result<Issued, Fault> {
+    ) -> Result<IssuedCertificate, Fault> {
         self.issue_until(identity, hosts, SystemTime::now() + valid_for)
     }
 
-    /// Like [`Authority::issue`], with an expiry time that may be in the past.
+    /// Like [`CertificateAuthority::issue`], with an expiry time that may be in the past.
     ///
     /// # Errors
-    /// As [`Authority::issue`].
+    /// As [`CertificateAuthority::issue`].
     pub fn issue_until(
         &self,
         identity: &PeerIdentity,
         hosts: &[String],
         expires: SystemTime,
-    ) -> Result<Issued, Fault> {
+    ) -> Result<IssuedCertificate, Fault> {
         let key = KeyPair::generate().map_err(internal)?;
         let cert = self.certify(&key, identity, hosts, Timestamp::now(), expires)?;
-        Ok(Issued { cert, key: key.serialize_pem() })
+        Ok(IssuedCertificate { cert, key: key.serialize_pem() })
     }
 
     /// Generates a key and certifies it for a web server on a loopback address. The certificate
@@ -167,14 +167,14 @@ impl Authority {
     ///
     /// # Errors
     /// Fails if the system random number generator fails.
-    pub fn issue_for_loopback(&self, name: &str) -> Result<Issued, Fault> {
+    pub fn issue_for_loopback(&self, name: &str) -> Result<IssuedCertificate, Fault> {
         let key = KeyPair::generate().map_err(internal)?;
         let mut params = self.leaf_params(name, SystemTime::now() + MEMBER_VALIDITY);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.subject_alt_names =
             LOOPBACK_HOSTS.into_iter().map(alternative_name).collect::<Result<_, _>>()?;
         let cert = params.signed_by(&key, &self.issuer).map_err(internal)?.pem() + &self.cert_pem();
-        Ok(Issued { cert, key: key.serialize_pem() })
+        Ok(IssuedCertificate { cert, key: key.serialize_pem() })
     }
 
     /// Certifies the key of a signing request for [`MEMBER_VALIDITY`], and returns the chain in
@@ -237,7 +237,7 @@ impl Authority {
         params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params.subject_alt_names = vec![SanType::URI(identity.uri().try_into().map_err(internal)?)];
-        if identity.role == Role::Coordinator {
+        if identity.role == CertificateRole::Coordinator {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
             let hosts = hosts.iter().map(|host| host.trim_matches(['[', ']', ' ']));
             for host in hosts.chain(LOOPBACK_HOSTS).collect::<BTreeSet<_>>() {
@@ -360,13 +360,13 @@ fn internal(error: impl Display) -> Fault {
     Fault::new(FaultKind::Internal, "certificate", error)
 }
 
-impl fmt::Debug for Authority {
+impl fmt::Debug for CertificateAuthority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Authority").field("expires", &self.expires).finish_non_exhaustive()
     }
 }
 
-impl fmt::Debug for Issued {
+impl fmt::Debug for IssuedCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Issued").field("cert", &self.cert).finish_non_exhaustive()
     }

@@ -12,12 +12,12 @@ use tidewire_shared::Fault;
 
 use crate::issue::MemberCertificate;
 use crate::pem::PemFile;
-use crate::verify::{self, ALPN_H2, PROVIDER, Trust};
-use crate::{PeerIdentity, Role, TlsConfig};
+use crate::verify::{self, ALPN_H2, PROVIDER, ServerTrust};
+use crate::{CertificateRole, PeerIdentity, TlsConfig};
 
 /// When a member's certificates expire, in seconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Expiry {
+pub struct CertificateExpiry {
     /// The earliest expiry in the certificate chain that the member would use after a restart.
     pub certificate: i64,
     /// The expiry of the trusted CA that the member's chain leads to.
@@ -26,24 +26,24 @@ pub struct Expiry {
 
 /// The content of a member's files.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Files {
+pub(crate) struct CertificateFiles {
     pub(crate) ca: PemFile,
     pub(crate) cert: PemFile,
     key: PemFile,
 }
 
-/// Everything that is derived from one valid set of [`Files`].
-pub(crate) struct Material {
-    pub(crate) files: Files,
+/// Everything that is derived from one valid set of [`CertificateFiles`].
+pub(crate) struct TlsMaterial {
+    pub(crate) files: CertificateFiles,
     pub(crate) client: Arc<ClientConfig>,
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) certificate: Arc<MemberCertificate>,
-    pub(crate) expiry: Expiry,
+    pub(crate) expiry: CertificateExpiry,
     pub(crate) ca_pem: String,
     pub(crate) ca_fingerprint: [u8; 32],
 }
 
-impl Files {
+impl CertificateFiles {
     pub(crate) fn read(config: &TlsConfig) -> Result<Self, Fault> {
         Ok(Self {
             ca: PemFile::read("CA file", &config.ca)?,
@@ -63,7 +63,7 @@ impl Files {
     }
 
     /// Checks that the files identify the given member.
-    pub(crate) fn validate(&self, role: Role, name: &str) -> Result<Material, Fault> {
+    pub(crate) fn validate(&self, role: CertificateRole, name: &str) -> Result<TlsMaterial, Fault> {
         let unusable = |error: Error| {
             let (problem, remedy) = verify::explain(&error);
             self.cert.fault(problem).remedy(remedy)
@@ -76,7 +76,8 @@ impl Files {
         verify_chain(&roots, &own.cert, role).map_err(unusable)?;
         let issuer = find_issuer(&authorities, &own.cert, role).map_err(unusable)?;
 
-        let expiry = Expiry { certificate: self.certificate_expiry(), ca: not_after(issuer) };
+        let expiry =
+            CertificateExpiry { certificate: self.certificate_expiry(), ca: not_after(issuer) };
         // rustls does not check the validity period of a trust anchor, but other clients do.
         if expiry.ca < jiff::Timestamp::now().as_second() {
             let problem = format!("expired at {}", verify::format_time(expiry.ca));
@@ -88,10 +89,10 @@ impl Files {
         if !served.cert.contains(issuer) {
             served.cert.push(issuer.clone());
         }
-        Ok(Material {
+        Ok(TlsMaterial {
             files: self.clone(),
             server: server_config(&roots, served).map_err(unusable)?,
-            client: Trust::Ca(roots).client_config(Some(own)),
+            client: ServerTrust::Ca(roots).client_config(Some(own)),
             certificate,
             expiry,
             // Encode the parsed certificates instead of copying the CA file, which could also hold
@@ -104,7 +105,7 @@ impl Files {
     fn check_identity(
         &self,
         leaf: &[u8],
-        role: Role,
+        role: CertificateRole,
         name: &str,
     ) -> Result<MemberCertificate, Fault> {
         let expected = PeerIdentity::new(role, name);
@@ -125,15 +126,15 @@ impl Files {
 fn verify_chain(
     roots: &Arc<RootCertStore>,
     chain: &[CertificateDer<'_>],
-    role: Role,
+    role: CertificateRole,
 ) -> Result<(), Error> {
     let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     client_verifier(roots)?.verify_client_cert(leaf, intermediates, UnixTime::now())?;
     match role {
-        Role::Coordinator => {
+        CertificateRole::Coordinator => {
             verify::verify_server_chain(roots, leaf, intermediates, UnixTime::now())
         }
-        Role::Node => Ok(()),
+        CertificateRole::Node => Ok(()),
     }
 }
 
@@ -142,7 +143,7 @@ fn verify_chain(
 fn find_issuer<'a>(
     authorities: &'a [CertificateDer<'static>],
     chain: &[CertificateDer<'_>],
-    role: Role,
+    role: CertificateRole,
 ) -> Result<&'a CertificateDer<'static>, Error> {
     authorities
         .iter()

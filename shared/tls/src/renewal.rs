@@ -13,15 +13,15 @@ use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 use tidewire_shared::Fault;
 
-use crate::material::{Files, Material};
+use crate::material::{CertificateFiles, TlsMaterial};
 use crate::pem::PemFile;
 use crate::verify::fingerprint;
-use crate::{Role, TlsConfig};
+use crate::{CertificateRole, TlsConfig};
 
 const KIND: &str = "renewed certificate";
 
 /// The renewal that stands in for a member's configured certificate, if there is one.
-pub(crate) struct Renewal {
+pub(crate) struct CertificateRenewal {
     /// The file in the state directory.
     path: Option<PathBuf>,
     cert: Option<PemFile>,
@@ -29,9 +29,9 @@ pub(crate) struct Renewal {
     is_stored: bool,
 }
 
-impl Renewal {
+impl CertificateRenewal {
     /// Reads the stored renewal. Without `data_dir`, uses the state directory that systemd names.
-    pub(crate) fn read(data_dir: Option<&Path>, role: Role, name: &str) -> Self {
+    pub(crate) fn read(data_dir: Option<&Path>, role: CertificateRole, name: &str) -> Self {
         let of_service = || std::env::split_paths(&std::env::var_os("STATE_DIRECTORY")?).next();
         let dir = data_dir.map(Path::to_owned).or_else(of_service);
         let path = dir.map(|dir| dir.join(format!("renewed-{role}-{name}.crt")));
@@ -40,7 +40,12 @@ impl Renewal {
     }
 
     /// Validates the configured files, with this renewal as their certificate if it applies.
-    pub(crate) fn apply(&self, files: &Files, role: Role, name: &str) -> Result<Material, Fault> {
+    pub(crate) fn apply(
+        &self,
+        files: &CertificateFiles,
+        role: CertificateRole,
+        name: &str,
+    ) -> Result<TlsMaterial, Fault> {
         let heading = heading(files);
         let cert = self.cert.clone().filter(|cert| cert.text().starts_with(&heading));
         let Some(Ok(mut material)) = cert.map(|cert| files.with_cert(cert).validate(role, name))
@@ -52,11 +57,11 @@ impl Renewal {
         if !self.is_stored || material.certificate.identity.name.is_none() {
             material.expiry.certificate = files.certificate_expiry();
         }
-        Ok(Material { files: files.clone(), ..material })
+        Ok(TlsMaterial { files: files.clone(), ..material })
     }
 
     /// Stores a valid renewal of the certificate in `files`.
-    pub(crate) fn store(&mut self, config: &TlsConfig, files: &Files, pem: &str) {
+    pub(crate) fn store(&mut self, config: &TlsConfig, files: &CertificateFiles, pem: &str) {
         let Err(error) = replace_configured(&config.cert, files, pem) else { return };
         let text = heading(files) + pem;
         let stored = self.path.as_ref().map_or(Err(error), |path| write(path, &text));
@@ -73,12 +78,12 @@ impl Renewal {
     }
 }
 
-fn heading(files: &Files) -> String {
+fn heading(files: &CertificateFiles) -> String {
     let digest = fingerprint(files.cert.text().as_bytes()).map(|byte| format!("{byte:02x}"));
     format!("Renews {}\n", digest.concat())
 }
 
-fn replace_configured(path: &Path, files: &Files, pem: &str) -> io::Result<()> {
+fn replace_configured(path: &Path, files: &CertificateFiles, pem: &str) -> io::Result<()> {
     if files.cert.text().contains("PRIVATE KEY") || files.cert.text() == files.ca.text() {
         return Err(io::Error::other("the certificate's file also holds the key or the CAs"));
     }

@@ -13,7 +13,7 @@ use rustls::{
 };
 use sha2::{Digest, Sha256};
 
-use crate::{PeerIdentity, Role};
+use crate::{CertificateRole, PeerIdentity};
 
 pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
@@ -29,7 +29,7 @@ pub fn fingerprint(der: &[u8]) -> [u8; 32] {
 
 /// What a server's certificate must satisfy besides having the coordinator role.
 #[derive(Debug)]
-pub(crate) enum Trust {
+pub(crate) enum ServerTrust {
     /// Issued by one of these CAs. The host name is not checked, so that a member can move.
     Ca(Arc<RootCertStore>),
     /// Issued by one of these CAs for the host that was dialed.
@@ -38,7 +38,7 @@ pub(crate) enum Trust {
     Pinned([u8; 32]),
 }
 
-impl Trust {
+impl ServerTrust {
     /// Builds the configuration of a client that presents `certificate`.
     pub(crate) fn client_config(self, certificate: Option<CertifiedKey>) -> Arc<ClientConfig> {
         let builder = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
@@ -75,7 +75,7 @@ pub(crate) fn single_root(ca: &CertificateDer<'_>) -> Result<Arc<RootCertStore>,
     Ok(Arc::new(roots))
 }
 
-impl ServerCertVerifier for Trust {
+impl ServerCertVerifier for ServerTrust {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -93,7 +93,7 @@ impl ServerCertVerifier for Trust {
         };
         verify_server_chain(&roots, leaf, intermediates, now)?;
         if PeerIdentity::of_certificate(leaf)
-            .is_none_or(|identity| identity.role != Role::Coordinator)
+            .is_none_or(|identity| identity.role != CertificateRole::Coordinator)
         {
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }

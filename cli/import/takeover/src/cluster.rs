@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use tidewire_kafka::Isolation;
+use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_shared::Fault;
@@ -20,7 +20,7 @@ pub(crate) fn check_quiet(topics: &KafkaAdmin, logs: &[PartitionRange]) -> Resul
     }
     thread::sleep(QUIET_TIME);
     let partitions: Vec<_> = logs.iter().map(|log| (log.topic.as_str(), log.partition)).collect();
-    for isolation in [Isolation::Uncommitted, Isolation::Committed] {
+    for isolation in [IsolationLevel::Uncommitted, IsolationLevel::Committed] {
         let ends = topics.all_offsets(&partitions, OffsetSpec::Latest(isolation))?;
         if let Some((log, _)) = logs.iter().zip(ends).find(|(log, end)| log.offsets.end != *end) {
             return Err(crate::still_running(

@@ -5,18 +5,18 @@ mod shape;
 
 use std::collections::BTreeSet;
 
-use position::{Offset, Start, Tail};
+use position::{DebeziumOffset, PartitionTail, TakeoverStart};
 use serde_json::{Value, json};
-use shape::Shape;
+use shape::ObservedRecordShape;
 use tidewire_cdc::checks::precheck::unusable_slot;
 use tidewire_cdc::replication::publish::operation_names;
-use tidewire_cdc::values::envelope::{EnvelopeReader, Provenance, payload};
+use tidewire_cdc::values::envelope::{EnvelopeReader, RecordProvenance, payload};
 use tidewire_cdc::values::facts::{PublicationFacts, SlotFacts};
 use tidewire_import::TaskDocument;
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_postgres::{Source, Sql, publication, quote, server, slot};
+use tidewire_postgres::{SourceConnector, Sql, publication, quote, server, slot};
 use tidewire_registry::AvroDecoder;
 use tidewire_shared::documents::spec::{
     Delivered, Encoding, ObjectRule, PostgresTask, SnapshotMode,
@@ -24,7 +24,7 @@ use tidewire_shared::documents::spec::{
 use tidewire_shared::{Fault, FaultKind, Remedy, counted};
 
 use crate::cluster::{READ_TIMEOUT, check_quiet};
-use crate::{Report, Takeover};
+use crate::{TakeoverContext, TakeoverReport};
 
 /// The numbers of offsets to read at the end of a partition. Each is tried in turn, until the
 /// records include one from before the stored offset.
@@ -35,20 +35,22 @@ pub(crate) async fn take_over(
     task: &PostgresTask,
     slot: &str,
     publication: &str,
-    takeover: Takeover<'_>,
+    takeover: TakeoverContext<'_>,
 ) -> Result<(), Fault> {
-    let Takeover { offsets, is_dry_run, is_version_known, document, report } = takeover;
-    let sql = Source::new(&task.source, "tidewire import")?.connect().await?;
+    let TakeoverContext { offsets, is_dry_run, is_version_known, document, report } = takeover;
+    let sql = SourceConnector::new(&task.source, "tidewire import")?.connect().await?;
     let (slot, publication) = replication(&sql, slot, publication, is_dry_run).await?;
     if let Some(reason) = unusable_slot(&slot, &task.source.database) {
         return Err(Fault::new(FaultKind::SourceState, format!("slot {}", slot.name), reason)
             .remedy(REMEDY));
     }
     let stored = offsets.iter().find(|(key, _)| key["server"] == task.topic_prefix());
-    let offset = Offset::of(stored.map_or(&Value::Null, |(_, offset)| offset));
+    let offset = DebeziumOffset::of(stored.map_or(&Value::Null, |(_, offset)| offset));
 
-    let topics =
-        KafkaAdmin::new(&Settings::for_inspection(&task.target.brokers, &task.target.security)?)?;
+    let topics = KafkaAdmin::new(&KafkaSettings::for_inspection(
+        &task.target.brokers,
+        &task.target.security,
+    )?)?;
     let tables = table_topics(task, &publication)?;
     let options = &task.format.debezium;
     let others = [
@@ -58,10 +60,11 @@ pub(crate) async fn take_over(
     let logs = topics.ranges(|topic| {
         tables.contains(topic) || others.iter().flatten().any(|other| *other == topic)
     })?;
-    let start = Start::new(&offset, &slot, server::flushed_end(&sql).await?).ok_or_else(|| {
-        let message = "is beyond the end of the WAL, so it belongs to another database";
-        Fault::new(FaultKind::SourceState, "the stored offset", message).remedy(REMEDY)
-    })?;
+    let start =
+        TakeoverStart::new(&offset, &slot, server::flushed_end(&sql).await?).ok_or_else(|| {
+            let message = "is beyond the end of the WAL, so it belongs to another database";
+            Fault::new(FaultKind::SourceState, "the stored offset", message).remedy(REMEDY)
+        })?;
     report.progress(&format!("reading the ends of {}", counted(logs.len(), "partition")));
     let tails = tails(&topics, &logs, task, &start)?;
     let ends: Vec<_> = logs.iter().zip(&tails).collect();
@@ -106,7 +109,7 @@ fn limit_operations(
     task: &PostgresTask,
     publication: &PublicationFacts,
     document: &mut TaskDocument,
-    report: &mut dyn Report,
+    report: &mut dyn TakeoverReport,
 ) {
     let published = operation_names(&[publication.operations()]);
     let mut objects = document.get("objects").clone();
@@ -135,9 +138,9 @@ fn limit_operations(
 /// topics ends with a streamed change.
 fn snapshot_mode(
     task: &PostgresTask,
-    offset: &Offset,
+    offset: &DebeziumOffset,
     has_streamed: bool,
-    report: &mut dyn Report,
+    report: &mut dyn TakeoverReport,
 ) -> &'static str {
     if offset.has_incremental_snapshot {
         report.warn("Debezium has not finished an incremental snapshot, so the task takes a snapshot of all tables, and their rows repeat".to_owned());
@@ -226,17 +229,17 @@ fn tails(
     topics: &KafkaAdmin,
     logs: &[PartitionRange],
     task: &PostgresTask,
-    start: &Start,
-) -> Result<Vec<Tail>, Fault> {
+    start: &TakeoverStart,
+) -> Result<Vec<PartitionTail>, Fault> {
     let mut decoder = AvroDecoder::new(&task.format)?;
-    let mut tails = vec![Tail::default(); logs.len()];
+    let mut tails = vec![PartitionTail::default(); logs.len()];
     for length in TAIL_LENGTHS {
         let mut ranges = Vec::new();
         for (log, tail) in logs.iter().zip(&mut tails) {
             let from = log.offsets.end - if tail.is_complete { 0 } else { length };
             ranges.push(log.from(from));
             if !tail.is_complete {
-                *tail = Tail::new(from <= log.offsets.start);
+                *tail = PartitionTail::new(from <= log.offsets.start);
             }
         }
 
@@ -249,12 +252,12 @@ fn tails(
 
             // Skip tombstones. A tombstone has no value, so it shows neither a source position nor
             // the format in which the connector writes values.
-            if provenance != Provenance::OtherConnector
+            if provenance != RecordProvenance::OtherConnector
                 && let Some(value) = value
             {
                 tail.push(record.offset, provenance, start);
                 tail.lacks_keys |= record.key.is_none();
-                tail.last_shape = Some(Shape::of(record, &value));
+                tail.last_shape = Some(ObservedRecordShape::of(record, &value));
             }
             Ok(true)
         })?;
@@ -263,15 +266,15 @@ fn tails(
 }
 
 fn warn_about_repeats(
-    ends: &[(&PartitionRange, &Tail)],
+    ends: &[(&PartitionRange, &PartitionTail)],
     task: &PostgresTask,
-    report: &mut dyn Report,
+    report: &mut dyn TakeoverReport,
 ) {
     let options = &task.format.debezium;
     // Rows without a unique key are recognized by their values, which the task cannot read from its
     // own Avro.
     let is_avro = options.encodings()[1] == Encoding::Avro;
-    let is_unknown = |tail: &Tail| {
+    let is_unknown = |tail: &PartitionTail| {
         let needs_values = tail.lacks_keys || !options.key_columns.is_empty();
         tail.lacks_positions
             || !tail.is_complete

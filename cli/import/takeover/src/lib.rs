@@ -14,14 +14,14 @@ mod worker;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use tidewire_import::{Connector, ImportedTask, NewSecret, TaskDocument};
+use tidewire_import::{ConnectorIdentity, ImportedTask, NewSecret, TaskDocument};
 use tidewire_shared::{Fault, FaultKind, TaskSpec};
 
 pub use rest::{ConnectApi, Connectors};
 
 /// How a takeover reads the old tool's state.
 #[derive(Clone, Copy, Debug)]
-pub struct Options<'a> {
+pub struct TakeoverOptions<'a> {
     /// The worker's REST API, which has the connector's state and offsets. Without the API, they
     /// are read from the worker's topics.
     pub api: Option<&'a ConnectApi>,
@@ -33,7 +33,7 @@ pub struct Options<'a> {
 }
 
 /// Receives what a takeover reports.
-pub trait Report {
+pub trait TakeoverReport {
     /// Reports that a step of the takeover begins.
     fn progress(&mut self, text: &str);
     /// Reports a warning, for example that records may be delivered twice.
@@ -41,14 +41,14 @@ pub trait Report {
 }
 
 /// The inputs and outputs that the takeovers from Debezium and from MirrorMaker 2 share.
-struct Takeover<'a> {
+struct TakeoverContext<'a> {
     /// The connector's source partitions, each with its stored offset.
     offsets: Vec<(Value, Value)>,
     is_dry_run: bool,
     /// Whether the connector's version comes from the worker's REST API.
     is_version_known: bool,
     document: &'a mut TaskDocument,
-    report: &'a mut dyn Report,
+    report: &'a mut dyn TakeoverReport,
 }
 
 /// Makes `task` start after the last record of the connector that it replaces. Kafka calls block.
@@ -58,8 +58,8 @@ struct Takeover<'a> {
 pub async fn take_over(
     task: &mut ImportedTask,
     secrets: &BTreeMap<String, NewSecret>,
-    options: Options<'_>,
-    report: &mut dyn Report,
+    options: TakeoverOptions<'_>,
+    report: &mut dyn TakeoverReport,
 ) -> Result<(), Fault> {
     let invalid =
         |problems| Fault::new(FaultKind::Configuration, "the imported document", problems);
@@ -79,16 +79,18 @@ pub async fn take_over(
     }
 
     let ImportedTask { document, connector, worker } = task;
-    let (Connector::Debezium { name, .. } | Connector::Mirror { name, .. }) = &*connector;
+    let (ConnectorIdentity::Debezium { name, .. } | ConnectorIdentity::Mirror { name, .. }) =
+        &*connector;
     let offsets = worker::stored_offsets(name.as_deref(), worker, spec.target(), options, report)?;
-    let Options { is_dry_run, is_version_known, .. } = options;
-    let takeover = Takeover { offsets, is_dry_run, is_version_known, document, report };
+    let TakeoverOptions { is_dry_run, is_version_known, .. } = options;
+    let takeover = TakeoverContext { offsets, is_dry_run, is_version_known, document, report };
 
     match (&spec, &*connector) {
-        (TaskSpec::PostgresToKafka(spec), Connector::Debezium { slot, publication, .. }) => {
-            debezium::take_over(spec, slot, publication, takeover).await
-        }
-        (TaskSpec::KafkaToKafka(spec), Connector::Mirror { alias, .. }) => {
+        (
+            TaskSpec::PostgresToKafka(spec),
+            ConnectorIdentity::Debezium { slot, publication, .. },
+        ) => debezium::take_over(spec, slot, publication, takeover).await,
+        (TaskSpec::KafkaToKafka(spec), ConnectorIdentity::Mirror { alias, .. }) => {
             mirror::take_over(spec, alias, takeover)
         }
         _ => Err(Fault::new(

@@ -12,12 +12,12 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use serde_json::{Value, json};
 use tidewire_kafka::source::PartitionRange;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_kafka::{Settings, SourceRecord, Timestamp};
+use tidewire_kafka::{KafkaSettings, SourceRecord, Timestamp};
 use tidewire_shared::documents::spec::{KafkaStart, KafkaTask, target_of};
 use tidewire_shared::{Fault, counted};
 
 use crate::cluster::{READ_TIMEOUT, REQUEST_TIMEOUT, check_quiet};
-use crate::{Report, Takeover};
+use crate::{TakeoverContext, TakeoverReport};
 
 /// How many of the target's last records are searched for.
 const WINDOW: usize = 32;
@@ -143,18 +143,18 @@ impl Search {
 pub(crate) fn take_over(
     task: &KafkaTask,
     alias: &str,
-    takeover: Takeover<'_>,
+    takeover: TakeoverContext<'_>,
 ) -> Result<(), Fault> {
-    let Takeover { offsets, is_dry_run, document, report, .. } = takeover;
+    let TakeoverContext { offsets, is_dry_run, document, report, .. } = takeover;
     let from = &task.source;
     let to = &task.target;
-    let source = KafkaAdmin::new(&Settings::source(
+    let source = KafkaAdmin::new(&KafkaSettings::source(
         &from.brokers,
         &from.security,
         &from.properties,
         task.limits.record_bytes,
     )?)?;
-    let target = KafkaAdmin::new(&Settings::for_inspection(&to.brokers, &to.security)?)?;
+    let target = KafkaAdmin::new(&KafkaSettings::for_inspection(&to.brokers, &to.security)?)?;
     let originals = source.ranges(|topic| task.topics.iter().any(|rule| rule.may_select(topic)))?;
     let mut indexes = HashMap::new();
     for (index, log) in originals.iter().enumerate() {
@@ -286,7 +286,12 @@ fn find_gaps(
 impl Search {
     /// Returns the offset at which the task starts in `log`, or `None` to start at the earliest
     /// offset.
-    fn start(&self, log: &PartitionRange, is_latest: bool, report: &mut dyn Report) -> Option<i64> {
+    fn start(
+        &self,
+        log: &PartitionRange,
+        is_latest: bool,
+        report: &mut dyn TakeoverReport,
+    ) -> Option<i64> {
         let PartitionRange { topic, partition, offsets } = log;
         let mut warn =
             |text: String| report.warn(format!("topic {topic}, partition {partition}: {text}"));
@@ -351,7 +356,7 @@ mod tests {
         }
     }
 
-    impl Report for Vec<String> {
+    impl TakeoverReport for Vec<String> {
         fn progress(&mut self, _: &str) {}
 
         fn warn(&mut self, text: String) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use tidewire_login::{Certificates, http};
+use tidewire_login::{ResolvedCertificates, http};
 use tidewire_shared::documents::spelling;
 use tidewire_shared::{Fault, FaultKind};
 use ureq::Agent;
@@ -49,7 +49,8 @@ impl ConnectApi {
         let url = url.trim().trim_end_matches('/').trim_end_matches("/connectors");
         let scheme = if url.contains('@') { "https" } else { "http" };
         let url = if url.contains("://") { url.to_owned() } else { format!("{scheme}://{url}") };
-        let config = http::client(&Certificates { ca: None, cert: None, key: None }, "--connect")?;
+        let config =
+            http::client(&ResolvedCertificates { ca: None, cert: None, key: None }, "--connect")?;
         Ok(Self { agent: config.build().new_agent(), url })
     }
 

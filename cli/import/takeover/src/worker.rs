@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tidewire_cdc::values::envelope::payload;
-use tidewire_import::Worker;
-use tidewire_kafka::Settings;
+use tidewire_import::ConnectWorker;
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::documents::spec::KafkaTarget;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::cluster::{READ_TIMEOUT, REQUEST_TIMEOUT};
-use crate::{ConnectApi, Options, Report};
+use crate::{ConnectApi, TakeoverOptions, TakeoverReport};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -26,10 +26,10 @@ type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
 /// runs.
 pub(crate) fn stored_offsets(
     name: Option<&str>,
-    worker: &Worker,
+    worker: &ConnectWorker,
     target: &KafkaTarget,
-    options: Options<'_>,
-    report: &mut dyn Report,
+    options: TakeoverOptions<'_>,
+    report: &mut dyn TakeoverReport,
 ) -> Result<Vec<(Value, Value)>, Fault> {
     let name = name.ok_or_else(|| {
         Fault::new(
@@ -42,7 +42,7 @@ pub(crate) fn stored_offsets(
 
     report.progress(&format!("reading the stored position of connector {name}"));
     let brokers = worker.brokers.as_ref().unwrap_or(&target.brokers);
-    let topics = KafkaAdmin::new(&Settings::for_inspection(brokers, &target.security)?)?;
+    let topics = KafkaAdmin::new(&KafkaSettings::for_inspection(brokers, &target.security)?)?;
 
     let running = match options.api {
         Some(api) => activity_in_api(name, api)?,
@@ -64,9 +64,9 @@ pub(crate) fn stored_offsets(
 }
 
 fn read_offsets(
-    worker: &Worker,
+    worker: &ConnectWorker,
     topics: &KafkaAdmin,
-    report: &mut dyn Report,
+    report: &mut dyn TakeoverReport,
 ) -> Result<Entries, Fault> {
     if worker.offset_topics.is_empty() {
         let Some(path) = &worker.offset_file else {
@@ -122,7 +122,7 @@ fn activity_in_api(name: &str, api: &ConnectApi) -> Result<Option<Fault>, Fault>
 
 fn activity_in_topic(
     name: &str,
-    worker: &Worker,
+    worker: &ConnectWorker,
     topics: &KafkaAdmin,
 ) -> Result<Option<Fault>, Fault> {
     let Some(group) = &worker.group else { return Ok(None) };

@@ -3,11 +3,11 @@
 mod librdkafka;
 
 use serde_json::{Value, json};
-use tidewire_document::Problem;
+use tidewire_document::DocumentProblem;
 
-use crate::file::{self, Configuration};
-use crate::translation::{Properties, Translation};
-use crate::{Import, Request, Resolver, document, login, problem};
+use crate::file::{self, ImportedConfiguration};
+use crate::translation::{ConnectorProperties, ConnectorTranslation};
+use crate::{Import, ImportInput, ReferenceResolver, document, login, problem};
 
 pub(crate) const TUNING: &str = "they tune Kafka's Java client";
 
@@ -41,8 +41,8 @@ pub struct ClientSecurity {
 pub fn client_security(
     text: &str,
     brokers: &str,
-    resolver: Resolver<'_>,
-) -> Result<ClientSecurity, Vec<Problem>> {
+    resolver: ReferenceResolver<'_>,
+) -> Result<ClientSecurity, Vec<DocumentProblem>> {
     let of_librdkafka = librdkafka::read(text);
     let is_librdkafka = of_librdkafka.is_some();
     let mut properties = match of_librdkafka {
@@ -53,8 +53,8 @@ pub fn client_security(
     properties.insert("bootstrap.servers".to_owned(), brokers.to_owned());
 
     let mut import = Import::default();
-    let request = Request { resolver: Some(resolver), ..Request::default() };
-    let mut translation = Translation::new(properties, request, &mut import);
+    let request = ImportInput { resolver: Some(resolver), ..ImportInput::default() };
+    let mut translation = ConnectorTranslation::new(properties, request, &mut import);
     if is_librdkafka {
         librdkafka::translate(&mut translation, "source.security");
     }
@@ -70,8 +70,8 @@ pub fn client_security(
     Ok(ClientSecurity { security, warnings: import.warnings.into_iter().chain(unused).collect() })
 }
 
-fn java_properties(text: &str) -> Result<Properties, Problem> {
-    let Some(Configuration::Worker(properties)) = file::read(text)?.pop() else {
+fn java_properties(text: &str) -> Result<ConnectorProperties, DocumentProblem> {
+    let Some(ImportedConfiguration::Worker(properties)) = file::read(text)?.pop() else {
         let remedy = "use a file with security.protocol and the sasl. and ssl. properties";
         return Err(problem("", "is not the properties of a Kafka client", remedy));
     };
@@ -79,7 +79,7 @@ fn java_properties(text: &str) -> Result<Properties, Problem> {
 }
 
 /// Translates the client whose properties start with `prefix` into the section `side`.
-pub(crate) fn translate(translation: &mut Translation<'_>, prefix: &str, side: &str) {
+pub(crate) fn translate(translation: &mut ConnectorTranslation<'_>, prefix: &str, side: &str) {
     let key = |name: &str| format!("{prefix}{name}");
     let servers = translation.required(&key("bootstrap.servers"));
     translation.set(&format!("{side}.brokers"), brokers(&servers), &key("bootstrap.servers"));
@@ -109,7 +109,7 @@ pub(crate) fn translate(translation: &mut Translation<'_>, prefix: &str, side: &
     translation.ignore_all(prefix, TUNING);
 }
 
-fn producer(translation: &mut Translation<'_>, prefix: &str) {
+fn producer(translation: &mut ConnectorTranslation<'_>, prefix: &str) {
     let key = |name: &str| format!("{prefix}{name}");
     let alternative = "choose a `partition` policy in the document";
     translation.only_default(&key("partitioner.class"), "DefaultPartitioner", alternative);
@@ -132,7 +132,7 @@ fn producer(translation: &mut Translation<'_>, prefix: &str) {
 
 /// Gives the task the old producer's compression codec, because consumers may be unable to read
 /// another.
-pub(crate) fn compression(translation: &mut Translation<'_>, prefix: &str) {
+pub(crate) fn compression(translation: &mut ConnectorTranslation<'_>, prefix: &str) {
     let key = format!("{prefix}compression.type");
     let codec = translation.text(&key).unwrap_or_else(|| "none".to_owned());
     translation.set("target.compression", codec, &key);
@@ -140,7 +140,7 @@ pub(crate) fn compression(translation: &mut Translation<'_>, prefix: &str) {
 
 /// Translates the trust store and the key store into `ca`, `cert` and `key` of a section.
 pub(crate) fn certificates(
-    translation: &mut Translation<'_>,
+    translation: &mut ConnectorTranslation<'_>,
     prefix: &str,
     section: &str,
     purpose: &str,

@@ -12,22 +12,25 @@ use serde_json::json;
 use tidewire_shared::Period;
 use tidewire_shared::documents::spec::{CreateTopics, DebeziumVersion, TopicRewrite};
 
-use crate::translation::{Properties, Translation};
-use crate::{Connector, Purpose, client, worker};
+use crate::translation::{ConnectorProperties, ConnectorTranslation};
+use crate::{ConnectorIdentity, ImportPurpose, client, worker};
 
 /// The major and minor number of a release.
-type Release = (u16, u16);
+type DebeziumRelease = (u16, u16);
 
 /// The additions to Debezium's envelope, by release, up to 2.7. That is the oldest release whose
 /// envelope a task reproduces exactly.
-const ENVELOPE_CHANGES: [(Release, &str); 4] = [
+const ENVELOPE_CHANGES: [(DebeziumRelease, &str); 4] = [
     ((1, 1), "the field `transaction`"),
     ((1, 5), "the field `source.sequence`"),
     ((2, 6), "the fields `ts_us`, `ts_ns`, `source.ts_us` and `source.ts_ns`"),
     ((2, 7), "the schema names, schema versions, snapshot marks and column encodings of 2.7"),
 ];
 
-pub(crate) fn translate(mut translation: Translation<'_>, worker: Option<&Properties>) {
+pub(crate) fn translate(
+    mut translation: ConnectorTranslation<'_>,
+    worker: Option<&ConnectorProperties>,
+) {
     let release = release(&mut translation);
     properties::adopt_old_names(&mut translation, release);
     properties::ignore_outside_their_releases(&mut translation, release);
@@ -73,7 +76,7 @@ pub(crate) fn translate(mut translation: Translation<'_>, worker: Option<&Proper
 
 /// Returns the release of Debezium to reproduce. Without a valid version, it refuses the import but
 /// returns the newest release, so that the other problems are reported too.
-fn release(translation: &mut Translation<'_>) -> Release {
+fn release(translation: &mut ConnectorTranslation<'_>) -> DebeziumRelease {
     let remedy = "provide it with --from-version, such as 2.7.4; GET /connector-plugins on the worker shows it";
     let version =
         match translation.request.version.map(|text| (text, text.parse::<DebeziumVersion>())) {
@@ -100,7 +103,7 @@ fn release(translation: &mut Translation<'_>) -> Release {
     release
 }
 
-fn source(translation: &mut Translation<'_>) {
+fn source(translation: &mut ConnectorTranslation<'_>) {
     let hosts = translation.required("database.hostname");
     let port = translation.number::<u16>("database.port").unwrap_or(5432);
     let with_port = |host: &str| {
@@ -150,7 +153,10 @@ fn source(translation: &mut Translation<'_>) {
 
 /// Translates the settings of the slot and the publication. A new task has its own slot, so that it
 /// can run beside the connector. A takeover adopts the connector's slot.
-fn replication(translation: &mut Translation<'_>, name: Option<String>) -> Connector {
+fn replication(
+    translation: &mut ConnectorTranslation<'_>,
+    name: Option<String>,
+) -> ConnectorIdentity {
     let slot = translation.text("slot.name").unwrap_or_else(|| "debezium".to_owned());
     let publication =
         translation.text("publication.name").unwrap_or_else(|| "dbz_publication".to_owned());
@@ -161,7 +167,8 @@ fn replication(translation: &mut Translation<'_>, name: Option<String>) -> Conne
 
     // A rehearsal that shares the connector's publication changes no table, and gets the same
     // changes as the connector.
-    let shares_publication = has_publication && translation.request.purpose == Purpose::Rehearsal;
+    let shares_publication =
+        has_publication && translation.request.purpose == ImportPurpose::Rehearsal;
     if shares_publication || matches!(mode, "disabled" | "no_tables") {
         translation.set(
             "source.publication",
@@ -169,7 +176,7 @@ fn replication(translation: &mut Translation<'_>, name: Option<String>) -> Conne
             "publication.name",
         );
     }
-    if mode == "filtered" && translation.request.purpose == Purpose::Takeover {
+    if mode == "filtered" && translation.request.purpose == ImportPurpose::Takeover {
         translation.warn("publication.autocreate.mode: the task does not add new tables to the connector's publication; run ALTER PUBLICATION for them");
     }
 
@@ -189,10 +196,10 @@ fn replication(translation: &mut Translation<'_>, name: Option<String>) -> Conne
     if !has_publication {
         translation.warn("plugin.name: the task uses pgoutput, which marks unchanged TOASTed values and sends truncates in its own way; a takeover needs a copy of the slot, and explains how to make it");
     }
-    Connector::Debezium { name, slot, publication, drops_slot }
+    ConnectorIdentity::Debezium { name, slot, publication, drops_slot }
 }
 
-fn target(translation: &mut Translation<'_>) {
+fn target(translation: &mut ConnectorTranslation<'_>) {
     if translation.has("producer.bootstrap.servers") {
         client::translate(translation, "producer.", "target");
     } else {
@@ -237,7 +244,7 @@ fn target(translation: &mut Translation<'_>) {
     }
 }
 
-fn encodings(translation: &mut Translation<'_>, release: Release) {
+fn encodings(translation: &mut ConnectorTranslation<'_>, release: DebeziumRelease) {
     for (key, field) in [
         ("decimal.handling.mode", "decimal"),
         ("time.precision.mode", "time"),
@@ -263,7 +270,7 @@ fn encodings(translation: &mut Translation<'_>, release: Release) {
 }
 
 /// Translates entries such as `public.orders:tenant,id`, which are separated by semicolons.
-fn key_columns(translation: &mut Translation<'_>) {
+fn key_columns(translation: &mut ConnectorTranslation<'_>) {
     const KEY: &str = "message.key.columns";
     let mut expressions = Vec::new();
     for entry in translation
@@ -287,7 +294,7 @@ fn key_columns(translation: &mut Translation<'_>) {
     translation.set("format.keyColumns", Some(expressions).filter(|list| !list.is_empty()), KEY);
 }
 
-fn post_processors(translation: &mut Translation<'_>) {
+fn post_processors(translation: &mut ConnectorTranslation<'_>) {
     for alias in translation.list("post.processors") {
         // Later releases also accept the settings of a processor after `post.processors.`.
         translation.rename(&format!("post.processors.{alias}."), &format!("{alias}."));
@@ -312,12 +319,12 @@ fn post_processors(translation: &mut Translation<'_>) {
 
 /// Translates heartbeats, transaction boundaries and logical decoding messages.
 fn other_records(
-    translation: &mut Translation<'_>,
+    translation: &mut ConnectorTranslation<'_>,
     prefix: &str,
-    release: Release,
+    release: DebeziumRelease,
     rewrites: &[TopicRewrite],
 ) {
-    let routed = |translation: &mut Translation<'_>, topic: String| {
+    let routed = |translation: &mut ConnectorTranslation<'_>, topic: String| {
         translation.evaluated("transforms", TopicRewrite::apply_all(rewrites, topic))
     };
 
@@ -351,7 +358,7 @@ fn other_records(
     }
 }
 
-fn snapshot(translation: &mut Translation<'_>) {
+fn snapshot(translation: &mut ConnectorTranslation<'_>) {
     let modes = [
         ("initial", "initial"),
         ("when_needed", "initial"),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
-use tidewire_document::{Document, Problems};
+use tidewire_document::{Document, DocumentProblems};
 use tidewire_shared::TaskSpec;
 
 use crate::NewSecret;
@@ -64,7 +64,10 @@ impl TaskDocument {
     ///
     /// # Errors
     /// If the document is invalid.
-    pub fn spec(&self, secrets: &BTreeMap<String, NewSecret>) -> Result<TaskSpec, Problems> {
+    pub fn spec(
+        &self,
+        secrets: &BTreeMap<String, NewSecret>,
+    ) -> Result<TaskSpec, DocumentProblems> {
         let mut document = self.0.clone();
         fill(&mut document, secrets);
         Ok(Document::parse(&document.to_string())?.spec)

@@ -1,17 +1,17 @@
 //! Reads a worker's settings from the environment variables of its container.
 
 use serde_json::Value;
-use tidewire_document::Problem;
+use tidewire_document::DocumentProblem;
 
 use crate::file::scalar;
 use crate::problem;
-use crate::translation::Properties;
+use crate::translation::ConnectorProperties;
 
 const OWN_FILE: &str =
     "save the variables of the connector's worker as NAME=VALUE lines in a file of their own";
 
 /// Returns the settings of the worker among a Compose file's services or a resource's containers.
-pub(crate) fn worker(document: &Value) -> Result<Option<Properties>, Problem> {
+pub(crate) fn worker(document: &Value) -> Result<Option<ConnectorProperties>, DocumentProblem> {
     let mut containers = Vec::new();
     find_containers("", document, &mut containers);
 
@@ -35,7 +35,7 @@ pub(crate) fn worker(document: &Value) -> Result<Option<Properties>, Problem> {
 
     // Compare the workers' settings without their own addresses, which differ even within one
     // group.
-    let shared = |settings: &Properties| {
+    let shared = |settings: &ConnectorProperties| {
         let is_address = |name: &str| {
             ["rest.", "advertised.", "listeners"].iter().any(|prefix| name.starts_with(prefix))
         };
@@ -66,7 +66,7 @@ fn find_containers<'v>(key: &'v str, value: &'v Value, found: &mut Vec<(&'v str,
 }
 
 /// Returns a container's environment variables. A variable without a value becomes a reference.
-fn variables(container: &Value) -> Properties {
+fn variables(container: &Value) -> ConnectorProperties {
     let variable = |name: &str, value: Option<String>| {
         // Compose writes `$` as `$$`.
         let value = value.map_or_else(|| format!("${{{name}}}"), |value| value.replace("$$", "$"));
@@ -82,14 +82,16 @@ fn variables(container: &Value) -> Properties {
             entries.iter().map(|(name, value)| variable(name, scalar(value))).collect()
         }
         Value::Array(entries) => entries.iter().filter_map(entry).collect(),
-        _ => Properties::new(),
+        _ => ConnectorProperties::new(),
     }
 }
 
 /// Converts environment variables to properties as container images do: `CONNECT_GROUP_ID` becomes
 /// `group.id`. A name with a lowercase letter is already a property, and stays unchanged.
-pub(crate) fn properties(variables: Properties) -> Result<Properties, Problem> {
-    let mut properties = Properties::new();
+pub(crate) fn properties(
+    variables: ConnectorProperties,
+) -> Result<ConnectorProperties, DocumentProblem> {
+    let mut properties = ConnectorProperties::new();
     for (variable, value) in variables {
         let name = property_name(&variable);
         let value = if name == variable { &value } else { value.trim().trim_matches(['"', '\'']) };

@@ -2,24 +2,24 @@
 
 use java_properties::PropertiesIter;
 use serde_json::Value;
-use tidewire_document::{MAX_BYTES, Problem, parse_values};
+use tidewire_document::{DocumentProblem, MAX_BYTES, parse_values};
 
 use crate::mirror::Deployment;
-use crate::translation::Properties;
+use crate::translation::ConnectorProperties;
 use crate::{environment, problem, script, strimzi};
 
 pub(crate) const FORMATS: &str = "use a connector's JSON or properties in a file of their own, a Strimzi resource, an MSK Connect description or mm2.properties, or read the running connector with --connect URL";
 
 /// One thing that a file defines.
-pub(crate) enum Configuration {
-    Connector(Properties),
+pub(crate) enum ImportedConfiguration {
+    Connector(ConnectorProperties),
     /// A connector that a Kubernetes operator manages.
-    Resource(Properties),
-    Worker(Properties),
+    Resource(ConnectorProperties),
+    Worker(ConnectorProperties),
     /// The kind of a Kubernetes resource that has no effect on the records.
     Other(String),
     /// Clusters and flows, named as in `mm2.properties`.
-    Mirrors(Properties, Deployment),
+    Mirrors(ConnectorProperties, Deployment),
 }
 
 /// Where a text was found.
@@ -29,11 +29,11 @@ enum Origin {
     ConfigMap,
 }
 
-pub(crate) fn read(text: &str) -> Result<Vec<Configuration>, Problem> {
+pub(crate) fn read(text: &str) -> Result<Vec<ImportedConfiguration>, DocumentProblem> {
     read_from(Origin::File, text)
 }
 
-fn read_from(origin: Origin, text: &str) -> Result<Vec<Configuration>, Problem> {
+fn read_from(origin: Origin, text: &str) -> Result<Vec<ImportedConfiguration>, DocumentProblem> {
     if text.len() > MAX_BYTES {
         return Err(problem("", "is larger than 1MiB", "check that this is the right file"));
     }
@@ -44,7 +44,7 @@ fn read_from(origin: Origin, text: &str) -> Result<Vec<Configuration>, Problem> 
     Ok(found)
 }
 
-fn values(text: &str) -> Result<Vec<Value>, Problem> {
+fn values(text: &str) -> Result<Vec<Value>, DocumentProblem> {
     let lines = || text.lines().map(|line| if script::is_comment(line) { "" } else { line });
     let first_line = lines().map(str::trim).find(|line| !line.is_empty());
     if first_line.is_some_and(|line| line.starts_with(['{', '['])) {
@@ -55,7 +55,7 @@ fn values(text: &str) -> Result<Vec<Value>, Problem> {
             let invalid = problem("", "is not valid JSON", "correct the syntax there; if this is a script, save the JSON that it sends in a file of its own");
             let line = error.line() as u64;
             let column = error.column() as u64;
-            parse_values(&json).map_err(|_| Problem { line, column, ..invalid })
+            parse_values(&json).map_err(|_| DocumentProblem { line, column, ..invalid })
         });
     }
 
@@ -73,7 +73,7 @@ fn values(text: &str) -> Result<Vec<Value>, Problem> {
     let mut reader = PropertiesIter::new_with_encoding(text.as_bytes(), encoding_rs::UTF_8);
     // Discard the parser's message, because it may quote the line.
     reader.read_into(|name, value| drop(properties.insert(name, value.into()))).map_err(
-        |error| Problem {
+        |error| DocumentProblem {
             line: error.line_number().unwrap_or_default() as u64,
             column: 1,
             ..problem("", "is not a valid properties file", r"write a backslash as \\")
@@ -82,7 +82,11 @@ fn values(text: &str) -> Result<Vec<Value>, Problem> {
     Ok(vec![properties.into()])
 }
 
-fn collect(value: &Value, origin: Origin, found: &mut Vec<Configuration>) -> Result<(), Problem> {
+fn collect(
+    value: &Value,
+    origin: Origin,
+    found: &mut Vec<ImportedConfiguration>,
+) -> Result<(), DocumentProblem> {
     if let Some(items) = value.as_array().or_else(|| value["items"].as_array()) {
         items.iter().try_for_each(|item| collect(item, origin, found))?;
     } else if value["kind"] == "ConfigMap" {
@@ -97,7 +101,7 @@ fn collect(value: &Value, origin: Origin, found: &mut Vec<Configuration>) -> Res
         let is_connect = |text: &&str| {
             ["connector.class", "bootstrap.servers"].iter().any(|key| text.contains(key))
         };
-        found.push(Configuration::Other("ConfigMap".to_owned()));
+        found.push(ImportedConfiguration::Other("ConfigMap".to_owned()));
         for text in files.filter(is_connect) {
             found.extend(read_from(Origin::ConfigMap, text)?);
         }
@@ -106,20 +110,20 @@ fn collect(value: &Value, origin: Origin, found: &mut Vec<Configuration>) -> Res
     {
         found.push(resource);
     } else if let Some(connector) = named_connector(value) {
-        found.push(Configuration::Connector(connector));
+        found.push(ImportedConfiguration::Connector(connector));
     } else if value.get("connector.class").is_some() {
-        found.push(Configuration::Connector(flat("", value)));
+        found.push(ImportedConfiguration::Connector(flat("", value)));
     } else if value.get("clusters").is_some() {
-        found.push(Configuration::Mirrors(flat("", value), Deployment::Dedicated));
+        found.push(ImportedConfiguration::Mirrors(flat("", value), Deployment::Dedicated));
     } else if let Some(worker) = environment::worker(value)? {
-        found.push(Configuration::Worker(worker));
+        found.push(ImportedConfiguration::Worker(worker));
     } else if let Some(kind) = value["kind"].as_str() {
-        found.push(Configuration::Other(kind.to_owned()));
+        found.push(ImportedConfiguration::Other(kind.to_owned()));
     } else if let Some(entries) = value.as_object() {
         // The response to `GET /connectors?expand=info`.
         let described: Vec<_> = entries.values().filter_map(|entry| entry.get("info")).collect();
         if described.is_empty() {
-            found.push(Configuration::Worker(environment::properties(flat("", value))?));
+            found.push(ImportedConfiguration::Worker(environment::properties(flat("", value))?));
         }
         described.into_iter().try_for_each(|entry| collect(entry, origin, found))?;
     }
@@ -127,7 +131,7 @@ fn collect(value: &Value, origin: Origin, found: &mut Vec<Configuration>) -> Res
 }
 
 /// Reads a connector as the REST API, MSK Connect or CloudFormation describes it.
-fn named_connector(value: &Value) -> Option<Properties> {
+fn named_connector(value: &Value) -> Option<ConnectorProperties> {
     let keys = [
         ("config", "name"),
         ("connectorConfiguration", "connectorName"),
@@ -140,8 +144,8 @@ fn named_connector(value: &Value) -> Option<Properties> {
 }
 
 /// Returns the entries of a mapping as properties whose names start with `prefix`.
-pub(crate) fn flat(prefix: &str, mapping: &Value) -> Properties {
-    let mut properties = Properties::new();
+pub(crate) fn flat(prefix: &str, mapping: &Value) -> ConnectorProperties {
+    let mut properties = ConnectorProperties::new();
     for (name, value) in mapping.as_object().into_iter().flatten() {
         match value {
             Value::Object(_) => properties.extend(flat(&format!("{prefix}{name}."), value)),

@@ -26,22 +26,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use client::{ClientSecurity, client_security};
 pub use document::TaskDocument;
-use file::Configuration;
-pub use reference::{Reference, Resolver};
+use file::ImportedConfiguration;
+pub use reference::{ReferenceResolver, VariableReference};
 use serde::Serialize;
-use tidewire_document::Problem;
+use tidewire_document::DocumentProblem;
 use tidewire_shared::Secret;
 use tidewire_shared::documents::spec::RegexBudget;
 
 /// The most problems that an import reports.
 const PROBLEMS_MAX: usize = 200;
 
-/// The end of the name of a task that [`Purpose::Rehearsal`] yields.
+/// The end of the name of a task that [`ImportPurpose::Rehearsal`] yields.
 pub const REHEARSAL_SUFFIX: &str = "-rehearsal";
 
 /// What the imported tasks are for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Purpose {
+pub enum ImportPurpose {
     /// The tasks write to the old tool's topics, without its position.
     #[default]
     NewTask,
@@ -53,7 +53,7 @@ pub enum Purpose {
 
 /// What to import.
 #[derive(Clone, Copy, Default)]
-pub struct Request<'a> {
+pub struct ImportInput<'a> {
     /// The text of the configuration.
     pub configuration: &'a str,
     /// The text of the Kafka Connect worker's settings.
@@ -61,12 +61,12 @@ pub struct Request<'a> {
     /// The release of Debezium, or of Kafka for MirrorMaker 2.
     pub version: Option<&'a str>,
     /// Finds the values of references. Without it, only secrets may have references.
-    pub resolver: Option<Resolver<'a>>,
+    pub resolver: Option<ReferenceResolver<'a>>,
     /// What the tasks are for.
-    pub purpose: Purpose,
+    pub purpose: ImportPurpose,
 }
 
-impl std::fmt::Debug for Request<'_> {
+impl std::fmt::Debug for ImportInput<'_> {
     /// Omits the texts, which contain passwords.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Request").field("version", &self.version).finish_non_exhaustive()
@@ -84,7 +84,7 @@ pub struct Import {
     pub unused: BTreeMap<&'static str, BTreeSet<String>>,
     /// What the user should know before switching.
     pub warnings: Vec<String>,
-    problems: Vec<Problem>,
+    problems: Vec<DocumentProblem>,
     /// The budget for the regular expressions that the translation compiles.
     property_expressions: RegexBudget,
     /// The budget for the regular expressions of the documents, which are applied as one text.
@@ -97,14 +97,14 @@ pub struct ImportedTask {
     /// The task.
     pub document: TaskDocument,
     /// The connector.
-    pub connector: Connector,
+    pub connector: ConnectorIdentity,
     /// The worker that ran the connector.
-    pub worker: Worker,
+    pub worker: ConnectWorker,
 }
 
 /// What identifies a connector's position.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Connector {
+pub enum ConnectorIdentity {
     /// Debezium's PostgreSQL connector.
     Debezium {
         /// The connector's name, if the configuration has one.
@@ -127,7 +127,7 @@ pub enum Connector {
 
 /// Where a Kafka Connect worker keeps its state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Worker {
+pub struct ConnectWorker {
     /// The brokers that hold its topics, if they are not the task's target.
     pub brokers: Option<Vec<String>>,
     /// The topics with offsets. A later topic has priority over an earlier one.
@@ -165,7 +165,7 @@ impl Import {
         }
     }
 
-    fn refuse(&mut self, problem: Problem) {
+    fn refuse(&mut self, problem: DocumentProblem) {
         if self.problems.len() < PROBLEMS_MAX && !self.problems.contains(&problem) {
             self.problems.push(problem);
         }
@@ -177,14 +177,14 @@ impl Import {
 /// # Errors
 /// Each property that no task can reproduce, as the path of a problem, with the nearest
 /// alternative.
-pub fn import(request: Request<'_>) -> Result<Import, Vec<Problem>> {
+pub fn import(request: ImportInput<'_>) -> Result<Import, Vec<DocumentProblem>> {
     let mut found = file::read(request.configuration).map_err(|problem| vec![problem])?;
     if let Some(text) = request.worker {
         found.splice(0..0, [worker::read(text).map_err(|problem| vec![problem])?]);
     }
 
     let mut workers = found.iter().filter_map(|configuration| match configuration {
-        Configuration::Worker(properties) => Some(properties.clone()),
+        ImportedConfiguration::Worker(properties) => Some(properties.clone()),
         _ => None,
     });
     let worker = workers.next();
@@ -200,16 +200,16 @@ pub fn import(request: Request<'_>) -> Result<Import, Vec<Problem>> {
     let mut other_kinds = BTreeSet::new();
     for configuration in found {
         match configuration {
-            Configuration::Worker(_) => {}
-            Configuration::Other(kind) => drop(other_kinds.insert(kind)),
-            Configuration::Resource(properties) => {
+            ImportedConfiguration::Worker(_) => {}
+            ImportedConfiguration::Other(kind) => drop(other_kinds.insert(kind)),
+            ImportedConfiguration::Resource(properties) => {
                 import.warn("an operator restarts a connector that is stopped through the REST API; stop it in its resource");
                 connector(properties, worker.as_ref(), request, &mut import);
             }
-            Configuration::Mirrors(properties, deployment) => {
+            ImportedConfiguration::Mirrors(properties, deployment) => {
                 mirror::flows(&properties, &deployment, request, &mut import);
             }
-            Configuration::Connector(properties) => {
+            ImportedConfiguration::Connector(properties) => {
                 connector(properties, worker.as_ref(), request, &mut import);
             }
         }
@@ -222,7 +222,7 @@ pub fn import(request: Request<'_>) -> Result<Import, Vec<Problem>> {
         };
         import.refuse(problem("", what, file::FORMATS));
     }
-    if request.purpose == Purpose::NewTask {
+    if request.purpose == ImportPurpose::NewTask {
         import.warn(
             "these tasks use the old tool's topics but not its position, so beside it they would write every record \
              a second time; use `tidewire import --rehearse` to run beside it, or `--take-over` to continue where it \
@@ -233,12 +233,12 @@ pub fn import(request: Request<'_>) -> Result<Import, Vec<Problem>> {
 }
 
 fn connector(
-    properties: translation::Properties,
-    worker: Option<&translation::Properties>,
-    request: Request<'_>,
+    properties: translation::ConnectorProperties,
+    worker: Option<&translation::ConnectorProperties>,
+    request: ImportInput<'_>,
     import: &mut Import,
 ) {
-    let mut translation = translation::Translation::new(properties, request, import);
+    let mut translation = translation::ConnectorTranslation::new(properties, request, import);
     let class = translation.text("connector.class").unwrap_or_default();
     match class.rsplit('.').next().unwrap_or_default().trim_end_matches("Connector") {
         "Postgres" => debezium::translate(translation, worker),
@@ -255,9 +255,13 @@ fn connector(
     }
 }
 
-fn problem(property: &str, problem: impl Into<String>, remedy: impl Into<String>) -> Problem {
+fn problem(
+    property: &str,
+    problem: impl Into<String>,
+    remedy: impl Into<String>,
+) -> DocumentProblem {
     let path = property.to_owned();
     let problem = problem.into();
     let remedy = remedy.into();
-    Problem { line: 0, column: 0, path, problem, remedy }
+    DocumentProblem { line: 0, column: 0, path, problem, remedy }
 }

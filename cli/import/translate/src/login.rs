@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use fancy_regex::Regex;
 use serde_json::json;
 
-use crate::translation::Translation;
+use crate::translation::ConnectorTranslation;
 
 const MECHANISMS: [&str; 6] =
     ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "AWS_MSK_IAM", "GSSAPI"];
@@ -14,7 +14,7 @@ const OWN_IDENTITY: &str = "the task logs in with the AWS identity of its node, 
 
 /// The options of the login module that are still unread, and the section that they go to.
 struct Module<'t, 'a> {
-    translation: &'t mut Translation<'a>,
+    translation: &'t mut ConnectorTranslation<'a>,
     options: BTreeMap<String, String>,
     /// The name of the property that holds the module.
     key: String,
@@ -24,7 +24,7 @@ struct Module<'t, 'a> {
 
 /// Translates the login of the client whose properties start with `prefix` into the section `side`.
 pub(crate) fn translate(
-    translation: &mut Translation<'_>,
+    translation: &mut ConnectorTranslation<'_>,
     prefix: &str,
     side: &str,
     brokers: &str,

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
-use crate::translation::{Inert, Properties, Translation};
-use crate::{Connector, Import, Request, Worker, client, problem, worker};
+use crate::translation::{ConnectorProperties, ConnectorTranslation, InertProperties};
+use crate::{ConnectWorker, ConnectorIdentity, Import, ImportInput, client, problem, worker};
 
 /// The most cluster aliases in one configuration. Each pair of clusters may be a flow, and each
 /// flow reads all shared properties.
 const CLUSTERS_MAX: usize = 256;
 const FLOWS_MAX: usize = 256;
-const INERT: &[Inert] = &[
+const INERT: &[InertProperties] = &[
     (
         "they tune MirrorMaker or its internal topics",
         "tasks.max* *plugin.version *.topic.replication.factor offset-syncs.* offset.lag.max emit.* refresh.* \
@@ -38,9 +38,9 @@ pub(crate) enum Deployment {
 
 /// Translates each enabled flow between `clusters`.
 pub(crate) fn flows(
-    all: &Properties,
+    all: &ConnectorProperties,
     deployment: &Deployment,
-    request: Request<'_>,
+    request: ImportInput<'_>,
     import: &mut Import,
 ) {
     let mut seen = BTreeSet::new();
@@ -76,7 +76,8 @@ pub(crate) fn flows(
     let mut unused: Vec<_> = all.keys().filter(|name| owner(name).is_some()).collect();
 
     for (source, target) in enabled {
-        let mut translation = Translation::new(Properties::new(), request, import);
+        let mut translation =
+            ConnectorTranslation::new(ConnectorProperties::new(), request, import);
         translation.begin("kafka_to_kafka", &format!("{source}-to-{target}"));
         for (name, value) in
             all.iter().filter(|(name, _)| owner(name).is_none() && *name != "clusters")
@@ -130,10 +131,10 @@ fn scope_of(name: &str, aliases: &[&str]) -> Option<String> {
 
 /// Returns the name of a flow's connector, and where its worker keeps its state.
 fn dedicated_state(
-    all: &Properties,
+    all: &ConnectorProperties,
     deployment: &Deployment,
     (source, target): (&str, &str),
-) -> (String, Worker) {
+) -> (String, ConnectWorker) {
     // A worker has the settings of its target cluster. It takes only a few top-level settings,
     // which then have priority.
     let top_level = |name: &str| all.get(name).map(|value| value.trim().to_owned());
@@ -150,17 +151,20 @@ fn dedicated_state(
     };
     (
         name,
-        Worker {
+        ConnectWorker {
             offset_topics: vec![offsets],
             group: Some(group),
             status_topic,
-            ..Worker::default()
+            ..ConnectWorker::default()
         },
     )
 }
 
 /// Translates a `MirrorSourceConnector` that runs on a worker of its own.
-pub(crate) fn connector(mut translation: Translation<'_>, worker: Option<&Properties>) {
+pub(crate) fn connector(
+    mut translation: ConnectorTranslation<'_>,
+    worker: Option<&ConnectorProperties>,
+) {
     let name = translation.text("name");
     translation.begin("kafka_to_kafka", name.as_deref().unwrap_or("mirror"));
     let state = worker::inherit(&mut translation, worker);
@@ -182,10 +186,10 @@ pub(crate) fn connector(mut translation: Translation<'_>, worker: Option<&Proper
 }
 
 fn flow(
-    mut translation: Translation<'_>,
+    mut translation: ConnectorTranslation<'_>,
     name: Option<String>,
     (source, target): (&str, &str),
-    state: Worker,
+    state: ConnectWorker,
 ) {
     let [source, target] = [("source", source), ("target", target)].map(|(side, alias)| {
         translation
@@ -249,11 +253,11 @@ fn flow(
     topics(&mut translation, &source, &target);
     topic_settings(&mut translation);
     groups(&mut translation);
-    translation.finish(INERT, Connector::Mirror { name, alias: source }, state);
+    translation.finish(INERT, ConnectorIdentity::Mirror { name, alias: source }, state);
 }
 
 /// Reads a list that has a default, and possibly an old name.
-fn list_or(translation: &mut Translation<'_>, key: &str, default: &str) -> Vec<String> {
+fn list_or(translation: &mut ConnectorTranslation<'_>, key: &str, default: &str) -> Vec<String> {
     if let Some(stem) = key.strip_suffix(".exclude") {
         translation.rename(&format!("{stem}.blacklist"), key);
     }
@@ -263,7 +267,7 @@ fn list_or(translation: &mut Translation<'_>, key: &str, default: &str) -> Vec<S
     translation.list(key)
 }
 
-fn topics(translation: &mut Translation<'_>, source: &str, target: &str) {
+fn topics(translation: &mut ConnectorTranslation<'_>, source: &str, target: &str) {
     let separator =
         translation.text_or_empty("replication.policy.separator").unwrap_or_else(|| ".".to_owned());
     let policy = translation.text("replication.policy.class");
@@ -323,7 +327,7 @@ fn literal(expression: &str) -> Option<String> {
     name.chars().all(tidewire_shared::documents::topic_name::is_legal).then_some(name)
 }
 
-fn topic_settings(translation: &mut Translation<'_>) {
+fn topic_settings(translation: &mut ConnectorTranslation<'_>) {
     let replicas = translation.number::<i32>("replication.factor").unwrap_or(2);
     translation.set(
         "newTopics.replicationFactor",
@@ -343,7 +347,7 @@ fn topic_settings(translation: &mut Translation<'_>) {
     translation.document.set("syncAcls", copies_acls);
 }
 
-fn groups(translation: &mut Translation<'_>) {
+fn groups(translation: &mut ConnectorTranslation<'_>) {
     if translation.flag("sync.group.offsets.enabled") != Some(true) {
         return translation.ignore_all("groups", "group offsets are not synchronized");
     }

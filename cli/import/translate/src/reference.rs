@@ -1,11 +1,11 @@
 //! References such as `${env:NAME}`, as Kafka's configuration providers and `envsubst` write them.
 
 /// Returns the value of a reference, if it is available here.
-pub type Resolver<'a> = &'a dyn Fn(&Reference<'_>) -> Option<String>;
+pub type ReferenceResolver<'a> = &'a dyn Fn(&VariableReference<'_>) -> Option<String>;
 
 /// What `${…}` refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reference<'a> {
+pub enum VariableReference<'a> {
     /// An environment variable.
     Variable(&'a str),
     /// The content of the file at this path.
@@ -21,7 +21,7 @@ pub enum Reference<'a> {
     External,
 }
 
-impl<'a> Reference<'a> {
+impl<'a> VariableReference<'a> {
     /// Returns the first reference in `text`, with the text before and after it.
     pub(crate) fn find(text: &'a str) -> Option<(&'a str, Self, &'a str)> {
         let (before, rest) = text.split_once("${")?;
@@ -53,11 +53,11 @@ pub(crate) fn has_bare_variable(text: &str) -> bool {
 }
 
 /// Replaces all references. Returns `None` if one has no value.
-pub(crate) fn resolve(mut text: &str, resolver: Option<Resolver<'_>>) -> Option<String> {
+pub(crate) fn resolve(mut text: &str, resolver: Option<ReferenceResolver<'_>>) -> Option<String> {
     let mut resolved = String::new();
-    while let Some((before, reference, after)) = Reference::find(text) {
+    while let Some((before, reference, after)) = VariableReference::find(text) {
         // Leave `${routedByValue}` unresolved, because it is a variable of the outbox router.
-        let is_route = reference == Reference::Variable("routedByValue");
+        let is_route = reference == VariableReference::Variable("routedByValue");
         let value = if is_route { "${routedByValue}".to_owned() } else { resolver?(&reference)? };
         resolved.extend([before, &value]);
         text = after;

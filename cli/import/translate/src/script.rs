@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use fancy_regex::Regex;
-use tidewire_document::Problem;
+use tidewire_document::DocumentProblem;
 
 use crate::problem;
 
@@ -21,7 +21,7 @@ const UNREADABLE: [(&str, &str); 3] = [
 ];
 
 /// Removes a byte order mark, a code fence, and the shell command around a configuration.
-pub(crate) fn unwrap(text: &str) -> Result<String, Problem> {
+pub(crate) fn unwrap(text: &str) -> Result<String, DocumentProblem> {
     let mut text = text.trim_start_matches('\u{feff}').trim_start_matches(['\r', '\n']);
     if let Some((_, rest)) = text.strip_prefix("```").and_then(|rest| rest.split_once('\n')) {
         text = rest.trim_end().trim_end_matches("```");
@@ -38,7 +38,7 @@ pub(crate) fn unwrap(text: &str) -> Result<String, Problem> {
         let expression = regex(expression);
         let is_found = |line: &str| !is_comment(line) && expression.is_match(line).unwrap_or(true);
         if let Some(index) = unwrapped.lines().position(is_found) {
-            return Err(Problem {
+            return Err(DocumentProblem {
                 line: index as u64 + 1,
                 column: 1,
                 ..problem("", what, FROM_WORKER)
@@ -50,7 +50,7 @@ pub(crate) fn unwrap(text: &str) -> Result<String, Problem> {
 
 /// Refuses a script that may give a variable of its `body` another value than the importing shell
 /// has.
-fn check_variables(script: &str, body: &str) -> Result<(), Problem> {
+fn check_variables(script: &str, body: &str) -> Result<(), DocumentProblem> {
     let references = body.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
     let used: BTreeSet<_> = references
         .filter(|reference| !reference.contains(':') && *reference != "routedByValue")
@@ -60,7 +60,7 @@ fn check_variables(script: &str, body: &str) -> Result<(), Problem> {
         {
             let what = format!("is a script that may set ${{{name}}} itself");
             let remedy = format!("remove this line and export the variable, or {FROM_WORKER}");
-            return Err(Problem { line: number, column: 1, ..problem("", what, remedy) });
+            return Err(DocumentProblem { line: number, column: 1, ..problem("", what, remedy) });
         }
     }
     Ok(())
@@ -88,7 +88,7 @@ pub(crate) fn regex(expression: &str) -> Regex {
     Regex::new(expression).expect("a valid expression")
 }
 
-fn here_document(text: &str) -> Result<Option<String>, Problem> {
+fn here_document(text: &str) -> Result<Option<String>, DocumentProblem> {
     let operator = regex(r#"(?<!<)<<-?\s*(['"\\]?)(\w+)"#);
     let mut lines = text.lines();
     let mut bodies = Vec::new();
@@ -114,7 +114,7 @@ fn here_document(text: &str) -> Result<Option<String>, Problem> {
     }
 }
 
-fn curl_argument(text: &str) -> Result<Option<String>, Problem> {
+fn curl_argument(text: &str) -> Result<Option<String>, DocumentProblem> {
     if !text.lines().any(|line| line.trim_start_matches(['$', ' ']).starts_with("curl ")) {
         return Ok(None);
     }
@@ -140,7 +140,7 @@ fn curl_argument(text: &str) -> Result<Option<String>, Problem> {
 
 /// Removes the backslashes that a shell removes before `$`, a backquote, a backslash, a line break
 /// and `quotes`. `${NAME}` stays a reference to a variable.
-fn expand(text: &str, quotes: &str) -> Result<String, Problem> {
+fn expand(text: &str, quotes: &str) -> Result<String, DocumentProblem> {
     let mut expanded = String::new();
     let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {

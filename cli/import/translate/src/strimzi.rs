@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
-use crate::file::{Configuration, flat, scalar};
+use crate::file::{ImportedConfiguration, flat, scalar};
 use crate::mirror::Deployment;
-use crate::translation::Properties;
+use crate::translation::ConnectorProperties;
 
 /// Reads a Strimzi resource. Returns `None` for a resource that has no effect on the records, such
 /// as a `KafkaTopic`.
-pub(crate) fn resource(kind: &str, resource: &Value) -> Option<Configuration> {
+pub(crate) fn resource(kind: &str, resource: &Value) -> Option<ImportedConfiguration> {
     let spec = &resource["spec"];
     Some(match kind {
         "KafkaConnector" => {
@@ -19,23 +19,23 @@ pub(crate) fn resource(kind: &str, resource: &Value) -> Option<Configuration> {
                 &[("class", "connector.class"), ("tasksMax", "tasks.max")],
             ));
             properties.extend(renamed("", &resource["metadata"], &[("name", "name")]));
-            Configuration::Resource(properties)
+            ImportedConfiguration::Resource(properties)
         }
-        "KafkaConnect" => Configuration::Worker(cluster("", spec, "connect-cluster")),
-        "KafkaMirrorMaker2" => Configuration::Mirrors(mirrors(spec), Deployment::Strimzi),
+        "KafkaConnect" => ImportedConfiguration::Worker(cluster("", spec, "connect-cluster")),
+        "KafkaMirrorMaker2" => ImportedConfiguration::Mirrors(mirrors(spec), Deployment::Strimzi),
         _ => return None,
     })
 }
 
-fn renamed(prefix: &str, from: &Value, names: &[(&str, &str)]) -> Properties {
+fn renamed(prefix: &str, from: &Value, names: &[(&str, &str)]) -> ConnectorProperties {
     let property =
         |(key, name): &(&str, &str)| Some((format!("{prefix}{name}"), scalar(&from[key])?));
     names.iter().filter_map(property).collect()
 }
 
 /// Returns the settings of the workers and clients that connect to one cluster.
-fn cluster(prefix: &str, spec: &Value, default_group: &str) -> Properties {
-    let mut properties = Properties::new();
+fn cluster(prefix: &str, spec: &Value, default_group: &str) -> ConnectorProperties {
+    let mut properties = ConnectorProperties::new();
     let mut set =
         |name: &str, value: String| drop(properties.insert(format!("{prefix}{name}"), value));
     set("group.id", default_group.to_owned());
@@ -110,9 +110,9 @@ fn login_module(login: &Value) -> String {
     options.into_iter().map(|(name, value)| format!("{name}={} ", Value::from(value))).collect()
 }
 
-fn mirrors(spec: &Value) -> Properties {
+fn mirrors(spec: &Value) -> ConnectorProperties {
     let list = |key: &str| spec[key].as_array().into_iter().flatten();
-    let mut properties = Properties::new();
+    let mut properties = ConnectorProperties::new();
     let mut aliases = Vec::new();
     // Version v1 of the resource has `target` and `mirrors[].source` in place of `clusters`.
     let sources = list("mirrors").map(|mirror| &mirror["source"]);

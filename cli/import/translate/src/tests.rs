@@ -23,12 +23,12 @@ const MIRROR: &str =
 const FLATTEN: &str =
     "transforms=t\ntransforms.t.type=io.debezium.transforms.ExtractNewRecordState\n";
 
-fn run(configuration: &str, version: &str) -> Result<Import, Vec<Problem>> {
-    import(Request {
+fn run(configuration: &str, version: &str) -> Result<Import, Vec<DocumentProblem>> {
+    import(ImportInput {
         configuration,
         worker: Some(WORKER),
         version: Some(version),
-        ..Request::default()
+        ..ImportInput::default()
     })
 }
 
@@ -106,7 +106,8 @@ fn every_saved_form_gives_the_same_task() {
 
 #[test]
 fn version_and_converters_are_asked_for() {
-    let problems = import(Request { configuration: CONNECTOR, ..Request::default() }).unwrap_err();
+    let problems =
+        import(ImportInput { configuration: CONNECTOR, ..ImportInput::default() }).unwrap_err();
     assert_eq!(
         problems.iter().map(|it| &it.path).collect::<Vec<_>>(),
         ["the Debezium version", "key.converter", "value.converter"]
@@ -327,7 +328,10 @@ spec:
     assert_eq!(task.document.get("target.security"), &security);
     assert_eq!(
         task.connector,
-        Connector::Mirror { name: Some("a->b.MirrorSourceConnector".into()), alias: "a".into() }
+        ConnectorIdentity::Mirror {
+            name: Some("a->b.MirrorSourceConnector".into()),
+            alias: "a".into()
+        }
     );
     assert_eq!(task.worker.offset_topics, ["mirrormaker2-cluster-offsets"]);
 }

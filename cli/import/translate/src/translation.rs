@@ -11,10 +11,10 @@ use tidewire_shared::Secret;
 use tidewire_shared::documents::spec::{InvalidRegex, MatchError, NameRegex, glob_matches};
 use tidewire_shared::documents::spelling;
 
-use crate::reference::{self, Reference};
+use crate::reference::{self, VariableReference};
 use crate::{
-    Connector, Import, ImportedTask, NewSecret, Purpose, REHEARSAL_SUFFIX, Request, TaskDocument,
-    Worker, problem, rehearsal,
+    ConnectWorker, ConnectorIdentity, Import, ImportInput, ImportPurpose, ImportedTask, NewSecret,
+    REHEARSAL_SUFFIX, TaskDocument, problem, rehearsal,
 };
 
 /// The most characters in a task's name. This leaves space for a suffix within the 64 characters of
@@ -22,16 +22,16 @@ use crate::{
 const NAME_CHARS_MAX: usize = 40;
 const IS_DEFAULT: &str = "they have their default values";
 
-pub(crate) type Properties = BTreeMap<String, String>;
+pub(crate) type ConnectorProperties = BTreeMap<String, String>;
 
 /// Why properties have no effect on the records, and globs for their names, separated by white
 /// space.
-pub(crate) type Inert = (&'static str, &'static str);
+pub(crate) type InertProperties = (&'static str, &'static str);
 
-pub(crate) struct Translation<'a> {
-    pub(crate) request: Request<'a>,
+pub(crate) struct ConnectorTranslation<'a> {
+    pub(crate) request: ImportInput<'a>,
     pub(crate) document: TaskDocument,
-    unread: Properties,
+    unread: ConnectorProperties,
     /// The names in the user's files of the properties that are read under another name.
     written: BTreeMap<String, String>,
     /// The property names that the translation has looked up. They are the spelling suggestions for
@@ -43,8 +43,12 @@ pub(crate) struct Translation<'a> {
     import: &'a mut Import,
 }
 
-impl<'a> Translation<'a> {
-    pub(crate) fn new(unread: Properties, request: Request<'a>, import: &'a mut Import) -> Self {
+impl<'a> ConnectorTranslation<'a> {
+    pub(crate) fn new(
+        unread: ConnectorProperties,
+        request: ImportInput<'a>,
+        import: &'a mut Import,
+    ) -> Self {
         let (document, written, known, origins) = Default::default();
         Self { request, document, unread, written, known, origins, is_refused: false, import }
     }
@@ -57,7 +61,8 @@ impl<'a> Translation<'a> {
             .filter(|word| !word.is_empty())
             .collect();
         let stem = if words.is_empty() { "imported".to_owned() } else { words.join("-") };
-        let suffix = if self.request.purpose == Purpose::Rehearsal { REHEARSAL_SUFFIX } else { "" };
+        let suffix =
+            if self.request.purpose == ImportPurpose::Rehearsal { REHEARSAL_SUFFIX } else { "" };
         let length = NAME_CHARS_MAX - suffix.len();
         let stem = format!("{stem:.length$}").trim_end_matches('-').to_owned();
         let numbered = (2_u32..).map(|number| format!("{stem}-{number}{suffix}"));
@@ -223,9 +228,9 @@ impl<'a> Translation<'a> {
 
     /// Returns a reference to the secret `raw`, which is a part of a property.
     pub(crate) fn secret_of(&mut self, key: &str, raw: &str, purpose: &str) -> Value {
-        match Reference::find(raw) {
-            Some(("", Reference::Variable(name), "")) => return json!({"env": name}),
-            Some(("", Reference::File(path), "")) => return json!({"file": path}),
+        match VariableReference::find(raw) {
+            Some(("", VariableReference::Variable(name), "")) => return json!({"env": name}),
+            Some(("", VariableReference::File(path), "")) => return json!({"file": path}),
             _ => {}
         }
         if raw
@@ -301,7 +306,12 @@ impl<'a> Translation<'a> {
     }
 
     /// Accounts for the unread properties, validates the document and adds it to the import.
-    pub(crate) fn finish(mut self, inert: &[Inert], connector: Connector, worker: Worker) {
+    pub(crate) fn finish(
+        mut self,
+        inert: &[InertProperties],
+        connector: ConnectorIdentity,
+        worker: ConnectWorker,
+    ) {
         for (key, value) in std::mem::take(&mut self.unread) {
             let matches = |glob: &str| glob_matches(glob, &key);
             if let Some((reason, _)) =
@@ -337,7 +347,7 @@ impl<'a> Translation<'a> {
         }
 
         if !self.is_refused {
-            if self.request.purpose == Purpose::Rehearsal {
+            if self.request.purpose == ImportPurpose::Rehearsal {
                 rehearsal::separate(&mut self.document);
             }
             self.validate();

@@ -1,10 +1,10 @@
 //! The settings that a connector inherits from its Kafka Connect worker.
 
-use tidewire_document::Problem;
+use tidewire_document::DocumentProblem;
 
-use crate::file::{self, Configuration};
-use crate::translation::{Properties, Translation};
-use crate::{Worker, client, problem};
+use crate::file::{self, ImportedConfiguration};
+use crate::translation::{ConnectorProperties, ConnectorTranslation};
+use crate::{ConnectWorker, client, problem};
 
 const CONVERTERS: [&str; 3] = ["key.converter", "value.converter", "header.converter"];
 /// The default converter of Strimzi and of container images. Otherwise a worker must name its
@@ -12,12 +12,12 @@ const CONVERTERS: [&str; 3] = ["key.converter", "value.converter", "header.conve
 const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
 
 /// Reads a properties file, a Strimzi resource, or the environment variables of a container.
-pub(crate) fn read(text: &str) -> Result<Configuration, Problem> {
+pub(crate) fn read(text: &str) -> Result<ImportedConfiguration, DocumentProblem> {
     let lines: Vec<_> = text.lines().map(|line| line.trim_start_matches("export ")).collect();
     let found = file::read(&lines.join("\n"))
-        .map_err(|problem| Problem { path: "--worker".to_owned(), ..problem })?;
-    let is_worker = |configuration: &Configuration| match configuration {
-        Configuration::Worker(settings) => settings.contains_key("bootstrap.servers"),
+        .map_err(|problem| DocumentProblem { path: "--worker".to_owned(), ..problem })?;
+    let is_worker = |configuration: &ImportedConfiguration| match configuration {
+        ImportedConfiguration::Worker(settings) => settings.contains_key("bootstrap.servers"),
         _ => false,
     };
     let mut workers: Vec<_> = found.into_iter().filter(is_worker).collect();
@@ -36,7 +36,10 @@ pub(crate) fn read(text: &str) -> Result<Configuration, Problem> {
 
 /// Adds the worker's converters and producer settings to a connector's properties. Those of the
 /// producer start with `producer.` afterwards.
-pub(crate) fn inherit(translation: &mut Translation<'_>, worker: Option<&Properties>) -> Worker {
+pub(crate) fn inherit(
+    translation: &mut ConnectorTranslation<'_>,
+    worker: Option<&ConnectorProperties>,
+) -> ConnectWorker {
     let inherited = |name: &str| format!("the worker's {name}");
     for converter in CONVERTERS {
         if !translation.has(converter) {
@@ -64,7 +67,7 @@ pub(crate) fn inherit(translation: &mut Translation<'_>, worker: Option<&Propert
         translation.ignore(name, client::TUNING);
     }
 
-    let mut state = Worker::default();
+    let mut state = ConnectWorker::default();
     for (name, value) in worker.into_iter().flatten() {
         let text = || Some(value.trim().to_owned());
         match name.as_str() {
@@ -98,7 +101,7 @@ pub(crate) fn inherit(translation: &mut Translation<'_>, worker: Option<&Propert
 }
 
 /// Reports that the worker's settings decide `key`.
-pub(crate) fn ask_for(translation: &mut Translation<'_>, key: &str) {
+pub(crate) fn ask_for(translation: &mut ConnectorTranslation<'_>, key: &str) {
     translation.refuse(
         key,
         "is not set, so the worker's settings decide it",

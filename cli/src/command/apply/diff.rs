@@ -2,24 +2,24 @@
 
 use serde_json::json;
 use similar::TextDiff;
-use tidewire_client::{Admin, Client, Exit, Failure};
-use tidewire_document::edit::Document;
-use tidewire_document::{Explained, Resource};
+use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus};
+use tidewire_document::edit::EditableDocument;
+use tidewire_document::{DocumentResource, ExplainedDocument};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::required;
 
-use super::Entry;
+use super::DocumentEntry;
 use super::documents::references;
 use crate::command::{connection, wait};
-use crate::output::{Format, warn};
+use crate::output::{OutputFormat, warn};
 
 /// Sets each entry's outcome and diff to what applying it would do. Returns the errors with which
 /// the cluster would refuse documents.
 pub(super) async fn compare_all(
-    client: &Client,
-    entries: &mut [Entry],
-    format: Format,
-) -> Result<Vec<Failure>, Failure> {
+    client: &AdminClient,
+    entries: &mut [DocumentEntry],
+    format: OutputFormat,
+) -> Result<Vec<CommandError>, CommandError> {
     let mut changed = Vec::new();
     for (index, entry) in entries.iter_mut().enumerate() {
         compare(client, entry).await?;
@@ -31,7 +31,7 @@ pub(super) async fn compare_all(
     let mut refusals = Vec::new();
     for index in changed {
         let Err(failure) = check(client, &entries[index], entries).await else { continue };
-        if !matches!(failure.exit, Exit::Refused | Exit::Usage | Exit::NotFound) {
+        if !matches!(failure.exit, ExitStatus::Refused | ExitStatus::Usage | ExitStatus::NotFound) {
             // The viewer role may not call CheckDocuments, and a coordinator before release 0.6.0
             // lacks that RPC.
             warn(
@@ -51,12 +51,16 @@ pub(super) async fn compare_all(
 
 /// Asks whether the cluster would accept `entry`, after the documents in `all` that `entry` refers
 /// to.
-async fn check(client: &Client, entry: &Entry, all: &[Entry]) -> Result<(), Failure> {
+async fn check(
+    client: &AdminClient,
+    entry: &DocumentEntry,
+    all: &[DocumentEntry],
+) -> Result<(), CommandError> {
     let used = references(&entry.resource);
     let before = all.iter().filter(|other| used.contains(&(other.view.kind, &other.view.name)));
     let texts = before.chain([entry]).map(|included| match &included.resource {
         // With all its defaults, a large task could exceed the size limit.
-        Resource::Task(spec) => json!(Document::shortest(spec)).to_string(),
+        DocumentResource::Task(spec) => json!(EditableDocument::shortest(spec)).to_string(),
         other => json!(explained(other)).to_string(),
     });
 
@@ -65,16 +69,16 @@ async fn check(client: &Client, entry: &Entry, all: &[Entry]) -> Result<(), Fail
     client.call(&object, request, Admin::check_documents).await.map(drop)
 }
 
-async fn compare(client: &Client, entry: &mut Entry) -> Result<(), Failure> {
+async fn compare(client: &AdminClient, entry: &mut DocumentEntry) -> Result<(), CommandError> {
     let stored = match stored(client, &entry.resource).await {
-        Err(failure) if failure.exit == Exit::NotFound => None,
+        Err(failure) if failure.exit == ExitStatus::NotFound => None,
         stored => Some(stored?),
     };
     let new = redacted(entry.resource.clone());
     let view = &mut entry.view;
     let object = format!("{} {}", view.kind, view.name);
-    let text = |resource: &Resource| {
-        explained(resource).yaml().map_err(|error| Failure::failed(&object, error))
+    let text = |resource: &DocumentResource| {
+        explained(resource).yaml().map_err(|error| CommandError::failed(&object, error))
     };
     let before = stored.as_ref().map(text).transpose()?;
     let after = text(&new)?;
@@ -94,20 +98,23 @@ async fn compare(client: &Client, entry: &mut Entry) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn stored(client: &Client, resource: &Resource) -> Result<Resource, Failure> {
+async fn stored(
+    client: &AdminClient,
+    resource: &DocumentResource,
+) -> Result<DocumentResource, CommandError> {
     Ok(match resource {
-        Resource::Task(spec) => {
-            Resource::Task(required("spec", wait::get(client, spec.name()).await?.spec)?)
+        DocumentResource::Task(spec) => {
+            DocumentResource::Task(required("spec", wait::get(client, spec.name()).await?.spec)?)
         }
-        Resource::Connection(connection) => {
+        DocumentResource::Connection(connection) => {
             let registered = connection::get(client, &connection.name).await?;
-            Resource::Connection(required("connection", registered.connection)?)
+            DocumentResource::Connection(required("connection", registered.connection)?)
         }
-        Resource::Channel(channel) => {
+        DocumentResource::Channel(channel) => {
             let request = pb::GetChannelRequest { name: channel.name.to_string() };
             let object = format!("channel {}", channel.name);
             let registered = client.call(&object, request, Admin::get_channel).await?.channel;
-            Resource::Channel(required(
+            DocumentResource::Channel(required(
                 "channel",
                 registered.and_then(|registered| registered.channel),
             )?)
@@ -115,18 +122,20 @@ async fn stored(client: &Client, resource: &Resource) -> Result<Resource, Failur
     })
 }
 
-fn redacted(resource: Resource) -> Resource {
+fn redacted(resource: DocumentResource) -> DocumentResource {
     match resource {
-        Resource::Task(spec) => Resource::Task(spec.redacted()),
-        Resource::Connection(connection) => Resource::Connection(connection.redacted()),
-        Resource::Channel(channel) => Resource::Channel(channel.redacted()),
+        DocumentResource::Task(spec) => DocumentResource::Task(spec.redacted()),
+        DocumentResource::Connection(connection) => {
+            DocumentResource::Connection(connection.redacted())
+        }
+        DocumentResource::Channel(channel) => DocumentResource::Channel(channel.redacted()),
     }
 }
 
-fn explained(resource: &Resource) -> Explained {
+fn explained(resource: &DocumentResource) -> ExplainedDocument {
     match resource {
-        Resource::Task(spec) => spec.into(),
-        Resource::Connection(connection) => connection.into(),
-        Resource::Channel(channel) => channel.into(),
+        DocumentResource::Task(spec) => spec.into(),
+        DocumentResource::Connection(connection) => connection.into(),
+        DocumentResource::Channel(channel) => channel.into(),
     }
 }

@@ -3,27 +3,27 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use tidewire_client::{Admin, Client, Exit, Failure, request_id};
+use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::required;
 use tidewire_shared::{Remedy, TaskSpec};
 
-use super::documents::{Entry, existing_objects, references};
+use super::documents::{DocumentEntry, existing_objects, references};
 use crate::command::confirm;
 use crate::command::task::{self, WORK_TIMEOUT};
-use crate::output::apply::{AppliedView, Kind};
-use crate::output::{Format, warn};
+use crate::output::apply::{AppliedView, ObjectKind};
+use crate::output::{OutputFormat, warn};
 
 /// Returns the tasks, channels and connections that `entries` neither declare nor use. Each object
 /// comes before the objects that it may use.
 pub(super) async fn undeclared(
-    client: &Client,
+    client: &AdminClient,
     paths: &[PathBuf],
-    entries: &[Entry],
-) -> Result<Vec<AppliedView>, Failure> {
+    entries: &[DocumentEntry],
+) -> Result<Vec<AppliedView>, CommandError> {
     if !paths.iter().any(|path| path.is_dir()) {
         let reason = "would delete every task of the cluster that is not in these files";
-        return Err(Failure::invalid("--prune", reason)
+        return Err(CommandError::invalid("--prune", reason)
             .remedy("pass the directory with all documents of the cluster to -f"));
     }
     paths
@@ -34,12 +34,13 @@ pub(super) async fn undeclared(
     let used = entries.iter().flat_map(|entry| references(&entry.resource));
     let kept: BTreeSet<_> = declared.chain(used).collect();
     let tasks = task::all(client).await?.tasks;
-    for task in tasks.iter().filter(|task| !kept.contains(&(Kind::Task, task.name.as_str()))) {
+    for task in tasks.iter().filter(|task| !kept.contains(&(ObjectKind::Task, task.name.as_str())))
+    {
         check_not_renamed(task, &tasks, entries)?;
     }
     let others =
-        existing_objects(client).await?.into_iter().filter(|(kind, _)| *kind != Kind::Secret);
-    let existing = tasks.into_iter().map(|task| (Kind::Task, task.name)).chain(others);
+        existing_objects(client).await?.into_iter().filter(|(kind, _)| *kind != ObjectKind::Secret);
+    let existing = tasks.into_iter().map(|task| (ObjectKind::Task, task.name)).chain(others);
     let undeclared = existing.filter(|(kind, name)| !kept.contains(&(*kind, name.as_str())));
     Ok(undeclared.map(|(kind, name)| AppliedView::skipped(kind, name)).collect())
 }
@@ -49,8 +50,8 @@ pub(super) async fn undeclared(
 fn check_not_renamed(
     task: &pb::Task,
     tasks: &[pb::Task],
-    entries: &[Entry],
-) -> Result<(), Failure> {
+    entries: &[DocumentEntry],
+) -> Result<(), CommandError> {
     let has_run = |task: &pb::Task| task.shards.iter().any(|shard| shard.epoch > 0);
     if !has_run(task) {
         return Ok(());
@@ -67,28 +68,28 @@ fn check_not_renamed(
         "appears to have the name {name} in {location} now, and pruning it would lose its position"
     );
     let delete = Remedy::run("start over", format!("tidewire task delete {}", task.name));
-    Err(Failure::refused(format!("task {}", task.name), reason)
+    Err(CommandError::refused(format!("task {}", task.name), reason)
         .remedy(Remedy::rename(&task.name, name).or(delete)))
 }
 
 /// Fails if `directory` has a visible subdirectory that is not among the `given` paths.
 /// Subdirectories are not read, so `--prune` would delete whatever they declare.
-fn check_subdirectories(directory: &Path, given: &[PathBuf]) -> Result<(), Failure> {
-    let unreadable = |error| Failure::invalid(directory.display().to_string(), error);
+fn check_subdirectories(directory: &Path, given: &[PathBuf]) -> Result<(), CommandError> {
+    let unreadable = |error| CommandError::invalid(directory.display().to_string(), error);
     for entry in directory.read_dir().map_err(unreadable)? {
         let entry = entry.map_err(unreadable)?;
         let is_hidden = entry.file_name().to_string_lossy().starts_with('.');
         let path = entry.path();
         if path.is_dir() && !is_hidden && !given.contains(&path) {
             let reason = "is a subdirectory, so --prune would delete whatever it declares";
-            return Err(Failure::invalid(path.display().to_string(), reason)
+            return Err(CommandError::invalid(path.display().to_string(), reason)
                 .remedy("pass it to -f as well, or move it elsewhere"));
         }
     }
     Ok(())
 }
 
-pub(super) fn confirm(undeclared: &[AppliedView]) -> Result<(), Failure> {
+pub(super) fn confirm(undeclared: &[AppliedView]) -> Result<(), CommandError> {
     if undeclared.is_empty() {
         return Ok(());
     }
@@ -100,16 +101,16 @@ pub(super) fn confirm(undeclared: &[AppliedView]) -> Result<(), Failure> {
 
 /// Deletes the objects in order, up to the first error.
 pub(super) async fn delete(
-    client: &Client,
+    client: &AdminClient,
     undeclared: &mut [AppliedView],
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let client = client.with_default_timeout(WORK_TIMEOUT);
     for view in undeclared {
         let result = delete_one(&client, view, format).await;
         view.outcome = match &result {
             Ok(()) => "deleted",
-            Err(failure) if failure.exit == Exit::Unreachable => "unknown",
+            Err(failure) if failure.exit == ExitStatus::Unreachable => "unknown",
             Err(_) => "failed",
         }
         .into();
@@ -118,26 +119,30 @@ pub(super) async fn delete(
     Ok(())
 }
 
-async fn delete_one(client: &Client, view: &AppliedView, format: Format) -> Result<(), Failure> {
+async fn delete_one(
+    client: &AdminClient,
+    view: &AppliedView,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let object = format!("{} {}", view.kind, view.name);
     let request_id = request_id();
     let name = view.name.clone();
     match view.kind {
-        Kind::Task => {
+        ObjectKind::Task => {
             let request = pb::TaskRequest { request_id, name, waive: None };
             let left = client.call(&object, request, Admin::delete_task).await?.left;
             left.iter()
                 .for_each(|leftover| warn(format, &format!("{object} left behind {leftover}")));
             Ok(())
         }
-        Kind::Channel => {
+        ObjectKind::Channel => {
             let request = pb::ChannelRequest { request_id, name };
             client.call(&object, request, Admin::delete_channel).await.map(drop)
         }
-        Kind::Connection => {
+        ObjectKind::Connection => {
             let request = pb::ConnectionRequest { request_id, name };
             client.call(&object, request, Admin::delete_connection).await.map(drop)
         }
-        Kind::Secret => unreachable!("`undeclared` returns no secrets"),
+        ObjectKind::Secret => unreachable!("`undeclared` returns no secrets"),
     }
 }

@@ -7,13 +7,13 @@ use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 
-use super::plan::Member;
+use super::plan::DevMember;
 
 /// A coordinator or node process, which may have exited.
 #[derive(Serialize)]
-pub(super) struct Child {
+pub(super) struct DevProcess {
     pub(super) name: String,
     pub(super) pid: u32,
     pub(super) http: String,
@@ -30,12 +30,12 @@ pub(super) struct Child {
     ended: bool,
 }
 
-impl Child {
+impl DevProcess {
     /// Starts `member` and stores the child's PID in `member`. The child exits when its stdin pipe
     /// closes, so it cannot outlive this process.
-    pub(super) fn start(member: &mut Member) -> Result<Self, Failure> {
+    pub(super) fn start(member: &mut DevMember) -> Result<Self, CommandError> {
         let spawn_error = |error: std::io::Error| {
-            Failure::failed(member.name.clone(), error)
+            CommandError::failed(member.name.clone(), error)
                 .remedy(format!("check {}", member.log.display()))
         };
 
@@ -44,7 +44,7 @@ impl Child {
         let (program, arguments) = member
             .command
             .split_first()
-            .ok_or_else(|| Failure::failed(member.name.clone(), "has no command"))?;
+            .ok_or_else(|| CommandError::failed(member.name.clone(), "has no command"))?;
 
         let process = tokio::process::Command::new(program)
             .args(arguments)
@@ -83,14 +83,14 @@ impl Child {
     }
 
     /// Returns an error with the last log lines if the child exited during cluster startup.
-    pub(super) fn startup_failure(&mut self) -> Option<Failure> {
+    pub(super) fn startup_failure(&mut self) -> Option<CommandError> {
         let status = self.take_exit_status()?;
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<_> = log.lines().collect();
         let last = lines.get(lines.len().saturating_sub(3)..).unwrap_or_default().join("\n       ");
         let reason = format!("exited before the cluster was up: {status}\n       {last}");
         Some(
-            Failure::failed(self.name.clone(), reason)
+            CommandError::failed(self.name.clone(), reason)
                 .remedy(format!("see {}", self.log.display())),
         )
     }

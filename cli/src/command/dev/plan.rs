@@ -4,29 +4,29 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 use tidewire_shared::Remedy;
-use tidewire_tls::Role;
+use tidewire_tls::CertificateRole;
 
-use super::credentials::Credentials;
+use super::credentials::DevCredentials;
 use crate::args::server::DevArgs;
 use crate::cert_dir::SECRET_KEY;
 use crate::private_file;
 
 /// The cluster layout. Saved in `DIR/dev.json` so that a killed child can be restarted manually.
 #[derive(Debug, Serialize)]
-pub(super) struct Plan {
+pub(super) struct DevPlan {
     pub(super) endpoints: Vec<String>,
     pub(super) dir: PathBuf,
-    pub(super) coordinators: Vec<Member>,
-    pub(super) nodes: Vec<Member>,
+    pub(super) coordinators: Vec<DevMember>,
+    pub(super) nodes: Vec<DevMember>,
     #[serde(skip)]
-    pub(super) credentials: Option<Credentials>,
+    pub(super) credentials: Option<DevCredentials>,
 }
 
 /// One process of the cluster.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Member {
+pub(super) struct DevMember {
     pub(super) name: String,
     /// Program and arguments.
     pub(super) command: Vec<String>,
@@ -40,20 +40,21 @@ pub(super) struct Member {
     pub(super) is_node: bool,
 }
 
-impl Plan {
+impl DevPlan {
     /// Chooses the ports, and creates the keys and certificates in `dir`.
-    pub(super) fn new(args: &DevArgs, dir: &Path) -> Result<Self, Failure> {
-        let program = std::env::current_exe().map_err(|error| Failure::failed("program", error))?;
+    pub(super) fn new(args: &DevArgs, dir: &Path) -> Result<Self, CommandError> {
+        let program =
+            std::env::current_exe().map_err(|error| CommandError::failed("program", error))?;
         let mut ports = Ports::default();
         let addresses = ports.reserve("--port", args.port, args.coordinators)?;
         let http = ports.reserve("--http-port", args.http_port, args.coordinators + args.nodes)?;
         let (coordinator_http, node_http) = http.split_at(addresses.len());
 
         tidewire_coordinator::create_key_file(&dir.join(SECRET_KEY))?;
-        let credentials = Credentials::open(dir, args.secure)?;
+        let credentials = DevCredentials::open(dir, args.secure)?;
 
-        let member = |role: Role, name: String, http: &str, flags: &[&str]| {
-            let is_node = role == Role::Node;
+        let member = |role: CertificateRole, name: String, http: &str, flags: &[&str]| {
+            let is_node = role == CertificateRole::Node;
             let mut command = vec![program.display().to_string(), role.to_string()];
             let flags = [&["--name", &name], flags, &["--http-listen", http, "--allow-drills"]];
             command.extend(flags.concat().into_iter().map(str::to_owned));
@@ -63,7 +64,7 @@ impl Plan {
             command.extend_from_slice(if is_node { &args.node_arg } else { &args.coordinator_arg });
             let log = dir.join(format!("{name}.log"));
             let http = format!("http://{http}");
-            Ok(Member { name, command, log, http, pid: 0, is_node })
+            Ok(DevMember { name, command, log, http, pid: 0, is_node })
         };
 
         let scheme = if credentials.is_some() { "https" } else { "http" };
@@ -82,13 +83,13 @@ impl Plan {
                 ["--bootstrap-wait", "0s"],
                 ["--secret-key-file", &key],
             ];
-            member(Role::Coordinator, name, http, flags.as_flattened())
+            member(CertificateRole::Coordinator, name, http, flags.as_flattened())
         });
-        let coordinators = coordinators.collect::<Result<_, Failure>>()?;
+        let coordinators = coordinators.collect::<Result<_, CommandError>>()?;
 
         let nodes = (1_u16..).zip(node_http).map(|(number, http)| {
             let flags = ["--coordinators", &endpoints.join(","), "--drain", "5s"];
-            member(Role::Node, format!("node-{number}"), http, &flags)
+            member(CertificateRole::Node, format!("node-{number}"), http, &flags)
         });
         let nodes = nodes.collect::<Result<_, _>>()?;
 
@@ -96,14 +97,14 @@ impl Plan {
     }
 
     /// Returns all processes in startup order.
-    pub(super) fn members(&mut self) -> impl Iterator<Item = &mut Member> {
+    pub(super) fn members(&mut self) -> impl Iterator<Item = &mut DevMember> {
         self.coordinators.iter_mut().chain(&mut self.nodes)
     }
 
     /// Writes `DIR/dev.json`.
-    pub(super) fn save(&self) -> Result<(), Failure> {
+    pub(super) fn save(&self) -> Result<(), CommandError> {
         let text = serde_json::to_string_pretty(self)
-            .map_err(|error| Failure::failed("dev.json", error))?;
+            .map_err(|error| CommandError::failed("dev.json", error))?;
         private_file::replace(&self.dir.join("dev.json"), text)
     }
 }
@@ -114,11 +115,11 @@ struct Ports(Vec<TcpListener>);
 
 impl Ports {
     /// Returns `count` addresses with consecutive ports from `first`, or any ports if `first` is 0.
-    fn reserve(&mut self, flag: &str, first: u16, count: u16) -> Result<Vec<String>, Failure> {
+    fn reserve(&mut self, flag: &str, first: u16, count: u16) -> Result<Vec<String>, CommandError> {
         let bind = |offset| {
             let port = if first == 0 { 0 } else { first.saturating_add(offset) };
             let unavailable = |error| {
-                Failure::failed(format!("port {port}"), error).remedy(
+                CommandError::failed(format!("port {port}"), error).remedy(
                     Remedy::from(
                         "stop the other `tidewire dev` or `tidewire run` if one is running",
                     )
@@ -139,11 +140,11 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::{Args, Command};
+    use crate::args::{Args, CliCommand};
 
     fn args(port: u16) -> DevArgs {
         let argv = ["tidewire", "dev", "--port", &port.to_string()];
-        let Command::Dev(args) = Args::parse_from(argv).command else { panic!() };
+        let CliCommand::Dev(args) = Args::parse_from(argv).command else { panic!() };
         args
     }
 
@@ -151,9 +152,9 @@ mod tests {
     fn secure_directory_keeps_its_ca_and_token() {
         let dir = tempfile::tempdir().unwrap();
         let start = |secure| {
-            let plan = Plan::new(&DevArgs { secure, ..args(0) }, dir.path()).unwrap();
+            let plan = DevPlan::new(&DevArgs { secure, ..args(0) }, dir.path()).unwrap();
             let saved = serde_json::to_string(&plan).unwrap();
-            let Credentials { ca, token, .. } = plan.credentials.unwrap();
+            let DevCredentials { ca, token, .. } = plan.credentials.unwrap();
             assert!(saved.contains("https://") && !saved.contains(token.expose()));
             (std::fs::read(ca).unwrap(), token.expose().to_owned())
         };
@@ -165,7 +166,7 @@ mod tests {
     #[test]
     fn plan_lists_a_standalone_command_per_process() {
         let dir = tempfile::tempdir().unwrap();
-        let mut plan = Plan::new(&args(0), dir.path()).expect("a plan");
+        let mut plan = DevPlan::new(&args(0), dir.path()).expect("a plan");
         let names: Vec<_> = plan.members().map(|member| member.name.as_str()).collect();
         assert_eq!(names, ["c1", "c2", "c3", "node-1", "node-2"]);
         let started = plan.coordinators[1].command.join(" ");
@@ -180,7 +181,7 @@ mod tests {
     fn error_names_port_in_use() {
         let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = taken.local_addr().expect("an address").port();
-        let failure = Plan::new(&args(port), Path::new("/data")).expect_err("it is taken");
+        let failure = DevPlan::new(&args(port), Path::new("/data")).expect_err("it is taken");
         assert_eq!(failure.object, format!("port {port}"));
     }
 }

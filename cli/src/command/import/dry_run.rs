@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use tidewire_client::{Admin, Client, Exit, Failure};
-use tidewire_import::{Connector, Import};
+use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus};
+use tidewire_import::{ConnectorIdentity, Import};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::required;
@@ -13,7 +13,7 @@ use tidewire_shared::{Remedy, TaskSpec};
 
 use crate::command::wait;
 use crate::output::precheck::{PrecheckView, precheck_table};
-use crate::output::{Format, print, progress};
+use crate::output::{OutputFormat, print, progress};
 
 /// The precheck item that fails while the connector streams from the slot. The takeover has already
 /// checked the slot itself.
@@ -28,11 +28,11 @@ struct Checked {
 /// Prechecks the imported tasks and prints the reports. `stores_secrets` is whether the takeover
 /// will store the secrets whose values the import has.
 pub(super) async fn check(
-    client: &Client,
+    client: &AdminClient,
     import: &Import,
     stores_secrets: bool,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let secrets = if stores_secrets { import.secrets.clone() } else { BTreeMap::new() };
     let mut checked = Vec::new();
     let mut failures = Vec::new();
@@ -40,7 +40,7 @@ pub(super) async fn check(
         let spec = task
             .document
             .spec(&secrets)
-            .map_err(|error| Failure::failed("the imported document", error))?;
+            .map_err(|error| CommandError::failed("the imported document", error))?;
         let name = spec.name().to_string();
         let object = format!("task {}", spec.name());
         check_name(client, &name, &object).await?;
@@ -49,13 +49,13 @@ pub(super) async fn check(
         let report = precheck(client, spec, &object).await?;
         if !report.passed() {
             let failure =
-                Failure { details: Box::default(), ..wait::precheck_failed(&object, &report) };
+                CommandError { details: Box::default(), ..wait::precheck_failed(&object, &report) };
             failures.push(failure.remedy("apply the fixes above, then run the dry run again"));
         }
 
-        if let Connector::Debezium { slot, drops_slot: true, .. } = &task.connector {
+        if let ConnectorIdentity::Debezium { slot, drops_slot: true, .. } = &task.connector {
             let reason = "is dropped when the connector stops, because of slot.drop.on.stop";
-            failures.push(Failure::refused(format!("slot {slot}"), reason).remedy(
+            failures.push(CommandError::refused(format!("slot {slot}"), reason).remedy(
                 "end the worker with SIGKILL instead of stopping the connector, and then take over",
             ));
         }
@@ -68,29 +68,30 @@ pub(super) async fn check(
         };
         checked.iter().map(table).collect::<Vec<_>>().join("\n\n")
     })?;
-    Failure::all(failures).map_or(Ok(()), Err)
+    CommandError::all(failures).map_or(Ok(()), Err)
 }
 
-async fn check_name(client: &Client, name: &str, object: &str) -> Result<(), Failure> {
+async fn check_name(client: &AdminClient, name: &str, object: &str) -> Result<(), CommandError> {
     let request = pb::GetTaskRequest { name: name.to_owned() };
     match client.call(object, request, Admin::get_task).await {
-        Ok(_) => {
-            Err(Failure::refused(object, "already exists, so the takeover could not create it")
-                .remedy(Remedy::run(
-                    "if the existing task was only a trial, delete it",
-                    format!("tidewire task delete {name}"),
-                )))
-        }
-        Err(failure) if failure.exit == Exit::NotFound => Ok(()),
+        Ok(_) => Err(CommandError::refused(
+            object,
+            "already exists, so the takeover could not create it",
+        )
+        .remedy(Remedy::run(
+            "if the existing task was only a trial, delete it",
+            format!("tidewire task delete {name}"),
+        ))),
+        Err(failure) if failure.exit == ExitStatus::NotFound => Ok(()),
         Err(failure) => Err(failure),
     }
 }
 
 async fn precheck(
-    client: &Client,
+    client: &AdminClient,
     spec: TaskSpec,
     object: &str,
-) -> Result<PrecheckReport, Failure> {
+) -> Result<PrecheckReport, CommandError> {
     let request =
         pb::PrecheckTaskRequest { subject: Some(Subject::Spec(spec.into())), waive: None };
     let response = client.call(object, request, Admin::precheck_task).await?;

@@ -3,11 +3,11 @@
 
 use clap::ValueEnum as _;
 use serde_json::Value;
-use tidewire_delivery::facts::Release;
-use tidewire_document::edit::Document;
+use tidewire_delivery::facts::KafkaRelease;
+use tidewire_document::edit::EditableDocument;
 use tidewire_shared::documents::spec::ObjectRule;
 
-use crate::args::init::RecordFormat;
+use crate::args::init::RecordFormatArg;
 
 pub(super) const CDC: &str = "postgres_to_kafka";
 pub(super) const COPY: &str = "kafka_to_kafka";
@@ -26,7 +26,7 @@ const GROUPS_HINT: &str = "\
 
 /// What a document says about the tables of a database.
 #[derive(Default)]
-pub(super) struct Objects {
+pub(super) struct DocumentObjects {
     /// Names and patterns. Empty selects every schema.
     pub(super) tables: Vec<String>,
     /// Names and patterns of the tables to leave out.
@@ -35,10 +35,10 @@ pub(super) struct Objects {
     pub(super) publication: Option<String>,
 }
 
-impl Objects {
+impl DocumentObjects {
     /// Writes the tables, the topic names and the publication into `document`. `prefix` precedes
     /// each topic name, and includes its separator.
-    pub(super) fn write(&self, document: &mut Document, prefix: &str) {
+    pub(super) fn write(&self, document: &mut EditableDocument, prefix: &str) {
         match self.tables.as_slice() {
             [] => document.set("objects[0].tables", ["*.*"]),
             tables => document.set("objects[0].tables", tables),
@@ -53,21 +53,21 @@ impl Objects {
     }
 }
 
-pub(super) fn begin(kind: &str, name: &str, source: Value, target: Value) -> Document {
-    let mut document = Document::new(kind);
+pub(super) fn begin(kind: &str, name: &str, source: Value, target: Value) -> EditableDocument {
+    let mut document = EditableDocument::new(kind);
     document.set("name", name);
     document.set("source", source);
     document.set("target", target);
     document
 }
 
-pub(super) fn set_format(document: &mut Document, format: RecordFormat) {
+pub(super) fn set_format(document: &mut EditableDocument, format: RecordFormatArg) {
     let keyword = format.to_possible_value().expect("no format is hidden");
     document.choose("format.type", keyword.get_name());
 }
 
 /// Makes a copy select all topics. `topics` lists the topics that the source has now.
-pub(super) fn set_topics(document: &mut Document, topics: &[String], prefix: &str) {
+pub(super) fn set_topics(document: &mut EditableDocument, topics: &[String], prefix: &str) {
     document.remove("topics");
     document.add_all_topics(topics);
     document.choose("topics[0].rename", format!("{prefix}{{topic}}"));
@@ -75,8 +75,11 @@ pub(super) fn set_topics(document: &mut Document, topics: &[String], prefix: &st
 
 /// Limits the document to what the target's brokers support. Returns a warning for each feature
 /// that the task loses.
-pub(super) fn fit_to_release(document: &mut Document, release: Release) -> Vec<String> {
-    if release >= Release::V2_5 {
+pub(super) fn fit_to_release(
+    document: &mut EditableDocument,
+    release: KafkaRelease,
+) -> Vec<String> {
+    if release >= KafkaRelease::V2_5 {
         return Vec::new();
     }
 
@@ -94,7 +97,7 @@ pub(super) fn fit_to_release(document: &mut Document, release: Release) -> Vec<S
         "existing rows are not delivered, because snapshots and repairs need exactly_once".into(),
     );
     lines.push("an update omits its unchanged large values, so topics are not compacted".into());
-    if release == Release::V0_10 {
+    if release == KafkaRelease::V0_10 {
         document.set("onBadRecord", "stop");
         document.set("limits.recordBytes", "800KiB");
         document.set("target.createTopics.raiseSizeLimit", false);
@@ -106,7 +109,7 @@ pub(super) fn fit_to_release(document: &mut Document, release: Release) -> Vec<S
 }
 
 /// Returns the text that the command prints.
-pub(super) fn text(document: &Document) -> String {
+pub(super) fn text(document: &EditableDocument) -> String {
     let hint = if document.kind() == COPY { GROUPS_HINT } else { "" };
     format!("{HEADER}{}{hint}", document.yaml())
 }
@@ -129,40 +132,40 @@ mod tests {
 
     use super::*;
 
-    fn postgres(objects: &Objects) -> Document {
+    fn postgres(objects: &DocumentObjects) -> EditableDocument {
         let source = json!({"url": "postgres://u@db1/shop", "password": {"env": "PGPASSWORD"}});
         let mut document =
             begin(CDC, &task_name("My Shop"), source, json!({"brokers": ["k1:9092"]}));
         objects.write(&mut document, "");
-        set_format(&mut document, RecordFormat::default());
+        set_format(&mut document, RecordFormatArg::default());
         document
     }
 
-    fn spec(document: &Document) -> TaskSpec {
+    fn spec(document: &EditableDocument) -> TaskSpec {
         super::super::parse(document).unwrap()
     }
 
     #[test]
     fn plain_database_takes_twelve_lines() {
-        let text = text(&postgres(&Objects::default()));
+        let text = text(&postgres(&DocumentObjects::default()));
         assert_eq!(text.lines().count(), 12, "{text}");
     }
 
     #[test]
     fn old_brokers_get_valid_documents_without_transactions() {
         for (release, delivery) in [
-            (Release::V0_10, Delivery::AtLeastOnce),
-            (Release::V1_0, Delivery::AtLeastOnce),
-            (Release::V2_3, Delivery::AtLeastOnce),
-            (Release::V2_5, Delivery::ExactlyOnce),
+            (KafkaRelease::V0_10, Delivery::AtLeastOnce),
+            (KafkaRelease::V1_0, Delivery::AtLeastOnce),
+            (KafkaRelease::V2_3, Delivery::AtLeastOnce),
+            (KafkaRelease::V2_5, Delivery::ExactlyOnce),
         ] {
             let mut copy = begin(COPY, "copy", json!({"brokers": "a"}), json!({"brokers": "b"}));
             set_topics(&mut copy, &[], "dr.");
             fit_to_release(&mut copy, release);
             assert_eq!(spec(&copy).delivery(), delivery);
 
-            for format in RecordFormat::value_variants() {
-                let mut document = postgres(&Objects::default());
+            for format in RecordFormatArg::value_variants() {
+                let mut document = postgres(&DocumentObjects::default());
                 set_format(&mut document, *format);
                 fit_to_release(&mut document, release);
                 assert_eq!(spec(&document).delivery(), delivery);
@@ -173,7 +176,7 @@ mod tests {
     #[test]
     fn requested_tables_and_their_database_keep_their_names_in_topics() {
         let tables = vec!["public.商品".to_owned(), "public.库存".to_owned()];
-        let spec = spec(&postgres(&Objects { tables, ..Objects::default() }));
+        let spec = spec(&postgres(&DocumentObjects { tables, ..DocumentObjects::default() }));
 
         let rule = &spec.as_postgres().unwrap().objects[0];
         let topics: Vec<_> =
@@ -183,8 +186,8 @@ mod tests {
 
     #[test]
     fn every_format_gives_a_valid_document_of_that_format() {
-        for format in RecordFormat::value_variants() {
-            let mut document = postgres(&Objects::default());
+        for format in RecordFormatArg::value_variants() {
+            let mut document = postgres(&DocumentObjects::default());
             set_format(&mut document, *format);
             let kind = spec(&document).as_postgres().unwrap().format.kind;
             assert_eq!(json!(kind), format.to_possible_value().unwrap().get_name());
@@ -195,7 +198,7 @@ mod tests {
     fn names_stay_text() {
         for name in ["it's", "a: b #c", "x]\"", "*", "a, b", "{c}"] {
             let exclude = vec![format!("public.{}", tidewire_document::quote_identifier(name))];
-            let spec = spec(&postgres(&Objects { exclude, ..Objects::default() }));
+            let spec = spec(&postgres(&DocumentObjects { exclude, ..DocumentObjects::default() }));
             assert_eq!(spec.as_postgres().unwrap().objects[0].exclude[0].table.to_string(), name);
             assert_eq!(spec.name().as_str(), "my-shop");
         }

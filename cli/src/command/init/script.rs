@@ -1,7 +1,7 @@
 //! The SQL script that `tidewire init` prints.
 
 use serde_json::{Value, json};
-use tidewire_cdc::checks::setup::Statement;
+use tidewire_cdc::checks::setup::SetupStatement;
 use tidewire_shared::Remedy;
 use tidewire_shared::errors::printable::printable_sql;
 use tidewire_shared::status::precheck::{CheckResult, PrecheckReport};
@@ -12,14 +12,14 @@ const ITEMS: [&str; 3] = ["source_account", "tables_exist", "publication"];
 
 /// What an administrator has to run before the task can start, and may run to add further tables.
 #[derive(Default)]
-pub(super) struct Script {
-    pub(super) required: Vec<Statement>,
-    pub(super) optional: Vec<Statement>,
+pub(super) struct SetupScript {
+    pub(super) required: Vec<SetupStatement>,
+    pub(super) optional: Vec<SetupStatement>,
     /// The advice that the precheck's remedy offers as an alternative to running the script.
     pub(super) alternative: &'static str,
 }
 
-impl Script {
+impl SetupScript {
     pub(super) fn required_json(&self) -> Value {
         self.required.iter().map(|statement| statement.sql.as_str()).collect()
     }
@@ -80,7 +80,7 @@ fn comment(sql: &str) -> String {
 }
 
 /// Puts a comment before each run of statements that have the same cost.
-fn with_costs(statements: &[Statement], write: fn(&str) -> String) -> Vec<String> {
+fn with_costs(statements: &[SetupStatement], write: fn(&str) -> String) -> Vec<String> {
     let mut lines = Vec::new();
     for run in statements.chunk_by(|a, b| a.cost == b.cost) {
         lines.extend(run[0].cost.as_ref().map(|cost| format!("-- Cost: {cost}.")));

@@ -2,33 +2,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_cdc::checks::setup::{Inventory, Plan};
+use tidewire_cdc::checks::setup::{DatabaseInventory, SetupPlan};
 use tidewire_cdc::tables::objects::ExcludedPartitions;
 use tidewire_document::quote_identifier;
 use tidewire_shared::documents::spec::{Managed, MatchError, ObjectRule, PostgresTask};
 
-use super::document::Objects;
+use super::document::DocumentObjects;
 
 /// Parts of the names of columns that consumers should probably not get.
 const SECRET_WORDS: [&str; 6] = ["password", "passwd", "secret", "token", "apikey", "privatekey"];
 
 /// The tables that a task will replicate, and the tables that it leaves out.
-pub(super) struct Selection<'a> {
-    pub(super) plan: Plan<'a>,
-    pub(super) objects: Objects,
+pub(super) struct SelectedTables<'a> {
+    pub(super) plan: SetupPlan<'a>,
+    pub(super) objects: DocumentObjects,
     /// Maps each automatically excluded table or schema pattern to the PostgreSQL extension that
     /// owns it.
     pub(super) of_extensions: BTreeMap<String, &'a str>,
 }
 
-impl<'a> Selection<'a> {
+impl<'a> SelectedTables<'a> {
     /// Selects the tables from `inventory`. `objects` holds the values of the flags, and `task` is
     /// the document built from them. If no publication is given and the role would have to become a
     /// superuser or the tables' owner to publish them, the task uses a publication named
     /// `proposed`, which an administrator creates.
     pub(super) fn new(
-        inventory: &'a Inventory,
-        mut objects: Objects,
+        inventory: &'a DatabaseInventory,
+        mut objects: DocumentObjects,
         task: &PostgresTask,
         proposed: String,
     ) -> Result<Self, MatchError> {

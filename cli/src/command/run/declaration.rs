@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus};
 use tidewire_proto::admin::v1::DeclareFilesRequest;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The leader's answer to the request with this `read_at_ms`.
-type Answer = Option<(i64, Result<(), Failure>)>;
+type Answer = Option<(i64, Result<(), CommandError>)>;
 
 /// A handle to the background task that sends the `DeclareFiles` requests. With a single sender, an
 /// older request never overtakes a newer one.
@@ -21,7 +21,7 @@ pub(super) struct Declaration {
 }
 
 impl Declaration {
-    pub(super) fn new(client: Client) -> Self {
+    pub(super) fn new(client: AdminClient) -> Self {
         let (request, requests) = watch::channel(None);
         let (answers, answer) = watch::channel(None);
         tokio::spawn(repeat(client, requests, answers));
@@ -33,7 +33,7 @@ impl Declaration {
     }
 
     /// Waits until the leader has accepted or refused the files that were read at `read_at_ms`.
-    pub(super) async fn answer(&mut self, read_at_ms: i64) -> Result<(), Failure> {
+    pub(super) async fn answer(&mut self, read_at_ms: i64) -> Result<(), CommandError> {
         loop {
             if let Some((at_ms, result)) = self.answer.borrow_and_update().clone()
                 && at_ms == read_at_ms
@@ -42,7 +42,7 @@ impl Declaration {
             }
             let changed = self.answer.changed().await;
             changed.map_err(|error| {
-                Failure::failed("files", error).remedy("see the log, and restart")
+                CommandError::failed("files", error).remedy("see the log, and restart")
             })?;
         }
     }
@@ -51,7 +51,7 @@ impl Declaration {
 /// Sends the latest request whenever it changes and after each `REPEAT_INTERVAL`, until the
 /// `Declaration` is dropped.
 async fn repeat(
-    client: Client,
+    client: AdminClient,
     mut requests: watch::Receiver<Option<DeclareFilesRequest>>,
     answers: watch::Sender<Answer>,
 ) {
@@ -59,7 +59,7 @@ async fn repeat(
         let Some(request) = requests.borrow_and_update().clone() else { continue };
         let read_at_ms = request.read_at_ms;
         match client.call("files", request, Admin::declare_files).await {
-            Err(failure) if failure.exit == Exit::Unreachable => {}
+            Err(failure) if failure.exit == ExitStatus::Unreachable => {}
             result => drop(answers.send_replace(Some((read_at_ms, result.map(drop))))),
         }
     }

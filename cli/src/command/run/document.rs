@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::required;
@@ -10,18 +10,18 @@ use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{Desired, Fault, FaultKind, Phase, Remedy, TaskSpec};
 
 use crate::args::apply::WaiveArgs;
-use crate::command::apply::{self, Entry};
+use crate::command::apply::{self, DocumentEntry};
 use crate::command::task::WORK_TIMEOUT;
 use crate::command::task::change::{self, is_unstarted};
 use crate::command::wait;
-use crate::output::Format;
+use crate::output::OutputFormat;
 
 const COLUMNS_ITEM: &str = "column_types";
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-pub(super) struct Document {
-    pub(super) entry: Entry,
+pub(super) struct RunDocument {
+    pub(super) entry: DocumentEntry,
     state: State,
     /// The ID and the revision of the document's task, after the last attempt or change.
     seen: Option<(String, u64)>,
@@ -31,7 +31,7 @@ enum State {
     Due,
     Applied,
     Failed {
-        failure: Failure,
+        failure: CommandError,
         pause: Duration,
         retry_at: Instant,
     },
@@ -41,8 +41,8 @@ enum State {
     Deleted,
 }
 
-impl Document {
-    pub(super) fn new(entry: Entry) -> Self {
+impl RunDocument {
+    pub(super) fn new(entry: DocumentEntry) -> Self {
         Self { entry, state: State::Due, seen: None }
     }
 
@@ -52,7 +52,7 @@ impl Document {
         tasks.iter().find(|task| task.name == name && task.desired != Desired::Deleted.as_str())
     }
 
-    pub(super) fn failure(&self) -> Option<&Failure> {
+    pub(super) fn failure(&self) -> Option<&CommandError> {
         if let State::Failed { failure, .. } = &self.state { Some(failure) } else { None }
     }
 
@@ -112,11 +112,11 @@ impl Document {
     /// the same error.
     pub(super) async fn attempt(
         &mut self,
-        client: &Client,
+        client: &AdminClient,
         task: Option<&pb::Task>,
         waive: &WaiveArgs,
-        format: Format,
-    ) -> Option<Failure> {
+        format: OutputFormat,
+    ) -> Option<CommandError> {
         let result = Box::pin(self.apply(client, task, waive, format)).await;
         self.seen = self.entry.task.take().as_ref().or(task).map(identity);
         let Err(failure) = result else {
@@ -136,13 +136,14 @@ impl Document {
 
     async fn apply(
         &mut self,
-        client: &Client,
+        client: &AdminClient,
         task: Option<&pb::Task>,
         waive: &WaiveArgs,
-        format: Format,
-    ) -> Result<(), Failure> {
+        format: OutputFormat,
+    ) -> Result<(), CommandError> {
         apply::check_references(client, std::slice::from_ref(&self.entry)).await?;
-        let was_refused = self.failure().is_some_and(|failure| failure.exit != Exit::Unreachable);
+        let was_refused =
+            self.failure().is_some_and(|failure| failure.exit != ExitStatus::Unreachable);
         let is_held = task.and_then(|task| task.file.as_ref()).is_some_and(|file| file.is_held);
         if (was_refused || is_held)
             && let Some((spec, task)) = self.entry.spec().zip(task)
@@ -178,7 +179,11 @@ fn is_prechecking(task: &pb::Task) -> bool {
 }
 
 /// Prechecks a spec without applying it, so that a failure adds no revision to the task's history.
-async fn precheck(client: &Client, spec: &TaskSpec, waive: &WaiveArgs) -> Result<(), Failure> {
+async fn precheck(
+    client: &AdminClient,
+    spec: &TaskSpec,
+    waive: &WaiveArgs,
+) -> Result<(), CommandError> {
     let object = format!("task {}", spec.name());
     let subject = Some(Subject::Spec(spec.clone().into()));
     let request = pb::PrecheckTaskRequest { subject, waive: Some(waive.clone().into()) };
@@ -196,7 +201,7 @@ async fn precheck(client: &Client, spec: &TaskSpec, waive: &WaiveArgs) -> Result
 }
 
 /// Builds the error that says why the document at `location` is not applied.
-pub(super) fn unapplied(location: &str, failure: &Failure) -> Fault {
+pub(super) fn unapplied(location: &str, failure: &CommandError) -> Fault {
     let (message, remedy) = match failure.details.causes.as_slice() {
         [] => (failure.message.clone(), failure.remedy.clone()),
         causes => (

@@ -6,18 +6,18 @@ use std::net::{TcpListener, ToSocketAddrs};
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use tidewire_client::Failure;
-use tidewire_coordinator::{Config, create_key_file};
+use tidewire_client::CommandError;
+use tidewire_coordinator::{CoordinatorConfig, create_key_file};
 use tidewire_node::NodeConfig;
 use tidewire_shared::{NodeName, Period, Remedy};
-use tidewire_tls::TlsMode;
+use tidewire_tls::ClusterTlsMode;
 
 use super::POLL_INTERVAL;
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::args::run::RunArgs;
 use crate::cert_dir::SECRET_KEY;
 use crate::command::server::{enroll, settings_with_defaults};
-use crate::target::{DEFAULT_ENDPOINT, Target, variable};
+use crate::target::{ClusterTarget, DEFAULT_ENDPOINT, variable};
 use crate::{private_file, profile};
 
 const COORDINATOR_NAME: &str = "c1";
@@ -28,18 +28,18 @@ pub(crate) fn node_name() -> NodeName {
     "local".parse().expect("the name is valid")
 }
 
-pub(super) struct Members {
-    pub(super) coordinator: Config,
+pub(super) struct RunMembers {
+    pub(super) coordinator: CoordinatorConfig,
     pub(super) node: NodeConfig,
     /// How the process reaches its own coordinator.
-    pub(super) target: Target,
+    pub(super) target: ClusterTarget,
     /// The private files of the coordinator and the client. The node refuses to read them for a
     /// document's `{file: PATH}`.
     pub(super) private_files: Vec<PathBuf>,
 }
 
-impl Members {
-    pub(super) fn configure(args: &RunArgs, common: &Common) -> Result<Self, Failure> {
+impl RunMembers {
+    pub(super) fn configure(args: &RunArgs, common: &CommonArgs) -> Result<Self, CommandError> {
         let coordinator = coordinator(args)?;
         let target = target(&coordinator, common)?;
         if let Some(listen) = &args.console_listen {
@@ -55,7 +55,7 @@ impl Members {
         node.coordinators = target.urls();
         enroll::node(&mut node, None)?;
         if coordinator.tls.is_some() && node.tls.is_none() {
-            return Err(Failure::invalid(
+            return Err(CommandError::invalid(
                 "node",
                 "has no certificate, although the coordinator uses TLS",
             )
@@ -68,7 +68,7 @@ impl Members {
 
     /// Fails if the coordinator's address is in use. Otherwise the documents could reach another
     /// cluster at that address, before the coordinator fails to bind it.
-    pub(super) fn check_free(&self) -> Result<(), Failure> {
+    pub(super) fn check_free(&self) -> Result<(), CommandError> {
         let listen = &self.coordinator.listen;
         let Err(error) = TcpListener::bind(listen) else { return Ok(()) };
         let remedy = Remedy::from(
@@ -80,8 +80,11 @@ impl Members {
             "tidewire apply -f FILE --start",
         ))
         .or("choose another --listen and --data-dir");
-        Err(Failure::invalid(format!("address {listen}"), format_args!("cannot listen: {error}"))
-            .remedy(remedy))
+        Err(CommandError::invalid(
+            format!("address {listen}"),
+            format_args!("cannot listen: {error}"),
+        )
+        .remedy(remedy))
     }
 
     /// Waits while another process holds the address or the data directory. Returns whether it had
@@ -98,7 +101,7 @@ impl Members {
     }
 
     fn is_in_use(&self) -> bool {
-        let Config { listen, http_listen, .. } = &self.coordinator;
+        let CoordinatorConfig { listen, http_listen, .. } = &self.coordinator;
         let is_bound = |address: &String| {
             TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
         };
@@ -118,7 +121,7 @@ fn flags(args: &RunArgs, mut own: Value) -> Value {
     own
 }
 
-fn coordinator(args: &RunArgs) -> Result<Config, Failure> {
+fn coordinator(args: &RunArgs) -> Result<CoordinatorConfig, CommandError> {
     let data_dir = args.data_dir.as_ref().map(|dir| dir.to_string_lossy());
     let flags = flags(
         args,
@@ -130,11 +133,12 @@ fn coordinator(args: &RunArgs) -> Result<Config, Failure> {
         ("dataDir", json!(default_data_dir())),
     ];
     let file = args.coordinator_config.as_deref();
-    let mut config: Config = settings_with_defaults("coordinator", file, &flags, &defaults)?;
+    let mut config: CoordinatorConfig =
+        settings_with_defaults("coordinator", file, &flags, &defaults)?;
     config.bootstrap |= config.join.is_empty() && config.peers.is_empty();
     config.validate()?;
     enroll::coordinator(&mut config, None)?;
-    if config.tls.as_ref().is_none_or(|tls| tls.mode != TlsMode::Require) {
+    if config.tls.as_ref().is_none_or(|tls| tls.mode != ClusterTlsMode::Require) {
         check_loopback(&config.listen)?;
         // Do not wait for an existing cluster, because no other machine can reach a loopback
         // address.
@@ -152,8 +156,8 @@ fn default_data_dir() -> Option<String> {
     Some(state + "/tidewire")
 }
 
-fn check_loopback(listen: &str) -> Result<(), Failure> {
-    let invalid = |reason: String| Failure::invalid(format!("--listen {listen}"), reason);
+fn check_loopback(listen: &str) -> Result<(), CommandError> {
+    let invalid = |reason: String| CommandError::invalid(format!("--listen {listen}"), reason);
     let remedy = "use an address such as 127.0.0.1:7400";
     let addresses =
         listen.to_socket_addrs().map_err(|error| invalid(error.to_string()).remedy(remedy))?;
@@ -174,26 +178,38 @@ fn check_loopback(listen: &str) -> Result<(), Failure> {
 
 /// Fails if the console would listen on an address other than loopback. The console itself reports
 /// any other problem of the address.
-fn check_console(listen: &str) -> Result<(), Failure> {
+fn check_console(listen: &str) -> Result<(), CommandError> {
     if listen.to_socket_addrs().into_iter().flatten().all(|address| address.ip().is_loopback()) {
         return Ok(());
     }
-    Err(Failure::invalid(format!("--console-listen {listen}"), "is not a loopback address").remedy(
-        "forward the port with `ssh -L`, or run `tidewire console` as a process of its own",
-    ))
+    Err(CommandError::invalid(format!("--console-listen {listen}"), "is not a loopback address")
+        .remedy(
+            "forward the port with `ssh -L`, or run `tidewire console` as a process of its own",
+        ))
 }
 
-fn target(coordinator: &Config, common: &Common) -> Result<Target, Failure> {
+fn target(
+    coordinator: &CoordinatorConfig,
+    common: &CommonArgs,
+) -> Result<ClusterTarget, CommandError> {
     let endpoints = vec![coordinator.advertise.as_ref().unwrap_or(&coordinator.listen).clone()];
-    let Some(tls) = &coordinator.tls else { return Ok(Target { endpoints, ..Target::default() }) };
-    let Target { token, token_file, .. } =
+    let Some(tls) = &coordinator.tls else {
+        return Ok(ClusterTarget { endpoints, ..ClusterTarget::default() });
+    };
+    let ClusterTarget { token, token_file, .. } =
         profile::resolve(&common.target, common.profile.as_deref())?;
     if token.is_none() && token_file.is_none() {
-        return Err(Failure::invalid(
+        return Err(CommandError::invalid(
             "token",
             "is needed to apply documents to a coordinator with TLS",
         )
         .remedy("pass the admin.token of `tidewire cluster init` to --token-file"));
     }
-    Ok(Target { endpoints, ca: Some(tls.ca.clone()), token, token_file, ..Target::default() })
+    Ok(ClusterTarget {
+        endpoints,
+        ca: Some(tls.ca.clone()),
+        token,
+        token_file,
+        ..ClusterTarget::default()
+    })
 }

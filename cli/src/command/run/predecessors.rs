@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidewire_document::Resource;
+use tidewire_document::DocumentResource;
 use tidewire_node::standalone::{self, FoundTask};
 use tidewire_shared::documents::connection::Endpoint;
 use tidewire_shared::documents::spec::Delivery;
@@ -12,24 +12,24 @@ use tidewire_shared::{
 };
 
 use crate::args::run::RunArgs;
-use crate::command::apply::Entry;
+use crate::command::apply::DocumentEntry;
 
 const WAIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the tasks in a form that depends on no other document. Applying the documents afterwards
 /// restores their references. Omits a task that needs a stored secret, which a new cluster does not
 /// have.
-pub(super) fn specs(entries: &[Entry]) -> Vec<TaskSpec> {
+pub(super) fn specs(entries: &[DocumentEntry]) -> Vec<TaskSpec> {
     let endpoint = |name: Option<&ConnectionName>| {
         entries.iter().find_map(|entry| match &entry.resource {
-            Resource::Connection(connection) if Some(&connection.name) == name => {
+            DocumentResource::Connection(connection) if Some(&connection.name) == name => {
                 Some(&connection.endpoint)
             }
             _ => None,
         })
     };
 
-    let standalone = |entry: &Entry| {
+    let standalone = |entry: &DocumentEntry| {
         let spec = entry.spec()?;
         let mut filled = spec.clone();
         match (&mut filled, endpoint(spec.source_connection())) {
@@ -59,15 +59,15 @@ pub(super) fn specs(entries: &[Entry]) -> Vec<TaskSpec> {
 }
 
 /// The search for the position records of each task.
-pub(super) struct Search {
+pub(super) struct PredecessorSearch {
     specs: Vec<TaskSpec>,
     node: NodeName,
     waits_for_stop: bool,
     is_source_moved: bool,
 }
 
-impl Search {
-    pub(super) fn new(entries: &[Entry], node: NodeName, args: &RunArgs) -> Self {
+impl PredecessorSearch {
+    pub(super) fn new(entries: &[DocumentEntry], node: NodeName, args: &RunArgs) -> Self {
         let specs = specs(entries);
         Self { specs, node, waits_for_stop: args.wait_for_stop, is_source_moved: args.source_moved }
     }

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use tidewire_client::node::is_absent;
-use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
 use tidewire_shared::{ClusterId, Desired, Fault, NodeName, Remedy};
@@ -12,15 +12,15 @@ use tokio::signal::unix::Signal;
 use tokio::time::sleep;
 
 use super::declaration::Declaration;
-use super::document::{Document, unapplied};
-use super::heartbeats::Heartbeats;
+use super::document::{RunDocument, unapplied};
+use super::heartbeats::ProcessHeartbeats;
 use super::slots::SlotSearch;
 use super::{POLL_INTERVAL, load, predecessors, waivers};
 use crate::args::run::RunArgs;
-use crate::command::apply::Entry;
+use crate::command::apply::DocumentEntry;
 use crate::command::task;
 use crate::command::task::change::is_unstarted;
-use crate::output::{self, Format};
+use crate::output::{self, OutputFormat};
 use crate::systemd;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,17 +29,17 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Reconciler<'a> {
-    client: &'a Client,
+    client: &'a AdminClient,
     args: &'a RunArgs,
-    format: Format,
+    format: OutputFormat,
     cluster: ClusterId,
     node: NodeName,
-    documents: Vec<Document>,
+    documents: Vec<RunDocument>,
     read_at_ms: i64,
     /// Why the last reload has changed nothing.
     invalid_file: Option<Fault>,
     declaration: Declaration,
-    heartbeats: Heartbeats,
+    heartbeats: ProcessHeartbeats,
     slots: SlotSearch,
     /// Whether every document has had its first attempt since the process started.
     is_ready: bool,
@@ -49,13 +49,13 @@ impl<'a> Reconciler<'a> {
     /// Does what has to precede the start of the node: declares the tasks, and applies the other
     /// documents.
     pub(super) async fn prepare(
-        client: &'a Client,
+        client: &'a AdminClient,
         cluster: &pb::ClusterStatusResponse,
         node: NodeName,
-        entries: Vec<Entry>,
+        entries: Vec<DocumentEntry>,
         args: &'a RunArgs,
-        format: Format,
-    ) -> Result<Self, Failure> {
+        format: OutputFormat,
+    ) -> Result<Self, CommandError> {
         let mut this = Self {
             client,
             args,
@@ -66,7 +66,7 @@ impl<'a> Reconciler<'a> {
             read_at_ms: 0,
             invalid_file: None,
             declaration: Declaration::new(client.clone()),
-            heartbeats: Heartbeats::default(),
+            heartbeats: ProcessHeartbeats::default(),
             slots: SlotSearch::default(),
             is_ready: false,
         };
@@ -88,7 +88,7 @@ impl<'a> Reconciler<'a> {
 
     /// Keeps the documents applied, and reads the files again after each SIGHUP. Returns only if no
     /// task can run after the first attempt to apply them.
-    pub(super) async fn run(&mut self, mut hangups: Signal, console_url: &str) -> Failure {
+    pub(super) async fn run(&mut self, mut hangups: Signal, console_url: &str) -> CommandError {
         loop {
             tokio::select! {
                 biased;
@@ -119,11 +119,11 @@ impl<'a> Reconciler<'a> {
         }
     }
 
-    fn adopt(&mut self, entries: Vec<Entry>) {
+    fn adopt(&mut self, entries: Vec<DocumentEntry>) {
         let specs = predecessors::specs(&entries);
         self.heartbeats.add(&specs, &self.cluster, &self.node);
         self.slots.restart(specs);
-        self.documents = entries.into_iter().map(Document::new).collect();
+        self.documents = entries.into_iter().map(RunDocument::new).collect();
         self.read_at_ms = jiff::Timestamp::now().as_millisecond().max(self.read_at_ms + 1);
         self.invalid_file = None;
         self.declare();
@@ -151,7 +151,7 @@ impl<'a> Reconciler<'a> {
         });
     }
 
-    async fn reconcile(&mut self, console_url: &str) -> Failure {
+    async fn reconcile(&mut self, console_url: &str) -> CommandError {
         self.settle().await;
         if self.is_ready {
             systemd::notify_ready();
@@ -229,7 +229,7 @@ impl<'a> Reconciler<'a> {
             let task = self.documents[index].task(&tasks);
             if self.documents[index].observe(task) {
                 if let Some(entry) = task.and_then(|task| self.saved_document(task)) {
-                    self.documents[index] = Document::new(entry);
+                    self.documents[index] = RunDocument::new(entry);
                 }
                 self.declare();
             }
@@ -252,20 +252,21 @@ impl<'a> Reconciler<'a> {
 
     /// Reads the files again, and returns the document that equals the task's current spec. Such a
     /// document exists if a user has edited the file and applied it without a reload.
-    fn saved_document(&self, task: &pb::Task) -> Option<Entry> {
-        let is_current =
-            |entry: &Entry| entry.spec().map(|spec| spec.clone().redacted().into()) == task.spec;
+    fn saved_document(&self, task: &pb::Task) -> Option<DocumentEntry> {
+        let is_current = |entry: &DocumentEntry| {
+            entry.spec().map(|spec| spec.clone().redacted().into()) == task.spec
+        };
         // Ignore an invalid file here, because the next reload reports it.
         load(self.args, self.format).ok()?.into_iter().find(is_current)
     }
 
     /// Prints the errors. Returns the last one instead if the process has nothing to do, because no
     /// task has passed its precheck.
-    fn report_first_round(&self, tasks: &[pb::Task]) -> Option<Failure> {
-        let mut failures: Vec<_> = self.documents.iter().filter_map(Document::failure).collect();
+    fn report_first_round(&self, tasks: &[pb::Task]) -> Option<CommandError> {
+        let mut failures: Vec<_> = self.documents.iter().filter_map(RunDocument::failure).collect();
         // Keep running if a secret is missing, because the user can store it only while the process
         // runs.
-        let awaits_secret = failures.iter().any(|failure| failure.exit == Exit::NotFound);
+        let awaits_secret = failures.iter().any(|failure| failure.exit == ExitStatus::NotFound);
         let is_idle = tasks.iter().all(is_unstarted) && !awaits_secret;
         let last = if is_idle { failures.pop() } else { None };
         failures.iter().for_each(|failure| output::error(self.format, failure));

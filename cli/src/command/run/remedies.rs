@@ -3,19 +3,19 @@
 
 use clap::{Args, Command};
 use heck::ToLowerCamelCase;
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 use tidewire_shared::{Fault, Remedy};
 
 use crate::args::run::RunArgs;
 use crate::args::server::{CoordinatorArgs, NodeArgs};
 
-pub(super) fn of_node(mut fault: Fault) -> Failure {
+pub(super) fn of_node(mut fault: Fault) -> CommandError {
     fault.object = fault.object.replace("--http-listen", "--node-http-listen");
     with_own_flags(fault.into())
 }
 
 /// Replaces each flag that `tidewire run` lacks with the key of a configuration file.
-pub(super) fn with_own_flags(failure: Failure) -> Failure {
+pub(super) fn with_own_flags(failure: CommandError) -> CommandError {
     let [own, coordinator, node] =
         [flags::<RunArgs>(), flags::<CoordinatorArgs>(), flags::<NodeArgs>()];
     let setting = |flag: String| {
@@ -64,7 +64,8 @@ mod tests {
     #[test]
     fn prose_names_only_the_flags_of_run() {
         let remedy = Remedy::run("set --listen or --max-connections, or ask", "tool --join");
-        let adapted = with_own_flags(Failure::invalid("address", "is wrong").remedy(remedy)).remedy;
+        let adapted =
+            with_own_flags(CommandError::invalid("address", "is wrong").remedy(remedy)).remedy;
         let expected = "set --listen or `maxConnections` (in --coordinator-config), or ask";
         assert_eq!(adapted, Remedy::run(expected, "tool --join"));
     }

@@ -1,18 +1,18 @@
 //! `--ignore` and `--override` of `tidewire run`, whose values are `ITEM` or `TASK:ITEM`.
 
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 
 use crate::args::apply::WaiveArgs;
-use crate::command::apply::Entry;
+use crate::command::apply::DocumentEntry;
 
 /// Refuses a waiver that names no task, unless the documents define exactly one task. A waiver is
 /// stored with the task, so one flag must not disable a check for a whole directory.
-pub(super) fn check(waive: &WaiveArgs, entries: &[Entry]) -> Result<(), Failure> {
-    let tasks = entries.iter().filter_map(Entry::spec).count();
+pub(super) fn check(waive: &WaiveArgs, entries: &[DocumentEntry]) -> Result<(), CommandError> {
+    let tasks = entries.iter().filter_map(DocumentEntry::spec).count();
     match waive.ignore.iter().chain(&waive.overrides).find(|value| !value.contains(':')) {
         Some(item) if tasks != 1 => {
             let reason = format!("{item} names no task, and the documents have {tasks}");
-            Err(Failure::invalid("--ignore, --override", reason)
+            Err(CommandError::invalid("--ignore, --override", reason)
                 .remedy(format!("write TASK:{item}")))
         }
         _ => Ok(()),

@@ -9,8 +9,8 @@ use heck::ToKebabCase;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tidewire_client::Failure;
-use tidewire_document::{Settings, SettingsError};
+use tidewire_client::CommandError;
+use tidewire_document::{SettingsError, SettingsMapping};
 
 use crate::input;
 
@@ -23,7 +23,7 @@ pub(crate) fn settings<T: DeserializeOwned>(
     server: &str,
     file: Option<&Path>,
     flags: &impl Serialize,
-) -> Result<T, Failure> {
+) -> Result<T, CommandError> {
     settings_with_defaults(server, file, flags, &[])
 }
 
@@ -33,8 +33,8 @@ pub(crate) fn settings_with_defaults<T: DeserializeOwned>(
     file: Option<&Path>,
     flags: &impl Serialize,
     defaults: &[(&str, Value)],
-) -> Result<T, Failure> {
-    let mut settings = file.map_or_else(|| Ok(Settings::default()), read_file)?;
+) -> Result<T, CommandError> {
+    let mut settings = file.map_or_else(|| Ok(SettingsMapping::default()), read_file)?;
     let omitted = defaults.iter().filter(|(key, _)| !settings.contains(key));
     settings.merge(&omitted.cloned().collect(), "peers");
     // A peer without an address is an error.
@@ -46,13 +46,13 @@ pub(crate) fn settings_with_defaults<T: DeserializeOwned>(
         }
         (SettingsError::Invalid(problems), _) => {
             let problem = problems.first();
-            Failure::invalid(format!("{server} setting {}", problem.path), &problem.problem)
+            CommandError::invalid(format!("{server} setting {}", problem.path), &problem.problem)
                 .remedy(&problem.remedy)
         }
     })
 }
 
-fn read_file(file: &Path) -> Result<Settings, Failure> {
+fn read_file(file: &Path) -> Result<SettingsMapping, CommandError> {
     let mut settings = input::settings(file)?;
     let Some(dir) = file.parent() else { return Ok(settings) };
     // Look for `secretKeyFile` both beside the configuration file and in the working directory, so
@@ -72,14 +72,14 @@ fn read_file(file: &Path) -> Result<Settings, Failure> {
     Ok(settings)
 }
 
-fn to_value(object: &str, value: &impl Serialize) -> Result<Value, Failure> {
+fn to_value(object: &str, value: &impl Serialize) -> Result<Value, CommandError> {
     serde_json::to_value(value).map_err(|error| {
-        Failure::invalid(object, error.to_string()).remedy("use paths that are valid UTF-8")
+        CommandError::invalid(object, error.to_string()).remedy("use paths that are valid UTF-8")
     })
 }
 
-pub(super) fn missing(server: &str, key: &str) -> Failure {
-    Failure::invalid(format!("{server} setting {key}"), "is missing")
+pub(super) fn missing(server: &str, key: &str) -> CommandError {
+    CommandError::invalid(format!("{server} setting {key}"), "is missing")
         .remedy(format!("set it with --{} or in the --config file", key.to_kebab_case()))
 }
 
@@ -89,17 +89,17 @@ mod tests {
     use tidewire_node::NodeConfig;
 
     use super::*;
-    use crate::args::{Args, Command};
+    use crate::args::{Args, CliCommand};
 
     #[test]
     fn credential_paths_are_relative_to_the_file_that_names_them() {
         let dir = tempfile::tempdir().unwrap();
-        let load = |keys: &str, flags: &[&str]| -> tidewire_coordinator::Config {
+        let load = |keys: &str, flags: &[&str]| -> tidewire_coordinator::CoordinatorConfig {
             let file = dir.path().join("c.yaml");
             let text = format!("{{name: a, listen: 'a:1', dataDir: d, secretKeyFile: s, {keys}}}");
             std::fs::write(&file, text).unwrap();
             let argv = [&["tidewire", "coordinator", "--config", file.to_str().unwrap()], flags];
-            let Command::Coordinator(args) = Args::parse_from(argv.concat()).command else {
+            let CliCommand::Coordinator(args) = Args::parse_from(argv.concat()).command else {
                 panic!()
             };
             settings("coordinator", args.process.config.as_deref(), &args).unwrap()
@@ -132,7 +132,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "name: n1\ncoordinators: ['a:1']\ncapacity:\ndrain:\n").unwrap();
         let argv = ["tidewire", "node", "--config", file.path().to_str().unwrap()];
-        let Command::Node(args) = Args::parse_from(argv).command else { panic!() };
+        let CliCommand::Node(args) = Args::parse_from(argv).command else { panic!() };
         let config: NodeConfig = settings("node", args.process.config.as_deref(), &args).unwrap();
         assert_eq!((config.capacity, config.drain.0, config.coordinators.len()), (100, 20_000, 1));
     }
@@ -147,8 +147,8 @@ mod tests {
         .unwrap();
         let path = file.path().to_str().unwrap();
         let argv = ["tidewire", "coordinator", "--config", path, "--name=b", "--peers=b=b:2"];
-        let Command::Coordinator(args) = Args::parse_from(argv).command else { panic!() };
-        let config: tidewire_coordinator::Config =
+        let CliCommand::Coordinator(args) = Args::parse_from(argv).command else { panic!() };
+        let config: tidewire_coordinator::CoordinatorConfig =
             settings("coordinator", args.process.config.as_deref(), &args).unwrap();
         assert_eq!((&*config.name, &*config.peers["b"]), ("b", "b:2"));
         assert_eq!((&*config.listen, config.bootstrap, &*config.join[0]), ("a:1", true, "b:1"));

@@ -3,20 +3,20 @@
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use tidewire_client::{Enrollment, Exit, Failure};
-use tidewire_coordinator::Config;
+use tidewire_client::{CommandError, Enrollment, ExitStatus};
+use tidewire_coordinator::CoordinatorConfig;
 use tidewire_node::NodeConfig;
 use tidewire_proto::enroll::v1::{EnrollRequest, EnrollResponse};
 use tidewire_shared::Remedy;
-use tidewire_tls::issue::{Issued, MemberCertificate, SigningRequest};
-use tidewire_tls::{Credentials, Role, TlsConfig};
+use tidewire_tls::issue::{IssuedCertificate, MemberCertificate, SigningRequest};
+use tidewire_tls::{CertificateRole, MemberCredentials, TlsConfig};
 
 use crate::cert_dir::{self, CA_KEY, CERT, SECRET_KEY};
 use crate::command::block_on;
 use crate::connect;
 use crate::join_token::{self, JoinToken};
 use crate::private_file;
-use crate::target::Token;
+use crate::target::TokenText;
 
 /// How long to retry while the cluster is unreachable.
 const ENROLL_TIMEOUT: Duration = Duration::from_mins(2);
@@ -24,18 +24,21 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The settings of either server that concern enrollment.
 struct Applicant<'a> {
-    role: Role,
+    role: CertificateRole,
     name: &'a str,
     host: &'a str,
     coordinators: &'a [String],
     dir: &'a Path,
     data_dir: Option<&'a Path>,
-    token: Option<&'a Token>,
+    token: Option<&'a TokenText>,
     token_file: Option<&'a Path>,
 }
 
 /// Enrolls the coordinator if necessary, and points `config` at its stored credentials.
-pub(crate) fn coordinator(config: &mut Config, token: Option<&Token>) -> Result<(), Failure> {
+pub(crate) fn coordinator(
+    config: &mut CoordinatorConfig,
+    token: Option<&TokenText>,
+) -> Result<(), CommandError> {
     let token_file = config.join_token_file.as_deref();
     let requested =
         is_requested(config.tls.as_ref(), config.cert_dir.as_deref(), token, token_file)?;
@@ -53,7 +56,7 @@ pub(crate) fn coordinator(config: &mut Config, token: Option<&Token>) -> Result<
         return Err(super::missing("coordinator", "advertise"));
     }
 
-    let role = Role::Coordinator;
+    let role = CertificateRole::Coordinator;
     let name = &config.name;
     let data_dir = Some(&*config.data_dir);
     let applicant = Applicant {
@@ -75,12 +78,12 @@ pub(crate) fn coordinator(config: &mut Config, token: Option<&Token>) -> Result<
 }
 
 /// Enrolls the node if necessary, and points `config` at its stored credentials.
-pub(crate) fn node(config: &mut NodeConfig, token: Option<&Token>) -> Result<(), Failure> {
+pub(crate) fn node(config: &mut NodeConfig, token: Option<&TokenText>) -> Result<(), CommandError> {
     let dir = config.cert_dir.as_deref();
     let token_file = config.join_token_file.as_deref();
     if is_requested(config.tls.as_ref(), dir, token, token_file)? {
         let dir = dir.ok_or_else(|| super::missing("node", "certDir"))?;
-        let role = Role::Node;
+        let role = CertificateRole::Node;
         let name = config.name.as_str();
         let coordinators = &config.coordinators;
         let applicant = Applicant {
@@ -101,25 +104,28 @@ pub(crate) fn node(config: &mut NodeConfig, token: Option<&Token>) -> Result<(),
 fn is_requested(
     tls: Option<&TlsConfig>,
     dir: Option<&Path>,
-    token: Option<&Token>,
+    token: Option<&TokenText>,
     token_file: Option<&Path>,
-) -> Result<bool, Failure> {
+) -> Result<bool, CommandError> {
     let requested = dir.is_some() || token.is_some() || token_file.is_some();
     if requested && tls.is_some() {
-        return Err(Failure::invalid("tls", "cannot be combined with a join token or certDir")
-            .remedy(
-                Remedy::from(
-                    "to enroll, remove the `tls` key from the configuration file, or the flags \
+        return Err(CommandError::invalid(
+            "tls",
+            "cannot be combined with a join token or certDir",
+        )
+        .remedy(
+            Remedy::from(
+                "to enroll, remove the `tls` key from the configuration file, or the flags \
                  --ca, --cert and --key",
-                )
-                .or("remove the enrollment settings to keep the configured certificate"),
-            ));
+            )
+            .or("remove the enrollment settings to keep the configured certificate"),
+        ));
     }
     Ok(requested)
 }
 
 impl Applicant<'_> {
-    fn credentials(&self) -> Result<TlsConfig, Failure> {
+    fn credentials(&self) -> Result<TlsConfig, CommandError> {
         let tls = cert_dir::tls_config(self.dir);
         let problem = if !tls.cert.exists() {
             "does not exist"
@@ -129,8 +135,8 @@ impl Applicant<'_> {
             tracing::info!(file = %tls.cert.display(), "using the stored certificate");
             return Ok(tls);
         };
-        let token = Token::read(self.token, self.token_file)?.ok_or_else(|| {
-            Failure::invalid(format!("certificate {}", tls.cert.display()), problem).remedy(
+        let token = TokenText::read(self.token, self.token_file)?.ok_or_else(|| {
+            CommandError::invalid(format!("certificate {}", tls.cert.display()), problem).remedy(
                 "enroll with --join-token-file and a token from `tidewire cluster join-token`",
             )
         })?;
@@ -138,16 +144,16 @@ impl Applicant<'_> {
         Ok(tls)
     }
 
-    fn expiry(&self, tls: &TlsConfig) -> Result<SystemTime, Failure> {
+    fn expiry(&self, tls: &TlsConfig) -> Result<SystemTime, CommandError> {
         // Prefer `load_in`, which also finds the renewed copy of a read-only certificate. It fails
         // for an expired certificate, so fall back to reading the file.
-        Ok(match Credentials::load_in(self.data_dir, tls, self.role, self.name) {
+        Ok(match MemberCredentials::load_in(self.data_dir, tls, self.role, self.name) {
             Ok(credentials) => credentials.certificate().expires,
             Err(_) => MemberCertificate::read(&tls.cert)?.expires,
         })
     }
 
-    async fn enroll(&self, token: &JoinToken) -> Result<(), Failure> {
+    async fn enroll(&self, token: &JoinToken) -> Result<(), CommandError> {
         if self.coordinators.is_empty() {
             return Err(super::missing("coordinator", "join"));
         }
@@ -159,7 +165,7 @@ impl Applicant<'_> {
                 private_file::replace(&self.dir.join(name), text)?;
             }
         }
-        let issued = Issued { cert: response.certificate, key };
+        let issued = IssuedCertificate { cert: response.certificate, key };
         cert_dir::store_member(self.dir, &response.ca_certificates, &issued)?;
         tracing::info!(dir = %self.dir.display(), "enrolled and stored the certificate");
         Ok(())
@@ -169,7 +175,7 @@ impl Applicant<'_> {
         &self,
         token: &JoinToken,
         signing_request: String,
-    ) -> Result<EnrollResponse, Failure> {
+    ) -> Result<EnrollResponse, CommandError> {
         let client = connect::for_enrollment(self.coordinators, token)?;
         let role = self.role.to_string();
         let name = self.name.into();
@@ -178,7 +184,7 @@ impl Applicant<'_> {
         let deadline = Instant::now() + ENROLL_TIMEOUT;
         loop {
             match client.call("enrollment", request.clone(), Enrollment::enroll).await {
-                Err(failure) if failure.exit == Exit::Unreachable => {
+                Err(failure) if failure.exit == ExitStatus::Unreachable => {
                     if Instant::now() >= deadline {
                         return Err(failure.remedy("check the coordinators and their addresses"));
                     }

@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 use tidewire_coordinator::{create_key_file, generate_token, hash_token};
-use tidewire_tls::issue::{Authority, Issued};
-use tidewire_tls::{PeerIdentity, Role};
+use tidewire_tls::issue::{CertificateAuthority, IssuedCertificate};
+use tidewire_tls::{CertificateRole, PeerIdentity};
 
-use crate::args::setup::{CoordinatorAddress, InitArgs};
+use crate::args::setup::{CoordinatorAddress, InitClusterArgs};
 use crate::cert_dir::{self, ADMIN_DIR, ADMIN_TOKEN, CA_CERT, CA_KEY, CERT, KEY, SECRET_KEY};
-use crate::output::{Format, print, warn};
-use crate::target::Target;
+use crate::output::{OutputFormat, print, warn};
+use crate::target::ClusterTarget;
 use crate::{input, private_file, profile};
 
 /// The file name of the administrator's profile. The file is written last, so it marks a complete
@@ -48,7 +48,7 @@ struct Member<'a> {
     coordinators: &'a [CoordinatorAddress],
 }
 
-pub(super) fn run(args: &InitArgs, format: Format) -> Result<(), Failure> {
+pub(super) fn run(args: &InitClusterArgs, format: OutputFormat) -> Result<(), CommandError> {
     let mut layout = Layout::new(args);
     layout.validate(args)?;
     if args.if_missing && layout.profile.exists() {
@@ -66,7 +66,7 @@ pub(super) fn run(args: &InitArgs, format: Format) -> Result<(), Failure> {
 }
 
 impl<'a> Layout<'a> {
-    fn new(args: &'a InitArgs) -> Self {
+    fn new(args: &'a InitClusterArgs) -> Self {
         let member = |role: &'static str, name: Option<&'a str>, coordinators| {
             let dir = args.dir.join(name.unwrap_or(role));
             Member { name, role, config: dir.join(format!("{role}.yaml")), dir, coordinators }
@@ -100,7 +100,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    fn validate(&self, args: &InitArgs) -> Result<(), Failure> {
+    fn validate(&self, args: &InitClusterArgs) -> Result<(), CommandError> {
         let mut used = BTreeSet::from([ADMIN_DIR]);
         let names =
             args.coordinators.iter().map(|coordinator| &coordinator.name).chain(&args.nodes);
@@ -110,15 +110,17 @@ impl<'a> Layout<'a> {
             .find(|name| !used.insert(*name))
         {
             None => Ok(()),
-            Some(duplicate) => Err(Failure::invalid(duplicate, "is used twice").remedy(format!(
-                "give each member its own name and address; the name {ADMIN_DIR} is reserved"
-            ))),
+            Some(duplicate) => {
+                Err(CommandError::invalid(duplicate, "is used twice").remedy(format!(
+                    "give each member its own name and address; the name {ADMIN_DIR} is reserved"
+                )))
+            }
         }
     }
 
     /// Checks that an initialized directory has these coordinator addresses and members.
-    fn check_existing(&self) -> Result<(), Failure> {
-        let endpoints = profile::parse::<Target>(&self.profile)?.endpoints;
+    fn check_existing(&self) -> Result<(), CommandError> {
+        let endpoints = profile::parse::<ClusterTarget>(&self.profile)?.endpoints;
         let reason = match self.members.iter().find(|member| !member.config.exists()) {
             Some(member) => format!("is initialized without {}", member.identity()),
             None if BTreeSet::from_iter(&endpoints) != BTreeSet::from_iter(&self.endpoints) => {
@@ -126,13 +128,13 @@ impl<'a> Layout<'a> {
             }
             None => return Ok(()),
         };
-        Err(Failure::refused(format!("directory {}", self.dir.display()), reason).remedy(
+        Err(CommandError::refused(format!("directory {}", self.dir.display()), reason).remedy(
             "add members with `tidewire cluster join-token` or `issue-cert`, or choose another --dir",
         ))
     }
 
-    fn create(&self, args: &InitArgs) -> Result<(), Failure> {
-        let authority = Authority::generate()?;
+    fn create(&self, args: &InitClusterArgs) -> Result<(), CommandError> {
+        let authority = CertificateAuthority::generate()?;
         let token = generate_token();
         // An invalid host fails here, before anything is written.
         let issued = self.members.iter().map(|member| member.issue(&authority, args));
@@ -194,11 +196,19 @@ impl<'a> Layout<'a> {
 
 impl Member<'_> {
     fn identity(&self) -> PeerIdentity {
-        let role = if self.coordinators.is_empty() { Role::Node } else { Role::Coordinator };
+        let role = if self.coordinators.is_empty() {
+            CertificateRole::Node
+        } else {
+            CertificateRole::Coordinator
+        };
         PeerIdentity { role, name: self.name.map(str::to_owned) }
     }
 
-    fn issue(&self, authority: &Authority, args: &InitArgs) -> Result<Issued, Failure> {
+    fn issue(
+        &self,
+        authority: &CertificateAuthority,
+        args: &InitClusterArgs,
+    ) -> Result<IssuedCertificate, CommandError> {
         let mut hosts = args.certificate.san.clone();
         hosts.extend(self.coordinators.iter().map(|coordinator| coordinator.host.clone()));
         Ok(authority.issue(&self.identity(), &hosts, args.certificate.valid_for.duration())?)
@@ -207,9 +217,9 @@ impl Member<'_> {
 
 fn coordinator_config(
     coordinator: &CoordinatorAddress,
-    args: &InitArgs,
+    args: &InitClusterArgs,
     token: &str,
-) -> Result<Value, Failure> {
+) -> Result<Value, CommandError> {
     let CoordinatorAddress { name, host, port } = coordinator;
     let interface = match host.as_str() {
         "127.0.0.1" | "[::1]" => host.as_str(),
@@ -234,8 +244,8 @@ fn coordinator_config(
     }))
 }
 
-fn write_yaml(file: &Path, value: &Value) -> Result<(), Failure> {
+fn write_yaml(file: &Path, value: &Value) -> Result<(), CommandError> {
     let yaml = serde_saphyr::to_string(value)
-        .map_err(|error| Failure::failed(file.display().to_string(), error))?;
+        .map_err(|error| CommandError::failed(file.display().to_string(), error))?;
     private_file::create(file, format!("# Paths of credentials are relative to this file.\n{yaml}"))
 }

@@ -1,6 +1,6 @@
 //! Implements `task start`, `pause`, `resume` and `terminate`.
 
-use tidewire_client::{Admin, Client, Failure, request_id};
+use tidewire_client::{Admin, AdminClient, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, required};
 use tidewire_shared::documents::spec::{Managed, PostgresSource};
@@ -11,10 +11,10 @@ use super::{change, object_name, recover, show_state};
 use crate::args::apply::WaiveArgs;
 use crate::args::task::TaskActionArgs;
 use crate::command::{confirm, for_each, wait};
-use crate::output::{Format, progress};
+use crate::output::{OutputFormat, progress};
 
 /// A change of a task's desired state. Without `topics`, it applies to the whole task.
-pub(super) enum Action {
+pub(super) enum RequestedAction {
     Start(WaiveArgs),
     Pause { topics: Vec<String> },
     ReleaseSlot { yes: bool },
@@ -24,11 +24,11 @@ pub(super) enum Action {
 
 /// Requests the action for each task, waits if `--wait` was given, and prints the task.
 pub(super) async fn run(
-    client: &Client,
+    client: &AdminClient,
     args: TaskActionArgs,
-    action: Action,
-    format: Format,
-) -> Result<(), Failure> {
+    action: RequestedAction,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     for_each(&args.names, format, async |name| {
         let (mut task, phase) = request(client, name, &action, format).await?;
         if let Some(goal) = args.wait {
@@ -41,32 +41,32 @@ pub(super) async fn run(
 
 /// Returns the task, and the phase that the action leads to.
 async fn request(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
-    action: &Action,
-    format: Format,
-) -> Result<(pb::Task, Phase), Failure> {
+    action: &RequestedAction,
+    format: OutputFormat,
+) -> Result<(pb::Task, Phase), CommandError> {
     let task = |response: pb::TaskResponse| response.task.unwrap_or_default();
     Ok(match action {
-        Action::Start(waive) => {
+        RequestedAction::Start(waive) => {
             (change::start(client, name, waive.clone(), format).await?, Phase::Synchronizing)
         }
-        Action::Pause { topics } if topics.is_empty() => {
+        RequestedAction::Pause { topics } if topics.is_empty() => {
             (task(change::request(client, name, Admin::pause_task).await?), Phase::Paused)
         }
-        Action::ReleaseSlot { yes } => {
+        RequestedAction::ReleaseSlot { yes } => {
             (recover::release_slot(client, name, *yes, format).await?, Phase::Paused)
         }
-        Action::Resume { topics } if topics.is_empty() => {
+        RequestedAction::Resume { topics } if topics.is_empty() => {
             (task(change::request(client, name, Admin::resume_task).await?), Phase::Synchronizing)
         }
-        Action::Pause { topics } => {
+        RequestedAction::Pause { topics } => {
             hold_topics(client, name, topics, Admin::pause_topics, format).await?
         }
-        Action::Resume { topics } => {
+        RequestedAction::Resume { topics } => {
             hold_topics(client, name, topics, Admin::resume_topics, format).await?
         }
-        Action::Terminate { yes } => {
+        RequestedAction::Terminate { yes } => {
             if !yes {
                 confirm::termination(client, name).await?;
             }
@@ -79,15 +79,15 @@ async fn request(
 
 /// Pauses or resumes single topics. `--wait` waits until the shards have restarted.
 async fn hold_topics(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
     topics: &[String],
     send: impl AsyncFn(
         &mut Admin,
         Request<pb::TopicsRequest>,
     ) -> tonic::Result<Response<pb::TaskResponse>>,
-    format: Format,
-) -> Result<(pb::Task, Phase), Failure> {
+    format: OutputFormat,
+) -> Result<(pb::Task, Phase), CommandError> {
     let request = pb::TopicsRequest {
         request_id: request_id(),
         name: name.to_string(),
@@ -106,7 +106,7 @@ async fn hold_topics(
 }
 
 /// Describes what a terminated task leaves behind and how to reuse or remove it.
-fn describe_leftovers(task: &pb::Task) -> Result<String, Failure> {
+fn describe_leftovers(task: &pb::Task) -> Result<String, CommandError> {
     let name = &task.name;
     let spec: TaskSpec = required("spec", task.spec.clone())?;
     let Some(PostgresSource { slot, publication, .. }) =

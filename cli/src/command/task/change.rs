@@ -1,31 +1,31 @@
 //! Applies and starts tasks, for both `tidewire task` and `tidewire apply`.
 
-use tidewire_client::{Admin, Client, Exit, Failure, request_id};
+use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Desired, Phase, TaskName, TaskSpec};
 use tonic::{Request, Response, Status};
 
 use crate::args::apply::{TaskOptions, WaiveArgs};
 use crate::command::wait;
-use crate::output::{Format, progress};
+use crate::output::{OutputFormat, progress};
 
 /// Calls an RPC that takes only the name of a task.
 pub(super) async fn request<R>(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
     rpc: impl AsyncFn(&mut Admin, Request<pb::TaskRequest>) -> Result<Response<R>, Status>,
-) -> Result<R, Failure> {
+) -> Result<R, CommandError> {
     let request = pb::TaskRequest { request_id: request_id(), name: name.to_string(), waive: None };
     client.call(&format!("task {name}"), request, rpc).await
 }
 
 /// Starts a task and waits for its precheck.
 pub(crate) async fn start(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
     waive: WaiveArgs,
-    format: Format,
-) -> Result<pb::Task, Failure> {
+    format: OutputFormat,
+) -> Result<pb::Task, CommandError> {
     let waive = Some(waive.into());
     let request = pb::TaskRequest { request_id: request_id(), name: name.to_string(), waive };
     let response = client.call(&format!("task {name}"), request, Admin::start_task).await?;
@@ -35,16 +35,16 @@ pub(crate) async fn start(
 /// Creates or updates a task. If the update needs a precheck, waits until it takes effect. Returns
 /// the task, and the outcome as docs/guides/automation.md lists it.
 pub(crate) async fn apply(
-    client: &Client,
+    client: &AdminClient,
     spec: TaskSpec,
     waive: WaiveArgs,
-    format: Format,
-) -> Result<(pb::Task, &'static str), Failure> {
+    format: OutputFormat,
+) -> Result<(pb::Task, &'static str), CommandError> {
     let name = spec.name().clone();
     // Read the current revision first, because the response of `ApplyTask` does not say whether the
     // task changed.
     let before = match wait::get(client, &name).await {
-        Err(failure) if failure.exit == Exit::NotFound => None,
+        Err(failure) if failure.exit == ExitStatus::NotFound => None,
         task => Some(task?.revision),
     };
 
@@ -74,12 +74,12 @@ pub(crate) async fn apply(
 /// Carries out `--start` or `--start-new` for a task that was just applied. Otherwise points out a
 /// failed task.
 pub(crate) async fn start_if_requested(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
     mut task: pb::Task,
     options: &TaskOptions,
-    format: Format,
-) -> Result<pb::Task, Failure> {
+    format: OutputFormat,
+) -> Result<pb::Task, CommandError> {
     if options.start {
         use Phase::{Failed, NotStarted, Paused, PrecheckFailed, Ready, Terminated};
         task = match Phase::ALL.into_iter().find(|phase| phase.as_str() == task.phase) {
@@ -100,7 +100,7 @@ pub(crate) async fn start_if_requested(
         if options.wait.is_some() {
             let reason =
                 "failed before this document was applied, and remains Failed until it is resumed";
-            return Err(Failure::refused(format!("task {name}"), reason)
+            return Err(CommandError::refused(format!("task {name}"), reason)
                 .remedy(format!("run `{resume} --wait`")));
         }
         progress(format, &format!("the task is still Failed: run `{resume}` to continue"));
@@ -110,12 +110,12 @@ pub(crate) async fn start_if_requested(
 
 /// Carries out `--wait`, unless the task is not meant to run.
 pub(crate) async fn wait_if_requested(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
     task: pb::Task,
     options: &TaskOptions,
-    format: Format,
-) -> Result<pb::Task, Failure> {
+    format: OutputFormat,
+) -> Result<pb::Task, CommandError> {
     match options.wait {
         Some(goal) if task.desired == Desired::Running.as_str() => {
             wait::until(client, name, goal.or(Phase::Synchronizing), format).await
@@ -137,6 +137,6 @@ pub(super) fn needs_resume(task: &pb::Task) -> bool {
 }
 
 /// Whether a precheck has failed.
-pub(crate) fn is_rejected<T>(result: &Result<T, Failure>) -> bool {
-    result.as_ref().is_err_and(|failure| failure.exit == Exit::PrecheckFailed)
+pub(crate) fn is_rejected<T>(result: &Result<T, CommandError>) -> bool {
+    result.as_ref().is_err_and(|failure| failure.exit == ExitStatus::PrecheckFailed)
 }

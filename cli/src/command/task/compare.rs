@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus};
 use tidewire_proto::compare::v1::CompareTaskRequest;
 use tidewire_shared::{Period, Remedy, TaskName};
 
-use crate::output::compare::ComparisonView;
-use crate::output::{Format, print, progress};
+use crate::output::compare::RehearsalComparisonView;
+use crate::output::{OutputFormat, print, progress};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(3);
 
 pub(super) async fn run(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
     period: Period,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let object = format!("task {name}");
     let client = if client.timeout_is_explicit {
         client.clone()
@@ -29,17 +29,17 @@ pub(super) async fn run(
     let response = client.call(&object, request, Admin::compare_task).await;
     // Exit code 1 is reserved for a difference.
     let response = response.map_err(|failure| match failure.exit {
-        Exit::Failed => Failure { exit: Exit::Refused, ..failure },
+        ExitStatus::Failed => CommandError { exit: ExitStatus::Refused, ..failure },
         _ => failure,
     })?;
 
-    let view = ComparisonView::new(name.as_str(), response);
+    let view = RehearsalComparisonView::new(name.as_str(), response);
     print(format, &view, |_| view.report())?;
     match view.result.as_str() {
         "match" => Ok(()),
-        "differs" => Err(Failure::new(Exit::Failed, "differs", object, "differs from production")
+        "differs" => Err(CommandError::new(ExitStatus::Failed, "differs", object, "differs from production")
             .remedy("read those records, and correct the document or tell their consumers before the takeover")),
-        _ => Err(Failure::new(Exit::Refused, "inconclusive", object, view.reasons.join("; "))
+        _ => Err(CommandError::new(ExitStatus::Refused, "inconclusive", object, view.reasons.join("; "))
             .remedy(
                 Remedy::run("check the task", format!("tidewire task get {name}"))
                     .then("compare again when both tools have delivered new changes"),

@@ -1,18 +1,18 @@
 //! Implements `tidewire task consumer`.
 
 use serde::Serialize;
-use tidewire_client::{Admin, Client, Failure};
+use tidewire_client::{Admin, AdminClient, CommandError};
 use tidewire_proto::consumer::v1 as pb;
 use tidewire_shared::Fault;
 
 use super::WORK_TIMEOUT;
-use crate::args::consumer::{Consumer, ConsumerArgs};
-use crate::output::{Format, print};
+use crate::args::consumer::{ConsumerArg, ConsumerArgs};
+use crate::output::{OutputFormat, print};
 
 #[derive(Serialize)]
 struct DefinitionsView {
     task: String,
-    consumer: Consumer,
+    consumer: ConsumerArg,
     tables: Vec<TableView>,
 }
 
@@ -25,10 +25,10 @@ struct TableView {
 
 /// Prints the definitions that exist, and fails if a table has none.
 pub(super) async fn run(
-    client: &Client,
+    client: &AdminClient,
     args: ConsumerArgs,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let ConsumerArgs { name, consumer, tables } = args;
     let request = pb::GetConsumerDefinitionsRequest {
         name: name.to_string(),
@@ -54,15 +54,15 @@ pub(super) async fn run(
 
     let refusals = faults
         .into_iter()
-        .map(|fault| Failure::refused(fault.object, fault.message).remedy(fault.remedy));
-    Failure::all(refusals).map_or(Ok(()), Err)
+        .map(|fault| CommandError::refused(fault.object, fault.message).remedy(fault.remedy));
+    CommandError::all(refusals).map_or(Ok(()), Err)
 }
 
-fn to_wire(consumer: Consumer) -> pb::Consumer {
+fn to_wire(consumer: ConsumerArg) -> pb::Consumer {
     match consumer {
-        Consumer::Flink => pb::Consumer::Flink,
-        Consumer::Spark => pb::Consumer::Spark,
-        Consumer::Clickhouse => pb::Consumer::Clickhouse,
-        Consumer::Connect => pb::Consumer::Connect,
+        ConsumerArg::Flink => pb::Consumer::Flink,
+        ConsumerArg::Spark => pb::Consumer::Spark,
+        ConsumerArg::Clickhouse => pb::Consumer::Clickhouse,
+        ConsumerArg::Connect => pb::Consumer::Connect,
     }
 }

@@ -2,18 +2,22 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_client::{Admin, CALL_TIMEOUT, Client, Exit, Failure};
+use tidewire_client::{Admin, AdminClient, CALL_TIMEOUT, CommandError, ExitStatus};
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, Stage};
 use tidewire_shared::Remedy;
 
 use crate::args::task::CutoverArgs;
 use crate::command::wait::WAIT_TIMEOUT;
 use crate::output::cutover::CutoverView;
-use crate::output::{Format, print, progress, warn};
+use crate::output::{OutputFormat, print, progress, warn};
 
 const STEP_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(super) async fn run(client: &Client, args: CutoverArgs, format: Format) -> Result<(), Failure> {
+pub(super) async fn run(
+    client: &AdminClient,
+    args: CutoverArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let CutoverArgs { name, topics, dry_run, accept, force } = args;
     let object = format!("task {name}");
     let request = CutOverTaskRequest { name: name.to_string(), topics, dry_run, accept, force };
@@ -28,7 +32,7 @@ pub(super) async fn run(client: &Client, args: CutoverArgs, format: Format) -> R
         let step = client.call(&object, request.clone(), Admin::cut_over_task);
         let Ok(response) = tokio::time::timeout_at(deadline.into(), step).await else {
             let reason = format!("the cutover timed out while {activity}");
-            return Err(Failure::new(Exit::Unreachable, "timed_out", &object, reason)
+            return Err(CommandError::new(ExitStatus::Unreachable, "timed_out", &object, reason)
                 .remedy("repeat the command to continue it"));
         };
 
@@ -45,13 +49,13 @@ pub(super) async fn run(client: &Client, args: CutoverArgs, format: Format) -> R
 
     let view = CutoverView::new(name.as_str(), &response);
     print(format, &view, |_| view.report())?;
-    if format != Format::Json {
+    if format != OutputFormat::Json {
         response.warnings.iter().for_each(|warning| warn(format, warning));
     }
 
     let obstacles = response.obstacles.into_iter().map(|obstacle| {
-        Failure::refused(obstacle.object, obstacle.message)
+        CommandError::refused(obstacle.object, obstacle.message)
             .remedy(Remedy::from_text(obstacle.remedy))
     });
-    Failure::all(obstacles).map_or(Ok(()), Err)
+    CommandError::all(obstacles).map_or(Ok(()), Err)
 }

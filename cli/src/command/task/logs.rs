@@ -3,19 +3,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidewire_client::{Admin, Client, Failure};
+use tidewire_client::{Admin, AdminClient, CommandError};
 use tidewire_proto::admin::v1 as pb;
 
 use crate::args::task::LogArgs;
-use crate::output::history::{LogView, log_line};
-use crate::output::{Format, json_line, try_write};
+use crate::output::history::{LogLineView, log_line};
+use crate::output::{OutputFormat, json_line, try_write};
 use crate::terminal::escape_line;
 
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Prints the buffered log lines. With `-f`, follows new lines across leader changes without
 /// printing any twice.
-pub(super) async fn run(client: &Client, args: LogArgs, format: Format) -> Result<(), Failure> {
+pub(super) async fn run(
+    client: &AdminClient,
+    args: LogArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let object = format!("task {}", args.name);
     let mut printed = PrintedLines::default();
     loop {
@@ -24,14 +28,18 @@ pub(super) async fn run(client: &Client, args: LogArgs, format: Format) -> Resul
         loop {
             let line = match lines.message().await {
                 Ok(Some(line)) => line,
-                Err(status) if !args.follow => return Err(Failure::from_status(&status, &object)),
+                Err(status) if !args.follow => {
+                    return Err(CommandError::from_status(&status, &object));
+                }
                 Ok(None) | Err(_) => break,
             };
             if printed.insert(&line.node, line.instance, line.serial) {
-                let view = LogView::from(line);
+                let view = LogLineView::from(line);
                 let text = match format {
-                    Format::Json | Format::Yaml => json_line(&view)?,
-                    Format::Table | Format::Wide => escape_line(&log_line(&view)).into_owned(),
+                    OutputFormat::Json | OutputFormat::Yaml => json_line(&view)?,
+                    OutputFormat::Table | OutputFormat::Wide => {
+                        escape_line(&log_line(&view)).into_owned()
+                    }
                 };
                 if !try_write(&text)? {
                     return Ok(());

@@ -1,8 +1,8 @@
 //! Implements `tidewire task recover` and `tidewire task pause --release-slot`.
 
 use tidewire_client::task::undelivered_changes;
-use tidewire_client::wait::Condition;
-use tidewire_client::{Admin, CALL_TIMEOUT, Client, Failure, request_id};
+use tidewire_client::wait::WaitCondition;
+use tidewire_client::{Admin, AdminClient, CALL_TIMEOUT, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::required;
 use tidewire_shared::{Phase, Remedy, TaskName, TaskSpec};
@@ -11,10 +11,14 @@ use super::{change, object_name, repair};
 use crate::args::task::RecoverArgs;
 use crate::command::{confirm, wait};
 use crate::output::recovery::RecoveryView;
-use crate::output::{Format, print, progress};
+use crate::output::{OutputFormat, print, progress};
 
 /// Shows what a recovery does, starts it, and follows its repairs.
-pub(super) async fn run(client: &Client, args: RecoverArgs, format: Format) -> Result<(), Failure> {
+pub(super) async fn run(
+    client: &AdminClient,
+    args: RecoverArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let RecoverArgs { name, dry_run, yes } = args;
     let object = object_name(&name);
     let patient = client.with_default_timeout(wait::WAIT_TIMEOUT);
@@ -61,18 +65,18 @@ pub(super) async fn run(client: &Client, args: RecoverArgs, format: Format) -> R
 
 /// Delivers the pending changes, pauses the task, and drops its slot and publication.
 pub(super) async fn release_slot(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
     yes: bool,
-    format: Format,
-) -> Result<pb::Task, Failure> {
+    format: OutputFormat,
+) -> Result<pb::Task, CommandError> {
     let object = object_name(name);
     let client = &client.with_default_timeout(wait::WAIT_TIMEOUT);
     let task = wait::get(client, name).await?;
     let is_stopped = matches!(task.phase.parse(), Ok(Phase::Paused | Phase::Failed));
     let spec: TaskSpec = required("spec", task.spec)?;
     if !spec.has_managed_slot() {
-        return Err(Failure::refused(object, "has no managed replication slot")
+        return Err(CommandError::refused(object, "has no managed replication slot")
             .remedy("pause it without --release-slot; Tidewire never drops an existing slot"));
     }
 
@@ -97,22 +101,22 @@ pub(super) async fn release_slot(
 }
 
 async fn catch_up_and_release(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
-    format: Format,
-) -> Result<pb::Task, Failure> {
+    format: OutputFormat,
+) -> Result<pb::Task, CommandError> {
     let request =
         pb::CatchUpAndReleaseSlotRequest { request_id: request_id(), name: name.to_string() };
-    let observe = wait::observer(Condition::CaughtUp, format);
+    let observe = wait::observer(WaitCondition::CaughtUp, format);
     match client
         .follow(&object_name(name), request, Admin::catch_up_and_release_slot, observe)
         .await
     {
         // Coordinators before 0.5.0 leave the steps to the client.
         Err(failure) if failure.code == "unimplemented" => {
-            wait::until(client, name, Condition::CaughtUp, format).await?;
+            wait::until(client, name, WaitCondition::CaughtUp, format).await?;
             change::request(client, name, Admin::pause_task).await?;
-            wait::until(client, name, Condition::Phase(Phase::Paused), format).await?;
+            wait::until(client, name, WaitCondition::Phase(Phase::Paused), format).await?;
             drop_slot(client, name).await
         }
         last => wait::outcome(name, last?, "release its slot").map_err(|timeout| {
@@ -122,7 +126,7 @@ async fn catch_up_and_release(
     }
 }
 
-async fn drop_slot(client: &Client, name: &TaskName) -> Result<pb::Task, Failure> {
+async fn drop_slot(client: &AdminClient, name: &TaskName) -> Result<pb::Task, CommandError> {
     let request = pb::GetTaskRequest { name: name.to_string() };
     let response = client.call(&object_name(name), request, Admin::release_slot).await?;
     Ok(response.task.unwrap_or_default())

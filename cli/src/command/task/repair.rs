@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressFinish};
 use tidewire_client::task::{is_copy, reports, tables};
-use tidewire_client::wait::Condition;
-use tidewire_client::{Admin, Client, Exit, Failure, request_id};
+use tidewire_client::wait::WaitCondition;
+use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Phase, Remedy, TableReport, TaskName};
 
 use crate::args::verify::{DismissArgs, VerifyArgs};
 use crate::command::{confirm, wait};
 use crate::output::repair::RepairView;
-use crate::output::{Format, print, progress};
+use crate::output::{OutputFormat, print, progress};
 use crate::terminal::show_progress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -21,7 +21,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Requests repairs and reports their results.
-pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Result<(), Failure> {
+pub(super) async fn run(
+    client: &AdminClient,
+    args: VerifyArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let VerifyArgs { name, tables, yes, .. } = args;
     let object = format!("task {name}");
     if !yes {
@@ -37,38 +41,43 @@ pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Re
 }
 
 /// Fails if the report has a table that was not repaired.
-pub(super) fn check_repaired(name: &TaskName, report: &RepairView) -> Result<(), Failure> {
+pub(super) fn check_repaired(name: &TaskName, report: &RepairView) -> Result<(), CommandError> {
     match report.failures() {
         0 => Ok(()),
         count => {
             let reason = format!("{count} of {} tables could not be repaired", report.tables.len());
-            Err(Failure::new(Exit::Refused, "not_repaired", format!("task {name}"), reason)
-                .remedy("see the reasons in the report"))
+            Err(CommandError::new(
+                ExitStatus::Refused,
+                "not_repaired",
+                format!("task {name}"),
+                reason,
+            )
+            .remedy("see the reasons in the report"))
         }
     }
 }
 
 /// Dismisses warnings, and returns the task once the dismissal has taken effect.
 pub(super) async fn dismiss(
-    client: &Client,
+    client: &AdminClient,
     DismissArgs { name, tables }: DismissArgs,
-    format: Format,
-) -> Result<pb::Task, Failure> {
+    format: OutputFormat,
+) -> Result<pb::Task, CommandError> {
     let response = request(client, &name, tables, true).await?;
     match response.task {
         // For a copy, the coordinators apply the dismissal themselves, so there is no node to wait
         // for.
         Some(task) if is_copy(&task) => Ok(task),
-        _ => wait::until(client, &name, Condition::RequestsApplied, format).await,
+        _ => wait::until(client, &name, WaitCondition::RequestsApplied, format).await,
     }
 }
 
 async fn request(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
     tables: Vec<String>,
     dismiss: bool,
-) -> Result<pb::RepairTaskResponse, Failure> {
+) -> Result<pb::RepairTaskResponse, CommandError> {
     let request =
         pb::RepairTaskRequest { request_id: request_id(), name: name.to_string(), tables, dismiss };
     client.call(&format!("task {name}"), request, Admin::repair_task).await
@@ -77,11 +86,11 @@ async fn request(
 /// Shows progress until the repairs of the tables in `oids` have ended, and returns the reports of
 /// these tables. An empty `oids` selects all tables.
 pub(super) async fn follow(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
     oids: &[u32],
-    format: Format,
-) -> Result<Vec<TableReport>, Failure> {
+    format: OutputFormat,
+) -> Result<Vec<TableReport>, CommandError> {
     // indicatif draws only on a terminal.
     let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
     let mut printed_at = Instant::now();
@@ -109,11 +118,16 @@ pub(super) async fn follow(
 
         if client.timeout_is_explicit && Instant::now() + POLL_INTERVAL >= deadline {
             let reason = format!("was not repaired within the timeout: {line}");
-            return Err(Failure::new(Exit::Unreachable, "timeout", format!("task {name}"), reason)
-                .remedy(Remedy::run(
-                    "the repair continues; follow it",
-                    format!("tidewire task get {name}"),
-                )));
+            return Err(CommandError::new(
+                ExitStatus::Unreachable,
+                "timeout",
+                format!("task {name}"),
+                reason,
+            )
+            .remedy(Remedy::run(
+                "the repair continues; follow it",
+                format!("tidewire task get {name}"),
+            )));
         }
 
         if !std::io::stderr().is_terminal() && printed_at.elapsed() >= PROGRESS_INTERVAL {

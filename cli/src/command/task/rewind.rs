@@ -1,6 +1,6 @@
 //! Implements `tidewire task rewind`.
 
-use tidewire_client::{Admin, Client, Failure, request_id};
+use tidewire_client::{Admin, AdminClient, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Desired, Phase, Remedy, RewindTarget};
 
@@ -10,7 +10,7 @@ use crate::output::note;
 
 /// Moves an inactive task, or its inactive topics, to another position. Requires confirmation,
 /// because records are duplicated or skipped.
-pub(super) async fn run(client: &Client, args: RewindArgs) -> Result<pb::Task, Failure> {
+pub(super) async fn run(client: &AdminClient, args: RewindArgs) -> Result<pb::Task, CommandError> {
     let RewindArgs { name, to, yes } = args;
     let object = format!("task {name}");
     let mut request = pb::RewindTaskRequest {

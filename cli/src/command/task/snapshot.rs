@@ -1,19 +1,19 @@
 //! Implements `tidewire task snapshot`.
 
-use tidewire_client::wait::Condition;
-use tidewire_client::{Admin, Client, Failure, request_id};
+use tidewire_client::wait::WaitCondition;
+use tidewire_client::{Admin, AdminClient, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 
 use crate::args::task::SnapshotArgs;
 use crate::command::wait;
-use crate::output::{Format, progress};
+use crate::output::{OutputFormat, progress};
 
 /// Requests or cancels snapshots, and returns the task.
 pub(super) async fn run(
-    client: &Client,
+    client: &AdminClient,
     args: SnapshotArgs,
-    format: Format,
-) -> Result<pb::Task, Failure> {
+    format: OutputFormat,
+) -> Result<pb::Task, CommandError> {
     let SnapshotArgs { name, tables, cancel, wait } = args;
     let scope = if tables.is_empty() { "all tables".to_owned() } else { tables.join(", ") };
     let request = pb::SnapshotTaskRequest {
@@ -26,7 +26,7 @@ pub(super) async fn run(
     let verb = if cancel { "cancelling the" } else { "requested a" };
     progress(format, &format!("task {name}: {verb} snapshot of {scope}"));
     if wait {
-        return wait::until(client, &name, Condition::SnapshotsDone, format).await;
+        return wait::until(client, &name, WaitCondition::SnapshotsDone, format).await;
     }
     Ok(response.task.unwrap_or_default())
 }

@@ -3,20 +3,20 @@
 use std::io::IsTerminal;
 use std::path::Path;
 
-use tidewire_client::{Admin, Client, Exit, Failure, offsets};
+use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus, offsets};
 use tidewire_proto::cutover::v1::TranslateOffsetsRequest;
 
 use crate::args::task::TranslateArgs;
 use crate::command::wait::WAIT_TIMEOUT;
 use crate::input;
 use crate::output::translation::{TranslationsView, translations_table};
-use crate::output::{Format, print, progress};
+use crate::output::{OutputFormat, print, progress};
 
 pub(super) async fn run(
-    client: &Client,
+    client: &AdminClient,
     args: TranslateArgs,
-    format: Format,
-) -> Result<(), Failure> {
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let TranslateArgs { name, offsets: arguments, reverse } = args;
     let reads_stdin =
         arguments == ["-"] || (arguments.is_empty() && !std::io::stdin().is_terminal());
@@ -40,7 +40,7 @@ pub(super) async fn run(
         count => {
             let reason =
                 format!("{count} of {} offsets have no exact translation", translations.len());
-            Err(Failure::new(Exit::Refused, "inexact", object, reason)
+            Err(CommandError::new(ExitStatus::Refused, "inexact", object, reason)
                 .remedy("see the reasons in the report"))
         }
     }

@@ -5,20 +5,24 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressFinish};
-use tidewire_client::{Admin, Client, Exit, Failure};
+use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus};
 use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
 use tidewire_shared::Remedy;
 use tidewire_shared::errors::remedy::shell_word;
 
 use crate::args::verify::VerifyArgs;
-use crate::output::verify::{Verdict, VerificationView};
-use crate::output::{Format, print, progress, warn};
+use crate::output::verify::{VerificationView, VerifyVerdict};
+use crate::output::{OutputFormat, print, progress, warn};
 use crate::terminal::show_progress;
 
 /// How often progress is printed if stderr is not a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Result<(), Failure> {
+pub(super) async fn run(
+    client: &AdminClient,
+    args: VerifyArgs,
+    format: OutputFormat,
+) -> Result<(), CommandError> {
     let VerifyArgs { name, tables, topics, show_keys, .. } = args;
     let object = format!("task {name}");
     let selection: String =
@@ -29,58 +33,58 @@ pub(super) async fn run(client: &Client, args: VerifyArgs, format: Format) -> Re
         comparisons = Box::pin(compare(client, &object, request, format)) => comparisons,
         () = tokio::time::sleep_until(client.deadline().into()), if client.timeout_is_explicit => {
             let reason = "was not verified within the timeout";
-            Err(Failure::new(Exit::Unreachable, "timeout", &object, reason)
+            Err(CommandError::new(ExitStatus::Unreachable, "timeout", &object, reason)
                 .remedy("raise or omit --timeout, or select less with --table or --topic"))
         }
     };
     // Exit code 1 is reserved for a difference.
     let VerifyTaskResponse { comparisons, warnings, .. } =
         comparisons.map_err(|failure| match failure.exit {
-            Exit::Failed => Failure { exit: Exit::Refused, ..failure },
+            ExitStatus::Failed => CommandError { exit: ExitStatus::Refused, ..failure },
             _ => failure,
         })?;
 
     let mut view = VerificationView::new(name.as_str(), comparisons);
     view.warnings = warnings;
     print(format, &view, |wide| view.report(wide))?;
-    if format != Format::Json {
+    if format != OutputFormat::Json {
         view.warnings.iter().for_each(|warning| warn(format, warning));
     }
 
     let (exit, code, remedy) = match view.result {
-        Verdict::Match => return Ok(()),
-        Verdict::Differs if view.concerns_only_schemas() => {
-            (Exit::Failed, "differs", "see the reasons in the report".into())
+        VerifyVerdict::Match => return Ok(()),
+        VerifyVerdict::Differs if view.concerns_only_schemas() => {
+            (ExitStatus::Failed, "differs", "see the reasons in the report".into())
         }
-        Verdict::Differs if view.is_copy() => {
+        VerifyVerdict::Differs if view.is_copy() => {
             let remedy = Remedy::run("look for rewinds", format!("tidewire task history {name}"))
                 .then(Remedy::run("look for skipped records", format!("tidewire task logs {name}")))
                 .then("check the target for other producers");
-            (Exit::Failed, "differs", remedy)
+            (ExitStatus::Failed, "differs", remedy)
         }
-        Verdict::Differs => {
+        VerifyVerdict::Differs => {
             let list = if show_keys { "" } else { "list keys with --show-keys" };
             let repair = Remedy::run(
                 "repair the topics, which is possible only for tables with a key",
                 format!("tidewire task verify {name} --repair{selection}"),
             );
-            (Exit::Failed, "differs", Remedy::from(list).then(repair))
+            (ExitStatus::Failed, "differs", Remedy::from(list).then(repair))
         }
-        Verdict::Inconclusive => {
-            (Exit::Refused, "inconclusive", "see the reasons in the report".into())
+        VerifyVerdict::Inconclusive => {
+            (ExitStatus::Refused, "inconclusive", "see the reasons in the report".into())
         }
     };
-    Err(Failure::new(exit, code, object, view.summary()).remedy(remedy))
+    Err(CommandError::new(exit, code, object, view.summary()).remedy(remedy))
 }
 
 /// Shows the progress of a verification. Returns its last update, with the comparisons of all
 /// updates.
 async fn compare(
-    client: &Client,
+    client: &AdminClient,
     object: &str,
     request: VerifyTaskRequest,
-    format: Format,
-) -> Result<VerifyTaskResponse, Failure> {
+    format: OutputFormat,
+) -> Result<VerifyTaskResponse, CommandError> {
     let mut updates = client.stream(object, request, Admin::verify_task).await?;
     // indicatif draws only on a terminal.
     let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
@@ -88,7 +92,7 @@ async fn compare(
     let mut printed_at = Instant::now();
 
     while let Some(update) =
-        updates.message().await.map_err(|status| Failure::from_status(&status, object))?
+        updates.message().await.map_err(|status| CommandError::from_status(&status, object))?
     {
         comparisons.extend(update.comparisons);
         if update.done {
@@ -106,5 +110,6 @@ async fn compare(
     }
 
     let reason = "the coordinator ended the verification early";
-    Err(Failure::new(Exit::Unreachable, "unavailable", object, reason).remedy("verify again"))
+    Err(CommandError::new(ExitStatus::Unreachable, "unavailable", object, reason)
+        .remedy("verify again"))
 }

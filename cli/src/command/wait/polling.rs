@@ -3,8 +3,8 @@
 use std::error::Error;
 use std::time::Instant;
 
-use tidewire_client::wait::{Condition, POLL_INTERVAL, Wait};
-use tidewire_client::{Admin, Client, Failure};
+use tidewire_client::wait::{POLL_INTERVAL, TaskWait, WaitCondition};
+use tidewire_client::{Admin, AdminClient, CommandError};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_shared::TaskName;
@@ -12,15 +12,15 @@ use tokio::time::{sleep, timeout_at};
 use tonic::{Response, Status};
 
 /// Polls the task until it meets `condition` or the timeout expires. Returns the last update, as
-/// [`Client::follow`] does.
+/// [`AdminClient::follow`] does.
 pub(super) async fn until(
-    client: &Client,
+    client: &AdminClient,
     name: &TaskName,
-    condition: Condition,
-    mut observe: impl FnMut(&pb::WaitTaskResponse) -> Result<(), Failure>,
-) -> Result<pb::WaitTaskResponse, Failure> {
+    condition: WaitCondition,
+    mut observe: impl FnMut(&pb::WaitTaskResponse) -> Result<(), CommandError>,
+) -> Result<pb::WaitTaskResponse, CommandError> {
     let deadline = client.deadline();
-    let mut wait = Wait::new(condition);
+    let mut wait = TaskWait::new(condition);
     loop {
         let task = super::get(client, name).await?;
         let update = wait.update(&task);
@@ -42,7 +42,7 @@ pub(super) async fn until(
     }
 }
 
-async fn read_end(client: &Client, name: &TaskName) -> Result<SourceEnd, Status> {
+async fn read_end(client: &AdminClient, name: &TaskName) -> Result<SourceEnd, Status> {
     let object = format!("task {name}");
     let request = pb::GetTaskRequest { name: name.to_string() };
     let call = client.call(&object, request, async |admin: &mut Admin, request| {

@@ -10,7 +10,7 @@ use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{FaultKind, TableReport, TableState, counted};
 
 use crate::output::task::tables::describe_progress;
-use crate::output::{Format, progress, warn};
+use crate::output::{OutputFormat, progress, warn};
 use crate::terminal::show_progress;
 
 /// Time between progress lines if stderr is not a terminal.
@@ -20,8 +20,8 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 const WARNINGS_MAX: usize = 20;
 
 /// The display of one wait.
-pub(super) struct Progress {
-    format: Format,
+pub(super) struct WaitDisplay {
+    format: OutputFormat,
     /// The spinner or progress bar. It is hidden unless stderr is a terminal.
     bar: ProgressBar,
     last_line: Option<Instant>,
@@ -31,8 +31,8 @@ pub(super) struct Progress {
     warned: HashSet<(u32, FaultKind)>,
 }
 
-impl Progress {
-    pub(super) fn new(format: Format) -> Self {
+impl WaitDisplay {
+    pub(super) fn new(format: OutputFormat) -> Self {
         let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
         Self { format, bar, last_line: None, sizes: BTreeMap::new(), warned: HashSet::new() }
     }
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn finished_snapshots_stay_in_the_total() {
-        let mut progress = Progress::new(Format::Json);
+        let mut progress = WaitDisplay::new(OutputFormat::Json);
         assert_eq!(progress.count_rows(&[&table(1, 40, 100), &table(2, 0, 300)]), (40, 400));
         assert_eq!(progress.count_rows(&[&table(2, 30, 300)]), (130, 400));
         assert_eq!(progress.count_rows(&[&table(2, 350, 300)]), (450, 450));

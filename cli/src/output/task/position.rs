@@ -10,7 +10,7 @@ use tidewire_shared::Lsn;
 /// JSON view of a shard's position.
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
-pub(super) enum PositionView {
+pub(super) enum ShardPositionView {
     /// LSNs in PostgreSQL's text format.
     Log(LogView),
     /// Offsets by topic and partition of the source.
@@ -36,7 +36,7 @@ pub(super) struct PartitionView {
     lag: i64,
 }
 
-impl PositionView {
+impl ShardPositionView {
     pub(super) fn new(kind: &str, shard: &pb::Shard) -> Self {
         let report = shard.report.as_ref();
         if kind == "kafka_to_kafka" {

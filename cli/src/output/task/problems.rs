@@ -1,7 +1,7 @@
 //! JSON and text output for the problems of a task.
 
 use serde::{Serialize, Serializer};
-use tidewire_client::problem::{Problems, age};
+use tidewire_client::problem::{TaskProblems, age};
 use tidewire_shared::{Problem, Remedy};
 
 use crate::output::{time, why_and_do};
@@ -27,7 +27,7 @@ struct ProblemView<'a> {
 }
 
 pub(super) fn serialize<S: Serializer>(
-    problems: &Problems,
+    problems: &TaskProblems,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(problems.entries.iter().map(|problem| ProblemView {
@@ -43,7 +43,7 @@ pub(super) fn serialize<S: Serializer>(
 }
 
 /// Names the kind of the first problem and counts the others, such as `behind, and 2 more`.
-pub(super) fn summary(problems: &Problems) -> Option<String> {
+pub(super) fn summary(problems: &TaskProblems) -> Option<String> {
     let label = problems.entries.first()?.kind.label();
     Some(match problems.others() {
         0 => label.to_owned(),
@@ -52,7 +52,7 @@ pub(super) fn summary(problems: &Problems) -> Option<String> {
 }
 
 /// Gives the first problem in one line, and counts the others.
-pub(crate) fn headline(problems: &Problems) -> Option<String> {
+pub(crate) fn headline(problems: &TaskProblems) -> Option<String> {
     let first = problems.entries.first()?;
     let whole = escape_line(&format!("{}: {first}", first.kind.label())).into_owned();
 

@@ -7,7 +7,7 @@ use tidewire_shared::{Drift, Fault, SnapshotProgress, TableReport, TableState};
 
 use super::TaskView;
 use super::verdicts::VerdictView;
-use crate::output::{Table, duration, or_dash, time};
+use crate::output::{TextTable, duration, or_dash, time};
 use crate::terminal::escape_line;
 
 /// Number of tables in text output. JSON output has all.
@@ -16,7 +16,7 @@ const SHOWN_MAX: usize = 10;
 /// JSON view of a table.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct TableView {
+pub(super) struct TableStatusView {
     pub(super) name: String,
     topic: Option<String>,
     /// The number of inserts. Like the next three fields, it covers only the task's current owner.
@@ -71,7 +71,7 @@ impl From<SnapshotProgress> for SnapshotView {
     }
 }
 
-impl TableView {
+impl TableStatusView {
     pub(super) fn new(table: TableReport, task: &str, delivery: Delivery) -> Self {
         let incomplete = (table.incomplete && table.snapshot.is_none()).then(|| {
             let remedy = match delivery {
@@ -153,7 +153,7 @@ fn time_left(ms: u64) -> String {
 /// Renders every table with its topic and counts. Returns `None` if the task reports no tables.
 pub(crate) fn activity_table(task: &TaskView) -> Option<String> {
     let tables = task.tables.as_ref().filter(|tables| !tables.is_empty())?;
-    let table = Table::of(tables)
+    let table = TextTable::of(tables)
         .column("TABLE", |table| &table.name)
         .column("TOPIC", |table| or_dash(table.topic.as_ref()))
         .column("INSERTS", |table| or_dash(table.inserts))
@@ -165,7 +165,7 @@ pub(crate) fn activity_table(task: &TaskView) -> Option<String> {
 
 /// Renders the snapshots and repairs of the tables. What is wrong with them is in the
 /// list of problems.
-pub(super) fn paragraphs(tables: &[TableView], task: &str) -> Vec<String> {
+pub(super) fn paragraphs(tables: &[TableStatusView], task: &str) -> Vec<String> {
     let mut paragraphs = Vec::new();
     if tables
         .iter()
@@ -187,7 +187,7 @@ pub(super) fn paragraphs(tables: &[TableView], task: &str) -> Vec<String> {
 }
 
 /// Counts the tables, such as `tables: 1 waiting, 7 streaming`.
-fn count_states(tables: &[TableView]) -> String {
+fn count_states(tables: &[TableStatusView]) -> String {
     let count = |state: TableState| {
         let count = tables.iter().filter(|table| table.state == state.as_str()).count();
         (count > 0).then(|| format!("{count} {}", state.as_str().replace('_', " ")))
@@ -199,8 +199,8 @@ fn count_states(tables: &[TableView]) -> String {
 }
 
 /// Renders the tables that are waiting or have a snapshot, if there are any.
-fn progress_table(tables: &[TableView], task: &str) -> Option<String> {
-    let is_pending = |table: &&TableView| {
+fn progress_table(tables: &[TableStatusView], task: &str) -> Option<String> {
+    let is_pending = |table: &&TableStatusView| {
         table.state == TableState::Waiting.as_str() || table.snapshot.is_some()
     };
     let mut pending: Vec<_> = tables.iter().filter(is_pending).collect();
@@ -210,7 +210,7 @@ fn progress_table(tables: &[TableView], task: &str) -> Option<String> {
 
     pending.sort_by_key(|table| table.state != TableState::Snapshotting.as_str());
     let (shown, omitted) = pending.split_at(SHOWN_MAX.min(pending.len()));
-    let mut text = Table::of(shown)
+    let mut text = TextTable::of(shown)
         .column("TABLE", |table| &table.name)
         .column("STATE", |table| table.state)
         .column("ROWS", |table| or_dash(table.snapshot.map(|snapshot| snapshot.rows)))

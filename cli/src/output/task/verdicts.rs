@@ -6,7 +6,7 @@ use serde::Serialize;
 use tidewire_shared::{TopicVerdict, VerdictKind};
 
 use super::TaskView;
-use crate::output::{Table, or_dash, time};
+use crate::output::{TextTable, or_dash, time};
 
 /// JSON view of a verdict.
 #[derive(Clone, Debug, Serialize)]
@@ -71,7 +71,7 @@ pub(super) fn summary(task: &TaskView) -> Option<String> {
 /// Renders every verdict. Returns `None` if the task has none.
 pub(crate) fn verdict_table(task: &TaskView) -> Option<String> {
     let verdicts = task.all_verdicts();
-    let table = Table::of(&verdicts)
+    let table = TextTable::of(&verdicts)
         .column(if task.is_copy() { "TOPIC" } else { "TABLE" }, |(name, _)| *name)
         .column("VERDICT", |(_, verdict)| verdict.label())
         .column("AT", |(_, verdict)| or_dash(verdict.at.as_ref()))

@@ -4,15 +4,15 @@ use serde::Serialize;
 use tidewire_client::report::describe_difference;
 use tidewire_proto::verify::v1 as pb;
 
-use super::{ReasonView, Table, Verdict};
+use super::{ReasonView, TextTable, VerifyVerdict};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct PartitionView {
+pub(super) struct PartitionVerdictView {
     topic: String,
     partition: u32,
     target_topic: String,
-    pub(super) result: Verdict,
+    pub(super) result: VerifyVerdict,
     records: u64,
     missing: u64,
     extra: u64,
@@ -31,7 +31,7 @@ struct DifferenceView {
 }
 
 /// Converts comparisons, and sorts them by topic and partition.
-pub(super) fn sorted(mut comparisons: Vec<pb::Comparison>) -> Vec<PartitionView> {
+pub(super) fn sorted(mut comparisons: Vec<pb::Comparison>) -> Vec<PartitionVerdictView> {
     comparisons
         .sort_by(|one, other| (&one.source, one.partition).cmp(&(&other.source, other.partition)));
     let difference = |difference: pb::RecordDifference| DifferenceView {
@@ -39,7 +39,7 @@ pub(super) fn sorted(mut comparisons: Vec<pb::Comparison>) -> Vec<PartitionView>
         target_offset: difference.target_offset,
         message: describe_difference(&difference),
     };
-    let view = |comparison: pb::Comparison| PartitionView {
+    let view = |comparison: pb::Comparison| PartitionVerdictView {
         result: comparison.verdict().into(),
         partition: comparison.partition(),
         topic: comparison.source,
@@ -55,8 +55,8 @@ pub(super) fn sorted(mut comparisons: Vec<pb::Comparison>) -> Vec<PartitionView>
     comparisons.into_iter().map(view).collect()
 }
 
-pub(super) fn report(partitions: &[PartitionView], wide: bool) -> String {
-    let table = Table::of(partitions)
+pub(super) fn report(partitions: &[PartitionVerdictView], wide: bool) -> String {
+    let table = TextTable::of(partitions)
         .column("TOPIC", |partition| &partition.topic)
         .column("PARTITION", |partition| partition.partition)
         .column_if(wide, "TARGET TOPIC", |partition| &partition.target_topic)
@@ -67,7 +67,8 @@ pub(super) fn report(partitions: &[PartitionView], wide: bool) -> String {
         .column("DIFFERENT", |partition| partition.different)
         .column("UNVERIFIED", |partition| partition.unverified);
     let mut lines = vec![table.render()];
-    for partition in partitions.iter().filter(|partition| partition.result != Verdict::Match) {
+    for partition in partitions.iter().filter(|partition| partition.result != VerifyVerdict::Match)
+    {
         lines.push(format!("\n{}/{}", partition.topic, partition.partition));
         lines.extend(
             partition

@@ -3,12 +3,12 @@
 use serde::Serialize;
 use tidewire_proto::verify::v1 as pb;
 
-use super::{ReasonView, Table, Verdict};
+use super::{ReasonView, TextTable, VerifyVerdict};
 
 #[derive(Serialize)]
 pub(super) struct SchemasView {
     topic: String,
-    pub(super) result: Verdict,
+    pub(super) result: VerifyVerdict,
     schemas: u64,
     missing: u64,
     different: u64,
@@ -29,7 +29,7 @@ impl From<pb::Comparison> for SchemasView {
 }
 
 pub(super) fn report(topics: &[SchemasView]) -> String {
-    let table = Table::of(topics)
+    let table = TextTable::of(topics)
         .column("TOPIC", |topic| &topic.topic)
         .column("RESULT", |topic| topic.result.label())
         .column("SCHEMAS", |topic| topic.schemas)

@@ -3,7 +3,7 @@
 
 use jiff::Timestamp;
 use tidewire_cluster_tests::prelude::*;
-use tidewire_postgres::Source;
+use tidewire_postgres::SourceConnector;
 use tidewire_shared::documents::spec::PostgresSource;
 use tidewire_shared::{Lsn, SecretRef};
 use tidewire_testbed::servers::postgres::{POSTGRES_VERSION, PostgresAddress, StopMode};
@@ -41,7 +41,8 @@ fn task_retries_while_slot_is_in_use() -> Result<()> {
     let source = PostgresSource { hosts, database, user, password, ..PostgresSource::default() };
     let (runtime, slot) = (tokio::runtime::Runtime::new()?, task.slot.as_str());
     let stream = runtime.block_on(async {
-        let client = Source::new(&source, "somebody else").unwrap().replicate().await.unwrap();
+        let client =
+            SourceConnector::new(&source, "somebody else").unwrap().replicate().await.unwrap();
         client.start(slot, Lsn::ZERO, &[slot]).await.unwrap()
     });
     task.run("resume");

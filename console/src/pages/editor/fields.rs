@@ -1,10 +1,10 @@
 //! The fields of each kind of connection and channel.
 
-use crate::form::Control::{Checkbox, Fixed, List, Map, Pem, Secret, Select, Text};
-use crate::form::{Field, Group, field, group};
+use crate::form::FormControl::{Checkbox, Fixed, List, Map, Pem, Secret, Select, Text};
+use crate::form::{FieldGroup, FormField, field, group};
 
 /// Returns the form of a kind of document, or `None` if it has none.
-pub(super) fn groups(kind: &str, is_new: bool) -> Option<Vec<Group>> {
+pub(super) fn groups(kind: &str, is_new: bool) -> Option<Vec<FieldGroup>> {
     let names = [
         field("name", "Name", if is_new { Text } else { Fixed }).required(),
         field("displayName", "Display name", Text).help("Optional, in any language."),
@@ -20,7 +20,7 @@ pub(super) fn groups(kind: &str, is_new: bool) -> Option<Vec<Group>> {
     Some(groups)
 }
 
-fn postgres() -> Vec<Group> {
+fn postgres() -> Vec<FieldGroup> {
     let server = [
         field("hosts", "Hosts", List).required(),
         field("database", "Database", Text),
@@ -40,7 +40,7 @@ fn postgres() -> Vec<Group> {
     vec![group("Server", server), group("TLS and server product", tls).advanced()]
 }
 
-fn kafka() -> Vec<Group> {
+fn kafka() -> Vec<FieldGroup> {
     let cluster = [
         field("brokers", "Brokers", List).required(),
         field("security.protocol", "Security protocol", Select),
@@ -67,7 +67,7 @@ fn kafka() -> Vec<Group> {
     vec![group("Cluster", cluster), group("Advanced", advanced).advanced()]
 }
 
-fn token_sources(section: &str) -> [Field; 11] {
+fn token_sources(section: &str) -> [FormField; 11] {
     let field = |key: &str, label, control| field(format!("{section}.{key}"), label, control);
     [
         field("oauth.tokenUrl", "Token endpoint", Text),
@@ -85,7 +85,7 @@ fn token_sources(section: &str) -> [Field; 11] {
     ]
 }
 
-fn webhook() -> Vec<Group> {
+fn webhook() -> Vec<FieldGroup> {
     let receiver = [
         field("url", "URL", Secret).required(),
         field("shape", "Payload", Select),
@@ -95,7 +95,7 @@ fn webhook() -> Vec<Group> {
     vec![group("Receiver", receiver), group("Advanced", tls).advanced()]
 }
 
-fn mail() -> Vec<Group> {
+fn mail() -> Vec<FieldGroup> {
     let addresses = [field("from", "From", Text).required(), field("to", "To", List).required()];
     let server = [
         field("server", "SMTP server", Text).required(),

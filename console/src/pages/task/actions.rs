@@ -4,27 +4,27 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::task::undelivered_changes;
-use tidewire_client::{Admin, Failure, request_id};
+use tidewire_client::{Admin, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::task::v1::{RecoveredTable, Recovery};
 use tidewire_shared::documents::spec::Managed;
 use tidewire_shared::{RewindTarget, counted};
 
-use super::Header;
-use crate::context::{Context, Page, redirect};
-use crate::format::{Moment, Text};
+use super::TaskHeader;
+use crate::context::{PageResult, RequestContext, redirect};
+use crate::format::{FormatText, FormatTime};
 use crate::pages::confirm::Confirmation;
 
-fn task_request(cx: &Context) -> pb::TaskRequest {
+fn task_request(cx: &RequestContext) -> pb::TaskRequest {
     pb::TaskRequest { request_id: request_id(), name: cx.name(), waive: None }
 }
 
-fn recorded(url: &str) -> Page {
+fn recorded(url: &str) -> PageResult {
     redirect(&format!("{url}?done=requested"))
 }
 
 /// Starts, pauses or resumes a task.
-pub(crate) async fn request(cx: Arc<Context>) -> Page {
+pub(crate) async fn request(cx: Arc<RequestContext>) -> PageResult {
     let client = cx.worker();
     let request = task_request(&cx);
     let object = format!("task {}", cx.name());
@@ -32,13 +32,13 @@ pub(crate) async fn request(cx: Arc<Context>) -> Page {
         "start" => client.call(&object, request, Admin::start_task).await,
         "pause" => client.call(&object, request, Admin::pause_task).await,
         "resume" => client.call(&object, request, Admin::resume_task).await,
-        action => Err(Failure::not_found(format!("action {action}"), "does not exist")),
+        action => Err(CommandError::not_found(format!("action {action}"), "does not exist")),
     };
     recorded(&format!("/tasks/{}", response?.task.unwrap_or_default().name))
 }
 
 /// Pauses or resumes one topic of a copy task.
-pub(crate) async fn hold_topic(cx: Arc<Context>) -> Page {
+pub(crate) async fn hold_topic(cx: Arc<RequestContext>) -> PageResult {
     let client = cx.worker();
     let object = format!("task {}", cx.name());
     let pauses = cx.params.has("pause");
@@ -52,9 +52,9 @@ pub(crate) async fn hold_topic(cx: Arc<Context>) -> Page {
     recorded(&format!("/tasks/{}/partitions", response?.task.unwrap_or_default().name))
 }
 
-pub(crate) async fn terminate(cx: Arc<Context>) -> Page {
+pub(crate) async fn terminate(cx: Arc<RequestContext>) -> PageResult {
     cx.require("TerminateTask")?;
-    let page = Header::fetch(&cx).await?;
+    let page = TaskHeader::fetch(&cx).await?;
     let confirmation = Confirmation::new(&cx, "Terminate task", &page.url).asking_for_name();
     if confirmation.is_given() {
         cx.worker().call(&page.object(), task_request(&cx), Admin::terminate_task).await?;
@@ -69,9 +69,9 @@ pub(crate) async fn terminate(cx: Arc<Context>) -> Page {
     confirmation.ask(effects.into_iter().chain((!page.task.is_copy()).then_some(slot)))
 }
 
-pub(crate) async fn delete(cx: Arc<Context>) -> Page {
+pub(crate) async fn delete(cx: Arc<RequestContext>) -> PageResult {
     cx.require("DeleteTask")?;
-    let page = Header::fetch(&cx).await?;
+    let page = TaskHeader::fetch(&cx).await?;
     let confirmation = Confirmation::new(&cx, "Delete task", &page.url).asking_for_name();
     if confirmation.is_given() {
         // The list of tasks shows any objects that could not be dropped.
@@ -89,18 +89,18 @@ pub(crate) async fn delete(cx: Arc<Context>) -> Page {
 
 #[derive(Template)]
 #[template(path = "task/snapshot.html")]
-struct Snapshot<'a> {
-    page: &'a Header<'a>,
+struct SnapshotPage<'a> {
+    page: &'a TaskHeader<'a>,
     tables: Vec<String>,
 }
 
-pub(crate) async fn snapshot(cx: Arc<Context>) -> Page {
+pub(crate) async fn snapshot(cx: Arc<RequestContext>) -> PageResult {
     cx.require("SnapshotTask")?;
-    let page = &Header::fetch(&cx).await?;
+    let page = &TaskHeader::fetch(&cx).await?;
     if !cx.is_post {
         let tables = tidewire_client::task::tables(&page.task)?.into_iter();
         let tables = tables.filter(|table| table.published).map(|table| table.name).collect();
-        return page.render(&Snapshot { page, tables });
+        return page.render(&SnapshotPage { page, tables });
     }
     let mut tables = cx.params.all("table");
     tables.retain(|table| !table.is_empty());
@@ -113,9 +113,9 @@ pub(crate) async fn snapshot(cx: Arc<Context>) -> Page {
 
 /// Repairs one table or all tables. With the parameter `dismiss`, removes the tables' warnings
 /// instead or, for a copy task, the problems of its verdicts and rejected records.
-pub(crate) async fn repair(cx: Arc<Context>) -> Page {
+pub(crate) async fn repair(cx: Arc<RequestContext>) -> PageResult {
     cx.require("RepairTask")?;
-    let page = Header::fetch(&cx).await?;
+    let page = TaskHeader::fetch(&cx).await?;
     let table = cx.params.get("table");
     let dismiss = cx.params.has("dismiss");
     let is_copy = page.task.is_copy();
@@ -171,13 +171,13 @@ pub(crate) async fn repair(cx: Arc<Context>) -> Page {
 #[derive(Template)]
 #[template(path = "task/rewind.html")]
 struct Rewind<'a> {
-    page: &'a Header<'a>,
+    page: &'a TaskHeader<'a>,
     is_invalid: bool,
 }
 
-pub(crate) async fn rewind(cx: Arc<Context>) -> Page {
+pub(crate) async fn rewind(cx: Arc<RequestContext>) -> PageResult {
     cx.require("RewindTask")?;
-    let page = &Header::fetch(&cx).await?;
+    let page = &TaskHeader::fetch(&cx).await?;
     let to = if cx.is_post { cx.params.get("to") } else { "" };
 
     let mut request =
@@ -210,9 +210,9 @@ pub(crate) async fn rewind(cx: Arc<Context>) -> Page {
     confirmation.ask(effects)
 }
 
-pub(crate) async fn recover(cx: Arc<Context>) -> Page {
+pub(crate) async fn recover(cx: Arc<RequestContext>) -> PageResult {
     cx.require("RecoverTask")?;
-    let page = Header::fetch(&cx).await?;
+    let page = TaskHeader::fetch(&cx).await?;
     let confirmation = Confirmation::new(&cx, "Recover task", &page.url).asking_for_name();
     let dry_run = !confirmation.is_given();
     let request = pb::RecoverTaskRequest { request_id: request_id(), name: cx.name(), dry_run };
@@ -232,9 +232,9 @@ pub(crate) async fn recover(cx: Arc<Context>) -> Page {
     confirmation.ask(effects)
 }
 
-pub(crate) async fn release(cx: Arc<Context>) -> Page {
+pub(crate) async fn release(cx: Arc<RequestContext>) -> PageResult {
     cx.require("ReleaseSlot")?;
-    let page = Header::fetch(&cx).await?;
+    let page = TaskHeader::fetch(&cx).await?;
     let confirmation = Confirmation::new(&cx, "Release slot", &page.url).asking_for_name();
     if confirmation.is_given() {
         cx.worker().call(&page.object(), page.request(), Admin::release_slot).await?;
@@ -250,15 +250,15 @@ pub(crate) async fn release(cx: Arc<Context>) -> Page {
 
 #[derive(Template)]
 #[template(path = "task/rename.html")]
-struct Rename<'a> {
-    page: &'a Header<'a>,
+struct RenamePage<'a> {
+    page: &'a TaskHeader<'a>,
 }
 
-pub(crate) async fn rename(cx: Arc<Context>) -> Page {
+pub(crate) async fn rename(cx: Arc<RequestContext>) -> PageResult {
     cx.require("RenameTask")?;
-    let page = &Header::fetch(&cx).await?;
+    let page = &TaskHeader::fetch(&cx).await?;
     if !cx.is_post {
-        return page.render(&Rename { page });
+        return page.render(&RenamePage { page });
     }
     let new_name = cx.params.get("to").trim().to_owned();
     let request = pb::RenameTaskRequest { request_id: request_id(), name: cx.name(), new_name };

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use askama::Template;
-use tidewire_client::{Admin, Failure};
+use tidewire_client::{Admin, CommandError};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::task::v1::ShardPhase;
 
-use super::Header;
-use crate::context::{Context, Page};
-use crate::format::{Moment, Quantity, Text};
-use crate::paging::Search;
-use crate::sorting::{Columns, Headings};
+use super::TaskHeader;
+use crate::context::{PageResult, RequestContext};
+use crate::format::{FormatNumber, FormatText, FormatTime};
+use crate::paging::SearchWords;
+use crate::sorting::{Headings, SortableColumns};
 
 /// How long to wait for the rest of a log that has started to arrive.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,15 +21,15 @@ const OWNERS_SHOWN: usize = 50;
 
 #[derive(Template)]
 #[template(path = "task/shards.html")]
-struct Shards<'a> {
-    page: &'a Header<'a>,
+struct ShardsPage<'a> {
+    page: &'a TaskHeader<'a>,
     shards: Vec<&'a pb::Shard>,
     headings: Headings,
     /// The first log line of each epoch with the node of the epoch before it, newest first.
     owners: Vec<(&'a pb::TaskLogLine, Option<&'a str>)>,
 }
 
-fn phase(page: &Header<'_>, shard: &pb::Shard) -> &'static str {
+fn phase(page: &TaskHeader<'_>, shard: &pb::Shard) -> &'static str {
     match shard.report.as_ref().map(|report| report.phase()) {
         None if shard.node.is_empty() => "unassigned",
         Some(ShardPhase::Synchronizing) if page.task.is_silent() => "unknown",
@@ -41,8 +41,8 @@ fn phase(page: &Header<'_>, shard: &pb::Shard) -> &'static str {
     }
 }
 
-pub(crate) async fn shards(cx: Arc<Context>) -> Page {
-    let page = &Header::fetch(&cx).await?;
+pub(crate) async fn shards(cx: Arc<RequestContext>) -> PageResult {
+    let page = &TaskHeader::fetch(&cx).await?;
     let lines = log_lines(page).await?;
     let mut seen = BTreeSet::new();
     let mut nodes = BTreeMap::new();
@@ -55,7 +55,7 @@ pub(crate) async fn shards(cx: Arc<Context>) -> Page {
     owners.truncate(OWNERS_SHOWN);
 
     let mut shards: Vec<_> = page.task.shards.iter().collect();
-    let headings = Columns::new(&cx.uri, &mut shards)
+    let headings = SortableColumns::new(&cx.uri, &mut shards)
         .ranked("Shard", |shard| shard.index)
         .text("Node", |shard| &shard.node)
         .text("Phase", |shard| phase(page, shard))
@@ -65,20 +65,20 @@ pub(crate) async fn shards(cx: Arc<Context>) -> Page {
         .number("Records", |shard| shard.totals.map(|totals| totals.records))
         .number("Restarts", |shard| shard.report.as_ref().map(|report| u64::from(report.restarts)))
         .headings();
-    page.render(&Shards { page, shards, headings, owners })
+    page.render(&ShardsPage { page, shards, headings, owners })
 }
 
 #[derive(Template)]
 #[template(path = "task/logs.html")]
 struct Logs<'a> {
-    page: &'a Header<'a>,
+    page: &'a TaskHeader<'a>,
     /// Newest first.
     lines: Vec<pb::TaskLogLine>,
 }
 
-pub(crate) async fn logs(cx: Arc<Context>) -> Page {
-    let page = &Header::fetch(&cx).await?;
-    let search = Search::new(cx.params.get("search"));
+pub(crate) async fn logs(cx: Arc<RequestContext>) -> PageResult {
+    let page = &TaskHeader::fetch(&cx).await?;
+    let search = SearchWords::new(cx.params.get("search"));
     let mut lines = log_lines(page).await?;
     lines.retain(|line| search.matches(&[&line.text, &line.level, &line.node]));
     lines.reverse();
@@ -86,7 +86,7 @@ pub(crate) async fn logs(cx: Arc<Context>) -> Page {
 }
 
 /// Returns the lines that the leader has kept, oldest first.
-async fn log_lines(page: &Header<'_>) -> Result<Vec<pb::TaskLogLine>, Failure> {
+async fn log_lines(page: &TaskHeader<'_>) -> Result<Vec<pb::TaskLogLine>, CommandError> {
     let object = page.object();
     let request = pb::TaskLogsRequest { name: page.task.name.clone(), follow: false };
     let mut stream = page.cx.reader().stream(&object, request, Admin::task_logs).await?;
@@ -95,7 +95,7 @@ async fn log_lines(page: &Header<'_>) -> Result<Vec<pb::TaskLogLine>, Failure> {
         let timed_out = |_| Err(tonic::Status::deadline_exceeded("the log did not arrive in time"));
         let line =
             tokio::time::timeout(LOG_TIMEOUT, stream.message()).await.unwrap_or_else(timed_out);
-        match line.map_err(|status| Failure::from_status(&status, &object))? {
+        match line.map_err(|status| CommandError::from_status(&status, &object))? {
             Some(line) => lines.push(line),
             None => break,
         }
@@ -107,12 +107,12 @@ async fn log_lines(page: &Header<'_>) -> Result<Vec<pb::TaskLogLine>, Failure> {
 #[derive(Template)]
 #[template(path = "task/history.html")]
 struct History<'a> {
-    page: &'a Header<'a>,
+    page: &'a TaskHeader<'a>,
     history: pb::TaskHistoryResponse,
 }
 
-pub(crate) async fn history(cx: Arc<Context>) -> Page {
-    let page = &Header::fetch(&cx).await?;
+pub(crate) async fn history(cx: Arc<RequestContext>) -> PageResult {
+    let page = &TaskHeader::fetch(&cx).await?;
     let history = cx.reader().call(&page.object(), page.request(), Admin::task_history).await?;
     page.render(&History { page, history })
 }

@@ -8,9 +8,9 @@ use askama::Template;
 use tidewire_client::{Admin, request_id};
 use tidewire_proto::admin::v1 as pb;
 
-use super::Header;
-use crate::context::{Context, Page, redirect};
-use crate::format::{Moment, Text};
+use super::TaskHeader;
+use crate::context::{PageResult, RequestContext, redirect};
+use crate::format::{FormatText, FormatTime};
 use crate::pages::confirm::Confirmation;
 
 /// How long one request waits for the task to catch up. Each request reads the end of the source
@@ -19,12 +19,12 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Template)]
 #[template(path = "task/catch_up.html")]
-struct CatchUp<'a> {
-    page: &'a Header<'a>,
+struct CatchUpPage<'a> {
+    page: &'a TaskHeader<'a>,
     pending: String,
 }
 
-pub(crate) async fn wait(cx: Arc<Context>) -> Page {
+pub(crate) async fn wait(cx: Arc<RequestContext>) -> PageResult {
     let client = cx.worker().with_timeout(STEP_TIMEOUT);
     let request = pb::WaitTaskRequest { name: cx.name(), ..Default::default() };
     let object = format!("task {}", cx.name());
@@ -32,9 +32,9 @@ pub(crate) async fn wait(cx: Arc<Context>) -> Page {
     show(&cx, update, "caught-up").await
 }
 
-pub(crate) async fn release(cx: Arc<Context>) -> Page {
+pub(crate) async fn release(cx: Arc<RequestContext>) -> PageResult {
     cx.require("CatchUpAndReleaseSlot")?;
-    let page = Header::fetch(&cx).await?;
+    let page = TaskHeader::fetch(&cx).await?;
     let confirmation = Confirmation::new(&cx, "Release slot", &page.url).asking_for_name();
     if !confirmation.is_given() {
         return confirmation.with_field("request", request_id()).ask([
@@ -53,8 +53,8 @@ pub(crate) async fn release(cx: Arc<Context>) -> Page {
     show(&cx, update, "released").await
 }
 
-async fn show(cx: &Context, update: pb::WaitTaskResponse, notice: &str) -> Page {
-    let page = &Header::fetch(cx).await?;
+async fn show(cx: &RequestContext, update: pb::WaitTaskResponse, notice: &str) -> PageResult {
+    let page = &TaskHeader::fetch(cx).await?;
     if update.done {
         return redirect(&format!("{}?done={notice}", page.url));
     }
@@ -62,5 +62,5 @@ async fn show(cx: &Context, update: pb::WaitTaskResponse, notice: &str) -> Page 
         "" => format!("the task is {}", page.task.phase),
         _ => update.pending,
     };
-    page.render(&CatchUp { page, pending })
+    page.render(&CatchUpPage { page, pending })
 }

@@ -4,25 +4,26 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::report::describe_location;
-use tidewire_client::{Admin, Failure};
+use tidewire_client::{Admin, CommandError};
 use tidewire_proto::compare::v1::{CompareTaskRequest, CompareTaskResponse};
 
-use super::Header;
-use crate::context::{Context, Page};
-use crate::format::{Moment, Quantity, Text};
-use crate::remedy::Fix;
+use super::TaskHeader;
+use crate::context::{PageResult, RequestContext};
+use crate::format::{FormatNumber, FormatText, FormatTime};
+use crate::remedy::RenderRemedy;
 
 #[derive(Template)]
 #[template(path = "task/compare.html")]
 struct Compare<'a> {
-    page: &'a Header<'a>,
+    page: &'a TaskHeader<'a>,
     comparison: Option<CompareTaskResponse>,
-    failure: Option<Failure>,
+    failure: Option<CommandError>,
 }
 
-pub(crate) async fn compare(cx: Arc<Context>) -> Page {
+pub(crate) async fn compare(cx: Arc<RequestContext>) -> PageResult {
     cx.require("CompareTask")?;
-    let mut view = Compare { page: &Header::fetch(&cx).await?, comparison: None, failure: None };
+    let mut view =
+        Compare { page: &TaskHeader::fetch(&cx).await?, comparison: None, failure: None };
     if cx.is_post {
         let request = CompareTaskRequest { name: view.page.task.name.clone(), period_ms: 0 };
         let response = cx.worker().call(&view.page.object(), request, Admin::compare_task).await;

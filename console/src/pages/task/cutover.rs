@@ -7,15 +7,15 @@ use tidewire_client::Admin;
 use tidewire_client::report::{CutoverTopic, cutover_topics, describe_group};
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse, Stage};
 
-use super::Header;
-use crate::context::{Context, Page};
-use crate::format::{Moment, Quantity, Text};
-use crate::remedy::Fix;
+use super::TaskHeader;
+use crate::context::{PageResult, RequestContext};
+use crate::format::{FormatNumber, FormatText, FormatTime};
+use crate::remedy::RenderRemedy;
 
 #[derive(Template)]
 #[template(path = "task/cutover.html")]
 struct Cutover<'a> {
-    page: &'a Header<'a>,
+    page: &'a TaskHeader<'a>,
     request: &'a CutOverTaskRequest,
     /// Absent before the first check.
     response: Option<&'a CutOverTaskResponse>,
@@ -23,7 +23,7 @@ struct Cutover<'a> {
     is_done: bool,
 }
 
-pub(crate) async fn cutover(cx: Arc<Context>) -> Page {
+pub(crate) async fn cutover(cx: Arc<RequestContext>) -> PageResult {
     cx.require("CutOverTask")?;
     let name = cx.name();
     let params = &cx.params;
@@ -44,7 +44,7 @@ pub(crate) async fn cutover(cx: Arc<Context>) -> Page {
     } else {
         None
     };
-    let page = &Header::fetch(&cx).await?;
+    let page = &TaskHeader::fetch(&cx).await?;
     let response = response.as_ref();
     let topics = response.into_iter().flat_map(cutover_topics).collect();
     let is_done = response.is_some_and(|response| response.stage() == Stage::Done);

@@ -8,17 +8,17 @@ use askama::Template;
 use tidewire_proto::task::v1::PartitionProgress;
 use tidewire_shared::{TableReport, TableState, TopicVerdict};
 
-use super::Header;
-use crate::context::{Context, Page};
-use crate::format::{Moment, Quantity, Text};
-use crate::paging::{Paged, Search};
-use crate::remedy::Fix;
-use crate::sorting::{Columns, Headings};
+use super::TaskHeader;
+use crate::context::{PageResult, RequestContext};
+use crate::format::{FormatNumber, FormatText, FormatTime};
+use crate::paging::{Paged, SearchWords};
+use crate::remedy::RenderRemedy;
+use crate::sorting::{Headings, SortableColumns};
 
 #[derive(Template)]
 #[template(path = "task/tables.html")]
 struct Tables<'a> {
-    page: &'a Header<'a>,
+    page: &'a TaskHeader<'a>,
     tables: Paged<TableReport>,
     headings: Headings,
 }
@@ -40,11 +40,11 @@ pub(super) fn rank(table: &TableReport) -> Option<u8> {
 
 /// Sorts the rows of `task/table_rows.html`. By default, tables that are simply streaming come
 /// last.
-pub(super) fn sort_tables(cx: &Context, tables: &mut [TableReport]) -> Headings {
+pub(super) fn sort_tables(cx: &RequestContext, tables: &mut [TableReport]) -> Headings {
     let by_state = |table: &TableReport| rank(table).unwrap_or(u8::MAX);
 
     tables.sort_by_key(by_state);
-    Columns::new(&cx.uri, tables)
+    SortableColumns::new(&cx.uri, tables)
         .text("Table and topic", |table| &table.name)
         .ranked("State", by_state)
         .number("Inserts", |table| table.activity.map(|counts| counts.inserts))
@@ -56,9 +56,9 @@ pub(super) fn sort_tables(cx: &Context, tables: &mut [TableReport]) -> Headings 
         .headings()
 }
 
-pub(crate) async fn tables(cx: Arc<Context>) -> Page {
-    let page = &Header::fetch(&cx).await?;
-    let search = Search::new(cx.params.get("search"));
+pub(crate) async fn tables(cx: Arc<RequestContext>) -> PageResult {
+    let page = &TaskHeader::fetch(&cx).await?;
+    let search = SearchWords::new(cx.params.get("search"));
     let mut tables = tidewire_client::task::tables(&page.task)?;
     tables.retain(|table| search.matches(&[&table.name, &table.topic, table.state.as_str()]));
 
@@ -70,7 +70,7 @@ pub(crate) async fn tables(cx: Arc<Context>) -> Page {
 #[derive(Template)]
 #[template(path = "task/partitions.html")]
 struct Partitions<'a> {
-    page: &'a Header<'a>,
+    page: &'a TaskHeader<'a>,
     partitions: Paged<Partition<'a>>,
     headings: Headings,
     /// The paused and cut-over topics, with their states.
@@ -88,9 +88,9 @@ struct Partition<'a> {
     verdict: Option<&'a TopicVerdict>,
 }
 
-pub(crate) async fn partitions(cx: Arc<Context>) -> Page {
-    let page = &Header::fetch(&cx).await?;
-    let search = Search::new(cx.params.get("search"));
+pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
+    let page = &TaskHeader::fetch(&cx).await?;
+    let search = SearchWords::new(cx.params.get("search"));
     let with_problems: BTreeSet<_> =
         page.task.problems().iter().flat_map(|problem| &problem.names).collect();
 
@@ -113,7 +113,7 @@ pub(crate) async fn partitions(cx: Arc<Context>) -> Page {
     });
     let lag_max = partitions.first().map_or(0, |partition| partition.lag).max(1);
 
-    let headings = Columns::new(&cx.uri, &mut partitions)
+    let headings = SortableColumns::new(&cx.uri, &mut partitions)
         .text("Source topic", |row| &row.progress.topic)
         .number("Partition", |row| u64::from(row.progress.partition))
         .number("End offset", |row| row.progress.source)

@@ -7,14 +7,14 @@ use tidewire_client::Admin;
 use tidewire_client::task::tables;
 use tidewire_shared::{Counters, Problem, TableReport};
 
-use super::Header;
+use super::TaskHeader;
 use crate::chart::{self, Chart};
-use crate::context::{Context, Page};
-use crate::document::Document;
-use crate::format::{Moment, Quantity, Text};
+use crate::context::{PageResult, RequestContext};
+use crate::document::EditableDocument;
+use crate::format::{FormatNumber, FormatText, FormatTime};
 use crate::paging::Paged;
-use crate::remedy::Fix;
-use crate::samples::Sample;
+use crate::remedy::RenderRemedy;
+use crate::samples::TaskSample;
 use crate::sorting::Headings;
 
 /// The lengths of the charts, in minutes.
@@ -36,7 +36,7 @@ const SETTINGS: [(&str, &str); 6] = [
 #[derive(Template)]
 #[template(path = "task/overview.html")]
 struct Overview<'a> {
-    page: &'a Header<'a>,
+    page: &'a TaskHeader<'a>,
     problems: Paged<&'a Problem>,
     now_ms: i64,
     minutes: usize,
@@ -56,12 +56,13 @@ impl Overview<'_> {
     }
 }
 
-pub(crate) async fn overview(cx: Arc<Context>) -> Page {
-    let page = &Header::fetch(&cx).await?;
+pub(crate) async fn overview(cx: Arc<RequestContext>) -> PageResult {
+    let page = &TaskHeader::fetch(&cx).await?;
     let task = &page.task;
     let history = cx.reader().call(&page.object(), page.request(), Admin::task_indicators).await?;
-    let history = history.minutes.iter().map(|minute| Sample::of_minute(minute, task.is_copy()));
-    let now = Sample {
+    let history =
+        history.minutes.iter().map(|minute| TaskSample::of_minute(minute, task.is_copy()));
+    let now = TaskSample {
         at_ms: jiff::Timestamp::now().as_millisecond(),
         delay_ms: task.delay(),
         records_per_second: task.records_per_second(),
@@ -73,8 +74,8 @@ pub(crate) async fn overview(cx: Arc<Context>) -> Page {
         .number("minutes")
         .filter(|minutes| WINDOWS.contains(minutes))
         .unwrap_or(WINDOWS[0]);
-    let chart = |value: fn(&Sample) -> Option<u64>, units| {
-        let point = |sample: &Sample| {
+    let chart = |value: fn(&TaskSample) -> Option<u64>, units| {
+        let point = |sample: &TaskSample| {
             ((sample.at_ms - now.at_ms) as f64 / 6e4, value(sample).map(|y| y as f64))
         };
         Chart { points: samples.iter().map(point).collect(), minutes: minutes as f64, units }
@@ -98,7 +99,7 @@ pub(crate) async fn overview(cx: Arc<Context>) -> Page {
 
     let problems = Paged::new(task.problems().iter().collect(), cx.params.number("page"));
     let counters = task.counters();
-    let settings = settings(&Document::of(&task.spec()?));
+    let settings = settings(&EditableDocument::of(&task.spec()?));
     page.render(&Overview {
         page,
         problems,
@@ -113,7 +114,7 @@ pub(crate) async fn overview(cx: Arc<Context>) -> Page {
     })
 }
 
-fn settings(document: &Document) -> Vec<(&'static str, String)> {
+fn settings(document: &EditableDocument) -> Vec<(&'static str, String)> {
     let end = |side: &str| {
         let lists = ["hosts", "brokers"].map(|key| document.list(&format!("{side}.{key}")));
         let addresses = lists.into_iter().flatten().filter_map(|address| address.as_str());

@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::record::bytes_text;
-use tidewire_client::{Admin, Failure};
+use tidewire_client::{Admin, CommandError};
 use tidewire_proto::tail::v1::record::Value;
 use tidewire_proto::tail::v1::{ColumnValue, Record, RowChange, TailTaskRequest};
 use tidewire_shared::TableReport;
 use tidewire_shared::documents::spec::Outbox;
 use tidewire_shared::errors::remedy::shell_word;
 
-use super::Header;
-use super::consumer::{self, Choice, Definition};
-use crate::context::{Context, Page};
-use crate::format::{Moment, Quantity, Text};
+use super::TaskHeader;
+use super::consumer::{self, ConsumerChoice, ConsumerPage};
+use crate::context::{PageResult, RequestContext};
+use crate::format::{FormatNumber, FormatText, FormatTime};
 use crate::pages::editor;
-use crate::remedy::Fix;
+use crate::remedy::RenderRemedy;
 
 const RECORDS_SHOWN: u32 = 25;
 /// How many records of a shared topic are searched to find the records of one table.
@@ -30,17 +30,17 @@ const FOLDED_CHARS: usize = 120;
 #[derive(Template)]
 #[template(path = "task/records.html")]
 struct View<'a> {
-    page: &'a Header<'a>,
+    page: &'a TaskHeader<'a>,
     /// The latest first, unless the user has chosen a start.
     records: Vec<Record>,
     warnings: Vec<String>,
-    failure: Option<Failure>,
+    failure: Option<CommandError>,
     /// Suggestions for the filters.
     tables: &'a [TableReport],
     topics: BTreeSet<String>,
     consumer_command: String,
-    consumers: &'static [Choice],
-    definition: Option<Definition>,
+    consumers: &'static [ConsumerChoice],
+    definition: Option<ConsumerPage>,
     /// Whether the page refreshes itself. Each refresh makes a node read the topics, so the page
     /// refreshes only while following or waiting for a first record, and never with a search or a
     /// definition.
@@ -137,9 +137,9 @@ fn topic_pattern(table: &TableReport) -> String {
     table.topic.replace(Outbox::ROUTE, "*")
 }
 
-pub(crate) async fn records(cx: Arc<Context>) -> Page {
+pub(crate) async fn records(cx: Arc<RequestContext>) -> PageResult {
     cx.require("TailTask")?;
-    let page = &Header::fetch(&cx).await?;
+    let page = &TaskHeader::fetch(&cx).await?;
     let tables = &tidewire_client::task::tables(&page.task)?;
 
     let table = cx.params.get("table");
@@ -210,7 +210,7 @@ pub(crate) async fn records(cx: Arc<Context>) -> Page {
     })
 }
 
-async fn consumer_command(page: &Header<'_>, topic: &str) -> Result<String, Failure> {
+async fn consumer_command(page: &TaskHeader<'_>, topic: &str) -> Result<String, CommandError> {
     let spec = page.task.spec()?;
     let broker = match &spec.target().connection {
         Some(name) => {

@@ -5,28 +5,28 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidewire_client::problem::Problems;
+use tidewire_client::problem::TaskProblems;
 use tidewire_client::task::{self, reports};
-use tidewire_client::{Admin, Failure};
+use tidewire_client::{Admin, CommandError};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::required;
 use tidewire_proto::task::v1::task_spec::Kind;
 use tidewire_shared::{Counters, Health, Phase, Problem, ProblemKind, TaskSpec, TopicHold};
 
-use crate::context::Context;
+use crate::context::RequestContext;
 use crate::document::digest;
-use crate::format::{Quantity, Text};
+use crate::format::{FormatNumber, FormatText};
 
 /// How often the topics of the source are listed while the page of a cut-over task is open.
 const SOURCE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A task as the API reports it.
-pub(crate) struct Status {
+pub(crate) struct ReportedTask {
     pub(crate) reported: pb::Task,
-    problems: Problems,
+    problems: TaskProblems,
 }
 
-impl Deref for Status {
+impl Deref for ReportedTask {
     type Target = pb::Task;
 
     fn deref(&self) -> &pb::Task {
@@ -34,18 +34,18 @@ impl Deref for Status {
     }
 }
 
-impl Status {
-    pub(crate) fn new(reported: pb::Task) -> Result<Self, Failure> {
-        Ok(Self { problems: Problems::of(&reported)?, reported })
+impl ReportedTask {
+    pub(crate) fn new(reported: pb::Task) -> Result<Self, CommandError> {
+        Ok(Self { problems: TaskProblems::of(&reported)?, reported })
     }
 
-    pub(crate) async fn fetch(cx: &Context, name: &str) -> Result<Self, Failure> {
+    pub(crate) async fn fetch(cx: &RequestContext, name: &str) -> Result<Self, CommandError> {
         let request = pb::GetTaskRequest { name: name.to_owned() };
         let response = cx.reader().call(&format!("task {name}"), request, Admin::get_task).await?;
         Self::new(response.task.unwrap_or_default())
     }
 
-    pub(crate) fn spec(&self) -> Result<TaskSpec, Failure> {
+    pub(crate) fn spec(&self) -> Result<TaskSpec, CommandError> {
         Ok(required("task.spec", self.reported.spec.clone())?)
     }
 
@@ -130,7 +130,7 @@ impl Status {
     /// Whether every topic that the task selects is known to be cut over. A paused task reports no
     /// topics, so the source is asked. That happens in the background, because the source may have
     /// been shut down.
-    pub(crate) fn is_cut_over(&self, cx: &Context) -> bool {
+    pub(crate) fn is_cut_over(&self, cx: &RequestContext) -> bool {
         let cut_over = self.cut_over_topics();
         let key = digest((&self.id, self.revision, &cut_over));
         let (checked_at, is_complete) = cx.app.cutovers.get(&key).unzip();

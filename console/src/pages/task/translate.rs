@@ -4,31 +4,31 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::offsets::{describe, parse, result};
-use tidewire_client::{Admin, Failure};
+use tidewire_client::{Admin, CommandError};
 use tidewire_proto::cutover::v1::{OffsetTranslation, TranslateOffsetsRequest};
 
-use super::Header;
-use crate::context::{Context, Page};
-use crate::format::{Moment, Text};
-use crate::remedy::Fix;
+use super::TaskHeader;
+use crate::context::{PageResult, RequestContext};
+use crate::format::{FormatText, FormatTime};
+use crate::remedy::RenderRemedy;
 
 #[derive(Template)]
 #[template(path = "task/translate.html")]
 struct Translate<'a> {
-    page: &'a Header<'a>,
+    page: &'a TaskHeader<'a>,
     translations: Vec<OffsetTranslation>,
-    failure: Option<Failure>,
+    failure: Option<CommandError>,
 }
 
-pub(crate) async fn translate(cx: Arc<Context>) -> Page {
+pub(crate) async fn translate(cx: Arc<RequestContext>) -> PageResult {
     cx.require("TranslateOffsets")?;
-    let page = &Header::fetch(&cx).await?;
+    let page = &TaskHeader::fetch(&cx).await?;
     let outcome = if cx.is_post { request(page).await } else { Ok(Vec::new()) };
     let failure = outcome.as_ref().err().cloned();
     page.render(&Translate { page, translations: outcome.unwrap_or_default(), failure })
 }
 
-async fn request(page: &Header<'_>) -> Result<Vec<OffsetTranslation>, Failure> {
+async fn request(page: &TaskHeader<'_>) -> Result<Vec<OffsetTranslation>, CommandError> {
     let request = TranslateOffsetsRequest {
         name: page.task.name.clone(),
         offsets: parse(page.cx.params.get("offsets"))?,

@@ -5,28 +5,28 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::report::describe_difference;
-use tidewire_client::{Admin, Failure};
+use tidewire_client::{Admin, CommandError};
 use tidewire_proto::verify::v1::{Comparison, Verdict, VerifyTaskRequest, VerifyTaskResponse};
 use tokio::sync::watch;
 use tonic::Streaming;
 
-use super::Header;
-use crate::context::{Context, Page, redirect};
-use crate::format::{Moment, Quantity, Text};
+use super::TaskHeader;
+use crate::context::{PageResult, RequestContext, redirect};
+use crate::format::{FormatNumber, FormatText, FormatTime};
 use crate::paging::Paged;
-use crate::remedy::Fix;
-use crate::sorting::{Columns, Headings};
+use crate::remedy::RenderRemedy;
+use crate::sorting::{Headings, SortableColumns};
 
 /// A running or finished verification. Dropping it stops the comparison.
 #[derive(Debug)]
-pub(crate) struct Verification(watch::Receiver<Progress>);
+pub(crate) struct ConsoleVerification(watch::Receiver<Progress>);
 
 #[derive(Clone, Default)]
 struct Progress {
     started_at_ms: i64,
     /// The latest update, with the comparisons of all updates.
     all: VerifyTaskResponse,
-    failure: Option<Failure>,
+    failure: Option<CommandError>,
 }
 
 /// Omits the comparisons, which may contain keys of rows.
@@ -45,7 +45,7 @@ impl Progress {
 #[derive(Template)]
 #[template(path = "task/verify.html")]
 struct Verify<'a> {
-    page: &'a Header<'a>,
+    page: &'a TaskHeader<'a>,
     progress: Option<Progress>,
     /// The worst verdict of all tables.
     verdict: &'static str,
@@ -68,9 +68,9 @@ fn verdict(comparison: &Comparison) -> (u8, &'static str) {
     }
 }
 
-pub(crate) async fn verify(cx: Arc<Context>) -> Page {
+pub(crate) async fn verify(cx: Arc<RequestContext>) -> PageResult {
     cx.require("VerifyTask")?;
-    let page = &Header::fetch(&cx).await?;
+    let page = &TaskHeader::fetch(&cx).await?;
     let verifications = &cx.session.verifications;
     if cx.is_post {
         verifications.remove(&page.task.id);
@@ -87,7 +87,7 @@ pub(crate) async fn verify(cx: Arc<Context>) -> Page {
     let worst = comparisons.first().map_or("inconclusive", |comparison| verdict(comparison).1);
 
     let is_copy = page.task.is_copy();
-    let headings = Columns::new(&cx.uri, &mut comparisons)
+    let headings = SortableColumns::new(&cx.uri, &mut comparisons)
         .text(if is_copy { "Partition" } else { "Table" }, |row| &row.source)
         .ranked("Result", verdict)
         .number(if is_copy { "Records" } else { "Rows" }, |row| row.rows)
@@ -100,7 +100,7 @@ pub(crate) async fn verify(cx: Arc<Context>) -> Page {
     page.render(&Verify { page, progress, verdict: worst, comparisons, headings })
 }
 
-async fn start(page: &Header<'_>) -> Result<Verification, Failure> {
+async fn start(page: &TaskHeader<'_>) -> Result<ConsoleVerification, CommandError> {
     let params = &page.cx.params;
     let object = page.object();
     let selected = |name| params.all(name).into_iter().filter(|value| !value.is_empty()).collect();
@@ -117,11 +117,11 @@ async fn start(page: &Header<'_>) -> Result<Verification, Failure> {
         tokio::select! {
             () = sender.closed() => {}
             Err(status) = follow(updates, &sender) => {
-                sender.send_modify(|progress| progress.failure = Some(Failure::from_status(&status, &object)));
+                sender.send_modify(|progress| progress.failure = Some(CommandError::from_status(&status, &object)));
             }
         }
     });
-    Ok(Verification(receiver))
+    Ok(ConsoleVerification(receiver))
 }
 
 async fn follow(

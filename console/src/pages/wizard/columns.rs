@@ -7,9 +7,9 @@ use tidewire_proto::admin::v1::DiscoverColumnsRequest;
 use tidewire_proto::connection::v1::ColumnRow;
 use tidewire_proto::task::v1::TableName;
 
-use super::Draft;
-use crate::context::Context;
-use crate::document::Document;
+use super::WizardDraft;
+use crate::context::RequestContext;
+use crate::document::EditableDocument;
 use crate::params::Params;
 
 /// The columns of the table whose rule is being edited.
@@ -23,7 +23,7 @@ pub(super) struct ColumnList {
 }
 
 /// One row of the table.
-pub(super) struct Column {
+pub(super) struct ColumnOption {
     /// The column at the source. Its type is empty if the rule names a column that the source does
     /// not have.
     pub(super) source: ColumnRow,
@@ -33,11 +33,11 @@ pub(super) struct Column {
 
 /// Returns a rule's columns, or nothing if they cannot be listed. The user then types their names.
 pub(super) async fn list(
-    cx: &Context,
-    draft: &mut Draft,
+    cx: &RequestContext,
+    draft: &mut WizardDraft,
     rule: usize,
     entries: &[String],
-) -> Vec<Column> {
+) -> Vec<ColumnOption> {
     let ([entry], false) = (entries, draft.is_copy()) else { return Vec::new() };
     if draft.columns.as_ref().is_none_or(|list| list.table != *entry) {
         let found = discover(cx, &draft.document, entry).await.unwrap_or_default();
@@ -48,7 +48,11 @@ pub(super) async fn list(
     rows(&draft.document, rule, found)
 }
 
-async fn discover(cx: &Context, document: &Document, entry: &str) -> Option<Vec<ColumnRow>> {
+async fn discover(
+    cx: &RequestContext,
+    document: &EditableDocument,
+    entry: &str,
+) -> Option<Vec<ColumnRow>> {
     let (schema, table) = parse_table_reference(entry).ok()?;
     let request = DiscoverColumnsRequest {
         name: document.get("source.connection")?.as_str()?.to_owned(),
@@ -63,7 +67,7 @@ fn paths(rule: usize) -> [String; 3] {
         .map(|key| format!("objects[{rule}].{key}"))
 }
 
-fn rows(document: &Document, rule: usize, mut found: Vec<ColumnRow>) -> Vec<Column> {
+fn rows(document: &EditableDocument, rule: usize, mut found: Vec<ColumnRow>) -> Vec<ColumnOption> {
     let [include, exclude, aliases] = paths(rule);
     let [include, exclude] = [include, exclude].map(|path| {
         let names = document
@@ -78,7 +82,7 @@ fn rows(document: &Document, rule: usize, mut found: Vec<ColumnRow>) -> Vec<Colu
             found.push(ColumnRow { name: name.clone(), ..ColumnRow::default() });
         }
     }
-    let row = |source: ColumnRow| Column {
+    let row = |source: ColumnRow| ColumnOption {
         is_replicated: (include.is_empty() || include.contains(&source.name))
             && !exclude.contains(&source.name),
         alias: aliases.get(&source.name).and_then(Value::as_str).unwrap_or_default().to_owned(),
@@ -88,7 +92,7 @@ fn rows(document: &Document, rule: usize, mut found: Vec<ColumnRow>) -> Vec<Colu
 }
 
 /// Writes the submitted table into a rule, as an `include` list if `includes` is set.
-pub(super) fn apply(document: &mut Document, rule: usize, includes: bool, params: &Params) {
+pub(super) fn apply(document: &mut EditableDocument, rule: usize, includes: bool, params: &Params) {
     let [include, exclude, aliases] = paths(rule);
     let names = params.all("column");
     let replicated = params.all("replicate");
@@ -117,7 +121,8 @@ mod tests {
     #[test]
     fn cleared_column_is_never_replicated() {
         let submit = |columns: Value, includes, form: &str| {
-            let (mut document, mut params) = (Document::new(super::super::CDC), Params::default());
+            let (mut document, mut params) =
+                (EditableDocument::new(super::super::CDC), Params::default());
             document.set("objects[0].columns", columns);
             params.add_encoded(
                 format!("column=id&alias=&column=Card+No&alias=+card&{form}").as_bytes(),

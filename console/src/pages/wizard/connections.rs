@@ -3,27 +3,27 @@
 use std::collections::BTreeSet;
 
 use askama::Template;
-use tidewire_client::{Admin, Failure};
+use tidewire_client::{Admin, CommandError};
 use tidewire_proto::admin::v1::ListNodesRequest;
 use tidewire_proto::admin::v1::test_connection_request::Subject;
 use tidewire_shared::TaskName;
 use tidewire_shared::documents::connection::Endpoint;
 
-use super::{Draft, Frame, Step};
-use crate::context::{Context, Page};
-use crate::form::{self, Control, Form, Group, field, group};
-use crate::format::Text;
-use crate::pages::connections::{self, Registered, TestResult};
+use super::{WizardDraft, WizardFrame, WizardStep};
+use crate::context::{PageResult, RequestContext};
+use crate::form::{self, FieldGroup, FormControl, FormView, field, group};
+use crate::format::FormatText;
+use crate::pages::connections::{self, RegisteredConnection, TestResult};
 use crate::pages::found;
-use crate::pages::task::Status;
+use crate::pages::task::ReportedTask;
 
 pub(super) const SIDES: [&str; 2] = ["source", "target"];
 
 #[derive(Template)]
 #[template(path = "wizard/connections.html")]
 struct View<'a> {
-    wizard: &'a Frame<'a>,
-    names: Form,
+    wizard: &'a WizardFrame<'a>,
+    names: FormView,
     sides: [Side; 2],
     tests: Vec<TestResult>,
     node_addresses: Vec<String>,
@@ -33,23 +33,27 @@ struct Side {
     name: &'static str,
     kind: &'static str,
     /// Absent if the task has its own addresses and credentials.
-    form: Option<Form>,
+    form: Option<FormView>,
 }
 
 /// Returns the kind of connection on one side.
-fn kind(draft: &Draft, side: &str) -> &'static str {
+fn kind(draft: &WizardDraft, side: &str) -> &'static str {
     if side == "source" && !draft.is_copy() { "postgres" } else { "kafka" }
 }
 
-fn name_fields(draft: &Draft) -> Vec<Group> {
-    let control = if draft.base.is_some() { Control::Fixed } else { Control::Text };
-    let display_name = field("displayName", "Display name", Control::Text);
+fn name_fields(draft: &WizardDraft) -> Vec<FieldGroup> {
+    let control = if draft.base.is_some() { FormControl::Fixed } else { FormControl::Text };
+    let display_name = field("displayName", "Display name", FormControl::Text);
     let name =
         field("name", "Task name", control).help("Up to 64 characters from a-z, 0-9 and `-`.");
     vec![group("", [name.required(), display_name.help("Optional, in any language.")])]
 }
 
-fn side_fields(draft: &Draft, side: &str, registered: &[Registered]) -> Option<Vec<Group>> {
+fn side_fields(
+    draft: &WizardDraft,
+    side: &str,
+    registered: &[RegisteredConnection],
+) -> Option<Vec<FieldGroup>> {
     let path = format!("{side}.connection");
     let kind = kind(draft, side);
     draft.document.get(&path)?;
@@ -64,23 +68,23 @@ fn side_fields(draft: &Draft, side: &str, registered: &[Registered]) -> Option<V
         )
     });
     let label = if side == "source" { "Source connection" } else { "Target connection" };
-    let connection = field(path, label, Control::OneOf(choices.collect())).required();
+    let connection = field(path, label, FormControl::OneOf(choices.collect())).required();
     let database =
-        (kind == "postgres").then(|| field("source.database", "Database", Control::Text));
+        (kind == "postgres").then(|| field("source.database", "Database", FormControl::Text));
     Some(form::lock(vec![group("", [connection].into_iter().chain(database))], &draft.immutable))
 }
 
-pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
+pub(super) async fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageResult {
     let registered = connections::fetch(cx).await?;
     let node_addresses = node_addresses(cx).await?;
     let tests = std::mem::take(&mut draft.tests);
-    let wizard = &Frame::new(cx, draft, Step::Connections);
+    let wizard = &WizardFrame::new(cx, draft, WizardStep::Connections);
     let form = |groups, side: Option<&str>| {
         let mut problems = wizard.problems.clone();
         problems.retain(|problem| {
             SIDES.into_iter().find(|side| problem.path.starts_with(side)) == side
         });
-        Form::new(groups, &draft.document, &cx.params, &problems)
+        FormView::new(groups, &draft.document, &cx.params, &problems)
     };
     let sides = SIDES.map(|name| {
         let form = side_fields(draft, name, &registered).map(|groups| form(groups, Some(name)));
@@ -91,13 +95,16 @@ pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
 }
 
 /// Returns the IP addresses of all nodes.
-async fn node_addresses(cx: &Context) -> Result<Vec<String>, Failure> {
+async fn node_addresses(cx: &RequestContext) -> Result<Vec<String>, CommandError> {
     let nodes = cx.reader().call("nodes", ListNodesRequest {}, Admin::list_nodes).await?.nodes;
     let addresses: BTreeSet<_> = nodes.into_iter().flat_map(|node| node.ip_addresses).collect();
     Ok(addresses.into_iter().collect())
 }
 
-pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<String>, Failure> {
+pub(super) async fn submit(
+    cx: &RequestContext,
+    draft: &mut WizardDraft,
+) -> Result<Option<String>, CommandError> {
     let sides = SIDES.into_iter().filter_map(|side| side_fields(draft, side, &[])).flatten();
     let groups: Vec<_> = name_fields(draft).into_iter().chain(sides).collect();
     form::apply(&groups, &mut draft.document, &cx.params);
@@ -115,7 +122,7 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<Str
         for side in SIDES {
             let name = draft.document.text(&format!("{side}.connection")).to_owned();
             if name.is_empty() {
-                draft.validated.insert(Step::Connections);
+                draft.validated.insert(WizardStep::Connections);
             } else {
                 draft.tests.push(TestResult::of(cx, &name, Subject::Name(name.clone())).await);
             }
@@ -136,10 +143,13 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<Str
 }
 
 /// Checks that a new task's name is free, because the API would modify an existing task.
-pub(super) async fn check_name(cx: &Context, draft: &mut Draft) -> Result<(), Failure> {
+pub(super) async fn check_name(
+    cx: &RequestContext,
+    draft: &mut WizardDraft,
+) -> Result<(), CommandError> {
     if let (None, Ok(name)) = (&draft.base, draft.document.text("name").parse::<TaskName>()) {
         draft.taken_name =
-            found(Status::fetch(cx, name.as_str()).await)?.map(|task| task.reported.name);
+            found(ReportedTask::fetch(cx, name.as_str()).await)?.map(|task| task.reported.name);
     }
     Ok(())
 }

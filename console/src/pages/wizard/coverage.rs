@@ -1,15 +1,15 @@
 //! Finds the rule whose pattern selects a table or topic, as a node would.
 
 use serde_json::{Value, json};
-use tidewire_document::{Resource, parse_table_reference};
+use tidewire_document::{DocumentResource, parse_table_reference};
 use tidewire_shared::TaskSpec;
 use tidewire_shared::documents::spec::{MatchError, TableName, TablePattern, TopicRule, try_any};
 
-use crate::document::Document;
+use crate::document::EditableDocument;
 
 /// How the patterns of a task treat one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Coverage {
+pub(super) enum PatternCoverage {
     Unmatched,
     /// The rule with this index is the first that selects the name.
     Selected(usize),
@@ -19,7 +19,7 @@ pub(super) enum Coverage {
     Undecided,
 }
 
-impl Coverage {
+impl PatternCoverage {
     pub(super) fn is_selected(self) -> bool {
         matches!(self, Self::Selected(_))
     }
@@ -27,35 +27,41 @@ impl Coverage {
 
 /// The valid rules that have patterns. Each entry has the rule's index, and a task that consists of
 /// only that rule.
-pub(super) struct Patterns(Vec<(usize, TaskSpec)>);
+pub(super) struct RulePatterns(Vec<(usize, TaskSpec)>);
 
-impl Patterns {
+impl RulePatterns {
     /// Parses each rule alone, because the rest of a draft may be invalid. `list` is the key of a
     /// task's rules.
     pub(super) fn new(
-        draft: &Document,
+        draft: &EditableDocument,
         list: &str,
         rules: impl Iterator<Item = (usize, Value)>,
     ) -> Self {
         let parse = |(index, rule)| {
-            let mut task = Document::new(draft.kind());
+            let mut task = EditableDocument::new(draft.kind());
             task.set("apiVersion", draft.text("apiVersion"));
             for path in ["name", "source.connection", "target.connection"] {
                 task.set(path, "any");
             }
             task.set(list, json!([rule]));
-            if let Ok(Resource::Task(spec)) = task.parse() { Some((index, spec)) } else { None }
+            if let Ok(DocumentResource::Task(spec)) = task.parse() {
+                Some((index, spec))
+            } else {
+                None
+            }
         };
         Self(rules.filter_map(parse).collect())
     }
 
-    pub(super) fn coverage(&self, name: &str) -> Coverage {
-        let mut coverage = Coverage::Unmatched;
+    pub(super) fn coverage(&self, name: &str) -> PatternCoverage {
+        let mut coverage = PatternCoverage::Unmatched;
         for (index, task) in &self.0 {
             match (selects(task, name), coverage) {
-                (Err(_), _) => return Coverage::Undecided,
-                (Ok(Some(true)), _) => return Coverage::Selected(*index),
-                (Ok(Some(false)), Coverage::Unmatched) => coverage = Coverage::Excluded(*index),
+                (Err(_), _) => return PatternCoverage::Undecided,
+                (Ok(Some(true)), _) => return PatternCoverage::Selected(*index),
+                (Ok(Some(false)), PatternCoverage::Unmatched) => {
+                    coverage = PatternCoverage::Excluded(*index)
+                }
                 _ => {}
             }
         }

@@ -3,23 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_client::{Admin, Failure};
-use tidewire_document::Problem;
+use tidewire_client::{Admin, CommandError};
+use tidewire_document::DocumentProblem;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::connection::v1::Discovery;
 use tidewire_shared::documents::key_path::is_within;
 use tidewire_shared::status::precheck::PrecheckReport;
 
 use super::columns::ColumnList;
-use super::selection::Selection;
-use crate::context::Context;
-use crate::document::{Document, digest, problem};
-use crate::format::Text;
+use super::selection::SelectionKeys;
+use crate::context::RequestContext;
+use crate::document::{EditableDocument, digest, problem};
+use crate::format::FormatText;
 use crate::pages::connections::TestResult;
 
 /// A page of the wizard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Step {
+pub(super) enum WizardStep {
     Connections,
     Objects,
     Mapping,
@@ -27,7 +27,7 @@ pub(super) enum Step {
     Precheck,
 }
 
-impl Step {
+impl WizardStep {
     pub(super) const ALL: [Self; 5] =
         [Self::Connections, Self::Objects, Self::Mapping, Self::Options, Self::Precheck];
 
@@ -35,7 +35,7 @@ impl Step {
         ["connections", "objects", "mapping", "options", "precheck"][self as usize]
     }
 
-    pub(super) fn title(self, draft: &Draft) -> String {
+    pub(super) fn title(self, draft: &WizardDraft) -> String {
         if self == Self::Objects {
             format!("{}s", draft.noun()).label()
         } else {
@@ -85,14 +85,14 @@ impl Step {
 
 /// A task that is being created or modified.
 #[derive(Debug)]
-pub(crate) struct Draft {
-    pub(super) document: Document,
+pub(crate) struct WizardDraft {
+    pub(super) document: EditableDocument,
     /// The ID and revision of the task that the draft modifies.
     pub(super) base: Option<(String, u64)>,
     /// The document with which the draft was opened.
-    pub(super) original: Document,
+    pub(super) original: EditableDocument,
     /// The steps from which the user has tried to continue.
-    pub(super) validated: BTreeSet<Step>,
+    pub(super) validated: BTreeSet<WizardStep>,
     /// A name that another task was found to have.
     pub(super) taken_name: Option<String>,
     /// Whether the source connection has no default database.
@@ -107,18 +107,18 @@ pub(crate) struct Draft {
     pub(super) immutable: Vec<String>,
     pub(super) waive: pb::Waive,
     /// The last precheck, with the document that it applies to.
-    pub(super) precheck: Option<(Document, Result<PrecheckReport, Failure>)>,
+    pub(super) precheck: Option<(EditableDocument, Result<PrecheckReport, CommandError>)>,
     /// The results of discovering the source and the target, by side. Failures are kept too, so
     /// that an unreachable server does not delay every request.
     discoveries: BTreeMap<&'static str, (pb::DiscoverConnectionRequest, Discovered)>,
 }
 
-type Discovered = Result<Arc<Discovery>, Failure>;
+type Discovered = Result<Arc<Discovery>, CommandError>;
 
-impl Draft {
-    pub(super) fn new(mut document: Document, base: Option<(String, u64)>) -> Self {
+impl WizardDraft {
+    pub(super) fn new(mut document: EditableDocument, base: Option<(String, u64)>) -> Self {
         // With these keys present, validation reports what is missing at the right step.
-        let rules = Selection::of(&document).rules;
+        let rules = SelectionKeys::of(&document).rules;
         if base.is_none() {
             ["name", "source.connection", "target.connection"]
                 .iter()
@@ -161,11 +161,11 @@ impl Draft {
 
     /// Returns a digest of the entries of every rule.
     pub(super) fn layout(&self) -> String {
-        digest(Selection::of(&self.document).entries(&self.document))
+        digest(SelectionKeys::of(&self.document).entries(&self.document))
     }
 
     /// Returns the problems of one step. The last step has the problems of all steps.
-    pub(super) fn problems(&self, step: Step) -> Vec<Problem> {
+    pub(super) fn problems(&self, step: WizardStep) -> Vec<DocumentProblem> {
         let mut problems = self.document.parse().err().unwrap_or_default();
         if self.taken_name.as_deref() == Some(self.document.text("name")) {
             problems.push(problem("name", "a task with this name exists", "choose another name"));
@@ -174,16 +174,18 @@ impl Draft {
             let cause = "is required, because the connection has no database";
             problems.push(problem("source.database", cause, "enter the database to replicate"));
         }
-        problems.retain(|problem| step == Step::Precheck || Step::of_key(&problem.path) == step);
+        problems.retain(|problem| {
+            step == WizardStep::Precheck || WizardStep::of_key(&problem.path) == step
+        });
         problems
     }
 
     /// Lists what the `source` or `target` connection can see, or returns the earlier result.
-    pub(super) async fn discover(&mut self, cx: &Context, side: &'static str) -> Discovered {
+    pub(super) async fn discover(&mut self, cx: &RequestContext, side: &'static str) -> Discovered {
         let [name, database] = ["connection", "database"]
             .map(|key| self.document.text(&format!("{side}.{key}")).to_owned());
         if name.is_empty() {
-            return Err(Failure::invalid(
+            return Err(CommandError::invalid(
                 format!("the {side}"),
                 "has no registered connection to browse",
             )

@@ -2,17 +2,17 @@
 
 use askama::Template;
 use serde_json::Value;
-use tidewire_client::Failure;
-use tidewire_document::Problem;
+use tidewire_client::CommandError;
+use tidewire_document::DocumentProblem;
 use tidewire_shared::documents::key_path::is_within;
 
-use super::columns::{self, Column};
-use super::selection::{Selection, is_pattern};
-use super::{Draft, Frame, Step};
-use crate::context::{Context, Page};
-use crate::document::{Document, check_digest};
-use crate::form::{self, Control, Field, Form, Group, field, group};
-use crate::format::Quantity;
+use super::columns::{self, ColumnOption};
+use super::selection::{SelectionKeys, is_pattern};
+use super::{WizardDraft, WizardFrame, WizardStep};
+use crate::context::{PageResult, RequestContext};
+use crate::document::{EditableDocument, check_digest};
+use crate::form::{self, FieldGroup, FormControl, FormField, FormView, field, group};
+use crate::format::FormatNumber;
 use crate::params::Params;
 
 /// The ID of the `datalist` with the target's topics.
@@ -24,9 +24,9 @@ const ENTRIES_SHOWN: usize = 12;
 #[derive(Template)]
 #[template(path = "wizard/mapping.html")]
 struct Overview<'a> {
-    wizard: &'a Frame<'a>,
+    wizard: &'a WizardFrame<'a>,
     rules: Vec<Rule<'a>>,
-    creation: Form,
+    creation: FormView,
     topics: Vec<&'a str>,
 }
 
@@ -34,7 +34,7 @@ struct Rule<'a> {
     entries: Vec<&'a str>,
     /// The keys that are set on the rule's own page.
     settings: Vec<String>,
-    form: Form,
+    form: FormView,
     /// Whether the rule names one topic, which the target does not have.
     is_topic_missing: bool,
 }
@@ -42,67 +42,73 @@ struct Rule<'a> {
 #[derive(Template)]
 #[template(path = "wizard/rule.html")]
 struct RulePage<'a> {
-    wizard: &'a Frame<'a>,
+    wizard: &'a WizardFrame<'a>,
     entries: Vec<String>,
-    form: Form,
-    columns: Vec<Column>,
+    form: FormView,
+    columns: Vec<ColumnOption>,
     masks: usize,
     topics: Vec<&'a str>,
 }
 
-fn topic_field(draft: &Draft, rule: usize) -> Field {
-    let selection = Selection::of(&draft.document);
+fn topic_field(draft: &WizardDraft, rule: usize) -> FormField {
+    let selection = SelectionKeys::of(&draft.document);
     let path = format!("{}.{}", selection.path(rule), selection.topic);
-    field(path, "Target topic", Control::Suggest(TOPICS))
+    field(path, "Target topic", FormControl::Suggest(TOPICS))
 }
 
-fn creation_fields(draft: &Draft) -> Vec<Group> {
+fn creation_fields(draft: &WizardDraft) -> Vec<FieldGroup> {
     let fields = [
-        field("target.createTopics.partitions", "Partitions", Control::Number),
-        field("target.createTopics.replicationFactor", "Replication factor", Control::Number),
-        field("target.createTopics.compactAfter", "Compact after", Control::Text),
-        field("target.createTopics.raiseSizeLimit", "Raise the size limit", Control::Checkbox),
+        field("target.createTopics.partitions", "Partitions", FormControl::Number),
+        field("target.createTopics.replicationFactor", "Replication factor", FormControl::Number),
+        field("target.createTopics.compactAfter", "Compact after", FormControl::Text),
+        field("target.createTopics.raiseSizeLimit", "Raise the size limit", FormControl::Checkbox),
     ];
-    let enabled = field("target.createTopics.enabled", "Create missing topics", Control::Checkbox)
-        .help("Otherwise every target topic must exist before the task starts.");
+    let enabled =
+        field("target.createTopics.enabled", "Create missing topics", FormControl::Checkbox)
+            .help("Otherwise every target topic must exist before the task starts.");
     let fields = [enabled].into_iter().chain(fields);
     Vec::from_iter((!draft.is_copy()).then(|| group("Topic creation", fields)))
 }
 
 /// Returns the fields of a rule's own page. `lists_columns` omits the fields that a table of
 /// columns replaces.
-fn rule_fields(draft: &Draft, rule: usize, entries: &[String], lists_columns: bool) -> Vec<Group> {
-    let path = Selection::of(&draft.document).path(rule);
+fn rule_fields(
+    draft: &WizardDraft,
+    rule: usize,
+    entries: &[String],
+    lists_columns: bool,
+) -> Vec<FieldGroup> {
+    let path = SelectionKeys::of(&draft.document).path(rule);
     let key = |key, label, control| field(format!("{path}.{key}"), label, control);
     let exclude = entries
         .iter()
         .any(|entry| is_pattern(entry))
-        .then(|| key("exclude", "Exclude", Control::List));
+        .then(|| key("exclude", "Exclude", FormControl::List));
     let mut groups = vec![group("", [topic_field(draft, rule)].into_iter().chain(exclude))];
     if draft.is_copy() {
         let label = "Leave out the topics of other services";
-        groups[0].fields.push(key("excludeServiceTopics", label, Control::Checkbox));
+        groups[0].fields.push(key("excludeServiceTopics", label, FormControl::Checkbox));
         return groups;
     }
 
     groups.push(group(
         "",
-        [key("escapeNames", "Escape names outside ASCII in topics", Control::Checkbox)],
+        [key("escapeNames", "Escape names outside ASCII in topics", FormControl::Checkbox)],
     ));
     groups.push(group(
         "Names in records",
         [
-            key("rename.database", "Database name", Control::Text),
-            key("rename.schema", "Schema name", Control::Text),
-            key("rename.table", "Table name", Control::Text),
+            key("rename.database", "Database name", FormControl::Text),
+            key("rename.schema", "Schema name", FormControl::Text),
+            key("rename.table", "Table name", FormControl::Text),
         ],
     ));
     groups.push(group(
         "Rows",
         [
-            key("operations", "Operations", Control::Keywords).required(),
-            key("where", "Row filter", Control::LongText),
-            key("partitionBy", "Partition by columns", Control::List),
+            key("operations", "Operations", FormControl::Keywords).required(),
+            key("where", "Row filter", FormControl::LongText),
+            key("partitionBy", "Partition by columns", FormControl::List),
         ],
     ));
 
@@ -111,39 +117,39 @@ fn rule_fields(draft: &Draft, rule: usize, entries: &[String], lists_columns: bo
     groups.push(group("New mask", mask_fields(&path, masks)));
 
     let expressions = [
-        key("columns.includeMatching", "Only matching columns", Control::List),
-        key("columns.excludeMatching", "All except matching columns", Control::List),
+        key("columns.includeMatching", "Only matching columns", FormControl::List),
+        key("columns.excludeMatching", "All except matching columns", FormControl::List),
     ];
     groups.push(group("Columns by regular expression", expressions).advanced());
     if !lists_columns {
         groups.push(group(
             "Columns",
             [
-                key("columns.include", "Only these columns", Control::List),
-                key("columns.exclude", "All columns except", Control::List),
-                key("rename.columns", "Column names", Control::Map),
+                key("columns.include", "Only these columns", FormControl::List),
+                key("columns.exclude", "All columns except", FormControl::List),
+                key("rename.columns", "Column names", FormControl::Map),
             ],
         ));
     }
     groups
 }
 
-fn mask_fields(rule: &str, mask: usize) -> [Field; 5] {
+fn mask_fields(rule: &str, mask: usize) -> [FormField; 5] {
     let key = |key, label, control| field(format!("{rule}.masks[{mask}].{key}"), label, control);
     [
-        key("columns", "Masked columns", Control::List)
+        key("columns", "Masked columns", FormControl::List)
             .help("Set one of the last three fields. Empty all fields to remove the mask."),
-        key("matching", "Or those that match", Control::List),
-        key("replace", "Replace with", Control::Text),
-        key("truncate", "Or keep characters", Control::Number),
-        key("hash.salt.secret", "Or hash with the salt in", Control::Text)
+        key("matching", "Or those that match", FormControl::List),
+        key("replace", "Replace with", FormControl::Text),
+        key("truncate", "Or keep characters", FormControl::Number),
+        key("hash.salt.secret", "Or hash with the salt in", FormControl::Text)
             .help("The name of a stored secret. Each value becomes its SHA-256 digest."),
     ]
 }
 
 /// Removes the masks of a rule whose fields are all empty, and a hash without a salt.
-fn remove_empty_masks(document: &mut Document, rule: usize) {
-    let path = format!("{}.masks", Selection::of(document).path(rule));
+fn remove_empty_masks(document: &mut EditableDocument, rule: usize) {
+    let path = format!("{}.masks", SelectionKeys::of(document).path(rule));
     let mut masks = document.list(&path).to_vec();
     for mask in masks.iter_mut().filter_map(Value::as_object_mut) {
         mask.retain(|key, value| key != "hash" || !value["salt"].is_null());
@@ -157,28 +163,33 @@ fn remove_empty_masks(document: &mut Document, rule: usize) {
 /// Whether `group` is a mask whose submitted fields are empty, and which did not exist when the
 /// page was rendered. Applying the group could erase a mask that another browser tab has added
 /// since.
-fn is_unseen_mask(group: &Group, params: &Params) -> bool {
-    let mask = |field: &Field| field.path.split_once(".masks[")?.1.split_once(']')?.0.parse().ok();
+fn is_unseen_mask(group: &FieldGroup, params: &Params) -> bool {
+    let mask =
+        |field: &FormField| field.path.split_once(".masks[")?.1.split_once(']')?.0.parse().ok();
     let shown = params.number("masks").unwrap_or_default();
     let is_unseen = |field| mask(field).is_some_and(|index: usize| index >= shown);
     group.fields.iter().all(|field| is_unseen(field) && params.get(&field.path).is_empty())
 }
 
 /// Returns the rule in the path, if there is one, and its entries.
-fn rule_in_path(cx: &Context, draft: &Draft) -> Result<Option<(usize, Vec<String>)>, Failure> {
+fn rule_in_path(
+    cx: &RequestContext,
+    draft: &WizardDraft,
+) -> Result<Option<(usize, Vec<String>)>, CommandError> {
     let Some(rule) = cx.path.number("rule") else { return Ok(None) };
-    let rules = Selection::of(&draft.document).entries(&draft.document);
-    let entries = rules.get(rule).ok_or_else(|| Failure::not_found("this rule", "was removed"))?;
+    let rules = SelectionKeys::of(&draft.document).entries(&draft.document);
+    let entries =
+        rules.get(rule).ok_or_else(|| CommandError::not_found("this rule", "was removed"))?;
     Ok(Some((rule, entries.iter().map(|entry| (*entry).to_owned()).collect())))
 }
 
 /// Whether the requested page shows a problem of its step. The page of a rule shows only the
 /// problems of that rule.
-pub(super) fn is_on_page(cx: &Context, problem: &Problem) -> bool {
+pub(super) fn is_on_page(cx: &RequestContext, problem: &DocumentProblem) -> bool {
     cx.path.number("rule").is_none_or(|rule| problem.path.contains(&format!("[{rule}].")))
 }
 
-pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
+pub(super) async fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageResult {
     // The target's topics are only suggestions, and the precheck reports an unreachable target.
     let target = draft.discover(cx, "target").await.ok();
     let existing =
@@ -187,17 +198,17 @@ pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
 
     if let Some((rule, entries)) = rule_in_path(cx, draft)? {
         let columns = columns::list(cx, draft, rule, &entries).await;
-        let mut wizard = Frame::new(cx, draft, Step::Mapping);
+        let mut wizard = WizardFrame::new(cx, draft, WizardStep::Mapping);
         wizard.problems.retain(|problem| is_on_page(cx, problem));
         let groups = rule_fields(draft, rule, &entries, !columns.is_empty());
-        let form = Form::new(groups, &draft.document, &cx.params, &wizard.problems);
+        let form = FormView::new(groups, &draft.document, &cx.params, &wizard.problems);
         let masks = draft.document.list(&format!("objects[{rule}].masks")).len();
         return wizard.render(&RulePage { wizard: &wizard, entries, form, columns, masks, topics });
     }
 
-    let wizard = &Frame::new(cx, draft, Step::Mapping);
+    let wizard = &WizardFrame::new(cx, draft, WizardStep::Mapping);
     let document = &draft.document;
-    let selection = Selection::of(document);
+    let selection = SelectionKeys::of(document);
     let form = |groups, section: &str| {
         let problems: Vec<_> = wizard
             .problems
@@ -205,7 +216,7 @@ pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
             .filter(|problem| is_within(&problem.path, section))
             .cloned()
             .collect();
-        Form::new(groups, document, &cx.params, &problems)
+        FormView::new(groups, document, &cx.params, &problems)
     };
 
     let rule = |(index, entries)| {
@@ -231,7 +242,10 @@ pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
     })
 }
 
-pub(super) fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<String>, Failure> {
+pub(super) fn submit(
+    cx: &RequestContext,
+    draft: &mut WizardDraft,
+) -> Result<Option<String>, CommandError> {
     // Rules are addressed by position, which another tab or the browser's Back button can outdate.
     check_digest(&cx.params, &draft.layout())?;
     if let Some((rule, entries)) = rule_in_path(cx, draft)? {
@@ -246,7 +260,7 @@ pub(super) fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<String>, 
         remove_empty_masks(&mut draft.document, rule);
         return Ok(None);
     }
-    let count = draft.document.list(Selection::of(&draft.document).rules).len();
+    let count = draft.document.list(SelectionKeys::of(&draft.document).rules).len();
     let mut groups = creation_fields(draft);
     groups.push(group("", (0..count).map(|rule| topic_field(draft, rule))));
     form::apply(&groups, &mut draft.document, &cx.params);
@@ -254,12 +268,12 @@ pub(super) fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<String>, 
 }
 
 /// Gives the entry on the pressed Customize button its own rule, and returns the path of its page.
-pub(super) fn customize(cx: &Context, draft: &mut Draft) -> Option<String> {
-    let rule =
-        Selection::of(&draft.document).isolate(&mut draft.document, cx.params.raw("customize"))?;
+pub(super) fn customize(cx: &RequestContext, draft: &mut WizardDraft) -> Option<String> {
+    let rule = SelectionKeys::of(&draft.document)
+        .isolate(&mut draft.document, cx.params.raw("customize"))?;
     Some(rule_path(cx, rule))
 }
 
-fn rule_path(cx: &Context, rule: usize) -> String {
-    format!("{}/{rule}", Step::Mapping.path(&cx.name()))
+fn rule_path(cx: &RequestContext, rule: usize) -> String {
+    format!("{}/{rule}", WizardStep::Mapping.path(&cx.name()))
 }

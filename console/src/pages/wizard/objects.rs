@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 
 use askama::Template;
-use tidewire_client::Failure;
+use tidewire_client::CommandError;
 use tidewire_document::quote_identifier;
 use tidewire_proto::connection::v1::{Discovery, TableRow, TopicRow};
 use tidewire_shared::counted;
 
-use super::coverage::{Coverage, Patterns};
-use super::selection::{ALL_TOPICS, Selection, is_pattern};
-use super::{Draft, Frame, Step, mapping};
-use crate::context::{Context, Page};
-use crate::format::{Quantity, Text};
-use crate::paging::{Paged, Search};
-use crate::remedy::Fix;
+use super::coverage::{PatternCoverage, RulePatterns};
+use super::selection::{ALL_TOPICS, SelectionKeys, is_pattern};
+use super::{WizardDraft, WizardFrame, WizardStep, mapping};
+use crate::context::{PageResult, RequestContext};
+use crate::format::{FormatNumber, FormatText};
+use crate::paging::{Paged, SearchWords};
+use crate::remedy::RenderRemedy;
 
 /// The buttons that page through the available and the selected objects.
 const PAGE_BUTTONS: [&str; 2] = ["page", "selected-page"];
@@ -22,11 +22,11 @@ const PAGE_BUTTONS: [&str; 2] = ["page", "selected-page"];
 #[derive(Template)]
 #[template(path = "wizard/objects.html")]
 struct View<'a> {
-    wizard: &'a Frame<'a>,
-    available: Result<Paged<Object>, Failure>,
+    wizard: &'a WizardFrame<'a>,
+    available: Result<Paged<Object>, CommandError>,
     is_truncated: bool,
     entries: BTreeSet<&'a str>,
-    patterns: Patterns,
+    patterns: RulePatterns,
     selected: Paged<&'a str>,
 }
 
@@ -63,32 +63,32 @@ impl From<&TopicRow> for Object {
 }
 
 fn matching(found: &Discovery, search: &str) -> Vec<Object> {
-    let search = Search::new(search);
+    let search = SearchWords::new(search);
     let topics = found.topics.iter().filter(|topic| !topic.internal).map(Object::from);
     let objects = found.tables.iter().map(Object::from).chain(topics);
     objects.filter(|object| search.matches(&[&object.entry])).collect()
 }
 
-pub(super) async fn show(cx: &Context, draft: &mut Draft) -> Page {
+pub(super) async fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageResult {
     let found = draft.discover(cx, "source").await;
-    let wizard = &Frame::new(cx, draft, Step::Objects);
-    let mut selected = Selection::of(&draft.document).entries(&draft.document).concat();
+    let wizard = &WizardFrame::new(cx, draft, WizardStep::Objects);
+    let mut selected = SelectionKeys::of(&draft.document).entries(&draft.document).concat();
     let entries = selected.iter().copied().collect();
-    let search = Search::new(&draft.search);
+    let search = SearchWords::new(&draft.search);
     selected.retain(|entry| search.matches(&[entry]));
     wizard.render(&View {
         wizard,
         is_truncated: found.as_ref().is_ok_and(|found| found.truncated),
         available: found.map(|found| Paged::new(matching(&found, &draft.search), draft.pages[0])),
         entries,
-        patterns: Selection::of(&draft.document).patterns(&draft.document),
+        patterns: SelectionKeys::of(&draft.document).patterns(&draft.document),
         selected: Paged::new(selected, draft.pages[1]),
     })
 }
 
-pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Option<String> {
+pub(super) async fn submit(cx: &RequestContext, draft: &mut WizardDraft) -> Option<String> {
     let params = &cx.params;
-    let selection = Selection::of(&draft.document);
+    let selection = SelectionKeys::of(&draft.document);
 
     if params.get("search") != draft.search {
         params.get("search").clone_into(&mut draft.search);
@@ -110,7 +110,7 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Option<String> {
     {
         let patterns = selection.patterns(&draft.document);
         let names = matching(&found, &draft.search).into_iter().map(|object| object.entry);
-        added.extend(names.filter(|name| patterns.coverage(name) == Coverage::Unmatched));
+        added.extend(names.filter(|name| patterns.coverage(name) == PatternCoverage::Unmatched));
     }
     if draft.is_copy() && added.iter().any(|entry| entry == ALL_TOPICS) {
         add_all_topics(cx, draft).await;
@@ -120,7 +120,7 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Option<String> {
     let mut removed: BTreeSet<_> = params.all("remove").into_iter().collect();
     if params.has("remove-matches") {
         let entries = selection.entries(&draft.document).concat();
-        let search = Search::new(&draft.search);
+        let search = SearchWords::new(&draft.search);
         removed.extend(
             entries.into_iter().filter(|entry| search.matches(&[entry])).map(str::to_owned),
         );
@@ -130,8 +130,8 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Option<String> {
     mapping::customize(cx, draft)
 }
 
-async fn add_all_topics(cx: &Context, draft: &mut Draft) {
-    if Selection::of(&draft.document).entries(&draft.document).concat().contains(&ALL_TOPICS) {
+async fn add_all_topics(cx: &RequestContext, draft: &mut WizardDraft) {
+    if SelectionKeys::of(&draft.document).entries(&draft.document).concat().contains(&ALL_TOPICS) {
         return;
     }
 

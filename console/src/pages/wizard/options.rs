@@ -2,19 +2,19 @@
 
 use askama::Template;
 
-use super::{Draft, Frame, Step};
-use crate::context::{Context, Page};
-use crate::form::Control::{Cards, Checkbox, List, Map, Number, Select, Text};
-use crate::form::{self, Form, Group, field, group};
+use super::{WizardDraft, WizardFrame, WizardStep};
+use crate::context::{PageResult, RequestContext};
+use crate::form::FormControl::{Cards, Checkbox, List, Map, Number, Select, Text};
+use crate::form::{self, FieldGroup, FormView, field, group};
 
 #[derive(Template)]
 #[template(path = "wizard/options.html")]
 struct View<'a> {
-    wizard: &'a Frame<'a>,
-    form: Form,
+    wizard: &'a WizardFrame<'a>,
+    form: FormView,
 }
 
-fn groups(draft: &Draft) -> Vec<Group> {
+fn groups(draft: &WizardDraft) -> Vec<FieldGroup> {
     let (mut groups, own) = if draft.is_copy() { copy() } else { cdc(draft.base.is_none()) };
     groups.push(group(
         "Retry time",
@@ -46,7 +46,7 @@ fn groups(draft: &Draft) -> Vec<Group> {
 }
 
 /// Returns the main field groups of a CDC task, and its group of advanced fields.
-fn cdc(is_new: bool) -> (Vec<Group>, Group) {
+fn cdc(is_new: bool) -> (Vec<FieldGroup>, FieldGroup) {
     let records = [
         field("format.type", "Format", Cards),
         field("partition", "Partition policy", Cards),
@@ -100,7 +100,7 @@ fn cdc(is_new: bool) -> (Vec<Group>, Group) {
     (vec![group("Records", records), group("Start", start)], group("Source and errors", source))
 }
 
-fn record_details() -> Group {
+fn record_details() -> FieldGroup {
     const ENCODINGS: &str = "`json`, `json_with_schema`, or `avro` with a schema registry.";
     let fields = [
         field("format.key", "Record key", Select),
@@ -125,7 +125,7 @@ fn record_details() -> Group {
     group("Keys and encodings", fields)
 }
 
-fn copy() -> (Vec<Group>, Group) {
+fn copy() -> (Vec<FieldGroup>, FieldGroup) {
     let start = [
         field("existingData", "Records already in the target topics", Cards),
         field("start", "Start position", Select),
@@ -154,13 +154,13 @@ fn copy() -> (Vec<Group>, Group) {
     )
 }
 
-pub(super) fn show(cx: &Context, draft: &Draft) -> Page {
-    let wizard = &Frame::new(cx, draft, Step::Options);
-    let form = Form::new(groups(draft), &draft.document, &cx.params, &wizard.problems);
+pub(super) fn show(cx: &RequestContext, draft: &WizardDraft) -> PageResult {
+    let wizard = &WizardFrame::new(cx, draft, WizardStep::Options);
+    let form = FormView::new(groups(draft), &draft.document, &cx.params, &wizard.problems);
     wizard.render(&View { wizard, form })
 }
 
-pub(super) fn submit(cx: &Context, draft: &mut Draft) -> Option<String> {
+pub(super) fn submit(cx: &RequestContext, draft: &mut WizardDraft) -> Option<String> {
     form::apply(&groups(draft), &mut draft.document, &cx.params);
     None
 }

@@ -3,27 +3,27 @@
 use askama::Template;
 use serde_json::Value;
 use similar::{ChangeTag, TextDiff};
-use tidewire_client::{Admin, Failure, request_id};
-use tidewire_document::Resource;
+use tidewire_client::{Admin, CommandError, request_id};
+use tidewire_document::DocumentResource;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::required;
 use tidewire_shared::TaskSpec;
-use tidewire_shared::status::precheck::Setting;
+use tidewire_shared::status::precheck::SuggestedSetting;
 
-use super::{Draft, Frame, Step, connections};
-use crate::context::{Context, Page};
-use crate::format::Text;
-use crate::pages::precheck::{Report, Waivers, update_waivers};
-use crate::pages::task::{self, Status};
-use crate::remedy::Fix;
+use super::{WizardDraft, WizardFrame, WizardStep, connections};
+use crate::context::{PageResult, RequestContext};
+use crate::format::FormatText;
+use crate::pages::precheck::{PrecheckForm, WaiverOptions, update_waivers};
+use crate::pages::task::{self, ReportedTask};
+use crate::remedy::RenderRemedy;
 
 #[derive(Template)]
 #[template(path = "wizard/precheck.html")]
 struct View<'a> {
-    wizard: &'a Frame<'a>,
+    wizard: &'a WizardFrame<'a>,
     /// Absent until the current document has been checked.
-    report: Option<Result<Report, Failure>>,
+    report: Option<Result<PrecheckForm, CommandError>>,
     /// The YAML lines that a modification changes, with their context.
     changes: Vec<(ChangeTag, String)>,
 }
@@ -34,23 +34,24 @@ impl View<'_> {
     }
 }
 
-pub(super) fn show(cx: &Context, draft: &mut Draft) -> Page {
-    draft.validated.extend(Step::ALL);
-    let wizard = &Frame::new(cx, draft, Step::Precheck);
+pub(super) fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageResult {
+    draft.validated.extend(WizardStep::ALL);
+    let wizard = &WizardFrame::new(cx, draft, WizardStep::Precheck);
     let current = draft.precheck.as_ref().filter(|(checked, _)| *checked == draft.document);
     let current = current.map(|(_, result)| result);
     let report = current.cloned().map(|result| {
-        result.map(|report| Report::new(report, Waivers::Reversible(draft.waive.clone())))
+        result
+            .map(|report| PrecheckForm::new(report, WaiverOptions::Reversible(draft.waive.clone())))
     });
     let changes = changed_lines(&draft.original.yaml(), &wizard.yaml);
     wizard.render(&View { wizard, report, changes })
 }
 
 /// Applies the setting that the last precheck has proposed for an item.
-fn apply_fix(draft: &mut Draft, item: &str) {
+fn apply_fix(draft: &mut WizardDraft, item: &str) {
     let Some((_, Ok(report))) = &draft.precheck else { return };
     let item = report.items.iter().find(|reported| reported.name == item);
-    if let Some(Setting { key, value }) = item.and_then(|item| item.setting.as_ref()) {
+    if let Some(SuggestedSetting { key, value }) = item.and_then(|item| item.setting.as_ref()) {
         draft.document.set(key, value.parse().unwrap_or_else(|_| Value::from(value.as_str())));
     }
 }
@@ -62,13 +63,17 @@ fn changed_lines(old: &str, new: &str) -> Vec<(ChangeTag, String)> {
     changes.map(|change| (change.tag(), change.value().trim_end().to_owned())).collect()
 }
 
-pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<String>, Failure> {
+pub(super) async fn submit(
+    cx: &RequestContext,
+    draft: &mut WizardDraft,
+) -> Result<Option<String>, CommandError> {
     if cx.params.has("go") {
         return Ok(None);
     }
     apply_fix(draft, cx.params.get("fix"));
     connections::check_name(cx, draft).await?;
-    let (Ok(Resource::Task(spec)), None) = (draft.document.parse(), &draft.taken_name) else {
+    let (Ok(DocumentResource::Task(spec)), None) = (draft.document.parse(), &draft.taken_name)
+    else {
         return Ok(None);
     };
     if cx.params.has("apply") {
@@ -89,17 +94,21 @@ pub(super) async fn submit(cx: &Context, draft: &mut Draft) -> Result<Option<Str
 }
 
 /// Applies the draft, and returns the path of the task's page.
-async fn apply(cx: &Context, draft: &mut Draft, spec: TaskSpec) -> Result<String, Failure> {
+async fn apply(
+    cx: &RequestContext,
+    draft: &mut WizardDraft,
+    spec: TaskSpec,
+) -> Result<String, CommandError> {
     let name = spec.name().to_string();
     let object = format!("task {}", spec.name());
     if let Some((id, revision)) = &draft.base {
-        let current = Status::fetch(cx, &name).await?;
+        let current = ReportedTask::fetch(cx, &name).await?;
         let is_pending = current
             .modification
             .as_ref()
             .is_some_and(|modification| modification.refused.is_none());
         if current.id != *id || current.revision != *revision || is_pending {
-            return Err(Failure::refused(object, "has changed since this draft was opened")
+            return Err(CommandError::refused(object, "has changed since this draft was opened")
                 .remedy(
                     "download the YAML to keep your edits, then choose Modify on the task again",
                 ));

@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 use tidewire_document::parse_table_reference;
 use tidewire_shared::documents::topic_name;
 
-use super::coverage::{Coverage, Patterns};
-use crate::document::Document;
+use super::coverage::{PatternCoverage, RulePatterns};
+use crate::document::EditableDocument;
 
 /// The entry that stands for a copy rule with `all: true`.
 pub(super) const ALL_TOPICS: &str = "*";
 
 /// The keys in which one kind of task keeps its selection.
 #[derive(Clone, Copy)]
-pub(super) struct Selection {
+pub(super) struct SelectionKeys {
     /// The list of rules.
     pub(super) rules: &'static str,
     /// A rule's list of entries.
@@ -25,8 +25,8 @@ pub(super) struct Selection {
     pub(super) topic: &'static str,
 }
 
-impl Selection {
-    pub(super) fn of(document: &Document) -> Self {
+impl SelectionKeys {
+    pub(super) fn of(document: &EditableDocument) -> Self {
         match document.kind() {
             super::COPY => Self { rules: "topics", entries: "match", topic: "rename" },
             _ => Self { rules: "objects", entries: "tables", topic: "topic" },
@@ -38,7 +38,7 @@ impl Selection {
     }
 
     /// Returns the entries of each rule.
-    pub(super) fn entries(self, document: &Document) -> Vec<Vec<&str>> {
+    pub(super) fn entries(self, document: &EditableDocument) -> Vec<Vec<&str>> {
         document.list(self.rules).iter().map(|rule| self.entries_of(rule)).collect()
     }
 
@@ -49,7 +49,7 @@ impl Selection {
 
     /// Returns the keys in which a rule differs from the defaults, other than its entries and
     /// topic.
-    pub(super) fn settings(self, document: &Document, rule: usize) -> Vec<String> {
+    pub(super) fn settings(self, document: &EditableDocument, rule: usize) -> Vec<String> {
         let path = self.path(rule);
         let keys = document.get(&path).and_then(Value::as_object).into_iter().flatten();
         let is_set = |(key, value): &(&String, &Value)| {
@@ -60,7 +60,7 @@ impl Selection {
         keys.filter(is_set).map(|(key, _)| key.clone()).collect()
     }
 
-    pub(super) fn patterns(self, document: &Document) -> Patterns {
+    pub(super) fn patterns(self, document: &EditableDocument) -> RulePatterns {
         let rules = document.list(self.rules).iter().enumerate().filter_map(|(index, rule)| {
             let mut rule = self.restricted(rule, is_pattern)?;
             rule.as_object_mut()?.retain(|key, _| {
@@ -68,12 +68,12 @@ impl Selection {
             });
             Some((index, rule))
         });
-        Patterns::new(document, self.rules, rules)
+        RulePatterns::new(document, self.rules, rules)
     }
 
     /// Adds entries without changing how anything already selected is delivered. A name takes
     /// precedence over patterns and their filters, so one that a pattern selects is not added.
-    pub(super) fn add(self, document: &mut Document, new: Vec<String>) {
+    pub(super) fn add(self, document: &mut EditableDocument, new: Vec<String>) {
         let known = self.entries(document).concat().into_iter().map(str::to_owned);
         let mut known: BTreeSet<_> = known.collect();
         let patterns = self.patterns(document);
@@ -83,7 +83,7 @@ impl Selection {
         {
             match patterns.coverage(&entry) {
                 _ if is_pattern(&entry) => self.append(document, vec![entry]),
-                Coverage::Unmatched | Coverage::Undecided => match self
+                PatternCoverage::Unmatched | PatternCoverage::Undecided => match self
                     .proposed_topic(document, &entry)
                 {
                     Some(topic) => {
@@ -91,8 +91,8 @@ impl Selection {
                     }
                     None => unmatched.push(entry),
                 },
-                Coverage::Selected(_) => {}
-                Coverage::Excluded(rule) => self.include_again(document, rule, &entry),
+                PatternCoverage::Selected(_) => {}
+                PatternCoverage::Excluded(rule) => self.include_again(document, rule, &entry),
             }
         }
         self.append(document, unmatched);
@@ -100,7 +100,7 @@ impl Selection {
 
     /// Proposes a topic for a table with a non-ASCII name, whose default topic name would not
     /// distinguish it from other tables.
-    fn proposed_topic(self, document: &Document, entry: &str) -> Option<String> {
+    fn proposed_topic(self, document: &EditableDocument, entry: &str) -> Option<String> {
         if self.rules != "objects"
             || entry.is_ascii()
             || document.default("objects[0].escapeNames") == Some(true.into())
@@ -114,7 +114,7 @@ impl Selection {
     /// Adds entries to the last rule, because in a preceding rule they could match objects that the
     /// patterns of later rules select now. Starts a new rule instead if the last rule has settings
     /// or a topic that were meant only for its present entries.
-    fn append(self, document: &mut Document, entries: Vec<String>) {
+    fn append(self, document: &mut EditableDocument, entries: Vec<String>) {
         let count = document.list(self.rules).len();
         let is_general = |rule: &usize| {
             let topic = document.text(&format!("{}.{}", self.path(*rule), self.topic));
@@ -129,20 +129,20 @@ impl Selection {
     }
 
     /// Selects a name that a rule excludes, with the settings of that rule.
-    fn include_again(self, document: &mut Document, rule: usize, name: &str) {
+    fn include_again(self, document: &mut EditableDocument, rule: usize, name: &str) {
         let path = format!("{}.exclude", self.path(rule));
         match document.list(&path).iter().position(|entry| entry == name) {
             Some(_) if document.list(&path).len() == 1 => document.remove(&path),
             Some(index) => document.remove(&format!("{path}[{index}]")),
             None => {}
         }
-        if self.patterns(document).coverage(name) == Coverage::Excluded(rule) {
+        if self.patterns(document).coverage(name) == PatternCoverage::Excluded(rule) {
             self.copy_rule(document, rule, name);
         }
     }
 
     /// Appends a rule for `name` with the settings of `rule`, and returns the new rule's index.
-    fn copy_rule(self, document: &mut Document, rule: usize, name: &str) -> usize {
+    fn copy_rule(self, document: &mut EditableDocument, rule: usize, name: &str) -> usize {
         let rules = document.list(self.rules);
         let index = rules.len();
         let mut copy = rules[rule].as_object().cloned().unwrap_or_default();
@@ -153,7 +153,7 @@ impl Selection {
     }
 
     /// Removes entries, and excludes their names from the patterns that would still select them.
-    pub(super) fn remove(self, document: &mut Document, entries: &BTreeSet<String>) {
+    pub(super) fn remove(self, document: &mut EditableDocument, entries: &BTreeSet<String>) {
         let rules = document.list(self.rules).iter();
         let rules =
             rules.filter_map(|rule| self.restricted(rule, |entry| !entries.contains(entry)));
@@ -163,7 +163,7 @@ impl Selection {
         for _ in 0..document.list(self.rules).len() {
             let patterns = self.patterns(document);
             names.retain(|name| {
-                let Coverage::Selected(rule) = patterns.coverage(name) else { return false };
+                let PatternCoverage::Selected(rule) = patterns.coverage(name) else { return false };
                 document.extend(&format!("{}.exclude", self.path(rule)), [name.as_str()]);
                 true
             });
@@ -175,7 +175,7 @@ impl Selection {
 
     /// Gives an entry, or a name that a pattern selects, its own rule with the same settings.
     /// Returns that rule.
-    pub(super) fn isolate(self, document: &mut Document, entry: &str) -> Option<usize> {
+    pub(super) fn isolate(self, document: &mut EditableDocument, entry: &str) -> Option<usize> {
         // A form without a pressed Customize button has an empty entry, which `*` would match.
         if entry.is_empty() {
             return None;
@@ -183,7 +183,7 @@ impl Selection {
 
         let Some(index) = self.entries(document).iter().position(|listed| listed.contains(&entry))
         else {
-            let Coverage::Selected(rule) = self.patterns(document).coverage(entry) else {
+            let PatternCoverage::Selected(rule) = self.patterns(document).coverage(entry) else {
                 return None;
             };
             return Some(self.copy_rule(document, rule, entry));
@@ -226,9 +226,9 @@ pub(super) fn is_pattern(entry: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn document(kind: &str, rules: Value) -> (Document, Selection) {
-        let mut document = Document::new(kind);
-        let selection = Selection::of(&document);
+    fn document(kind: &str, rules: Value) -> (EditableDocument, SelectionKeys) {
+        let mut document = EditableDocument::new(kind);
+        let selection = SelectionKeys::of(&document);
         document.set(selection.rules, rules);
         (document, selection)
     }
@@ -265,7 +265,7 @@ mod tests {
         assert_eq!(document.list("objects"), [rule.clone(), own("s.tmp1"), own("s.b")]);
 
         selection.remove(&mut document, &["s.b".into(), "s.tmp1".into()].into());
-        assert_eq!(selection.patterns(&document).coverage("s.b"), Coverage::Excluded(0));
+        assert_eq!(selection.patterns(&document).coverage("s.b"), PatternCoverage::Excluded(0));
         selection.add(&mut document, vec!["s.b".into()]);
         assert_eq!(document.list("objects"), [rule]);
     }
@@ -292,7 +292,7 @@ mod tests {
         let (mut document, selection) = document(super::super::COPY, rules);
         assert_eq!(selection.entries(&document), [["o*"], [ALL_TOPICS]]);
         selection.remove(&mut document, &["orders".into()].into());
-        assert_eq!(selection.patterns(&document).coverage("orders"), Coverage::Excluded(0));
+        assert_eq!(selection.patterns(&document).coverage("orders"), PatternCoverage::Excluded(0));
         selection.remove(&mut document, &["o*".into()].into());
         assert_eq!(document.list("topics"), [json!({"all": true, "exclude": ["orders"]})]);
     }

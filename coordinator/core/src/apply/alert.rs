@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use tidewire_shared::{AlertName, ChannelName, TaskId, TaskName};
 
 use crate::state::alert::{
-    AT_ONCE, AlertTransition, DueMessage, Message, PushStatus, TaskObservation, TransitionKind,
+    AT_ONCE, AlertMessage, AlertTransition, DueMessage, PushStatus, TaskObservation, TransitionKind,
 };
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::Outcome;
+use crate::state::outcome::CommandOutcome;
 
 /// Applies the transitions proposed by the leader. Skips duplicate and obsolete ones, because a
 /// leader may propose a transition twice.
@@ -16,7 +16,7 @@ pub(super) fn apply_transitions(
     state: &mut ClusterState,
     transitions: &[AlertTransition],
     at_ms: i64,
-) -> Outcome {
+) -> CommandOutcome {
     for transition in transitions {
         match transition.step {
             TransitionKind::Begins | TransitionKind::GoesOn | TransitionKind::Worsens => {
@@ -26,7 +26,7 @@ pub(super) fn apply_transitions(
         }
     }
     prune(state, at_ms);
-    Outcome::Done
+    CommandOutcome::Done
 }
 
 /// Discards the state of alerts that are not firing and have either no recent activity or no rule.
@@ -100,7 +100,7 @@ fn enqueue(
     let task_id: TaskId = transition.task.clone();
     let alert: AlertName = transition.alert.clone();
     let seen: Option<TaskObservation> = transition.seen.clone();
-    let message = Message {
+    let message = AlertMessage {
         id: state.alerts.made,
         kind: notice.kind,
         at_ms,
@@ -122,6 +122,10 @@ pub(super) fn record_push(
     message: u64,
     channel: &ChannelName,
     push: &PushStatus,
-) -> Outcome {
-    if state.alerts.record(message, channel, push) { Outcome::Done } else { Outcome::Unchanged }
+) -> CommandOutcome {
+    if state.alerts.record(message, channel, push) {
+        CommandOutcome::Done
+    } else {
+        CommandOutcome::Unchanged
+    }
 }

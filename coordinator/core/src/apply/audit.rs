@@ -7,7 +7,7 @@ use tidewire_shared::{Acknowledgement, TaskId, TopicHold};
 
 use crate::state::audit::{AuditEntry, MAX_AUDIT_ENTRIES};
 use crate::state::cluster::ClusterState;
-use crate::state::command::{Command, CommandKind};
+use crate::state::command::{CommandKind, RaftCommand};
 use crate::state::node::DrainCause;
 use crate::state::outcome::ApplyResult;
 use crate::state::task::action::TaskAction;
@@ -18,7 +18,7 @@ const MAX_LISTED_ITEMS: usize = 50;
 
 /// Builds the audit entry for a command. Must run before the command, which may remove the task and
 /// its name.
-pub(super) fn prepare_entry(state: &ClusterState, command: &Command) -> Option<AuditEntry> {
+pub(super) fn prepare_entry(state: &ClusterState, command: &RaftCommand) -> Option<AuditEntry> {
     let (object, action) = describe(state, &command.kind)?;
     Some(AuditEntry {
         at_ms: command.at_ms,
@@ -38,7 +38,7 @@ pub(super) fn prepare_entry(state: &ClusterState, command: &Command) -> Option<A
 pub(super) fn record(
     state: &mut ClusterState,
     prepared: Option<AuditEntry>,
-    command: &Command,
+    command: &RaftCommand,
     outcome: &ApplyResult,
 ) {
     let Some(mut entry) = prepared else { return };
@@ -51,7 +51,7 @@ pub(super) fn record(
 }
 
 /// Appends the action to the task's history. Spec changes go to the revision history instead.
-fn append_task_history(state: &mut ClusterState, entry: &AuditEntry, command: &Command) {
+fn append_task_history(state: &mut ClusterState, entry: &AuditEntry, command: &RaftCommand) {
     let id = match &command.kind {
         CommandKind::SetDesired { task, .. }
         | CommandKind::ClearFault { task }

@@ -5,9 +5,9 @@ use tidewire_shared::{Channel, ChannelName, SecretRef};
 
 use super::secrets::restore_secrets;
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 use crate::state::query::secrets::format_names;
-use crate::state::registered::Registered;
+use crate::state::registered::RegisteredResource;
 
 /// Creates or updates a channel. Pending messages are delivered with the new settings.
 pub(super) fn apply(state: &mut ClusterState, requested: &Channel, at_ms: i64) -> ApplyResult {
@@ -15,25 +15,25 @@ pub(super) fn apply(state: &mut ClusterState, requested: &Channel, at_ms: i64) -
     let current = state.alerts.channels.get(&requested.name);
     let channel =
         with_restored_secrets(requested, current.map(|channel| channel.document.as_ref()))?;
-    let Some(changed) = Registered::updated(current, channel, at_ms) else {
-        return Ok(Outcome::Unchanged);
+    let Some(changed) = RegisteredResource::updated(current, channel, at_ms) else {
+        return Ok(CommandOutcome::Unchanged);
     };
     state.alerts.channels.insert(requested.name.clone(), changed);
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 pub(super) fn delete(state: &mut ClusterState, name: &ChannelName) -> ApplyResult {
     if !state.alerts.channels.contains_key(name) {
-        return Err(Rejection::no_channel(name));
+        return Err(CommandRejection::no_channel(name));
     }
     let tasks = state.tasks_using_channel(name);
     if !tasks.is_empty() {
         let message = format!("in use by alert rules of {}", format_names("tasks", &tasks));
-        return Err(Rejection::new(RejectionCode::InUse, object(name), message)
+        return Err(CommandRejection::new(RejectionCode::InUse, object(name), message)
             .with_remedy("switch these alert rules to another channel first"));
     }
     state.alerts.channels.remove(name);
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 fn object(name: &ChannelName) -> String {
@@ -45,7 +45,7 @@ fn object(name: &ChannelName) -> String {
 fn with_restored_secrets(
     requested: &Channel,
     current: Option<&Channel>,
-) -> Result<Channel, Rejection> {
+) -> Result<Channel, CommandRejection> {
     let mut channel = requested.clone();
     let mut current = current.filter(|document| document.kind() == requested.kind()).cloned();
     let receiver = requested.destination();

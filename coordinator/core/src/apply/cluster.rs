@@ -3,12 +3,12 @@
 use tidewire_shared::{ClusterId, version};
 
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 
 pub(super) fn bootstrap(state: &mut ClusterState, cluster: &ClusterId) -> ApplyResult {
     match &state.cluster_id {
-        Some(current) if current == cluster => Ok(Outcome::Unchanged),
-        Some(current) => Err(Rejection::new(
+        Some(current) if current == cluster => Ok(CommandOutcome::Unchanged),
+        Some(current) => Err(CommandRejection::new(
             RejectionCode::Refused,
             "cluster",
             format_args!("already bootstrapped with cluster ID {current}"),
@@ -16,15 +16,15 @@ pub(super) fn bootstrap(state: &mut ClusterState, cluster: &ClusterId) -> ApplyR
         None => {
             state.cluster_id = Some(cluster.clone());
             state.cluster_version = state.cluster_version.max(version::OLDEST);
-            Ok(Outcome::Done)
+            Ok(CommandOutcome::Done)
         }
     }
 }
 
 pub(super) fn raise_version(state: &mut ClusterState, version: u32) -> ApplyResult {
     if version <= state.cluster_version {
-        return Ok(Outcome::Unchanged);
+        return Ok(CommandOutcome::Unchanged);
     }
     state.cluster_version = version;
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }

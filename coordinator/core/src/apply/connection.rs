@@ -6,10 +6,10 @@ use tidewire_shared::{Connection, ConnectionName, TaskName};
 
 use super::secrets::restore_secrets;
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 use crate::state::query::connection::{connection_names, resolve};
 use crate::state::query::secrets::format_names;
-use crate::state::registered::Registered;
+use crate::state::registered::RegisteredResource;
 use crate::state::task::Task;
 use crate::state::task::revision::changed_immutable_key;
 
@@ -19,8 +19,8 @@ pub(super) fn apply(state: &mut ClusterState, requested: &Connection, at_ms: i64
     let current = state.connections.get(&requested.name);
     let connection =
         with_restored_secrets(requested, current.map(|connection| connection.document.as_ref()))?;
-    let Some(changed) = Registered::updated(current, connection, at_ms) else {
-        return Ok(Outcome::Unchanged);
+    let Some(changed) = RegisteredResource::updated(current, connection, at_ms) else {
+        return Ok(CommandOutcome::Unchanged);
     };
 
     let name = requested.name.clone();
@@ -29,11 +29,11 @@ pub(super) fn apply(state: &mut ClusterState, requested: &Connection, at_ms: i64
     if let Some(error) = state.documents().find_map(|spec| resolve(spec, &connections).err()) {
         let users = format_names("tasks", &state.users_of(&name));
         let message = format!("in use by {users}: {}", error.message);
-        return Err(Rejection::new(RejectionCode::InUse, object(&name), message));
+        return Err(CommandRejection::new(RejectionCode::InUse, object(&name), message));
     }
     if let Some((task, key, reason)) = find_immutable_key_change(state, &connections) {
         let message = format!("`{key}` cannot change after task {task} has run: {reason}");
-        let rejection = Rejection::new(RejectionCode::InUse, object(&name), message);
+        let rejection = CommandRejection::new(RejectionCode::InUse, object(&name), message);
         return Err(rejection.with_remedy("keep the current value, or register another connection"));
     }
 
@@ -48,7 +48,7 @@ pub(super) fn apply(state: &mut ClusterState, requested: &Connection, at_ms: i64
     for task in affected.cloned().collect::<Vec<_>>() {
         state.clusters.remove_mut(&task);
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Finds a task that has run and for which `connections` would change an immutable key. Includes
@@ -56,7 +56,7 @@ pub(super) fn apply(state: &mut ClusterState, requested: &Connection, at_ms: i64
 /// cluster.
 fn find_immutable_key_change(
     state: &ClusterState,
-    connections: &BTreeMap<ConnectionName, Registered>,
+    connections: &BTreeMap<ConnectionName, RegisteredResource>,
 ) -> Option<(TaskName, String, &'static str)> {
     let ran = state.tasks.values().filter(|task| task.has_run()).map(|task| &task.spec);
     let left = state.leftovers.values().map(|left| &left.document.spec);
@@ -73,7 +73,7 @@ fn find_immutable_key_change(
 
 pub(super) fn delete(state: &mut ClusterState, name: &ConnectionName) -> ApplyResult {
     if !state.connections.contains_key(name) {
-        return Err(Rejection::no_connection(name));
+        return Err(CommandRejection::no_connection(name));
     }
     let users = state.users_of(name);
     if !users.is_empty() && !state.is_used_by_task(name) {
@@ -81,17 +81,17 @@ pub(super) fn delete(state: &mut ClusterState, name: &ConnectionName) -> ApplyRe
             "still needed to clean up the leftovers of deleted {}",
             format_names("tasks", &users)
         );
-        return Err(Rejection::new(RejectionCode::InUse, object(name), message).with_remedy(
+        return Err(CommandRejection::new(RejectionCode::InUse, object(name), message).with_remedy(
             "wait until `tidewire task list --leftovers` is empty, or abandon the leftovers with \
              `tidewire task delete NAME --forget`",
         ));
     }
     if !users.is_empty() {
         let message = format!("in use by {}", format_names("tasks", &users));
-        return Err(Rejection::new(RejectionCode::InUse, object(name), message));
+        return Err(CommandRejection::new(RejectionCode::InUse, object(name), message));
     }
     state.connections.remove(name);
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 fn object(name: &ConnectionName) -> String {
@@ -103,7 +103,7 @@ fn object(name: &ConnectionName) -> String {
 fn with_restored_secrets(
     requested: &Connection,
     current: Option<&Connection>,
-) -> Result<Connection, Rejection> {
+) -> Result<Connection, CommandRejection> {
     let mut connection = requested.clone();
     let mut current = current.filter(|document| document.kind() == requested.kind()).cloned();
     let known = current.as_ref().map(Connection::destinations).unwrap_or_default();

@@ -10,19 +10,19 @@ use super::node;
 use crate::state::cluster::ClusterState;
 use crate::state::drill::{Drill, DrillStage, MAX_DRILLS, StoredDrill};
 use crate::state::node::DrainCause;
-use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 
 impl ClusterState {
     /// Returns the ID for a new drill.
     ///
     /// # Errors
     /// `Refused` while another drill is running.
-    pub fn next_drill_id(&self) -> Result<u64, Rejection> {
+    pub fn next_drill_id(&self) -> Result<u64, CommandRejection> {
         let Some(Drill { id, .. }) = self.running_drill() else {
             return Ok(self.drills().next_back().map_or(1, |last| last.id + 1));
         };
         let message = "is still running, and only one drill runs at a time";
-        Err(Rejection::new(RejectionCode::Refused, format_args!("drill {id}"), message)
+        Err(CommandRejection::new(RejectionCode::Refused, format_args!("drill {id}"), message)
             .with_remedy(format!("wait for it with `tidewire drill get {id} --wait`")))
     }
 }
@@ -30,7 +30,7 @@ impl ClusterState {
 pub(super) fn record(state: &mut ClusterState, drill: &Arc<Drill>) -> ApplyResult {
     let stale = || {
         let object = format!("drill {}", drill.id);
-        Rejection::new(RejectionCode::Stale, object, "has already passed this stage")
+        CommandRejection::new(RejectionCode::Stale, object, "has already passed this stage")
     };
     let mut stored = StoredDrill(Arc::clone(drill));
 
@@ -39,7 +39,7 @@ pub(super) fn record(state: &mut ClusterState, drill: &Arc<Drill>) -> ApplyResul
             return Err(stale());
         }
         state.drills.0.push(stored, MAX_DRILLS);
-        return Ok(Outcome::Done);
+        return Ok(CommandOutcome::Done);
     }
 
     let running = state
@@ -54,7 +54,7 @@ pub(super) fn record(state: &mut ClusterState, drill: &Arc<Drill>) -> ApplyResul
     {
         if drill.stage == DrillStage::Recovering {
             drained_by_operator =
-                node::drain(state, victim, DrainCause::Asked)? == Outcome::Unchanged;
+                node::drain(state, victim, DrainCause::Asked)? == CommandOutcome::Unchanged;
         } else if drill.stage == DrillStage::Finished && was_injected && !drained_by_operator {
             node::resume(state, victim)?;
         }
@@ -62,7 +62,7 @@ pub(super) fn record(state: &mut ClusterState, drill: &Arc<Drill>) -> ApplyResul
     }
 
     *state.drills.0.last_mut().ok_or_else(stale)? = stored;
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Drains a node at the request of an operator or the node itself.
@@ -83,7 +83,7 @@ pub(super) fn drain_node(
         && let Some(StoredDrill(drill)) = state.drills.0.last_mut()
     {
         Arc::make_mut(drill).report.drained_by_operator = true;
-        return Ok(Outcome::Done);
+        return Ok(CommandOutcome::Done);
     }
     Ok(outcome)
 }

@@ -3,8 +3,8 @@
 use tidewire_shared::NodeName;
 
 use crate::state::cluster::ClusterState;
-use crate::state::node::{DrainCause, Node, NodeRegistration};
-use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::node::{DrainCause, NodeRegistration, RegisteredNode};
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 
 pub(super) fn register(
     state: &mut ClusterState,
@@ -13,7 +13,7 @@ pub(super) fn register(
 ) -> ApplyResult {
     let existing = state.nodes.get(&node.name);
     let same_process = existing.is_some_and(|existing| existing.instance == node.instance);
-    let registered = Node {
+    let registered = RegisteredNode {
         name: node.name.clone(),
         instance: node.instance,
         capacity: node.capacity,
@@ -28,19 +28,19 @@ pub(super) fn register(
         },
     };
     if existing == Some(&registered) {
-        return Ok(Outcome::Unchanged);
+        return Ok(CommandOutcome::Unchanged);
     }
     state.nodes.insert(node.name.clone(), registered);
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 pub(super) fn forget(state: &mut ClusterState, name: &NodeName) -> ApplyResult {
     if !state.nodes.contains_key(name) {
-        return Err(Rejection::no_node(name));
+        return Err(CommandRejection::no_node(name));
     }
     let owned = state.load_of(name);
     if owned > 0 {
-        return Err(Rejection::new(
+        return Err(CommandRejection::new(
             RejectionCode::Refused,
             format_args!("node {name}"),
             format_args!("the node still owns {owned} shards; drain it first"),
@@ -48,15 +48,15 @@ pub(super) fn forget(state: &mut ClusterState, name: &NodeName) -> ApplyResult {
     }
     state.nodes.remove(name);
     cancel_moves_to(state, name);
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 pub(super) fn drain(state: &mut ClusterState, name: &NodeName, cause: DrainCause) -> ApplyResult {
     if !state.nodes.contains_key(name) {
-        return Err(Rejection::no_node(name));
+        return Err(CommandRejection::no_node(name));
     }
     cancel_moves_to(state, name);
-    let node = state.nodes.get_mut(name).ok_or_else(|| Rejection::no_node(name))?;
+    let node = state.nodes.get_mut(name).ok_or_else(|| CommandRejection::no_node(name))?;
     let flag = match cause {
         DrainCause::Asked => &mut node.asked_to_drain,
         DrainCause::Leaving => &mut node.leaving,
@@ -65,7 +65,7 @@ pub(super) fn drain(state: &mut ClusterState, name: &NodeName, cause: DrainCause
 }
 
 pub(super) fn resume(state: &mut ClusterState, name: &NodeName) -> ApplyResult {
-    let node = state.nodes.get_mut(name).ok_or_else(|| Rejection::no_node(name))?;
+    let node = state.nodes.get_mut(name).ok_or_else(|| CommandRejection::no_node(name))?;
     set_flag(&mut node.asked_to_drain, false)
 }
 
@@ -84,8 +84,8 @@ fn cancel_moves_to(state: &mut ClusterState, name: &NodeName) {
 
 fn set_flag(flag: &mut bool, value: bool) -> ApplyResult {
     if *flag == value {
-        return Ok(Outcome::Unchanged);
+        return Ok(CommandOutcome::Unchanged);
     }
     *flag = value;
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }

@@ -13,7 +13,7 @@ use tidewire_shared::{Desired, Epoch, Fault, FaultKind, Remedy, TaskName, versio
 use crate::state::audit::{AuditEntry, MAX_AUDIT_ENTRIES};
 use crate::state::cluster::{ClusterState, Restored};
 use crate::state::task::history::{MAX_TASK_HISTORY, TaskHistoryEntry};
-use crate::state::task::{Failure, Task};
+use crate::state::task::{Task, TaskFailure};
 use crate::state::token::{MAX_IMPORTS, TokenHash};
 
 /// The operator's choices for a restore.
@@ -120,7 +120,7 @@ fn restore_task(
     let fault = fault.remedy(remedy).of_task(task.name());
     if matches!(task.desired, Desired::Running | Desired::Paused) {
         let shard = task.shards().next()?.0;
-        let node = Failure::RESTORE_NODE.parse().ok()?;
+        let node = TaskFailure::RESTORE_NODE.parse().ok()?;
         let mut fault = fault.clone();
         // Keep an earlier error in the message. One resume acknowledges both that error and the
         // restore, so the operator has to see both.
@@ -129,7 +129,7 @@ fn restore_task(
             Some(earlier) => fault.message = format!("{message}; it had also failed: {earlier}"),
             None => {}
         }
-        task.failure = Some(Failure { fault, shard, node, quarantined: false, at_ms });
+        task.failure = Some(TaskFailure { fault, shard, node, quarantined: false, at_ms });
     }
     Some(RestoreNotice { task: task.name().clone(), message: fault.message, remedy: fault.remedy })
 }

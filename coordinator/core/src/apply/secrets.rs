@@ -7,14 +7,15 @@ use tidewire_shared::documents::connection::REDACTED;
 use tidewire_shared::{SecretRef, TaskSpec};
 
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{Rejection, RejectionCode};
+use crate::state::outcome::{CommandRejection, RejectionCode};
 
 const NO_STORED_VALUE: &str = "there is no stored value to reuse";
 
 /// Builds the rejection for a redacted secret that cannot be restored.
-fn refused(object: &str, reason: &str) -> Rejection {
+fn refused(object: &str, reason: &str) -> CommandRejection {
     let message = format!("a secret is redacted as `{REDACTED}`, but {reason}");
-    Rejection::new(RejectionCode::Invalid, object, message).with_remedy("provide the actual secret")
+    CommandRejection::new(RejectionCode::Invalid, object, message)
+        .with_remedy("provide the actual secret")
 }
 
 type Field<'d> = Option<&'d mut SecretRef>;
@@ -32,7 +33,7 @@ fn restore(
     secret: &mut SecretRef,
     stored: Option<&mut SecretRef>,
     object: &str,
-) -> Result<(), Rejection> {
+) -> Result<(), CommandRejection> {
     match stored {
         Some(SecretRef::Value(stored)) => *secret = SecretRef::Value(mem::take(stored)),
         Some(_) | None => return Err(refused(object, NO_STORED_VALUE)),
@@ -46,7 +47,7 @@ fn restore(
 pub(super) fn restore_task_secrets(
     requested: &Arc<TaskSpec>,
     current: Option<&TaskSpec>,
-) -> Result<Arc<TaskSpec>, Rejection> {
+) -> Result<Arc<TaskSpec>, CommandRejection> {
     let mut spec = requested.as_ref().clone();
     let has_redacted =
         spec.secrets_mut().into_iter().flatten().flatten().any(|secret| secret.is_redacted());
@@ -119,7 +120,7 @@ pub(super) fn restore_secrets<'d, F: IntoIterator<Item = Field<'d>>>(
     requested: F,
     current: Option<F>,
     new_address: Option<&str>,
-) -> Result<(), Rejection> {
+) -> Result<(), CommandRejection> {
     for (secret, stored) in paired(requested, current.into_iter().flatten()) {
         let Some(secret) = secret.filter(|secret| secret.is_redacted()) else { continue };
         restore(secret, stored, object)?;
@@ -139,7 +140,10 @@ impl ClusterState {
     /// # Errors
     /// `Invalid` if there is no stored value, or if the endpoint that the secret belongs to has
     /// changed.
-    pub fn with_restored_secrets(&self, spec: &Arc<TaskSpec>) -> Result<Arc<TaskSpec>, Rejection> {
+    pub fn with_restored_secrets(
+        &self,
+        spec: &Arc<TaskSpec>,
+    ) -> Result<Arc<TaskSpec>, CommandRejection> {
         let current = self.task_named(spec.name()).map(|task| task.spec().as_ref());
         restore_task_secrets(spec, current)
     }

@@ -15,10 +15,10 @@ use super::task::modify::{RequestOrigin, first_revision};
 use super::task::reshard::new_shard;
 use crate::state::cluster::ClusterState;
 use crate::state::collections::Ring;
-use crate::state::outcome::{Rejection, RejectionCode};
+use crate::state::outcome::{CommandRejection, RejectionCode};
 use crate::state::task::Task;
 use crate::state::task::revision::{Revision, push_revision};
-use crate::state::task::shard::{Checkpoint, PositionHint};
+use crate::state::task::shard::{Checkpoint, StoredPositionHint};
 
 impl ClusterState {
     /// Returns a state in which each task has the IDs and shards of its predecessor. The tasks are
@@ -27,7 +27,10 @@ impl ClusterState {
     ///
     /// # Errors
     /// If the predecessors belong to different clusters, or a spec cannot be stored.
-    pub fn succeeding(tasks: &[(TaskSpec, Predecessor)], now_ms: i64) -> Result<Self, Rejection> {
+    pub fn succeeding(
+        tasks: &[(TaskSpec, Predecessor)],
+        now_ms: i64,
+    ) -> Result<Self, CommandRejection> {
         let mut state = Self { cluster_version: version::NEWEST, ..Self::default() };
         for (spec, earlier) in tasks {
             let cluster = state.cluster_id.get_or_insert_with(|| earlier.cluster.clone());
@@ -37,7 +40,7 @@ impl ClusterState {
                     earlier.cluster
                 );
                 let object = format!("task {}", spec.name());
-                return Err(Rejection::new(RejectionCode::Refused, object, message)
+                return Err(CommandRejection::new(RejectionCode::Refused, object, message)
                     .with_remedy("run the tasks of each cluster in a process of their own"));
             }
             let origin = RequestOrigin { by: "", at_ms: earlier.created_at_ms };
@@ -66,7 +69,7 @@ fn succeed(task: &mut Task, earlier: &Predecessor, ordinals: &mut BTreeSet<u64>,
             ordinal += u64::from(earlier.partitions.max(1));
         }
         let mut shard = new_shard(ordinal);
-        let hint = PositionHint {
+        let hint = StoredPositionHint {
             topic_id_high: hint.topic_id.0,
             topic_id_low: hint.topic_id.1,
             partition: hint.partition,

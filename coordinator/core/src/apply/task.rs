@@ -11,13 +11,13 @@ pub(crate) mod reshard;
 pub(crate) mod snapshot_request;
 pub(crate) mod topic_holds;
 
-use crate::state::outcome::{Rejection, RejectionCode};
+use crate::state::outcome::{CommandRejection, RejectionCode};
 use crate::state::task::Task;
 use crate::state::task::action::TaskAction;
 
-fn refused(task: &Task, message: impl std::fmt::Display, legal: &[TaskAction]) -> Rejection {
+fn refused(task: &Task, message: impl std::fmt::Display, legal: &[TaskAction]) -> CommandRejection {
     let object = format!("task {}", task.name());
-    let mut rejection = Rejection::new(RejectionCode::Refused, object, message);
+    let mut rejection = CommandRejection::new(RejectionCode::Refused, object, message);
     rejection.legal = legal.to_vec();
     rejection
 }

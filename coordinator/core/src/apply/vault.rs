@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tidewire_shared::{SecretName, TaskId};
 
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
-use crate::state::registered::Registered;
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
+use crate::state::registered::RegisteredResource;
 use crate::state::task::shard::SpecRevisions;
 use crate::state::vault::{Resealed, Sealed};
 
@@ -19,8 +19,8 @@ pub(super) fn set(
     at_ms: i64,
 ) -> ApplyResult {
     let current = state.secrets.get(name);
-    let Some(changed) = Registered::updated(current, sealed.as_ref().clone(), at_ms) else {
-        return Ok(Outcome::Unchanged);
+    let Some(changed) = RegisteredResource::updated(current, sealed.as_ref().clone(), at_ms) else {
+        return Ok(CommandOutcome::Unchanged);
     };
     state.secrets.insert(name.clone(), changed);
     for task in tasks_using_secret(state, name) {
@@ -30,11 +30,11 @@ pub(super) fn set(
             owner.given = SpecRevisions::default();
         }
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Replaces ciphertexts. The values are unchanged, so no revision changes and no shard restarts.
-pub(super) fn reseal(state: &mut ClusterState, secrets: &[Resealed]) -> Outcome {
+pub(super) fn reseal(state: &mut ClusterState, secrets: &[Resealed]) -> CommandOutcome {
     for Resealed { name, revision, sealed } in secrets {
         if let Some(stored) =
             state.secrets.get_mut(name).filter(|secret| secret.revision == *revision)
@@ -42,7 +42,7 @@ pub(super) fn reseal(state: &mut ClusterState, secrets: &[Resealed]) -> Outcome 
             stored.document = Arc::clone(sealed);
         }
     }
-    Outcome::Done
+    CommandOutcome::Done
 }
 
 /// Returns the tasks that reference the secret, directly or through a connection.
@@ -56,14 +56,14 @@ fn tasks_using_secret(state: &ClusterState, name: &SecretName) -> Vec<TaskId> {
 
 pub(super) fn delete(state: &mut ClusterState, name: &SecretName) -> ApplyResult {
     if !state.secrets.contains_key(name) {
-        return Err(Rejection::no_secret(name));
+        return Err(CommandRejection::no_secret(name));
     }
     let users = state.users_of_secret(name);
     if !users.is_empty() {
         let message = format!("in use by {users}");
-        return Err(Rejection::new(RejectionCode::InUse, format!("secret {name}"), message)
+        return Err(CommandRejection::new(RejectionCode::InUse, format!("secret {name}"), message)
             .with_remedy("switch them to another secret first"));
     }
     state.secrets.remove(name);
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }

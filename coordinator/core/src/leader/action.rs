@@ -7,15 +7,15 @@ use std::sync::Arc;
 use tidewire_shared::{Acknowledgement, Epoch, NodeName, ShardId, TaskId, TaskSpec};
 
 use super::routes::RoundId;
-use crate::state::command::{Command, CommandKind};
+use crate::state::command::{CommandKind, RaftCommand};
 use crate::state::task::generation::Generation;
-use crate::state::task::shard::PositionHint;
+use crate::state::task::shard::StoredPositionHint;
 
 /// An action for the leader to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum LeaderAction {
     /// Propose a command to the Raft log.
-    Propose(Command),
+    Propose(RaftCommand),
     /// Send a directive over a node's session.
     Send(NodeName, Directive),
     /// Send a work order to a node, then propose its result.
@@ -32,7 +32,7 @@ pub enum Action {
         instance: u64,
     },
     /// Have nodes connect to a task's source and target, and pass their results to
-    /// [`Observed::probe_done`](crate::Observed::probe_done).
+    /// [`Observed::probe_done`](crate::ObservedCluster::probe_done).
     Probe {
         /// The round that the results belong to.
         round: RoundId,
@@ -43,7 +43,7 @@ pub enum Action {
     },
 }
 
-impl Action {
+impl LeaderAction {
     /// Returns the key by which repetitions are recognized: the destination and the description.
     pub(crate) fn key(&self) -> (Option<NodeName>, String) {
         match self {
@@ -78,7 +78,7 @@ pub enum Directive {
         /// a checkpoint.
         predecessors: Vec<Generation>,
         /// The location of the latest known position record.
-        hint: Option<PositionHint>,
+        hint: Option<StoredPositionHint>,
         /// The latest position record of an at_least_once task. Empty until one exists.
         record: Vec<u8>,
         /// What a user has accepted by resuming the task, newest first.
@@ -121,7 +121,7 @@ pub enum WorkKind {
 }
 
 /// Describes the action without timestamps or specs. Used in logs and as the deduplication key.
-impl fmt::Display for Action {
+impl fmt::Display for LeaderAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Propose(command) => write!(f, "propose {}", CommandSummary(&command.kind)),

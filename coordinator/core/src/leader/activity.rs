@@ -2,12 +2,17 @@
 
 use tidewire_shared::ShardId;
 
-use crate::state::activity::{Activity, LogLine, Reading};
+use crate::state::activity::{CounterReading, LogLine, TaskActivity};
 use crate::state::cluster::ClusterState;
 
-impl Activity {
+impl TaskActivity {
     /// Records an owner's counters. Ignores shards and epochs that the cluster has not issued.
-    pub fn record_reading(&mut self, state: &ClusterState, shard: &ShardId, reading: Reading) {
+    pub fn record_reading(
+        &mut self,
+        state: &ClusterState,
+        shard: &ShardId,
+        reading: CounterReading,
+    ) {
         if state.shard(shard).is_some_and(|stored| reading.epoch <= stored.epoch()) {
             self.add_reading(shard, reading);
         }

@@ -17,4 +17,4 @@ mod evaluator;
 mod facts;
 
 pub use evaluator::{AlertEvaluator, AlertPhase};
-pub use facts::{Facts, evaluate, facts, wal_bytes};
+pub use facts::{AlertFacts, evaluate, facts, wal_bytes};

@@ -1,6 +1,6 @@
 //! Estimates how far a shard is behind its source, also while no report arrives.
 
-use super::session::{ShardObservation, ShardPhase};
+use super::session::{ObservedShardPhase, ShardObservation};
 
 /// How far a task or shard is behind its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl ShardHealth {
     /// Records the delay in a report. Only a streaming shard can reduce its delay, because a new
     /// owner reports zero until it has its position.
     pub(super) fn record(&mut self, report: &ShardObservation, at_ms: u64) {
-        let streams = report.phase == ShardPhase::Synchronizing;
+        let streams = report.phase == ObservedShardPhase::Synchronizing;
         let floor_ms = if streams { 0 } else { self.delay_at(at_ms) };
         self.delay_ms = Some(report.delay_ms.max(floor_ms));
         self.sampled_ms = self.sampled_ms.max(at_ms);

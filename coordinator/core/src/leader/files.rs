@@ -40,7 +40,7 @@ pub struct FileStatus {
 
 /// What the files declare. It is empty in a cluster without `tidewire run`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Files {
+pub struct DeclaredFiles {
     tasks: BTreeMap<TaskName, Arc<DeclaredTask>>,
     problems: Vec<Fault>,
     /// When the files were read, in Unix milliseconds.
@@ -58,7 +58,7 @@ impl FileStatus {
     }
 }
 
-impl Files {
+impl DeclaredFiles {
     /// Creates a declaration of `tasks`. `problems` are the errors that concern no single task.
     #[must_use]
     pub fn new(tasks: Vec<DeclaredTask>, problems: Vec<Fault>, read_at_ms: i64) -> Self {

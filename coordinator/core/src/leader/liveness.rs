@@ -5,8 +5,8 @@
 //! leader gives every node 3 s to reconnect. A false positive causes a short interruption but no
 //! data loss, because the old owner is fenced in Kafka.
 
-use super::session::Session;
-use super::timing::Timing;
+use super::session::NodeSession;
+use super::timing::LeaderTiming;
 
 /// A node's liveness as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,9 +22,9 @@ pub enum NodeLiveness {
 /// Computes a node's liveness at `now_ms` from its session.
 #[must_use]
 pub fn node_liveness(
-    session: Option<&Session>,
+    session: Option<&NodeSession>,
     grace_from_ms: u64,
-    timing: &Timing,
+    timing: &LeaderTiming,
     now_ms: u64,
 ) -> NodeLiveness {
     let since = |then: u64| now_ms.saturating_sub(then);
@@ -59,10 +59,10 @@ pub fn node_liveness(
 /// until the new session opened.
 #[must_use]
 pub fn lease_expired(
-    session: Option<&Session>,
+    session: Option<&NodeSession>,
     instance: u64,
     grace_from_ms: u64,
-    timing: &Timing,
+    timing: &LeaderTiming,
     now_ms: u64,
 ) -> bool {
     let last_heartbeat_ms = match session {
@@ -77,7 +77,7 @@ pub fn lease_expired(
 ///
 /// `quorum_acked_ms` is the send time of the latest message acknowledged by a quorum.
 #[must_use]
-pub fn may_renew(quorum_acked_ms: Option<u64>, timing: &Timing, now_ms: u64) -> bool {
+pub fn may_renew(quorum_acked_ms: Option<u64>, timing: &LeaderTiming, now_ms: u64) -> bool {
     quorum_acked_ms.is_some_and(|acked| now_ms.saturating_sub(acked) < timing.quorum_ms)
 }
 
@@ -85,8 +85,8 @@ pub fn may_renew(quorum_acked_ms: Option<u64>, timing: &Timing, now_ms: u64) -> 
 mod tests {
     use super::*;
 
-    fn session(last_heartbeat_ms: u64, closed_ms: Option<u64>) -> Session {
-        Session {
+    fn session(last_heartbeat_ms: u64, closed_ms: Option<u64>) -> NodeSession {
+        NodeSession {
             instance: 1,
             supported_version: 1,
             location: Default::default(),
@@ -100,8 +100,8 @@ mod tests {
         }
     }
 
-    fn liveness_at(session: Option<&Session>, now_ms: u64) -> NodeLiveness {
-        node_liveness(session, 0, &Timing::default(), now_ms)
+    fn liveness_at(session: Option<&NodeSession>, now_ms: u64) -> NodeLiveness {
+        node_liveness(session, 0, &LeaderTiming::default(), now_ms)
     }
 
     #[test]
@@ -113,11 +113,11 @@ mod tests {
 
     #[test]
     fn exited_process_is_gone_sooner_unless_the_leader_is_new_or_has_stalled() {
-        let exited = Session { has_exited: true, ..session(10_000, Some(10_000)) };
+        let exited = NodeSession { has_exited: true, ..session(10_000, Some(10_000)) };
         assert_eq!(liveness_at(Some(&exited), 10_249), NodeLiveness::Silent);
         assert_eq!(liveness_at(Some(&exited), 10_250), NodeLiveness::Gone);
 
-        let after_stall = node_liveness(Some(&exited), 10_000, &Timing::default(), 10_999);
+        let after_stall = node_liveness(Some(&exited), 10_000, &LeaderTiming::default(), 10_999);
         assert_eq!(after_stall, NodeLiveness::Silent);
     }
 
@@ -143,14 +143,14 @@ mod tests {
 
     #[test]
     fn unfenced_owner_keeps_shard_until_lease_expires() {
-        let timing = Timing::default();
-        let expired = |session: Option<&Session>, instance, now_ms| {
+        let timing = LeaderTiming::default();
+        let expired = |session: Option<&NodeSession>, instance, now_ms| {
             lease_expired(session, instance, 1_000, &timing, now_ms)
         };
         let closed = session(10_000, Some(10_000));
         assert!(!expired(Some(&closed), 1, 16_999) && expired(Some(&closed), 1, 17_000));
         // Another process took the name, so the lease is counted from the start of its session.
-        let other = Session { opened_ms: 12_000, ..session(30_000, None) };
+        let other = NodeSession { opened_ms: 12_000, ..session(30_000, None) };
         assert!(!expired(Some(&other), 2, 18_999) && expired(Some(&other), 2, 19_000));
         // A new leader has no session for the node yet.
         assert!(!expired(None, 1, 7_999) && expired(None, 1, 8_000));
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn lease_renewal_requires_quorum() {
-        let timing = Timing::default();
+        let timing = LeaderTiming::default();
         assert!(may_renew(Some(10_000), &timing, 11_999));
         assert!(!may_renew(Some(10_000), &timing, 12_000));
         assert!(!may_renew(None, &timing, 0));

@@ -3,10 +3,10 @@
 use tidewire_shared::NodeName;
 
 use super::liveness::NodeLiveness;
-use super::observed::Observed;
+use super::observed::ObservedCluster;
 use crate::state::cluster::ClusterState;
-use crate::state::node::{DrainCause, Node};
-use crate::state::outcome::{Rejection, RejectionCode};
+use crate::state::node::{DrainCause, RegisteredNode};
+use crate::state::outcome::{CommandRejection, RejectionCode};
 
 /// Checks that a process may register under `name`. Only one process at a time may use a node name.
 ///
@@ -14,11 +14,11 @@ use crate::state::outcome::{Rejection, RejectionCode};
 ///
 /// [`RejectionCode::AlreadyExists`] if another process has an active session under that name.
 pub fn admit(
-    observed: &Observed,
+    observed: &ObservedCluster,
     name: &NodeName,
     instance: u64,
     now_ms: u64,
-) -> Result<(), Rejection> {
+) -> Result<(), CommandRejection> {
     let name_in_use = observed.session(name).is_some_and(|session| {
         session.instance != instance
             && session.closed_ms.is_none()
@@ -26,7 +26,7 @@ pub fn admit(
     });
     if name_in_use {
         let message = "another process is running under this name; stop it or choose another name";
-        return Err(Rejection::new(
+        return Err(CommandRejection::new(
             RejectionCode::AlreadyExists,
             format_args!("node {name}"),
             message,
@@ -68,8 +68,8 @@ impl NodeState {
 #[must_use]
 pub fn node_state(
     state: &ClusterState,
-    observed: &Observed,
-    node: &Node,
+    observed: &ObservedCluster,
+    node: &RegisteredNode,
     now_ms: u64,
 ) -> NodeState {
     match (observed.liveness(node.name(), now_ms), node.drain()) {

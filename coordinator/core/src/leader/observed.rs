@@ -16,20 +16,20 @@ use tidewire_shared::{Epoch, Fault, NodeName, ShardId, TaskId};
 
 use self::suspects::OwnerHistory;
 use self::unavailable::UnavailableNode;
-use super::action::{Action, Directive, WorkKind};
+use super::action::{Directive, LeaderAction, WorkKind};
 use super::delay::ShardHealth;
-use super::files::Files;
+use super::files::DeclaredFiles;
 use super::liveness::{NodeLiveness, lease_expired, node_liveness};
 use super::node_clock::NodeClock;
 use super::problems::ProblemHistory;
-use super::routes::{ProbeResult, RoundId, Routes};
-use super::session::{CloseCause, Location, Session, ShardObservation, ShardPhase};
-use super::timing::{STABLE_INTERVAL_MS, Timing};
+use super::routes::{ProbeResult, ProbedRoutes, RoundId};
+use super::session::{CloseCause, NodeLocation, NodeSession, ObservedShardPhase, ShardObservation};
+use super::timing::{LeaderTiming, STABLE_INTERVAL_MS};
 use crate::state::cluster::ClusterState;
-use crate::state::command::{Command, CommandKind};
-use crate::state::node::Node;
+use crate::state::command::{CommandKind, RaftCommand};
+use crate::state::node::RegisteredNode;
 use crate::state::task::lifecycle::is_missing_resource;
-use crate::state::task::shard::{Assignment, Shard, SpecRevisions};
+use crate::state::task::shard::{Shard, ShardOwner, SpecRevisions};
 use crate::state::task::{PrecheckState, Task};
 
 /// An owner's confirmation that it has stopped a shard.
@@ -62,12 +62,12 @@ pub(crate) struct WorkAttempts {
 
 /// The leader's in-memory view of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Observed {
-    pub(crate) timing: Timing,
+pub struct ObservedCluster {
+    pub(crate) timing: LeaderTiming,
     pub(crate) grace_from_ms: u64,
     pub(crate) ticked_ms: u64,
     pub(crate) checkpointed_ms: u64,
-    pub(crate) sessions: BTreeMap<NodeName, Session>,
+    pub(crate) sessions: BTreeMap<NodeName, NodeSession>,
     pub(crate) health: BTreeMap<ShardId, ShardHealth>,
     owner_histories: BTreeMap<ShardId, OwnerHistory>,
     unavailable_nodes: Vec<UnavailableNode>,
@@ -77,18 +77,18 @@ pub struct Observed {
     /// Nodes that are missing a resource required by a task, with the instance ID of the reporting
     /// process.
     pub(crate) missing_resource: BTreeMap<(TaskId, NodeName), u64>,
-    pub(crate) routes: Routes,
-    files: Files,
+    pub(crate) routes: ProbedRoutes,
+    files: DeclaredFiles,
     /// Since when each problem has lasted.
     pub problems: ProblemHistory,
     /// Execution times of recent actions, keyed by destination node (if any) and description.
     pub(crate) recent_actions: BTreeMap<(Option<NodeName>, String), u64>,
 }
 
-impl Observed {
+impl ObservedCluster {
     /// Creates the empty view of a newly elected leader.
     #[must_use]
-    pub fn new(timing: Timing, now_ms: u64) -> Self {
+    pub fn new(timing: LeaderTiming, now_ms: u64) -> Self {
         Self {
             timing,
             grace_from_ms: now_ms,
@@ -102,8 +102,8 @@ impl Observed {
             prepared: BTreeMap::new(),
             work: BTreeMap::new(),
             missing_resource: BTreeMap::new(),
-            routes: Routes::default(),
-            files: Files::default(),
+            routes: ProbedRoutes::default(),
+            files: DeclaredFiles::default(),
             problems: ProblemHistory::default(),
             recent_actions: BTreeMap::new(),
         }
@@ -111,18 +111,18 @@ impl Observed {
 
     /// Returns the timeouts and intervals in use.
     #[must_use]
-    pub fn timing(&self) -> &Timing {
+    pub fn timing(&self) -> &LeaderTiming {
         &self.timing
     }
 
     /// Replaces what the files of `tidewire run` declare.
-    pub fn declare(&mut self, files: Files) {
+    pub fn declare(&mut self, files: DeclaredFiles) {
         self.files = files;
     }
 
     /// Returns what the files of `tidewire run` declare.
     #[must_use]
-    pub fn files(&self) -> &Files {
+    pub fn files(&self) -> &DeclaredFiles {
         &self.files
     }
 
@@ -158,8 +158,9 @@ impl Observed {
             .retain(|id, release| state.shard(id).is_some_and(|shard| release.is_pending(shard)));
 
         self.prepared.retain(|id, (node, _)| {
-            let is_draining =
-                |owner: &Assignment| state.node(&owner.node).is_some_and(Node::is_draining);
+            let is_draining = |owner: &ShardOwner| {
+                state.node(&owner.node).is_some_and(RegisteredNode::is_draining)
+            };
             state.task(&id.task).is_some_and(Task::may_run)
                 && state.shard(id).is_some_and(|shard| {
                     let moves = shard.move_target() == Some(node);
@@ -206,10 +207,10 @@ impl Observed {
             .get(&node)
             .filter(|last| now_ms.saturating_sub(last.opened_ms) < STABLE_INTERVAL_MS)
             .map_or(now_ms, |last| last.flapping_since_ms);
-        let session = Session {
+        let session = NodeSession {
             instance,
             supported_version,
-            location: Location::default(),
+            location: NodeLocation::default(),
             clock: NodeClock::default(),
             opened_ms: now_ms,
             flapping_since_ms,
@@ -224,7 +225,7 @@ impl Observed {
     }
 
     /// Records the rack and IP addresses that a node reported when it opened its session.
-    pub fn set_location(&mut self, node: &NodeName, location: Location) {
+    pub fn set_location(&mut self, node: &NodeName, location: NodeLocation) {
         if let Some(session) = self.sessions.get_mut(node) {
             session.location = location;
         }
@@ -292,7 +293,7 @@ impl Observed {
             .record_heartbeat(shards.values().any(ShardObservation::has_wrong_clock), now_ms);
         self.routes.record_reports(node, session.shards.as_ref(), &shards, now_ms);
         let misses_resource = |report: &ShardObservation| {
-            report.phase == ShardPhase::Failed
+            report.phase == ObservedShardPhase::Failed
                 && report.fault.as_ref().is_some_and(is_missing_resource)
         };
         let affected_tasks: Vec<_> = shards
@@ -353,33 +354,36 @@ impl Observed {
 
     /// Records an executed action. Call this for every action, so that the next round does not
     /// repeat it.
-    pub fn record_action(&mut self, action: &Action, now_ms: u64) {
+    pub fn record_action(&mut self, action: &LeaderAction, now_ms: u64) {
         match action {
-            Action::Propose(Command { kind: CommandKind::Checkpoints { .. }, .. }) => {
+            LeaderAction::Propose(RaftCommand {
+                kind: CommandKind::Checkpoints { .. }, ..
+            }) => {
                 self.checkpointed_ms = now_ms;
             }
-            Action::Send(node, Directive::Prepare { shard, .. }) => {
+            LeaderAction::Send(node, Directive::Prepare { shard, .. }) => {
                 self.prepared.insert(shard.clone(), (node.clone(), now_ms));
             }
-            Action::Order { kind, task, node, instance, .. } => {
+            LeaderAction::Order { kind, task, node, instance, .. } => {
                 let attempts = self.work.entry((task.clone(), *kind)).or_default();
                 attempts.running = Some((node.clone(), *instance, now_ms));
             }
-            Action::Probe { round, task, nodes } => {
+            LeaderAction::Probe { round, task, nodes } => {
                 self.routes.start_round(*round, task, nodes, now_ms);
             }
-            Action::Propose(_) | Action::Send(..) => {}
+            LeaderAction::Propose(_) | LeaderAction::Send(..) => {}
         }
         self.recent_actions.insert(action.key(), now_ms);
     }
 
     /// Returns whether the same action was executed too recently for its effect to be visible.
-    pub(crate) fn was_recently_executed(&self, action: &Action, now_ms: u64) -> bool {
+    pub(crate) fn was_recently_executed(&self, action: &LeaderAction, now_ms: u64) -> bool {
         let hold_ms = match action {
-            Action::Send(_, Directive::Revoke { .. }) => self.timing.revoke_repeat_ms,
-            Action::Propose(_) | Action::Send(..) | Action::Order { .. } | Action::Probe { .. } => {
-                self.timing.repeat_ms
-            }
+            LeaderAction::Send(_, Directive::Revoke { .. }) => self.timing.revoke_repeat_ms,
+            LeaderAction::Propose(_)
+            | LeaderAction::Send(..)
+            | LeaderAction::Order { .. }
+            | LeaderAction::Probe { .. } => self.timing.repeat_ms,
         };
         let executed_ms = self.recent_actions.get(&action.key());
         executed_ms.is_some_and(|at_ms| now_ms.saturating_sub(*at_ms) < hold_ms)
@@ -387,7 +391,7 @@ impl Observed {
 
     /// Returns a node's session.
     #[must_use]
-    pub fn session(&self, node: &NodeName) -> Option<&Session> {
+    pub fn session(&self, node: &NodeName) -> Option<&NodeSession> {
         self.sessions.get(node)
     }
 
@@ -422,7 +426,7 @@ impl Observed {
                 // `Initializing`.
                 let report = self.owner_report(&id, shard);
                 owner.given != SpecRevisions::default()
-                    && report.is_some_and(|report| report.phase != ShardPhase::Initializing)
+                    && report.is_some_and(|report| report.phase != ObservedShardPhase::Initializing)
             })
         })
     }
@@ -445,7 +449,7 @@ impl Observed {
         self.routes.is_isolated(node)
     }
 
-    fn session_of(&mut self, node: &NodeName, instance: u64) -> Option<&mut Session> {
+    fn session_of(&mut self, node: &NodeName, instance: u64) -> Option<&mut NodeSession> {
         self.sessions.get_mut(node).filter(|session| session.instance == instance)
     }
 }

@@ -2,8 +2,8 @@
 
 use tidewire_shared::{Fault, Phase};
 
-use super::observed::Observed;
-use super::session::{ShardObservation, ShardPhase};
+use super::observed::ObservedCluster;
+use super::session::{ObservedShardPhase, ShardObservation};
 use crate::state::task::Task;
 use crate::state::task::lifecycle::{is_crash, is_missing_resource, settled_phase};
 use crate::state::task::shard::Shard;
@@ -13,7 +13,7 @@ use crate::state::task::shard::Shard;
 ///
 /// A stopping task shows its running phase until its last shard is released.
 #[must_use]
-pub fn phase_of(task: &Task, observed: &Observed) -> Phase {
+pub fn phase_of(task: &Task, observed: &ObservedCluster) -> Phase {
     let settled = settled_phase(task);
     let assigned = task.shards().any(|(_, shard)| shard.assignment().is_some());
     match settled {
@@ -47,7 +47,7 @@ fn is_rolling_out(task: &Task) -> bool {
 }
 
 /// Returns the worst phase among the task's shards.
-fn running_phase(task: &Task, observed: &Observed) -> Phase {
+fn running_phase(task: &Task, observed: &ObservedCluster) -> Phase {
     let severity = |phase: &Phase| match phase {
         Phase::Retrying => 2,
         Phase::Initializing => 1,
@@ -70,10 +70,10 @@ fn running_phase(task: &Task, observed: &Observed) -> Phase {
 /// saw `Failed` could not resume or rewind the task.
 pub(crate) fn reported_phase(report: &ShardObservation) -> Phase {
     match report.phase {
-        ShardPhase::Initializing => Phase::Initializing,
-        ShardPhase::Synchronizing => Phase::Synchronizing,
-        ShardPhase::Retrying => Phase::Retrying,
-        ShardPhase::Failed
+        ObservedShardPhase::Initializing => Phase::Initializing,
+        ObservedShardPhase::Synchronizing => Phase::Synchronizing,
+        ObservedShardPhase::Retrying => Phase::Retrying,
+        ObservedShardPhase::Failed
             if report
                 .fault
                 .as_ref()
@@ -81,14 +81,14 @@ pub(crate) fn reported_phase(report: &ShardObservation) -> Phase {
         {
             Phase::Retrying
         }
-        ShardPhase::Failed => Phase::Initializing,
+        ObservedShardPhase::Failed => Phase::Initializing,
     }
 }
 
 /// Returns the error of a shard report, unless it is a failure that the Raft log has not recorded
 /// yet. Such a failure is shown later, together with the phase `Failed`.
 pub(crate) fn shown_fault(report: &ShardObservation) -> Option<&Fault> {
-    if report.phase == ShardPhase::Failed && reported_phase(report) != Phase::Retrying {
+    if report.phase == ObservedShardPhase::Failed && reported_phase(report) != Phase::Retrying {
         return None;
     }
     report.fault.as_ref()

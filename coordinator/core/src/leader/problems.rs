@@ -15,9 +15,9 @@ use tidewire_shared::{
 };
 
 pub use self::history::ProblemHistory;
-use super::observed::Observed;
+use super::observed::ObservedCluster;
 use super::phase::shown_fault;
-use super::session::{ShardObservation, ShardPhase};
+use super::session::{ObservedShardPhase, ShardObservation};
 use crate::state::cluster::ClusterState;
 use crate::state::task::Task;
 use crate::state::task::lifecycle::settled_phase;
@@ -25,13 +25,13 @@ use crate::state::verdicts::CopyVerdicts;
 
 /// What the leader knows about one task.
 #[derive(Debug)]
-pub struct Evidence<'a> {
+pub struct TaskEvidence<'a> {
     /// The replicated state.
     pub state: &'a ClusterState,
     /// The task.
     pub task: &'a Task,
     /// The reports of the nodes.
-    pub observed: &'a Observed,
+    pub observed: &'a ObservedCluster,
     /// The error in the task's status.
     pub error: Option<Fault>,
     /// The last known size of the WAL that the task's slot retains.
@@ -42,7 +42,7 @@ pub struct Evidence<'a> {
     pub now_ms: u64,
 }
 
-impl Evidence<'_> {
+impl TaskEvidence<'_> {
     /// Returns the task's problems. Only the problems that come from the replicated state have a
     /// start time.
     #[must_use]
@@ -100,7 +100,7 @@ impl Evidence<'_> {
     }
 
     fn streaming_reports(&self) -> impl Iterator<Item = &ShardObservation> {
-        self.reports().filter(|report| report.phase == ShardPhase::Synchronizing)
+        self.reports().filter(|report| report.phase == ObservedShardPhase::Synchronizing)
     }
 
     /// Returns the task's spec with the fields of its connections, or without them if one is
@@ -132,7 +132,7 @@ impl Evidence<'_> {
         // cut-over topic.
         let is_held_topic = fault.kind == FaultKind::SourceState
             && self.task.spec().as_copy().is_some()
-            && report.is_some_and(|report| report.phase == ShardPhase::Synchronizing);
+            && report.is_some_and(|report| report.phase == ObservedShardPhase::Synchronizing);
         let kind = match failed_at_ms {
             Some(_) => ProblemKind::Failed,
             None if is_held_topic => {

@@ -11,21 +11,26 @@ mod plan;
 mod shard;
 mod work;
 
-use self::plan::Plan;
-use super::action::Action;
-use super::observed::Observed;
-use super::timing::Now;
+use self::plan::ReconcilePlan;
+use super::action::LeaderAction;
+use super::observed::ObservedCluster;
+use super::timing::LeaderTime;
 use crate::state::cluster::ClusterState;
 
 pub(crate) use self::work::due_work;
 
 /// Returns the actions that are due, in execution order.
 ///
-/// The leader calls this about every 100 ms and after every event. It calls [`Observed::tick`]
-/// first and passes each executed action to [`Observed::record_action`].
+/// The leader calls this about every 100 ms and after every event. It calls
+/// [`ObservedCluster::tick`] first and passes each executed action to
+/// [`ObservedCluster::record_action`].
 #[must_use]
-pub fn reconcile(state: &ClusterState, observed: &Observed, now: Now) -> Vec<Action> {
-    let mut plan = Plan::new(state, observed, now);
+pub fn reconcile(
+    state: &ClusterState,
+    observed: &ObservedCluster,
+    now: LeaderTime,
+) -> Vec<LeaderAction> {
+    let mut plan = ReconcilePlan::new(state, observed, now);
     shard::reconcile(&mut plan);
     isolation::reconcile(&mut plan);
     checkpoint::reconcile(&mut plan);

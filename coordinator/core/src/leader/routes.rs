@@ -1,15 +1,16 @@
 //! What the leader knows about which nodes can reach the sources and targets of stalled shards.
 //!
-//! Tasks with the same source and target share a [`Route`]. Several nodes probe a route at the same
-//! time, in rounds. A node is isolated if, in two consecutive rounds, it failed where one other
-//! node succeeded. One round would also blame a node that probed just before a server's return.
+//! Tasks with the same source and target share a [`RouteId`]. Several nodes probe a route at the
+//! same time, in rounds. A node is isolated if, in two consecutive rounds, it failed where one
+//! other node succeeded. One round would also blame a node that probed just before a server's
+//! return.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use tidewire_shared::{Fault, FaultKind, NodeName, ShardId, TaskId, TaskSpec};
 
-use super::session::{ShardObservation, ShardPhase};
+use super::session::{ObservedShardPhase, ShardObservation};
 use crate::state::query::connection::connection_names;
 
 /// A round ends after this time even if a node has not answered. Nodes time out sooner.
@@ -24,9 +25,9 @@ const ROUTE_LIFETIME_MS: u64 = 600_000;
 
 /// Identifies the pair of a source and a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Route(u64);
+pub struct RouteId(u64);
 
-impl Route {
+impl RouteId {
     /// Returns the route of a spec whose connections are not resolved.
     #[must_use]
     pub fn of(spec: &TaskSpec) -> Self {
@@ -50,7 +51,7 @@ pub fn addresses(spec: &TaskSpec) -> [&[String]; 2] {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoundId {
     /// The probed route.
-    pub route: Route,
+    pub route: RouteId,
     /// Counts the rounds of that route.
     pub number: usize,
 }
@@ -104,7 +105,7 @@ struct IsolatedNode {
 
 /// The probes of one route.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Probes {
+pub(crate) struct RouteProbes {
     /// The task whose spec the last round used.
     pub(crate) task: TaskId,
     /// Number of rounds started.
@@ -117,7 +118,7 @@ pub(crate) struct Probes {
     isolated: BTreeMap<NodeName, IsolatedNode>,
 }
 
-impl Probes {
+impl RouteProbes {
     pub(crate) fn is_running(&self) -> bool {
         self.running.is_some()
     }
@@ -183,13 +184,13 @@ impl Probes {
 
 /// The stalled shards and the probes of their routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Routes {
+pub(crate) struct ProbedRoutes {
     /// Since when each node has reported each of these shards as stalled.
     pub(crate) stalls: BTreeMap<NodeName, BTreeMap<ShardId, u64>>,
-    pub(crate) probes: BTreeMap<Route, Probes>,
+    pub(crate) probes: BTreeMap<RouteId, RouteProbes>,
 }
 
-impl Routes {
+impl ProbedRoutes {
     /// Updates a node's stalled shards from two consecutive heartbeats.
     pub(super) fn record_reports(
         &mut self,
@@ -214,7 +215,7 @@ impl Routes {
         nodes: &BTreeSet<NodeName>,
         now_ms: u64,
     ) {
-        let probes = self.probes.entry(round.route).or_insert_with(|| Probes {
+        let probes = self.probes.entry(round.route).or_insert_with(|| RouteProbes {
             task: task.clone(),
             rounds: 0,
             ended_ms: now_ms,
@@ -239,8 +240,8 @@ impl Routes {
     }
 
     /// Returns the probes of a spec's route, if it has been probed.
-    pub(crate) fn probes_of(&self, spec: &TaskSpec) -> Option<&Probes> {
-        if self.probes.is_empty() { None } else { self.probes.get(&Route::of(spec)) }
+    pub(crate) fn probes_of(&self, spec: &TaskSpec) -> Option<&RouteProbes> {
+        if self.probes.is_empty() { None } else { self.probes.get(&RouteId::of(spec)) }
     }
 
     pub(super) fn probe_done(&mut self, round: RoundId, node: NodeName, result: ProbeResult) {
@@ -263,9 +264,9 @@ impl Routes {
 fn is_stalled(before: &ShardObservation, report: &ShardObservation) -> bool {
     let is_blocked = match (report.phase, &report.fault) {
         _ if report.epoch != before.epoch => false,
-        (ShardPhase::Failed, _) => false,
+        (ObservedShardPhase::Failed, _) => false,
         (_, Some(fault)) if is_unreachable(fault) => return true,
-        (ShardPhase::Synchronizing, _) => report.delay_ms > 0,
+        (ObservedShardPhase::Synchronizing, _) => report.delay_ms > 0,
         // A timeout has one of these kinds.
         (_, Some(fault)) => matches!(fault.kind, FaultKind::SourceBusy | FaultKind::TargetBusy),
         (_, None) => true,

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use tidewire_shared::{NodeName, ShardId};
 
 use super::liveness::NodeLiveness;
-use super::observed::Observed;
+use super::observed::ObservedCluster;
 use crate::state::cluster::ClusterState;
 
 /// How many shards without partitions may be starting on a node beyond its capacity. The number is
@@ -19,7 +19,7 @@ const EMPTY_SHARD_STARTS: u32 = 8;
 
 /// A node that accepts shards, with its planned load.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Candidate {
+pub struct CandidateNode {
     /// The node.
     pub node: NodeName,
     /// The instance ID of the node process.
@@ -31,7 +31,7 @@ pub struct Candidate {
     pub load: u32,
 }
 
-impl Candidate {
+impl CandidateNode {
     /// Compares load relative to capacity, without division.
     fn cmp_utilization(&self, other: &Self) -> Ordering {
         let left = u64::from(self.load) * u64::from(other.capacity);
@@ -43,7 +43,11 @@ impl Candidate {
 /// Returns the nodes that accept shards: live, not draining, and connected with their registered
 /// process. They are ordered by name.
 #[must_use]
-pub fn candidates(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<Candidate> {
+pub fn candidates(
+    state: &ClusterState,
+    observed: &ObservedCluster,
+    now_ms: u64,
+) -> Vec<CandidateNode> {
     let loads = observed.loads(state);
     state
         .nodes()
@@ -52,7 +56,7 @@ pub fn candidates(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec
         .filter(|node| {
             observed.session(node.name()).is_some_and(|session| session.instance == node.instance())
         })
-        .map(|node| Candidate {
+        .map(|node| CandidateNode {
             node: node.name().clone(),
             instance: node.instance(),
             capacity: node.capacity(),
@@ -83,12 +87,12 @@ impl<'a> Placement<'a> {
 /// Returns the best node for a shard, or `None` if all are full or in `avoid`.
 #[must_use]
 pub fn choose<'c>(
-    candidates: impl IntoIterator<Item = &'c Candidate>,
+    candidates: impl IntoIterator<Item = &'c CandidateNode>,
     placement: &Placement<'_>,
     avoid: &BTreeSet<NodeName>,
-) -> Option<&'c Candidate> {
+) -> Option<&'c CandidateNode> {
     let extra = if placement.is_empty { EMPTY_SHARD_STARTS } else { 0 };
-    let siblings = |candidate: &Candidate| {
+    let siblings = |candidate: &CandidateNode| {
         placement.siblings.iter().filter(|node| ***node == candidate.node).count()
     };
     candidates
@@ -99,7 +103,8 @@ pub fn choose<'c>(
                 && !avoid.contains(&candidate.node)
         })
         .min_by(|a, b| {
-            let weight = |candidate: &Candidate| Reverse(weight(placement.shard, &candidate.node));
+            let weight =
+                |candidate: &CandidateNode| Reverse(weight(placement.shard, &candidate.node));
             siblings(a)
                 .cmp(&siblings(b))
                 .then_with(|| a.cmp_utilization(b))
@@ -124,8 +129,8 @@ fn weight(shard: &ShardId, node: &NodeName) -> u64 {
 mod tests {
     use super::*;
 
-    fn candidate(name: &str, load: u32, capacity: u32) -> Candidate {
-        Candidate { node: name.parse().expect("name"), instance: 1, capacity, load }
+    fn candidate(name: &str, load: u32, capacity: u32) -> CandidateNode {
+        CandidateNode { node: name.parse().expect("name"), instance: 1, capacity, load }
     }
 
     fn shard(index: u32) -> ShardId {

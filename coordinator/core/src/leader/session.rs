@@ -7,11 +7,11 @@ use tidewire_shared::{
 };
 
 use super::node_clock::NodeClock;
-use crate::state::task::shard::PositionHint;
+use crate::state::task::shard::StoredPositionHint;
 
 /// The location that a node reports for itself. Only for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Location {
+pub struct NodeLocation {
     /// Its rack or availability zone.
     pub rack: Option<String>,
     /// The IP addresses of its network interfaces.
@@ -20,13 +20,13 @@ pub struct Location {
 
 /// A node's open or recently closed control stream to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Session {
+pub struct NodeSession {
     /// The instance ID of the node process.
     pub instance: u64,
     /// The newest cluster version that the process supports.
     pub supported_version: u32,
     /// Where the node is.
-    pub location: Location,
+    pub location: NodeLocation,
     /// The node's wall clock.
     pub clock: NodeClock,
     /// When the session opened.
@@ -59,7 +59,7 @@ pub struct ShardObservation {
     /// The epoch under which the shard runs.
     pub epoch: Epoch,
     /// The shard's phase.
-    pub phase: ShardPhase,
+    pub phase: ObservedShardPhase,
     /// Why the shard is retrying or has failed.
     pub fault: Option<Fault>,
     /// Whether the shard is caught up, or has delivered records under this epoch.
@@ -71,7 +71,7 @@ pub struct ShardObservation {
     /// The shard's progress, as defined by [`Checkpoint::lsn`](crate::Checkpoint::lsn).
     pub durable_lsn: Lsn,
     /// The location of the latest durable position record. The serial is 0 until one exists.
-    pub hint: PositionHint,
+    pub hint: StoredPositionHint,
     /// The latest durable position record of an at_least_once task. Empty otherwise.
     pub record: Vec<u8>,
     /// The state of each table. Empty unless this is a CDC shard.
@@ -82,12 +82,12 @@ pub struct ShardObservation {
     /// shard of the task's current generation.
     pub empty_shards: Vec<u32>,
     /// What the node has found out for the task's list of problems.
-    pub diagnosis: Box<Diagnosis>,
+    pub diagnosis: Box<ShardDiagnosis>,
 }
 
 /// The parts of a report that explain problems, and on which no decision depends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Diagnosis {
+pub struct ShardDiagnosis {
     /// Why the shard is behind. `None` while the shard keeps up.
     pub delay_cause: Option<DelayCause>,
     /// The open transaction that keeps the slot from releasing WAL.
@@ -107,7 +107,7 @@ impl ShardObservation {
 
 /// The phase of a shard on its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ShardPhase {
+pub enum ObservedShardPhase {
     /// The shard is starting up.
     Initializing,
     /// The shard is replicating.

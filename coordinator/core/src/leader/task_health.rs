@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use tidewire_shared::{Fault, FaultKind, Health, Phase, TableReport, TableState, TopicProblem};
 
-use super::observed::Observed;
+use super::observed::ObservedCluster;
 use super::phase::{phase_of, shown_fault};
-use super::session::ShardPhase;
+use super::session::ObservedShardPhase;
 use crate::state::task::Task;
 
 /// The error of a table or topic, which makes its task degraded.
@@ -23,7 +23,7 @@ pub struct ObjectFault {
     pub counts_as_failure: bool,
 }
 
-impl Observed {
+impl ObservedCluster {
     /// Returns the tables in the current report of a running task's live owner.
     #[must_use]
     pub fn tables(&self, task: &Task, now_ms: u64) -> &[TableReport] {
@@ -70,7 +70,8 @@ impl Observed {
         let reported = || {
             let reports = task.shards().filter_map(|(id, shard)| self.owner_report(&id, shard));
             let faults = reports.filter_map(|report| Some((report.phase, shown_fault(report)?)));
-            let (_, fault) = faults.min_by_key(|(phase, _)| *phase == ShardPhase::Synchronizing)?;
+            let (_, fault) =
+                faults.min_by_key(|(phase, _)| *phase == ObservedShardPhase::Synchronizing)?;
             Some(fault.clone())
         };
         let outage = task.shards().find_map(|(id, shard)| self.outage(&id, shard, now_ms));

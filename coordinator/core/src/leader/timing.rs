@@ -5,7 +5,7 @@ pub(crate) const STABLE_INTERVAL_MS: u64 = 30_000;
 
 /// The leader's monotonic and wall clocks, read together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Now {
+pub struct LeaderTime {
     /// Monotonic milliseconds, including suspended time. Used for timeouts.
     pub mono_ms: u64,
     /// Unix milliseconds. Written into commands and compared with replicated timestamps.
@@ -14,7 +14,7 @@ pub struct Now {
 
 /// Control plane timeouts and intervals, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
+pub struct LeaderTiming {
     /// How often nodes send heartbeats.
     pub heartbeat_ms: u64,
     /// A node is gone this long after its session closed.
@@ -53,7 +53,7 @@ pub struct Timing {
     pub alert_clear_ms: u64,
 }
 
-impl Timing {
+impl LeaderTiming {
     /// Returns how long after the exit of its process a node is gone. The wait lets a live node
     /// reconnect if a firewall has reset its connection.
     pub(crate) fn gone_after_exit_ms(&self) -> u64 {
@@ -61,7 +61,7 @@ impl Timing {
     }
 }
 
-impl Default for Timing {
+impl Default for LeaderTiming {
     fn default() -> Self {
         Self {
             heartbeat_ms: 500,

@@ -5,13 +5,13 @@
 use tidewire_shared::{Fault, FaultKind, NodeName};
 
 use super::liveness::NodeLiveness;
-use super::observed::Observed;
+use super::observed::ObservedCluster;
 use super::reconcile::due_work;
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{Rejection, RejectionCode};
+use crate::state::outcome::{CommandRejection, RejectionCode};
 use crate::state::task::Task;
 
-impl Observed {
+impl ObservedCluster {
     /// Checks that a task may be moved to a node.
     ///
     /// # Errors
@@ -21,14 +21,14 @@ impl Observed {
         state: &ClusterState,
         task: &Task,
         node: &NodeName,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), CommandRejection> {
         match state.newest_feature(task.spec()) {
             Some(feature)
                 if self.session(node).is_some() && !self.supports(node, Some(feature)) =>
             {
                 let message =
                     format!("does not support {feature}, which task {} uses", task.name());
-                Err(Rejection::new(RejectionCode::Refused, format!("node {node}"), message)
+                Err(CommandRejection::new(RejectionCode::Refused, format!("node {node}"), message)
                     .with_remedy("upgrade the node, or choose another one"))
             }
             _ => Ok(()),

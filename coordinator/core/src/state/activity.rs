@@ -1,8 +1,9 @@
 //! The totals and recent log lines of tasks, which outlive nodes and leaders.
 //!
-//! A leader starts its term with a copy of the replicated [`Activity`], adds what nodes report, and
-//! answers requests from that copy. It periodically proposes the difference between the two as an
-//! [`ActivityUpdate`] of bounded size. A failed proposal needs no handling: the difference remains.
+//! A leader starts its term with a copy of the replicated [`TaskActivity`], adds what nodes report,
+//! and answers requests from that copy. It periodically proposes the difference between the two as
+//! an [`ActivityUpdate`] of bounded size. A failed proposal needs no handling: the difference
+//! remains.
 
 mod logs;
 #[cfg(test)]
@@ -15,21 +16,21 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tidewire_shared::{ShardId, TaskId};
 
-use self::logs::Logs;
+use self::logs::StoredLogs;
 use self::totals::ShardTotals;
 
 pub use self::logs::LogLine;
-pub use self::totals::{Reading, Totals};
+pub use self::totals::{CounterReading, Totals};
 
 /// Maximum number of shards in one update. Further shards follow in later updates, round-robin.
 const UPDATE_SHARDS_MAX: usize = 200;
 
 /// The totals and recent log lines of all tasks. Clones share their memory until they change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Activity {
+pub struct TaskActivity {
     /// The totals by task and shard number, including the shards that resharding has retired.
     totals: Arc<BTreeMap<TaskId, BTreeMap<u32, Arc<ShardTotals>>>>,
-    logs: Arc<Logs>,
+    logs: Arc<StoredLogs>,
 }
 
 /// Totals and log lines that the leader has and the replicated state does not. Applying an update
@@ -41,7 +42,7 @@ pub struct ActivityUpdate {
     lines: Vec<(u64, Arc<LogLine>)>,
 }
 
-impl Activity {
+impl TaskActivity {
     /// Returns the sum over all shards that the task has ever had.
     #[must_use]
     pub fn task_totals(&self, task: &TaskId) -> Totals {
@@ -91,7 +92,7 @@ impl Activity {
         (!totals.is_empty() || !lines.is_empty()).then_some(ActivityUpdate { totals, lines })
     }
 
-    pub(crate) fn add_reading(&mut self, shard: &ShardId, reading: Reading) {
+    pub(crate) fn add_reading(&mut self, shard: &ShardId, reading: CounterReading) {
         Arc::make_mut(self.shard_mut(shard)).record(reading);
     }
 

@@ -10,6 +10,6 @@ mod transition;
 
 pub(crate) use firing::DueMessage;
 pub use firing::{AT_ONCE, AlertState, MESSAGES_PER_HOUR};
-pub use message::{Message, MessageKind, PushStatus, ResolveReason, TaskObservation};
+pub use message::{AlertMessage, MessageKind, PushStatus, ResolveReason, TaskObservation};
 pub use registry::{Alerts, MAX_ALERT_HISTORY, MAX_OUTBOX};
 pub use transition::{AlertTransition, TransitionKind};

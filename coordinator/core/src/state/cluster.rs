@@ -10,15 +10,15 @@ use tidewire_shared::{
     TaskName, TopicHold,
 };
 
-use super::activity::Activity;
+use super::activity::TaskActivity;
 use super::alert::Alerts;
 use super::audit::AuditEntry;
 use super::collections::{Ring, SharedMap};
 use super::drill::{Drill, DrillStage, Drills};
-use super::node::Node;
-use super::outcome::{Outcome, Rejection};
-use super::registered::Registered;
-use super::request::{RequestId, Requests};
+use super::node::RegisteredNode;
+use super::outcome::{CommandOutcome, CommandRejection};
+use super::registered::RegisteredResource;
+use super::request::{RecentRequests, RequestId};
 use super::revocation::Revocations;
 use super::table_summary::TableSummary;
 use super::task::Task;
@@ -33,17 +33,17 @@ use super::verdicts::CopyVerdicts;
 pub struct ClusterState {
     pub(crate) cluster_id: Option<ClusterId>,
     pub(crate) cluster_version: u32,
-    pub(crate) nodes: BTreeMap<NodeName, Node>,
+    pub(crate) nodes: BTreeMap<NodeName, RegisteredNode>,
     pub(crate) tasks: SharedMap<TaskId, Task>,
-    pub(crate) requests: Requests,
+    pub(crate) requests: RecentRequests,
     pub(crate) removed: Ring<RemovedTask>,
-    pub(crate) connections: BTreeMap<ConnectionName, Registered>,
+    pub(crate) connections: BTreeMap<ConnectionName, RegisteredResource>,
     pub(crate) leftovers: BTreeMap<TaskId, Leftovers>,
     pub(crate) audit: Ring<AuditEntry>,
     pub(crate) alerts: Alerts,
-    pub(crate) secrets: BTreeMap<SecretName, Registered<Sealed>>,
+    pub(crate) secrets: BTreeMap<SecretName, RegisteredResource<Sealed>>,
     pub(crate) clusters: SharedMap<TaskId, ClusterIds>,
-    pub(crate) activity: Activity,
+    pub(crate) activity: TaskActivity,
     pub(crate) tokens: Tokens,
     pub(crate) drills: Drills,
     pub(crate) restored: Option<Restored>,
@@ -110,13 +110,13 @@ impl ClusterState {
     }
 
     /// Returns all registered nodes, ordered by name.
-    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
+    pub fn nodes(&self) -> impl Iterator<Item = &RegisteredNode> {
         self.nodes.values()
     }
 
     /// Returns the node with this name.
     #[must_use]
-    pub fn node(&self, name: &NodeName) -> Option<&Node> {
+    pub fn node(&self, name: &NodeName) -> Option<&RegisteredNode> {
         self.nodes.get(name)
     }
 
@@ -212,7 +212,10 @@ impl ClusterState {
 
     /// Returns the outcome of an applied request, unless it has been evicted.
     #[must_use]
-    pub fn outcome_of(&self, request: &RequestId) -> Option<&Result<Outcome, Rejection>> {
+    pub fn outcome_of(
+        &self,
+        request: &RequestId,
+    ) -> Option<&Result<CommandOutcome, CommandRejection>> {
         self.requests.outcome(request)
     }
 
@@ -235,7 +238,7 @@ impl ClusterState {
 
     /// Returns the replicated totals and log lines, which trail the leader's own.
     #[must_use]
-    pub fn activity(&self) -> &Activity {
+    pub fn activity(&self) -> &TaskActivity {
         &self.activity
     }
 

@@ -30,7 +30,7 @@ use super::verdicts::TopicResult;
 
 /// A Raft log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Command {
+pub struct RaftCommand {
     /// Proposal time by the proposer's clock, in Unix milliseconds.
     pub at_ms: i64,
     /// Set for client requests. Commands with the same ID are applied only once.
@@ -41,7 +41,7 @@ pub struct Command {
     pub kind: CommandKind,
 }
 
-impl Command {
+impl RaftCommand {
     /// Creates a command that originates in the cluster.
     #[must_use]
     pub fn internal(at_ms: i64, kind: CommandKind) -> Self {

@@ -55,7 +55,7 @@ pub struct DrillPlan {
     /// Its delivery guarantee.
     pub delivery: Delivery,
     /// The process that suffers the fault.
-    pub victim: Victim,
+    pub victim: DrillVictim,
     /// The node that reads the target.
     pub observer: NodeName,
     /// The Raft term in which the drill was planned.
@@ -75,14 +75,14 @@ impl DrillPlan {
 
 /// The process that suffers a fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Victim {
+pub enum DrillVictim {
     /// A node, with the instance ID of its process.
     Node(NodeName, u64),
     /// The coordinator that leads when the drill starts, with the instance ID of its process.
     Leader(String, u64),
 }
 
-impl Victim {
+impl DrillVictim {
     /// Returns the node's or coordinator's name.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -137,9 +137,9 @@ pub struct DrillReport {
     /// When the drill ended, in Unix milliseconds.
     pub finished_at_ms: Option<i64>,
     /// The takeover as the leader saw it.
-    pub takeover: Takeover,
+    pub takeover: TakeoverTimes,
     /// The longest interruption of any measured shard.
-    pub interruption: Option<Interruption>,
+    pub interruption: Option<DeliveryInterruption>,
     /// Number of records that the shards had to deliver.
     pub records: Option<u64>,
     /// The checks made so far.
@@ -152,7 +152,7 @@ pub struct DrillReport {
 
 /// The progress of a takeover, in milliseconds since the fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Takeover {
+pub struct TakeoverTimes {
     /// When the victim had been replaced.
     pub replaced_ms: u64,
     /// When every measured shard was reported as streaming.
@@ -163,7 +163,7 @@ pub struct Takeover {
 
 /// How long delivery was interrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Interruption {
+pub struct DeliveryInterruption {
     /// The length.
     pub ms: u64,
     /// Whether `ms` measures a pause between records at the target, rather than the duration of the

@@ -43,7 +43,7 @@ use super::task::shard::Shard;
 
 /// An invariant violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
+pub struct InvariantViolation {
     /// The invariant's name, such as `INV-01`.
     pub name: &'static str,
     /// A description of the offending state.
@@ -52,19 +52,19 @@ pub struct Violation {
 
 /// Collects violations.
 #[derive(Default)]
-struct Violations(Vec<Violation>);
+struct Violations(Vec<InvariantViolation>);
 
 impl Violations {
     fn require(&mut self, holds: bool, name: &'static str, found: impl FnOnce() -> String) {
         if !holds {
-            self.0.push(Violation { name, found: found() });
+            self.0.push(InvariantViolation { name, found: found() });
         }
     }
 }
 
 /// Returns the invariant violations in a single state.
 #[must_use]
-pub fn check(state: &ClusterState) -> Vec<Violation> {
+pub fn check(state: &ClusterState) -> Vec<InvariantViolation> {
     let mut found = Violations::default();
     let mut names = BTreeSet::new();
     for task in state.tasks() {
@@ -147,7 +147,7 @@ pub fn check(state: &ClusterState) -> Vec<Violation> {
 
 /// Returns the invariant violations in the transition from `before` to `after`.
 #[must_use]
-pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<Violation> {
+pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<InvariantViolation> {
     let mut found = Violations::default();
     let same_identity = before.cluster_id().is_none() || before.cluster_id() == after.cluster_id();
     let versions = (before.cluster_version(), after.cluster_version());

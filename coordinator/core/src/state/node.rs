@@ -5,7 +5,7 @@ use tidewire_shared::NodeName;
 
 /// A registered node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
+pub struct RegisteredNode {
     pub(crate) name: NodeName,
     pub(crate) instance: u64,
     pub(crate) capacity: u32,
@@ -17,7 +17,7 @@ pub struct Node {
     pub(crate) registered_at_ms: i64,
 }
 
-impl Node {
+impl RegisteredNode {
     /// Returns the node name.
     #[must_use]
     pub fn name(&self) -> &NodeName {

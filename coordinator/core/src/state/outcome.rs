@@ -11,7 +11,7 @@ use super::task::action::TaskAction;
 
 /// The result of an accepted command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum CommandOutcome {
     /// The command was applied.
     Done,
     /// The command had no effect.
@@ -42,7 +42,7 @@ pub enum Outcome {
 /// Why a command was rejected. The state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{object}: {message}")]
-pub struct Rejection {
+pub struct CommandRejection {
     /// The kind of rejection.
     pub code: RejectionCode,
     /// The affected object, such as `task orders` or `node node-1`.
@@ -55,7 +55,7 @@ pub struct Rejection {
     pub advice: Remedy,
 }
 
-impl Rejection {
+impl CommandRejection {
     /// Creates a rejection with the default remedy for its code.
     pub fn new(code: RejectionCode, object: impl fmt::Display, message: impl fmt::Display) -> Self {
         Self {
@@ -184,4 +184,4 @@ impl RejectionCode {
 }
 
 /// The result of applying a command.
-pub(crate) type ApplyResult = Result<Outcome, Rejection>;
+pub(crate) type ApplyResult = Result<CommandOutcome, CommandRejection>;

@@ -9,7 +9,7 @@ use tidewire_shared::Connection;
 /// A named, versioned resource in the replicated state, such as a connection or an alert channel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "T: Serialize + DeserializeOwned")]
-pub struct Registered<T = Connection> {
+pub struct RegisteredResource<T = Connection> {
     #[serde(with = "crate::state::spec_text")]
     pub(crate) document: Arc<T>,
     pub(crate) revision: u64,
@@ -17,7 +17,7 @@ pub struct Registered<T = Connection> {
     pub(crate) updated_at_ms: i64,
 }
 
-impl<T: PartialEq> Registered<T> {
+impl<T: PartialEq> RegisteredResource<T> {
     /// Returns the entry that results from applying `requested` to `current`, or `None` if nothing
     /// changes.
     pub(crate) fn updated(current: Option<&Self>, requested: T, at_ms: i64) -> Option<Self> {
@@ -33,7 +33,7 @@ impl<T: PartialEq> Registered<T> {
     }
 }
 
-impl<T> Registered<T> {
+impl<T> RegisteredResource<T> {
     /// Returns the resource's definition.
     #[must_use]
     pub fn document(&self) -> &Arc<T> {

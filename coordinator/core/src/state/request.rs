@@ -7,7 +7,7 @@ use rpds::QueueSync;
 use serde::{Deserialize, Serialize};
 
 use super::collections::SharedMap;
-use super::outcome::{Outcome, Rejection};
+use super::outcome::{CommandOutcome, CommandRejection};
 
 /// Maximum number of request outcomes kept for deduplication.
 pub const MAX_REQUEST_OUTCOMES: usize = 10_000;
@@ -61,17 +61,24 @@ impl fmt::Display for RequestId {
 
 /// Recent request outcomes, evicted oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Requests {
+pub(crate) struct RecentRequests {
     order: QueueSync<RequestId>,
-    outcomes: SharedMap<RequestId, Result<Outcome, Rejection>>,
+    outcomes: SharedMap<RequestId, Result<CommandOutcome, CommandRejection>>,
 }
 
-impl Requests {
-    pub(crate) fn outcome(&self, id: &RequestId) -> Option<&Result<Outcome, Rejection>> {
+impl RecentRequests {
+    pub(crate) fn outcome(
+        &self,
+        id: &RequestId,
+    ) -> Option<&Result<CommandOutcome, CommandRejection>> {
         self.outcomes.get(id)
     }
 
-    pub(crate) fn record(&mut self, id: RequestId, outcome: Result<Outcome, Rejection>) {
+    pub(crate) fn record(
+        &mut self,
+        id: RequestId,
+        outcome: Result<CommandOutcome, CommandRejection>,
+    ) {
         if !self.outcomes.contains_key(&id) {
             self.order.enqueue_mut(id.clone());
         }

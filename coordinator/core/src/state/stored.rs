@@ -19,24 +19,24 @@ use tidewire_shared::{
     SnapshotRequest, TaskId, TaskName, TaskSpec,
 };
 
-use super::activity::Activity;
+use super::activity::TaskActivity;
 use super::alert::Alerts;
 use super::audit::AuditEntry;
 use super::cluster::{ClusterState, Restored, TopicHolds};
 use super::collections::{Ring, SharedMap};
 use super::drill::Drills;
-use super::node::Node;
-use super::registered::Registered;
-use super::request::Requests;
+use super::node::RegisteredNode;
+use super::registered::RegisteredResource;
+use super::request::RecentRequests;
 use super::revocation::Revocations;
 use super::table_summary::TableSummary;
 use super::task::generation::Generation;
 use super::task::history::{TaskEvent, TaskHistoryEntry};
 use super::task::indicators::Indicators;
 use super::task::removed::{Leftovers, RemovedTask};
-use super::task::revision::{Draft, Revision};
-use super::task::shard::{Assignment, Checkpoint, Shard};
-use super::task::{Failure, PrecheckState, Task};
+use super::task::revision::{Revision, SpecDraft};
+use super::task::shard::{Checkpoint, Shard, ShardOwner};
+use super::task::{PrecheckState, Task, TaskFailure};
 use super::token::Tokens;
 use super::vault::Sealed;
 use super::verdicts::CopyVerdicts;
@@ -47,7 +47,7 @@ pub struct StateV5(#[serde(with = "ClusterStateV5")] ClusterState);
 
 /// Format 6: adds stored secrets.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct StateV6(StateV5, BTreeMap<SecretName, Registered<Sealed>>);
+pub struct StateV6(StateV5, BTreeMap<SecretName, RegisteredResource<Sealed>>);
 
 /// Format 7: adds the Kafka cluster IDs of tasks. Written at cluster version 1.
 #[derive(Debug, Serialize, Deserialize)]
@@ -57,7 +57,7 @@ pub struct StateV7(StateV6, SharedMap<TaskId, ClusterIds>);
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateV8 {
     older: StateV7,
-    activity: Activity,
+    activity: TaskActivity,
     tokens: Tokens,
     drills: Drills,
     restored: Option<Restored>,
@@ -169,21 +169,21 @@ impl From<ClusterState> for StateV8 {
 struct ClusterStateV5 {
     cluster_id: Option<ClusterId>,
     cluster_version: u32,
-    nodes: BTreeMap<NodeName, Node>,
+    nodes: BTreeMap<NodeName, RegisteredNode>,
     #[serde(with = "TasksV5")]
     tasks: SharedMap<TaskId, Task>,
-    requests: Requests,
+    requests: RecentRequests,
     removed: Ring<RemovedTask>,
-    connections: BTreeMap<ConnectionName, Registered>,
+    connections: BTreeMap<ConnectionName, RegisteredResource>,
     leftovers: BTreeMap<TaskId, Leftovers>,
     audit: Ring<AuditEntry>,
     alerts: Alerts,
     #[serde(skip)]
-    secrets: BTreeMap<SecretName, Registered<Sealed>>,
+    secrets: BTreeMap<SecretName, RegisteredResource<Sealed>>,
     #[serde(skip)]
     clusters: SharedMap<TaskId, ClusterIds>,
     #[serde(skip)]
-    activity: Activity,
+    activity: TaskActivity,
     #[serde(skip)]
     tokens: Tokens,
     #[serde(skip)]
@@ -221,9 +221,9 @@ struct TaskV5 {
     clearance: PrecheckState,
     precheck: Option<Arc<PrecheckReport>>,
     waivers: Waivers,
-    failure: Option<Failure>,
+    failure: Option<TaskFailure>,
     newest_revision: u64,
-    draft: Option<Draft>,
+    draft: Option<SpecDraft>,
     revisions: Ring<Revision>,
     #[serde(with = "HistoryV5")]
     deeds: Ring<TaskHistoryEntry>,
@@ -238,7 +238,7 @@ struct TaskV5 {
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Shard")]
 struct ShardV5 {
-    assignment: Option<Assignment>,
+    assignment: Option<ShardOwner>,
     epoch: Epoch,
     ordinal: u64,
     checkpoint: Option<Checkpoint>,

@@ -21,7 +21,7 @@ use tidewire_shared::{Desired, Epoch, Fault, NodeName, ShardId, TaskId, TaskName
 use self::generation::Generation;
 use self::history::TaskHistoryEntry;
 use self::indicators::Indicators;
-use self::revision::{Draft, Revision};
+use self::revision::{Revision, SpecDraft};
 use self::shard::Shard;
 use super::collections::Ring;
 
@@ -41,10 +41,10 @@ pub struct Task {
     pub(crate) clearance: PrecheckState,
     pub(crate) precheck: Option<Arc<PrecheckReport>>,
     pub(crate) waivers: Waivers,
-    pub(crate) failure: Option<Failure>,
+    pub(crate) failure: Option<TaskFailure>,
     /// The highest revision number allocated so far.
     pub(crate) newest_revision: u64,
-    pub(crate) draft: Option<Draft>,
+    pub(crate) draft: Option<SpecDraft>,
     pub(crate) revisions: Ring<Revision>,
     pub(crate) deeds: Ring<TaskHistoryEntry>,
     pub(crate) indicators: Ring<Indicators>,
@@ -121,13 +121,13 @@ impl Task {
 
     /// Returns the draft revision, which is either pending or rejected by its precheck.
     #[must_use]
-    pub fn draft(&self) -> Option<&Draft> {
+    pub fn draft(&self) -> Option<&SpecDraft> {
         self.draft.as_ref()
     }
 
     /// Returns the draft revision if its precheck is pending.
     #[must_use]
-    pub fn unchecked_draft(&self) -> Option<&Draft> {
+    pub fn unchecked_draft(&self) -> Option<&SpecDraft> {
         self.draft.as_ref().filter(|draft| draft.refused.is_none())
     }
 
@@ -148,7 +148,7 @@ impl Task {
 
     /// Returns the failure details if the task has failed.
     #[must_use]
-    pub fn failure(&self) -> Option<&Failure> {
+    pub fn failure(&self) -> Option<&TaskFailure> {
         self.failure.as_ref()
     }
 
@@ -220,7 +220,7 @@ pub enum PrecheckState {
 
 /// Details of a task failure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failure {
+pub struct TaskFailure {
     /// The error.
     pub fault: Fault,
     /// The shard that failed.
@@ -233,7 +233,7 @@ pub struct Failure {
     pub at_ms: i64,
 }
 
-impl Failure {
+impl TaskFailure {
     /// The node name recorded in a failure that a restore has set, because no real node is
     /// involved.
     pub(crate) const RESTORE_NODE: &str = "restore";

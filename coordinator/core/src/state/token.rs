@@ -17,7 +17,7 @@ pub(crate) const MAX_IMPORTS: usize = 1_000;
 
 /// What the holder of a token may do. Only append variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Role {
+pub enum TokenRole {
     /// Reads status and configuration.
     Viewer,
     /// Also manages tasks and what they use, and reads their records.
@@ -30,7 +30,7 @@ pub enum Role {
     Coordinator,
 }
 
-impl Role {
+impl TokenRole {
     /// Returns whether this role may do everything that `other` may.
     #[must_use]
     pub fn includes(self, other: Self) -> bool {
@@ -58,18 +58,18 @@ impl Role {
     }
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for TokenRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
 }
 
-/// The text does not name a [`Role`].
+/// The text does not name a [`TokenRole`].
 #[derive(Debug, thiserror::Error)]
 #[error("expected viewer, operator or admin")]
 pub struct InvalidRole;
 
-impl FromStr for Role {
+impl FromStr for TokenRole {
     type Err = InvalidRole;
 
     fn from_str(text: &str) -> Result<Self, InvalidRole> {
@@ -121,11 +121,11 @@ impl fmt::Display for TokenHash {
 
 /// What is stored about a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Token {
+pub struct StoredToken {
     /// The token's name, which is unique among the stored tokens.
     pub name: TokenName,
     /// What the holder may do.
-    pub role: Role,
+    pub role: TokenRole,
     /// Creation time, in Unix milliseconds.
     pub created_at_ms: i64,
     /// The creator, as in the audit log.
@@ -134,7 +134,7 @@ pub struct Token {
     pub expires_at_ms: Option<i64>,
 }
 
-impl Token {
+impl StoredToken {
     /// Returns whether the token has expired at `now_ms`.
     #[must_use]
     pub fn is_expired(&self, now_ms: i64) -> bool {
@@ -145,7 +145,7 @@ impl Token {
 /// All tokens. Revoking one deletes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tokens {
-    pub(crate) by_hash: Arc<BTreeMap<TokenHash, Token>>,
+    pub(crate) by_hash: Arc<BTreeMap<TokenHash, StoredToken>>,
     /// The hashes that have been imported. A hash stays here after its token is revoked, so that a
     /// hash left in a configuration file does not revive the token.
     pub(crate) imported: Ring<TokenHash>,
@@ -154,38 +154,38 @@ pub struct Tokens {
 impl Tokens {
     /// Returns the token with this hash, even if it has expired.
     #[must_use]
-    pub fn get(&self, hash: &TokenHash) -> Option<&Token> {
+    pub fn get(&self, hash: &TokenHash) -> Option<&StoredToken> {
         self.by_hash.get(hash)
     }
 
     /// Returns the token with this name, even if it has expired.
     #[must_use]
-    pub fn named(&self, name: &TokenName) -> Option<&Token> {
+    pub fn named(&self, name: &TokenName) -> Option<&StoredToken> {
         self.iter().find(|token| token.name == *name)
     }
 
     /// Returns all tokens, in no useful order.
-    pub fn iter(&self) -> impl Iterator<Item = &Token> {
+    pub fn iter(&self) -> impl Iterator<Item = &StoredToken> {
         self.by_hash.values()
     }
 
     /// Returns the admin tokens that are valid at `now_ms`.
-    pub fn admins(&self, now_ms: i64) -> impl Iterator<Item = &Token> {
-        self.iter().filter(move |token| token.role == Role::Admin && !token.is_expired(now_ms))
+    pub fn admins(&self, now_ms: i64) -> impl Iterator<Item = &StoredToken> {
+        self.iter().filter(move |token| token.role == TokenRole::Admin && !token.is_expired(now_ms))
     }
 
     /// Returns the admin token that a hash from a coordinator's configuration stands for, or `None`
     /// if the hash has been imported before.
     #[must_use]
-    pub fn pending_import(&self, hash: &TokenHash, now_ms: i64) -> Option<Token> {
+    pub fn pending_import(&self, hash: &TokenHash, now_ms: i64) -> Option<StoredToken> {
         if self.imported.iter().any(|imported| imported == hash) {
             return None;
         }
         let suffixes = std::iter::once(String::new()).chain((2..).map(|n| format!("-{n}")));
         let mut names = suffixes.filter_map(|suffix| format!("initial-admin{suffix}").parse().ok());
-        Some(Token {
+        Some(StoredToken {
             name: names.find(|name| self.named(name).is_none())?,
-            role: Role::Admin,
+            role: TokenRole::Admin,
             created_at_ms: now_ms,
             created_by: String::new(),
             expires_at_ms: None,
@@ -206,7 +206,7 @@ pub enum TokenCommand {
         /// The hash of its secret.
         hash: TokenHash,
         /// The token.
-        token: Token,
+        token: StoredToken,
     },
     /// Stores an admin token that does not expire, unless the hash has been imported before.
     Import {
@@ -223,7 +223,7 @@ pub enum TokenCommand {
         /// The hash of the join token.
         hash: TokenHash,
         /// The role that the new member asks for.
-        role: Role,
+        role: TokenRole,
         /// The name that the new member asks for.
         member: NodeName,
     },

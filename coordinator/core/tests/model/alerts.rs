@@ -10,8 +10,8 @@ use tidewire_coordinator_core::leader::alert::{AlertEvaluator, AlertPhase, facts
 use tidewire_coordinator_core::leader::problems::ProblemHistory;
 use tidewire_coordinator_core::state::alert::{MESSAGES_PER_HOUR, ResolveReason};
 use tidewire_coordinator_core::{
-    Command, CommandKind, Message, MessageKind, Outcome, PushStatus, Rejection, RejectionCode,
-    ShardPhase, TaskAction, apply,
+    AlertMessage, CommandKind, CommandOutcome, CommandRejection, MessageKind, ObservedShardPhase,
+    PushStatus, RaftCommand, RejectionCode, TaskAction, apply,
 };
 use tidewire_shared::documents::alert::When;
 use tidewire_shared::documents::channel::ChannelTransport;
@@ -76,8 +76,8 @@ impl Fixture {
         fixture
     }
 
-    fn submit(&mut self, kind: CommandKind) -> Result<Outcome, Rejection> {
-        let command = Command::internal(self.cluster.now.wall_ms, kind);
+    fn submit(&mut self, kind: CommandKind) -> Result<CommandOutcome, CommandRejection> {
+        let command = RaftCommand::internal(self.cluster.now.wall_ms, kind);
         apply(&mut self.cluster.state, &command)
     }
 
@@ -120,7 +120,7 @@ impl Fixture {
 
     /// Replaces the owner's last heartbeat, or empties it, for `seconds` without running the
     /// cluster.
-    fn report(&mut self, status: Option<(ShardPhase, FaultKind)>, seconds: u32) {
+    fn report(&mut self, status: Option<(ObservedShardPhase, FaultKind)>, seconds: u32) {
         let (owner, id) = (self.owner(), sample::shard(0));
         let Cluster { state, observed, now, processes, .. } = &mut self.cluster;
         let last = observed.owner_report(&id, state.shard(&id).expect("the shard")).cloned();
@@ -142,7 +142,7 @@ impl Fixture {
         self.submit(kind).expect("resumed");
     }
 
-    fn messages(&self) -> Vec<Arc<Message>> {
+    fn messages(&self) -> Vec<Arc<AlertMessage>> {
         let alerts = self.cluster.state.alerts();
         alerts.history().chain(alerts.outbox()).cloned().collect()
     }
@@ -228,11 +228,11 @@ fn every_obstacle_fires_a_degraded_rule_with_its_cause_but_no_failed_rule() {
     type Obstruct = fn(&mut Fixture);
     let obstacles: [(Obstruct, FaultKind); 4] = [
         (
-            |it| it.report(Some((ShardPhase::Retrying, FaultKind::SourceLogin)), 1),
+            |it| it.report(Some((ObservedShardPhase::Retrying, FaultKind::SourceLogin)), 1),
             FaultKind::SourceLogin,
         ),
         (
-            |it| it.report(Some((ShardPhase::Synchronizing, FaultKind::SourceBusy)), 1),
+            |it| it.report(Some((ObservedShardPhase::Synchronizing, FaultKind::SourceBusy)), 1),
             FaultKind::SourceBusy,
         ),
         (|it| it.report(None, 10), FaultKind::NodeState),
@@ -451,10 +451,10 @@ fn delivery_result_moves_message_to_history() {
     assert_eq!(fixture.cluster.state.alerts().outbox().count(), 1);
     let push = PushStatus::Failed { at_ms: 7, attempts: 5, why: "answered 500".to_owned() };
     let record = CommandKind::RecordPush { message: id, channel, push };
-    assert_eq!(fixture.submit(record.clone()), Ok(Outcome::Done));
+    assert_eq!(fixture.submit(record.clone()), Ok(CommandOutcome::Done));
     assert_eq!(
         fixture.submit(record),
-        Ok(Outcome::Unchanged),
+        Ok(CommandOutcome::Unchanged),
         "a leader may record a result twice"
     );
     let alerts = fixture.cluster.state.alerts();
@@ -477,7 +477,7 @@ fn channel_references_are_enforced() {
     assert_eq!((refused.code.as_str(), refused.object.as_str()), ("not_found", "channel nobody"));
     fixture.submit(modify(Vec::new())).expect("modified");
     fixture.run_seconds(5);
-    assert_eq!(fixture.submit(delete()), Ok(Outcome::Done));
+    assert_eq!(fixture.submit(delete()), Ok(CommandOutcome::Done));
     assert_eq!(fixture.submit(delete()).map_err(|it| it.code), Err(RejectionCode::NotFound));
 }
 
@@ -496,10 +496,10 @@ fn redacted_channel_secret_is_restored_only_for_same_receiver() {
         channel
     };
     let current = signed("https://hooks.example.com/secret", "key");
-    assert_eq!(apply(&mut fixture, current.clone()), Ok(Outcome::Done));
-    assert_eq!(apply(&mut fixture, current.redacted()), Ok(Outcome::Unchanged));
+    assert_eq!(apply(&mut fixture, current.clone()), Ok(CommandOutcome::Done));
+    assert_eq!(apply(&mut fixture, current.redacted()), Ok(CommandOutcome::Unchanged));
     let same_host = signed("https://hooks.example.com/other", REDACTED);
-    assert_eq!(apply(&mut fixture, same_host), Ok(Outcome::Done));
+    assert_eq!(apply(&mut fixture, same_host), Ok(CommandOutcome::Done));
     let refused = apply(&mut fixture, signed("https://elsewhere.example.com/x", REDACTED));
     let refused = refused.expect_err("refused");
     assert!(
@@ -562,7 +562,7 @@ proptest! {
         for (at, message) in messages.iter().enumerate() {
             let begins = message.kind == MessageKind::Fired;
             prop_assert!(begins == (at % 2 == 0), "{:?}", fixture.kinds());
-            let hour = |other: &&Arc<Message>| other.at_ms.abs_diff(message.at_ms) < 3_600_000
+            let hour = |other: &&Arc<AlertMessage>| other.at_ms.abs_diff(message.at_ms) < 3_600_000
                 && other.at_ms >= message.at_ms;
             prop_assert!(messages.iter().filter(hour).count() <= MESSAGES_PER_HOUR);
         }

@@ -11,9 +11,9 @@ use proptest::test_runner::TestRunner;
 use tidewire_coordinator_core::state::alert::{ResolveReason, TransitionKind};
 use tidewire_coordinator_core::state::stored::{StateV7, StateV13};
 use tidewire_coordinator_core::{
-    AlertTransition, Checkpoint, CheckpointReport, ClusterState, Command, CommandKind, DrainCause,
-    NodeRegistration, Outcome, PositionHint, PushStatus, Rejection, Sealed, Shard, Task,
-    TaskAction, apply, check, check_step,
+    AlertTransition, Checkpoint, CheckpointReport, ClusterState, CommandKind, CommandOutcome,
+    CommandRejection, DrainCause, NodeRegistration, PushStatus, RaftCommand, Sealed, Shard,
+    StoredPositionHint, Task, TaskAction, apply, check, check_step,
 };
 use tidewire_shared::status::precheck::{CheckItem, CheckResult, ClusterIds, PrecheckReport};
 use tidewire_shared::{Epoch, Fault, FaultKind, Lsn, ShardId, TaskSpec};
@@ -156,7 +156,7 @@ fn shard() -> impl Strategy<Value = ShardId> {
 
 fn report() -> impl Strategy<Value = CheckpointReport> {
     (shard(), epoch(), 0..40_u64, 0..40_u64).prop_map(|(shard, epoch, lsn, serial)| {
-        let hint = PositionHint { serial, ..PositionHint::default() };
+        let hint = StoredPositionHint { serial, ..StoredPositionHint::default() };
         let checkpoint = Checkpoint { lsn: Lsn(lsn), hint, at_ms: 0, record: Vec::new() };
         CheckpointReport { shard, epoch, checkpoint }
     })
@@ -251,7 +251,7 @@ fn secret_kinds() -> impl Strategy<Value = CommandKind> {
 }
 
 /// Generates a command, and whether to align it with the state before it is applied.
-fn command() -> impl Strategy<Value = (Command, bool)> {
+fn command() -> impl Strategy<Value = (RaftCommand, bool)> {
     let kind = prop_oneof![
         2 => node_kinds(), 4 => task_kinds(), 6 => shard_kinds(), 2 => alert_kinds(),
         2 => secret_kinds(),
@@ -259,7 +259,7 @@ fn command() -> impl Strategy<Value = (Command, bool)> {
     let command =
         (any::<i64>(), option::of(0..1_000_u32), kind).prop_map(|(at_ms, request, kind)| {
             let request_id = request.map(|id| format!("r-{id}").parse().expect("a request id"));
-            Command { at_ms, request_id, by: String::new(), kind }
+            RaftCommand { at_ms, request_id, by: String::new(), kind }
         });
     (command, proptest::bool::weighted(0.8))
 }
@@ -302,7 +302,7 @@ fn adapt_spec(task: &Task, spec: &TaskSpec) -> Arc<TaskSpec> {
 }
 
 /// Fills in the current epoch and owner from the state, because random values would rarely match.
-fn align(state: &ClusterState, command: &Command) -> Command {
+fn align(state: &ClusterState, command: &RaftCommand) -> RaftCommand {
     let mut command = command.clone();
     let shard_of = |id| state.shard(id).map(|shard| (shard.epoch(), shard.assignment()));
     align_shards(state, &mut command.kind);
@@ -380,8 +380,13 @@ fn align(state: &ClusterState, command: &Command) -> Command {
 /// Applies commands to a new cluster. Calls `inspect` at each step with the old state, the command,
 /// its result and the new state.
 fn run(
-    commands: &[(Command, bool)],
-    mut inspect: impl FnMut(&ClusterState, &Command, &Result<Outcome, Rejection>, &ClusterState),
+    commands: &[(RaftCommand, bool)],
+    mut inspect: impl FnMut(
+        &ClusterState,
+        &RaftCommand,
+        &Result<CommandOutcome, CommandRejection>,
+        &ClusterState,
+    ),
 ) -> ClusterState {
     let mut state = ClusterState::default();
     apply(&mut state, &bootstrap()).expect("bootstrap");
@@ -394,9 +399,9 @@ fn run(
     state
 }
 
-fn bootstrap() -> Command {
+fn bootstrap() -> RaftCommand {
     let cluster = "c1".parse().expect("a cluster id");
-    Command::internal(0, CommandKind::Bootstrap { cluster })
+    RaftCommand::internal(0, CommandKind::Bootstrap { cluster })
 }
 
 /// Passes the state through the newest format.

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use tidewire_coordinator_core::{
-    Command, CommandKind, Outcome, Rejection, RejectionCode, TaskAction, apply, phase_of,
+    CommandKind, CommandOutcome, CommandRejection, RaftCommand, RejectionCode, TaskAction, apply,
+    phase_of,
 };
 use tidewire_shared::documents::connection::{Endpoint, KafkaEndpoint, PostgresEndpoint, REDACTED};
 use tidewire_shared::documents::spec::{
@@ -55,19 +56,22 @@ fn spec() -> Arc<TaskSpec> {
     Arc::new(spec.into())
 }
 
-fn submit(cluster: &mut Cluster, kind: CommandKind) -> Result<Outcome, Rejection> {
-    apply(&mut cluster.state, &Command::internal(0, kind))
+fn submit(cluster: &mut Cluster, kind: CommandKind) -> Result<CommandOutcome, CommandRejection> {
+    apply(&mut cluster.state, &RaftCommand::internal(0, kind))
 }
 
-fn register(cluster: &mut Cluster, connection: Connection) -> Result<Outcome, Rejection> {
+fn register(
+    cluster: &mut Cluster,
+    connection: Connection,
+) -> Result<CommandOutcome, CommandRejection> {
     submit(cluster, CommandKind::ApplyConnection { connection: Arc::new(connection) })
 }
 
-fn delete(cluster: &mut Cluster, name: &str) -> Result<Outcome, Rejection> {
+fn delete(cluster: &mut Cluster, name: &str) -> Result<CommandOutcome, CommandRejection> {
     submit(cluster, CommandKind::DeleteConnection { name: name.parse().expect("a name") })
 }
 
-fn create(cluster: &mut Cluster) -> Result<Outcome, Rejection> {
+fn create(cluster: &mut Cluster) -> Result<CommandOutcome, CommandRejection> {
     submit(cluster, CommandKind::CreateTask { task: sample::task(0), spec: spec() })
 }
 
@@ -112,7 +116,7 @@ fn connection_change_reassigns_to_same_owner() {
     let shard = sample::shard(0);
     let owner = |it: &Cluster| it.state.shard(&shard).and_then(|it| it.assignment()).cloned();
     let before = owner(&cluster).expect("an owner");
-    assert_eq!(register(&mut cluster, shop_db("new")), Ok(Outcome::Done));
+    assert_eq!(register(&mut cluster, shop_db("new")), Ok(CommandOutcome::Done));
     let took_ms = cluster.until("the new epoch runs", |it| {
         it.processes[&before.node].shards.get(&shard).is_some_and(|(epoch, _)| *epoch == Epoch(2))
     });
@@ -130,7 +134,7 @@ fn unused_or_unchanged_connection_causes_no_reassignment() {
     let mut cluster = running();
     register(&mut cluster, kafka("other")).expect("registered");
     cluster.steps(50);
-    assert_eq!(register(&mut cluster, shop_db("old")), Ok(Outcome::Unchanged));
+    assert_eq!(register(&mut cluster, shop_db("old")), Ok(CommandOutcome::Unchanged));
     cluster.steps(50);
     assert_eq!(cluster.state.shard(&sample::shard(0)).expect("the shard").epoch(), Epoch(1));
 }
@@ -161,7 +165,7 @@ fn deleting_used_connection_is_rejected_and_lists_tasks() {
     );
     cluster.propose(CommandKind::SetDesired { task: sample::task(0), action: TaskAction::Delete });
     cluster.until("deleted", |it| it.state.task(&sample::task(0)).is_none());
-    assert_eq!(delete(&mut cluster, "shop-db"), Ok(Outcome::Done));
+    assert_eq!(delete(&mut cluster, "shop-db"), Ok(CommandOutcome::Done));
     assert_eq!(
         delete(&mut cluster, "shop-db").map_err(|it| it.code),
         Err(RejectionCode::NoConnection)
@@ -181,7 +185,7 @@ fn connection_needed_for_cleanup_cannot_be_deleted() {
     assert_eq!(refused.message, "still needed to clean up the leftovers of deleted tasks task-0");
     assert!(refused.remedy().text().contains("task list --leftovers"), "{}", refused.remedy());
     cluster.until("the leftovers are dropped", |it| it.state.leftovers().next().is_none());
-    assert_eq!(delete(&mut cluster, "shop-db"), Ok(Outcome::Done));
+    assert_eq!(delete(&mut cluster, "shop-db"), Ok(CommandOutcome::Done));
 }
 
 #[test]
@@ -253,7 +257,7 @@ fn redacted_connection_secret_is_restored() {
     let refused = register(&mut cluster, shop_db(REDACTED)).expect_err("refused");
     assert_eq!(refused.code, RejectionCode::Invalid);
     register(&mut cluster, shop_db("old")).expect("registered");
-    assert_eq!(register(&mut cluster, shop_db("old").redacted()), Ok(Outcome::Unchanged));
+    assert_eq!(register(&mut cluster, shop_db("old").redacted()), Ok(CommandOutcome::Unchanged));
     let mut moved = shop_db("old").redacted();
     if let Endpoint::Postgres(to) = &mut moved.endpoint {
         to.hosts.push("elsewhere:5432".to_owned());
@@ -262,7 +266,7 @@ fn redacted_connection_secret_is_restored() {
     assert!(refused.message.contains("for the new address elsewhere:5432"), "{refused}");
     let mut redacted = shop_db("old").redacted();
     redacted.display_name = "The shop".to_owned();
-    assert_eq!(register(&mut cluster, redacted), Ok(Outcome::Done));
+    assert_eq!(register(&mut cluster, redacted), Ok(CommandOutcome::Done));
     let stored = cluster.state.connections().next().expect("registered").document();
     let expected = Connection { display_name: "The shop".to_owned(), ..shop_db("old") };
     assert_eq!(**stored, expected);
@@ -285,7 +289,7 @@ fn redacted_client_secret_is_not_restored_for_another_token_endpoint() {
     register(&mut cluster, with_endpoint("https://id", "secret")).expect("registered");
     assert_eq!(
         register(&mut cluster, with_endpoint("https://id", REDACTED)),
-        Ok(Outcome::Unchanged)
+        Ok(CommandOutcome::Unchanged)
     );
     let refused =
         register(&mut cluster, with_endpoint("https://other", REDACTED)).expect_err("refused");

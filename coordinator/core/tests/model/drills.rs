@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use tidewire_coordinator_core::leader::drill::{
-    self, Coordinators, LeaderView, Recovery, VictimReport, fault_evidence,
+    self, LeaderView, RaftVoters, RecoveryTracker, VictimReport, fault_evidence,
 };
-use tidewire_coordinator_core::state::drill::{Drill, DrillReport, DrillStage, Takeover};
+use tidewire_coordinator_core::state::drill::{Drill, DrillReport, DrillStage, TakeoverTimes};
 use tidewire_coordinator_core::{CommandKind, DrainCause, TaskAction};
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::drill::{DrillFault, RecordTally, ShardFindings};
@@ -15,7 +15,7 @@ use crate::isolation::{reachable, unreachable};
 use crate::sample;
 use crate::simulation::Cluster;
 
-const HEALTHY: Coordinators = Coordinators { voters: 3, healthy: 3 };
+const HEALTHY: RaftVoters = RaftVoters { voters: 3, healthy: 3 };
 
 /// Runs one task on two nodes, each of which has the capacity for ten shards.
 fn streaming(shards: u32) -> Cluster {
@@ -38,7 +38,7 @@ fn view(cluster: &Cluster) -> LeaderView<'_> {
 
 fn planned(
     cluster: &Cluster,
-    coordinators: Coordinators,
+    coordinators: RaftVoters,
     fault: DrillFault,
 ) -> Result<Drill, String> {
     let task = cluster.state.task(&cluster.task(0)).expect("the task");
@@ -70,7 +70,7 @@ fn leader_is_killed_only_if_a_majority_remains() {
     for (voters, healthy, survives) in
         [(1, 1, false), (2, 2, false), (3, 2, false), (3, 3, true), (4, 3, false), (5, 4, true)]
     {
-        let drill = planned(&cluster, Coordinators { voters, healthy }, DrillFault::KillLeader);
+        let drill = planned(&cluster, RaftVoters { voters, healthy }, DrillFault::KillLeader);
         assert_eq!(drill.is_ok(), survives, "{healthy} of {voters}");
     }
 }
@@ -85,7 +85,7 @@ fn fault_that_did_not_happen_has_no_evidence_and_no_recovery() {
             "{fault}"
         );
         assert!(
-            Recovery::default().observe(&drill, view(&cluster), |_, _| true).is_err(),
+            RecoveryTracker::default().observe(&drill, view(&cluster), |_, _| true).is_err(),
             "{fault}"
         );
     }
@@ -112,7 +112,7 @@ fn isolation_is_proven_by_cut_connections_and_a_former_owner_that_stopped() {
         fault_evidence(&drill.plan, view(cluster), report).is_ok()
     };
     cluster.processes.get_mut(victim).unwrap().route = unreachable();
-    let mut recovery = Recovery::default();
+    let mut recovery = RecoveryTracker::default();
     cluster.until("it recovers", |it| recovery.observe(&drill, view(it), |_, _| false).is_ok());
     assert!(!has_evidence(&cluster, 3), "the victim still hangs in its commit");
     cluster.processes.get_mut(victim).unwrap().route = reachable();
@@ -133,7 +133,7 @@ fn drain_lasts_as_long_as_its_drill_and_stages_never_repeat() {
     assert!(!is_drained_after(&mut cluster, 2, DrillStage::Preparing));
     assert!(is_drained_after(&mut cluster, 1, DrillStage::Recovering));
     cluster.change_leader();
-    let mut recovery = Recovery::default();
+    let mut recovery = RecoveryTracker::default();
     cluster.until("it recovers", |it| recovery.observe(&drill, view(it), |_, _| false).is_ok());
     assert!(fault_evidence(&drill.plan, view(&cluster), VictimReport::default()).is_ok());
     assert!(!is_drained_after(&mut cluster, 1, DrillStage::Finished));
@@ -168,7 +168,7 @@ fn drain_by_an_operator_outlasts_the_drill() {
 fn verdict_follows_the_findings_and_the_delivery_guarantee() {
     let mut recovered = planned(&streaming(1), HEALTHY, DrillFault::KillNode).unwrap();
     recovered.report.takeover =
-        Takeover { replaced_ms: 1_000, streaming_ms: 1_700, restarted: true };
+        TakeoverTimes { replaced_ms: 1_000, streaming_ms: 1_700, restarted: true };
     ["fault", "recovery"].into_iter().for_each(|name| recovered.check(name, Ok(String::new())));
     // Returns the interruption if the drill passes.
     let passes = |delivery, change: fn(&mut ShardFindings)| {
@@ -228,7 +228,7 @@ fn obstacle_refuses_a_drill_and_a_lost_connection_of_another_task_delays_its_rec
     cluster.obstacles.insert(other, Fault::new(FaultKind::TargetUnreachable, "kafka", "is down"));
     cluster.kill(drill.plan.victim.node().unwrap());
     cluster.steps(100);
-    let observed = Recovery::default().observe(&drill, view(&cluster), |_, _| true);
+    let observed = RecoveryTracker::default().observe(&drill, view(&cluster), |_, _| true);
     assert!(observed.as_ref().is_err_and(|it| it.contains("is down")), "{observed:?}");
 
     cluster.obstacles.insert(cluster.task(0), Fault::new(FaultKind::SourceState, "t", "is paused"));

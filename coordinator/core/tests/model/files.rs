@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidewire_coordinator_core::CommandKind;
-use tidewire_coordinator_core::leader::files::{DeclaredTask, Files};
+use tidewire_coordinator_core::leader::files::{DeclaredFiles, DeclaredTask};
 use tidewire_shared::{FaultKind, Phase, TaskSpec};
 
 use crate::missing_secret::{owner, phase, start};
@@ -23,7 +23,7 @@ fn running() -> Cluster {
 
 fn read_file(cluster: &mut Cluster, spec: Arc<TaskSpec>) {
     let task = DeclaredTask { spec, location: "tasks.yaml:1".to_owned(), error: None };
-    cluster.observed.declare(Files::new(vec![task], Vec::new(), cluster.now.wall_ms));
+    cluster.observed.declare(DeclaredFiles::new(vec![task], Vec::new(), cluster.now.wall_ms));
     cluster.steps(50);
 }
 

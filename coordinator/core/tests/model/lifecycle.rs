@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use tidewire_coordinator_core::{
-    ClusterState, Command, CommandKind, DrainCause, Outcome, RejectionCode, RevisionVerdict,
-    TaskAction, apply, phase_of,
+    ClusterState, CommandKind, CommandOutcome, DrainCause, RaftCommand, RejectionCode,
+    RevisionVerdict, TaskAction, apply, phase_of,
 };
 use tidewire_shared::documents::spec::{
     Managed, PartitionPolicy, PostgresTask, SaslMechanism, SecurityProtocol,
@@ -30,11 +30,11 @@ pub(crate) fn running(nodes: u8) -> Cluster {
     cluster
 }
 
-type CommandResult = Result<Outcome, (RejectionCode, String, String)>;
+type CommandResult = Result<CommandOutcome, (RejectionCode, String, String)>;
 
 impl Cluster {
     fn command(&mut self, kind: CommandKind) -> CommandResult {
-        let command = Command::internal(self.now.wall_ms, kind).requested_by("ann@laptop");
+        let command = RaftCommand::internal(self.now.wall_ms, kind).requested_by("ann@laptop");
         let outcome = apply(&mut self.state, &command);
         outcome.map_err(|it| (it.code, it.message.clone(), it.remedy().text().to_owned()))
     }
@@ -92,7 +92,7 @@ impl Cluster {
 fn new_revision_runs_under_next_epoch_after_precheck() {
     let mut cluster = running(1);
     let outcome = cluster.modify(sample::spec_of(NAME, 2)).expect("a draft");
-    assert_eq!(outcome, Outcome::Modified { task: cluster.task(0), revision: 2 });
+    assert_eq!(outcome, CommandOutcome::Modified { task: cluster.task(0), revision: 2 });
     assert_eq!((cluster.revision(), cluster.displayed_phase()), (1, Phase::Modifying));
     assert_eq!(cluster.shard_epoch(), Epoch(1), "the old revision keeps running");
     cluster.until("the new revision runs", |it| {
@@ -117,7 +117,7 @@ fn pending_start_survives_spec_change() {
     cluster.command(CommandKind::RecordPrecheck { task, revision: 1, report }).expect("granted");
     assert_eq!(cluster.displayed_phase(), Phase::Initializing, "there is no node");
     let outcome = cluster.modify(sample::spec_of(NAME, 2)).expect("accepted immediately");
-    assert_eq!(outcome, Outcome::Modified { task: cluster.task(0), revision: 2 });
+    assert_eq!(outcome, CommandOutcome::Modified { task: cluster.task(0), revision: 2 });
     let wanted = cluster.state.task(&cluster.task(0)).expect("the task").desired();
     assert_eq!((cluster.displayed_phase(), wanted), (Phase::Prechecking, Desired::Running));
     cluster.join(sample::node(0));
@@ -148,7 +148,7 @@ fn redacted_task_secrets_are_restored() {
     cluster.until("taken", |it| it.revision() == 2 && it.displayed_phase() == Phase::Synchronizing);
     let redacted = sample::postgres(&TaskSpec::from(with_passwords("one", "two")).redacted());
     let same = cluster.modify(document(redacted.clone())).expect("nothing new");
-    assert_eq!(same, Outcome::Exists(cluster.task(0)));
+    assert_eq!(same, CommandOutcome::Exists(cluster.task(0)));
 
     let mut other = redacted;
     other.objects[0].topic = "other".to_owned();
@@ -317,7 +317,7 @@ fn shard_moves_after_destination_prepares() {
     let owner = cluster.state.shard(&shard).and_then(|it| it.assignment().cloned()).expect("one");
     let other = (0..2).map(sample::node).find(|node| *node != owner.node).expect("another");
     let to_owner = CommandKind::MoveShard { shard: shard.clone(), node: owner.node };
-    assert_eq!(cluster.command(to_owner), Ok(Outcome::Unchanged));
+    assert_eq!(cluster.command(to_owner), Ok(CommandOutcome::Unchanged));
     cluster
         .command(CommandKind::MoveShard { shard: shard.clone(), node: other.clone() })
         .expect("move requested");
@@ -469,7 +469,7 @@ fn newest_task_is_responsible_for_reused_slot() {
         let mut at_ms = 0;
         let mut command = |kind| {
             at_ms += 1;
-            apply(&mut state, &Command::internal(at_ms, kind)).expect("taken");
+            apply(&mut state, &RaftCommand::internal(at_ms, kind)).expect("taken");
             state.tasks().map(|task| state.is_slot_taken_over(task)).collect::<Vec<_>>()
         };
         command(CommandKind::Bootstrap { cluster: "c1".parse().expect("an identity") });
@@ -495,7 +495,7 @@ fn slot_of_the_same_name_on_another_server_is_not_taken_over() {
     let name = sample::shard(0).slot_name();
     let is_taken_over = |first: Managed| {
         let mut state = ClusterState::default();
-        let mut command = |kind| apply(&mut state, &Command::internal(1, kind)).expect("taken");
+        let mut command = |kind| apply(&mut state, &RaftCommand::internal(1, kind)).expect("taken");
         command(CommandKind::Bootstrap { cluster: "c1".parse().expect("an identity") });
         for (number, slot) in (0..).zip([first, Managed::Existing(name.clone())]) {
             let mut spec = sample::postgres(&sample::spec(&format!("task-{number}")));

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use tidewire_coordinator_core::{
-    Command, CommandKind, Directive, Outcome, RejectionCode, Task, TaskAction, apply, phase_of,
+    CommandKind, CommandOutcome, Directive, RaftCommand, RejectionCode, Task, TaskAction, apply,
+    phase_of,
 };
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{NodeName, Phase, ShardId};
@@ -31,8 +32,8 @@ impl Cluster {
         self.state.task(&self.task(0)).expect("the task")
     }
 
-    fn try_apply(&mut self, kind: CommandKind) -> Result<Outcome, (RejectionCode, String)> {
-        let outcome = apply(&mut self.state, &Command::internal(0, kind));
+    fn try_apply(&mut self, kind: CommandKind) -> Result<CommandOutcome, (RejectionCode, String)> {
+        let outcome = apply(&mut self.state, &RaftCommand::internal(0, kind));
         outcome.map_err(|it| (it.code, it.remedy().text().to_owned()))
     }
 
@@ -41,7 +42,7 @@ impl Cluster {
         self.try_apply(CommandKind::SetDesired { task, action }).expect("legal");
     }
 
-    fn set_shards(&mut self, shards: u32) -> Result<Outcome, (RejectionCode, String)> {
+    fn set_shards(&mut self, shards: u32) -> Result<CommandOutcome, (RejectionCode, String)> {
         let delivery = self.copy().spec().delivery();
         let (task, spec) = (self.task(0), sample::copy_with_delivery(NAME, shards, delivery));
         self.try_apply(CommandKind::ModifyTask { task, spec })

@@ -1,8 +1,8 @@
 //! Tests how, and how quickly, a single task recovers from a single failure.
 
 use tidewire_coordinator_core::{
-    Command, CommandKind, Directive, DrainCause, NodeState, Outcome, RejectionCode, TaskAction,
-    admit, apply, node_state, phase_of,
+    CommandKind, CommandOutcome, Directive, DrainCause, NodeState, RaftCommand, RejectionCode,
+    TaskAction, admit, apply, node_state, phase_of,
 };
 use tidewire_shared::documents::spec::{AtLimit, Managed, WalBudget};
 use tidewire_shared::{ByteSize, Epoch, FaultKind, NodeName, Phase, ShardId};
@@ -30,7 +30,7 @@ impl Cluster {
 
     fn rejection_of(&mut self, action: TaskAction) -> Option<(RejectionCode, String)> {
         let kind = CommandKind::SetDesired { task: self.task(0), action };
-        let outcome = apply(&mut self.state, &Command::internal(0, kind));
+        let outcome = apply(&mut self.state, &RaftCommand::internal(0, kind));
         outcome.err().map(|rejection| (rejection.code, rejection.remedy().text().to_owned()))
     }
 
@@ -349,7 +349,7 @@ fn deletion_cleans_up_and_frees_name_and_ordinal() {
     let shard = cluster.state.shard(&cluster.shard_id()).expect("the shard");
     assert_eq!((shard.ordinal(), shard.epoch()), (0, Epoch(0)));
     let reused = CommandKind::CreateTask { task: id, spec: sample::spec("another") };
-    let outcome = apply(&mut cluster.state, &Command::internal(0, reused));
+    let outcome = apply(&mut cluster.state, &RaftCommand::internal(0, reused));
     assert_eq!(outcome.map_err(|refused| refused.code), Err(RejectionCode::AlreadyExists));
 }
 
@@ -389,7 +389,7 @@ fn higher_claim_in_target_raises_epoch() {
     cluster.propose(CommandKind::RaiseEpoch { shard: shard.clone(), above: Epoch(8) });
     assert_eq!(cluster.epoch(), Epoch(8), "the shard's own claim does not raise the epoch");
     let absurd = CommandKind::RaiseEpoch { shard, above: Epoch(u64::MAX) };
-    let outcome = apply(&mut cluster.state, &Command::internal(0, absurd));
+    let outcome = apply(&mut cluster.state, &RaftCommand::internal(0, absurd));
     assert_eq!(outcome.map_err(|refused| refused.code), Err(RejectionCode::Invalid));
 }
 
@@ -399,10 +399,10 @@ fn creating_identical_task_returns_exists() {
     let mut create = |name: &str, spec| {
         let task = name.parse().expect("an id");
         let kind = CommandKind::CreateTask { task, spec };
-        apply(&mut cluster.state, &Command::internal(0, kind))
+        apply(&mut cluster.state, &RaftCommand::internal(0, kind))
     };
     let same = create("fresh", sample::spec("task-0"));
-    assert!(matches!(same, Ok(Outcome::Exists(_))), "{same:?}");
+    assert!(matches!(same, Ok(CommandOutcome::Exists(_))), "{same:?}");
     let mut other = sample::postgres(&sample::spec("task-0"));
     other.display_name = "Another".to_owned();
     let refused = create("fresh", std::sync::Arc::new(other.into())).expect_err("refused");

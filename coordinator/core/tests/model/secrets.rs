@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tidewire_coordinator_core::state::vault::Resealed;
 use tidewire_coordinator_core::{
-    Command, CommandKind, Outcome, Rejection, Sealed, TaskAction, apply, phase_of,
+    CommandKind, CommandOutcome, CommandRejection, RaftCommand, Sealed, TaskAction, apply, phase_of,
 };
 use tidewire_shared::documents::connection::{Endpoint, PostgresEndpoint};
 use tidewire_shared::documents::spec::{Flavor, PostgresSource, Tls};
@@ -13,20 +13,24 @@ use tidewire_shared::{Connection, Epoch, Phase, SecretRef, TaskSpec};
 use crate::sample;
 use crate::simulation::Cluster;
 
-fn submit(cluster: &mut Cluster, kind: CommandKind) -> Result<Outcome, Rejection> {
-    apply(&mut cluster.state, &Command::internal(0, kind))
+fn submit(cluster: &mut Cluster, kind: CommandKind) -> Result<CommandOutcome, CommandRejection> {
+    apply(&mut cluster.state, &RaftCommand::internal(0, kind))
 }
 
-fn set(cluster: &mut Cluster, name: &str, text: &str) -> Result<Outcome, Rejection> {
+fn set(cluster: &mut Cluster, name: &str, text: &str) -> Result<CommandOutcome, CommandRejection> {
     let sealed = Arc::new(Sealed { text: text.to_owned() });
     submit(cluster, CommandKind::SetSecret { name: name.parse().expect("a name"), sealed })
 }
 
-fn delete(cluster: &mut Cluster, name: &str) -> Result<Outcome, Rejection> {
+fn delete(cluster: &mut Cluster, name: &str) -> Result<CommandOutcome, CommandRejection> {
     submit(cluster, CommandKind::DeleteSecret { name: name.parse().expect("a name") })
 }
 
-fn create(cluster: &mut Cluster, number: u64, spec: Arc<TaskSpec>) -> Result<Outcome, Rejection> {
+fn create(
+    cluster: &mut Cluster,
+    number: u64,
+    spec: Arc<TaskSpec>,
+) -> Result<CommandOutcome, CommandRejection> {
     submit(cluster, CommandKind::CreateTask { task: sample::task(number), spec })
 }
 
@@ -117,7 +121,7 @@ fn secret_change_restarts_only_its_users() {
     };
     cluster.until("all run", all_run);
 
-    assert_eq!(set(&mut cluster, "shop", "two"), Ok(Outcome::Done));
+    assert_eq!(set(&mut cluster, "shop", "two"), Ok(CommandOutcome::Done));
     cluster.steps(50);
     assert!(all_run(&cluster));
     let epochs = |it: &Cluster| {
@@ -144,7 +148,7 @@ fn deleting_used_secret_is_rejected_and_lists_users() {
     assert_eq!((refused.code.as_str(), refused.message.as_str()), ("refused", expected));
 
     set(&mut cluster, "other", "one").expect("set");
-    assert_eq!(delete(&mut cluster, "other"), Ok(Outcome::Done));
+    assert_eq!(delete(&mut cluster, "other"), Ok(CommandOutcome::Done));
     let refused = delete(&mut cluster, "other").expect_err("gone");
     assert_eq!(refused.code.as_str(), "not_found");
 }

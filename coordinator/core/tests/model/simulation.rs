@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use tidewire_coordinator_core::leader::routes::{ProbeResult, RoundId};
 use tidewire_coordinator_core::{
-    Action, CloseCause, ClusterState, Command, CommandKind, Directive, DrainCause,
-    NodeRegistration, Now, Observed, PositionHint, Shard, ShardObservation, ShardPhase, TaskAction,
-    Timing, WorkKind, admit, apply, check, check_step, reconcile,
+    CloseCause, ClusterState, CommandKind, Directive, DrainCause, LeaderAction, LeaderTime,
+    LeaderTiming, NodeRegistration, ObservedCluster, ObservedShardPhase, RaftCommand, Shard,
+    ShardObservation, StoredPositionHint, TaskAction, WorkKind, admit, apply, check, check_step,
+    reconcile,
 };
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::precheck::PrecheckReport;
@@ -58,8 +59,8 @@ type AmendReport = dyn FnMut(&NodeName, &ShardId, &mut ShardObservation);
 
 pub(crate) struct Cluster {
     pub(crate) state: ClusterState,
-    pub(crate) observed: Observed,
-    pub(crate) now: Now,
+    pub(crate) observed: ObservedCluster,
+    pub(crate) now: LeaderTime,
     pub(crate) processes: BTreeMap<NodeName, Process>,
     /// Processes that keep running but cannot reach any coordinator.
     partitioned: Vec<Process>,
@@ -92,8 +93,8 @@ impl Cluster {
     pub(crate) fn new() -> Self {
         let mut cluster = Self {
             state: ClusterState::default(),
-            observed: Observed::new(Timing::default(), 0),
-            now: Now { mono_ms: 0, wall_ms: 1_000_000 },
+            observed: ObservedCluster::new(LeaderTiming::default(), 0),
+            now: LeaderTime { mono_ms: 0, wall_ms: 1_000_000 },
             processes: BTreeMap::new(),
             partitioned: Vec::new(),
             instances: 0,
@@ -115,10 +116,10 @@ impl Cluster {
     }
 
     pub(crate) fn propose(&mut self, kind: CommandKind) {
-        self.apply(&Command::internal(self.now.wall_ms, kind));
+        self.apply(&RaftCommand::internal(self.now.wall_ms, kind));
     }
 
-    fn apply(&mut self, command: &Command) {
+    fn apply(&mut self, command: &RaftCommand) {
         let before = self.state.clone();
         // Stale proposals are rejected, as in a real cluster.
         drop(apply(&mut self.state, command));
@@ -272,7 +273,7 @@ impl Cluster {
             process.work.clear();
             process.probes.clear();
         }
-        self.observed = Observed::new(Timing::default(), self.now.mono_ms);
+        self.observed = ObservedCluster::new(LeaderTiming::default(), self.now.mono_ms);
     }
 
     pub(crate) fn advance(&mut self, ms: u64) {
@@ -296,10 +297,10 @@ impl Cluster {
         }
     }
 
-    fn execute(&mut self, action: Action) {
+    fn execute(&mut self, action: LeaderAction) {
         match action {
-            Action::Propose(command) => self.apply(&command),
-            Action::Send(node, directive) => {
+            LeaderAction::Propose(command) => self.apply(&command),
+            LeaderAction::Send(node, directive) => {
                 let process = self.processes.get_mut(&node).expect("the node exists");
                 assert!(process.connected, "{node} has no session for {directive}");
                 if let Directive::Assign { spec, .. } | Directive::Prepare { spec, .. } = &directive
@@ -312,12 +313,12 @@ impl Cluster {
                 }
                 process.inbox.push(directive);
             }
-            Action::Order { task, kind, node, instance, .. } => {
+            LeaderAction::Order { task, kind, node, instance, .. } => {
                 let process = self.processes.get_mut(&node).expect("the node exists");
                 assert_eq!(process.instance, instance);
                 process.work.push((task, kind));
             }
-            Action::Probe { round, nodes, task } => {
+            LeaderAction::Probe { round, nodes, task } => {
                 for node in nodes {
                     let process = self.processes.get_mut(&node).expect("the node exists");
                     let required = version::Feature::ISOLATION_FAILOVER.version;
@@ -485,7 +486,11 @@ fn is_leased(state: &ClusterState, id: &ShardId) -> bool {
 }
 
 fn report(epoch: Epoch, fault: Option<FaultKind>, serial: u64, delay_ms: u64) -> ShardObservation {
-    let phase = if fault.is_some() { ShardPhase::Failed } else { ShardPhase::Synchronizing };
+    let phase = if fault.is_some() {
+        ObservedShardPhase::Failed
+    } else {
+        ObservedShardPhase::Synchronizing
+    };
     ShardObservation {
         epoch,
         phase,
@@ -494,7 +499,7 @@ fn report(epoch: Epoch, fault: Option<FaultKind>, serial: u64, delay_ms: u64) ->
         delay_ms,
         wal_bytes: 0,
         durable_lsn: Lsn(serial),
-        hint: PositionHint { serial, ..PositionHint::default() },
+        hint: StoredPositionHint { serial, ..StoredPositionHint::default() },
         record: Vec::new(),
         tables: Vec::new(),
         topic_problems: Vec::new(),

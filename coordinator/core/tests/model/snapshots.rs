@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use tidewire_coordinator_core::{
-    Command, CommandKind, Outcome, Rejection, TaskAction, apply, changed_immutable_key, difference,
+    CommandKind, CommandOutcome, CommandRejection, RaftCommand, TaskAction, apply,
+    changed_immutable_key, difference,
 };
 use tidewire_shared::documents::spec::{Delivery, PostgresTask, SnapshotMode};
 use tidewire_shared::{FaultKind, Health, Phase, TaskName, TaskSpec, version};
@@ -30,8 +31,12 @@ fn command(cluster: &Cluster, oids: &[u32], cancel: bool) -> CommandKind {
     CommandKind::RequestSnapshot { task: cluster.task(0), tables, cancel }
 }
 
-fn request(cluster: &mut Cluster, oids: &[u32], cancel: bool) -> Result<Outcome, Rejection> {
-    let command = Command::internal(cluster.now.wall_ms, command(cluster, oids, cancel));
+fn request(
+    cluster: &mut Cluster,
+    oids: &[u32],
+    cancel: bool,
+) -> Result<CommandOutcome, CommandRejection> {
+    let command = RaftCommand::internal(cluster.now.wall_ms, command(cluster, oids, cancel));
     apply(&mut cluster.state, &command)
 }
 

@@ -1,15 +1,17 @@
 //! Tests the token store: names, expiry, the size limit, imports and enrollments.
 
-use tidewire_coordinator_core::state::token::{MAX_TOKENS, Role, Token, TokenCommand, TokenHash};
+use tidewire_coordinator_core::state::token::{
+    MAX_TOKENS, StoredToken, TokenCommand, TokenHash, TokenRole,
+};
 use tidewire_coordinator_core::{
-    ClusterState, Command, CommandKind, Outcome, RejectionCode, apply,
+    ClusterState, CommandKind, CommandOutcome, RaftCommand, RejectionCode, apply,
 };
 
 use crate::sample;
 
 const EXPIRY_MS: i64 = 1_000;
-const DONE: Result<Outcome, RejectionCode> = Ok(Outcome::Done);
-const REFUSED: Result<Outcome, RejectionCode> = Err(RejectionCode::Refused);
+const DONE: Result<CommandOutcome, RejectionCode> = Ok(CommandOutcome::Done);
+const REFUSED: Result<CommandOutcome, RejectionCode> = Err(RejectionCode::Refused);
 
 struct Store(ClusterState);
 
@@ -17,12 +19,16 @@ impl Store {
     fn new() -> Self {
         let mut state = ClusterState::default();
         let bootstrap = CommandKind::Bootstrap { cluster: "c1".parse().expect("an ID") };
-        apply(&mut state, &Command::internal(0, bootstrap)).expect("bootstrapped");
+        apply(&mut state, &RaftCommand::internal(0, bootstrap)).expect("bootstrapped");
         Self(state)
     }
 
-    fn submit(&mut self, at_ms: i64, command: TokenCommand) -> Result<Outcome, RejectionCode> {
-        let command = Command::internal(at_ms, CommandKind::Token { command });
+    fn submit(
+        &mut self,
+        at_ms: i64,
+        command: TokenCommand,
+    ) -> Result<CommandOutcome, RejectionCode> {
+        let command = RaftCommand::internal(at_ms, CommandKind::Token { command });
         apply(&mut self.0, &command).map_err(|rejection| rejection.code)
     }
 
@@ -35,8 +41,8 @@ fn hash(number: usize) -> TokenHash {
     format!("{number:064x}").parse().expect("a hash")
 }
 
-fn create(number: usize, name: &str, role: Role) -> TokenCommand {
-    let token = Token {
+fn create(number: usize, name: &str, role: TokenRole) -> TokenCommand {
+    let token = StoredToken {
         name: name.parse().expect("a name"),
         role,
         created_at_ms: 0,
@@ -57,8 +63,8 @@ fn revoke(name: &str) -> TokenCommand {
 #[test]
 fn name_is_taken_until_its_token_expires() {
     let mut store = Store::new();
-    assert_eq!(store.submit(0, create(1, "ann", Role::Viewer)), DONE);
-    let second = create(2, "ann", Role::Admin);
+    assert_eq!(store.submit(0, create(1, "ann", TokenRole::Viewer)), DONE);
+    let second = create(2, "ann", TokenRole::Admin);
     assert_eq!(store.submit(EXPIRY_MS - 1, second.clone()), Err(RejectionCode::AlreadyExists));
     assert_eq!(store.submit(EXPIRY_MS, second), DONE);
     assert_eq!(store.0.tokens().get(&hash(1)), None);
@@ -68,9 +74,9 @@ fn name_is_taken_until_its_token_expires() {
 fn full_store_still_imports_and_evicts_only_expired_tokens() {
     let mut store = Store::new();
     for number in 0..MAX_TOKENS {
-        assert_eq!(store.submit(0, create(number, &format!("t{number}"), Role::Viewer)), DONE);
+        assert_eq!(store.submit(0, create(number, &format!("t{number}"), TokenRole::Viewer)), DONE);
     }
-    let extra = create(MAX_TOKENS, "extra", Role::Viewer);
+    let extra = create(MAX_TOKENS, "extra", TokenRole::Viewer);
     assert_eq!(store.submit(0, extra.clone()), REFUSED);
     assert_eq!(store.submit(0, import(MAX_TOKENS + 1)), DONE);
     assert_eq!(store.submit(EXPIRY_MS, extra), DONE);
@@ -83,7 +89,7 @@ fn hash_is_imported_once() {
     for command in [import(1), import(2), revoke("initial-admin")] {
         assert_eq!(store.submit(0, command), DONE);
     }
-    assert_eq!(store.submit(0, import(1)), Ok(Outcome::Unchanged));
+    assert_eq!(store.submit(0, import(1)), Ok(CommandOutcome::Unchanged));
     assert_eq!(store.names(), ["initial-admin-2"]);
 }
 
@@ -91,7 +97,7 @@ fn hash_is_imported_once() {
 fn last_valid_admin_token_cannot_be_revoked() {
     let mut store = Store::new();
     assert_eq!(store.submit(0, import(1)), DONE);
-    assert_eq!(store.submit(0, create(2, "ann", Role::Admin)), DONE);
+    assert_eq!(store.submit(0, create(2, "ann", TokenRole::Admin)), DONE);
     assert_eq!(store.submit(EXPIRY_MS, revoke("initial-admin")), REFUSED);
     assert_eq!(store.submit(EXPIRY_MS, revoke("ann")), DONE);
     assert_eq!(store.submit(EXPIRY_MS, revoke("ann")), Err(RejectionCode::NotFound));
@@ -101,11 +107,11 @@ fn last_valid_admin_token_cannot_be_revoked() {
 fn join_token_enrolls_only_its_role_and_only_while_valid() {
     let mut store = Store::new();
     let redeem = |role| TokenCommand::Redeem { hash: hash(1), role, member: sample::node(1) };
-    assert_eq!(store.submit(0, create(1, "join", Role::Node)), DONE);
-    assert_eq!(store.submit(0, redeem(Role::Node)), DONE);
+    assert_eq!(store.submit(0, create(1, "join", TokenRole::Node)), DONE);
+    assert_eq!(store.submit(0, redeem(TokenRole::Node)), DONE);
     assert_eq!(store.0.audit().last().map(|entry| entry.action.as_str()), Some("enroll"));
-    assert_eq!(store.submit(0, redeem(Role::Coordinator)), REFUSED);
-    assert_eq!(store.submit(EXPIRY_MS, redeem(Role::Node)), REFUSED);
+    assert_eq!(store.submit(0, redeem(TokenRole::Coordinator)), REFUSED);
+    assert_eq!(store.submit(EXPIRY_MS, redeem(TokenRole::Node)), REFUSED);
     assert_eq!(store.submit(0, revoke("join")), DONE);
-    assert_eq!(store.submit(0, redeem(Role::Node)), REFUSED);
+    assert_eq!(store.submit(0, redeem(TokenRole::Node)), REFUSED);
 }

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use tidewire_coordinator_core::{Command, CommandKind, Outcome, Rejection, TaskAction, apply};
+use tidewire_coordinator_core::{
+    CommandKind, CommandOutcome, CommandRejection, RaftCommand, TaskAction, apply,
+};
 use tidewire_shared::TopicHold::{self, CutOver, CuttingOver, Paused};
 
 use crate::sample;
@@ -13,10 +15,10 @@ fn hold(
     cluster: &mut Cluster,
     topics: &[&str],
     hold: Option<TopicHold>,
-) -> Result<Outcome, Rejection> {
+) -> Result<CommandOutcome, CommandRejection> {
     let topics = topics.iter().map(|topic| (*topic).to_owned()).collect();
     let kind = CommandKind::HoldTopics { task: cluster.task(0), topics, hold, notes: Vec::new() };
-    apply(&mut cluster.state, &Command::internal(cluster.now.wall_ms, kind))
+    apply(&mut cluster.state, &RaftCommand::internal(cluster.now.wall_ms, kind))
 }
 
 fn is_followed(cluster: &Cluster) -> bool {

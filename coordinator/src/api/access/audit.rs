@@ -4,10 +4,10 @@ use tidewire_coordinator_core::AuditEntry;
 use tidewire_proto::admin::v1 as pb;
 use tonic::Status;
 
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 
 pub(crate) async fn log(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::AuditLogRequest,
 ) -> Result<pb::AuditLogResponse, Status> {
     let state = leader.handle().state();

@@ -5,16 +5,16 @@ use tidewire_proto::caller::v1::caller_service_client::CallerServiceClient;
 use tidewire_proto::caller::v1::caller_service_server::CallerService;
 use tonic::{Request, Response};
 
-use crate::api::relay::{Access, at_leader};
+use crate::api::relay::{CallEffect, at_leader};
 use crate::auth::{Caller, permitted_methods};
 use crate::startup::ApiContext;
 
 /// The `CallerService` implementation.
 #[derive(Debug)]
-pub(crate) struct Service(pub(crate) ApiContext);
+pub(crate) struct CallerApi(pub(crate) ApiContext);
 
 #[tonic::async_trait]
-impl CallerService for Service {
+impl CallerService for CallerApi {
     async fn get_caller(
         &self,
         request: Request<pb::GetCallerRequest>,
@@ -30,7 +30,7 @@ impl CallerService for Service {
         };
         // Answer on the leader, because only the leader knows that the token has not been revoked.
         let handle = |_, _| async { Ok(caller) };
-        at_leader(&self.0, Access::Read, request, handle, |channel, request| async move {
+        at_leader(&self.0, CallEffect::Read, request, handle, |channel, request| async move {
             CallerServiceClient::new(channel).get_caller(request).await
         })
         .await

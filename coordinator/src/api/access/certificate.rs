@@ -4,15 +4,15 @@ use std::mem::discriminant;
 
 use tidewire_coordinator_core::state::revocation::MemberName;
 use tidewire_proto::membership::v1 as pb;
-use tidewire_tls::Role;
+use tidewire_tls::CertificateRole;
 use tonic::Status;
 
 use crate::auth::is_enforced;
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 use crate::{clock, error};
 
 pub(crate) async fn list(
-    leader: Leader,
+    leader: LeaderHandle,
     _: pb::ListCertificatesRequest,
 ) -> Result<pb::ListCertificatesResponse, Status> {
     let state = leader.handle().state();
@@ -41,19 +41,21 @@ pub(crate) async fn list(
 
 fn role_and_name(member: &MemberName) -> (String, String) {
     match member {
-        MemberName::Coordinator(name) => (Role::Coordinator.to_string(), name.to_string()),
-        MemberName::Node(name) => (Role::Node.to_string(), name.to_string()),
+        MemberName::Coordinator(name) => {
+            (CertificateRole::Coordinator.to_string(), name.to_string())
+        }
+        MemberName::Node(name) => (CertificateRole::Node.to_string(), name.to_string()),
     }
 }
 
-pub(crate) fn member_role(text: &str) -> Result<Role, Status> {
+pub(crate) fn member_role(text: &str) -> Result<CertificateRole, Status> {
     text.parse()
         .map_err(|_| error::invalid("role", "is not a member's role", "use node or coordinator"))
 }
 
 /// Returns the issue time up to which a member's certificates must be revoked. Fails if a
 /// revocation would have no effect.
-pub(crate) fn newest_issue_ms(leader: &Leader, member: &MemberName) -> Result<i64, Status> {
+pub(crate) fn newest_issue_ms(leader: &LeaderHandle, member: &MemberName) -> Result<i64, Status> {
     let raft = leader.handle();
     let own = if is_enforced(raft) { raft.dialer().credentials() } else { None };
     let Some(own) = own else {

@@ -7,45 +7,53 @@
 use std::path::PathBuf;
 
 use tidewire_coordinator_core::NodeLiveness;
-use tidewire_coordinator_core::state::token::Role as TokenRole;
+use tidewire_coordinator_core::state::token::TokenRole;
 use tidewire_proto::convert::parsed;
 use tidewire_proto::enroll::v1 as pb;
 use tidewire_proto::enroll::v1::enrollment_service_client::EnrollmentServiceClient;
 use tidewire_proto::enroll::v1::enrollment_service_server::EnrollmentService;
 use tidewire_shared::{NodeName, Period, Remedy};
-use tidewire_tls::issue::Authority;
-use tidewire_tls::{ConnectionInfo, Credentials, Expiry, PeerIdentity, Role};
+use tidewire_tls::issue::CertificateAuthority;
+use tidewire_tls::{
+    CertificateExpiry, CertificateRole, ConnectionInfo, MemberCredentials, PeerIdentity,
+};
 use tonic::{Request, Response, Status};
 
 use super::certificate::member_role;
 use super::token;
 use crate::api::context::with_term;
-use crate::api::relay::{Access, at_leader};
+use crate::api::relay::{CallEffect, at_leader};
 use crate::auth::{Caller, is_enforced};
-use crate::config::Config;
-use crate::leader::Leader;
+use crate::config::CoordinatorConfig;
+use crate::leader::LeaderHandle;
 use crate::leader::certificates::{AuthorityFiles, member_name};
 use crate::raft::network::is_up;
 use crate::startup::ApiContext;
 use crate::{clock, error};
 
 #[derive(Debug)]
-pub(crate) struct Service {
+pub(crate) struct EnrollApi {
     context: ApiContext,
     authority_files: AuthorityFiles,
     secret_key_file: Option<PathBuf>,
 }
 
 #[tonic::async_trait]
-impl EnrollmentService for Service {
+impl EnrollmentService for EnrollApi {
     async fn create_join_token(
         &self,
         request: Request<pb::CreateJoinTokenRequest>,
     ) -> Result<Response<pb::CreateJoinTokenResponse>, Status> {
         let handle = |leader, request| self.create_token(leader, request);
-        at_leader(&self.context, Access::Write, request, handle, |channel, request| async move {
-            EnrollmentServiceClient::new(channel).create_join_token(request).await
-        })
+        at_leader(
+            &self.context,
+            CallEffect::Write,
+            request,
+            handle,
+            |channel, request| async move {
+                EnrollmentServiceClient::new(channel).create_join_token(request).await
+            },
+        )
         .await
     }
 
@@ -58,9 +66,15 @@ impl EnrollmentService for Service {
         credentials(&self.context.leader()?)?;
         let caller = Caller::of(&request);
         let handle = |leader, request| self.sign(leader, caller, request);
-        at_leader(&self.context, Access::Write, request, handle, |channel, request| async move {
-            EnrollmentServiceClient::new(channel).enroll(request).await
-        })
+        at_leader(
+            &self.context,
+            CallEffect::Write,
+            request,
+            handle,
+            |channel, request| async move {
+                EnrollmentServiceClient::new(channel).enroll(request).await
+            },
+        )
         .await
     }
 
@@ -81,22 +95,23 @@ impl EnrollmentService for Service {
         };
         let leader = self.context.leader()?;
         let member = member_name(presented.identity.role, name);
-        let expiry = Expiry { certificate: request.expires_at_s, ca: request.ca_expires_at_s };
+        let expiry =
+            CertificateExpiry { certificate: request.expires_at_s, ca: request.ca_expires_at_s };
         let certificate =
             leader.renew_certificate(&self.authority_files, member, presented, expiry).await?;
         Ok(Response::new(pb::RenewCertificateResponse { certificate }))
     }
 }
 
-impl Service {
-    pub(crate) fn new(context: ApiContext, config: &Config) -> Self {
+impl EnrollApi {
+    pub(crate) fn new(context: ApiContext, config: &CoordinatorConfig) -> Self {
         let authority_files = AuthorityFiles::of(config);
         Self { context, authority_files, secret_key_file: config.secret_key_file.clone() }
     }
 
     async fn create_token(
         &self,
-        leader: Leader,
+        leader: LeaderHandle,
         request: pb::CreateJoinTokenRequest,
     ) -> Result<pb::CreateJoinTokenResponse, Status> {
         let role = member_role(&request.role)?;
@@ -111,7 +126,7 @@ impl Service {
 
     async fn sign(
         &self,
-        leader: Leader,
+        leader: LeaderHandle,
         caller: Caller,
         request: pb::EnrollRequest,
     ) -> Result<pb::EnrollResponse, Status> {
@@ -145,8 +160,8 @@ impl Service {
             .sign(&request.signing_request, &identity, &[request.host])
             .map_err(|fault| error::invalid(&fault.object, &fault.message, &fault.remedy))?;
         let (ca_key, secret_key) = match role {
-            Role::Coordinator => (Some(authority.key_pem()), self.secret_key()?),
-            Role::Node => (None, None),
+            CertificateRole::Coordinator => (Some(authority.key_pem()), self.secret_key()?),
+            CertificateRole::Node => (None, None),
         };
         let ca_certificates = credentials(&leader)?.ca_pem();
 
@@ -155,7 +170,12 @@ impl Service {
         Ok(pb::EnrollResponse { certificate, ca_certificates, ca_key, secret_key })
     }
 
-    fn authority(&self, leader: &Leader, role: Role, name: &str) -> Result<Authority, Status> {
+    fn authority(
+        &self,
+        leader: &LeaderHandle,
+        role: CertificateRole,
+        name: &str,
+    ) -> Result<CertificateAuthority, Status> {
         let object = format!("coordinator {}", leader.handle().identity().name);
         let issue = Remedy::run(
             "issue the certificate offline",
@@ -178,9 +198,13 @@ impl Service {
 
 /// Returns whether a member with this role and name is running. A node that has not yet reconnected
 /// to a new leader counts as running.
-async fn is_running(leader: &Leader, role: Role, name: &NodeName) -> Result<bool, Status> {
+async fn is_running(
+    leader: &LeaderHandle,
+    role: CertificateRole,
+    name: &NodeName,
+) -> Result<bool, Status> {
     let raft = leader.handle();
-    if role == Role::Node {
+    if role == CertificateRole::Node {
         let liveness = with_term(leader, |term| term.observed.liveness(name, clock::mono_ms()))?;
         return Ok(raft.state().node(name).is_some() && liveness != NodeLiveness::Gone);
     }
@@ -196,7 +220,7 @@ async fn is_running(leader: &Leader, role: Role, name: &NodeName) -> Result<bool
 
 /// Returns this coordinator's TLS credentials. Refuses enrollment while plaintext is accepted,
 /// because anyone could then create a join token.
-fn credentials(leader: &Leader) -> Result<&Credentials, Status> {
+fn credentials(leader: &LeaderHandle) -> Result<&MemberCredentials, Status> {
     let raft = leader.handle();
     if let Some(credentials) = raft.dialer().credentials()
         && is_enforced(raft)
@@ -210,9 +234,9 @@ fn credentials(leader: &Leader) -> Result<&Credentials, Status> {
     ))
 }
 
-fn token_role(role: Role) -> TokenRole {
+fn token_role(role: CertificateRole) -> TokenRole {
     match role {
-        Role::Coordinator => TokenRole::Coordinator,
-        Role::Node => TokenRole::Node,
+        CertificateRole::Coordinator => TokenRole::Coordinator,
+        CertificateRole::Node => TokenRole::Node,
     }
 }

@@ -1,7 +1,7 @@
 //! `TokenService` and `TokenLookupService`, and the redemption of join tokens.
 
 use tidewire_coordinator_core::CommandKind;
-use tidewire_coordinator_core::state::token::{Role, Token, TokenCommand};
+use tidewire_coordinator_core::state::token::{StoredToken, TokenCommand, TokenRole};
 use tidewire_proto::convert::parsed;
 use tidewire_proto::token::v1 as pb;
 use tidewire_proto::token::v1::token_lookup_service_client::TokenLookupServiceClient;
@@ -14,7 +14,7 @@ use tonic::Status;
 use crate::api::context::{propose, request_id};
 use crate::api::relay::leader_service;
 use crate::auth::{Caller, generate_token, hash_token, is_enforced};
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 use crate::startup::ApiContext;
 use crate::{clock, error};
 
@@ -23,10 +23,10 @@ const TTL_DAYS_MAX: u64 = 3_650;
 
 /// The implementation of both services.
 #[derive(Debug)]
-pub(crate) struct Service(pub(crate) ApiContext);
+pub(crate) struct TokenApi(pub(crate) ApiContext);
 
 leader_service! {
-    TokenService via TokenServiceClient;
+    TokenService for TokenApi via TokenServiceClient;
     unary {
         Write create_token(pb::CreateTokenRequest) -> pb::CreateTokenResponse = create;
         Read list_tokens(pb::ListTokensRequest) -> pb::ListTokensResponse = list;
@@ -35,17 +35,17 @@ leader_service! {
 }
 
 leader_service! {
-    TokenLookupService via TokenLookupServiceClient;
+    TokenLookupService for TokenApi via TokenLookupServiceClient;
     unary {
         Read lookup_token(pb::LookupTokenRequest) -> pb::LookupTokenResponse = lookup;
     }
 }
 
 async fn create(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::CreateTokenRequest,
 ) -> Result<pb::CreateTokenResponse, Status> {
-    let role: Role = parsed("role", &request.role)?;
+    let role: TokenRole = parsed("role", &request.role)?;
     if role.is_join() {
         let remedy = Remedy::from("use viewer, operator or admin").or(Remedy::run(
             "create a join token",
@@ -67,11 +67,11 @@ async fn create(
 /// Stores a new token and returns its secret. Without `ttl` it does not expire. A join token may
 /// omit `name`.
 pub(crate) async fn issue(
-    leader: &Leader,
+    leader: &LeaderHandle,
     name: Option<TokenName>,
-    role: Role,
+    role: TokenRole,
     ttl: Option<Period>,
-) -> Result<(String, Token), Status> {
+) -> Result<(String, StoredToken), Status> {
     let allowed = Period(1)..=Period::from_mins(TTL_DAYS_MAX * 24 * 60);
     if ttl.is_some_and(|ttl| !allowed.contains(&ttl)) {
         let message = format!("must be more than 0 and at most {TTL_DAYS_MAX}d");
@@ -85,7 +85,7 @@ pub(crate) async fn issue(
     };
     let object = format!("token {name}");
     let now_ms = clock::wall_ms();
-    let token = Token {
+    let token = StoredToken {
         name,
         role,
         created_at_ms: now_ms,
@@ -101,9 +101,9 @@ pub(crate) async fn issue(
 
 /// Checks that the caller's join token may enroll `member` in `role`, and audits the enrollment.
 pub(crate) async fn redeem(
-    leader: &Leader,
+    leader: &LeaderHandle,
     caller: &Caller,
-    role: Role,
+    role: TokenRole,
     member: &NodeName,
 ) -> Result<(), Status> {
     let object = format!("{role} {member}");
@@ -121,14 +121,17 @@ pub(crate) async fn redeem(
     Ok(())
 }
 
-async fn list(leader: Leader, _: pb::ListTokensRequest) -> Result<pb::ListTokensResponse, Status> {
+async fn list(
+    leader: LeaderHandle,
+    _: pb::ListTokensRequest,
+) -> Result<pb::ListTokensResponse, Status> {
     let mut tokens: Vec<_> = leader.handle().state().tokens().iter().map(view).collect();
     tokens.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(pb::ListTokensResponse { tokens })
 }
 
 async fn revoke(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::RevokeTokenRequest,
 ) -> Result<pb::RevokeTokenResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -140,14 +143,14 @@ async fn revoke(
 }
 
 async fn lookup(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::LookupTokenRequest,
 ) -> Result<pb::LookupTokenResponse, Status> {
     let hash = parsed("hash", &request.hash)?;
     Ok(pb::LookupTokenResponse { exists: leader.handle().state().tokens().get(&hash).is_some() })
 }
 
-fn view(token: &Token) -> pb::Token {
+fn view(token: &StoredToken) -> pb::Token {
     pb::Token {
         name: token.name.to_string(),
         role: token.role.to_string(),

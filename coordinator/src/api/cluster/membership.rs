@@ -17,9 +17,9 @@ use crate::api::access::certificate;
 use crate::api::context::{propose, request_id};
 use crate::api::relay::leader_service;
 use crate::error;
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 use crate::leader::certificates::{is_member, member_name};
-use crate::raft::{Change, ChangeError, Member};
+use crate::raft::{ChangeError, MembershipPermit, RaftMember};
 use crate::startup::ApiContext;
 
 /// The length of the longest DNS name with a port.
@@ -27,10 +27,10 @@ const ADDRESS_BYTES_MAX: usize = 259;
 
 /// The `MembershipService` implementation.
 #[derive(Debug)]
-pub(crate) struct Service(pub(crate) ApiContext);
+pub(crate) struct MembershipApi(pub(crate) ApiContext);
 
 leader_service! {
-    MembershipService via MembershipServiceClient;
+    MembershipService for MembershipApi via MembershipServiceClient;
     unary {
         Write add_member(pb::AddMemberRequest) -> pb::AddMemberResponse = add;
         Write remove_member(pb::RemoveMemberRequest) -> pb::RemoveMemberResponse = remove;
@@ -42,7 +42,7 @@ leader_service! {
 }
 
 async fn add(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::AddMemberRequest,
 ) -> Result<pb::AddMemberResponse, Status> {
     let name: NodeName = parsed("name", &request.name)?;
@@ -51,12 +51,12 @@ async fn add(
         return Err(error::invalid("address", message, "use an address like c4.example:7400"));
     }
     let change = begin(&leader).await?;
-    let added = change.add(Member { name: request.name, address: request.address }).await;
+    let added = change.add(RaftMember { name: request.name, address: request.address }).await;
     Ok(pb::AddMemberResponse { added: finish(&change, name.as_str(), "add", added).await? })
 }
 
 async fn remove(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::RemoveMemberRequest,
 ) -> Result<pb::RemoveMemberResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -72,7 +72,7 @@ async fn remove(
 }
 
 async fn revoke(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::RevokeMemberRequest,
 ) -> Result<pb::RevokeMemberResponse, Status> {
     let id = request_id(request.request_id)?;
@@ -101,7 +101,7 @@ async fn revoke(
 }
 
 async fn transfer(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::TransferLeaderRequest,
 ) -> Result<pb::TransferLeaderResponse, Status> {
     let named = Some(request.name.as_str()).filter(|name| !name.is_empty());
@@ -114,13 +114,13 @@ async fn transfer(
     Ok(pb::TransferLeaderResponse { previous_leader, leader: elected })
 }
 
-async fn begin(leader: &Leader) -> Result<Change<'_>, Status> {
+async fn begin(leader: &LeaderHandle) -> Result<MembershipPermit<'_>, Status> {
     leader.handle().begin_change(leader.caller()).await.map_err(change_failed)
 }
 
 /// Audits a change if it failed.
 async fn finish<T>(
-    change: &Change<'_>,
+    change: &MembershipPermit<'_>,
     name: &str,
     action: &str,
     result: Result<T, ChangeError>,

@@ -4,7 +4,7 @@ use std::slice;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use tidewire_coordinator_core::{Command, CommandKind};
+use tidewire_coordinator_core::{CommandKind, RaftCommand};
 use tidewire_proto::cluster_id::request_for;
 use tidewire_proto::recovery::v1 as pb;
 use tidewire_proto::recovery::v1::recovery_service_client::RecoveryServiceClient;
@@ -16,8 +16,8 @@ use tonic::Status;
 
 use crate::api::context::{propose, read, request_id};
 use crate::api::relay::leader_service;
-use crate::leader::Leader;
-use crate::raft::Handle;
+use crate::leader::LeaderHandle;
+use crate::raft::RaftHandle;
 use crate::raft::handle::MemberStatus;
 use crate::startup::ApiContext;
 use crate::vault::{SealKey, unreadable_secrets};
@@ -31,10 +31,10 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Implements both services.
 #[derive(Debug)]
-pub(crate) struct Service(pub(crate) ApiContext);
+pub(crate) struct RecoveryApi(pub(crate) ApiContext);
 
 leader_service! {
-    RecoveryService via RecoveryServiceClient;
+    RecoveryService for RecoveryApi via RecoveryServiceClient;
     unary {
         Read backup(pb::BackupRequest) -> pb::BackupResponse = take_backup;
         Write reseal_secrets(pb::ResealSecretsRequest) -> pb::ResealSecretsResponse = reseal;
@@ -42,7 +42,7 @@ leader_service! {
 }
 
 #[tonic::async_trait]
-impl SealKeyService for Service {
+impl SealKeyService for RecoveryApi {
     async fn list_seal_keys(
         &self,
         _: tonic::Request<pb::ListSealKeysRequest>,
@@ -54,7 +54,7 @@ impl SealKeyService for Service {
 }
 
 async fn take_backup(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::BackupRequest,
 ) -> Result<pb::BackupResponse, Status> {
     let state = leader.handle().state();
@@ -88,10 +88,10 @@ async fn take_backup(
 }
 
 /// Stores the time of a backup for its metric. The backup is valid even if this fails.
-async fn record_backup(raft: &Handle, taken_at_ms: i64) {
+async fn record_backup(raft: &RaftHandle, taken_at_ms: i64) {
     let kind = CommandKind::RecordBackup { taken_at_ms };
     if raft.state().check_version(&kind).is_ok()
-        && let Err(error) = raft.propose(Command::internal(clock::wall_ms(), kind)).await
+        && let Err(error) = raft.propose(RaftCommand::internal(clock::wall_ms(), kind)).await
     {
         tracing::warn!(%error, "could not record the time of a backup");
     }
@@ -120,7 +120,7 @@ fn backup_key(own: Option<SealKey>, offered: &str) -> Result<SealKey, Status> {
 }
 
 async fn reseal(
-    leader: Leader,
+    leader: LeaderHandle,
     _: pb::ResealSecretsRequest,
 ) -> Result<pb::ResealSecretsResponse, Status> {
     let raft = leader.handle();
@@ -151,7 +151,7 @@ async fn reseal(
 }
 
 /// Checks that the key `id` comes first in a coordinator's key file, as it does in the leader's.
-async fn check_first_key(raft: &Handle, member: &MemberStatus, id: &str) -> Result<(), Status> {
+async fn check_first_key(raft: &RaftHandle, member: &MemberStatus, id: &str) -> Result<(), Status> {
     let object = format!("coordinator {}", member.name);
     let unknown = |reason: &str| {
         let message = format!("cannot confirm that it has key {id}: {reason}");

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use tidewire_coordinator_core::{ClusterState, CommandKind, DrainCause, Outcome, phase_of};
+use tidewire_coordinator_core::{ClusterState, CommandKind, CommandOutcome, DrainCause, phase_of};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
 use tidewire_shared::{NodeName, Remedy};
@@ -10,11 +10,11 @@ use tonic::Status;
 
 use crate::api::context::{propose, request_id, with_term};
 use crate::api::view;
-use crate::leader::{Leader, certificates};
+use crate::leader::{LeaderHandle, certificates};
 use crate::{clock, error};
 
 pub(crate) async fn status(
-    leader: Leader,
+    leader: LeaderHandle,
     _: pb::ClusterStatusRequest,
 ) -> Result<pb::ClusterStatusResponse, Status> {
     let state = leader.handle().state();
@@ -55,7 +55,7 @@ pub(crate) async fn status(
 }
 
 pub(crate) async fn finalize_upgrade(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::FinalizeUpgradeRequest,
 ) -> Result<pb::FinalizeUpgradeResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -65,12 +65,12 @@ pub(crate) async fn finalize_upgrade(
     let outcome = propose(&leader, request_id, kind, "cluster").await?;
     Ok(pb::FinalizeUpgradeResponse {
         cluster_version: leader.handle().state().cluster_version(),
-        raised: outcome == Outcome::Done,
+        raised: outcome == CommandOutcome::Done,
     })
 }
 
 pub(crate) async fn nodes(
-    leader: Leader,
+    leader: LeaderHandle,
     _: pb::ListNodesRequest,
 ) -> Result<pb::ListNodesResponse, Status> {
     let state = leader.handle().state();
@@ -78,7 +78,7 @@ pub(crate) async fn nodes(
 }
 
 pub(crate) async fn drain_node(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::NodeRequest,
 ) -> Result<pb::NodeResponse, Status> {
     change_node(leader, request, |node| CommandKind::DrainNode { node, cause: DrainCause::Asked })
@@ -86,14 +86,14 @@ pub(crate) async fn drain_node(
 }
 
 pub(crate) async fn resume_node(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::NodeRequest,
 ) -> Result<pb::NodeResponse, Status> {
     change_node(leader, request, |node| CommandKind::ResumeNode { node }).await
 }
 
 async fn change_node(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::NodeRequest,
     change: fn(NodeName) -> CommandKind,
 ) -> Result<pb::NodeResponse, Status> {
@@ -108,7 +108,7 @@ async fn change_node(
 }
 
 pub(crate) async fn remove_node(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::NodeRequest,
 ) -> Result<pb::RemoveNodeResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -124,6 +124,6 @@ pub(crate) async fn remove_node(
     Ok(pb::RemoveNodeResponse {})
 }
 
-fn view_nodes(leader: &Leader, state: &ClusterState) -> Result<Vec<pb::Node>, Status> {
+fn view_nodes(leader: &LeaderHandle, state: &ClusterState) -> Result<Vec<pb::Node>, Status> {
     with_term(leader, |term| view::nodes(state, &term.observed, clock::mono_ms()))
 }

@@ -15,10 +15,10 @@ use crate::startup::ApiContext;
 
 /// Serves `MemberService` locally, without relaying to the leader.
 #[derive(Debug)]
-pub(crate) struct Service(pub(crate) ApiContext);
+pub(crate) struct MemberApi(pub(crate) ApiContext);
 
 #[tonic::async_trait]
-impl MemberService for Service {
+impl MemberService for MemberApi {
     async fn identify(
         &self,
         _: Request<IdentifyRequest>,

@@ -5,7 +5,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use tidewire_coordinator_core::{
-    CloseCause, Command, CommandKind, Location, NodeRegistration, Outcome, RejectionCode,
+    CloseCause, CommandKind, CommandOutcome, NodeLocation, NodeRegistration, RaftCommand,
+    RejectionCode,
 };
 use tidewire_proto::convert::{ConvertError, parsed};
 use tidewire_proto::node::v1::from_node::Message;
@@ -22,7 +23,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::auth::Caller;
 use crate::formation::supported_version;
-use crate::leader::{Leader, OpenError, SessionKey, other_topics};
+use crate::leader::{LeaderHandle, OpenError, SessionKey, other_topics};
 use crate::raft::{ProposeError, ReadError};
 use crate::startup::ApiContext;
 use crate::{clock, error};
@@ -34,10 +35,10 @@ type ToClient<T> = Pin<Box<dyn futures::Stream<Item = Result<T, Status>> + Send>
 
 /// The `NodeService` implementation.
 #[derive(Debug)]
-pub(crate) struct Service(pub(crate) ApiContext);
+pub(crate) struct NodeApi(pub(crate) ApiContext);
 
 #[tonic::async_trait]
-impl NodeService for Service {
+impl NodeService for NodeApi {
     type SessionStream = ToClient<ToNode>;
     type WorkStream = ToClient<WorkOrder>;
 
@@ -58,7 +59,7 @@ impl NodeService for Service {
         };
         let is_direct =
             remote.is_some_and(|remote| is_same_socket(&register.local_address, remote));
-        let location = Location {
+        let location = NodeLocation {
             rack: Some(register.rack.clone()).filter(|rack| !rack.is_empty()),
             ip_addresses: register.ip_addresses.clone(),
         };
@@ -137,13 +138,13 @@ impl NodeService for Service {
 }
 
 /// Redirects the caller unless this coordinator is the leader. Only the leader serves sessions.
-fn require_leader(leader: Leader) -> Result<Leader, Status> {
+fn require_leader(leader: LeaderHandle) -> Result<LeaderHandle, Status> {
     if leader.is_leader() { Ok(leader) } else { Err(redirect(&leader)) }
 }
 
 /// Returns the status that redirects a caller to the leader. It names no leader if this coordinator
 /// leads but is not ready.
-fn redirect(local: &Leader) -> Status {
+fn redirect(local: &LeaderHandle) -> Status {
     let leader =
         local.handle().leader().filter(|leader| leader.name != local.handle().identity().name);
     error::not_leader(leader.as_ref().map(|leader| leader.address.as_str()))
@@ -169,7 +170,7 @@ fn registration(register: Register) -> Result<NodeRegistration, ConvertError> {
     })
 }
 
-fn open_failed(leader: &Leader, error: OpenError) -> Status {
+fn open_failed(leader: &LeaderHandle, error: OpenError) -> Status {
     match error {
         OpenError::NotLeader => redirect(leader),
         OpenError::Refused(rejection) if rejection.code == RejectionCode::AlreadyExists => {
@@ -189,7 +190,7 @@ fn open_failed(leader: &Leader, error: OpenError) -> Status {
 }
 
 async fn listen(
-    leader: &Leader,
+    leader: &LeaderHandle,
     key: &SessionKey,
     mut messages: Streaming<FromNode>,
 ) -> Result<(), Status> {
@@ -247,7 +248,7 @@ impl TryFrom<ConfirmOwnershipRequest> for OwnershipQuery {
 }
 
 impl OwnershipQuery {
-    async fn evaluate(&self, leader: &Leader) -> Result<ConfirmOwnershipResponse, Status> {
+    async fn evaluate(&self, leader: &LeaderHandle) -> Result<ConfirmOwnershipResponse, Status> {
         let read = leader.handle().read_linearizable().await;
         let state = read.map_err(|error| match error {
             ReadError::NotLeader(leader_address) => error::not_leader(leader_address.as_deref()),
@@ -279,10 +280,10 @@ impl OwnershipQuery {
 
     /// Raises the shard's epoch above one that the node found in the target but the Raft log never
     /// issued, as happens after restoring a backup.
-    async fn raise_epoch(&self, leader: &Leader, object: &str) -> Result<Epoch, Status> {
+    async fn raise_epoch(&self, leader: &LeaderHandle, object: &str) -> Result<Epoch, Status> {
         let kind = CommandKind::RaiseEpoch { shard: self.shard.clone(), above: self.seen_epoch };
-        match leader.handle().propose(Command::internal(clock::wall_ms(), kind)).await {
-            Ok(Outcome::Epoch(epoch)) => Ok(epoch),
+        match leader.handle().propose(RaftCommand::internal(clock::wall_ms(), kind)).await {
+            Ok(CommandOutcome::Epoch(epoch)) => Ok(epoch),
             Ok(_) => Err(Status::internal("RaiseEpoch did not return an epoch")),
             Err(ProposeError::Rejected(rejection)) => Err(error::rejected(&rejection)),
             Err(ProposeError::NotLeader(leader_address)) => {

@@ -5,15 +5,15 @@ use tidewire_proto::peer::v1::peer_service_server::PeerService;
 use tonic::{Request, Response, Status};
 
 use crate::api::cluster::membership::change_failed;
-use crate::raft::{ChangeError, Handle};
+use crate::raft::{ChangeError, RaftHandle};
 use crate::startup::ApiContext;
 
 /// The `PeerService` implementation. It must be served behind the cluster ID check.
 #[derive(Debug)]
-pub(crate) struct Service(pub(crate) ApiContext);
+pub(crate) struct PeerApi(pub(crate) ApiContext);
 
 #[tonic::async_trait]
-impl PeerService for Service {
+impl PeerService for PeerApi {
     async fn announce(
         &self,
         request: Request<pb::AnnounceRequest>,
@@ -47,9 +47,9 @@ impl PeerService for Service {
     }
 }
 
-impl Service {
+impl PeerApi {
     /// Returns this coordinator if it is the member that a request addresses.
-    fn recipient(&self, member_id: u64) -> Result<Handle, Status> {
+    fn recipient(&self, member_id: u64) -> Result<RaftHandle, Status> {
         let handle = self.0.leader()?.handle().clone();
         if member_id != handle.identity().id {
             return Err(Status::failed_precondition("the address belongs to another member"));

@@ -12,20 +12,20 @@ use crate::auth::Caller;
 use crate::error;
 use crate::formation::supported_version;
 use crate::raft::codec;
-use crate::raft::{Addressed, ChangeError, Handle, Member};
+use crate::raft::{AddressedMessage, ChangeError, RaftHandle, RaftMember};
 use crate::startup::{ApiContext, StartupState};
 
 /// The `RaftService` implementation.
 #[derive(Debug)]
-pub(crate) struct Service(pub(crate) ApiContext);
+pub(crate) struct RaftApi(pub(crate) ApiContext);
 
-impl Service {
+impl RaftApi {
     /// Decodes an envelope and checks that it is addressed to this member of this cluster.
     fn decode<T: DeserializeOwned>(
         &self,
         request: Request<Envelope>,
-    ) -> Result<(Handle, T), Status> {
-        let decoded = codec::decode::<Addressed<T>>(&request.into_inner().body);
+    ) -> Result<(RaftHandle, T), Status> {
+        let decoded = codec::decode::<AddressedMessage<T>>(&request.into_inner().body);
         if let (StartupState::Unjoined(contacted_by), Ok(addressed)) =
             (self.0.startup_state(), &decoded)
         {
@@ -54,7 +54,7 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 }
 
 #[tonic::async_trait]
-impl RaftService for Service {
+impl RaftService for RaftApi {
     async fn append_entries(
         &self,
         request: Request<Envelope>,
@@ -109,7 +109,7 @@ impl RaftService for Service {
         name.parse::<NodeName>()
             .map_err(|error| error::invalid("name", &error.to_string(), "choose a name like c2"))?;
 
-        let joined = handle.admit(Member { name, address }, supported).await;
+        let joined = handle.admit(RaftMember { name, address }, supported).await;
         let id = joined.map_err(|error| match error {
             ChangeError::NotLeader(Some(leader)) => error::not_leader(Some(&leader)),
             other => change_failed(other),

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use tidewire_coordinator_core::{ClusterState, CommandKind, Message, PushStatus, Registered};
+use tidewire_coordinator_core::{
+    AlertMessage, ClusterState, CommandKind, PushStatus, RegisteredResource,
+};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1 as wire;
 use tidewire_proto::convert::{ConvertError, parsed};
@@ -13,11 +15,11 @@ use crate::alert::{Notification, delivery_status, subject};
 use crate::api::context::{propose, request_id, with_term};
 use crate::api::validate;
 use crate::api::view::{apply_outcome, task_alerts};
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 use crate::{clock, error};
 
 pub(crate) async fn apply(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::ApplyChannelRequest,
 ) -> Result<pb::ApplyChannelResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -35,7 +37,7 @@ pub(crate) async fn apply(
 }
 
 pub(crate) async fn delete(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::ChannelRequest,
 ) -> Result<pb::DeleteChannelResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -46,7 +48,7 @@ pub(crate) async fn delete(
 }
 
 pub(crate) async fn get(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::GetChannelRequest,
 ) -> Result<pb::ChannelResponse, Status> {
     let name: ChannelName = parsed("name", &request.name)?;
@@ -56,7 +58,7 @@ pub(crate) async fn get(
 }
 
 pub(crate) async fn list(
-    leader: Leader,
+    leader: LeaderHandle,
     _: pb::ListAlertsRequest,
 ) -> Result<pb::ListAlertsResponse, Status> {
     let state = leader.handle().state();
@@ -72,7 +74,7 @@ pub(crate) async fn list(
 }
 
 pub(crate) async fn history(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::AlertHistoryRequest,
 ) -> Result<pb::AlertHistoryResponse, Status> {
     let task: Option<TaskName> = match request.task.as_str() {
@@ -91,7 +93,7 @@ pub(crate) async fn history(
 
 /// Sends a test notification immediately, bypassing the outbox and the Raft log.
 pub(crate) async fn test(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::TestChannelRequest,
 ) -> Result<pb::TestChannelResponse, Status> {
     use pb::test_channel_request::Subject;
@@ -139,7 +141,7 @@ fn channel_not_found(name: &ChannelName) -> Status {
     )
 }
 
-fn view(state: &ClusterState, registered: &Registered<Channel>) -> wire::RegisteredChannel {
+fn view(state: &ClusterState, registered: &RegisteredResource<Channel>) -> wire::RegisteredChannel {
     let channel = registered.document().as_ref();
     let tasks = state.tasks_using_channel(&channel.name);
     wire::RegisteredChannel {
@@ -152,7 +154,7 @@ fn view(state: &ClusterState, registered: &Registered<Channel>) -> wire::Registe
     }
 }
 
-fn view_message(message: &Message) -> wire::Message {
+fn view_message(message: &AlertMessage) -> wire::Message {
     let status = message.seen.as_ref();
     wire::Message {
         id: message.id,

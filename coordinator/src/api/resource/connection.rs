@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_coordinator_core::{ClusterState, CommandKind, Registered};
+use tidewire_coordinator_core::{ClusterState, CommandKind, RegisteredResource};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, parsed};
 use tidewire_proto::node::v1::ConnectionWork;
@@ -15,11 +15,11 @@ use crate::api::context::{propose, request_id, work_failed};
 use crate::api::validate;
 use crate::api::view::apply_outcome;
 use crate::error;
-use crate::leader::order::{Discover, DiscoverColumns, Order, TestConnection};
-use crate::leader::{Leader, WorkError};
+use crate::leader::order::{DiscoverColumns, DiscoveryOrder, TestConnection, TypedOrder};
+use crate::leader::{LeaderHandle, WorkError};
 
 pub(crate) async fn apply(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::ApplyConnectionRequest,
 ) -> Result<pb::ApplyConnectionResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -37,7 +37,7 @@ pub(crate) async fn apply(
 }
 
 pub(crate) async fn delete(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::ConnectionRequest,
 ) -> Result<pb::DeleteConnectionResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -48,7 +48,7 @@ pub(crate) async fn delete(
 }
 
 pub(crate) async fn get(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::GetConnectionRequest,
 ) -> Result<pb::ConnectionResponse, Status> {
     let name: ConnectionName = parsed("name", &request.name)?;
@@ -58,7 +58,7 @@ pub(crate) async fn get(
 }
 
 pub(crate) async fn list(
-    leader: Leader,
+    leader: LeaderHandle,
     _: pb::ListConnectionsRequest,
 ) -> Result<pb::ListConnectionsResponse, Status> {
     let state = leader.handle().state();
@@ -67,7 +67,7 @@ pub(crate) async fn list(
 }
 
 pub(crate) async fn test(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::TestConnectionRequest,
 ) -> Result<pb::TestConnectionResponse, Status> {
     use pb::test_connection_request::Subject;
@@ -88,16 +88,16 @@ pub(crate) async fn test(
 }
 
 pub(crate) async fn discover(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::DiscoverConnectionRequest,
 ) -> Result<pb::DiscoverConnectionResponse, Status> {
     let connection = with_database(&leader, &request.name, request.database)?;
-    let discovery = run_on_node(&leader, connection, Discover).await?;
+    let discovery = run_on_node(&leader, connection, DiscoveryOrder).await?;
     Ok(pb::DiscoverConnectionResponse { discovery: Some(discovery) })
 }
 
 pub(crate) async fn discover_columns(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::DiscoverColumnsRequest,
 ) -> Result<pb::DiscoverColumnsResponse, Status> {
     let mut table = request.table.ok_or_else(|| ConvertError::new("table", "is missing"))?;
@@ -117,7 +117,11 @@ pub(crate) async fn discover_columns(
 
 /// Returns a registered connection. A `database` that is not empty replaces the connection's
 /// database.
-fn with_database(leader: &Leader, name: &str, database: String) -> Result<Connection, Status> {
+fn with_database(
+    leader: &LeaderHandle,
+    name: &str,
+    database: String,
+) -> Result<Connection, Status> {
     let mut connection = find_connection(leader, name)?;
     match &mut connection.endpoint {
         _ if database.is_empty() => {}
@@ -131,15 +135,15 @@ fn with_database(leader: &Leader, name: &str, database: String) -> Result<Connec
     Ok(connection)
 }
 
-fn find_connection(leader: &Leader, name: &str) -> Result<Connection, Status> {
+fn find_connection(leader: &LeaderHandle, name: &str) -> Result<Connection, Status> {
     let name: ConnectionName = parsed("name", name)?;
     let state = leader.handle().state();
     let registered = state.connection(&name).ok_or_else(|| connection_not_found(&name))?;
     Ok(registered.document().as_ref().clone())
 }
 
-async fn run_on_node<O: Order>(
-    leader: &Leader,
+async fn run_on_node<O: TypedOrder>(
+    leader: &LeaderHandle,
     mut connection: Connection,
     order: impl FnOnce(ConnectionWork) -> O,
 ) -> Result<O::Response, Status> {
@@ -169,7 +173,7 @@ fn connection_not_found(name: &ConnectionName) -> Status {
     )
 }
 
-fn view(state: &ClusterState, registered: &Registered) -> pb::RegisteredConnection {
+fn view(state: &ClusterState, registered: &RegisteredResource) -> pb::RegisteredConnection {
     let connection = registered.document().as_ref().clone().redacted();
     let tasks = state.users_of(&connection.name);
     pb::RegisteredConnection {

@@ -9,28 +9,30 @@ use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use sha2::{Digest, Sha256};
-use tidewire_coordinator_core::{ClusterState, Command, CommandKind, Outcome, RequestId};
-use tidewire_document::edit::Document;
-use tidewire_document::{Parsed, Resource};
+use tidewire_coordinator_core::{
+    ClusterState, CommandKind, CommandOutcome, RaftCommand, RequestId,
+};
+use tidewire_document::edit::EditableDocument;
+use tidewire_document::{DocumentResource, ParsedDocument};
 use tidewire_proto::admin::v1 as pb;
 use tonic::Status;
 
 use crate::api::context::{find_task, propose, request_id};
 use crate::api::task::control;
 use crate::api::{validate, view};
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 use crate::{clock, error};
 
 /// One document and the command that applies it.
 struct Step {
-    document: Parsed,
+    document: ParsedDocument,
     object: String,
     request_id: RequestId,
     kind: CommandKind,
 }
 
 pub(crate) async fn apply(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::ApplyDocumentsRequest,
 ) -> Result<pb::ApplyDocumentsResponse, Status> {
     let batch_id = request_id(request.request_id)?;
@@ -51,7 +53,7 @@ pub(crate) async fn apply(
 }
 
 pub(crate) async fn check(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::CheckDocumentsRequest,
 ) -> Result<pb::CheckDocumentsResponse, Status> {
     let parsed = validate::documents(request.text).await?;
@@ -63,18 +65,19 @@ pub(crate) async fn check(
 }
 
 pub(crate) async fn of_task(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::GetTaskRequest,
 ) -> Result<pb::GetTaskDocumentResponse, Status> {
     let state = leader.handle().state();
     let (task, _) = find_task(&state, &request.name)?;
     let spec = task.spec().as_ref().clone().redacted();
-    let text = validate::in_background(move || Ok(Document::shortest(&spec).yaml())).await?;
+    let text =
+        validate::in_background(move || Ok(EditableDocument::shortest(&spec).yaml())).await?;
     Ok(pb::GetTaskDocumentResponse { text })
 }
 
 pub(crate) async fn import(
-    _: Leader,
+    _: LeaderHandle,
     request: pb::ImportConfigurationRequest,
 ) -> Result<pb::ImportConfigurationResponse, Status> {
     let import = validate::import(request).await?;
@@ -95,22 +98,25 @@ pub(crate) async fn import(
 fn plan(
     mut state: ClusterState,
     batch_id: &RequestId,
-    documents: Vec<Parsed>,
+    documents: Vec<ParsedDocument>,
     needs_trial: bool,
 ) -> Result<Vec<Step>, Status> {
-    let step = |document: Parsed| {
+    let step = |document: ParsedDocument| {
         let object = format!("{} {}", document.resource.noun(), document.resource.name());
         // A retry derives the same IDs, and so skips the documents that are already applied.
         let digest = Sha256::digest(format!("{batch_id} {object}"));
         let request_id = request_id(BASE64_STANDARD.encode(digest))?;
         let kind = match document.resource.clone() {
-            Resource::Connection(it) => CommandKind::ApplyConnection { connection: Arc::new(it) },
-            Resource::Channel(it) => CommandKind::ApplyChannel { channel: Arc::new(it) },
-            Resource::Task(spec) => control::apply_command(&state, spec)?,
+            DocumentResource::Connection(it) => {
+                CommandKind::ApplyConnection { connection: Arc::new(it) }
+            }
+            DocumentResource::Channel(it) => CommandKind::ApplyChannel { channel: Arc::new(it) },
+            DocumentResource::Task(spec) => control::apply_command(&state, spec)?,
         };
         if needs_trial {
             state.check_version(&kind).map_err(|rejection| error::rejected(&rejection))?;
-            let command = Command::requested(clock::wall_ms(), request_id.clone(), kind.clone());
+            let command =
+                RaftCommand::requested(clock::wall_ms(), request_id.clone(), kind.clone());
             let trial = tidewire_coordinator_core::apply(&mut state, &command);
             trial.map_err(|rejection| error::rejected(&rejection))?;
         }
@@ -122,17 +128,17 @@ fn plan(
 /// Returns the API view of an applied object, or `None` if the object no longer exists.
 fn view_applied(
     state: &ClusterState,
-    Parsed { resource, warnings, .. }: Parsed,
-    outcome: &Outcome,
+    ParsedDocument { resource, warnings, .. }: ParsedDocument,
+    outcome: &CommandOutcome,
 ) -> Option<pb::AppliedDocument> {
     let current = match &resource {
-        Resource::Connection(connection) => state.connection(&connection.name)?.revision(),
-        Resource::Channel(channel) => state.alerts().channel(&channel.name)?.revision(),
-        Resource::Task(spec) => state.task_named(spec.name())?.revision(),
+        DocumentResource::Connection(connection) => state.connection(&connection.name)?.revision(),
+        DocumentResource::Channel(channel) => state.alerts().channel(&channel.name)?.revision(),
+        DocumentResource::Task(spec) => state.task_named(spec.name())?.revision(),
     };
     let revision = match outcome {
-        Outcome::Created(_) => 1,
-        Outcome::Modified { revision, .. } => *revision,
+        CommandOutcome::Created(_) => 1,
+        CommandOutcome::Modified { revision, .. } => *revision,
         _ => current,
     };
     let outcome =

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_coordinator_core::{ClusterState, CommandKind, Registered, Sealed};
+use tidewire_coordinator_core::{ClusterState, CommandKind, RegisteredResource, Sealed};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
 use tidewire_shared::SecretName;
@@ -10,13 +10,13 @@ use tonic::Status;
 
 use crate::api::context::{propose, request_id};
 use crate::error;
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 
 /// Maximum size of a secret in bytes, large enough for certificates.
 const LENGTH_MAX: usize = 64 << 10;
 
 pub(crate) async fn set(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::SetSecretRequest,
 ) -> Result<pb::SetSecretResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -56,7 +56,7 @@ pub(crate) async fn set(
 }
 
 pub(crate) async fn delete(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::SecretRequest,
 ) -> Result<pb::DeleteSecretResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -67,7 +67,7 @@ pub(crate) async fn delete(
 }
 
 pub(crate) async fn list(
-    leader: Leader,
+    leader: LeaderHandle,
     _: pb::ListSecretsRequest,
 ) -> Result<pb::ListSecretsResponse, Status> {
     let state = leader.handle().state();
@@ -75,7 +75,11 @@ pub(crate) async fn list(
     Ok(pb::ListSecretsResponse { secrets })
 }
 
-fn view(state: &ClusterState, name: &SecretName, stored: &Registered<Sealed>) -> pb::StoredSecret {
+fn view(
+    state: &ClusterState,
+    name: &SecretName,
+    stored: &RegisteredResource<Sealed>,
+) -> pb::StoredSecret {
     let users = state.users_of_secret(name);
     pb::StoredSecret {
         name: name.to_string(),

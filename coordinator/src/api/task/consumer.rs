@@ -11,14 +11,14 @@ use super::snapshot::reported_tables;
 use super::table_lookup::find_published;
 use crate::api::context::{find_task, with_term, work_failed};
 use crate::error;
-use crate::leader::{Leader, other_topics};
+use crate::leader::{LeaderHandle, other_topics};
 
 /// Maximum number of tables in one request, which bounds the queries at the source and the size of
 /// the response.
 const TABLES_MAX: usize = 200;
 
 pub(crate) async fn definitions(
-    leader: Leader,
+    leader: LeaderHandle,
     request: GetConsumerDefinitionsRequest,
 ) -> Result<GetConsumerDefinitionsResponse, Status> {
     let state = leader.handle().state();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_coordinator_core::{ClusterState, CommandKind, Outcome, TaskAction};
+use tidewire_coordinator_core::{ClusterState, CommandKind, CommandOutcome, TaskAction};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
 use tidewire_shared::documents::spec::CreateTopics;
@@ -14,11 +14,11 @@ use super::loop_check::check_resume;
 use super::waive::RequestedWaivers;
 use crate::api::context::{propose, request_id, resolve, view_task, with_term};
 use crate::api::{validate, view};
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 use crate::{error, random_id};
 
 pub(crate) async fn apply(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::ApplyTaskRequest,
 ) -> Result<pb::ApplyTaskResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -31,10 +31,13 @@ pub(crate) async fn apply(
         std::mem::take(&mut waivers).store(&leader, &request_id, task, &object).await?;
     }
     let (id, created, revision) = match propose(&leader, request_id.clone(), kind, &object).await? {
-        Outcome::Created(id) => (id, true, None),
-        Outcome::Exists(id) => (id, false, None),
-        Outcome::Modified { task, revision } => (task, false, Some(revision)),
-        Outcome::Done | Outcome::Unchanged | Outcome::Epoch(_) | Outcome::Checkpointed { .. } => {
+        CommandOutcome::Created(id) => (id, true, None),
+        CommandOutcome::Exists(id) => (id, false, None),
+        CommandOutcome::Modified { task, revision } => (task, false, Some(revision)),
+        CommandOutcome::Done
+        | CommandOutcome::Unchanged
+        | CommandOutcome::Epoch(_)
+        | CommandOutcome::Checkpointed { .. } => {
             return Err(error::request_id_reused());
         }
     };
@@ -89,7 +92,7 @@ fn unused_task_id(state: &ClusterState) -> Result<TaskId, Status> {
 }
 
 pub(crate) async fn request_action(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::TaskRequest,
     action: TaskAction,
 ) -> Result<pb::TaskResponse, Status> {
@@ -109,7 +112,7 @@ pub(crate) async fn request_action(
 }
 
 pub(crate) async fn rename(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::RenameTaskRequest,
 ) -> Result<pb::TaskResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -124,7 +127,7 @@ pub(crate) async fn rename(
 
 /// Deletes a task and waits until it is gone. Returns the objects that cleanup could not remove.
 pub(crate) async fn delete(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::TaskRequest,
 ) -> Result<pb::DeleteTaskResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -152,7 +155,7 @@ pub(crate) async fn delete(
 }
 
 pub(crate) async fn get(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::GetTaskRequest,
 ) -> Result<pb::TaskResponse, Status> {
     let (id, object) = resolve(&leader, &request.name)?;
@@ -160,7 +163,7 @@ pub(crate) async fn get(
 }
 
 pub(crate) async fn list(
-    leader: Leader,
+    leader: LeaderHandle,
     _: pb::ListTasksRequest,
 ) -> Result<pb::ListTasksResponse, Status> {
     let state = leader.handle().state();

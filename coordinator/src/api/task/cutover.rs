@@ -17,8 +17,8 @@ use tonic::Status;
 use crate::api::context::{propose, request_id, resolve, with_term, work_failed};
 use crate::clock;
 use crate::error::{self, task_not_found};
-use crate::leader::{Leader, WorkError};
-use plan::{Situation, Step, add_differences, explain, prepare_findings};
+use crate::leader::{LeaderHandle, WorkError};
+use plan::{CutoverSituation, CutoverStep, add_differences, explain, prepare_findings};
 
 /// How long a step waits for the shards to restart without the stopped topics.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(crate) async fn step(
-    leader: Leader,
+    leader: LeaderHandle,
     request: CutOverTaskRequest,
 ) -> Result<CutOverTaskResponse, Status> {
     let (id, object) = resolve(&leader, &request.name)?;
@@ -63,7 +63,7 @@ pub(crate) async fn step(
     add_differences(&mut facts, differences.filter(|(topic, _)| is_copied(topic)));
     prepare_findings(&mut facts.findings, &request, task.name());
     let spec = state.resolve(task.spec()).map_err(|rejection| error::rejected(&rejection))?;
-    let situation = Situation {
+    let situation = CutoverSituation {
         request: &request,
         facts: &facts,
         holds,
@@ -72,7 +72,7 @@ pub(crate) async fn step(
         is_running: task.may_run(),
         target_brokers: &spec.target().brokers,
     };
-    let Step { stage, activity, obstacles, change } = situation.step();
+    let CutoverStep { stage, activity, obstacles, change } = situation.step();
     let warnings = situation.warnings();
     if let Some((topics, to)) = change {
         let notes = if to == Some(TopicHold::CutOver) {
@@ -103,7 +103,7 @@ pub(crate) async fn step(
 
 /// Waits up to `RESTART_TIMEOUT` until all of the task's running shards have restarted with the
 /// current set of paused and cut-over topics.
-async fn wait_for_restart(leader: &Leader, id: &TaskId) -> Result<(), Status> {
+async fn wait_for_restart(leader: &LeaderHandle, id: &TaskId) -> Result<(), Status> {
     let deadline = Instant::now() + RESTART_TIMEOUT;
     while let Some(task) = leader.handle().state().task(id)
         && !with_term(leader, |term| term.observed.follows_topic_holds(task))?
@@ -115,7 +115,7 @@ async fn wait_for_restart(leader: &Leader, id: &TaskId) -> Result<(), Status> {
 }
 
 async fn inspect(
-    leader: &Leader,
+    leader: &LeaderHandle,
     task: &Task,
     request: &CutOverTaskRequest,
     translate: Vec<String>,

@@ -13,14 +13,15 @@ use tonic::Status;
 
 use crate::api::context::{find_task, propose, request_id};
 use crate::api::relay::leader_service;
-use crate::leader::{DrillError, Leader};
+use crate::leader::{DrillError, LeaderHandle};
 use crate::startup::ApiContext;
 use crate::{clock, error};
 
 #[derive(Debug)]
-pub(crate) struct Service(pub(crate) ApiContext);
+pub(crate) struct DrillApi(pub(crate) ApiContext);
 
-leader_service! { DrillService via DrillServiceClient;
+leader_service! {
+    DrillService for DrillApi via DrillServiceClient;
     unary {
         Write run_drill(pb::RunDrillRequest) -> pb::Drill = run;
         Read get_drill(pb::GetDrillRequest) -> pb::Drill = get;
@@ -28,7 +29,7 @@ leader_service! { DrillService via DrillServiceClient;
     }
 }
 
-async fn run(leader: Leader, request: pb::RunDrillRequest) -> Result<pb::Drill, Status> {
+async fn run(leader: LeaderHandle, request: pb::RunDrillRequest) -> Result<pb::Drill, Status> {
     let request_id = request_id(request.request_id)?;
     let fault: DrillFault = tidewire_proto::convert::parsed("fault", &request.fault)?;
     let state = leader.handle().state();
@@ -69,7 +70,7 @@ fn started_by(
 
 /// Plans the drill for the named task or, without a name, tries the running tasks in order.
 async fn first_possible_plan(
-    leader: &Leader,
+    leader: &LeaderHandle,
     state: &ClusterState,
     fault: DrillFault,
     name: &str,
@@ -104,7 +105,7 @@ async fn first_possible_plan(
     })
 }
 
-async fn get(leader: Leader, request: pb::GetDrillRequest) -> Result<pb::Drill, Status> {
+async fn get(leader: LeaderHandle, request: pb::GetDrillRequest) -> Result<pb::Drill, Status> {
     let state = leader.handle().state();
     let id = request.id;
     let drill = state.drills().rfind(|drill| id.is_empty() || drill.id.to_string() == id);
@@ -113,7 +114,10 @@ async fn get(leader: Leader, request: pb::GetDrillRequest) -> Result<pb::Drill, 
     drill.map(view).ok_or_else(|| error::not_found(object.trim_end(), remedy))
 }
 
-async fn list(leader: Leader, _: pb::ListDrillsRequest) -> Result<pb::ListDrillsResponse, Status> {
+async fn list(
+    leader: LeaderHandle,
+    _: pb::ListDrillsRequest,
+) -> Result<pb::ListDrillsResponse, Status> {
     Ok(pb::ListDrillsResponse { drills: leader.handle().state().drills().map(view).collect() })
 }
 

@@ -3,22 +3,26 @@
 use std::sync::Arc;
 
 use tidewire_coordinator_core::ClusterState;
-use tidewire_coordinator_core::leader::files::{DeclaredTask, Files};
+use tidewire_coordinator_core::leader::files::{DeclaredFiles, DeclaredTask};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, each, optional, required};
 use tonic::Status;
 
 use super::control::keep_earlier_replication_default;
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 
 pub(crate) async fn declare(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::DeclareFilesRequest,
 ) -> Result<pb::DeclareFilesResponse, Status> {
     let state = leader.handle().state();
     let tasks = request.tasks.into_iter().map(|task| declared(&state, task));
     let tasks = tasks.collect::<Result<_, _>>()?;
-    leader.declare(Files::new(tasks, each("problems", request.problems)?, request.read_at_ms));
+    leader.declare(DeclaredFiles::new(
+        tasks,
+        each("problems", request.problems)?,
+        request.read_at_ms,
+    ));
     Ok(pb::DeclareFilesResponse {})
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidewire_coordinator_core::{Command, CommandKind};
+use tidewire_coordinator_core::{CommandKind, RaftCommand};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1::ReadSourceEnd;
@@ -15,10 +15,10 @@ use crate::api::context::{resolve, with_term, work_failed};
 use crate::api::{validate, view};
 use crate::clock;
 use crate::error::{self, task_not_found};
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 
 pub(crate) async fn precheck(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::PrecheckTaskRequest,
 ) -> Result<pb::PrecheckTaskResponse, Status> {
     use pb::precheck_task_request::Subject;
@@ -55,7 +55,7 @@ pub(crate) async fn precheck(
             let stored_report = report.clone();
             let record = CommandKind::RecordPrecheck { task: id, revision, report: stored_report };
             for kind in cluster_update.into_iter().chain([record]) {
-                let command = Command::internal(clock::wall_ms(), kind);
+                let command = RaftCommand::internal(clock::wall_ms(), kind);
                 if let Err(error) = leader.handle().propose(command).await {
                     return Err(error::propose_failed(leader.handle(), &object, error).await);
                 }
@@ -67,7 +67,7 @@ pub(crate) async fn precheck(
 }
 
 pub(crate) async fn source_end(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::GetTaskRequest,
 ) -> Result<SourceEnd, Status> {
     let (id, object) = resolve(&leader, &request.name)?;
@@ -75,7 +75,7 @@ pub(crate) async fn source_end(
 }
 
 pub(super) async fn read_source_end(
-    leader: &Leader,
+    leader: &LeaderHandle,
     id: &TaskId,
     object: &str,
 ) -> Result<SourceEnd, Status> {

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use crate::api::context::{find_task, propose, request_id, resolve, view_task, with_term};
 use crate::error;
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 
 /// Number of log lines buffered per client.
 const LOG_BUFFER_LINES: usize = 64;
@@ -21,7 +21,7 @@ const LOG_BUFFER_LINES: usize = 64;
 const PATH_CHARS_MAX: usize = 1_000;
 
 pub(crate) async fn history(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::GetTaskRequest,
 ) -> Result<pb::TaskHistoryResponse, Status> {
     let state = leader.handle().state();
@@ -58,7 +58,7 @@ fn revision(revision: &Revision) -> pb::Revision {
 }
 
 pub(crate) async fn indicators(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::GetTaskRequest,
 ) -> Result<pb::TaskIndicatorsResponse, Status> {
     let state = leader.handle().state();
@@ -76,7 +76,7 @@ pub(crate) async fn indicators(
 }
 
 pub(crate) async fn move_task(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::MoveTaskRequest,
 ) -> Result<pb::TaskResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -130,7 +130,7 @@ fn only_shard(task: &Task) -> Result<ShardId, Status> {
 }
 
 pub(crate) async fn forget_leftovers(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::TaskRequest,
 ) -> Result<pb::ForgetLeftoversResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -157,7 +157,7 @@ pub(crate) async fn forget_leftovers(
 /// Streams a task's buffered log lines. With `follow`, also streams new lines until the task is
 /// deleted or this coordinator loses leadership.
 pub(crate) async fn logs(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::TaskLogsRequest,
 ) -> Result<BoxStream<'static, Result<pb::TaskLogLine, Status>>, Status> {
     let (task, _) = resolve(&leader, &request.name)?;

@@ -19,7 +19,7 @@ use tonic::Status;
 
 use super::rewind::{StoppedTask, wait_until_stopped};
 use crate::api::context::{propose, request_id, resolve, view_task, work_failed};
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 use crate::{clock, error};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ enum Mode {
 }
 
 pub(crate) async fn recover(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::RecoverTaskRequest,
 ) -> Result<pb::RecoverTaskResponse, Status> {
     let request_id = request_id(request.request_id)?;
@@ -89,7 +89,7 @@ pub(super) fn postgres_task<'s>(
 
 /// Has a node move the position, and records that in the task's history.
 async fn reposition(
-    leader: &Leader,
+    leader: &LeaderHandle,
     task: &Task,
     object: &str,
     mode: Mode,
@@ -125,7 +125,7 @@ async fn reposition(
 }
 
 /// Recovers the tasks that have `onSlotLoss: repair`, until the coordinator stops.
-pub(crate) async fn recover_lost_slots(leader: Leader) {
+pub(crate) async fn recover_lost_slots(leader: LeaderHandle) {
     let due_tasks = || {
         let state = leader.handle().state();
         state.tasks().filter(|task| is_due(&leader, task)).map(|task| task.id().clone()).collect()
@@ -133,7 +133,7 @@ pub(crate) async fn recover_lost_slots(leader: Leader) {
     run_concurrently(due_tasks, |id| recover_with_retries(&leader, id)).await;
 }
 
-fn is_due(leader: &Leader, task: &Task) -> bool {
+fn is_due(leader: &LeaderHandle, task: &Task) -> bool {
     leader.is_leader() && task.awaits_recovery(clock::wall_ms())
 }
 
@@ -162,7 +162,7 @@ async fn run_concurrently<F: Future<Output = ()>>(
 }
 
 /// Tries to recover a task at growing intervals, until that succeeds or the task is no longer due.
-async fn recover_with_retries(leader: &Leader, id: TaskId) {
+async fn recover_with_retries(leader: &LeaderHandle, id: TaskId) {
     let mut interval = POLL_INTERVAL;
     let mut next_attempt = Instant::now();
     loop {
@@ -179,7 +179,7 @@ async fn recover_with_retries(leader: &Leader, id: TaskId) {
     }
 }
 
-async fn recover_by_itself(leader: &Leader, task: &Task) -> Result<(), Status> {
+async fn recover_by_itself(leader: &LeaderHandle, task: &Task) -> Result<(), Status> {
     let object = format!("task {}", task.name());
     reposition(leader, task, &object, Mode::Automatic).await?;
     tracing::warn!(task = %task.name(), "recovering from a lost slot");

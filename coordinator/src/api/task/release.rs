@@ -1,7 +1,7 @@
 //! `CountBacklog`, `ReleaseSlot` and `CatchUpAndReleaseSlot`.
 
 use futures::FutureExt;
-use tidewire_client::wait::Condition;
+use tidewire_client::wait::WaitCondition;
 use tidewire_coordinator_core::{ClusterState, CommandKind, RequestId, Task, TaskAction};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::node::v1::{CountBacklog, ReleaseSlot};
@@ -12,13 +12,13 @@ use tonic::Status;
 
 use super::recover::postgres_task;
 use super::rewind::{StoppedTask, wait_until_stopped};
-use super::wait::{Progress, Updates};
+use super::wait::{ProgressStream, UpdateStream};
 use crate::api::context::{propose, request_id, resolve, view_task, work_failed};
 use crate::error;
-use crate::leader::{Leader, in_use};
+use crate::leader::{LeaderHandle, in_use};
 
 pub(crate) async fn count_backlog(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::GetTaskRequest,
 ) -> Result<Backlog, Status> {
     let (id, object) = resolve(&leader, &request.name)?;
@@ -36,14 +36,14 @@ pub(crate) async fn count_backlog(
 }
 
 pub(crate) async fn release_slot(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::GetTaskRequest,
 ) -> Result<pb::TaskResponse, Status> {
     let (id, object) = resolve(&leader, &request.name)?;
     Ok(pb::TaskResponse { task: Some(drop_slot(&leader, &id, &object).await?) })
 }
 
-async fn drop_slot(leader: &Leader, id: &TaskId, object: &str) -> Result<pb::Task, Status> {
+async fn drop_slot(leader: &LeaderHandle, id: &TaskId, object: &str) -> Result<pb::Task, Status> {
     let state = wait_until_stopped(leader, id).await;
     let task = slot_owner(&state, id, object)?;
     let stopped = StoppedTask::new(leader, task, object, "release")?;
@@ -78,10 +78,10 @@ fn slot_owner<'s>(state: &'s ClusterState, id: &TaskId, object: &str) -> Result<
 }
 
 pub(crate) async fn catch_up_and_release(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::CatchUpAndReleaseSlotRequest,
-) -> Result<Updates, Status> {
-    let (progress, updates) = Progress::new(leader, &request.name)?;
+) -> Result<UpdateStream, Status> {
+    let (progress, updates) = ProgressStream::new(leader, &request.name)?;
     let request_id = request_id(request.request_id)?;
     tokio::spawn(
         async move { progress.finish(catch_up_and_drop(&progress, &request_id).await).await },
@@ -99,17 +99,17 @@ fn pause_id(request_id: &RequestId, task: &Task) -> Result<RequestId, Status> {
 }
 
 async fn catch_up_and_drop(
-    progress: &Progress,
+    progress: &ProgressStream,
     request_id: &RequestId,
 ) -> Result<pb::WaitTaskResponse, Status> {
-    let Progress { leader, task: id, object, .. } = progress;
+    let ProgressStream { leader, task: id, object, .. } = progress;
     let state = leader.handle().state();
     let task = slot_owner(&state, id, object)?;
     let source_end = match state.outcome_of(&pause_id(request_id, task)?) {
         Some(Err(rejection)) => return Err(error::rejected(rejection)),
         Some(Ok(_)) => None,
         None => {
-            let proof = progress.until(Condition::CaughtUp).await?;
+            let proof = progress.until(WaitCondition::CaughtUp).await?;
             let pause_id = pause_id(request_id, slot_owner(&leader.handle().state(), id, object)?)?;
             let pause = CommandKind::SetDesired { task: id.clone(), action: TaskAction::Pause };
             propose(leader, pause_id, pause, object).await?;
@@ -128,7 +128,7 @@ async fn catch_up_and_drop(
             let message = "was resumed or ended before its slot was released";
             return Err(error::refused(object, message, "release the slot with a new request"));
         }
-        paused = progress.until(Condition::Phase(Phase::Paused)) => drop(paused?),
+        paused = progress.until(WaitCondition::Phase(Phase::Paused)) => drop(paused?),
     }
 
     progress.report("a node is dropping the slot and the publication").await?;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_coordinator_core::{
-    Checkpoint, CheckpointReport, ClusterState, Command, CommandKind, Outcome, PositionHint, Task,
-    TaskAction,
+    Checkpoint, CheckpointReport, ClusterState, CommandKind, CommandOutcome, RaftCommand,
+    StoredPositionHint, Task, TaskAction,
 };
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{each, required};
@@ -27,11 +27,11 @@ use crate::api::context::{
 };
 use crate::clock;
 use crate::error::{self, task_not_found};
-use crate::leader::{Leader, WorkError, wire_generation, wire_hint};
+use crate::leader::{LeaderHandle, WorkError, wire_generation, wire_hint};
 use crate::raft::ProposeError;
 
 pub(crate) async fn rewind(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::RewindTaskRequest,
 ) -> Result<pb::RewindTaskResponse, Status> {
     let state = leader.handle().state();
@@ -55,7 +55,7 @@ pub(crate) async fn rewind(
 /// resumes it. The pause is needed because a shard has one position record for all of its topics,
 /// and only one writer of that record at a time.
 async fn rewind_between_pause_and_resume(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::RewindTaskRequest,
     id: TaskId,
     object: String,
@@ -80,7 +80,7 @@ async fn rewind_between_pause_and_resume(
 }
 
 async fn rewind_stopped(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::RewindTaskRequest,
 ) -> Result<pb::RewindTaskResponse, Status> {
     let request_id = request_id(request.request_id.clone())?;
@@ -118,7 +118,7 @@ async fn rewind_stopped(
                 return Err(record_partial(&leader, kind, fault, task.name()).await);
             }
 
-            let command = Command::requested(clock::wall_ms(), request_id, kind);
+            let command = RaftCommand::requested(clock::wall_ms(), request_id, kind);
             let recorded = leader.handle().propose(command.requested_by(leader.caller())).await;
             recorded.map_err(|error| record_failed(error, task.name()))?;
         }
@@ -145,12 +145,12 @@ fn rewound_topics(
 /// Records the positions moved before an error. Omits the request ID so that a retry moves the
 /// remaining positions.
 async fn record_partial(
-    leader: &Leader,
+    leader: &LeaderHandle,
     kind: CommandKind,
     fault: Fault,
     task: &TaskName,
 ) -> Status {
-    let command = Command::internal(clock::wall_ms(), kind).requested_by(leader.caller());
+    let command = RaftCommand::internal(clock::wall_ms(), kind).requested_by(leader.caller());
     match leader.handle().propose(command).await {
         Ok(_) => rewind_failed(fault.into(), task),
         Err(error) => record_failed(error, task),
@@ -183,7 +183,7 @@ fn rewind_failed(error: WorkError, task: &TaskName) -> Status {
 
 /// Waits for all shards of a stopping task to stop, then returns the state. A task is reported as
 /// failed as soon as one shard fails, while others may still be running.
-pub(super) async fn wait_until_stopped(leader: &Leader, id: &TaskId) -> Arc<ClusterState> {
+pub(super) async fn wait_until_stopped(leader: &LeaderHandle, id: &TaskId) -> Arc<ClusterState> {
     let mut states = leader.handle().watch_state();
     let is_settled = |state: &Arc<ClusterState>| {
         state.task(id).is_none_or(|task| !should_stop(task) || !is_owned(task))
@@ -199,7 +199,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A task with no running shards.
 pub(super) struct StoppedTask<'a> {
-    leader: &'a Leader,
+    leader: &'a LeaderHandle,
     task: &'a Task,
     /// The spec as sent to nodes.
     pub(super) spec: wire::TaskSpec,
@@ -209,7 +209,7 @@ pub(super) struct StoppedTask<'a> {
 impl<'a> StoppedTask<'a> {
     /// Fails unless the task has a position and is stopped. `action` is the verb for the remedy.
     pub(super) fn new(
-        leader: &'a Leader,
+        leader: &'a LeaderHandle,
         task: &'a Task,
         object: &str,
         action: &str,
@@ -318,7 +318,8 @@ impl<'a> StoppedTask<'a> {
         let report = |rewound: &Rewound| {
             let id = self.shards.iter().find(|id| id.index == rewound.shard)?;
             let (_, shard) = self.task.shards().find(|(other, _)| other == id)?;
-            let hint = PositionHint { serial: rewound.serial, ..PositionHint::default() };
+            let hint =
+                StoredPositionHint { serial: rewound.serial, ..StoredPositionHint::default() };
             let checkpoint = Checkpoint {
                 lsn: Lsn(rewound.lsn),
                 hint,
@@ -330,9 +331,9 @@ impl<'a> StoppedTask<'a> {
         let reports: Vec<_> = positions.iter().filter_map(report).collect();
 
         let kind = CommandKind::Checkpoints { reports };
-        let command = Command::internal(clock::wall_ms(), kind);
+        let command = RaftCommand::internal(clock::wall_ms(), kind);
         match self.leader.handle().propose(command).await {
-            Ok(Outcome::Checkpointed { stale: 0, .. }) => Ok(()),
+            Ok(CommandOutcome::Checkpointed { stale: 0, .. }) => Ok(()),
             Ok(_) => {
                 let fault = Fault::new(
                     FaultKind::Fenced,

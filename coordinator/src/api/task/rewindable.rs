@@ -6,12 +6,16 @@ use tidewire_coordinator_core::{ClusterState, Task, settled_phase};
 use tidewire_shared::{Desired, Epoch, Phase, Remedy, ShardId, TopicHold};
 use tonic::Status;
 
-use crate::leader::Term;
+use crate::leader::LeaderTerm;
 use crate::{clock, error};
 
 /// Returns the topics that a running copy task can rewind, which are the paused and the blocked
 /// topics.
-pub(crate) fn idle_topics(state: &ClusterState, task: &Task, term: &Term) -> BTreeSet<String> {
+pub(crate) fn idle_topics(
+    state: &ClusterState,
+    task: &Task,
+    term: &LeaderTerm,
+) -> BTreeSet<String> {
     if !task.may_run() {
         return BTreeSet::new();
     }

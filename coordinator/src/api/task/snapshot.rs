@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use tidewire_coordinator_core::{
-    ClusterState, CommandKind, Observed, Outcome, TableWork, Task, phase_of,
+    ClusterState, CommandKind, CommandOutcome, ObservedCluster, TableWork, Task, phase_of,
 };
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::version::Feature;
@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::table_lookup::{find_dismissible, find_published};
 use crate::api::context::{find_task, propose, request_id, view_task, with_term};
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 use crate::{clock, error};
 
 /// A snapshot request or a repair request.
@@ -41,7 +41,7 @@ impl TableRequest {
 }
 
 pub(crate) async fn request(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::SnapshotTaskRequest,
 ) -> Result<pb::TaskResponse, Status> {
     let pb::SnapshotTaskRequest { request_id, name, tables, cancel } = request;
@@ -50,7 +50,7 @@ pub(crate) async fn request(
 }
 
 pub(crate) async fn repair(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::RepairTaskRequest,
 ) -> Result<pb::RepairTaskResponse, Status> {
     let pb::RepairTaskRequest { request_id, name, tables, dismiss: cancel } = request;
@@ -60,7 +60,10 @@ pub(crate) async fn repair(
 }
 
 /// Stores a request. Returns the task, and the OIDs of the tables that the request names.
-async fn record(leader: &Leader, request: TableRequest) -> Result<(pb::Task, Vec<u32>), Status> {
+async fn record(
+    leader: &LeaderHandle,
+    request: TableRequest,
+) -> Result<(pb::Task, Vec<u32>), Status> {
     let request_id = request_id(request.request_id.clone())?;
     let state = leader.handle().state();
     let (task, object) = find_task(&state, &request.name)?;
@@ -73,7 +76,7 @@ async fn record(leader: &Leader, request: TableRequest) -> Result<(pb::Task, Vec
 
     // A retry must not look the tables up again: the first attempt has restarted the shard.
     let tables = match state.outcome_of(&request_id) {
-        Some(Ok(Outcome::Done)) if state.last_snapshot_request(task.name()) > 0 => state
+        Some(Ok(CommandOutcome::Done)) if state.last_snapshot_request(task.name()) > 0 => state
             .repair_requests(task.name())
             .last()
             .map(|last| last.tables.clone())
@@ -115,7 +118,7 @@ fn copy_dismissal(
 
 /// Checks that the task accepts the request, and returns the named tables by OID.
 fn select(
-    leader: &Leader,
+    leader: &LeaderHandle,
     state: &ClusterState,
     task: &Task,
     request: &TableRequest,
@@ -156,7 +159,7 @@ fn select(
 
 /// Refuses the request if the task's owner does not support `feature`. The request would take the
 /// task off that node, and there may be no other node.
-fn check_owner(observed: &Observed, task: &Task, feature: Feature) -> Result<(), Status> {
+fn check_owner(observed: &ObservedCluster, task: &Task, feature: Feature) -> Result<(), Status> {
     let mut owners = task.shards().filter_map(|(_, shard)| Some(&shard.assignment()?.node));
     let too_old = owners
         .find(|node| observed.session(node).is_some() && !observed.supports(node, Some(feature)));
@@ -172,7 +175,7 @@ fn check_owner(observed: &Observed, task: &Task, feature: Feature) -> Result<(),
 
 /// Returns the tables that the task's owner reports.
 pub(super) fn reported_tables(
-    observed: &Observed,
+    observed: &ObservedCluster,
     task: &Task,
 ) -> Result<Vec<TableReport>, Status> {
     let now_ms = clock::mono_ms();

@@ -9,13 +9,13 @@ use tonic::Status;
 
 use crate::api::context::{find_task, work_failed};
 use crate::error;
-use crate::leader::{Leader, target_topic_rules};
+use crate::leader::{LeaderHandle, target_topic_rules};
 
 const RECORDS_MAX: u32 = 1_000;
 const DEFAULT_PERIOD: Period = Period::from_mins(10);
 
 pub(crate) async fn read(
-    leader: Leader,
+    leader: LeaderHandle,
     request: TailTaskRequest,
 ) -> Result<TailTaskResponse, Status> {
     if request.limit > RECORDS_MAX {
@@ -34,7 +34,7 @@ pub(crate) async fn read(
 }
 
 pub(crate) async fn compare(
-    leader: Leader,
+    leader: LeaderHandle,
     request: CompareTaskRequest,
 ) -> Result<CompareTaskResponse, Status> {
     let (object, Tail { spec, topics, .. }) = order_for(&leader, &request.name)?;
@@ -56,7 +56,7 @@ pub(crate) async fn compare(
 }
 
 /// Returns the task's name for errors, and an order with its spec and its topics.
-fn order_for(leader: &Leader, name: &str) -> Result<(String, Tail), Status> {
+fn order_for(leader: &LeaderHandle, name: &str) -> Result<(String, Tail), Status> {
     let state = leader.handle().state();
     let (task, object) = find_task(&state, name)?;
     let resolved = state.resolve(task.spec()).map_err(|rejection| error::rejected(&rejection))?;

@@ -11,10 +11,10 @@ use tonic::Status;
 use super::loop_check::check_resume;
 use crate::api::context::{find_task, propose, request_id, view_task};
 use crate::error;
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 
 pub(crate) async fn hold(
-    leader: Leader,
+    leader: LeaderHandle,
     request: pb::TopicsRequest,
     hold: Option<TopicHold>,
 ) -> Result<pb::TaskResponse, Status> {

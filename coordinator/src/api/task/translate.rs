@@ -6,12 +6,12 @@ use tonic::Status;
 
 use crate::api::context::{find_task, work_failed};
 use crate::error;
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 
 const OFFSETS_MAX: usize = 10_000;
 
 pub(crate) async fn run(
-    leader: Leader,
+    leader: LeaderHandle,
     request: TranslateOffsetsRequest,
 ) -> Result<TranslateOffsetsResponse, Status> {
     if !(1..=OFFSETS_MAX).contains(&request.offsets.len()) {

@@ -11,12 +11,12 @@ use tonic::Status;
 use super::table_lookup::find_published;
 use crate::api::context::{find_task, work_failed};
 use crate::error;
-use crate::leader::{Leader, Verification};
+use crate::leader::{LeaderHandle, RemoteVerification};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(
-    leader: Leader,
+    leader: LeaderHandle,
     mut request: VerifyTaskRequest,
 ) -> Result<BoxStream<'static, Result<VerifyTaskResponse, Status>>, Status> {
     let state = leader.handle().state();
@@ -45,9 +45,8 @@ pub(crate) async fn run(
                 "start the task first",
             ));
         }
-        (false, ..) => {
-            Verification::tables(&leader, task).map_err(|error| work_failed(&object, error))?
-        }
+        (false, ..) => RemoteVerification::tables(&leader, task)
+            .map_err(|error| work_failed(&object, error))?,
     };
 
     for name in &mut request.tables {
@@ -55,7 +54,7 @@ pub(crate) async fn run(
         name.clone_from(&table.name);
     }
 
-    let started = Verification::start(leader, task, &tables, request).await;
+    let started = RemoteVerification::start(leader, task, &tables, request).await;
     let verification = started.map_err(|error| work_failed(&object, error))?;
 
     // The node is polled again only after the client has taken the previous update.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures::stream::BoxStream;
-use tidewire_client::wait::{Condition, POLL_INTERVAL, Wait};
+use tidewire_client::wait::{POLL_INTERVAL, TaskWait, WaitCondition};
 use tidewire_proto::admin::v1::{WaitTaskRequest, WaitTaskResponse};
 use tidewire_shared::TaskId;
 use tokio::sync::mpsc;
@@ -13,36 +13,39 @@ use tonic::Status;
 use super::inspect::read_source_end;
 use crate::api::context::{read, resolve, view_task};
 use crate::error;
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 
 /// Interval between progress updates while their `pending` text stays the same.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) type Updates = BoxStream<'static, Result<WaitTaskResponse, Status>>;
+pub(crate) type UpdateStream = BoxStream<'static, Result<WaitTaskResponse, Status>>;
 
-pub(crate) async fn run(leader: Leader, request: WaitTaskRequest) -> Result<Updates, Status> {
+pub(crate) async fn run(
+    leader: LeaderHandle,
+    request: WaitTaskRequest,
+) -> Result<UpdateStream, Status> {
     let condition = match request.condition.as_str() {
-        "" => Condition::CaughtUp,
+        "" => WaitCondition::CaughtUp,
         text => text.parse().map_err(|problem: String| {
             error::invalid("condition", &problem, "use one of them, or none for caught-up")
         })?,
     };
-    let (progress, updates) = Progress::new(leader, &request.name)?;
+    let (progress, updates) = ProgressStream::new(leader, &request.name)?;
     tokio::spawn(async move { progress.finish(progress.until(condition).await).await });
     Ok(updates)
 }
 
 /// Streams progress updates about one task to a client. Waiting and reporting fail once the client
 /// has disconnected.
-pub(super) struct Progress {
-    pub(super) leader: Leader,
+pub(super) struct ProgressStream {
+    pub(super) leader: LeaderHandle,
     pub(super) task: TaskId,
     pub(super) object: String,
     sender: mpsc::Sender<Result<WaitTaskResponse, Status>>,
 }
 
-impl Progress {
-    pub(super) fn new(leader: Leader, name: &str) -> Result<(Self, Updates), Status> {
+impl ProgressStream {
+    pub(super) fn new(leader: LeaderHandle, name: &str) -> Result<(Self, UpdateStream), Status> {
         let (task, object) = resolve(&leader, name)?;
         // Buffer only one update, because each lists every table. A slow client delays the next
         // update.
@@ -52,8 +55,8 @@ impl Progress {
 
     /// Sends updates until the task meets `condition`, and returns the final one without sending
     /// it.
-    pub(super) async fn until(&self, condition: Condition) -> Result<WaitTaskResponse, Status> {
-        let mut wait = Wait::new(condition);
+    pub(super) async fn until(&self, condition: WaitCondition) -> Result<WaitTaskResponse, Status> {
+        let mut wait = TaskWait::new(condition);
         let mut next_update = Instant::now();
         let mut pending = String::new();
         while !self.sender.is_closed() {

@@ -1,6 +1,6 @@
 //! Precheck waivers: ignored warnings and overridden failures.
 
-use tidewire_coordinator_core::{Command, CommandKind, RequestId};
+use tidewire_coordinator_core::{CommandKind, RaftCommand, RequestId};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::documents::spelling;
 use tidewire_shared::status::precheck::{Waiver, WaiverKind, Waivers, item_rule, item_rules};
@@ -8,7 +8,7 @@ use tidewire_shared::{Remedy, TaskId};
 use tonic::Status;
 
 use crate::api::context::propose;
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 use crate::{clock, error};
 
 /// The validated waivers of a request. Every item exists, and every override is permitted.
@@ -61,7 +61,7 @@ impl RequestedWaivers {
     /// Fails if the cluster rejects the waivers or does not respond.
     pub(super) async fn store(
         self,
-        leader: &Leader,
+        leader: &LeaderHandle,
         request_id: &RequestId,
         task: &TaskId,
         object: &str,
@@ -81,7 +81,7 @@ impl RequestedWaivers {
     /// Same as [`Self::store`].
     pub(super) async fn store_for_precheck(
         self,
-        leader: &Leader,
+        leader: &LeaderHandle,
         task: &TaskId,
         object: &str,
     ) -> Result<(), Status> {
@@ -89,7 +89,7 @@ impl RequestedWaivers {
             return Ok(());
         }
         let kind = self.command(task.clone());
-        let command = Command::internal(clock::wall_ms(), kind).requested_by(leader.caller());
+        let command = RaftCommand::internal(clock::wall_ms(), kind).requested_by(leader.caller());
         match leader.handle().propose(command).await {
             Ok(_) => Ok(()),
             Err(error) => Err(error::propose_failed(leader.handle(), object, error).await),

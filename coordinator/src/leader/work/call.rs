@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_coordinator_core::{NodeLiveness, Rejection, is_missing_resource};
+use tidewire_coordinator_core::{CommandRejection, NodeLiveness, is_missing_resource};
 use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::work_order::Work;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{Fault, NodeName};
 use tokio::sync::oneshot;
 
-use super::order::Order;
+use super::order::TypedOrder;
 use crate::clock;
-use crate::leader::Leader;
-use crate::leader::term::{Purpose, Term};
+use crate::leader::LeaderHandle;
+use crate::leader::term::{LeaderTerm, WorkPurpose};
 
 /// An error executing a work order.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +28,7 @@ pub(crate) enum WorkError {
     Unsupported(Feature),
     /// The spec references a missing or incompatible connection or secret.
     #[error(transparent)]
-    Unresolved(Box<Rejection>),
+    Unresolved(Box<CommandRejection>),
     /// The work failed.
     #[error(transparent)]
     Failed(Box<Fault>),
@@ -47,20 +47,23 @@ impl From<Fault> for WorkError {
     }
 }
 
-impl Leader {
+impl LeaderHandle {
     /// Runs an order on a connected node and waits for the response. If that node is missing a
     /// local prerequisite, tries the next node.
     ///
     /// # Errors
     /// Fails if this coordinator is not the leader, no connected node supports the order, or the
     /// work fails.
-    pub(crate) async fn run_order<O: Order>(&self, order: O) -> Result<O::Response, WorkError> {
+    pub(crate) async fn run_order<O: TypedOrder>(
+        &self,
+        order: O,
+    ) -> Result<O::Response, WorkError> {
         let outcome = Box::pin(self.call_any(order.feature(), order.into_work())).await?;
         O::response(outcome).ok_or(WorkError::UnexpectedResponse)
     }
 
     /// Runs an order on one particular node and waits for the response.
-    pub(crate) async fn run_order_on<O: Order>(
+    pub(crate) async fn run_order_on<O: TypedOrder>(
         &self,
         node: &NodeName,
         order: O,
@@ -88,7 +91,7 @@ impl Leader {
                     };
                     return Err(local_error.map_or(no_node, WorkError::Failed));
                 };
-                if !term.send_order(&node, work.clone(), Purpose::Call(call)) {
+                if !term.send_order(&node, work.clone(), WorkPurpose::Call(call)) {
                     return Err(WorkError::NoNode);
                 }
                 tried.insert(node);
@@ -122,7 +125,7 @@ impl Leader {
             {
                 return Err(WorkError::Unsupported(feature));
             }
-            if !term.send_order(node, work, Purpose::Call(call)) {
+            if !term.send_order(node, work, WorkPurpose::Call(call)) {
                 return Err(WorkError::NoNode);
             }
         }
@@ -131,7 +134,7 @@ impl Leader {
     }
 }
 
-impl Term {
+impl LeaderTerm {
     /// Returns a live node that has a work stream, supports `feature` and is not in `tried`.
     /// Prefers nodes that are not isolated.
     fn worker(&self, tried: &BTreeSet<NodeName>, feature: Option<Feature>) -> Option<NodeName> {

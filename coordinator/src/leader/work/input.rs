@@ -8,10 +8,10 @@ use tidewire_proto::task::v1 as wire;
 use tidewire_shared::TaskSpec;
 
 use super::call::WorkError;
-use crate::leader::Leader;
+use crate::leader::LeaderHandle;
 use crate::leader::observation::wire_hint;
 
-impl Leader {
+impl LeaderHandle {
     /// Returns the spec as sent to nodes, with connections and secrets resolved.
     ///
     /// # Errors

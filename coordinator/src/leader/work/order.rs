@@ -17,7 +17,7 @@ use tidewire_shared::version::Feature;
 use tidewire_shared::{Connection, TaskSpec};
 
 /// A request to a node that has one type of response.
-pub(crate) trait Order {
+pub(crate) trait TypedOrder {
     /// What the node returns if the work succeeds.
     type Response;
 
@@ -36,15 +36,16 @@ pub(crate) trait Order {
 pub(crate) struct TestConnection(pub(crate) pb::ConnectionWork);
 
 /// Lists the tables or topics of a connection.
-pub(crate) struct Discover(pub(crate) pb::ConnectionWork);
+pub(crate) struct DiscoveryOrder(pub(crate) pb::ConnectionWork);
 
 /// Lists the columns of the table that the order names.
 pub(crate) struct DiscoverColumns(pub(crate) pb::ConnectionWork);
 
-/// Implements [`Order`] for entries of the form `order: work => outcome(response), needs feature;`.
+/// Implements [`TypedOrder`] for entries of the form `order: work => outcome(response), needs
+/// feature;`.
 macro_rules! orders {
     ($($order:ty: $work:expr => $outcome:ident($response:ty), needs $feature:expr;)+) => {$(
-        impl Order for $order {
+        impl TypedOrder for $order {
             type Response = $response;
 
             fn feature(&self) -> Option<Feature> {
@@ -98,7 +99,7 @@ orders! {
     };
     TestConnection: |it| Work::Test(it.0) => Tested(ConnectionTest),
         needs |it| of_connection(&it.0);
-    Discover: |it| Work::Discover(it.0) => Discovered(Discovery), needs |it| of_connection(&it.0);
+    DiscoveryOrder: |it| Work::Discover(it.0) => Discovered(Discovery), needs |it| of_connection(&it.0);
     DiscoverColumns: |it| Work::Discover(it.0) => Columns(pb::DiscoveredColumns),
         needs |it| of_connection(&it.0);
 }

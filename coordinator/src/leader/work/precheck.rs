@@ -14,7 +14,7 @@ use super::call::WorkError;
 use super::input::copy_shards;
 use crate::leader::neighbours::{neighbours, slot_owners};
 use crate::leader::observation::wire_hint;
-use crate::leader::{Leader, cluster_id_check};
+use crate::leader::{LeaderHandle, cluster_id_check};
 
 /// Builds the order that prechecks `spec` as the next revision of `task`. `for_node` is the same
 /// spec with its connections and secrets resolved. If `task` is `None`, the spec's name
@@ -56,7 +56,7 @@ pub(super) fn decode_report(
     Ok((required("precheck", Some(reported))?, clusters))
 }
 
-impl Leader {
+impl LeaderHandle {
     /// Runs a precheck on a connected node. Returns the report and the IDs of the task's Kafka
     /// clusters.
     ///

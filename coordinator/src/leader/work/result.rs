@@ -1,7 +1,7 @@
 //! Handles the results of work orders: passes them to a waiting caller, or records them.
 
 use tidewire_coordinator_core::leader::routes::RoundId;
-use tidewire_coordinator_core::{Command, CommandKind, Task, WorkKind};
+use tidewire_coordinator_core::{CommandKind, RaftCommand, Task, WorkKind};
 use tidewire_proto::convert::{ConvertError, parsed, required};
 use tidewire_proto::node::v1::WorkDone;
 use tidewire_proto::node::v1::work_done::Outcome;
@@ -9,10 +9,10 @@ use tidewire_shared::{Fault, FaultKind, NodeName, TaskId, TaskSpec};
 
 use super::precheck::decode_report;
 use crate::clock;
-use crate::leader::Leader;
-use crate::leader::term::Purpose;
+use crate::leader::LeaderHandle;
+use crate::leader::term::WorkPurpose;
 
-impl Leader {
+impl LeaderHandle {
     /// Handles a work order's result, or log lines, from a node.
     ///
     /// # Errors
@@ -34,15 +34,15 @@ impl Leader {
         let Some(order) = order else { return Ok(()) };
 
         let finished_step = match (&order.purpose, &outcome) {
-            (Purpose::Precheck(task, kind, _), Outcome::Precheck(_))
-            | (Purpose::Step(task, kind @ WorkKind::CleanUp), Outcome::CleanUp(_)) => {
+            (WorkPurpose::Precheck(task, kind, _), Outcome::Precheck(_))
+            | (WorkPurpose::Step(task, kind @ WorkKind::CleanUp), Outcome::CleanUp(_)) => {
                 Some((task.clone(), *kind))
             }
             _ => None,
         };
 
         for command in self.handle_result(order.purpose, outcome)? {
-            let command = Command::internal(clock::wall_ms(), command);
+            let command = RaftCommand::internal(clock::wall_ms(), command);
             // If the proposal fails, the next round reissues the work order.
             if let Err(error) = self.handle.propose(command).await {
                 tracing::warn!(%error, "could not record the result of a work order; the order will be reissued");
@@ -62,7 +62,7 @@ impl Leader {
     /// log.
     fn handle_result(
         &self,
-        purpose: Purpose,
+        purpose: WorkPurpose,
         outcome: Outcome,
     ) -> Result<Vec<CommandKind>, ConvertError> {
         let command = match (outcome, purpose) {
@@ -74,7 +74,7 @@ impl Leader {
                 self.wake();
                 None
             }
-            (Outcome::Precheck(reported), Purpose::Precheck(task, kind, revision)) => {
+            (Outcome::Precheck(reported), WorkPurpose::Precheck(task, kind, revision)) => {
                 let (report, clusters) = decode_report(reported)?;
                 let (report, update) = self.finalize_report(&task, report, clusters);
                 if update.is_some() && self.has_other_copy_tasks(&task) {
@@ -90,19 +90,19 @@ impl Leader {
                 };
                 return Ok(update.into_iter().chain([record]).collect());
             }
-            (response, Purpose::Call(call)) => {
+            (response, WorkPurpose::Call(call)) => {
                 // The caller may have stopped waiting.
                 drop(call.send(Ok(response)));
                 None
             }
-            (Outcome::RouteProbed(probed), Purpose::Probe(round, node)) => {
+            (Outcome::RouteProbed(probed), WorkPurpose::Probe(round, node)) => {
                 self.probe_done(round, node, probed.unreachable_brokers);
                 None
             }
-            (Outcome::CleanUp(clean_up), Purpose::Step(task, WorkKind::CleanUp)) => {
+            (Outcome::CleanUp(clean_up), WorkPurpose::Step(task, WorkKind::CleanUp)) => {
                 Some(CommandKind::RemoveTask { task, left: clean_up.left })
             }
-            (Outcome::CleanUp(clean_up), Purpose::Step(task, WorkKind::Sweep)) => self
+            (Outcome::CleanUp(clean_up), WorkPurpose::Step(task, WorkKind::Sweep)) => self
                 .finish_sweep(&task, clean_up.left)
                 .map(|left| CommandKind::RecordLeftovers { task, left }),
             _ => return Err(ConvertError::new("outcome", "does not match the work order")),

@@ -7,7 +7,7 @@ use tidewire_shared::{Fault, FaultKind, TaskId};
 
 use super::precheck::precheck_order;
 use crate::leader::neighbours::in_use;
-use crate::leader::term::Purpose;
+use crate::leader::term::WorkPurpose;
 use crate::vault::Vault;
 
 /// Returns the order for a step, `None` if the step is no longer needed, or an error if a
@@ -17,7 +17,7 @@ pub(in crate::leader) fn step_order(
     vault: &Vault,
     id: &TaskId,
     kind: WorkKind,
-) -> Option<Result<(Work, Purpose), Fault>> {
+) -> Option<Result<(Work, WorkPurpose), Fault>> {
     let resolve = |spec| {
         let spec = state.resolve(spec).map_err(|rejection| {
             Fault::new(FaultKind::Configuration, rejection.object, rejection.message)
@@ -34,7 +34,7 @@ pub(in crate::leader) fn step_order(
                 // The spec is the current one, so there is no change to check.
                 order.before = None;
             }
-            (Work::Precheck(order), Purpose::Precheck(id.clone(), kind, revision))
+            (Work::Precheck(order), WorkPurpose::Precheck(id.clone(), kind, revision))
         }))
     };
 
@@ -50,7 +50,7 @@ pub(in crate::leader) fn step_order(
                     .collect(),
                 in_use: in_use(state, id),
             };
-            (Work::CleanUp(order), Purpose::Step(id.clone(), kind))
+            (Work::CleanUp(order), WorkPurpose::Step(id.clone(), kind))
         }))
     };
 

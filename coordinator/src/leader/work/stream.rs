@@ -6,9 +6,9 @@ use tidewire_shared::{Fault, FaultKind, NodeName};
 use tokio::sync::mpsc;
 
 use crate::clock;
-use crate::leader::session::Inbox;
-use crate::leader::term::{Outbox, PendingOrder, Purpose, Term};
-use crate::leader::{Leader, SessionKey};
+use crate::leader::session::StreamInbox;
+use crate::leader::term::{LeaderTerm, NodeOutbox, PendingOrder, WorkPurpose};
+use crate::leader::{LeaderHandle, SessionKey};
 
 /// Capacity of a work stream's send queue.
 const OUTBOX_MAX: usize = 64;
@@ -16,7 +16,7 @@ const OUTBOX_MAX: usize = 64;
 /// started or deleted.
 const ORDERS_MAX: usize = 4_096;
 
-impl Leader {
+impl LeaderHandle {
     /// Opens a node's work stream.
     ///
     /// Returns `None` if this node process has no session with this coordinator.
@@ -24,7 +24,7 @@ impl Leader {
         &self,
         node: &NodeName,
         instance: u64,
-    ) -> Option<(SessionKey, Inbox<WorkOrder>)> {
+    ) -> Option<(SessionKey, StreamInbox<WorkOrder>)> {
         let mut term = self.lock();
         let term = term.as_mut()?;
         term.sessions.get(node).filter(|session| session.instance == instance)?;
@@ -32,7 +32,7 @@ impl Leader {
         term.fail_pending_orders(node);
         let serial = term.next_serial();
         let (sender, inbox) = mpsc::channel(OUTBOX_MAX);
-        term.workers.insert(node.clone(), Outbox { serial, instance, sender });
+        term.workers.insert(node.clone(), NodeOutbox { serial, instance, sender });
         self.wake();
         Some((SessionKey::new(node.clone(), instance, serial), inbox))
     }
@@ -50,17 +50,17 @@ impl Leader {
     }
 }
 
-impl Term {
+impl LeaderTerm {
     /// Queues an order for a node. Returns `false` if it could not be sent.
     pub(in crate::leader) fn send_order(
         &mut self,
         node: &NodeName,
         work: Work,
-        purpose: Purpose,
+        purpose: WorkPurpose,
     ) -> bool {
         self.orders.retain(|_, order| match &order.purpose {
-            Purpose::Call(response) => !response.is_closed(),
-            Purpose::Step(..) | Purpose::Precheck(..) | Purpose::Probe(..) => true,
+            WorkPurpose::Call(response) => !response.is_closed(),
+            WorkPurpose::Step(..) | WorkPurpose::Precheck(..) | WorkPurpose::Probe(..) => true,
         });
         if self.orders.len() >= ORDERS_MAX {
             return false;
@@ -85,21 +85,21 @@ impl Term {
             );
             match order.purpose {
                 // Dropping the sender notifies the waiting caller.
-                Purpose::Call(_) => {}
+                WorkPurpose::Call(_) => {}
                 step => self.fail_order(step, fault),
             }
         }
     }
 
     /// Reports the failure of an order to whatever issued it.
-    pub(super) fn fail_order(&mut self, purpose: Purpose, fault: Fault) {
+    pub(super) fn fail_order(&mut self, purpose: WorkPurpose, fault: Fault) {
         match purpose {
-            Purpose::Step(task, kind) | Purpose::Precheck(task, kind, _) => {
+            WorkPurpose::Step(task, kind) | WorkPurpose::Precheck(task, kind, _) => {
                 self.observed.work_failed(&task, kind, fault, clock::mono_ms());
             }
-            Purpose::Probe(round, node) => self.observed.probe_done(round, node, Err(fault)),
+            WorkPurpose::Probe(round, node) => self.observed.probe_done(round, node, Err(fault)),
             // The caller may have stopped waiting.
-            Purpose::Call(response) => drop(response.send(Err(fault))),
+            WorkPurpose::Call(response) => drop(response.send(Err(fault))),
         }
     }
 }

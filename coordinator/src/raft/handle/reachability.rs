@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use rand::seq::IteratorRandom;
-use tidewire_coordinator_core::{Rejection, RejectionCode};
+use tidewire_coordinator_core::{CommandRejection, RejectionCode};
 use tidewire_proto::raft::v1::IdentifyRequest;
 use tidewire_proto::raft::v1::member_service_client::MemberServiceClient;
 use tidewire_shared::version;
-use tidewire_tls::{TlsMode, dns_problem, handshake_fault};
+use tidewire_tls::{ClusterTlsMode, dns_problem, handshake_fault};
 use tonic::Code;
 
-use super::{GroupStatus, Handle, MemberRole, MemberStatus};
+use super::{GroupStatus, MemberRole, MemberStatus, RaftHandle};
 use crate::raft::network::is_up;
 
 /// A coordinator that does not answer a probe within this time counts as down.
@@ -23,7 +23,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 struct Capabilities {
     /// The newest cluster version that the coordinator supports.
     version: u32,
-    tls_mode: Option<TlsMode>,
+    tls_mode: Option<ClusterTlsMode>,
     release: String,
     /// Whether nodes have called the probed coordinator recently.
     is_reached_by_nodes: bool,
@@ -54,7 +54,7 @@ impl fmt::Display for Reachability {
     }
 }
 
-impl Handle {
+impl RaftHandle {
     /// Probes all voters concurrently.
     pub(crate) async fn reachability(&self) -> Reachability {
         let mut voters = self.status().members;
@@ -69,7 +69,7 @@ impl Handle {
         Reachability { voters: voters.len().max(1), down }
     }
 
-    /// Returns [`Handle::status`] after confirming each healthy member with a probe. Heartbeats
+    /// Returns [`RaftHandle::status`] after confirming each healthy member with a probe. Heartbeats
     /// alone report a member as healthy for one election timeout after it died.
     pub(crate) async fn probed_status(&self) -> GroupStatus {
         let mut status = self.status();
@@ -107,7 +107,7 @@ impl Handle {
     ///
     /// # Errors
     /// `Refused`, with their names, if any voters or learners are older or do not answer.
-    pub(crate) async fn upgrade_target(&self) -> Result<u32, Rejection> {
+    pub(crate) async fn upgrade_target(&self) -> Result<u32, CommandRejection> {
         if self.state().cluster_version() >= version::NEWEST {
             return Ok(version::NEWEST);
         }
@@ -127,7 +127,7 @@ impl Handle {
         }
         let message =
             format!("cannot raise the version to {}: {}", version::NEWEST, obstacles.join("; "));
-        Err(Rejection::new(RejectionCode::Refused, "cluster", message)
+        Err(CommandRejection::new(RejectionCode::Refused, "cluster", message)
             .with_remedy("start these coordinators with the new release, then retry"))
     }
 

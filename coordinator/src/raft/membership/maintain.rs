@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
-use tidewire_coordinator_core::{Command, CommandKind, Outcome};
+use tidewire_coordinator_core::{CommandKind, CommandOutcome, RaftCommand};
 use tidewire_shared::version;
 
-use super::{Change, ChangeError};
+use super::{ChangeError, MembershipPermit};
 use crate::clock;
-use crate::raft::handle::{Handle, ProposeError, is_leader};
-use crate::raft::outage::Outage;
+use crate::raft::handle::{ProposeError, RaftHandle, is_leader};
+use crate::raft::outage::PeerOutage;
 use crate::raft::types::MemberId;
 
 /// A learner this close to the end of the log is promoted.
@@ -19,13 +19,13 @@ const LAG_MAX: u64 = 64;
 /// How often the leader checks for pending changes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-impl Handle {
+impl RaftHandle {
     /// Maintains the membership whenever this coordinator is the leader. `address` is its
     /// advertised address. A cluster without an ID is bootstrapped at `initial_version`.
     pub(crate) async fn maintain_membership(self, address: String, initial_version: u32) {
         let mut period = tokio::time::interval(CHECK_INTERVAL);
         period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut outage = Outage::default();
+        let mut outage = PeerOutage::default();
         loop {
             period.tick().await;
             if !is_leader(&self.raft.metrics().borrow()) {
@@ -46,8 +46,8 @@ impl Handle {
         }
     }
 
-    async fn bootstrap(&self, version: u32) -> Result<Outcome, ProposeError> {
-        let propose = |kind| self.propose(Command::internal(clock::wall_ms(), kind));
+    async fn bootstrap(&self, version: u32) -> Result<CommandOutcome, ProposeError> {
+        let propose = |kind| self.propose(RaftCommand::internal(clock::wall_ms(), kind));
         if version > version::OLDEST {
             propose(CommandKind::RaiseClusterVersion { version }).await?;
         }
@@ -84,7 +84,7 @@ impl Handle {
     }
 }
 
-impl Change<'_> {
+impl MembershipPermit<'_> {
     /// Makes a learner a voter, in place of any older member with its name.
     async fn promote(&self, id: MemberId, name: &str) -> Result<(), ChangeError> {
         let voters: BTreeSet<MemberId> = self.handle.membership().voter_ids().collect();

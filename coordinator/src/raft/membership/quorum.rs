@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Change, ChangeError, refused};
+use super::{ChangeError, MembershipPermit, refused};
 use crate::raft::handle::MemberStatus;
 use crate::raft::types::MemberId;
 
 /// Pause before a failed check is repeated. A new leader has not yet heard from every member.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-impl Change<'_> {
+impl MembershipPermit<'_> {
     /// Checks that both the current voters and `next` have a reachable majority, as joint consensus
     /// requires. `name` is the coordinator that the change is about.
     pub(super) async fn check_quorum(

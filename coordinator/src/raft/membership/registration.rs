@@ -20,12 +20,12 @@ use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy};
 use tidewire_tls::Dialer;
 use tonic::{Code, Status};
 
-use super::{Change, ChangeError, refused};
+use super::{ChangeError, MembershipPermit, refused};
 use crate::clock;
-use crate::raft::Identity;
-use crate::raft::handle::{Handle, is_leader};
-use crate::raft::outage::Outage;
-use crate::raft::types::{Member, MemberId};
+use crate::raft::CoordinatorIdentity;
+use crate::raft::handle::{RaftHandle, is_leader};
+use crate::raft::outage::PeerOutage;
+use crate::raft::types::{MemberId, RaftMember};
 
 /// How often a coordinator checks whether it must announce itself.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
@@ -38,7 +38,7 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// copy of that member's data directory.
 pub(in crate::raft) async fn check_not_running(
     dialer: &Dialer,
-    me: &Identity,
+    me: &CoordinatorIdentity,
     registered: &str,
 ) -> Result<(), Fault> {
     if !answers_as(dialer, registered, &me.cluster, me.id).await {
@@ -59,17 +59,17 @@ async fn answers_as(dialer: &Dialer, address: &str, cluster: &ClusterId, id: Mem
     found.get_ref().cluster_id == cluster.as_str() && found.get_ref().member_id == id
 }
 
-impl Handle {
+impl RaftHandle {
     /// Keeps `address` registered with the leader. Returns the reason to stop once this coordinator
     /// was removed or revoked, or the address belongs to another coordinator. `seeds` are addresses
     /// to try besides the known members.
     pub(crate) async fn stay_registered(&self, address: &str, seeds: &[&String]) -> Fault {
-        let Identity { id, name, cluster } = &*self.identity;
+        let CoordinatorIdentity { id, name, cluster } = &*self.identity;
         let fault =
             |kind, message: String| Fault::new(kind, format!("coordinator {name}"), message);
         let mut period = tokio::time::interval(ANNOUNCE_INTERVAL);
         period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut outage = Outage::default();
+        let mut outage = PeerOutage::default();
 
         loop {
             period.tick().await;
@@ -174,15 +174,15 @@ impl Handle {
     }
 }
 
-impl Change<'_> {
+impl MembershipPermit<'_> {
     /// Records a member's address if it has changed and that member answers there.
     pub(super) async fn set_address(&self, id: MemberId, address: &str) -> Result<(), ChangeError> {
-        let Handle { dialer, identity, .. } = self.handle;
+        let RaftHandle { dialer, identity, .. } = self.handle;
         let membership = self.handle.membership();
         let Some(old) = membership.get_node(&id).filter(|member| member.address != address) else {
             return Ok(());
         };
-        let moved = Member { name: old.name.clone(), address: address.to_owned() };
+        let moved = RaftMember { name: old.name.clone(), address: address.to_owned() };
         self.check_address_is_free(&moved)?;
         let sole_voter = membership.voter_ids().eq([id]);
         if !sole_voter && !answers_as(dialer, address, &identity.cluster, id).await {

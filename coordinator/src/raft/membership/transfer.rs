@@ -19,9 +19,9 @@ use tidewire_proto::peer::v1::EndTermRequest;
 use tidewire_proto::peer::v1::peer_service_client::PeerServiceClient;
 use tidewire_shared::{Remedy, version};
 
-use super::{Change, ChangeError, refused};
-use crate::raft::handle::{Handle, MemberStatus};
-use crate::raft::types::{LogId, MemberId, Metrics, Vote};
+use super::{ChangeError, MembershipPermit, refused};
+use crate::raft::handle::{MemberStatus, RaftHandle};
+use crate::raft::types::{LogId, MemberId, RaftMetrics, Vote};
 
 /// How long proposals are held back for the successor to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -83,7 +83,7 @@ fn obstacle(member: &MemberStatus) -> Option<&'static str> {
     }
 }
 
-impl Change<'_> {
+impl MembershipPermit<'_> {
     /// Transfers the leadership to the named voter, or to any other. Returns the new leader's name.
     pub(crate) async fn transfer_leadership(
         &self,
@@ -128,13 +128,13 @@ impl Change<'_> {
         join_all(others.iter().map(|voter| handle.send_end_term(voter, term, false))).await;
         handle.send_end_term(successor, term, true).await;
         let elected =
-            |metrics: &Metrics| metrics.current_term > term && metrics.current_leader.is_some();
+            |metrics: &RaftMetrics| metrics.current_term > term && metrics.current_leader.is_some();
         handle.in_time(handle.raft.wait(None).metrics(elected, "election")).await?;
         handle.status().leader.ok_or(ChangeError::NotLeader(None))
     }
 }
 
-impl Handle {
+impl RaftHandle {
     /// Transfers the leadership before a shutdown, if the other voters have a quorum by themselves.
     pub(crate) async fn hand_over(&self) {
         let attempt = async {

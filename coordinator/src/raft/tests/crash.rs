@@ -9,13 +9,13 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, EntryPayload};
 use tempfile::TempDir;
-use tidewire_coordinator_core::{ClusterState, Command, CommandKind, apply};
+use tidewire_coordinator_core::{ClusterState, CommandKind, RaftCommand, apply};
 
 use super::{append, entry, indexes, start};
 use crate::raft::codec;
 use crate::raft::log_store::LogStore;
 use crate::raft::snapshot::{SnapshotStore, StoredSnapshot};
-use crate::raft::types::{Entry, LogId, Snapshot, SnapshotMeta, Vote};
+use crate::raft::types::{LogId, RaftEntry, RaftSnapshot, SnapshotMeta, Vote};
 
 const FOLLOWER: u64 = 2;
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 fn snapshot(index: u32) -> StoredSnapshot {
     let mut state = ClusterState::default();
     let cluster = "c1".parse().expect("cluster ID");
-    apply(&mut state, &Command::internal(index.into(), CommandKind::Bootstrap { cluster }))
+    apply(&mut state, &RaftCommand::internal(index.into(), CommandKind::Bootstrap { cluster }))
         .expect("applied");
     let last_log_id = Some(entry(index.into()).log_id);
     let meta = SnapshotMeta { last_log_id, ..SnapshotMeta::default() };
@@ -35,8 +35,8 @@ fn index_of(state: &ClusterState) -> u64 {
     state.audit().next().expect("the bootstrap").at_ms.cast_unsigned()
 }
 
-fn received(StoredSnapshot { meta, bytes }: StoredSnapshot) -> Snapshot {
-    Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) }
+fn received(StoredSnapshot { meta, bytes }: StoredSnapshot) -> RaftSnapshot {
+    RaftSnapshot { meta, snapshot: Box::new(Cursor::new(bytes)) }
 }
 
 fn leader_vote() -> Vote {
@@ -101,7 +101,7 @@ async fn crash_between_snapshot_and_purge_completes_the_purge() {
     for term in [1, 2] {
         let directory = follower_directory().await;
         let log_id = LogId::new(CommittedLeaderId::new(term, 1), 5);
-        let last = Entry { log_id, payload: EntryPayload::Blank };
+        let last = RaftEntry { log_id, payload: EntryPayload::Blank };
         open_log(&directory).blocking_append([last]).await.expect("append");
         open_snapshots(&directory).save(snapshot(20)).await.expect("write");
 
@@ -117,7 +117,7 @@ async fn crash_between_snapshot_and_purge_completes_the_purge() {
 async fn long_log_is_replaced_by_a_snapshot_that_survives_a_crash() {
     let directory = TempDir::new().expect("directory");
     let follower = start(directory.path(), FOLLOWER).await.expect("start");
-    let blank = |index| Entry { payload: EntryPayload::Blank, ..entry(index) };
+    let blank = |index| RaftEntry { payload: EntryPayload::Blank, ..entry(index) };
     let append = AppendEntriesRequest {
         vote: leader_vote(),
         prev_log_id: None,

@@ -16,14 +16,14 @@ use openraft::{CommittedLeaderId, EntryPayload, Membership};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidewire_coordinator_core::state::stored::StateV7;
-use tidewire_coordinator_core::{ClusterState, Command, CommandKind, apply, check};
+use tidewire_coordinator_core::{ClusterState, CommandKind, RaftCommand, apply, check};
 
 use super::variants::variants;
 use crate::raft::network::InstallResult;
 use crate::raft::types::{
-    Entry, LogId, MemberId, Proposal, SnapshotMeta, StoredMembership, TypeConfig, Vote,
+    LogId, MemberId, Proposal, RaftEntry, SnapshotMeta, StoredMembership, TypeConfig, Vote,
 };
-use crate::raft::{Addressed, Identity, Member, codec};
+use crate::raft::{AddressedMessage, CoordinatorIdentity, RaftMember, codec};
 
 /// The fixture directory of each release, oldest first.
 pub(super) const RELEASES: [&str; 7] =
@@ -43,7 +43,7 @@ pub(super) fn fixture(release: &str, name: &str, generate: impl FnOnce() -> Vec<
     std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-fn commands(release: &str) -> Vec<Command> {
+fn commands(release: &str) -> Vec<RaftCommand> {
     let yaml = std::fs::read(path(release, "commands.yaml")).expect("read");
     serde_saphyr::from_slice(&yaml).unwrap_or_else(|error| panic!("{error}"))
 }
@@ -80,7 +80,7 @@ fn assert_pinned<T: Serialize + DeserializeOwned + Debug>(release: &str, name: &
 #[test]
 fn released_commands_are_read_and_written_unchanged() {
     for release in RELEASES {
-        let entries = commands(release).into_iter().zip(1..).map(|(command, index)| Entry {
+        let entries = commands(release).into_iter().zip(1..).map(|(command, index)| RaftEntry {
             log_id: log_id(index),
             payload: EntryPayload::Normal(Proposal::Command(Box::new(command))),
         });
@@ -183,13 +183,14 @@ fn released_states_are_migrated_completely() {
     assert!(v6.secrets().eq(v7.secrets()));
 }
 
-fn addressed<T>(message: T) -> Addressed<T> {
-    Addressed { cluster: "c1".parse().expect("cluster ID"), to: 5, message }
+fn addressed<T>(message: T) -> AddressedMessage<T> {
+    AddressedMessage { cluster: "c1".parse().expect("cluster ID"), to: 5, message }
 }
 
 #[test]
 fn released_raft_records_and_messages_are_read_and_written_unchanged() {
-    let member = |id| (id, Member { name: format!("c{id}"), address: format!("host{id}:7400") });
+    let member =
+        |id| (id, RaftMember { name: format!("c{id}"), address: format!("host{id}:7400") });
     let voters = vec![BTreeSet::from([1, 2]), BTreeSet::from([1, 2, 5])];
     let membership = Membership::new(voters, BTreeMap::from([1, 2, 5, 6].map(member)));
     let vote = Vote::new_committed(3, 2);
@@ -199,7 +200,7 @@ fn released_raft_records_and_messages_are_read_and_written_unchanged() {
         snapshot_id: "T3-N2-9".to_owned(),
     };
     let cluster = "c1".parse().expect("cluster ID");
-    let identity = Identity { id: 5, name: "c5".to_owned(), cluster };
+    let identity = CoordinatorIdentity { id: 5, name: "c5".to_owned(), cluster };
     assert_pinned("0.1.0", "identity.bin", &[identity]);
 
     // These requests contain the other stored types: entries, votes, log IDs and snapshot metadata.
@@ -208,9 +209,9 @@ fn released_raft_records_and_messages_are_read_and_written_unchanged() {
         prev_log_id: Some(log_id(6)),
         leader_commit: Some(log_id(4)),
         entries: vec![
-            Entry { log_id: log_id(7), payload: EntryPayload::Blank },
-            Entry { log_id: log_id(8), payload: EntryPayload::Membership(membership) },
-            Entry { log_id: log_id(9), payload: EntryPayload::Normal(Proposal::TakeMemberId) },
+            RaftEntry { log_id: log_id(7), payload: EntryPayload::Blank },
+            RaftEntry { log_id: log_id(8), payload: EntryPayload::Membership(membership) },
+            RaftEntry { log_id: log_id(9), payload: EntryPayload::Normal(Proposal::TakeMemberId) },
         ],
     };
     let install =

@@ -16,28 +16,28 @@ use tidewire_testbed::servers::free_port;
 use tidewire_tls::Dialer;
 
 use super::{entry, identity, start, start_leader};
-use crate::raft::Member;
+use crate::raft::RaftMember;
 use crate::raft::log_store::LogStore;
-use crate::raft::start::Stores;
-use crate::raft::types::{Entry, Membership, Proposal, Vote};
+use crate::raft::start::RaftStores;
+use crate::raft::types::{Proposal, RaftEntry, RaftMembership, Vote};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_leader_completes_the_joint_configuration_of_a_dead_one() {
-    let member = |id| Member {
+    let member = |id| RaftMember {
         name: format!("c{id}"),
         address: format!("127.0.0.1:{}", free_port().expect("port")),
     };
     let members = BTreeMap::from([1, 2, 3].map(|id| (id, member(id))));
     let _dead = TcpListener::bind(&members[&1].address).expect("bind");
-    let joint = Membership::new(vec![[1, 2, 3].into(), [2, 3].into()], members.clone());
+    let joint = RaftMembership::new(vec![[1, 2, 3].into(), [2, 3].into()], members.clone());
     let survivors = [2, 3].map(|id| (id, TempDir::new().expect("directory")));
     for (id, directory) in &survivors {
-        let (Member { name, address }, path) = (&members[id], directory.path());
-        Stores::open(path).expect("open").become_member(identity(*id)).await.expect("identity");
+        let (RaftMember { name, address }, path) = (&members[id], directory.path());
+        RaftStores::open(path).expect("open").become_member(identity(*id)).await.expect("identity");
         let mut log = LogStore::open(&path.join("log.redb")).expect("open");
         log.save_vote(&Vote::new(1, 1)).await.expect("vote");
         let payload = EntryPayload::Membership(joint.clone());
-        log.blocking_append([entry(0), Entry { payload, ..entry(1) }]).await.expect("append");
+        log.blocking_append([entry(0), RaftEntry { payload, ..entry(1) }]).await.expect("append");
         drop(log);
         let config = json!({"name": name, "listen": address, "dataDir": path});
         let config = serde_json::from_value(config).expect("config");

@@ -10,7 +10,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
-use tidewire_coordinator_core::{Command, CommandKind, NodeRegistration};
+use tidewire_coordinator_core::{CommandKind, NodeRegistration, RaftCommand};
 use tidewire_proto::raft::v1::raft_service_server::{RaftService, RaftServiceServer};
 use tidewire_proto::raft::v1::{Envelope, JoinRequest, JoinResponse};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -22,9 +22,9 @@ use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
 use super::{entry, start, start_leader};
-use crate::raft::network::{Network, PeerContacts};
+use crate::raft::network::{PeerContacts, PeerNetwork};
 use crate::raft::types::Vote;
-use crate::raft::{Addressed, Handle, Member, codec};
+use crate::raft::{AddressedMessage, RaftHandle, RaftMember, codec};
 
 const MB: usize = 1_000_000;
 /// 2 MB/s.
@@ -32,12 +32,12 @@ const TIME_PER_BYTE: Duration = Duration::from_nanos(500);
 const TIMEOUT: Option<Duration> = Some(Duration::from_secs(120));
 
 /// Serves a member's Raft RPCs without the rest of a coordinator.
-struct Service(Handle);
+struct Service(RaftHandle);
 
 type Reply = Result<Response<Envelope>, Status>;
 
 fn message<T: DeserializeOwned>(request: &Request<Envelope>) -> T {
-    codec::decode::<Addressed<T>>(&request.get_ref().body).expect("decode").message
+    codec::decode::<AddressedMessage<T>>(&request.get_ref().body).expect("decode").message
 }
 
 fn reply(result: Result<impl Serialize, impl ToString>) -> Reply {
@@ -106,8 +106,8 @@ impl Link {
 
 /// A leader, and an empty member behind the slow link.
 struct Pair {
-    leader: Handle,
-    follower: Handle,
+    leader: RaftHandle,
+    follower: RaftHandle,
     address: SocketAddr,
     link: Arc<Link>,
     _directory: TempDir,
@@ -147,13 +147,13 @@ impl Pair {
             host: "x".repeat(bytes),
             pid: 1,
         };
-        let command = Command::internal(0, CommandKind::RegisterNode { node });
+        let command = RaftCommand::internal(0, CommandKind::RegisterNode { node });
         self.leader.propose(command).await.expect("commit");
     }
 
     /// Adds the follower, waits until it has the leader's state, and returns the bytes sent.
     async fn catch_up(&self) -> usize {
-        let member = Member { name: "c2".to_owned(), address: self.address.to_string() };
+        let member = RaftMember { name: "c2".to_owned(), address: self.address.to_string() };
         let added = self.leader.raft.add_learner(2, member, false).await.expect("add");
         let wait = self.follower.raft.wait(TIMEOUT);
         wait.applied_index_at_least(Some(added.log_id.index), "catch up").await.expect("catch up");
@@ -214,9 +214,9 @@ async fn heartbeats_continue_while_a_large_entry_is_in_transit() {
 async fn repeated_call_acknowledges_only_the_entries_that_were_sent() {
     let pair = Pair::start().await;
     let cluster = pair.leader.identity().cluster.clone();
-    let member = Member { name: "c2".to_owned(), address: pair.address.to_string() };
+    let member = RaftMember { name: "c2".to_owned(), address: pair.address.to_string() };
     let mut peer =
-        Network::new(cluster, PeerContacts::default(), tidewire_tls::Dialer::plaintext())
+        PeerNetwork::new(cluster, PeerContacts::default(), tidewire_tls::Dialer::plaintext())
             .new_client(2, &member)
             .await;
     let request = |count| AppendEntriesRequest {

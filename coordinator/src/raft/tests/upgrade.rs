@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft::EntryPayload;
 use openraft::storage::RaftLogStorageExt;
 use tempfile::TempDir;
-use tidewire_coordinator_core::{ClusterState, Command, CommandKind, apply};
+use tidewire_coordinator_core::{ClusterState, CommandKind, RaftCommand, apply};
 use tidewire_shared::version::{NEWEST, OLDEST};
 use tokio::net::TcpListener;
 use tonic::service::Routes;
@@ -15,12 +15,12 @@ use tonic::transport::server::TcpIncoming;
 use super::{entry, start_leader};
 use crate::raft::log_store::LogStore;
 use crate::raft::snapshot::{SnapshotStore, StoredSnapshot};
-use crate::raft::start::Stores;
-use crate::raft::types::{Entry, Proposal, SnapshotMeta};
-use crate::raft::{Member, codec};
+use crate::raft::start::RaftStores;
+use crate::raft::types::{Proposal, RaftEntry, SnapshotMeta};
+use crate::raft::{RaftMember, codec};
 
-fn raise(version: u32) -> Command {
-    Command::internal(0, CommandKind::RaiseClusterVersion { version })
+fn raise(version: u32) -> RaftCommand {
+    RaftCommand::internal(0, CommandKind::RaiseClusterVersion { version })
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,7 +30,7 @@ async fn gated_command_is_proposed_only_after_the_version_rises() {
     let json = r#"{"name": "bus", "endpoint": {"kafka": {"brokers": ["k:1"],
         "security": {"protocol": "ssl", "skipHostnameVerification": true}}}}"#;
     let connection = serde_json::from_str(json).expect("a connection");
-    let gated = Command::internal(0, CommandKind::ApplyConnection { connection });
+    let gated = RaftCommand::internal(0, CommandKind::ApplyConnection { connection });
     let refused = leader.propose(gated.clone()).await.expect_err("version 1").to_string();
     assert!(refused.contains("skipHostnameVerification requires cluster version 2"), "{refused}");
     leader.propose(raise(leader.upgrade_target().await.expect("ready"))).await.expect("raise");
@@ -43,7 +43,8 @@ async fn silent_learner_prevents_finalization_until_it_is_removed() {
     let leader = start_leader(directory.path()).await;
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let address = silent.local_addr().expect("address").to_string();
-    let id = leader.admit(Member { name: "c2".to_owned(), address }, OLDEST).await.expect("admit");
+    let id =
+        leader.admit(RaftMember { name: "c2".to_owned(), address }, OLDEST).await.expect("admit");
     leader.raft.wait(None).applied_index_at_least(Some(id + 1), "learner").await.expect("learner");
     let refused = leader.upgrade_target().await.expect_err("c2 does not answer");
     assert!(refused.message.contains("coordinator c2 is unknown"), "{refused}");
@@ -61,7 +62,7 @@ async fn voter_without_pre_votes_counts_as_agreeing_but_a_silent_one_does_not() 
     let handle = start_leader(directory.path()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let address = listener.local_addr().expect("address").to_string();
-    let voter = Member { name: "c2".to_owned(), address };
+    let voter = RaftMember { name: "c2".to_owned(), address };
     assert!(!handle.request_pre_vote(2, &voter).await);
 
     let mut server = Server::builder();
@@ -78,7 +79,7 @@ async fn directory_finalized_by_a_later_release_is_refused_but_not_called_damage
     {
         let payload = EntryPayload::Normal(Proposal::Command(Box::new(raise(NEWEST + 1))));
         let mut log = LogStore::open(&in_log.path().join("log.redb")).expect("open");
-        log.blocking_append([Entry { payload, ..entry(0) }]).await.expect("append");
+        log.blocking_append([RaftEntry { payload, ..entry(0) }]).await.expect("append");
 
         let mut state = ClusterState::default();
         apply(&mut state, &raise(NEWEST + 1)).expect("raise");
@@ -87,7 +88,7 @@ async fn directory_finalized_by_a_later_release_is_refused_but_not_called_damage
         store.save(StoredSnapshot { meta: SnapshotMeta::default(), bytes }).await.expect("save");
     }
     for directory in [in_log, in_snapshot] {
-        let fault = Stores::open(directory.path()).expect_err("a later format");
+        let fault = RaftStores::open(directory.path()).expect_err("a later format");
         assert!(fault.message.starts_with("written in format"), "{fault:?}");
         assert!(fault.remedy.text().contains("cannot be rolled back"), "{fault:?}");
     }

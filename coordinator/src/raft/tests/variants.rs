@@ -35,6 +35,13 @@ pub(super) fn variants<T: DeserializeOwned>() -> &'static [&'static str] {
     result.err().expect("no variant has an empty name").0
 }
 
+/// Types under the names that the fixtures have for them. A type's name is not stored.
+mod renamed {
+    pub(super) use tidewire_coordinator_core::CommandOutcome as Outcome;
+    pub(super) use tidewire_coordinator_core::state::drill::DrillVictim as Victim;
+    pub(super) use tidewire_coordinator_core::state::token::TokenRole as Role;
+}
+
 macro_rules! variants_by_name {
     ($($module:ident::{$($name:ident),+}),+) => {
         BTreeMap::from([$($((stringify!($name), variants::<$module::$name>())),+),+])
@@ -48,15 +55,16 @@ fn variants_of_stored_enums_are_only_appended() {
     use shared::status::drill as shared_drill;
     let current = variants_by_name! {
         control::{
-            PrecheckState, CommandKind, DrainCause, TaskAction, Outcome, RejectionCode, RevisionVerdict
+            PrecheckState, CommandKind, DrainCause, TaskAction, RejectionCode, RevisionVerdict
         },
         acknowledgement::{Acknowledgement, EntryChange, EntryKind, RestoreConflict},
         history::{TaskEvent},
         alert::{ResolveReason, MessageKind, PushStatus, TransitionKind},
-        drill::{DrillStage, Victim},
+        drill::{DrillStage},
         shared_drill::{DrillFault},
         revocation::{MemberName},
-        token::{Role, TokenCommand},
+        token::{TokenCommand},
+        renamed::{Outcome, Role, Victim},
         shared::{Desired, FaultKind, Health, Phase, SecretRef, TaskSpec, TopicHold, VerdictKind},
         precheck::{CheckResult, WaiverKind},
         channel::{MailSecurity, Shape, ChannelTransport},

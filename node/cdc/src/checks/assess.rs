@@ -18,7 +18,7 @@ use crate::values::identifier::{identifier, qualified};
 
 /// The kinds of [`TableProblem`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ProblemKind {
+pub enum TableProblemKind {
     /// The table is a system table, a view or the like.
     NotATable,
     /// The table's changes are not in the WAL.
@@ -51,7 +51,7 @@ pub enum ProblemKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableProblem {
     /// Its kind.
-    pub kind: ProblemKind,
+    pub kind: TableProblemKind,
     /// The table, or the partition that has the problem.
     pub table: TableName,
     /// The description of the problem, as a sentence fragment that follows the name in `table`.
@@ -64,7 +64,7 @@ pub struct TableProblem {
 
 impl TableProblem {
     fn new(
-        kind: ProblemKind,
+        kind: TableProblemKind,
         table: &TableFacts,
         message: impl Into<String>,
         remedy: impl Into<Remedy>,
@@ -88,12 +88,12 @@ impl TableProblem {
     /// describes the first such problem, and has the first few remedies of all `problems`, whatever
     /// their kind.
     #[must_use]
-    pub fn fault(problems: &[Self], kinds: &[ProblemKind]) -> Option<Fault> {
+    pub fn fault(problems: &[Self], kinds: &[TableProblemKind]) -> Option<Fault> {
         let first = problems.iter().find(|problem| kinds.contains(&problem.kind))?;
         let kind = match first.kind {
-            ProblemKind::SchemaUsage | ProblemKind::Ownership | ProblemKind::Select => {
-                FaultKind::SourceDenied
-            }
+            TableProblemKind::SchemaUsage
+            | TableProblemKind::Ownership
+            | TableProblemKind::Select => FaultKind::SourceDenied,
             _ => FaultKind::SourceState,
         };
 
@@ -141,7 +141,7 @@ impl<'a> Assessor<'a> {
         }
         if table.kind == RelationKind::Partitioned && !publishes_roots(self.version_num) {
             problems.push(TableProblem::new(
-                ProblemKind::UnpublishableRoot,
+                TableProblemKind::UnpublishableRoot,
                 table,
                 "is partitioned, and PostgreSQL 11 and 12 can publish only its partitions",
                 "exclude the table in objects, and list its partitions by name",
@@ -155,7 +155,12 @@ impl<'a> Assessor<'a> {
         {
             let message = format!("is not in publication {publication}");
             let remedy = self.publish_remedy(publication, table);
-            problems.push(TableProblem::new(ProblemKind::NotPublished, table, message, remedy));
+            problems.push(TableProblem::new(
+                TableProblemKind::NotPublished,
+                table,
+                message,
+                remedy,
+            ));
         }
         problems
     }
@@ -197,7 +202,7 @@ pub(crate) fn publication_entry(table: &TableFacts) -> String {
 #[must_use]
 pub fn unlogged(table: &TableName) -> TableProblem {
     TableProblem {
-        kind: ProblemKind::NotLogged,
+        kind: TableProblemKind::NotLogged,
         table: table.clone(),
         message: "is unlogged".into(),
         remedy: Remedy::run(
@@ -210,15 +215,15 @@ pub fn unlogged(table: &TableName) -> TableProblem {
     }
 }
 
-fn unsupported(table: &TableFacts) -> Option<(ProblemKind, &'static str)> {
+fn unsupported(table: &TableFacts) -> Option<(TableProblemKind, &'static str)> {
     if matches!(table.name.schema.as_str(), "pg_catalog" | "information_schema") {
-        return Some((ProblemKind::NotATable, "is a system table and cannot be published"));
+        return Some((TableProblemKind::NotATable, "is a system table and cannot be published"));
     }
     match table.kind {
         RelationKind::Table | RelationKind::Partitioned | RelationKind::Hypertable => {
-            (table.persistence == 't').then_some((ProblemKind::NotLogged, "is temporary"))
+            (table.persistence == 't').then_some((TableProblemKind::NotLogged, "is temporary"))
         }
-        RelationKind::Foreign => Some((ProblemKind::NotLogged, "is foreign")),
-        _ => Some((ProblemKind::NotATable, "is not a table")),
+        RelationKind::Foreign => Some((TableProblemKind::NotLogged, "is foreign")),
+        _ => Some((TableProblemKind::NotATable, "is not a table")),
     }
 }

@@ -1,9 +1,9 @@
 //! Decides what is read from the source besides the stream, in which order, and when it is
 //! complete.
 //!
-//! The machine is an `async` function over [`Steps`]. Each `await` is one step, whose result is all
-//! that the machine knows of the world, including the time. The node executes the steps, and the
-//! model test replaces them (docs/adr/0059-run-backfills-as-steps.md).
+//! The machine is an `async` function over [`BackfillSteps`]. Each `await` is one step, whose
+//! result is all that the machine knows of the world, including the time. The node executes the
+//! steps, and the model test replaces them (docs/adr/0059-run-backfills-as-steps.md).
 //!
 //! * `steps`: what the machine can ask for.
 //! * `schedule`: which tables are due for what.
@@ -27,13 +27,14 @@ use tidewire_shared::documents::spec::{Limits, PostgresTask, UnchangedValues};
 
 use self::repair::Repairs;
 pub use self::repair::{
-    ComparedTable, ComparisonRequest, Differences, KeyStore, Lookup, LookupKey, LookupResult, Mode,
-    Outcomes, Pass,
+    ComparedTable, ComparisonMode, ComparisonRequest, KeyLookup, LookupKey, LookupResult,
+    RepairKeyStore, RepairPass, TableDifferences, TableOutcomes,
 };
-use self::session::Session;
+use self::session::BackfillSession;
 use self::snapshot::Snapshots;
 pub use self::steps::{
-    Comparisons, Pipeline, ScanChunks, Source, StatusUpdate, Steps, Writer, dropped,
+    BackfillSteps, ComparisonSteps, OpenSourceTransaction, PipelineSteps, ScanChunks, SourceSteps,
+    StatusUpdate, dropped,
 };
 pub use self::withholding::withholding_events;
 use crate::stream::decode::Charset;
@@ -51,7 +52,7 @@ pub const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings of a backfill, which do not change while its pipeline runs.
 #[derive(Clone, Copy, Debug)]
-pub struct Settings<'a> {
+pub struct BackfillSettings<'a> {
     /// The task's document.
     pub task: &'a PostgresTask,
     /// The rule of each table.
@@ -71,8 +72,8 @@ pub struct Settings<'a> {
 /// Runs the snapshots, repairs and value lookups of one pipeline, and never returns. Snapshots go
 /// before repairs, unless a repair withholds changes. Rows that were delivered without a TOAST
 /// value are read in between. An error postpones only the table that had the error.
-pub async fn run<S: Steps>(settings: Settings<'_>, steps: S) {
-    let mut session = Session::new(settings, steps);
+pub async fn run<S: BackfillSteps>(settings: BackfillSettings<'_>, steps: S) {
+    let mut session = BackfillSession::new(settings, steps);
     let mut snapshots = Snapshots::default();
     let mut repairs = Repairs::resume(&mut session);
     loop {
@@ -90,7 +91,7 @@ pub async fn run<S: Steps>(settings: Settings<'_>, steps: S) {
     }
 }
 
-async fn wait_for_work<S: Steps>(session: &mut Session<'_, S>) {
+async fn wait_for_work<S: BackfillSteps>(session: &mut BackfillSession<'_, S>) {
     if !session.tables().pending.is_empty() {
         return session.steps.wait_for_tracker(POLL_INTERVAL).await;
     }

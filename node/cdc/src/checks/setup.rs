@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_shared::TableOid;
 use tidewire_shared::documents::spec::{Managed, ObjectRule, PostgresTask};
 
-use super::assess::{Assessor, ProblemKind, TableProblem};
+use super::assess::{Assessor, TableProblem, TableProblemKind};
 use super::precheck::{grant_replication, limit_temp_files};
 use crate::replication::publish::publishes_roots;
 use crate::tables::objects::ListedTable;
@@ -15,7 +15,7 @@ use crate::values::identifier::identifier;
 
 /// A database as the task's role sees it.
 #[derive(Clone, Debug, Default)]
-pub struct Inventory {
+pub struct DatabaseInventory {
     /// The name of the database.
     pub database: String,
     /// The name of the role.
@@ -43,7 +43,7 @@ pub struct Inventory {
 
 /// What a task is going to replicate, and what an administrator has to run for that.
 #[derive(Debug, Default)]
-pub struct Plan<'a> {
+pub struct SetupPlan<'a> {
     /// The tables that the task replicates once `required` has run.
     pub included: Vec<&'a TableFacts>,
     /// The first problem of each table that is not included.
@@ -52,21 +52,21 @@ pub struct Plan<'a> {
     pub unsolved: Vec<TableProblem>,
     /// The statements without which the task cannot start. If there are any, they also set a
     /// missing `temp_file_limit`.
-    pub required: Vec<Statement>,
+    pub required: Vec<SetupStatement>,
     /// The statements with which a table that is left out joins.
-    pub optional: Vec<Statement>,
+    pub optional: Vec<SetupStatement>,
 }
 
 /// One line of a script.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Statement {
+pub struct SetupStatement {
     /// The side effects that an administrator should consider before running `sql`, if any.
     pub cost: Option<String>,
     /// One SQL statement, or several that must run together.
     pub sql: String,
 }
 
-impl Statement {
+impl SetupStatement {
     fn plain(sql: String) -> Self {
         Self { cost: None, sql }
     }
@@ -77,10 +77,10 @@ impl Statement {
         let mut commands = Vec::new();
         for problem in problems {
             let is_allowed = match problem.kind {
-                ProblemKind::Ownership => !table.superuser_owned,
+                TableProblemKind::Ownership => !table.superuser_owned,
                 // Do not widen column-level grants: someone has chosen which columns the role may
                 // read.
-                ProblemKind::Select => table.readable_columns.is_empty(),
+                TableProblemKind::Select => table.readable_columns.is_empty(),
                 _ => true,
             };
             if !is_allowed {
@@ -101,7 +101,7 @@ impl Statement {
     }
 }
 
-impl Inventory {
+impl DatabaseInventory {
     /// Plans `task` for the selected `tables`. If the publication `is_given` and exists, the plan
     /// includes only the tables that are already published.
     #[must_use]
@@ -110,29 +110,29 @@ impl Inventory {
         task: &PostgresTask,
         tables: &[(&ObjectRule, &'a TableFacts)],
         is_given: bool,
-    ) -> Plan<'a> {
+    ) -> SetupPlan<'a> {
         let is_managed = task.source.publication == Managed::Managed;
         let publication = if is_managed { None } else { self.publication.as_ref() };
         let assessor = Assessor::new(task, &self.role, self.version_num, publication);
         let is_closed = is_given && publication.is_some();
 
-        let mut plan = Plan::default();
+        let mut plan = SetupPlan::default();
         let mut preparations: BTreeSet<_> =
-            self.account_grants(is_managed).into_iter().map(Statement::plain).collect();
+            self.account_grants(is_managed).into_iter().map(SetupStatement::plain).collect();
         let mut additions = Vec::new();
         for (rule, table) in tables {
             let problems = assessor.assess(rule, table);
             let is_published = is_closed
-                && problems.iter().all(|problem| problem.kind != ProblemKind::NotPublished);
+                && problems.iter().all(|problem| problem.kind != TableProblemKind::NotPublished);
             let leaves_out = |problem: &&TableProblem| match problem.kind {
-                ProblemKind::NotLogged => true,
-                ProblemKind::BreaksWrites => !is_published,
-                ProblemKind::NotPublished => is_closed,
+                TableProblemKind::NotLogged => true,
+                TableProblemKind::BreaksWrites => !is_published,
+                TableProblemKind::NotPublished => is_closed,
                 _ => false,
             };
             if let Some(obstacle) = problems.iter().find(leaves_out) {
                 plan.left_out.push(obstacle.clone());
-                match Statement::solving(table, &problems) {
+                match SetupStatement::solving(table, &problems) {
                     Some(statement) => plan.optional.push(statement),
                     None => plan.unsolved.push(obstacle.clone()),
                 }
@@ -141,16 +141,16 @@ impl Inventory {
 
             plan.included.push(table);
             for problem in &problems {
-                let statement = Statement::solving(table, std::slice::from_ref(problem));
+                let statement = SetupStatement::solving(table, std::slice::from_ref(problem));
                 match problem.kind {
-                    ProblemKind::NotPublished => additions.extend(statement),
+                    TableProblemKind::NotPublished => additions.extend(statement),
                     _ => preparations.extend(statement),
                 }
             }
         }
 
         plan.required.extend(preparations);
-        plan.required.extend(self.create_publication(task).map(Statement::plain));
+        plan.required.extend(self.create_publication(task).map(SetupStatement::plain));
         plan.required.extend(additions);
         if self.lacks_temp_file_limit && !plan.required.is_empty() {
             plan.required.push(self.temp_file_limit());
@@ -162,7 +162,7 @@ impl Inventory {
     /// Returns a statement that sets the role's `temp_file_limit`, and only prints a notice if that
     /// is denied. Only a superuser may set the limit, and the administrator of a managed service
     /// often is not a superuser.
-    fn temp_file_limit(&self) -> Statement {
+    fn temp_file_limit(&self) -> SetupStatement {
         let body = format!(
             "BEGIN {} EXCEPTION WHEN insufficient_privilege THEN \
              RAISE NOTICE 'temp_file_limit is not set'; END",
@@ -175,7 +175,7 @@ impl Inventory {
 
         let cost =
             "the limit, which allows a faster catch-up, applies to every session of the role";
-        Statement { cost: Some(cost.to_owned()), sql: format!("DO {quote} {body} {quote};") }
+        SetupStatement { cost: Some(cost.to_owned()), sql: format!("DO {quote} {body} {quote};") }
     }
 
     fn account_grants(&self, is_managed: bool) -> Vec<String> {

@@ -13,7 +13,7 @@ use tidewire_shared::{Fault, FaultKind, Remedy, TopicProblem};
 
 use super::verify::RowIdentity;
 use crate::stream::encode::TopicLimits;
-use crate::tables::relation::Purpose;
+use crate::tables::relation::RelationPurpose;
 use crate::tables::table_rules::{TableRule, TaskTables};
 use crate::values::facts::{TableFacts, UniqueKey, record_key};
 
@@ -75,7 +75,7 @@ fn can_compact(task: &PostgresTask, rule: &TableRule, key: &UniqueKey) -> bool {
     let has_unique_keys = identity == RowIdentity::Address
         && format.debezium.key_columns.is_empty()
         && !key.columns.iter().any(|column| rule.hides(column));
-    let has_whole_rows = rule.purpose == Purpose::Table
+    let has_whole_rows = rule.purpose == RelationPurpose::Table
         && format.kind != FormatKind::ShareplexJson
         && task.source.unchanged_values == UnchangedValues::Fetch;
     has_unique_keys && has_whole_rows && rule.operations.delete && !rule.operations.truncate

@@ -6,7 +6,7 @@
 //! differences.
 //!
 //! * `identity` decides which records concern the same row.
-//! * `collect` reduces rows and records to [`Entry`] values, which the caller stores in buckets.
+//! * `collect` reduces rows and records to [`KeyEntry`] values, which the caller stores in buckets.
 //! * `fold` replays the entries of one bucket at a time and counts the differences.
 //! * `continuity` finds the invalid records of a changelog.
 //! * `report` decides what the counts prove, and `evidence` what follows for the table's verdict.
@@ -26,13 +26,13 @@ pub mod ranges;
 mod report;
 mod sample;
 
-pub use collect::{Collector, EncodedRows, TopicRecord};
+pub use collect::{EncodedRows, EntryCollector, TopicRecord};
 pub use continuity::Continuity;
-pub use difference::{Correction, Difference};
-pub use entry::{BUCKETS, Entry};
-pub use evidence::Evidence;
-pub use fold::Fold;
+pub use difference::{Correction, DifferingKey};
+pub use entry::{BUCKETS, KeyEntry};
+pub use evidence::TableEvidence;
+pub use fold::BucketFold;
 pub use history::{ChangelogScope, TableHistory};
 pub use identity::RowIdentity;
-pub use report::{Caveat, Mismatch, Tally, Verdict, format_obstacle};
+pub use report::{Caveat, Mismatch, TableTally, TableVerdict, format_obstacle};
 pub use sample::{KeyFilter, KeyList};

@@ -30,7 +30,7 @@ pub fn is_supported(server: &ServerFacts) -> bool {
 
 /// The size and time limits for reading a backlog by SQL. Sizes are in bytes of WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct CatchUpLimits {
     /// The smallest backlog that is read by SQL.
     pub backlog: u64,
     /// Whether a backlog must also be as long as the overlap.
@@ -49,7 +49,7 @@ pub struct Limits {
     pub step_timeout: Duration,
 }
 
-impl Limits {
+impl CatchUpLimits {
     /// Makes tests switch in both directions with little data.
     pub const SMALL: Self = Self {
         backlog: 4 << 10,
@@ -62,7 +62,7 @@ impl Limits {
     };
 }
 
-impl Default for Limits {
+impl Default for CatchUpLimits {
     fn default() -> Self {
         Self {
             backlog: 64 << 20,
@@ -95,7 +95,7 @@ pub struct SourceState {
 /// The arguments of one call. It returns the transactions that commit from `from` on, and stops
 /// after the first WAL record that reaches either limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Range {
+pub struct WalRange {
     /// Where the slot must be positioned.
     pub from: Lsn,
     /// The limit on the position.
@@ -107,7 +107,7 @@ pub struct Range {
 /// What a call has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RangeOutcome {
-    /// The LSN at which the call stopped. It can be on either side of [`Range::upto`].
+    /// The LSN at which the call stopped. It can be on either side of [`WalRange::upto`].
     pub end: Lsn,
     /// The number of messages.
     pub messages: u64,
@@ -144,27 +144,27 @@ pub enum StreamReason {
 
 /// Plans the ranges of one backlog.
 #[derive(Clone, Debug)]
-pub struct Planner {
-    limits: Limits,
+pub struct CatchUpPlanner {
+    limits: CatchUpLimits,
     messages: u32,
     /// The end of the WAL when the last range was planned.
     target: Lsn,
     is_slow: bool,
 }
 
-impl Planner {
+impl CatchUpPlanner {
     /// Creates a planner for a task that is streaming.
     #[must_use]
-    pub fn new(limits: Limits) -> Self {
+    pub fn new(limits: CatchUpLimits) -> Self {
         Self { limits, messages: FIRST_MESSAGES, target: Lsn::ZERO, is_slow: false }
     }
 
-    /// Returns the first range. The overlap may be at most a quarter of `Limits::call`, so that it
-    /// has room to grow.
+    /// Returns the first range. The overlap may be at most a quarter of `CatchUpLimits::call`, so
+    /// that it has room to grow.
     ///
     /// # Errors
     /// The reason to keep streaming.
-    pub fn first(&self, from: Lsn, source: SourceState) -> Result<Range, StreamReason> {
+    pub fn first(&self, from: Lsn, source: SourceState) -> Result<WalRange, StreamReason> {
         let range = self.next(from, source)?;
         if from.0.saturating_sub(source.restart.0) > self.limits.call / 4 {
             return Err(StreamReason::LongOverlap);
@@ -177,7 +177,7 @@ impl Planner {
     ///
     /// # Errors
     /// The reason to stream.
-    pub fn next(&self, from: Lsn, source: SourceState) -> Result<Range, StreamReason> {
+    pub fn next(&self, from: Lsn, source: SourceState) -> Result<WalRange, StreamReason> {
         let overlap = from.0.saturating_sub(source.restart.0);
         let backlog = source.end.0.saturating_sub(from.0);
         let room = self.limits.call.saturating_sub(overlap);
@@ -203,7 +203,7 @@ impl Planner {
         }
         let usual = self.limits.range.max(overlap);
         let length = if backlog <= usual + usual / 2 { backlog } else { usual };
-        Ok(Range { from, upto: Lsn(from.0 + length.min(room)), messages: self.messages })
+        Ok(WalRange { from, upto: Lsn(from.0 + length.min(room)), messages: self.messages })
     }
 
     /// Records the outcome of the range that was planned for `source`.
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn backlog_is_read_to_its_end_in_ranges_as_long_as_their_overlap() {
-        let (mut planner, source) = (Planner::new(Limits::default()), source(0, 900));
+        let (mut planner, source) = (CatchUpPlanner::new(CatchUpLimits::default()), source(0, 900));
         let (mut position, mut ends) = (Lsn::ZERO, Vec::new());
         while let Ok(range) = planner.next(position, source) {
             position = range.upto;
@@ -258,7 +258,8 @@ mod tests {
 
     #[test]
     fn task_keeps_streaming_where_sql_does_not_pay_or_could_harm() {
-        let first = |from, source| Planner::new(Limits::default()).first(mib(from), source);
+        let first =
+            |from, source| CatchUpPlanner::new(CatchUpLimits::default()).first(mib(from), source);
         assert_eq!(first(0, source(0, 63)), Err(StreamReason::Near));
         assert_eq!(first(200, source(0, 399)), Err(StreamReason::Near));
         assert_eq!(first(257, source(0, 9_000)), Err(StreamReason::LongOverlap));
@@ -269,7 +270,7 @@ mod tests {
 
     #[test]
     fn large_messages_shorten_the_next_range_and_a_slow_pipeline_ends_the_backlog() {
-        let (mut planner, source) = (Planner::new(Limits::default()), source(0, 900));
+        let (mut planner, source) = (CatchUpPlanner::new(CatchUpLimits::default()), source(0, 900));
         planner.record(source, RangeOutcome { bytes: 1_000 << 20, ..outcome(mib(1)) });
         assert_eq!(planner.next(mib(1), source).map(|it| it.messages), Ok(512));
         let slow = RangeOutcome { delivery: Duration::from_secs(20), ..outcome(mib(2)) };
@@ -301,11 +302,11 @@ mod tests {
             is_continuing: bool,
         ) {
             let (from, source) = (mib(overlap), source(0, overlap + backlog));
-            let mut planner = Planner::new(Limits::default());
+            let mut planner = CatchUpPlanner::new(CatchUpLimits::default());
             if is_continuing {
                 planner.record(source, outcome(from));
             }
-            if let Ok(Range { upto, .. }) = planner.next(from, source) {
+            if let Ok(WalRange { upto, .. }) = planner.next(from, source) {
                 prop_assert!(from < upto && upto <= source.end.min(mib(1_024)));
                 prop_assert!(upto == source.end || upto.0 - from.0 >= from.0 / 2);
             }

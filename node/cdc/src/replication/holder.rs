@@ -11,7 +11,7 @@ use crate::values::remedy::terminate_remedy;
 
 /// A shard owner, as identified in its PostgreSQL sessions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Owner {
+pub struct SessionOwner {
     /// The Tidewire cluster.
     pub cluster: ClusterId,
     /// The shard.
@@ -20,7 +20,7 @@ pub struct Owner {
     pub epoch: Epoch,
 }
 
-impl Owner {
+impl SessionOwner {
     /// Returns the owner's `application_name`, with the shard and epoch in hexadecimal.
     ///
     /// The name has at most 60 bytes. PostgreSQL truncates at 63, and a truncated epoch would parse
@@ -48,14 +48,14 @@ impl Owner {
     /// Classifies the session that holds `slot`. Call this only after the owner's claim is
     /// committed.
     #[must_use]
-    pub fn classify_holder(&self, slot: &SlotFacts) -> Holder {
-        let Some(pid) = slot.active_pid else { return Holder::Free };
+    pub fn classify_holder(&self, slot: &SlotFacts) -> SlotHolder {
+        let Some(pid) = slot.active_pid else { return SlotHolder::Free };
         let name = slot.active_application.as_deref().unwrap_or_default();
         let object = format!("slot {}", slot.name);
 
         match self.epoch_of(name) {
-            Some(epoch) if epoch <= self.epoch => Holder::Terminate(pid),
-            Some(epoch) => Holder::Other(
+            Some(epoch) if epoch <= self.epoch => SlotHolder::Terminate(pid),
+            Some(epoch) => SlotHolder::Other(
                 Fault::new(
                     FaultKind::Fenced,
                     object,
@@ -73,7 +73,7 @@ impl Owner {
                     ),
                 ),
             ),
-            None => Holder::Other(
+            None => SlotHolder::Other(
                 Fault::new(
                     FaultKind::SourceBusy,
                     object,
@@ -87,7 +87,7 @@ impl Owner {
 
 /// What to do about the session that holds a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Holder {
+pub enum SlotHolder {
     /// The slot is not in use.
     Free,
     /// An older owner, or an earlier session of this owner. Call `pg_terminate_backend(pid)` and
@@ -123,20 +123,20 @@ mod tests {
     #[test]
     fn only_older_sessions_of_the_same_shard_are_terminated() {
         let shard = ShardId { task: "k3v9".parse().expect("id"), index: 0 };
-        let owner = Owner { cluster: "c1".parse().expect("id"), shard, epoch: Epoch(26) };
+        let owner = SessionOwner { cluster: "c1".parse().expect("id"), shard, epoch: Epoch(26) };
         let classify = |name: Option<&str>| owner.classify_holder(&held_by(name));
         assert_eq!(owner.application_name(), "tidewire/c1/k3v9/0/1a");
-        assert_eq!(classify(None), Holder::Free);
-        assert_eq!(classify(Some("tidewire/c1/k3v9/0/19")), Holder::Terminate(42));
-        assert_eq!(classify(Some("tidewire/c1/k3v9/0/1a")), Holder::Terminate(42));
+        assert_eq!(classify(None), SlotHolder::Free);
+        assert_eq!(classify(Some("tidewire/c1/k3v9/0/19")), SlotHolder::Terminate(42));
+        assert_eq!(classify(Some("tidewire/c1/k3v9/0/1a")), SlotHolder::Terminate(42));
         assert!(
-            matches!(classify(Some("tidewire/c1/k3v9/0/1b")), Holder::Other(f) if f.kind == FaultKind::Fenced)
+            matches!(classify(Some("tidewire/c1/k3v9/0/1b")), SlotHolder::Other(f) if f.kind == FaultKind::Fenced)
         );
         for other in
             ["tidewire/c2/k3v9/0/1", "tidewire/c1/k3v9/1/1", "psql", "", "tidewire/c1/k3v9/0/zz"]
         {
             assert!(
-                matches!(classify(Some(other)), Holder::Other(f) if f.kind == FaultKind::SourceBusy)
+                matches!(classify(Some(other)), SlotHolder::Other(f) if f.kind == FaultKind::SourceBusy)
             );
         }
     }
@@ -145,7 +145,7 @@ mod tests {
     fn application_name_is_never_truncated() {
         let shard = ShardId { task: "t".repeat(12).parse().expect("id"), index: u32::MAX };
         let cluster = "c".repeat(12).parse().expect("id");
-        let owner = Owner { cluster, shard, epoch: Epoch(u64::MAX) };
+        let owner = SessionOwner { cluster, shard, epoch: Epoch(u64::MAX) };
         assert!(owner.application_name().len() <= 60, "{}", owner.application_name());
     }
 }

@@ -69,7 +69,7 @@ pub enum StreamPosition {
 /// All events, including keepalives, must arrive in stream order. A keepalive that overtook rows
 /// would mark them as delivered.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Progress {
+pub struct CdcProgress {
     epoch: Epoch,
     serial: u64,
     /// The pins, unless `sealed` has them.
@@ -92,7 +92,7 @@ pub struct Progress {
     persisted_at: Duration,
 }
 
-impl Progress {
+impl CdcProgress {
     /// Starts tracking after the claim is committed and the source is verified.
     ///
     /// `confirmed` is the slot's `confirmed_flush_lsn`. `now` must come from the same monotonic
@@ -309,7 +309,7 @@ impl Progress {
     }
 
     /// Handles a keepalive, which states that everything before `lsn` was sent. Returns whether to
-    /// persist the position now. If so, the caller must [`Progress::seal`], commit and confirm
+    /// persist the position now. If so, the caller must [`CdcProgress::seal`], commit and confirm
     /// before accepting anything else.
     ///
     /// Returns `false` inside a source transaction and while output is uncommitted. The keepalive

@@ -64,7 +64,7 @@ pub fn retain_absent_tables<'a>(
 
 /// A publication's current state and its previous mark.
 #[derive(Clone, Copy, Debug)]
-pub struct Comparison<'a> {
+pub struct MarkComparison<'a> {
     /// Name of the publication.
     pub publication: &'a str,
     /// State at the previous check.
@@ -73,7 +73,7 @@ pub struct Comparison<'a> {
     pub now: &'a PublicationSnapshot,
 }
 
-impl Comparison<'_> {
+impl MarkComparison<'_> {
     /// Describes what may have been unpublished since the previous check, if anything. Added tables
     /// and schemas, and the task's own changes, are ignored.
     #[must_use]

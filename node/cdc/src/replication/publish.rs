@@ -22,7 +22,7 @@ use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, WalRewindTarget};
 use crate::tables::filter::FilterColumn;
 use crate::tables::objects::ListedTable;
 use crate::tables::table_rules::{TableRule, TaskTables};
-use crate::values::change::Operation;
+use crate::values::change::ChangeOperation;
 use crate::values::facts::{
     PublicationFacts, PublishedTable, RelationKind, ReplicaIdentity, TableFacts,
 };
@@ -80,7 +80,7 @@ pub fn publishes_generated(version_num: u32) -> bool {
 /// Returns the operations that any of `sets` includes, as named in the `publish` option.
 #[must_use]
 pub fn operation_names(sets: &[Operations]) -> Vec<&'static str> {
-    use Operation::{Delete, Insert, Truncate, Update};
+    use ChangeOperation::{Delete, Insert, Truncate, Update};
     let all = [("insert", Insert), ("update", Update), ("delete", Delete), ("truncate", Truncate)];
     let included =
         all.into_iter().filter(|(_, operation)| sets.iter().any(|set| operation.is_in(*set)));

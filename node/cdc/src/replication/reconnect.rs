@@ -10,13 +10,13 @@ mod fingerprint;
 mod lineage;
 mod slot;
 
-pub use copies::Candidate;
-pub use fingerprint::{DecodingOptions, Fingerprint};
+pub use copies::CandidateServer;
+pub use fingerprint::{DecodingFingerprint, DecodingOptions};
 pub(crate) use lineage::last_read_lsn;
-pub use lineage::{Lineage, select_primary};
+pub use lineage::{ServerLineage, select_primary};
 pub(crate) use slot::regressed_restart_lsn;
 pub use slot::{FirstSlot, SlotOrigin, confirmed_lsn, first_position, is_lost, restart_on_disk};
-use tidewire_delivery::startup::{StreamParams, Verdict};
+use tidewire_delivery::startup::{SourceVerdict, StreamParams};
 use tidewire_shared::documents::spec::{Managed, PostgresSource, TableName};
 use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, Remedy, TableOid, WalRewindTarget};
 
@@ -75,13 +75,13 @@ pub struct ResumeCheck<'a> {
     /// The expected publications.
     pub publications: &'a [ExpectedPublication<'a>],
     /// Fingerprint of the current decoding settings.
-    pub fingerprint: Fingerprint,
+    pub fingerprint: DecodingFingerprint,
 }
 
 impl ResumeCheck<'_> {
     /// Runs all checks and stops at the first failure.
     #[must_use]
-    pub fn verify(&self) -> Verdict<StreamParams> {
+    pub fn verify(&self) -> SourceVerdict<StreamParams> {
         let checks = self.history().and_then(|from| {
             slot::verify(self.expected_slot, self.slot, from)?;
             slot::check_not_restored(self.position, self.server, self.slot)?;
@@ -93,8 +93,8 @@ impl ResumeCheck<'_> {
             Ok(StreamParams { from, timeline: self.server.timeline, fingerprint })
         });
         match checks {
-            Ok(params) => Verdict::Stream(params),
-            Err(fault) => Verdict::Stop(fault),
+            Ok(params) => SourceVerdict::Stream(params),
+            Err(fault) => SourceVerdict::Stop(fault),
         }
     }
 
@@ -103,11 +103,11 @@ impl ResumeCheck<'_> {
         let position = self.position;
         let server = self.server;
         let reached = last_read_lsn(position);
-        match Lineage::of(position, server, self.history) {
-            Lineage::Foreign => Err(other_server(position, server)),
-            Lineage::Continuous { from } => require_primary(server).map(|()| from),
+        match ServerLineage::of(position, server, self.history) {
+            ServerLineage::Foreign => Err(other_server(position, server)),
+            ServerLineage::Continuous { from } => require_primary(server).map(|()| from),
             _ if server.in_recovery => Err(standby_error()),
-            Lineage::Unrelated => Err(history(format!(
+            ServerLineage::Unrelated => Err(history(format!(
                 "is on timeline {}, which does not descend from timeline {} that the task \
                  replicated",
                 server.timeline, position.timeline
@@ -115,7 +115,7 @@ impl ResumeCheck<'_> {
             .remedy(or_recover(
                 "list a server that continues the task's timeline in source.hosts",
             ))),
-            Lineage::Diverged(switch) => Err(history(format!(
+            ServerLineage::Diverged(switch) => Err(history(format!(
                 "switched from timeline {} at {switch}, but the task had already read up to \
                  {reached}: any changes delivered in [{switch}, {reached}) no longer exist at \
                  the source",
@@ -127,7 +127,7 @@ impl ResumeCheck<'_> {
                 "continue from the timeline switch and repair the tables, which corrects any \
                  records whose commit LSN is {switch} or higher"
             )))),
-            Lineage::Truncated(end) => Err(history(format!(
+            ServerLineage::Truncated(end) => Err(history(format!(
                 "lost part of its WAL: the WAL ends at {end}, but the task had already read up \
                  to {reached}"
             ))
@@ -136,7 +136,7 @@ impl ResumeCheck<'_> {
     }
 
     fn check_decoding(&self) -> Result<(), Fault> {
-        let before = Fingerprint::from(self.position.fingerprint);
+        let before = DecodingFingerprint::from(self.position.fingerprint);
         if !before.same_publications(self.fingerprint) {
             let name = self.publications.first().map_or("", |expected| expected.name);
             let object = format!("publication {name}");

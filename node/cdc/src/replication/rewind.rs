@@ -13,8 +13,8 @@ use tidewire_shared::{
     TablePositions,
 };
 
-use super::publication_mark::{Comparison, PublicationSnapshot};
-use super::reconnect::{Fingerprint, Lineage, last_read_lsn};
+use super::publication_mark::{MarkComparison, PublicationSnapshot};
+use super::reconnect::{DecodingFingerprint, ServerLineage, last_read_lsn};
 use crate::tables::table_state::{TableEvent, TableStates};
 use crate::values::facts::{ServerFacts, TimelineEnd};
 
@@ -44,7 +44,7 @@ pub fn check_rewindable(
 
 /// Inputs for a rewind.
 #[derive(Clone, Debug)]
-pub struct Rewind<'a> {
+pub struct RewindInput<'a> {
     /// The shard's latest position record, from [`check_rewindable`].
     pub newest: &'a PositionEntry<PgPosition>,
     /// The latest epoch assigned by the coordinators.
@@ -58,7 +58,7 @@ pub struct Rewind<'a> {
     /// The slot's `confirmed_flush_lsn`.
     pub confirmed: Lsn,
     /// Fingerprint of the decoding settings after the rewind.
-    pub fingerprint: Fingerprint,
+    pub fingerprint: DecodingFingerprint,
     /// The publications before any repair, by name. Their gaps are reported again, because the new
     /// position may precede them.
     pub found: &'a [(String, PublicationSnapshot)],
@@ -85,7 +85,7 @@ pub struct RewindPlan {
     pub summary: Vec<String>,
 }
 
-impl Rewind<'_> {
+impl RewindInput<'_> {
     /// Builds the new position record, with the next serial and no partly delivered transaction.
     /// The incarnation is incremented because LSNs may repeat, even for different changes if
     /// timelines diverged. Record ordinals are not reset.
@@ -186,10 +186,10 @@ impl Rewind<'_> {
 
     fn only_repeats_changes(&self) -> bool {
         let before = &self.newest.position;
-        let lineage = Lineage::of(before, self.server, self.history);
-        matches!(lineage, Lineage::Continuous { from } if self.to <= from)
+        let lineage = ServerLineage::of(before, self.server, self.history);
+        matches!(lineage, ServerLineage::Continuous { from } if self.to <= from)
             && self.gaps(before).is_empty()
-            && Fingerprint::from(before.fingerprint).same_publications(self.fingerprint)
+            && DecodingFingerprint::from(before.fingerprint).same_publications(self.fingerprint)
     }
 
     fn out_of_range(&self) -> Fault {
@@ -217,13 +217,13 @@ impl Rewind<'_> {
         let reached = last_read_lsn(before);
 
         let mut summary = Vec::new();
-        match Lineage::of(before, server, self.history) {
-            Lineage::Continuous { from } => {
+        match ServerLineage::of(before, server, self.history) {
+            ServerLineage::Continuous { from } => {
                 summary.push(describe_move(from, to));
                 summary.extend(describe_partial_transaction(before, to));
                 summary.extend(self.gaps(before));
             }
-            Lineage::Diverged(at) | Lineage::Truncated(at) => {
+            ServerLineage::Diverged(at) | ServerLineage::Truncated(at) => {
                 summary.push(format!(
                     "any changes delivered in [{at}, {reached}) on timeline {} no longer exist \
                      at the source",
@@ -232,12 +232,12 @@ impl Rewind<'_> {
                 summary.push(describe_move(from.min(at), to));
                 summary.extend(self.gaps(before));
             }
-            Lineage::Unrelated => summary.push(format!(
+            ServerLineage::Unrelated => summary.push(format!(
                 "{from} → {to} on timeline {}, which does not descend from timeline {}: earlier \
                  changes on the new timeline will not be delivered",
                 server.timeline, before.timeline
             )),
-            Lineage::Foreign => {
+            ServerLineage::Foreign => {
                 summary.push(format!(
                     "{from} → {to} on a different server, whose system identifier is {} instead of \
                      {}: earlier changes on that server will not be delivered",
@@ -248,7 +248,7 @@ impl Rewind<'_> {
             }
         }
 
-        if !Fingerprint::from(before.fingerprint).same_publications(self.fingerprint) {
+        if !DecodingFingerprint::from(before.fingerprint).same_publications(self.fingerprint) {
             let text = "the publication was recreated: changes made while it did not exist will not be \
                  delivered";
             summary.push(text.to_owned());
@@ -274,9 +274,9 @@ fn comparison<'a>(
     before: &'a PgPosition,
     publication: &'a str,
     now: &'a PublicationSnapshot,
-) -> Option<Comparison<'a>> {
+) -> Option<MarkComparison<'a>> {
     let before = before.publications.iter().find(|mark| mark.oid == now.mark.oid)?;
-    Some(Comparison { publication, before, now })
+    Some(MarkComparison { publication, before, now })
 }
 
 /// Returns the names of the publications that are known to have no gap since `before`.
@@ -373,14 +373,14 @@ mod tests {
             .map(|switch| TimelineEnd { timeline: 1, switch_lsn: Lsn(switch) })
             .into_iter()
             .collect();
-        Rewind {
+        RewindInput {
             newest,
             epoch: Epoch(3),
             server,
             history: &history,
             slot_name: "s",
             confirmed: Lsn(100),
-            fingerprint: Fingerprint::from(4),
+            fingerprint: DecodingFingerprint::from(4),
             found: &[("p".to_owned(), altered())],
             publications: Arc::default(),
             carried: None,

@@ -10,7 +10,8 @@ use tidewire_shared::{Lsn, TableOid, TablePositions};
 use super::catalog::SchemaChange;
 use crate::tables::relation::Relation;
 use crate::values::change::{
-    Address, Change, Column, ColumnKind, OldRow, Operation, Transaction, Value,
+    ChangeOperation, ColumnKind, ColumnValue, ImageColumn, OldRow, RecordAddress, SourceChange,
+    Transaction,
 };
 
 /// The arena capacity that a cleared batch retains. The rest is freed, so that one huge row does
@@ -23,13 +24,13 @@ const RETAINED_ENTRIES: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub struct ChangeBatch {
     pub(crate) bytes: Vec<u8>,
-    pub(crate) columns: Vec<Column>,
-    pub(crate) changes: Vec<Change>,
+    pub(crate) columns: Vec<ImageColumn>,
+    pub(crate) changes: Vec<SourceChange>,
     pub(crate) relations: Vec<Arc<Relation>>,
     pub(crate) transactions: Vec<Transaction>,
     /// The partition and record key of each row that a repair deletes or replaces, by
-    /// [`Change::old`].
-    pub(crate) addresses: BTreeMap<u32, Address>,
+    /// [`SourceChange::old`].
+    pub(crate) addresses: BTreeMap<u32, RecordAddress>,
     /// The tables that have just been given a warning for their earlier dead letters.
     pub(crate) warned_tables: Vec<TableOid>,
     /// The shard's position once the whole batch is durable.
@@ -74,7 +75,7 @@ impl ChangeBatch {
 
     /// The changes in commit order, and in source order within each transaction.
     #[must_use]
-    pub fn changes(&self) -> &[Change] {
+    pub fn changes(&self) -> &[SourceChange] {
         &self.changes
     }
 
@@ -122,56 +123,56 @@ impl ChangeBatch {
     /// Returns the table of `change`, which must belong to this batch.
     #[must_use]
     #[inline]
-    pub fn relation(&self, change: &Change) -> Option<&Arc<Relation>> {
+    pub fn relation(&self, change: &SourceChange) -> Option<&Arc<Relation>> {
         self.relations.get(change.relation as usize)
     }
 
     /// Returns the transaction of `change`, which must belong to this batch.
     #[must_use]
     #[inline]
-    pub fn transaction(&self, change: &Change) -> Option<&Transaction> {
+    pub fn transaction(&self, change: &SourceChange) -> Option<&Transaction> {
         self.transactions.get(change.transaction as usize)
     }
 
     /// Returns the old row of `change`; empty if none was sent.
     #[must_use]
-    pub fn old_image(&self, change: &Change) -> Image<'_> {
+    pub fn old_image(&self, change: &SourceChange) -> RowImage<'_> {
         let present = change.old_row != OldRow::Absent;
         self.image(present, change.old, change)
     }
 
     /// Returns the new row of `change`; empty for deletes and truncates.
     #[must_use]
-    pub fn new_image(&self, change: &Change) -> Image<'_> {
-        let present = matches!(change.operation, Operation::Insert | Operation::Update);
+    pub fn new_image(&self, change: &SourceChange) -> RowImage<'_> {
+        let present = matches!(change.operation, ChangeOperation::Insert | ChangeOperation::Update);
         self.image(present, change.new, change)
     }
 
     /// Returns column `index` of the row image that begins at `columns[start]`.
-    pub(crate) fn value(&self, start: u32, index: usize) -> Value<'_> {
+    pub(crate) fn value(&self, start: u32, index: usize) -> ColumnValue<'_> {
         let columns = self.columns.get(start as usize..).unwrap_or_default();
-        Image { bytes: &self.bytes, columns }.value(index)
+        RowImage { bytes: &self.bytes, columns }.value(index)
     }
 
-    fn image(&self, present: bool, start: u32, change: &Change) -> Image<'_> {
+    fn image(&self, present: bool, start: u32, change: &SourceChange) -> RowImage<'_> {
         let width = match self.relation(change) {
             Some(relation) if present => relation.columns.len(),
             _ => 0,
         };
         let start = start as usize;
         let columns = self.columns.get(start..start + width).unwrap_or_default();
-        Image { bytes: &self.bytes, columns }
+        RowImage { bytes: &self.bytes, columns }
     }
 }
 
 /// The old or new version of a row. It is either empty or has one value per column of its relation.
 #[derive(Clone, Copy, Debug)]
-pub struct Image<'a> {
+pub struct RowImage<'a> {
     bytes: &'a [u8],
-    columns: &'a [Column],
+    columns: &'a [ImageColumn],
 }
 
-impl<'a> Image<'a> {
+impl<'a> RowImage<'a> {
     /// Whether the image is absent from the change.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -184,25 +185,25 @@ impl<'a> Image<'a> {
         self.columns.len()
     }
 
-    /// Returns the value of column `index`, or [`Value::Missing`] if it is out of range.
+    /// Returns the value of column `index`, or [`ColumnValue::Missing`] if it is out of range.
     #[must_use]
     #[inline]
-    pub fn value(&self, index: usize) -> Value<'a> {
-        let Some(column) = self.columns.get(index) else { return Value::Missing };
+    pub fn value(&self, index: usize) -> ColumnValue<'a> {
+        let Some(column) = self.columns.get(index) else { return ColumnValue::Missing };
         match column.kind {
-            ColumnKind::Null => Value::Null,
-            ColumnKind::Missing => Value::Missing,
+            ColumnKind::Null => ColumnValue::Null,
+            ColumnKind::Missing => ColumnValue::Missing,
             ColumnKind::Text => {
                 let start = column.offset as usize;
                 self.bytes
                     .get(start..start + column.len as usize)
-                    .map_or(Value::Missing, Value::Text)
+                    .map_or(ColumnValue::Missing, ColumnValue::Text)
             }
         }
     }
 
     /// All values in column order.
-    pub fn values(&self) -> impl Iterator<Item = Value<'a>> + use<'a> {
+    pub fn values(&self) -> impl Iterator<Item = ColumnValue<'a>> + use<'a> {
         let image = *self;
         (0..image.len()).map(move |index| image.value(index))
     }

@@ -1,9 +1,9 @@
 //! Keeps a task's table catalog in step with its stream (docs/guides/schema-changes.md).
 //!
 //! The catalog has two inputs. The stream supplies the *layout* with which each table is delivered.
-//! An [`Observation`] supplies the definitions in the source, and takes effect when the stream has
-//! passed the point at which they were read. A difference that may have changed rows without a
-//! trace in the stream becomes *drift*, which only a comparison of the rows removes.
+//! An [`CatalogObservation`] supplies the definitions in the source, and takes effect when the
+//! stream has passed the point at which they were read. A difference that may have changed rows
+//! without a trace in the stream becomes *drift*, which only a comparison of the rows removes.
 
 mod compare;
 mod copies;
@@ -18,7 +18,7 @@ mod tracker;
 mod unseen_name;
 
 pub use layout::SchemaChange;
-pub use observation::{Observation, ObservedTable};
+pub use observation::{CatalogObservation, ObservedTable};
 
 pub(crate) use layout::layout_of;
 pub use names::has_predecessor;

@@ -16,12 +16,12 @@ mod tests;
 use tidewire_shared::documents::spec::{Encoding, FormatKind, KeyChange, PostgresTask};
 use tidewire_shared::{Fault, FaultKind};
 
-use self::rows::Rows;
-use crate::tables::relation::{Purpose, Relation};
+use self::rows::ConsumerRows;
+use crate::tables::relation::{Relation, RelationPurpose};
 
 /// A system that reads topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Consumer {
+pub enum ConsumingSystem {
     /// Flink SQL.
     Flink,
     /// Spark SQL.
@@ -49,7 +49,7 @@ pub struct TableTopic<'a> {
     pub is_changelog: bool,
 }
 
-impl Consumer {
+impl ConsumingSystem {
     /// Checks the settings that apply to all tables of a task.
     ///
     /// # Errors
@@ -94,16 +94,16 @@ impl Consumer {
     /// `Configuration` if the consumer could not read the records, or would compute wrong rows.
     pub fn definition(self, table: &TableTopic<'_>) -> Result<String, Fault> {
         self.check(table.task)?;
-        if table.relation.purpose != Purpose::Table {
+        if table.relation.purpose != RelationPurpose::Table {
             return Err(table.refusal(
                 "is an outbox, whose events have the application's own structure",
                 "read the events with isolation.level=read_committed",
             ));
         }
         match self {
-            Self::Flink => flink::definition(&Rows::new(table)?),
-            Self::Spark => spark::definition(&Rows::new(table)?),
-            Self::ClickHouse => Ok(clickhouse::definition(&Rows::new(table)?)),
+            Self::Flink => flink::definition(&ConsumerRows::new(table)?),
+            Self::Spark => spark::definition(&ConsumerRows::new(table)?),
+            Self::ClickHouse => Ok(clickhouse::definition(&ConsumerRows::new(table)?)),
             Self::Connect => Ok(connect::definition(table)),
         }
     }

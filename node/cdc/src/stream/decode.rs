@@ -1,8 +1,8 @@
 //! Decodes the replication stream into a [`ChangeBatch`](crate::stream::batch::ChangeBatch).
 //!
 //! [`frames`] splits the stream into CopyData payloads, and [`pgoutput`](crate::values::pgoutput)
-//! parses each logical message. [`Decoder`] tracks the state between messages: relations, the open
-//! transaction and sequence numbers. With `unchangedValues: fetch`, the stream first passes a
+//! parses each logical message. [`ChangeDecoder`] tracks the state between messages: relations, the
+//! open transaction and sequence numbers. With `unchangedValues: fetch`, the stream first passes a
 //! [`Lookahead`].
 
 mod charset;
@@ -19,10 +19,11 @@ mod selection;
 
 pub use charset::Charset;
 pub use decoder::{
-    Decoder, DecoderNeed, FeedOutcome, TableLookup, TopicRequest, TruncateOutcome, TruncatedTable,
+    ChangeDecoder, DecoderNeed, FeedOutcome, TableLookup, TruncateOutcome, TruncatedTable,
+    UnresolvedTopic,
 };
 pub use error::DecodeError;
-pub use lookahead::{Lookahead, Shortfall, ValueRequest};
-pub use options::Options;
+pub use lookahead::{Lookahead, LookupShortfall, ValueRequest};
+pub use options::DecoderOptions;
 pub(crate) use prepare::delivered_column;
 pub use prepare::{StreamType, encoding_state};

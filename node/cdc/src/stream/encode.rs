@@ -23,10 +23,10 @@ mod text;
 mod writer;
 
 pub use dead_letter::DeadLetterTopic;
-pub use encoder::{EncodeConfig, EncodeContext, Encoder, Output, TopicLimits};
-pub use error::{EncodeError, Encoded};
-use error::{Interruption, Need};
-pub use format::{AvroReader, SchemaRequest, Subject, reader, reader_for, source_text};
+pub use encoder::{EncodeConfig, EncodeContext, Encoder, EncoderOutput, TopicLimits};
+pub use error::{EncodeError, EncodeOutcome};
+use error::{EncodeInterruption, EncoderNeed};
+pub use format::{AvroReader, RegistrySubject, SchemaRequest, reader, reader_for, source_text};
 pub(crate) use format::{column_name, fields, flattened_reader};
 pub use found::{FoundRecord, FoundRecords};
-pub use record::{EncodedBatch, Record};
+pub use record::{EncodedBatch, EncodedRecord};

@@ -13,10 +13,12 @@ use std::sync::Arc;
 pub use carry::carry_over;
 use tidewire_shared::documents::spec::{Delivery, PostgresTask, SnapshotMode, TableName};
 use tidewire_shared::{Fault, FaultKind, Gap, PgPosition, Remedy, WalRewindTarget};
-pub use upgrade::Upgrade;
+pub use upgrade::ServerUpgrade;
 
-use crate::replication::reconnect::{Fingerprint, Lineage, is_lost, regressed_restart_lsn};
-use crate::tables::relation::Purpose;
+use crate::replication::reconnect::{
+    DecodingFingerprint, ServerLineage, is_lost, regressed_restart_lsn,
+};
+use crate::tables::relation::RelationPurpose;
 use crate::tables::table_rules::{TableMatch, TableRule, TaskTables};
 use crate::values::facts::{ServerFacts, SlotFacts, TableFacts, TimelineEnd, record_key};
 use crate::values::remedy::rewind_remedy;
@@ -36,7 +38,7 @@ impl SourceTable {
     /// Returns why a repair cannot restore what the table's topic has missed.
     #[must_use]
     pub fn obstacle(&self, delivery: Delivery) -> Option<&'static str> {
-        if self.rule.purpose != Purpose::Table {
+        if self.rule.purpose != RelationPurpose::Table {
             Some("outbox events are not sent again")
         } else if delivery != Delivery::ExactlyOnce {
             Some("a repair needs delivery: exactly_once")
@@ -50,7 +52,7 @@ impl SourceTable {
 
 /// A stopped task's position, and the source as it is now.
 #[derive(Clone, Copy, Debug)]
-pub struct Situation<'a> {
+pub struct RecoverySituation<'a> {
     /// The durable position.
     pub position: &'a PgPosition,
     /// The connected server.
@@ -60,19 +62,19 @@ pub struct Situation<'a> {
     /// The task's slot, if it exists.
     pub slot: Option<&'a SlotFacts>,
     /// The fingerprint of the existing publications.
-    pub fingerprint: Fingerprint,
+    pub fingerprint: DecodingFingerprint,
     /// Whether all the task's publications exist.
     pub has_publications: bool,
     /// The tables that the task selects.
     pub tables: &'a [SourceTable],
 }
 
-impl Situation<'_> {
+impl RecoverySituation<'_> {
     /// Whether the server has another system identifier, or has none of the task's tables under
     /// their known OIDs, as after a restore from a dump.
     #[must_use]
     pub fn is_other_database(&self) -> bool {
-        self.lineage() == Lineage::Foreign || self.has_other_tables()
+        self.lineage() == ServerLineage::Foreign || self.has_other_tables()
     }
 
     fn has_other_tables(&self) -> bool {
@@ -88,8 +90,9 @@ impl Situation<'_> {
         let can_decode = match self.lineage() {
             // Unless an upgrade has kept it, a slot on another server has copies of delivered
             // changes.
-            Lineage::Foreign => self.has_publications && !self.has_other_tables(),
-            _ => Fingerprint::from(self.position.fingerprint).same_publications(self.fingerprint),
+            ServerLineage::Foreign => self.has_publications && !self.has_other_tables(),
+            _ => DecodingFingerprint::from(self.position.fingerprint)
+                .same_publications(self.fingerprint),
         };
         if !can_decode || is_lost(self.slot) {
             return WalRewindTarget::Now;
@@ -99,11 +102,11 @@ impl Situation<'_> {
             return WalRewindTarget::Now;
         };
         match self.lineage() {
-            Lineage::Continuous { from } if !self.is_restored() => {
+            ServerLineage::Continuous { from } if !self.is_restored() => {
                 WalRewindTarget::Lsn(from.max(confirmed))
             }
             // Undelivered changes of an unfinished transaction may precede the switch.
-            Lineage::Diverged(switch) => {
+            ServerLineage::Diverged(switch) => {
                 WalRewindTarget::Lsn(switch.min(self.position.lsn).max(confirmed))
             }
             _ => WalRewindTarget::Slot,
@@ -118,7 +121,9 @@ impl Situation<'_> {
     pub fn check_automatic(&self) -> Result<(), Fault> {
         let refusal = |reason| Err(Fault::new(FaultKind::SourceState, "source server", reason));
         let from = match self.lineage() {
-            Lineage::Continuous { from } if !self.is_other_database() && !self.is_restored() => {
+            ServerLineage::Continuous { from }
+                if !self.is_other_database() && !self.is_restored() =>
+            {
                 from
             }
             _ => return refusal("does not continue the history of the task's database"),
@@ -143,7 +148,7 @@ impl Situation<'_> {
         let mut counted = self.tables.iter().zip(rows);
         // An outbox table is usually empty.
         let has_only_outboxes = !self.tables.is_empty()
-            && self.tables.iter().all(|table| table.rule.purpose != Purpose::Table);
+            && self.tables.iter().all(|table| table.rule.purpose != RelationPurpose::Table);
         if has_only_outboxes
             || !entries.any(|entry| entry.has_records)
             || counted.any(|(_, rows)| *rows != Some(0))
@@ -173,8 +178,8 @@ impl Situation<'_> {
         names.filter(|name| !present.contains(*name) && is_selected(name)).cloned().collect()
     }
 
-    fn lineage(&self) -> Lineage {
-        Lineage::of(self.position, self.server, self.history)
+    fn lineage(&self) -> ServerLineage {
+        ServerLineage::of(self.position, self.server, self.history)
     }
 
     fn is_restored(&self) -> bool {

@@ -16,9 +16,9 @@ use std::sync::Arc;
 
 use tidewire_shared::{TableOid, TablePositions};
 
-pub(crate) use self::changelog::Admission;
-use crate::stream::catalog::{CatalogTracker, Observation};
-use crate::stream::snapshot::{AttemptProgress, Chunk, Merger, NeighbourKeys, RepairRounds};
+pub(crate) use self::changelog::ChangeAdmission;
+use crate::stream::catalog::{CatalogObservation, CatalogTracker};
+use crate::stream::snapshot::{AttemptProgress, Chunk, ChunkMerger, NeighbourKeys, RepairRounds};
 use crate::tables::changelog::WithheldKeys;
 use crate::tables::table_state::{RestrictionChange, TableEvent, TableStates};
 use crate::values::visibility::Visibility;
@@ -43,7 +43,7 @@ pub enum TrackerMessage {
     /// Several such events, which change the state of all tables once.
     Tables(Vec<(TableOid, TableEvent<'static>)>),
     /// A comparison of the catalog with the source.
-    Observed(Box<Observation>),
+    Observed(Box<CatalogObservation>),
     /// What a listing of the source shows about the restricted tables. Unlike an observation, it
     /// does not wait for the stream.
     Restricted(Vec<RestrictionChange>),
@@ -81,7 +81,7 @@ pub struct TableTracker {
     /// Whether any table has a changelog.
     has_changelogs: bool,
     rounds: RepairRounds,
-    pub(crate) merger: Merger,
+    pub(crate) merger: ChunkMerger,
     pub(crate) neighbour_keys: NeighbourKeys,
 }
 

@@ -5,4 +5,4 @@ mod mask;
 mod route;
 
 pub(crate) use mask::{bind as bind_mask, mask_row, refusal as mask_refusal};
-pub(crate) use route::{RouteError, Router};
+pub(crate) use route::{RouteError, TopicRouter};

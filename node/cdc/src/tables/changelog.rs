@@ -9,9 +9,9 @@ use tidewire_shared::documents::spec::{
     Delivery, Encoding, KeyChange, OnDrift, Operations, PostgresTask, SnapshotMethod,
 };
 
-use super::relation::Purpose;
+use super::relation::RelationPurpose;
 use super::table_rules::TableRule;
-use crate::values::change::Address;
+use crate::values::change::RecordAddress;
 use crate::values::facts::{RelationKind, ReplicaIdentity, TableFacts, record_key};
 
 /// Whether any table of the task can have a changelog.
@@ -37,7 +37,7 @@ pub fn applies(task: &PostgresTask, rule: &TableRule, table: &TableFacts) -> boo
     let Operations { insert, update, delete, .. } = rule.operations;
     is_enabled(task)
         && (insert && update && delete)
-        && rule.purpose == Purpose::Table
+        && rule.purpose == RelationPurpose::Table
         && table.identity == ReplicaIdentity::Full
         && table.kind != RelationKind::Hypertable
         && has_own_key(task, table)
@@ -57,7 +57,7 @@ fn has_own_key(task: &PostgresTask, table: &TableFacts) -> bool {
 #[derive(Clone, Default, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub struct DeliveredRow {
     /// The record's partition and key.
-    pub address: Address,
+    pub address: RecordAddress,
     /// The source name of each column that is not NULL, and its value as the format's reader
     /// returns it. The list is empty unless these values become the old row of another record.
     pub values: Vec<(String, String)>,

@@ -6,7 +6,7 @@ mod shadowed;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use naming::Claim;
+use naming::TopicClaim;
 pub(crate) use naming::destination;
 pub use naming::{TopicNames, may_write_to, without_suffix};
 pub use partitions::ExcludedPartitions;
@@ -103,7 +103,7 @@ pub fn collisions(
     }
 
     let claim = |table: &&ResolvedTable| {
-        Claim::new(&rules[table.rule], database, &table.name, &table.topic)
+        TopicClaim::new(&rules[table.rule], database, &table.name, &table.topic)
     };
     let collides = |tables: &[&ResolvedTable]| {
         let claims: BTreeSet<_> = tables.iter().map(claim).collect();

@@ -26,7 +26,7 @@ pub struct Relation {
     /// Index of its topic in [`super::table_rules::TaskTables::topics`].
     pub topic: u16,
     /// Whether its rows are table rows, outbox events or logical decoding messages.
-    pub purpose: Purpose,
+    pub purpose: RelationPurpose,
     /// `pg_class.relreplident`.
     pub identity: ReplicaIdentity,
     /// The columns, in row image order.
@@ -57,7 +57,7 @@ impl Relation {
     /// # Errors
     /// `Configuration` if an expression cannot be evaluated, or a column of that key is masked.
     pub fn rekeyed(&self, options: &DebeziumOptions) -> Result<Option<Self>, Fault> {
-        if self.purpose != Purpose::Table {
+        if self.purpose != RelationPurpose::Table {
             return Ok(None);
         }
 
@@ -121,7 +121,7 @@ impl Relation {
 
 /// What the rows of a [`Relation`] are.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum RelationPurpose {
     /// The rows of a table.
     Table,
     /// Events in an outbox table.

@@ -10,11 +10,11 @@ use tidewire_shared::documents::spec::{
 };
 use tidewire_shared::{Fault, FaultKind, TableOid};
 
-use super::filter::Condition;
+use super::filter::FilterCondition;
 use super::objects::{
     self, ExcludedPartitions, ListedTable, ResolvedTable, ShadowedPatterns, TopicNames,
 };
-use super::relation::{OutboxRoute, Purpose, Relation};
+use super::relation::{OutboxRoute, Relation, RelationPurpose};
 
 /// The replication settings of one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,13 +32,13 @@ pub struct TableRule {
     /// The columns to replicate.
     pub columns: ColumnChoice,
     /// The row filter, if any.
-    pub filter: Option<Condition>,
+    pub filter: Option<FilterCondition>,
     /// The text of that filter.
     pub(crate) filter_text: String,
     /// The masks. The first that selects a column applies.
     pub masks: Vec<Mask>,
     /// Whether its rows are table rows, outbox events or logical decoding messages.
-    pub purpose: Purpose,
+    pub purpose: RelationPurpose,
     /// All entries of `objects`, because another entry may have selected the table under an earlier
     /// name.
     objects: Arc<[ObjectRule]>,
@@ -56,7 +56,7 @@ impl TableRule {
     ) -> Result<Self, Fault> {
         let database = &tables.database;
         let condition = Some(rule.filter.as_str()).filter(|text| !text.is_empty());
-        let filter = condition.map(Condition::parse).transpose().map_err(|message| {
+        let filter = condition.map(FilterCondition::parse).transpose().map_err(|message| {
             Fault::new(
                 FaultKind::Configuration,
                 format!("`where` condition of table {table}"),
@@ -75,7 +75,8 @@ impl TableRule {
         Ok(Self {
             table: table.clone(),
             masks: rule.masks.clone(),
-            purpose: outbox.map_or(Purpose::Table, |outbox| Purpose::Outbox(Arc::new(outbox))),
+            purpose: outbox
+                .map_or(RelationPurpose::Table, |outbox| RelationPurpose::Outbox(Arc::new(outbox))),
             topic,
             partition_by: rule.partition_by.clone(),
             operations: rule.operations,

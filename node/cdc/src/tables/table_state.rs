@@ -18,12 +18,12 @@ use std::sync::Arc;
 use tidewire_shared::positions::table_catalog::{PartitionOffsets, TableInTopic};
 use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{
-    CatalogEntry, DriftCause, Gap, Lsn, PartialRows, RepairFailure, RepairPhase, Resolution, Scan,
-    ScanRange, SnapshotPhase, TableOid, TablePositions,
+    CatalogEntry, DriftCause, Gap, Lsn, PartialRows, RepairFailure, RepairPhase, Resolution,
+    ScanRange, SnapshotPhase, TableOid, TablePositions, TableScan,
 };
 
 pub(crate) use self::finding::HIDDEN_KEY_CHANGES;
-pub use self::finding::{Comparer, Coverage, Doubt, Finding, RowDifferences};
+pub use self::finding::{Comparer, RowCoverage, RowDifferences, TableFinding, VerdictDoubt};
 pub use self::restrictions::RestrictionChange;
 use crate::values::facts::record_key;
 
@@ -92,7 +92,7 @@ pub enum TableEvent<'a> {
     /// A comparison that writes nothing begins at this time, in Unix milliseconds.
     ComparisonBegun(Comparer, i64),
     /// That comparison has ended at this time, in Unix milliseconds.
-    ComparisonEnded(Comparer, i64, Finding),
+    ComparisonEnded(Comparer, i64, TableFinding),
     /// A signal suggests that its topic is wrong.
     Suspected {
         /// Whether the topic has deleted records that its retention should have kept.
@@ -320,7 +320,7 @@ impl TableStates {
     }
 
     /// Returns the cursor of a table's running snapshot.
-    pub(crate) fn scan_mut(&mut self, table: TableOid) -> Option<&mut Scan> {
+    pub(crate) fn scan_mut(&mut self, table: TableOid) -> Option<&mut TableScan> {
         self.stored_mut().scans.get_mut(&table)
     }
 
@@ -467,7 +467,7 @@ impl TableStates {
         let has_key =
             self.catalog.get(&table).is_some_and(|entry| record_key(&entry.keys).is_some());
         let kept = (has_key && range.key.is_empty()).then_some(DriftCause::ValueMissing);
-        self.stored_mut().scans.insert(table, Scan { range, rows, ..Scan::default() });
+        self.stored_mut().scans.insert(table, TableScan { range, rows, ..TableScan::default() });
         if rows == 0 {
             self.remove_warnings(table, |cause| {
                 cause.is_resolved_by(Resolution::Snapshot) && Some(cause) != kept

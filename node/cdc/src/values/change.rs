@@ -9,7 +9,7 @@ use tidewire_shared::{Lsn, Xid};
 
 /// The kind of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Operation {
+pub enum ChangeOperation {
     /// A row was inserted.
     Insert,
     /// A row was updated.
@@ -20,7 +20,7 @@ pub enum Operation {
     Truncate,
 }
 
-impl Operation {
+impl ChangeOperation {
     /// Whether `operations` includes this operation.
     #[must_use]
     #[inline]
@@ -50,9 +50,9 @@ pub enum OldRow {
 
 /// A single change. Read its row images through [`crate::stream::batch::ChangeBatch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct SourceChange {
     /// The kind of change.
-    pub operation: Operation,
+    pub operation: ChangeOperation,
     /// How much of the old row is known.
     pub old_row: OldRow,
     /// Index of the table in the batch's relations.
@@ -78,14 +78,14 @@ pub struct Change {
 
 /// Where a record is in its topic. Compaction keeps the last record at each address.
 #[derive(Clone, Default, PartialEq, Eq, Hash, bincode::Encode, bincode::Decode)]
-pub struct Address {
+pub struct RecordAddress {
     /// The partition.
     pub partition: u32,
     /// The record key.
     pub key: Option<Vec<u8>>,
 }
 
-impl std::fmt::Debug for Address {
+impl std::fmt::Debug for RecordAddress {
     /// Omits the key, which holds row values.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Address").field("partition", &self.partition).finish_non_exhaustive()
@@ -147,14 +147,14 @@ pub enum ColumnKind {
 
 /// A column of a row image, as a range in the batch's arena.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Column {
+pub struct ImageColumn {
     /// Whether the value is NULL, missing or text.
     pub kind: ColumnKind,
     pub(crate) offset: u32,
     pub(crate) len: u32,
 }
 
-impl Column {
+impl ImageColumn {
     /// A column that was not sent.
     pub(crate) const MISSING: Self = Self { kind: ColumnKind::Missing, offset: 0, len: 0 };
     /// SQL NULL.
@@ -169,7 +169,7 @@ impl Column {
 
 /// The value of one column, borrowed from a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Value<'a> {
+pub enum ColumnValue<'a> {
     /// SQL NULL.
     Null,
     /// Not sent.
@@ -183,7 +183,8 @@ pub enum Value<'a> {
 pub struct Transaction {
     /// Whether this is a committed transaction, a read of snapshot rows, or a standalone message.
     pub kind: TransactionKind,
-    /// `Begin.final_lsn`: the start of the commit record. It is part of each change's [`Identity`].
+    /// `Begin.final_lsn`: the start of the commit record. It is part of each change's
+    /// [`ChangeIdentity`].
     pub final_lsn: Lsn,
     /// Commit time, microseconds since 1970-01-01 UTC.
     pub commit_time_us: i64,
@@ -198,7 +199,7 @@ pub struct Transaction {
     /// The end of the commit before it in the stream, if there was one.
     pub previous_commit: Option<Lsn>,
     /// Its replication origin, if another server wrote it first.
-    pub origin: Option<Arc<Origin>>,
+    pub origin: Option<Arc<ReplicationOrigin>>,
 }
 
 /// What a [`Transaction`] stands for. Only a real one has an ID other than 0.
@@ -219,7 +220,7 @@ pub enum TransactionKind {
 
 /// The replication origin of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Origin {
+pub struct ReplicationOrigin {
     /// The origin's name.
     pub name: String,
     /// The commit LSN on the origin's server.
@@ -256,7 +257,7 @@ impl Transaction {
 
 /// Identifies a change, regardless of when or by which node it is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct ChangeIdentity {
     /// `Begin.final_lsn` of its transaction.
     pub commit_lsn: Lsn,
     /// The 1-based position in the transaction, or the record ordinal of a snapshot row.
@@ -265,7 +266,7 @@ pub struct Identity {
     pub xid: Xid,
 }
 
-impl Identity {
+impl ChangeIdentity {
     /// Names and values of the headers that carry the identity.
     #[must_use]
     pub fn headers(&self) -> [(&'static str, HeaderText); 3] {

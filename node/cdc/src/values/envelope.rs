@@ -43,7 +43,7 @@ pub struct RecordPosition {
 
 /// Where a record comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Provenance {
+pub enum RecordProvenance {
     /// The replication stream.
     Stream(RecordPosition),
     /// A snapshot that precedes the stream.
@@ -59,28 +59,33 @@ pub enum Provenance {
 /// Reads the records of one partition in order, because a tombstone has the position of its delete.
 #[derive(Clone, Debug, Default)]
 pub struct EnvelopeReader {
-    last_delete: Option<(Vec<u8>, Provenance)>,
+    last_delete: Option<(Vec<u8>, RecordProvenance)>,
 }
 
 impl EnvelopeReader {
     /// Returns the provenance of the next record, given the [`payload`] of its value.
-    pub fn next(&mut self, prefix: &str, key: Option<&[u8]>, value: Option<&Value>) -> Provenance {
+    pub fn next(
+        &mut self,
+        prefix: &str,
+        key: Option<&[u8]>,
+        value: Option<&Value>,
+    ) -> RecordProvenance {
         let last_delete = self.last_delete.take();
         let Some(value) = value else {
             let delete = last_delete.filter(|(deleted, _)| Some(deleted.as_slice()) == key);
-            return delete.map_or(Provenance::Unknown, |(_, provenance)| provenance);
+            return delete.map_or(RecordProvenance::Unknown, |(_, provenance)| provenance);
         };
         let source = &value["source"];
         let provenance = if source["connector"] != "postgresql" {
-            boundary(value).map_or(Provenance::Unknown, Provenance::Stream)
+            boundary(value).map_or(RecordProvenance::Unknown, RecordProvenance::Stream)
         } else if source["name"] != prefix {
-            Provenance::OtherConnector
+            RecordProvenance::OtherConnector
         } else if value["op"] != "r" {
-            change(source).map_or(Provenance::Unknown, Provenance::Stream)
+            change(source).map_or(RecordProvenance::Unknown, RecordProvenance::Stream)
         } else if source["snapshot"] == "incremental" {
-            Provenance::IncrementalSnapshot
+            RecordProvenance::IncrementalSnapshot
         } else {
-            Provenance::Snapshot
+            RecordProvenance::Snapshot
         };
         self.last_delete = match key {
             Some(key) if value["op"] == "d" => Some((key.to_vec(), provenance)),

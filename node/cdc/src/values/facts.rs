@@ -196,7 +196,7 @@ impl Capacity {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SourceEnvironment {
     /// The oldest transactions that hold a transaction id, oldest first, those of unknown age last.
-    pub open_transactions: Vec<OpenTransaction>,
+    pub open_transactions: Vec<OpenTransactionFacts>,
     /// Descendants of the task's tables whose changes the task does not receive.
     pub uncaptured_children: Vec<ChildTable>,
     /// The setting `synchronous_standby_names`.
@@ -246,7 +246,7 @@ impl ChildTable {
 
 /// A running or prepared transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OpenTransaction {
+pub struct OpenTransactionFacts {
     /// Identifies the session or the prepared transaction.
     pub description: String,
     /// Whether the transaction is prepared, in which case it can stay open indefinitely without a

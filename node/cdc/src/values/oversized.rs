@@ -1,9 +1,9 @@
 //! Bounds the memory that one row takes, by leaving out its largest values while it is received.
 //!
 //! PostgreSQL sends a row of up to 1 GiB as one message, and each stage of a pipeline would hold a
-//! copy. A [`Shortener`] replaces each value that cannot fit in a record with a short marker. The
-//! marker passes through the pipeline like any other value, until the decoder rejects the row. A
-//! row is still delivered if the task excludes the column.
+//! copy. A [`MessageShortener`] replaces each value that cannot fit in a record with a short
+//! marker. The marker passes through the pipeline like any other value, until the decoder rejects
+//! the row. A row is still delivered if the task excludes the column.
 //!
 //! PostgreSQL cannot send a larger row at all. A query has the server replace a large `bytea`,
 //! whose text has twice its size. The stream offers no such choice, and stops until the row's
@@ -11,7 +11,7 @@
 
 use tidewire_shared::{ByteSize, Fault, FaultKind, Lsn, WalRewindTarget};
 
-use super::pgoutput::Malformed;
+use super::pgoutput::MalformedMessage;
 use super::remedy::{rewind_remedy, then_repair};
 
 /// A message of up to this size is always kept whole, so that its dead letter has every value.
@@ -114,7 +114,7 @@ enum Field {
 
 /// Rewrites one message, which can arrive in pieces of any size.
 #[derive(Debug)]
-pub struct Shortener {
+pub struct MessageShortener {
     kind: RowMessage,
     limit: usize,
     output: Vec<u8>,
@@ -125,7 +125,7 @@ pub struct Shortener {
     field_remaining: usize,
 }
 
-impl Shortener {
+impl MessageShortener {
     /// Begins a message of `length` bytes, counted from its tag. `limit` is the result of
     /// [`row_limit`].
     #[must_use]
@@ -143,7 +143,7 @@ impl Shortener {
     ///
     /// # Errors
     /// Fails if a field is invalid or extends beyond the message.
-    pub fn push(&mut self, input: &[u8]) -> Result<usize, Malformed> {
+    pub fn push(&mut self, input: &[u8]) -> Result<usize, MalformedMessage> {
         let consumed = input.len().min(self.remaining);
         let mut input = &input[..consumed];
         while !input.is_empty() {
@@ -182,7 +182,7 @@ impl Shortener {
     }
 
     /// Returns the field that follows the one that has just arrived, and its length.
-    fn next_field(&mut self) -> Result<(Field, usize), Malformed> {
+    fn next_field(&mut self) -> Result<(Field, usize), MalformedMessage> {
         const LENGTH: (Field, usize) = (Field::Length, size_of::<u32>());
         Ok(match (self.field, self.output.last()) {
             // The table's OID follows.
@@ -204,7 +204,7 @@ impl Shortener {
 
     /// Decides whether to keep the value whose length has just arrived, or to write a marker
     /// instead.
-    fn begin_value(&mut self) -> Result<(Field, usize), Malformed> {
+    fn begin_value(&mut self) -> Result<(Field, usize), MalformedMessage> {
         let declared: [u8; 4] = *self.output.last_chunk().ok_or("value has no length")?;
         // NULL has the length -1.
         let length = usize::try_from(i32::from_be_bytes(declared)).unwrap_or(0);
@@ -270,8 +270,12 @@ mod tests {
         }
     }
 
-    fn shorten(kind: RowMessage, message: &[u8], piece: usize) -> Result<Vec<u8>, Malformed> {
-        let mut shortener = Shortener::new(kind, message.len(), LIMIT);
+    fn shorten(
+        kind: RowMessage,
+        message: &[u8],
+        piece: usize,
+    ) -> Result<Vec<u8>, MalformedMessage> {
+        let mut shortener = MessageShortener::new(kind, message.len(), LIMIT);
         assert_eq!(shortener.finish(), None);
         let input = [message, b"the next message"].concat();
         let consumed =

@@ -1,7 +1,7 @@
 //! Parses pgoutput messages (protocol version 1) without copying.
 //!
 //! Every length is bounds-checked, and trailing bytes are an error. The caller iterates over tuples
-//! with [`Rows`], so each row is scanned only once.
+//! with [`TupleCursor`], so each row is scanned only once.
 //!
 //! Source: PostgreSQL documentation, "Logical Replication Message Formats".
 
@@ -11,14 +11,14 @@ use tidewire_shared::{Lsn, TableOid, Xid};
 use super::facts::ReplicaIdentity;
 
 /// The reason why a message is malformed.
-pub type Malformed = &'static str;
+pub type MalformedMessage = &'static str;
 
 /// Microseconds between PostgreSQL's epoch (2000-01-01) and Unix's.
 const EPOCH_OFFSET_US: i64 = 946_684_800_000_000;
 
 /// A pgoutput message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Message<'a> {
+pub enum PgoutputMessage<'a> {
     /// The start of a transaction, which has already committed on the server.
     Begin {
         /// The start LSN of the commit record.
@@ -54,21 +54,21 @@ pub enum Message<'a> {
         /// The table's OID.
         relation: TableOid,
         /// Its new tuple.
-        rows: Rows<'a>,
+        rows: TupleCursor<'a>,
     },
     /// A row was updated.
     Update {
         /// The table's OID.
         relation: TableOid,
         /// An optional old tuple, followed by the new tuple.
-        rows: Rows<'a>,
+        rows: TupleCursor<'a>,
     },
     /// A row was deleted.
     Delete {
         /// The table's OID.
         relation: TableOid,
         /// The old tuple.
-        rows: Rows<'a>,
+        rows: TupleCursor<'a>,
     },
     /// Tables were truncated together.
     Truncate(Truncate<'a>),
@@ -174,16 +174,16 @@ pub enum TupleColumn<'a> {
 }
 
 /// A cursor over the tuples of a row message. Read each tuple's header and columns, then call
-/// [`Rows::end`].
+/// [`TupleCursor::end`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rows<'a> {
-    reader: Reader<'a>,
+pub struct TupleCursor<'a> {
+    reader: MessageReader<'a>,
 }
 
-impl<'a> Rows<'a> {
+impl<'a> TupleCursor<'a> {
     /// Creates a cursor over tuples that are not part of a message.
     pub(crate) fn new(tuples: &'a [u8]) -> Self {
-        Self { reader: Reader { bytes: tuples, at: 0 } }
+        Self { reader: MessageReader { bytes: tuples, at: 0 } }
     }
 
     /// The bytes that have not been consumed.
@@ -196,7 +196,7 @@ impl<'a> Rows<'a> {
     /// # Errors
     /// Fails if no valid tuple header follows.
     #[inline]
-    pub fn header(&mut self) -> Result<(TupleKind, usize), Malformed> {
+    pub fn header(&mut self) -> Result<(TupleKind, usize), MalformedMessage> {
         let kind = match self.reader.u8()? {
             b'N' => TupleKind::New,
             b'K' => TupleKind::OldKey,
@@ -211,7 +211,7 @@ impl<'a> Rows<'a> {
     /// # Errors
     /// Fails if the message is truncated or the column has an unknown kind.
     #[inline]
-    pub fn column(&mut self) -> Result<TupleColumn<'a>, Malformed> {
+    pub fn column(&mut self) -> Result<TupleColumn<'a>, MalformedMessage> {
         match self.reader.u8()? {
             b't' => Ok(TupleColumn::Text(self.reader.length_prefixed()?)),
             b'n' => Ok(TupleColumn::Null),
@@ -240,7 +240,7 @@ impl<'a> Rows<'a> {
     /// # Errors
     /// Fails if there are trailing bytes.
     #[inline]
-    pub fn end(&self) -> Result<(), Malformed> {
+    pub fn end(&self) -> Result<(), MalformedMessage> {
         self.reader.end()
     }
 }
@@ -250,23 +250,42 @@ impl<'a> Rows<'a> {
 /// # Errors
 /// Fails if the message is not part of protocol version 1, is truncated or has trailing bytes.
 #[inline]
-pub fn parse(payload: &[u8]) -> Result<Message<'_>, Malformed> {
-    let mut reader = Reader { bytes: payload, at: 0 };
+pub fn parse(payload: &[u8]) -> Result<PgoutputMessage<'_>, MalformedMessage> {
+    let mut reader = MessageReader { bytes: payload, at: 0 };
     let message = match reader.u8()? {
-        b'I' => return Ok(Message::Insert { relation: reader.table()?, rows: Rows { reader } }),
-        b'U' => return Ok(Message::Update { relation: reader.table()?, rows: Rows { reader } }),
-        b'D' => return Ok(Message::Delete { relation: reader.table()?, rows: Rows { reader } }),
-        b'B' => Message::Begin {
+        b'I' => {
+            return Ok(PgoutputMessage::Insert {
+                relation: reader.table()?,
+                rows: TupleCursor { reader },
+            });
+        }
+        b'U' => {
+            return Ok(PgoutputMessage::Update {
+                relation: reader.table()?,
+                rows: TupleCursor { reader },
+            });
+        }
+        b'D' => {
+            return Ok(PgoutputMessage::Delete {
+                relation: reader.table()?,
+                rows: TupleCursor { reader },
+            });
+        }
+        b'B' => PgoutputMessage::Begin {
             final_lsn: reader.lsn()?,
             commit_time_us: reader.time()?,
             xid: Xid(reader.u32()?),
         },
         b'C' => commit(&mut reader)?,
-        b'O' => Message::Origin { lsn: reader.lsn()?, name: reader.name()? },
-        b'R' => Message::Relation(relation(&mut reader)?),
-        b'Y' => Message::Type { oid: reader.u32()?, schema: reader.name()?, name: reader.name()? },
-        b'T' => Message::Truncate(truncate(&mut reader)?),
-        b'M' => Message::Logical(LogicalMessage {
+        b'O' => PgoutputMessage::Origin { lsn: reader.lsn()?, name: reader.name()? },
+        b'R' => PgoutputMessage::Relation(relation(&mut reader)?),
+        b'Y' => PgoutputMessage::Type {
+            oid: reader.u32()?,
+            schema: reader.name()?,
+            name: reader.name()?,
+        },
+        b'T' => PgoutputMessage::Truncate(truncate(&mut reader)?),
+        b'M' => PgoutputMessage::Logical(LogicalMessage {
             is_transactional: reader.u8()? & 1 != 0,
             lsn: reader.lsn()?,
             prefix: reader.name()?,
@@ -278,18 +297,18 @@ pub fn parse(payload: &[u8]) -> Result<Message<'_>, Malformed> {
     Ok(message)
 }
 
-fn commit<'a>(reader: &mut Reader<'a>) -> Result<Message<'a>, Malformed> {
+fn commit<'a>(reader: &mut MessageReader<'a>) -> Result<PgoutputMessage<'a>, MalformedMessage> {
     if reader.u8()? != 0 {
         return Err("commit has unknown flags");
     }
-    Ok(Message::Commit {
+    Ok(PgoutputMessage::Commit {
         commit_lsn: reader.lsn()?,
         end_lsn: reader.lsn()?,
         commit_time_us: reader.time()?,
     })
 }
 
-fn relation<'a>(reader: &mut Reader<'a>) -> Result<RelationMessage<'a>, Malformed> {
+fn relation<'a>(reader: &mut MessageReader<'a>) -> Result<RelationMessage<'a>, MalformedMessage> {
     let oid = reader.table()?;
     let schema = match reader.name()? {
         "" => "pg_catalog",
@@ -310,7 +329,7 @@ fn relation<'a>(reader: &mut Reader<'a>) -> Result<RelationMessage<'a>, Malforme
     Ok(RelationMessage { oid, schema, name, identity, columns })
 }
 
-fn truncate<'a>(reader: &mut Reader<'a>) -> Result<Truncate<'a>, Malformed> {
+fn truncate<'a>(reader: &mut MessageReader<'a>) -> Result<Truncate<'a>, MalformedMessage> {
     let count = reader.u32()? as usize;
     let _options = reader.u8()?;
     let length = count.checked_mul(4).ok_or("truncate lists too many tables")?;
@@ -320,16 +339,16 @@ fn truncate<'a>(reader: &mut Reader<'a>) -> Result<Truncate<'a>, Malformed> {
 
 /// A cursor over one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Reader<'a> {
+struct MessageReader<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-const TRUNCATED: Malformed = "message is truncated";
+const TRUNCATED: MalformedMessage = "message is truncated";
 
-impl<'a> Reader<'a> {
+impl<'a> MessageReader<'a> {
     #[inline]
-    fn take(&mut self, length: usize) -> Result<&'a [u8], Malformed> {
+    fn take(&mut self, length: usize) -> Result<&'a [u8], MalformedMessage> {
         let end = self.at.checked_add(length).ok_or(TRUNCATED)?;
         let taken = self.bytes.get(self.at..end).ok_or(TRUNCATED)?;
         self.at = end;
@@ -337,7 +356,7 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], MalformedMessage> {
         let rest = self.bytes.get(self.at..).ok_or(TRUNCATED)?;
         let array = rest.first_chunk::<N>().ok_or(TRUNCATED)?;
         self.at += N;
@@ -345,42 +364,42 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-    fn u8(&mut self) -> Result<u8, Malformed> {
+    fn u8(&mut self) -> Result<u8, MalformedMessage> {
         self.array::<1>().map(|[byte]| byte)
     }
 
     #[inline]
-    fn u32(&mut self) -> Result<u32, Malformed> {
+    fn u32(&mut self) -> Result<u32, MalformedMessage> {
         self.array().map(u32::from_be_bytes)
     }
 
     #[inline]
-    fn table(&mut self) -> Result<TableOid, Malformed> {
+    fn table(&mut self) -> Result<TableOid, MalformedMessage> {
         self.u32().map(TableOid)
     }
 
-    fn lsn(&mut self) -> Result<Lsn, Malformed> {
+    fn lsn(&mut self) -> Result<Lsn, MalformedMessage> {
         self.array().map(|bytes| Lsn(u64::from_be_bytes(bytes)))
     }
 
-    fn time(&mut self) -> Result<i64, Malformed> {
+    fn time(&mut self) -> Result<i64, MalformedMessage> {
         let since_2000 = i64::from_be_bytes(self.array()?);
         since_2000.checked_add(EPOCH_OFFSET_US).ok_or("time is out of range")
     }
 
     #[inline]
-    fn count16(&mut self) -> Result<usize, Malformed> {
+    fn count16(&mut self) -> Result<usize, MalformedMessage> {
         let count = i16::from_be_bytes(self.array()?);
         usize::try_from(count).map_err(|_| "column count is negative")
     }
 
     #[inline]
-    fn length_prefixed(&mut self) -> Result<&'a [u8], Malformed> {
+    fn length_prefixed(&mut self) -> Result<&'a [u8], MalformedMessage> {
         let length = self.u32()?;
         self.take(length as usize)
     }
 
-    fn name(&mut self) -> Result<&'a str, Malformed> {
+    fn name(&mut self) -> Result<&'a str, MalformedMessage> {
         let rest = self.bytes.get(self.at..).ok_or(TRUNCATED)?;
         let length = memchr::memchr(0, rest).ok_or("name is not NUL-terminated")?;
         let name = self.take(length)?;
@@ -389,7 +408,7 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-    fn end(&self) -> Result<(), Malformed> {
+    fn end(&self) -> Result<(), MalformedMessage> {
         if self.at == self.bytes.len() { Ok(()) } else { Err("message has trailing bytes") }
     }
 }

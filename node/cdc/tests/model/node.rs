@@ -4,9 +4,10 @@
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
-use tidewire_cdc::replication::progress::{Progress, StreamPosition};
+use tidewire_cdc::replication::progress::{CdcProgress, StreamPosition};
 use tidewire_delivery::startup::{
-    Fact, FencedStartup, PinPolicy, PositionEntry, PriorProgress, Start, Step, StreamParams,
+    FencedStartup, PinPolicy, PositionEntry, PriorProgress, StartupFact, StartupStep, StreamParams,
+    StreamStart,
 };
 use tidewire_shared::documents::spec::TopicChange;
 use tidewire_shared::{Epoch, InTransaction, Lsn, PgPosition, ShardId, Xid};
@@ -65,25 +66,31 @@ impl Run {
 
     /// Passes `fact` to the startup state machine and immediately completes steps that affect no
     /// shared state. Returns `None` if the run stops.
-    pub(crate) fn advance(mut self, fact: Fact<PgPosition>, history: History) -> Option<Self> {
+    pub(crate) fn advance(
+        mut self,
+        fact: StartupFact<PgPosition>,
+        history: History,
+    ) -> Option<Self> {
         let mut fact = fact;
         loop {
             self.next_step = match self.startup.step(fact) {
-                Step::InitProducer => NextStep::InitProducer,
-                Step::ReadPositions { .. } => NextStep::FindEnd,
-                Step::ConfirmOwnership => NextStep::Confirm,
-                Step::FindStart => NextStep::FindStart,
-                Step::CommitClaim(entry) => NextStep::Claim(entry),
-                Step::TakeSource => NextStep::TakeSource,
-                Step::VerifySource(position) => NextStep::Verify(HashablePosition(position)),
-                Step::Stream(start) => NextStep::Stream(Box::new(Stream::new(&start, history)?)),
-                Step::Stop(_) => return None,
-                Step::VerifyTopics(_) => {
-                    fact = Fact::TopicsFetched(Vec::new());
+                StartupStep::InitProducer => NextStep::InitProducer,
+                StartupStep::ReadPositions { .. } => NextStep::FindEnd,
+                StartupStep::ConfirmOwnership => NextStep::Confirm,
+                StartupStep::FindStart => NextStep::FindStart,
+                StartupStep::CommitClaim(entry) => NextStep::Claim(entry),
+                StartupStep::TakeSource => NextStep::TakeSource,
+                StartupStep::VerifySource(position) => NextStep::Verify(HashablePosition(position)),
+                StartupStep::Stream(start) => {
+                    NextStep::Stream(Box::new(Stream::new(&start, history)?))
+                }
+                StartupStep::Stop(_) => return None,
+                StartupStep::VerifyTopics(_) => {
+                    fact = StartupFact::TopicsFetched(Vec::new());
                     continue;
                 }
-                Step::PrepareSource => {
-                    fact = Fact::SourcePrepared;
+                StartupStep::PrepareSource => {
+                    fact = StartupFact::SourcePrepared;
                     continue;
                 }
             };
@@ -125,7 +132,7 @@ pub(crate) fn shard() -> ShardId {
 /// session was opened.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Stream {
-    pub(crate) progress: Progress,
+    pub(crate) progress: CdcProgress,
     pub(crate) history: History,
     /// Transaction that is being received, and its next row.
     pub(crate) at: (usize, u64),
@@ -136,7 +143,7 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    fn new(start: &Start<PgPosition>, history: History) -> Option<Self> {
+    fn new(start: &StreamStart<PgPosition>, history: History) -> Option<Self> {
         Self::from(&start.claim, start.params, history)
     }
 
@@ -146,7 +153,7 @@ impl Stream {
         params: StreamParams,
         history: History,
     ) -> Option<Self> {
-        let progress = Progress::resume(claim, params, Lsn::ZERO, NOW).ok()?;
+        let progress = CdcProgress::resume(claim, params, Lsn::ZERO, NOW).ok()?;
         let next = history.txns().iter().position(|txn| txn.end_lsn > params.from);
         let next = next.unwrap_or_else(|| history.txns().len());
         let mut row = 1;

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 
 use tidewire_cdc::tables::table_state::{
-    Comparer, Finding, RowDifferences, TableEvent, TableStates,
+    Comparer, RowDifferences, TableEvent, TableFinding, TableStates,
 };
 use tidewire_shared::{
     DriftCause, RepairFailure, RepairPhase, Resolution, ScanRange, SnapshotPhase, TableOid,
@@ -160,9 +160,12 @@ impl World {
                 }
                 let is_equal = self.defects.difference(&self.unseen).all(|it| *it == Placeholder);
                 let finding = if is_equal {
-                    Finding::all_match(1)
+                    TableFinding::all_match(1)
                 } else {
-                    Finding::Differs(RowDifferences { different: 1, ..RowDifferences::default() })
+                    TableFinding::Differs(RowDifferences {
+                        different: 1,
+                        ..RowDifferences::default()
+                    })
                 };
                 (TableEvent::ComparisonEnded(Comparer::Check, 0, finding), &[])
             }

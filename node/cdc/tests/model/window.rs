@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use tidewire_delivery::send_queue::{Destination, OrderError, SealedBatch, SendQueue};
+use tidewire_delivery::send_queue::{OrderError, ProducerPartition, SealedBatch, SendQueue};
 
 use super::explore::{System, explore};
 
 const BATCHES: u8 = 4;
-const TO: Destination = Destination { topic: 0, partition: 0 };
+const TO: ProducerPartition = ProducerPartition { topic: 0, partition: 0 };
 /// Stands for the five batches whose repetition a broker recognizes.
 const REMEMBERED: usize = 2;
 

@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use tidewire_cdc::replication::holder::{Holder, Owner};
+use tidewire_cdc::replication::holder::{SessionOwner, SlotHolder};
 use tidewire_cdc::replication::publish::{PublicationPlan, PublishTable};
 use tidewire_cdc::replication::reconnect::{
-    ExpectedPublication, ExpectedSlot, Fingerprint, FirstSlot, ResumeCheck, SlotOrigin,
+    DecodingFingerprint, ExpectedPublication, ExpectedSlot, FirstSlot, ResumeCheck, SlotOrigin,
     first_position,
 };
 use tidewire_cdc::values::facts::{PublicationFacts, PublishedTable};
-use tidewire_delivery::startup::{Fact, Ownership, StreamParams, Verdict};
+use tidewire_delivery::startup::{OwnershipCheck, SourceVerdict, StartupFact, StreamParams};
 use tidewire_delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
 use tidewire_shared::documents::spec::{Operations, StartAt, TableName};
 use tidewire_shared::{ClusterId, Epoch, Lsn, PgPosition, TableOid};
@@ -149,8 +149,8 @@ impl World {
         Self { rules, budget, readers_only, cluster, publication, plan }
     }
 
-    fn owner(&self, epoch: u64) -> Owner {
-        Owner { cluster: self.cluster.clone(), shard: shard(), epoch: Epoch(epoch) }
+    fn owner(&self, epoch: u64) -> SessionOwner {
+        SessionOwner { cluster: self.cluster.clone(), shard: shard(), epoch: Epoch(epoch) }
     }
 
     fn step(&self, state: &mut State, node: usize, network: Network) -> Option<()> {
@@ -161,7 +161,7 @@ impl World {
                 state.broker.init_producer();
                 state.nodes.iter_mut().flatten().for_each(Run::fence);
                 run.current = true;
-                Fact::ProducerInitialised
+                StartupFact::ProducerInitialised
             }
             NextStep::FindEnd => {
                 run.next_step = NextStep::ReadTo(state.broker.positions.len());
@@ -174,12 +174,12 @@ impl World {
                     return None;
                 }
                 let end = if self.rules.read_to_end { end } else { stable };
-                Fact::PositionsRead(state.broker.newest_before(end).cloned())
+                StartupFact::PositionsRead(state.broker.newest_before(end).cloned())
             }
-            NextStep::Confirm => Fact::Ownership(if state.owner == (run.epoch, node) {
-                Ownership::Current
+            NextStep::Confirm => StartupFact::Ownership(if state.owner == (run.epoch, node) {
+                OwnershipCheck::Current
             } else {
-                Ownership::Superseded(Epoch(state.owner.0))
+                OwnershipCheck::Superseded(Epoch(state.owner.0))
             }),
             NextStep::FindStart => self.ensure_slot(&mut state.source),
             NextStep::Claim(entry) => {
@@ -191,12 +191,12 @@ impl World {
                 } else {
                     EndVerdict::Clean
                 };
-                Fact::ClaimEnded(verdict)
+                StartupFact::ClaimEnded(verdict)
             }
             NextStep::TakeSource => self.take_slot(state, run.epoch),
             NextStep::Verify(position) => {
                 let verdict = self.verify(&state.source, &position.0);
-                Fact::SourceVerified(verdict)
+                StartupFact::SourceVerified(verdict)
             }
             NextStep::Stream(_) => return None,
         };
@@ -210,7 +210,7 @@ impl World {
         Some(())
     }
 
-    fn ensure_slot(&self, source: &mut Source) -> Fact<PgPosition> {
+    fn ensure_slot(&self, source: &mut Source) -> StartupFact<PgPosition> {
         let origin = match source.slot_facts(|epoch| self.owner(epoch).application_name()) {
             Some(facts) => SlotOrigin::Found(facts),
             None => {
@@ -224,7 +224,7 @@ impl World {
             }
         };
         let server = source.history.server();
-        let fingerprint = Fingerprint::from(0);
+        let fingerprint = DecodingFingerprint::from(0);
         match first_position(&FirstSlot {
             server: &server,
             expected: SLOT,
@@ -233,27 +233,27 @@ impl World {
             fingerprint,
             publications: Arc::default(),
         }) {
-            Ok(position) => Fact::StartFound(position),
-            Err(fault) => Fact::Failed(fault),
+            Ok(position) => StartupFact::StartFound(position),
+            Err(fault) => StartupFact::Failed(fault),
         }
     }
 
-    fn take_slot(&self, state: &mut State, epoch: u64) -> Fact<PgPosition> {
+    fn take_slot(&self, state: &mut State, epoch: u64) -> StartupFact<PgPosition> {
         if let Some(facts) = state.source.slot_facts(|epoch| self.owner(epoch).application_name()) {
             match self.owner(epoch).classify_holder(&facts) {
-                Holder::Free => {}
-                Holder::Other(fault) => return Fact::Failed(fault),
-                Holder::Terminate(_) => {
+                SlotHolder::Free => {}
+                SlotHolder::Other(fault) => return StartupFact::Failed(fault),
+                SlotHolder::Terminate(_) => {
                     if let Some(slot) = &mut state.source.slot {
                         slot.session = None;
                     }
                 }
             }
         }
-        Fact::SourceTaken
+        StartupFact::SourceTaken
     }
 
-    fn verify(&self, source: &Source, position: &PgPosition) -> Verdict<StreamParams> {
+    fn verify(&self, source: &Source, position: &PgPosition) -> SourceVerdict<StreamParams> {
         let slot = source.slot_facts(|epoch| self.owner(epoch).application_name());
         ResumeCheck {
             position,
@@ -267,7 +267,7 @@ impl World {
                 plan: &self.plan,
                 actual: Some(&self.publication),
             }],
-            fingerprint: Fingerprint::from(0),
+            fingerprint: DecodingFingerprint::from(0),
         }
         .verify()
     }
@@ -376,7 +376,7 @@ fn lose_producer(state: &mut State, node: usize) -> Option<()> {
     let history = state.source.history;
     let mut run = state.nodes[node].take()?;
     run.current = false;
-    let run = run.advance(Fact::ProducerLost, history);
+    let run = run.advance(StartupFact::ProducerLost, history);
     close_session(state, node);
     state.nodes[node] = run;
     Some(())
@@ -385,9 +385,9 @@ fn lose_producer(state: &mut State, node: usize) -> Option<()> {
 fn reconnect(state: &mut State, node: usize) -> Option<()> {
     state.budget.reconnects -= 1;
     let history = state.source.history;
-    let restarted = state.nodes[node].take()?.advance(Fact::ProducerLost, history)?;
+    let restarted = state.nodes[node].take()?.advance(StartupFact::ProducerLost, history)?;
     close_session(state, node);
-    state.nodes[node] = restarted.advance(Fact::ProducerReused, history);
+    state.nodes[node] = restarted.advance(StartupFact::ProducerReused, history);
     Some(())
 }
 

@@ -18,13 +18,13 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{RngSeed, TestRunner};
 use serde_json::json;
-use tidewire_cdc::checks::backfill::{self, Settings};
-use tidewire_cdc::stream::encode::reader::Row;
+use tidewire_cdc::checks::backfill::{self, BackfillSettings};
+use tidewire_cdc::stream::encode::reader::DeliveredColumns;
 use tidewire_cdc::stream::encode::reader_for;
 use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::tables::table_state::TableEvent;
-use tidewire_cdc::values::change::Operation;
+use tidewire_cdc::values::change::ChangeOperation;
 use tidewire_shared::DriftCause;
 use tidewire_shared::documents::spec::{FormatKind, OnDrift};
 
@@ -115,7 +115,7 @@ impl World {
         let mut document = tidewire_samples::postgres_task();
         document.snapshot.on_drift = OnDrift::Repair;
         document.snapshot.max_repair_rows = Some(KEYS.into());
-        let settings = Settings {
+        let settings = BackfillSettings {
             task: &document,
             rules: &self.task.options.tables.clone(),
             tables: &[task_table()],
@@ -199,7 +199,7 @@ fn consume(task: &Task, is_changelog: bool) -> Result<(Rows, Vec<u32>), TestCase
     for value in task.topic.iter().filter_map(|record| record.value.as_ref()) {
         let change = reader_for(format).change(value).unwrap();
         // Some formats have the unchanged columns of an update in only one of its rows.
-        let read = |images: [&Row<'_>; 2]| {
+        let read = |images: [&DeliveredColumns<'_>; 2]| {
             ["id", "n"].map(|name| {
                 let (_, value) = images.into_iter().flatten().find(|(it, _)| it == name).unwrap();
                 value.as_ref().unwrap().parse::<u32>().unwrap()
@@ -209,10 +209,10 @@ fn consume(task: &Task, is_changelog: bool) -> Result<(Rows, Vec<u32>), TestCase
         let [_, new] = read([&change.after, &change.before]);
         let previous = rows.remove(&id);
         if is_changelog {
-            prop_assert_eq!(previous, (change.operation != Operation::Insert).then_some(old));
+            prop_assert_eq!(previous, (change.operation != ChangeOperation::Insert).then_some(old));
         }
-        written.extend((change.operation != Operation::Delete).then_some(new));
-        rows.extend((change.operation != Operation::Delete).then_some((id, new)));
+        written.extend((change.operation != ChangeOperation::Delete).then_some(new));
+        rows.extend((change.operation != ChangeOperation::Delete).then_some((id, new)));
 
         if format == FormatKind::DebeziumJson {
             let record: serde_json::Value = serde_json::from_slice(value).unwrap();

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options};
-use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder, Record};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
+use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, EncodedRecord, Encoder};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{ColumnFacts, RelationKind, TableFacts, TypeFacts, UniqueKey};
 use tidewire_shared::documents::spec::{Format, FormatKind, KeyChange, PartitionPolicy};
@@ -103,8 +103,8 @@ fn stream(messages: &Value) -> Stream {
     stream
 }
 
-fn decoded(options: Options, facts: &[TableFacts], bytes: &[u8]) -> Vec<ChangeBatch> {
-    let mut decoder = Decoder::new(options);
+fn decoded(options: DecoderOptions, facts: &[TableFacts], bytes: &[u8]) -> Vec<ChangeBatch> {
+    let mut decoder = ChangeDecoder::new(options);
     let (mut batches, mut batch, mut at) = (Vec::new(), ChangeBatch::new(), 0);
     while at < bytes.len() {
         let outcome = decoder.feed(&bytes[at..], &mut batch).expect("decodes");
@@ -122,7 +122,7 @@ fn decoded(options: Options, facts: &[TableFacts], bytes: &[u8]) -> Vec<ChangeBa
 }
 
 /// Converts a record to the golden file's format: key, value and header.
-fn golden_record(out: &EncodedBatch, record: &Record) -> Value {
+fn golden_record(out: &EncodedBatch, record: &EncodedRecord) -> Value {
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("UTF-8");
     let value = (!record.tombstone).then(|| {
         let value: Value = serde_json::from_slice(out.value(record)).expect("JSON");
@@ -159,7 +159,7 @@ fn tidewire_records(golden: &Value) -> BTreeMap<String, Vec<Value>> {
     .expect("encoder");
     let stream = stream(&golden["messages"]);
     let mut data = BTreeMap::<_, Vec<_>>::new();
-    for batch in decoded(Options::new(tables, Lsn::ZERO), &facts, &stream.bytes) {
+    for batch in decoded(DecoderOptions::new(tables, Lsn::ZERO), &facts, &stream.bytes) {
         let mut out = EncodedBatch::new();
         encoder.encode(&batch, 0, &mut out).expect("encodes");
         for record in &out.records {

@@ -1,9 +1,9 @@
 //! Tests the decoder with synthetic replication streams.
 
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{DecodeError, Decoder, DecoderNeed, Options};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecodeError, DecoderNeed, DecoderOptions};
 use tidewire_cdc::tables::table_rules::TaskTables;
-use tidewire_cdc::values::change::{OldRow, Operation};
+use tidewire_cdc::values::change::{ChangeOperation, OldRow};
 use tidewire_cdc::values::facts::{TableFacts, UniqueKey};
 use tidewire_shared::positions::position::InTransaction;
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
@@ -24,12 +24,12 @@ fn orders() -> TableFacts {
     facts(OID, name("public", "orders"), &columns(), vec![primary_key(&["id"])])
 }
 
-fn orders_only() -> Options {
+fn orders_only() -> DecoderOptions {
     options(&[("public", "orders", "orders")])
 }
 
-fn decoder(options: Options) -> Decoder {
-    let mut decoder = Decoder::new(options);
+fn decoder(options: DecoderOptions) -> ChangeDecoder {
+    let mut decoder = ChangeDecoder::new(options);
     decoder.provide(OID, Some(orders()));
     decoder
 }
@@ -47,7 +47,7 @@ fn single_batch(stream: &Stream) -> ChangeBatch {
     batches.remove(0)
 }
 
-fn error(options: Options, stream: &Stream) -> DecodeError {
+fn error(options: DecoderOptions, stream: &Stream) -> DecodeError {
     let mut batch = ChangeBatch::new();
     decoder(options).feed(&stream.bytes, &mut batch).expect_err("is refused")
 }
@@ -70,12 +70,12 @@ fn decodes_mixed_message_types() {
         .commit(100, 150);
     let batch = single_batch(&stream);
     let [insert, update, delete] = batch.changes() else { panic!("three changes") };
-    assert_eq!((insert.operation, insert.sequence), (Operation::Insert, 1));
+    assert_eq!((insert.operation, insert.sequence), (ChangeOperation::Insert, 1));
     assert_eq!(images(&batch, insert), (vec![], vec![seen("1"), OwnedValue::Null, seen("x")]));
-    assert_eq!((update.operation, update.sequence), (Operation::Update, 2));
+    assert_eq!((update.operation, update.sequence), (ChangeOperation::Update, 2));
     assert_eq!(update.old_row, OldRow::Absent);
     assert_eq!(images(&batch, update).1, vec![seen("1"), seen("n"), OwnedValue::Missing]);
-    assert_eq!((delete.operation, delete.sequence), (Operation::Delete, 3));
+    assert_eq!((delete.operation, delete.sequence), (ChangeOperation::Delete, 3));
     assert_eq!(images(&batch, delete).0, vec![seen("1"), OwnedValue::Missing, OwnedValue::Missing]);
 
     let [transaction] = batch.transactions() else { panic!("one transaction") };
@@ -139,7 +139,7 @@ fn unchanged_toast_is_filled_from_old_row() {
 fn each_relation_message_needs_one_lookup() {
     let mut stream = open_transaction();
     stream.insert(OID, &[text("1"), Cell::Null, Cell::Null]);
-    let mut decoder = Decoder::new(orders_only());
+    let mut decoder = ChangeDecoder::new(orders_only());
     let mut batch = ChangeBatch::new();
     let outcome = decoder.feed(&stream.bytes, &mut batch).expect("decodes");
     let DecoderNeed::Table(need) = outcome.need else { panic!("requests no lookup") };
@@ -167,7 +167,7 @@ fn each_relation_message_needs_one_lookup() {
 fn dropped_table_uses_relation_message_metadata() {
     let mut stream = open_transaction();
     stream.insert(OID, &[text("1"), Cell::Null, Cell::Null]).commit(100, 150);
-    let mut decoder = Decoder::new(orders_only());
+    let mut decoder = ChangeDecoder::new(orders_only());
     decoder.provide(OID, None);
     let batches = decode_all(&mut decoder, &stream.bytes);
     let relation = &batches[0].relations()[0];
@@ -187,7 +187,7 @@ fn key_under(identity: char, keys: Vec<UniqueKey>) -> Vec<usize> {
         .begin(100, COMMIT_US, 7)
         .relation(OID, ("public", "orders"), identity, &all.collect::<Vec<_>>())
         .insert(OID, &[text("1"), Cell::Null, Cell::Null]);
-    let mut decoder = Decoder::new(orders_only());
+    let mut decoder = ChangeDecoder::new(orders_only());
     decoder.provide(OID, Some(facts(OID, name("public", "orders"), &columns(), keys)));
     let batch = decode_all(&mut decoder, &stream.bytes).remove(0);
     batch.relations()[0].key.clone()
@@ -221,7 +221,7 @@ fn domains_resolve_to_base_type() {
         facts(OID, name("public", "orders"), &custom_columns, vec![primary_key(&["id"])]);
     facts.columns[0].base.oid = 23;
     facts.columns[1] = column_facts("mood", 20_002, 'e');
-    let mut decoder = Decoder::new(orders_only());
+    let mut decoder = ChangeDecoder::new(orders_only());
     decoder.provide(OID, Some(facts));
     let batch = decode_all(&mut decoder, &stream.bytes).remove(0);
     let [id, mood] = batch.relations()[0].columns.as_slice() else { panic!("two columns") };
@@ -268,10 +268,10 @@ fn enabled_truncate_produces_change() {
     let tables = with_truncate(&[("public", "orders", "orders")]);
     let mut stream = open_transaction();
     stream.truncate(&[OID]).commit(100, 150);
-    let options = Options::new(tables, Lsn::ZERO);
+    let options = DecoderOptions::new(tables, Lsn::ZERO);
     let batch = decode_all(&mut decoder(options), &stream.bytes).remove(0);
     let [truncate] = batch.changes() else { panic!("one change") };
-    assert_eq!(truncate.operation, Operation::Truncate);
+    assert_eq!(truncate.operation, ChangeOperation::Truncate);
     assert_eq!(images(&batch, truncate), (vec![], vec![]));
 }
 
@@ -314,7 +314,7 @@ fn batches_are_limited_by_bytes() {
 #[test]
 fn held_transaction_is_in_one_batch_with_known_size() {
     let size_of = |rows| {
-        let options = Options { hold: true, batch_changes: 10, ..orders_only() };
+        let options = DecoderOptions { hold: true, batch_changes: 10, ..orders_only() };
         let batches = decode_all(&mut decoder(options), &transaction_with_inserts(rows).bytes);
         assert_eq!(batches[0].changes().len(), rows as usize, "in one batch");
         batches[0].transactions()[0].size
@@ -330,7 +330,8 @@ fn the_last_batch_of_a_large_transaction_ends_with_it() {
     stream.begin(200, COMMIT_US, 8).insert(OID, &[text("1"), Cell::Null, Cell::Null]);
     stream.commit(200, 250);
     let lengths = |hold| {
-        let batches = decode_all(&mut decoder(Options { hold, ..orders_only() }), &stream.bytes);
+        let batches =
+            decode_all(&mut decoder(DecoderOptions { hold, ..orders_only() }), &stream.bytes);
         batches.iter().map(|batch| batch.changes().len()).collect::<Vec<_>>()
     };
     assert_eq!(lengths(false), [1_000, 1_000, 501]);
@@ -339,7 +340,7 @@ fn the_last_batch_of_a_large_transaction_ends_with_it() {
 
 #[test]
 fn batch_is_held_until_commit() {
-    let options = Options { hold: true, ..orders_only() };
+    let options = DecoderOptions { hold: true, ..orders_only() };
     let mut stream = open_transaction();
     stream.insert(OID, &[text("1"), Cell::Null, Cell::Null]);
     let (mut decoder, mut batch) = (decoder(options), ChangeBatch::new());
@@ -355,7 +356,7 @@ fn batch_is_held_until_commit() {
 #[test]
 fn mid_transaction_resume_skips_durable_rows() {
     let resume = InTransaction { final_lsn: Lsn(100), xid: Xid(7), sequence: 1_200 };
-    let options = Options { resume: Some(resume), ..orders_only() };
+    let options = DecoderOptions { resume: Some(resume), ..orders_only() };
     let batches = decode_all(&mut decoder(options), &transaction_with_inserts(1_500).bytes);
     let sequences: Vec<_> =
         batches.iter().flat_map(|batch| batch.changes().iter().map(|c| c.sequence)).collect();
@@ -369,7 +370,8 @@ fn resume_position_is_kept_while_skipping() {
     let mut stream = Stream::default();
     stream.keepalive(100, false).begin(100, COMMIT_US, 7);
     stream.relation(OID, ("public", "orders"), 'd', &columns());
-    let mut decoder = decoder(Options { resume: Some(resume), start: Lsn(90), ..orders_only() });
+    let mut decoder =
+        decoder(DecoderOptions { resume: Some(resume), start: Lsn(90), ..orders_only() });
     let mut batch = ChangeBatch::new();
     for _ in 0..3 {
         stream.insert(OID, &[text("1"), Cell::Null, Cell::Null]);
@@ -385,7 +387,7 @@ fn resume_position_is_kept_while_skipping() {
 
 #[test]
 fn rejects_divergent_history() {
-    let resume = |final_lsn, xid, sequence| Options {
+    let resume = |final_lsn, xid, sequence| DecoderOptions {
         start: Lsn(90),
         resume: Some(InTransaction { final_lsn: Lsn(final_lsn), xid: Xid(xid), sequence }),
         ..orders_only()
@@ -396,7 +398,7 @@ fn rejects_divergent_history() {
     let mut passed = Stream::default();
     passed.keepalive(101, false);
     assert_eq!(error(resume(100, 7, 1), &passed).kind, FaultKind::SourceHistory);
-    let durable = Options { start: Lsn(101), ..orders_only() };
+    let durable = DecoderOptions { start: Lsn(101), ..orders_only() };
     assert_eq!(error(durable, &transaction_with_inserts(1)).kind, FaultKind::SourceHistory);
 }
 
@@ -455,7 +457,8 @@ fn tables_ahead_lists_each_pending_lookup_once() {
     {
         stream.relation(oid, ("public", table), 'd', &columns());
     }
-    let mut decoder = Decoder::new(options(&[("public", "orders", "t"), ("public", "lines", "t")]));
+    let mut decoder =
+        ChangeDecoder::new(options(&[("public", "orders", "t"), ("public", "lines", "t")]));
     assert_eq!(decoder.tables_ahead(&stream.bytes), [OID, TableOid(2)]);
     decoder.provide(OID, None);
     assert_eq!(decoder.tables_ahead(&stream.bytes), [TableOid(2)], "provided tables are skipped");
@@ -480,7 +483,7 @@ fn error_has_table_and_lsn_but_no_values() {
 fn partition_columns_must_be_published() {
     let mut rules = crate::stream::rules(&[("public", "orders", "orders")]);
     rules[0].partition_by = vec!["customer".to_owned()];
-    let options = Options::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO);
+    let options = DecoderOptions::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO);
     let error = error(options, &open_transaction());
     assert_eq!(error.kind, FaultKind::Configuration);
     assert!(error.message.contains("customer"));
@@ -511,7 +514,7 @@ fn heartbeat_rows_are_not_delivered_or_counted() {
         assert_eq!((end.transactions, end.filtered, end.lsn), (transactions, filtered, Lsn(150)));
         assert_eq!(end.last_commit_time_us, COMMIT_US, "heartbeats still measure lag");
     }
-    let mut matching = Options { heartbeat: heartbeat(), ..orders_only() };
+    let mut matching = DecoderOptions { heartbeat: heartbeat(), ..orders_only() };
     matching.tables = options(&[("tidewire", "dts_postgres_heartbeat", "beats")]).tables;
     let batches = decode_all(&mut decoder(matching), &stream.bytes);
     assert!(batches[0].is_empty(), "heartbeats are skipped even if a rule matches the table");
@@ -540,7 +543,7 @@ fn rows_before_primary_key_change_keep_old_key() {
     let mut stream = open_transaction();
     stream.insert(OID, &[text("1"), text("n"), Cell::Null]).commit(100, 150);
     for (now, key) in [(vec!["id"], "id"), (vec!["note"], "id")] {
-        let mut decoder = Decoder::new(orders_only());
+        let mut decoder = ChangeDecoder::new(orders_only());
         let facts = facts(OID, name("public", "orders"), &columns(), vec![primary_key(&now)]);
         decoder.provide(OID, Some(facts));
         let batches = decode_all(&mut decoder, &stream.bytes);

@@ -12,7 +12,7 @@ mod verify;
 
 use serde_json::{Value, json};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderOptions};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodeError, EncodedBatch, Encoder};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{TableFacts, UniqueKey};
@@ -71,10 +71,18 @@ pub(crate) fn config(kind: FormatKind) -> EncodeConfig {
 
 /// Decodes a transaction on `orders` with the changes added by `build`.
 fn batch(identity: char, build: impl FnOnce(&mut Stream)) -> ChangeBatch {
-    batch_of(Options { hold: true, ..options(&[("public", "orders", "orders")]) }, identity, build)
+    batch_of(
+        DecoderOptions { hold: true, ..options(&[("public", "orders", "orders")]) },
+        identity,
+        build,
+    )
 }
 
-fn batch_of(options: Options, identity: char, build: impl FnOnce(&mut Stream)) -> ChangeBatch {
+fn batch_of(
+    options: DecoderOptions,
+    identity: char,
+    build: impl FnOnce(&mut Stream),
+) -> ChangeBatch {
     let mut stream = Stream::default();
     let columns: Vec<_> = columns()
         .into_iter()
@@ -83,7 +91,7 @@ fn batch_of(options: Options, identity: char, build: impl FnOnce(&mut Stream)) -
     stream.begin(LSN, COMMIT_US, 741).relation(OID, ("public", "orders"), identity, &columns);
     build(&mut stream);
     stream.commit(LSN, LSN + 48);
-    let mut decoder = Decoder::new(options);
+    let mut decoder = ChangeDecoder::new(options);
     decoder.provide(OID, Some(orders()));
     decode_all(&mut decoder, &stream.bytes).remove(0)
 }
@@ -208,9 +216,9 @@ fn avro_delete_has_replica_identity_columns() {
     assert_eq!(records[0]["afterImages"], Value::Null);
 }
 
-fn truncating() -> Options {
+fn truncating() -> DecoderOptions {
     let tables = with_truncate(&[("public", "orders", "orders")]);
-    Options { hold: true, ..Options::new(tables, Lsn::ZERO) }
+    DecoderOptions { hold: true, ..DecoderOptions::new(tables, Lsn::ZERO) }
 }
 
 #[test]
@@ -337,7 +345,7 @@ fn types_map_to_avro_union_branches() {
         let mut stream = Stream::default();
         stream.begin(LSN, COMMIT_US, 741).relation(OID, ("public", "orders"), 'd', &columns);
         stream.insert(OID, &[text("1"), text(value)]).commit(LSN, LSN + 8);
-        let mut decoder = Decoder::new(options(&[("public", "orders", "orders")]));
+        let mut decoder = ChangeDecoder::new(options(&[("public", "orders", "orders")]));
         decoder.provide(OID, Some(facts));
         let batch = decode_all(&mut decoder, &stream.bytes).remove(0);
         let record = avro(&encode(config(FormatKind::DtsAvro), &batch)).remove(0);
@@ -449,7 +457,7 @@ fn each_policy_selects_expected_partition() {
 fn partition_by_overrides_key() {
     let mut rules = rules(&[("public", "orders", "orders")]);
     rules[0].partition_by = vec!["note".to_owned(), "amount".to_owned()];
-    let options = Options::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO);
+    let options = DecoderOptions::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO);
     let batch = batch_of(options, 'f', |s| {
         s.insert(OID, &[text("1"), text("ä"), Cell::Null]);
         s.update(OID, Some((b'O', &row("1", "a", "1"))), &row("2", "a", "1"));
@@ -467,7 +475,7 @@ fn a_table_without_a_key_has_no_record_key() {
     let columns = [described(true, "a", 25)];
     stream.begin(LSN, COMMIT_US, 741).relation(OID, ("public", "orders"), 'f', &columns);
     stream.insert(OID, &[text("x")]).commit(LSN, LSN + 8);
-    let mut decoder = Decoder::new(options(&[("public", "orders", "orders")]));
+    let mut decoder = ChangeDecoder::new(options(&[("public", "orders", "orders")]));
     decoder.provide(OID, Some(facts(OID, name("public", "orders"), &columns, Vec::new())));
     let batch = decode_all(&mut decoder, &stream.bytes).remove(0);
     for (partition, expected) in
@@ -540,7 +548,7 @@ fn rejects_value_invalid_for_its_type() {
 fn rejects_missing_partition_column() {
     let mut rules = rules(&[("public", "orders", "orders")]);
     rules[0].partition_by = vec!["note".to_owned()];
-    let options = || Options::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO);
+    let options = || DecoderOptions::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO);
     let delete = batch_of(options(), 'd', |s| {
         s.delete(OID, b'K', &key_only("1"));
     });
@@ -568,7 +576,7 @@ fn dots_and_quotes_in_names_are_escaped() {
     stream.begin(LSN, COMMIT_US, 741).relation(OID, special_name, 'd', &columns());
     stream.insert(OID, &row("1", "n", "1")).truncate(&[OID]).commit(LSN, LSN + 8);
     let tables = with_truncate(&[(special_name.0, special_name.1, "orders")]);
-    let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
+    let mut decoder = ChangeDecoder::new(DecoderOptions::new(tables, Lsn::ZERO));
     decoder.provide(OID, Some(orders()));
     let batch = decode_all(&mut decoder, &stream.bytes).remove(0);
     let records = avro(&encode(config(FormatKind::DtsAvro), &batch));

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderOptions};
 use tidewire_cdc::stream::encode::{DeadLetterTopic, EncodeConfig, EncodedBatch, Encoder};
 use tidewire_shared::documents::spec::{
     DebeziumOptions, Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
@@ -39,7 +39,8 @@ fn changes() -> ChangeBatch {
         .commit(LSN, LSN + 48);
     let table = name("public", "orders");
     let tables = with_truncate(&[("public", "orders", "orders")]);
-    let mut decoder = Decoder::new(Options { hold: true, ..Options::new(tables, Lsn::ZERO) });
+    let mut decoder =
+        ChangeDecoder::new(DecoderOptions { hold: true, ..DecoderOptions::new(tables, Lsn::ZERO) });
     let mut orders = facts(OID, table, &columns, vec![primary_key(&["id"])]);
     orders.columns[0].not_null = true;
     decoder.provide(OID, Some(orders));

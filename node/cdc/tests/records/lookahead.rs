@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use tidewire_cdc::stream::decode::{Decoder, Lookahead, Shortfall, ValueRequest};
+use tidewire_cdc::stream::decode::{ChangeDecoder, Lookahead, LookupShortfall, ValueRequest};
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, TableShape};
 use tidewire_cdc::values::facts::{POLARDB_ROWID, TableFacts};
 use tidewire_cdc::values::visibility::Visibility;
@@ -211,7 +211,7 @@ impl World {
     /// Returns `false` if it needs more of the stream.
     fn fetch(&mut self) -> bool {
         if let Some((request, response)) = &self.lookup {
-            if self.lookahead.supply(request, response) == Some(Shortfall::StreamBehind) {
+            if self.lookahead.supply(request, response) == Some(LookupShortfall::StreamBehind) {
                 return false;
             }
             self.lookup = None;
@@ -240,7 +240,7 @@ impl World {
             while self.fetch() {}
         }
 
-        let mut decoder = Decoder::new(options(&[("public", "t", "t")]));
+        let mut decoder = ChangeDecoder::new(options(&[("public", "t", "t")]));
         decoder.provide(TABLE, Some(table()));
         let batches = decode_all(&mut decoder, &self.output);
         let rows =

@@ -1,7 +1,7 @@
 //! Tests how each setting under `objects` affects the output.
 
 use serde_json::{Value, json};
-use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_cdc::tables::table_rules::TaskTables;
@@ -38,7 +38,7 @@ fn records(format: Format, rule: ObjectRule, stream: &Stream) -> Vec<(String, Va
     let kind = format.kind;
     let tables = TaskTables::resolve(&[rule], "shop", &[]).expect("rules");
     let topics = tables.topics().to_vec();
-    let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
+    let mut decoder = ChangeDecoder::new(DecoderOptions::new(tables, Lsn::ZERO));
     decoder.provide(OID, Some(orders('d')));
     let batches = decode_all(&mut decoder, &stream.bytes);
     let mut encoder = Encoder::new(EncodeConfig {
@@ -177,7 +177,7 @@ fn rejects_duplicate_output_column_names() {
         Rename { columns: [("note".to_owned(), "amount".to_owned())].into(), ..Rename::default() };
     let tables =
         TaskTables::resolve(&[ObjectRule { rename, ..plain() }], "shop", &[]).expect("rules");
-    let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
+    let mut decoder = ChangeDecoder::new(DecoderOptions::new(tables, Lsn::ZERO));
     decoder.provide(OID, Some(orders('d')));
     let error =
         decoder.feed(&open_transaction('d').bytes, &mut Default::default()).expect_err("refused");
@@ -211,7 +211,7 @@ fn error_after_column_change(exclude: &[&str], names: &[&str], exists: bool) -> 
     let rule =
         ObjectRule { columns: ColumnChoice { exclude, ..ColumnChoice::default() }, ..plain() };
     let tables = TaskTables::resolve(&[rule], "shop", &[]).expect("rules");
-    let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
+    let mut decoder = ChangeDecoder::new(DecoderOptions::new(tables, Lsn::ZERO));
     decoder.provide(OID, Some(orders('d')));
     let mut stream = open_transaction('d');
     stream.insert(OID, &row("1", "5", "a"));
@@ -263,7 +263,7 @@ fn key_columns_cannot_be_excluded() {
     let columns = ColumnChoice { exclude: vec!["id".into()], ..ColumnChoice::default() };
     let tables =
         TaskTables::resolve(&[ObjectRule { columns, ..plain() }], "shop", &[]).expect("rules");
-    let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
+    let mut decoder = ChangeDecoder::new(DecoderOptions::new(tables, Lsn::ZERO));
     decoder.provide(OID, Some(orders('d')));
     let error =
         decoder.feed(&open_transaction('d').bytes, &mut Default::default()).expect_err("refused");
@@ -319,7 +319,7 @@ fn filter_uses_new_row_if_old_row_is_absent() {
 fn a_condition_whose_column_was_not_sent_stops_the_task() {
     let rule = ObjectRule { filter: "amount > 5".into(), ..plain() };
     let tables = TaskTables::resolve(&[rule], "shop", &[]).expect("rules");
-    let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
+    let mut decoder = ChangeDecoder::new(DecoderOptions::new(tables, Lsn::ZERO));
     decoder.provide(OID, Some(orders('d')));
     let mut stream = open_transaction('d');
     stream.delete(OID, b'K', &[text("7"), Cell::Null, Cell::Null]);
@@ -332,7 +332,7 @@ fn a_condition_whose_column_was_not_sent_stops_the_task() {
 fn filter_fails_without_old_value() {
     let rule = ObjectRule { filter: "amount > 5".into(), ..plain() };
     let tables = TaskTables::resolve(&[rule], "shop", &[]).expect("rules");
-    let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
+    let mut decoder = ChangeDecoder::new(DecoderOptions::new(tables, Lsn::ZERO));
     decoder.provide(OID, Some(orders('d')));
     let mut stream = open_transaction('d');
     stream.update(OID, None, &row("7", "1", "a"));
@@ -347,7 +347,7 @@ fn filter_fails_without_old_row_under_full_identity() {
     let tables = TaskTables::resolve(&[rule], "shop", &[]).expect("rules");
     // The partition's identity differs from its root's. Covers tables with and without a key.
     for (kind, keys) in [('p', vec![primary_key(&["id"])]), ('p', vec![]), ('r', vec![])] {
-        let mut decoder = Decoder::new(Options::new(tables.clone(), Lsn::ZERO));
+        let mut decoder = ChangeDecoder::new(DecoderOptions::new(tables.clone(), Lsn::ZERO));
         let facts = facts(OID, name("public", "orders"), &columns('f'), keys);
         decoder.provide(OID, Some(TableFacts { kind: kind.into(), ..facts }));
         let mut stream = open_transaction('f');
@@ -451,7 +451,7 @@ fn patterns_match_dropped_tables_in_stream() {
     let decoded = |rule: ObjectRule, topic: &str| {
         let mut tables = TaskTables::resolve(&[rule], "shop", &[]).expect("rules");
         tables.add_topic(topic).expect("topic");
-        let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
+        let mut decoder = ChangeDecoder::new(DecoderOptions::new(tables, Lsn::ZERO));
         decoder.provide(OID, Some(orders('d')));
         let mut batch = Default::default();
         match decoder.feed(&stream.bytes, &mut batch).expect("decodes").need {
@@ -497,7 +497,7 @@ fn partition_without_own_rows_needs_no_topic() {
     let tables = TaskTables::resolve(&[rule], "shop", &listed).expect("rules");
     assert_eq!(tables.topics(), ["public.orders"]);
     let decoder = || {
-        let mut decoder = Decoder::new(Options::new(tables.clone(), Lsn::ZERO));
+        let mut decoder = ChangeDecoder::new(DecoderOptions::new(tables.clone(), Lsn::ZERO));
         decoder.provide(OID, Some(orders('d')));
         decoder
     };
@@ -535,7 +535,7 @@ fn rejects_filter_invalid_for_columns() {
     for filter in ["gone = 1", "note > 5", "amount LIKE 'x'"] {
         let rule = ObjectRule { filter: filter.into(), ..plain() };
         let tables = TaskTables::resolve(&[rule], "shop", &[]).expect("rules");
-        let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
+        let mut decoder = ChangeDecoder::new(DecoderOptions::new(tables, Lsn::ZERO));
         decoder.provide(OID, Some(orders('d')));
         let error =
             decoder.feed(&open_transaction('d').bytes, &mut Default::default()).expect_err(filter);

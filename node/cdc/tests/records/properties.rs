@@ -3,9 +3,9 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
-use tidewire_cdc::values::change::{OldRow, Operation};
+use tidewire_cdc::values::change::{ChangeOperation, OldRow};
 use tidewire_shared::TableOid;
 use tidewire_shared::documents::spec::{
     Format, FormatKind, KeyChange, PartitionPolicy, RecordKey, TimestampUnit,
@@ -23,7 +23,7 @@ const TABLES: [(TableOid, &str); 3] =
 #[derive(Clone, Debug)]
 struct GeneratedChange {
     table: usize,
-    operation: Operation,
+    operation: ChangeOperation,
     old: Option<(u8, Vec<Cell>)>,
     new: Vec<Cell>,
 }
@@ -62,11 +62,11 @@ fn arbitrary_change(columns: Vec<usize>) -> impl Strategy<Value = GeneratedChang
                 std::iter::once(row[0].clone()).chain(nulls).collect::<Vec<_>>()
             };
             let (operation, old, new) = match kind {
-                0 => (Operation::Insert, None, without_unchanged(new)),
-                1 => (Operation::Update, None, new),
-                2 => (Operation::Update, Some((b'K', key_only(&old))), new),
-                3 => (Operation::Update, Some((b'O', without_unchanged(old))), new),
-                _ => (Operation::Delete, Some((b'K', key_only(&old))), vec![]),
+                0 => (ChangeOperation::Insert, None, without_unchanged(new)),
+                1 => (ChangeOperation::Update, None, new),
+                2 => (ChangeOperation::Update, Some((b'K', key_only(&old))), new),
+                3 => (ChangeOperation::Update, Some((b'O', without_unchanged(old))), new),
+                _ => (ChangeOperation::Delete, Some((b'K', key_only(&old))), vec![]),
             };
             GeneratedChange { table, operation, old, new }
         })
@@ -100,8 +100,8 @@ fn build_stream(scenario: &Scenario) -> Stream {
             let oid = TABLES[change.table].0;
             let old = change.old.as_ref().map(|(kind, cells)| (*kind, cells.as_slice()));
             match (change.operation, old) {
-                (Operation::Insert, _) => stream.insert(oid, &change.new),
-                (Operation::Update, old) => stream.update(oid, old, &change.new),
+                (ChangeOperation::Insert, _) => stream.insert(oid, &change.new),
+                (ChangeOperation::Update, old) => stream.update(oid, old, &change.new),
                 (_, Some((kind, old))) => stream.delete(oid, kind, old),
                 _ => unreachable!("deletes have an old row"),
             };
@@ -112,7 +112,7 @@ fn build_stream(scenario: &Scenario) -> Stream {
 }
 
 /// An expected change: commit LSN, sequence, operation, old row kind and both images.
-type Expected = (u64, u64, Operation, OldRow, Vec<OwnedValue>, Vec<OwnedValue>);
+type Expected = (u64, u64, ChangeOperation, OldRow, Vec<OwnedValue>, Vec<OwnedValue>);
 
 fn expected(scenario: &Scenario) -> Vec<Expected> {
     let mut all = Vec::new();
@@ -153,12 +153,12 @@ fn images_of(change: &GeneratedChange) -> (OldRow, Vec<OwnedValue>, Vec<OwnedVal
     (if *kind == b'O' { OldRow::Full } else { OldRow::Identity }, old, new)
 }
 
-fn task_options() -> Options {
+fn task_options() -> DecoderOptions {
     options(&[("public", "first", "one"), ("public", "second", "two")])
 }
 
-fn decoder(scenario: &Scenario, options: Options) -> Decoder {
-    let mut decoder = Decoder::new(options);
+fn decoder(scenario: &Scenario, options: DecoderOptions) -> ChangeDecoder {
+    let mut decoder = ChangeDecoder::new(options);
     for ((oid, table), width) in TABLES.iter().zip(&scenario.columns) {
         let facts =
             facts(*oid, name("public", table), &columns(*width), vec![primary_key(&["c0"])]);
@@ -181,7 +181,7 @@ fn collect_changes(batch: &ChangeBatch, all: &mut Vec<Expected>) {
 fn decoded(
     scenario: &Scenario,
     steps: &[usize],
-    options: &Options,
+    options: &DecoderOptions,
     restart: bool,
 ) -> Vec<Expected> {
     let bytes = build_stream(scenario).bytes;
@@ -199,7 +199,7 @@ fn decoded(
         collect_changes(&batch, &mut all);
         if restart {
             let end = batch.end;
-            let resumed = Options { start: end.lsn, resume: end.inside, ..options.clone() };
+            let resumed = DecoderOptions { start: end.lsn, resume: end.inside, ..options.clone() };
             let decoder = self::decoder(scenario, resumed);
             // The server sends only the transactions from the resume point onward.
             return [all, decode_after_reconnect(scenario, decoder, &bytes, end.lsn.0)].concat();
@@ -213,7 +213,7 @@ fn decoded(
 /// Simulates a reconnect: resends the Relation messages, then the transactions from `start` onward.
 fn decode_after_reconnect(
     scenario: &Scenario,
-    mut decoder: Decoder,
+    mut decoder: ChangeDecoder,
     bytes: &[u8],
     start: u64,
 ) -> Vec<Expected> {
@@ -270,13 +270,13 @@ proptest! {
 
     #[test]
     fn batch_size_does_not_affect_changes(scenario in scenario(), size in 1..5_usize, hold: bool) {
-        let options = Options { batch_changes: size, hold, ..task_options() };
+        let options = DecoderOptions { batch_changes: size, hold, ..task_options() };
         prop_assert_eq!(decoded(&scenario, &[usize::MAX / 2], &options, false), expected(&scenario));
     }
 
     #[test]
     fn resume_neither_loses_nor_duplicates(scenario in scenario(), size in 1..9_usize) {
-        let options = Options { batch_changes: size, ..task_options() };
+        let options = DecoderOptions { batch_changes: size, ..task_options() };
         prop_assert_eq!(decoded(&scenario, &[usize::MAX / 2], &options, true), expected(&scenario));
     }
 
@@ -338,7 +338,7 @@ proptest! {
         } else {
             stream.bytes = bytes;
         }
-        let outcome = Decoder::new(task_options()).feed(&stream.bytes, &mut ChangeBatch::new());
+        let outcome = ChangeDecoder::new(task_options()).feed(&stream.bytes, &mut ChangeBatch::new());
         if let Ok(outcome) = outcome {
             prop_assert!(outcome.consumed <= stream.bytes.len());
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, TableShape};
 use tidewire_cdc::stream::tracker::TrackerMessage;
@@ -17,7 +17,7 @@ use tidewire_cdc::values::facts::{ReplicaIdentity, TableFacts};
 use tidewire_cdc::values::visibility::Visibility;
 use tidewire_shared::documents::spec::{FormatKind, SnapshotMarker};
 use tidewire_shared::positions::table_catalog::HiddenColumn;
-use tidewire_shared::{CatalogEntry, Lsn, RowKey, Scan, ScanRange, TableOid, TablePositions};
+use tidewire_shared::{CatalogEntry, Lsn, RowKey, ScanRange, TableOid, TablePositions, TableScan};
 
 use crate::encode::config;
 use crate::stream::{
@@ -47,7 +47,7 @@ fn cells(row: &str) -> Vec<Cell> {
 
 /// A decoder in the middle of the table's snapshot.
 struct Task {
-    decoder: Decoder,
+    decoder: ChangeDecoder,
     table: TableFacts,
     range: ScanRange,
     lsn: u64,
@@ -62,7 +62,11 @@ impl Task {
         Self::with(table, &["id"], |_| {})
     }
 
-    fn with(table: TableFacts, key_columns: &[&str], change: impl FnOnce(&mut Options)) -> Self {
+    fn with(
+        table: TableFacts,
+        key_columns: &[&str],
+        change: impl FnOnce(&mut DecoderOptions),
+    ) -> Self {
         let key_columns = key_columns.iter().map(|it| (*it).to_owned()).collect();
         let range = ScanRange {
             relation: TABLE,
@@ -71,14 +75,14 @@ impl Task {
             upper: Some(key("9")),
             ..ScanRange::default()
         };
-        let scans = [(TABLE, Scan { range: range.clone(), ..Scan::default() })].into();
+        let scans = [(TABLE, TableScan { range: range.clone(), ..TableScan::default() })].into();
         let state = TablePositions { pending: [TABLE].into(), scans, ..TablePositions::default() };
         let mut options = options(&[("public", "t", "t")]);
         options.table_positions = Arc::new(state);
         options.names.insert(TABLE, table.name.clone());
         change(&mut options);
         let state = Arc::clone(&options.table_positions);
-        let decoder = Decoder::new(options);
+        let decoder = ChangeDecoder::new(options);
         let mut task = Self { decoder, table, range, lsn: 100, batches: Vec::new(), state };
         task.handle(TrackerMessage::Begin { attempt: 1, tables: vec![TABLE] });
         task.describe(&columns());
@@ -186,7 +190,7 @@ impl Task {
         rows
     }
 
-    fn scan(&self) -> &Scan {
+    fn scan(&self) -> &TableScan {
         &self.state.scans[&TABLE]
     }
 
@@ -359,7 +363,7 @@ fn new_order_or_too_many_keys_to_reread_start_the_table_over() {
     task.send(task.chunk(&["1 1 a"]));
     task.range.order = 2;
     task.send(Chunk { kind: ChunkKind::Bounds, ..task.chunk(&[]) });
-    assert_eq!(*task.scan(), Scan { range: task.range.clone(), ..Scan::default() });
+    assert_eq!(*task.scan(), TableScan { range: task.range.clone(), ..TableScan::default() });
     task.update(10, Some("5"), &format!("{} 5 ~", "1".repeat(70_000)));
     assert!(task.state.scans.is_empty() && task.state.pending.contains(&TABLE));
     let warnings = task.decoder.take_warnings();
@@ -431,11 +435,11 @@ fn excluded_column_is_not_delivered_under_a_new_name() {
     }];
     let entry = CatalogEntry { hidden, ..CatalogEntry::default() };
     let catalog = [(task.table.oid, entry.into())].into();
-    Decoder::check_shape(&tables, &catalog, &task.chunk(&["1 1 a"])).expect("as before");
+    ChangeDecoder::check_shape(&tables, &catalog, &task.chunk(&["1 1 a"])).expect("as before");
     task.table.columns[2].name = "renamed".to_owned();
     let chunk = task.chunk(&["2 2 b"]);
-    let error = Decoder::check_shape(&tables, &catalog, &chunk).expect_err("refused");
+    let error = ChangeDecoder::check_shape(&tables, &catalog, &chunk).expect_err("refused");
     assert!(error.message.contains("doc appears to have been renamed"), "{error}");
     let revealing = TaskTables::new(&self::rules(&[("public", "t", "t")])).expect("rules");
-    Decoder::check_shape(&revealing, &catalog, &chunk).expect("the document has changed");
+    ChangeDecoder::check_shape(&revealing, &catalog, &chunk).expect("the document has changed");
 }

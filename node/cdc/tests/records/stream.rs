@@ -3,9 +3,9 @@
 #![allow(dead_code, unreachable_pub, missing_docs)]
 
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions};
 use tidewire_cdc::tables::table_rules::TaskTables;
-use tidewire_cdc::values::change::{Change, Value};
+use tidewire_cdc::values::change::{ColumnValue, SourceChange};
 use tidewire_cdc::values::facts::{
     ColumnFacts, RelationKind, ReplicaIdentity, TableFacts, TypeFacts, UniqueKey,
 };
@@ -273,8 +273,8 @@ pub fn primary_key(columns: &[&str]) -> UniqueKey {
 }
 
 /// Builds decoder options from `(schema, table, topic)` entries.
-pub fn options(tables: &[(&str, &str, &str)]) -> Options {
-    Options::new(TaskTables::new(&rules(tables)).expect("rules"), Lsn::ZERO)
+pub fn options(tables: &[(&str, &str, &str)]) -> DecoderOptions {
+    DecoderOptions::new(TaskTables::new(&rules(tables)).expect("rules"), Lsn::ZERO)
 }
 
 /// Selects `tables` with all operations, including truncate.
@@ -296,11 +296,13 @@ pub fn seen(text: &str) -> OwnedValue {
     OwnedValue::Text(text.to_owned())
 }
 
-pub fn images(batch: &ChangeBatch, change: &Change) -> (Vec<OwnedValue>, Vec<OwnedValue>) {
-    let owned = |value: Value<'_>| match value {
-        Value::Null => OwnedValue::Null,
-        Value::Missing => OwnedValue::Missing,
-        Value::Text(text) => OwnedValue::Text(String::from_utf8(text.to_vec()).expect("UTF-8")),
+pub fn images(batch: &ChangeBatch, change: &SourceChange) -> (Vec<OwnedValue>, Vec<OwnedValue>) {
+    let owned = |value: ColumnValue<'_>| match value {
+        ColumnValue::Null => OwnedValue::Null,
+        ColumnValue::Missing => OwnedValue::Missing,
+        ColumnValue::Text(text) => {
+            OwnedValue::Text(String::from_utf8(text.to_vec()).expect("UTF-8"))
+        }
     };
     (
         batch.old_image(change).values().map(owned).collect(),
@@ -309,7 +311,7 @@ pub fn images(batch: &ChangeBatch, change: &Change) -> (Vec<OwnedValue>, Vec<Own
 }
 
 /// Decodes `bytes` into successive batches. Catalog metadata must have been provided in advance.
-pub fn decode_all(decoder: &mut Decoder, bytes: &[u8]) -> Vec<ChangeBatch> {
+pub fn decode_all(decoder: &mut ChangeDecoder, bytes: &[u8]) -> Vec<ChangeBatch> {
     let mut batches = Vec::new();
     let mut batch = ChangeBatch::new();
     let mut at = 0;

@@ -10,7 +10,7 @@ use tidewire_delivery::record_batch::{
 use tidewire_shared::PartitionPosition;
 
 use crate::TargetLimits;
-use crate::batch_read::{BatchPart, Step, divide, read_steps};
+use crate::batch_read::{BatchPart, FetchStep, divide, read_steps};
 use crate::pass_through::{PassRules, SizeEstimate};
 
 /// The positions of the header's fields, from Kafka's documentation of the format.
@@ -99,11 +99,11 @@ impl Stored {
     }
 }
 
-fn summary(step: &Step) -> String {
+fn summary(step: &FetchStep) -> String {
     match step {
-        Step::Records(part) => format!("{:?}", part.offsets),
-        Step::Skip(to) => format!("skip to {}", to.next),
-        Step::End(offset) => format!("end {offset}"),
+        FetchStep::Records(part) => format!("{:?}", part.offsets),
+        FetchStep::Skip(to) => format!("skip to {}", to.next),
+        FetchStep::End(offset) => format!("end {offset}"),
     }
 }
 
@@ -261,8 +261,8 @@ fn byte_counter_estimates_the_size_before_compression() {
 #[test]
 fn rate_limits_divide_batches() {
     let groups = |records, bytes| {
-        let steps = [0, 3].map(|offset| (0, Step::Records(Stored::small().at(offset).part())));
-        let describe = |group: Vec<(usize, Step)>| {
+        let steps = [0, 3].map(|offset| (0, FetchStep::Records(Stored::small().at(offset).part())));
+        let describe = |group: Vec<(usize, FetchStep)>| {
             group.iter().map(|(_, it)| summary(it)).collect::<Vec<_>>().join(" ")
         };
         divide(steps.into(), records, bytes).into_iter().map(describe).collect::<Vec<_>>()
@@ -273,6 +273,6 @@ fn rate_limits_divide_batches() {
 
 #[test]
 fn large_response_is_divided_between_batches() {
-    let groups = divide(vec![(0, Step::Records(Stored::large().part())); 14], None, None);
+    let groups = divide(vec![(0, FetchStep::Records(Stored::large().part())); 14], None, None);
     assert_eq!(groups.len(), 3);
 }

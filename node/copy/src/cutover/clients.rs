@@ -9,9 +9,9 @@ use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
-use super::Finding;
+use super::CutoverFinding;
 use crate::configs::compacts;
-use crate::facts::{Operation, TopicSettings};
+use crate::facts::{AclOperation, TopicSettings};
 use crate::retention::{CLEANUP_TIMING, LIMITS, shortfalls};
 use crate::{Acl, CopiedTopic};
 
@@ -34,7 +34,7 @@ pub fn acl_findings(
     topics: &[CopiedTopic],
     groups: &[&str],
     [source, target]: &[ClusterAcls; 2],
-) -> Vec<Finding> {
+) -> Vec<CutoverFinding> {
     let own_principal = task.source.security.principal();
     let mut commands = BTreeMap::<String, BTreeSet<String>>::new();
     for (resource, needed) in needed_acls(source, topics, groups) {
@@ -54,7 +54,7 @@ pub fn acl_findings(
 /// Returns the ACLs that let the source's clients use these topics and groups on the target.
 fn needed_acls(source: &ClusterAcls, topics: &[CopiedTopic], groups: &[&str]) -> ClusterAcls {
     let mut on_topics = Vec::new();
-    for operation in [Operation::Write, Operation::Read] {
+    for operation in [AclOperation::Write, AclOperation::Read] {
         for rule in allowing(source, AclResource::Topic, operation) {
             let covered = topics.iter().filter(|topic| rule.applies_to(&topic.source.name));
             on_topics.extend(covered.map(|topic| for_name(&rule, &topic.target)));
@@ -62,15 +62,15 @@ fn needed_acls(source: &ClusterAcls, topics: &[CopiedTopic], groups: &[&str]) ->
     }
 
     let mut on_groups = Vec::new();
-    for rule in allowing(source, AclResource::Group, Operation::Read) {
+    for rule in allowing(source, AclResource::Group, AclOperation::Read) {
         let covered = groups.iter().filter(|group| rule.applies_to(group));
         on_groups.extend(covered.map(|group| for_name(&rule, group)));
     }
 
     // Only the producers of these topics need their transactional IDs.
-    let writes = on_topics.iter().filter(|acl| acl.operation == Operation::Write);
+    let writes = on_topics.iter().filter(|acl| acl.operation == AclOperation::Write);
     let producers: BTreeSet<_> = writes.map(|acl| &acl.principal).collect();
-    let mut on_ids = allowing(source, AclResource::TransactionalId, Operation::Write);
+    let mut on_ids = allowing(source, AclResource::TransactionalId, AclOperation::Write);
     on_ids.retain(|acl| producers.contains(&acl.principal));
 
     ClusterAcls::from([
@@ -85,9 +85,9 @@ fn rules_for(acls: &ClusterAcls, resource: AclResource) -> impl Iterator<Item = 
 }
 
 /// Returns the rules that allow `operation`, each narrowed to that operation.
-fn allowing(acls: &ClusterAcls, resource: AclResource, operation: Operation) -> Vec<Acl> {
+fn allowing(acls: &ClusterAcls, resource: AclResource, operation: AclOperation) -> Vec<Acl> {
     rules_for(acls, resource)
-        .filter(|rule| rule.allows && [Operation::All, operation].contains(&rule.operation))
+        .filter(|rule| rule.allows && [AclOperation::All, operation].contains(&rule.operation))
         .map(|rule| Acl { operation, ..rule.clone() })
         .collect()
 }
@@ -97,7 +97,7 @@ fn for_name(rule: &Acl, name: &str) -> Acl {
     Acl { name: name.to_owned(), prefixed: false, ..rule.clone() }
 }
 
-fn finding(principal: &str, commands: BTreeSet<String>) -> Finding {
+fn finding(principal: &str, commands: BTreeSet<String>) -> CutoverFinding {
     let object = format!("principal {}", principal.escape_debug());
     let message = format!(
         "lacks {} of its ACLs on the target, so its clients would not be authorized",
@@ -105,7 +105,7 @@ fn finding(principal: &str, commands: BTreeSet<String>) -> Finding {
     );
     let remedy = Remedy::from("grant them on the target").commands(commands);
     let fault = Fault::new(FaultKind::TargetState, object, message).remedy(remedy);
-    Finding { name: format!("acls:{principal}"), fault, records: None }
+    CutoverFinding { name: format!("acls:{principal}"), fault, records: None }
 }
 
 fn grants(rule: &Acl, needed: &Acl) -> bool {
@@ -114,7 +114,7 @@ fn grants(rule: &Acl, needed: &Acl) -> bool {
         && (!needed.prefixed || rule.prefixed || rule.name == "*")
         && [needed.principal.as_str(), "User:*"].contains(&rule.principal.as_str())
         && [needed.host.as_str(), "*"].contains(&rule.host.as_str())
-        && [needed.operation, Operation::All].contains(&rule.operation)
+        && [needed.operation, AclOperation::All].contains(&rule.operation)
 }
 
 fn command(task: &KafkaTask, resource: AclResource, acl: &Acl) -> String {
@@ -146,7 +146,7 @@ pub fn retention_finding(
     topic: &CopiedTopic,
     source: &Result<TopicSettings, Fault>,
     target: &Result<TopicSettings, Fault>,
-) -> Option<Finding> {
+) -> Option<CutoverFinding> {
     let (message, remedy) = match (source, target) {
         (Err(cause), _) | (_, Err(cause)) => (
             format!("may retain less than its source, because their settings are unknown: {cause}"),
@@ -170,7 +170,7 @@ pub fn retention_finding(
 
     let object = format!("target topic {}", topic.target);
     let fault = Fault::new(FaultKind::TargetState, object, message).remedy(remedy);
-    Some(Finding { name: format!("retention:{}", topic.source.name), fault, records: None })
+    Some(CutoverFinding { name: format!("retention:{}", topic.source.name), fault, records: None })
 }
 
 /// Returns the settings, as `name=value`, with which a target topic would retain as much as its

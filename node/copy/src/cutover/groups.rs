@@ -7,9 +7,9 @@ use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, FaultKind, Remedy, RetryClass};
 
-use super::Finding;
-use crate::offset_map::{Count, Losses, Precision};
-use crate::{Group, Membership, PartitionKey, PartitionOffsets, target_of};
+use super::CutoverFinding;
+use crate::offset_map::{GroupLosses, RecordCount, TranslationPrecision};
+use crate::{ConsumerGroup, GroupMembership, GroupPartition, PartitionKey, target_of};
 
 /// The endings of the topics in which a Kafka Streams application keeps its state.
 const STREAMS_SUFFIXES: [&str; 4] = [
@@ -36,21 +36,21 @@ pub struct GroupChecks<'a> {
     /// All topics of the source.
     pub source_topics: &'a [String],
     /// All groups of the source.
-    pub groups: &'a [Group],
+    pub groups: &'a [ConsumerGroup],
     /// The groups that have unread records in topics that are not cut over yet.
     pub has_unread: &'a BTreeSet<&'a str>,
 }
 
-type Offsets<'g> = Vec<(&'g PartitionKey, &'g PartitionOffsets)>;
+type Offsets<'g> = Vec<(&'g PartitionKey, &'g GroupPartition)>;
 
 impl GroupChecks<'_> {
     /// Returns the findings of all groups.
     #[must_use]
-    pub fn findings(&self) -> Vec<Finding> {
+    pub fn findings(&self) -> Vec<CutoverFinding> {
         self.groups.iter().flat_map(|group| self.check(group)).flatten().collect()
     }
 
-    fn check(&self, group: &Group) -> Vec<Option<Finding>> {
+    fn check(&self, group: &ConsumerGroup) -> Vec<Option<CutoverFinding>> {
         if let Some(cause) = &group.fault
             && group.partitions.is_empty()
         {
@@ -87,8 +87,8 @@ impl GroupChecks<'_> {
         findings
     }
 
-    fn unsupported(&self, group: &Group) -> Option<Finding> {
-        let (message, remedy) = if group.on_source != Membership::Unknown {
+    fn unsupported(&self, group: &ConsumerGroup) -> Option<CutoverFinding> {
+        let (message, remedy) = if group.on_source != GroupMembership::Unknown {
             return None;
         } else if group.partitions.is_empty() && group.other_topics.is_empty() {
             (
@@ -115,8 +115,8 @@ impl GroupChecks<'_> {
         Some(finding("unsupported", group, message.to_owned(), remedy))
     }
 
-    fn orphaned(&self, group: &Group) -> Option<Finding> {
-        let is_orphaned = |(at, offsets): &(&PartitionKey, &PartitionOffsets)| {
+    fn orphaned(&self, group: &ConsumerGroup) -> Option<CutoverFinding> {
+        let is_orphaned = |(at, offsets): &(&PartitionKey, &GroupPartition)| {
             group.is_synchronized && offsets.is_orphaned() && !self.cut_over.contains(&at.0)
         };
         let offsets: Offsets<'_> = group.partitions.iter().filter(is_orphaned).collect();
@@ -138,7 +138,7 @@ impl GroupChecks<'_> {
     }
 
     /// Reports the topics that a group needs and will not find on the target.
-    fn uncopied(&self, group: &Group) -> Option<Finding> {
+    fn uncopied(&self, group: &ConsumerGroup) -> Option<CutoverFinding> {
         let read = group
             .other_topics
             .iter()
@@ -170,8 +170,8 @@ impl GroupChecks<'_> {
                 .any(|other| other.name.len() > group.len() && has_prefix(&other.name))
     }
 
-    fn skipped(&self, group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
-        let was_reset = |offsets: &PartitionOffsets| {
+    fn skipped(&self, group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
+        let was_reset = |offsets: &GroupPartition| {
             offsets.has_moved()
                 && offsets.target.as_ref().map(|commit| commit.offset)
                     <= offsets.losses.first_skipped
@@ -194,11 +194,14 @@ impl GroupChecks<'_> {
         )
         .commands(resets.take(RESETS_MAX))
         .then(format!("cut over again with --accept {accept}"));
-        Some(Finding { records: Some(count.records), ..finding("skipped", group, message, remedy) })
+        Some(CutoverFinding {
+            records: Some(count.records),
+            ..finding("skipped", group, message, remedy)
+        })
     }
 
-    fn moved(&self, group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
-        let is_unexplained = |partition: &PartitionOffsets| {
+    fn moved(&self, group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
+        let is_unexplained = |partition: &GroupPartition| {
             partition.has_moved() && !partition.has_moved_exactly(group.on_target)
         };
         let (partitions, (at, _)) = select(offsets, is_unexplained)
@@ -215,7 +218,7 @@ impl GroupChecks<'_> {
 
     /// Returns the command that changes a group's offsets in the copy of a topic. The topic's name
     /// comes last, so that the caller can append `:PARTITION`.
-    fn command(&self, group: &Group, action: &str, topic: &str) -> String {
+    fn command(&self, group: &ConsumerGroup, action: &str, topic: &str) -> String {
         let copy = self.copy_of(topic).unwrap_or_default();
         let brokers = self.task.target.brokers.join(",");
         let kind = group.kind();
@@ -229,7 +232,10 @@ impl GroupChecks<'_> {
 /// Returns a warning about the records that a share group may receive again after it moves to the
 /// target. `ends` has the source's end offsets, where known.
 #[must_use]
-pub fn share_warning(group: &Group, ends: &BTreeMap<PartitionKey, Option<i64>>) -> Option<String> {
+pub fn share_warning(
+    group: &ConsumerGroup,
+    ends: &BTreeMap<PartitionKey, Option<i64>>,
+) -> Option<String> {
     if !group.is_share || !group.is_synchronized {
         return None;
     }
@@ -249,7 +255,7 @@ pub fn share_warning(group: &Group, ends: &BTreeMap<PartitionKey, Option<i64>>) 
         Some(0) => "receives no record again".to_owned(),
         Some(records) => format!(
             "may receive {} again, which it has acknowledged after its start offsets",
-            Count { records, is_bound: true }
+            RecordCount { records, is_bound: true }
         ),
         None => {
             "receives again the records that it has acknowledged after its start offsets".to_owned()
@@ -265,7 +271,7 @@ pub fn share_warning(group: &Group, ends: &BTreeMap<PartitionKey, Option<i64>>) 
 
 /// Reports a group with a member whose library cannot read the transactions of a copy.
 #[must_use]
-pub fn unsupported_client(group: &Group, client_ids: &[String]) -> Option<Finding> {
+pub fn unsupported_client(group: &ConsumerGroup, client_ids: &[String]) -> Option<CutoverFinding> {
     let message = "has a member that uses kafka-go, which delivers the copy's transaction markers and \
                    aborted records as messages, even with ReadCommitted";
     let remedy = Remedy::from(
@@ -277,11 +283,11 @@ pub fn unsupported_client(group: &Group, client_ids: &[String]) -> Option<Findin
     uses_kafka_go.then(|| finding("unsupported_client", group, message.to_owned(), remedy))
 }
 
-fn missed(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
-    let lost = |offsets: &PartitionOffsets| {
-        let Losses { mut uncopied, deleted, .. } = offsets.losses;
+fn missed(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
+    let lost = |offsets: &GroupPartition| {
+        let GroupLosses { mut uncopied, deleted, .. } = offsets.losses;
         // A group that has moved may have read the copies before they were deleted.
-        uncopied += if offsets.has_moved() { Count::default() } else { deleted };
+        uncopied += if offsets.has_moved() { RecordCount::default() } else { deleted };
         uncopied
     };
     let (count, partitions) = total(offsets, lost)?;
@@ -299,15 +305,18 @@ fn missed(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
             format!("tidewire task rewind <task> --to {topic}/{partition}={offset} --yes"),
             "tidewire task resume <task>".to_owned(),
         ]);
-    Some(Finding { records: Some(count.records), ..finding("missed", group, message, remedy) })
+    Some(CutoverFinding {
+        records: Some(count.records),
+        ..finding("missed", group, message, remedy)
+    })
 }
 
-fn inexact(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
+fn inexact(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
     let partitions = select(offsets, |offsets| {
         !offsets.has_moved()
             && offsets
                 .translation
-                .is_some_and(|translation| translation.precision == Precision::Inexact)
+                .is_some_and(|translation| translation.precision == TranslationPrecision::Inexact)
     })?;
     let message = format!(
         "may read records again in {partitions}: they were copied twice, or the offset map and the records do not \
@@ -316,7 +325,7 @@ fn inexact(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
     Some(finding("inexact", group, message, "let it read to the end on the source"))
 }
 
-fn not_synchronized(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
+fn not_synchronized(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
     let partitions = select(offsets, |partition| !group.is_synchronized && !partition.has_moved())?;
     let prefix = if group.is_share { "share." } else { "" };
     let message = format!(
@@ -326,8 +335,8 @@ fn not_synchronized(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
 }
 
 /// Reports a group that has committed on the source since its topics were cut over.
-fn late_commit(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
-    let is_late = |offsets: &PartitionOffsets| match offsets.last_translation() {
+fn late_commit(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
+    let is_late = |offsets: &GroupPartition| match offsets.last_translation() {
         Some(last) => {
             offsets.source.as_ref().is_some_and(|source| source.offset != last.source_offset)
         }
@@ -349,7 +358,7 @@ fn late_commit(group: &Group, offsets: &Offsets<'_>) -> Option<Finding> {
 
 /// Formats the partitions whose offsets satisfy `has` as a list for a message. Returns `None` if
 /// there are none.
-fn select(offsets: &Offsets<'_>, has: impl Fn(&PartitionOffsets) -> bool) -> Option<String> {
+fn select(offsets: &Offsets<'_>, has: impl Fn(&GroupPartition) -> bool) -> Option<String> {
     let names = offsets
         .iter()
         .filter(|(_, partition)| has(partition))
@@ -361,15 +370,20 @@ fn select(offsets: &Offsets<'_>, has: impl Fn(&PartitionOffsets) -> bool) -> Opt
 /// `None` if the sum is zero.
 fn total(
     offsets: &Offsets<'_>,
-    count: impl Fn(&PartitionOffsets) -> Count,
-) -> Option<(Count, String)> {
-    let mut sum = Count::default();
+    count: impl Fn(&GroupPartition) -> RecordCount,
+) -> Option<(RecordCount, String)> {
+    let mut sum = RecordCount::default();
     offsets.iter().for_each(|(_, partition)| sum += count(partition));
     Some((sum, select(offsets, |partition| count(partition).records > 0)?))
 }
 
-fn finding(kind: &str, group: &Group, message: String, remedy: impl Into<Remedy>) -> Finding {
+fn finding(
+    kind: &str,
+    group: &ConsumerGroup,
+    message: String,
+    remedy: impl Into<Remedy>,
+) -> CutoverFinding {
     let object = format!("{} group {}", group.kind(), group.name.escape_debug());
     let fault = Fault::new(FaultKind::TargetState, object, message).remedy(remedy);
-    Finding { name: format!("{kind}:{}", group.name), fault, records: None }
+    CutoverFinding { name: format!("{kind}:{}", group.name), fault, records: None }
 }

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 
 use tidewire_shared::{Fault, MapPoint};
 
-use super::translate::{Boundary, READ_LIMIT, read};
-use super::{RangeLog, Span, Translator};
+use super::translate::{READ_LIMIT, SafeOffset, read};
+use super::{MapSpan, RangeLog, Translator};
 use crate::{LogRecord, RecordFingerprint};
 
 /// The numbers of offsets to go back in turn until a record is found. Transaction markers and
@@ -20,14 +20,14 @@ impl<L: RangeLog> Translator<'_, L> {
     ///
     /// The result is at the first unread record that both logs still have. An unread record that
     /// the source has compacted would not be read there either.
-    pub(super) fn align(&mut self, span: Span, offset: i64) -> Result<Boundary, Fault> {
-        let fallback = Boundary { offset: span.start.target, is_exact: false };
+    pub(super) fn align(&mut self, span: MapSpan, offset: i64) -> Result<SafeOffset, Fault> {
+        let fallback = SafeOffset { offset: span.start.target, is_exact: false };
         if self.source.offsets().is_none_or(|source| offset < source.start) {
             return Ok(fallback);
         }
         let source = read(&mut self.source, span.source(), READ_LIMIT)?;
         let target = read(&mut self.target, span.target(), READ_LIMIT)?;
-        let logs = Alignment::new(&source, &target, offset);
+        let logs = RecordAlignment::new(&source, &target, offset);
         let rest = &logs.target[logs.first_unread..];
         // The result is inexact if the target has the next record more often than the unread
         // records do. The target's record may then be the copy of a consumed record that the source
@@ -44,7 +44,7 @@ impl<L: RangeLog> Translator<'_, L> {
             && is_unique
             && (span.is_plain() || is_source_complete);
         let offset = target.get(logs.first_unread).map_or(span.end.target, |record| record.offset);
-        Ok(Boundary { offset, is_exact })
+        Ok(SafeOffset { offset, is_exact })
     }
 
     /// Translates an offset between two points that may be far apart. Timestamps narrow the search.
@@ -56,9 +56,9 @@ impl<L: RangeLog> Translator<'_, L> {
         start: Option<MapPoint>,
         end: MapPoint,
         offset: i64,
-    ) -> Result<Boundary, Fault> {
+    ) -> Result<SafeOffset, Fault> {
         let start = start.unwrap_or_default();
-        let fallback = Boundary { offset: start.target, is_exact: false };
+        let fallback = SafeOffset { offset: start.target, is_exact: false };
         if self.source.offsets().is_none_or(|source| offset < source.start) {
             return Ok(fallback);
         }
@@ -87,7 +87,7 @@ impl<L: RangeLog> Translator<'_, L> {
         let target = read(&mut self.target, from_target..end.target, READ_LIMIT)?;
         let is_complete = source.len().max(target.len()) < READ_LIMIT;
 
-        let logs = Alignment::new(&source, &target, offset);
+        let logs = RecordAlignment::new(&source, &target, offset);
         let (before, rest) = logs.target.split_at(logs.first_unread);
         let (index, is_exact) = match (logs.consumed.last(), logs.unread.first()) {
             (_, Some(next)) if rest.first() == Some(next) => {
@@ -113,12 +113,12 @@ impl<L: RangeLog> Translator<'_, L> {
             _ => return Ok(fallback),
         };
         let offset = target.get(index).map_or(end.target, |record| record.offset);
-        Ok(Boundary { offset, is_exact: is_exact && is_complete })
+        Ok(SafeOffset { offset, is_exact: is_exact && is_complete })
     }
 }
 
 /// The records of both logs around a source offset.
-struct Alignment {
+struct RecordAlignment {
     consumed: Vec<RecordFingerprint>,
     unread: Vec<RecordFingerprint>,
     target: Vec<RecordFingerprint>,
@@ -129,7 +129,7 @@ struct Alignment {
     first_unread: usize,
 }
 
-impl Alignment {
+impl RecordAlignment {
     fn new(source: &[LogRecord], target: &[LogRecord], offset: i64) -> Self {
         let keeps_timestamps =
             !source.iter().chain(target).any(|record| record.is_restamped || record.timestamp == 0);

@@ -8,7 +8,7 @@ use std::ops::{AddAssign, Range};
 use tidewire_shared::Fault;
 
 use super::translate::{READ_LIMIT, available, read};
-use super::{Precision, RangeLog, Span, Translation, Translator};
+use super::{MapSpan, OffsetTranslation, RangeLog, TranslationPrecision, Translator};
 use crate::LogRecord;
 
 /// The most records that are read to count a range. For a longer range, the number of offsets
@@ -19,21 +19,21 @@ const SPAN_COUNT_LIMIT: i64 = 5_000_000;
 
 /// A number of records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Count {
+pub struct RecordCount {
     /// The number.
     pub records: u64,
     /// Whether it is only an upper bound.
     pub is_bound: bool,
 }
 
-impl Count {
+impl RecordCount {
     fn up_to(records: i64) -> Self {
         let records = u64::try_from(records).unwrap_or(0);
         Self { records, is_bound: records > 0 }
     }
 }
 
-impl AddAssign for Count {
+impl AddAssign for RecordCount {
     fn add_assign(&mut self, other: Self) {
         *self = Self {
             records: self.records + other.records,
@@ -42,7 +42,7 @@ impl AddAssign for Count {
     }
 }
 
-impl fmt::Display for Count {
+impl fmt::Display for RecordCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bound = if self.is_bound { "up to " } else { "" };
         let plural = if self.records == 1 { "" } else { "s" };
@@ -52,18 +52,18 @@ impl fmt::Display for Count {
 
 /// What a group would not read in one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Losses {
+pub struct GroupLosses {
     /// Unread source records that were never copied.
-    pub uncopied: Count,
+    pub uncopied: RecordCount,
     /// Unread source records whose copies were deleted.
-    pub deleted: Count,
+    pub deleted: RecordCount,
     /// Records of other producers before the translated offset.
-    pub skipped: Count,
+    pub skipped: RecordCount,
     /// The target offset from which the group would read the `skipped` records too.
     pub first_skipped: Option<i64>,
 }
 
-impl Losses {
+impl GroupLosses {
     /// Whether the group would read everything.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -81,10 +81,11 @@ impl<L: RangeLog> Translator<'_, L> {
         &mut self,
         offset: i64,
         is_compacted: bool,
-    ) -> Result<(Translation, Losses), Fault> {
+    ) -> Result<(OffsetTranslation, GroupLosses), Fault> {
         let mut translation = self.translate(offset)?;
         let last = self.last();
-        let mut losses = Losses { uncopied: self.count_uncopied(offset)?, ..Losses::default() };
+        let mut losses =
+            GroupLosses { uncopied: self.count_uncopied(offset)?, ..GroupLosses::default() };
         self.count_skipped(translation.offset, is_compacted, &mut losses)?;
 
         // Records that the source has deleted too are not lost by moving to the target.
@@ -92,10 +93,10 @@ impl<L: RangeLog> Translator<'_, L> {
         let next_copy =
             if readable == offset { translation } else { self.translate(readable)? }.next_copy;
         let target_start = self.target.offsets().map_or(0, |target| target.start);
-        losses.deleted = Count::up_to(target_start.min(last.target) - next_copy);
+        losses.deleted = RecordCount::up_to(target_start.min(last.target) - next_copy);
 
         let is_comparable = losses.is_empty() && !is_compacted && self.source.offsets().is_some();
-        if is_comparable && translation.precision == Precision::Exact {
+        if is_comparable && translation.precision == TranslationPrecision::Exact {
             let next = |log: &mut L, offsets| {
                 Ok::<_, Fault>(
                     read(log, offsets, 1)?
@@ -105,7 +106,7 @@ impl<L: RangeLog> Translator<'_, L> {
             };
             let original = next(&mut self.source, readable..last.source)?;
             if original != next(&mut self.target, next_copy..last.target)? {
-                translation.precision = Precision::Inexact;
+                translation.precision = TranslationPrecision::Inexact;
             }
         }
         Ok((translation, losses))
@@ -147,11 +148,13 @@ impl<L: RangeLog> Translator<'_, L> {
             ))
         } else {
             match translation.precision {
-                Precision::Exact => None,
-                Precision::Ahead => Some(format!(
+                TranslationPrecision::Exact => None,
+                TranslationPrecision::Ahead => Some(format!(
                     "the task has copied only up to offset {copied}, so the reader may get the later records again"
                 )),
-                Precision::Inexact => Some("the reader may get records again".to_owned()),
+                TranslationPrecision::Inexact => {
+                    Some("the reader may get records again".to_owned())
+                }
             }
         };
         Ok((translation.offset, doubt))
@@ -162,16 +165,16 @@ impl<L: RangeLog> Translator<'_, L> {
     ///
     /// # Errors
     /// If the source cannot be read.
-    pub fn count_unreturned(&mut self) -> Result<Count, Fault> {
-        let mut total = Count::default();
+    pub fn count_unreturned(&mut self) -> Result<RecordCount, Fault> {
+        let mut total = RecordCount::default();
         let map = self.map;
-        for span in Span::all(&map.points)
+        for span in MapSpan::all(&map.points)
             .filter(|span| span.skipped() > 0 && Some(span.start.target) < map.returned_until)
         {
             total += if span.copied() == 0 {
                 count(&mut self.source, span.source())?
             } else {
-                Count::up_to(span.skipped())
+                RecordCount::up_to(span.skipped())
             };
         }
         Ok(total)
@@ -180,11 +183,11 @@ impl<L: RangeLog> Translator<'_, L> {
     /// Counts other producers' records at target offsets where the map has no copy, and returns the
     /// first such record's offset. Without transactions, the range can also hold copies that were
     /// written before a failure and repeated after it. Those copies are left out of an exact count.
-    fn count_foreign(&mut self, offsets: Range<i64>) -> Result<(Count, i64), Fault> {
+    fn count_foreign(&mut self, offsets: Range<i64>) -> Result<(RecordCount, i64), Fault> {
         let end = self.last().target;
         let mut records = read(&mut self.target, offsets.clone(), COUNT_LIMIT)?;
         if records.len() == COUNT_LIMIT {
-            return Ok((Count::up_to(offsets.end - offsets.start), records[0].offset));
+            return Ok((RecordCount::up_to(offsets.end - offsets.start), records[0].offset));
         }
         if !self.map.has_pending_marker && !records.is_empty() {
             let identity = |record: &LogRecord| {
@@ -201,29 +204,29 @@ impl<L: RangeLog> Translator<'_, L> {
             records.retain(|record| !copies.contains(&identity(record)));
         }
         Ok((
-            Count { records: records.len() as u64, is_bound: false },
+            RecordCount { records: records.len() as u64, is_bound: false },
             records.first().map_or(offsets.start, |record| record.offset),
         ))
     }
 
-    fn count_uncopied(&mut self, offset: i64) -> Result<Count, Fault> {
+    fn count_uncopied(&mut self, offset: i64) -> Result<RecordCount, Fault> {
         let first = self.first();
         let pass = self.pass_of(offset).first().map_or(0, |point| point.pass);
-        let mut total = Count::default();
+        let mut total = RecordCount::default();
         if pass == first.pass && !self.map.has_unmapped_past {
             total += count(&mut self.source, offset..first.source)?;
         }
-        for span in
-            Span::all(&self.map.points).filter(|span| span.end.pass >= pass && span.skipped() > 0)
+        for span in MapSpan::all(&self.map.points)
+            .filter(|span| span.end.pass >= pass && span.skipped() > 0)
         {
             let unread = span.start.source.max(offset)..span.end.source;
             total += if span.is_rewound() {
-                Count::up_to(if span.end.pass > pass { span.skipped() } else { 0 })
+                RecordCount::up_to(if span.end.pass > pass { span.skipped() } else { 0 })
             } else if span.copied() == 0 {
                 count(&mut self.source, unread)?
             } else {
                 let unread = available(&self.source, unread);
-                Count::up_to(span.skipped().min(unread.end - unread.start))
+                RecordCount::up_to(span.skipped().min(unread.end - unread.start))
             };
         }
         Ok(total)
@@ -232,9 +235,13 @@ impl<L: RangeLog> Translator<'_, L> {
     /// Counts the committed records in a span's target offsets that are not copies. The span's
     /// `foreign` count is only an upper bound for that number, because it includes aborted
     /// transactions.
-    fn count_among_copies(&mut self, span: Span, is_compacted: bool) -> Result<Count, Fault> {
+    fn count_among_copies(
+        &mut self,
+        span: MapSpan,
+        is_compacted: bool,
+    ) -> Result<RecordCount, Fault> {
         let mut unread = span.target();
-        let bound = Count::up_to(span.foreign());
+        let bound = RecordCount::up_to(span.foreign());
         let is_complete = !is_compacted && available(&self.target, span.target()) == unread;
         if !is_complete || unread.end - unread.start > SPAN_COUNT_LIMIT {
             return Ok(bound);
@@ -249,7 +256,7 @@ impl<L: RangeLog> Translator<'_, L> {
             unread.start = records.get(READ_LIMIT - 1).map_or(unread.end, |last| last.offset + 1);
         }
         let excess = committed.checked_sub(span.copied().unsigned_abs());
-        let counted = excess.map_or(bound, |records| Count { records, is_bound: false });
+        let counted = excess.map_or(bound, |records| RecordCount { records, is_bound: false });
         self.foreign.insert(span.target(), (counted, span.start.target));
         Ok(counted)
     }
@@ -258,13 +265,13 @@ impl<L: RangeLog> Translator<'_, L> {
         &mut self,
         translated: i64,
         is_compacted: bool,
-        losses: &mut Losses,
+        losses: &mut GroupLosses,
     ) -> Result<(), Fault> {
         let map = self.map;
         let first = self.first();
         let has_own_past = map.has_unmapped_past || map.returned_until.is_some();
         let existing = (!has_own_past).then_some((0..first.target, None));
-        let spans = Span::all(&map.points).filter(|span| span.foreign() > 0);
+        let spans = MapSpan::all(&map.points).filter(|span| span.foreign() > 0);
         let ranges = spans.map(|span| (span.target(), (span.copied() > 0).then_some(span)));
 
         for (offsets, among_copies) in existing.into_iter().chain(ranges) {
@@ -274,7 +281,10 @@ impl<L: RangeLog> Translator<'_, L> {
                 (Some(span), _) => {
                     let all = self.count_among_copies(span, is_compacted)?;
                     let part = all.records.cast_signed().min(offsets.end - offsets.start);
-                    (if offsets == span.target() { all } else { Count::up_to(part) }, offsets.start)
+                    (
+                        if offsets == span.target() { all } else { RecordCount::up_to(part) },
+                        offsets.start,
+                    )
                 }
                 (None, Some(counted)) => *counted,
                 (None, None) => {
@@ -291,10 +301,10 @@ impl<L: RangeLog> Translator<'_, L> {
     }
 }
 
-fn count(log: &mut impl RangeLog, offsets: Range<i64>) -> Result<Count, Fault> {
+fn count(log: &mut impl RangeLog, offsets: Range<i64>) -> Result<RecordCount, Fault> {
     let offsets = available(log, offsets);
     Ok(match read(log, offsets.clone(), COUNT_LIMIT)?.len() {
-        COUNT_LIMIT => Count::up_to(offsets.end - offsets.start),
-        records => Count { records: records as u64, is_bound: false },
+        COUNT_LIMIT => RecordCount::up_to(offsets.end - offsets.start),
+        records => RecordCount { records: records as u64, is_bound: false },
     })
 }

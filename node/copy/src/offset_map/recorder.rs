@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use tidewire_shared::{MapPoint, OffsetMap};
 
-use super::{Detail, append, open};
+use super::{MapDetail, append, open};
 
 /// Records what one partition's open transaction has copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,7 +120,7 @@ impl MapRecorder {
         let points = self.new_points(source);
         self.acknowledged.clear();
         match &points {
-            Some(points) => append(&mut self.map, points, Detail::POSITION),
+            Some(points) => append(&mut self.map, points, MapDetail::POSITION),
             None => self.map = open(None, source, end.unwrap_or(last.target)),
         }
         self.map.has_pending_marker |= self.is_transactional && end.is_some();

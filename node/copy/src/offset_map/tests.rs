@@ -101,11 +101,11 @@ struct Model {
     position: i64,
     recorder: MapRecorder,
     map: OffsetMap,
-    detail: Detail,
+    detail: MapDetail,
 }
 
 impl Model {
-    fn new(detail: Detail) -> Self {
+    fn new(detail: MapDetail) -> Self {
         let map = open(Some(&OffsetMap::default()), 0, 0);
         let (source, target) = Default::default();
         Self {
@@ -172,7 +172,7 @@ impl Model {
         self.map.has_pending_marker = self.recorder.map().has_pending_marker;
     }
 
-    fn run(detail: Detail, steps: &[Step]) -> Self {
+    fn run(detail: MapDetail, steps: &[Step]) -> Self {
         let mut model = Self::new(detail);
         steps.iter().for_each(|step| model.step(step));
         model.copy(usize::MAX, usize::MAX, usize::MAX);
@@ -220,7 +220,7 @@ proptest! {
         compacted in (rarely(), rarely()),
         deleted in (rarely(), rarely()),
     ) {
-        let mut model = Model::run(Detail { wanted, limit: wanted + limit }, &steps);
+        let mut model = Model::run(MapDetail { wanted, limit: wanted + limit }, &steps);
         let written = model.target.entries.clone();
         model.source.compact(compacted.0);
         model.target.compact(compacted.1);
@@ -233,7 +233,7 @@ proptest! {
         for offset in 0..=model.source.offsets.end {
             let (translation, losses) = model.translator().prove(offset, compacted != (0, 0)).unwrap();
             let next: Vec<_> = model.target.from(translation.offset).filter_map(|it| it.origin).collect();
-            let is_exact = translation.precision == Precision::Exact;
+            let is_exact = translation.precision == TranslationPrecision::Exact;
             let context = format!("at {offset}: {translation:?} {losses:?} {:?} {:?} {:?}", model.map, model.source, model.target);
             // Without a map, identical records can stand in for each other.
             let is_mapped = !model.map.has_unmapped_past || offset > model.map.points[0].source;
@@ -259,16 +259,16 @@ proptest! {
 
     #[test]
     fn faithful_copy_translates_exactly_in_both_directions(steps in prop::collection::vec(faithful_step(), 0..30), wanted in 2..12_usize) {
-        let model = Model::run(Detail { wanted, limit: 4_096 }, &steps);
+        let model = Model::run(MapDetail { wanted, limit: 4_096 }, &steps);
         for offset in 0..=model.source.offsets.end {
             let (translation, losses) = model.translator().prove(offset, false).unwrap();
-            prop_assert_eq!((translation.precision, losses), (Precision::Exact, Losses::default()));
+            prop_assert_eq!((translation.precision, losses), (TranslationPrecision::Exact, GroupLosses::default()));
             prop_assert_eq!(model.target.from(translation.offset).count(), model.source.from(offset).count());
         }
         let inverted = invert(&model.map);
         for offset in 0..=model.target.offsets.end {
             let back = Translator::new(&inverted, model.target.clone(), model.source.clone()).translate(offset).unwrap();
-            prop_assert_ne!(back.precision, Precision::Inexact);
+            prop_assert_ne!(back.precision, TranslationPrecision::Inexact);
             prop_assert_eq!(model.source.from(back.offset).count(), model.target.from(offset).count());
         }
     }
@@ -284,7 +284,7 @@ fn transactions(count: usize, records: usize) -> Vec<Step> {
 
 #[test]
 fn recent_offsets_need_no_read_and_old_ones_no_source() {
-    let model = Model::run(Detail { wanted: 32, limit: 4_096 }, &transactions(300, 3));
+    let model = Model::run(MapDetail { wanted: 32, limit: 4_096 }, &transactions(300, 3));
     assert_eq!(model.map.points.len(), 32);
     let translate = |offset| {
         let mut translator = model.translator();
@@ -292,13 +292,13 @@ fn recent_offsets_need_no_read_and_old_ones_no_source() {
         let (source, target) = translator.into_logs();
         (translation.offset, translation.precision, source.reads, target.reads)
     };
-    assert_eq!(translate(898), (1_197, Precision::Exact, 0, 0));
-    assert_eq!(translate(61), (81, Precision::Exact, 0, 1));
+    assert_eq!(translate(898), (1_197, TranslationPrecision::Exact, 0, 0));
+    assert_eq!(translate(61), (81, TranslationPrecision::Exact, 0, 1));
 }
 
 #[test]
 fn copies_that_are_repeated_without_transactions_are_not_foreign() {
-    let mut model = Model::run(Detail::POSITION, &[]);
+    let mut model = Model::run(MapDetail::POSITION, &[]);
     model.recorder = MapRecorder::new(model.map.clone(), false);
     for content in [1, 2, 255] {
         model.target.push(content, None);
@@ -307,7 +307,7 @@ fn copies_that_are_repeated_without_transactions_are_not_foreign() {
     model.copy(3, usize::MAX, usize::MAX);
     assert_eq!(
         model.translator().prove(3, false).unwrap().1.skipped,
-        Count { records: 1, is_bound: false }
+        RecordCount { records: 1, is_bound: false }
     );
 }
 
@@ -319,7 +319,7 @@ fn copy_back_counts_what_producers_wrote_between_the_copies() {
         Step::Copy { records: 3, foreign: 1, bad: usize::MAX },
         Step::Foreign,
     ];
-    let model = Model::run(Detail { wanted: 32, limit: 32 }, &steps);
+    let model = Model::run(MapDetail { wanted: 32, limit: 32 }, &steps);
     let inverted = invert(&model.map);
     assert_eq!(
         Translator::new(&inverted, model.target, model.source).count_unreturned().unwrap().records,
@@ -334,9 +334,11 @@ fn spans_stay_short_enough_to_read() {
         let copied = number * 1_000;
         let point =
             MapPoint { copied, source: copied, target: copied + number, ..MapPoint::default() };
-        append(&mut map, &[point], Detail { wanted: 4, limit: 4_096 });
+        append(&mut map, &[point], MapDetail { wanted: 4, limit: 4_096 });
     }
-    assert!(map.points.len() < 50 && Span::all(&map.points).all(|span| span.copied() <= 100_000));
+    assert!(
+        map.points.len() < 50 && MapSpan::all(&map.points).all(|span| span.copied() <= 100_000)
+    );
     trim(&mut map, 1_900_000);
     assert!(map.points.len() <= 5 && map.points[1].target < 1_900_000, "{map:?}");
 }
@@ -346,15 +348,18 @@ fn records_copied_without_a_map_translate_exactly_only_if_they_differ() {
     let translate = |contents: Vec<u8>| {
         let copy = Step::Copy { records: 10, foreign: usize::MAX, bad: usize::MAX };
         let model = Model::run(
-            Detail::POSITION,
+            MapDetail::POSITION,
             &[Step::Abort(2), Step::Produce(contents), copy, Step::LoseMap],
         );
         [6, 10].map(|offset| {
             model.translator().translate(offset).map(|it| (it.offset, it.precision)).unwrap()
         })
     };
-    assert_eq!(translate((0..10).collect()), [(9, Precision::Exact), (14, Precision::Exact)]);
-    assert_eq!(translate(vec![7; 10])[0], (3, Precision::Inexact));
+    assert_eq!(
+        translate((0..10).collect()),
+        [(9, TranslationPrecision::Exact), (14, TranslationPrecision::Exact)]
+    );
+    assert_eq!(translate(vec![7; 10])[0], (3, TranslationPrecision::Inexact));
 }
 
 fn copy_all() -> Step {
@@ -368,10 +373,12 @@ fn aborted_transactions_are_not_foreign_records_after_the_details_are_lost() {
         for content in [2, 3] {
             steps.extend([between.clone(), Step::Produce(vec![content]), copy_all()]);
         }
-        let model = Model::run(Detail::POSITION, &steps);
-        assert!(Span::all(&model.map.points).any(|span| span.copied() > 0 && span.foreign() > 0));
+        let model = Model::run(MapDetail::POSITION, &steps);
+        assert!(
+            MapSpan::all(&model.map.points).any(|span| span.copied() > 0 && span.foreign() > 0)
+        );
         let (_, losses) = model.translator().prove(3, false).unwrap();
-        assert_eq!(losses.skipped, Count { records, is_bound: false });
+        assert_eq!(losses.skipped, RecordCount { records, is_bound: false });
     }
 }
 
@@ -395,7 +402,7 @@ proptest! {
         wanted in 2..12_usize,
         (lost, aborted) in (1..20_i64, 0..4_i64),
     ) {
-        let mut model = Model::run(Detail { wanted, limit: wanted + 2 }, &steps);
+        let mut model = Model::run(MapDetail { wanted, limit: wanted + 2 }, &steps);
         let before = model.map.clone();
         let cut = (model.translator().last().target - lost).max(0);
         model.target.entries.retain(|it| it.offset < cut - aborted);
@@ -412,7 +419,7 @@ proptest! {
         for offset in 0..=model.source.offsets.end {
             let (translation, losses) = model.translator().prove(offset, false).unwrap();
             prop_assert!(losses.is_empty(), "{losses:?}");
-            if translation.precision == Precision::Exact {
+            if translation.precision == TranslationPrecision::Exact {
                 let unread = model.target.from(translation.offset).count();
                 prop_assert_eq!(unread, model.source.from(offset).count());
             }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tidewire_shared::{MapPoint, OffsetMap};
 
-use super::Span;
+use super::MapSpan;
 
 /// The size up to which spans are merged. Translating an offset inside a span means reading it.
 const SPAN_RECORDS: i64 = 100_000;
@@ -12,7 +12,7 @@ const SPAN_BYTES: i64 = 32 << 20;
 
 /// How many points a map keeps.
 #[derive(Clone, Copy, Debug)]
-pub struct Detail {
+pub struct MapDetail {
     /// The number of points to which a map is reduced, as long as merging spans only makes
     /// translations read more records.
     pub(super) wanted: usize,
@@ -21,7 +21,7 @@ pub struct Detail {
     pub(super) limit: usize,
 }
 
-impl Detail {
+impl MapDetail {
     /// The detail of the map in a position record, which every commit writes.
     pub const POSITION: Self = Self { wanted: 2, limit: 4 };
 
@@ -43,7 +43,7 @@ impl Detail {
     /// which a later reader could not reconstruct by counting.
     #[must_use]
     pub fn is_worth_saving(saved: MapPoint, last: MapPoint) -> bool {
-        let span = Span { start: saved, end: last };
+        let span = MapSpan { start: saved, end: last };
         !span.is_plain()
             || span.copied() > SPAN_RECORDS / 4
             || last.bytes - saved.bytes > SPAN_BYTES / 4
@@ -51,15 +51,15 @@ impl Detail {
 }
 
 /// Adds points to the end of a map, and thins it.
-pub fn append(map: &mut OffsetMap, later: &[MapPoint], detail: Detail) {
+pub fn append(map: &mut OffsetMap, later: &[MapPoint], detail: MapDetail) {
     let points = Arc::make_mut(&mut map.points);
     points.extend_from_slice(later);
     merge(points, 2, is_implied);
-    let is_bounded = |span: Span| {
+    let is_bounded = |span: MapSpan| {
         span.copied() <= SPAN_RECORDS && span.end.bytes - span.start.bytes <= SPAN_BYTES
     };
     merge_by_age(points, detail.wanted, |span| span.is_plain() && is_bounded(span));
-    merge_by_age(points, detail.limit, Span::is_plain);
+    merge_by_age(points, detail.limit, MapSpan::is_plain);
     merge_by_age(points, detail.limit, |_| true);
 }
 
@@ -73,7 +73,7 @@ pub fn trim(map: &mut OffsetMap, target_start: i64) {
 
 /// Whether the points inside a span can be computed from the span's two ends, so that removing them
 /// loses nothing.
-fn is_implied(span: Span) -> bool {
+fn is_implied(span: MapSpan) -> bool {
     match span.copied() {
         0 => span.is_plain(),
         _ => span.is_dense(),
@@ -81,7 +81,7 @@ fn is_implied(span: Span) -> bool {
 }
 
 /// Merges spans until `goal` points remain, first those that are smallest for their age.
-fn merge_by_age(points: &mut Vec<MapPoint>, goal: usize, may_merge: impl Fn(Span) -> bool) {
+fn merge_by_age(points: &mut Vec<MapPoint>, goal: usize, may_merge: impl Fn(MapSpan) -> bool) {
     let newest = points.last().map_or(0, |last| last.copied);
     let mut tolerance = 1_i64;
     while points.len() > goal {
@@ -98,11 +98,12 @@ fn merge_by_age(points: &mut Vec<MapPoint>, goal: usize, may_merge: impl Fn(Span
 }
 
 /// Removes points, oldest first, if `may_merge` accepts the span that results.
-fn merge(points: &mut Vec<MapPoint>, goal: usize, may_merge: impl Fn(Span) -> bool) {
+fn merge(points: &mut Vec<MapPoint>, goal: usize, may_merge: impl Fn(MapSpan) -> bool) {
     let mut excess = points.len().saturating_sub(goal);
     let mut length = points.len().min(1);
     for index in 1..points.len() {
-        let merged = points.get(index + 1).map(|end| Span { start: points[length - 1], end: *end });
+        let merged =
+            points.get(index + 1).map(|end| MapSpan { start: points[length - 1], end: *end });
         if excess > 0 && merged.is_some_and(&may_merge) {
             excess -= 1;
         } else {

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use tidewire_shared::{Fault, MapPoint, OffsetMap};
 
-use super::{Count, Span};
+use super::{MapSpan, RecordCount};
 use crate::LogRecord;
 
 /// The most records of a log that are read into memory to translate or pair an offset.
@@ -36,7 +36,7 @@ pub trait RangeLog {
 
 /// How far a translation can be relied on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Precision {
+pub enum TranslationPrecision {
     /// No record is read twice.
     Exact,
     /// The copy has not reached the source offset yet.
@@ -47,11 +47,11 @@ pub enum Precision {
 
 /// The target offset for a source offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Translation {
+pub struct OffsetTranslation {
     /// The offset to commit.
     pub offset: i64,
     /// How far it can be relied on.
-    pub precision: Precision,
+    pub precision: TranslationPrecision,
     /// A target offset up to this one was committed before the copy began, and may be replaced.
     pub replaces_until: Option<i64>,
     /// The offset of the first unread copy, which may have been deleted, or a lower bound.
@@ -67,12 +67,12 @@ pub struct Translator<'m, L> {
     pub(super) target: L,
     /// Caches, for each counted range of the target, the number of other producers' records and the
     /// offset at which those records begin.
-    pub(super) foreign: HashMap<Range<i64>, (Count, i64)>,
+    pub(super) foreign: HashMap<Range<i64>, (RecordCount, i64)>,
 }
 
 /// A target offset from which a consumer misses no unread record.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Boundary {
+pub(super) struct SafeOffset {
     pub(super) offset: i64,
     pub(super) is_exact: bool,
 }
@@ -92,14 +92,14 @@ impl<'m, L: RangeLog> Translator<'m, L> {
     ///
     /// # Errors
     /// If a log cannot be read.
-    pub fn translate(&mut self, offset: i64) -> Result<Translation, Fault> {
+    pub fn translate(&mut self, offset: i64) -> Result<OffsetTranslation, Fault> {
         let pass = self.pass_of(offset);
         let target = self.target.offsets().unwrap_or(0..i64::MAX);
         let first = self.first();
         let last = self.last();
 
         let index = pass.partition_point(|point| point.source < offset);
-        let span = if index > 0 { Span::all(pass).nth(index - 1) } else { None };
+        let span = if index > 0 { MapSpan::all(pass).nth(index - 1) } else { None };
         let (boundary, next_copy) = match span
             .filter(|span| span.copied() > 0 && offset < span.end.source)
         {
@@ -113,13 +113,13 @@ impl<'m, L: RangeLog> Translator<'m, L> {
         let is_repeated = pass.last() != Some(&last);
         let is_truncated = target.end < last.target;
         let precision = if !boundary.is_exact || is_repeated || is_truncated {
-            Precision::Inexact
+            TranslationPrecision::Inexact
         } else if offset <= last.source {
-            Precision::Exact
+            TranslationPrecision::Exact
         } else if self.source.offsets().is_some_and(|source| offset > source.end) {
-            Precision::Inexact
+            TranslationPrecision::Inexact
         } else {
-            Precision::Ahead
+            TranslationPrecision::Ahead
         };
 
         // A group that has read everything shows no lag only if it is after the last marker.
@@ -137,7 +137,7 @@ impl<'m, L: RangeLog> Translator<'m, L> {
                 !self.map.has_unmapped_past && (1..=target.start).contains(offset_in_target)
             }),
         };
-        Ok(Translation { offset, precision, replaces_until, next_copy })
+        Ok(OffsetTranslation { offset, precision, replaces_until, next_copy })
     }
 
     pub(super) fn first(&self) -> MapPoint {
@@ -157,7 +157,7 @@ impl<'m, L: RangeLog> Translator<'m, L> {
     }
 
     /// Translates an offset inside a span that has copied records.
-    fn refine(&mut self, span: Span, offset: i64) -> Result<Boundary, Fault> {
+    fn refine(&mut self, span: MapSpan, offset: i64) -> Result<SafeOffset, Fault> {
         let records = span.copied() + span.skipped().max(span.foreign());
         let is_readable = usize::try_from(records).is_ok_and(|records| records < READ_LIMIT);
         let complete = |log: &mut L, offsets| {
@@ -186,7 +186,7 @@ impl<'m, L: RangeLog> Translator<'m, L> {
         };
 
         match counted {
-            Some(offset) => Ok(Boundary { offset, is_exact: true }),
+            Some(offset) => Ok(SafeOffset { offset, is_exact: true }),
             None if is_readable => self.align(span, offset),
             None => self.search(Some(span.start), span.end, offset),
         }
@@ -196,12 +196,15 @@ impl<'m, L: RangeLog> Translator<'m, L> {
 /// Translates an offset that has the same copied records before it as the point `pass[index]`. The
 /// result precedes any records that other producers wrote after the last of those copies. Also
 /// returns the target offset of the next copy.
-fn between_copies(pass: &[MapPoint], index: usize) -> (Boundary, i64) {
+fn between_copies(pass: &[MapPoint], index: usize) -> (SafeOffset, i64) {
     let copied = pass.get(index).map_or(0, |point| point.copied);
     let equal = || pass.iter().filter(|point| point.copied == copied);
     let foreign = equal().next().map_or(0, |point| point.foreign);
     let offset = equal().rfind(|point| point.foreign == foreign).map_or(0, |point| point.target);
-    (Boundary { offset, is_exact: true }, equal().next_back().map_or(offset, |point| point.target))
+    (
+        SafeOffset { offset, is_exact: true },
+        equal().next_back().map_or(offset, |point| point.target),
+    )
 }
 
 /// Returns the part of `offsets` that a log still has.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidewire_shared::{Fault, MapPoint, OffsetMap};
 
 use super::translate::{READ_LIMIT, available, read};
-use super::{RangeLog, Span, Translator, move_source};
+use super::{MapSpan, RangeLog, Translator, move_source};
 use crate::LogRecord;
 
 /// The number of offsets that one step of a backward search reads.
@@ -27,7 +27,7 @@ impl<L: RangeLog> Translator<'_, L> {
         match (kept.last(), lost.first()) {
             (_, None) => return Ok(map.clone()),
             (Some(start), Some(next)) => {
-                points.extend(self.last_copy(Span { start: *start, end: *next }, end)?);
+                points.extend(self.last_copy(MapSpan { start: *start, end: *next }, end)?);
             }
             (None, Some(first)) => {
                 let source = if map.has_unmapped_past { 0 } else { first.source };
@@ -70,7 +70,7 @@ impl<L: RangeLog> Translator<'_, L> {
 
     /// Returns a point in a span up to which every source record has a copy below the target offset
     /// `end`.
-    fn last_copy(&mut self, span: Span, end: i64) -> Result<Option<MapPoint>, Fault> {
+    fn last_copy(&mut self, span: MapSpan, end: i64) -> Result<Option<MapPoint>, Fault> {
         let start = span.start;
         let point = |source: i64, target: i64, copied: i64| MapPoint {
             source,

@@ -3,17 +3,21 @@
 use tidewire_shared::{Fault, Remedy, counted};
 
 use super::permissions::AclCommand;
-use super::{CopyContext, Finding, listed};
+use super::{CopyContext, PrecheckFinding, listed};
 use crate::facts::AclFacts;
 use crate::missing_acls;
 
 /// Checks that both clusters list their ACLs and that a target topic's first ACL will not lock the
 /// task out.
-pub(super) fn check(context: &CopyContext<'_>, facts: &AclFacts) -> Finding {
+pub(super) fn check(context: &CopyContext<'_>, facts: &AclFacts) -> PrecheckFinding {
     const CONSEQUENCE: &str = "no ACLs will be copied to the target";
     let warning = |fault: &Fault| {
-        Finding::warn(format!("{}: {}", fault.object, fault.message), CONSEQUENCE, &fault.remedy)
-            .fixed_by("syncAcls", false)
+        PrecheckFinding::warn(
+            format!("{}: {}", fault.object, fault.message),
+            CONSEQUENCE,
+            &fault.remedy,
+        )
+        .fixed_by("syncAcls", false)
     };
 
     let (at_source, at_target) = match (&facts.source, &facts.target) {
@@ -21,7 +25,7 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &AclFacts) -> Finding {
         (Err(fault), _) | (_, Err(fault)) => return warning(fault),
     };
     if at_source.is_empty() {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             "the source returned no ACLs: none exist, or the principal may not describe them",
             CONSEQUENCE,
             Remedy::from("remove syncAcls")
@@ -33,7 +37,7 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &AclFacts) -> Finding {
     let task_principal = context.task.target.security.principal();
     let plan = missing_acls(&context.copies, at_source, at_target, task_principal.as_deref());
     if !plan.skipped.is_empty() {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             format!("no ACLs exist yet for {}", listed(&plan.skipped, ", ")),
             "adding a topic's first ACL could lock the task out \
              (allow.everyone.if.no.acl.found), so none are copied until the task's principal has \
@@ -42,7 +46,7 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &AclFacts) -> Finding {
         );
     }
 
-    Finding::pass(match plan.rules.len() {
+    PrecheckFinding::pass(match plan.rules.len() {
         0 => "target topic ACLs match the source".to_owned(),
         missing => format!("{} will be created on the target", counted(missing, "ACL")),
     })

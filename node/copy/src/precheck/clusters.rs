@@ -1,50 +1,50 @@
 //! Checks connectivity, authentication and broker versions of the source and target clusters.
 
-use tidewire_delivery::facts::Release;
+use tidewire_delivery::facts::KafkaRelease;
 use tidewire_delivery::precheck::exactly_once::NO_TRANSACTIONS;
 use tidewire_shared::documents::spec::Delivery;
 
-use super::{CopyContext, ExactlyOnceFacts, Finding};
+use super::{CopyContext, ExactlyOnceFacts, PrecheckFinding};
 use crate::facts::{CopyTopicFacts, EndpointFacts};
 
 const UPGRADE: &str = "upgrade the brokers to 2.8 or later";
 
 /// Formats the brokers' version range.
 fn version_text(facts: &EndpointFacts) -> &'static str {
-    facts.release.map_or("unknown", Release::as_str)
+    facts.release.map_or("unknown", KafkaRelease::as_str)
 }
 
 /// Warns if the source has no topic IDs, which are needed to detect recreated topics.
-pub(super) fn source_version(context: &CopyContext<'_>) -> Finding {
+pub(super) fn source_version(context: &CopyContext<'_>) -> PrecheckFinding {
     let source = &context.facts.source;
-    if source.is_before(Release::V0_11) {
-        return Finding::warn(
+    if source.is_before(KafkaRelease::V0_11) {
+        return PrecheckFinding::warn(
             version_text(source),
             "these brokers have no topic IDs, so a recreated topic cannot be detected. Their \
              topic settings are not reported, so target topics use the target's defaults",
             UPGRADE,
         );
     }
-    if source.is_before(Release::V2_8) {
-        return Finding::warn(
+    if source.is_before(KafkaRelease::V2_8) {
+        return PrecheckFinding::warn(
             version_text(source),
             "these brokers have no topic IDs, so a recreated topic cannot be detected",
             UPGRADE,
         );
     }
-    Finding::pass(version_text(source))
+    PrecheckFinding::pass(version_text(source))
 }
 
 /// Warns if the target does not support headers, idempotent producers or topic IDs.
-pub(super) fn target_version(context: &CopyContext<'_>) -> Finding {
+pub(super) fn target_version(context: &CopyContext<'_>) -> PrecheckFinding {
     let target = &context.facts.target;
-    if target.is_before(Release::V0_11) {
-        let headers = if context.facts.source.is_before(Release::V0_11) {
+    if target.is_before(KafkaRelease::V0_11) {
+        let headers = if context.facts.source.is_before(KafkaRelease::V0_11) {
             "these brokers do not support record headers"
         } else {
             "these brokers do not support headers, so a record with headers blocks its partition"
         };
-        return Finding::warn(
+        return PrecheckFinding::warn(
             version_text(target),
             format!(
                 "{headers}. In addition, any lost connection can duplicate records, and a \
@@ -53,20 +53,20 @@ pub(super) fn target_version(context: &CopyContext<'_>) -> Finding {
             UPGRADE,
         );
     }
-    if target.is_before(Release::V2_8) {
-        return Finding::warn(
+    if target.is_before(KafkaRelease::V2_8) {
+        return PrecheckFinding::warn(
             version_text(target),
             "these brokers have no topic IDs, so a recreated target topic cannot be detected",
             UPGRADE,
         );
     }
-    Finding::pass(version_text(target))
+    PrecheckFinding::pass(version_text(target))
 }
 
 /// Checks the requirements of exactly-once delivery, if the task uses it.
-pub(super) fn transactions(context: &CopyContext<'_>) -> Finding {
+pub(super) fn transactions(context: &CopyContext<'_>) -> PrecheckFinding {
     if context.task.delivery == Delivery::AtLeastOnce {
-        return Finding::pass(NO_TRANSACTIONS);
+        return PrecheckFinding::pass(NO_TRANSACTIONS);
     }
     let facts = context.facts;
     ExactlyOnceFacts {

@@ -2,23 +2,23 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_delivery::precheck::topics::{Problem, alter_config};
+use tidewire_delivery::precheck::topics::{SettingProblem, alter_config};
 use tidewire_shared::documents::spec::{KafkaTask, SyncConfigs};
-use tidewire_shared::errors::remedy::Choice;
+use tidewire_shared::errors::remedy::RemedyChoice;
 use tidewire_shared::{Fault, FaultKind, Remedy, TopicProblem};
 
-use super::{CopyContext, Finding, count};
+use super::{CopyContext, PrecheckFinding, count};
 use crate::configs::{AFTER, BEFORE, DIFFERENCE, compacts};
-use crate::facts::{CopyTopicFacts, Operation, Setting, TopicSettings};
-use crate::retention::{RETENTION, Shortfall, shortfalls};
+use crate::facts::{AclOperation, CopyTopicFacts, TopicSetting, TopicSettings};
+use crate::retention::{RETENTION, RetentionShortfall, shortfalls};
 use crate::{CopiedTopic, is_synced_config, may_relax, new_topic_configs, replication_factor};
 
 /// Kafka's default retention: records are deleted after one week.
 const DEFAULT_RETENTION_MS: &str = "604800000";
 
 /// Checks that existing and planned target topics preserve the copied records.
-pub(super) fn check(context: &CopyContext<'_>) -> Finding {
-    let mut problems: Vec<Problem> = context
+pub(super) fn check(context: &CopyContext<'_>) -> PrecheckFinding {
+    let mut problems: Vec<SettingProblem> = context
         .pairs()
         .flat_map(|(copied, original, copy)| check_existing(context, copied, original, copy))
         .collect();
@@ -34,11 +34,11 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
             "target topic preserves records",
             "target topics preserve records",
         );
-        return Finding::pass(format!("{found}; {NOT_PRESERVED}"));
+        return PrecheckFinding::pass(format!("{found}; {NOT_PRESERVED}"));
     }
     // List failures first, because long lists are truncated.
     problems.sort_by_key(|problem| !problem.fails);
-    Problem::finding(problems, FAILS, DIFFER)
+    SettingProblem::finding(problems, FAILS, DIFFER)
 }
 
 /// Repeats the checks that concern records for a topic of a running task. Settings can change, and
@@ -52,7 +52,7 @@ pub fn setting_warnings(
     target: Result<TopicSettings, Fault>,
 ) -> Vec<TopicProblem> {
     let [original, copy] = [source, target].map(CopyTopicFacts::with_settings);
-    let warning = |Problem { what, remedy, .. }| {
+    let warning = |SettingProblem { what, remedy, .. }| {
         let fault = Fault::new(
             FaultKind::TargetState,
             format!("copy of topic {}", copied.source.name),
@@ -66,7 +66,7 @@ pub fn setting_warnings(
     if let Some(target_partitions) =
         target_partitions.filter(|partitions| *partitions > copied.source.partitions)
     {
-        problems.push(Problem::warn(
+        problems.push(SettingProblem::warn(
             format!(
                 "{} has {target_partitions} partitions but the source has {}: producers that move to it will \
                  assign keys to other partitions",
@@ -88,7 +88,7 @@ const FAILS: &str = "the target topics would reject or remove records";
 const UNCLEAN: &str = "unclean.leader.election.enable";
 
 /// Reports `syncConfigs.exclude` entries that match no setting of any topic.
-fn unknown(context: &CopyContext<'_>) -> Option<Problem> {
+fn unknown(context: &CopyContext<'_>) -> Option<SettingProblem> {
     let clusters = [&context.facts.source, &context.facts.target];
     let topics = clusters.into_iter().flat_map(|end| end.topics.values().flatten().flatten());
     let known: BTreeSet<&String> =
@@ -107,7 +107,7 @@ fn unknown(context: &CopyContext<'_>) -> Option<Problem> {
             context.task.source.brokers.join(","),
             context.copies.first().map_or("TOPIC", |copied| &copied.source.name)
         );
-        Problem::warn(
+        SettingProblem::warn(
             format!("syncConfigs.exclude contains unknown settings: {}", unknown.join(", ")),
             Remedy::run("use the setting names that the brokers list", describe),
         )
@@ -120,14 +120,14 @@ fn check_existing(
     copied: &CopiedTopic,
     original: Option<&CopyTopicFacts>,
     copy: &CopyTopicFacts,
-) -> Vec<Problem> {
+) -> Vec<SettingProblem> {
     let name = &copied.target;
     let mut problems = record_problems(context.task, name, original, copy);
     problems
         .extend(original.and_then(|original| longer_retention(context.task, name, original, copy)));
     let needed = copy.number("min.insync.replicas").unwrap_or(1);
     if needed > i64::from(copy.replicas) {
-        problems.push(Problem::fail(
+        problems.push(SettingProblem::fail(
             format!(
                 "{name} has min.insync.replicas {needed} but replication factor {}",
                 copy.replicas
@@ -139,7 +139,7 @@ fn check_existing(
         topic.setting(UNCLEAN).is_some_and(|setting| setting.value == "true")
     };
     if unclean(copy) && copy.replicas > 1 && !original.is_some_and(unclean) {
-        problems.push(Problem::warn(
+        problems.push(SettingProblem::warn(
             format!("{name} allows an out-of-sync replica to become leader ({UNCLEAN})"),
             alter(context.task, name, &format!("{UNCLEAN}=false")),
         ));
@@ -153,13 +153,13 @@ fn record_problems(
     name: &str,
     original: Option<&CopyTopicFacts>,
     copy: &CopyTopicFacts,
-) -> Vec<Problem> {
+) -> Vec<SettingProblem> {
     let mut problems = Vec::new();
     if copy
         .setting("message.timestamp.type")
         .is_some_and(|setting| setting.value == "LogAppendTime")
     {
-        problems.push(Problem::warn(
+        problems.push(SettingProblem::warn(
             format!(
                 "{name} has message.timestamp.type LogAppendTime: record timestamps are \
                  overwritten"
@@ -169,7 +169,7 @@ fn record_problems(
     }
     let Some(original) = original else { return problems };
     if [original, copy].iter().any(|topic| topic.setting("cleanup.policy").is_none()) {
-        problems.push(Problem::warn(
+        problems.push(SettingProblem::warn(
             format!("{name} may retain less than the source: the brokers do not report the settings of both topics"),
             "compare their cleanup.policy and retention yourself, or grant the task's user DescribeConfigs",
         ));
@@ -190,7 +190,7 @@ fn policy(
     name: &str,
     original: &CopyTopicFacts,
     copy: &CopyTopicFacts,
-) -> Option<Problem> {
+) -> Option<SettingProblem> {
     let source = original.setting("cleanup.policy")?;
     let target = copy.setting("cleanup.policy")?;
     if target.value == source.value || is_settled(task, "cleanup.policy", source) {
@@ -202,14 +202,14 @@ fn policy(
     // kafka-configs.sh requires brackets around comma-separated values.
     let remedy = alter(task, name, &format!("cleanup.policy=[{}]", source.value));
     match (compacts(&source.value), compacts(&target.value)) {
-        (false, true) => Some(Problem::overridable(
+        (false, true) => Some(SettingProblem::overridable(
             format!(
                 "{what}: the target rejects records without a key and keeps only the latest \
                      record per key"
             ),
             remedy,
         )),
-        (true, false) => Some(Problem::warn(
+        (true, false) => Some(SettingProblem::warn(
             format!("{what}: the latest record for each key eventually expires"),
             remedy,
         )),
@@ -223,11 +223,11 @@ fn retention(
     topic: &str,
     original: &CopyTopicFacts,
     copy: &CopyTopicFacts,
-) -> Vec<Problem> {
+) -> Vec<SettingProblem> {
     let (Ok(source), Ok(target)) = (&original.settings, &copy.settings) else { return Vec::new() };
 
     let mut problems = Vec::new();
-    for Shortfall { name, present, needed } in shortfalls(task, source, target) {
+    for RetentionShortfall { name, present, needed } in shortfalls(task, source, target) {
         if source.get(name).is_some_and(|setting| is_settled(task, name, setting)) {
             continue;
         }
@@ -237,7 +237,7 @@ fn retention(
         } else {
             format!("{topic} has {name} {present} but the source has {needed}")
         };
-        problems.push(Problem::warn(what, alter(task, topic, &format!("{name}={needed}"))));
+        problems.push(SettingProblem::warn(what, alter(task, topic, &format!("{name}={needed}"))));
     }
     problems
 }
@@ -249,7 +249,7 @@ fn longer_retention(
     topic: &str,
     original: &CopyTopicFacts,
     copy: &CopyTopicFacts,
-) -> Option<Problem> {
+) -> Option<SettingProblem> {
     let source = original.setting(RETENTION)?;
     let source_ms = original.number(RETENTION).filter(|ms| *ms >= 0 && deletes(original))?;
     let target_ms = copy.number(RETENTION).filter(|ms| *ms < 0 || *ms > source_ms)?;
@@ -272,7 +272,7 @@ fn longer_retention(
              newTopics.configs. Change an existing topic yourself"
         )
     };
-    Some(Problem::warn(what, remedy))
+    Some(SettingProblem::warn(what, remedy))
 }
 
 /// Reports past or future timestamps that the source accepts but the target rejects. Since Kafka
@@ -282,7 +282,7 @@ fn timestamp_problems(
     name: &str,
     original: &CopyTopicFacts,
     copy: &CopyTopicFacts,
-) -> Vec<Problem> {
+) -> Vec<SettingProblem> {
     if copy
         .setting("message.timestamp.type")
         .is_some_and(|setting| setting.value == "LogAppendTime")
@@ -292,7 +292,7 @@ fn timestamp_problems(
 
     // The task raises these limits itself when a record needs it.
     let is_relaxable = |setting| {
-        may_relax(setting, &task.effective_sync()) && copy.allows(Operation::AlterConfigs)
+        may_relax(setting, &task.effective_sync()) && copy.allows(AclOperation::AlterConfigs)
     };
     let limit = |setting| if is_relaxable(setting) { None } else { timestamp_limit(copy, setting) };
     let mut problems = Vec::new();
@@ -301,7 +301,7 @@ fn timestamp_problems(
     if let Some(target_ms) =
         limit(AFTER).filter(|target_ms| ahead.is_none_or(|source_ms| source_ms > *target_ms))
     {
-        problems.push(Problem::warn(
+        problems.push(SettingProblem::warn(
             format!(
                 "{name} refuses timestamps more than {} in the future, but the source accepts \
                  them: such a record blocks its partition",
@@ -317,7 +317,7 @@ fn timestamp_problems(
     if let Some(target_ms) = limit(BEFORE)
         .filter(|target_ms| retention_ms.is_none_or(|retention_ms| retention_ms > *target_ms))
     {
-        problems.push(Problem::warn(
+        problems.push(SettingProblem::warn(
             format!(
                 "{name} refuses records older than {}, but source retention is {}: such a record \
                  blocks its partition",
@@ -353,7 +353,7 @@ fn format_duration(ms: i64) -> String {
 
 /// Whether a difference in this setting needs no warning, because the task synchronizes it or the
 /// document chooses its value.
-fn is_settled(task: &KafkaTask, name: &str, source: &Setting) -> bool {
+fn is_settled(task: &KafkaTask, name: &str, source: &TopicSetting) -> bool {
     let sync = &task.sync_configs;
     task.new_topics.configs.contains_key(name)
         || (sync.enabled && source.is_override && is_synced_config(name, sync))
@@ -364,7 +364,7 @@ fn check_planned(
     context: &CopyContext<'_>,
     copied: &CopiedTopic,
     original: &CopyTopicFacts,
-) -> Vec<Problem> {
+) -> Vec<SettingProblem> {
     let task = context.task;
     let name = &copied.target;
     let defaults = &context.facts.defaults;
@@ -380,14 +380,14 @@ fn check_planned(
     let needed =
         given.get("min.insync.replicas").and_then(|value| value.parse().ok()).unwrap_or(1_u32);
     if needed > replicas {
-        problems.push(Problem::fail(
+        problems.push(SettingProblem::fail(
             format!("{name} would be created with min.insync.replicas {needed} but replication factor {replicas}"),
             "add min.insync.replicas to syncConfigs.exclude, or add brokers to the target",
         ));
     }
 
     // Overrides take precedence over the target brokers' defaults, and those over Kafka's.
-    let setting = |value: String| Setting { value, is_override: false };
+    let setting = |value: String| TopicSetting { value, is_override: false };
     let mut predicted =
         TopicSettings::from([(RETENTION.to_owned(), setting(DEFAULT_RETENTION_MS.to_owned()))]);
     predicted.extend(defaults.clone());
@@ -395,7 +395,7 @@ fn check_planned(
     let predicted = CopyTopicFacts::with_settings(Ok(predicted));
 
     problems.extend(record_problems(task, name, Some(original), &predicted).into_iter().map(
-        |problem| Problem {
+        |problem| SettingProblem {
             what: format!("{}, once it is created", problem.what),
             remedy: for_planned_topic(&problem.remedy),
             ..problem
@@ -408,7 +408,8 @@ fn check_planned(
 /// Adapts the remedy for an existing topic to one that will be created.
 fn for_planned_topic(remedy: &Remedy) -> Remedy {
     let mut adapted = Remedy::from("set the value in newTopics.configs");
-    for Choice { text, commands } in remedy.steps().into_iter().flat_map(|step| step.choices) {
+    for RemedyChoice { text, commands } in remedy.steps().into_iter().flat_map(|step| step.choices)
+    {
         adapted = adapted.or(format!("as soon as the topic exists, {text}")).commands(commands);
     }
     adapted

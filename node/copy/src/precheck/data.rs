@@ -1,6 +1,6 @@
 //! Checks non-empty target topics against the task's `existingData` policy.
 
-use tidewire_delivery::facts::Release;
+use tidewire_delivery::facts::KafkaRelease;
 use tidewire_delivery::precheck::{MAX_LISTED, combined};
 use tidewire_shared::documents::service_topics::exclusion;
 use tidewire_shared::documents::spec::ExistingData;
@@ -8,7 +8,7 @@ use tidewire_shared::errors::remedy::delete_topic_command;
 use tidewire_shared::status::precheck::CheckResult;
 use tidewire_shared::{Remedy, counted};
 
-use super::{CopyContext, Finding, listed, loops};
+use super::{CopyContext, PrecheckFinding, listed, loops};
 use crate::CopiedTopic;
 use crate::facts::CopyTopicFacts;
 
@@ -43,23 +43,27 @@ fn filter_non_empty<'a>(
 }
 
 /// Checks records that predate the task against `existingData`.
-pub(super) fn existing(context: &CopyContext<'_>) -> Finding {
+pub(super) fn existing(context: &CopyContext<'_>) -> PrecheckFinding {
     if let (Some(_), Err(fault)) = (context.positions_in, context.previous_targets) {
         // A warning is enough, because the task checks a new topic again before it writes to it.
         let found = format!("cannot tell which topics are new to the task: {}", fault.object);
-        return Finding { result: CheckResult::Warn, found, ..Finding::from_fault(fault) };
+        return PrecheckFinding {
+            result: CheckResult::Warn,
+            found,
+            ..PrecheckFinding::from_fault(fault)
+        };
     }
 
     let new = context.pairs().filter(|(copied, _, _)| context.is_new(copied));
     let error =
         new.flat_map(|(_, _, copy)| &copy.offsets).find_map(|offsets| offsets.as_ref().err());
     if let Some(fault) = error {
-        return Finding::from_fault(fault);
+        return PrecheckFinding::from_fault(fault);
     }
 
     let non_empty = with_preexisting_data(context);
     if non_empty.is_empty() {
-        return Finding::pass(if context.positions_in.is_some() {
+        return PrecheckFinding::pass(if context.positions_in.is_some() {
             "the task resumes after the records it already copied"
         } else {
             "all target topics are empty"
@@ -78,7 +82,7 @@ pub(super) fn existing(context: &CopyContext<'_>) -> Finding {
 
     // In a loop, the target may be the source topic, so never suggest deleting or appending to it.
     match loops::check(context).result {
-        CheckResult::Fail => Finding {
+        CheckResult::Fail => PrecheckFinding {
             remedy: "fix the `loop` check first: these may be the source topics themselves".into(),
             ..finding
         },
@@ -87,9 +91,13 @@ pub(super) fn existing(context: &CopyContext<'_>) -> Finding {
 }
 
 /// Applies the `existingData` policy to non-empty target topics.
-fn policy(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: String) -> Finding {
+fn policy(
+    context: &CopyContext<'_>,
+    non_empty: &[NonEmptyTopic<'_>],
+    found: String,
+) -> PrecheckFinding {
     match context.task.existing_data {
-        ExistingData::Stop => Finding::fail(
+        ExistingData::Stop => PrecheckFinding::fail(
             found,
             "a target topic is not empty, and existingData is stop",
             Remedy::from(
@@ -100,7 +108,7 @@ fn policy(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: Str
             .or("rename the target topics"),
         )
         .fixed_by("existingData", "append"),
-        ExistingData::Append => Finding::warn(
+        ExistingData::Append => PrecheckFinding::warn(
             found,
             "copied records will be appended after the existing records",
             "if the existing records are not wanted, set existingData: rewrite before the \
@@ -112,9 +120,13 @@ fn policy(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: Str
 }
 
 /// Checks that the brokers can delete the existing records.
-fn rewrite(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: String) -> Finding {
-    if context.facts.target.is_before(Release::V0_11) {
-        return Finding::fail(
+fn rewrite(
+    context: &CopyContext<'_>,
+    non_empty: &[NonEmptyTopic<'_>],
+    found: String,
+) -> PrecheckFinding {
+    if context.facts.target.is_before(KafkaRelease::V0_11) {
+        return PrecheckFinding::fail(
             found,
             "existingData: rewrite is unavailable because brokers before 0.11 cannot delete \
              records",
@@ -132,7 +144,7 @@ fn rewrite(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: St
             .iter()
             .take(MAX_LISTED)
             .map(|partition| delete_topic_command(&brokers, &partition.topic));
-        return Finding::fail(
+        return PrecheckFinding::fail(
             listed(&found, ", "),
             "existingData: rewrite cannot delete records from topics that are only compacted \
              (cleanup.policy compact)",
@@ -143,7 +155,7 @@ fn rewrite(context: &CopyContext<'_>, non_empty: &[NonEmptyTopic<'_>], found: St
     }
 
     let all: i64 = non_empty.iter().map(|partition| partition.records).sum();
-    Finding::warn(
+    PrecheckFinding::warn(
         found,
         format!(
             "the first start deletes up to {} from {}",

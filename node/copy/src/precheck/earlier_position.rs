@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_delivery::precheck::earlier_position::{
     EarlierPosition, ITEM, NONE_FOUND, STOP_OLD_NODES, Successor, or_restart_dev,
 };
-use tidewire_delivery::precheck::{Finding, listed};
+use tidewire_delivery::precheck::{PrecheckFinding, listed};
 use tidewire_shared::documents::spec::{ExistingData, KafkaStart, KafkaTask, MatchError};
 use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{KafkaPosition, Remedy, TopicPosition, counted};
@@ -97,15 +97,16 @@ impl Successor for CopySuccessor<'_> {
         }
 
         if authors.is_empty() {
-            return Finding::pass(NONE_FOUND).item(ITEM);
+            return PrecheckFinding::pass(NONE_FOUND).item(ITEM);
         }
         let authors = listed(&authors.into_iter().collect::<Vec<_>>(), ", ");
         let found = format!("{authors} left offsets for {}", counted(topic_count, "topic"));
         if offsets == self.start_offsets() && self.task.existing_data != ExistingData::Rewrite {
-            return Finding::pass(format!("{found}; this task continues from there")).item(ITEM);
+            return PrecheckFinding::pass(format!("{found}; this task continues from there"))
+                .item(ITEM);
         }
 
-        Finding::fail(
+        PrecheckFinding::fail(
             found,
             "this task does not continue from there, so records would be skipped, repeated or deleted",
             or_restart_dev(STOP_OLD_NODES.into()).then(Remedy::apply(format!("set `existingData: append` and `start: {{offsets: {}}}`", to_yaml(&offsets)))),

@@ -4,17 +4,17 @@ use tidewire_shared::documents::spec::NamePattern;
 use tidewire_shared::{Remedy, counted};
 
 use super::permissions::AclCommand;
-use super::{CopyContext, Finding, listed};
+use super::{CopyContext, PrecheckFinding, listed};
 use crate::facts::GroupSyncFacts;
 
 /// Checks that the groups exist and can be described on both clusters. Only warns, because copying
 /// records does not depend on it.
-pub(super) fn check(context: &CopyContext<'_>, facts: &GroupSyncFacts) -> Finding {
+pub(super) fn check(context: &CopyContext<'_>, facts: &GroupSyncFacts) -> PrecheckFinding {
     const CONSEQUENCE: &str =
         "consumers that move to the target would not resume from their committed offsets";
     let known = match &facts.listed {
         Ok(known) => known,
-        Err(fault) => return Finding::warn(&fault.object, &fault.message, &fault.remedy),
+        Err(fault) => return PrecheckFinding::warn(&fault.object, &fault.message, &fault.remedy),
     };
 
     let sync = &context.task.sync_groups;
@@ -28,11 +28,11 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &GroupSyncFacts) -> Findin
         let grant = AclCommand::for_source(context.task).allow_on_groups(&["Describe"], &exact);
         let remedy = Remedy::from("correct syncGroups.match").or(grant);
         let found = format!("no visible consumer group matches {}", listed(&names, ", "));
-        return Finding::warn(found, CONSEQUENCE, remedy);
+        return PrecheckFinding::warn(found, CONSEQUENCE, remedy);
     }
 
     if !facts.hidden.is_empty() {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             format!(
                 "cannot read the committed offsets of {} on the target",
                 listed(&facts.hidden, ", ")
@@ -44,5 +44,5 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &GroupSyncFacts) -> Findin
     }
 
     let selected = known.iter().filter(|group| sync.selects(group)).count();
-    Finding::pass(format!("{} can be synchronized", counted(selected, "consumer group")))
+    PrecheckFinding::pass(format!("{} can be synchronized", counted(selected, "consumer group")))
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tidewire_shared::TopicId;
 use tidewire_shared::documents::spec::TopicRule;
 
-use super::{CopyContext, Finding, listed};
+use super::{CopyContext, PrecheckFinding, listed};
 use crate::facts::EndpointFacts;
 use crate::target_of;
 
@@ -38,20 +38,20 @@ struct Loops {
 }
 
 /// Checks that the task's output never reaches one of its source topics.
-pub(super) fn check(context: &CopyContext<'_>) -> Finding {
+pub(super) fn check(context: &CopyContext<'_>) -> PrecheckFinding {
     let message = "the task would copy its own output in an endless loop";
     let certain = loops(context, &edges(context, MatchBy::Brokers));
     if !certain.paths.is_empty() {
-        return Finding::fail(listed(&certain.paths, "; "), message, remedy(&certain));
+        return PrecheckFinding::fail(listed(&certain.paths, "; "), message, remedy(&certain));
     }
     let likely = loops(context, &edges(context, MatchBy::Ids));
     if likely.paths.is_empty() {
-        return Finding::pass("no replication loop");
+        return PrecheckFinding::pass("no replication loop");
     }
     // Distinct clusters can share an ID if they were set up from the same example configuration.
     let found = format!("{}, based on cluster IDs", listed(&likely.paths, "; "));
     let unless = format!("{message}, unless distinct clusters share a cluster ID");
-    Finding::fail(found, unless, remedy(&likely)).overridable()
+    PrecheckFinding::fail(found, unless, remedy(&likely)).overridable()
 }
 
 fn remedy(loops: &Loops) -> &'static str {

@@ -7,17 +7,17 @@ use tidewire_shared::documents::spec::{MatchError, NamePattern, is_internal, try
 use tidewire_shared::documents::topic_name;
 use tidewire_shared::{FaultKind, Remedy, counted};
 
-use super::{CopyContext, Finding, listed};
+use super::{CopyContext, PrecheckFinding, listed};
 use crate::CopiedTopic;
 
 /// Checks that the rules select topics and that each has a distinct, valid target name.
-pub(super) fn topics_match(context: &CopyContext<'_>) -> Finding {
+pub(super) fn topics_match(context: &CopyContext<'_>) -> PrecheckFinding {
     if let Err(fault) = &context.facts.listed {
-        return Finding::from_fault(fault);
+        return PrecheckFinding::from_fault(fault);
     }
     let (absent, idle) = match unmatched(context) {
         Ok(unmatched) => unmatched,
-        Err(error) => return Finding::from_fault(&error.into()),
+        Err(error) => return PrecheckFinding::from_fault(&error.into()),
     };
     let copies = &context.copies;
     if copies.is_empty() {
@@ -30,7 +30,7 @@ pub(super) fn topics_match(context: &CopyContext<'_>) -> Finding {
     }
 
     if !absent.is_empty() {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             format!("{} at the source", count_of(&absent, "does not exist", "do not exist")),
             "a missing topic is skipped until it is created, then copied from the beginning",
             "correct topics.match, or create the topic",
@@ -38,14 +38,14 @@ pub(super) fn topics_match(context: &CopyContext<'_>) -> Finding {
         .overridable();
     }
     if !idle.is_empty() {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             format!("no topic matches {}", listed(&idle, ", ")),
             "topics that appear later are copied from their beginning",
             format!("correct topics.match if an existing topic should match{}", regex_hint(&idle)),
         );
     }
     let partitions: u32 = copies.iter().map(|copied| copied.source.partitions).sum();
-    Finding::pass(format!(
+    PrecheckFinding::pass(format!(
         "{}, {}",
         counted(copies.len(), "topic"),
         counted(partitions as usize, "partition")
@@ -53,7 +53,7 @@ pub(super) fn topics_match(context: &CopyContext<'_>) -> Finding {
 }
 
 /// Returns the failure for rules that select no topics.
-fn no_topics_selected(context: &CopyContext<'_>, requested: &[String]) -> Finding {
+fn no_topics_selected(context: &CopyContext<'_>, requested: &[String]) -> PrecheckFinding {
     let visible = context.facts.listed.as_ref().map_or(0, Vec::len);
 
     let separator = if requested.is_empty() { "" } else { " by " };
@@ -63,7 +63,7 @@ fn no_topics_selected(context: &CopyContext<'_>, requested: &[String]) -> Findin
         Some(connection) => format!("tidewire connection discover {connection}"),
         None => topics_command(&source.brokers, "--list"),
     };
-    let finding = Finding::fail(
+    let finding = PrecheckFinding::fail(
         format!("{visible} visible, none selected{separator}{}", listed(requested, ", ")),
         "there is nothing to copy",
         Remedy::run("list the topics", list)
@@ -89,7 +89,7 @@ fn count_of(names: &[String], one: &str, many: &str) -> String {
 }
 
 /// Reports invalid or reserved target names.
-fn illegal(copies: &[CopiedTopic]) -> Option<Finding> {
+fn illegal(copies: &[CopiedTopic]) -> Option<PrecheckFinding> {
     let description =
         |copied: &CopiedTopic, why| format!("{} to {} ({why})", copied.source.name, copied.target);
     let problems: Vec<String> = copies
@@ -99,7 +99,7 @@ fn illegal(copies: &[CopiedTopic]) -> Option<Finding> {
         })
         .collect();
     (!problems.is_empty()).then(|| {
-        Finding::fail(
+        PrecheckFinding::fail(
             format!("would copy {}", listed(&problems, ", ")),
             "the target topic name is invalid or reserved",
             "change topics.rename, for example rename: \"dr.{topic}\"",
@@ -108,7 +108,7 @@ fn illegal(copies: &[CopiedTopic]) -> Option<Finding> {
 }
 
 /// Reports source topics whose target names are equal or differ only in `.` and `_`.
-fn name_collisions(copies: &[CopiedTopic]) -> Option<Finding> {
+fn name_collisions(copies: &[CopiedTopic]) -> Option<PrecheckFinding> {
     let mut by_name: BTreeMap<String, Vec<&CopiedTopic>> = BTreeMap::new();
     for copied in copies {
         by_name.entry(copied.target.replace('.', "_")).or_default().push(copied);
@@ -126,7 +126,7 @@ fn name_collisions(copies: &[CopiedTopic]) -> Option<Finding> {
         })
         .collect();
     (!collisions.is_empty()).then(|| {
-        Finding::fail(
+        PrecheckFinding::fail(
             format!("would copy {}", listed(&collisions, "; ")),
             "the target names collide, so records from different topics would mix (Kafka treats \
              `.` and `_` as colliding)",
@@ -136,7 +136,7 @@ fn name_collisions(copies: &[CopiedTopic]) -> Option<Finding> {
 }
 
 /// Reports previously copied topics whose target name has changed.
-fn changed_targets(context: &CopyContext<'_>) -> Option<Finding> {
+fn changed_targets(context: &CopyContext<'_>) -> Option<PrecheckFinding> {
     let before = |copied: &CopiedTopic| {
         let before = context.previous_targets.ok()??.get(&copied.source.name)?.as_ref()?;
         let from_begin = format!("{}=earliest", copied.source.name);
@@ -151,7 +151,7 @@ fn changed_targets(context: &CopyContext<'_>) -> Option<Finding> {
             format!("tidewire task rewind <task> --to {} --yes", from_begin.join(",")),
             "tidewire task resume <task>".to_owned(),
         ];
-        Finding::fail(
+        PrecheckFinding::fail(
             format!("copied {}", listed(&description, "; ")),
             "the new target topics would be missing the records already copied, so the task \
              would stop",

@@ -2,7 +2,7 @@
 
 use tidewire_shared::{Fault, FaultKind, counted};
 
-use super::{CopyContext, Finding, count, data, lines, listed, topics};
+use super::{CopyContext, PrecheckFinding, count, data, lines, listed, topics};
 
 /// Topics that the principal is not authorized to create or add partitions to.
 pub(super) struct DeniedTopics {
@@ -30,15 +30,15 @@ fn errors(results: &[(String, Result<(), Fault>)]) -> Vec<(&String, &Fault)> {
 }
 
 /// Lists the failed topics with the remedy of the first error.
-fn failed(errors: &[(&String, &Fault)], message: &str) -> Option<Finding> {
+fn failed(errors: &[(&String, &Fault)], message: &str) -> Option<PrecheckFinding> {
     let (_, first) = errors.first()?;
     let found: Vec<String> =
         errors.iter().map(|(name, fault)| format!("{name}: {}", fault.message)).collect();
-    Some(Finding::fail(lines(&found), message, &first.remedy))
+    Some(PrecheckFinding::fail(lines(&found), message, &first.remedy))
 }
 
 /// Checks that every target topic exists or can be created.
-pub(super) fn exist(context: &CopyContext<'_>) -> Finding {
+pub(super) fn exist(context: &CopyContext<'_>) -> PrecheckFinding {
     let lookups = context.copies.iter().filter_map(|copied| {
         let topic = context.facts.target.topics.get(&copied.target)?;
         Some((&copied.target, topic.as_ref().err().filter(|fault| !is_denied(fault))?))
@@ -53,7 +53,7 @@ pub(super) fn exist(context: &CopyContext<'_>) -> Finding {
     let missing = context.missing().count();
     let there = count(there, "target topic exists", "target topics exist");
     if missing == 0 {
-        return Finding::pass(there);
+        return PrecheckFinding::pass(there);
     }
 
     let to_create: Vec<String> =
@@ -63,7 +63,7 @@ pub(super) fn exist(context: &CopyContext<'_>) -> Finding {
     let fewer =
         context.missing().filter(|(copied, _)| copied.source.replicas as usize > brokers).count();
     if brokers > 0 && fewer > 0 {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             found,
             format!(
                 "{} with fewer replicas than at the source: the target has {}",
@@ -73,11 +73,11 @@ pub(super) fn exist(context: &CopyContext<'_>) -> Finding {
             "add brokers to the target, or create the target topics manually",
         );
     }
-    Finding::pass(found)
+    PrecheckFinding::pass(found)
 }
 
 /// Checks that every target topic is writable and has as many partitions as its source.
-pub(super) fn partition_counts(context: &CopyContext<'_>) -> Finding {
+pub(super) fn partition_counts(context: &CopyContext<'_>) -> PrecheckFinding {
     let problems: Vec<String> = context
         .pairs()
         .filter_map(|(_, _, copy)| {
@@ -111,7 +111,7 @@ pub(super) fn partition_counts(context: &CopyContext<'_>) -> Finding {
     }
 
     if !too_many.is_empty() {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             lines(&too_many),
             "records keep their partition number, so the task leaves the extra partitions empty, \
              and consumers that locate a key by its hash may read the wrong partition",
@@ -123,7 +123,7 @@ pub(super) fn partition_counts(context: &CopyContext<'_>) -> Finding {
     let holds = |name: &String| filled.iter().any(|partition| partition.topic == *name);
     let found: Vec<String> = too_few.iter().map(|(_, found)| found.clone()).collect();
     if too_few.iter().any(|(name, _)| holds(name)) {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             lines(&found),
             "partitions will be added to match the source, so the keys of existing records may \
              hash to different partitions",
@@ -131,9 +131,12 @@ pub(super) fn partition_counts(context: &CopyContext<'_>) -> Finding {
         );
     }
     if !too_few.is_empty() {
-        return Finding::pass(format!("{}: partitions will be added", listed(&found, "; ")));
+        return PrecheckFinding::pass(format!(
+            "{}: partitions will be added",
+            listed(&found, "; ")
+        ));
     }
 
     let partitions: u32 = context.copies.iter().map(|copied| copied.source.partitions).sum();
-    Finding::pass(counted(partitions as usize, "partition"))
+    PrecheckFinding::pass(counted(partitions as usize, "partition"))
 }

@@ -7,8 +7,8 @@ use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{FaultKind, Remedy};
 
 use super::clusters::without_settings;
-use super::{CopyContext, Finding, count, data, listed, partitions};
-use crate::facts::Operation;
+use super::{CopyContext, PrecheckFinding, count, data, listed, partitions};
+use crate::facts::AclOperation;
 
 /// Maximum resources in one suggested command. They are listed individually because a pattern would
 /// grant too much.
@@ -63,7 +63,7 @@ impl<'a> AclCommand<'a> {
 }
 
 /// Checks that the task may read the source topics and, if needed, their settings.
-pub(super) fn source(context: &CopyContext<'_>) -> Finding {
+pub(super) fn source(context: &CopyContext<'_>) -> PrecheckFinding {
     let command = AclCommand::for_source(context.task);
     let facts = &context.facts.source;
     let hidden: Vec<String> = facts
@@ -76,12 +76,12 @@ pub(super) fn source(context: &CopyContext<'_>) -> Finding {
         .collect();
     let unreadable = context.copies.iter().map(|copied| &copied.source.name);
     let unreadable: Vec<String> = unreadable
-        .filter(|name| facts.topic(name).is_some_and(|topic| !topic.allows(Operation::Read)))
+        .filter(|name| facts.topic(name).is_some_and(|topic| !topic.allows(AclOperation::Read)))
         .chain(&hidden)
         .cloned()
         .collect();
     if !unreadable.is_empty() {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             format!("not authorized to read {}", listed(&unreadable, ", ")),
             "the task cannot copy these topics",
             command.allow_on_topics(&["Read", "Describe", "DescribeConfigs"], &unreadable),
@@ -92,7 +92,7 @@ pub(super) fn source(context: &CopyContext<'_>) -> Finding {
         context.missing().map(|(copied, topic)| (copied.source.name.as_str(), topic)),
     );
     if !to_create.is_empty() {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             format!("not authorized to read the settings of {}", listed(&to_create, ", ")),
             "the source settings are required to create the target topics",
             command.allow_on_topics(&["DescribeConfigs"], &to_create),
@@ -104,7 +104,7 @@ pub(super) fn source(context: &CopyContext<'_>) -> Finding {
         (name, facts.topic(name))
     }));
     if !settings_denied.is_empty() && context.task.sync_configs.enabled {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             format!("not authorized to read the settings of {}", listed(&settings_denied, ", ")),
             "changes to these settings would not reach the target topics",
             command
@@ -114,9 +114,11 @@ pub(super) fn source(context: &CopyContext<'_>) -> Finding {
     }
 
     if facts.topics.values().flatten().flatten().any(|topic| topic.operations.is_none()) {
-        return Finding::pass("the brokers do not report permissions; verified on the first read");
+        return PrecheckFinding::pass(
+            "the brokers do not report permissions; verified on the first read",
+        );
     }
-    Finding::pass(count(context.copies.len(), "topic is readable", "topics are readable"))
+    PrecheckFinding::pass(count(context.copies.len(), "topic is readable", "topics are readable"))
 }
 
 /// An operation that is not authorized on some target topics.
@@ -127,7 +129,7 @@ struct MissingAcl {
 }
 
 /// Checks the ACLs that the task needs to create, write to, expand and empty its target topics.
-pub(super) fn target(context: &CopyContext<'_>) -> Finding {
+pub(super) fn target(context: &CopyContext<'_>) -> PrecheckFinding {
     let command = AclCommand::for_target(context.task);
     let missing_acls: Vec<MissingAcl> =
         missing_acls(context).into_iter().filter(|missing| !missing.topics.is_empty()).collect();
@@ -146,7 +148,7 @@ pub(super) fn target(context: &CopyContext<'_>) -> Finding {
         let grants = missing_acls
             .iter()
             .map(|missing| command.allow_on_topics(&[missing.operation_name], &missing.topics));
-        return Finding::fail(
+        return PrecheckFinding::fail(
             format!("missing ACLs: {}", found.join("; ")),
             "the task requires these operations on the target topics",
             grants.fold(Remedy::default(), Remedy::then),
@@ -156,12 +158,12 @@ pub(super) fn target(context: &CopyContext<'_>) -> Finding {
     let unaltered: Vec<String> = context
         .pairs()
         .filter(|(_, _, copy)| {
-            context.task.sync_configs.enabled && !copy.allows(Operation::AlterConfigs)
+            context.task.sync_configs.enabled && !copy.allows(AclOperation::AlterConfigs)
         })
         .map(|(copied, _, _)| copied.target.clone())
         .collect();
     if !unaltered.is_empty() {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             format!("missing ACLs: AlterConfigs on {}", listed(&unaltered, ", ")),
             "changes to source settings would not reach these target topics",
             command
@@ -171,18 +173,20 @@ pub(super) fn target(context: &CopyContext<'_>) -> Finding {
     }
 
     if context.pairs().any(|(_, _, copy)| copy.operations.is_none()) {
-        return Finding::pass("the brokers do not report permissions; verified on the first write");
+        return PrecheckFinding::pass(
+            "the brokers do not report permissions; verified on the first write",
+        );
     }
     if context.missing().next().is_some() {
-        return Finding::pass(
+        return PrecheckFinding::pass(
             "unknown for topics that do not exist yet; verified on the first write",
         );
     }
-    Finding::pass("all target topics are writable")
+    PrecheckFinding::pass("all target topics are writable")
 }
 
 fn missing_acls(context: &CopyContext<'_>) -> Vec<MissingAcl> {
-    let without = |operation: Operation| {
+    let without = |operation: AclOperation| {
         context
             .pairs()
             .filter(move |(_, _, copy)| !copy.allows(operation))
@@ -208,13 +212,13 @@ fn missing_acls(context: &CopyContext<'_>) -> Vec<MissingAcl> {
     vec![
         missing_acl("Describe", "read metadata", hidden.cloned().collect()),
         missing_acl("Create", "create the topic", refused.create),
-        missing_acl("Write", "produce records", without(Operation::Write).collect()),
+        missing_acl("Write", "produce records", without(AclOperation::Write).collect()),
         missing_acl("DescribeConfigs", "read settings", settings_denied),
         missing_acl("Alter", "add partitions", refused.add_partitions),
         missing_acl(
             "Delete",
             "delete records",
-            without(Operation::Delete).filter(emptied).collect(),
+            without(AclOperation::Delete).filter(emptied).collect(),
         ),
     ]
 }

@@ -5,9 +5,9 @@ use tidewire_delivery::precheck::combined;
 use tidewire_delivery::precheck::topics::alter_config;
 use tidewire_shared::ByteSize;
 
-use super::{CopyContext, Finding, lines, listed};
+use super::{CopyContext, PrecheckFinding, lines, listed};
 use crate::configs::MAX_BYTES as MAX;
-use crate::facts::Operation;
+use crate::facts::AclOperation;
 use crate::{is_synced_config, may_relax};
 
 /// Overhead of a single-record batch, including an allowance for headers.
@@ -16,7 +16,7 @@ const BATCH_OVERHEAD: u64 = 1 << 10;
 const DEFAULT_MAX_BYTES: u64 = 1_048_588;
 
 /// Compares the source and target `max.message.bytes` with `limits.recordBytes`.
-pub(super) fn check(context: &CopyContext<'_>) -> Finding {
+pub(super) fn check(context: &CopyContext<'_>) -> PrecheckFinding {
     let task_limit = context.task.record_limit();
     let sync = context.task.effective_sync();
     let mut over = Vec::new();
@@ -45,8 +45,8 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
 
         let required = task_limit.map_or(source, |limit| limit.min(source));
         // The task raises the limit itself when a record needs it.
-        let copy =
-            existing.filter(|copy| !may_relax(MAX, &sync) || !copy.allows(Operation::AlterConfigs));
+        let copy = existing
+            .filter(|copy| !may_relax(MAX, &sync) || !copy.allows(AclOperation::AlterConfigs));
         if let Some(target) = copy.and_then(|copy| bytes(copy.number(MAX)))
             && target < required
         {
@@ -72,7 +72,7 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
     let task_limit = task_limit.map(|limit| format!("limits.recordBytes is {}", ByteSize(limit)));
     let found = [over, small].concat();
     if !found.is_empty() {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             [listed(&found, "; ")].into_iter().chain(task_limit).collect::<Vec<_>>().join("; "),
             "an oversized record blocks its partition",
             combined(&remedies),
@@ -81,14 +81,14 @@ pub(super) fn check(context: &CopyContext<'_>) -> Finding {
     }
 
     if !unknown.is_empty() {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             lines(&unknown),
             "a record larger than the target's limit blocks its partition",
             format!("create or alter these target topics to have the same {MAX} as their source"),
         );
     }
 
-    Finding::pass(
+    PrecheckFinding::pass(
         task_limit.unwrap_or_else(|| "the target accepts what the source does".to_owned()),
     )
 }

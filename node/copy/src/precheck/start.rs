@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use tidewire_shared::documents::spec::{KafkaStart, StartOffset};
 use tidewire_shared::{Fault, FaultKind, counted};
 
-use super::{CopyContext, Finding, count, lines, listed, topics};
+use super::{CopyContext, PrecheckFinding, count, lines, listed, topics};
 use crate::PartitionFacts;
 
 /// Checks that the configured start position exists in every partition.
-pub(super) fn position(context: &CopyContext<'_>) -> Finding {
+pub(super) fn position(context: &CopyContext<'_>) -> PrecheckFinding {
     if context.positions_in.is_some() {
-        return Finding::pass("the task resumes from its stored position");
+        return PrecheckFinding::pass("the task resumes from its stored position");
     }
 
     let ranges: Vec<(&str, u32, &Result<PartitionFacts, Fault>)> = context
@@ -31,7 +31,7 @@ pub(super) fn position(context: &CopyContext<'_>) -> Finding {
         Some(format!("{topic}, partition {partition}: {}", fault.message))
     }));
     if !unavailable.is_empty() {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             lines(&unavailable),
             "cannot read the start and end offsets of these partitions",
             topics::start_brokers(&context.task.source.brokers, &["--unavailable-partitions"]),
@@ -45,9 +45,11 @@ pub(super) fn position(context: &CopyContext<'_>) -> Finding {
     match &context.task.start {
         KafkaStart::Earliest => {
             let records: i64 = ranges.values().map(|range| (range.end - range.low).max(0)).sum();
-            Finding::pass(format!("the oldest record of each partition: up to {records} to copy"))
+            PrecheckFinding::pass(format!(
+                "the oldest record of each partition: up to {records} to copy"
+            ))
         }
-        KafkaStart::Latest => Finding::pass("only records written after the first start"),
+        KafkaStart::Latest => PrecheckFinding::pass("only records written after the first start"),
         KafkaStart::Timestamp(_) => timestamp(context),
         KafkaStart::Offsets(starts) => offsets(context, starts, &ranges),
     }
@@ -69,7 +71,7 @@ fn offsets(
     context: &CopyContext<'_>,
     starts: &[StartOffset],
     ranges: &BTreeMap<(&str, u32), PartitionFacts>,
-) -> Finding {
+) -> PrecheckFinding {
     let problems: Vec<String> = starts
         .iter()
         .filter_map(|start| {
@@ -92,7 +94,7 @@ fn offsets(
         })
         .collect();
     if !problems.is_empty() {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             lines(&problems),
             "the start offsets do not exist in the selected topics",
             "use existing offsets in start.offsets, or set start: earliest",
@@ -108,18 +110,18 @@ fn offsets(
         .map(|(topic, partition)| format!("{topic}/{partition}"))
         .collect();
     if !unnamed.is_empty() {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             format!("start.offsets has no entry for {}", listed(&unnamed, ", ")),
             "these partitions are copied from their oldest record",
             "if this is not intended, add the partitions to start.offsets or exclude their topics",
         );
     }
 
-    Finding::pass(format!("{} specified, all in range", counted(starts.len(), "offset")))
+    PrecheckFinding::pass(format!("{} specified, all in range", counted(starts.len(), "offset")))
 }
 
 /// Warns if no partition has a record at or after the start timestamp.
-fn timestamp(context: &CopyContext<'_>) -> Finding {
+fn timestamp(context: &CopyContext<'_>) -> PrecheckFinding {
     let topics = context.copies.iter().filter_map(|copied| {
         Some((copied.source.name.as_str(), context.facts.source.topic(&copied.source.name)?))
     });
@@ -135,7 +137,7 @@ fn timestamp(context: &CopyContext<'_>) -> Finding {
     }
 
     if found == 0 && !without_records.is_empty() {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             format!(
                 "no records since start.timestamp in {}",
                 counted(without_records.len(), "partition")
@@ -152,8 +154,8 @@ fn timestamp(context: &CopyContext<'_>) -> Finding {
         "partitions have records since start.timestamp",
     );
     if without_records.is_empty() {
-        return Finding::pass(found);
+        return PrecheckFinding::pass(found);
     }
     let rest = count(without_records.len(), "begins at its end", "begin at their end");
-    Finding::pass(format!("{found}, {rest}"))
+    PrecheckFinding::pass(format!("{found}, {rest}"))
 }

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use tidewire_delivery::facts::{ClusterFacts, PartitionHealth, Release, TopicFacts};
+use tidewire_delivery::facts::{ClusterFacts, KafkaRelease, PartitionHealth, TopicFacts};
 use tidewire_samples::precheck::Outcome::{Fail, Overridable, Pass, Warn};
 use tidewire_samples::precheck::{Checker, Precheck, wording};
 use tidewire_samples::{cases, kafka_task, topic_rule as rule};
@@ -12,7 +12,7 @@ use tidewire_shared::status::precheck::{ClusterIds, item_rule, item_rules};
 use tidewire_shared::{Fault, FaultKind, SecretRef, TopicId};
 
 use super::*;
-use crate::facts::{EndpointFacts, Operation, Setting};
+use crate::facts::{AclOperation, EndpointFacts, TopicSetting};
 use crate::{PartitionFacts, SourceTopic};
 
 mod clusters;
@@ -91,7 +91,7 @@ impl Setup {
     }
 }
 
-fn settings(pairs: &[(&str, &str)]) -> BTreeMap<String, Setting> {
+fn settings(pairs: &[(&str, &str)]) -> BTreeMap<String, TopicSetting> {
     let all = [
         ("cleanup.policy", "delete"),
         ("retention.ms", "604800000"),
@@ -99,7 +99,7 @@ fn settings(pairs: &[(&str, &str)]) -> BTreeMap<String, Setting> {
         ("max.message.bytes", "1048588"),
         ("message.timestamp.type", "CreateTime"),
     ];
-    let setting = |value: &str, own| Setting { value: value.to_owned(), is_override: own };
+    let setting = |value: &str, own| TopicSetting { value: value.to_owned(), is_override: own };
     let all = all.map(|(name, value)| (name.to_owned(), setting(value, false)));
     let own = pairs.iter().map(|(name, value)| ((*name).to_owned(), setting(value, true)));
     all.into_iter().chain(own).collect()
@@ -111,7 +111,7 @@ fn offsets(ends: &[(i64, i64)]) -> Vec<Result<PartitionFacts, Fault>> {
 }
 
 fn topic_facts(name: &str, ends: &[(i64, i64)]) -> CopyTopicFacts {
-    use Operation::{Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
+    use AclOperation::{Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
     CopyTopicFacts {
         id: TopicId(1, 1),
         replicas: 1,
@@ -135,7 +135,7 @@ fn endpoint(id: &str, broker: &str) -> EndpointFacts {
             addresses: vec![format!("{broker}:9092")],
         }),
         topics: BTreeMap::new(),
-        release: Some(Release::V2_8),
+        release: Some(KafkaRelease::V2_8),
     }
 }
 

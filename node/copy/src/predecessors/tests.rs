@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
-use tidewire_delivery::startup::Verdict;
+use tidewire_delivery::startup::SourceVerdict;
 use tidewire_shared::documents::spec::{ExistingData, KafkaStart, NamePattern, TopicRule};
 use tidewire_shared::{Epoch, PartitionPosition, TopicId, TopicPosition};
 
@@ -37,7 +37,7 @@ fn any_generation() -> impl Strategy<Value = Generation> {
     )
 }
 
-fn layout(generation: &Generation, partitions: u32, shard: u32) -> Layout {
+fn layout(generation: &Generation, partitions: u32, shard: u32) -> CopyLayout {
     let topic = |name: &&str| SourceTopic {
         name: (*name).to_owned(),
         id: TopicId(1, i64::try_from(name.len()).expect("short")),
@@ -51,7 +51,7 @@ fn layout(generation: &Generation, partitions: u32, shard: u32) -> Layout {
         rename: "dr.{topic}".to_owned(),
     };
     let topics: Vec<_> = NAMES.iter().map(topic).collect();
-    Layout::new(&[rule], &topics, (shard, generation.count)).expect("a layout")
+    CopyLayout::new(&[rule], &topics, (shard, generation.count)).expect("a layout")
 }
 
 /// Expected offsets, independent of sharding.
@@ -67,7 +67,7 @@ impl Model {
     /// record.
     fn run_shard(
         &mut self,
-        layout: &Layout,
+        layout: &CopyLayout,
         predecessors: &PredecessorPositions,
         end: i64,
     ) -> LastPosition {
@@ -82,7 +82,7 @@ impl Model {
             predecessors,
         };
         let position = first.position().expect("a position");
-        let Verdict::Stream(starts) = verify_source(layout, &position, &facts) else {
+        let SourceVerdict::Stream(starts) = verify_source(layout, &position, &facts) else {
             panic!("expected to resume")
         };
         for start in &starts {
@@ -161,11 +161,11 @@ fn record(id: TopicId, partitions: &[(u32, i64)]) -> PositionEntry<KafkaPosition
     PositionEntry { serial: 9, epoch: Epoch(3), claim: false, position, topics: Vec::new() }
 }
 
-fn one_shard() -> Layout {
+fn one_shard() -> CopyLayout {
     let topic =
         SourceTopic { name: "orders".to_owned(), id: TopicId(1, 2), partitions: 2, replicas: 1 };
     let rule = TopicRule { rename: "dr.{topic}".to_owned(), ..TopicRule::default() };
-    Layout::new(&[rule], &[topic], (0, 1)).expect("a layout")
+    CopyLayout::new(&[rule], &[topic], (0, 1)).expect("a layout")
 }
 
 /// The records of two shards of which each has one partition of `orders`, by partition.
@@ -188,9 +188,9 @@ fn recreated_topic_is_detected_from_any_predecessor() {
         let predecessors = two_shards(record(zero, &[(0, 20)]), record(one, &[(1, 30)]));
         verify_source(&layout, &predecessors.position(&layout), &facts)
     };
-    assert!(matches!(verdict(TopicId(1, 2), TopicId(1, 2)), Verdict::Stream(_)));
+    assert!(matches!(verdict(TopicId(1, 2), TopicId(1, 2)), SourceVerdict::Stream(_)));
     assert!(
-        matches!(verdict(TopicId::UNKNOWN, TopicId(1, 2)), Verdict::Stream(_)),
+        matches!(verdict(TopicId::UNKNOWN, TopicId(1, 2)), SourceVerdict::Stream(_)),
         "brokers before 2.8"
     );
     for (zero, one) in [
@@ -198,7 +198,7 @@ fn recreated_topic_is_detected_from_any_predecessor() {
         (TopicId(1, 2), TopicId(9, 9)),
         (TopicId(9, 9), TopicId::UNKNOWN),
     ] {
-        assert!(matches!(verdict(zero, one), Verdict::Stop(_)), "{zero:?} and {one:?}");
+        assert!(matches!(verdict(zero, one), SourceVerdict::Stop(_)), "{zero:?} and {one:?}");
     }
 }
 
@@ -216,9 +216,9 @@ fn renamed_target_is_detected_from_any_predecessor() {
         let position = two_shards(of_zero, of_one).position(&layout);
         verify_source(&layout, &position, &facts)
     };
-    assert!(matches!(verdict(Some("dr.orders"), None), Verdict::Stream(_)));
+    assert!(matches!(verdict(Some("dr.orders"), None), SourceVerdict::Stream(_)));
     for (zero, one) in [(Some("old"), Some("dr.orders")), (Some("dr.orders"), Some("old"))] {
-        assert!(matches!(verdict(zero, one), Verdict::Stop(_)), "{zero:?} and {one:?}");
+        assert!(matches!(verdict(zero, one), SourceVerdict::Stop(_)), "{zero:?} and {one:?}");
     }
 }
 
@@ -232,8 +232,9 @@ fn pending_deletions_follow_their_partition() {
     let predecessors = two_shards(of_zero.clone(), record(TopicId(1, 2), &[(1, 30)]));
     let rule = TopicRule { rename: "dr.{topic}".to_owned(), ..TopicRule::default() };
     let topics = [one_shard().topics()[0].source.clone()];
-    let of =
-        |shard| Layout::new(std::slice::from_ref(&rule), &topics, (shard, 4)).expect("a layout");
+    let of = |shard| {
+        CopyLayout::new(std::slice::from_ref(&rule), &topics, (shard, 4)).expect("a layout")
+    };
     let mut all = Vec::new();
     for shard in 0..4 {
         let layout = of(shard);
@@ -257,7 +258,7 @@ fn pins_of_other_shards_topics_are_not_inherited() {
     let topics = [layout.topics()[0].source.clone()];
     let none = (0..9)
         .map(|shard| {
-            Layout::new(std::slice::from_ref(&rule), &topics, (shard, 9)).expect("a layout")
+            CopyLayout::new(std::slice::from_ref(&rule), &topics, (shard, 9)).expect("a layout")
         })
         .find(|layout| layout.partitions().count() == 0)
         .expect("a shard without partitions");

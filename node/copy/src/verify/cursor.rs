@@ -8,7 +8,7 @@ use tidewire_shared::Fault;
 use crate::LogRecord;
 
 /// The committed records of a partition, up to a fixed end offset.
-pub trait Log {
+pub trait CommittedLog {
     /// Returns the next record, or `None` at the end.
     ///
     /// # Errors
@@ -22,7 +22,7 @@ pub trait Log {
     fn seek(&mut self, offset: i64) -> Result<(), Fault>;
 }
 
-pub(super) struct Cursor<L> {
+pub(super) struct LogCursor<L> {
     log: L,
     buffer: VecDeque<LogRecord>,
     capacity: usize,
@@ -32,7 +32,7 @@ pub(super) struct Cursor<L> {
     dropped_from: Option<i64>,
 }
 
-impl<L: Log> Cursor<L> {
+impl<L: CommittedLog> LogCursor<L> {
     pub(super) fn new(log: L, capacity: usize) -> Self {
         Self { log, buffer: VecDeque::new(), capacity, ahead: 0, dropped_from: None }
     }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use tidewire_shared::{MapPoint, OffsetMap};
 
-use crate::offset_map::Span;
+use crate::offset_map::MapSpan;
 
 /// The size of the records that a scheduled comparison reads of a topic on each side, before
 /// compression.
@@ -106,14 +106,14 @@ impl PartitionSample<'_> {
     }
 
     /// Returns the spans since the last rewind in which no record was skipped.
-    fn comparable_spans(&self) -> Vec<Span> {
-        let spans = Span::all(self.map.last_pass());
+    fn comparable_spans(&self) -> Vec<MapSpan> {
+        let spans = MapSpan::all(self.map.last_pass());
         spans.filter(|span| span.skipped() == 0).collect()
     }
 
     /// Returns the first known pair of offsets in `span` that both logs still have, at or after the
     /// source offset `from`.
-    fn first_readable(&self, span: Span, from: i64) -> Option<MapPoint> {
+    fn first_readable(&self, span: MapSpan, from: i64) -> Option<MapPoint> {
         let start = span.start();
         let unread =
             (from.max(self.source.start) - start.source).max(self.target.start - start.target);
@@ -150,7 +150,7 @@ impl PartitionSample<'_> {
 pub fn deleted_copies(map: &OffsetMap, first: i64, target_start: i64) -> u64 {
     let own_start = map.own_points().first().map_or(0, |point| point.target);
     let mut deleted = 0;
-    for span in Span::all(map.last_pass()).filter(|span| span.target().start >= own_start) {
+    for span in MapSpan::all(map.last_pass()).filter(|span| span.target().start >= own_start) {
         let target = span.target();
         let other_offsets = target.end - target.start - span.copied();
         let gone = (target_start - target.start - other_offsets).clamp(0, span.copied());

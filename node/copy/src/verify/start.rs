@@ -6,23 +6,23 @@
 
 use tidewire_shared::{Fault, MapPoint};
 
-use super::cursor::{Cursor, Log};
+use super::cursor::{CommittedLog, LogCursor};
 use super::is_copy_of;
 use crate::LogRecord;
-use crate::offset_map::{READ_LIMIT, Span};
+use crate::offset_map::{MapSpan, READ_LIMIT};
 
 /// Returns the source and target offsets of the first record that both logs have. Returns `None` if
 /// the map does not determine it, or if the records contradict the map.
 pub(super) fn find_common_start(
-    source: &mut Cursor<impl Log>,
-    target: &mut Cursor<impl Log>,
+    source: &mut LogCursor<impl CommittedLog>,
+    target: &mut LogCursor<impl CommittedLog>,
     map: &[MapPoint],
 ) -> Result<Option<(i64, i64)>, Fault> {
     let (Some(first_source), Some(first_target)) = (source.peek()?, target.peek()?) else {
         return Ok(None);
     };
     let spans: Vec<_> =
-        Span::all(map).filter(|span| span.is_plain() && span.copied() > 0).collect();
+        MapSpan::all(map).filter(|span| span.is_plain() && span.copied() > 0).collect();
     let Some(span) = first_common_span(&spans, first_source.offset, first_target.offset) else {
         return Ok(None);
     };
@@ -51,7 +51,7 @@ pub(super) fn find_common_start(
 }
 
 /// Returns the span in which the later of two logs begins.
-fn first_common_span(spans: &[Span], source: i64, target: i64) -> Option<Span> {
+fn first_common_span(spans: &[MapSpan], source: i64, target: i64) -> Option<MapSpan> {
     let span =
         *spans.iter().find(|span| source < span.source().end && target < span.target().end)?;
     let has_start = span.source().contains(&source) || span.target().contains(&target);
@@ -60,7 +60,7 @@ fn first_common_span(spans: &[Span], source: i64, target: i64) -> Option<Span> {
 }
 
 /// Whether the map accounts for a target offset as the copy of one source record.
-fn is_mapped(spans: &[Span], offset: i64) -> bool {
+fn is_mapped(spans: &[MapSpan], offset: i64) -> bool {
     let next = spans.partition_point(|span| span.target().end <= offset);
     spans.get(next).is_some_and(|span| span.target().contains(&offset))
 }

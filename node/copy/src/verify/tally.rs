@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::{Allowances, source_forms};
+use super::{ComparisonAllowances, source_forms};
 use crate::{LogRecord, RecordFingerprint};
 
 /// The number of keys per side that can wait for a later record, which takes about 50 MB.
@@ -10,7 +10,7 @@ const PENDING_KEYS_MAX: usize = 900_000;
 
 /// The result of a comparison.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Outcome {
+pub struct ComparisonOutcome {
     /// Records that both sides have.
     pub matched: u64,
     /// Records that only the source has.
@@ -32,7 +32,7 @@ pub struct Outcome {
     /// explain.
     pub newest_compacted: Option<i64>,
     /// The earliest missing, extra or different record.
-    pub first_difference: Option<Difference>,
+    pub first_difference: Option<DifferingOffsets>,
     /// Whether the compaction of the two sides differs in too many keys to check them all.
     pub is_incomplete: bool,
     /// Whether each side begins with records that the other is missing. Retention can explain that
@@ -40,12 +40,12 @@ pub struct Outcome {
     pub has_distinct_starts: bool,
 }
 
-impl Outcome {
+impl ComparisonOutcome {
     /// Returns the outcome of a partition whose target has deleted this many copies too early,
     /// beginning with that of source offset `first`.
     #[must_use]
     pub fn of_deletion(first: i64, count: u64) -> Self {
-        let first_difference = Some(Difference { source: Some(first), target: None });
+        let first_difference = Some(DifferingOffsets { source: Some(first), target: None });
         Self { missing: count, first_difference, ..Self::default() }
     }
 
@@ -54,14 +54,14 @@ impl Outcome {
         if let Some(first) = self.first_deleted_early.take() {
             self.allowed_in_source -= self.deleted_early;
             self.missing += std::mem::take(&mut self.deleted_early);
-            self.first_difference = Some(Difference { source: Some(first), target: None });
+            self.first_difference = Some(DifferingOffsets { source: Some(first), target: None });
         }
     }
 }
 
 /// The offsets of a record that is missing, extra or different.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Difference {
+pub struct DifferingOffsets {
     /// The offset in the source. Absent for an extra record.
     pub source: Option<i64>,
     /// The offset in the target. Absent for a missing record.
@@ -122,20 +122,20 @@ impl Side {
     }
 }
 
-pub(super) struct Tally {
+pub(super) struct PartitionTally {
     source: Side,
     target: Side,
-    allowed: Allowances,
+    allowed: ComparisonAllowances,
     /// Whether no common record follows the current gap.
     is_last_gap: bool,
     /// The first record common to both sides, for as long as all common records are identical to
     /// that record.
     first_match: Option<RecordFingerprint>,
-    outcome: Outcome,
+    outcome: ComparisonOutcome,
 }
 
-impl Tally {
-    pub(super) fn new(mut allowed: Allowances) -> Self {
+impl PartitionTally {
+    pub(super) fn new(mut allowed: ComparisonAllowances) -> Self {
         // Compaction of the target explains a missing record only if the source is compacted too.
         // In an uncompacted source, a later record does not replace an earlier one.
         allowed.target_is_compacted &= allowed.source_is_compacted;
@@ -146,7 +146,7 @@ impl Tally {
             allowed,
             is_last_gap: false,
             first_match: None,
-            outcome: Outcome::default(),
+            outcome: ComparisonOutcome::default(),
         }
     }
 
@@ -166,8 +166,13 @@ impl Tally {
 
     pub(super) fn only_in_source(&mut self, record: &LogRecord) {
         self.source.supersede(record);
-        let Allowances { start, is_target_trimmed, expired_before, target_is_compacted, .. } =
-            self.allowed;
+        let ComparisonAllowances {
+            start,
+            is_target_trimmed,
+            expired_before,
+            target_is_compacted,
+            ..
+        } = self.allowed;
         let is_allowed = if !self.is_at_start(record) {
             false
         } else if record.offset < start || !is_target_trimmed {
@@ -234,19 +239,20 @@ impl Tally {
         self.outcome.extra += extra - different;
     }
 
-    pub(super) fn finish(self) -> Outcome {
+    pub(super) fn finish(self) -> ComparisonOutcome {
         let Self { source, target, outcome, .. } = self;
         let firsts = [source.first_unexplained(), target.first_unexplained()];
         let gap = firsts.iter().flatten().map(|first| first.gap).min();
         let [in_source, in_target] = firsts.map(|first| {
             first.filter(|record| Some(record.gap) == gap).map(|record| record.offset)
         });
-        Outcome {
+        ComparisonOutcome {
             missing: outcome.missing + source.pending.len() as u64,
             extra: outcome.extra + target.pending.len() as u64,
             allowed_in_source: source.allowed,
             allowed_in_target: target.allowed,
-            first_difference: gap.map(|_| Difference { source: in_source, target: in_target }),
+            first_difference: gap
+                .map(|_| DifferingOffsets { source: in_source, target: in_target }),
             has_distinct_starts: source.starts_earlier && target.starts_earlier,
             is_incomplete: source.is_overflowed || target.is_overflowed,
             ..outcome

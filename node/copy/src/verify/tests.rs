@@ -12,7 +12,7 @@ struct FakeLog {
     next: usize,
 }
 
-impl Log for FakeLog {
+impl CommittedLog for FakeLog {
     fn read(&mut self) -> Result<Option<LogRecord>, Fault> {
         let Some((millis, key, value)) = self.entries.get(self.next) else { return Ok(None) };
         let (key, value) = (std::slice::from_ref(key), value.as_ref().map(std::slice::from_ref));
@@ -30,7 +30,7 @@ impl Log for FakeLog {
 
 /// Compares with a small window. Source offsets are indexes, and target offsets are ten times
 /// those.
-fn run(source: &[Entry], target: &[Entry], allowed: Allowances) -> Outcome {
+fn run(source: &[Entry], target: &[Entry], allowed: ComparisonAllowances) -> ComparisonOutcome {
     run_trimmed((source, 0), (target, 0), &[], allowed)
 }
 
@@ -39,8 +39,8 @@ fn run_trimmed(
     source: (&[Entry], usize),
     target: (&[Entry], usize),
     map: &[MapPoint],
-    allowed: Allowances,
-) -> Outcome {
+    allowed: ComparisonAllowances,
+) -> ComparisonOutcome {
     let log = |(entries, next): (&[Entry], usize), step| FakeLog {
         entries: entries.to_vec(),
         step,
@@ -59,15 +59,15 @@ fn records(numbers: impl IntoIterator<Item = u8>) -> Vec<Entry> {
     numbers.into_iter().map(|it| (i64::from(it) + 1, it, Some(it))).collect()
 }
 
-fn strict() -> Allowances {
-    Allowances { copied: i64::MAX, ..Allowances::default() }
+fn strict() -> ComparisonAllowances {
+    ComparisonAllowances { copied: i64::MAX, ..ComparisonAllowances::default() }
 }
 
-fn expired() -> Allowances {
-    Allowances { is_target_trimmed: true, expired_before: Some(i64::MAX), ..strict() }
+fn expired() -> ComparisonAllowances {
+    ComparisonAllowances { is_target_trimmed: true, expired_before: Some(i64::MAX), ..strict() }
 }
 
-fn first(outcome: Outcome) -> Option<(Option<i64>, Option<i64>)> {
+fn first(outcome: ComparisonOutcome) -> Option<(Option<i64>, Option<i64>)> {
     outcome.first_difference.map(|it| (it.source, it.target))
 }
 
@@ -85,7 +85,7 @@ fn compacted(entries: &[Entry], clean_until: usize) -> Vec<Entry> {
 fn names_the_first_missing_extra_or_different_record() {
     let source = records(0..6);
     let outcome = run(&source, &source, strict());
-    assert_eq!(outcome, Outcome { matched: 6, ..Outcome::default() });
+    assert_eq!(outcome, ComparisonOutcome { matched: 6, ..ComparisonOutcome::default() });
     let outcome = run(&source, &records([0, 1, 3, 5]), strict());
     assert_eq!((outcome.missing, first(outcome)), (2, Some((Some(2), None))));
     let outcome = run(&source, &records([0, 1, 2, 1, 2, 3, 4, 5]), strict());
@@ -96,7 +96,7 @@ fn names_the_first_missing_extra_or_different_record() {
 
 #[test]
 fn records_above_the_copied_offset_are_optional() {
-    let allowed = Allowances { copied: 3, ..strict() };
+    let allowed = ComparisonAllowances { copied: 3, ..strict() };
     assert_eq!(first(run(&records(0..6), &records(0..4), allowed)), None);
     assert_eq!(first(run(&records(0..6), &records(0..2), allowed)), Some((Some(2), None)));
 }
@@ -104,8 +104,12 @@ fn records_above_the_copied_offset_are_optional() {
 #[test]
 fn retention_explains_only_the_beginning_even_beyond_the_window() {
     let (all, late) = (records(0..100), records(90..100));
-    let outcome = run(&late, &all, Allowances { target_starts_earlier: true, ..strict() });
-    assert_eq!(outcome, Outcome { matched: 10, allowed_in_target: 90, ..Outcome::default() });
+    let outcome =
+        run(&late, &all, ComparisonAllowances { target_starts_earlier: true, ..strict() });
+    assert_eq!(
+        outcome,
+        ComparisonOutcome { matched: 10, allowed_in_target: 90, ..ComparisonOutcome::default() }
+    );
     assert_eq!(run(&late, &all, strict()).extra, 90);
     let allowed = expired();
     assert_eq!(run(&all, &late, allowed).allowed_in_source, 90);
@@ -116,26 +120,29 @@ fn retention_explains_only_the_beginning_even_beyond_the_window() {
 fn deletions_are_explained_only_by_the_start_or_by_their_age() {
     let (all, late) = (records(0..100), records(90..100));
     let early = |start, expired_before| {
-        run(&all, &late, Allowances { start, expired_before, ..expired() }).deleted_early
+        run(&all, &late, ComparisonAllowances { start, expired_before, ..expired() }).deleted_early
     };
     assert_eq!(
         [early(0, None), early(50, None), early(0, Some(61)), early(0, Some(91))],
         [90, 40, 30, 0]
     );
-    assert_eq!(run(&all, &late, Allowances { start: 50, ..strict() }).missing, 40);
+    assert_eq!(run(&all, &late, ComparisonAllowances { start: 50, ..strict() }).missing, 40);
 }
 
 #[test]
 fn retention_explains_one_start_and_may_cut_identical_records() {
-    let allowed = Allowances { target_starts_earlier: true, ..expired() };
+    let allowed = ComparisonAllowances { target_starts_earlier: true, ..expired() };
     assert!(run(&records([1, 2, 9]), &records([3, 9]), allowed).has_distinct_starts);
     let outcome = run(&records([1, 1, 1, 9]), &records([1, 9]), allowed);
-    assert_eq!(outcome, Outcome { matched: 2, allowed_in_source: 2, ..Outcome::default() });
+    assert_eq!(
+        outcome,
+        ComparisonOutcome { matched: 2, allowed_in_source: 2, ..ComparisonOutcome::default() }
+    );
 }
 
 #[test]
 fn offset_map_tells_an_earlier_identical_record_from_a_duplicate() {
-    let allowed = Allowances { target_starts_earlier: true, ..strict() };
+    let allowed = ComparisonAllowances { target_starts_earlier: true, ..strict() };
     let target = records([0, 1, 2, 1, 2, 3]);
     let extra = |source, map: &[_]| run_trimmed(source, (&target, 0), map, allowed).extra;
     assert_eq!(extra((&target, 3), &[point(0, 0), point(6, 6)]), 0);
@@ -164,12 +171,12 @@ fn offset_map_does_not_hide_a_missing_record() {
 fn records_that_were_copied_before_the_offset_map_are_compared() {
     let all = records(0..6);
     let outcome = run_trimmed((&all, 0), (&all, 0), &[point(3, 3), point(6, 6)], strict());
-    assert_eq!(outcome, Outcome { matched: 6, ..Outcome::default() });
+    assert_eq!(outcome, ComparisonOutcome { matched: 6, ..ComparisonOutcome::default() });
 }
 
 #[test]
 fn other_producers_are_allowed_only_after_the_last_record_of_a_cut_over_topic() {
-    let allowed = Allowances { is_cut_over: true, ..strict() };
+    let allowed = ComparisonAllowances { is_cut_over: true, ..strict() };
     assert_eq!(first(run(&records(0..3), &records(0..5), allowed)), None);
     assert_eq!(first(run(&records(0..3), &records(0..5), strict())), Some((None, Some(30))));
     assert_eq!(first(run(&records(0..3), &records([0, 9, 1, 2]), allowed)), Some((None, Some(10))));
@@ -185,17 +192,21 @@ fn timestamp_zero_matches_any_timestamp() {
 
 #[test]
 fn key_that_outlived_a_missed_tombstone_is_extra() {
-    let allowed = Allowances { source_is_compacted: true, target_is_compacted: true, ..strict() };
+    let allowed =
+        ComparisonAllowances { source_is_compacted: true, target_is_compacted: true, ..strict() };
     assert_eq!(first(run(&records([0, 2]), &records(0..3), allowed)), Some((None, Some(10))));
     // The source compacted key 1 because of a record that is not copied yet.
     let source = [records([0, 2]), vec![(9, 1, Some(7))]].concat();
-    assert_eq!(first(run(&source, &records(0..3), Allowances { copied: 2, ..allowed })), None);
+    assert_eq!(
+        first(run(&source, &records(0..3), ComparisonAllowances { copied: 2, ..allowed })),
+        None
+    );
 }
 
 #[test]
 fn compaction_of_only_the_target_loses_records() {
     let source: Vec<Entry> = (0..102).map(|it| (i64::from(it) + 1, it % 3, Some(it))).collect();
-    let allowed = Allowances { target_is_compacted: true, ..strict() };
+    let allowed = ComparisonAllowances { target_is_compacted: true, ..strict() };
     let outcome = run(&source, &compacted(&source, 102), allowed);
     assert_eq!((outcome.matched, outcome.missing), (3, 99));
     assert_eq!(first(run(&source, &source, allowed)), None);
@@ -210,7 +221,7 @@ proptest! {
     ) {
         let all = records(numbers);
         let map: Vec<_> = (0..40).step_by(span_records).chain([40]).map(|it| point(it, it)).collect();
-        let allowed = Allowances { target_starts_earlier: true, ..expired() };
+        let allowed = ComparisonAllowances { target_starts_earlier: true, ..expired() };
         let outcome = run_trimmed((&all, deleted.0), (&all, deleted.1), &map, allowed);
         prop_assert_eq!(first(outcome), None);
         prop_assert_eq!(outcome.matched, 40 - deleted.0.max(deleted.1) as u64);
@@ -224,7 +235,7 @@ proptest! {
     ) {
         let all: Vec<Entry> = (1..).zip(writes).map(|(millis, (key, value))| (millis, key, value)).collect();
         let (source, mut target) = (compacted(&all, clean_until.0), compacted(&all, clean_until.1));
-        let allowed = Allowances { source_is_compacted: true, target_is_compacted: true, ..strict() };
+        let allowed = ComparisonAllowances { source_is_compacted: true, target_is_compacted: true, ..strict() };
         prop_assert_eq!(first(run(&source, &target, allowed)), None);
         if let Some(latest) = compacted(&all, all.len()).first() {
             target.retain(|entry| entry != latest);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tidewire_shared::{Remedy, TopicVerdict, VerdictKind, counted};
 
-use super::Outcome;
+use super::ComparisonOutcome;
 
 /// What a doubt means for a topic's verdict, from the least weighty to the most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,7 +65,7 @@ pub struct TopicTally {
 
 impl TopicTally {
     /// Adds a conclusive comparison of a partition, or of a part of it.
-    pub fn add(&mut self, partition: u32, outcome: &Outcome) {
+    pub fn add(&mut self, partition: u32, outcome: &ComparisonOutcome) {
         self.matched += outcome.matched;
         self.missing += outcome.missing;
         self.extra += outcome.extra;
@@ -163,13 +163,18 @@ mod tests {
 
     #[test]
     fn difference_outweighs_a_doubt_and_a_doubt_outweighs_a_match() {
-        let matched = Outcome { matched: 5, ..Outcome::default() };
+        let matched = ComparisonOutcome { matched: 5, ..ComparisonOutcome::default() };
         for (outcome, doubt, kind, is_problem) in [
             (matched, None, VerdictKind::Matched, false),
             (matched, Some(DoubtKind::Chosen), VerdictKind::Sampled, false),
-            (Outcome::default(), Some(DoubtKind::Chosen), VerdictKind::Unknown, false),
+            (ComparisonOutcome::default(), Some(DoubtKind::Chosen), VerdictKind::Unknown, false),
             (matched, Some(DoubtKind::Lasting), VerdictKind::Unknown, true),
-            (Outcome::of_deletion(3, 2), Some(DoubtKind::Transient), VerdictKind::Differs, true),
+            (
+                ComparisonOutcome::of_deletion(3, 2),
+                Some(DoubtKind::Transient),
+                VerdictKind::Differs,
+                true,
+            ),
         ] {
             let mut tally = TopicTally::default();
             tally.add(0, &outcome);

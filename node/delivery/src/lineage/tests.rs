@@ -5,13 +5,13 @@ use std::sync::LazyLock;
 
 use super::*;
 
-const BEFORE: Lineage =
-    Lineage { restored_at_ms: 0, task_created_at_ms: 10, revision: 4, shard_count: 2 };
-const AFTER: Lineage = Lineage { restored_at_ms: 30, ..BEFORE };
+const BEFORE: ClusterLineage =
+    ClusterLineage { restored_at_ms: 0, task_created_at_ms: 10, revision: 4, shard_count: 2 };
+const AFTER: ClusterLineage = ClusterLineage { restored_at_ms: 30, ..BEFORE };
 
 static SHARD: LazyLock<ShardId> = LazyLock::new(|| record("ours", 2, BEFORE).shard);
 
-fn record(task: &str, index: u32, lineage: Lineage) -> PriorRecord {
+fn record(task: &str, index: u32, lineage: ClusterLineage) -> PriorRecord {
     PriorRecord {
         shard: ShardId { task: task.parse().unwrap(), index },
         task_name: task.to_owned(),
@@ -39,7 +39,7 @@ fn only_the_first_start_after_a_restore_reads_other_records() {
     assert_eq!(check(&[]).check_own_record(Some(BEFORE)), Ok(true));
     assert_eq!(check(&[]).check_own_record(None), Ok(true));
     assert_eq!(check(&[]).check_own_record(Some(AFTER)), Ok(false));
-    for lineage in [BEFORE, Lineage { task_created_at_ms: 31, ..AFTER }] {
+    for lineage in [BEFORE, ClusterLineage { task_created_at_ms: 31, ..AFTER }] {
         assert_eq!(LineageCheck { lineage, ..check(&[]) }.check_own_record(None), Ok(false));
     }
 }
@@ -51,17 +51,19 @@ fn old_coordinators_yield_to_the_restored_cluster() {
     assert!(fault.message.contains("has taken over"), "{fault}");
     let resumed = LineageCheck { acknowledged: &[*fault.acknowledgement.unwrap()], ..old };
     assert_eq!(resumed.check_own_record(Some(AFTER)), Ok(false));
-    assert!(resumed.check_own_record(Some(Lineage { restored_at_ms: 40, ..AFTER })).is_err());
+    assert!(
+        resumed.check_own_record(Some(ClusterLineage { restored_at_ms: 40, ..AFTER })).is_err()
+    );
 }
 
 #[test]
 fn unchanged_task_continues() {
-    let created_later = record("later", 0, Lineage { task_created_at_ms: 21, ..BEFORE });
+    let created_later = record("later", 0, ClusterLineage { task_created_at_ms: 21, ..BEFORE });
     let records = [
-        record("ours", 0, Lineage { shard_count: 1, ..BEFORE }),
+        record("ours", 0, ClusterLineage { shard_count: 1, ..BEFORE }),
         record("ours", 2, BEFORE),
-        record("ours", 3, Lineage::default()),
-        record("neighbour", 9, Lineage { revision: 8, ..BEFORE }),
+        record("ours", 3, ClusterLineage::default()),
+        record("neighbour", 9, ClusterLineage { revision: 8, ..BEFORE }),
         PriorRecord { topics: vec!["other".to_owned()], ..created_later },
     ];
     assert_eq!(check(&[]).check_prior_records(&records), Ok(()));
@@ -71,11 +73,15 @@ fn unchanged_task_continues() {
 fn changes_after_the_backup_stop_the_task() {
     let cases = [
         (PriorRecord { deleted: true, ..record("ours", 3, BEFORE) }, "deleted", false),
-        (record("ours", 4, Lineage::default()), "resharded", false),
-        (record("ours", 3, Lineage { shard_count: 3, ..BEFORE }), "resharded", false),
+        (record("ours", 4, ClusterLineage::default()), "resharded", false),
+        (record("ours", 3, ClusterLineage { shard_count: 3, ..BEFORE }), "resharded", false),
         (PriorRecord { partition: 7, ..record("ours", 2, BEFORE) }, "resharded", false),
-        (record("ours", 3, Lineage { revision: 5, ..BEFORE }), "revision 5", true),
-        (record("next", 0, Lineage { task_created_at_ms: 21, ..BEFORE }), "topics: next", true),
+        (record("ours", 3, ClusterLineage { revision: 5, ..BEFORE }), "revision 5", true),
+        (
+            record("next", 0, ClusterLineage { task_created_at_ms: 21, ..BEFORE }),
+            "topics: next",
+            true,
+        ),
     ];
     for (changed, expected, may_resume) in cases {
         let records = [record("ours", 2, BEFORE), changed];

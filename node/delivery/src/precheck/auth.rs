@@ -5,7 +5,7 @@ use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{Fault, FaultKind, counted};
 
-use super::Finding;
+use super::PrecheckFinding;
 
 /// Returns the ACL principal as a shell word, or `User:NAME` if it is unknown.
 pub fn principal(security: &KafkaSecurity) -> String {
@@ -13,7 +13,7 @@ pub fn principal(security: &KafkaSecurity) -> String {
 }
 
 /// Describes a successful login and warns if a password or token is sent unencrypted.
-fn login(side: &str, security: &KafkaSecurity) -> Finding {
+fn login(side: &str, security: &KafkaSecurity) -> PrecheckFinding {
     let found = match (&security.sasl, &security.cert) {
         (Some(Sasl::Password(login)), _) => format!("user {}", login.user),
         (Some(Sasl::Kerberos(login)), _) => format!("principal {}", login.principal),
@@ -24,20 +24,22 @@ fn login(side: &str, security: &KafkaSecurity) -> Finding {
         (None, None) => "no authentication".to_owned(),
     };
     if security.protocol != SecurityProtocol::SaslPlaintext {
-        return Finding::pass(found);
+        return PrecheckFinding::pass(found);
     }
     match security.sasl.as_ref() {
-        Some(Sasl::Password(login)) if login.mechanism == SaslMechanism::Plain => Finding::warn(
-            format!("{found}, PLAIN without TLS"),
-            "the password is sent unencrypted",
-            format!("set {side}.security.protocol: sasl_ssl, or mechanism: SCRAM-SHA-512"),
-        ),
-        Some(Sasl::Token(_)) => Finding::warn(
+        Some(Sasl::Password(login)) if login.mechanism == SaslMechanism::Plain => {
+            PrecheckFinding::warn(
+                format!("{found}, PLAIN without TLS"),
+                "the password is sent unencrypted",
+                format!("set {side}.security.protocol: sasl_ssl, or mechanism: SCRAM-SHA-512"),
+            )
+        }
+        Some(Sasl::Token(_)) => PrecheckFinding::warn(
             format!("{found}, without TLS"),
             "the token is sent unencrypted",
             format!("set {side}.security.protocol: sasl_ssl"),
         ),
-        _ => Finding::pass(found),
+        _ => PrecheckFinding::pass(found),
     }
 }
 
@@ -55,16 +57,16 @@ pub fn connection(
         Ok(brokers) => {
             let brokers = counted(brokers, "broker");
             let login = login(side, security);
-            vec![Finding::pass(brokers).item(&connect), login.item(&auth)]
+            vec![PrecheckFinding::pass(brokers).item(&connect), login.item(&auth)]
         }
         Err(fault)
             if matches!(fault.kind, SourceDenied | SourceLogin | TargetDenied | TargetLogin) =>
         {
             vec![
-                Finding::pass(&fault.object).item(&connect),
-                Finding::from_fault(fault).item(&auth),
+                PrecheckFinding::pass(&fault.object).item(&connect),
+                PrecheckFinding::from_fault(fault).item(&auth),
             ]
         }
-        Err(fault) => vec![Finding::from_fault(fault).item(&connect)],
+        Err(fault) => vec![PrecheckFinding::from_fault(fault).item(&connect)],
     }
 }

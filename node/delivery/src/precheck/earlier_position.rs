@@ -10,7 +10,7 @@
 use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::{ClusterId, Fault, Remedy, ShardId, TopicId};
 
-use super::Finding;
+use super::PrecheckFinding;
 use crate::startup::TopicPin;
 
 /// The name of the report item.
@@ -75,7 +75,7 @@ pub trait Successor {
 /// Returns the item to report when the positions topic could not be searched.
 #[must_use]
 pub fn unreadable(fault: &Fault) -> CheckItem {
-    Finding::fail(
+    PrecheckFinding::fail(
         format!("{}: {}", fault.object, fault.message),
         "cannot determine whether another cluster left a position for this task",
         "run the precheck again when the positions topic is readable",

@@ -3,7 +3,7 @@
 
 use tidewire_shared::ByteSize;
 
-use super::Finding;
+use super::PrecheckFinding;
 use crate::facts::DistantLink;
 
 /// The brokers' default for both socket buffers.
@@ -13,16 +13,16 @@ const SUFFICIENT_RATE: f64 = 20e6;
 
 /// Checks whether the socket buffer limits the task on this link. `rate_limit` is the task's
 /// `limits.bytesPerSecond`.
-pub fn check(link: DistantLink, rate_limit: ByteSize) -> Finding {
+pub fn check(link: DistantLink, rate_limit: ByteSize) -> PrecheckFinding {
     let DistantLink { round_trip, setting, buffer_bytes } = link;
     let value = buffer_bytes.map_or_else(|| "unknown".to_owned(), |bytes| bytes.to_string());
     let found = format!("round trip {} ms, {setting} {value}", round_trip.as_millis());
     let rate = buffer_bytes.unwrap_or(DEFAULT_BUFFER_BYTES) as f64 / round_trip.as_secs_f64();
     if !(0.0..SUFFICIENT_RATE).contains(&rate) || (1.0..=rate).contains(&(rate_limit.0 as f64)) {
-        return Finding::pass(found);
+        return PrecheckFinding::pass(found);
     }
     let buffer = if buffer_bytes.is_some() { "this" } else { "the default" };
-    Finding::warn(
+    PrecheckFinding::warn(
         found,
         format!(
             "with {buffer} socket buffer, a shard transfers at most {:.1} MB/s per broker",

@@ -7,12 +7,12 @@ use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_shared::{Fault, Remedy, ShardId, TopicId};
 
 use super::topics::collision_finding;
-use super::{Finding, lines, listed};
-use crate::writers::{SourceIdentity, Writer, Writers};
+use super::{PrecheckFinding, lines, listed};
+use crate::writers::{SourceIdentity, WritingShard, WritingShards};
 
 /// What a task is about to write.
 #[derive(Clone, Debug)]
-pub struct Output {
+pub struct PlannedOutput {
     /// Where it reads from.
     pub source: SourceIdentity,
     /// Its slot, if it has one.
@@ -23,12 +23,12 @@ pub struct Output {
     pub topic_patterns: Vec<String>,
 }
 
-impl Output {
+impl PlannedOutput {
     /// Checks for other writers of the topics that the task has not written to yet. The task's
     /// `predecessors` are left to the item `earlier_position`, unless they read from another copy
     /// of the database.
     #[must_use]
-    pub fn check(&self, writers: &Writers, predecessors: &[ShardId]) -> CheckItem {
+    pub fn check(&self, writers: &WritingShards, predecessors: &[ShardId]) -> CheckItem {
         let mut owners = Vec::new();
         let mut former = Vec::new();
         let mut deleted = BTreeSet::new();
@@ -63,13 +63,13 @@ impl Output {
         former.dedup();
 
         let finding = if owners.is_empty() && !former.is_empty() {
-            Finding::warn(
+            PrecheckFinding::warn(
                 lines(&former),
                 "consumers will find that task's records in these topics too",
                 prefix_remedy(&self.source),
             )
         } else if owners.is_empty() && !deleted.is_empty() {
-            Finding::warn(
+            PrecheckFinding::warn(
                 lines(&Vec::from_iter(deleted)),
                 "rows that were deleted from the source since that task ended stay in these topics",
                 "set snapshot.deleteForeignRows: true, so that a repair can delete those rows, or \
@@ -82,13 +82,13 @@ impl Output {
     }
 
     /// Whether `other` is a deleted task of a database, whose slot this task does not continue.
-    fn misses_changes_after(&self, other: &Writer) -> bool {
+    fn misses_changes_after(&self, other: &WritingShard) -> bool {
         other.is_deleted
             && matches!(self.source, SourceIdentity::Postgres { .. })
             && self.slot != Some(other.shard.slot_name())
     }
 
-    fn new_topics_of(&self, other: &Writer, writers: &Writers) -> Vec<String> {
+    fn new_topics_of(&self, other: &WritingShard, writers: &WritingShards) -> Vec<String> {
         let shared = self.topics.iter().filter(|(name, id)| {
             other.has_topic(name, *id) && !writers.own.iter().any(|own| own.has_topic(name, *id))
         });
@@ -98,7 +98,7 @@ impl Output {
     /// Returns the topic patterns that the task shares with `other`, because two databases of one
     /// name get the same tables sooner or later. Returns none once the task has written a position,
     /// so this stops only a new task.
-    fn new_patterns_of(&self, other: &Writer, writers: &Writers) -> Vec<String> {
+    fn new_patterns_of(&self, other: &WritingShard, writers: &WritingShards) -> Vec<String> {
         if !writers.own.is_empty() {
             return Vec::new();
         }
@@ -129,7 +129,9 @@ pub fn prefix_remedy(source: &SourceIdentity) -> Remedy {
 pub fn unreadable(fault: &Fault) -> CheckItem {
     let message = "cannot determine whether another cluster writes to these topics";
     let remedy = "run the precheck again when the positions topic is readable";
-    Finding::fail(fault.to_string(), message, remedy).overridable().item(CheckItem::TOPIC_COLLISION)
+    PrecheckFinding::fail(fault.to_string(), message, remedy)
+        .overridable()
+        .item(CheckItem::TOPIC_COLLISION)
 }
 
 /// Merges `item` into the entry of `items` that has the same name. If both have failed, the entry
@@ -152,7 +154,7 @@ mod tests {
 
     #[test]
     fn only_a_new_topic_or_pattern_of_another_cluster_is_refused() {
-        let output = Output {
+        let output = PlannedOutput {
             source: database(1, "db1:5432"),
             slot: None,
             topics: vec![("t".into(), ID)],
@@ -161,7 +163,7 @@ mod tests {
         let other = writer("there", "other", 2, &["t"]);
         let lost = writer("there", "lost", 1, &["t"]);
         let predecessors = [lost.shard.clone()];
-        let without_tables = Writer {
+        let without_tables = WritingShard {
             topic_patterns: output.topic_patterns.clone(),
             ..writer("there", "other", 2, &[])
         };
@@ -170,14 +172,14 @@ mod tests {
             ("the same pattern", vec![without_tables], Fail),
             (
                 "a physical copy",
-                vec![Writer { source: database(1, "db2:5432"), ..lost.clone() }],
+                vec![WritingShard { source: database(1, "db2:5432"), ..lost.clone() }],
                 Fail,
             ),
             ("the same database", vec![writer("there", "other", 1, &["t"])], Fail),
             ("a predecessor", vec![lost], Pass),
             ("other topics", vec![writer("there", "other", 2, &["u"])], Pass),
             ("already shared", vec![other.clone(), writer("here", "own", 1, &["t"])], Pass),
-            ("deleted", vec![Writer { is_deleted: true, ..other }], Warn),
+            ("deleted", vec![WritingShard { is_deleted: true, ..other }], Warn),
             ("terminated", vec![writer("here", "other", 2, &["t"])], Warn),
         ];
         for (case, all, expected) in cases {

@@ -2,7 +2,7 @@
 
 use tidewire_shared::documents::spec::Delivery;
 
-use super::Finding;
+use super::PrecheckFinding;
 
 /// The most tables in a PostgreSQL task, and the most partitions in a copy.
 pub const MAX_OBJECTS: usize = 50_000;
@@ -13,19 +13,19 @@ const MAX_CHECKPOINTED_OBJECTS: usize = 2_000;
 /// Checks the number of a task's `objects`, which are tables or partitions. Returns `None` if it is
 /// within the limits.
 #[must_use]
-pub fn check(count: usize, objects: &str, delivery: Delivery) -> Option<Finding> {
+pub fn check(count: usize, objects: &str, delivery: Delivery) -> Option<PrecheckFinding> {
     let found = format!("{count} {objects}");
     if count > MAX_OBJECTS {
         let reason = format!("a task supports at most {MAX_OBJECTS} {objects}");
         let remedy = "divide the selection among several tasks";
-        return Some(Finding::fail(found, reason, remedy).overridable());
+        return Some(PrecheckFinding::fail(found, reason, remedy).overridable());
     }
     (delivery == Delivery::AtLeastOnce && count > MAX_CHECKPOINTED_OBJECTS).then(|| {
         let reason = format!(
             "an at_least_once task stores the positions of all its {objects} at the coordinators \
              every second"
         );
-        Finding::warn(
+        PrecheckFinding::warn(
             found,
             reason,
             "use delivery: exactly_once, which stores only what has changed",

@@ -6,7 +6,7 @@ use tidewire_shared::documents::spec::NamePattern;
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Remedy, counted};
 
-use super::{Finding, combined, lines, listed};
+use super::{PrecheckFinding, combined, lines, listed};
 use crate::facts::{OtherTask, PartitionHealth};
 
 /// The remedy if another task writes to the same topics. It does not suggest deleting the other
@@ -15,11 +15,11 @@ pub const RENAME_REMEDY: &str = "if this is that task under a new name, keep its
     `tidewire task rename OLD_NAME <task>`";
 
 /// Returns an overridable failure if there are any collisions.
-pub fn collision_finding(problems: &[String], remedy: impl Into<Remedy>) -> Finding {
+pub fn collision_finding(problems: &[String], remedy: impl Into<Remedy>) -> PrecheckFinding {
     if problems.is_empty() {
-        return Finding::pass("no other task writes to these topics");
+        return PrecheckFinding::pass("no other task writes to these topics");
     }
-    Finding::fail(
+    PrecheckFinding::fail(
         lines(problems),
         "consumers would see records from different sources in one topic",
         remedy,
@@ -80,9 +80,9 @@ pub fn blocked_reason(health: &PartitionHealth, (needed, replicas): (u32, u32)) 
 }
 
 /// Returns the failure for topics whose writes would block.
-pub fn unwritable(problems: &[String], brokers: &[String]) -> Finding {
+pub fn unwritable(problems: &[String], brokers: &[String]) -> PrecheckFinding {
     let options = ["--unavailable-partitions", "--under-min-isr-partitions"];
-    Finding::fail(
+    PrecheckFinding::fail(
         lines(problems),
         "writes would block until enough brokers are available",
         start_brokers(brokers, &options),
@@ -101,7 +101,7 @@ pub fn start_brokers(brokers: &[String], options: &[&str]) -> Remedy {
 
 /// A configuration problem and its remedy.
 #[derive(Debug)]
-pub struct Problem {
+pub struct SettingProblem {
     /// Whether the problem is a failure, and not a warning.
     pub fails: bool,
     /// Whether the user may override the problem.
@@ -112,7 +112,7 @@ pub struct Problem {
     pub remedy: Remedy,
 }
 
-impl Problem {
+impl SettingProblem {
     /// Returns a warning.
     pub fn warn(what: String, remedy: impl Into<Remedy>) -> Self {
         Self { fails: false, overridable: true, what, remedy: remedy.into() }
@@ -129,7 +129,7 @@ impl Problem {
     }
 
     /// Combines problems into one finding with the severity of the worst.
-    pub fn finding(problems: Vec<Self>, failure: &str, warning: &str) -> Finding {
+    pub fn finding(problems: Vec<Self>, failure: &str, warning: &str) -> PrecheckFinding {
         let fails = problems.iter().any(|problem| problem.fails);
         let overridable = problems.iter().all(|problem| problem.overridable);
         let (found, remedies): (Vec<_>, Vec<_>) =
@@ -137,9 +137,9 @@ impl Problem {
         let found = lines(&found);
         let remedy = combined(&remedies);
         if fails {
-            Finding { overridable, ..Finding::fail(found, failure, remedy) }
+            PrecheckFinding { overridable, ..PrecheckFinding::fail(found, failure, remedy) }
         } else {
-            Finding::warn(found, warning, remedy)
+            PrecheckFinding::warn(found, warning, remedy)
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Encodes records into a batch.
 
-use super::codec::Effort;
-use super::{BatchError, Codec, HEADER_BYTES, Header, MAGIC, OutgoingBatch, field, write};
+use super::codec::GzipEffort;
+use super::{BatchError, Codec, HEADER_BYTES, MAGIC, OutgoingBatch, RecordHeader, field, write};
 use crate::varint;
 
 /// The records of one batch, before compression.
@@ -48,7 +48,7 @@ impl BatchBuilder {
         timestamp: i64,
         key: Option<&[u8]>,
         value: Option<&[u8]>,
-        headers: impl Iterator<Item = Header<'a>> + Clone,
+        headers: impl Iterator<Item = RecordHeader<'a>> + Clone,
     ) -> bool {
         if self.count == 0 {
             self.base_timestamp = timestamp;
@@ -100,7 +100,7 @@ impl BatchBuilder {
         // Compress harder if a single record exceeds the batch size. Such a record may fit into the
         // target topic only if it becomes as small as it was in the source topic.
         let effort =
-            if self.bytes.len() > self.max_bytes { Effort::Standard } else { Effort::Fast };
+            if self.bytes.len() > self.max_bytes { GzipEffort::Standard } else { GzipEffort::Fast };
         let mut compressed = vec![0; HEADER_BYTES];
         let is_smaller = codec != Codec::None
             && codec.compress(&self.bytes[HEADER_BYTES..], effort, &mut compressed).is_ok()

@@ -38,7 +38,7 @@ pub enum Codec {
 
 /// The level of gzip. The other codecs are fast at their default levels, which they always use.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Effort {
+pub(super) enum GzipEffort {
     Fast = 1,
     /// The level of Kafka's own clients.
     Standard = 6,
@@ -71,7 +71,12 @@ impl Codec {
     }
 
     /// Appends the compressed `body` to `out`.
-    pub(super) fn compress(self, body: &[u8], effort: Effort, out: &mut Vec<u8>) -> io::Result<()> {
+    pub(super) fn compress(
+        self,
+        body: &[u8],
+        effort: GzipEffort,
+        out: &mut Vec<u8>,
+    ) -> io::Result<()> {
         match self {
             Self::None => out.write_all(body),
             Self::Gzip => gzip(body, effort, out),
@@ -123,7 +128,7 @@ impl Codec {
     }
 }
 
-fn gzip(body: &[u8], effort: Effort, out: &mut Vec<u8>) -> io::Result<()> {
+fn gzip(body: &[u8], effort: GzipEffort, out: &mut Vec<u8>) -> io::Result<()> {
     let mut compressor =
         Compressor::new(CompressionLvl::new(effort as i32).expect("a valid level"));
     let start = out.len();

@@ -5,11 +5,11 @@ use std::borrow::Cow;
 use super::{BatchError, RecordBatch, field};
 
 /// The name and value of a record header.
-pub type Header<'a> = (&'a [u8], Option<&'a [u8]>);
+pub type RecordHeader<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// The decompressed body of a batch.
 #[derive(Debug)]
-pub struct Records<'a> {
+pub struct BatchRecords<'a> {
     pub(super) batch: &'a RecordBatch,
     pub(super) body: Cow<'a, [u8]>,
 }
@@ -43,13 +43,13 @@ pub struct RecordHeaders<'a>(&'a [u8]);
 
 impl<'a> RecordHeaders<'a> {
     /// Iterates over the headers in order.
-    pub fn iter(self) -> impl Iterator<Item = Header<'a>> + Clone {
+    pub fn iter(self) -> impl Iterator<Item = RecordHeader<'a>> + Clone {
         let mut rest = self.0;
         std::iter::from_fn(move || header(&mut rest))
     }
 }
 
-impl Records<'_> {
+impl BatchRecords<'_> {
     /// Iterates over the records. An error is the last item; it also reports a body with more or
     /// fewer records than the header counts.
     pub fn iter(&self) -> impl Iterator<Item = Result<BatchRecord<'_>, BatchError>> {
@@ -102,7 +102,7 @@ fn record<'a>(
     rest.is_empty().then_some(BatchRecord { offset, timestamp, key, value, headers })
 }
 
-fn header<'a>(rest: &mut &'a [u8]) -> Option<Header<'a>> {
+fn header<'a>(rest: &mut &'a [u8]) -> Option<RecordHeader<'a>> {
     Some((nullable(rest)??, nullable(rest)?))
 }
 

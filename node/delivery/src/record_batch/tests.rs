@@ -26,7 +26,7 @@ fn alter<const N: usize>(batch: &mut [u8], at: usize, value: [u8; N]) {
 fn gzip_has_any_number_of_members_and_may_be_padded() {
     let mut body = Vec::new();
     for member in [b"one", b"two"] {
-        Codec::Gzip.compress(member, codec::Effort::Fast, &mut body).unwrap();
+        Codec::Gzip.compress(member, codec::GzipEffort::Fast, &mut body).unwrap();
     }
     assert_eq!(Codec::Gzip.decompress(&body[..body.len() - 1]), Err(BatchError::Malformed));
     body.extend([0; 20]);

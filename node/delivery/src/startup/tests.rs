@@ -22,48 +22,57 @@ fn entry(serial: u64, epoch: u64) -> PositionEntry<PgPosition> {
 fn read(
     prior: PriorProgress,
     newest: Option<PositionEntry<PgPosition>>,
-) -> (FencedStartup<PgPosition>, Step<PgPosition>) {
+) -> (FencedStartup<PgPosition>, StartupStep<PgPosition>) {
     let (mut startup, first) = FencedStartup::begin(shard(), Epoch(5), prior, STOP, BROKERS.into());
-    assert_eq!(first, Step::InitProducer);
-    let reading = startup.step(Fact::ProducerInitialised);
-    assert!(matches!(reading, Step::ReadPositions { .. }));
-    let step = startup.step(Fact::PositionsRead(newest));
+    assert_eq!(first, StartupStep::InitProducer);
+    let reading = startup.step(StartupFact::ProducerInitialised);
+    assert!(matches!(reading, StartupStep::ReadPositions { .. }));
+    let step = startup.step(StartupFact::PositionsRead(newest));
     (startup, step)
 }
 
 #[test]
 fn first_start_claims_the_new_slots_position() {
     let (mut startup, step) = read(PriorProgress::Nothing, None);
-    assert_eq!(step, Step::ConfirmOwnership);
-    assert_eq!(startup.step(Fact::Ownership(Ownership::Current)), Step::VerifyTopics(None));
-    assert_eq!(startup.step(Fact::TopicsFetched(Vec::new())), Step::PrepareSource);
-    assert_eq!(startup.step(Fact::SourcePrepared), Step::FindStart);
+    assert_eq!(step, StartupStep::ConfirmOwnership);
+    assert_eq!(
+        startup.step(StartupFact::Ownership(OwnershipCheck::Current)),
+        StartupStep::VerifyTopics(None)
+    );
+    assert_eq!(startup.step(StartupFact::TopicsFetched(Vec::new())), StartupStep::PrepareSource);
+    assert_eq!(startup.step(StartupFact::SourcePrepared), StartupStep::FindStart);
     let claim = PositionEntry { claim: true, ..entry(1, 5) };
-    assert_eq!(startup.step(Fact::StartFound(position(100))), Step::CommitClaim(claim.clone()));
-    assert_eq!(startup.step(Fact::ClaimEnded(EndVerdict::Clean)), Step::TakeSource);
-    assert_eq!(startup.step(Fact::SourceTaken), Step::VerifySource(position(100)));
-    let verdict = Verdict::Stream(PARAMS);
-    let start = Start { claim, params: PARAMS };
-    assert_eq!(startup.step(Fact::SourceVerified(verdict)), Step::Stream(start));
+    assert_eq!(
+        startup.step(StartupFact::StartFound(position(100))),
+        StartupStep::CommitClaim(claim.clone())
+    );
+    assert_eq!(startup.step(StartupFact::ClaimEnded(EndVerdict::Clean)), StartupStep::TakeSource);
+    assert_eq!(startup.step(StartupFact::SourceTaken), StartupStep::VerifySource(position(100)));
+    let verdict = SourceVerdict::Stream(PARAMS);
+    let start = StreamStart { claim, params: PARAMS };
+    assert_eq!(startup.step(StartupFact::SourceVerified(verdict)), StartupStep::Stream(start));
     assert_eq!(startup.state, State::Streaming);
 }
 
 #[test]
 fn a_later_start_claims_the_newest_position_under_the_next_serial() {
     let (mut startup, _) = read(PriorProgress::Started, Some(entry(8, 4)));
-    let _topics = startup.step(Fact::Ownership(Ownership::Current));
+    let _topics = startup.step(StartupFact::Ownership(OwnershipCheck::Current));
     let claim = PositionEntry { claim: true, ..entry(9, 5) };
-    assert_eq!(startup.step(Fact::TopicsFetched(Vec::new())), Step::CommitClaim(claim));
+    assert_eq!(
+        startup.step(StartupFact::TopicsFetched(Vec::new())),
+        StartupStep::CommitClaim(claim)
+    );
 }
 
 #[test]
 fn claim_includes_new_partitions() {
     let (mut startup, _) = read(PriorProgress::Started, Some(entry(8, 4)));
-    let verify = startup.step(Fact::Ownership(Ownership::Current));
-    assert_eq!(verify, Step::VerifyTopics(Some(position(100))));
+    let verify = startup.step(StartupFact::Ownership(OwnershipCheck::Current));
+    assert_eq!(verify, StartupStep::VerifyTopics(Some(position(100))));
     let claim = PositionEntry { claim: true, position: position(120), ..entry(9, 5) };
-    let step = startup.step(Fact::PositionAmended(Vec::new(), position(120)));
-    assert_eq!(step, Step::CommitClaim(claim));
+    let step = startup.step(StartupFact::PositionAmended(Vec::new(), position(120)));
+    assert_eq!(step, StartupStep::CommitClaim(claim));
 }
 
 #[test]
@@ -78,19 +87,22 @@ fn retry_confirms_ownership_before_fencing() {
         )
     };
     let (mut startup, first) = retry();
-    assert_eq!(first, Step::ConfirmOwnership);
-    let unreachable = Fact::Ownership(Ownership::Unreachable);
-    assert_eq!(startup.step(unreachable), Step::ConfirmOwnership);
-    assert_eq!(startup.step(Fact::Ownership(Ownership::Current)), Step::InitProducer);
+    assert_eq!(first, StartupStep::ConfirmOwnership);
+    let unreachable = StartupFact::Ownership(OwnershipCheck::Unreachable);
+    assert_eq!(startup.step(unreachable), StartupStep::ConfirmOwnership);
+    assert_eq!(
+        startup.step(StartupFact::Ownership(OwnershipCheck::Current)),
+        StartupStep::InitProducer
+    );
     let (mut zombie, _) = retry();
-    let stop = zombie.step(Fact::Ownership(Ownership::Superseded(Epoch(6))));
-    assert_eq!(stop, Step::Stop(Stop::NotOwner(Epoch(6))));
+    let stop = zombie.step(StartupFact::Ownership(OwnershipCheck::Superseded(Epoch(6))));
+    assert_eq!(stop, StartupStep::Stop(StartupStop::NotOwner(Epoch(6))));
 }
 
 #[test]
 fn a_higher_epoch_in_the_target_stops_the_zombie() {
     let (_, step) = read(PriorProgress::Nothing, Some(entry(8, 6)));
-    assert_eq!(step, Step::Stop(Stop::HigherEpoch(Epoch(6))));
+    assert_eq!(step, StartupStep::Stop(StartupStop::HigherEpoch(Epoch(6))));
 }
 
 #[test]
@@ -100,56 +112,64 @@ fn record_known_to_the_coordinators_must_exist() {
     for (prior, newest) in [(PriorProgress::Started, None), (at, None), (at, Some(entry(7, 4)))] {
         let (_, step) = read(prior, newest);
         assert!(
-            matches!(&step, Step::Stop(Stop::Fault(f)) if f.kind == FaultKind::TargetHistory && !f.remedy.is_empty()),
+            matches!(&step, StartupStep::Stop(StartupStop::Fault(f)) if f.kind == FaultKind::TargetHistory && !f.remedy.is_empty()),
             "{step:?}"
         );
     }
-    assert_eq!(read(at, Some(entry(8, 4))).1, Step::ConfirmOwnership);
+    assert_eq!(read(at, Some(entry(8, 4))).1, StartupStep::ConfirmOwnership);
 }
 
 #[test]
 fn lost_producer_confirms_ownership_before_restarting() {
     let (mut startup, _) = read(PriorProgress::Started, Some(entry(8, 4)));
-    assert_eq!(startup.step(Fact::ProducerLost), Step::ConfirmOwnership);
-    let unreachable = Fact::Ownership(Ownership::Unreachable);
-    assert_eq!(startup.step(unreachable), Step::ConfirmOwnership);
-    assert_eq!(startup.step(Fact::Ownership(Ownership::Current)), Step::InitProducer);
+    assert_eq!(startup.step(StartupFact::ProducerLost), StartupStep::ConfirmOwnership);
+    let unreachable = StartupFact::Ownership(OwnershipCheck::Unreachable);
+    assert_eq!(startup.step(unreachable), StartupStep::ConfirmOwnership);
+    assert_eq!(
+        startup.step(StartupFact::Ownership(OwnershipCheck::Current)),
+        StartupStep::InitProducer
+    );
 }
 
 #[test]
 fn a_claim_that_did_not_end_cleanly_starts_over() {
     let (mut startup, _) = read(PriorProgress::Started, Some(entry(8, 4)));
-    let _topics = startup.step(Fact::Ownership(Ownership::Current));
-    let _claim = startup.step(Fact::TopicsFetched(Vec::new()));
-    let unclean = Fact::ClaimEnded(EndVerdict::DropProducer);
-    assert_eq!(startup.step(unclean), Step::ConfirmOwnership);
-    let superseded = Fact::Ownership(Ownership::Superseded(Epoch(6)));
-    assert_eq!(startup.step(superseded), Step::Stop(Stop::NotOwner(Epoch(6))));
+    let _topics = startup.step(StartupFact::Ownership(OwnershipCheck::Current));
+    let _claim = startup.step(StartupFact::TopicsFetched(Vec::new()));
+    let unclean = StartupFact::ClaimEnded(EndVerdict::DropProducer);
+    assert_eq!(startup.step(unclean), StartupStep::ConfirmOwnership);
+    let superseded = StartupFact::Ownership(OwnershipCheck::Superseded(Epoch(6)));
+    assert_eq!(startup.step(superseded), StartupStep::Stop(StartupStop::NotOwner(Epoch(6))));
 }
 
 #[test]
 fn out_of_order_result_stops_the_startup() {
     let (mut startup, _) = read(PriorProgress::Nothing, None);
-    let step = startup.step(Fact::SourceTaken);
-    assert!(matches!(step, Step::Stop(Stop::Fault(f)) if f.kind == FaultKind::Internal));
-    let step = startup.step(Fact::ProducerInitialised);
-    assert!(matches!(step, Step::Stop(Stop::Fault(_))));
+    let step = startup.step(StartupFact::SourceTaken);
+    assert!(
+        matches!(step, StartupStep::Stop(StartupStop::Fault(f)) if f.kind == FaultKind::Internal)
+    );
+    let step = startup.step(StartupFact::ProducerInitialised);
+    assert!(matches!(step, StartupStep::Stop(StartupStop::Fault(_))));
 }
 
 #[test]
 fn reused_producer_changes_nothing_before_it_has_committed() {
     let newest = entry(9, 5);
     for (verdict, next) in [
-        (EndVerdict::Clean, Step::VerifyTopics(Some(newest.position.clone()))),
-        (EndVerdict::DropProducer, Step::ConfirmOwnership),
+        (EndVerdict::Clean, StartupStep::VerifyTopics(Some(newest.position.clone()))),
+        (EndVerdict::DropProducer, StartupStep::ConfirmOwnership),
     ] {
         let (mut startup, _) =
             FencedStartup::retry(shard(), Epoch(5), PriorProgress::Started, STOP, BROKERS.into());
-        assert_eq!(startup.step(Fact::ProducerReused), Step::ReadPositions { hint: None });
+        assert_eq!(
+            startup.step(StartupFact::ProducerReused),
+            StartupStep::ReadPositions { hint: None }
+        );
 
         let claim = PositionEntry { claim: true, ..entry(10, 5) };
-        let step = startup.step(Fact::PositionsRead(Some(newest.clone())));
-        assert_eq!(step, Step::CommitClaim(claim));
-        assert_eq!(startup.step(Fact::ClaimEnded(verdict)), next);
+        let step = startup.step(StartupFact::PositionsRead(Some(newest.clone())));
+        assert_eq!(step, StartupStep::CommitClaim(claim));
+        assert_eq!(startup.step(StartupFact::ClaimEnded(verdict)), next);
     }
 }

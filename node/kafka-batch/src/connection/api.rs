@@ -7,14 +7,14 @@ use bytes::Bytes;
 use kafka_protocol::messages::{self, ApiKey};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 
-use super::layout::Field::{Array, Before, Fixed, Since, Tags, Text};
-use super::layout::{Field, Layout, Scanner};
+use super::layout::ResponseField::{Array, Before, Fixed, Since, Tags, Text};
+use super::layout::{ResponseField, ResponseLayout, ResponseScanner};
 use crate::share_groups::describe::{DescribeRequest, DescribeResponse};
 
 /// A request.
-pub(crate) trait Api: Encodable + HeaderVersion + Sync {
+pub(crate) trait ApiRequest: Encodable + HeaderVersion + Sync {
     const KEY: ApiKey;
-    const LAYOUT: Layout;
+    const LAYOUT: ResponseLayout;
     type Response: Decodable + HeaderVersion + Send;
 
     /// Returns how long a quota forbids further requests on the connection.
@@ -25,8 +25,12 @@ pub(crate) trait Api: Encodable + HeaderVersion + Sync {
 
 /// Decodes a response with its header. Returns `None` if it is malformed or answers another
 /// request.
-pub(super) fn decode<R: Api>(frame: Bytes, version: i16, correlation: i32) -> Option<R::Response> {
-    let mut scanner = Scanner::new(version, R::header_version(version) >= 2);
+pub(super) fn decode<R: ApiRequest>(
+    frame: Bytes,
+    version: i16,
+    correlation: i32,
+) -> Option<R::Response> {
+    let mut scanner = ResponseScanner::new(version, R::header_version(version) >= 2);
     let mut body = frame.strip_prefix(&correlation.to_be_bytes())?;
     if R::Response::header_version(version) >= 1 {
         scanner.skip(&TAGS, &mut body)?;
@@ -38,9 +42,9 @@ pub(super) fn decode<R: Api>(frame: Bytes, version: i16, correlation: i32) -> Op
 
 macro_rules! api {
     ($key:ident: $request:ident => $response:ident $(.$throttle:ident)?, $layout:expr) => {
-        impl Api for messages::$request {
+        impl ApiRequest for messages::$request {
             const KEY: ApiKey = ApiKey::$key;
-            const LAYOUT: Layout = &$layout;
+            const LAYOUT: ResponseLayout = &$layout;
             type Response = messages::$response;
 
             $(fn throttle_time(response: &Self::Response) -> Duration {
@@ -50,41 +54,41 @@ macro_rules! api {
     };
 }
 
-const TAGS: Field = Tags(&[]);
-const ERROR: Field = Fixed(2);
-const THROTTLE: Field = Fixed(4);
-const INT: Field = Fixed(4);
-const LONG: Field = Fixed(8);
-const UUID: Field = Fixed(16);
-const PRODUCER: Field = Fixed(10);
-const INTS: Field = Array(&[INT]);
-const BROKERS: Field = Array(&[INT, Text, INT, Text, TAGS]);
-const FEATURES: Layout = &[Array(&[Text, Fixed(4), TAGS])];
-const LEADER: Layout = &[INT, INT, TAGS];
-const OFFSET_AND_EPOCH: Layout = &[Fixed(12), TAGS];
+const TAGS: ResponseField = Tags(&[]);
+const ERROR: ResponseField = Fixed(2);
+const THROTTLE: ResponseField = Fixed(4);
+const INT: ResponseField = Fixed(4);
+const LONG: ResponseField = Fixed(8);
+const UUID: ResponseField = Fixed(16);
+const PRODUCER: ResponseField = Fixed(10);
+const INTS: ResponseField = Array(&[INT]);
+const BROKERS: ResponseField = Array(&[INT, Text, INT, Text, TAGS]);
+const FEATURES: ResponseLayout = &[Array(&[Text, Fixed(4), TAGS])];
+const LEADER: ResponseLayout = &[INT, INT, TAGS];
+const OFFSET_AND_EPOCH: ResponseLayout = &[Fixed(12), TAGS];
 
-const DESCRIBED_PARTITIONS: Field = Array(&[ERROR, INT, INT, INT, INTS, INTS, INTS, TAGS]);
-const DESCRIBED_TOPICS: Field =
+const DESCRIBED_PARTITIONS: ResponseField = Array(&[ERROR, INT, INT, INT, INTS, INTS, INTS, TAGS]);
+const DESCRIBED_TOPICS: ResponseField =
     Array(&[ERROR, Text, Since(10, &UUID), Fixed(1), DESCRIBED_PARTITIONS, INT, TAGS]);
-const PRODUCED_PARTITIONS: Field =
+const PRODUCED_PARTITIONS: ResponseField =
     Array(&[INT, ERROR, LONG, LONG, LONG, Array(&[INT, Text, TAGS]), Text, Tags(&[LEADER])]);
-const PRODUCED_TOPICS: Field =
+const PRODUCED_TOPICS: ResponseField =
     Array(&[Before(13, &Text), Since(13, &UUID), PRODUCED_PARTITIONS, TAGS]);
-const ABORTED: Field = Array(&[LONG, LONG, TAGS]);
-const FETCH_TAGS: Field = Tags(&[OFFSET_AND_EPOCH, LEADER, OFFSET_AND_EPOCH]);
-const FETCHED_PARTITIONS: Field =
-    Array(&[INT, ERROR, LONG, LONG, LONG, ABORTED, INT, Field::Bytes, FETCH_TAGS]);
-const FETCHED_TOPICS: Field =
+const ABORTED: ResponseField = Array(&[LONG, LONG, TAGS]);
+const FETCH_TAGS: ResponseField = Tags(&[OFFSET_AND_EPOCH, LEADER, OFFSET_AND_EPOCH]);
+const FETCHED_PARTITIONS: ResponseField =
+    Array(&[INT, ERROR, LONG, LONG, LONG, ABORTED, INT, ResponseField::Bytes, FETCH_TAGS]);
+const FETCHED_TOPICS: ResponseField =
     Array(&[Before(13, &Text), Since(13, &UUID), FETCHED_PARTITIONS, TAGS]);
-const START_OFFSETS: Field = Array(&[INT, LONG, INT, Since(1, &LONG), ERROR, Text, TAGS]);
-const ACTIVE_PRODUCERS: Field = Array(&[LONG, INT, INT, LONG, INT, LONG, TAGS]);
-const VERSION_TAGS: Field = Tags(&[FEATURES, &[LONG], FEATURES, &[Fixed(1)]]);
+const START_OFFSETS: ResponseField = Array(&[INT, LONG, INT, Since(1, &LONG), ERROR, Text, TAGS]);
+const ACTIVE_PRODUCERS: ResponseField = Array(&[LONG, INT, INT, LONG, INT, LONG, TAGS]);
+const VERSION_TAGS: ResponseField = Tags(&[FEATURES, &[LONG], FEATURES, &[Fixed(1)]]);
 
 api!(ApiVersions: ApiVersionsRequest => ApiVersionsResponse.throttle_time_ms,
     [ERROR, Array(&[Fixed(6), TAGS]), Since(1, &THROTTLE), VERSION_TAGS]);
 api!(SaslHandshake: SaslHandshakeRequest => SaslHandshakeResponse, [ERROR, Array(&[Text])]);
 api!(SaslAuthenticate: SaslAuthenticateRequest => SaslAuthenticateResponse,
-    [ERROR, Text, Field::Bytes, LONG]);
+    [ERROR, Text, ResponseField::Bytes, LONG]);
 api!(Metadata: MetadataRequest => MetadataResponse.throttle_time_ms,
     [THROTTLE, BROKERS, Text, INT, DESCRIBED_TOPICS, INT, TAGS]);
 api!(FindCoordinator: FindCoordinatorRequest => FindCoordinatorResponse.throttle_time_ms,
@@ -116,9 +120,9 @@ api!(AlterShareGroupOffsets:
     AlterShareGroupOffsetsRequest => AlterShareGroupOffsetsResponse.throttle_time_ms,
     [THROTTLE, ERROR, Text, Array(&[Text, UUID, Array(&[INT, ERROR, Text, TAGS]), TAGS]), TAGS]);
 
-impl Api for DescribeRequest {
+impl ApiRequest for DescribeRequest {
     const KEY: ApiKey = ApiKey::DescribeShareGroupOffsets;
-    const LAYOUT: Layout = &[
+    const LAYOUT: ResponseLayout = &[
         THROTTLE,
         Array(&[Text, Array(&[Text, UUID, START_OFFSETS, TAGS]), ERROR, Text, TAGS]),
         TAGS,

@@ -9,15 +9,15 @@ const MAX_ELEMENTS: usize = 1 << 20;
 
 /// A part of a response.
 #[derive(Debug)]
-pub(crate) enum Field {
+pub(crate) enum ResponseField {
     /// One or more fixed-width fields with this total size in bytes.
     Fixed(usize),
     Text,
     Bytes,
-    Array(Layout),
+    Array(ResponseLayout),
     /// The tagged fields of a flexible version, with the layouts of the tags that the decoder
     /// knows, from tag 0 on.
-    Tags(&'static [Layout]),
+    Tags(&'static [ResponseLayout]),
     /// A field that exists from a version on.
     Since(i16, &'static Self),
     /// A field that exists before a version.
@@ -25,50 +25,50 @@ pub(crate) enum Field {
 }
 
 /// The fields of a structure, in order.
-pub(crate) type Layout = &'static [Field];
+pub(crate) type ResponseLayout = &'static [ResponseField];
 
 /// Walks over the fields of one response.
-pub(super) struct Scanner {
+pub(super) struct ResponseScanner {
     version: i16,
     is_flexible: bool,
     elements_left: usize,
 }
 
-impl Scanner {
+impl ResponseScanner {
     pub(super) fn new(version: i16, is_flexible: bool) -> Self {
         Self { version, is_flexible, elements_left: MAX_ELEMENTS }
     }
 
     /// Returns whether `bytes` hold exactly one structure with this layout.
-    pub(super) fn matches(&mut self, layout: Layout, mut bytes: &[u8]) -> bool {
+    pub(super) fn matches(&mut self, layout: ResponseLayout, mut bytes: &[u8]) -> bool {
         layout.iter().all(|field| self.skip(field, &mut bytes).is_some()) && bytes.is_empty()
     }
 
-    pub(super) fn skip(&mut self, field: &Field, rest: &mut &[u8]) -> Option<()> {
+    pub(super) fn skip(&mut self, field: &ResponseField, rest: &mut &[u8]) -> Option<()> {
         let size = match *field {
-            Field::Fixed(size) => size,
-            Field::Text => self.length(2, rest)?,
-            Field::Bytes => self.length(4, rest)?,
-            Field::Array(element) => {
+            ResponseField::Fixed(size) => size,
+            ResponseField::Text => self.length(2, rest)?,
+            ResponseField::Bytes => self.length(4, rest)?,
+            ResponseField::Array(element) => {
                 let count = self.length(4, rest)?;
                 self.elements_left = self.elements_left.checked_sub(count)?;
                 return (0..count)
                     .flat_map(|_| element)
                     .try_for_each(|field| self.skip(field, rest));
             }
-            Field::Tags(known) if self.is_flexible => return self.skip_tags(known, rest),
-            Field::Since(version, field) if self.version >= version => {
+            ResponseField::Tags(known) if self.is_flexible => return self.skip_tags(known, rest),
+            ResponseField::Since(version, field) if self.version >= version => {
                 return self.skip(field, rest);
             }
-            Field::Before(version, field) if self.version < version => {
+            ResponseField::Before(version, field) if self.version < version => {
                 return self.skip(field, rest);
             }
-            Field::Tags(_) | Field::Since(..) | Field::Before(..) => 0,
+            ResponseField::Tags(_) | ResponseField::Since(..) | ResponseField::Before(..) => 0,
         };
         rest.split_off(..size).map(drop)
     }
 
-    fn skip_tags(&mut self, known: &[Layout], rest: &mut &[u8]) -> Option<()> {
+    fn skip_tags(&mut self, known: &[ResponseLayout], rest: &mut &[u8]) -> Option<()> {
         let count = varint(rest)?;
         self.elements_left = self.elements_left.checked_sub(count)?;
         (0..count).try_for_each(|_| {

@@ -8,25 +8,25 @@ use std::time::Duration;
 use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
 };
-use scram::{Hash, Scram};
-use tidewire_kafka::{Code, KafkaError, Settings};
+use scram::{Scram, ScramHash};
+use tidewire_kafka::{Code, KafkaError, KafkaSettings};
 use tidewire_shared::documents::spec::{Sasl, SaslMechanism, TokenSource};
 use tidewire_shared::{Fault, FaultKind, Secret};
 
-use super::Connection;
+use super::BrokerConnection;
 
 /// The pause that Amazon MSK requires after a login has exceeded its connection rate limit.
 const RATE_LIMIT_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The credential with which one connection logs in.
-pub(super) enum Credential<'a> {
+pub(super) enum SaslCredential<'a> {
     Password { mechanism: SaslMechanism, user: &'a str, password: &'a Secret },
     Token { source: &'a TokenSource, token: Secret },
 }
 
-impl<'a> Credential<'a> {
+impl<'a> SaslCredential<'a> {
     /// Returns `None` if the listener needs no login.
-    pub(super) async fn obtain(settings: &'a Settings) -> Result<Option<Self>, Fault> {
+    pub(super) async fn obtain(settings: &'a KafkaSettings) -> Result<Option<Self>, Fault> {
         match settings.sasl() {
             Some(Sasl::Password(login)) => Ok(settings.password().map(|password| Self::Password {
                 mechanism: login.mechanism,
@@ -50,7 +50,7 @@ impl<'a> Credential<'a> {
     /// Returns the lifetime of the session, if the broker limits it.
     pub(super) async fn log_in(
         self,
-        connection: &mut Connection,
+        connection: &mut BrokerConnection,
     ) -> Result<Option<Duration>, Fault> {
         let accepted = match self {
             Self::Password { mechanism: SaslMechanism::ScramSha256, user, password } => {
@@ -76,7 +76,7 @@ impl<'a> Credential<'a> {
 /// The broker's response, or `None` if the login has failed.
 type Reply = Result<Option<SaslAuthenticateResponse>, Fault>;
 
-async fn select(connection: &mut Connection, mechanism: &'static str) -> Result<(), Fault> {
+async fn select(connection: &mut BrokerConnection, mechanism: &'static str) -> Result<(), Fault> {
     let request = SaslHandshakeRequest::default().with_mechanism(mechanism.into());
     if connection.call(&request, &[1]).await?.error_code == 0 {
         return Ok(());
@@ -87,13 +87,13 @@ async fn select(connection: &mut Connection, mechanism: &'static str) -> Result<
     ))
 }
 
-async fn step(connection: &mut Connection, message: String) -> Reply {
+async fn step(connection: &mut BrokerConnection, message: String) -> Reply {
     Ok(Some(authenticate(connection, message).await?).filter(|response| response.error_code == 0))
 }
 
 /// Sends one message of the exchange. Fails if the broker refuses it for a transient reason.
 async fn authenticate(
-    connection: &mut Connection,
+    connection: &mut BrokerConnection,
     message: String,
 ) -> Result<SaslAuthenticateResponse, Fault> {
     let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
@@ -107,7 +107,12 @@ async fn authenticate(
     Ok(response)
 }
 
-async fn scram(connection: &mut Connection, hash: Hash, user: &str, password: &Secret) -> Reply {
+async fn scram(
+    connection: &mut BrokerConnection,
+    hash: ScramHash,
+    user: &str,
+    password: &Secret,
+) -> Reply {
     select(connection, hash.mechanism).await?;
     let scram = Scram::new(hash, user, uuid::Uuid::new_v4().simple().to_string());
     let challenge = step(connection, scram.first_message()).await?;
@@ -122,7 +127,7 @@ async fn scram(connection: &mut Connection, hash: Hash, user: &str, password: &S
 }
 
 /// Logs in with OAUTHBEARER. In RFC 7628, any challenge from the server describes an error.
-async fn bearer(connection: &mut Connection, source: &TokenSource, token: &Secret) -> Reply {
+async fn bearer(connection: &mut BrokerConnection, source: &TokenSource, token: &Secret) -> Reply {
     select(connection, "OAUTHBEARER").await?;
     let extensions = match source {
         TokenSource::OAuth(settings) => {

@@ -6,24 +6,24 @@ use std::{fmt, io};
 
 use futures::future::select_ok;
 use rustls::pki_types::ServerName;
-use tidewire_kafka::{Settings, host_name};
+use tidewire_kafka::{KafkaSettings, host_name};
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
-use super::{Peer, RESPONSE_TIMEOUT, Stream, pause_until};
+use super::{BrokerPeer, BrokerStream, RESPONSE_TIMEOUT, pause_until};
 
 /// The delay between the attempts for the addresses of one host name.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
 
 /// The host and port of a broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Address {
+pub(crate) struct BrokerAddress {
     host: String,
     port: u16,
 }
 
-impl Address {
+impl BrokerAddress {
     /// Takes an address from a response. An invalid port becomes 0, which refuses connections.
     pub(crate) fn new(host: &str, port: i32) -> Self {
         Self {
@@ -42,7 +42,7 @@ impl Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for BrokerAddress {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { host, port } = self;
         if host.contains(':') {
@@ -53,12 +53,14 @@ impl fmt::Display for Address {
     }
 }
 
-pub(super) async fn connect(Peer { connector, address }: &Peer) -> io::Result<Box<dyn Stream>> {
+pub(super) async fn connect(
+    BrokerPeer { connector, address }: &BrokerPeer,
+) -> io::Result<Box<dyn BrokerStream>> {
     let settings = &connector.settings;
     let set_up = async {
         let stream = connect_to_host(address, settings).await?;
         let Some(config) = connector.tls.clone() else {
-            return Ok(Box::new(stream) as Box<dyn Stream>);
+            return Ok(Box::new(stream) as Box<dyn BrokerStream>);
         };
         let name = ServerName::try_from(address.host.clone());
         let name = name.map_err(|_| io::Error::other(rustls::Error::UnsupportedNameType))?;
@@ -67,7 +69,7 @@ pub(super) async fn connect(Peer { connector, address }: &Peer) -> io::Result<Bo
     within_setup_timeout(settings, set_up).await
 }
 
-async fn resolve(address: &Address, settings: &Settings) -> io::Result<Vec<SocketAddr>> {
+async fn resolve(address: &BrokerAddress, settings: &KafkaSettings) -> io::Result<Vec<SocketAddr>> {
     let family = settings.property::<String>("broker.address.family");
     let is_allowed =
         |ip: &SocketAddr| family.as_deref() != Some(if ip.is_ipv4() { "v6" } else { "v4" });
@@ -81,19 +83,19 @@ async fn resolve(address: &Address, settings: &Settings) -> io::Result<Vec<Socke
 
 /// Returns the name that a reverse lookup gives for each IP address of a host.
 pub(super) async fn canonical_names(
-    address: &Address,
-    settings: &Settings,
-) -> io::Result<Vec<Address>> {
+    address: &BrokerAddress,
+    settings: &KafkaSettings,
+) -> io::Result<Vec<BrokerAddress>> {
     let look_up = async {
         let resolved = resolve(address, settings).await?;
-        let named = |ip: SocketAddr| Ok(Address { host: host_name(ip)?, port: ip.port() });
+        let named = |ip: SocketAddr| Ok(BrokerAddress { host: host_name(ip)?, port: ip.port() });
         spawn_blocking(move || resolved.into_iter().map(named).collect::<io::Result<_>>()).await?
     };
     within_setup_timeout(settings, look_up).await
 }
 
 async fn within_setup_timeout<T>(
-    settings: &Settings,
+    settings: &KafkaSettings,
     step: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
     let limit = settings.duration("socket.connection.setup.timeout.ms");
@@ -102,7 +104,10 @@ async fn within_setup_timeout<T>(
 }
 
 /// Tries all IP addresses of the host, as `client.dns.lookup: use_all_dns_ips` demands.
-async fn connect_to_host(address: &Address, settings: &Settings) -> io::Result<TcpStream> {
+async fn connect_to_host(
+    address: &BrokerAddress,
+    settings: &KafkaSettings,
+) -> io::Result<TcpStream> {
     let resolved = resolve(address, settings).await?.into_iter();
     let now = Instant::now();
     let attempts: Vec<_> = resolved
@@ -117,7 +122,7 @@ async fn connect_to_host(address: &Address, settings: &Settings) -> io::Result<T
     Ok(select_ok(attempts).await?.0)
 }
 
-fn socket(address: SocketAddr, settings: &Settings) -> io::Result<TcpSocket> {
+fn socket(address: SocketAddr, settings: &KafkaSettings) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_nodelay(settings.property("socket.nagle.disable").unwrap_or(true))?;
     socket.set_keepalive(settings.property("socket.keepalive.enable").unwrap_or(true))?;

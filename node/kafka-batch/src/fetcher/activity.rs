@@ -35,13 +35,13 @@ pub(super) fn needs_busy_session(idle_partitions: usize) -> bool {
 
 /// How far a partition's position or high watermark has advanced recently.
 #[derive(Debug, Default)]
-pub(super) struct Activity {
+pub(super) struct PartitionActivity {
     offsets: u64,
     advanced_at: Option<Instant>,
     failed_at: Option<Instant>,
 }
 
-impl Activity {
+impl PartitionActivity {
     pub(super) fn note_advance(&mut self, offsets: u64, now: Instant) {
         if offsets == 0 {
             return;
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn partition_is_busy_from_enough_offsets_until_it_is_idle() {
         let start = Instant::now();
-        let mut activity = Activity::default();
+        let mut activity = PartitionActivity::default();
         activity.note_advance(MIN_BUSY_OFFSETS - 1, start);
         assert!(!activity.is_busy(start));
         activity.note_advance(1, start);
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn partition_stays_in_the_main_session_after_a_failure() {
         let start = Instant::now();
-        let mut activity = Activity::default();
+        let mut activity = PartitionActivity::default();
         activity.note_failure(start);
         for (now, is_busy) in [(start, false), (start + FAILURE_PAUSE, true)] {
             activity.note_advance(MIN_BUSY_OFFSETS, now);

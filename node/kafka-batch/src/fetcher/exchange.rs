@@ -8,35 +8,39 @@ use kafka_protocol::messages::{
 };
 use tidewire_shared::Fault;
 
-use super::session::Fetch;
-use crate::connection::{Connection, RESPONSE_TIMEOUT};
+use super::session::VersionedFetch;
+use crate::connection::{BrokerConnection, RESPONSE_TIMEOUT};
 
-pub(super) enum Request {
-    Fetch(Fetch),
+pub(super) enum FetcherRequest {
+    Fetch(VersionedFetch),
     Epochs(OffsetForLeaderEpochRequest),
     Ends(ListOffsetsRequest),
 }
 
-pub(super) enum Response {
+pub(super) enum FetcherResponse {
     Fetch(FetchResponse),
     Epochs(OffsetForLeaderEpochResponse),
     Ends(ListOffsetsResponse),
 }
 
-impl Request {
+impl FetcherRequest {
     /// Returns the response. `wait` is how long the broker may hold a fetch.
     pub(super) async fn send(
         self,
-        connection: &mut Connection,
+        connection: &mut BrokerConnection,
         wait: Duration,
-    ) -> Result<Response, Fault> {
+    ) -> Result<FetcherResponse, Fault> {
         match self {
-            Self::Epochs(request) => connection.call(&request, &[3]).await.map(Response::Epochs),
-            Self::Ends(request) => connection.call(&request, &[5, 4]).await.map(Response::Ends),
-            Self::Fetch(Fetch { request, versions }) => {
+            Self::Epochs(request) => {
+                connection.call(&request, &[3]).await.map(FetcherResponse::Epochs)
+            }
+            Self::Ends(request) => {
+                connection.call(&request, &[5, 4]).await.map(FetcherResponse::Ends)
+            }
+            Self::Fetch(VersionedFetch { request, versions }) => {
                 let version = connection.version::<FetchRequest>(versions)?;
                 let limit = wait + RESPONSE_TIMEOUT;
-                connection.exchange(&request, version, limit).await.map(Response::Fetch)
+                connection.exchange(&request, version, limit).await.map(FetcherResponse::Fetch)
             }
         }
     }

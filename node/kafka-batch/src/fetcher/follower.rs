@@ -14,7 +14,7 @@ const LEASE: Duration = Duration::from_secs(300);
 
 /// What to do after the leader has reported its end offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum FollowerVerdict {
     Continue,
     LeaseExpired,
     Lagging,
@@ -44,7 +44,7 @@ impl Follower {
 
     /// Compares the follower with its leader's last stable offset. `next` is the next offset to
     /// read.
-    pub(super) fn check(&mut self, leader_end: i64, next: i64, now: Instant) -> Verdict {
+    pub(super) fn check(&mut self, leader_end: i64, next: i64, now: Instant) -> FollowerVerdict {
         let reached = self.stable_offset.max(next);
         self.awaited.take_if(|awaited| awaited.offset <= reached);
         if leader_end > reached {
@@ -52,10 +52,14 @@ impl Follower {
                 self.awaited.get_or_insert(Awaited { offset: leader_end, since: now, checks: 0 });
             awaited.checks += 1;
             if awaited.checks > LAG_CHECKS && now - awaited.since >= LAG_TIMEOUT {
-                return Verdict::Lagging;
+                return FollowerVerdict::Lagging;
             }
         }
-        if now - self.chosen_at >= LEASE { Verdict::LeaseExpired } else { Verdict::Continue }
+        if now - self.chosen_at >= LEASE {
+            FollowerVerdict::LeaseExpired
+        } else {
+            FollowerVerdict::Continue
+        }
     }
 }
 
@@ -64,7 +68,7 @@ mod tests {
     use super::*;
 
     /// Checks once a second. `offsets` gives the leader's end, the follower's end and the position.
-    fn first_verdict(offsets: impl Fn(i64) -> [i64; 3]) -> Option<(i64, Verdict)> {
+    fn first_verdict(offsets: impl Fn(i64) -> [i64; 3]) -> Option<(i64, FollowerVerdict)> {
         let start = Instant::now();
         let mut follower = Follower::new(1, start);
         (0..400).find_map(|second: i64| {
@@ -72,13 +76,13 @@ mod tests {
             follower.stable_offset = follower_end;
             let now = start + Duration::from_secs(second.cast_unsigned());
             let verdict = follower.check(leader_end, next, now);
-            (verdict != Verdict::Continue).then_some((second, verdict))
+            (verdict != FollowerVerdict::Continue).then_some((second, verdict))
         })
     }
 
     #[test]
     fn follower_that_keeps_up_serves_until_its_lease_expires() {
-        let expiry = Some((300, Verdict::LeaseExpired));
+        let expiry = Some((300, FollowerVerdict::LeaseExpired));
         assert_eq!(first_verdict(|second| [second + 1, second, second]), expiry, "under load");
         assert_eq!(first_verdict(|second| [9_000, 9_000, second]), expiry, "with a backlog");
         assert_eq!(first_verdict(|_| [7, 3, 7]), expiry, "after the leader served the records");
@@ -86,15 +90,18 @@ mod tests {
 
     #[test]
     fn stuck_or_slow_follower_lags() {
-        assert_eq!(first_verdict(|_| [8, 7, 7]), Some((5, Verdict::Lagging)));
-        assert_eq!(first_verdict(|second| [60 + second, second, 0]), Some((5, Verdict::Lagging)));
+        assert_eq!(first_verdict(|_| [8, 7, 7]), Some((5, FollowerVerdict::Lagging)));
+        assert_eq!(
+            first_verdict(|second| [60 + second, second, 0]),
+            Some((5, FollowerVerdict::Lagging))
+        );
     }
 
     #[test]
     fn paused_caller_does_not_make_a_follower_lag() {
         let start = Instant::now();
         let mut follower = Follower::new(1, start);
-        assert_eq!(follower.check(8, 7, start), Verdict::Continue);
-        assert_eq!(follower.check(8, 7, start + 10 * LAG_TIMEOUT), Verdict::Continue);
+        assert_eq!(follower.check(8, 7, start), FollowerVerdict::Continue);
+        assert_eq!(follower.check(8, 7, start + 10 * LAG_TIMEOUT), FollowerVerdict::Continue);
     }
 }

@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::TopicName;
 use kafka_protocol::messages::fetch_response::PartitionData;
-use tidewire_copy::batch_read::Step;
+use tidewire_copy::batch_read::FetchStep;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{KafkaError, SourcePartition};
 use tidewire_shared::{Fault, FaultKind, PartitionPosition};
 use uuid::Uuid;
 
-use super::activity::{Activity, SessionKind};
+use super::activity::{PartitionActivity, SessionKind};
 use super::follower::Follower;
 use crate::cluster::topic_name;
 use crate::connection::{is_retriable, is_transient};
@@ -18,7 +18,7 @@ use crate::connection::{is_retriable, is_transient};
 const STALE_METADATA_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum FetchPhase {
     /// The leader has yet to confirm that its log contains the position.
     Unvalidated,
     /// The partition joins the session with its next request.
@@ -29,7 +29,7 @@ pub(super) enum Phase {
 
 /// Failed attempts to read a partition, without a success between them.
 #[derive(Debug)]
-pub(super) struct Outage {
+pub(super) struct PartitionOutage {
     pub(super) since: Instant,
     /// The time from the first failed attempt to the latest. Later time does not count, because the
     /// caller may not have let the fetcher try again.
@@ -38,7 +38,7 @@ pub(super) struct Outage {
 }
 
 #[derive(Debug)]
-pub(super) struct Partition {
+pub(super) struct FetchedPartition {
     pub(super) topic: TopicName,
     pub(super) topic_id: Uuid,
     pub(super) number: i32,
@@ -52,21 +52,21 @@ pub(super) struct Partition {
     pub(super) follower_failed_at: Option<Instant>,
     /// Whether a follower has failed or lagged, and the leader has not served a fetch since.
     pub(super) is_recalled: bool,
-    pub(super) phase: Phase,
-    pub(super) activity: Activity,
+    pub(super) phase: FetchPhase,
+    pub(super) activity: PartitionActivity,
     pub(super) high_watermark: Option<i64>,
     /// The last stable offset of the leader. A follower's value is older, and is never stored here.
     pub(super) last_stable_offset: Option<i64>,
-    /// The offset of the last [`Step::End`], unless records have followed it.
+    /// The offset of the last [`FetchStep::End`], unless records have followed it.
     pub(super) reported_end: Option<i64>,
     /// A newer leader epoch from the metadata. A leader that is cut off from its cluster does not
     /// know that it was replaced.
     pub(super) later_epoch: Option<i32>,
     stale_since: Option<Instant>,
-    pub(super) outage: Option<Outage>,
+    pub(super) outage: Option<PartitionOutage>,
 }
 
-impl Partition {
+impl FetchedPartition {
     pub(super) fn new(start: &SourcePartition) -> Self {
         Self {
             topic: topic_name(&start.topic),
@@ -78,8 +78,8 @@ impl Partition {
             follower: None,
             follower_failed_at: None,
             is_recalled: false,
-            phase: Phase::Unvalidated,
-            activity: Activity::default(),
+            phase: FetchPhase::Unvalidated,
+            activity: PartitionActivity::default(),
             high_watermark: None,
             last_stable_offset: None,
             reported_end: None,
@@ -93,7 +93,7 @@ impl Partition {
         format!("topic {}, partition {}", self.topic.as_str(), self.number)
     }
 
-    pub(super) fn is(&self, phase: Phase, broker: i32) -> bool {
+    pub(super) fn is(&self, phase: FetchPhase, broker: i32) -> bool {
         self.broker() == Some(broker) && self.phase == phase
     }
 
@@ -105,8 +105,8 @@ impl Partition {
     /// Returns the session that the partition is in, or is about to join.
     pub(super) fn session(&self) -> Option<SessionKind> {
         match self.phase {
-            Phase::Unvalidated => None,
-            Phase::Ready(session) | Phase::Fetching(session) => Some(session),
+            FetchPhase::Unvalidated => None,
+            FetchPhase::Ready(session) | FetchPhase::Fetching(session) => Some(session),
         }
     }
 
@@ -119,14 +119,18 @@ impl Partition {
     /// leader must first confirm that its log contains the position.
     pub(super) fn read_from_leader(&mut self) {
         let has_history = self.position.leader_epoch.is_some() && self.position.next > 0;
-        self.phase = if has_history { Phase::Unvalidated } else { Phase::Ready(SessionKind::Main) };
+        self.phase = if has_history {
+            FetchPhase::Unvalidated
+        } else {
+            FetchPhase::Ready(SessionKind::Main)
+        };
         self.follower = None;
     }
 
     /// Switches reading to the follower that the leader has returned as the preferred read replica.
     pub(super) fn read_from_follower(&mut self, broker: i32) {
         self.follower = Some(Follower::new(broker, Instant::now()));
-        self.phase = Phase::Ready(SessionKind::Main);
+        self.phase = FetchPhase::Ready(SessionKind::Main);
         self.is_recalled = false;
         self.outage = None;
     }
@@ -157,11 +161,12 @@ impl Partition {
         self.is_recalled = true;
     }
 
-    /// Returns [`Step::End`] if the position has reached the leader's end, once for each position.
-    pub(super) fn take_end(&mut self) -> Option<Step> {
+    /// Returns [`FetchStep::End`] if the position has reached the leader's end, once for each
+    /// position.
+    pub(super) fn take_end(&mut self) -> Option<FetchStep> {
         let next = self.position.next;
         let is_at_end = self.last_stable_offset.is_some_and(|end| next >= end);
-        (is_at_end && self.reported_end.replace(next) != Some(next)).then_some(Step::End(next))
+        (is_at_end && self.reported_end.replace(next) != Some(next)).then_some(FetchStep::End(next))
     }
 
     /// Whether the leader may have records beyond the reported end, which a follower has not
@@ -186,7 +191,7 @@ impl Partition {
             self.outage.as_ref().map_or_else(|| Instant::now() - late, |earlier| earlier.since);
         self.leader = None;
         self.follower = None;
-        self.outage = Some(Outage { since, duration: since.elapsed(), fault });
+        self.outage = Some(PartitionOutage { since, duration: since.elapsed(), fault });
     }
 
     pub(super) fn retry(&mut self, error: &KafkaError) {

@@ -1,8 +1,8 @@
 //! The partitions that a fetcher reads: their requests, and the effect of each response.
 //!
 //! A response never describes a position that has moved since its request. A partition that changes
-//! its broker or its session leaves [`Phase::Fetching`], and enters it again only with the next
-//! request of the new session.
+//! its broker or its session leaves [`FetchPhase::Fetching`], and enters it again only with the
+//! next request of the new session.
 
 mod leader_ends;
 mod sessions;
@@ -18,7 +18,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
 use kafka_protocol::messages::{
     FetchResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, TopicName,
 };
-use tidewire_copy::batch_read::{Step, Steps, read_steps, release_response};
+use tidewire_copy::batch_read::{FetchStep, FetchSteps, read_steps, release_response};
 use tidewire_copy::diverged_source;
 use tidewire_delivery::record_batch::{AbortedTransaction, BatchError, CommittedFilter};
 use tidewire_kafka::topics::KafkaAdmin;
@@ -27,56 +27,63 @@ use tidewire_shared::{Fault, FaultKind};
 use uuid::Uuid;
 
 use super::activity::SessionKind;
-use super::partition::{Outage, Partition, Phase};
-use crate::Fallback;
-use crate::cluster::{Leader, Metadata};
-use crate::connection::{Address, is_transient};
+use super::partition::{FetchPhase, FetchedPartition, PartitionOutage};
+use crate::LibrdkafkaFallback;
+use crate::cluster::{ClusterMetadata, PartitionLeader};
+use crate::connection::{BrokerAddress, is_transient};
 
 /// The replica ID of a consumer.
 const CONSUMER: i32 = -1;
 const FENCED_LEADER: i16 = Code::FencedLeaderEpoch as i16;
 
 #[derive(Debug)]
-pub(super) struct Partitions {
+pub(super) struct FetchedPartitions {
     /// Indexed by slot.
-    all: Vec<Partition>,
+    all: Vec<FetchedPartition>,
     slots: BTreeMap<(TopicName, i32), usize>,
     names: BTreeMap<Uuid, TopicName>,
-    metadata: Metadata,
+    metadata: ClusterMetadata,
     topics: Arc<KafkaAdmin>,
-    fallback: Fallback,
+    fallback: LibrdkafkaFallback,
 }
 
-impl Partitions {
+impl FetchedPartitions {
     pub(super) fn new(
         partitions: &[SourcePartition],
         topics: Arc<KafkaAdmin>,
-        fallback: Fallback,
+        fallback: LibrdkafkaFallback,
     ) -> Self {
-        let all: Vec<_> = partitions.iter().map(Partition::new).collect();
+        let all: Vec<_> = partitions.iter().map(FetchedPartition::new).collect();
         let slots = all
             .iter()
             .map(|partition| (partition.topic.clone(), partition.number))
             .zip(0..)
             .collect();
-        Self { all, slots, names: BTreeMap::new(), metadata: Metadata::default(), topics, fallback }
+        Self {
+            all,
+            slots,
+            names: BTreeMap::new(),
+            metadata: ClusterMetadata::default(),
+            topics,
+            fallback,
+        }
     }
 
     pub(super) fn high_watermark(&self, slot: usize) -> Option<i64> {
         self.all.get(slot)?.high_watermark
     }
 
-    pub(super) fn outages(&self) -> impl Iterator<Item = &Outage> {
+    pub(super) fn outages(&self) -> impl Iterator<Item = &PartitionOutage> {
         self.all.iter().filter_map(|partition| partition.outage.as_ref())
     }
 
     /// Returns the brokers that serve records.
     pub(super) fn brokers(&self) -> BTreeSet<i32> {
-        self.all.iter().filter_map(Partition::broker).collect()
+        self.all.iter().filter_map(FetchedPartition::broker).collect()
     }
 
     pub(super) fn has_outdated_end(&self) -> bool {
-        self.all.iter().any(Partition::has_outdated_end)
+        self.all.iter().any(FetchedPartition::has_outdated_end)
     }
 
     /// Whether a follower of one of a leader's partitions has failed within `period`.
@@ -85,7 +92,7 @@ impl Partitions {
         led.filter_map(|partition| partition.follower_failed_at).any(|time| time.elapsed() < period)
     }
 
-    pub(super) fn address(&self, broker: i32) -> Option<&Address> {
+    pub(super) fn address(&self, broker: i32) -> Option<&BrokerAddress> {
         self.metadata.brokers.get(&broker)
     }
 
@@ -113,7 +120,7 @@ impl Partitions {
 
     /// Assigns leaders from the metadata to the partitions that have none. For the other
     /// partitions, records the leader epoch in the metadata, which reveals a new leader.
-    pub(super) fn find_leaders(&mut self, newer: Metadata) -> Result<(), Fault> {
+    pub(super) fn find_leaders(&mut self, newer: ClusterMetadata) -> Result<(), Fault> {
         self.metadata.update(newer);
 
         // Only the first unknown topic is diagnosed. A diagnosis takes further requests, and a
@@ -125,10 +132,10 @@ impl Partitions {
                     partition.later_epoch =
                         partition.later_epoch.max(named.ok().map(|leader| leader.epoch));
                 }
-                Ok(Leader { epoch, .. }) if partition.is_stale(epoch) => {
+                Ok(PartitionLeader { epoch, .. }) if partition.is_stale(epoch) => {
                     partition.retry(&KafkaError::from_code(FENCED_LEADER))
                 }
-                Ok(Leader { broker, epoch }) => {
+                Ok(PartitionLeader { broker, epoch }) => {
                     partition.read_from_leader();
                     partition.leader = Some(broker);
                     partition.leader_epoch = epoch;
@@ -165,7 +172,7 @@ impl Partitions {
     pub(super) fn validation_request(&self, broker: i32) -> Option<OffsetForLeaderEpochRequest> {
         let mut topics = BTreeMap::<_, Vec<_>>::new();
         for partition in
-            self.all.iter().filter(|partition| partition.is(Phase::Unvalidated, broker))
+            self.all.iter().filter(|partition| partition.is(FetchPhase::Unvalidated, broker))
         {
             let entry = OffsetForLeaderPartition::default()
                 .with_partition(partition.number)
@@ -192,7 +199,8 @@ impl Partitions {
     ) -> Result<(), Fault> {
         for topic in &response.topics {
             for end in &topic.partitions {
-                let Some(slot) = self.slot(&topic.topic, end.partition, Phase::Unvalidated, broker)
+                let Some(slot) =
+                    self.slot(&topic.topic, end.partition, FetchPhase::Unvalidated, broker)
                 else {
                     continue;
                 };
@@ -208,7 +216,7 @@ impl Partitions {
                     let number = partition.number.cast_unsigned();
                     return Err(diverged_source(&partition.topic, number, partition.position.next));
                 } else {
-                    partition.phase = Phase::Ready(SessionKind::Main);
+                    partition.phase = FetchPhase::Ready(SessionKind::Main);
                 }
             }
         }
@@ -221,7 +229,7 @@ impl Partitions {
         broker: i32,
         session: SessionKind,
         response: FetchResponse,
-        steps: &mut Steps,
+        steps: &mut FetchSteps,
     ) -> Result<(), Fault> {
         let all_data = response
             .responses
@@ -235,7 +243,7 @@ impl Partitions {
                 if topic.topic_id.is_nil() { None } else { self.names.get(&topic.topic_id) };
             let name = by_id.cloned().unwrap_or(topic.topic);
             for data in topic.partitions {
-                let phase = Phase::Fetching(session);
+                let phase = FetchPhase::Fetching(session);
                 if let Some(slot) = self.slot(&name, data.partition_index, phase, broker) {
                     self.read_partition(slot, data, steps)?;
                 }
@@ -252,12 +260,12 @@ impl Partitions {
         broker: i32,
         session: SessionKind,
         response: FetchResponse,
-        steps: &mut Steps,
+        steps: &mut FetchSteps,
     ) -> Result<(), Fault> {
         self.read_records(broker, session, response, steps)?;
         let advanced: BTreeSet<_> = steps.iter().map(|(slot, _)| *slot).collect();
         for (slot, partition) in self.all.iter_mut().enumerate() {
-            if !partition.is(Phase::Fetching(session), broker) {
+            if !partition.is(FetchPhase::Fetching(session), broker) {
                 continue;
             }
             if let Some(epoch) =
@@ -280,7 +288,7 @@ impl Partitions {
         &mut self,
         slot: usize,
         data: PartitionData,
-        steps: &mut Steps,
+        steps: &mut FetchSteps,
     ) -> Result<(), Fault> {
         let partition = &mut self.all[slot];
         match (data.error_code, &partition.follower) {
@@ -317,7 +325,7 @@ impl Partitions {
         let (read, outcome) =
             read_steps(data.records.unwrap_or_default(), filter, &mut partition.position);
         partition.activity.note_advance(partition.position.next.abs_diff(first), Instant::now());
-        if read.iter().any(|step| matches!(step, Step::Records(_))) {
+        if read.iter().any(|step| matches!(step, FetchStep::Records(_))) {
             partition.reported_end = None;
         }
         steps.extend(read.into_iter().map(|step| (slot, step)));
@@ -333,7 +341,13 @@ impl Partitions {
         })
     }
 
-    fn slot(&self, topic: &TopicName, number: i32, phase: Phase, broker: i32) -> Option<usize> {
+    fn slot(
+        &self,
+        topic: &TopicName,
+        number: i32,
+        phase: FetchPhase,
+        broker: i32,
+    ) -> Option<usize> {
         self.slots
             .get(&(topic.clone(), number))
             .copied()

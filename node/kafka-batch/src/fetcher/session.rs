@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
 use kafka_protocol::messages::{FetchRequest, FetchResponse, TopicName};
-use tidewire_kafka::{Code, KafkaError, Settings, SourceLimits};
+use tidewire_kafka::{Code, KafkaError, KafkaSettings, SourceLimits};
 use uuid::Uuid;
 
 use super::activity::{MAX_BUSY_WAIT, SessionKind};
@@ -23,7 +23,7 @@ pub(super) struct FetchLimits {
 }
 
 impl FetchLimits {
-    pub(super) fn new(settings: &Settings, defaults: &SourceLimits) -> Self {
+    pub(super) fn new(settings: &KafkaSettings, defaults: &SourceLimits) -> Self {
         let bytes = |key, default: u64| {
             i32::try_from(settings.property(key).unwrap_or(default)).unwrap_or(i32::MAX)
         };
@@ -44,7 +44,7 @@ impl FetchLimits {
 }
 
 /// A partition to fetch.
-pub(super) struct Wanted<'a> {
+pub(super) struct WantedPartition<'a> {
     pub(super) slot: usize,
     pub(super) topic: &'a TopicName,
     pub(super) topic_id: Uuid,
@@ -54,7 +54,7 @@ pub(super) struct Wanted<'a> {
 }
 
 /// A request, and the versions in which it can be sent. Version 13 names topics by ID.
-pub(super) struct Fetch {
+pub(super) struct VersionedFetch {
     pub(super) request: FetchRequest,
     pub(super) versions: &'static [i16],
 }
@@ -70,7 +70,7 @@ struct CachedPartition {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Session {
+pub(super) struct FetchSession {
     /// The session ID, or 0 if the broker has granted no session.
     id: i32,
     /// The session epoch of the next request. 0 asks for a new session.
@@ -84,15 +84,15 @@ pub(super) struct Session {
     pub(super) is_withheld: bool,
 }
 
-impl Session {
+impl FetchSession {
     /// Returns the next request. With a `rack`, the leader may redirect
     /// the client to a follower.
     pub(super) fn request(
         &mut self,
-        mut wanted: Vec<Wanted<'_>>,
+        mut wanted: Vec<WantedPartition<'_>>,
         limits: &FetchLimits,
         rack: Option<&str>,
-    ) -> Fetch {
+    ) -> VersionedFetch {
         let has_ids = wanted.iter().all(|partition| !partition.topic_id.is_nil());
         if self.epoch == 0 || has_ids != self.has_ids {
             self.epoch = 0;
@@ -117,11 +117,11 @@ impl Session {
             .with_rack_id(rack.unwrap_or_default().to_owned().into())
             .with_topics(fetch_topics(&wanted, limits))
             .with_forgotten_topics_data(forgotten);
-        Fetch { request, versions: if has_ids { &[13, 11] } else { &[11] } }
+        VersionedFetch { request, versions: if has_ids { &[13, 11] } else { &[11] } }
     }
 
     /// Removes the partitions that are not `wanted`, and returns them for the request.
-    fn forget_others(&mut self, wanted: &[Wanted<'_>]) -> Vec<ForgottenTopic> {
+    fn forget_others(&mut self, wanted: &[WantedPartition<'_>]) -> Vec<ForgottenTopic> {
         let slots: BTreeSet<_> = wanted.iter().map(|partition| partition.slot).collect();
         let removed = self.cached.extract_if(.., |slot, _| !slots.contains(slot));
         let mut by_topic = BTreeMap::<_, Vec<_>>::new();
@@ -138,8 +138,8 @@ impl Session {
     }
 
     /// Notes the position of a partition, and returns whether it is new to the broker.
-    fn cache(&mut self, wanted: &Wanted<'_>) -> bool {
-        let &Wanted { slot, topic, topic_id, partition, offset, leader_epoch } = wanted;
+    fn cache(&mut self, wanted: &WantedPartition<'_>) -> bool {
+        let &WantedPartition { slot, topic, topic_id, partition, offset, leader_epoch } = wanted;
         let is_known = self
             .cached
             .get(&slot)
@@ -171,7 +171,7 @@ impl Session {
     }
 }
 
-fn fetch_topics(wanted: &[Wanted<'_>], limits: &FetchLimits) -> Vec<FetchTopic> {
+fn fetch_topics(wanted: &[WantedPartition<'_>], limits: &FetchLimits) -> Vec<FetchTopic> {
     let topics = wanted.chunk_by(|a, b| a.topic == b.topic).map(|of_topic| {
         let partitions = of_topic.iter().map(|wanted| {
             FetchPartition::default()
@@ -194,9 +194,9 @@ mod tests {
     use crate::cluster::topic_name;
 
     /// Returns the epoch, the listed partitions and the forgotten ones of the next request.
-    fn exchange(session: &mut Session, offsets: &[(i32, i64)]) -> (i32, Vec<i32>, Vec<i32>) {
+    fn exchange(session: &mut FetchSession, offsets: &[(i32, i64)]) -> (i32, Vec<i32>, Vec<i32>) {
         let topic = topic_name("orders");
-        let wanted = offsets.iter().map(|&(partition, offset)| Wanted {
+        let wanted = offsets.iter().map(|&(partition, offset)| WantedPartition {
             slot: usize::try_from(partition).unwrap(),
             topic: &topic,
             topic_id: Uuid::nil(),
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn partitions_join_and_leave_without_a_full_request() {
-        let session = &mut Session::default();
+        let session = &mut FetchSession::default();
         assert_eq!(exchange(session, &[(0, 5), (1, 5)]), (0, vec![1, 0], vec![]));
         assert_eq!(exchange(session, &[(0, 5), (1, 6)]), (1, vec![1], vec![]));
         assert_eq!(exchange(session, &[(0, 5), (2, 5)]), (2, vec![2], vec![1]));

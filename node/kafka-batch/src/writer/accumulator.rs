@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 use tidewire_delivery::record_batch::{BatchBuilder, Codec};
-use tidewire_delivery::send_queue::Destination;
-use tidewire_kafka::{Headers, Record, Settings};
+use tidewire_delivery::send_queue::ProducerPartition;
+use tidewire_kafka::{KafkaSettings, ProducerHeaders, ProducerRecord};
 
 /// Says which offsets to report to the producer's caller once the broker has acknowledged a batch.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Label {
-    /// The [`Record::tag`] that all records of the batch share. The batch's offsets are reported
-    /// under this tag.
+pub(super) struct OffsetLabel {
+    /// The [`ProducerRecord::tag`] that all records of the batch share. The batch's offsets are
+    /// reported under this tag.
     pub(super) tag: Option<usize>,
     /// The index of the batch's last record that was sent with `send_marked`. That record's offset
     /// is reported by `marked_offset`.
@@ -20,25 +20,25 @@ pub(super) struct Label {
 
 #[derive(Debug)]
 pub(super) struct OpenBatch {
-    pub(super) to: Destination,
+    pub(super) to: ProducerPartition,
     pub(super) builder: BatchBuilder,
-    pub(super) label: Label,
+    pub(super) label: OffsetLabel,
     pub(super) largest_record: usize,
     /// The codec that its records ask for, if any.
     pub(super) codec: Option<Codec>,
 }
 
 #[derive(Debug)]
-pub(super) struct Accumulator {
-    batches: BTreeMap<Destination, OpenBatch>,
+pub(super) struct BatchAccumulator {
+    batches: BTreeMap<ProducerPartition, OpenBatch>,
     max_bytes: usize,
     max_records: u32,
     memory: usize,
     records: u32,
 }
 
-impl Accumulator {
-    pub(super) fn new(settings: &Settings) -> Self {
+impl BatchAccumulator {
+    pub(super) fn new(settings: &KafkaSettings) -> Self {
         Self {
             batches: BTreeMap::new(),
             max_bytes: usize::try_from(settings.batch_bytes()).unwrap_or(usize::MAX),
@@ -52,8 +52,8 @@ impl Accumulator {
     /// returns the batch instead.
     pub(super) fn append(
         &mut self,
-        to: Destination,
-        record: &Record<'_>,
+        to: ProducerPartition,
+        record: &ProducerRecord<'_>,
         is_marked: bool,
     ) -> Option<OpenBatch> {
         let batch = self.batches.entry(to).or_insert_with(|| {
@@ -62,7 +62,7 @@ impl Accumulator {
             OpenBatch {
                 to,
                 builder,
-                label: Label { tag: record.tag, marked: None },
+                label: OffsetLabel { tag: record.tag, marked: None },
                 largest_record: 0,
                 codec: None,
             }
@@ -93,7 +93,7 @@ impl Accumulator {
         None
     }
 
-    pub(super) fn take(&mut self, to: Destination) -> Option<OpenBatch> {
+    pub(super) fn take(&mut self, to: ProducerPartition) -> Option<OpenBatch> {
         let batch = self.batches.remove(&to)?;
         self.memory -= batch.builder.memory();
         self.records -= batch.builder.count();
@@ -127,20 +127,20 @@ impl Accumulator {
     }
 }
 
-fn push(builder: &mut BatchBuilder, record: &Record<'_>) -> bool {
+fn push(builder: &mut BatchBuilder, record: &ProducerRecord<'_>) -> bool {
     let now_ms =
         || i64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(i64::MAX);
     let timestamp = record.timestamp.unwrap_or_else(now_ms);
     let key = record.key;
     let value = record.value;
     match record.headers {
-        Headers::None => builder.push(timestamp, key, value, std::iter::empty()),
-        Headers::Pairs(pairs) => builder.push(
+        ProducerHeaders::None => builder.push(timestamp, key, value, std::iter::empty()),
+        ProducerHeaders::Pairs(pairs) => builder.push(
             timestamp,
             key,
             value,
             pairs.iter().map(|(name, value)| (name.as_bytes(), *value)),
         ),
-        Headers::Of(list) => builder.push(timestamp, key, value, list.iter()),
+        ProducerHeaders::Of(list) => builder.push(timestamp, key, value, list.iter()),
     }
 }

@@ -8,11 +8,11 @@ use std::thread::available_parallelism;
 use futures::channel::oneshot;
 use futures::executor::block_on;
 use tidewire_delivery::record_batch::{BatchError, Codec, OutgoingBatch};
-use tidewire_delivery::send_queue::Destination;
+use tidewire_delivery::send_queue::ProducerPartition;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::runtime::Handle;
 
-use super::accumulator::{Label, OpenBatch};
+use super::accumulator::{OffsetLabel, OpenBatch};
 
 /// The smallest batch that another thread compresses. A smaller batch is compressed in less time
 /// than that thread needs to begin.
@@ -23,9 +23,9 @@ const MAX_THREADS: usize = 4;
 /// A batch that only lacks its sequence number.
 #[derive(Debug)]
 pub(super) struct ClosedBatch {
-    pub(super) to: Destination,
+    pub(super) to: ProducerPartition,
     pub(super) records: OutgoingBatch,
-    pub(super) label: Label,
+    pub(super) label: OffsetLabel,
     pub(super) largest_record: usize,
 }
 
@@ -126,9 +126,9 @@ mod tests {
     fn batch(partition: i32, bytes: usize) -> OpenBatch {
         let mut builder = BatchBuilder::new(usize::MAX);
         assert!(builder.push(0, None, Some(&vec![7; bytes]), std::iter::empty()));
-        let label = Label { tag: None, marked: None };
+        let label = OffsetLabel { tag: None, marked: None };
         OpenBatch {
-            to: Destination { topic: 0, partition },
+            to: ProducerPartition { topic: 0, partition },
             builder,
             label,
             largest_record: bytes,

@@ -12,19 +12,19 @@ use tidewire_delivery::record_batch::ProducerEpoch;
 use tidewire_delivery::transaction::EndKind;
 use tidewire_kafka::config::TRANSACTION_TIMEOUT_MS;
 use tidewire_kafka::producer::rejected_record;
-use tidewire_kafka::{Code, KafkaError, Side};
+use tidewire_kafka::{ClusterSide, Code, KafkaError};
 use tidewire_shared::Fault;
 
-use super::state::Shared;
-use crate::cluster::Cluster;
-use crate::connection::{Address, Connection, is_retriable, is_transient};
+use super::state::SharedProducerState;
+use crate::cluster::AnyBrokerClient;
+use crate::connection::{BrokerAddress, BrokerConnection, is_retriable, is_transient};
 
 /// The key type of FindCoordinator for a transactional ID.
 const TRANSACTION_KEY: i8 = 1;
 
 /// The producer's identity in one transaction.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Session {
+pub(super) struct ProducerSession {
     pub(super) producer: ProducerEpoch,
     /// Whether the cluster uses transactions v2. Leaders then add their partitions to the
     /// transaction themselves, and each commit or abort starts a new producer epoch.
@@ -44,25 +44,25 @@ impl From<Fault> for AttemptError {
 }
 
 #[derive(Debug)]
-pub(super) struct Coordinator {
-    shared: Arc<Shared>,
-    pub(super) cluster: Cluster,
+pub(super) struct TransactionCoordinator {
+    shared: Arc<SharedProducerState>,
+    pub(super) cluster: AnyBrokerClient,
     /// The connection to the transaction coordinator. It is dropped after an error that may mean
     /// that the coordinator has moved.
-    connection: Option<Connection>,
+    connection: Option<BrokerConnection>,
 }
 
-impl Coordinator {
-    pub(super) fn new(shared: &Arc<Shared>) -> Result<Self, Fault> {
+impl TransactionCoordinator {
+    pub(super) fn new(shared: &Arc<SharedProducerState>) -> Result<Self, Fault> {
         Ok(Self {
-            cluster: Cluster::new(&shared.connector)?,
+            cluster: AnyBrokerClient::new(&shared.connector)?,
             shared: Arc::clone(shared),
             connection: None,
         })
     }
 
     /// Fences earlier producers and ends their transaction. Retries until it is cancelled.
-    pub(super) async fn init_producer(&mut self) -> Result<Session, Fault> {
+    pub(super) async fn init_producer(&mut self) -> Result<ProducerSession, Fault> {
         loop {
             match self.try_init().await {
                 Ok(session) => return Ok(session),
@@ -76,9 +76,9 @@ impl Coordinator {
     /// next transaction.
     pub(super) async fn end_transaction(
         &mut self,
-        session: Session,
+        session: ProducerSession,
         kind: EndKind,
-    ) -> Result<Session, Fault> {
+    ) -> Result<ProducerSession, Fault> {
         loop {
             match self.try_end(session, kind).await {
                 Ok(next) => return Ok(next),
@@ -123,7 +123,7 @@ impl Coordinator {
         self.conclude(connection, error_code)
     }
 
-    async fn try_init(&mut self) -> Result<Session, AttemptError> {
+    async fn try_init(&mut self) -> Result<ProducerSession, AttemptError> {
         let mut connection = self.connect().await?;
         let request = ApiVersionsRequest::default()
             .with_client_software_name("tidewire".into())
@@ -137,13 +137,17 @@ impl Coordinator {
             .with_transaction_timeout_ms(TRANSACTION_TIMEOUT_MS.into());
         let response = connection.call(&request, &[3]).await?;
         self.conclude(connection, response.error_code)?;
-        Ok(Session {
+        Ok(ProducerSession {
             producer: ProducerEpoch { id: response.producer_id.0, epoch: response.producer_epoch },
             is_v2,
         })
     }
 
-    async fn try_end(&mut self, session: Session, kind: EndKind) -> Result<Session, AttemptError> {
+    async fn try_end(
+        &mut self,
+        session: ProducerSession,
+        kind: EndKind,
+    ) -> Result<ProducerSession, AttemptError> {
         let request = EndTxnRequest::default()
             .with_transactional_id(self.shared.transactional_id.clone())
             .with_producer_id(session.producer.id.into())
@@ -156,11 +160,11 @@ impl Coordinator {
             connection.exchange(&request, version, limit).await.map_err(AttemptError::Fail)?;
         self.conclude(connection, response.error_code)?;
         let next = ProducerEpoch { id: response.producer_id.0, epoch: response.producer_epoch };
-        Ok(if session.is_v2 { Session { producer: next, ..session } } else { session })
+        Ok(if session.is_v2 { ProducerSession { producer: next, ..session } } else { session })
     }
 
-    async fn connect(&mut self) -> Result<Connection, AttemptError> {
-        if let Some(connection) = self.connection.take().take_if(Connection::is_usable) {
+    async fn connect(&mut self) -> Result<BrokerConnection, AttemptError> {
+        if let Some(connection) = self.connection.take().take_if(BrokerConnection::is_usable) {
             return Ok(connection);
         }
         let request = FindCoordinatorRequest::default()
@@ -168,11 +172,19 @@ impl Coordinator {
             .with_key_type(TRANSACTION_KEY);
         let response = self.cluster.call(&request, &[2]).await?;
         self.check(response.error_code)?;
-        Ok(self.shared.connector.reuse(None, &Address::new(&response.host, response.port)).await?)
+        Ok(self
+            .shared
+            .connector
+            .reuse(None, &BrokerAddress::new(&response.host, response.port))
+            .await?)
     }
 
     /// Checks a response, and keeps the connection if its broker is still the coordinator.
-    fn conclude(&mut self, connection: Connection, error_code: i16) -> Result<(), AttemptError> {
+    fn conclude(
+        &mut self,
+        connection: BrokerConnection,
+        error_code: i16,
+    ) -> Result<(), AttemptError> {
         let has_moved = [Code::NotCoordinator as i16, Code::CoordinatorNotAvailable as i16]
             .contains(&error_code);
         self.connection = (!has_moved).then_some(connection);
@@ -183,7 +195,7 @@ impl Coordinator {
         let classify =
             if is_retriable(error_code) { AttemptError::Retry } else { AttemptError::Fail };
         KafkaError::check(error_code)
-            .map_err(|error| classify(error.fault_at(Side::Target, self.shared.object())))
+            .map_err(|error| classify(error.fault_at(ClusterSide::Target, self.shared.object())))
     }
 
     async fn pause(&self, error: AttemptError) -> Result<(), Fault> {

@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{ApiKey, ProduceRequest, ProduceResponse};
-use tidewire_delivery::send_queue::Destination;
+use tidewire_delivery::send_queue::ProducerPartition;
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-use super::state::{QueuedBatch, Shared, State};
+use super::state::{ProducerState, QueuedBatch, SharedProducerState};
 use crate::connection::{
-    Address, Api as _, Connection, RESPONSE_TIMEOUT, Requests, Responses, is_transient, pause_until,
+    ApiRequest as _, BrokerAddress, BrokerConnection, RESPONSE_TIMEOUT, RequestSender,
+    ResponseReceiver, is_transient, pause_until,
 };
 
 /// The number of requests in flight that Kafka's own clients never exceed.
@@ -34,10 +35,10 @@ const TOPIC_ID_VERSION: i16 = 13;
 /// The value of `acks` that waits for all in-sync replicas.
 const ALL_REPLICAS: i16 = -1;
 
-type Batches = Vec<(Destination, QueuedBatch)>;
+type Batches = Vec<(ProducerPartition, QueuedBatch)>;
 
 /// Runs until the producer is dropped. Connects whenever the broker has batches and no connection.
-pub(super) async fn run(shared: Arc<Shared>, broker: i32) {
+pub(super) async fn run(shared: Arc<SharedProducerState>, broker: i32) {
     loop {
         let address = shared
             .next_work(|state| {
@@ -64,9 +65,9 @@ pub(super) async fn run(shared: Arc<Shared>, broker: i32) {
 }
 
 struct Link<'a> {
-    shared: &'a Shared,
+    shared: &'a SharedProducerState,
     broker: i32,
-    address: Address,
+    address: BrokerAddress,
     version: i16,
     window: usize,
     throttled_until: watch::Sender<Instant>,
@@ -76,10 +77,10 @@ impl<'a> Link<'a> {
     /// Uses a connection until it expires or is closed. Fails if a request is left without a
     /// response.
     async fn serve(
-        shared: &'a Shared,
+        shared: &'a SharedProducerState,
         broker: i32,
-        address: Address,
-        connection: Connection,
+        address: BrokerAddress,
+        connection: BrokerConnection,
     ) -> Result<(), Fault> {
         // A leader infers the version of the transaction protocol from the version of the Produce
         // request.
@@ -105,10 +106,10 @@ impl<'a> Link<'a> {
 
     async fn send(
         &self,
-        mut requests: Requests,
+        mut requests: RequestSender,
         in_flight: mpsc::Sender<Batches>,
     ) -> Result<(), Fault> {
-        let can_send = |state: &State| {
+        let can_send = |state: &ProducerState| {
             state.queue.has_request(self.broker)
                 && state.unanswered.get(&self.broker).is_none_or(|count| *count < self.window)
         };
@@ -132,7 +133,7 @@ impl<'a> Link<'a> {
         Ok(())
     }
 
-    fn take_request(&self, state: &mut State) -> (ProduceRequest, Batches) {
+    fn take_request(&self, state: &mut ProducerState) -> (ProduceRequest, Batches) {
         let batches = state.queue.next_request(self.broker);
         *state.unanswered.entry(self.broker).or_default() += 1;
         let topics = batches.chunk_by(|(a, _), (b, _)| a.topic == b.topic).map(|of_topic| {
@@ -157,7 +158,7 @@ impl<'a> Link<'a> {
 
     async fn receive(
         &self,
-        mut responses: Responses,
+        mut responses: ResponseReceiver,
         mut awaited: mpsc::Receiver<Batches>,
     ) -> Result<(), Fault> {
         loop {
@@ -184,7 +185,7 @@ impl<'a> Link<'a> {
 
     /// Waits for the next response without a time limit. If the broker is silent, records that as
     /// the cause to report when the producer's caller times out.
-    async fn response(&self, responses: &mut Responses) -> Result<ProduceResponse, Fault> {
+    async fn response(&self, responses: &mut ResponseReceiver) -> Result<ProduceResponse, Fault> {
         let throttle_time = self.throttled_until.borrow().duration_since(Instant::now());
         if timeout(throttle_time + RESPONSE_TIMEOUT, responses.readable()).await.is_err() {
             self.shared.lock().retry_after(self.shared.connector.no_response(&self.address));

@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-use tidewire_delivery::send_queue::Destination;
+use tidewire_delivery::send_queue::ProducerPartition;
 use tidewire_shared::Fault;
 use tokio::sync::Mutex;
 
-use super::coordinator::{AttemptError, Coordinator};
+use super::coordinator::{AttemptError, TransactionCoordinator};
 use super::link;
-use super::state::Shared;
+use super::state::SharedProducerState;
 use crate::connection::is_transient;
 
 /// Time for a new topic to reach the metadata of all brokers.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Router {
-    shared: Arc<Shared>,
+    shared: Arc<SharedProducerState>,
     /// The brokers that have a link.
     links: BTreeSet<i32>,
     /// Since when every routing attempt has found an unknown topic.
@@ -27,7 +27,10 @@ struct Router {
 }
 
 /// Runs until the producer is dropped.
-pub(super) async fn run(shared: Arc<Shared>, coordinator: Arc<Mutex<Coordinator>>) {
+pub(super) async fn run(
+    shared: Arc<SharedProducerState>,
+    coordinator: Arc<Mutex<TransactionCoordinator>>,
+) {
     let mut router =
         Router { shared: Arc::clone(&shared), links: BTreeSet::new(), unknown_since: None };
     loop {
@@ -48,7 +51,10 @@ pub(super) async fn run(shared: Arc<Shared>, coordinator: Arc<Mutex<Coordinator>
 }
 
 impl Router {
-    async fn route(&mut self, coordinator: &mut Coordinator) -> Result<(), AttemptError> {
+    async fn route(
+        &mut self,
+        coordinator: &mut TransactionCoordinator,
+    ) -> Result<(), AttemptError> {
         // Stop if the producer has failed or aborted. After an abort, adding a partition would
         // begin another transaction.
         self.shared.check().map_err(AttemptError::Fail)?;
@@ -76,7 +82,10 @@ impl Router {
         Ok(())
     }
 
-    async fn refresh_metadata(&self, coordinator: &mut Coordinator) -> Result<(), Fault> {
+    async fn refresh_metadata(
+        &self,
+        coordinator: &mut TransactionCoordinator,
+    ) -> Result<(), Fault> {
         let stale = self.shared.lock().stale_topics.clone();
         if stale.is_empty() {
             return Ok(());
@@ -91,7 +100,7 @@ impl Router {
 
     /// Returns the unrouted partitions that have a leader. The other partitions wait for the next
     /// attempt.
-    fn leaders(&mut self) -> Result<Vec<(Destination, i32)>, Fault> {
+    fn leaders(&mut self) -> Result<Vec<(ProducerPartition, i32)>, Fault> {
         let state = &mut *self.shared.lock();
         let mut leaders = Vec::new();
         let unknown_since = self.unknown_since.take().unwrap_or_else(Instant::now);

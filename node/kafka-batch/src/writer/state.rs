@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::{TopicName, TransactionalId};
-use tidewire_delivery::send_queue::{Destination, OrderError, SealedBatch, SendQueue};
+use tidewire_delivery::send_queue::{OrderError, ProducerPartition, SealedBatch, SendQueue};
 use tidewire_kafka::producer::rejected_record;
-use tidewire_kafka::{Code, KafkaError, Side};
+use tidewire_kafka::{ClusterSide, Code, KafkaError};
 use tidewire_shared::{Fault, FaultKind};
 use tokio::sync::Notify;
 
-use super::accumulator::Label;
-use super::coordinator::Session;
-use crate::cluster::{Metadata, topic_name};
-use crate::connection::{Connector, is_retriable};
+use super::accumulator::OffsetLabel;
+use super::coordinator::ProducerSession;
+use crate::cluster::{ClusterMetadata, topic_name};
+use crate::connection::{BrokerConnector, is_retriable};
 
 /// The pause before the first retry. It is short, because a retry usually waits only for the
 /// previous transaction's markers.
@@ -28,7 +28,7 @@ const MAX_BACKOFF: Duration = Duration::from_millis(250);
 pub(super) struct QueuedBatch {
     pub(super) bytes: Bytes,
     pub(super) count: u32,
-    pub(super) label: Label,
+    pub(super) label: OffsetLabel,
     /// The size of the batch's largest record, or 0 for a batch that the caller has built.
     pub(super) largest_record: usize,
 }
@@ -44,11 +44,11 @@ impl SealedBatch for QueuedBatch {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct State {
-    pub(super) session: Session,
+pub(super) struct ProducerState {
+    pub(super) session: ProducerSession,
     pub(super) queue: SendQueue<QueuedBatch>,
     pub(super) topics: Vec<TopicName>,
-    pub(super) metadata: Metadata,
+    pub(super) metadata: ClusterMetadata,
     /// Topics whose leaders must be looked up before a partition is routed.
     pub(super) stale_topics: BTreeSet<usize>,
     /// The number of Produce requests without a response, by broker. Lost requests are included.
@@ -62,14 +62,14 @@ pub(super) struct State {
     pub(super) oversized: Option<usize>,
 }
 
-impl State {
+impl ProducerState {
     pub(super) fn add_topic(&mut self, name: &str) {
         self.stale_topics.insert(self.topics.len());
         self.topics.push(topic_name(name));
     }
 
     /// Prepares for the next transaction.
-    pub(super) fn reset(&mut self, session: Session) {
+    pub(super) fn reset(&mut self, session: ProducerSession) {
         self.queue.end_transaction();
         self.session = session;
         self.obstacle = None;
@@ -93,14 +93,14 @@ impl State {
 
     pub(super) fn partition_fault(
         &self,
-        to: Destination,
+        to: ProducerPartition,
         largest_record: usize,
         error: &KafkaError,
     ) -> Fault {
         rejected_record(&self.topics[to.topic], to.partition.cast_unsigned(), largest_record, error)
     }
 
-    fn order_fault(&self, to: Destination, error: OrderError) -> Fault {
+    fn order_fault(&self, to: ProducerPartition, error: OrderError) -> Fault {
         let object =
             format!("topic {}, partition {}", self.topics[to.topic].as_str(), to.partition);
         Fault::new(FaultKind::TargetBusy, object, error)
@@ -109,10 +109,10 @@ impl State {
 }
 
 #[derive(Debug)]
-pub(super) struct Shared {
-    pub(super) connector: Arc<Connector>,
+pub(super) struct SharedProducerState {
+    pub(super) connector: Arc<BrokerConnector>,
     pub(super) transactional_id: TransactionalId,
-    state: Mutex<State>,
+    state: Mutex<ProducerState>,
     /// Wakes the router and the links.
     pub(super) work: Notify,
     /// Wakes the caller.
@@ -122,8 +122,8 @@ pub(super) struct Shared {
     queued_bytes: AtomicU64,
 }
 
-impl Shared {
-    pub(super) fn new(connector: Arc<Connector>, transactional_id: &str) -> Self {
+impl SharedProducerState {
+    pub(super) fn new(connector: Arc<BrokerConnector>, transactional_id: &str) -> Self {
         let (state, work, progress, failure, queued_bytes) = Default::default();
         let transactional_id = TransactionalId(transactional_id.to_owned().into());
         Self { connector, transactional_id, state, work, progress, failure, queued_bytes }
@@ -133,7 +133,7 @@ impl Shared {
         format!("producer {}", self.transactional_id.as_str())
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, ProducerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -141,7 +141,7 @@ impl Shared {
         self.queued_bytes.load(Ordering::Relaxed)
     }
 
-    pub(super) fn push(&self, to: Destination, batch: QueuedBatch) {
+    pub(super) fn push(&self, to: ProducerPartition, batch: QueuedBatch) {
         self.queued_bytes.fetch_add(batch.size() as u64, Ordering::Relaxed);
         self.lock().queue.push(to, batch);
     }
@@ -149,8 +149,8 @@ impl Shared {
     /// Applies a broker's answer for one batch: its first offset, or an error code.
     pub(super) fn answer(
         &self,
-        state: &mut State,
-        to: Destination,
+        state: &mut ProducerState,
+        to: ProducerPartition,
         batch: &QueuedBatch,
         answer: Result<i64, i16>,
     ) -> Result<(), Fault> {
@@ -208,19 +208,23 @@ impl Shared {
     pub(super) fn timed_out(&self, text: String) -> Fault {
         let obstacle = self.lock().obstacle.clone();
         obstacle.unwrap_or_else(|| {
-            KafkaError { code: Code::OperationTimedOut, text }.fault_at(Side::Target, self.object())
+            KafkaError { code: Code::OperationTimedOut, text }
+                .fault_at(ClusterSide::Target, self.object())
         })
     }
 
     /// Blocks the caller, and returns whether `is_done` held within `timeout`.
-    pub(super) fn wait(&self, timeout: Duration, is_done: impl Fn(&State) -> bool) -> bool {
+    pub(super) fn wait(&self, timeout: Duration, is_done: impl Fn(&ProducerState) -> bool) -> bool {
         let waited =
             self.progress.wait_timeout_while(self.lock(), timeout, |state| !is_done(state));
         !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
     }
 
     /// Waits on the I/O thread until `take` finds work. Never completes after a failure.
-    pub(super) async fn next_work<T>(&self, mut take: impl FnMut(&mut State) -> Option<T>) -> T {
+    pub(super) async fn next_work<T>(
+        &self,
+        mut take: impl FnMut(&mut ProducerState) -> Option<T>,
+    ) -> T {
         loop {
             let notified = self.work.notified();
             {

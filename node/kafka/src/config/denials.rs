@@ -3,7 +3,7 @@
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, Remedy};
 
-use super::Settings;
+use super::KafkaSettings;
 
 /// What an ACL is about.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +22,7 @@ impl AclTarget {
     }
 }
 
-impl Settings {
+impl KafkaSettings {
     /// Returns the remedy that grants the task's user these operations on a topic.
     pub(crate) fn grant_remedy(&self, operations: &[&str], topic: &str) -> Remedy {
         self.grant_on(operations, AclTarget::Topic, &[topic])

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use tidewire_shared::documents::spec::SaslMechanism;
 
-use super::{Idempotence, Isolation, MIN_MESSAGE_BYTES, RACK, Settings, TRANSACTION_TIMEOUT_MS};
+use super::{
+    Idempotence, IsolationLevel, KafkaSettings, MIN_MESSAGE_BYTES, RACK, TRANSACTION_TIMEOUT_MS,
+};
 use crate::limits::SourceLimits;
 
 /// Minimum size of the producer queue, in KiB.
@@ -28,9 +30,9 @@ const RECONNECT_MS: u64 = 2_000;
 /// The librdkafka properties of one client. Setting a key again replaces its value. Contains
 /// secrets and must not be logged.
 #[derive(Clone, Default)]
-pub(crate) struct Properties(BTreeMap<String, String>);
+pub(crate) struct ClientProperties(BTreeMap<String, String>);
 
-impl Properties {
+impl ClientProperties {
     pub(crate) fn set(&mut self, key: &str, value: impl Into<String>) {
         self.0.insert(key.to_owned(), value.into());
     }
@@ -48,7 +50,7 @@ impl Properties {
     }
 }
 
-impl Settings {
+impl KafkaSettings {
     /// Returns the maximum reconnect backoff, which is at least the task's `reconnect.backoff.ms`.
     fn max_reconnect_backoff_ms(&self) -> String {
         let initial = self.property("reconnect.backoff.ms");
@@ -56,8 +58,8 @@ impl Settings {
     }
 
     /// Returns the properties common to all clients.
-    pub(crate) fn base(&self) -> Properties {
-        let mut properties = Properties::default();
+    pub(crate) fn base(&self) -> ClientProperties {
+        let mut properties = ClientProperties::default();
         properties.set("client.id", "tidewire");
         if self.sasl().is_some_and(|sasl| sasl.mechanism() == SaslMechanism::AwsMskIam) {
             properties.set("reconnect.backoff.ms", MSK_BACKOFF_MS.to_string());
@@ -81,7 +83,7 @@ impl Settings {
 
     /// Returns the properties of a transactional producer. `linger.ms` only delays batches within a
     /// transaction, because a commit flushes immediately.
-    pub(crate) fn producer(&self, transactional_id: &str) -> Properties {
+    pub(crate) fn producer(&self, transactional_id: &str) -> ClientProperties {
         let mut properties = self.producer_base();
         properties.set("transactional.id", transactional_id);
         properties.set("transaction.timeout.ms", TRANSACTION_TIMEOUT_MS.to_string());
@@ -90,7 +92,7 @@ impl Settings {
 
     /// Returns the properties of a non-transactional producer. Records never time out: the caller
     /// decides when to give up. A gap in the delivered sequence is fatal.
-    pub(crate) fn plain_producer(&self, idempotence: Idempotence) -> Properties {
+    pub(crate) fn plain_producer(&self, idempotence: Idempotence) -> ClientProperties {
         let mut properties = self.producer_base();
         match idempotence {
             Idempotence::On => {
@@ -108,9 +110,9 @@ impl Settings {
     }
 
     /// Returns the properties common to all producers.
-    fn producer_base(&self) -> Properties {
+    fn producer_base(&self) -> ClientProperties {
         let queue_kib = MIN_QUEUE_KIB.max(self.record_bytes.saturating_mul(2).div_ceil(1024));
-        let mut properties = Properties::default();
+        let mut properties = ClientProperties::default();
         // A long linger adds no latency: full batches are sent immediately and commits flush the
         // rest. librdkafka busy-polls if a batch's linger expires while an earlier batch is in
         // flight.
@@ -130,7 +132,7 @@ impl Settings {
     }
 
     /// Returns the properties of a short-lived consumer without a consumer group.
-    pub(crate) fn reader(&self, isolation: Isolation) -> Properties {
+    pub(crate) fn reader(&self, isolation: IsolationLevel) -> ClientProperties {
         let mut properties = self.base();
         properties.set("isolation.level", isolation.as_str());
         properties.set("enable.partition.eof", "true");
@@ -145,8 +147,8 @@ impl Settings {
 
     /// Returns the properties of a consumer of records. It uses librdkafka's simple consumer API,
     /// which needs no consumer group or group ACL.
-    pub(crate) fn source_reader(&self, limits: &SourceLimits) -> Properties {
-        let mut properties = Properties::default();
+    pub(crate) fn source_reader(&self, limits: &SourceLimits) -> ClientProperties {
+        let mut properties = ClientProperties::default();
         properties.set("fetch.min.bytes", "1");
         properties.set("fetch.wait.max.ms", limits.fetch_wait.as_millis().to_string());
         properties.set("fetch.message.max.bytes", limits.partition_bytes.to_string());
@@ -155,7 +157,7 @@ impl Settings {
         properties.set("reconnect.backoff.max.ms", self.max_reconnect_backoff_ms());
         properties.extend(self.base());
         self.copy_properties(CONSUMER_ONLY, &mut properties);
-        properties.set("isolation.level", Isolation::Committed.as_str());
+        properties.set("isolation.level", IsolationLevel::Committed.as_str());
         properties.set("enable.partition.eof", "true");
         properties.set("auto.offset.reset", "error");
         properties.set("enable.auto.commit", "false");
@@ -180,7 +182,7 @@ impl Settings {
     ///
     /// Only this consumer gets the rack. Other consumers stop at the end of a partition, which a
     /// follower reports too early.
-    pub(crate) fn copy_reader(&self, limits: &SourceLimits) -> Properties {
+    pub(crate) fn copy_reader(&self, limits: &SourceLimits) -> ClientProperties {
         let mut properties = self.source_reader(limits);
         properties.set("socket.timeout.ms", LONGEST_TIMEOUT_MS.to_string());
         if let Some(rack) = self.rack() {
@@ -190,7 +192,7 @@ impl Settings {
     }
 
     /// Returns the properties of a consumer that logs the codec of each fetched batch.
-    pub(crate) fn codec_reader(&self) -> Properties {
+    pub(crate) fn codec_reader(&self) -> ClientProperties {
         let limits = SourceLimits {
             partition_bytes: 64 * 1024,
             fetch_wait: Duration::from_millis(100),
@@ -205,8 +207,8 @@ impl Settings {
     /// Returns the properties of an admin client. It stays connected to all brokers: with sparse
     /// connections, librdkafka reconnects to a failed broker without backoff while a request is
     /// pending, which saturates two cores.
-    pub(crate) fn admin(&self) -> Properties {
-        let mut properties = Properties::default();
+    pub(crate) fn admin(&self) -> ClientProperties {
+        let mut properties = ClientProperties::default();
         properties.set("reconnect.backoff.max.ms", self.max_reconnect_backoff_ms());
         properties.extend(self.base());
         properties.set("enable.sparse.connections", "false");
@@ -217,7 +219,7 @@ impl Settings {
     }
 
     /// Returns the properties of an admin client with a `group.id`. It never joins the group.
-    pub(crate) fn group_admin(&self) -> Properties {
+    pub(crate) fn group_admin(&self) -> ClientProperties {
         let mut properties = self.admin();
         properties.set("group.id", "tidewire-admin");
         properties.set("enable.auto.commit", "false");
@@ -225,7 +227,7 @@ impl Settings {
     }
 
     /// Copies each property in `keys` that the task sets.
-    fn copy_properties(&self, keys: &[&str], to: &mut Properties) {
+    fn copy_properties(&self, keys: &[&str], to: &mut ClientProperties) {
         for (key, value) in keys.iter().filter_map(|key| self.properties.get_key_value(*key)) {
             to.set(key, value.as_str());
         }

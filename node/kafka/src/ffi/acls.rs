@@ -9,21 +9,21 @@ use rdkafka_sys::{
 };
 use tidewire_copy::Acl;
 use tidewire_copy::cutover::AclResource;
-use tidewire_copy::facts::Operation;
+use tidewire_copy::facts::AclOperation;
 
-use super::client::Client;
-use super::request::{Options, Owned, Queue, admin_request, error_of};
+use super::client::NativeClient;
+use super::request::{OwnedPointer, RequestOptions, ResponseQueue, admin_request, error_of};
 use super::{c_string, sys, text_from};
 use crate::fault::KafkaError;
 
-impl Client {
+impl NativeClient {
     /// Returns all ACLs of one resource type for `operation` (Kafka 0.11 or later). librdkafka 2.12
     /// returns an empty list if the request is denied. It also allocates stack space for each ACL,
     /// so request only the operations needed.
     pub(crate) fn acls(
         &self,
         resource: AclResource,
-        operation: Operation,
+        operation: AclOperation,
         timeout: Duration,
     ) -> Result<Vec<Acl>, KafkaError> {
         let resource = match resource {
@@ -47,12 +47,13 @@ impl Client {
             )
         };
         // SAFETY: the filter was just created and has no other owner.
-        let filter =
-            unsafe { Owned::new(native, sys::rd_kafka_AclBinding_destroy, "an ACL filter") }?;
+        let filter = unsafe {
+            OwnedPointer::new(native, sys::rd_kafka_AclBinding_destroy, "an ACL filter")
+        }?;
 
         let describe = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBEACLS;
-        let options = Options::new(self, describe, timeout);
-        let queue = Queue::new(self);
+        let options = RequestOptions::new(self, describe, timeout);
+        let queue = ResponseQueue::new(self);
         // SAFETY: all four pointers are valid, and the request copies its arguments.
         unsafe { sys::rd_kafka_DescribeAcls(self.ptr(), filter.ptr(), options.ptr(), queue.ptr()) };
         let event = queue.wait(self, timeout)?;
@@ -103,7 +104,7 @@ fn acl_from_native(acl: *const sys::rd_kafka_AclBinding_t) -> Acl {
     }
 }
 
-fn binding(acl: &Acl) -> Result<Owned<sys::rd_kafka_AclBinding_t>, KafkaError> {
+fn binding(acl: &Acl) -> Result<OwnedPointer<sys::rd_kafka_AclBinding_t>, KafkaError> {
     let name = c_string(&acl.name)?;
     let principal = c_string(&acl.principal)?;
     let host = c_string(&acl.host)?;
@@ -132,28 +133,28 @@ fn binding(acl: &Acl) -> Result<Owned<sys::rd_kafka_AclBinding_t>, KafkaError> {
         )
     };
     // SAFETY: the binding was just created and has no other owner.
-    unsafe { Owned::new(native, sys::rd_kafka_AclBinding_destroy, "an ACL binding") }
+    unsafe { OwnedPointer::new(native, sys::rd_kafka_AclBinding_destroy, "an ACL binding") }
 }
 
-const OPERATIONS: [(Operation, NativeOperation); 9] = [
-    (Operation::All, NativeOperation::RD_KAFKA_ACL_OPERATION_ALL),
-    (Operation::Read, NativeOperation::RD_KAFKA_ACL_OPERATION_READ),
-    (Operation::Write, NativeOperation::RD_KAFKA_ACL_OPERATION_WRITE),
-    (Operation::Create, NativeOperation::RD_KAFKA_ACL_OPERATION_CREATE),
-    (Operation::Delete, NativeOperation::RD_KAFKA_ACL_OPERATION_DELETE),
-    (Operation::Alter, NativeOperation::RD_KAFKA_ACL_OPERATION_ALTER),
-    (Operation::Describe, NativeOperation::RD_KAFKA_ACL_OPERATION_DESCRIBE),
-    (Operation::DescribeConfigs, NativeOperation::RD_KAFKA_ACL_OPERATION_DESCRIBE_CONFIGS),
-    (Operation::AlterConfigs, NativeOperation::RD_KAFKA_ACL_OPERATION_ALTER_CONFIGS),
+const OPERATIONS: [(AclOperation, NativeOperation); 9] = [
+    (AclOperation::All, NativeOperation::RD_KAFKA_ACL_OPERATION_ALL),
+    (AclOperation::Read, NativeOperation::RD_KAFKA_ACL_OPERATION_READ),
+    (AclOperation::Write, NativeOperation::RD_KAFKA_ACL_OPERATION_WRITE),
+    (AclOperation::Create, NativeOperation::RD_KAFKA_ACL_OPERATION_CREATE),
+    (AclOperation::Delete, NativeOperation::RD_KAFKA_ACL_OPERATION_DELETE),
+    (AclOperation::Alter, NativeOperation::RD_KAFKA_ACL_OPERATION_ALTER),
+    (AclOperation::Describe, NativeOperation::RD_KAFKA_ACL_OPERATION_DESCRIBE),
+    (AclOperation::DescribeConfigs, NativeOperation::RD_KAFKA_ACL_OPERATION_DESCRIBE_CONFIGS),
+    (AclOperation::AlterConfigs, NativeOperation::RD_KAFKA_ACL_OPERATION_ALTER_CONFIGS),
 ];
 
 /// Converts a librdkafka ACL operation code.
-pub(super) fn operation_of(native: u32) -> Operation {
+pub(super) fn operation_of(native: u32) -> AclOperation {
     let known = OPERATIONS.iter().find(|(_, code)| *code as u32 == native);
-    known.map_or(Operation::Other, |(operation, _)| *operation)
+    known.map_or(AclOperation::Other, |(operation, _)| *operation)
 }
 
-fn native_of(operation: Operation) -> NativeOperation {
+fn native_of(operation: AclOperation) -> NativeOperation {
     let known = OPERATIONS.iter().find(|(candidate, _)| *candidate == operation);
     known.map_or(NativeOperation::RD_KAFKA_ACL_OPERATION_UNKNOWN, |(_, native)| *native)
 }

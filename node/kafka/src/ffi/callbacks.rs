@@ -12,10 +12,10 @@ use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 use tidewire_shared::FaultKind;
 use tidewire_shared::documents::spec::Compression;
 
-use super::connections::Connections;
+use super::connections::MetadataConnections;
 use super::request_tracker::{self, RequestTracker};
 use super::transaction::FailedDelivery;
-use super::{Login, lock, sys, text_of};
+use super::{ClientLogin, lock, sys, text_of};
 use crate::Throttling;
 use crate::fault::{KafkaError, kind_of, with_tls_details};
 use crate::text::codecs::{FETCHED_LINE, parse_fetch_line};
@@ -27,10 +27,10 @@ use crate::text::release::{ApiVersions, VERSIONS_LINE};
 pub(super) struct CallbackState {
     /// The comma-separated bootstrap brokers, which identify the cluster.
     pub(super) bootstrap: String,
-    pub(super) login: Login,
+    pub(super) login: ClientLogin,
     throttling: Throttling,
     pub(super) requests: RequestTracker,
-    pub(super) connections: Mutex<Connections>,
+    pub(super) connections: Mutex<MetadataConnections>,
     /// The offset of the last delivered record that was produced with `marked` set, or -1 if there
     /// is none.
     pub(super) marked_offset: AtomicI64,
@@ -51,7 +51,7 @@ pub(super) struct CallbackState {
 }
 
 impl CallbackState {
-    pub(super) fn new(bootstrap: &str, login: Login, throttling: Throttling) -> Self {
+    pub(super) fn new(bootstrap: &str, login: ClientLogin, throttling: Throttling) -> Self {
         Self {
             bootstrap: bootstrap.to_owned(),
             login,
@@ -223,7 +223,7 @@ pub(super) unsafe extern "C" fn on_log(
         3 | 4 => tracing::warn!(target: "librdkafka", facility, "{message}"),
         5 | 6 => tracing::info!(target: "librdkafka", facility, "{message}"),
         _ if facility == FETCHED_LINE => {
-            // SAFETY: `rk` belongs to a `Client`, or is null during creation.
+            // SAFETY: `rk` belongs to a `NativeClient`, or is null during creation.
             if let Some(state) = unsafe { handle_callback_state(rk) }
                 && let Some((topic, codec)) = parse_fetch_line(&message)
             {
@@ -263,7 +263,7 @@ mod tests {
     #[test]
     fn authentication_error_persists_until_login_succeeds() {
         const API_VERSIONS: i16 = 18;
-        let state = CallbackState::new("k1:9092", Login::Fixed, Throttling::default());
+        let state = CallbackState::new("k1:9092", ClientLogin::Fixed, Throttling::default());
         let record = |code| state.record_error(KafkaError { code, text: String::new() });
         let respond = |api_key| {
             state.requests.sent(api_key, None);

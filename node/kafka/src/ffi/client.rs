@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_delivery::facts::Release;
+use tidewire_delivery::facts::KafkaRelease;
 use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::Compression;
 
 use super::callbacks::{CallbackState, is_auth_error};
-use super::conf::{Kind, create_handle};
+use super::conf::{ClientKind, create_handle};
 use super::metadata::MetadataScope;
-use super::{EARLIEST, LATEST, Login, Partitions, c_string, lock, millis, sys};
-use crate::config::{Properties, Settings};
+use super::{ClientLogin, EARLIEST, LATEST, PartitionList, c_string, lock, millis, sys};
+use crate::config::{ClientProperties, KafkaSettings};
 use crate::fault::KafkaError;
 use crate::{Throttling, security};
 
@@ -25,7 +25,7 @@ const CONNECT_PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A thread-safe librdkafka client handle.
 #[derive(Debug)]
-pub(crate) struct Client {
+pub(crate) struct NativeClient {
     native: NonNull<sys::rd_kafka_t>,
     bootstrap_brokers: CString,
     /// Whether broker version detection is enabled.
@@ -35,11 +35,11 @@ pub(crate) struct Client {
 
 // SAFETY: librdkafka handles are thread-safe, and `CallbackState` contains only atomics and
 // mutexes.
-unsafe impl Send for Client {}
+unsafe impl Send for NativeClient {}
 // SAFETY: as above.
-unsafe impl Sync for Client {}
+unsafe impl Sync for NativeClient {}
 
-impl Client {
+impl NativeClient {
     /// Returns the addresses with which the client was created.
     pub(crate) fn bootstrap_brokers(&self) -> std::borrow::Cow<'_, str> {
         self.bootstrap_brokers.to_string_lossy()
@@ -47,9 +47,9 @@ impl Client {
 
     /// Creates a client, which connects in the background.
     pub(crate) fn new(
-        kind: Kind,
-        properties: &Properties,
-        login: Login,
+        kind: ClientKind,
+        properties: &ClientProperties,
+        login: ClientLogin,
         throttling: Throttling,
     ) -> Result<Self, KafkaError> {
         let bootstrap = properties.get("bootstrap.servers").unwrap_or_default();
@@ -157,7 +157,7 @@ impl Client {
     }
 
     /// Returns the lowest release among the brokers. Requires `debug=feature`.
-    pub(crate) fn release(&self) -> Option<Release> {
+    pub(crate) fn release(&self) -> Option<KafkaRelease> {
         lock(&self.state.api_versions).release()
     }
 
@@ -222,7 +222,7 @@ impl Client {
         at: i64,
         timeout: Duration,
     ) -> Result<i64, KafkaError> {
-        let mut list = Partitions::with_capacity(1);
+        let mut list = PartitionList::with_capacity(1);
         list.push(topic, partition, at, None)?;
         // SAFETY: the handle and the list are live, and nothing borrows the list's elements.
         let code =
@@ -252,7 +252,7 @@ impl Client {
     }
 }
 
-impl Drop for Client {
+impl Drop for NativeClient {
     /// Purges queued and in-flight records so that the handle is destroyed immediately. Neither
     /// step waits for a broker.
     fn drop(&mut self) {
@@ -268,12 +268,16 @@ impl Drop for Client {
     }
 }
 
-impl Settings {
+impl KafkaSettings {
     /// Creates a client from properties derived from these settings. It connects in the background,
     /// but this call blocks while it obtains a token or a ticket.
-    pub(crate) fn client(&self, kind: Kind, properties: &Properties) -> Result<Arc<Client>, Fault> {
+    pub(crate) fn client(
+        &self,
+        kind: ClientKind,
+        properties: &ClientProperties,
+    ) -> Result<Arc<NativeClient>, Fault> {
         security::log_in(self.sasl(), self.side(), |login| {
-            Client::new(kind, properties, login, self.throttling.clone())
+            NativeClient::new(kind, properties, login, self.throttling.clone())
                 .map(Arc::new)
                 .map_err(|error| error.fault_at(self.side(), self.side().key("properties")))
         })
@@ -286,15 +290,19 @@ mod tests {
 
     #[test]
     fn malformed_certificate_fails_without_crashing() {
-        let mut properties = Properties::default();
+        let mut properties = ClientProperties::default();
         properties.set("bootstrap.servers", "127.0.0.1:1");
         properties.set("security.protocol", "ssl");
         let cut = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n";
         properties.set("ssl.ca.pem", cut);
         for _ in 0..3 {
-            let error =
-                Client::new(Kind::Producer, &properties, Login::Fixed, Throttling::default())
-                    .expect_err("no certificate");
+            let error = NativeClient::new(
+                ClientKind::Producer,
+                &properties,
+                ClientLogin::Fixed,
+                Throttling::default(),
+            )
+            .expect_err("no certificate");
             assert_eq!(error.code, Code::SSL, "{}", error.text);
             assert!(error.text.contains("ssl.ca.pem"), "{}", error.text);
         }

@@ -13,29 +13,29 @@ use super::certificate::on_certificate;
 use super::connections::on_close_socket;
 use super::transaction::on_delivery;
 use super::{c_string, lock, sys, text_of};
-use crate::config::Properties;
+use crate::config::ClientProperties;
 use crate::fault::KafkaError;
 use crate::text::creation_error_code;
 
 /// The librdkafka client type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ClientKind {
     Producer,
     Consumer,
 }
 
 /// Creates a handle whose callbacks write to `state`, which must outlive it.
 pub(super) fn create_handle(
-    kind: Kind,
-    properties: &Properties,
+    kind: ClientKind,
+    properties: &ClientProperties,
     state: &Arc<CallbackState>,
 ) -> Result<NonNull<sys::rd_kafka_t>, KafkaError> {
     let conf = Conf::new(properties)?;
     let opaque = Arc::as_ptr(state).cast_mut().cast::<c_void>();
     conf.install(kind, opaque);
     let native_kind = match kind {
-        Kind::Producer => sys::rd_kafka_type_t::RD_KAFKA_PRODUCER,
-        Kind::Consumer => sys::rd_kafka_type_t::RD_KAFKA_CONSUMER,
+        ClientKind::Producer => sys::rd_kafka_type_t::RD_KAFKA_PRODUCER,
+        ClientKind::Consumer => sys::rd_kafka_type_t::RD_KAFKA_CONSUMER,
     };
 
     let tls = tls_fingerprint(properties);
@@ -71,7 +71,7 @@ pub(super) fn create_handle(
 struct Conf(*mut sys::rd_kafka_conf_t);
 
 impl Conf {
-    fn new(properties: &Properties) -> Result<Self, KafkaError> {
+    fn new(properties: &ClientProperties) -> Result<Self, KafkaError> {
         // SAFETY: no arguments; the result is never null.
         let conf = Self(unsafe { sys::rd_kafka_conf_new() });
         for (key, value) in properties.iter() {
@@ -103,7 +103,7 @@ impl Conf {
     }
 
     /// Installs the callbacks. `opaque` must point to a [`CallbackState`] that outlives the handle.
-    fn install(&self, kind: Kind, opaque: *mut c_void) {
+    fn install(&self, kind: ClientKind, opaque: *mut c_void) {
         // SAFETY: the configuration is live.
         unsafe { sys::rd_kafka_conf_set_opaque(self.0, opaque) };
         // SAFETY: the callback has the declared signature and never unwinds.
@@ -116,7 +116,7 @@ impl Conf {
         unsafe { sys::rd_kafka_conf_set_closesocket_cb(self.0, Some(on_close_socket)) };
         // SAFETY: as above; it is called on TLS connections only.
         unsafe { sys::rd_kafka_conf_set_ssl_cert_verify_cb(self.0, Some(on_certificate)) };
-        if kind == Kind::Producer {
+        if kind == ClientKind::Producer {
             // SAFETY: as above.
             unsafe { sys::rd_kafka_conf_set_dr_msg_cb(self.0, Some(on_delivery)) };
         }
@@ -159,7 +159,7 @@ impl Drop for Conf {
 }
 
 /// Hashes the `ssl.*` properties to identify a set of certificates and keys.
-fn tls_fingerprint(properties: &Properties) -> u64 {
+fn tls_fingerprint(properties: &ClientProperties) -> u64 {
     let mut hasher = DefaultHasher::new();
     for property in properties.iter().filter(|(key, _)| key.starts_with("ssl.")) {
         property.hash(&mut hasher);

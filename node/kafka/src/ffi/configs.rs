@@ -6,33 +6,33 @@ use std::ptr;
 use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_copy::facts::{Setting, TopicSettings};
+use tidewire_copy::facts::{TopicSetting, TopicSettings};
 
-use super::client::Client;
-use super::request::{Owned, admin_request};
+use super::client::NativeClient;
+use super::request::{OwnedPointer, admin_request};
 use super::transaction::check;
 use super::{array, c_string, code_error, sys, text_from, text_of};
 use crate::fault::KafkaError;
 
 /// A topic's configuration by key. Keys without a value are omitted.
-pub type Config = BTreeMap<String, String>;
+pub type TopicConfig = BTreeMap<String, String>;
 
 /// Configuration changes by key. `None` deletes the topic's override.
-pub type Changes = BTreeMap<String, Option<String>>;
+pub type ConfigChanges = BTreeMap<String, Option<String>>;
 
 /// One outcome per topic.
-pub(crate) type Altered = Vec<(String, Result<(), KafkaError>)>;
+pub(crate) type AlteredTopics = Vec<(String, Result<(), KafkaError>)>;
 
 /// One DescribeConfigs result per topic.
-pub(crate) type Settings = BTreeMap<String, Result<TopicSettings, KafkaError>>;
+pub(crate) type SettingsByTopic = BTreeMap<String, Result<TopicSettings, KafkaError>>;
 
-impl Client {
+impl NativeClient {
     /// Returns the settings of the given topics (Kafka 0.11 or later).
     pub(crate) fn topic_settings(
         &self,
         names: &[&str],
         timeout: Duration,
-    ) -> Result<Settings, KafkaError> {
+    ) -> Result<SettingsByTopic, KafkaError> {
         let resources = names.iter().map(|name| resource(name)).collect::<Result<Vec<_>, _>>()?;
         self.settings(&resources, timeout)
     }
@@ -52,7 +52,11 @@ impl Client {
         Some(self.settings(&[resource], timeout).ok()?.pop_first()?.1.ok()?.remove(name)?.value)
     }
 
-    fn settings(&self, resources: &[Resource], timeout: Duration) -> Result<Settings, KafkaError> {
+    fn settings(
+        &self,
+        resources: &[Resource],
+        timeout: Duration,
+    ) -> Result<SettingsByTopic, KafkaError> {
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONFIGS;
         // SAFETY: the function matches the operation, and the request copies its arguments.
         let event = unsafe {
@@ -68,11 +72,11 @@ impl Client {
     /// Alters individual topic settings and leaves the others unchanged (Kafka 2.3 or later).
     pub(crate) fn alter_configs(
         &self,
-        changes: &[(&str, &Changes)],
+        changes: &[(&str, &ConfigChanges)],
         timeout: Duration,
-    ) -> Result<Altered, KafkaError> {
+    ) -> Result<AlteredTopics, KafkaError> {
         use sys::rd_kafka_AlterConfigOpType_t as Change;
-        let change = |(name, changes): &(&str, &Changes)| {
+        let change = |(name, changes): &(&str, &ConfigChanges)| {
             let resource = resource(name)?;
             for (key, value) in *changes {
                 let change = match value {
@@ -112,10 +116,10 @@ impl Client {
     /// Replaces all configuration overrides of the given topics (Kafka 0.11 or later).
     pub(crate) fn replace_configs(
         &self,
-        configs: &[(&str, &Config)],
+        configs: &[(&str, &TopicConfig)],
         timeout: Duration,
-    ) -> Result<Altered, KafkaError> {
-        let to_resource = |(name, config): &(&str, &Config)| {
+    ) -> Result<AlteredTopics, KafkaError> {
+        let to_resource = |(name, config): &(&str, &TopicConfig)| {
             let resource = resource(name)?;
             for (key, value) in *config {
                 let key = c_string(key)?;
@@ -194,7 +198,7 @@ fn is_override(entry: *const sys::rd_kafka_ConfigEntry_t) -> bool {
     }
 }
 
-fn entry_of(entry: *const sys::rd_kafka_ConfigEntry_t) -> Option<(String, Setting)> {
+fn entry_of(entry: *const sys::rd_kafka_ConfigEntry_t) -> Option<(String, TopicSetting)> {
     // SAFETY: a live entry, here and below.
     let value = unsafe { sys::rd_kafka_ConfigEntry_value(entry) };
     if value.is_null() {
@@ -204,10 +208,10 @@ fn entry_of(entry: *const sys::rd_kafka_ConfigEntry_t) -> Option<(String, Settin
     let key = unsafe { text_from(sys::rd_kafka_ConfigEntry_name, entry) };
     // SAFETY: not null, and it lives as long as the entry.
     let value = unsafe { text_of(value) };
-    Some((key, Setting { value, is_override: is_override(entry) }))
+    Some((key, TopicSetting { value, is_override: is_override(entry) }))
 }
 
-type Resource = Owned<sys::rd_kafka_ConfigResource_t>;
+type Resource = OwnedPointer<sys::rd_kafka_ConfigResource_t>;
 
 /// Creates the configuration resource for a topic.
 fn resource(topic: &str) -> Result<Resource, KafkaError> {
@@ -220,5 +224,5 @@ fn resource_of(kind: sys::rd_kafka_ResourceType_t, name: &str) -> Result<Resourc
     let native = unsafe { sys::rd_kafka_ConfigResource_new(kind, name.as_ptr()) };
     let failure = "invalid topic name";
     // SAFETY: the object was just created and has no other owner.
-    unsafe { Owned::new(native, sys::rd_kafka_ConfigResource_destroy, failure) }
+    unsafe { OwnedPointer::new(native, sys::rd_kafka_ConfigResource_destroy, failure) }
 }

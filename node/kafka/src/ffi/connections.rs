@@ -21,12 +21,12 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The connections on which one client can request metadata.
 #[derive(Debug, Default)]
-pub(super) struct Connections {
+pub(super) struct MetadataConnections {
     sockets: HashSet<RawFd>,
     none_since: Option<Instant>,
 }
 
-impl Connections {
+impl MetadataConnections {
     /// Returns whether the last connection was not replaced in time. Reports each loss once.
     pub(super) fn take_lost(&mut self) -> bool {
         self.none_since.take_if(|since| since.elapsed() >= RECONNECT_TIMEOUT).is_some()
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn loss_of_the_last_connection_is_reported_once_despite_a_coordinator() {
-        let mut connections = Connections::default();
+        let mut connections = MetadataConnections::default();
         connections.used(1, "ssl://k1:9093/bootstrap");
         connections.used(2, "ssl://k1:9093/1");
         connections.used(3, "TxnCoordinator/1");
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn replaced_connection_is_not_reported() {
-        let mut connections = Connections::default();
+        let mut connections = MetadataConnections::default();
         connections.used(1, "k1:9092/bootstrap");
         connections.closed(1, long_ago());
         connections.used(1, "k1:9092/1");

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::client::Client;
-use super::message::Message;
-use super::partitions::Partitions;
-use super::request::Queue;
-use super::topic::Topic;
+use super::client::NativeClient;
+use super::message::NativeMessage;
+use super::partitions::PartitionList;
+use super::request::ResponseQueue;
+use super::topic::NativeTopic;
 use super::{c_string, code_error, millis, sys};
 use crate::fault::KafkaError;
 
@@ -16,8 +16,8 @@ use crate::fault::KafkaError;
 #[derive(Debug)]
 pub(crate) struct ConsumerQueue {
     // Declared first so that the queue is dropped before its client.
-    queue: Queue,
-    client: Arc<Client>,
+    queue: ResponseQueue,
+    client: Arc<NativeClient>,
     /// Reusable buffer for the messages of one poll.
     buffer: Vec<*mut sys::rd_kafka_message_t>,
 }
@@ -26,18 +26,18 @@ pub(crate) struct ConsumerQueue {
 unsafe impl Send for ConsumerQueue {}
 
 impl ConsumerQueue {
-    pub(crate) fn new(client: &Arc<Client>) -> Self {
-        Self { queue: Queue::new(client), client: Arc::clone(client), buffer: Vec::new() }
+    pub(crate) fn new(client: &Arc<NativeClient>) -> Self {
+        Self { queue: ResponseQueue::new(client), client: Arc::clone(client), buffer: Vec::new() }
     }
 
-    pub(crate) fn client(&self) -> &Arc<Client> {
+    pub(crate) fn client(&self) -> &Arc<NativeClient> {
         &self.client
     }
 
     /// Starts consuming a partition at `offset`.
     pub(crate) fn start(
         &self,
-        topic: &Topic,
+        topic: &NativeTopic,
         partition: i32,
         offset: i64,
     ) -> Result<(), KafkaError> {
@@ -49,7 +49,7 @@ impl ConsumerQueue {
     }
 
     /// Stops consuming a partition and discards its queued messages.
-    pub(crate) fn stop(&self, topic: &Topic, partition: i32) {
+    pub(crate) fn stop(&self, topic: &NativeTopic, partition: i32) {
         // SAFETY: the topic is live. For a partition that was not started, the call returns an
         // error.
         unsafe { sys::rd_kafka_consume_stop(topic.ptr(), partition) };
@@ -65,14 +65,14 @@ impl ConsumerQueue {
         max_messages: usize,
         max_bytes: usize,
         timeout: Duration,
-        mut on_message: impl FnMut(Message),
+        mut on_message: impl FnMut(NativeMessage),
     ) {
         let mut messages = 0;
         let mut bytes = 0;
         let mut limit = 1;
         let mut timeout = timeout;
         while limit > 0 {
-            let count = self.consume_batch(limit, timeout, &mut |message: Message| {
+            let count = self.consume_batch(limit, timeout, &mut |message: NativeMessage| {
                 bytes += message.size();
                 on_message(message);
             });
@@ -90,7 +90,7 @@ impl ConsumerQueue {
         &mut self,
         limit: usize,
         timeout: Duration,
-        on_message: &mut impl FnMut(Message),
+        on_message: &mut impl FnMut(NativeMessage),
     ) -> usize {
         self.buffer.clear();
         self.buffer.reserve(limit);
@@ -108,7 +108,7 @@ impl ConsumerQueue {
         unsafe { self.buffer.set_len(count) };
         for native in self.buffer.drain(..) {
             // SAFETY: the message was just dequeued and has no other owner.
-            if let Some(message) = unsafe { Message::own(native) } {
+            if let Some(message) = unsafe { NativeMessage::own(native) } {
                 on_message(message);
             }
         }
@@ -116,12 +116,12 @@ impl ConsumerQueue {
     }
 }
 
-impl Client {
+impl NativeClient {
     /// Seeks to `positions` so that librdkafka validates their leader epochs before fetching. Log
     /// truncation is reported on the queue.
     pub(crate) fn validate(
         &self,
-        positions: &Partitions,
+        positions: &PartitionList,
         timeout: Duration,
     ) -> Result<(), KafkaError> {
         // SAFETY: the handle and list are live; `check` takes ownership of any error.

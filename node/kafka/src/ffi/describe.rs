@@ -5,14 +5,14 @@ use std::ffi::CString;
 use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_copy::facts::Operation;
-use tidewire_delivery::facts::Release;
+use tidewire_copy::facts::AclOperation;
+use tidewire_delivery::facts::KafkaRelease;
 use tidewire_shared::TopicId;
 
 use super::acls::operation_of;
-use super::client::Client;
+use super::client::NativeClient;
 use super::metadata::MetadataScope;
-use super::request::{Options, Queue, error_of};
+use super::request::{RequestOptions, ResponseQueue, error_of};
 use super::{array, c_string, sys, text_from};
 use crate::fault::KafkaError;
 
@@ -29,13 +29,13 @@ pub(crate) struct DescribedTopic {
     /// Smallest in-sync replica count among the partitions.
     pub(crate) min_in_sync: Option<usize>,
     /// Operations that the user is authorized for; empty if the brokers do not report them.
-    pub(crate) operations: Vec<Operation>,
+    pub(crate) operations: Vec<AclOperation>,
 }
 
 /// One DescribeTopics result per topic.
-pub(crate) type Described = Vec<(String, Result<DescribedTopic, KafkaError>)>;
+pub(crate) type DescribedTopics = Vec<(String, Result<DescribedTopic, KafkaError>)>;
 
-impl Client {
+impl NativeClient {
     /// Describes topics. A missing topic yields `UnknownTopicOrPartition`.
     ///
     /// librdkafka sizes its buffer from the response size and rejects a response as malformed if it
@@ -45,7 +45,7 @@ impl Client {
         &self,
         names: &[&str],
         timeout: Duration,
-    ) -> Result<Described, KafkaError> {
+    ) -> Result<DescribedTopics, KafkaError> {
         let deadline = Instant::now() + timeout;
         let (names, absent) = self.avoid_auto_creation(names, timeout)?;
         let mut described = self.describe_with_splitting(&names, deadline)?;
@@ -60,12 +60,12 @@ impl Client {
         &self,
         names: &[&'n str],
         timeout: Duration,
-    ) -> Result<(Vec<&'n str>, Described), KafkaError> {
+    ) -> Result<(Vec<&'n str>, DescribedTopics), KafkaError> {
         if self.release().is_none() && self.detects_release {
             // Any request reveals the broker version.
             self.cluster(timeout)?;
         }
-        if self.release() != Some(Release::V0_10) {
+        if self.release() != Some(KafkaRelease::V0_10) {
             return Ok((names.to_vec(), Vec::new()));
         }
         let listed = self.topic_metadata(MetadataScope::All, timeout)?;
@@ -83,7 +83,7 @@ impl Client {
         &self,
         names: &[&str],
         deadline: Instant,
-    ) -> Result<Described, KafkaError> {
+    ) -> Result<DescribedTopics, KafkaError> {
         if names.is_empty() {
             return Ok(Vec::new());
         }
@@ -98,12 +98,19 @@ impl Client {
         }
     }
 
-    fn describe_batch(&self, names: &[&str], timeout: Duration) -> Result<Described, KafkaError> {
+    fn describe_batch(
+        &self,
+        names: &[&str],
+        timeout: Duration,
+    ) -> Result<DescribedTopics, KafkaError> {
         let collection = Collection::new(names)?;
-        let options =
-            Options::new(self, sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS, timeout);
+        let options = RequestOptions::new(
+            self,
+            sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS,
+            timeout,
+        );
         options.include_operations();
-        let queue = Queue::new(self);
+        let queue = ResponseQueue::new(self);
         // SAFETY: all four pointers are valid, and the request copies its arguments.
         unsafe {
             sys::rd_kafka_DescribeTopics(self.ptr(), collection.0, options.ptr(), queue.ptr());
@@ -181,7 +188,7 @@ fn in_sync(partition: *const sys::rd_kafka_TopicPartitionInfo_t) -> usize {
     count
 }
 
-fn operations(topic: *const sys::rd_kafka_TopicDescription_t) -> Vec<Operation> {
+fn operations(topic: *const sys::rd_kafka_TopicDescription_t) -> Vec<AclOperation> {
     let mut count = 0;
     // SAFETY: a live description.
     let list =

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use tidewire_copy::Membership;
+use tidewire_copy::GroupMembership;
 
-use super::client::Client;
-use super::partitions::{Element, Partitions, elements};
-use super::request::{Options, Owned, Queue, admin_request_with_options, error_of, unexpected};
+use super::client::NativeClient;
+use super::partitions::{PartitionList, PartitionListEntry, elements};
+use super::request::{
+    OwnedPointer, RequestOptions, ResponseQueue, admin_request_with_options, error_of, unexpected,
+};
 use super::{array, c_string, code_error, millis, sys, text_from, text_of};
 use crate::fault::KafkaError;
 
@@ -28,15 +30,15 @@ pub(crate) struct ClassicGroup {
     pub(crate) client_ids: Vec<String>,
 }
 
-impl Client {
+impl NativeClient {
     /// Lists consumer groups. Groups of other protocol types are omitted.
     pub(crate) fn groups(
         &self,
         timeout: Duration,
-    ) -> Result<Vec<(String, Membership)>, KafkaError> {
+    ) -> Result<Vec<(String, GroupMembership)>, KafkaError> {
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPS;
-        let options = Options::new(self, operation, timeout);
-        let queue = Queue::new(self);
+        let options = RequestOptions::new(self, operation, timeout);
+        let queue = ResponseQueue::new(self);
         // SAFETY: all three pointers are valid, and the request copies its arguments.
         unsafe { sys::rd_kafka_ListConsumerGroups(self.ptr(), options.ptr(), queue.ptr()) };
         let event = queue.wait(self, timeout)?;
@@ -75,8 +77,8 @@ impl Client {
                     == sys::rd_kafka_consumer_group_type_t::RD_KAFKA_CONSUMER_GROUP_TYPE_CONSUMER,
                 _ => true,
             };
-            let idle = if is_simple { Membership::Never } else { Membership::Empty };
-            (name, if has_members { Membership::Active } else { idle })
+            let idle = if is_simple { GroupMembership::Never } else { GroupMembership::Empty };
+            (name, if has_members { GroupMembership::Active } else { idle })
         };
         Ok(array(groups, count).iter().map(describe).collect())
     }
@@ -147,7 +149,7 @@ impl Client {
     pub(crate) fn delete_group_offsets(
         &self,
         group: &str,
-        partitions: &Partitions,
+        partitions: &PartitionList,
         timeout: Duration,
     ) -> Result<Vec<Option<KafkaError>>, KafkaError> {
         let group = c_string(group)?;
@@ -157,10 +159,10 @@ impl Client {
         };
         let destroy = sys::rd_kafka_DeleteConsumerGroupOffsets_destroy;
         // SAFETY: the object was just created and has no other owner.
-        let request = unsafe { Owned::new(native, destroy, "empty consumer group name") }?;
+        let request = unsafe { OwnedPointer::new(native, destroy, "empty consumer group name") }?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DELETECONSUMERGROUPOFFSETS;
         let delete = sys::rd_kafka_DeleteConsumerGroupOffsets;
-        let options = Options::new(self, operation, COORDINATOR_TIMEOUT);
+        let options = RequestOptions::new(self, operation, COORDINATOR_TIMEOUT);
         // SAFETY: the function matches the operation, and the request copies its arguments.
         let event =
             unsafe { admin_request_with_options(self, &options, delete, &[request], timeout) }?;
@@ -176,21 +178,21 @@ impl Client {
     pub(crate) fn group_offsets<T>(
         &self,
         group: &str,
-        partitions: Option<&Partitions>,
+        partitions: Option<&PartitionList>,
         timeout: Duration,
-        convert: impl Fn(Element<'_>) -> T,
+        convert: impl Fn(PartitionListEntry<'_>) -> T,
     ) -> Result<Vec<T>, KafkaError> {
         let group = c_string(group)?;
-        let partitions = partitions.map_or(std::ptr::null_mut(), Partitions::ptr);
+        let partitions = partitions.map_or(std::ptr::null_mut(), PartitionList::ptr);
         // SAFETY: name and list are live, and copied. A null list selects all partitions.
         let native =
             unsafe { sys::rd_kafka_ListConsumerGroupOffsets_new(group.as_ptr(), partitions) };
         let destroy = sys::rd_kafka_ListConsumerGroupOffsets_destroy;
         // SAFETY: the object was just created and has no other owner.
-        let request = unsafe { Owned::new(native, destroy, "empty consumer group name") }?;
+        let request = unsafe { OwnedPointer::new(native, destroy, "empty consumer group name") }?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPOFFSETS;
         let list = sys::rd_kafka_ListConsumerGroupOffsets;
-        let options = Options::new(self, operation, COORDINATOR_TIMEOUT);
+        let options = RequestOptions::new(self, operation, COORDINATOR_TIMEOUT);
         // SAFETY: the function matches the operation, and the request copies its arguments.
         let event =
             unsafe { admin_request_with_options(self, &options, list, &[request], timeout) }?;
@@ -205,9 +207,9 @@ impl Client {
     pub(crate) fn alter_group_offsets<T>(
         &self,
         group: &str,
-        offsets: &Partitions,
+        offsets: &PartitionList,
         timeout: Duration,
-        outcome: impl Fn(Element<'_>) -> T,
+        outcome: impl Fn(PartitionListEntry<'_>) -> T,
     ) -> Result<Vec<T>, KafkaError> {
         let group = c_string(group)?;
         // SAFETY: name and list are live, and copied.
@@ -215,10 +217,10 @@ impl Client {
             unsafe { sys::rd_kafka_AlterConsumerGroupOffsets_new(group.as_ptr(), offsets.ptr()) };
         let destroy = sys::rd_kafka_AlterConsumerGroupOffsets_destroy;
         // SAFETY: the object was just created and has no other owner.
-        let request = unsafe { Owned::new(native, destroy, "empty consumer group name") }?;
+        let request = unsafe { OwnedPointer::new(native, destroy, "empty consumer group name") }?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ALTERCONSUMERGROUPOFFSETS;
         let alter = sys::rd_kafka_AlterConsumerGroupOffsets;
-        let options = Options::new(self, operation, COORDINATOR_TIMEOUT);
+        let options = RequestOptions::new(self, operation, COORDINATOR_TIMEOUT);
         // SAFETY: the function matches the operation, and the request copies its arguments.
         let event =
             unsafe { admin_request_with_options(self, &options, alter, &[request], timeout) }?;
@@ -233,7 +235,7 @@ impl Client {
 /// Maps the per-partition results of a response for a single group.
 fn partition_results<T>(
     groups: &[*const sys::rd_kafka_group_result_t],
-    read: impl Fn(Element<'_>) -> T,
+    read: impl Fn(PartitionListEntry<'_>) -> T,
 ) -> Result<Vec<T>, KafkaError> {
     let Some(group) = groups.first() else { return Err(unexpected()) };
     // SAFETY: the group lives as long as the event.

@@ -7,27 +7,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::client::Client;
-use super::topic::Topic;
-use super::{Message, code_error, millis, sys};
+use super::client::NativeClient;
+use super::topic::NativeTopic;
+use super::{NativeMessage, code_error, millis, sys};
 use crate::fault::KafkaError;
 
 /// Consumes one partition until dropped.
 #[derive(Debug)]
-pub(crate) struct PartitionReader {
-    topic: Topic,
+pub(crate) struct LogReader {
+    topic: NativeTopic,
     partition: i32,
 }
 
-impl PartitionReader {
+impl LogReader {
     /// Starts consuming at `offset`.
     pub(crate) fn start(
-        client: &Arc<Client>,
+        client: &Arc<NativeClient>,
         topic: &str,
         partition: i32,
         offset: i64,
     ) -> Result<Self, KafkaError> {
-        let topic = Topic::new(client, topic)?;
+        let topic = NativeTopic::new(client, topic)?;
         // SAFETY: the topic is live and its handle a consumer.
         let outcome = unsafe { sys::rd_kafka_consume_start(topic.ptr(), partition, offset) };
         if outcome == 0 {
@@ -39,16 +39,16 @@ impl PartitionReader {
 
     /// Returns the next message, or `None` if `timeout` expires. The message must not outlive the
     /// client.
-    pub(crate) fn next(&self, timeout: Duration) -> Option<Message> {
+    pub(crate) fn next(&self, timeout: Duration) -> Option<NativeMessage> {
         // SAFETY: the topic is live and was started.
         let message =
             unsafe { sys::rd_kafka_consume(self.topic.ptr(), self.partition, millis(timeout)) };
         // SAFETY: the message is null or has no other owner.
-        unsafe { Message::own(message) }
+        unsafe { NativeMessage::own(message) }
     }
 }
 
-impl Drop for PartitionReader {
+impl Drop for LogReader {
     fn drop(&mut self) {
         // SAFETY: the topic is live and was started.
         unsafe { sys::rd_kafka_consume_stop(self.topic.ptr(), self.partition) };

@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 use std::ffi::{CString, c_char};
 use std::time::SystemTime;
 
-use tidewire_login::Token;
+use tidewire_login::LoginToken;
 use tidewire_shared::documents::spec::TokenSource;
 
-use super::{Client, c_string, sys};
+use super::{NativeClient, c_string, sys};
 
 /// What a client's callbacks need to know about its credentials.
 #[derive(Debug)]
-pub(crate) enum Login {
+pub(crate) enum ClientLogin {
     /// The credentials are part of the client's properties.
     Fixed,
-    /// The credentials are tokens from this source, passed to [`Client::set_token`].
+    /// The credentials are tokens from this source, passed to [`NativeClient::set_token`].
     Token(Box<TokenSource>),
     /// The credentials are Kerberos tickets in the cache of this name.
     TicketCache(#[cfg_attr(not(feature = "kerberos"), expect(dead_code))] CString),
 }
 
-impl Login {
+impl ClientLogin {
     /// Selects the client's Kerberos ticket cache, if any, for the current thread. Runs at the
     /// start of each of the client's threads.
     pub(super) fn enter_thread(&self) {
@@ -37,12 +37,12 @@ impl Login {
     }
 }
 
-impl Client {
+impl NativeClient {
     /// Sets the token for future logins. Returns `None` if librdkafka refuses it, and discards the
     /// reason, which quotes the token.
     pub(crate) fn set_token(
         &self,
-        token: &Token,
+        token: &LoginToken,
         extensions: &BTreeMap<String, String>,
     ) -> Option<()> {
         let value = c_string(token.value.expose()).ok()?;

@@ -7,8 +7,8 @@
 use std::ffi::c_void;
 use std::time::Duration;
 
-use super::client::Client;
-use super::request::{Options, Queue};
+use super::client::NativeClient;
+use super::request::{RequestOptions, ResponseQueue};
 use super::sys;
 
 /// Runs `start` on the client's main thread, and returns when it has ended.
@@ -20,10 +20,10 @@ use super::sys;
 ///
 /// `start` must be safe to run on another thread, and must not wait for librdkafka. The callback
 /// holds the lock of its own queue and no other, so `start` may begin an asynchronous request.
-pub(super) unsafe fn run(client: &Client, mut start: &mut dyn FnMut()) {
+pub(super) unsafe fn run(client: &NativeClient, mut start: &mut dyn FnMut()) {
     let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECLUSTER;
-    let expired = Options::new(client, operation, Duration::ZERO);
-    let queue = Queue::new(client);
+    let expired = RequestOptions::new(client, operation, Duration::ZERO);
+    let queue = ResponseQueue::new(client);
     // SAFETY: the queue is live. It receives one event, and `start` outlives the wait for it.
     unsafe {
         sys::rd_kafka_queue_cb_event_enable(queue.ptr(), Some(on_event), (&raw mut start).cast());
@@ -49,8 +49,8 @@ mod tests {
     use rdkafka::mocking::MockCluster;
 
     use super::*;
-    use crate::config::{Isolation, Settings};
-    use crate::ffi::{Kind, LATEST, MetadataScope, Partitions};
+    use crate::config::{IsolationLevel, KafkaSettings};
+    use crate::ffi::{ClientKind, LATEST, MetadataScope, PartitionList};
 
     const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -65,25 +65,26 @@ mod tests {
     }
 
     /// Partition 0 of `orders` has a leader, and partition 1 has none.
-    fn with_client(test: impl FnOnce(&Client)) {
+    fn with_client(test: impl FnOnce(&NativeClient)) {
         let cluster = MockCluster::new(1).unwrap();
         cluster.create_topic("orders", 2, 1).unwrap();
         cluster.partition_leader("orders", 1, None).unwrap();
         let settings =
-            Settings::for_inspection(&[cluster.bootstrap_servers()], &Default::default()).unwrap();
-        test(&settings.client(Kind::Producer, &settings.admin()).unwrap());
+            KafkaSettings::for_inspection(&[cluster.bootstrap_servers()], &Default::default())
+                .unwrap();
+        test(&settings.client(ClientKind::Producer, &settings.admin()).unwrap());
     }
 
-    fn both_partitions() -> Partitions {
-        let mut list = Partitions::with_capacity(2);
+    fn both_partitions() -> PartitionList {
+        let mut list = PartitionList::with_capacity(2);
         list.push("orders", 0, LATEST, None).unwrap();
         list.push("orders", 1, LATEST, None).unwrap();
         list
     }
 
     /// The end offsets of both partitions, where they are known.
-    fn ends(client: &Client, timeout: Duration) -> Vec<i64> {
-        let listed = client.list_offsets(&both_partitions(), Isolation::Committed, timeout);
+    fn ends(client: &NativeClient, timeout: Duration) -> Vec<i64> {
+        let listed = client.list_offsets(&both_partitions(), IsolationLevel::Committed, timeout);
         listed.into_iter().flatten().filter_map(|it| it.2.ok()).filter(|it| *it >= 0).collect()
     }
 
@@ -100,7 +101,7 @@ mod tests {
 
     #[test]
     fn offsets_are_listed_while_another_thread_refreshes_the_metadata() {
-        let list = |client: &Client| (0..5000).all(|_| ends(client, TIMEOUT) == [0]);
+        let list = |client: &NativeClient| (0..5000).all(|_| ends(client, TIMEOUT) == [0]);
         with_client(|client| {
             let is_done = AtomicBool::new(false);
             let listed = thread::scope(|scope| {

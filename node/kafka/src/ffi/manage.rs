@@ -6,12 +6,12 @@ use std::time::Duration;
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_delivery::new_topic::NewTopicConfigs;
 
-use super::client::Client;
-use super::configs::Altered;
-use super::partitions::{Element, Partitions, elements};
-use super::request::{Options, Owned, Queue, admin_request_with_options};
+use super::client::NativeClient;
+use super::configs::AlteredTopics;
+use super::partitions::{PartitionList, PartitionListEntry, elements};
+use super::request::{OwnedPointer, RequestOptions, ResponseQueue, admin_request_with_options};
 use super::{c_string, code_error, main_thread, sys, text_from};
-use crate::config::Isolation;
+use crate::config::IsolationLevel;
 use crate::fault::KafkaError;
 
 /// A topic to create.
@@ -39,11 +39,11 @@ pub(crate) enum AdminMode {
 impl AdminMode {
     fn options(
         self,
-        client: &Client,
+        client: &NativeClient,
         operation: sys::rd_kafka_admin_op_t,
         timeout: Duration,
-    ) -> Options {
-        let options = Options::new(client, operation, timeout);
+    ) -> RequestOptions {
+        let options = RequestOptions::new(client, operation, timeout);
         if self == Self::ValidateOnly {
             options.set_validate_only();
         }
@@ -54,7 +54,7 @@ impl AdminMode {
 /// A topic, a partition, and its offset or error.
 pub(crate) type Offset = (String, i32, Result<i64, KafkaError>);
 
-impl Client {
+impl NativeClient {
     /// Creates topics and waits for the controller to confirm them. Requires Kafka 0.10.1, or
     /// 0.10.2 for validation only.
     pub(crate) fn create_topics(
@@ -62,7 +62,7 @@ impl Client {
         plans: &[NewTopic],
         mode: AdminMode,
         timeout: Duration,
-    ) -> Result<Altered, KafkaError> {
+    ) -> Result<AlteredTopics, KafkaError> {
         let plans = plans.iter().map(new_topic).collect::<Result<Vec<_>, _>>()?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_CREATETOPICS;
         let options = mode.options(self, operation, timeout);
@@ -81,7 +81,7 @@ impl Client {
         totals: &[(&str, u32)],
         mode: AdminMode,
         timeout: Duration,
-    ) -> Result<Altered, KafkaError> {
+    ) -> Result<AlteredTopics, KafkaError> {
         let totals = totals.iter().map(new_partitions).collect::<Result<Vec<_>, _>>()?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_CREATEPARTITIONS;
         let options = mode.options(self, operation, timeout);
@@ -99,7 +99,7 @@ impl Client {
     /// 0.11 or later).
     pub(crate) fn delete_records(
         &self,
-        below: &Partitions,
+        below: &PartitionList,
         timeout: Duration,
     ) -> Result<Vec<Offset>, KafkaError> {
         // SAFETY: the list is live; it is copied.
@@ -107,11 +107,11 @@ impl Client {
         let error_text = "an empty list of partitions";
         // SAFETY: the object was just created and has no other owner.
         let request =
-            unsafe { Owned::new(native, sys::rd_kafka_DeleteRecords_destroy, error_text) }?;
+            unsafe { OwnedPointer::new(native, sys::rd_kafka_DeleteRecords_destroy, error_text) }?;
 
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DELETERECORDS;
-        let options = Options::new(self, operation, timeout);
-        let queue = Queue::new(self);
+        let options = RequestOptions::new(self, operation, timeout);
+        let queue = ResponseQueue::new(self);
         let mut start = || {
             let requests = &mut request.ptr();
             // SAFETY: all four pointers are valid, and the request copies its arguments.
@@ -136,14 +136,14 @@ impl Client {
     /// none.
     pub(crate) fn list_offsets(
         &self,
-        requested: &Partitions,
-        isolation: Isolation,
+        requested: &PartitionList,
+        isolation: IsolationLevel,
         timeout: Duration,
     ) -> Result<Vec<Offset>, KafkaError> {
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTOFFSETS;
-        let options = Options::new(self, operation, timeout);
+        let options = RequestOptions::new(self, operation, timeout);
         options.set_isolation(isolation);
-        let queue = Queue::new(self);
+        let queue = ResponseQueue::new(self);
         // SAFETY: all four pointers are valid, and the request copies its arguments.
         let mut start = || unsafe {
             sys::rd_kafka_ListOffsets(self.ptr(), requested.ptr(), options.ptr(), queue.ptr());
@@ -159,13 +159,13 @@ impl Client {
             let partition = unsafe { sys::rd_kafka_ListOffsetsResultInfo_topic_partition(*info) };
             // SAFETY: as above.
             unsafe { partition.cast::<sys::RawTopicPartition>().as_ref() }
-                .map(|partition| offset(Element::of(partition)))
+                .map(|partition| offset(PartitionListEntry::of(partition)))
         };
         Ok(infos.iter().filter_map(offset_of).collect())
     }
 }
 
-fn offset(element: Element<'_>) -> Offset {
+fn offset(element: PartitionListEntry<'_>) -> Offset {
     let outcome = element.error().map_or_else(|| Ok(element.offset()), Err);
     (element.topic(), element.partition(), outcome)
 }
@@ -185,7 +185,7 @@ fn outcome(topic: *const sys::rd_kafka_topic_result_t) -> (String, Result<(), Ka
     (name, Err(error))
 }
 
-fn new_topic(plan: &NewTopic) -> Result<Owned<sys::rd_kafka_NewTopic_t>, KafkaError> {
+fn new_topic(plan: &NewTopic) -> Result<OwnedPointer<sys::rd_kafka_NewTopic_t>, KafkaError> {
     let name = c_string(&plan.name)?;
     let partitions = Some(plan.partitions).filter(|count| *count > 0);
     let partitions =
@@ -197,7 +197,7 @@ fn new_topic(plan: &NewTopic) -> Result<Owned<sys::rd_kafka_NewTopic_t>, KafkaEr
     };
     let error_text = "invalid topic name, partition count or replication factor";
     // SAFETY: the object was just created and has no other owner.
-    let topic = unsafe { Owned::new(native, sys::rd_kafka_NewTopic_destroy, error_text) }?;
+    let topic = unsafe { OwnedPointer::new(native, sys::rd_kafka_NewTopic_destroy, error_text) }?;
     for (key, value) in plan.configs.iter() {
         let key = c_string(key)?;
         let value = c_string(value)?;
@@ -213,7 +213,7 @@ fn new_topic(plan: &NewTopic) -> Result<Owned<sys::rd_kafka_NewTopic_t>, KafkaEr
 
 fn new_partitions(
     (name, total): &(&str, u32),
-) -> Result<Owned<sys::rd_kafka_NewPartitions_t>, KafkaError> {
+) -> Result<OwnedPointer<sys::rd_kafka_NewPartitions_t>, KafkaError> {
     let name = c_string(name)?;
     let total = usize::try_from(*total).map_err(|_| too_many("partitions"))?;
     // SAFETY: the name is copied; no error text is written to a null buffer.
@@ -221,7 +221,7 @@ fn new_partitions(
         unsafe { sys::rd_kafka_NewPartitions_new(name.as_ptr(), total, ptr::null_mut(), 0) };
     let error_text = "invalid partition count";
     // SAFETY: the object was just created and has no other owner.
-    unsafe { Owned::new(native, sys::rd_kafka_NewPartitions_destroy, error_text) }
+    unsafe { OwnedPointer::new(native, sys::rd_kafka_NewPartitions_destroy, error_text) }
 }
 
 fn too_many(what: &str) -> KafkaError {

@@ -6,7 +6,7 @@ use std::ptr::{self, NonNull};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka_sys::{rd_kafka_resp_err_t as Resp, rd_kafka_timestamp_type_t as Kind};
-use tidewire_delivery::record_batch::{Header, RecordHeaders};
+use tidewire_delivery::record_batch::{RecordHeader, RecordHeaders};
 
 use super::record::Timestamp;
 use super::sys;
@@ -14,7 +14,7 @@ use crate::fault::KafkaError;
 
 /// An owned librdkafka message, freed on drop. The client must outlive it.
 #[derive(Debug)]
-pub(crate) struct Message {
+pub(crate) struct NativeMessage {
     native: NonNull<sys::rd_kafka_message_t>,
     /// Index of the message's partition, assigned by the owner of the queue.
     pub(crate) slot: u32,
@@ -24,9 +24,9 @@ pub(crate) struct Message {
 
 // SAFETY: a dequeued message has a single owner, and its shared buffers and topics are atomically
 // reference-counted. It is not `Sync` because headers are parsed lazily.
-unsafe impl Send for Message {}
+unsafe impl Send for NativeMessage {}
 
-impl Message {
+impl NativeMessage {
     /// Takes ownership of a message. Returns `None` for null.
     ///
     /// # Safety
@@ -114,7 +114,7 @@ impl Message {
     }
 }
 
-impl Drop for Message {
+impl Drop for NativeMessage {
     fn drop(&mut self) {
         // SAFETY: the pointer is owned here and is not used again.
         unsafe { sys::rd_kafka_message_destroy(self.native.as_ptr()) };
@@ -134,7 +134,7 @@ fn bytes<'a>(start: *mut c_void, length: usize) -> Option<&'a [u8]> {
 #[derive(Clone, Copy, Debug)]
 pub struct HeaderList<'a> {
     /// The librdkafka message that holds the headers, or `None` if they are in `encoded`.
-    message: Option<&'a Message>,
+    message: Option<&'a NativeMessage>,
     encoded: RecordHeaders<'a>,
 }
 
@@ -145,7 +145,7 @@ impl<'a> From<RecordHeaders<'a>> for HeaderList<'a> {
 }
 
 impl<'a> HeaderList<'a> {
-    pub(crate) fn of(message: &'a Message) -> Self {
+    pub(crate) fn of(message: &'a NativeMessage) -> Self {
         Self { message: Some(message), encoded: RecordHeaders::default() }
     }
 
@@ -156,8 +156,9 @@ impl<'a> HeaderList<'a> {
     }
 
     /// Iterates over header names and values. Names may repeat and values may be null. librdkafka
-    /// truncates a name at its first NUL byte here, but [`crate::Headers::Of`] forwards it in full.
-    pub fn iter(&self) -> impl Iterator<Item = Header<'a>> + Clone + use<'a> {
+    /// truncates a name at its first NUL byte here, but [`crate::ProducerHeaders::Of`] forwards it
+    /// in full.
+    pub fn iter(&self) -> impl Iterator<Item = RecordHeader<'a>> + Clone + use<'a> {
         self.message.inspect(|message| message.headers_borrowed.set(true));
         let list = self.native();
         (0..).map_while(move |index| header(list?, index)).chain(self.encoded.iter())

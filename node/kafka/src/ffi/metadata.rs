@@ -7,7 +7,7 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 use tidewire_delivery::facts::ClusterFacts;
 
-use super::client::Client;
+use super::client::NativeClient;
 use super::{array, code_error, millis, sys, text_of};
 use crate::fault::KafkaError;
 
@@ -52,7 +52,7 @@ impl Drop for Metadata {
     }
 }
 
-impl Client {
+impl NativeClient {
     /// Fetches topic metadata, which also refreshes the client's partition leaders.
     pub(crate) fn topic_metadata(
         &self,

@@ -11,9 +11,9 @@ pub(crate) const LATEST: i64 = -1;
 
 /// An owned topic-partition list.
 #[derive(Debug)]
-pub(crate) struct Partitions(NonNull<sys::rd_kafka_topic_partition_list_t>);
+pub(crate) struct PartitionList(NonNull<sys::rd_kafka_topic_partition_list_t>);
 
-impl Partitions {
+impl PartitionList {
     pub(crate) fn with_capacity(count: usize) -> Self {
         let count = i32::try_from(count).unwrap_or(i32::MAX);
         // SAFETY: the call takes no pointers and aborts if allocation fails.
@@ -79,7 +79,7 @@ impl Partitions {
         Ok(element)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Element<'_>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = PartitionListEntry<'_>> {
         // SAFETY: the list is live as long as it is borrowed.
         unsafe { elements(self.ptr()) }
     }
@@ -92,16 +92,16 @@ impl Partitions {
 /// `list` must be null or valid for `'a`.
 pub(super) unsafe fn elements<'a>(
     list: *const sys::rd_kafka_topic_partition_list_t,
-) -> impl Iterator<Item = Element<'a>> {
+) -> impl Iterator<Item = PartitionListEntry<'a>> {
     // SAFETY: guaranteed by the caller.
     let list = unsafe { list.as_ref() };
     let elements = list.map_or(&[][..], |list| {
         array(list.elems.cast_const().cast(), usize::try_from(list.cnt).unwrap_or(0))
     });
-    elements.iter().map(Element)
+    elements.iter().map(PartitionListEntry)
 }
 
-impl Drop for Partitions {
+impl Drop for PartitionList {
     fn drop(&mut self) {
         // SAFETY: the pointer is owned here and is not used again.
         unsafe { sys::rd_kafka_topic_partition_list_destroy(self.ptr()) };
@@ -110,9 +110,9 @@ impl Drop for Partitions {
 
 /// One partition of a list.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Element<'a>(&'a sys::RawTopicPartition);
+pub(crate) struct PartitionListEntry<'a>(&'a sys::RawTopicPartition);
 
-impl<'a> Element<'a> {
+impl<'a> PartitionListEntry<'a> {
     /// Wraps a borrowed list element.
     pub(super) fn of(native: &'a sys::RawTopicPartition) -> Self {
         Self(native)

@@ -6,7 +6,7 @@ use super::HeaderList;
 
 /// A record to produce. The producer copies all of its data.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Record<'a> {
+pub struct ProducerRecord<'a> {
     /// The target partition.
     pub partition: u32,
     /// The key. A null key differs from an empty one.
@@ -14,7 +14,7 @@ pub struct Record<'a> {
     /// The value, or `None` for a tombstone.
     pub value: Option<&'a [u8]>,
     /// The headers, in order.
-    pub headers: Headers<'a>,
+    pub headers: ProducerHeaders<'a>,
     /// Milliseconds since the Unix epoch, possibly negative. `None` is written as the current
     /// time, and librdkafka treats 0 likewise. -1, Kafka's "no timestamp", is preserved.
     pub timestamp: Option<i64>,
@@ -25,7 +25,7 @@ pub struct Record<'a> {
     pub compression: Option<Compression>,
 }
 
-impl Record<'_> {
+impl ProducerRecord<'_> {
     /// Returns the combined size of the key and value in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
@@ -36,7 +36,7 @@ impl Record<'_> {
 
 /// The headers of a record.
 #[derive(Clone, Copy, Debug, Default)]
-pub enum Headers<'a> {
+pub enum ProducerHeaders<'a> {
     /// No headers.
     #[default]
     None,
@@ -46,7 +46,7 @@ pub enum Headers<'a> {
     Of(HeaderList<'a>),
 }
 
-impl Headers<'_> {
+impl ProducerHeaders<'_> {
     /// Estimates the memory that librdkafka allocates for `Pairs`. The headers of a consumed record
     /// count as zero, because parsing them is slow.
     pub(crate) fn memory(&self) -> u64 {

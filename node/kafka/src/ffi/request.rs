@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 
-use super::client::Client;
+use super::client::NativeClient;
 use super::{array, code_error, millis, sys, text_from, text_of};
-use crate::config::Isolation;
+use crate::config::IsolationLevel;
 use crate::fault::KafkaError;
 
 /// How often an unanswered request refreshes the metadata, once the client has seen a broker error.
@@ -17,18 +17,18 @@ use crate::fault::KafkaError;
 const CONTROLLER_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Options of one request.
-pub(super) struct Options(*mut sys::rd_kafka_AdminOptions_t);
+pub(super) struct RequestOptions(*mut sys::rd_kafka_AdminOptions_t);
 
-impl Options {
+impl RequestOptions {
     pub(super) fn new(
-        client: &Client,
+        client: &NativeClient,
         operation: sys::rd_kafka_admin_op_t,
         timeout: Duration,
     ) -> Self {
         // SAFETY: the handle is live; the result is null only for an unknown operation.
         let options = Self(unsafe { sys::rd_kafka_AdminOptions_new(client.ptr(), operation) });
         // SAFETY: the options are live; no error text is written to a null buffer. An out-of-range
-        // timeout keeps the default, and `Queue::wait` has its own deadline.
+        // timeout keeps the default, and `ResponseQueue::wait` has its own deadline.
         unsafe {
             sys::rd_kafka_AdminOptions_set_request_timeout(
                 options.0,
@@ -69,12 +69,12 @@ impl Options {
         }
     }
 
-    pub(super) fn set_isolation(&self, isolation: Isolation) {
+    pub(super) fn set_isolation(&self, isolation: IsolationLevel) {
         let level = match isolation {
-            Isolation::Committed => {
+            IsolationLevel::Committed => {
                 sys::rd_kafka_IsolationLevel_t::RD_KAFKA_ISOLATION_LEVEL_READ_COMMITTED
             }
-            Isolation::Uncommitted => {
+            IsolationLevel::Uncommitted => {
                 sys::rd_kafka_IsolationLevel_t::RD_KAFKA_ISOLATION_LEVEL_READ_UNCOMMITTED
             }
         };
@@ -91,7 +91,7 @@ fn discard_error(error: *mut sys::rd_kafka_error_t) {
     }
 }
 
-impl Drop for Options {
+impl Drop for RequestOptions {
     fn drop(&mut self) {
         // SAFETY: the pointer is owned here and is not used again.
         unsafe { sys::rd_kafka_AdminOptions_destroy(self.0) };
@@ -99,12 +99,12 @@ impl Drop for Options {
 }
 
 /// An owned librdkafka object, destroyed on drop.
-pub(super) struct Owned<T> {
+pub(super) struct OwnedPointer<T> {
     native: *mut T,
     destroy: unsafe extern "C" fn(*mut T),
 }
 
-impl<T> Owned<T> {
+impl<T> OwnedPointer<T> {
     /// Takes ownership of `native`, or fails with `error_text` if it is null.
     ///
     /// # Safety
@@ -126,7 +126,7 @@ impl<T> Owned<T> {
     }
 }
 
-impl<T> Drop for Owned<T> {
+impl<T> Drop for OwnedPointer<T> {
     fn drop(&mut self) {
         // SAFETY: `self` owns the object, `destroy` is its destructor, and it is not used again.
         unsafe { (self.destroy)(self.native) };
@@ -148,13 +148,13 @@ type Function<T> = unsafe extern "C" fn(
 ///
 /// `function` must be librdkafka's admin function for `operation` and must copy its arguments.
 pub(super) unsafe fn admin_request<T>(
-    client: &Client,
+    client: &NativeClient,
     operation: sys::rd_kafka_admin_op_t,
     function: Function<T>,
-    list: &[Owned<T>],
+    list: &[OwnedPointer<T>],
     timeout: Duration,
 ) -> Result<Event, KafkaError> {
-    let options = Options::new(client, operation, timeout);
+    let options = RequestOptions::new(client, operation, timeout);
     // SAFETY: guaranteed by the caller.
     unsafe { admin_request_with_options(client, &options, function, list, timeout) }
 }
@@ -165,14 +165,14 @@ pub(super) unsafe fn admin_request<T>(
 ///
 /// See [`admin_request`]. `options` must have been created for the same operation.
 pub(super) unsafe fn admin_request_with_options<T>(
-    client: &Client,
-    options: &Options,
+    client: &NativeClient,
+    options: &RequestOptions,
     function: Function<T>,
-    list: &[Owned<T>],
+    list: &[OwnedPointer<T>],
     timeout: Duration,
 ) -> Result<Event, KafkaError> {
-    let queue = Queue::new(client);
-    let mut natives: Vec<*mut T> = list.iter().map(Owned::ptr).collect();
+    let queue = ResponseQueue::new(client);
+    let mut natives: Vec<*mut T> = list.iter().map(OwnedPointer::ptr).collect();
     // SAFETY: all pointers are live, the count matches the array, and the caller guarantees that
     // `function` is valid.
     unsafe {
@@ -183,10 +183,10 @@ pub(super) unsafe fn admin_request_with_options<T>(
 
 /// The queue that receives an admin response.
 #[derive(Debug)]
-pub(super) struct Queue(NonNull<sys::rd_kafka_queue_t>);
+pub(super) struct ResponseQueue(NonNull<sys::rd_kafka_queue_t>);
 
-impl Queue {
-    pub(super) fn new(client: &Client) -> Self {
+impl ResponseQueue {
+    pub(super) fn new(client: &NativeClient) -> Self {
         // SAFETY: the handle is live; `rd_kafka_queue_new` aborts if allocation fails.
         let native = unsafe { sys::rd_kafka_queue_new(client.ptr()) };
         Self(NonNull::new(native).unwrap_or_else(|| std::process::abort()))
@@ -205,7 +205,11 @@ impl Queue {
 
     /// Waits for the response. Fails early on authentication errors, which librdkafka would retry
     /// until the timeout.
-    pub(super) fn wait(&self, client: &Client, timeout: Duration) -> Result<Event, KafkaError> {
+    pub(super) fn wait(
+        &self,
+        client: &NativeClient,
+        timeout: Duration,
+    ) -> Result<Event, KafkaError> {
         let poll_interval = Duration::from_millis(50);
         let deadline = Instant::now() + timeout + poll_interval;
         let mut next_refresh = Instant::now() + CONTROLLER_REFRESH_INTERVAL;
@@ -230,7 +234,7 @@ impl Queue {
     }
 }
 
-impl Drop for Queue {
+impl Drop for ResponseQueue {
     fn drop(&mut self) {
         // SAFETY: the pointer is owned here and is not used again.
         unsafe { sys::rd_kafka_queue_destroy(self.0.as_ptr()) };

@@ -13,7 +13,7 @@ use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use rdkafka_sys::rd_kafka_resp_err_t as Resp;
-use tidewire_delivery::isolation::Isolation;
+use tidewire_delivery::isolation::NetworkIsolation;
 
 use super::callbacks::callback_state;
 use super::{lock, socket, sys, text_of};
@@ -199,7 +199,7 @@ unsafe extern "C" fn on_request_sent(
     lock(&state.connections).used(socket, &broker);
 
     // Isolation also breaks each new connection, right after its ApiVersions request.
-    if socket >= 0 && Isolation::cuts(&state.bootstrap) {
+    if socket >= 0 && NetworkIsolation::cuts(&state.bootstrap) {
         // SAFETY: only the calling thread closes the socket, and this handle is never dropped.
         let socket = ManuallyDrop::new(unsafe { TcpStream::from_raw_fd(socket) });
         drop(socket.shutdown(Shutdown::Both));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::documents::spec::Compression;
 
-use super::{Client, c_string, sys};
+use super::{NativeClient, c_string, sys};
 use crate::fault::KafkaError;
 
 /// Per-topic overrides of the client configuration.
@@ -20,7 +20,7 @@ pub(crate) struct TopicOptions {
 
 impl TopicOptions {
     /// Returns a topic configuration owned by the caller, or null to use the client's default.
-    fn conf(self, client: &Client) -> Result<*mut sys::rd_kafka_topic_conf_t, KafkaError> {
+    fn conf(self, client: &NativeClient) -> Result<*mut sys::rd_kafka_topic_conf_t, KafkaError> {
         if self.index.is_none() && self.compression.is_none() {
             return Ok(ptr::null_mut());
         }
@@ -44,27 +44,27 @@ impl TopicOptions {
 
 /// A librdkafka topic handle. It must be destroyed before its client.
 #[derive(Debug)]
-pub(crate) struct Topic {
+pub(crate) struct NativeTopic {
     native: NonNull<sys::rd_kafka_topic_t>,
     /// Keeps the client alive until this topic handle is destroyed.
-    pub(super) client: Arc<Client>,
+    pub(super) client: Arc<NativeClient>,
 }
 
 // SAFETY: librdkafka's topic handles are reference-counted and thread-safe.
-unsafe impl Send for Topic {}
+unsafe impl Send for NativeTopic {}
 
 // SAFETY: as above.
-unsafe impl Sync for Topic {}
+unsafe impl Sync for NativeTopic {}
 
-impl Topic {
-    pub(crate) fn new(client: &Arc<Client>, name: &str) -> Result<Self, KafkaError> {
+impl NativeTopic {
+    pub(crate) fn new(client: &Arc<NativeClient>, name: &str) -> Result<Self, KafkaError> {
         Self::with(client, name, TopicOptions::default())
     }
 
     /// Creates a topic handle with overrides. If the client already has this topic, its original
     /// options remain.
     pub(crate) fn with(
-        client: &Arc<Client>,
+        client: &Arc<NativeClient>,
         name: &str,
         options: TopicOptions,
     ) -> Result<Self, KafkaError> {
@@ -86,7 +86,7 @@ impl Topic {
     }
 }
 
-impl Drop for Topic {
+impl Drop for NativeTopic {
     fn drop(&mut self) {
         // SAFETY: the topic is live and is not used again.
         unsafe { sys::rd_kafka_topic_destroy(self.ptr()) };

@@ -11,9 +11,9 @@ use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 use rdkafka_sys::rd_kafka_vtype_t as Vtype;
 
 use super::callbacks::callback_state;
-use super::client::Client;
-use super::record::{self, Record};
-use super::topic::Topic;
+use super::client::NativeClient;
+use super::record::{self, ProducerRecord};
+use super::topic::NativeTopic;
 use super::{lock, millis, sys, text_from, text_of};
 use crate::fault::KafkaError;
 
@@ -25,7 +25,7 @@ const FIRST_TAG: usize = 2;
 /// Approximate memory that librdkafka uses for a queued record besides its key and value.
 const RECORD_OVERHEAD_BYTES: u64 = 160;
 
-/// Returns what a record of `size` bytes adds to [`Client::queued_bytes`].
+/// Returns what a record of `size` bytes adds to [`NativeClient::queued_bytes`].
 pub(crate) const fn queued_size(size: usize) -> u64 {
     size as u64 + RECORD_OVERHEAD_BYTES
 }
@@ -73,7 +73,7 @@ pub(crate) struct CallError {
     pub(crate) requires_abort: bool,
 }
 
-impl Client {
+impl NativeClient {
     pub(crate) fn init_transactions(&self, timeout: Duration) -> Result<(), CallError> {
         // SAFETY: the handle is live; `check` takes ownership of any error.
         check(unsafe { sys::rd_kafka_init_transactions(self.ptr(), millis(timeout)) })
@@ -137,9 +137,13 @@ impl Client {
     }
 }
 
-impl Topic {
+impl NativeTopic {
     /// Copies a record into the producer queue. If `marked`, its offset is recorded on delivery.
-    pub(crate) fn produce(&self, record: &Record<'_>, marked: bool) -> Result<(), CallError> {
+    pub(crate) fn produce(
+        &self,
+        record: &ProducerRecord<'_>,
+        marked: bool,
+    ) -> Result<(), CallError> {
         let partition = i32::try_from(record.partition)
             .map_err(|_| invalid("partition number is out of range"))?;
         let headers = Headers::new(record.headers)?;
@@ -218,11 +222,11 @@ fn memory(bytes: &[u8]) -> sys::rd_kafka_vu_s__bindgen_ty_1__bindgen_ty_1 {
 struct Headers(NonNull<sys::rd_kafka_headers_t>);
 
 impl Headers {
-    fn new(headers: record::Headers<'_>) -> Result<Option<Self>, CallError> {
+    fn new(headers: record::ProducerHeaders<'_>) -> Result<Option<Self>, CallError> {
         match headers {
-            record::Headers::None | record::Headers::Pairs([]) => Ok(None),
-            record::Headers::Pairs(pairs) => Self::of_pairs(pairs).map(Some),
-            record::Headers::Of(list) => {
+            record::ProducerHeaders::None | record::ProducerHeaders::Pairs([]) => Ok(None),
+            record::ProducerHeaders::Pairs(pairs) => Self::of_pairs(pairs).map(Some),
+            record::ProducerHeaders::Of(list) => {
                 let own = list.own().map_err(|_| invalid("cannot decode the record's headers"))?;
                 Ok(own.map(Self))
             }

@@ -12,7 +12,7 @@ use tidewire_proto::position::v1::{CatalogRecord, OffsetRange, PositionRecord, R
 use tidewire_shared::{Fault, TableOid};
 
 use super::parts::{PositionParts, parse_part_key};
-use super::read::{Log, history_error};
+use super::read::{PositionsLog, history_error};
 
 const SEPARATOR: &str = "/table/";
 /// The most offset ranges in a position. Each range takes a fetch at every start. Merging two
@@ -73,7 +73,7 @@ pub struct PositionDetails {
     pub parts: PositionParts,
 }
 
-impl Log<'_> {
+impl PositionsLog<'_> {
     /// Reads the details of the position `key` from its closed `ranges`. The partition starts at
     /// the offset `low`.
     pub(super) fn read_details(

@@ -12,10 +12,10 @@ use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind, PositionHint, TopicId};
 
 use super::{PositionDetails, TOPIC, close_detail_ranges};
-use crate::config::{Isolation, Settings};
+use crate::config::{IsolationLevel, KafkaSettings};
 use crate::fault::{KafkaError, is_unknown, metadata_not_propagated};
-use crate::ffi::{Client, Kind, PartitionReader};
-use crate::side::Side;
+use crate::ffi::{ClientKind, LogReader, NativeClient};
+use crate::side::ClusterSide;
 
 /// Timeout of one poll. Authentication errors and the deadline are checked between polls.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
@@ -43,7 +43,7 @@ pub struct PositionRead {
 
 /// Returns `None` if the parts that were found are not those of the latest position.
 pub(super) fn read(
-    settings: &Settings,
+    settings: &KafkaSettings,
     topic: &TopicFacts,
     key: &str,
     partition: u32,
@@ -55,8 +55,8 @@ pub(super) fn read(
         .map_err(|_| history_error(partition, "partition number is out of range"))?;
 
     // Create both clients first so that they connect concurrently.
-    let committed = client(settings, Isolation::Committed)?;
-    let uncommitted = client(settings, Isolation::Uncommitted)?;
+    let committed = client(settings, IsolationLevel::Committed)?;
+    let uncommitted = client(settings, IsolationLevel::Uncommitted)?;
     let (low, end) = watermarks(&uncommitted, native, partition, deadline)?;
     drop(uncommitted);
 
@@ -66,7 +66,7 @@ pub(super) fn read(
     };
 
     let mut latest = LatestRecord::default();
-    let log = Log { client: &committed, partition, native };
+    let log = PositionsLog { client: &committed, partition, native };
     if start < end {
         log.read_to(start, end, deadline, |offset, record_key, value| {
             if record_key == key.as_bytes() {
@@ -105,7 +105,7 @@ pub(super) fn read(
 /// Returns the partition's start and end offsets. The topic is known to exist, so this retries
 /// while the brokers do not know its leader, as happens just after creation.
 pub(super) fn watermarks(
-    client: &Arc<Client>,
+    client: &Arc<NativeClient>,
     native: i32,
     partition: u32,
     deadline: Instant,
@@ -190,13 +190,13 @@ impl LatestRecord {
 }
 
 /// One partition of the positions topic and the consumer that reads it.
-pub(super) struct Log<'a> {
-    pub(super) client: &'a Arc<Client>,
+pub(super) struct PositionsLog<'a> {
+    pub(super) client: &'a Arc<NativeClient>,
     pub(super) partition: u32,
     pub(super) native: i32,
 }
 
-impl Log<'_> {
+impl PositionsLog<'_> {
     /// Calls `on_record` for each record from `start` until the consumer reaches `end`. Skips
     /// records without a key, which Tidewire never writes.
     pub(super) fn read_to(
@@ -206,7 +206,7 @@ impl Log<'_> {
         deadline: Instant,
         mut on_record: impl FnMut(i64, &[u8], Option<&[u8]>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        let reader = PartitionReader::start(self.client, TOPIC, self.native, start)
+        let reader = LogReader::start(self.client, TOPIC, self.native, start)
             .map_err(|error| request_error(self.client, &error, self.partition))?;
 
         let mut reached = start;
@@ -272,8 +272,11 @@ impl Log<'_> {
     }
 }
 
-pub(super) fn client(settings: &Settings, isolation: Isolation) -> Result<Arc<Client>, Fault> {
-    settings.client(Kind::Consumer, &settings.reader(isolation))
+pub(super) fn client(
+    settings: &KafkaSettings,
+    isolation: IsolationLevel,
+) -> Result<Arc<NativeClient>, Fault> {
+    settings.client(ClientKind::Consumer, &settings.reader(isolation))
 }
 
 /// Converts an error. The ACL remedy includes Read because tasks both read and write this topic.
@@ -285,13 +288,13 @@ fn partition_error(error: &KafkaError, partition: u32) -> Fault {
         )),
         // The topic has just been described. If it was deleted since, the next startup reports
         // that.
-        code if is_unknown(code) => metadata_not_propagated(Side::Target, object(partition)),
+        code if is_unknown(code) => metadata_not_propagated(ClusterSide::Target, object(partition)),
         _ => fault,
     }
 }
 
 /// Converts a request error, replacing a timeout with the connection error if there is one.
-fn request_error(client: &Client, error: &KafkaError, partition: u32) -> Fault {
+fn request_error(client: &NativeClient, error: &KafkaError, partition: u32) -> Fault {
     client.poll(Duration::ZERO);
     let timed_out = matches!(error.code, Code::OperationTimedOut | Code::RequestTimedOut);
     match client.last_error() {
@@ -348,8 +351,9 @@ mod tests {
         cluster.create_topic(TOPIC, 1, 1).expect("a topic");
         cluster.partition_leader(TOPIC, 0, None).expect("no leader");
         let settings =
-            Settings::for_inspection(&[cluster.bootstrap_servers()], &Default::default());
-        let reader = client(&settings.expect("settings"), Isolation::Committed).expect("a client");
+            KafkaSettings::for_inspection(&[cluster.bootstrap_servers()], &Default::default());
+        let reader =
+            client(&settings.expect("settings"), IsolationLevel::Committed).expect("a client");
         let read =
             |seconds| watermarks(&reader, 0, 0, Instant::now() + Duration::from_secs(seconds));
         let without_leader = read(3).map_err(|fault| fault.kind);

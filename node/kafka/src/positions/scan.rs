@@ -10,9 +10,9 @@ use tidewire_proto::convert::ConvertError;
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::read::{Log, client};
-use super::{PositionParts, Positions, TOPIC, parse_part_key};
-use crate::config::Isolation;
+use super::read::{PositionsLog, client};
+use super::{PositionParts, PositionsTopic, TOPIC, parse_part_key};
+use crate::config::IsolationLevel;
 use crate::topics::{KafkaAdmin, OffsetSpec};
 
 /// Partitions read concurrently. Each prefetches up to 16 MiB.
@@ -66,9 +66,10 @@ impl ScannedPosition {
     }
 }
 
-impl Positions {
-    /// Reads `partitions` up to their high watermarks. [`Isolation::Committed`] waits for open
-    /// transactions to end; [`Isolation::Uncommitted`] does not, but may return aborted records.
+impl PositionsTopic {
+    /// Reads `partitions` up to their high watermarks. [`IsolationLevel::Committed`] waits for open
+    /// transactions to end; [`IsolationLevel::Uncommitted`] does not, but may return aborted
+    /// records.
     ///
     /// # Errors
     ///
@@ -76,7 +77,7 @@ impl Positions {
     pub fn scan(
         &self,
         partitions: &[u32],
-        isolation: Isolation,
+        isolation: IsolationLevel,
         deadline: Instant,
     ) -> Result<Vec<ScannedPosition>, Fault> {
         let client = &client(&self.settings, isolation)?;
@@ -90,13 +91,13 @@ impl Positions {
             topics.offsets(&requested, at, remaining)?.into_iter().collect()
         };
         let starts = offsets(OffsetSpec::Earliest)?;
-        let ends = offsets(OffsetSpec::Latest(Isolation::Uncommitted))?;
+        let ends = offsets(OffsetSpec::Latest(IsolationLevel::Uncommitted))?;
 
         let mut logs = Vec::new();
         for ((&partition, start), end) in partitions.iter().zip(starts).zip(ends) {
             if start < end {
                 let native = i32::try_from(partition).unwrap_or(i32::MAX);
-                logs.push((Log { client, partition, native }, start, end));
+                logs.push((PositionsLog { client, partition, native }, start, end));
             }
         }
 
@@ -121,7 +122,7 @@ impl Positions {
 }
 
 fn last_values(
-    log: &Log<'_>,
+    log: &PositionsLog<'_>,
     start: i64,
     end: i64,
     deadline: Instant,

@@ -9,11 +9,11 @@ use prost::Message;
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::read::{Log, watermarks};
-use super::{PARTITIONS, Positions, TOPIC};
-use crate::config::{Idempotence, Isolation, Settings};
-use crate::ffi::{Client, Kind, Record};
-use crate::producer::{PlainProducer, Sent};
+use super::read::{PositionsLog, watermarks};
+use super::{PARTITIONS, PositionsTopic, TOPIC};
+use crate::config::{Idempotence, IsolationLevel, KafkaSettings};
+use crate::ffi::{ClientKind, NativeClient, ProducerRecord};
+use crate::producer::{PlainProducer, SendOutcome};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Smaller prefetch limits for a section of small records. librdkafka needs several times the size
@@ -23,43 +23,43 @@ const SMALL_RECORD_LIMITS: &[(&str, &str)] =
 
 /// One partition of the positions topic, with the offset up to which it has been read.
 #[derive(Debug)]
-pub struct Section {
-    settings: Settings,
+pub struct PositionsSection {
+    settings: KafkaSettings,
     partition: u32,
     next: i64,
     /// Additional properties for the section's consumer.
     read_limits: &'static [(&'static str, &'static str)],
     /// The keys whose last record cannot be decoded.
     undecodable: BTreeSet<String>,
-    reader: Option<Arc<Client>>,
+    reader: Option<Arc<NativeClient>>,
     /// The producer, which is created by the first write and dropped after an error.
     producer: Option<PlainProducer>,
 }
 
-impl Positions {
+impl PositionsTopic {
     /// Returns the section that holds offset maps. By default it uses the last partition, which
     /// shards are assigned only after all other partitions.
     #[must_use]
-    pub fn maps(&self) -> Section {
+    pub fn maps(&self) -> PositionsSection {
         self.section(PARTITIONS - 1)
     }
 
     /// Returns the section that holds the history of the offsets committed for consumer groups.
     #[must_use]
-    pub fn commits(&self) -> Section {
-        Section { read_limits: SMALL_RECORD_LIMITS, ..self.section(PARTITIONS - 2) }
+    pub fn commits(&self) -> PositionsSection {
+        PositionsSection { read_limits: SMALL_RECORD_LIMITS, ..self.section(PARTITIONS - 2) }
     }
 
     /// Returns the section to which each `tidewire run` process writes its heartbeats.
     #[must_use]
-    pub fn heartbeats(&self) -> Section {
+    pub fn heartbeats(&self) -> PositionsSection {
         self.section(PARTITIONS - 3)
     }
 
-    fn section(&self, ordinal: u32) -> Section {
+    fn section(&self, ordinal: u32) -> PositionsSection {
         let settings = self.settings.clone();
         let partition = self.partition_of(ordinal.into());
-        Section {
+        PositionsSection {
             settings,
             partition,
             next: 0,
@@ -71,7 +71,7 @@ impl Positions {
     }
 }
 
-impl Section {
+impl PositionsSection {
     /// Passes each record since the previous call to `accept`, if `is_wanted` selects its key.
     /// A tombstone is `None`. An undecodable record is not passed.
     ///
@@ -87,7 +87,7 @@ impl Section {
         let reader = self.reader.take().map_or_else(|| self.connect(), Ok)?;
         let partition = self.partition;
         let deadline = Instant::now() + TIMEOUT;
-        let log = Log {
+        let log = PositionsLog {
             client: &reader,
             partition,
             native: i32::try_from(partition).unwrap_or(i32::MAX),
@@ -119,12 +119,12 @@ impl Section {
         ))
     }
 
-    fn connect(&self) -> Result<Arc<Client>, Fault> {
-        let mut properties = self.settings.reader(Isolation::Uncommitted);
+    fn connect(&self) -> Result<Arc<NativeClient>, Fault> {
+        let mut properties = self.settings.reader(IsolationLevel::Uncommitted);
         for (name, value) in self.read_limits {
             properties.set(name, *value);
         }
-        self.settings.client(Kind::Consumer, &properties)
+        self.settings.client(ClientKind::Consumer, &properties)
     }
 
     /// Writes records, or tombstones for `None`, and waits until they are acknowledged.
@@ -153,13 +153,13 @@ impl Section {
         for (key, value) in records {
             let key = Some(key.as_bytes());
             let value = value.map(|value| value.encode_to_vec());
-            let record = Record {
+            let record = ProducerRecord {
                 partition: self.partition,
                 key,
                 value: value.as_deref(),
-                ..Record::default()
+                ..ProducerRecord::default()
             };
-            while producer.send_record(0, &record)? == Sent::Full {
+            while producer.send_record(0, &record)? == SendOutcome::Full {
                 producer.flush(TIMEOUT, || Ok(()))?;
             }
         }

@@ -7,9 +7,9 @@ use prost::Message;
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::read::{Log, client, watermarks};
+use super::read::{PositionsLog, client, watermarks};
 use super::{PositionParts, TOPIC, parse_part_key, topic};
-use crate::config::{Isolation, Settings};
+use crate::config::{IsolationLevel, KafkaSettings};
 use crate::topics::KafkaAdmin;
 
 /// The newest position record under one key.
@@ -32,7 +32,7 @@ pub struct ShownPosition {
 ///
 /// `TargetState` if the positions topic does not exist, or any error from reading the cluster.
 pub fn show(
-    settings: &Settings,
+    settings: &KafkaSettings,
     task_name: Option<&str>,
     timeout: Duration,
 ) -> Result<Vec<ShownPosition>, Fault> {
@@ -42,7 +42,7 @@ pub fn show(
             .remedy("check target.brokers: no exactly_once task has written to this cluster")
     })?;
 
-    let committed = client(settings, Isolation::Committed)?;
+    let committed = client(settings, IsolationLevel::Committed)?;
     let mut shown: BTreeMap<String, ShownPosition> = BTreeMap::new();
     let mut parts = BTreeMap::<String, PositionParts>::new();
     // The last stable offset can lie between the parts of a transaction and its position record.
@@ -53,7 +53,7 @@ pub fn show(
         if low >= end {
             continue;
         }
-        let log = Log { client: &committed, partition, native };
+        let log = PositionsLog { client: &committed, partition, native };
         log.read_to(low, end, deadline, |offset, key, value| {
             let key = String::from_utf8_lossy(key).into_owned();
             if let Some((position_key, name)) = parse_part_key(&key) {

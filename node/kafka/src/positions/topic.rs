@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_copy::facts::Operation;
+use tidewire_copy::facts::AclOperation;
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_shared::{Fault, FaultKind, Remedy};
 
 use super::TOPIC;
-use crate::config::Settings;
-use crate::ffi::Config;
+use crate::config::KafkaSettings;
+use crate::ffi::TopicConfig;
 use crate::topics::{KafkaAdmin, NewTopic};
 
 /// Replication factor, if the cluster has enough brokers.
@@ -23,7 +23,7 @@ pub fn partition_of(ordinal: u64, partitions: u32) -> u32 {
 }
 
 pub(super) fn ensure(
-    settings: &Settings,
+    settings: &KafkaSettings,
     partitions: u32,
     timeout: Duration,
 ) -> Result<TopicFacts, Fault> {
@@ -65,7 +65,7 @@ pub(super) fn describe(
 fn describe_with_operations(
     topics: &KafkaAdmin,
     timeout: Duration,
-) -> Result<Option<(TopicFacts, Vec<Operation>)>, Fault> {
+) -> Result<Option<(TopicFacts, Vec<AclOperation>)>, Fault> {
     let result = topics.inspect(&[TOPIC], timeout)?.pop().map_or(Ok(None), |(_, result)| result)?;
     let Some(topic) = result else { return Ok(None) };
     let (facts, config) = topic.configured?;
@@ -82,7 +82,7 @@ pub(crate) fn probe(topics: &KafkaAdmin, timeout: Duration) -> Result<Option<Top
         let error = results.into_iter().find_map(|(_, result)| result.err());
         return error.map_or(Ok(None), Err);
     };
-    let needed = [Operation::Read, Operation::Write];
+    let needed = [AclOperation::Read, AclOperation::Write];
     let missing = needed
         .into_iter()
         .find(|operation| !authorized.is_empty() && !authorized.contains(operation));
@@ -114,14 +114,14 @@ fn plan(partitions: u32, replicas: u32) -> NewTopic {
         name: TOPIC.to_owned(),
         partitions,
         replicas: Some(replicas),
-        configs: Config::from(configs.map(|(key, value)| (key.to_owned(), value.to_owned())))
+        configs: TopicConfig::from(configs.map(|(key, value)| (key.to_owned(), value.to_owned())))
             .into(),
     }
 }
 
 /// Rejects a configuration that can lose records. Settings that the brokers do not report are
 /// accepted.
-fn validate_config(config: &Config, brokers: &str) -> Result<(), Fault> {
+fn validate_config(config: &TopicConfig, brokers: &str) -> Result<(), Fault> {
     for (key, required, risk) in [
         ("cleanup.policy", "compact", "retention would delete positions"),
         ("unclean.leader.election.enable", "false", "committed positions could be lost"),
@@ -158,14 +158,14 @@ mod tests {
 
     #[test]
     fn rejects_lossy_config_with_repair_command() {
-        let config = |policy: &str, unclean: &str| -> Config {
+        let config = |policy: &str, unclean: &str| -> TopicConfig {
             [("cleanup.policy", policy), ("unclean.leader.election.enable", unclean)]
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .into()
         };
-        let validate = |config: &Config| validate_config(config, "kafka1:9092");
+        let validate = |config: &TopicConfig| validate_config(config, "kafka1:9092");
         assert!(validate(&config("compact", "false")).is_ok());
-        assert!(validate(&Config::new()).is_ok(), "old brokers report no settings");
+        assert!(validate(&TopicConfig::new()).is_ok(), "old brokers report no settings");
         for bad in [config("compact,delete", "false"), config("compact", "true")] {
             let fault = validate(&bad).expect_err("refused");
             assert_eq!(fault.kind, FaultKind::TargetState);

@@ -12,13 +12,13 @@ use tidewire_copy::{
     Acl, CopiedTopic, PartitionFacts, SourceTopic, new_topic_configs, replication_factor,
     selected_topics,
 };
-use tidewire_delivery::facts::{ClusterFacts, Release, TopicFacts};
+use tidewire_delivery::facts::{ClusterFacts, KafkaRelease, TopicFacts};
 use tidewire_shared::documents::spec::{Delivery, KafkaStart, KafkaTask, NamePattern};
 use tidewire_shared::{Fault, FaultKind, TopicId};
 
 use super::{TIMEOUT, describe_cluster, remaining, transactions};
-use crate::config::{Isolation, Settings};
-use crate::ffi::{DescribedTopic, Kind};
+use crate::config::{IsolationLevel, KafkaSettings};
+use crate::ffi::{ClientKind, DescribedTopic};
 use crate::limits::SourceLimits;
 use crate::positions;
 use crate::topics::{KafkaAdmin, NewTopic, OffsetSpec, TopicResults, count};
@@ -31,8 +31,8 @@ const SAMPLE_SIZE: usize = 20;
 /// error, which may come from invalid settings.
 #[must_use]
 pub fn inspect(
-    source: Result<Settings, Fault>,
-    target: Result<Settings, Fault>,
+    source: Result<KafkaSettings, Fault>,
+    target: Result<KafkaSettings, Fault>,
     task: &KafkaTask,
 ) -> CopyPrecheck {
     let deadline = Instant::now() + TIMEOUT;
@@ -94,11 +94,16 @@ impl Source {
         Self { facts, listed: Err(error.clone()), acls: Err(error.clone()), groups: Err(error) }
     }
 
-    fn inspect(settings: Result<Settings, Fault>, task: &KafkaTask, deadline: Instant) -> Self {
+    fn inspect(
+        settings: Result<KafkaSettings, Fault>,
+        task: &KafkaTask,
+        deadline: Instant,
+    ) -> Self {
         let inspected = settings.and_then(|settings| {
             // Create a consumer so that invalid consumer properties fail the precheck instead of
             // the task.
-            settings.client(Kind::Consumer, &settings.source_reader(&SourceLimits::default()))?;
+            settings
+                .client(ClientKind::Consumer, &settings.source_reader(&SourceLimits::default()))?;
             let topics = KafkaAdmin::new(&settings)?;
             let cluster = describe_cluster(&settings, &topics)?;
             Ok((topics, cluster))
@@ -114,7 +119,7 @@ impl Source {
             KafkaStart::Timestamp(ms) => Some(ms),
             KafkaStart::Earliest | KafkaStart::Latest | KafkaStart::Offsets(_) => None,
         };
-        let facts = inspect_topics(&topics, &names, (Isolation::Committed, at), deadline);
+        let facts = inspect_topics(&topics, &names, (IsolationLevel::Committed, at), deadline);
         let acls = if task.sync_acls { topics.acls(remaining(deadline)) } else { Ok(Vec::new()) };
         let groups = if task.sync_groups.is_off() {
             Ok(Vec::new())
@@ -155,7 +160,11 @@ struct Target {
 
 impl Target {
     /// Connects and gathers the facts that do not depend on the source topics.
-    fn connect(settings: Result<Settings, Fault>, task: &KafkaTask, deadline: Instant) -> Self {
+    fn connect(
+        settings: Result<KafkaSettings, Fault>,
+        task: &KafkaTask,
+        deadline: Instant,
+    ) -> Self {
         let mut target = Self {
             client: None,
             cluster: Ok(ClusterFacts::default()),
@@ -188,7 +197,7 @@ impl Target {
         match &self.client {
             None => unknown(),
             Some(topics) => {
-                inspect_topics(topics, &names, (Isolation::Uncommitted, None), deadline)
+                inspect_topics(topics, &names, (IsolationLevel::Uncommitted, None), deadline)
             }
         }
     }
@@ -319,7 +328,7 @@ fn unknown() -> EndpointFacts {
 fn inspect_topics(
     topics: &KafkaAdmin,
     names: &BTreeSet<String>,
-    (isolation, at): (Isolation, Option<i64>),
+    (isolation, at): (IsolationLevel, Option<i64>),
     deadline: Instant,
 ) -> EndpointFacts {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -341,7 +350,7 @@ fn inspect_topics(
         result.as_ref().is_ok_and(|found| found.as_ref().is_some_and(TopicSettings::is_empty))
     };
     let configs_unsupported = settings.iter().any(|(_, result)| has_no_settings(result));
-    let release = topics.release().or_else(|| configs_unsupported.then_some(Release::V0_10));
+    let release = topics.release().or_else(|| configs_unsupported.then_some(KafkaRelease::V0_10));
 
     let mut ends = partition_offsets(topics, &described, (isolation, at), deadline);
     let mut settings: BTreeMap<String, _> = settings.into_iter().collect();
@@ -358,7 +367,7 @@ fn inspect_topics(
 }
 
 /// Partition offsets, ordered by topic and partition number.
-struct PartitionOffsets {
+struct ListedOffsets {
     ends: std::vec::IntoIter<Result<PartitionFacts, Fault>>,
     at_timestamp: Option<std::vec::IntoIter<Option<i64>>>,
 }
@@ -366,9 +375,9 @@ struct PartitionOffsets {
 fn partition_offsets(
     topics: &KafkaAdmin,
     described: &TopicResults<DescribedTopic>,
-    (isolation, at): (Isolation, Option<i64>),
+    (isolation, at): (IsolationLevel, Option<i64>),
     deadline: Instant,
-) -> PartitionOffsets {
+) -> ListedOffsets {
     let found = described.iter().filter_map(|(_, result)| result.as_ref().ok()?.as_ref());
     let partitions: Vec<(&str, u32)> = found
         .flat_map(|topic| (0..count(topic.partitions)).map(|number| (topic.name.as_str(), number)))
@@ -398,7 +407,7 @@ fn partition_offsets(
         });
         offsets.collect::<Vec<_>>().into_iter()
     });
-    PartitionOffsets { ends: ends.into_iter(), at_timestamp }
+    ListedOffsets { ends: ends.into_iter(), at_timestamp }
 }
 
 /// Gives each partition the error of a request that failed as a whole.
@@ -412,7 +421,7 @@ fn per_partition<T: Clone>(
 fn topic_facts(
     topic: DescribedTopic,
     settings: Result<TopicSettings, Fault>,
-    ends: &mut PartitionOffsets,
+    ends: &mut ListedOffsets,
 ) -> CopyTopicFacts {
     let partitions = topic.partitions;
     let at_timestamp = ends.at_timestamp.as_mut().into_iter();

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::Compression;
 
-use crate::ffi::{Client, Topic, TopicOptions};
+use crate::ffi::{NativeClient, NativeTopic, TopicOptions};
 
 /// A topic name and its lazily created handle.
 #[derive(Debug)]
-pub(super) struct Destination {
+pub(super) struct DestinationTopic {
     pub(super) name: String,
     compression: Option<Compression>,
-    topic: Option<Topic>,
+    topic: Option<NativeTopic>,
 }
 
-impl Destination {
+impl DestinationTopic {
     /// Creates a destination. `compression` overrides the producer's codec.
     pub(super) fn new(name: &str, compression: Option<Compression>) -> Self {
         Self { name: name.to_owned(), compression, topic: None }
@@ -30,15 +30,15 @@ impl Destination {
     /// `TargetState` if the topic name is invalid.
     pub(super) fn topic(
         &mut self,
-        client: &Arc<Client>,
+        client: &Arc<NativeClient>,
         compression: Option<Compression>,
-    ) -> Result<&Topic, Fault> {
+    ) -> Result<&NativeTopic, Fault> {
         match &mut self.topic {
             Some(topic) => Ok(topic),
             none => {
                 let compression = compression.or(self.compression);
                 let options = TopicOptions { compression, ..TopicOptions::default() };
-                let topic = Topic::with(client, &self.name, options)
+                let topic = NativeTopic::with(client, &self.name, options)
                     .map_err(|error| error.fault(format!("topic {}", self.name)))?;
                 Ok(none.insert(topic))
             }

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::ffi::{Client, Record, queued_size};
+use crate::ffi::{NativeClient, ProducerRecord, queued_size};
 
 /// How long to wait for a delivery before checking whether the connections are idle.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -21,7 +21,7 @@ const MAX_BYTES_WITH_HEADERS: u64 = 12 << 20;
 
 /// Tracks how a producer's queue is spread over partitions, to choose when to flush it.
 #[derive(Debug)]
-pub(super) struct Drain {
+pub(super) struct FlushTracker {
     batch_bytes: u64,
     /// Bytes queued since the queue was last empty, by topic index and partition.
     queued: BTreeMap<(usize, u32), u64>,
@@ -33,13 +33,13 @@ pub(super) struct Drain {
     header_bytes: u64,
 }
 
-impl Drain {
+impl FlushTracker {
     pub(super) fn new(batch_bytes: u64) -> Self {
         Self { batch_bytes, queued: BTreeMap::new(), largest: 0, total: 0, header_bytes: 0 }
     }
 
     /// Counts a record that has just been queued, after which the queue holds `queued_bytes`.
-    pub(super) fn track(&mut self, topic: usize, record: &Record<'_>, queued_bytes: u64) {
+    pub(super) fn track(&mut self, topic: usize, record: &ProducerRecord<'_>, queued_bytes: u64) {
         let bytes = queued_size(record.size());
         if queued_bytes <= bytes {
             *self = Self::new(self.batch_bytes);
@@ -67,14 +67,14 @@ impl Drain {
 
     /// Waits until all records are delivered, a delivery fails or `timeout` expires. Returns
     /// whether the queue is empty.
-    pub(super) fn flush(&self, client: &Client, timeout: Duration) -> bool {
+    pub(super) fn flush(&self, client: &NativeClient, timeout: Duration) -> bool {
         self.drain_to(0, client, timeout);
         client.queued_bytes() == 0
     }
 
     /// Waits until an eighth of the queue has drained, a delivery fails or `timeout` expires.
     /// Returns `false` if the queue holds records and none was delivered.
-    pub(super) fn wait_for_capacity(&self, client: &Client, timeout: Duration) -> bool {
+    pub(super) fn wait_for_capacity(&self, client: &NativeClient, timeout: Duration) -> bool {
         let before = client.queued_bytes();
         self.drain_to(before - before / 8, client, timeout);
         client.queued_bytes() < before.max(1)
@@ -86,7 +86,7 @@ impl Drain {
         queued_bytes.min(self.largest) >= self.batch_bytes
     }
 
-    fn drain_to(&self, target_bytes: u64, client: &Client, timeout: Duration) {
+    fn drain_to(&self, target_bytes: u64, client: &NativeClient, timeout: Duration) {
         let deadline = Instant::now() + timeout;
         let mut is_flushing = false;
         client.poll(Duration::ZERO);
@@ -113,13 +113,18 @@ impl Drain {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ffi::Headers;
+    use crate::ffi::ProducerHeaders;
 
     /// Queues one 1 KiB record for each partition, and returns the size of the queue.
-    fn queue(drain: &mut Drain, mut queued: u64, partitions: impl Iterator<Item = u32>) -> u64 {
+    fn queue(
+        drain: &mut FlushTracker,
+        mut queued: u64,
+        partitions: impl Iterator<Item = u32>,
+    ) -> u64 {
         for partition in partitions {
             queued += queued_size(1024);
-            let record = Record { partition, value: Some(&[0; 1024]), ..Record::default() };
+            let record =
+                ProducerRecord { partition, value: Some(&[0; 1024]), ..ProducerRecord::default() };
             drain.track(0, &record, queued);
         }
         queued
@@ -127,7 +132,7 @@ mod tests {
 
     #[test]
     fn queue_without_a_full_batch_is_flushed_at_once() {
-        let mut drain = Drain::new(1 << 20);
+        let mut drain = FlushTracker::new(1 << 20);
         let spread = queue(&mut drain, 0, (0..8_000).map(|it| it % 2_000));
         assert_eq!((drain.partitions(), drain.may_spin(spread)), (2_000, false));
 
@@ -143,15 +148,15 @@ mod tests {
     fn headers_count_towards_a_full_queue() {
         let is_full_after = |count: u64, headers| {
             let (mut drain, record) = (
-                Drain::new(1 << 20),
-                Record { value: Some(&[0; 100]), headers, ..Record::default() },
+                FlushTracker::new(1 << 20),
+                ProducerRecord { value: Some(&[0; 100]), headers, ..ProducerRecord::default() },
             );
             let queued = (1..=count).map(|records| records * queued_size(100));
             queued.for_each(|bytes| drain.track(0, &record, bytes));
             drain.is_full(count * queued_size(100))
         };
-        let pairs = Headers::Pairs(&[("name", Some(&[0; 1_000]))]);
+        let pairs = ProducerHeaders::Pairs(&[("name", Some(&[0; 1_000]))]);
         assert!(!is_full_after(5_000, pairs) && is_full_after(12_000, pairs));
-        assert!(!is_full_after(100_000, Headers::None));
+        assert!(!is_full_after(100_000, ProducerHeaders::None));
     }
 }

@@ -9,11 +9,11 @@ use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::TopicHandle;
-use crate::ffi::{Headers, Record};
+use crate::ffi::{ProducerHeaders, ProducerRecord};
 
 /// Whether a record was queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sent {
+pub enum SendOutcome {
     /// The record is queued. The next commit or flush reports whether it was delivered.
     Queued,
     /// The queue is full. Call the producer's `wait_for_capacity`, then send the record again.
@@ -36,7 +36,7 @@ pub struct EndReport {
 
 /// A whole batch to produce.
 #[derive(Debug)]
-pub struct Batch {
+pub struct WholeBatch {
     /// The target partition.
     pub partition: u32,
     /// The encoded records.
@@ -71,7 +71,7 @@ pub trait QueueStatus {
 ///
 /// Dropping it discards queued records and takes well under 200 ms. An open transaction stays open
 /// until the next producer with the same ID is initialised, so abort first if there is time.
-pub trait Transactional: Debug + Send + Sync {
+pub trait TransactionalClient: Debug + Send + Sync {
     /// Sends InitProducerId, which fences the previous owner of the `transactional.id` and ends its
     /// open transaction.
     ///
@@ -119,16 +119,20 @@ pub trait Transactional: Debug + Send + Sync {
         key: Option<&[u8]>,
         value: &[u8],
         headers: &[(&str, Option<&[u8]>)],
-    ) -> Result<Sent, Fault> {
+    ) -> Result<SendOutcome, Fault> {
         self.enqueue(topic, &record(partition, key, Some(value), headers), false)
     }
 
-    /// Like [`Self::send`], but takes a complete [`Record`].
+    /// Like [`Self::send`], but takes a complete [`ProducerRecord`].
     ///
     /// # Errors
     ///
     /// See [`Self::send`].
-    fn send_record(&mut self, topic: &TopicHandle, record: &Record<'_>) -> Result<Sent, Fault> {
+    fn send_record(
+        &mut self,
+        topic: &TopicHandle,
+        record: &ProducerRecord<'_>,
+    ) -> Result<SendOutcome, Fault> {
         self.enqueue(topic, record, false)
     }
 
@@ -140,10 +144,10 @@ pub trait Transactional: Debug + Send + Sync {
     fn send_waiting(
         &mut self,
         topic: &TopicHandle,
-        record: &Record<'_>,
+        record: &ProducerRecord<'_>,
         timeout: Duration,
     ) -> Result<(), Fault> {
-        while self.send_record(topic, record)? == Sent::Full {
+        while self.send_record(topic, record)? == SendOutcome::Full {
             if !self.wait_for_capacity(timeout)? {
                 return Err(Fault::new(
                     FaultKind::TargetBusy,
@@ -166,7 +170,7 @@ pub trait Transactional: Debug + Send + Sync {
         partition: u32,
         key: Option<&[u8]>,
         value: &[u8],
-    ) -> Result<Sent, Fault> {
+    ) -> Result<SendOutcome, Fault> {
         self.enqueue(topic, &record(partition, key, Some(value), &[]), true)
     }
 
@@ -182,16 +186,16 @@ pub trait Transactional: Debug + Send + Sync {
     fn enqueue(
         &mut self,
         handle: &TopicHandle,
-        record: &Record<'_>,
+        record: &ProducerRecord<'_>,
         marked: bool,
-    ) -> Result<Sent, Fault>;
+    ) -> Result<SendOutcome, Fault>;
 
     /// Queues a whole batch after the partition's earlier records. The caller bounds the queue.
     ///
     /// # Errors
     ///
     /// See [`Self::send`]. `Internal` for librdkafka's producer.
-    fn send_batch(&mut self, topic: &TopicHandle, batch: Batch) -> Result<(), Fault>;
+    fn send_batch(&mut self, topic: &TopicHandle, batch: WholeBatch) -> Result<(), Fault>;
 
     /// Waits until an eighth of the queue has drained or `timeout` expires. Returns `false` if no
     /// record was delivered.
@@ -234,6 +238,12 @@ fn record<'a>(
     key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
     headers: &'a [(&'a str, Option<&'a [u8]>)],
-) -> Record<'a> {
-    Record { partition, key, value, headers: Headers::Pairs(headers), ..Record::default() }
+) -> ProducerRecord<'a> {
+    ProducerRecord {
+        partition,
+        key,
+        value,
+        headers: ProducerHeaders::Pairs(headers),
+        ..ProducerRecord::default()
+    }
 }

@@ -7,7 +7,7 @@ use tidewire_shared::{Fault, FaultKind};
 
 /// The state of a transactional producer, which determines the valid calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum ProducerPhase {
     /// Before InitProducerId.
     Created,
     /// Between transactions.
@@ -27,38 +27,42 @@ pub struct TopicHandle {
 
 /// The identity and phase of one transactional producer.
 #[derive(Debug)]
-pub struct Lifecycle {
+pub struct ProducerLifecycle {
     /// The producer's number, which is unique in the process. Successive producers share a
     /// transactional ID.
     serial: u64,
     /// The name of the producer in errors.
     pub object: String,
     /// The current phase.
-    pub phase: Phase,
+    pub phase: ProducerPhase,
 }
 
-impl Lifecycle {
-    /// Starts in [`Phase::Created`].
+impl ProducerLifecycle {
+    /// Starts in [`ProducerPhase::Created`].
     #[must_use]
     pub fn new(transactional_id: &str) -> Self {
         static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
         let serial = NEXT_SERIAL.fetch_add(1, Ordering::Relaxed);
-        Self { serial, object: format!("producer {transactional_id}"), phase: Phase::Created }
+        Self {
+            serial,
+            object: format!("producer {transactional_id}"),
+            phase: ProducerPhase::Created,
+        }
     }
 
     /// Checks the phase.
     ///
     /// # Errors
     /// `Internal` in any other phase.
-    pub fn expect(&self, phase: Phase) -> Result<(), Fault> {
+    pub fn expect(&self, phase: ProducerPhase) -> Result<(), Fault> {
         if self.phase == phase {
             return Ok(());
         }
         Err(self.misuse(match self.phase {
-            Phase::Created => "is not initialised",
-            Phase::Ready => "has no open transaction",
-            Phase::InTransaction => "already has an open transaction",
-            Phase::Unusable => {
+            ProducerPhase::Created => "is not initialised",
+            ProducerPhase::Ready => "has no open transaction",
+            ProducerPhase::InTransaction => "already has an open transaction",
+            ProducerPhase::Unusable => {
                 "cannot be reused: its last transaction was aborted or did not end cleanly"
             }
         }))
@@ -75,7 +79,7 @@ impl Lifecycle {
     /// # Errors
     /// `Internal` outside a transaction, or for another producer's handle.
     pub fn writable_topic(&self, handle: TopicHandle) -> Result<usize, Fault> {
-        self.expect(Phase::InTransaction)?;
+        self.expect(ProducerPhase::InTransaction)?;
         if handle.producer != self.serial {
             return Err(self.misuse("was given the topic of another producer"));
         }

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, FaultKind, counted};
 
-use super::queue::{Queue, SendError, rejected_record};
-use super::{QueueStatus, Sent};
-use crate::config::{Idempotence, Settings};
+use super::queue::{ProducerQueue, SendError, rejected_record};
+use super::{QueueStatus, SendOutcome};
+use crate::config::{Idempotence, KafkaSettings};
 use crate::fault::kind_of;
-use crate::ffi::{Kind, Record};
+use crate::ffi::{ClientKind, ProducerRecord};
 
 /// Maximum duration of one blocking librdkafka call.
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -23,7 +23,7 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Dropping it discards queued records and takes well under 200 ms.
 #[derive(Debug)]
 pub struct PlainProducer {
-    queue: Queue,
+    queue: ProducerQueue,
 }
 
 impl PlainProducer {
@@ -32,9 +32,10 @@ impl PlainProducer {
     /// # Errors
     ///
     /// `Configuration`, naming the property that librdkafka rejects.
-    pub fn create(settings: &Settings, idempotence: Idempotence) -> Result<Self, Fault> {
-        let client = settings.client(Kind::Producer, &settings.plain_producer(idempotence))?;
-        Ok(Self { queue: Queue::new(settings, client) })
+    pub fn create(settings: &KafkaSettings, idempotence: Idempotence) -> Result<Self, Fault> {
+        let client =
+            settings.client(ClientKind::Producer, &settings.plain_producer(idempotence))?;
+        Ok(Self { queue: ProducerQueue::new(settings, client) })
     }
 
     /// Appends a topic and returns its index. `compression` overrides the producer's codec.
@@ -48,7 +49,11 @@ impl PlainProducer {
     ///
     /// The error of the first failed delivery, `Encode` if the record is too large, or an error for
     /// an unknown topic or partition. After an error, drop the producer.
-    pub fn send_record(&mut self, topic: usize, record: &Record<'_>) -> Result<Sent, Fault> {
+    pub fn send_record(
+        &mut self,
+        topic: usize,
+        record: &ProducerRecord<'_>,
+    ) -> Result<SendOutcome, Fault> {
         if self.queue.poll_if_due() {
             self.check_deliveries()?;
         }

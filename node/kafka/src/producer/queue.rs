@@ -9,13 +9,13 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::destination::Destination;
-use super::drain::Drain;
-use super::{QueueStatus, Sent};
-use crate::config::Settings;
+use super::destination::DestinationTopic;
+use super::drain::FlushTracker;
+use super::{QueueStatus, SendOutcome};
+use crate::config::KafkaSettings;
 use crate::fault::{KafkaError, is_unknown, metadata_not_propagated};
-use crate::ffi::{Client, Record};
-use crate::side::Side;
+use crate::ffi::{NativeClient, ProducerRecord};
+use crate::side::ClusterSide;
 
 /// Number of sends between polls for delivery reports. It keeps reports from filling the queue at
 /// negligible cost per record.
@@ -34,29 +34,29 @@ pub(super) enum SendError {
 
 /// The records that a producer has not delivered yet.
 #[derive(Debug)]
-pub(super) struct Queue {
+pub(super) struct ProducerQueue {
     // Declared first so that the topics are dropped before their client.
-    topics: Vec<Destination>,
-    pub(super) client: Arc<Client>,
+    topics: Vec<DestinationTopic>,
+    pub(super) client: Arc<NativeClient>,
     record_bytes: u64,
-    drain: Drain,
+    drain: FlushTracker,
     sends_since_poll: u32,
 }
 
-impl Queue {
-    pub(super) fn new(settings: &Settings, client: Arc<Client>) -> Self {
+impl ProducerQueue {
+    pub(super) fn new(settings: &KafkaSettings, client: Arc<NativeClient>) -> Self {
         Self {
             topics: Vec::new(),
             client,
             record_bytes: settings.record_bytes(),
-            drain: Drain::new(settings.batch_bytes()),
+            drain: FlushTracker::new(settings.batch_bytes()),
             sends_since_poll: 0,
         }
     }
 
     /// Appends a topic and returns its index. `compression` overrides the producer's codec.
     pub(super) fn add_topic(&mut self, name: &str, compression: Option<Compression>) -> usize {
-        self.topics.push(Destination::new(name, compression));
+        self.topics.push(DestinationTopic::new(name, compression));
         self.topics.len() - 1
     }
 
@@ -81,9 +81,9 @@ impl Queue {
     pub(super) fn send(
         &mut self,
         topic: usize,
-        record: &Record<'_>,
+        record: &ProducerRecord<'_>,
         marked: bool,
-    ) -> Result<Sent, SendError> {
+    ) -> Result<SendOutcome, SendError> {
         let Some(destination) = self.topics.get_mut(topic) else {
             let message = format!("has no topic with index {topic}");
             return Err(SendError::Invalid(Fault::new(FaultKind::Internal, "producer", message)));
@@ -91,7 +91,7 @@ impl Queue {
         check_record_size(&destination.name, record, self.record_bytes)
             .map_err(SendError::Invalid)?;
         if self.drain.is_full(self.client.queued_bytes()) {
-            return Ok(Sent::Full);
+            return Ok(SendOutcome::Full);
         }
 
         let handle =
@@ -99,9 +99,9 @@ impl Queue {
         match handle.produce(record, marked) {
             Ok(()) => {
                 self.drain.track(topic, record, self.client.queued_bytes());
-                Ok(Sent::Queued)
+                Ok(SendOutcome::Queued)
             }
-            Err(call) if call.error.code == Code::QueueFull => Ok(Sent::Full),
+            Err(call) if call.error.code == Code::QueueFull => Ok(SendOutcome::Full),
             Err(call) => {
                 self.client.poll(Duration::ZERO);
                 let fault = rejected_record(
@@ -115,18 +115,18 @@ impl Queue {
         }
     }
 
-    /// See [`Drain::wait_for_capacity`].
+    /// See [`FlushTracker::wait_for_capacity`].
     pub(super) fn wait_for_capacity(&self, timeout: Duration) -> bool {
         self.drain.wait_for_capacity(&self.client, timeout)
     }
 
-    /// See [`Drain::flush`].
+    /// See [`FlushTracker::flush`].
     pub(super) fn flush(&self, timeout: Duration) -> bool {
         self.drain.flush(&self.client, timeout)
     }
 }
 
-impl QueueStatus for Queue {
+impl QueueStatus for ProducerQueue {
     fn take_acknowledged(&self) -> Vec<(usize, Range<i64>)> {
         self.client.take_acknowledged()
     }
@@ -156,7 +156,11 @@ impl QueueStatus for Queue {
 ///
 /// # Errors
 /// `Encode` if its key and value exceed `limit`.
-pub fn check_record_size(topic: &str, record: &Record<'_>, limit: u64) -> Result<(), Fault> {
+pub fn check_record_size(
+    topic: &str,
+    record: &ProducerRecord<'_>,
+    limit: u64,
+) -> Result<(), Fault> {
     if record.size() as u64 <= limit {
         return Ok(());
     }
@@ -184,7 +188,7 @@ pub fn rejected_record(topic: &str, partition: u32, size: usize, error: &KafkaEr
     // A newly started broker may not know the topic yet. If it was deleted, the next startup
     // reports that.
     if is_unknown(error.code) {
-        return metadata_not_propagated(Side::Target, object);
+        return metadata_not_propagated(ClusterSide::Target, object);
     }
     if error.code == Code::InvalidTimestamp && topic == crate::positions::TOPIC {
         return Fault::wrong_clock(&object);

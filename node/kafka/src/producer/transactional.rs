@@ -12,12 +12,15 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, FaultKind, counted};
 
-use super::queue::{Queue, SendError, rejected_record};
-use super::{Batch, EndReport, Lifecycle, Phase, QueueStatus, Sent, TopicHandle, Transactional};
-use crate::config::Settings;
+use super::queue::{ProducerQueue, SendError, rejected_record};
+use super::{
+    EndReport, ProducerLifecycle, ProducerPhase, QueueStatus, SendOutcome, TopicHandle,
+    TransactionalClient, WholeBatch,
+};
+use crate::config::KafkaSettings;
 use crate::fault::{KafkaError, is_unknown, kind_of, metadata_not_propagated};
-use crate::ffi::{CallError, Client, Kind, Record};
-use crate::side::Side;
+use crate::ffi::{CallError, ClientKind, NativeClient, ProducerRecord};
+use crate::side::ClusterSide;
 
 /// Maximum duration of one blocking librdkafka call. Connection errors are checked between calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,10 +31,10 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// librdkafka's transactional producer.
 #[derive(Debug)]
 pub struct TransactionalProducer {
-    queue: Queue,
+    queue: ProducerQueue,
     /// For each topic of the queue, whether the open transaction wrote to it.
     touched: Vec<bool>,
-    lifecycle: Lifecycle,
+    lifecycle: ProducerLifecycle,
     /// Records sent since the transaction began.
     sent: u64,
 }
@@ -42,12 +45,12 @@ impl TransactionalProducer {
     /// # Errors
     ///
     /// `Configuration`, naming the property that librdkafka rejects.
-    pub fn create(settings: &Settings, transactional_id: &str) -> Result<Self, Fault> {
-        let client = settings.client(Kind::Producer, &settings.producer(transactional_id))?;
+    pub fn create(settings: &KafkaSettings, transactional_id: &str) -> Result<Self, Fault> {
+        let client = settings.client(ClientKind::Producer, &settings.producer(transactional_id))?;
         Ok(Self {
-            queue: Queue::new(settings, client),
+            queue: ProducerQueue::new(settings, client),
             touched: Vec::new(),
-            lifecycle: Lifecycle::new(transactional_id),
+            lifecycle: ProducerLifecycle::new(transactional_id),
             sent: 0,
         })
     }
@@ -56,7 +59,7 @@ impl TransactionalProducer {
         let end_requests = self.queue.client.take_end_requests();
         let counted = end_requests == 1 || (end_requests == 0 && self.sent == 0);
         let clean = may_be_clean && outcome.is_ok() && counted;
-        self.lifecycle.phase = if clean { Phase::Ready } else { Phase::Unusable };
+        self.lifecycle.phase = if clean { ProducerPhase::Ready } else { ProducerPhase::Unusable };
         EndReport { clean, outcome, end_requests }
     }
 
@@ -88,7 +91,7 @@ impl TransactionalProducer {
     fn retry_call(
         &self,
         timeout: Duration,
-        call: impl Fn(&Client, Duration) -> Result<(), CallError>,
+        call: impl Fn(&NativeClient, Duration) -> Result<(), CallError>,
     ) -> Result<(), CallError> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -141,7 +144,7 @@ impl TransactionalProducer {
         // The error does not name the missing topic. The next startup checks each topic and reports
         // it.
         if is_unknown(call.error.code) {
-            return metadata_not_propagated(Side::Target, self.written_topics());
+            return metadata_not_propagated(ClusterSide::Target, self.written_topics());
         }
         let object = match call.error.code {
             Code::TopicAuthorizationFailed => self.written_topics(),
@@ -176,14 +179,14 @@ impl TransactionalProducer {
     }
 }
 
-impl Transactional for TransactionalProducer {
+impl TransactionalClient for TransactionalProducer {
     fn init_while(&mut self, timeout: Duration, is_wanted: &dyn Fn() -> bool) -> Result<(), Fault> {
-        self.lifecycle.expect(Phase::Created)?;
+        self.lifecycle.expect(ProducerPhase::Created)?;
         let deadline = Instant::now() + timeout;
         let outcome = match self.queue.client.connect(timeout.min(CALL_TIMEOUT)) {
             Ok(()) => {
                 let remaining = deadline.saturating_duration_since(Instant::now());
-                let attempt = |client: &Client, timeout| {
+                let attempt = |client: &NativeClient, timeout| {
                     let outcome = client.init_transactions(timeout);
                     outcome.map_err(|error| CallError {
                         retriable: error.retriable && is_wanted(),
@@ -194,7 +197,8 @@ impl Transactional for TransactionalProducer {
             }
             Err(auth_error) => Err(auth_error.fault(self.object())),
         };
-        self.lifecycle.phase = if outcome.is_ok() { Phase::Ready } else { Phase::Unusable };
+        self.lifecycle.phase =
+            if outcome.is_ok() { ProducerPhase::Ready } else { ProducerPhase::Unusable };
         outcome
     }
 
@@ -208,12 +212,12 @@ impl Transactional for TransactionalProducer {
     }
 
     fn begin(&mut self) -> Result<(), Fault> {
-        self.lifecycle.expect(Phase::Ready)?;
+        self.lifecycle.expect(ProducerPhase::Ready)?;
         self.queue.client.take_end_requests();
         self.queue.client.begin_transaction().map_err(|error| self.fault(&error))?;
         self.sent = 0;
         self.touched.fill(false);
-        self.lifecycle.phase = Phase::InTransaction;
+        self.lifecycle.phase = ProducerPhase::InTransaction;
         Ok(())
     }
 
@@ -224,20 +228,20 @@ impl Transactional for TransactionalProducer {
     fn enqueue(
         &mut self,
         handle: &TopicHandle,
-        record: &Record<'_>,
+        record: &ProducerRecord<'_>,
         marked: bool,
-    ) -> Result<Sent, Fault> {
+    ) -> Result<SendOutcome, Fault> {
         let topic = self.lifecycle.writable_topic(*handle)?;
         if self.queue.poll_if_due() {
             self.check_deliveries()?;
         }
         match self.queue.send(topic, record, marked) {
-            Ok(Sent::Queued) => {
+            Ok(SendOutcome::Queued) => {
                 self.sent += 1;
                 self.touched[topic] = true;
-                Ok(Sent::Queued)
+                Ok(SendOutcome::Queued)
             }
-            Ok(Sent::Full) => Ok(Sent::Full),
+            Ok(SendOutcome::Full) => Ok(SendOutcome::Full),
             Err(SendError::Invalid(fault)) => Err(fault),
             Err(SendError::Refused(fault)) => {
                 self.check_fatal()?;
@@ -248,7 +252,7 @@ impl Transactional for TransactionalProducer {
         }
     }
 
-    fn send_batch(&mut self, _topic: &TopicHandle, _batch: Batch) -> Result<(), Fault> {
+    fn send_batch(&mut self, _topic: &TopicHandle, _batch: WholeBatch) -> Result<(), Fault> {
         Err(self.lifecycle.misuse("accepts only single records"))
     }
 
@@ -274,7 +278,7 @@ impl Transactional for TransactionalProducer {
     }
 
     fn commit(&mut self, timeout: Duration) -> EndReport {
-        if let Err(fault) = self.lifecycle.expect(Phase::InTransaction) {
+        if let Err(fault) = self.lifecycle.expect(ProducerPhase::InTransaction) {
             return self.end(Err(fault), false);
         }
         let deadline = Instant::now() + timeout;
@@ -286,7 +290,7 @@ impl Transactional for TransactionalProducer {
             return self.end(Err(fault), false);
         }
         let remaining = deadline.saturating_duration_since(Instant::now());
-        match flushed.and_then(|()| self.retry_call(remaining, Client::commit_transaction)) {
+        match flushed.and_then(|()| self.retry_call(remaining, NativeClient::commit_transaction)) {
             Ok(()) => self.end(Ok(()), true),
             Err(call) => {
                 let fault = self.check_deliveries().err().unwrap_or_else(|| self.fault(&call));
@@ -299,17 +303,18 @@ impl Transactional for TransactionalProducer {
     }
 
     fn abort(&mut self, timeout: Duration) -> EndReport {
-        if let Err(fault) = self.lifecycle.expect(Phase::InTransaction) {
+        if let Err(fault) = self.lifecycle.expect(ProducerPhase::InTransaction) {
             return self.end(Err(fault), false);
         }
-        let outcome =
-            self.retry_call(timeout, Client::abort_transaction).map_err(|error| self.fault(&error));
+        let outcome = self
+            .retry_call(timeout, NativeClient::abort_transaction)
+            .map_err(|error| self.fault(&error));
         let end = self.end(outcome, true);
-        self.lifecycle.phase = Phase::Unusable;
+        self.lifecycle.phase = ProducerPhase::Unusable;
         end
     }
 
     fn is_unusable(&self) -> bool {
-        self.lifecycle.phase == Phase::Unusable
+        self.lifecycle.phase == ProducerPhase::Unusable
     }
 }

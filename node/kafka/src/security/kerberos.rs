@@ -9,9 +9,9 @@ use std::ffi::CString;
 use tidewire_shared::documents::spec::Kerberos;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::{Secrets, plain};
+use super::{SecretProperties, plain};
 
-pub(super) fn properties(login: &Kerberos) -> Secrets {
+pub(super) fn properties(login: &Kerberos) -> SecretProperties {
     vec![
         plain("sasl.mechanism", "GSSAPI"),
         plain("sasl.kerberos.principal", &login.principal),
@@ -24,13 +24,13 @@ pub(super) fn properties(login: &Kerberos) -> Secrets {
 /// Returns the name of a ticket cache that holds a valid ticket-granting ticket.
 #[cfg(feature = "kerberos")]
 pub(super) fn obtain(login: &Kerberos) -> Result<CString, Fault> {
-    use tidewire_login::{Cache, Expiring};
+    use tidewire_login::{CredentialCache, ExpiringCredential};
     use tidewire_shared::Remedy;
     use tidewire_shared::errors::remedy::shell_word;
 
     use crate::ffi::krb5;
 
-    static TICKETS: Cache<CString, ()> = Cache::empty();
+    static TICKETS: CredentialCache<CString, ()> = CredentialCache::empty();
 
     let keytab = tidewire_secret::check_keytab(&login.keytab)?;
     let object = format!("Kerberos principal {}", login.principal);
@@ -42,7 +42,7 @@ pub(super) fn obtain(login: &Kerberos) -> Result<CString, Fault> {
     let principal = text(login.principal.clone())?;
     let keytab = text(format!("FILE:{}", keytab.display()))?;
     TICKETS.get(cache.clone(), || match krb5::get_ticket(&principal, &keytab, &cache) {
-        Ok(expires_at) => Ok(Expiring { value: (), expires_at }),
+        Ok(expires_at) => Ok(ExpiringCredential { value: (), expires_at }),
         Err(error) if error.is_unreachable() => {
             Err(Fault::new(FaultKind::TargetUnreachable, &object, error.text)
                 .remedy("restore the KDC, or correct the realm in the node's krb5.conf"))

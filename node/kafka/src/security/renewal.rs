@@ -12,8 +12,8 @@ use tidewire_shared::documents::spec::Sasl;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::{kerberos, token};
-use crate::ffi::{Client, Login};
-use crate::side::Side;
+use crate::ffi::{ClientLogin, NativeClient};
+use crate::side::ClusterSide;
 
 /// How often a client checks the cache for a newer credential. The cache decides when to request a
 /// new credential from its issuer.
@@ -23,16 +23,16 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// of the credential. Keeps renewing a token or ticket.
 pub(crate) fn log_in(
     sasl: Option<&Sasl>,
-    side: Side,
-    create: impl FnOnce(Login) -> Result<Arc<Client>, Fault>,
-) -> Result<Arc<Client>, Fault> {
+    side: ClusterSide,
+    create: impl FnOnce(ClientLogin) -> Result<Arc<NativeClient>, Fault>,
+) -> Result<Arc<NativeClient>, Fault> {
     let at_side =
-        |fault| if side == Side::Source { tidewire_login::at_source(fault) } else { fault };
+        |fault| if side == ClusterSide::Source { tidewire_login::at_source(fault) } else { fault };
     match sasl.cloned() {
-        None | Some(Sasl::Password(_)) => create(Login::Fixed),
+        None | Some(Sasl::Password(_)) => create(ClientLogin::Fixed),
         Some(Sasl::Token(source)) => {
             let mut current = token::obtain_token(&source, side)?;
-            let client = create(Login::Token(source.clone()))?;
+            let client = create(ClientLogin::Token(source.clone()))?;
             token::install(&client, &source, &current).map_err(at_side)?;
             repeat(&client, move |client| {
                 let newest = token::obtain_token(&source, side)?;
@@ -46,7 +46,8 @@ pub(crate) fn log_in(
             })
         }
         Some(Sasl::Kerberos(login)) => {
-            let client = create(Login::TicketCache(kerberos::obtain(&login).map_err(at_side)?))?;
+            let client =
+                create(ClientLogin::TicketCache(kerberos::obtain(&login).map_err(at_side)?))?;
             repeat(&client, move |_| kerberos::obtain(&login).map(drop))
         }
     }
@@ -56,9 +57,9 @@ pub(crate) fn log_in(
 /// keep the client alive while it waits for a server. If renewals keep failing, the brokers end the
 /// session, and the next client reports the cause.
 fn repeat(
-    client: &Arc<Client>,
-    mut renew: impl FnMut(&Weak<Client>) -> Result<(), Fault> + Send + 'static,
-) -> Result<Arc<Client>, Fault> {
+    client: &Arc<NativeClient>,
+    mut renew: impl FnMut(&Weak<NativeClient>) -> Result<(), Fault> + Send + 'static,
+) -> Result<Arc<NativeClient>, Fault> {
     let weak = Arc::downgrade(client);
     let run = move || {
         loop {

@@ -2,35 +2,39 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_login::{Token, aws, oauth};
+use tidewire_login::{LoginToken, aws, oauth};
 use tidewire_shared::documents::spec::TokenSource;
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::ffi::Client;
-use crate::side::Side;
+use crate::ffi::NativeClient;
+use crate::side::ClusterSide;
 
 /// Returns the current token for the cluster on `side`.
 ///
 /// # Errors
 /// Fails if the token's issuer is unreachable or rejects the credentials.
-pub fn obtain_token(source: &TokenSource, side: Side) -> Result<Token, Fault> {
+pub fn obtain_token(source: &TokenSource, side: ClusterSide) -> Result<LoginToken, Fault> {
     let token = match source {
         TokenSource::OAuth(settings) => oauth::token(settings),
         TokenSource::AwsIam(settings) => aws::msk_token(settings),
     };
-    if side == Side::Source { token.map_err(tidewire_login::at_source) } else { token }
+    if side == ClusterSide::Source { token.map_err(tidewire_login::at_source) } else { token }
 }
 
 /// Whether `token` should replace `current`. An endpoint may return the same opaque token with a
 /// later expiry, which counts as newer once the current expiry is near.
-pub(super) fn is_newer(token: &Token, current: &Token) -> bool {
-    let left = |token: &Token| {
+pub(super) fn is_newer(token: &LoginToken, current: &LoginToken) -> bool {
+    let left = |token: &LoginToken| {
         token.expires_at.duration_since(std::time::SystemTime::now()).unwrap_or_default()
     };
     token.value != current.value || left(token) / 3 > left(current) / 2
 }
 
-pub(super) fn install(client: &Client, source: &TokenSource, token: &Token) -> Result<(), Fault> {
+pub(super) fn install(
+    client: &NativeClient,
+    source: &TokenSource,
+    token: &LoginToken,
+) -> Result<(), Fault> {
     let extensions = match source {
         TokenSource::OAuth(settings) => &settings.extensions,
         TokenSource::AwsIam(_) => &BTreeMap::new(),

@@ -8,15 +8,15 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_copy::diverged_source;
 use tidewire_shared::Fault;
 
-use super::fetched::Fetched;
-use super::leaders::{Leaders, remaining};
-use super::slots::{PartitionRef, Slots};
+use super::fetched::FetchedRecords;
+use super::leaders::{LeaderLookup, remaining};
+use super::slots::{ConsumerSlots, PartitionRef};
 use super::watch::PartitionWatch;
-use super::{SourceLimits, SourcePartition, Unreachable, fetch_error, object};
-use crate::config::{Properties, Settings};
+use super::{SourceLimits, SourceOutage, SourcePartition, fetch_error, object};
+use crate::config::{ClientProperties, KafkaSettings};
 use crate::fault::KafkaError;
-use crate::ffi::{ConsumerQueue, Kind, Message, Partitions};
-use crate::side::Side;
+use crate::ffi::{ClientKind, ConsumerQueue, NativeMessage, PartitionList};
+use crate::side::ClusterSide;
 
 /// Silence, in addition to the fetch wait, after which a broker counts as unresponsive.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,12 +30,12 @@ const MAX_FETCH_WAIT: Duration = Duration::from_millis(500);
 
 /// A blocking consumer for partitions of one cluster, used by one thread at a time.
 #[derive(Debug)]
-pub struct Consumer {
+pub struct SourceConsumer {
     // The topics and the queue are dropped before their client, which outstanding messages keep
     // alive.
-    slots: Slots,
+    slots: ConsumerSlots,
     queue: ConsumerQueue,
-    settings: Settings,
+    settings: KafkaSettings,
     limits: SourceLimits,
     /// The error that ended the stream. It is returned after the records that preceded it.
     error: Option<Fault>,
@@ -46,36 +46,36 @@ pub struct Consumer {
     watch: Option<PartitionWatch>,
 }
 
-impl Consumer {
+impl SourceConsumer {
     /// Creates the consumer, which connects in the background.
     ///
     /// # Errors
     ///
     /// `Configuration`, naming the property that librdkafka rejects.
-    pub fn open(settings: &Settings, limits: SourceLimits) -> Result<Self, Fault> {
-        Self::with_properties(settings, limits, Settings::source_reader)
+    pub fn open(settings: &KafkaSettings, limits: SourceLimits) -> Result<Self, Fault> {
+        Self::with_properties(settings, limits, KafkaSettings::source_reader)
     }
 
     /// Like [`Self::open`], for a consumer that retries the partitions that a broker temporarily
     /// refuses, while the others continue. It fails with `SourceHistory` if a former leader returns
     /// with a longer log, which librdkafka's validation accepts. It waits minutes for a response,
     /// so the caller must replace it while it is [unresponsive](Self::unresponsive).
-    pub fn for_copying(settings: &Settings, limits: SourceLimits) -> Result<Self, Fault> {
-        let mut consumer = Self::with_properties(settings, limits, Settings::copy_reader)?;
+    pub fn for_copying(settings: &KafkaSettings, limits: SourceLimits) -> Result<Self, Fault> {
+        let mut consumer = Self::with_properties(settings, limits, KafkaSettings::copy_reader)?;
         consumer.watch = Some(PartitionWatch::default());
         Ok(consumer)
     }
 
     fn with_properties(
-        settings: &Settings,
+        settings: &KafkaSettings,
         mut limits: SourceLimits,
-        properties: fn(&Settings, &SourceLimits) -> Properties,
+        properties: fn(&KafkaSettings, &SourceLimits) -> ClientProperties,
     ) -> Result<Self, Fault> {
         limits.fetch_wait =
             settings.fetch_wait().unwrap_or_else(|| limits.fetch_wait.min(MAX_FETCH_WAIT));
-        let client = settings.client(Kind::Consumer, &properties(settings, &limits))?;
+        let client = settings.client(ClientKind::Consumer, &properties(settings, &limits))?;
         Ok(Self {
-            slots: Slots::default(),
+            slots: ConsumerSlots::default(),
             queue: ConsumerQueue::new(&client),
             settings: settings.clone(),
             limits,
@@ -140,7 +140,7 @@ impl Consumer {
     /// `SourceDenied` or `SourceLogin` for revoked access, and `Decode` for a corrupt batch. An
     /// error ends the consumer: the partition's earlier records are returned before it, and no
     /// records after it.
-    pub fn next(&mut self, timeout: Duration) -> Result<Option<Fetched>, Fault> {
+    pub fn next(&mut self, timeout: Duration) -> Result<Option<FetchedRecords>, Fault> {
         self.next_up_to(usize::MAX, timeout)
     }
 
@@ -149,7 +149,7 @@ impl Consumer {
         &mut self,
         max_bytes: usize,
         timeout: Duration,
-    ) -> Result<Option<Fetched>, Fault> {
+    ) -> Result<Option<FetchedRecords>, Fault> {
         if let Some(fault) = &self.error {
             return Err(fault.clone());
         }
@@ -190,13 +190,13 @@ impl Consumer {
         match (&self.error, messages.is_empty()) {
             (Some(fault), true) => Err(fault.clone()),
             (None, true) => Ok(None),
-            (_, false) => Ok(Some(Fetched::new(messages, client))),
+            (_, false) => Ok(Some(FetchedRecords::new(messages, client))),
         }
     }
 
     /// Returns whether to pass a message to the caller. If the message is an error, records the
     /// error instead.
-    fn accept(&mut self, message: &Message) -> bool {
+    fn accept(&mut self, message: &NativeMessage) -> bool {
         let slot = message.slot as usize;
         let epoch = match message.event_code() {
             None => message.leader_epoch(),
@@ -227,7 +227,7 @@ impl Consumer {
     /// Returns since when and why the source has been unreachable. librdkafka retries indefinitely,
     /// so the caller decides when to give up.
     #[must_use]
-    pub fn unreachable(&self) -> Option<Unreachable> {
+    pub fn unreachable(&self) -> Option<SourceOutage> {
         self.to_unreachable(self.queue.client().unreachable(self.response_timeout()))
     }
 
@@ -242,7 +242,7 @@ impl Consumer {
     /// Returns since when any one broker has been silent for too long. Disconnects are ignored:
     /// with a full queue, the consumer may send no request that would show a recovery.
     #[must_use]
-    pub fn unresponsive(&self) -> Option<Unreachable> {
+    pub fn unresponsive(&self) -> Option<SourceOutage> {
         self.to_unreachable(self.queue.client().unresponsive(self.response_timeout()))
     }
 
@@ -250,9 +250,9 @@ impl Consumer {
         RESPONSE_TIMEOUT + self.limits.fetch_wait
     }
 
-    fn to_unreachable(&self, failure: Option<(Instant, KafkaError)>) -> Option<Unreachable> {
+    fn to_unreachable(&self, failure: Option<(Instant, KafkaError)>) -> Option<SourceOutage> {
         let (since, error) = failure?;
-        Some(Unreachable { since, fault: error.fault_at(self.side(), self.cluster()) })
+        Some(SourceOutage { since, fault: error.fault_at(self.side(), self.cluster()) })
     }
 
     /// Returns a partition's log start offset and high watermark from the latest fetch response.
@@ -303,7 +303,7 @@ impl Consumer {
         registered: &[PartitionRef],
         timeout: Duration,
     ) -> Result<(), Fault> {
-        let mut epochs = Partitions::with_capacity(0);
+        let mut epochs = PartitionList::with_capacity(0);
         let mut any = false;
         for (partition, registered) in partitions.iter().zip(registered) {
             // At offset 0, there is no earlier record that could have been truncated.
@@ -322,15 +322,15 @@ impl Consumer {
         result.map_err(|error| self.leaders().request_error(&error))
     }
 
-    fn leaders(&self) -> Leaders {
-        Leaders {
+    fn leaders(&self) -> LeaderLookup {
+        LeaderLookup {
             client: Arc::clone(self.queue.client()),
             side: self.side(),
             cluster: self.cluster(),
         }
     }
 
-    fn partition_error(&self, message: &Message, code: Code) -> Fault {
+    fn partition_error(&self, message: &NativeMessage, code: Code) -> Fault {
         let error = message.error(code);
         match self.slots.name(message.slot as usize) {
             Some((topic, partition)) => {
@@ -341,7 +341,7 @@ impl Consumer {
         }
     }
 
-    fn side(&self) -> Side {
+    fn side(&self) -> ClusterSide {
         self.settings.side()
     }
 
@@ -350,7 +350,7 @@ impl Consumer {
     }
 }
 
-impl Drop for Consumer {
+impl Drop for SourceConsumer {
     fn drop(&mut self) {
         for (topic, partition) in self.slots.drain() {
             self.queue.stop(&topic, partition);

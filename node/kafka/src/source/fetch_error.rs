@@ -7,8 +7,8 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::Fault;
 
 use crate::fault::{KafkaError, is_unknown};
-use crate::ffi::{Client, Described};
-use crate::side::Side;
+use crate::ffi::{DescribedTopics, NativeClient};
+use crate::side::ClusterSide;
 use crate::text::is_truncation;
 use crate::topics::retry_if_stale;
 
@@ -17,8 +17,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the error to report for a partition whose fetch failed at `offset`.
 pub(crate) fn diagnose(
-    client: &Client,
-    side: Side,
+    client: &NativeClient,
+    side: ClusterSide,
     (topic, partition, offset): (&str, i32, i64),
     error: &KafkaError,
 ) -> Fault {
@@ -72,8 +72,8 @@ fn offset_error(offset: i64, watermarks: Option<(i64, i64)>, error: &KafkaError)
 
 /// Checks whether a topic reported as unknown was really deleted, and returns the matching error.
 pub(super) fn missing_topic_error(
-    client: &Client,
-    side: Side,
+    client: &NativeClient,
+    side: ClusterSide,
     topic: &str,
     error: &KafkaError,
 ) -> Fault {
@@ -91,7 +91,7 @@ pub(super) fn missing_topic_error(
 }
 
 /// Returns whether the brokers report the topic as missing. Returns `false` if the request failed.
-fn is_absent(results: &Result<Described, KafkaError>) -> bool {
+fn is_absent(results: &Result<DescribedTopics, KafkaError>) -> bool {
     let absent = |error: &KafkaError| error.code == Code::UnknownTopicOrPartition;
     let Ok(results) = results else { return false };
     results.iter().any(|(_, result)| result.as_ref().is_err_and(absent))

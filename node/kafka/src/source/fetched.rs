@@ -3,7 +3,7 @@
 use std::slice;
 use std::sync::Arc;
 
-use crate::ffi::{Client, HeaderList, Message, Timestamp};
+use crate::ffi::{HeaderList, NativeClient, NativeMessage, Timestamp};
 
 /// Records and end-of-partition events in arrival order, which preserves the order within each
 /// partition.
@@ -11,16 +11,16 @@ use crate::ffi::{Client, HeaderList, Message, Timestamp};
 /// It owns librdkafka's messages without copying them and frees them on drop. It can outlive its
 /// consumer and be sent to another thread.
 #[derive(Debug)]
-pub struct Fetched {
+pub struct FetchedRecords {
     // Declared first so that the messages are dropped before their client.
-    messages: Vec<Message>,
+    messages: Vec<NativeMessage>,
     bytes: usize,
-    _client: Arc<Client>,
+    _client: Arc<NativeClient>,
 }
 
 /// A record or an end-of-partition event.
 #[derive(Clone, Copy, Debug)]
-pub enum Item<'a> {
+pub enum FetchedItem<'a> {
     /// A record.
     Record(SourceRecord<'a>),
     /// The consumer reached the end of a partition.
@@ -32,8 +32,8 @@ pub enum Item<'a> {
     },
 }
 
-impl<'a> Item<'a> {
-    fn of(message: &'a Message) -> Self {
+impl<'a> FetchedItem<'a> {
+    fn of(message: &'a NativeMessage) -> Self {
         let slot = message.slot as usize;
         match message.event_code() {
             Some(_) => Self::EndOfPartition { slot, offset: message.offset() },
@@ -56,7 +56,7 @@ impl<'a> Item<'a> {
     }
 }
 
-/// A consumed record, borrowed from its [`Fetched`].
+/// A consumed record, borrowed from its [`FetchedRecords`].
 #[derive(Clone, Copy, Debug)]
 pub struct SourceRecord<'a> {
     /// Index of the partition in the consumer's assignment.
@@ -78,9 +78,9 @@ pub struct SourceRecord<'a> {
 
 const RECORD_OVERHEAD_BYTES: u64 = 300;
 
-impl Fetched {
-    pub(super) fn new(messages: Vec<Message>, client: Arc<Client>) -> Self {
-        let bytes = messages.iter().map(Message::size).sum();
+impl FetchedRecords {
+    pub(super) fn new(messages: Vec<NativeMessage>, client: Arc<NativeClient>) -> Self {
+        let bytes = messages.iter().map(NativeMessage::size).sum();
         Self { messages, bytes, _client: client }
     }
 
@@ -110,43 +110,43 @@ impl Fetched {
 
     /// Iterates over the items without consuming them.
     #[must_use]
-    pub fn items(&self) -> Items<'_> {
-        Items(self.messages.iter())
+    pub fn items(&self) -> FetchedItems<'_> {
+        FetchedItems(self.messages.iter())
     }
 
     /// Iterates over the records, skipping end-of-partition events.
     pub fn records(&self) -> impl Iterator<Item = SourceRecord<'_>> {
         self.items().filter_map(|item| match item {
-            Item::Record(record) => Some(record),
-            Item::EndOfPartition { .. } => None,
+            FetchedItem::Record(record) => Some(record),
+            FetchedItem::EndOfPartition { .. } => None,
         })
     }
 
     /// Visits the items in order, and frees those that `keep` declines.
-    pub(super) fn retain(&mut self, mut keep: impl FnMut(Item<'_>) -> bool) {
-        self.messages.retain(|message| keep(Item::of(message)));
-        self.bytes = self.messages.iter().map(Message::size).sum();
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(FetchedItem<'_>) -> bool) {
+        self.messages.retain(|message| keep(FetchedItem::of(message)));
+        self.bytes = self.messages.iter().map(NativeMessage::size).sum();
     }
 }
 
-impl<'a> IntoIterator for &'a Fetched {
-    type Item = Item<'a>;
-    type IntoIter = Items<'a>;
+impl<'a> IntoIterator for &'a FetchedRecords {
+    type Item = FetchedItem<'a>;
+    type IntoIter = FetchedItems<'a>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.items()
     }
 }
 
-/// The items of a [`Fetched`].
+/// The items of a [`FetchedRecords`].
 #[derive(Clone, Debug)]
-pub struct Items<'a>(slice::Iter<'a, Message>);
+pub struct FetchedItems<'a>(slice::Iter<'a, NativeMessage>);
 
-impl<'a> Iterator for Items<'a> {
-    type Item = Item<'a>;
+impl<'a> Iterator for FetchedItems<'a> {
+    type Item = FetchedItem<'a>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.0.next().map(Item::of)
+        self.0.next().map(FetchedItem::of)
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {

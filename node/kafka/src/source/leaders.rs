@@ -8,8 +8,8 @@ use tidewire_shared::Fault;
 
 use super::{SourcePartition, object, slots};
 use crate::fault::{KafkaError, is_unknown, metadata_not_propagated};
-use crate::ffi::{Client, MetadataScope};
-use crate::side::Side;
+use crate::ffi::{MetadataScope, NativeClient};
+use crate::side::ClusterSide;
 
 /// Time allowed for a newly listed topic's metadata to reach the queried broker.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -19,14 +19,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Looks up partition leaders.
 #[derive(Debug)]
-pub(super) struct Leaders {
-    pub(super) client: Arc<Client>,
-    pub(super) side: Side,
+pub(super) struct LeaderLookup {
+    pub(super) client: Arc<NativeClient>,
+    pub(super) side: ClusterSide,
     /// The object name used in cluster-wide errors.
     pub(super) cluster: String,
 }
 
-impl Leaders {
+impl LeaderLookup {
     /// Fetches the partition leaders so that positions can be validated before consuming. Fails if
     /// a partition is missing.
     pub(super) fn discover(

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tidewire_shared::{Fault, Period};
 
-use super::{Item, SourcePartition, SourceRecord, scan};
-use crate::Isolation;
+use super::{FetchedItem, SourcePartition, SourceRecord, scan};
+use crate::IsolationLevel;
 use crate::topics::{KafkaAdmin, OffsetSpec};
 
 const METADATA_TIMEOUT: Duration = Duration::from_secs(15);
@@ -47,7 +47,8 @@ impl KafkaAdmin {
             return Ok(Vec::new());
         }
         let starts = self.all_offsets(&partitions, OffsetSpec::Earliest)?;
-        let ends = self.all_offsets(&partitions, OffsetSpec::Latest(Isolation::Uncommitted))?;
+        let ends =
+            self.all_offsets(&partitions, OffsetSpec::Latest(IsolationLevel::Uncommitted))?;
         let offsets = starts.into_iter().zip(ends).map(|(start, end)| start..end);
         let range = |((topic, partition), offsets): ((&str, u32), _)| PartitionRange {
             topic: topic.to_owned(),
@@ -77,7 +78,8 @@ impl KafkaAdmin {
 
         let mut failure = None;
         let finished = scan(self.settings(), &from, timeout, &|| false, |slot, item| {
-            let (Item::Record(record), Some((index, range))) = (item, ranges.get(slot)) else {
+            let (FetchedItem::Record(record), Some((index, range))) = (item, ranges.get(slot))
+            else {
                 return false;
             };
             if failure.is_some() || record.offset >= range.offsets.end {

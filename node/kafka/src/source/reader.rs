@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 
 use tidewire_shared::Fault;
 
-use super::{Consumer, Fetched, Item, SourceLimits, SourcePartition, Unreachable};
-use crate::config::Settings;
+use super::{
+    FetchedItem, FetchedRecords, SourceConsumer, SourceLimits, SourceOutage, SourcePartition,
+};
+use crate::config::KafkaSettings;
 
 const ASSIGN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a scan waits for records before checking for cancellation.
@@ -22,20 +24,20 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// also ends at a later record or at an end-of-partition event. The caller decides how long to
 /// wait.
 #[derive(Debug)]
-pub struct PartitionReader {
-    consumer: Consumer,
+pub struct RangeReader {
+    consumer: SourceConsumer,
     /// The remaining offsets of each unfinished partition, by slot. No range is empty.
     unread: BTreeMap<usize, Range<i64>>,
 }
 
-impl PartitionReader {
+impl RangeReader {
     /// Creates a reader without partitions. `fetch_wait` bounds the delay with which it notices the
     /// end of a partition.
     ///
     /// # Errors
     ///
-    /// See [`Consumer::open`].
-    pub fn open(settings: &Settings, fetch_wait: Duration) -> Result<Self, Fault> {
+    /// See [`SourceConsumer::open`].
+    pub fn open(settings: &KafkaSettings, fetch_wait: Duration) -> Result<Self, Fault> {
         // The fetch limit is small because it applies before decompression, and change records
         // compress more than tenfold.
         let fetch_bytes = 1 << 20;
@@ -44,8 +46,8 @@ impl PartitionReader {
         Self::with_limits(settings, limits)
     }
 
-    fn with_limits(settings: &Settings, limits: SourceLimits) -> Result<Self, Fault> {
-        Ok(Self { consumer: Consumer::open(settings, limits)?, unread: BTreeMap::new() })
+    fn with_limits(settings: &KafkaSettings, limits: SourceLimits) -> Result<Self, Fault> {
+        Ok(Self { consumer: SourceConsumer::open(settings, limits)?, unread: BTreeMap::new() })
     }
 
     /// Replaces the assignment. Each partition in `from` is read up to the offset at the same index
@@ -53,7 +55,7 @@ impl PartitionReader {
     ///
     /// # Errors
     ///
-    /// See [`Consumer::assign`].
+    /// See [`SourceConsumer::assign`].
     pub fn assign(
         &mut self,
         from: &[SourcePartition],
@@ -71,7 +73,7 @@ impl PartitionReader {
     ///
     /// # Errors
     ///
-    /// See [`Consumer::assign`].
+    /// See [`SourceConsumer::assign`].
     pub fn follow(&mut self, from: &[SourcePartition]) -> Result<(), Fault> {
         self.assign(from, iter::repeat(i64::MAX))
     }
@@ -81,14 +83,14 @@ impl PartitionReader {
     ///
     /// # Errors
     ///
-    /// See [`Consumer::next`].
-    pub fn next(&mut self, timeout: Duration) -> Result<Option<Fetched>, Fault> {
+    /// See [`SourceConsumer::next`].
+    pub fn next(&mut self, timeout: Duration) -> Result<Option<FetchedRecords>, Fault> {
         let Some(mut fetched) = self.consumer.next(timeout)? else { return Ok(None) };
         fetched.retain(|item| {
             let Some(unread) = self.unread.get_mut(&item.slot()) else { return false };
             let (next, is_in_range) = match item {
-                Item::Record(record) => (record.offset + 1, record.offset < unread.end),
-                Item::EndOfPartition { offset, .. } => (offset, true),
+                FetchedItem::Record(record) => (record.offset + 1, record.offset < unread.end),
+                FetchedItem::EndOfPartition { offset, .. } => (offset, true),
             };
             unread.start = unread.start.max(next);
             is_in_range
@@ -108,9 +110,9 @@ impl PartitionReader {
         self.unread.keys().next().copied()
     }
 
-    /// See [`Consumer::unreachable`].
+    /// See [`SourceConsumer::unreachable`].
     #[must_use]
-    pub fn unreachable(&self) -> Option<Unreachable> {
+    pub fn unreachable(&self) -> Option<SourceOutage> {
         self.consumer.unreachable()
     }
 
@@ -132,19 +134,19 @@ impl PartitionReader {
 ///
 /// # Errors
 ///
-/// If fetches keep failing. See also [`Consumer::assign`] and [`Consumer::next`].
+/// If fetches keep failing. See also [`SourceConsumer::assign`] and [`SourceConsumer::next`].
 pub fn scan(
-    settings: &Settings,
+    settings: &KafkaSettings,
     from: &[SourcePartition],
     timeout: Duration,
     is_cancelled: &dyn Fn() -> bool,
-    mut wants_more: impl FnMut(usize, Item<'_>) -> bool,
+    mut wants_more: impl FnMut(usize, FetchedItem<'_>) -> bool,
 ) -> Result<BTreeSet<usize>, Fault> {
     let mut done = BTreeSet::new();
     if from.is_empty() {
         return Ok(done);
     }
-    let mut reader = PartitionReader::with_limits(settings, scan_limits())?;
+    let mut reader = RangeReader::with_limits(settings, scan_limits())?;
     reader.follow(from)?;
     let started = Instant::now();
     let mut fetched_at = started;
@@ -169,7 +171,7 @@ pub fn scan(
     Ok(done)
 }
 
-fn stalled(settings: &Settings) -> Fault {
+fn stalled(settings: &KafkaSettings) -> Fault {
     let object = format!("cluster {}", settings.brokers());
     let message = format!("has answered no fetch for {} s", STALL_TIMEOUT.as_secs());
     Fault::new(settings.side().busy(), object, message)

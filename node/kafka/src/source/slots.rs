@@ -9,12 +9,12 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::{SourcePartition, object};
-use crate::ffi::{Client, Message, Topic, TopicMetadata, TopicOptions};
-use crate::side::Side;
+use crate::ffi::{NativeClient, NativeMessage, NativeTopic, TopicMetadata, TopicOptions};
+use crate::side::ClusterSide;
 
 /// The partitions of a consumer.
 #[derive(Debug, Default)]
-pub(super) struct Slots {
+pub(super) struct ConsumerSlots {
     topics: Vec<TopicEntry>,
     by_name: BTreeMap<String, usize>,
     slots: BTreeMap<usize, Slot>,
@@ -25,7 +25,7 @@ pub(super) struct Slots {
 #[derive(Debug)]
 struct TopicEntry {
     name: String,
-    handle: Arc<Topic>,
+    handle: Arc<NativeTopic>,
     /// Slots of its partitions.
     slots: Vec<Option<u32>>,
 }
@@ -43,12 +43,12 @@ pub(super) struct PartitionRef {
     pub(super) partition: i32,
 }
 
-impl Slots {
+impl ConsumerSlots {
     /// Looks up the partition's topic, registering it with librdkafka if necessary.
     pub(super) fn register(
         &mut self,
-        client: &Arc<Client>,
-        side: Side,
+        client: &Arc<NativeClient>,
+        side: ClusterSide,
         partition: &SourcePartition,
     ) -> Result<PartitionRef, Fault> {
         let number = i32::try_from(partition.partition).map_err(|_| {
@@ -59,7 +59,7 @@ impl Slots {
         }
         let topic = self.topics.len();
         let options = TopicOptions { index: Some(topic), ..TopicOptions::default() };
-        let handle = Topic::with(client, &partition.topic, options)
+        let handle = NativeTopic::with(client, &partition.topic, options)
             .map_err(|error| error.fault_at(side, format!("topic {}", partition.topic)))?;
         let name = partition.topic.clone();
         self.by_name.insert(name.clone(), topic);
@@ -67,7 +67,7 @@ impl Slots {
         Ok(PartitionRef { topic, partition: number })
     }
 
-    pub(super) fn topic(&self, index: usize) -> &Topic {
+    pub(super) fn topic(&self, index: usize) -> &NativeTopic {
         &self.topics[index].handle
     }
 
@@ -87,7 +87,7 @@ impl Slots {
 
     /// Unassigns a slot and returns its topic and partition. Returns `None` if the partition no
     /// longer has this slot.
-    pub(super) fn remove(&mut self, slot: usize) -> Option<(&Topic, i32)> {
+    pub(super) fn remove(&mut self, slot: usize) -> Option<(&NativeTopic, i32)> {
         let Slot { topic, partition } = self.slots.remove(&slot)?;
         let entry = self.topics.get_mut(topic)?;
         let cell = entry.slots.get_mut(usize::try_from(partition).ok()?)?;
@@ -96,7 +96,7 @@ impl Slots {
     }
 
     /// Returns a message's slot, or `None` if its partition is no longer assigned.
-    pub(super) fn of(&self, message: &Message) -> Option<u32> {
+    pub(super) fn of(&self, message: &NativeMessage) -> Option<u32> {
         let slots = &self.topics.get(message.topic_index()?)?.slots;
         *slots.get(usize::try_from(message.partition()).ok()?)?
     }
@@ -120,7 +120,7 @@ impl Slots {
     }
 
     /// Removes all slots and returns their partitions.
-    pub(super) fn drain(&mut self) -> Vec<(Arc<Topic>, i32)> {
+    pub(super) fn drain(&mut self) -> Vec<(Arc<NativeTopic>, i32)> {
         let mut assigned = Vec::new();
         for entry in &mut self.topics {
             for (partition, slot) in (0..).zip(&mut entry.slots) {

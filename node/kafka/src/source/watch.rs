@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::Unreachable;
+use super::SourceOutage;
 use crate::fault::source_kind_of;
 
 /// How long a refusal counts as current unless it recurs. librdkafka reports no successful fetch of
@@ -19,7 +19,7 @@ pub(super) struct PartitionWatch {
     /// The leader epoch of the last record, indexed by slot.
     epochs: Vec<Option<i32>>,
     /// The refusals by slot, each with the time of its latest occurrence.
-    refusals: BTreeMap<usize, (Unreachable, Instant)>,
+    refusals: BTreeMap<usize, (SourceOutage, Instant)>,
 }
 
 impl PartitionWatch {
@@ -44,7 +44,7 @@ impl PartitionWatch {
         let now = Instant::now();
         let earlier = self.refusals.get(&slot).filter(|(_, last)| now - *last < REFUSAL_LIFETIME);
         let since = earlier.map_or(now, |(refusal, _)| refusal.since);
-        self.refusals.insert(slot, (Unreachable { since, fault }, now));
+        self.refusals.insert(slot, (SourceOutage { since, fault }, now));
     }
 
     /// Returns for how long the oldest refusal has recurred, and its error.

@@ -2,7 +2,7 @@
 //! their release, and librdkafka exposes API versions only in debug log lines (verified with
 //! librdkafka 2.12).
 
-use tidewire_delivery::facts::Release;
+use tidewire_delivery::facts::KafkaRelease;
 
 /// Facility of the librdkafka log lines that list a broker's API versions.
 pub(crate) const VERSIONS_LINE: &str = "APIVERSION";
@@ -28,14 +28,14 @@ impl ApiVersions {
     }
 
     /// Returns the lowest release among the brokers, or `None` before any has responded.
-    pub(crate) fn release(&self) -> Option<Release> {
+    pub(crate) fn release(&self) -> Option<KafkaRelease> {
         Some(match self.metadata? {
-            ..3 => Release::V0_10,
-            3..5 => Release::V0_11,
-            5..8 => Release::V1_0,
-            8..10 if self.init_producer_id.is_some_and(|newest| newest >= 3) => Release::V2_5,
-            8..10 => Release::V2_3,
-            10.. => Release::V2_8,
+            ..3 => KafkaRelease::V0_10,
+            3..5 => KafkaRelease::V0_11,
+            5..8 => KafkaRelease::V1_0,
+            8..10 if self.init_producer_id.is_some_and(|newest| newest >= 3) => KafkaRelease::V2_5,
+            8..10 => KafkaRelease::V2_3,
+            10.. => KafkaRelease::V2_8,
         })
     }
 }
@@ -52,7 +52,7 @@ fn parse_version_line(line: &str) -> Option<(&str, u16)> {
 mod tests {
     use super::*;
 
-    fn release(metadata: u16, init_producer_id: Option<u16>) -> Option<Release> {
+    fn release(metadata: u16, init_producer_id: Option<u16>) -> Option<KafkaRelease> {
         let mut supported = ApiVersions::default();
         let at = "[thrd:127.0.0.1:9092/bootstrap]: 127.0.0.1:9092/bootstrap:   ApiKey";
         supported.record_line(&format!("{at} Metadata (3) Versions 0..{metadata}"));
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn infers_release_from_api_versions() {
-        use Release::{V0_10, V0_11, V1_0, V2_3, V2_5, V2_8};
+        use KafkaRelease::{V0_10, V0_11, V1_0, V2_3, V2_5, V2_8};
         let cases = [
             (2, None, V0_10),
             (4, Some(0), V0_11),
@@ -88,6 +88,6 @@ mod tests {
         assert_eq!(supported.release(), None);
         supported.record_line("ApiKey Metadata (3) Versions 0..13");
         supported.record_line("ApiKey Metadata (3) Versions 0..5");
-        assert_eq!(supported.release(), Some(Release::V1_0));
+        assert_eq!(supported.release(), Some(KafkaRelease::V1_0));
     }
 }

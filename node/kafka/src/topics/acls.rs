@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_copy::Acl;
 use tidewire_copy::cutover::{AclResource, ClusterAcls};
-use tidewire_copy::facts::Operation;
+use tidewire_copy::facts::AclOperation;
 use tidewire_shared::Fault;
 
 use super::KafkaAdmin;
@@ -14,8 +14,8 @@ use crate::fault::KafkaError;
 const ACLS_PER_REQUEST: usize = 500;
 
 /// The operations that affect read access.
-const READ_OPERATIONS: [Operation; 4] =
-    [Operation::All, Operation::Read, Operation::Describe, Operation::DescribeConfigs];
+const READ_OPERATIONS: [AclOperation; 4] =
+    [AclOperation::All, AclOperation::Read, AclOperation::Describe, AclOperation::DescribeConfigs];
 
 const OBJECT: &str = "ACLs";
 
@@ -37,7 +37,7 @@ impl KafkaAdmin {
     /// Fails if the cluster is unreachable. Also fails if brokers that may have an authorizer list
     /// no ACLs, because librdkafka reports a refusal in the same way.
     pub fn client_acls(&self, timeout: Duration) -> Result<ClusterAcls, Fault> {
-        let operations = [Operation::All, Operation::Read, Operation::Write];
+        let operations = [AclOperation::All, AclOperation::Read, AclOperation::Write];
         let mut acls = ClusterAcls::new();
         for resource in [AclResource::Topic, AclResource::Group, AclResource::TransactionalId] {
             acls.insert(resource, self.acls_of(resource, &operations, timeout)?);
@@ -65,7 +65,7 @@ impl KafkaAdmin {
     fn acls_of(
         &self,
         resource: AclResource,
-        operations: &[Operation],
+        operations: &[AclOperation],
         timeout: Duration,
     ) -> Result<Vec<Acl>, Fault> {
         let deadline = Instant::now() + timeout;

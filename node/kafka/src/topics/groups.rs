@@ -5,14 +5,14 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
-use tidewire_copy::{Membership, PartitionKey};
+use tidewire_copy::{GroupMembership, PartitionKey};
 use tidewire_shared::{Fault, FaultKind};
 
 use super::KafkaAdmin;
 use crate::config::AclTarget;
 use crate::fault::KafkaError;
-use crate::ffi::{Client, Element, Kind, Partitions};
-use crate::side::Side;
+use crate::ffi::{ClientKind, NativeClient, PartitionList, PartitionListEntry};
+use crate::side::ClusterSide;
 
 /// The time limit of a request's first attempt. It doubles with each further attempt.
 const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -48,7 +48,7 @@ impl KafkaAdmin {
     pub fn group_membership(
         &self,
         timeout: Duration,
-    ) -> Result<BTreeMap<String, Membership>, Fault> {
+    ) -> Result<BTreeMap<String, GroupMembership>, Fault> {
         let groups = self.client.groups(timeout).map_err(|error| self.fault(&error))?;
         Ok(groups.into_iter().collect())
     }
@@ -62,14 +62,14 @@ impl KafkaAdmin {
     pub fn groups_of_any_type(
         &self,
         timeout: Duration,
-    ) -> Result<BTreeMap<String, Membership>, Fault> {
+    ) -> Result<BTreeMap<String, GroupMembership>, Fault> {
         let states = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
         // The classic protocol cannot describe groups of newer protocols, or groups on which the
         // user lacks Describe.
         let others = states.into_iter().filter(|(_, group)| {
             matches!(group.as_ref().map(|group| group.state.as_str()), Ok("Dead" | "") | Err(_))
         });
-        let others = others.map(|(name, _)| (name, Membership::Unknown));
+        let others = others.map(|(name, _)| (name, GroupMembership::Unknown));
         Ok(others.chain(self.group_membership(timeout)?).collect())
     }
 
@@ -129,7 +129,7 @@ impl KafkaAdmin {
         partitions: impl ExactSizeIterator<Item = &'p PartitionKey>,
         timeout: Duration,
     ) -> Result<Vec<GroupOffset>, Fault> {
-        let mut list = Partitions::with_capacity(partitions.len());
+        let mut list = PartitionList::with_capacity(partitions.len());
         for (topic, partition) in partitions {
             list.push(topic, partition.cast_signed(), -1, None)
                 .map_err(|error| self.fault(&error))?;
@@ -140,10 +140,10 @@ impl KafkaAdmin {
     fn fetch_offsets(
         &self,
         group: &str,
-        partitions: Option<&Partitions>,
+        partitions: Option<&PartitionList>,
         timeout: Duration,
     ) -> Result<Vec<GroupOffset>, Fault> {
-        let convert = |element: Element<'_>| {
+        let convert = |element: PartitionListEntry<'_>| {
             if let Some(error) = element.error() {
                 return Err(error);
             }
@@ -178,19 +178,18 @@ impl KafkaAdmin {
         group: &str,
         operation: &str,
         timeout: Duration,
-        request: impl Fn(&Client, Duration) -> Result<T, KafkaError>,
+        request: impl Fn(&NativeClient, Duration) -> Result<T, KafkaError>,
     ) -> Result<T, Fault> {
         let cached = || self.group_client.lock().unwrap_or_else(PoisonError::into_inner);
         let mut remaining = timeout;
         let mut limit = FIRST_ATTEMPT_TIMEOUT;
         loop {
-            let client =
-                match &mut *cached() {
-                    Some(client) => Arc::clone(client),
-                    none => Arc::clone(none.insert(
-                        self.settings.client(Kind::Consumer, &self.settings.group_admin())?,
-                    )),
-                };
+            let client = match &mut *cached() {
+                Some(client) => Arc::clone(client),
+                none => Arc::clone(none.insert(
+                    self.settings.client(ClientKind::Consumer, &self.settings.group_admin())?,
+                )),
+            };
 
             let error = match request(&client, limit.min(remaining)) {
                 Ok(response) => return Ok(response),
@@ -247,7 +246,11 @@ impl KafkaAdmin {
         offsets: &[GroupOffset],
         operation: &str,
         timeout: Duration,
-        request: impl Fn(&Client, &Partitions, Duration) -> Result<Vec<Option<KafkaError>>, KafkaError>,
+        request: impl Fn(
+            &NativeClient,
+            &PartitionList,
+            Duration,
+        ) -> Result<Vec<Option<KafkaError>>, KafkaError>,
     ) -> Result<(), Fault> {
         if offsets.is_empty() {
             return Ok(());
@@ -280,7 +283,7 @@ impl KafkaAdmin {
         match error.code {
             // Offsets are also written to the target, which needs Read. Read implies Describe.
             Code::GroupAuthorizationFailed => {
-                let is_written = side == Side::Target && operation == "Describe";
+                let is_written = side == ClusterSide::Target && operation == "Describe";
                 let needed = if is_written { "Read" } else { operation };
                 Fault { object, ..self.settings.lacks_rights(&[needed], AclTarget::Group, group) }
             }
@@ -302,8 +305,8 @@ impl KafkaAdmin {
     }
 }
 
-fn partition_list(group: &str, offsets: &[GroupOffset]) -> Result<Partitions, Fault> {
-    let mut list = Partitions::with_capacity(offsets.len());
+fn partition_list(group: &str, offsets: &[GroupOffset]) -> Result<PartitionList, Fault> {
+    let mut list = PartitionList::with_capacity(offsets.len());
     let object = format!("consumer group {group}");
     for GroupOffset { topic, partition, offset, metadata } in offsets {
         let partition = i32::try_from(*partition).map_err(|_| {

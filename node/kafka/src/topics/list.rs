@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_copy::SourceTopic;
-use tidewire_copy::facts::{Setting, TopicSettings};
+use tidewire_copy::facts::{TopicSetting, TopicSettings};
 use tidewire_shared::documents::spec::TopicRule;
 use tidewire_shared::{Fault, RetryClass, TopicId};
 
-use super::{KafkaAdmin, Operation, TopicResults, count};
+use super::{AclOperation, KafkaAdmin, TopicResults, count};
 use crate::config::AclTarget;
-use crate::ffi::{Config, DescribedTopic, MetadataScope, TopicMetadata};
-use crate::side::Side;
+use crate::ffi::{DescribedTopic, MetadataScope, TopicConfig, TopicMetadata};
+use crate::side::ClusterSide;
 
 /// Maximum number of topics described in one request. Each request has its own timeout.
 pub(super) const TOPICS_PER_REQUEST: usize = 500;
@@ -22,12 +22,12 @@ pub(super) const TOPICS_PER_REQUEST: usize = 500;
 /// Brokers can list a topic without describing it, for example while it has no leaders. The caller
 /// must say for which topics that is an error.
 #[derive(Debug, Default)]
-pub struct Listing {
+pub struct BrokerTopics {
     described: Vec<SourceTopic>,
     undescribed: Vec<(String, Fault)>,
 }
 
-impl Listing {
+impl BrokerTopics {
     /// Returns the names of all topics, described or not.
     #[must_use]
     pub fn names(self) -> BTreeSet<String> {
@@ -61,7 +61,7 @@ impl Listing {
         self.with_all(|name| rules.iter().any(|rule| rule.may_select(name)))
     }
 
-    fn add_error(&mut self, side: Side, name: String, code: Code) {
+    fn add_error(&mut self, side: ClusterSide, name: String, code: Code) {
         // A topic that the user may not describe is ignored. Kafka does not list it at all, but
         // other brokers do.
         if code != Code::TopicAuthorizationFailed {
@@ -79,7 +79,7 @@ impl KafkaAdmin {
     /// # Errors
     ///
     /// Fails if the cluster is unreachable or rejects the credentials.
-    pub fn list(&self, timeout: Duration) -> Result<Listing, Fault> {
+    pub fn list(&self, timeout: Duration) -> Result<BrokerTopics, Fault> {
         let mut listing = self.list_basic(timeout)?;
 
         let listed = std::mem::take(&mut listing.described);
@@ -89,7 +89,7 @@ impl KafkaAdmin {
                 Ok(described) => described.into_iter().collect::<BTreeMap<_, _>>(),
                 // Older brokers cannot report topic IDs.
                 Err(error) if error.code == Code::UnsupportedFeature => {
-                    return Ok(Listing { described: listed, ..listing });
+                    return Ok(BrokerTopics { described: listed, ..listing });
                 }
                 Err(error) => return Err(self.fault(&error)),
             };
@@ -118,8 +118,8 @@ impl KafkaAdmin {
     /// # Errors
     ///
     /// See [`Self::list`].
-    pub fn list_basic(&self, timeout: Duration) -> Result<Listing, Fault> {
-        let mut listing = Listing::default();
+    pub fn list_basic(&self, timeout: Duration) -> Result<BrokerTopics, Fault> {
+        let mut listing = BrokerTopics::default();
         for topic in self.metadata(timeout)? {
             match topic.error {
                 Some(code) => listing.add_error(self.settings.side(), topic.name, code),
@@ -150,7 +150,7 @@ impl KafkaAdmin {
         &self,
         names: &[&str],
         timeout: Duration,
-    ) -> Result<TopicResults<Config>, Fault> {
+    ) -> Result<TopicResults<TopicConfig>, Fault> {
         self.configs(names, |_, setting| setting.is_override, timeout)
     }
 
@@ -163,7 +163,7 @@ impl KafkaAdmin {
         &self,
         names: &[&str],
         timeout: Duration,
-    ) -> Result<TopicResults<Config>, Fault> {
+    ) -> Result<TopicResults<TopicConfig>, Fault> {
         self.configs(names, |_, _| true, timeout)
     }
 
@@ -177,7 +177,7 @@ impl KafkaAdmin {
         names: &[&str],
         keys: &[&str],
         timeout: Duration,
-    ) -> Result<TopicResults<Config>, Fault> {
+    ) -> Result<TopicResults<TopicConfig>, Fault> {
         self.configs(names, |key, _| keys.contains(&key), timeout)
     }
 
@@ -218,7 +218,7 @@ impl KafkaAdmin {
         let described =
             self.descriptions(names, timeout)?.into_iter().filter_map(|(_, result)| result.ok()?);
         let denied = described.filter(|topic| {
-            !topic.operations.is_empty() && !topic.operations.contains(&Operation::Write)
+            !topic.operations.is_empty() && !topic.operations.contains(&AclOperation::Write)
         });
         let error = crate::fault::KafkaError {
             code: Code::TopicAuthorizationFailed,
@@ -236,11 +236,11 @@ impl KafkaAdmin {
     pub fn missing_copy_rights(
         &self,
         names: &[&str],
-        access: &[Operation],
+        access: &[AclOperation],
         timeout: Duration,
     ) -> Result<BTreeMap<String, Fault>, Fault> {
         let side = self.settings.side();
-        let needed = [access, &[Operation::Describe, Operation::DescribeConfigs]].concat();
+        let needed = [access, &[AclOperation::Describe, AclOperation::DescribeConfigs]].concat();
 
         let mut faults = BTreeMap::new();
         for (name, described) in self.descriptions(names, timeout)? {
@@ -266,10 +266,10 @@ impl KafkaAdmin {
     fn configs(
         &self,
         names: &[&str],
-        wanted: impl Fn(&str, &Setting) -> bool,
+        wanted: impl Fn(&str, &TopicSetting) -> bool,
         timeout: Duration,
-    ) -> Result<TopicResults<Config>, Fault> {
-        let config = |settings: TopicSettings| -> Config {
+    ) -> Result<TopicResults<TopicConfig>, Fault> {
+        let config = |settings: TopicSettings| -> TopicConfig {
             let wanted = settings.into_iter().filter(|(name, setting)| wanted(name, setting));
             wanted.map(|(name, setting)| (name, setting.value)).collect()
         };
@@ -299,7 +299,7 @@ impl KafkaAdmin {
         names: &[&str],
         key: &str,
         timeout: Duration,
-    ) -> Result<TopicResults<Option<Setting>>, Fault> {
+    ) -> Result<TopicResults<Option<TopicSetting>>, Fault> {
         self.map_settings(names, |mut settings| settings.remove(key), timeout)
     }
 

@@ -12,7 +12,7 @@ use tidewire_shared::{Fault, RetryClass};
 
 use super::{KafkaAdmin, OffsetSpec, tuning};
 use crate::fault::KafkaError;
-use crate::ffi::{AdminMode, Altered, Changes, Config, NewTopic};
+use crate::ffi::{AdminMode, AlteredTopics, ConfigChanges, NewTopic, TopicConfig};
 
 /// The most topics in one request. It is small because the controller needs time for each topic.
 const TOPICS_PER_REQUEST: usize = 100;
@@ -27,7 +27,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 pub type CreationProgress<'a> = &'a dyn Fn(usize, usize) -> Result<(), Fault>;
 
 /// One result per topic, in request order.
-pub type Outcomes<T> = Vec<(String, Result<T, Fault>)>;
+pub type TopicOutcomes<T> = Vec<(String, Result<T, Fault>)>;
 
 /// The requirements of an admin operation, used in error messages.
 #[derive(Clone, Copy, Debug)]
@@ -81,7 +81,11 @@ impl KafkaAdmin {
     /// # Errors
     ///
     /// Fails if the cluster is unreachable. Other errors are returned per topic.
-    pub fn create(&self, topics: &[NewTopic], timeout: Duration) -> Result<Outcomes<bool>, Fault> {
+    pub fn create(
+        &self,
+        topics: &[NewTopic],
+        timeout: Duration,
+    ) -> Result<TopicOutcomes<bool>, Fault> {
         self.create_reducing(&mut topics.to_vec(), &|_, _| Ok(()), timeout)
     }
 
@@ -96,7 +100,7 @@ impl KafkaAdmin {
         topics: &mut [NewTopic],
         progress: CreationProgress<'_>,
         timeout: Duration,
-    ) -> Result<Outcomes<bool>, Fault> {
+    ) -> Result<TopicOutcomes<bool>, Fault> {
         self.create_with_mode(topics, AdminMode::Apply, progress, timeout)
     }
 
@@ -109,7 +113,7 @@ impl KafkaAdmin {
         &self,
         topics: &[NewTopic],
         timeout: Duration,
-    ) -> Result<Outcomes<bool>, Fault> {
+    ) -> Result<TopicOutcomes<bool>, Fault> {
         self.create_with_mode(
             &mut topics.to_vec(),
             AdminMode::ValidateOnly,
@@ -124,8 +128,8 @@ impl KafkaAdmin {
         mode: AdminMode,
         progress: CreationProgress<'_>,
         timeout: Duration,
-    ) -> Result<Outcomes<bool>, Fault> {
-        let mut outcomes = Altered::new();
+    ) -> Result<TopicOutcomes<bool>, Fault> {
+        let mut outcomes = AlteredTopics::new();
         let total = topics.len();
         for plans in topics.chunks_mut(TOPICS_PER_REQUEST) {
             if mode == AdminMode::Apply
@@ -174,7 +178,7 @@ impl KafkaAdmin {
         plans: &mut [NewTopic],
         mode: AdminMode,
         timeout: Duration,
-    ) -> Result<Altered, KafkaError> {
+    ) -> Result<AlteredTopics, KafkaError> {
         let deadline = Instant::now() + timeout;
         let mut outcomes = self.client.create_topics(plans, mode, timeout)?;
 
@@ -223,7 +227,7 @@ impl KafkaAdmin {
         &self,
         totals: &[(&str, u32)],
         timeout: Duration,
-    ) -> Result<Outcomes<()>, Fault> {
+    ) -> Result<TopicOutcomes<()>, Fault> {
         self.add_partitions_with_mode(totals, AdminMode::Apply, timeout)
     }
 
@@ -236,7 +240,7 @@ impl KafkaAdmin {
         &self,
         totals: &[(&str, u32)],
         timeout: Duration,
-    ) -> Result<Outcomes<()>, Fault> {
+    ) -> Result<TopicOutcomes<()>, Fault> {
         self.add_partitions_with_mode(totals, AdminMode::ValidateOnly, timeout)
     }
 
@@ -245,7 +249,7 @@ impl KafkaAdmin {
         totals: &[(&str, u32)],
         mode: AdminMode,
         timeout: Duration,
-    ) -> Result<Outcomes<()>, Fault> {
+    ) -> Result<TopicOutcomes<()>, Fault> {
         let outcomes = in_chunks(totals, |totals| {
             self.client
                 .create_partitions(totals, mode, timeout)
@@ -263,10 +267,10 @@ impl KafkaAdmin {
     /// See [`Self::create`].
     pub fn alter_configs(
         &self,
-        changes: &[(&str, Changes)],
+        changes: &[(&str, ConfigChanges)],
         timeout: Duration,
-    ) -> Result<Outcomes<()>, Fault> {
-        let changes: Vec<(&str, &Changes)> =
+    ) -> Result<TopicOutcomes<()>, Fault> {
+        let changes: Vec<(&str, &ConfigChanges)> =
             changes.iter().map(|(name, changes)| (*name, changes)).collect();
         let outcomes = self.alter(&changes, timeout)?;
         let mut retries = Vec::new();
@@ -288,7 +292,11 @@ impl KafkaAdmin {
         Ok(self.to_outcomes(CONFIGS, outcomes.collect()))
     }
 
-    fn alter(&self, changes: &[(&str, &Changes)], timeout: Duration) -> Result<Altered, Fault> {
+    fn alter(
+        &self,
+        changes: &[(&str, &ConfigChanges)],
+        timeout: Duration,
+    ) -> Result<AlteredTopics, Fault> {
         in_chunks(changes, |changes| match self.client.alter_configs(changes, timeout) {
             Err(error) if error.code == Code::UnsupportedFeature => self.rewrite(changes, timeout),
             result => result.map_err(|error| self.admin_error(CONFIGS, &error, None)),
@@ -296,10 +304,14 @@ impl KafkaAdmin {
     }
 
     /// Emulates IncrementalAlterConfigs by reading and replacing each topic's whole configuration.
-    fn rewrite(&self, changes: &[(&str, &Changes)], timeout: Duration) -> Result<Altered, Fault> {
+    fn rewrite(
+        &self,
+        changes: &[(&str, &ConfigChanges)],
+        timeout: Duration,
+    ) -> Result<AlteredTopics, Fault> {
         let names: Vec<&str> = changes.iter().map(|(name, _)| *name).collect();
         let before = self.config_overrides(&names, timeout)?;
-        let mut configs: Vec<(&str, Config)> = Vec::new();
+        let mut configs: Vec<(&str, TopicConfig)> = Vec::new();
         for ((name, changes), (_, before)) in changes.iter().zip(before) {
             // Fail if the topic is unknown. With a broker's stale metadata, this would otherwise
             // erase the other overrides.
@@ -314,14 +326,18 @@ impl KafkaAdmin {
             }
             configs.push((name, config));
         }
-        let configs: Vec<(&str, &Config)> =
+        let configs: Vec<(&str, &TopicConfig)> =
             configs.iter().map(|(name, config)| (*name, config)).collect();
         self.client
             .replace_configs(&configs, timeout)
             .map_err(|error| self.admin_error(CONFIGS, &error, None))
     }
 
-    fn to_outcomes(&self, requirements: Requirements, outcomes: Altered) -> Outcomes<()> {
+    fn to_outcomes(
+        &self,
+        requirements: Requirements,
+        outcomes: AlteredTopics,
+    ) -> TopicOutcomes<()> {
         let results = outcomes.into_iter().map(|(name, outcome)| {
             let subject = Some((name.as_str(), format!("topic {name}")));
             let outcome = outcome.map_err(|error| self.admin_error(requirements, &error, subject));

@@ -7,18 +7,18 @@ use tidewire_shared::{Fault, FaultKind, RetryClass};
 
 use super::KafkaAdmin;
 use super::manage::DELETE;
-use crate::config::Isolation;
+use crate::config::IsolationLevel;
 use crate::fault::{KafkaError, is_unknown, metadata_not_propagated};
-use crate::ffi::{EARLIEST, LATEST, Partitions};
+use crate::ffi::{EARLIEST, LATEST, PartitionList};
 
 /// The offset to look up in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetSpec {
     /// The log start offset.
     Earliest,
-    /// The high watermark, or the last stable offset for [`Isolation::Committed`]. They are equal
-    /// before Kafka 0.11, which introduced transactions.
-    Latest(Isolation),
+    /// The high watermark, or the last stable offset for [`IsolationLevel::Committed`]. They are
+    /// equal before Kafka 0.11, which introduced transactions.
+    Latest(IsolationLevel),
 }
 
 /// Time allowed for a partition's leader to become available after creation or a leader change.
@@ -79,7 +79,7 @@ impl KafkaAdmin {
         timeout: Duration,
     ) -> Result<Vec<Result<i64, Fault>>, Fault> {
         let (timestamp, isolation) = match at {
-            OffsetSpec::Earliest => (EARLIEST, Isolation::Uncommitted),
+            OffsetSpec::Earliest => (EARLIEST, IsolationLevel::Uncommitted),
             OffsetSpec::Latest(isolation) => (LATEST, isolation),
         };
         let requested: Vec<_> =
@@ -107,11 +107,13 @@ impl KafkaAdmin {
     ///
     /// See [`Self::all_offsets`].
     pub fn stable_ends(&self, partitions: &[(&str, u32)]) -> Result<(Vec<i64>, bool), Fault> {
-        let written = self.all_offsets(partitions, OffsetSpec::Latest(Isolation::Uncommitted))?;
+        let written =
+            self.all_offsets(partitions, OffsetSpec::Latest(IsolationLevel::Uncommitted))?;
         let deadline = Instant::now() + MARKER_TIMEOUT;
         loop {
             let expired = Instant::now() >= deadline;
-            let stable = self.all_offsets(partitions, OffsetSpec::Latest(Isolation::Committed))?;
+            let stable =
+                self.all_offsets(partitions, OffsetSpec::Latest(IsolationLevel::Committed))?;
             let held_back = stable.iter().zip(&written).any(|(stable, written)| stable < written);
             if expired || !held_back {
                 return Ok((stable, held_back));
@@ -135,7 +137,8 @@ impl KafkaAdmin {
         let requested =
             partitions.iter().map(|(topic, number, at)| (*topic, *number, (*at).max(0)));
         let requested: Vec<_> = requested.collect();
-        let offsets = self.list_offsets(&requested, Isolation::Uncommitted, timeout)?.into_iter();
+        let offsets =
+            self.list_offsets(&requested, IsolationLevel::Uncommitted, timeout)?.into_iter();
         Ok(offsets
             .map(|result| result.map(|offset| (offset != NO_RECORD).then_some(offset)))
             .collect())
@@ -144,7 +147,7 @@ impl KafkaAdmin {
     fn list_offsets(
         &self,
         partitions: &[(&str, u32, i64)],
-        isolation: Isolation,
+        isolation: IsolationLevel,
         timeout: Duration,
     ) -> Result<Vec<Result<i64, Fault>>, Fault> {
         // All lookups share the wait for leaders, so that it does not grow with their number.
@@ -161,7 +164,7 @@ impl KafkaAdmin {
         &self,
         deadline: Instant,
         partitions: &[(&str, u32, i64)],
-        isolation: Isolation,
+        isolation: IsolationLevel,
         timeout: Duration,
     ) -> Result<Vec<Result<i64, Fault>>, Fault> {
         loop {
@@ -188,7 +191,7 @@ impl KafkaAdmin {
     fn list_offsets_once(
         &self,
         partitions: &[(&str, u32, i64)],
-        isolation: Isolation,
+        isolation: IsolationLevel,
         timeout: Duration,
     ) -> Result<Vec<Result<i64, Fault>>, Fault> {
         let requested = partition_list(partitions)?;
@@ -260,8 +263,8 @@ impl KafkaAdmin {
     }
 }
 
-fn partition_list(partitions: &[(&str, u32, i64)]) -> Result<Partitions, Fault> {
-    let mut list = Partitions::with_capacity(partitions.len());
+fn partition_list(partitions: &[(&str, u32, i64)]) -> Result<PartitionList, Fault> {
+    let mut list = PartitionList::with_capacity(partitions.len());
     for &(topic, partition, offset) in partitions {
         let object = || object(topic, partition);
         let number = i32::try_from(partition).map_err(|_| {

@@ -1,7 +1,7 @@
 //! Tests reading and creating topic ACLs on a real broker.
 
 use tidewire_copy::Acl;
-use tidewire_kafka::topics::{KafkaAdmin, Operation};
+use tidewire_kafka::topics::{AclOperation, KafkaAdmin};
 use tidewire_testbed::servers::{Kafka, KafkaOptions};
 
 use crate::broker::{REQUEST_TIMEOUT, broker, settings};
@@ -14,7 +14,7 @@ fn read_by_ann() -> Acl {
         prefixed: false,
         principal: "User:ann".to_owned(),
         host: "*".to_owned(),
-        operation: Operation::Read,
+        operation: AclOperation::Read,
     }
 }
 
@@ -40,7 +40,7 @@ fn acls_round_trip() {
     let denied = Acl {
         name: "clicks_".to_owned(),
         prefixed: true,
-        operation: Operation::All,
+        operation: AclOperation::All,
         allows: false,
         ..ann.clone()
     };

@@ -1,6 +1,6 @@
 //! Verifies compression and batching settings by reading the broker's log segments.
 
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_shared::ByteSize;
 use tidewire_shared::documents::spec::{Compression, KafkaTarget};
 use tidewire_testbed::servers::kafka::Kafka;
@@ -42,7 +42,7 @@ fn write_batches(producer: CreateProducer, change: impl FnOnce(&mut KafkaTarget)
     let kafka = broker();
     let mut target = KafkaTarget { brokers: vec![kafka.bootstrap()], ..KafkaTarget::default() };
     change(&mut target);
-    let settings = Settings::new(&target, ByteSize(1 << 20)).expect("settings");
+    let settings = KafkaSettings::new(&target, ByteSize(1 << 20)).expect("settings");
     let topic = fresh_topic(kafka, 1);
     let mut producer = producer(&settings, &unique_name("id"));
     let handle = producer.topic(&topic);

@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidewire_copy::batch_read::Step;
+use tidewire_copy::batch_read::FetchStep;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_kafka::{Headers, Record, Settings, SourceLimits, SourcePartition, Transactional};
-use tidewire_kafka_batch::{Fallback, Fetcher};
+use tidewire_kafka::{
+    KafkaSettings, ProducerHeaders, ProducerRecord, SourceLimits, SourcePartition,
+    TransactionalClient,
+};
+use tidewire_kafka_batch::{BatchFetcher, LibrdkafkaFallback};
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_testbed::proxy::{EndTxnFault, Ending, KafkaProxy};
 use tidewire_testbed::servers::kafka::Kafka;
@@ -21,33 +24,39 @@ use crate::source_faults::topic_with_records;
 
 pub(crate) const PRODUCE: i16 = 0;
 
-pub(crate) fn fetcher_at(kafka: &Kafka, position: SourcePartition) -> Fetcher {
+pub(crate) fn fetcher_at(kafka: &Kafka, position: SourcePartition) -> BatchFetcher {
     fetcher_with(&source(kafka), position)
 }
 
-pub(crate) fn fetcher_with(settings: &Settings, position: SourcePartition) -> Fetcher {
+pub(crate) fn fetcher_with(settings: &KafkaSettings, position: SourcePartition) -> BatchFetcher {
     let topics = Arc::new(KafkaAdmin::new(settings).expect("topics"));
-    Fetcher::open(settings, &fast_limits(), &[position], topics, &Fallback::default())
-        .expect("fetcher")
+    BatchFetcher::open(
+        settings,
+        &fast_limits(),
+        &[position],
+        topics,
+        &LibrdkafkaFallback::default(),
+    )
+    .expect("fetcher")
 }
 
 /// Returns the number of records up to the end of the partition.
-pub(crate) fn fetch_to_end(fetcher: &mut Fetcher) -> Result<i64, Fault> {
+pub(crate) fn fetch_to_end(fetcher: &mut BatchFetcher) -> Result<i64, Fault> {
     let (mut records, deadline) = (0, Instant::now() + 3 * REQUEST_TIMEOUT);
     loop {
         assert!(Instant::now() < deadline, "no end after {records} records");
         for (_, step) in fetcher.next(POLL_TIMEOUT)? {
             match step {
-                Step::Records(part) => records += part.offsets.end - part.offsets.start,
-                Step::Skip(_) => {}
-                Step::End(_) => return Ok(records),
+                FetchStep::Records(part) => records += part.offsets.end - part.offsets.start,
+                FetchStep::Skip(_) => {}
+                FetchStep::End(_) => return Ok(records),
             }
         }
     }
 }
 
 /// Begins a transaction, and sends each value in a batch of its own without waiting.
-fn send(producer: &mut dyn Transactional, topic: &str, values: &[impl AsRef<str>]) {
+fn send(producer: &mut dyn TransactionalClient, topic: &str, values: &[impl AsRef<str>]) {
     let handle = producer.topic(topic);
     producer.begin().expect("begin");
     for value in values {
@@ -58,7 +67,7 @@ fn send(producer: &mut dyn Transactional, topic: &str, values: &[impl AsRef<str>
 }
 
 pub(crate) fn commit(
-    producer: &mut dyn Transactional,
+    producer: &mut dyn TransactionalClient,
     topic: &str,
     values: &[impl AsRef<str>],
 ) -> Result<(), Fault> {
@@ -75,8 +84,8 @@ fn reused_offsets_fail_the_transaction_and_are_reported() {
     // The error code and the base offset of the batch after the commit marker, and its append time.
     let answer = |offset: i64| [&[0; 2][..], &offset.to_be_bytes(), &[0xff; 8]].concat();
     proxy.rewrite_responses(PRODUCE, &answer(4), &answer(1));
-    let (handle, headers) = (producer.topic(&topic), Headers::None);
-    let record = Record { headers, tag: Some(7), ..Record::default() };
+    let (handle, headers) = (producer.topic(&topic), ProducerHeaders::None);
+    let record = ProducerRecord { headers, tag: Some(7), ..ProducerRecord::default() };
     producer.begin().unwrap();
     producer.send_record(&handle, &record).unwrap();
     assert!(producer.commit(REQUEST_TIMEOUT).outcome.is_err());
@@ -124,7 +133,8 @@ fn backlog_beside_many_idle_partitions_is_read_once_and_in_its_own_session() {
     let partitions: Vec<_> = (0..PARTITIONS).map(start).collect();
     let admin = Arc::new(KafkaAdmin::new(&settings).unwrap());
     let mut fetcher =
-        Fetcher::open(&settings, &limits, &partitions, admin, &Fallback::default()).unwrap();
+        BatchFetcher::open(&settings, &limits, &partitions, admin, &LibrdkafkaFallback::default())
+            .unwrap();
 
     let mut offsets = Vec::new();
     let mut ends = BTreeMap::new();
@@ -134,9 +144,9 @@ fn backlog_beside_many_idle_partitions_is_read_once_and_in_its_own_session() {
         assert!(Instant::now() < deadline, "{} ends after {offsets:?}", ends.len());
         for (slot, step) in fetcher.next(POLL_TIMEOUT).unwrap() {
             match step {
-                Step::Records(part) => offsets.extend(part.offsets),
-                Step::Skip(_) => {}
-                Step::End(offset) => {
+                FetchStep::Records(part) => offsets.extend(part.offsets),
+                FetchStep::Skip(_) => {}
+                FetchStep::End(offset) => {
                     ends.insert(slot, offset);
                 }
             }
@@ -182,7 +192,7 @@ fn throttle_time_delays_the_next_request() {
 fn producers_of_both_paths_fence_and_continue_each_other() {
     let kafka = broker();
     let (topic, id) = (fresh_topic(kafka, 1), unique_name("id"));
-    let mut previous: Option<Box<dyn Transactional>> = None;
+    let mut previous: Option<Box<dyn TransactionalClient>> = None;
     for create in PRODUCERS.repeat(2) {
         let mut producer = create(&settings(kafka), &id);
         assert!(previous.is_none_or(|mut it| it.commit(REQUEST_TIMEOUT).outcome.is_err()));

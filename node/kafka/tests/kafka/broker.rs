@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_kafka::{Settings, Transactional, TransactionalProducer, positions};
-use tidewire_kafka_batch::{BatchProducer, Fallback};
+use tidewire_kafka::{KafkaSettings, TransactionalClient, TransactionalProducer, positions};
+use tidewire_kafka_batch::{BatchProducer, LibrdkafkaFallback};
 use tidewire_shared::ByteSize;
 use tidewire_shared::documents::spec::{Compression, KafkaTarget};
 use tidewire_testbed::proxy::KafkaProxy;
@@ -68,16 +68,16 @@ pub(crate) fn proxied_broker() -> Lease<(KafkaProxy, Kafka)> {
     EXCLUSIVE.lease()
 }
 
-pub(crate) fn settings_at(bootstrap: &str, record_bytes: u64) -> Settings {
+pub(crate) fn settings_at(bootstrap: &str, record_bytes: u64) -> KafkaSettings {
     let target = KafkaTarget {
         brokers: bootstrap.split(',').map(str::to_owned).collect(),
         compression: Compression::Lz4,
         ..KafkaTarget::default()
     };
-    Settings::new(&target, ByteSize(record_bytes)).expect("settings")
+    KafkaSettings::new(&target, ByteSize(record_bytes)).expect("settings")
 }
 
-pub(crate) fn settings(kafka: &Kafka) -> Settings {
+pub(crate) fn settings(kafka: &Kafka) -> KafkaSettings {
     settings_at(&kafka.bootstrap(), 1 << 20)
 }
 
@@ -94,20 +94,21 @@ pub(crate) fn fresh_topic(kafka: &Kafka, partitions: u32) -> String {
 }
 
 /// Creates an initialised transactional producer.
-pub(crate) fn producer(settings: &Settings, id: &str) -> TransactionalProducer {
+pub(crate) fn producer(settings: &KafkaSettings, id: &str) -> TransactionalProducer {
     let mut producer = TransactionalProducer::create(settings, id).expect("producer");
     producer.init(REQUEST_TIMEOUT).expect("init");
     producer
 }
 
 /// Like [`producer`], for the batch path.
-pub(crate) fn batch_producer(settings: &Settings, id: &str) -> BatchProducer {
-    let mut producer = BatchProducer::create(settings, id, &Fallback::default()).expect("producer");
+pub(crate) fn batch_producer(settings: &KafkaSettings, id: &str) -> BatchProducer {
+    let mut producer =
+        BatchProducer::create(settings, id, &LibrdkafkaFallback::default()).expect("producer");
     producer.init(REQUEST_TIMEOUT).expect("init");
     producer
 }
 
-pub(crate) type CreateProducer = fn(&Settings, &str) -> Box<dyn Transactional>;
+pub(crate) type CreateProducer = fn(&KafkaSettings, &str) -> Box<dyn TransactionalClient>;
 
 /// The producers of both data paths.
 pub(crate) const PRODUCERS: [CreateProducer; 2] = [
@@ -116,7 +117,7 @@ pub(crate) const PRODUCERS: [CreateProducer; 2] = [
 ];
 
 /// Waits until the brokers have acknowledged every record of the open transaction.
-pub(crate) fn wait_for_delivery(producer: &mut (impl Transactional + ?Sized)) {
+pub(crate) fn wait_for_delivery(producer: &mut (impl TransactionalClient + ?Sized)) {
     wait_until("the acknowledgements", || {
         producer.flush(REQUEST_TIMEOUT).expect("delivery");
         producer.queue().outstanding() == 0

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use tidewire_delivery::startup::PinPolicy;
-use tidewire_kafka::TopicIdentity;
+use tidewire_kafka::TopicIdentityChecker;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::RetryClass;
 use tidewire_shared::documents::spec::TopicChange;
@@ -113,7 +113,7 @@ fn topics_are_not_reported_deleted_during_broker_startup() {
     let kafka = Kafka::start(KafkaOptions::of(V2_8)).expect("a broker");
     // A restarted broker takes seconds to load this many partitions.
     kafka.create_topic("wide", 600, &[]).expect("topic");
-    let identity = TopicIdentity::new(&settings(&kafka)).expect("identity");
+    let identity = TopicIdentityChecker::new(&settings(&kafka)).expect("identity");
     let pins = pins(&settings(&kafka), &["wide"]);
     kafka.stop_broker(0);
     kafka.restart_broker(0).expect("again");

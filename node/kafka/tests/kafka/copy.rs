@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tidewire_kafka::{
-    Consumer, Headers, Idempotence, Item, PlainProducer, Record, Sent, Transactional as _,
-    TransactionalProducer,
+    FetchedItem, Idempotence, PlainProducer, ProducerHeaders, SendOutcome, SourceConsumer,
+    TransactionalClient as _, TransactionalProducer,
 };
 use tidewire_shared::documents::spec::Compression;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
@@ -31,24 +31,24 @@ fn edge_case_records() -> Vec<ProducerRecord> {
     vec![full, plain, tombstone]
 }
 
-fn copied<'a>(item: &Item<'a>) -> Option<Record<'a>> {
-    let Item::Record(record) = item else { return None };
+fn copied<'a>(item: &FetchedItem<'a>) -> Option<tidewire_kafka::ProducerRecord<'a>> {
+    let FetchedItem::Record(record) = item else { return None };
     // Inspecting the headers must not prevent them from being forwarded.
     let header_count = record.headers.iter().count();
     assert_eq!(header_count == 0, record.headers.is_empty());
-    Some(Record {
+    Some(tidewire_kafka::ProducerRecord {
         partition: 0,
         key: record.key,
         value: record.value,
-        headers: Headers::Of(record.headers),
+        headers: ProducerHeaders::Of(record.headers),
         timestamp: Some(record.timestamp.millis()),
-        ..Record::default()
+        ..tidewire_kafka::ProducerRecord::default()
     })
 }
 
 fn send_all(
     producer: &mut TransactionalProducer,
-    consumer: &mut Consumer,
+    consumer: &mut SourceConsumer,
     topic: &str,
     count: usize,
 ) {
@@ -58,7 +58,7 @@ fn send_all(
     while sent < count {
         let Some(fetched) = consumer.next(REQUEST_TIMEOUT).expect("next") else { continue };
         for record in fetched.items().filter_map(|item| copied(&item)) {
-            assert_eq!(producer.send_record(&handle, &record), Ok(Sent::Queued));
+            assert_eq!(producer.send_record(&handle, &record), Ok(SendOutcome::Queued));
             sent += 1;
         }
     }
@@ -83,7 +83,7 @@ fn copy_preserves_all_record_fields() {
     while sent < 3 {
         let Some(fetched) = consumer.next(REQUEST_TIMEOUT).expect("next") else { continue };
         for record in fetched.items().filter_map(|item| copied(&item)) {
-            assert_eq!(plain.send_record(index, &record), Ok(Sent::Queued));
+            assert_eq!(plain.send_record(index, &record), Ok(SendOutcome::Queued));
             sent += 1;
         }
     }
@@ -126,8 +126,12 @@ fn preserves_missing_and_negative_timestamps() {
     producer.begin().expect("begin");
     let expected = [-1, 1, -1, -86_400_000, 1_700_000_000_000];
     for timestamp in expected {
-        let record = Record { value: Some(b"v"), timestamp: Some(timestamp), ..Record::default() };
-        assert_eq!(producer.send_record(&handle, &record), Ok(Sent::Queued));
+        let record = tidewire_kafka::ProducerRecord {
+            value: Some(b"v"),
+            timestamp: Some(timestamp),
+            ..tidewire_kafka::ProducerRecord::default()
+        };
+        assert_eq!(producer.send_record(&handle, &record), Ok(SendOutcome::Queued));
     }
     assert!(producer.commit(REQUEST_TIMEOUT).clean);
     let mut consumer = consumer_at(kafka, from(&topic, 0, 0));

@@ -6,8 +6,8 @@ use CheckResult::{Fail, Pass, Warn};
 use tidewire_copy::facts::CopyPrecheck;
 use tidewire_copy::precheck::{CopyInput, check_copy};
 use tidewire_delivery::facts::OtherTask;
-use tidewire_kafka::topics::{Config, KafkaAdmin, NewTopic, OffsetSpec};
-use tidewire_kafka::{Settings, positions, precheck};
+use tidewire_kafka::topics::{KafkaAdmin, NewTopic, OffsetSpec, TopicConfig};
+use tidewire_kafka::{KafkaSettings, positions, precheck};
 use tidewire_samples::topic_rule as rule;
 use tidewire_shared::TopicId;
 use tidewire_shared::documents::spec::{
@@ -35,8 +35,8 @@ fn task(source: &str, target: &str, rules: &[TopicRule]) -> KafkaTask {
 fn gather_facts(task: &KafkaTask) -> CopyPrecheck {
     let from = &task.source;
     let bytes = task.limits.record_bytes;
-    let source = Settings::source(&from.brokers, &from.security, &from.properties, bytes);
-    precheck::inspect_copy(source, Settings::new(&task.target, bytes), task)
+    let source = KafkaSettings::source(&from.brokers, &from.security, &from.properties, bytes);
+    precheck::inspect_copy(source, KafkaSettings::new(&task.target, bytes), task)
 }
 
 fn run_precheck(
@@ -393,7 +393,7 @@ fn time_precheck(number: u32) {
         name: format!("many_{number}"),
         partitions: 3,
         replicas: None,
-        configs: Config::new().into(),
+        configs: TopicConfig::new().into(),
     });
     let created = topics.create(&many.collect::<Vec<_>>(), SETUP_TIMEOUT).expect("request");
     assert!(created.iter().all(|(_, outcome)| *outcome == Ok(true)));

@@ -1,6 +1,6 @@
 //! Both source clients notice a log that has replaced the one that they read.
 
-use tidewire_kafka::{Consumer, SourcePartition};
+use tidewire_kafka::{SourceConsumer, SourcePartition};
 use tidewire_shared::FaultKind;
 use tidewire_testbed::writer::{ProducerRecord, Writer};
 
@@ -25,7 +25,7 @@ fn former_leader_with_a_longer_log_is_a_divergence() {
     let position = SourcePartition { leader_epoch: Some(1), ..from(&topic, 0, 5) };
     let fault = fetch_to_end(&mut fetcher_at(&kafka, position.clone())).unwrap_err();
     assert_eq!(fault.kind, FaultKind::SourceHistory, "{fault:?}");
-    let mut consumer = Consumer::for_copying(&source(&kafka), fast_limits()).unwrap();
+    let mut consumer = SourceConsumer::for_copying(&source(&kafka), fast_limits()).unwrap();
     consumer.assign(&[position], REQUEST_TIMEOUT).unwrap();
     assert_eq!(poll_until_error(&mut consumer), fault);
 }

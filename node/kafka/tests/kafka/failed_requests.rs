@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidewire_kafka::codec::codec_of;
 use tidewire_kafka::topics::{GroupOffset, KafkaAdmin, OffsetSpec};
-use tidewire_kafka::{Isolation, Settings};
+use tidewire_kafka::{IsolationLevel, KafkaSettings};
 use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, RetryClass};
 use tidewire_testbed::proxy::KafkaProxy;
@@ -16,7 +16,7 @@ use crate::source::{numbered, source_at};
 use crate::wait_until;
 
 /// Returns a proxy, the settings that lead through it, and a topic with five records.
-fn proxied_topic() -> (KafkaProxy, Settings, String) {
+fn proxied_topic() -> (KafkaProxy, KafkaSettings, String) {
     let topic = fresh_topic(broker(), 1);
     let mut writer = Writer::start(broker(), "gzip", None).expect("a writer");
     writer.send(&topic, &numbered(0, 0..5)).expect("records");
@@ -35,7 +35,7 @@ fn assert_transient<T: std::fmt::Debug>(result: Result<T, Fault>) {
 fn lost_offset_lookup_is_an_error() {
     let (proxy, settings, topic) = proxied_topic();
     let topics = KafkaAdmin::new(&settings).expect("topics");
-    let end = || topics.all_offsets(&[(&topic, 0)], OffsetSpec::Latest(Isolation::Committed));
+    let end = || topics.all_offsets(&[(&topic, 0)], OffsetSpec::Latest(IsolationLevel::Committed));
     let first = || topics.offsets_for_times(&[(&topic, 0, 1)], REQUEST_TIMEOUT)?.remove(0);
     assert_eq!((end(), first()), (Ok(vec![5]), Ok(Some(0))));
     assert_transient(proxy.injector().failing(&["ListOffsets"], Failure::LostReply, end));

@@ -1,8 +1,8 @@
 //! Tests the batch path's fetcher against a follower that lags, refuses an offset and dies.
 
-use tidewire_copy::batch_read::Step;
+use tidewire_copy::batch_read::FetchStep;
 use tidewire_kafka::Code;
-use tidewire_kafka_batch::Fetcher;
+use tidewire_kafka_batch::BatchFetcher;
 use tidewire_testbed::proxy::{KafkaProxy, Served};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
 use tidewire_testbed::writer::{ProducerRecord, Writer};
@@ -22,7 +22,7 @@ struct Scene<'a> {
     leader: usize,
     follower: usize,
     writer: Writer,
-    fetcher: Fetcher,
+    fetcher: BatchFetcher,
     written: i64,
     read: i64,
     /// The last end that the fetcher has reported.
@@ -52,12 +52,12 @@ impl<'a> Scene<'a> {
         wait_for(event, 3 * REQUEST_TIMEOUT, || {
             for (_, step) in self.fetcher.next(POLL_TIMEOUT).expect("no verdict") {
                 match step {
-                    Step::Records(part) => {
+                    FetchStep::Records(part) => {
                         assert_eq!(part.offsets.start, self.read);
                         self.read = part.offsets.end;
                     }
-                    Step::End(offset) => self.end = Some(offset),
-                    Step::Skip(position) => panic!("skipped to {position:?}"),
+                    FetchStep::End(offset) => self.end = Some(offset),
+                    FetchStep::Skip(position) => panic!("skipped to {position:?}"),
                 }
             }
             assert!(self.fetcher.unreachable().is_none(), "{:?}", self.fetcher.unreachable());

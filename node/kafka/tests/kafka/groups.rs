@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
-use tidewire_copy::Membership;
+use tidewire_copy::GroupMembership;
 use tidewire_kafka::topics::{GroupOffset, KafkaAdmin};
 use tidewire_shared::FaultKind;
 use tidewire_testbed::servers::{Kafka, KafkaOptions};
@@ -68,7 +68,7 @@ fn cannot_alter_offsets_of_active_group() {
     assert!(fault.message.contains("in use"), "{fault}");
     assert_eq!(
         topics.group_membership(REQUEST_TIMEOUT).expect("groups")[&group],
-        Membership::Active
+        GroupMembership::Active
     );
     assert_eq!(committed_offsets(&topics, &group), [group_offset(&topic, 0, 0, "")]);
 }
@@ -112,7 +112,7 @@ fn rebalancing_group_of_the_consumer_protocol_has_members() {
     let topics = KafkaAdmin::new(&settings(kafka)).expect("topics");
     assert_eq!(
         topics.group_membership(REQUEST_TIMEOUT).expect("groups")[&group],
-        Membership::Active
+        GroupMembership::Active
     );
     drop((first, second));
 }

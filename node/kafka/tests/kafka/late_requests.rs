@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tidewire_kafka::{Settings, Transactional as _, TransactionalProducer};
+use tidewire_kafka::{KafkaSettings, TransactionalClient as _, TransactionalProducer};
 use tidewire_shared::FaultKind;
 use tidewire_testbed::proxy::{EndTxnFault, Ending};
 
@@ -22,7 +22,7 @@ fn begin_and_send(producer: &mut TransactionalProducer, topic: &str, value: &str
 
 /// Replaces a producer, as required after an unclean end.
 fn successor(
-    settings: &Settings,
+    settings: &KafkaSettings,
     id: &str,
     previous: TransactionalProducer,
 ) -> TransactionalProducer {

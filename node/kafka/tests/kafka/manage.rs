@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Instant;
 
-use tidewire_kafka::Isolation;
+use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::codec::codec_of;
 use tidewire_kafka::topics::{KafkaAdmin, NewTopic, OffsetSpec};
 use tidewire_shared::documents::spec::Compression;
@@ -143,8 +143,8 @@ fn lists_offsets_and_deletes_records() {
         results.into_iter().map(|result| result.expect("an offset")).collect::<Vec<_>>()
     };
     assert_eq!(offsets(OffsetSpec::Earliest), [0, 0]);
-    assert_eq!(offsets(OffsetSpec::Latest(Isolation::Committed)), [0, 4]);
-    assert_eq!(offsets(OffsetSpec::Latest(Isolation::Uncommitted)), [0, 5]);
+    assert_eq!(offsets(OffsetSpec::Latest(IsolationLevel::Committed)), [0, 4]);
+    assert_eq!(offsets(OffsetSpec::Latest(IsolationLevel::Uncommitted)), [0, 5]);
     assert_eq!(topics.stable_ends(&partitions), Ok((vec![0, 4], true)));
     let at_time = |millis| {
         let times = partitions.map(|(topic, number)| (topic, number, millis));

@@ -12,14 +12,14 @@ use kafka_protocol::messages::{
     ApiKey, ApiVersionsResponse, SaslAuthenticateResponse, SaslHandshakeResponse,
 };
 use kafka_protocol::protocol::Encodable as _;
-use tidewire_kafka::{Settings, Transactional, TransactionalProducer};
-use tidewire_kafka_batch::{BatchProducer, Fallback};
+use tidewire_kafka::{KafkaSettings, TransactionalClient, TransactionalProducer};
+use tidewire_kafka_batch::{BatchProducer, LibrdkafkaFallback};
 use tidewire_shared::documents::spec::{
     AwsIam, KafkaSecurity, KafkaTarget, Sasl, SecurityProtocol, TokenSource,
 };
 use tidewire_shared::{ByteSize, Fault, FaultKind, SecretRef};
 
-type Create = fn(&Settings) -> Box<dyn Transactional>;
+type Create = fn(&KafkaSettings) -> Box<dyn TransactionalClient>;
 
 const SASL_AUTHENTICATION_FAILED: i16 = 58;
 
@@ -67,7 +67,7 @@ fn serve(mut client: TcpStream, reason: &'static str, logins: &AtomicU32) -> io:
 }
 
 /// Starts a broker that refuses each login. Returns the settings for it, and its count of logins.
-fn refusing_broker(reason: &'static str) -> (Settings, Arc<AtomicU32>) {
+fn refusing_broker(reason: &'static str) -> (KafkaSettings, Arc<AtomicU32>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let brokers = vec![listener.local_addr().expect("an address").to_string()];
     let logins = Arc::new(AtomicU32::new(0));
@@ -91,14 +91,19 @@ fn refusing_broker(reason: &'static str) -> (Settings, Arc<AtomicU32>) {
         ..KafkaSecurity::default()
     };
     let target = KafkaTarget { brokers, security, ..KafkaTarget::default() };
-    (Settings::new(&target, ByteSize(1 << 20)).expect("settings"), logins)
+    (KafkaSettings::new(&target, ByteSize(1 << 20)).expect("settings"), logins)
 }
 
 /// Returns the error of each path's producer, and how many logins it tried per second.
 fn refusals(reason: &'static str) -> [(Fault, f64); 2] {
     let producers: [Create; 2] = [
         |it| Box::new(TransactionalProducer::create(it, "id").expect("a producer")),
-        |it| Box::new(BatchProducer::create(it, "id", &Fallback::default()).expect("a producer")),
+        |it| {
+            Box::new(
+                BatchProducer::create(it, "id", &LibrdkafkaFallback::default())
+                    .expect("a producer"),
+            )
+        },
     ];
     producers.map(|producer| {
         let ((settings, logins), started) = (refusing_broker(reason), Instant::now());

@@ -3,7 +3,10 @@
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_delivery::startup::PinPolicy;
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_kafka::{Idempotence, PlainProducer, Record, Sent, Settings, TopicIdentity, precheck};
+use tidewire_kafka::{
+    Idempotence, KafkaSettings, PlainProducer, ProducerRecord, SendOutcome, TopicIdentityChecker,
+    precheck,
+};
 use tidewire_shared::documents::spec::{Delivery, KafkaTarget, PostgresTask, TopicChange};
 use tidewire_shared::status::precheck::CheckResult;
 use tidewire_shared::{ByteSize, FaultKind, TopicId};
@@ -20,9 +23,11 @@ fn send(producer: &mut PlainProducer, rows: std::ops::Range<u32>) {
     for row in rows {
         let value = format!("row {row}");
         let (key, value) = (Some(b"key".as_slice()), Some(value.as_bytes()));
-        let sent = producer
-            .send_record(0, &Record { partition: row % 2, key, value, ..Record::default() });
-        assert_eq!(sent.expect("queued"), Sent::Queued);
+        let sent = producer.send_record(
+            0,
+            &ProducerRecord { partition: row % 2, key, value, ..ProducerRecord::default() },
+        );
+        assert_eq!(sent.expect("queued"), SendOutcome::Queued);
     }
 }
 
@@ -32,7 +37,7 @@ fn expected_values(partition: u32) -> Vec<String> {
 }
 
 /// Waits until the broker has learned of the topic from ZooKeeper, and describes it.
-fn wait_for_topic(settings: &Settings) -> TopicFacts {
+fn wait_for_topic(settings: &KafkaSettings) -> TopicFacts {
     let topics = KafkaAdmin::new(settings).expect("topics");
     wait_for("the topic", REQUEST_TIMEOUT, || {
         let results = topics.describe(&["orders"], REQUEST_TIMEOUT).expect("results");
@@ -47,7 +52,7 @@ fn wait_for_topic(settings: &Settings) -> TopicFacts {
 /// task then continues with a new producer, and so does this function.
 fn produce_across_restart(
     kafka: &mut OldKafka,
-    settings: &Settings,
+    settings: &KafkaSettings,
     idempotence: Idempotence,
 ) -> [Vec<String>; 2] {
     let mut producer = PlainProducer::create(settings, idempotence).expect("producer");
@@ -67,7 +72,7 @@ fn produce_across_restart(
     [0, 1].map(|partition| kafka.values("orders", partition).expect("values"))
 }
 
-fn send_missing_rows(kafka: &OldKafka, settings: &Settings, idempotence: Idempotence) {
+fn send_missing_rows(kafka: &OldKafka, settings: &KafkaSettings, idempotence: Idempotence) {
     let stored =
         [0, 1].map(|partition| kafka.values("orders", partition).expect("values")).concat();
     let mut producer = PlainProducer::create(settings, idempotence).expect("producer");
@@ -90,7 +95,7 @@ fn kafka_0_10_receives_rows_in_order_without_idempotence() {
     let topics = KafkaAdmin::new(&settings).expect("topics");
     let results = topics.describe(&["absent"], REQUEST_TIMEOUT).expect("results");
     assert_eq!(results[0].1, Ok(None));
-    let identity = TopicIdentity::new(&settings).expect("identity");
+    let identity = TopicIdentityChecker::new(&settings).expect("identity");
     let pins = pins(&settings, &["orders"]);
     let inspected = precheck::inspect_topics(&settings, &["orders"]);
     assert_eq!((inspected.brokers, inspected.transactions), (Ok(1), Ok(())));

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use tidewire_kafka::codec::codec_of;
 use tidewire_kafka::topics::{KafkaAdmin, NewTopic, OffsetSpec};
 use tidewire_kafka::{
-    Consumer, Idempotence, Isolation, PlainProducer, Record, Sent, Settings, Timestamp,
+    Idempotence, IsolationLevel, KafkaSettings, PlainProducer, ProducerRecord, SendOutcome,
+    SourceConsumer, Timestamp,
 };
 use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{FaultKind, TopicId};
@@ -16,7 +17,7 @@ use crate::source::{fast_limits, from, read_to_ends, source_at, values_of};
 use crate::wait_until;
 
 /// Starts a broker and waits until it lists a new topic with two partitions.
-fn start(version: &str) -> (OldKafka, Settings, KafkaAdmin) {
+fn start(version: &str) -> (OldKafka, KafkaSettings, KafkaAdmin) {
     let kafka = OldKafka::start(version).expect("a broker");
     let settings = source_at(&kafka.bootstrap());
     kafka.create_topic("orders", 2).expect("topic");
@@ -39,20 +40,20 @@ fn fill(kafka: &OldKafka, idempotence: Idempotence) {
     let topic = producer.topic("orders", Some(Compression::Gzip));
     for n in 0..100_i64 {
         let value = format!("v{n}");
-        let record = Record {
+        let record = ProducerRecord {
             partition: 1,
             key: (n % 2 == 0).then_some(&b"key"[..]),
             value: Some(value.as_bytes()),
             timestamp: Some(1_000 + n),
-            ..Record::default()
+            ..ProducerRecord::default()
         };
-        assert_eq!(producer.send_record(topic, &record), Ok(Sent::Queued));
+        assert_eq!(producer.send_record(topic, &record), Ok(SendOutcome::Queued));
     }
     producer.flush(REQUEST_TIMEOUT, || Ok(())).expect("acknowledged");
 }
 
-fn check_consume(settings: &Settings) {
-    let mut consumer = Consumer::open(settings, fast_limits()).expect("consumer");
+fn check_consume(settings: &KafkaSettings) {
+    let mut consumer = SourceConsumer::open(settings, fast_limits()).expect("consumer");
     let partitions = [from("orders", 0, 0), from("orders", 1, 10)];
     let slots = consumer.assign(&partitions, REQUEST_TIMEOUT).expect("slots");
     let (records, ends) = read_to_ends(&mut consumer, slots);
@@ -73,8 +74,8 @@ fn check_metadata_and_offsets(topics: &KafkaAdmin) {
     let partitions = [("orders", 0), ("orders", 1)];
     for (at, expected) in [
         (OffsetSpec::Earliest, [0, 0]),
-        (OffsetSpec::Latest(Isolation::Committed), [0, 100]),
-        (OffsetSpec::Latest(Isolation::Uncommitted), [0, 100]),
+        (OffsetSpec::Latest(IsolationLevel::Committed), [0, 100]),
+        (OffsetSpec::Latest(IsolationLevel::Uncommitted), [0, 100]),
     ] {
         let results = topics.offsets(&partitions, at, REQUEST_TIMEOUT).expect("request");
         assert_eq!(results, expected.map(Ok), "{at:?}");

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use tidewire_kafka::source::scan;
-use tidewire_kafka::{Fetched, Item, PartitionReader};
+use tidewire_kafka::{FetchedItem, FetchedRecords, RangeReader};
 use tidewire_testbed::writer::Writer;
 
 use crate::broker::{REQUEST_TIMEOUT, broker, fresh_topic, unique_name};
@@ -23,7 +23,7 @@ fn ranges_end_at_their_offset_even_if_it_has_no_record() {
     }
     wait_for_markers(kafka, &topic);
 
-    let mut reader = PartitionReader::open(&source(kafka), POLL_TIMEOUT).expect("reader");
+    let mut reader = RangeReader::open(&source(kafka), POLL_TIMEOUT).expect("reader");
     let mut read = |range: Range<i64>| {
         let partitions = [from(&topic, 0, range.start), from(&topic, 1, 0)];
         reader.assign(&partitions, [range.end, 0]).expect("assigned");
@@ -31,7 +31,9 @@ fn ranges_end_at_their_offset_even_if_it_has_no_record() {
         let mut offsets = Vec::new();
         wait_until("the end of the range", || {
             let fetched = reader.next(POLL_TIMEOUT).expect("next");
-            offsets.extend(fetched.iter().flat_map(Fetched::records).map(|record| record.offset));
+            offsets.extend(
+                fetched.iter().flat_map(FetchedRecords::records).map(|record| record.offset),
+            );
             reader.unread().next().is_none()
         });
         offsets
@@ -42,7 +44,7 @@ fn ranges_end_at_their_offset_even_if_it_has_no_record() {
 
     let (partitions, mut offsets) = ([from(&topic, 1, 0), from(&topic, 0, 0)], Vec::new());
     let finished = scan(&source(kafka), &partitions, REQUEST_TIMEOUT, &|| false, |slot, item| {
-        let Item::Record(record) = item else { return false };
+        let FetchedItem::Record(record) = item else { return false };
         offsets.push((slot, record.offset));
         record.offset < 1
     });
@@ -59,7 +61,8 @@ fn scan_fails_before_its_timeout_if_every_fetch_fails() {
     let disconnects = [RDKafkaRespErr::RD_KAFKA_RESP_ERR__TRANSPORT; 10_000];
     cluster.request_errors(RDKafkaApiKey::Fetch, &disconnects);
     let brokers = [cluster.bootstrap_servers()];
-    let settings = tidewire_kafka::Settings::for_inspection(&brokers, &Default::default()).unwrap();
+    let settings =
+        tidewire_kafka::KafkaSettings::for_inspection(&brokers, &Default::default()).unwrap();
 
     let timeout = std::time::Duration::from_secs(100);
     let finished = scan(&settings, &[from("orders", 0, 0)], timeout, &|| false, |_, _| false);

@@ -4,8 +4,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use tidewire_kafka::positions::{self, Positions, TOPIC};
-use tidewire_kafka::{PositionRead, Settings, Transactional as _, TransactionalProducer};
+use tidewire_kafka::positions::{self, PositionsTopic, TOPIC};
+use tidewire_kafka::{
+    KafkaSettings, PositionRead, TransactionalClient as _, TransactionalProducer,
+};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::{FaultKind, PositionHint, TopicId};
 
@@ -14,8 +16,8 @@ use crate::broker::{
     wait_for_delivery,
 };
 
-fn ensure_positions(settings: &Settings) -> Positions {
-    Positions::ensure(settings, 4, REQUEST_TIMEOUT).expect("positions topic")
+fn ensure_positions(settings: &KafkaSettings) -> PositionsTopic {
+    PositionsTopic::ensure(settings, 4, REQUEST_TIMEOUT).expect("positions topic")
 }
 
 fn record(serial: u64) -> PositionRecord {
@@ -140,13 +142,13 @@ fn detects_recreated_positions_topic() {
     assert_eq!(fault.kind, FaultKind::TargetHistory);
 
     set_config(&kafka, TOPIC, "cleanup.policy", Some("compact,delete"));
-    let fault = Positions::ensure(&settings, 4, REQUEST_TIMEOUT).expect_err("policy");
+    let fault = PositionsTopic::ensure(&settings, 4, REQUEST_TIMEOUT).expect_err("policy");
     assert_eq!(fault.kind, FaultKind::TargetState);
     assert!(fault.remedy.text().contains("cleanup.policy=compact"), "{fault:?}");
 }
 
 /// Creates the positions topic and a producer.
-fn positions_producer(settings: &Settings) -> TransactionalProducer {
+fn positions_producer(settings: &KafkaSettings) -> TransactionalProducer {
     ensure_positions(settings);
     producer(settings, &unique_name("id"))
 }

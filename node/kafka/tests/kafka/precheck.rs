@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidewire_cdc::checks::precheck::{TargetInput, check_target};
 use tidewire_cdc::checks::topic_settings::new_topic_configs;
 use tidewire_cdc::tables::objects::resolve;
-use tidewire_kafka::{Settings, Transactional as _, TransactionalProducer, precheck};
+use tidewire_kafka::{KafkaSettings, TransactionalClient as _, TransactionalProducer, precheck};
 use tidewire_shared::FaultKind;
 use tidewire_shared::documents::spec::{
     CreateTopics, Delivery, KafkaSecurity, KafkaTarget, PostgresTask, RecordKey, SaslMechanism,
@@ -37,7 +37,7 @@ pub(crate) fn task_at(target: KafkaTarget, topic: &str) -> PostgresTask {
 }
 
 fn run_precheck(spec: &PostgresTask) -> Vec<CheckItem> {
-    let settings = Settings::new(&spec.target, spec.limits.record_bytes).expect("settings");
+    let settings = KafkaSettings::new(&spec.target, spec.limits.record_bytes).expect("settings");
     let tables = resolve(&spec.objects, "shop", &[]).expect("tables");
     let topics: Vec<&str> = tables.iter().map(|table| table.topic.as_str()).collect();
     let facts = match spec.delivery {
@@ -82,7 +82,7 @@ fn created_topic_accepts_maximum_record_size() {
     let (kafka, topic) = (broker(), unique_name("roomy"));
     let mut spec = task(kafka, &topic);
     spec.limits.record_bytes.0 = 32 << 20;
-    let settings = Settings::new(&spec.target, spec.limits.record_bytes).expect("settings");
+    let settings = KafkaSettings::new(&spec.target, spec.limits.record_bytes).expect("settings");
     let topics = tidewire_kafka::topics::KafkaAdmin::new(&settings).expect("client");
     let options = CreateTopics { partitions: 1, replication_factor: 1, ..Default::default() };
     spec.target.create_topics = Some(options.clone());

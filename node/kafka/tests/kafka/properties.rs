@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{
-    Consumer, Idempotence, PlainProducer, Settings, SourceLimits, Transactional as _,
-    TransactionalProducer,
+    Idempotence, KafkaSettings, PlainProducer, SourceConsumer, SourceLimits,
+    TransactionalClient as _, TransactionalProducer,
 };
 use tidewire_shared::documents::spec::{KafkaSecurity, KafkaSource, KafkaTarget};
 use tidewire_shared::{ByteSize, Fault, FaultKind};
@@ -45,20 +45,20 @@ fn all(names: &[&str]) -> BTreeMap<String, String> {
     names.iter().map(|name| ((*name).to_owned(), value_of(name).to_owned())).collect()
 }
 
-fn target(brokers: &str, properties: BTreeMap<String, String>) -> Settings {
+fn target(brokers: &str, properties: BTreeMap<String, String>) -> KafkaSettings {
     let target =
         KafkaTarget { brokers: vec![brokers.to_owned()], properties, ..KafkaTarget::default() };
-    Settings::new(&target, ByteSize(1 << 20)).expect("settings")
+    KafkaSettings::new(&target, ByteSize(1 << 20)).expect("settings")
 }
 
-fn source(brokers: &str, properties: &BTreeMap<String, String>) -> Settings {
+fn source(brokers: &str, properties: &BTreeMap<String, String>) -> KafkaSettings {
     let plaintext = KafkaSecurity::default();
-    Settings::source(&[brokers.to_owned()], &plaintext, properties, ByteSize(1 << 20))
+    KafkaSettings::source(&[brokers.to_owned()], &plaintext, properties, ByteSize(1 << 20))
         .expect("settings")
 }
 
 /// Creates each kind of client used for a target.
-fn create_target_clients(settings: &Settings) -> Result<(), Fault> {
+fn create_target_clients(settings: &KafkaSettings) -> Result<(), Fault> {
     TransactionalProducer::create(settings, &unique_name("id"))?;
     for idempotence in [Idempotence::On, Idempotence::Off] {
         PlainProducer::create(settings, idempotence)?;
@@ -76,7 +76,7 @@ fn allowed_properties_work_individually_and_together() {
     }
     for name in KafkaSource::ALLOWED_PROPERTIES {
         let settings = source(&bootstrap, &all(&[name]));
-        let opened = Consumer::open(&settings, SourceLimits::default()).map(drop);
+        let opened = SourceConsumer::open(&settings, SourceLimits::default()).map(drop);
         opened.and_then(|()| KafkaAdmin::new(&settings).map(drop)).expect(name);
     }
 
@@ -90,7 +90,7 @@ fn allowed_properties_work_individually_and_together() {
     assert!(end.clean, "{end:?}");
     assert_eq!(values(kafka, &topic), ["carried"]);
     let settings = source(&bootstrap, &all(KafkaSource::ALLOWED_PROPERTIES));
-    let mut consumer = Consumer::open(&settings, SourceLimits::default()).expect("consumer");
+    let mut consumer = SourceConsumer::open(&settings, SourceLimits::default()).expect("consumer");
     let slots =
         consumer.assign(&[crate::source::from(&topic, 0, 0)], REQUEST_TIMEOUT).expect("slots");
     assert_eq!(crate::source::read_to_ends(&mut consumer, slots).0.len(), 1);
@@ -107,7 +107,8 @@ fn invalid_value_error_names_property() {
         assert!(fault.message.contains(name), "{fault:?}");
     }
     let settings = source(bootstrap, &wrong("fetch.max.bytes"));
-    let fault = Consumer::open(&settings, SourceLimits::default()).map(drop).expect_err("soon");
+    let fault =
+        SourceConsumer::open(&settings, SourceLimits::default()).map(drop).expect_err("soon");
     assert_eq!(fault.kind, FaultKind::Configuration, "{fault:?}");
     assert!(fault.object.starts_with("source.properties"), "{fault:?}");
     assert!(fault.message.contains("fetch.max.bytes"), "{fault:?}");

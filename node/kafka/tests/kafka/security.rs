@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_kafka::{Positions, Settings, Transactional as _, positions, precheck};
-use tidewire_kafka_batch::{BatchProducer, Fallback};
+use tidewire_kafka::{
+    KafkaSettings, PositionsTopic, TransactionalClient as _, positions, precheck,
+};
+use tidewire_kafka_batch::{BatchProducer, LibrdkafkaFallback};
 use tidewire_shared::documents::spec::{
     Compression, KafkaSecurity, KafkaTarget, SaslMechanism, SecurityProtocol,
 };
@@ -17,14 +19,14 @@ use tidewire_testbed::servers::kafka_security::{PASSWORD, SecuredKafka, USER};
 use crate::broker::{PRODUCERS, REQUEST_TIMEOUT, unique_name};
 use crate::precheck::{non_passing, only_finding, task_at};
 
-fn settings(broker: String, security: KafkaSecurity) -> Settings {
+fn settings(broker: String, security: KafkaSecurity) -> KafkaSettings {
     let target = KafkaTarget {
         brokers: vec![broker],
         compression: Compression::Lz4,
         security,
         ..KafkaTarget::default()
     };
-    Settings::new(&target, ByteSize(1 << 20)).expect("settings")
+    KafkaSettings::new(&target, ByteSize(1 << 20)).expect("settings")
 }
 
 fn at(port: u16) -> String {
@@ -62,7 +64,7 @@ fn mutual(secured: &SecuredKafka, clients: &Authority) -> KafkaSecurity {
 
 /// Exercises each client type (admin, producer, topic identity and positions). Returns a topic
 /// containing one record of each producer.
-fn exercise_clients(secured: &SecuredKafka, settings: &Settings) -> String {
+fn exercise_clients(secured: &SecuredKafka, settings: &KafkaSettings) -> String {
     let topic = unique_name("secured");
     secured.kafka.create_topic(&topic, 1, &[]).expect("topic");
     assert_eq!(KafkaAdmin::new(settings).expect("topics").count_brokers(REQUEST_TIMEOUT), Ok(1));
@@ -76,7 +78,7 @@ fn exercise_clients(secured: &SecuredKafka, settings: &Settings) -> String {
     }
     let pins = crate::target::pins(settings, &[&topic]);
     assert_eq!(pins.len(), 1);
-    let positions = Positions::ensure(settings, 2, REQUEST_TIMEOUT).expect("positions topic");
+    let positions = PositionsTopic::ensure(settings, 2, REQUEST_TIMEOUT).expect("positions topic");
     assert_eq!(positions.read("c/t/0", 0, None, REQUEST_TIMEOUT).expect("read").record, None);
     assert_eq!(positions::show(settings, None, REQUEST_TIMEOUT).expect("shown"), []);
     topic
@@ -84,12 +86,12 @@ fn exercise_clients(secured: &SecuredKafka, settings: &Settings) -> String {
 
 /// Asserts that the precheck and producer initialisation fail without revealing the
 /// password. Returns the producer's error.
-fn expect_rejection(settings: &Settings) -> Fault {
+fn expect_rejection(settings: &KafkaSettings) -> Fault {
     let precheck = precheck::inspect(settings, &["orders"]).brokers.expect_err("refused");
     let producer = tidewire_kafka::TransactionalProducer::create(settings, &unique_name("id"));
     let fault = producer.expect("producer").init(REQUEST_TIMEOUT).expect_err("refused");
     assert_eq!(precheck.kind, fault.kind, "{precheck:?}, {fault:?}");
-    let fallback = Fallback::default();
+    let fallback = LibrdkafkaFallback::default();
     let producer = BatchProducer::create(settings, &unique_name("id"), &fallback);
     let of_batch_path = producer.expect("producer").init(REQUEST_TIMEOUT).expect_err("refused");
     assert_eq!(

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_kafka::{
-    Consumer, Item, Settings, SourceLimits, SourcePartition, SourceRecord, Timestamp,
+    FetchedItem, KafkaSettings, SourceConsumer, SourceLimits, SourcePartition, SourceRecord,
+    Timestamp,
 };
 use tidewire_shared::documents::spec::KafkaSecurity;
 use tidewire_shared::{ByteSize, Fault};
@@ -17,19 +18,19 @@ use crate::{wait_for, wait_until};
 
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
-pub(crate) fn source_at(bootstrap: &str) -> Settings {
+pub(crate) fn source_at(bootstrap: &str) -> KafkaSettings {
     source_with(bootstrap, &[])
 }
 
-pub(crate) fn source_with(bootstrap: &str, properties: &[(&str, &str)]) -> Settings {
+pub(crate) fn source_with(bootstrap: &str, properties: &[(&str, &str)]) -> KafkaSettings {
     let properties: BTreeMap<_, _> =
         properties.iter().map(|&(key, value)| (key.into(), value.into())).collect();
     let brokers: Vec<String> = bootstrap.split(',').map(str::to_owned).collect();
     let plaintext = KafkaSecurity::default();
-    Settings::source(&brokers, &plaintext, &properties, ByteSize(64 << 20)).expect("settings")
+    KafkaSettings::source(&brokers, &plaintext, &properties, ByteSize(64 << 20)).expect("settings")
 }
 
-pub(crate) fn source(kafka: &Kafka) -> Settings {
+pub(crate) fn source(kafka: &Kafka) -> KafkaSettings {
     source_at(&kafka.bootstrap())
 }
 
@@ -38,13 +39,13 @@ pub(crate) fn from(topic: &str, partition: u32, offset: i64) -> SourcePartition 
 }
 
 /// Opens a consumer of one partition, which gets slot 0.
-pub(crate) fn consumer_at(kafka: &Kafka, position: SourcePartition) -> Consumer {
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
+pub(crate) fn consumer_at(kafka: &Kafka, position: SourcePartition) -> SourceConsumer {
+    let mut consumer = SourceConsumer::open(&source(kafka), fast_limits()).expect("consumer");
     consumer.assign(&[position], REQUEST_TIMEOUT).expect("slots");
     consumer
 }
 
-pub(crate) fn poll_until_error(consumer: &mut Consumer) -> Fault {
+pub(crate) fn poll_until_error(consumer: &mut SourceConsumer) -> Fault {
     wait_for("the consumer to fail", 3 * REQUEST_TIMEOUT, || consumer.next(POLL_TIMEOUT).err())
 }
 
@@ -90,18 +91,18 @@ impl OwnedRecord {
 
 /// Reads each slot to its end. Returns the records and each slot's end offset.
 pub(crate) fn read_to_ends(
-    consumer: &mut Consumer,
+    consumer: &mut SourceConsumer,
     slots: std::ops::Range<usize>,
 ) -> (Vec<OwnedRecord>, BTreeMap<usize, i64>) {
     let (mut records, mut ends) = (Vec::new(), BTreeMap::new());
     wait_until("the ends of the partitions", || {
         for item in consumer.next(POLL_TIMEOUT).expect("next").iter().flatten() {
             match item {
-                Item::Record(record) => {
+                FetchedItem::Record(record) => {
                     ends.remove(&record.slot);
                     records.push(OwnedRecord::of(&record));
                 }
-                Item::EndOfPartition { slot, offset } => drop(ends.insert(slot, offset)),
+                FetchedItem::EndOfPartition { slot, offset } => drop(ends.insert(slot, offset)),
             }
         }
         slots.clone().all(|slot| ends.contains_key(&slot))
@@ -112,7 +113,7 @@ pub(crate) fn read_to_ends(
 /// Repeats [`read_to_ends`] until `count` records arrive, because records become visible shortly
 /// after their commit.
 pub(crate) fn read_records(
-    consumer: &mut Consumer,
+    consumer: &mut SourceConsumer,
     slots: std::ops::Range<usize>,
     count: usize,
 ) -> Vec<OwnedRecord> {
@@ -167,7 +168,7 @@ fn preserves_all_record_fields() {
     let offsets = writer.send(&topic, &edge_cases).expect("sent");
     assert_eq!(offsets, [0, 1, 2]);
 
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
+    let mut consumer = SourceConsumer::open(&source(kafka), fast_limits()).expect("consumer");
     let slots =
         consumer.assign(&[from(&topic, 0, 0), from(&topic, 1, 0)], REQUEST_TIMEOUT).expect("slots");
     assert_eq!(slots, 0..2);
@@ -234,7 +235,7 @@ fn assigns_and_removes_partitions_while_consuming() {
     writer.send(&one, &numbered(0, 0..5)).expect("sent");
     writer.send(&one, &numbered(1, 5..10)).expect("sent");
     writer.send(&other, &numbered(0, 10..15)).expect("sent");
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
+    let mut consumer = SourceConsumer::open(&source(kafka), fast_limits()).expect("consumer");
     let slots = consumer.assign(&[from(&one, 0, 3)], REQUEST_TIMEOUT).expect("slots");
     let (records, _) = read_to_ends(&mut consumer, slots);
     assert_eq!(values_of(&records, 0), ["v3", "v4"]);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidewire_kafka::topics::{KafkaAdmin, NewTopic, OffsetSpec};
-use tidewire_kafka::{Consumer, Isolation, Settings};
+use tidewire_kafka::{IsolationLevel, KafkaSettings, SourceConsumer};
 use tidewire_shared::documents::spec::{KafkaSecurity, SaslMechanism, SecurityProtocol};
 use tidewire_shared::{ByteSize, FaultKind};
 use tidewire_testbed::servers::kafka_security::{PASSWORD, SecuredKafka, USER};
@@ -14,7 +14,7 @@ use crate::broker::{REQUEST_TIMEOUT, allow, secured_broker};
 use crate::source::{fast_limits, from, read_to_ends};
 use crate::wait_for;
 
-fn source(secured: &SecuredKafka, password: &str) -> Settings {
+fn source(secured: &SecuredKafka, password: &str) -> KafkaSettings {
     let sasl = tidewire_samples::sasl(SaslMechanism::ScramSha256, USER, password);
     let security = KafkaSecurity {
         protocol: SecurityProtocol::SaslPlaintext,
@@ -22,7 +22,8 @@ fn source(secured: &SecuredKafka, password: &str) -> Settings {
         ..KafkaSecurity::default()
     };
     let brokers = [format!("127.0.0.1:{}", secured.sasl_plaintext)];
-    Settings::source(&brokers, &security, &BTreeMap::new(), ByteSize(1 << 20)).expect("settings")
+    KafkaSettings::source(&brokers, &security, &BTreeMap::new(), ByteSize(1 << 20))
+        .expect("settings")
 }
 
 #[test]
@@ -40,7 +41,7 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
 
     let principal = format!("User:{USER}");
     allow(kafka, &principal, "DESCRIBE", "mine");
-    let mut consumer = Consumer::open(&settings, fast_limits()).expect("consumer");
+    let mut consumer = SourceConsumer::open(&settings, fast_limits()).expect("consumer");
     let fault = consumer
         .assign(&[from("hidden", 0, 0)], REQUEST_TIMEOUT)
         .expect_err("may not be described");
@@ -48,7 +49,7 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
     assert!(fault.object.contains("hidden") && fault.remedy.text().contains("Read"), "{fault:?}");
 
     // With Describe but not Read, the first fetch fails.
-    let mut consumer = Consumer::open(&settings, fast_limits()).expect("consumer");
+    let mut consumer = SourceConsumer::open(&settings, fast_limits()).expect("consumer");
     consumer.assign(&[from("mine", 0, 0)], REQUEST_TIMEOUT).expect("slots");
     let fault = wait_for("the denial", REQUEST_TIMEOUT, || {
         let next = consumer.next(Duration::ZERO);
@@ -58,7 +59,7 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
     assert!(fault.object.contains("mine") && fault.remedy.text().contains("Read"), "{fault:?}");
 
     allow(kafka, &principal, "READ", "mine");
-    let mut consumer = Consumer::open(&settings, fast_limits()).expect("consumer");
+    let mut consumer = SourceConsumer::open(&settings, fast_limits()).expect("consumer");
     let slots = consumer.assign(&[from("mine", 0, 0)], REQUEST_TIMEOUT).expect("slots");
     assert_eq!(read_to_ends(&mut consumer, slots).0.len(), 1);
     assert!(!kafka.topics().expect("topics").iter().any(|name| name.contains("offsets")));
@@ -66,7 +67,7 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
     let listed = topics.list(REQUEST_TIMEOUT).expect("list").described();
     let [mine] = listed.as_slice() else { panic!("{listed:?}") };
     assert_eq!(mine.name, "mine");
-    let at = OffsetSpec::Latest(Isolation::Committed);
+    let at = OffsetSpec::Latest(IsolationLevel::Committed);
     assert_eq!(topics.offsets(&[("mine", 0)], at, REQUEST_TIMEOUT).expect("request"), [Ok(1)]);
 
     // Other operations name the ACL that they need.
@@ -98,7 +99,7 @@ fn read_and_describe_suffice_and_missing_acls_are_named() {
 #[test]
 fn wrong_password_is_login_error() {
     let mut consumer =
-        Consumer::open(&source(secured_broker(), "no"), fast_limits()).expect("consumer");
+        SourceConsumer::open(&source(secured_broker(), "no"), fast_limits()).expect("consumer");
     let fault = consumer.assign(&[from("mine", 0, 0)], REQUEST_TIMEOUT / 4).expect_err("refused");
     assert_eq!(fault.kind, FaultKind::SourceLogin, "{fault:?}");
     assert!(fault.remedy.text().contains("source"), "{fault:?}");

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tidewire_kafka::topics::KafkaAdmin;
-use tidewire_kafka::{Consumer, SourcePartition, Unreachable};
+use tidewire_kafka::{SourceConsumer, SourceOutage, SourcePartition};
 use tidewire_shared::FaultKind;
 use tidewire_testbed::process::{self, Signal};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
@@ -46,7 +46,7 @@ fn deleted_offset_error_includes_available_range() {
 fn error_of_one_partition_ends_all_partitions() {
     let kafka = broker();
     let topic = topic_with_records(kafka, 2);
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
+    let mut consumer = SourceConsumer::open(&source(kafka), fast_limits()).expect("consumer");
     consumer.assign(&[from(&topic, 0, 11), from(&topic, 1, 0)], REQUEST_TIMEOUT).expect("slots");
     let fault = poll_until_error(&mut consumer);
     assert_eq!(fault.kind, FaultKind::SourceHistory, "{fault:?}");
@@ -69,7 +69,7 @@ fn offset_beyond_log_end_fails() {
 fn assign_names_missing_topic_or_partition() {
     let kafka = broker();
     let topic = topic_with_records(kafka, 2);
-    let mut consumer = Consumer::open(&source(kafka), fast_limits()).expect("consumer");
+    let mut consumer = SourceConsumer::open(&source(kafka), fast_limits()).expect("consumer");
     let fault =
         consumer.assign(&[from(&topic, 2, 0)], REQUEST_TIMEOUT).expect_err("no such partition");
     // The error is transient because the broker's metadata may be stale.
@@ -178,14 +178,14 @@ fn reports_stopped_broker_and_recovers() {
 }
 
 /// Waits until the outage clears. The last connection error may arrive after the first new records.
-fn wait_until_reachable(consumer: &mut Consumer) {
+fn wait_until_reachable(consumer: &mut SourceConsumer) {
     wait_until("the end of the outage", || {
         consumer.next(POLL_TIMEOUT).expect("no fault");
         consumer.unreachable().is_none()
     });
 }
 
-fn wait_for_outage(consumer: &mut Consumer) -> Unreachable {
+fn wait_for_outage(consumer: &mut SourceConsumer) -> SourceOutage {
     wait_for("a report of the outage", REQUEST_TIMEOUT, || {
         assert!(consumer.next(POLL_TIMEOUT).expect("no fault").is_none());
         consumer.unreachable()
@@ -208,7 +208,8 @@ fn reports_frozen_broker_and_recovers() {
 
 #[test]
 fn closed_port_is_unreachable() {
-    let mut consumer = Consumer::open(&source_at("127.0.0.1:1"), fast_limits()).expect("consumer");
+    let mut consumer =
+        SourceConsumer::open(&source_at("127.0.0.1:1"), fast_limits()).expect("consumer");
     let fault = consumer
         .assign(&[from("any", 0, 0)], Duration::from_millis(1500))
         .expect_err("unreachable");
@@ -227,7 +228,7 @@ fn recovers_from_empty_broker_list() {
     let topic = topic_with_records(&kafka, 1);
     let last = [from(&topic, 0, 9)];
     // librdkafka acts on the empty broker list about one time in nine, so use several consumers.
-    let open = |_| Consumer::open(&source(&kafka), fast_limits()).expect("consumer");
+    let open = |_| SourceConsumer::open(&source(&kafka), fast_limits()).expect("consumer");
     let mut consumers: Vec<_> = (0..12).map(open).collect();
     for has_leader in [false, true].repeat(3) {
         wait_until("a leadership change", || {

@@ -1,8 +1,8 @@
 //! Tests describing target topics, detecting changes to them, and gathering precheck facts.
 
 use tidewire_delivery::startup::PinPolicy;
-use tidewire_kafka::topics::{Identity, KafkaAdmin};
-use tidewire_kafka::{Settings, TopicIdentity, Transactional as _, precheck};
+use tidewire_kafka::topics::{IdentifiedTopic, KafkaAdmin};
+use tidewire_kafka::{KafkaSettings, TopicIdentityChecker, TransactionalClient as _, precheck};
 use tidewire_shared::documents::spec::TopicChange;
 use tidewire_shared::status::precheck::CheckResult;
 use tidewire_shared::{FaultKind, TopicId};
@@ -15,7 +15,7 @@ use crate::precheck::{non_passing, only_finding, task};
 use crate::{wait_for, wait_until};
 
 /// Returns the current identities of existing topics.
-pub(crate) fn pins(settings: &Settings, names: &[&str]) -> Vec<Identity> {
+pub(crate) fn pins(settings: &KafkaSettings, names: &[&str]) -> Vec<IdentifiedTopic> {
     let found =
         KafkaAdmin::new(settings).and_then(|topics| topics.identify(names, REQUEST_TIMEOUT));
     found
@@ -48,7 +48,7 @@ fn describes_topic_metadata_and_settings() {
 fn a_topic_that_is_deleted_recreated_or_grown_is_noticed() {
     let kafka = broker();
     let (topic, steady) = (fresh_topic(kafka, 2), fresh_topic(kafka, 1));
-    let identity = TopicIdentity::new(&settings(kafka)).expect("identity");
+    let identity = TopicIdentityChecker::new(&settings(kafka)).expect("identity");
     let pins = pins(&settings(kafka), &[&topic, &steady]);
     let stop = PinPolicy::Keyed(TopicChange::Stop);
     assert_eq!(identity.check(&pins, stop, REQUEST_TIMEOUT), Ok(false));

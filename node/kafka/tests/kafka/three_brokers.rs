@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use tidewire_kafka::topics::{Config, KafkaAdmin, NewTopic, OffsetSpec};
-use tidewire_kafka::{Consumer, Isolation, SourceLimits};
+use tidewire_kafka::topics::{KafkaAdmin, NewTopic, OffsetSpec, TopicConfig};
+use tidewire_kafka::{IsolationLevel, SourceConsumer, SourceLimits};
 use tidewire_shared::{FaultKind, RetryClass};
 use tidewire_testbed::process::{self, Signal};
 use tidewire_testbed::servers::kafka::{Kafka, KafkaOptions};
@@ -44,11 +44,11 @@ fn lists_offsets_of_new_partitions(kafka: &Kafka) {
     let topics = KafkaAdmin::new(&settings(kafka)).expect("topics");
     for _ in 0..8 {
         let name = unique_name("new");
-        let (replicas, configs) = (Some(3), Config::new().into());
+        let (replicas, configs) = (Some(3), TopicConfig::new().into());
         let new = NewTopic { name: name.clone(), partitions: 6, replicas, configs };
         assert_eq!(topics.create(&[new], REQUEST_TIMEOUT).expect("request")[0].1, Ok(true));
         let partitions: Vec<_> = (0..6).map(|number| (name.as_str(), number)).collect();
-        let latest = OffsetSpec::Latest(Isolation::Uncommitted);
+        let latest = OffsetSpec::Latest(IsolationLevel::Uncommitted);
         let ends: Vec<_> = wait_for("the partition leaders", 3 * REQUEST_TIMEOUT, || {
             let ends = topics.offsets(&partitions, latest, REQUEST_TIMEOUT);
             ends.and_then(|ends| ends.into_iter().collect())
@@ -74,7 +74,7 @@ fn reports_frozen_broker_while_others_respond(kafka: &Kafka) {
         writer.send(&topic, &vec![record.clone(); 500]).expect("sent");
     }
     let limits = SourceLimits { batch_records: 16, batch_bytes: 1, ..fast_limits() };
-    let mut consumer = Consumer::open(&source(kafka), limits).expect("consumer");
+    let mut consumer = SourceConsumer::open(&source(kafka), limits).expect("consumer");
     let slots = consumer.assign(&[from(&topic, frozen, 0)], REQUEST_TIMEOUT).expect("slots");
     read_to_ends(&mut consumer, slots);
     consumer.assign(&[from(&topic, healthy, 0)], REQUEST_TIMEOUT).expect("slots");

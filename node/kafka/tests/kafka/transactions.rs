@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidewire_kafka::{Sent, Transactional as _, TransactionalProducer};
+use tidewire_kafka::{SendOutcome, TransactionalClient as _, TransactionalProducer};
 use tidewire_shared::FaultKind;
 use tidewire_testbed::proxy::KafkaProxy;
 
@@ -21,9 +21,9 @@ fn commit_publishes_all_record_fields() {
         let handle = producer.topic(&topic);
         producer.begin().expect("begin");
         let headers: [(&str, Option<&[u8]>); 2] = [("tw.lsn", Some(b"1")), ("tw.seq", Some(b""))];
-        assert_eq!(producer.send(&handle, 2, Some(b"k"), b"v", &headers), Ok(Sent::Queued));
-        assert_eq!(producer.send(&handle, 2, None, b"w", &[]), Ok(Sent::Queued));
-        assert_eq!(producer.send_marked(&handle, 1, Some(b""), b"x"), Ok(Sent::Queued));
+        assert_eq!(producer.send(&handle, 2, Some(b"k"), b"v", &headers), Ok(SendOutcome::Queued));
+        assert_eq!(producer.send(&handle, 2, None, b"w", &[]), Ok(SendOutcome::Queued));
+        assert_eq!(producer.send_marked(&handle, 1, Some(b""), b"x"), Ok(SendOutcome::Queued));
         let end = producer.commit(REQUEST_TIMEOUT);
         assert_eq!((end.clean, end.end_requests), (true, 1), "{end:?}");
         assert_eq!(producer.marked_offset(), Some(0));
@@ -193,7 +193,7 @@ fn full_queue_is_reported_and_drains() {
     let value = vec![7; 100_000];
     let mut full = 0;
     for _ in 0..2_000 {
-        while producer.send(&handle, 0, None, &value, &[]).expect("send") == Sent::Full {
+        while producer.send(&handle, 0, None, &value, &[]).expect("send") == SendOutcome::Full {
             full += 1;
             assert!(producer.wait_for_capacity(REQUEST_TIMEOUT).expect("queue capacity"));
         }
@@ -224,7 +224,7 @@ fn drop_does_not_wait_for_a_full_queue() {
     wait_for_delivery(&mut producer);
 
     proxy.hold_requests_over(Some(0));
-    while producer.send(&handle, 0, None, &[1; 10_000], &[]).expect("send") != Sent::Full {}
+    while producer.send(&handle, 0, None, &[1; 10_000], &[]).expect("send") != SendOutcome::Full {}
     drop(producer);
 
     // By the time that the queued records expire, the broker has aborted their transaction.

@@ -1,6 +1,6 @@
 //! Broker error codes that librdkafka has no name for are reported by number.
 
-use tidewire_kafka::Transactional as _;
+use tidewire_kafka::TransactionalClient as _;
 use tidewire_kafka::topics::{KafkaAdmin, NewTopic, NewTopicConfigs};
 use tidewire_shared::FaultKind;
 

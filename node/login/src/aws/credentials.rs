@@ -18,7 +18,7 @@ use tidewire_shared::documents::spec::AwsIam;
 use tidewire_shared::{Fault, FaultKind, SecretRef};
 
 use crate::http::TIMEOUT;
-use crate::{Cache, Expiring};
+use crate::{CredentialCache, ExpiringCredential};
 
 /// How long credentials without an expiry are used, so that a changed profile is noticed.
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(600);
@@ -26,7 +26,8 @@ const DEFAULT_LIFETIME: Duration = Duration::from_secs(600);
 const TRANSIENT: [&str; 4] =
     ["InternalFailure", "ServiceUnavailable", "Throttling", "ThrottlingException"];
 
-static CREDENTIALS: Cache<(AwsIam, Option<Credentials>), Credentials> = Cache::empty();
+static CREDENTIALS: CredentialCache<(AwsIam, Option<Credentials>), Credentials> =
+    CredentialCache::empty();
 
 pub(super) fn get(settings: &AwsIam) -> Result<Credentials, Fault> {
     let key = access_key(settings)?;
@@ -37,7 +38,7 @@ pub(super) fn get(settings: &AwsIam) -> Result<Credentials, Fault> {
     }
     let cached = CREDENTIALS.get((settings.clone(), key.clone()), || {
         let value = block_on(load(settings, key)).map_err(|error| fault(settings, &error))?;
-        Ok(Expiring {
+        Ok(ExpiringCredential {
             expires_at: value.expiry().unwrap_or_else(|| SystemTime::now() + DEFAULT_LIFETIME),
             value,
         })

@@ -6,7 +6,7 @@ use tidewire_cdc::stream::decode::Charset;
 use tidewire_shared::Fault;
 
 use crate::Sql;
-use crate::row::Columns;
+use crate::row::RowAccess;
 
 /// The database's encoding, its longest character in bytes, and whether the role may run `DO`.
 const ENCODING: &str = "SELECT pg_encoding_to_char(d.encoding)::text, \

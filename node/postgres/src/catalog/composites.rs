@@ -7,7 +7,7 @@ use tidewire_cdc::values::facts::StorageFacts;
 use tidewire_shared::{Fault, TableOid};
 
 use crate::Sql;
-use crate::row::Columns;
+use crate::row::RowAccess;
 
 /// Selects a number that changes whenever the fields of a composite type in use change. The row
 /// types of tables count as composite types.

@@ -7,7 +7,7 @@ use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::Row;
 
-use crate::row::{Columns, oid_array};
+use crate::row::{RowAccess, oid_array};
 use crate::{Sql, partitions};
 
 /// Every table that a publication can hold, except system tables, heartbeat tables and chunks, in

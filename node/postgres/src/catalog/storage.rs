@@ -7,7 +7,7 @@ use tidewire_shared::{Fault, TableOid, Xid};
 
 use super::composites::{COMPOSITES_VERSION, add_composite_columns};
 use crate::fault::query_error;
-use crate::row::{Columns, oid_array};
+use crate::row::{RowAccess, oid_array};
 use crate::{Sql, hypertables, partitions};
 
 /// An SQL condition: the partition `c` and its ancestors below the table `w` were created as

@@ -4,7 +4,7 @@ use tidewire_cdc::values::facts::TableFacts;
 use tidewire_shared::Fault;
 
 use crate::Sql;
-use crate::row::Columns;
+use crate::row::RowAccess;
 
 /// Selects the tables in `$1` that have TOASTed values, in the table or in a partition. It uses
 /// statistics for exclusively locked TOAST tables, because `pg_relation_size` would wait for the

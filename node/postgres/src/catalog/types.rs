@@ -9,7 +9,7 @@ use tokio_postgres::Row;
 
 use super::char_column;
 use crate::Sql;
-use crate::row::{Columns, oid_array};
+use crate::row::{RowAccess, oid_array};
 
 /// Selects the given types and, recursively, their base and element types. A type counts as an
 /// array only if it is the `typarray` of its element type, which excludes `int2vector`, `point` and

@@ -3,7 +3,7 @@
 use tidewire_shared::Fault;
 
 use crate::Sql;
-use crate::row::Columns;
+use crate::row::RowAccess;
 
 /// The catalogs that describe tables, their types and their publications. Each has a condition that
 /// leaves out rows which do not matter, above all those of temporary tables.

@@ -5,12 +5,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::try_join3;
 use tidewire_cdc::values::facts::{
-    HeartbeatPrivileges, OpenTransaction, SourceEnvironment, Topology,
+    HeartbeatPrivileges, OpenTransactionFacts, SourceEnvironment, Topology,
 };
 use tidewire_shared::Fault;
 
 use super::TaskObjects;
-use crate::row::Columns;
+use crate::row::RowAccess;
 use crate::{Sql, inheritance, privilege, server};
 
 /// Selects the server's settings, its other slots and the heartbeat privileges. Settings that the
@@ -92,10 +92,10 @@ pub(super) async fn fetch(
     })
 }
 
-async fn open_transactions(sql: &Sql) -> Result<Vec<OpenTransaction>, Fault> {
+async fn open_transactions(sql: &Sql) -> Result<Vec<OpenTransactionFacts>, Fault> {
     let rows = sql.all(TRANSACTIONS, &[]).await?;
     let open = rows.iter().map(|row| {
-        Ok(OpenTransaction {
+        Ok(OpenTransactionFacts {
             description: row.value(0)?,
             prepared: row.value(1)?,
             age_ms: row.value::<Option<i64>>(2)?.map(|age| u64::try_from(age).unwrap_or_default()),

@@ -14,7 +14,7 @@ use tokio_postgres::error::SqlState;
 use super::object;
 use crate::Sql;
 use crate::fault::query_error;
-use crate::row::{Columns, oid_array};
+use crate::row::{RowAccess, oid_array};
 
 /// How long the server's function may wait for a table's lock.
 const LOCK_TIMEOUT: &str = "20ms";

@@ -12,16 +12,18 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_cdc::replication::catch_up::{Limits, Planner, SourceState, StreamReason};
+use tidewire_cdc::replication::catch_up::{
+    CatchUpLimits, CatchUpPlanner, SourceState, StreamReason,
+};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 use tokio::time::{Instant, sleep};
 
-use self::queue::Sender;
-pub(super) use self::queue::{Receiver, queue};
-use self::slot_copy::{SlotCopy, Slots};
+use self::queue::BacklogSender;
+pub(super) use self::queue::{BacklogReceiver, queue};
+use self::slot_copy::{SlotAndCopy, SlotCopy};
 use super::StreamReader;
 use super::client::Subscription;
-use crate::Source;
+use crate::SourceConnector;
 
 /// How often the real slot is advanced if that releases no WAL. Each advance makes the server
 /// reread WAL.
@@ -34,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// An event of a catch-up attempt, which the reader reports to the observer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
+pub enum CatchUpEvent {
     /// The reader keeps streaming, for this reason.
     Declined(StreamReason),
     /// The reader keeps streaming, because of this error.
@@ -49,18 +51,18 @@ pub enum Event {
 
 /// The settings with which a reader catches up by SQL.
 #[derive(Clone)]
-pub struct CatchUp {
+pub struct CatchUpSettings {
     /// The server from which the reader streams.
-    pub source: Source,
+    pub source: SourceConnector,
     /// The sizes of backlogs and ranges.
-    pub limits: Limits,
+    pub limits: CatchUpLimits,
     /// The time of the next attempt, at the earliest.
     pub not_before: Instant,
     /// Receives the events.
-    pub observer: Arc<dyn Fn(Event) + Send + Sync>,
+    pub observer: Arc<dyn Fn(CatchUpEvent) + Send + Sync>,
 }
 
-impl fmt::Debug for CatchUp {
+impl fmt::Debug for CatchUpSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CatchUp").field("limits", &self.limits).finish_non_exhaustive()
     }
@@ -69,26 +71,31 @@ impl fmt::Debug for CatchUp {
 /// The result of a catch-up attempt: the stream to read after the queued batches, and the earliest
 /// time of the next attempt.
 #[derive(Debug)]
-pub(super) struct Resumed {
+pub(super) struct ResumedStream {
     pub(super) stream: StreamReader,
     pub(super) next_attempt: Instant,
 }
 
-impl CatchUp {
+impl CatchUpSettings {
     /// Tries to read the backlog by SQL into `queue`, and returns the stream with which to
     /// continue. `stream` must be between two transactions.
-    pub(super) async fn run(self, stream: StreamReader, queue: Sender) -> Result<Resumed, Fault> {
-        let resumed = |stream, pause| Resumed { stream, next_attempt: Instant::now() + pause };
+    pub(super) async fn run(
+        self,
+        stream: StreamReader,
+        queue: BacklogSender,
+    ) -> Result<ResumedStream, Fault> {
+        let resumed =
+            |stream, pause| ResumedStream { stream, next_attempt: Instant::now() + pause };
         let subscription = Arc::clone(&stream.subscription);
         let position = stream.cursor.lsn;
         let copy = match self.prepare(&subscription, position, stream.pid).await {
             Ok(Ok(copy)) => copy,
             Ok(Err(reason)) => {
-                (self.observer)(Event::Declined(reason));
+                (self.observer)(CatchUpEvent::Declined(reason));
                 return Ok(resumed(stream, self.limits.retry_interval));
             }
             Err(fault) => {
-                (self.observer)(Event::Refused(fault));
+                (self.observer)(CatchUpEvent::Refused(fault));
                 return Ok(resumed(stream, self.limits.suspension));
             }
         };
@@ -96,19 +103,19 @@ impl CatchUp {
         drop(stream);
         let progress = Arc::clone(&subscription.progress);
         progress.set_reads_by_sql(true);
-        (self.observer)(Event::Began(progress.source_end().0.saturating_sub(position.0)));
+        (self.observer)(CatchUpEvent::Began(progress.source_end().0.saturating_sub(position.0)));
 
         let mut backlog = Backlog { copy, subscription, position, queue };
         let read = async {
-            let reason = backlog.read(Planner::new(self.limits)).await?;
+            let reason = backlog.read(CatchUpPlanner::new(self.limits)).await?;
             Ok((reason, backlog.resume(&self.source).await?))
         };
         let (reason, stream) = read
             .await
-            .inspect_err(|fault: &Fault| (self.observer)(Event::Failed(fault.clone())))?;
+            .inspect_err(|fault: &Fault| (self.observer)(CatchUpEvent::Failed(fault.clone())))?;
 
         progress.set_reads_by_sql(false);
-        (self.observer)(Event::Ended(stream.cursor.lsn, reason));
+        (self.observer)(CatchUpEvent::Ended(stream.cursor.lsn, reason));
         let is_slow = reason == StreamReason::SlowPipeline;
         Ok(resumed(
             stream,
@@ -128,7 +135,7 @@ impl CatchUp {
         let slots = copy.slots().await?;
         check_same_slot(subscription, &slots, walsender, position)?;
         let source = SourceState { free_slots: slots.source.free_slots - 1, ..slots.source };
-        if let Err(reason) = Planner::new(self.limits).first(position, source) {
+        if let Err(reason) = CatchUpPlanner::new(self.limits).first(position, source) {
             return Ok(Err(reason));
         }
         copy.create(position).await?;
@@ -142,12 +149,12 @@ struct Backlog {
     subscription: Arc<Subscription>,
     /// All transactions that commit before this LSN have been queued.
     position: Lsn,
-    queue: Sender,
+    queue: BacklogSender,
 }
 
 impl Backlog {
     /// Reads ranges of WAL until the reader should return to streaming, and returns the reason.
-    async fn read(&mut self, mut planner: Planner) -> Result<StreamReason, Fault> {
+    async fn read(&mut self, mut planner: CatchUpPlanner) -> Result<StreamReason, Fault> {
         let mut advanced_at = Instant::now();
         loop {
             let slots = self.released_slots().await?;
@@ -176,7 +183,7 @@ impl Backlog {
     }
 
     /// Waits until no walsender holds the real slot, and returns the state of the slots.
-    async fn released_slots(&mut self) -> Result<Slots, Fault> {
+    async fn released_slots(&mut self) -> Result<SlotAndCopy, Fault> {
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
             let slots = self.copy.slots().await?;
@@ -192,7 +199,7 @@ impl Backlog {
 
     /// Starts the stream at the position. The slot is advanced first, so that the server rereads
     /// less WAL.
-    async fn resume(&mut self, source: &Source) -> Result<StreamReader, Fault> {
+    async fn resume(&mut self, source: &SourceConnector) -> Result<StreamReader, Fault> {
         self.copy.wait_for(self.queue.drained()).await?;
         let progress = &self.subscription.progress;
         let deadline = Instant::now() + DURABLE_TIMEOUT;
@@ -220,7 +227,7 @@ impl Backlog {
 /// ahead of `position`. The walsender would silently skip the changes in between.
 fn check_same_slot(
     subscription: &Subscription,
-    slots: &Slots,
+    slots: &SlotAndCopy,
     walsender: i32,
     position: Lsn,
 ) -> Result<(), Fault> {

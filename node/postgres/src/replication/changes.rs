@@ -6,9 +6,9 @@ use tidewire_shared::{Fault, FaultKind};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::catch_up::{CatchUp, Receiver, Resumed, queue};
-use super::feedback::Progress;
-use super::frames::Until;
+use super::catch_up::{BacklogReceiver, CatchUpSettings, ResumedStream, queue};
+use super::feedback::StreamProgress;
+use super::frames::ScanLimit;
 use super::{RawBatch, StreamReader, TimelineGuard};
 
 /// Reads a slot's changes, from the stream or by SQL. Both return the same frames, except that
@@ -18,9 +18,9 @@ use super::{RawBatch, StreamReader, TimelineGuard};
 pub struct ChangeReader {
     /// The stream. It is `None` while a catch-up attempt owns it, and after an attempt has failed.
     stream: Option<StreamReader>,
-    attempt: Option<Attempt>,
-    catch_up: Option<CatchUp>,
-    progress: Arc<Progress>,
+    attempt: Option<CatchUpAttempt>,
+    catch_up: Option<CatchUpSettings>,
+    progress: Arc<StreamProgress>,
     /// Verifies the timeline if the server is a standby. It is `None` while the task in `held` owns
     /// it.
     guard: Option<TimelineGuard>,
@@ -31,15 +31,15 @@ pub struct ChangeReader {
 /// A running catch-up attempt. Its task either reads the backlog by SQL or decides to keep
 /// streaming.
 #[derive(Debug)]
-struct Attempt {
-    batches: Receiver,
-    task: AbortOnDropHandle<Result<Resumed, Fault>>,
+struct CatchUpAttempt {
+    batches: BacklogReceiver,
+    task: AbortOnDropHandle<Result<ResumedStream, Fault>>,
 }
 
 impl ChangeReader {
     /// Creates a reader. Without `catch_up`, it always streams.
     #[must_use]
-    pub fn new(stream: StreamReader, catch_up: Option<CatchUp>) -> Self {
+    pub fn new(stream: StreamReader, catch_up: Option<CatchUpSettings>) -> Self {
         let progress = Arc::clone(&stream.subscription.progress);
         Self { stream: Some(stream), attempt: None, catch_up, progress, guard: None, held: None }
     }
@@ -85,7 +85,7 @@ impl ChangeReader {
                 }
                 let ended = (&mut attempt.task).await;
                 self.attempt = None;
-                let Resumed { stream, next_attempt } = ended.map_err(internal)??;
+                let ResumedStream { stream, next_attempt } = ended.map_err(internal)??;
                 self.stream = Some(stream);
                 if let Some(catch_up) = &mut self.catch_up {
                     catch_up.not_before = next_attempt;
@@ -94,20 +94,20 @@ impl ChangeReader {
 
             let stream = self.stream.as_mut().ok_or_else(|| internal("has already failed"))?;
             let backlog = self.progress.source_end().0.saturating_sub(stream.cursor.lsn.0);
-            let is_due = |catch_up: &&CatchUp| {
+            let is_due = |catch_up: &&CatchUpSettings| {
                 backlog >= catch_up.limits.backlog && catch_up.not_before <= Instant::now()
             };
             let Some(catch_up) = self.catch_up.as_ref().filter(is_due) else {
-                return stream.read(Until::EndOfInput).await;
+                return stream.read(ScanLimit::EndOfInput).await;
             };
             if stream.cursor.is_in_transaction {
-                return stream.read(Until::EndOfTransaction).await;
+                return stream.read(ScanLimit::EndOfTransaction).await;
             }
 
             self.attempt = self.stream.take().map(|stream| {
                 let (sender, batches) = queue();
                 let task = tokio::spawn(catch_up.clone().run(stream, sender));
-                Attempt { batches, task: AbortOnDropHandle::new(task) }
+                CatchUpAttempt { batches, task: AbortOnDropHandle::new(task) }
             });
         }
     }

@@ -8,13 +8,13 @@ use tidewire_cdc::stream::decode::Charset;
 use tidewire_cdc::values::facts::{ServerFacts, TimelineEnd};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 
-use super::feedback::{Feedback, Progress};
+use super::feedback::{Feedback, StreamProgress};
 use super::reader::StreamReader;
 use crate::fault::{ServerError, protocol_error};
 use crate::quote;
-use crate::session::{Host, Login, Session};
+use crate::session::{PostgresHost, ServerSession, SessionLogin};
 use crate::transport::Transport;
-use crate::wire::{Received, TextRow, Wire, with_timeout};
+use crate::wire::{BackendMessage, TextRow, WireConnection, with_timeout};
 
 /// The kind of slot to create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,13 +36,13 @@ pub(super) struct Subscription {
     pub(super) wants_messages: bool,
     /// The database's encoding, if the server must not convert text.
     pub(super) charset: Option<Charset>,
-    pub(super) progress: Arc<Progress>,
+    pub(super) progress: Arc<StreamProgress>,
 }
 
 /// A replication connection before it streams.
 #[derive(Debug)]
 pub struct ReplicationClient {
-    pub(crate) wire: Wire,
+    pub(crate) wire: WireConnection,
     wal_level: String,
     /// `wal_sender_timeout` in milliseconds; 0 if disabled.
     sender_timeout_ms: u64,
@@ -50,7 +50,7 @@ pub struct ReplicationClient {
     charset: Option<Charset>,
 }
 
-impl Session for ReplicationClient {
+impl ServerSession for ReplicationClient {
     fn in_recovery(&self) -> bool {
         self.wire.in_recovery()
     }
@@ -58,11 +58,11 @@ impl Session for ReplicationClient {
 
 impl ReplicationClient {
     pub(crate) async fn open(
-        login: &Login,
-        host: &Host,
+        login: &SessionLogin,
+        host: &PostgresHost,
         transport: Transport,
     ) -> Result<Self, Fault> {
-        let mut wire = Wire::open(login, host, transport, true).await?;
+        let mut wire = WireConnection::open(login, host, transport, true).await?;
         let host = wire.host.clone();
         let settings = "SELECT current_setting('wal_level'), \
             (SELECT setting FROM pg_settings WHERE name = 'wal_sender_timeout')";
@@ -236,13 +236,13 @@ impl ReplicationClient {
             self.wire.receive().await
         };
         match with_timeout(&host, response).await? {
-            Received::CopyBoth => {
+            BackendMessage::CopyBoth => {
                 StreamReader::begin(self.wire, self.sender_timeout_ms, subscription, start)
             }
-            Received::Message(Message::ErrorResponse(body)) => {
+            BackendMessage::Message(Message::ErrorResponse(body)) => {
                 Err(ServerError::from_response(&body).fault(&object, &self.wire.session))
             }
-            Received::Message(_) => {
+            BackendMessage::Message(_) => {
                 Err(protocol_error(&object, "unexpected response to START_REPLICATION"))
             }
         }

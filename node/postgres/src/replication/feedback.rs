@@ -29,11 +29,11 @@ const EPOCH: Duration = Duration::from_secs(946_684_800);
 /// The background task runs for as long as the stream's reader exists.
 #[derive(Clone, Debug)]
 pub struct Feedback {
-    progress: Arc<Progress>,
+    progress: Arc<StreamProgress>,
 }
 
 impl Feedback {
-    pub(super) fn new(progress: Arc<Progress>) -> Self {
+    pub(super) fn new(progress: Arc<StreamProgress>) -> Self {
         Self { progress }
     }
 
@@ -104,7 +104,7 @@ impl Feedback {
 /// Stream state shared by the reader, the feedback task and the stream's owner. It outlives the
 /// connection when a backlog is read by SQL.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct StreamProgress {
     /// The LSN reported as durable.
     flush: AtomicU64,
     /// The highest LSN received.
@@ -130,7 +130,7 @@ pub(super) struct Progress {
     wake: Notify,
 }
 
-impl Progress {
+impl StreamProgress {
     /// Records a received LSN and schedules a reply if one was requested.
     pub(super) fn record_lsn(&self, lsn: Lsn, reply_requested: bool) {
         self.highest_lsn.fetch_max(lsn.0, Ordering::AcqRel);
@@ -187,7 +187,7 @@ impl Progress {
 /// Sends status updates until the connection fails, which the reader detects independently.
 pub(super) async fn send_status_updates(
     mut write_half: WriteHalf,
-    progress: Arc<Progress>,
+    progress: Arc<StreamProgress>,
     sender_timeout_ms: u64,
 ) {
     let unchanged = match Duration::from_millis(sender_timeout_ms) {
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn progress_is_visible_while_server_rereads_wal() {
-        let progress = Arc::new(Progress::default());
+        let progress = Arc::new(StreamProgress::default());
         let feedback = Feedback::new(Arc::clone(&progress));
         progress.record_lsn(Lsn(500), false);
         progress.mark_waiting();

@@ -17,7 +17,7 @@ const WAL_HEADER_BYTES: usize = 24;
 
 /// How far a stream has been read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Cursor {
+pub(super) struct StreamCursor {
     /// All transactions that commit before this LSN have been read.
     pub(super) lsn: Lsn,
     /// Whether a part of the next transaction has been read too.
@@ -28,7 +28,7 @@ pub(super) struct Cursor {
     pub(super) previous_commit: Lsn,
 }
 
-impl Cursor {
+impl StreamCursor {
     /// Returns the cursor of a stream that starts at `lsn`, and so follows every commit before it.
     pub(super) fn at(lsn: Lsn) -> Self {
         Self { lsn, commit: Lsn(lsn.0.saturating_sub(1)), ..Self::default() }
@@ -37,7 +37,7 @@ impl Cursor {
 
 /// Where a scan stops at the latest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Until {
+pub(super) enum ScanLimit {
     EndOfInput,
     EndOfTransaction,
 }
@@ -52,7 +52,7 @@ pub(super) struct FrameScan {
     /// Whether a keepalive requested a reply.
     pub(super) reply_requested: bool,
     /// The cursor after the frames.
-    pub(super) cursor: Cursor,
+    pub(super) cursor: StreamCursor,
     /// Tag and total length of the next frame, if its header has arrived.
     pub(super) next_header: Option<(u8, usize)>,
 }
@@ -64,8 +64,8 @@ pub(super) struct InvalidFrame(pub(super) &'static str);
 /// Scans complete CopyData frames, stopping at any other message or the end of `bytes`.
 pub(super) fn scan_frames(
     bytes: &[u8],
-    cursor: Cursor,
-    until: Until,
+    cursor: StreamCursor,
+    until: ScanLimit,
 ) -> Result<FrameScan, InvalidFrame> {
     let mut scan = FrameScan { cursor, ..FrameScan::default() };
     loop {
@@ -80,7 +80,7 @@ pub(super) fn scan_frames(
         };
         peek(content, &mut scan)?;
         scan.complete_bytes += length;
-        if until == Until::EndOfTransaction && !scan.cursor.is_in_transaction {
+        if until == ScanLimit::EndOfTransaction && !scan.cursor.is_in_transaction {
             return Ok(scan);
         }
     }
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     fn scan_frames(bytes: &[u8]) -> Result<FrameScan, InvalidFrame> {
-        super::scan_frames(bytes, Cursor::default(), Until::EndOfInput)
+        super::scan_frames(bytes, StreamCursor::default(), ScanLimit::EndOfInput)
     }
 
     fn frame(tag: u8, content: &[u8]) -> Vec<u8> {
@@ -203,10 +203,13 @@ mod tests {
     fn cursor_moves_only_between_transactions() {
         let open = [keepalive(5, 0), wal(3, b"B"), wal(7, b"I"), keepalive(8, 0)].concat();
         let cursor = scan_frames(&open).expect("frames").cursor;
-        assert_eq!(cursor, Cursor { lsn: Lsn(5), is_in_transaction: true, ..Cursor::default() });
+        assert_eq!(
+            cursor,
+            StreamCursor { lsn: Lsn(5), is_in_transaction: true, ..StreamCursor::default() }
+        );
         let rest = [wal(9, b"C"), wal(6, b"B")].concat();
-        let scan = super::scan_frames(&rest, cursor, Until::EndOfTransaction).expect("frames");
-        assert_eq!(scan.cursor, Cursor { lsn: Lsn(9), ..Cursor::default() });
+        let scan = super::scan_frames(&rest, cursor, ScanLimit::EndOfTransaction).expect("frames");
+        assert_eq!(scan.cursor, StreamCursor { lsn: Lsn(9), ..StreamCursor::default() });
         assert_eq!(scan.complete_bytes, wal(9, b"C").len());
     }
 

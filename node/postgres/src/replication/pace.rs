@@ -23,7 +23,7 @@ pub(super) struct ReadDelays {
 
 /// Schedules reads based on recent traffic.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct ReadPace {
     delays: ReadDelays,
     window_began: Instant,
     reads: u32,
@@ -33,7 +33,7 @@ pub(super) struct Pace {
     loaded: bool,
 }
 
-impl Pace {
+impl ReadPace {
     pub(super) fn new(now: Instant, delays: ReadDelays) -> Self {
         Self { delays, window_began: now, reads: 0, collected: 0, next_read: now, loaded: false }
     }
@@ -43,7 +43,7 @@ impl Pace {
         self.loaded.then_some(self.next_read)
     }
 
-    /// Records a read. The next one is due immediately unless [`Pace::emptied`] is called.
+    /// Records a read. The next one is due immediately unless [`ReadPace::emptied`] is called.
     pub(super) fn read(&mut self, now: Instant, bytes: usize) {
         if now.saturating_duration_since(self.window_began) > WINDOW {
             self.window_began = now;
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn isolated_transaction_is_read_immediately() {
         let start = Instant::now();
-        let mut pace = Pace::new(start, DELAYS);
+        let mut pace = ReadPace::new(start, DELAYS);
         for burst in 0..100u32 {
             for packet in 0..4 {
                 let at = Duration::from_millis(3) * burst + Duration::from_micros(20) * packet;
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn reads_are_paced_until_idle() {
         let start = Instant::now();
-        let mut pace = Pace::new(start, DELAYS);
+        let mut pace = ReadPace::new(start, DELAYS);
         for packet in 0..BURST {
             pace.read(start + Duration::from_micros(10) * packet, 100);
             pace.emptied();
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn heavy_load_drains_socket_then_waits_longer() {
         let now = Instant::now();
-        let mut pace = Pace::new(now, DELAYS);
+        let mut pace = ReadPace::new(now, DELAYS);
         (0..BURST).for_each(|_| pace.read(now, HEAVY_LOAD_BYTES / 8));
         assert_eq!(pace.next_read_at(), Some(now));
         pace.emptied();

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::time::sleep_until;
 
 use super::cipher::Cipher;
-use super::pace::{Pace, ReadDelays};
+use super::pace::{ReadDelays, ReadPace};
 use crate::transport::is_on_this_machine;
 
 /// Buffer size and read delays under load.
@@ -95,7 +95,7 @@ impl Encrypted {
 #[derive(Debug)]
 struct PacedSocket {
     socket: Socket,
-    pace: Pace,
+    pace: ReadPace,
 }
 
 #[derive(Debug)]
@@ -136,7 +136,7 @@ impl PacedSocket {
         set_buffer(&socket, profile.buffer);
         Self {
             socket: Socket::Unregistered(socket),
-            pace: Pace::new(Instant::now(), profile.delays),
+            pace: ReadPace::new(Instant::now(), profile.delays),
         }
     }
 

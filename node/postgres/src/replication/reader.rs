@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use postgres_protocol::message::backend::Message;
-use tidewire_cdc::values::oversized::{RowMessage, Shortener, unsendable_change};
+use tidewire_cdc::values::oversized::{MessageShortener, RowMessage, unsendable_change};
 use tidewire_shared::{Fault, Lsn};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cipher::Cipher;
 use super::client::Subscription;
-use super::feedback::{Progress, WriteHalf, send_status_updates};
-use super::frames::{Cursor, Until, scan_frames};
+use super::feedback::{StreamProgress, WriteHalf, send_status_updates};
+use super::frames::{ScanLimit, StreamCursor, scan_frames};
 use super::read_half::ReadHalf;
 use crate::fault::{ServerError, connection_error, io_error, protocol_error};
 use crate::session::SessionName;
 use crate::transport::{Transport, check_isolation};
-use crate::wire::Wire;
+use crate::wire::WireConnection;
 
 /// Target maximum size of a batch.
 const MAX_BATCH_BYTES: usize = 1 << 20;
@@ -54,10 +54,10 @@ pub struct StreamReader {
     row_limit: usize,
     /// Removes the oversized values of a frame above `row_limit`. It is set only while such a frame
     /// is being received.
-    shortener: Option<Shortener>,
+    shortener: Option<MessageShortener>,
     pub(super) subscription: Arc<Subscription>,
     /// The position after the batches that were returned.
-    pub(super) cursor: Cursor,
+    pub(super) cursor: StreamCursor,
     /// The PID of the walsender.
     pub(super) pid: i32,
     reporter: JoinHandle<()>,
@@ -71,12 +71,12 @@ pub struct StreamReader {
 
 impl StreamReader {
     pub(super) fn begin(
-        wire: Wire,
+        wire: WireConnection,
         timeout_ms: u64,
         subscription: Arc<Subscription>,
         start: Lsn,
     ) -> Result<Self, Fault> {
-        let Wire { transport, inbox, host, session, pid, row_limit, .. } = wire;
+        let WireConnection { transport, inbox, host, session, pid, row_limit, .. } = wire;
         let (read_half, write_half) = split(transport).map_err(|error| io_error(&error, &host))?;
         let progress = Arc::clone(&subscription.progress);
         let reporter = tokio::spawn(send_status_updates(write_half, progress, timeout_ms));
@@ -93,7 +93,7 @@ impl StreamReader {
             row_limit,
             shortener: None,
             subscription,
-            cursor: Cursor::at(start),
+            cursor: StreamCursor::at(start),
             pid,
             reporter,
             host,
@@ -103,7 +103,7 @@ impl StreamReader {
         })
     }
 
-    pub(super) fn progress(&self) -> &Progress {
+    pub(super) fn progress(&self) -> &StreamProgress {
         &self.subscription.progress
     }
 
@@ -138,10 +138,10 @@ impl StreamReader {
     /// `SourceUnreachable` if the connection fails or the server ends the stream, `Decode` on a
     /// protocol violation, or the error that the server sent.
     pub async fn next(&mut self) -> Result<RawBatch, Fault> {
-        self.read(Until::EndOfInput).await
+        self.read(ScanLimit::EndOfInput).await
     }
 
-    pub(super) async fn read(&mut self, until: Until) -> Result<RawBatch, Fault> {
+    pub(super) async fn read(&mut self, until: ScanLimit) -> Result<RawBatch, Fault> {
         loop {
             if let Some(since) = self.unsendable_since {
                 self.await_earlier_transactions(since + DURABLE_TIMEOUT).await;
@@ -164,7 +164,7 @@ impl StreamReader {
                 }
                 Some((b'd', length)) if length > self.row_limit => {
                     self.shortener =
-                        Some(Shortener::new(RowMessage::WalData, length, self.row_limit));
+                        Some(MessageShortener::new(RowMessage::WalData, length, self.row_limit));
                     continue;
                 }
                 Some((_, length)) => length - self.buffer.len(),

@@ -7,12 +7,12 @@
 
 use tidewire_shared::{Fault, FaultKind, Lsn};
 
-use crate::{ReplicationClient, Source};
+use crate::{ReplicationClient, SourceConnector};
 
 /// Asks a standby for its timeline, which only a replication connection can do.
 #[derive(Debug)]
 pub struct TimelineGuard {
-    standby: Source,
+    standby: SourceConnector,
     timeline: u32,
     client: Option<Box<ReplicationClient>>,
     /// The WAL up to here is known to be on `timeline`.
@@ -22,7 +22,7 @@ pub struct TimelineGuard {
 impl TimelineGuard {
     /// Creates a guard for a stream that has started on `timeline`.
     #[must_use]
-    pub fn new(standby: Source, timeline: u32) -> Self {
+    pub fn new(standby: SourceConnector, timeline: u32) -> Self {
         Self { standby, timeline, client: None, verified: Lsn::ZERO }
     }
 

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_cdc::checks::backfill::Writer;
-use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::checks::backfill::OpenSourceTransaction;
+use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, Xid};
 
-use crate::row::{Columns, oid_array};
+use crate::row::{RowAccess, oid_array};
 use crate::{Sql, partitions, quote};
 
 /// WAL pages are this large, or a multiple of it.
@@ -42,7 +42,10 @@ fn locks(sql: &Sql) -> String {
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
-pub async fn open_writers(sql: &Sql, tables: &[TableOid]) -> Result<Vec<Writer>, Fault> {
+pub async fn open_writers(
+    sql: &Sql,
+    tables: &[TableOid],
+) -> Result<Vec<OpenSourceTransaction>, Fault> {
     let statement = format!(
         "WITH locks AS (SELECT * FROM pg_locks) \
          SELECT DISTINCT x.transactionid::text::oid, {HOLDER}, w.id FROM {} \
@@ -54,7 +57,11 @@ pub async fn open_writers(sql: &Sql, tables: &[TableOid]) -> Result<Vec<Writer>,
     let rows = sql.all(&statement, &[&oid_array(tables)]).await?;
     rows.iter()
         .map(|row| {
-            Ok(Writer { table: row.table_oid(2)?, xid: Xid(row.value(0)?), holder: row.text(1)? })
+            Ok(OpenSourceTransaction {
+                table: row.table_oid(2)?,
+                xid: Xid(row.value(0)?),
+                holder: row.text(1)?,
+            })
         })
         .collect()
 }
@@ -227,7 +234,7 @@ pub async fn has_updates_or_deletes(sql: &Sql, tables: &[TableOid]) -> Result<bo
 ///
 /// # Errors
 /// `SourceUnreachable` if the connection fails.
-pub async fn end_predecessor_reads(sql: &Sql, owner: &Owner) -> Result<(), Fault> {
+pub async fn end_predecessor_reads(sql: &Sql, owner: &SessionOwner) -> Result<(), Fault> {
     let sessions = "SELECT pid, application_name FROM pg_stat_activity \
          WHERE usename = current_user AND backend_type = 'client backend' AND xact_start IS NOT NULL";
     let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \

@@ -4,8 +4,8 @@ use futures::future::join_all;
 use tidewire_cdc::stream::decode::Charset;
 use tidewire_shared::Fault;
 
-use crate::Source;
-use crate::wire::Wire;
+use crate::SourceConnector;
+use crate::wire::WireConnection;
 
 /// Makes the planner follow the index or the pages even without statistics, and keeps the order of
 /// `UNION ALL`. A transaction waits only briefly for its lock, because the table can be read later.
@@ -18,10 +18,10 @@ const SEND_TIMEOUT_SETTING: &str = "SET tcp_user_timeout = '30s'";
 /// The pool of a reader's connections. A connection that has failed, or has unread rows, is not put
 /// back. Closing it ends its transaction.
 #[derive(Debug)]
-pub(super) struct Connections {
-    source: Source,
+pub(super) struct ReaderConnections {
+    source: SourceConnector,
     pub(super) charset: Option<Charset>,
-    idle: Vec<Wire>,
+    idle: Vec<WireConnection>,
     /// How many connections may be used at the same time.
     pub(super) limit: usize,
     was_refused: bool,
@@ -29,8 +29,8 @@ pub(super) struct Connections {
     pub(super) refusal: Option<Fault>,
 }
 
-impl Connections {
-    pub(super) fn new(source: Source, charset: Option<Charset>) -> Self {
+impl ReaderConnections {
+    pub(super) fn new(source: SourceConnector, charset: Option<Charset>) -> Self {
         Self { source, charset, idle: Vec::new(), limit: 1, was_refused: false, refusal: None }
     }
 
@@ -41,7 +41,7 @@ impl Connections {
 
     /// Takes an idle connection. If there is none, opens up to `limit` connections at the same
     /// time.
-    pub(super) async fn take(&mut self) -> Result<Wire, Fault> {
+    pub(super) async fn take(&mut self) -> Result<WireConnection, Fault> {
         loop {
             match self.idle.pop() {
                 Some(wire) => return Ok(wire),
@@ -51,7 +51,7 @@ impl Connections {
     }
 
     /// Returns `count` connections, as far as the limit and the server allow.
-    pub(super) async fn take_many(&mut self, count: usize) -> Result<Vec<Wire>, Fault> {
+    pub(super) async fn take_many(&mut self, count: usize) -> Result<Vec<WireConnection>, Fault> {
         self.fill(count.min(self.limit)).await?;
         Ok(self.idle.drain(..count.min(self.idle.len())).collect())
     }
@@ -83,11 +83,11 @@ impl Connections {
         Ok(())
     }
 
-    pub(super) fn put(&mut self, wire: Wire) {
+    pub(super) fn put(&mut self, wire: WireConnection) {
         self.idle.push(wire);
     }
 
-    async fn open(&self) -> Result<Wire, Fault> {
+    async fn open(&self) -> Result<WireConnection, Fault> {
         let mut wire = self.source.open_wire().await?;
         let host = wire.host.clone();
         let send_timeout = (wire.server.version_num >= 120_000).then_some(SEND_TIMEOUT_SETTING);

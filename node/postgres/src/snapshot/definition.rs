@@ -14,7 +14,7 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid};
 use tokio_postgres::types::Type;
 
-use crate::row::{Columns, oid_array};
+use crate::row::{RowAccess, oid_array};
 use crate::{Sql, catalog, quote};
 
 /// An SQL expression for the version of the relation `c` in the schema `n`. It combines the `xmin`
@@ -40,8 +40,8 @@ const PUBLICATION_ENTRIES: &str = "SELECT r.prrelid, pg_get_expr(r.prqual, r.prr
 
 /// A table's definition, limited to the published columns and rows.
 #[derive(Debug)]
-pub(super) struct Definition {
-    pub(super) version: Version,
+pub(super) struct PublishedDefinition {
+    pub(super) version: RelationVersion,
     pub(super) shape: Arc<TableShape>,
     /// The publication's row filter.
     pub(super) row_filter: Option<String>,
@@ -49,7 +49,7 @@ pub(super) struct Definition {
 
 /// A relation's name and the version of its definition.
 #[derive(Debug)]
-pub(super) struct Version {
+pub(super) struct RelationVersion {
     pub(super) oid: TableOid,
     pub(super) name: TableName,
     pub(super) file: u32,
@@ -62,14 +62,14 @@ struct PublicationEntry {
     columns: Option<Vec<String>>,
 }
 
-impl Definition {
+impl PublishedDefinition {
     /// Returns the definitions of the `tables` that exist.
     pub(super) async fn read(
         sql: &mut Sql,
         tables: &[TableOid],
         publications: &[String],
     ) -> Result<HashMap<TableOid, Self>, Fault> {
-        let versions = Version::read(sql, tables).await?;
+        let versions = RelationVersion::read(sql, tables).await?;
         let (mut entries, has_generated_columns) = try_join(
             publication_entries(sql, tables, publications),
             publishes_generated_columns(sql, publications),
@@ -123,7 +123,7 @@ pub(super) fn select_item(column: &ColumnFacts, row_limit: usize) -> Result<Stri
     Ok(if is_bytea { bounded_bytea(&name, row_limit) } else { name })
 }
 
-impl Version {
+impl RelationVersion {
     /// Returns the versions of the `relations` that exist.
     pub(super) async fn read(sql: &Sql, relations: &[TableOid]) -> Result<Vec<Self>, Fault> {
         let statement = format!(

@@ -5,24 +5,24 @@
 
 use tidewire_cdc::values::identifier::qualified;
 use tidewire_shared::documents::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, Remedy, Scan};
+use tidewire_shared::{Fault, FaultKind, Remedy, TableScan};
 
 use super::activity::unreadable;
 use super::page_range::PageRange;
 use super::plan::ScanPlan;
-use super::transaction::{Failure, Query, run};
-use crate::wire::Wire;
+use super::transaction::{ChunkFailure, RowQuery, run};
+use crate::wire::WireConnection;
 use crate::{Sql, partitions};
 
 /// Checks that `index` finds the rows in one range of heap pages from `start` on, in every
-/// partition. Returns the next page to check, or [`Scan::CHECKED`] after the last page.
+/// partition. Returns the next page to check, or [`TableScan::CHECKED`] after the last page.
 pub(super) async fn check_pages(
-    wire: &mut Wire,
+    wire: &mut WireConnection,
     plan: &ScanPlan,
     index: &str,
     start: u64,
     sql: &Sql,
-) -> Result<u64, Failure> {
+) -> Result<u64, ChunkFailure> {
     let facts = &plan.shape.facts;
     let target = &plan.target;
     let pages = PageRange::starting_at(start);
@@ -45,7 +45,7 @@ pub(super) async fn check_pages(
         "SELECT EXISTS (SELECT FROM {target} t {heap} \
          AND (SELECT true FROM {target} i WHERE {same_key} LIMIT 1) IS NULL), ({is_last}) IS NOT FALSE"
     );
-    let response = run(wire, plan, Query::plain(text, usize::MAX / 2)).await?;
+    let response = run(wire, plan, RowQuery::plain(text, usize::MAX / 2)).await?;
     let result = response.last_key(&[0, 1]).ok_or_else(|| unreadable(&wire.host, "index check"))?;
 
     if result.0[0] == b"t" {
@@ -59,5 +59,5 @@ pub(super) async fn check_pages(
         let remedy = Remedy::run("rebuild the index", format!("REINDEX INDEX {index};"));
         return Err(fault.remedy(remedy).into());
     }
-    Ok(if result.0[1] == b"t" { Scan::CHECKED } else { pages.end_page() })
+    Ok(if result.0[1] == b"t" { TableScan::CHECKED } else { pages.end_page() })
 }

@@ -9,9 +9,9 @@ use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange, TableOid};
 
 use super::activity::unreadable;
 use super::key_range::{KeyColumn, KeyRange};
-use super::plan::{ScanPlan, Scope};
+use super::plan::{ReadScope, ScanPlan};
 use crate::Sql;
-use crate::row::Columns;
+use crate::row::RowAccess;
 
 /// The most keys in one query.
 const MAX_KEYS: usize = 5_000;
@@ -61,7 +61,7 @@ impl KeyOrder {
             Entry::Occupied(known) => return Ok(known.into_mut()),
             Entry::Vacant(vacant) => vacant,
         };
-        let scope = Scope { table: range.relation, ..Scope::default() };
+        let scope = ReadScope { table: range.relation, ..ReadScope::default() };
         match ScanPlan::read(sql, &scope, &[], self.raw_text).await? {
             Some(plan) if plan.order == range.order => Ok(vacant.insert(plan.key)),
             _ => Err(Fault::new(FaultKind::SourceState, "the table", "has another key now")),

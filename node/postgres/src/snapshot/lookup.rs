@@ -3,25 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidewire_cdc::checks::backfill::{Lookup, LookupResult};
+use tidewire_cdc::checks::backfill::{KeyLookup, LookupResult};
 use tidewire_cdc::stream::decode::Charset;
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, RepairKey, StaleRow};
 use tidewire_shared::{Fault, FaultKind, RowKey};
 
 use super::key_range::literal;
 use super::plan::ScanPlan;
-use super::transaction::{Failure, Query, Response, run};
+use super::transaction::{ChunkFailure, QueryResponse, RowQuery, run};
 use crate::quote;
-use crate::wire::Wire;
+use crate::wire::WireConnection;
 
 /// Reads the rows that have these keys, as a chunk for a repair. Also returns whether the
 /// connection has unread rows.
 pub(super) async fn look_up(
-    wire: &mut Wire,
+    wire: &mut WireConnection,
     plan: &ScanPlan,
-    Lookup { columns, keys }: Lookup<'_>,
+    KeyLookup { columns, keys }: KeyLookup<'_>,
     (charset, bytes): (Option<&Charset>, usize),
-) -> Result<(LookupResult, bool), Failure> {
+) -> Result<(LookupResult, bool), ChunkFailure> {
     let positions = positions(plan, columns)?;
     let encode = |text: &String| {
         charset
@@ -68,8 +68,8 @@ pub(super) async fn look_up(
     let by_key = plan.by_key(wire.raw_text);
     let filter = plan.row_filter.as_deref().unwrap_or("true");
     let query = format!("{} AND ({filter})", by_key.reread(&plan.columns, &row_keys, None));
-    let Response { visibility, fence, read_at_us, rows, is_cut, .. } =
-        run(wire, plan, Query::plain(&query, bytes)).await?;
+    let QueryResponse { visibility, fence, read_at_us, rows, is_cut, .. } =
+        run(wire, plan, RowQuery::plain(&query, bytes)).await?;
     let found: BTreeSet<_> =
         (0..rows.len()).filter_map(|row| rows.cursor(row, &plan.key_indexes)).collect();
     doubtful += present.iter().filter(|key| !found.contains(key)).count();
@@ -110,11 +110,11 @@ fn positions(plan: &ScanPlan, columns: &[String]) -> Result<Vec<usize>, Fault> {
 /// Returns `rows` in the text form that the stream would use. The server parses each value as the
 /// type of its column and prints it again.
 async fn print(
-    wire: &mut Wire,
+    wire: &mut WireConnection,
     plan: &ScanPlan,
     columns: &[String],
     rows: &[Vec<Option<Vec<u8>>>],
-) -> Result<Vec<Vec<Option<Vec<u8>>>>, Failure> {
+) -> Result<Vec<Vec<Option<Vec<u8>>>>, ChunkFailure> {
     // The first row gives the other rows their types, without naming the types.
     let typed = columns
         .iter()
@@ -125,7 +125,7 @@ async fn print(
     };
     list.extend(rows.iter().map(|row| row.iter().map(value).collect::<Vec<_>>().join(", ")));
     let query = format!("VALUES ({}) OFFSET 1", list.join("), ("));
-    let printed = run(wire, plan, Query::plain(&query, usize::MAX / 2)).await?.rows;
+    let printed = run(wire, plan, RowQuery::plain(&query, usize::MAX / 2)).await?.rows;
     let row =
         |row| (0..columns.len()).map(|column| printed.cursor(row, &[column])?.0.pop()).collect();
     Ok((0..printed.len()).map(row).collect())

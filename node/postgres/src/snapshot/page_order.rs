@@ -3,12 +3,12 @@
 use tidewire_cdc::replication::publish::has_replica_identity;
 use tidewire_cdc::stream::snapshot::PageOrder;
 use tidewire_cdc::values::facts::RelationKind;
-use tidewire_shared::Scan;
+use tidewire_shared::TableScan;
 
 use super::activity::unreadable;
 use super::plan::{ScanPlan, may_read_heap};
-use super::transaction::{Failure, Query, run};
-use crate::wire::Wire;
+use super::transaction::{ChunkFailure, RowQuery, run};
+use crate::wire::WireConnection;
 use crate::{Sql, partitions};
 
 /// The smallest heap for which page order is faster. A smaller heap stays in the server's cache
@@ -21,12 +21,12 @@ const SAMPLE_ROWS: usize = 500;
 /// Returns whether to read in page order instead of with `plan`, which is for key order. A scan
 /// that has begun keeps its order for as long as that is correct.
 pub(super) async fn is_better(
-    wire: &mut Wire,
+    wire: &mut WireConnection,
     sql: &Sql,
     plan: &ScanPlan,
     conditions: PageOrder,
-    begun: Option<&Scan>,
-) -> Result<bool, Failure> {
+    begun: Option<&TableScan>,
+) -> Result<bool, ChunkFailure> {
     let facts = &plan.shape.facts;
     let is_possible = !plan.key.is_empty()
         && begun.is_none_or(|scan| scan.range.key.is_empty())
@@ -66,6 +66,6 @@ pub(super) async fn is_better(
          WHERE oid = ANY (ARRAY(SELECT {table} UNION {}))",
         partitions::leaves(sql.timescale, &table)
     );
-    let result = run(wire, plan, Query::plain(&text, usize::MAX / 2)).await?.last_key(&[0]);
+    let result = run(wire, plan, RowQuery::plain(&text, usize::MAX / 2)).await?.last_key(&[0]);
     Ok(result.ok_or_else(|| unreadable(&wire.host, "page sample"))?.0 == [b"t"])
 }

@@ -8,9 +8,9 @@ use tidewire_cdc::tables::table_rules::TableRule;
 use tidewire_cdc::values::facts::{TableFacts, UniqueKey, record_key};
 use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange, TableOid};
 
-use super::definition::{Definition, Version};
+use super::definition::{PublishedDefinition, RelationVersion};
 use super::key_range::{KeyColumn, KeyRange};
-use crate::row::Columns;
+use crate::row::RowAccess;
 use crate::{Sql, hypertables, partitions, quote};
 
 /// For each column of index `$2` on table `$1`: its name, whether it is descending, whether NULLs
@@ -51,7 +51,7 @@ pub enum ScanOrder {
 
 /// What to read of a table.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Scope {
+pub(super) struct ReadScope {
     pub(super) table: TableOid,
     /// The lowest partition OID to read, for a partitioned table that is not read by key.
     pub(super) from_relation: TableOid,
@@ -63,7 +63,7 @@ pub(super) struct Scope {
     pub(super) row_limit: usize,
 }
 
-impl Scope {
+impl ReadScope {
     pub(super) fn needs_column(&self, name: &str) -> bool {
         self.rule.as_ref().is_none_or(|rule| rule.needs_column(name))
     }
@@ -85,7 +85,7 @@ pub(super) struct ScanPlan {
     pub(super) row_filter: Option<String>,
     /// The select list.
     pub(super) columns: String,
-    /// See [`Scope::row_limit`].
+    /// See [`ReadScope::row_limit`].
     pub(super) row_limit: usize,
     /// The scan's key, or nothing for `ctid` order.
     pub(super) key: Vec<KeyColumn>,
@@ -125,11 +125,11 @@ impl ScanPlan {
     /// arrive in the server's encoding.
     pub(super) async fn read(
         sql: &mut Sql,
-        scope: &Scope,
+        scope: &ReadScope,
         publications: &[String],
         raw_text: bool,
     ) -> Result<Option<Self>, Fault> {
-        let mut found = Definition::read(sql, &[scope.table], publications).await?;
+        let mut found = PublishedDefinition::read(sql, &[scope.table], publications).await?;
         let Some(definition) = found.remove(&scope.table) else { return Ok(None) };
         Self::new(sql, &definition, scope, raw_text).await.map(Some)
     }
@@ -137,8 +137,8 @@ impl ScanPlan {
     /// Like [`Self::read`], with a definition that was read earlier.
     pub(super) async fn new(
         sql: &Sql,
-        definition: &Definition,
-        scope: &Scope,
+        definition: &PublishedDefinition,
+        scope: &ReadScope,
         raw_text: bool,
     ) -> Result<Self, Fault> {
         let table = scope.table;
@@ -206,7 +206,7 @@ impl ScanPlan {
             order: name_hash(&format!("{order} {raw_text}")),
             is_current: format!(
                 "{} AND coalesce(pg_relation_filenode({}::oid), 0) = {file}::oid",
-                Version::are_current([root, version])?,
+                RelationVersion::are_current([root, version])?,
                 stored.oid
             ),
             shape: Arc::clone(&definition.shape),
@@ -230,7 +230,7 @@ async fn next_partition(
     sql: &Sql,
     table: TableOid,
     from: TableOid,
-) -> Result<(Option<Version>, Option<TableOid>), Fault> {
+) -> Result<(Option<RelationVersion>, Option<TableOid>), Fault> {
     let statement = format!(
         "SELECT c.oid FROM {} AS leaf JOIN pg_class c ON c.oid = leaf.relid \
          WHERE c.oid >= $2 AND c.relkind = 'r' AND c.relpersistence = 'p' ORDER BY 1",
@@ -239,7 +239,7 @@ async fn next_partition(
     let rows = sql.all(&statement, &[&table.0, &from.0]).await?;
     let mut oids = rows.iter().map(|row| row.table_oid(0));
     while let Some(oid) = oids.next().transpose()? {
-        if let Some(version) = Version::read(sql, &[oid]).await?.pop() {
+        if let Some(version) = RelationVersion::read(sql, &[oid]).await?.pop() {
             return Ok((Some(version), oids.next().transpose()?));
         }
     }

@@ -7,28 +7,28 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use tidewire_cdc::checks::assess::{read_remedy, select_grant};
-use tidewire_cdc::checks::backfill::{Lookup, LookupResult};
+use tidewire_cdc::checks::backfill::{KeyLookup, LookupResult};
 use tidewire_cdc::stream::decode::Charset;
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkLimits, ChunkRows, PageOrder};
 use tidewire_cdc::tables::table_rules::TableRule;
 use tidewire_cdc::values::identifier::identifier;
-use tidewire_shared::{Fault, FaultKind, Remedy, RowKey, Scan, TableOid};
+use tidewire_shared::{Fault, FaultKind, Remedy, RowKey, TableOid, TableScan};
 use tokio::time::timeout;
 
 pub use self::small::SmallTables;
 use super::activity::lock_faults;
-use super::connections::Connections;
-use super::definition::Definition;
+use super::connections::ReaderConnections;
+use super::definition::PublishedDefinition;
 use super::index_check::check_pages;
 use super::lookup::look_up;
-use super::plan::{ScanOrder, ScanPlan, Scope};
-use super::transaction::{Failure, Query, run};
+use super::plan::{ReadScope, ScanOrder, ScanPlan};
+use super::transaction::{ChunkFailure, RowQuery, run};
 use super::values::{self, ValueLookup};
 use super::{page_order, page_range};
 use crate::fault::connection_error;
 use crate::session::SessionName;
-use crate::wire::Wire;
-use crate::{Source, Sql, catalog};
+use crate::wire::WireConnection;
+use crate::{SourceConnector, Sql, catalog};
 
 /// The client's time limit for one chunk. It is longer than the session's `statement_timeout`.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(35);
@@ -55,7 +55,7 @@ const INSUFFICIENT_PRIVILEGE: &str = "42501";
 enum Request<'a> {
     /// The next rows of the scan or, if keys are given, the rows that have these keys.
     Scan(&'a [RowKey]),
-    Lookup(Lookup<'a>),
+    Lookup(KeyLookup<'a>),
     Values(ValueLookup<'a>),
 }
 
@@ -64,18 +64,18 @@ enum Request<'a> {
 pub struct TableReader {
     publications: Vec<String>,
     sql: Sql,
-    connections: Connections,
-    scope: Scope,
+    connections: ReaderConnections,
+    scope: ReadScope,
     /// The conditions under which the scan may use page order. They are cleared once the scan has
     /// chosen its order.
     page_order: Option<PageOrder>,
     /// The definitions that [`Self::find_small`] has read for larger tables. Each is used once.
-    definitions: HashMap<TableOid, Definition>,
+    definitions: HashMap<TableOid, PublishedDefinition>,
     plan: Option<ScanPlan>,
     /// The plans of [`Self::look_up_values`], which alternates between tables.
     value_plans: HashMap<TableOid, ScanPlan>,
     /// The range and cursor after the chunks returned so far. Its `reread` is not used.
-    scan: Option<Scan>,
+    scan: Option<TableScan>,
     rows_per_chunk: usize,
     /// The rows per page in the last chunk that was read in page order.
     rows_per_page: usize,
@@ -88,11 +88,11 @@ impl TableReader {
     /// publish.
     ///
     /// # Errors
-    /// See [`Source::connect`].
-    pub async fn open(source: &Source, publications: &[&str]) -> Result<Self, Fault> {
+    /// See [`SourceConnector::connect`].
+    pub async fn open(source: &SourceConnector, publications: &[&str]) -> Result<Self, Fault> {
         let sql = source.connect().await?;
         Ok(Self {
-            connections: Connections::new(
+            connections: ReaderConnections::new(
                 source.only_at(sql.host()),
                 catalog::charset(&sql).await?,
             ),
@@ -100,7 +100,7 @@ impl TableReader {
             sql,
             page_order: None,
             definitions: HashMap::new(),
-            scope: Scope { row_limit: source.row_limit, ..Scope::default() },
+            scope: ReadScope { row_limit: source.row_limit, ..ReadScope::default() },
             plan: None,
             value_plans: HashMap::new(),
             scan: None,
@@ -158,7 +158,7 @@ impl TableReader {
     }
 
     /// Selects the table to read, from its beginning or from where `resume` ended.
-    pub fn start(&mut self, table: TableOid, resume: Option<&Scan>) {
+    pub fn start(&mut self, table: TableOid, resume: Option<&TableScan>) {
         self.scope.table = table;
         self.plan = None;
         self.rows_per_chunk = FIRST_ROWS;
@@ -212,12 +212,12 @@ impl TableReader {
     /// See [`Self::next`]. `SourceState` if a value is not valid for its column.
     pub async fn look_up(
         &mut self,
-        lookup: Lookup<'_>,
+        lookup: KeyLookup<'_>,
         limits: ChunkLimits,
     ) -> Result<Option<LookupResult>, Fault> {
         let count =
             lookup.keys.len().min(self.rows_per_chunk.min(limits.rows).clamp(1, MAX_LOOKUP_KEYS));
-        let lookup = Lookup { keys: &lookup.keys[..count], ..lookup };
+        let lookup = KeyLookup { keys: &lookup.keys[..count], ..lookup };
         let result = self.request(Request::Lookup(lookup), limits).await?;
         self.rows_per_chunk = match &result {
             Some(LookupResult { consumed: 1.., chunk, .. }) => {
@@ -287,7 +287,7 @@ impl TableReader {
                     self.keep(plan);
                     return Ok(Some(chunk));
                 }
-                Ok(Err(Failure::WrongOrder)) => {
+                Ok(Err(ChunkFailure::WrongOrder)) => {
                     self.connections.put(wire);
                     self.scope.order = ScanOrder::Heap;
                     continue;
@@ -302,7 +302,7 @@ impl TableReader {
             drop(wire);
             tries += 1;
 
-            if let (Request::Lookup(_), Failure::Server(error)) = (request, &failure)
+            if let (Request::Lookup(_), ChunkFailure::Server(error)) = (request, &failure)
                 && error.code.starts_with(DATA_EXCEPTION)
             {
                 let message = "its topic has extra keys that the key's columns no longer accept";
@@ -315,11 +315,13 @@ impl TableReader {
             }
 
             let may_be_outdated = match &failure {
-                Failure::Outdated | Failure::WrongOrder => true,
+                ChunkFailure::Outdated | ChunkFailure::WrongOrder => true,
                 // The cursor has an enum label that was renamed, so the scan starts over.
-                Failure::Server(error) if error.code == INVALID_TEXT => self.scan.take().is_some(),
-                Failure::Server(error) => UNDEFINED_OBJECT.contains(&error.code.as_str()),
-                Failure::Other(_) => false,
+                ChunkFailure::Server(error) if error.code == INVALID_TEXT => {
+                    self.scan.take().is_some()
+                }
+                ChunkFailure::Server(error) => UNDEFINED_OBJECT.contains(&error.code.as_str()),
+                ChunkFailure::Other(_) => false,
             };
             if !may_be_outdated || tries == MAX_TRIES {
                 return Err(self.explain(failure, &plan, &session).await);
@@ -331,18 +333,18 @@ impl TableReader {
     /// connection has unread rows.
     async fn read_planned(
         &mut self,
-        wire: &mut Wire,
+        wire: &mut WireConnection,
         plan: &ScanPlan,
         keys: &[RowKey],
         limits: ChunkLimits,
-    ) -> Result<(Chunk, bool), Failure> {
+    ) -> Result<(Chunk, bool), ChunkFailure> {
         if let Some(conditions) = self.page_order {
             let is_better =
                 page_order::is_better(wire, &self.sql, plan, conditions, self.scan.as_ref())
                     .await?;
             self.page_order = None;
             if is_better {
-                return Err(Failure::WrongOrder);
+                return Err(ChunkFailure::WrongOrder);
             }
         }
 
@@ -351,7 +353,7 @@ impl TableReader {
         let mut checked_pages = resumed.as_ref().map_or(0, |scan| scan.checked_pages);
         // The scan's range can be read only from an index that has passed the check, so each step
         // of the check starts a new range.
-        let needs_check = checked_pages != Scan::CHECKED
+        let needs_check = checked_pages != TableScan::CHECKED
             && resumed.as_ref().is_none_or(|scan| scan.cursor.is_none());
         let unchecked = if needs_check { plan.checked_index.as_ref() } else { None };
         if let Some(index) = unchecked {
@@ -368,14 +370,15 @@ impl TableReader {
                 } else {
                     by_key.upper()
                 };
-                let mut bounds = run(wire, plan, Query::plain(&query, limits.bytes)).await?;
+                let mut bounds = run(wire, plan, RowQuery::plain(&query, limits.bytes)).await?;
                 let columns: Vec<_> = (0..plan.key.len().max(1)).collect();
                 let upper = bounds.last_key(&columns);
                 bounds.rows = ChunkRows::default();
 
                 is_exhausted =
-                    upper.is_none() && (unchecked.is_none() || checked_pages == Scan::CHECKED);
-                scan = Scan { range: plan.range(upper), checked_pages, ..Scan::default() };
+                    upper.is_none() && (unchecked.is_none() || checked_pages == TableScan::CHECKED);
+                scan =
+                    TableScan { range: plan.range(upper), checked_pages, ..TableScan::default() };
                 kind = ChunkKind::Bounds;
                 response = bounds;
             }
@@ -387,7 +390,7 @@ impl TableReader {
                 let filter = plan.row_filter.as_deref().unwrap_or("true");
                 let query =
                     format!("{} AND ({filter})", by_key.reread(&plan.columns, keys, unread));
-                response = run(wire, plan, Query::plain(&query, limits.bytes)).await?;
+                response = run(wire, plan, RowQuery::plain(&query, limits.bytes)).await?;
                 // If the response was cut off, a missing key may merely be unread.
                 let requested = if response.is_cut { Vec::new() } else { keys.to_vec() };
                 kind = ChunkKind::Reread(requested);
@@ -402,7 +405,7 @@ impl TableReader {
 
     /// Stores the progress after a chunk. `is_exhausted` is whether the plan's relation has no more
     /// rows.
-    fn advance(&mut self, plan: &ScanPlan, mut scan: Scan, is_exhausted: bool) -> &Scan {
+    fn advance(&mut self, plan: &ScanPlan, mut scan: TableScan, is_exhausted: bool) -> &TableScan {
         match plan.next_relation {
             Some(next) if is_exhausted => self.scope.from_relation = next,
             _ => scan.scanned = is_exhausted,
@@ -434,17 +437,22 @@ impl TableReader {
         }
     }
 
-    async fn explain(&self, failure: Failure, plan: &ScanPlan, session: &SessionName) -> Fault {
+    async fn explain(
+        &self,
+        failure: ChunkFailure,
+        plan: &ScanPlan,
+        session: &SessionName,
+    ) -> Fault {
         let facts = &plan.shape.facts;
         let object = format!("table {}", facts.name);
         let error = match failure {
-            Failure::Other(fault) => return fault,
-            Failure::Outdated | Failure::WrongOrder => {
+            ChunkFailure::Other(fault) => return fault,
+            ChunkFailure::Outdated | ChunkFailure::WrongOrder => {
                 let message = "its definition keeps changing while it is read";
                 return Fault::new(FaultKind::SourceBusy, object, message)
                     .remedy("wait for the schema changes to end");
             }
-            Failure::Server(error) => error,
+            ChunkFailure::Server(error) => error,
         };
 
         if error.code == LOCK_NOT_AVAILABLE

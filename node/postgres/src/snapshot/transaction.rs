@@ -1,7 +1,7 @@
 //! Runs the transaction of one or more chunks in a single round trip, and receives its rows.
 //!
-//! Rows arrive on a [`Wire`], because `tokio-postgres` offers text results only as validated UTF-8,
-//! and values must be exactly those that the replication stream would carry.
+//! Rows arrive on a [`WireConnection`], because `tokio-postgres` offers text results only as
+//! validated UTF-8, and values must be exactly those that the replication stream would carry.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,18 +10,18 @@ use postgres_protocol::message::backend::{DataRowBody, Message};
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, TableShape};
 use tidewire_cdc::values::oversized::{marker_for_substitute, omitted_bytes};
 use tidewire_cdc::values::visibility::Visibility;
-use tidewire_shared::{Fault, Lsn, RowKey, Scan};
+use tidewire_shared::{Fault, Lsn, RowKey, TableScan};
 use tokio_postgres::fallible_iterator::FallibleIterator;
 
 use super::activity::{parse_fence, unreadable};
 use super::plan::ScanPlan;
 use super::visibility::lower_bound;
 use crate::fault::{ServerError, protocol_error};
-use crate::wire::{Received, Wire};
+use crate::wire::{BackendMessage, WireConnection};
 
 /// A query for rows.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Query<'a> {
+pub(super) struct RowQuery<'a> {
     pub(super) text: &'a str,
     /// Whether the table's columns are followed by the result of the publication's row filter.
     pub(super) has_filter: bool,
@@ -31,7 +31,7 @@ pub(super) struct Query<'a> {
     pub(super) bytes: usize,
 }
 
-impl<'a> Query<'a> {
+impl<'a> RowQuery<'a> {
     /// Creates a query without extra columns for the row filter or the row's location.
     pub(super) fn plain(text: &'a str, bytes: usize) -> Self {
         Self { text, has_filter: false, has_location: false, bytes }
@@ -40,7 +40,7 @@ impl<'a> Query<'a> {
 
 /// The result of a query.
 #[derive(Clone, Default)]
-pub(super) struct Response {
+pub(super) struct QueryResponse {
     pub(super) visibility: Visibility,
     pub(super) fence: Lsn,
     pub(super) read_at_us: i64,
@@ -54,7 +54,7 @@ pub(super) struct Response {
 }
 
 /// Why a transaction returned no chunk.
-pub(super) enum Failure {
+pub(super) enum ChunkFailure {
     /// The table's definition has changed.
     Outdated,
     /// The table is better read in page order. The connection is still usable.
@@ -63,7 +63,7 @@ pub(super) enum Failure {
     Other(Fault),
 }
 
-impl From<Fault> for Failure {
+impl From<Fault> for ChunkFailure {
     fn from(fault: Fault) -> Self {
         Self::Other(fault)
     }
@@ -71,10 +71,10 @@ impl From<Fault> for Failure {
 
 /// Runs `query` in a transaction of its own.
 pub(super) async fn run(
-    wire: &mut Wire,
+    wire: &mut WireConnection,
     plan: &ScanPlan,
-    query: Query<'_>,
-) -> Result<Response, Failure> {
+    query: RowQuery<'_>,
+) -> Result<QueryResponse, ChunkFailure> {
     let mut responses = run_all(wire, &lock(plan), &plan.is_current, &[query]).await?;
     Ok(responses.pop().ok_or_else(|| unreadable(&wire.host, "rows"))?)
 }
@@ -95,11 +95,11 @@ pub(super) fn lock(plan: &ScanPlan) -> String {
 /// The statements in `lock` precede the snapshot, because a table that was rewritten after a
 /// snapshot appears empty to it.
 pub(super) async fn run_all(
-    wire: &mut Wire,
+    wire: &mut WireConnection,
     lock: &str,
     is_current: &str,
-    queries: &[Query<'_>],
-) -> Result<Vec<Response>, Failure> {
+    queries: &[RowQuery<'_>],
+) -> Result<Vec<QueryResponse>, ChunkFailure> {
     let text = queries.iter().map(|query| query.text).collect::<Vec<_>>().join("; ");
     let transaction = format!(
         "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {lock}; \
@@ -122,13 +122,13 @@ pub(super) async fn run_all(
 }
 
 /// Skips the rest of a transaction's results.
-async fn discard_rows(wire: &mut Wire) -> Result<(), Failure> {
+async fn discard_rows(wire: &mut WireConnection) -> Result<(), ChunkFailure> {
     loop {
         match wire.receive().await? {
-            Received::Message(Message::ErrorResponse(body)) => {
-                return Err(Failure::Server(ServerError::from_response(&body)));
+            BackendMessage::Message(Message::ErrorResponse(body)) => {
+                return Err(ChunkFailure::Server(ServerError::from_response(&body)));
             }
-            Received::Message(Message::ReadyForQuery(_)) => return Ok(()),
+            BackendMessage::Message(Message::ReadyForQuery(_)) => return Ok(()),
             _ => {}
         }
     }
@@ -138,24 +138,24 @@ async fn discard_rows(wire: &mut Wire) -> Result<(), Failure> {
 /// read sees: the text of the MVCC snapshot cannot be trusted, and the caller has passed no `bound`
 /// to use instead.
 async fn receive(
-    wire: &mut Wire,
-    queries: &[Query<'_>],
+    wire: &mut WireConnection,
+    queries: &[RowQuery<'_>],
     mut bound: Option<Visibility>,
-) -> Result<Option<Vec<Response>>, Failure> {
-    let mut empty: Option<Response> = None;
-    let mut responses = Vec::<Response>::new();
+) -> Result<Option<Vec<QueryResponse>>, ChunkFailure> {
+    let mut empty: Option<QueryResponse> = None;
+    let mut responses = Vec::<QueryResponse>::new();
     let mut bytes = 0;
     let mut ranges = Vec::new();
 
     loop {
-        let Received::Message(message) = wire.receive().await? else { continue };
+        let BackendMessage::Message(message) = wire.receive().await? else { continue };
         match (message, queries.iter().zip(&mut responses).next_back()) {
             (Message::ErrorResponse(body), _) => {
-                return Err(Failure::Server(ServerError::from_response(&body)));
+                return Err(ChunkFailure::Server(ServerError::from_response(&body)));
             }
             (Message::RowDescription(_), _) => responses.extend(empty.clone()),
             (Message::DataRow(row), None) => {
-                empty = Response::begin(wire, &row, bound.take())?;
+                empty = QueryResponse::begin(wire, &row, bound.take())?;
                 if empty.is_none() {
                     return Ok(None);
                 }
@@ -183,11 +183,16 @@ pub(super) fn with_filter(columns: &str, row_filter: Option<&str>) -> String {
     }
 }
 
-impl Response {
+impl QueryResponse {
     /// Returns the rows as a chunk, after which the table's progress is `scan`.
-    pub(super) fn into_chunk(self, shape: &Arc<TableShape>, kind: ChunkKind, scan: &Scan) -> Chunk {
+    pub(super) fn into_chunk(
+        self,
+        shape: &Arc<TableShape>,
+        kind: ChunkKind,
+        scan: &TableScan,
+    ) -> Chunk {
         let Self { visibility, fence, read_at_us, rows, .. } = self;
-        let Scan { scanned, checked_pages, .. } = *scan;
+        let TableScan { scanned, checked_pages, .. } = *scan;
         let range = scan.range.clone();
         Chunk {
             shape: Arc::clone(shape),
@@ -205,14 +210,14 @@ impl Response {
     /// Parses the row that describes the transaction. Returns `None` if it is unknown which
     /// transactions the snapshot sees.
     fn begin(
-        wire: &Wire,
+        wire: &WireConnection,
         row: &DataRowBody,
         bound: Option<Visibility>,
-    ) -> Result<Option<Self>, Failure> {
+    ) -> Result<Option<Self>, ChunkFailure> {
         let columns = wire.columns(row)?;
         let column = |index: usize| columns.get(index)?.as_deref();
         if column(3) != Some("t") {
-            return Err(Failure::Outdated);
+            return Err(ChunkFailure::Outdated);
         }
         let Some(visibility) = bound.or_else(|| Visibility::parse(column(0)?)) else {
             return Ok(None);
@@ -234,7 +239,7 @@ impl Response {
     fn push(
         &mut self,
         row: &DataRowBody,
-        query: Query<'_>,
+        query: RowQuery<'_>,
         ranges: &mut Vec<Option<Range<usize>>>,
     ) -> std::io::Result<usize> {
         ranges.clear();

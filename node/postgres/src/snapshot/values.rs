@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind};
-use tidewire_shared::{Fault, FaultKind, RowKey, Scan, ScanRange, TableOid};
+use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange, TableOid, TableScan};
 
 use super::definition::select_item;
 use super::key_range::KeyRange;
 use super::plan::ScanPlan;
-use super::transaction::{Failure, Query, Response, run};
-use crate::wire::Wire;
+use super::transaction::{ChunkFailure, QueryResponse, RowQuery, run};
+use crate::wire::WireConnection;
 
 /// A request for rows of one table, identified by their replica identity.
 #[derive(Clone, Copy, Debug)]
@@ -26,11 +26,11 @@ pub struct ValueLookup<'a> {
 
 /// Reads the rows that have these keys. Also returns whether the connection has unread rows.
 pub(super) async fn look_up(
-    wire: &mut Wire,
+    wire: &mut WireConnection,
     plan: &ScanPlan,
     lookup: ValueLookup<'_>,
     bytes: usize,
-) -> Result<(Chunk, bool), Failure> {
+) -> Result<(Chunk, bool), ChunkFailure> {
     let facts = &plan.shape.facts;
     let order =
         lookup.key.iter().map(|name| plan.key_names.iter().position(|key_name| key_name == name));
@@ -46,10 +46,10 @@ pub(super) async fn look_up(
     let columns = format!("{}, {xmin}", select_list(plan, lookup)?);
     let filter = plan.row_filter.as_deref().unwrap_or("true");
     let text = format!("{} AND ({filter})", by_key.reread(&columns, lookup.keys, None));
-    let query = Query { has_location: true, ..Query::plain(&text, bytes) };
+    let query = RowQuery { has_location: true, ..RowQuery::plain(&text, bytes) };
     let response = run(wire, plan, query).await?;
 
-    let Response { ref rows, is_cut, .. } = response;
+    let QueryResponse { ref rows, is_cut, .. } = response;
     let indexes: Vec<_> = order.iter().map(|at| plan.key_indexes[*at]).collect();
     // If the response was cut off, a missing row may merely be unread, so only the received keys
     // count as answered.
@@ -60,7 +60,7 @@ pub(super) async fn look_up(
     };
 
     let range = ScanRange { key: lookup.key.to_vec(), ..plan.range(None) };
-    let scan = Scan { range, ..Scan::default() };
+    let scan = TableScan { range, ..TableScan::default() };
     Ok((response.into_chunk(&plan.shape, ChunkKind::Lookup(answered), &scan), is_cut))
 }
 

@@ -9,8 +9,8 @@ use tidewire_shared::{Fault, Xid};
 
 use super::activity::unreadable;
 use crate::Sql;
-use crate::row::Columns;
-use crate::wire::Wire;
+use crate::row::RowAccess;
+use crate::wire::WireConnection;
 
 /// Selects the next transaction ID, followed by the running ones, separated by commas.
 ///
@@ -39,7 +39,7 @@ pub async fn visibility(sql: &Sql) -> Result<Visibility, Fault> {
 }
 
 /// Returns a lower bound of what the session's next transaction sees.
-pub(super) async fn lower_bound(wire: &mut Wire) -> Result<Visibility, Fault> {
+pub(super) async fn lower_bound(wire: &mut WireConnection) -> Result<Visibility, Fault> {
     let host = wire.host.clone();
     match wire.query(&host, RUNNING).await?.concat().as_slice() {
         [Some(text)] => parse_running(&host, text),

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use crate::snapshot::TableReader;
-use crate::{Source, discover};
+use crate::{SourceConnector, discover};
 
 /// A loopback address that counts as remote in unit tests, which must not use another interface.
 pub(super) const REMOTE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
@@ -44,7 +44,7 @@ async fn no_connection_sends_a_cleartext_password_to_a_remote_server_without_tls
             ..PostgresSource::default()
         };
         spec.tls.mode = mode;
-        let source = &Source::new(&spec, "t").expect("source");
+        let source = &SourceConnector::new(&spec, "t").expect("source");
         for kind in ["test", "discover", "sql", "snapshot", "replication"] {
             let log_in = async {
                 match kind {

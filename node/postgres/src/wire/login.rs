@@ -12,20 +12,20 @@ use postgres_protocol::message::frontend;
 use tidewire_shared::{Fault, FaultKind, Secret};
 use tokio_postgres::fallible_iterator::FallibleIterator;
 
-use super::{Purpose, Received, Wire};
+use super::{BackendMessage, SessionPurpose, WireConnection};
 use crate::fault::{ServerError, protocol_error};
-use crate::session::{Host, Login, PINNED, TIMEOUT_OPTIONS};
+use crate::session::{PINNED, PostgresHost, SessionLogin, TIMEOUT_OPTIONS};
 
 pub(super) async fn send_startup(
-    wire: &mut Wire,
-    login: &Login,
-    purpose: Purpose,
+    wire: &mut WireConnection,
+    login: &SessionLogin,
+    purpose: SessionPurpose,
 ) -> Result<(), Fault> {
     let mut message = BytesMut::new();
     let pinned = PINNED.map(|(name, value)| format!("-c {name}={value}")).join(" ");
     let options = match purpose {
-        Purpose::Sql => format!("{pinned} {TIMEOUT_OPTIONS}"),
-        Purpose::Rows | Purpose::Replication => pinned,
+        SessionPurpose::Sql => format!("{pinned} {TIMEOUT_OPTIONS}"),
+        SessionPurpose::Rows | SessionPurpose::Replication => pinned,
     };
     let parameters = [
         ("user", login.user.as_str()),
@@ -34,7 +34,8 @@ pub(super) async fn send_startup(
         ("client_encoding", "UTF8"),
         ("options", options.as_str()),
     ];
-    let replication = (purpose == Purpose::Replication).then_some(("replication", "database"));
+    let replication =
+        (purpose == SessionPurpose::Replication).then_some(("replication", "database"));
     let parameters = parameters.into_iter().chain(replication);
     frontend::startup_message(parameters, &mut message)
         .map_err(|error| protocol_error(&wire.host, error))?;
@@ -43,10 +44,10 @@ pub(super) async fn send_startup(
 
 /// Logs in and returns the backend's process ID.
 pub(super) async fn log_in(
-    wire: &mut Wire,
-    login: &Login,
-    host: &Host,
-    purpose: Purpose,
+    wire: &mut WireConnection,
+    login: &SessionLogin,
+    host: &PostgresHost,
+    purpose: SessionPurpose,
 ) -> Result<i32, Fault> {
     let password = login.password.get(host, &login.user).await?;
     send_startup(wire, login, purpose).await?;
@@ -63,7 +64,11 @@ pub(super) async fn log_in(
     }
 }
 
-async fn authenticate(wire: &mut Wire, user: &str, secret: Option<&Secret>) -> Result<(), Fault> {
+async fn authenticate(
+    wire: &mut WireConnection,
+    user: &str,
+    secret: Option<&Secret>,
+) -> Result<(), Fault> {
     loop {
         match next(wire).await? {
             Message::AuthenticationOk => return Ok(()),
@@ -96,7 +101,7 @@ async fn authenticate(wire: &mut Wire, user: &str, secret: Option<&Secret>) -> R
 }
 
 async fn scram(
-    wire: &mut Wire,
+    wire: &mut WireConnection,
     secret: Option<&Secret>,
     offer: &AuthenticationSaslBody,
 ) -> Result<(), Fault> {
@@ -143,24 +148,24 @@ async fn scram(
 }
 
 /// Returns the next message, converting an ErrorResponse to an error.
-async fn next(wire: &mut Wire) -> Result<Message, Fault> {
+async fn next(wire: &mut WireConnection) -> Result<Message, Fault> {
     match wire.receive().await? {
-        Received::Message(Message::ErrorResponse(body)) => {
+        BackendMessage::Message(Message::ErrorResponse(body)) => {
             Err(ServerError::from_response(&body).fault(&wire.host, &wire.session))
         }
-        Received::Message(message) => Ok(message),
-        Received::CopyBoth => Err(unexpected(wire)),
+        BackendMessage::Message(message) => Ok(message),
+        BackendMessage::CopyBoth => Err(unexpected(wire)),
     }
 }
 
-async fn send_password(wire: &mut Wire, password: &[u8]) -> Result<(), Fault> {
+async fn send_password(wire: &mut WireConnection, password: &[u8]) -> Result<(), Fault> {
     let mut message = BytesMut::new();
     frontend::password_message(password, &mut message)
         .map_err(|error| protocol_error(&wire.host, error))?;
     wire.send(&message).await
 }
 
-fn password<'a>(wire: &Wire, secret: Option<&'a Secret>) -> Result<&'a str, Fault> {
+fn password<'a>(wire: &WireConnection, secret: Option<&'a Secret>) -> Result<&'a str, Fault> {
     secret.map(Secret::expose).ok_or_else(|| {
         denied(
             wire,
@@ -170,10 +175,10 @@ fn password<'a>(wire: &Wire, secret: Option<&'a Secret>) -> Result<&'a str, Faul
     })
 }
 
-fn denied(wire: &Wire, message: &str, remedy: &str) -> Fault {
+fn denied(wire: &WireConnection, message: &str, remedy: &str) -> Fault {
     Fault::new(FaultKind::SourceLogin, wire.session.to_string(), message).remedy(remedy)
 }
 
-fn unexpected(wire: &Wire) -> Fault {
+fn unexpected(wire: &WireConnection) -> Fault {
     protocol_error(&wire.host, "an unexpected message during login")
 }

@@ -2,7 +2,7 @@
 
 use tidewire_shared::{Fault, FaultKind};
 
-use super::Wire;
+use super::WireConnection;
 use crate::fault::{CONNECT_DIRECTLY, protocol_error};
 use crate::session::{PIN_SETTINGS, PINNED};
 
@@ -19,7 +19,7 @@ pub(crate) struct ServerState {
 /// Checks the startup options, pins the remaining settings, and returns the server's state. The
 /// options are checked before anything is set, because a pooler that ignores them may also pass the
 /// session on to other clients.
-pub(super) async fn pin(wire: &mut Wire) -> Result<ServerState, Fault> {
+pub(super) async fn pin(wire: &mut WireConnection) -> Result<ServerState, Fault> {
     let host = wire.host.clone();
     let options = PINNED.map(|(name, _)| format!("current_setting('{name}')")).join(", ");
     let query = format!(

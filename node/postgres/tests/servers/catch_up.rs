@@ -5,9 +5,9 @@ use std::error::Error;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tidewire_cdc::replication::catch_up::{Limits, StreamReason};
-use tidewire_postgres::replication::catch_up::{CatchUp, Event};
-use tidewire_postgres::{ChangeReader, Feedback, Source, slot};
+use tidewire_cdc::replication::catch_up::{CatchUpLimits, StreamReason};
+use tidewire_postgres::replication::catch_up::{CatchUpEvent, CatchUpSettings};
+use tidewire_postgres::{ChangeReader, Feedback, SourceConnector, slot};
 use tidewire_shared::{Fault, FaultKind, Lsn};
 use tidewire_testbed::servers::postgres::{POSTGRES_VERSION, Postgres};
 use tokio::time::{Instant, timeout};
@@ -28,7 +28,7 @@ type Message = (Lsn, Vec<u8>);
 struct Reader {
     changes: ChangeReader,
     feedback: Feedback,
-    events: Arc<Mutex<Vec<Event>>>,
+    events: Arc<Mutex<Vec<CatchUpEvent>>>,
     /// Without those that describe a table or a type.
     messages: Vec<Message>,
     descriptions: usize,
@@ -37,22 +37,22 @@ struct Reader {
 
 impl Reader {
     /// Streams until it is told the end of the WAL.
-    async fn open(source: Source, slot: &str, start: Lsn, limits: Limits) -> Self {
+    async fn open(source: SourceConnector, slot: &str, start: Lsn, limits: CatchUpLimits) -> Self {
         let mut client = source.replicate().await.expect("replication");
         if client.version_num() >= 140_000 {
             client.request_messages();
         }
         let (stream, feedback) = client.start(slot, start, &["p'1"]).await.expect("stream");
-        let events = Arc::<Mutex<Vec<Event>>>::default();
+        let events = Arc::<Mutex<Vec<CatchUpEvent>>>::default();
         let recorded = Arc::clone(&events);
         let observer = Arc::new(move |event| recorded.lock().expect("events").push(event));
-        let catch_up = CatchUp { source, limits, not_before: Instant::now(), observer };
+        let catch_up = CatchUpSettings { source, limits, not_before: Instant::now(), observer };
         let changes = ChangeReader::new(stream, Some(catch_up));
         Self { changes, feedback, events, messages: Vec::new(), descriptions: 0, position: start }
     }
 
     /// Opens a reader that knows of its backlog.
-    async fn behind(server: &Postgres, start: Lsn, limits: Limits) -> Self {
+    async fn behind(server: &Postgres, start: Lsn, limits: CatchUpLimits) -> Self {
         let reader = Self::open(source(server, 2), SLOT, start, limits).await;
         reader.feedback.set_source_end(wal_end(server).await);
         reader
@@ -84,14 +84,14 @@ impl Reader {
     /// Reads what arrives until the reader streams again.
     async fn read_backlog(&mut self) -> Result<(), Fault> {
         let deadline = Instant::now() + TIMEOUT;
-        while !self.has(|event| matches!(event, Event::Ended(..))) {
+        while !self.has(|event| matches!(event, CatchUpEvent::Ended(..))) {
             assert!(Instant::now() < deadline, "{:?}", self.events);
             timeout(Duration::from_millis(50), self.next()).await.unwrap_or(Ok(()))?;
         }
         Ok(())
     }
 
-    fn has(&self, is_wanted: impl Fn(&Event) -> bool) -> bool {
+    fn has(&self, is_wanted: impl Fn(&CatchUpEvent) -> bool) -> bool {
         self.events.lock().expect("events").iter().any(is_wanted)
     }
 }
@@ -130,7 +130,8 @@ async fn copies(server: &Postgres) -> String {
 /// Reads both slots to the end of the WAL, and compares their messages.
 async fn assert_equals_stream(server: &Postgres, start: Lsn, reader: &mut Reader) -> Reader {
     let end = wal_end(server).await;
-    let mut streamed = Reader::open(source(server, 1), "reference", start, Limits::SMALL).await;
+    let mut streamed =
+        Reader::open(source(server, 1), "reference", start, CatchUpLimits::SMALL).await;
     streamed.read_to(end).await.expect("the stream");
     reader.read_to(end).await.expect("the backlog");
     assert!(streamed.events.lock().expect("events").is_empty());
@@ -174,7 +175,7 @@ async fn ranges_equal_the_stream_and_confirm_only_what_is_durable() {
         let server = server(version, &settings);
         let start = prepare(&server).await;
         tokio::task::block_in_place(|| write_variety(&server)).expect("the workload");
-        let mut reader = Reader::open(source(&server, 1), SLOT, start, Limits::SMALL).await;
+        let mut reader = Reader::open(source(&server, 1), SLOT, start, CatchUpLimits::SMALL).await;
         while reader.messages.is_empty() {
             reader.next().await.expect("the stream");
         }
@@ -214,7 +215,8 @@ async fn commit_that_starts_a_page_at_the_end_of_a_range_is_read_once() {
     assert_eq!(commit.0 % 8192, 24);
     let range = commit.0 - start.0;
     sql(&server, &format!("SELECT pg_logical_emit_message(true, 'p', repeat('m', {range}))")).await;
-    let mut reader = Reader::behind(&server, start, Limits { range, ..Limits::SMALL }).await;
+    let mut reader =
+        Reader::behind(&server, start, CatchUpLimits { range, ..CatchUpLimits::SMALL }).await;
     reader.read_backlog().await.expect("the backlog");
     assert_equals_stream(&server, start, &mut reader).await;
 }
@@ -224,10 +226,10 @@ async fn position_advances_through_wal_without_published_changes() {
     let server = server(POSTGRES_VERSION, &[]);
     let start = prepare(&server).await;
     sql(&server, "INSERT INTO unpublished SELECT 'u' FROM generate_series(1, 5000)").await;
-    let mut reader = Reader::behind(&server, start, Limits::SMALL).await;
+    let mut reader = Reader::behind(&server, start, CatchUpLimits::SMALL).await;
     reader.next().await.expect("the first range");
     assert!(reader.feedback.reads_by_sql() && reader.messages.is_empty());
-    assert!(reader.position.0 >= start.0 + Limits::SMALL.range);
+    assert!(reader.position.0 >= start.0 + CatchUpLimits::SMALL.range);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -246,7 +248,7 @@ async fn nothing_is_read_before_the_synchronized_standbys_have_it() {
     tokio::task::block_in_place(|| server.wait_for_standby()).expect("the setting");
     let has_setting = "SELECT current_setting('synchronized_standby_slots')";
     assert!(until(TIMEOUT, async || text(&server, has_setting).await == "standby").await);
-    let mut reader = Reader::behind(&server, start, Limits::SMALL).await;
+    let mut reader = Reader::behind(&server, start, CatchUpLimits::SMALL).await;
     reader.read_backlog().await.expect("the backlog");
     assert!(!reader.messages.is_empty() && reader.position < received, "{}", reader.position);
     sql(&server, "ALTER SYSTEM RESET synchronized_standby_slots").await;
@@ -259,9 +261,9 @@ async fn backlog_is_streamed_if_an_extension_waits_for_standbys() {
     let server = server(POSTGRES_VERSION, &[("pg_failover_slots.standby_slot_names", "standby")]);
     let start = prepare(&server).await;
     sql(&server, BACKLOG).await;
-    let mut reader = Reader::behind(&server, start, Limits::SMALL).await;
+    let mut reader = Reader::behind(&server, start, CatchUpLimits::SMALL).await;
     assert_equals_stream(&server, start, &mut reader).await;
-    assert!(matches!(reader.events.lock().expect("events")[0], Event::Declined(_)));
+    assert!(matches!(reader.events.lock().expect("events")[0], CatchUpEvent::Declined(_)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -269,11 +271,11 @@ async fn last_free_slot_is_left_to_others() {
     let server = server(POSTGRES_VERSION, &[("max_replication_slots", "3")]);
     let start = prepare(&server).await;
     sql(&server, BACKLOG).await;
-    let mut reader = Reader::behind(&server, start, Limits::SMALL).await;
+    let mut reader = Reader::behind(&server, start, CatchUpLimits::SMALL).await;
     assert_equals_stream(&server, start, &mut reader).await;
     assert_eq!(
         reader.events.lock().expect("events")[0],
-        Event::Declined(StreamReason::NoSpareSlot)
+        CatchUpEvent::Declined(StreamReason::NoSpareSlot)
     );
 }
 
@@ -282,15 +284,18 @@ async fn slot_stays_active_under_patroni() {
     let server = server("15.14.0", &[]);
     let start = prepare(&server).await;
     sql(&server, BACKLOG).await;
-    let patroni = Source::new(&spec(&server), "Patroni heartbeat").expect("source");
+    let patroni = SourceConnector::new(&spec(&server), "Patroni heartbeat").expect("source");
     let _session = patroni.connect().await.expect("connection");
-    let mut reader = Reader::behind(&server, start, Limits::SMALL).await;
+    let mut reader = Reader::behind(&server, start, CatchUpLimits::SMALL).await;
     assert_equals_stream(&server, start, &mut reader).await;
-    assert_eq!(reader.events.lock().expect("events")[0], Event::Declined(StreamReason::Patroni));
+    assert_eq!(
+        reader.events.lock().expect("events")[0],
+        CatchUpEvent::Declined(StreamReason::Patroni)
+    );
 }
 
 /// Returns a reader that has queued its backlog, and waits for it to be taken.
-async fn stalled(server: &Postgres, limits: Limits) -> Reader {
+async fn stalled(server: &Postgres, limits: CatchUpLimits) -> Reader {
     sql(server, BACKLOG).await;
     let mut reader = Reader::behind(server, confirmed(server).await, limits).await;
     reader.next().await.expect("the first range");
@@ -304,7 +309,7 @@ async fn stalled(server: &Postgres, limits: Limits) -> Reader {
 async fn session_of_the_copy_holds_the_slot_until_a_later_owner_or_a_shutdown_ends_it() {
     let mut server = server(POSTGRES_VERSION, &[]);
     prepare(&server).await;
-    let mut reader = stalled(&server, Limits::SMALL).await;
+    let mut reader = stalled(&server, CatchUpLimits::SMALL).await;
     let connection = source(&server, 3).connect().await.expect("connection");
     let held = slot::fetch(&connection, SLOT).await.expect("query").expect("the slot");
     assert_eq!(held.active_application, Some(owner(2).application_name()));
@@ -313,9 +318,9 @@ async fn session_of_the_copy_holds_the_slot_until_a_later_owner_or_a_shutdown_en
     slot::free(&connection, SLOT, &owner(3)).await.expect("acquired");
     assert_eq!(copies(&server).await, "0");
     reader.read_backlog().await.expect_err("it must not stream again by itself");
-    assert!(reader.has(|event| matches!(event, Event::Failed(_))));
+    assert!(reader.has(|event| matches!(event, CatchUpEvent::Failed(_))));
 
-    let _reader = stalled(&server, Limits::SMALL).await;
+    let _reader = stalled(&server, CatchUpLimits::SMALL).await;
     server.shut_down().expect("a shutdown");
     tokio::task::block_in_place(|| server.resume()).expect("a start");
     assert_eq!(copies(&server).await, "0");
@@ -325,7 +330,7 @@ async fn session_of_the_copy_holds_the_slot_until_a_later_owner_or_a_shutdown_en
 async fn slot_that_was_moved_meanwhile_is_not_streamed_from() {
     let server = server(POSTGRES_VERSION, &[]);
     prepare(&server).await;
-    let mut reader = stalled(&server, Limits::SMALL).await;
+    let mut reader = stalled(&server, CatchUpLimits::SMALL).await;
     let end = wal_end(&server).await;
     sql(&server, &format!("SELECT pg_replication_slot_advance('{SLOT}', '{end}')")).await;
     let fault = reader.read_backlog().await.expect_err("a change would be skipped");
@@ -338,7 +343,7 @@ fn server_ends_the_session_of_a_frozen_reader() {
     let server = observer.block_on(async { server(POSTGRES_VERSION, &[]) });
     observer.block_on(prepare(&server));
     let frozen = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let limits = Limits { step_timeout: Duration::from_secs(10), ..Limits::SMALL };
+    let limits = CatchUpLimits { step_timeout: Duration::from_secs(10), ..CatchUpLimits::SMALL };
     let _reader = frozen.block_on(stalled(&server, limits));
     assert!(observer.block_on(until(TIMEOUT, async || copies(&server).await == "0")));
 }

@@ -1,6 +1,6 @@
 //! Tests for host probes, privilege checks and discovery of databases and tables.
 
-use tidewire_postgres::{Source, discover};
+use tidewire_postgres::{SourceConnector, discover};
 use tidewire_shared::documents::connection::{TableRow, Verdict};
 use tidewire_shared::{FaultKind, SecretRef};
 
@@ -36,7 +36,7 @@ async fn discovery_reports_key_identity_size_and_access() {
         let mut spec = spec(&server);
         spec.user = "reader".into();
         spec.password = Some(SecretRef::Value("r".into()));
-        let source = Source::new(&spec, "t").expect("source");
+        let source = SourceConnector::new(&spec, "t").expect("source");
         let found = discover::discover(&source).await.expect("discovered");
         let names: Vec<_> = found.tables.iter().map(|table| table.name.as_str()).collect();
         let expected = ["T 1", "bare", "fleeting", "indexed", "keyed", "parts", "whole"];
@@ -77,20 +77,22 @@ async fn connection_test_reports_each_host_and_missing_privileges() {
     sql(&server, "CREATE ROLE reader LOGIN PASSWORD 'r'").await;
     let mut spec = spec(&server);
     spec.hosts.insert(0, "127.0.0.1:1".into());
-    let hosts = discover::try_hosts(&Source::new(&spec, "t").expect("source")).await;
+    let hosts = discover::try_hosts(&SourceConnector::new(&spec, "t").expect("source")).await;
     let verdicts: Vec<_> = hosts.iter().map(|host| host.verdict).collect();
     assert_eq!(verdicts, [Verdict::Failed, Verdict::Usable], "{hosts:?}");
     let fault = hosts.first().and_then(|host| host.fault.clone()).expect("a fault");
     assert_eq!((fault.kind, fault.object.as_str()), (FaultKind::SourceUnreachable, "127.0.0.1:1"));
     assert!(hosts.last().is_some_and(|host| host.version.starts_with("15.") && !host.encrypted));
-    let granted =
-        discover::privileges(&Source::new(&spec, "t").expect("source")).await.expect("privileges");
+    let granted = discover::privileges(&SourceConnector::new(&spec, "t").expect("source"))
+        .await
+        .expect("privileges");
     assert!(granted.iter().all(|privilege| privilege.granted), "{granted:?}");
 
     spec.user = "reader".into();
     spec.password = Some(SecretRef::Value("r".into()));
-    let privileges =
-        discover::privileges(&Source::new(&spec, "t").expect("source")).await.expect("privileges");
+    let privileges = discover::privileges(&SourceConnector::new(&spec, "t").expect("source"))
+        .await
+        .expect("privileges");
     let missing: Vec<_> = privileges.iter().filter(|privilege| !privilege.granted).collect();
     let names: Vec<_> = missing.iter().map(|privilege| privilege.name.as_str()).collect();
     assert_eq!(names, ["REPLICATION", "CREATE"]);
@@ -100,7 +102,7 @@ async fn connection_test_reports_each_host_and_missing_privileges() {
             .any(|privilege| privilege.remark.contains("ALTER ROLE \"reader\" REPLICATION;"))
     );
     spec.password = Some(SecretRef::Value("wrong".into()));
-    let hosts = discover::try_hosts(&Source::new(&spec, "t").expect("source")).await;
+    let hosts = discover::try_hosts(&SourceConnector::new(&spec, "t").expect("source")).await;
     let fault = hosts.last().and_then(|host| host.fault.clone()).expect("a fault");
     assert_eq!(fault.kind, FaultKind::SourceLogin, "{fault:?}");
 }

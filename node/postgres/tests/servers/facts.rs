@@ -1,10 +1,10 @@
 //! Tests for reading server, table and publication facts across PostgreSQL versions.
 
-use tidewire_cdc::replication::publication_mark::{Comparison, PublicationSnapshot};
+use tidewire_cdc::replication::publication_mark::{MarkComparison, PublicationSnapshot};
 use tidewire_cdc::replication::publish;
 use tidewire_cdc::values::facts::{ColumnFacts, RelationKind, TableFacts};
 use tidewire_postgres::precheck::TaskObjects;
-use tidewire_postgres::publication::Step;
+use tidewire_postgres::publication::PublicationStep;
 use tidewire_postgres::{
     Sql, catalog, heartbeat, precheck, publication, publication_mark, server as server_facts,
 };
@@ -157,7 +157,7 @@ async fn recreated_publication_is_detected() {
 
 /// Returns the gap detected between two reads of a publication's catalog rows.
 fn gap(before: &PublicationSnapshot, now: &PublicationSnapshot) -> Option<String> {
-    Comparison { publication: "p", before: &before.mark, now }.gap().map(|gap| gap.to_string())
+    MarkComparison { publication: "p", before: &before.mark, now }.gap().map(|gap| gap.to_string())
 }
 
 async fn read_mark(
@@ -192,7 +192,7 @@ async fn reverted_publication_changes_are_detected() {
         let wanted = plan(&tables, true);
         let alignment =
             publish::align(&wanted, &created, Some(&noted), &[], None).expect("one more");
-        let step = Step { name: "p", plan: &wanted, alignment: Some(&alignment) };
+        let step = PublicationStep { name: "p", plan: &wanted, alignment: Some(&alignment) };
         publication::align(&connection, &[step], &[]).await.expect("aligned");
         sql(&server, "ALTER PUBLICATION p ADD TABLE other").await;
         let second = read_mark(&connection, "p", &tables, true).await;
@@ -368,7 +368,7 @@ async fn missing_replication_privilege_is_reported_as_fact() {
     let mut spec = crate::support::spec(&server);
     spec.user = "reader".into();
     spec.password = Some(tidewire_shared::SecretRef::Value("r".into()));
-    let source = tidewire_postgres::Source::new(&spec, "t").expect("source");
+    let source = tidewire_postgres::SourceConnector::new(&spec, "t").expect("source");
     let names = [table("t"), table("u")];
     let wanted = TaskObjects { slot: "s", publication: "p", tables: &names, heartbeat: None };
     let observed = precheck::precheck(&source, wanted).await.expect("precheck");

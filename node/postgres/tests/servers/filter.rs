@@ -8,8 +8,8 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, TestRunner};
-use tidewire_cdc::tables::filter::{Condition, FilterColumn};
-use tidewire_cdc::values::change::Value;
+use tidewire_cdc::tables::filter::{FilterColumn, FilterCondition};
+use tidewire_cdc::values::change::ColumnValue;
 use tidewire_testbed::servers::postgres::{Postgres, PostgresOptions};
 
 /// Name, type and boundary values of each column.
@@ -158,15 +158,15 @@ fn conditions_agree_with_the_server() {
         .collect();
     for case in 0..400 {
         let text = condition().new_tree(&mut runner).expect("condition").current();
-        let bound = Condition::parse(&text)
+        let bound = FilterCondition::parse(&text)
             .and_then(|condition| condition.bind(&columns))
             .unwrap_or_else(|what| panic!("{text}: {what}"));
         let actual: Vec<_> = rows
             .iter()
             .filter(|row| {
                 let value = |at: usize| match &row[at + 1] {
-                    Some(text) => Value::Text(text.as_bytes()),
-                    None => Value::Null,
+                    Some(text) => ColumnValue::Text(text.as_bytes()),
+                    None => ColumnValue::Null,
                 };
                 bound.matches(&value).unwrap_or_else(|told| panic!("{text}: {told:?} of {row:?}"))
             })

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use tidewire_postgres::Source;
+use tidewire_postgres::SourceConnector;
 use tidewire_shared::documents::spec::{PostgresSource, TlsMode};
 use tidewire_shared::{Fault, FaultKind, SecretRef};
 use tidewire_testbed::authority::{Authority, Identity};
@@ -16,7 +16,7 @@ use crate::streaming::until;
 use crate::support::{VERSIONS, server, spec, sql, text};
 
 async fn log_in(spec: &PostgresSource) -> Result<(), Fault> {
-    let source = Source::new(spec, "t")?;
+    let source = SourceConnector::new(spec, "t")?;
     source.connect().await?;
     source.replicate().await?.server().await.map(drop)
 }
@@ -118,7 +118,7 @@ async fn disable_uses_plaintext_and_prefer_uses_tls() {
     ] {
         let mut spec = spec(&server);
         spec.tls.mode = mode;
-        let source = Source::new(&spec, "look").expect("source");
+        let source = SourceConnector::new(&spec, "look").expect("source");
         let (sql, stream) = (source.connect().await, source.replicate().await);
         assert_eq!(text(&server, ssl_query).await, encrypted, "{mode:?}");
         drop((sql.expect("SQL"), stream.expect("replication")));
@@ -138,7 +138,8 @@ async fn streaming_and_feedback_work_over_tls() {
     sql(&server, "SELECT pg_create_logical_replication_slot('s', 'pgoutput')").await;
     let mut spec = spec(&server);
     spec.tls.mode = TlsMode::Require;
-    let client = Source::new(&spec, "t").expect("source").replicate().await.expect("replication");
+    let client =
+        SourceConnector::new(&spec, "t").expect("source").replicate().await.expect("replication");
     let start = tidewire_shared::Lsn::ZERO;
     let (mut reader, feedback) = client.start("s", start, &["p"]).await.expect("stream");
     let rows = "INSERT INTO t SELECT i, repeat('x', 200) FROM generate_series(1, 20000) i;
@@ -249,7 +250,7 @@ async fn pooler_that_ignores_startup_options_is_refused_before_anything_is_set()
     let pooler = pooler.with_injector(server.address(), statements.clone()).expect("proxy");
     let spec =
         PostgresSource { hosts: vec![format!("127.0.0.1:{}", pooler.port)], ..spec(&server) };
-    let source = Source::new(&spec, "t").expect("source");
+    let source = SourceConnector::new(&spec, "t").expect("source");
 
     statements.begin(None);
     for result in [source.connect().await.map(drop), source.replicate().await.map(drop)] {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidewire_cdc::checks::precheck::{SourceInput, check_source};
 use tidewire_cdc::tables::objects::resolve;
-use tidewire_postgres::Source;
+use tidewire_postgres::SourceConnector;
 use tidewire_postgres::precheck::{TaskObjects, precheck};
 use tidewire_shared::documents::spec::{HeartbeatMode, Managed, PostgresTask, SlotFailover};
 use tidewire_shared::status::precheck::{CheckItem, CheckResult};
@@ -29,7 +29,7 @@ fn task(server: &Postgres, tables: &[&str]) -> PostgresTask {
 }
 
 async fn run_checks(spec: &PostgresTask) -> Vec<CheckItem> {
-    let source = Source::new(&spec.source, "precheck").expect("source");
+    let source = SourceConnector::new(&spec.source, "precheck").expect("source");
     let tables = resolve(&spec.objects, &spec.source.database, &[]).expect("tables");
     let names: Vec<_> = tables.iter().map(|table| table.name.clone()).collect();
     let (slot, publication) = (spec.source.slot.name(SLOT), spec.source.publication.name(SLOT));
@@ -389,7 +389,7 @@ async fn exhausted_limits_name_the_setting() {
     )
     .await;
     let spec = task(&server, &["t"]);
-    let source = Source::new(&spec.source, "holder").expect("source");
+    let source = SourceConnector::new(&spec.source, "holder").expect("source");
     let held = source.replicate().await.expect("replication");
     let facts: Vec<_> = problems(&spec)
         .await

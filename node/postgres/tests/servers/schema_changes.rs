@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, Options, TableLookup};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, DecoderOptions, TableLookup};
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::tables::table_rules::TaskTables;
-use tidewire_postgres::{Source, Sql, catalog};
+use tidewire_postgres::{SourceConnector, Sql, catalog};
 use tidewire_shared::documents::spec::{
     Format, FormatKind, KeyChange, ObjectRule, PartitionPolicy,
 };
@@ -87,26 +87,32 @@ async fn decode_after(server: &Postgres, task: Task, setup: &str, statements: &[
     }
     if task == Task::Paused {
         let now = tidewire_postgres::server::facts(&connection).await.expect("server");
-        options = Options { catalog_lsn: now.flush_lsn, ..start_options(&mut connection).await };
+        options =
+            DecoderOptions { catalog_lsn: now.flush_lsn, ..start_options(&mut connection).await };
     }
     decode(&source, &slot, "p", options).await
 }
 
 /// What a task reads from the catalog when it starts.
-async fn start_options(connection: &mut Sql) -> Options {
+async fn start_options(connection: &mut Sql) -> DecoderOptions {
     let rule = ObjectRule { tables: vec![table("t")], topic: "t".into(), ..ObjectRule::default() };
     let tables = catalog::tables(connection, &rule.tables).await.expect("tables");
     let oids: Vec<_> = tables.iter().map(|table| table.oid).collect();
-    Options {
+    DecoderOptions {
         keys: tables.into_iter().map(|table| (table.oid, table.unique_keys)).collect(),
         types: catalog::column_types(connection, &oids).await.expect("types"),
         charset: catalog::charset(connection).await.expect("charset"),
-        ..Options::new(TaskTables::new(&[rule]).expect("rules"), Lsn::ZERO)
+        ..DecoderOptions::new(TaskTables::new(&[rule]).expect("rules"), Lsn::ZERO)
     }
 }
 
 /// Decodes `slot` up to the current end of the WAL.
-async fn decode(source: &Source, slot: &str, publication: &str, options: Options) -> Decoded {
+async fn decode(
+    source: &SourceConnector,
+    slot: &str,
+    publication: &str,
+    options: DecoderOptions,
+) -> Decoded {
     let mut connection = source.connect().await.expect("connection");
     let mut client = source.replicate().await.expect("replication");
     let end = client.server().await.expect("server").flush_lsn;
@@ -115,7 +121,7 @@ async fn decode(source: &Source, slot: &str, publication: &str, options: Options
     }
     let (mut reader, _feedback) =
         client.start(slot, Lsn::ZERO, &[publication]).await.expect("stream");
-    let (mut decoder, mut batch) = (Decoder::new(options), ChangeBatch::new());
+    let (mut decoder, mut batch) = (ChangeDecoder::new(options), ChangeBatch::new());
     while batch.end.lsn < end {
         let raw = tokio::time::timeout(Duration::from_secs(60), reader.next());
         let raw = raw.await.expect("in time").expect("frames");

@@ -5,11 +5,11 @@ mod methods;
 use std::time::Duration;
 
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderOptions};
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkLimits};
 use tidewire_cdc::tables::table_rules::TaskTables;
-use tidewire_cdc::values::change::Value;
-use tidewire_postgres::Source;
+use tidewire_cdc::values::change::ColumnValue;
+use tidewire_postgres::SourceConnector;
 use tidewire_postgres::snapshot::{TableReader, end_predecessor_reads, open_writers, visibility};
 use tidewire_shared::documents::spec::{ObjectRule, PostgresSource};
 use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, SecretRef, TableOid};
@@ -32,7 +32,7 @@ impl Scanner {
         Self::with(server, &source(server, 1), setup).await
     }
 
-    async fn with(server: &Postgres, source: &Source, setup: &str) -> Self {
+    async fn with(server: &Postgres, source: &SourceConnector, setup: &str) -> Self {
         let reset = "DROP PUBLICATION IF EXISTS p; DROP SCHEMA public CASCADE; \
              CREATE SCHEMA public; GRANT USAGE ON SCHEMA public TO public";
         sql(server, &format!("{reset}; {setup}")).await;
@@ -53,13 +53,15 @@ impl Scanner {
     /// Each row's values, separated by spaces.
     fn rows(&self, chunk: &Chunk) -> Vec<String> {
         let rule = ObjectRule { tables: vec![table("t")], topic: "t".into(), ..Default::default() };
-        let options = Options::new(TaskTables::new(&[rule]).expect("rules"), Lsn::ZERO);
-        let mut decoder =
-            Decoder::new(Options { charset: self.reader.charset().cloned(), ..options });
+        let options = DecoderOptions::new(TaskTables::new(&[rule]).expect("rules"), Lsn::ZERO);
+        let mut decoder = ChangeDecoder::new(DecoderOptions {
+            charset: self.reader.charset().cloned(),
+            ..options
+        });
         let mut batch = ChangeBatch::new();
         decoder.decode_chunk(chunk, &mut batch).expect("decodes");
         let value = |value| match value {
-            Value::Text(text) => String::from_utf8_lossy(text).into_owned(),
+            ColumnValue::Text(text) => String::from_utf8_lossy(text).into_owned(),
             other => format!("{other:?}"),
         };
         let row = |it| batch.new_image(it).values().map(value).collect::<Vec<_>>().join(" ");
@@ -317,7 +319,7 @@ async fn unreadable_table_names_the_cause(server: &Postgres) {
     let password = Some(SecretRef::Value("secret".into()));
     let role = PostgresSource { user: "reader".into(), password, ..spec(server) };
     let mut scanner =
-        Scanner::with(server, &Source::new(&role, "test").expect("source"), FORTY).await;
+        Scanner::with(server, &SourceConnector::new(&role, "test").expect("source"), FORTY).await;
     let fault = scanner.next().await.expect_err("no privilege");
     let commands = |fault: Fault| fault.remedy.steps()[0].choices[0].commands.clone();
     assert_eq!(fault.kind, FaultKind::SourceDenied);
@@ -385,7 +387,7 @@ async fn keys_in_other_encodings_work_as_cursors() {
             client.batch_execute(&fill).expect("rows");
             TableOid(client.query_one("SELECT 't'::regclass::oid", &[]).expect("OID").get(0))
         });
-        let source = Source::new(&PostgresSource { database, ..spec(&server) }, "test");
+        let source = SourceConnector::new(&PostgresSource { database, ..spec(&server) }, "test");
         let mut reader = TableReader::open(&source.expect("source"), &[]).await.expect("reader");
         reader.start(oid, None);
         let mut rows = Scanner { reader, oid }.rest().await;

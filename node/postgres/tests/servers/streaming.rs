@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::support::{
     VERSIONS, contents, owner, plan, read_commits, server, source, spec, sql, table, text,
 };
-use tidewire_postgres::{Feedback, Source, StreamReader, slot};
+use tidewire_postgres::{Feedback, SourceConnector, StreamReader, slot};
 use tidewire_shared::{Fault, FaultKind, Lsn, SecretRef};
 use tidewire_testbed::process::{self, Signal};
 use tidewire_testbed::servers::postgres::Postgres;
@@ -52,7 +52,7 @@ async fn login_error_names_role_and_omits_password() {
     let server = server(VERSIONS[1], &[]);
     let mut wrong = spec(&server);
     wrong.password = Some(SecretRef::Value("hunter2".into()));
-    let source = Source::new(&wrong, "t").expect("source");
+    let source = SourceConnector::new(&wrong, "t").expect("source");
     for fault in [source.connect().await.err(), source.replicate().await.err()] {
         let fault = fault.expect("refused");
         assert_eq!(fault.kind, FaultKind::SourceLogin, "{fault}");
@@ -60,7 +60,7 @@ async fn login_error_names_role_and_omits_password() {
         assert!(!format!("{fault:?}").contains("hunter2"));
     }
     wrong.password = None;
-    let source = Source::new(&wrong, "t").expect("source");
+    let source = SourceConnector::new(&wrong, "t").expect("source");
     for fault in [source.connect().await.err(), source.replicate().await.err()] {
         let fault = fault.expect("refused");
         assert_eq!(fault.kind, FaultKind::SourceLogin, "{fault}");
@@ -104,10 +104,13 @@ async fn unreachable_host_falls_back_to_next() {
     let server = server(VERSIONS[1], &[]);
     let mut hosts = spec(&server);
     hosts.hosts.insert(0, "127.0.0.1:1".into());
-    Source::new(&hosts, "t").expect("source").connect().await.expect("second host");
+    SourceConnector::new(&hosts, "t").expect("source").connect().await.expect("second host");
     hosts.hosts.truncate(1);
-    let fault =
-        Source::new(&hosts, "t").expect("source").connect().await.expect_err("connection refused");
+    let fault = SourceConnector::new(&hosts, "t")
+        .expect("source")
+        .connect()
+        .await
+        .expect_err("connection refused");
     assert_eq!(fault.kind, FaultKind::SourceUnreachable, "{fault}");
 }
 
@@ -236,7 +239,7 @@ async fn only_newer_epoch_acquires_slot() {
     };
     assert_ne!(ended.kind.retry_class(), tidewire_shared::RetryClass::Permanent, "{ended}");
 
-    let foreign = Source::new(&spec(&server), "someone else").expect("source");
+    let foreign = SourceConnector::new(&spec(&server), "someone else").expect("source");
     let client = foreign.replicate().await.expect("replication");
     let _held = client.start(SLOT, start, &[SLOT]).await.expect("stream");
     let fault = slot::free(&connection, SLOT, &owner(4)).await.expect_err("foreign");

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::replication::publish::{PublicationPlan, PublishTable};
 use tidewire_cdc::values::facts::PublicationFacts;
-use tidewire_postgres::{RawBatch, Source, Sql, StreamReader, publication};
+use tidewire_postgres::{RawBatch, SourceConnector, Sql, StreamReader, publication};
 use tidewire_shared::documents::spec::{
     Managed, Operations, PostgresSource, TableName, Tls, TlsMode,
 };
@@ -53,16 +53,16 @@ pub(crate) fn spec(server: &Postgres) -> PostgresSource {
     }
 }
 
-pub(crate) fn owner(epoch: u64) -> Owner {
-    Owner {
+pub(crate) fn owner(epoch: u64) -> SessionOwner {
+    SessionOwner {
         cluster: "c1".parse().expect("cluster"),
         shard: ShardId { task: "k3v9".parse().expect("task"), index: 0 },
         epoch: Epoch(epoch),
     }
 }
 
-pub(crate) fn source(server: &Postgres, epoch: u64) -> Source {
-    Source::new(&spec(server), &owner(epoch).application_name()).expect("source")
+pub(crate) fn source(server: &Postgres, epoch: u64) -> SourceConnector {
+    SourceConnector::new(&spec(server), &owner(epoch).application_name()).expect("source")
 }
 
 pub(crate) fn table(name: &str) -> TableName {
@@ -125,6 +125,7 @@ pub(crate) async fn create_publication(
     name: &str,
     plan: &PublicationPlan,
 ) -> Result<PublicationFacts, Fault> {
-    publication::align(sql, &[publication::Step { name, plan, alignment: None }], &[]).await?;
+    publication::align(sql, &[publication::PublicationStep { name, plan, alignment: None }], &[])
+        .await?;
     Ok(publication::fetch(sql, name).await?.expect("the publication exists"))
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use tidewire_shared::status::drill::RecordTally;
 
 /// A hash of a record's contents. It is short because a drill keeps one for every record.
-pub type Fingerprint = [u8; 4];
+pub type DrillFingerprint = [u8; 4];
 
 /// Hashes a record's key, value and headers. The timestamp is left out, because brokers may replace
 /// it.
@@ -15,7 +15,7 @@ pub fn fingerprint<'r>(
     key: Option<&[u8]>,
     value: Option<&[u8]>,
     headers: impl Iterator<Item = (&'r [u8], Option<&'r [u8]>)>,
-) -> Fingerprint {
+) -> DrillFingerprint {
     let mut hasher = DefaultHasher::new();
     (key, value).hash(&mut hasher);
     headers.for_each(|header| header.hash(&mut hasher));
@@ -26,14 +26,14 @@ pub fn fingerprint<'r>(
 /// Checks that `target` is an unbroken run of `source` that includes the `required` indexes.
 #[must_use]
 pub fn compare_copy(
-    mut source: Vec<Fingerprint>,
+    mut source: Vec<DrillFingerprint>,
     required: Range<usize>,
-    mut target: Vec<Fingerprint>,
+    mut target: Vec<DrillFingerprint>,
 ) -> RecordTally {
     let intact = RecordTally { expected: required.len() as u64, ..RecordTally::default() };
     let reach = required.end.saturating_sub(target.len())..required.start + target.len();
     let candidates = source.get(reach.start..reach.end.min(source.len()));
-    let contains_target = |candidates: &[Fingerprint]| {
+    let contains_target = |candidates: &[DrillFingerprint]| {
         memchr::memmem::find(candidates.as_flattened(), target.as_flattened()).is_some()
     };
     if candidates.is_some_and(contains_target) {
@@ -46,11 +46,11 @@ pub fn compare_copy(
 
 /// Counts the `records` that have no equal in `others`. Each element of `others` can match only one
 /// record.
-fn unmatched(records: &mut [Fingerprint], others: &mut [Fingerprint]) -> u64 {
+fn unmatched(records: &mut [DrillFingerprint], others: &mut [DrillFingerprint]) -> u64 {
     records.sort_unstable();
     others.sort_unstable();
     let mut others = others.iter().peekable();
-    let is_unmatched = |record: &&Fingerprint| {
+    let is_unmatched = |record: &&DrillFingerprint| {
         while others.next_if(|other| other < record).is_some() {}
         others.next_if_eq(record).is_none()
     };

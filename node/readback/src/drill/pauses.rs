@@ -5,7 +5,7 @@ const STALL_MS: u64 = 1_000;
 
 /// Tracks the longest pause that ends after the fault.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Pauses {
+pub struct PauseTracker {
     last_ms: Option<u64>,
     fault_ms: Option<u64>,
     /// Whether records arrived more than once before the fault. Otherwise a long pause may only
@@ -16,7 +16,7 @@ pub struct Pauses {
     end_request_ms: Option<(u64, u64)>,
 }
 
-impl Pauses {
+impl PauseTracker {
     /// Notes that a record arrived.
     pub fn record(&mut self, now_ms: u64) {
         let mut pause_ms =

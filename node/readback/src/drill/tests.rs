@@ -114,7 +114,7 @@ fn copy_must_be_an_unbroken_run_of_its_source() {
 #[test]
 fn pause_counts_only_if_records_flow_around_the_fault() {
     let longest = |before: &[u64], after: &[u64]| {
-        let mut pauses = Pauses::default();
+        let mut pauses = PauseTracker::default();
         before.iter().for_each(|at| pauses.record(*at));
         pauses.fault(2_000);
         after.iter().for_each(|at| pauses.record(*at));
@@ -129,7 +129,7 @@ fn pause_counts_only_if_records_flow_around_the_fault() {
 #[test]
 fn pause_that_ends_during_verification_counts_without_the_offset_request() {
     let longest = |before: &[u64], arrival_ms| {
-        let mut pauses = Pauses::default();
+        let mut pauses = PauseTracker::default();
         before.iter().for_each(|at| pauses.record(*at));
         pauses.fault(2_000);
         pauses.await_end(5_000, 5_300);

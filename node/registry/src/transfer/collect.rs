@@ -6,35 +6,35 @@ use tidewire_copy::schemas::{SchemaName, SchemaReport};
 use tidewire_shared::{Fault, FaultKind};
 
 use super::{SampledTopic, topic_of};
-use crate::Registry;
-use crate::subjects::{Schema, Version};
+use crate::RegistryClient;
+use crate::subjects::{RegisteredSchema, SubjectVersion};
 
 /// A schema that the target's registry must have.
-pub(super) struct Entry {
+pub(super) struct NeededSchema {
     pub(super) name: SchemaName,
-    pub(super) schema: Schema,
+    pub(super) schema: RegisteredSchema,
     /// The subject and version that the schema should have on the target, or `None` if the schema
     /// was found only through the ID or GUID in a record.
-    pub(super) version: Option<Version>,
+    pub(super) version: Option<SubjectVersion>,
     pub(super) is_deleted: bool,
 }
 
-impl Entry {
+impl NeededSchema {
     pub(super) fn id(&self) -> Option<u32> {
         if let SchemaName::Id(id) = self.name { Some(id) } else { None }
     }
 }
 
-pub(super) struct Collector<'a> {
-    source: &'a Registry,
-    confirmed: &'a BTreeMap<Version, u32>,
+pub(super) struct SchemaCollector<'a> {
+    source: &'a RegistryClient,
+    confirmed: &'a BTreeMap<SubjectVersion, u32>,
     progress: &'a dyn Fn() -> Result<(), Fault>,
-    visited: BTreeSet<Version>,
+    visited: BTreeSet<SubjectVersion>,
     /// The versions of each subject that are not soft-deleted.
     live: BTreeMap<String, BTreeSet<i32>>,
     /// The schemas that are not confirmed yet. Each schema follows the schemas to which it refers.
-    pub(super) entries: Vec<Entry>,
-    pub(super) referenced: BTreeSet<Version>,
+    pub(super) entries: Vec<NeededSchema>,
+    pub(super) referenced: BTreeSet<SubjectVersion>,
     /// The source's name for each subject of the target.
     pub(super) subjects: BTreeMap<String, String>,
     /// The report so far, with the schemas that are used and the schemas that the source does not
@@ -42,10 +42,10 @@ pub(super) struct Collector<'a> {
     pub(super) report: SchemaReport,
 }
 
-impl<'a> Collector<'a> {
+impl<'a> SchemaCollector<'a> {
     pub(super) fn new(
-        source: &'a Registry,
-        confirmed: &'a BTreeMap<Version, u32>,
+        source: &'a RegistryClient,
+        confirmed: &'a BTreeMap<SubjectVersion, u32>,
         progress: &'a dyn Fn() -> Result<(), Fault>,
     ) -> Self {
         Self {
@@ -83,12 +83,12 @@ impl<'a> Collector<'a> {
                 continue;
             };
             if let (SchemaName::Id(id), true) = (name, needs_subjects)
-                && let Some(Version { subject, .. }) = self.source.uses_of(id)?.first()
+                && let Some(SubjectVersion { subject, .. }) = self.source.uses_of(id)?.first()
             {
                 self.add_subject(subject, subject)?;
             }
             if !self.report.used.contains(&name) {
-                self.add(Entry { name, schema, version: None, is_deleted: false })?;
+                self.add(NeededSchema { name, schema, version: None, is_deleted: false })?;
             }
         }
         Ok(())
@@ -96,14 +96,18 @@ impl<'a> Collector<'a> {
 
     pub(super) fn add_subject(&mut self, subject: &str, target_subject: &str) -> Result<(), Fault> {
         for version in self.source.versions(subject, true)? {
-            self.add_version(&Version { subject: subject.to_owned(), version }, target_subject)?;
+            self.add_version(
+                &SubjectVersion { subject: subject.to_owned(), version },
+                target_subject,
+            )?;
         }
         Ok(())
     }
 
-    fn add_version(&mut self, version: &Version, target_subject: &str) -> Result<(), Fault> {
+    fn add_version(&mut self, version: &SubjectVersion, target_subject: &str) -> Result<(), Fault> {
         self.subjects.insert(target_subject.to_owned(), version.subject.clone());
-        let on_target = Version { subject: target_subject.to_owned(), version: version.version };
+        let on_target =
+            SubjectVersion { subject: target_subject.to_owned(), version: version.version };
         if let Some(id) = self.confirmed.get(&on_target) {
             self.report.used.insert(SchemaName::Id(*id));
             return Ok(());
@@ -112,7 +116,7 @@ impl<'a> Collector<'a> {
             return Ok(());
         }
         (self.progress)()?;
-        let Version { subject, version: number } = version;
+        let SubjectVersion { subject, version: number } = version;
         let unreadable = || {
             let message = format!("does not return version {number} of subject {subject}");
             Fault::new(FaultKind::SourceState, self.source.http.object(), message)
@@ -126,10 +130,10 @@ impl<'a> Collector<'a> {
             self.live.insert(subject.clone(), self.source.versions(subject, false)?);
         }
         let is_deleted = !self.live[subject].contains(number);
-        self.add(Entry { name, schema, version: Some(on_target), is_deleted })
+        self.add(NeededSchema { name, schema, version: Some(on_target), is_deleted })
     }
 
-    fn add(&mut self, entry: Entry) -> Result<(), Fault> {
+    fn add(&mut self, entry: NeededSchema) -> Result<(), Fault> {
         for reference in entry.schema.references() {
             self.referenced.insert(reference.clone());
             self.add_version(reference, &reference.subject)?;

@@ -3,8 +3,8 @@
 
 use tidewire_shared::{Fault, RetryClass};
 
-use super::{Action, Registries};
-use crate::subjects::Version;
+use super::{MissingSchemaAction, Registries};
+use crate::subjects::SubjectVersion;
 
 impl Registries {
     /// Compares the compatibility levels of `subject` and of `copy`, its name on the target, and
@@ -13,7 +13,7 @@ impl Registries {
         &self,
         subject: &str,
         copy: &str,
-        action: Action,
+        action: MissingSchemaAction,
     ) -> Result<Option<String>, Fault> {
         // If no version of the subject was copied, the report lists its schemas instead of its
         // level.
@@ -35,14 +35,14 @@ impl Registries {
         &self,
         subject: &str,
         copy: &str,
-        action: Action,
+        action: MissingSchemaAction,
     ) -> Result<Option<String>, Fault> {
         let wanted = self.source.level(subject)?;
         let present = self.target.level(copy)?;
         if wanted == present {
             return Ok(None);
         }
-        if action == Action::Copy && self.has_only_copies(copy)? {
+        if action == MissingSchemaAction::Copy && self.has_only_copies(copy)? {
             return self.target.set_level(copy, &wanted).map(|()| None);
         }
         Ok(Some(format!("has {} instead of {}", present.escape_debug(), wanted.escape_debug())))
@@ -58,6 +58,6 @@ impl Registries {
     }
 }
 
-fn version_of(subject: &str, version: i32) -> Version {
-    Version { subject: subject.to_owned(), version }
+fn version_of(subject: &str, version: i32) -> SubjectVersion {
+    SubjectVersion { subject: subject.to_owned(), version }
 }

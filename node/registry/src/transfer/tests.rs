@@ -32,8 +32,8 @@ impl Pair {
     }
 
     /// Examines a topic whose records name the IDs 30 and 99.
-    fn examine(&mut self, action: Action) -> Result<SchemaReport, Fault> {
-        let mut sample = Sample::default();
+    fn examine(&mut self, action: MissingSchemaAction) -> Result<SchemaReport, Fault> {
+        let mut sample = SchemaSample::default();
         for id in [30, 99] {
             sample.add([None, Some(&[0, 0, 0, 0, id])], []);
         }
@@ -49,12 +49,12 @@ fn ids<const N: usize>(ids: [u32; N]) -> BTreeSet<SchemaName> {
 #[test]
 fn subjects_references_and_sampled_ids_are_copied_under_their_numbers() {
     let (mut pair, all) = (Pair::new(), ids([5, 11, 12, 13, 30]));
-    assert_eq!(pair.examine(Action::Compare).unwrap().missing, all);
-    let planned = pair.examine(Action::Plan).unwrap();
+    assert_eq!(pair.examine(MissingSchemaAction::Compare).unwrap().missing, all);
+    let planned = pair.examine(MissingSchemaAction::Plan).unwrap();
     assert_eq!((&planned.pending, planned.problem("orders", true)), (&all, None));
     assert_eq!(pair.target.state().writes, 0);
 
-    let report = pair.examine(Action::Copy).unwrap();
+    let report = pair.examine(MissingSchemaAction::Copy).unwrap();
     assert_eq!(report, SchemaReport { used: all, unknown: ids([99]), ..Default::default() });
     let (mut source, target) = (pair.source.state(), pair.target.state());
     source.schemas.remove(&20);
@@ -73,7 +73,7 @@ fn nothing_on_the_target_is_replaced_or_deleted() {
     pair.target.put("dr.orders-value", 9, 40, json!({"schema": "old"}));
     pair.target.state().deleted.insert(("dr.orders-value".to_owned(), 9));
     let before = pair.target.state().schemas.clone();
-    let report = pair.examine(Action::Copy).unwrap();
+    let report = pair.examine(MissingSchemaAction::Copy).unwrap();
     assert_eq!((report.different, report.missing), (ids([5, 11]), ids([13])));
     let target = pair.target.state();
     assert!(before.iter().all(|(id, schema)| target.schemas[id] == *schema));
@@ -85,13 +85,14 @@ fn registry_that_ignores_ids_gets_only_one_schema() {
     let mut pair = Pair::new();
     pair.target.state().ignores_ids = true;
     for _ in 0..2 {
-        let problem = pair.examine(Action::Copy).unwrap().problem("orders", true).unwrap();
+        let problem =
+            pair.examine(MissingSchemaAction::Copy).unwrap().problem("orders", true).unwrap();
         assert!(problem.message.contains("ignored the ID 11"), "{problem}");
     }
     assert_eq!(pair.target.state().schemas.len(), 1);
     // Another node tries one other subject.
     pair.registries.ignores_ids = None;
-    pair.examine(Action::Copy).unwrap();
+    pair.examine(MissingSchemaAction::Copy).unwrap();
     assert_eq!(pair.target.state().subjects["dr.orders-value"].len(), 1);
 }
 
@@ -99,7 +100,7 @@ fn registry_that_ignores_ids_gets_only_one_schema() {
 fn schema_that_a_subject_has_as_another_version_is_not_imported_again() {
     let mut pair = Pair::new();
     pair.target.put("shop.Refund", 7, 30, json!({"schema": "refund"}));
-    assert_eq!(pair.examine(Action::Copy).unwrap().problem("orders", true), None);
+    assert_eq!(pair.examine(MissingSchemaAction::Copy).unwrap().problem("orders", true), None);
     assert_eq!(pair.target.state().subjects["shop.Refund"], [(7, 30)].into());
 }
 
@@ -107,8 +108,10 @@ fn schema_that_a_subject_has_as_another_version_is_not_imported_again() {
 fn next_round_finishes_a_failed_one() {
     let mut pair = Pair::new();
     let injector = pair.target.injector.clone();
-    injector.failing(&["DELETE"], Failure::LostRequest, || pair.examine(Action::Copy)).unwrap_err();
-    pair.examine(Action::Copy).unwrap();
+    injector
+        .failing(&["DELETE"], Failure::LostRequest, || pair.examine(MissingSchemaAction::Copy))
+        .unwrap_err();
+    pair.examine(MissingSchemaAction::Copy).unwrap();
     assert_eq!(pair.target.state().deleted.len(), 1);
 }
 
@@ -117,10 +120,12 @@ fn version_whose_import_lost_its_reply_is_still_soft_deleted() {
     let mut pair = Pair::new();
     pair.target.put("dr.orders-value", 1, 11, json!({"schema": "one"}));
     let injector = pair.target.injector.clone();
-    injector.failing(&["POST"], Failure::LostReply, || pair.examine(Action::Copy)).unwrap_err();
+    injector
+        .failing(&["POST"], Failure::LostReply, || pair.examine(MissingSchemaAction::Copy))
+        .unwrap_err();
     assert_eq!(pair.target.state().subjects["dr.orders-value"].get(&2), Some(&12));
 
-    pair.examine(Action::Copy).unwrap();
+    pair.examine(MissingSchemaAction::Copy).unwrap();
     assert_eq!(pair.target.state().deleted, [("dr.orders-value".to_owned(), 2)].into());
 }
 
@@ -128,8 +133,8 @@ fn version_whose_import_lost_its_reply_is_still_soft_deleted() {
 fn read_only_subject_keeps_its_mode() {
     let mut pair = Pair::new();
     pair.target.state().modes.insert("shop.Refund".to_owned(), "READONLY".to_owned());
-    assert_eq!(pair.examine(Action::Plan).unwrap().missing, ids([30]));
-    assert_eq!(pair.examine(Action::Copy).unwrap().missing, ids([30]));
+    assert_eq!(pair.examine(MissingSchemaAction::Plan).unwrap().missing, ids([30]));
+    assert_eq!(pair.examine(MissingSchemaAction::Copy).unwrap().missing, ids([30]));
     pair.registries.make_writable(&["dr.orders"]).unwrap();
     assert_eq!(pair.target.state().modes["shop.Refund"], "READONLY");
 }
@@ -138,9 +143,11 @@ fn read_only_subject_keeps_its_mode() {
 fn subject_that_an_interrupted_import_has_locked_is_made_writable() {
     let mut pair = Pair::new();
     let injector = pair.target.injector.clone();
-    injector.failing(&["POST"], Failure::LostReply, || pair.examine(Action::Copy)).unwrap_err();
+    injector
+        .failing(&["POST"], Failure::LostReply, || pair.examine(MissingSchemaAction::Copy))
+        .unwrap_err();
     pair.target.state().modes.insert("address".to_owned(), IMPORT.to_owned());
-    assert_eq!(pair.examine(Action::Copy).unwrap().problem("orders", true), None);
+    assert_eq!(pair.examine(MissingSchemaAction::Copy).unwrap().problem("orders", true), None);
     pair.registries.make_writable(&["dr.orders"]).unwrap();
     assert!(pair.target.state().modes.values().all(|mode| mode == READWRITE));
 }
@@ -153,23 +160,24 @@ fn subjects_that_are_not_named_after_a_topic_are_shared() {
         pair.source.put(subject, 1, id, json!({"schema": subject}));
     }
     let topics = ["clicks".to_owned()].into();
-    let report = pair.registries.examine_shared(&topics, Action::Compare, &|_| Ok(())).unwrap();
+    let report =
+        pair.registries.examine_shared(&topics, MissingSchemaAction::Compare, &|_| Ok(())).unwrap();
     assert_eq!(report.missing, ids([5, 30, 41]));
 }
 
 #[test]
 fn level_is_copied_unless_the_subject_has_its_own_versions_or_refuses() {
     let mut pair = Pair::new();
-    pair.examine(Action::Copy).unwrap();
+    pair.examine(MissingSchemaAction::Copy).unwrap();
     pair.source.state().global_level = Some("FULL".to_owned());
-    assert_eq!(pair.examine(Action::Plan).unwrap().levels.len(), 2);
+    assert_eq!(pair.examine(MissingSchemaAction::Plan).unwrap().levels.len(), 2);
     assert!(pair.target.state().levels.is_empty());
 
     pair.target.put("shop.Refund", 2, 50, json!({"schema": "of the target"}));
     pair.target.state().modes.insert("address".to_owned(), "READONLY".to_owned());
     // A confirmed version hides its references.
     pair.registries.confirmed.clear();
-    assert_eq!(pair.examine(Action::Copy).unwrap().levels.len(), 2);
+    assert_eq!(pair.examine(MissingSchemaAction::Copy).unwrap().levels.len(), 2);
     assert_eq!(json!(pair.target.state().levels), json!({"dr.orders-value": "FULL"}));
 }
 

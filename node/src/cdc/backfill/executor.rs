@@ -6,23 +6,24 @@ use std::time::Duration;
 
 use futures::future::try_join;
 use tidewire_cdc::checks::backfill::{
-    ComparisonRequest, Comparisons, Lookup, LookupResult, Mode, Outcomes, POLL_INTERVAL, Pipeline,
-    ScanChunks, Source, StatusUpdate, Writer, dropped,
+    ComparisonMode, ComparisonRequest, ComparisonSteps, KeyLookup, LookupResult,
+    OpenSourceTransaction, POLL_INTERVAL, PipelineSteps, ScanChunks, SourceSteps, StatusUpdate,
+    TableOutcomes, dropped,
 };
 use tidewire_cdc::stream::decode::encoding_state;
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkLimits, PageOrder, TaskTable};
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
-use tidewire_cdc::values::change::Address;
+use tidewire_cdc::values::change::RecordAddress;
 use tidewire_cdc::values::visibility::Visibility;
 use tidewire_postgres::snapshot::{self, ScanOrder, SmallTables, TableReader, ValueLookup};
-use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, Scan, TableOid, TablePositions};
+use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, TableOid, TablePositions, TableScan};
 use tokio::time::{Instant, sleep};
 
 use super::{Backfills, TrackerLink, delivered_lsn};
 use crate::cdc::verify::{KeyFile, RepairComparison, RowEncoder, RowFormat};
 use crate::clock::now_ms;
 
-pub(super) struct Executor<'a> {
+pub(super) struct BackfillExecutor<'a> {
     backfills: &'a Backfills,
     link: TrackerLink,
     started: Instant,
@@ -33,7 +34,7 @@ pub(super) struct Executor<'a> {
     encoder: Option<RowEncoder>,
 }
 
-impl<'a> Executor<'a> {
+impl<'a> BackfillExecutor<'a> {
     pub(super) fn new(backfills: &'a Backfills, link: TrackerLink) -> Self {
         Self {
             backfills,
@@ -58,7 +59,7 @@ impl<'a> Executor<'a> {
 
     /// Tells the running comparison how far the task has delivered. Returns the comparison's result
     /// once it has finished.
-    fn poll_comparison(&self) -> Option<Result<Outcomes<KeyFile>, Fault>> {
+    fn poll_comparison(&self) -> Option<Result<TableOutcomes<KeyFile>, Fault>> {
         let Backfills { context, status, .. } = self.backfills;
         let report = context.telemetry.status.report();
 
@@ -77,7 +78,7 @@ fn out_of_order() -> Fault {
     Fault::new(FaultKind::Internal, "backfill", "asked for a step out of order")
 }
 
-impl Pipeline for Executor<'_> {
+impl PipelineSteps for BackfillExecutor<'_> {
     fn view(&self) -> TrackerView {
         self.link.view()
     }
@@ -143,7 +144,7 @@ impl Pipeline for Executor<'_> {
     }
 }
 
-impl Source for Executor<'_> {
+impl SourceSteps for BackfillExecutor<'_> {
     async fn connect(&mut self) -> Result<bool, Fault> {
         if self.reader.as_ref().is_some_and(|reader| !reader.sql().is_closed()) {
             return Ok(false);
@@ -183,7 +184,7 @@ impl Source for Executor<'_> {
     async fn open_writers(
         &mut self,
         tables: &[TableOid],
-    ) -> Result<(Vec<Writer>, Visibility), Fault> {
+    ) -> Result<(Vec<OpenSourceTransaction>, Visibility), Fault> {
         let sql = self.reader()?.sql();
         try_join(snapshot::open_writers(sql, tables), snapshot::visibility(sql)).await
     }
@@ -216,7 +217,7 @@ impl Source for Executor<'_> {
     fn start_scan(
         &mut self,
         table: TableOid,
-        resume: Option<&Scan>,
+        resume: Option<&TableScan>,
         page_order: Option<PageOrder>,
     ) -> Result<(), Fault> {
         let rule = self.backfills.rule(table);
@@ -251,7 +252,7 @@ impl Source for Executor<'_> {
             topic: &topic,
             partitions: pin.partitions,
             encoding: &encoding_state(&self.view().tables),
-            mode: Mode::Repair,
+            mode: ComparisonMode::Repair,
         };
 
         let reader = self.reader()?;
@@ -263,13 +264,13 @@ impl Source for Executor<'_> {
 
     async fn look_up(
         &mut self,
-        lookup: Lookup<'_>,
+        lookup: KeyLookup<'_>,
         limits: ChunkLimits,
     ) -> Result<Option<LookupResult>, Fault> {
         self.reader()?.look_up(lookup, limits).await
     }
 
-    async fn addresses(&mut self, chunk: &Chunk) -> Result<Vec<(usize, Address)>, Fault> {
+    async fn addresses(&mut self, chunk: &Chunk) -> Result<Vec<(usize, RecordAddress)>, Fault> {
         self.encoder.as_mut().ok_or_else(out_of_order)?.addresses(chunk).await
     }
 
@@ -286,10 +287,10 @@ impl Source for Executor<'_> {
     }
 }
 
-impl Comparisons for Executor<'_> {
+impl ComparisonSteps for BackfillExecutor<'_> {
     type Keys = KeyFile;
 
-    fn running_comparison(&self) -> Option<(Mode, Vec<TableOid>)> {
+    fn running_comparison(&self) -> Option<(ComparisonMode, Vec<TableOid>)> {
         let state = self.backfills.context.state.lock();
         state.comparison.as_ref().map(|running| (running.mode, running.tables.clone()))
     }
@@ -308,7 +309,7 @@ impl Comparisons for Executor<'_> {
 
     /// Waits for the running comparison and returns its outcomes. Fails if another task has begun
     /// to write to a topic in the meantime; the comparison is then repeated.
-    async fn finish_comparison(&mut self) -> Result<Outcomes<KeyFile>, Fault> {
+    async fn finish_comparison(&mut self) -> Result<TableOutcomes<KeyFile>, Fault> {
         let result = loop {
             match self.poll_comparison() {
                 Some(result) => break result,

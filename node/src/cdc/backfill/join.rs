@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use tidewire_cdc::checks::backfill::{
-    POLL_INTERVAL, RETRY_INTERVAL, WRITER_REPORT_TIMEOUT, Writer,
+    OpenSourceTransaction, POLL_INTERVAL, RETRY_INTERVAL, WRITER_REPORT_TIMEOUT,
 };
 use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::table_state::TableEvent;
@@ -19,7 +19,7 @@ use super::{Backfills, TrackerLink};
 
 /// A table's state at the first check after it was published.
 struct FirstCheck {
-    writers: Vec<Writer>,
+    writers: Vec<OpenSourceTransaction>,
     has_rows: bool,
 }
 

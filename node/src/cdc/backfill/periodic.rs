@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_cdc::checks::backfill::IDLE_INTERVAL;
-use tidewire_cdc::checks::backfill::periodic::{Attempt, Findings, Plan};
+use tidewire_cdc::checks::backfill::periodic::{ComparisonAttempt, ComparisonPlan, TableFindings};
 use tidewire_cdc::checks::verify::Caveat;
 use tidewire_cdc::stream::snapshot::TaskTable;
 use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::objects::may_write_to;
-use tidewire_cdc::tables::table_state::{Comparer, Doubt, Finding, TableEvent};
-use tidewire_delivery::signals::{Signal, SignalWaits};
+use tidewire_cdc::tables::table_state::{Comparer, TableEvent, TableFinding, VerdictDoubt};
+use tidewire_delivery::signals::{ComparisonSignal, SignalWaits};
 use tidewire_postgres::snapshot::estimate_rows;
 use tidewire_shared::{TableOid, VerdictKind};
 use tokio::time::sleep;
@@ -36,7 +36,7 @@ pub(super) struct ScheduledComparisons {
 
 impl RepeatingPart for ScheduledComparisons {
     async fn step(&mut self) -> PartResult {
-        let plan = Plan {
+        let plan = ComparisonPlan {
             tables: &self.tables,
             interval: self.interval,
             first_retry: TIMING.automatic_repair,
@@ -92,7 +92,12 @@ impl ScheduledComparisons {
 
         let events = signals.into_iter().map(|(table, signal)| {
             tracing::info!(%table, ?signal, "a signal makes a comparison due");
-            (table, TableEvent::Suspected { has_deleted_records: signal == Signal::DeletedRecords })
+            (
+                table,
+                TableEvent::Suspected {
+                    has_deleted_records: signal == ComparisonSignal::DeletedRecords,
+                },
+            )
         });
         let events: Vec<_> = events.collect();
         if !events.is_empty() {
@@ -120,7 +125,7 @@ impl ScheduledComparisons {
 
     /// Starts a comparison if one is due and may start. Returns whether one has begun; if not, no
     /// request was sent to any server.
-    async fn start(&self, plan: &Plan<'_>) -> bool {
+    async fn start(&self, plan: &ComparisonPlan<'_>) -> bool {
         if plan.due(&self.link.view().tables, now_ms()).is_empty() || !self.may_start() {
             return false;
         }
@@ -136,7 +141,7 @@ impl ScheduledComparisons {
 
         let rows = self.estimate_rows(&mut due).await;
         let request = plan.request(&tables, &due, &rows);
-        let mut attempt = Attempt::new(&request, now());
+        let mut attempt = ComparisonAttempt::new(&request, now());
         let begun = TableEvent::ComparisonBegun(Comparer::Schedule, now_ms());
         let events = attempt.tables().iter().map(|table| (*table, begun.clone()));
         self.link.send(TrackerMessage::Tables(events.collect())).await;
@@ -168,7 +173,7 @@ impl ScheduledComparisons {
                 && let Some(table) = self.backfills.status.table(oid)
             {
                 match self.other_writer(&table.topic).await {
-                    Some(doubt) => finding = Finding::Failed(doubt),
+                    Some(doubt) => finding = TableFinding::Failed(doubt),
                     None => self.reset_signals(&table),
                 }
             }
@@ -187,13 +192,13 @@ impl ScheduledComparisons {
         }
     }
 
-    fn poll(&self) -> Option<Findings> {
+    fn poll(&self) -> Option<TableFindings> {
         let report = self.backfills.context.telemetry.status.report();
         let is_busy = self.backfills.context.is_busy();
         let observations = self.link.view().observations;
 
         let state = &mut *self.backfills.context.state.lock();
-        let Some(attempt) = &mut state.periodic_attempt else { return Some(Findings::new()) };
+        let Some(attempt) = &mut state.periodic_attempt else { return Some(TableFindings::new()) };
         let check = state.periodic_check.as_mut();
         if let Some(result) = check.and_then(|check| check.poll(delivered_lsn(&report), is_busy)) {
             state.periodic_check = None;
@@ -204,13 +209,13 @@ impl ScheduledComparisons {
 
     /// Checks whether another task may have begun to write to a topic during the comparison. If so,
     /// or if the check fails, returns the reason to report.
-    async fn other_writer(&self, topic: &str) -> Option<Doubt> {
+    async fn other_writer(&self, topic: &str) -> Option<VerdictDoubt> {
         match self.backfills.other_tasks.last_known_topics().await {
             Ok(others) => may_write_to(&others, topic).then(|| {
                 let (reason, remedy) = Caveat::SharedTopic.explain();
-                Doubt::new(reason, remedy)
+                VerdictDoubt::new(reason, remedy)
             }),
-            Err(fault) => Some(Doubt::new(fault.to_string(), fault.remedy)),
+            Err(fault) => Some(VerdictDoubt::new(fault.to_string(), fault.remedy)),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use tidewire_cdc::stream::catalog::{Observation, ObservedTable, ReviewedRestrictions};
+use tidewire_cdc::stream::catalog::{CatalogObservation, ObservedTable, ReviewedRestrictions};
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::tables::changelog;
 use tidewire_cdc::tables::table_rules::TableMatch;
@@ -185,7 +185,7 @@ impl CatalogMonitor {
     /// Adds the tables of newly truncated topics. A truncation counts as reported only once its
     /// fence is durable, so that the next pipeline repeats a warning that this one could not
     /// commit.
-    fn add_truncations(&mut self, observation: &mut Observation, view: &TrackerView) {
+    fn add_truncations(&mut self, observation: &mut CatalogObservation, view: &TrackerView) {
         let SourceMonitor { context, feedback, task_tables, .. } = &*self.monitor;
         let log_ends = context.state.log_ends();
         if feedback.flushed() >= self.truncations_fence {
@@ -226,7 +226,7 @@ impl CatalogMonitor {
         sql: &mut Sql,
         view: &TrackerView,
         without_ddl: Option<Visibility>,
-    ) -> Result<Observation, Fault> {
+    ) -> Result<CatalogObservation, Fault> {
         let entries = &view.tables.catalog;
         let oids: Vec<_> = entries.keys().copied().collect();
         let rejected = self.monitor.tables.rejected();
@@ -249,7 +249,8 @@ impl CatalogMonitor {
             }
         };
 
-        let mut observation = Observation { visibility, rejected, ..Observation::default() };
+        let mut observation =
+            CatalogObservation { visibility, rejected, ..CatalogObservation::default() };
         for (oid, entry) in entries.iter() {
             match self.descriptions.get(oid).map(|(_, description)| description) {
                 None | Some(Description::Excluded) => {
@@ -264,7 +265,7 @@ impl CatalogMonitor {
                 Some(Description::Unchanged(_) | Description::Unresolved) => {}
             }
         }
-        Ok(Observation { fence: fence(sql).await?, ..observation })
+        Ok(CatalogObservation { fence: fence(sql).await?, ..observation })
     }
 
     fn has_gained_changelog(&self, table: &TableFacts) -> bool {

@@ -10,7 +10,7 @@ use tidewire_cdc::checks::topic_settings::{
 use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::table_state::TableEvent;
 use tidewire_delivery::new_topic::CLEANUP_POLICY;
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::Fault;
 use tidewire_shared::status::problem;
@@ -145,7 +145,7 @@ pub(crate) struct DescribedPolicies {
 
 /// Returns `cleanup.policy` for those of `topics` whose brokers report it.
 pub(crate) async fn cleanup_policies(
-    settings: Settings,
+    settings: KafkaSettings,
     topics: BTreeSet<String>,
 ) -> Result<DescribedPolicies, Fault> {
     let answers = blocking(move || {

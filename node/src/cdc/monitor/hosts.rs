@@ -10,7 +10,7 @@ use std::time::Duration;
 use tidewire_cdc::replication::topology::{CopyTracker, FailoverCheck};
 use tidewire_cdc::values::facts::{HostFacts, Topology};
 use tidewire_postgres::Sql;
-use tidewire_postgres::hosts::{self, Hosts};
+use tidewire_postgres::hosts::{self, HostConnections};
 use tidewire_shared::{Fault, Survival};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -57,7 +57,7 @@ impl HostsLink {
 
 pub(super) struct HostMonitor {
     monitor: Arc<SourceMonitor>,
-    hosts: Hosts,
+    hosts: HostConnections,
     interval: Duration,
     primary: watch::Receiver<HostFacts>,
     retained: watch::Sender<u64>,
@@ -81,7 +81,7 @@ impl HostMonitor {
             due: Instant::now(),
             reporter: monitor.context.telemetry.jobs.register(&JOB),
         };
-        let hosts = Hosts::new(&monitor.source, &monitor.slot);
+        let hosts = HostConnections::new(&monitor.source, &monitor.slot);
         let monitor = Arc::clone(monitor);
         (Self { monitor, hosts, interval, primary, retained, logged: Vec::new() }, link)
     }

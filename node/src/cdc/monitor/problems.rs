@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_cdc::checks::assess::{ProblemKind, TableProblem};
+use tidewire_cdc::checks::assess::{TableProblem, TableProblemKind};
 use tidewire_cdc::checks::precheck::{
     child_table_problem, shifted_partition_problems, synchronous_standby_problem,
     uncompared_table_problems,
@@ -17,7 +17,7 @@ use super::SourceMonitor;
 
 /// The problems that have already been written to the task log.
 #[derive(Default)]
-pub(super) struct Reported {
+pub(super) struct ReportedProblems {
     /// The log lines about replica identities that still apply.
     identities: BTreeSet<String>,
     /// Dropped tables that have been logged.
@@ -30,7 +30,7 @@ impl SourceMonitor {
     pub(super) async fn report_problems(
         &self,
         sql: &mut Sql,
-        reported: &mut Reported,
+        reported: &mut ReportedProblems,
         dropped: Vec<TableName>,
         mut faults: BTreeMap<TableOid, Fault>,
     ) -> Result<(), Fault> {
@@ -74,13 +74,13 @@ impl SourceMonitor {
     async fn identity_faults(
         &self,
         sql: &mut Sql,
-        reported: &mut Reported,
+        reported: &mut ReportedProblems,
     ) -> Result<BTreeMap<TableOid, Fault>, Fault> {
         let problems = self.objects.identity_problems(sql).await?;
         let of_kind =
             |kind| problems.0.values().flatten().filter(move |problem| problem.kind == kind);
 
-        let mismatches = of_kind(ProblemKind::PartitionIdentity).map(|mismatch| {
+        let mismatches = of_kind(TableProblemKind::PartitionIdentity).map(|mismatch| {
             let TableProblem { table, message, remedy, .. } = mismatch;
             let fault = Fault::new(FaultKind::SourceState, format!("table {table}"), message);
             (table.to_string(), fault.remedy(remedy))
@@ -91,14 +91,14 @@ impl SourceMonitor {
         let line = |problem: &TableProblem| {
             format!("table {} {}; {}", problem.table, problem.message, problem.remedy)
         };
-        let lines: BTreeSet<_> = of_kind(ProblemKind::BreaksWrites).map(line).collect();
+        let lines: BTreeSet<_> = of_kind(TableProblemKind::BreaksWrites).map(line).collect();
         for line in lines.difference(&reported.identities) {
             self.context.telemetry.log.notice(line.clone());
         }
         reported.identities = lines;
 
         let mut faults: BTreeMap<_, _> =
-            problems.faults(&[ProblemKind::BreaksWrites]).into_iter().collect();
+            problems.faults(&[TableProblemKind::BreaksWrites]).into_iter().collect();
         let mut published = self.objects.publications.published();
         published.retain(|table, _| self.objects.had_identity(*table));
         Ok(published
@@ -108,7 +108,7 @@ impl SourceMonitor {
     }
 
     /// Warns once about each table that was dropped.
-    fn log_dropped_tables(&self, reported: &mut Reported, dropped: Vec<TableName>) {
+    fn log_dropped_tables(&self, reported: &mut ReportedProblems, dropped: Vec<TableName>) {
         for table in dropped {
             if reported.dropped.insert(table.clone()) {
                 self.context.telemetry.log.notice(format!(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tidewire_cdc::checks::backfill::periodic::ChangeCounts;
-use tidewire_delivery::signals::Signal;
+use tidewire_delivery::signals::ComparisonSignal;
 use tidewire_postgres::Sql;
 use tidewire_postgres::snapshot::count_changes;
 use tidewire_shared::{Fault, TableActivity, TableOid};
@@ -48,7 +48,7 @@ impl SourceMonitor {
             let mut changes =
                 earlier.remove(&oid).unwrap_or_else(|| ChangeCounts::new(counted, delivered));
             if changes.observe(counted, delivered) {
-                state.table_signals.raise(oid, Signal::UndeliveredChanges);
+                state.table_signals.raise(oid, ComparisonSignal::UndeliveredChanges);
             }
             state.change_counts.insert(oid, changes);
         }

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use tidewire_cdc::replication::reconnect::restart_on_disk;
 use tidewire_cdc::values::facts::SlotFacts;
-use tidewire_delivery::obstacles::Side;
+use tidewire_delivery::obstacles::ObstacleSide;
 use tidewire_postgres::slot::Walsender;
-use tidewire_postgres::{SlotServer, Source, Sql, server, slot};
+use tidewire_postgres::{SlotServer, SourceConnector, Sql, server, slot};
 use tidewire_shared::documents::spec::WalState;
 use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
 use tracing::Instrument;
@@ -93,7 +93,7 @@ pub(super) struct WalMonitor {
 
 impl WalMonitor {
     pub(super) fn new(monitor: &Arc<SourceMonitor>, hosts: HostsLink) -> Self {
-        monitor.context.telemetry.set_obstacle(Side::Source, None);
+        monitor.context.telemetry.set_obstacle(ObstacleSide::Source, None);
         Self {
             monitor: Arc::clone(monitor),
             connections: Connections::default(),
@@ -147,7 +147,7 @@ impl PeriodicPart for WalMonitor {
         match self.monitor.report_if_slow(poll).await {
             Ok(obstacle) => {
                 self.polled_at = Instant::now();
-                self.monitor.context.telemetry.set_obstacle(Side::Source, obstacle);
+                self.monitor.context.telemetry.set_obstacle(ObstacleSide::Source, obstacle);
                 Ok(None)
             }
             Err(fault) => Box::pin(self.on_failure(fault)).await.map(Some),
@@ -171,7 +171,7 @@ impl SourceMonitor {
 
     fn report_poll_failure(&self, fault: Fault) {
         let message = format!("cannot read the end of the WAL: {}", fault.message);
-        self.context.telemetry.set_obstacle(Side::Source, Some(Fault { message, ..fault }));
+        self.context.telemetry.set_obstacle(ObstacleSide::Source, Some(Fault { message, ..fault }));
     }
 
     /// Returns the obstacle that holds back the stream, if one is visible.
@@ -366,7 +366,10 @@ impl SourceMonitor {
     }
 }
 
-async fn reconnect<'a>(source: &Source, open: &'a mut Option<Sql>) -> Result<&'a Sql, Fault> {
+async fn reconnect<'a>(
+    source: &SourceConnector,
+    open: &'a mut Option<Sql>,
+) -> Result<&'a Sql, Fault> {
     let sql = source.reconnect(open).await?;
     sql.keep_plans().await?;
     Ok(sql)

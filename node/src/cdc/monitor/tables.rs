@@ -12,7 +12,7 @@ use tidewire_shared::{Fault, Lsn, TableOid};
 
 use super::catalog::CatalogMonitor;
 use super::idle_catalog::PollInputs;
-use super::problems::Reported;
+use super::problems::ReportedProblems;
 use super::{DESCRIBE_TIMEOUT, SourceMonitor};
 use crate::cdc::backfill::TrackerLink;
 use crate::runtime::blocking::blocking;
@@ -282,5 +282,5 @@ struct ObjectTracker {
     may_restart: bool,
     /// The inputs of the last full poll, unless it has left something for the next one to do.
     settled: Option<PollInputs>,
-    reported: Reported,
+    reported: ReportedProblems,
 }

@@ -9,21 +9,21 @@ use std::sync::Arc;
 use actix::prelude::Recipient;
 use bytes::{Buf, Bytes};
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Decoder, DecoderNeed, TableLookup, TruncatedTable};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderNeed, TableLookup, TruncatedTable};
 use tidewire_cdc::stream::snapshot::OrderRequest;
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_postgres::snapshot::KeyOrder;
-use tidewire_postgres::{RawBatch, Source, Sql, catalog};
+use tidewire_postgres::{RawBatch, SourceConnector, Sql, catalog};
 use tidewire_shared::{Bottleneck, Fault, FaultKind, RetryClass, TableOid};
 use tidewire_supervisor::fault_point;
 use tokio::sync::watch;
 
-use super::Truncates;
+use super::TruncateHandler;
 use crate::cdc::publication::SourceObjects;
 use crate::cdc::state::ShardContext;
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
-use crate::runtime::pool::Pool;
-use crate::runtime::stage::{Batch, Stage, forward};
+use crate::runtime::pool::BatchPool;
+use crate::runtime::stage::{BatchMessage, Stage, forward};
 
 /// The most attempts to have the server order keys, if errors are transient. The whole stream waits
 /// meanwhile.
@@ -37,15 +37,15 @@ pub(crate) enum DecodeInput {
 }
 
 pub(super) struct DecodeStage {
-    decoder: Decoder,
+    decoder: ChangeDecoder,
     tracker_view: watch::Sender<TrackerView>,
     /// The output batch. It is flushed when it is full or the input is exhausted.
     batch: Box<ChangeBatch>,
-    pool: Pool<Box<ChangeBatch>>,
-    next: Recipient<Batch<Box<ChangeBatch>>>,
-    source: Source,
+    pool: BatchPool<Box<ChangeBatch>>,
+    next: Recipient<BatchMessage<Box<ChangeBatch>>>,
+    source: SourceConnector,
     objects: Arc<SourceObjects>,
-    truncates: Truncates,
+    truncates: TruncateHandler,
     /// The catalog connection, opened on first use and reopened after a failure.
     catalog: Option<Sql>,
     key_order: KeyOrder,
@@ -54,12 +54,12 @@ pub(super) struct DecodeStage {
 
 impl DecodeStage {
     pub(super) fn new(
-        mut decoder: Decoder,
-        source: Source,
+        mut decoder: ChangeDecoder,
+        source: SourceConnector,
         objects: Arc<SourceObjects>,
-        truncates: Truncates,
-        pool: Pool<Box<ChangeBatch>>,
-        next: Recipient<Batch<Box<ChangeBatch>>>,
+        truncates: TruncateHandler,
+        pool: BatchPool<Box<ChangeBatch>>,
+        next: Recipient<BatchMessage<Box<ChangeBatch>>>,
         context: ShardContext,
     ) -> Self {
         Self {

@@ -4,8 +4,10 @@
 //! restarts the pipeline when an outbox row names a new topic.
 
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::encode::{EncodeError, Encoded, EncodedBatch, Encoder, SchemaRequest};
-use tidewire_registry::Registry;
+use tidewire_cdc::stream::encode::{
+    EncodeError, EncodeOutcome, EncodedBatch, Encoder, SchemaRequest,
+};
+use tidewire_registry::RegistryClient;
 use tidewire_shared::{Bottleneck, Fault};
 use tokio::sync::mpsc;
 
@@ -13,24 +15,24 @@ use crate::cdc::state::ShardContext;
 use crate::clock::now_us;
 use crate::runtime::blocking::blocking;
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
-use crate::runtime::pool::Pool;
+use crate::runtime::pool::BatchPool;
 use crate::runtime::produce::produce;
 use crate::runtime::stage::Stage;
 
 /// An encoder, with the schema registry and the topic names that are needed to answer its schema
 /// requests.
-pub(crate) struct Encoding {
+pub(crate) struct TaskEncoder {
     pub(crate) encoder: Encoder,
-    pub(crate) registry: Option<Registry>,
+    pub(crate) registry: Option<RegistryClient>,
     /// The task's topics, by index.
     pub(crate) topics: Vec<String>,
 }
 
 pub(super) struct EncodeStage {
-    pub(super) encoding: Encoding,
+    pub(super) encoding: TaskEncoder,
     /// Returns cleared change batches to the decode stage.
-    pub(super) input_pool: Pool<Box<ChangeBatch>>,
-    pub(super) output_pool: Pool<Box<EncodedBatch>>,
+    pub(super) input_pool: BatchPool<Box<ChangeBatch>>,
+    pub(super) output_pool: BatchPool<Box<EncodedBatch>>,
     pub(super) next: mpsc::Sender<Box<EncodedBatch>>,
     pub(super) context: ShardContext,
 }
@@ -43,11 +45,11 @@ impl Stage for EncodeStage {
         let mut encoded = self.output_pool.take();
         loop {
             match self.encoding.encoder.encode(&changes, now_us(), &mut encoded)? {
-                Encoded::Complete => break,
-                Encoded::NeedsSchema(request, error) => {
+                EncodeOutcome::Complete => break,
+                EncodeOutcome::NeedsSchema(request, error) => {
                     self.provide_schema(&request, &error).await?
                 }
-                Encoded::NeedsTopic(topic, error) => {
+                EncodeOutcome::NeedsTopic(topic, error) => {
                     let reason =
                         RestartReason::OutboxTopic { topic, fault: Box::new(error.into()) };
                     return Ok(Some(PipelineExit::Restart(reason)));
@@ -73,7 +75,7 @@ impl EncodeStage {
         change: &EncodeError,
     ) -> Result<(), Fault> {
         let _busy = self.context.telemetry.timer.busy(Bottleneck::SchemaRegistry);
-        let Encoding { encoder, registry, topics } = &mut self.encoding;
+        let TaskEncoder { encoder, registry, topics } = &mut self.encoding;
         let topic = topics.get(usize::from(request.subject.topic));
         let is_key = request.subject.is_key;
         let (registry, topic) = registry.clone().zip(topic).ok_or_else(|| change.clone())?;

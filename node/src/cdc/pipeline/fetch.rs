@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_cdc::stream::catalog::ObservedTable;
-use tidewire_cdc::stream::decode::{Lookahead, Options, Shortfall, ValueRequest};
+use tidewire_cdc::stream::decode::{DecoderOptions, Lookahead, LookupShortfall, ValueRequest};
 use tidewire_cdc::stream::snapshot::Chunk;
 use tidewire_delivery::memory::MemoryBudget;
 use tidewire_postgres::snapshot::{TableReader, ValueLookup};
-use tidewire_postgres::{ChangeReader, Feedback, RawBatch, Source, catalog};
+use tidewire_postgres::{ChangeReader, Feedback, RawBatch, SourceConnector, catalog};
 use tidewire_shared::{Bottleneck, Fault, FaultKind, Lsn, TableOid};
 use tidewire_supervisor::fault_point::{self, SMALL_INPUTS};
 use tokio::sync::Notify;
@@ -43,13 +43,13 @@ const SPOOL_LIMITS: SpoolLimits = SpoolLimits { memory: 16 << 20, files: 512 << 
 static CACHE_BUDGET: MemoryBudget = MemoryBudget::new(96 << 20);
 
 /// Fills in the TOAST values that the changes of one replication connection omit.
-pub(crate) struct Fetcher {
+pub(crate) struct ValueFetcher {
     lookahead: Lookahead,
     /// The batches that have been read ahead and observed, but not yet pushed into the lookahead.
     spool: Spool,
     /// When the last message arrived.
     received_at: Instant,
-    source: Source,
+    source: SourceConnector,
     publications: Vec<String>,
     feedback: Feedback,
     heartbeat_request: Option<Arc<Notify>>,
@@ -64,10 +64,10 @@ pub(crate) struct Fetcher {
     invisible_since: Option<Instant>,
 }
 
-impl Fetcher {
+impl ValueFetcher {
     pub(crate) fn new(
-        options: &Options,
-        source: Source,
+        options: &DecoderOptions,
+        source: SourceConnector,
         publications: Vec<String>,
         feedback: Feedback,
         heartbeat_request: Option<Arc<Notify>>,
@@ -208,7 +208,7 @@ impl Fetcher {
         loop {
             match self.lookahead.supply(request, response) {
                 None => return Ok(()),
-                Some(Shortfall::NotVisible) => {
+                Some(LookupShortfall::NotVisible) => {
                     let waited = self.invisible_since.get_or_insert_with(Instant::now).elapsed();
                     if waited < VISIBILITY_TIMEOUT {
                         sleep(waited.max(POLL_INTERVAL) / 2).await;
@@ -216,13 +216,13 @@ impl Fetcher {
                     }
                     break;
                 }
-                Some(Shortfall::StreamBehind)
+                Some(LookupShortfall::StreamBehind)
                     if self.is_full()
                         || wait.has_expired(self.lookahead.lsn(), self.received_at) =>
                 {
                     break;
                 }
-                Some(Shortfall::StreamBehind) => {
+                Some(LookupShortfall::StreamBehind) => {
                     match timeout(POLL_INTERVAL, stream.next()).await {
                         Ok(batch) => self.receive(batch?).await,
                         Err(_) => flush_wal(

@@ -6,11 +6,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tidewire_cdc::values::facts::SlotFacts;
-use tidewire_postgres::{Feedback, Source, Sql, server, slot};
+use tidewire_postgres::{Feedback, SourceConnector, Sql, server, slot};
 use tidewire_shared::{Fault, Lsn};
 use tokio_util::sync::CancellationToken;
 
-use crate::runtime::pipeline::Step;
+use crate::runtime::pipeline::DeferredWork;
 use crate::runtime::telemetry::ShardTelemetry;
 
 /// How long each of the two steps may delay a stop. During the first step, the pipeline delivers as
@@ -22,9 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_BACKLOG_BYTES: u64 = 32 << 20;
 
 /// What a pipeline needs to finish.
-pub(crate) struct Finish {
+pub(crate) struct PipelineFinish {
     /// The server with the slot.
-    pub(crate) source: Source,
+    pub(crate) source: SourceConnector,
     pub(crate) slot: String,
     pub(crate) feedback: Feedback,
     pub(crate) telemetry: ShardTelemetry,
@@ -32,10 +32,10 @@ pub(crate) struct Finish {
     pub(crate) finishing: CancellationToken,
 }
 
-impl Finish {
+impl PipelineFinish {
     /// Returns two steps: the first runs before a requested stop, and the second after any stop.
     /// A failed step loses nothing: the slot then stays behind the durable position.
-    pub(super) fn into_steps(self) -> (Step, Step) {
+    pub(super) fn into_steps(self) -> (DeferredWork, DeferredWork) {
         let before = Rc::new(self);
         let after = Rc::clone(&before);
         let before = async move {

@@ -1,6 +1,6 @@
 //! The part that writes heartbeats to the source.
 
-use tidewire_postgres::heartbeat::Heartbeats;
+use tidewire_postgres::heartbeat::SourceHeartbeats;
 use tokio_util::sync::CancellationToken;
 
 use crate::runtime::exit::PartResult;
@@ -8,7 +8,7 @@ use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::periodic::PeriodicPart;
 
 pub(crate) struct HeartbeatWriter {
-    pub(crate) heartbeats: Heartbeats,
+    pub(crate) heartbeats: SourceHeartbeats,
     /// Cancelled before a requested stop, so that the slot can confirm the last heartbeat.
     pub(crate) finishing: CancellationToken,
 }

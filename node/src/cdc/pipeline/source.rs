@@ -10,17 +10,17 @@ use tidewire_postgres::{ChangeReader, Feedback};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::{DecodeInput, Fetcher};
+use super::{DecodeInput, ValueFetcher};
 use crate::cdc::backfill::TrackerLink;
 use crate::runtime::exit::{PartResult, PipelineExit};
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::repeating::RepeatingPart;
-use crate::runtime::stage::{Batch, forward};
+use crate::runtime::stage::{BatchMessage, forward};
 
 pub(super) struct SourceStage {
     pub(super) reader: ChangeReader,
     /// Set if the task fetches the TOAST values that updates omit.
-    pub(super) fetcher: Option<Fetcher>,
+    pub(super) fetcher: Option<ValueFetcher>,
     pub(super) link: TrackerLink,
     pub(super) feedback: Feedback,
     pub(super) kill: KillSwitch,
@@ -51,7 +51,7 @@ impl RepeatingPart for SourceStage {
 /// Sends an empty input at each interval, so that an idle stream still reaches the encoder.
 pub(super) struct Ticker {
     pub(super) interval: Duration,
-    pub(super) decode: Recipient<Batch<DecodeInput>>,
+    pub(super) decode: Recipient<BatchMessage<DecodeInput>>,
 }
 
 impl RepeatingPart for Ticker {

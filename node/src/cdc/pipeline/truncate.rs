@@ -26,7 +26,7 @@ const OFFSETS_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUT_PAUSE: Duration = Duration::from_secs(300);
 
 /// What the decode stage needs at a truncate.
-pub(crate) struct Truncates {
+pub(crate) struct TruncateHandler {
     pub(crate) reader: Arc<TruncateReader>,
     pub(crate) other_tasks: OtherTasks,
     /// Notified when an awaited batch is durable.
@@ -35,7 +35,7 @@ pub(crate) struct Truncates {
     pub(crate) timed_out_at: BTreeMap<u16, Instant>,
 }
 
-impl Truncates {
+impl TruncateHandler {
     /// Returns the rows that `tables` have in their topics, or the reason why the topics could not
     /// be read.
     pub(super) async fn read_rows(

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use tidewire_cdc::replication::publish::{
     PublicationComment, PublicationDiff, PublicationPlan, PublishTable, TableBatch,
 };
-use tidewire_postgres::publication::{self, MAX_LOCKED_TABLES, Step};
+use tidewire_postgres::publication::{self, MAX_LOCKED_TABLES, PublicationStep};
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid};
@@ -15,14 +15,14 @@ use super::set::by_oid;
 
 /// The creation or alteration of one publication.
 #[derive(Clone, Debug)]
-pub(super) struct Change {
+pub(super) struct PublicationChange {
     pub(super) name: String,
     pub(super) plan: PublicationPlan,
     /// `None` if the publication must be created.
     pub(super) alignment: Option<PublicationDiff>,
 }
 
-impl Change {
+impl PublicationChange {
     pub(super) fn new(
         name: &str,
         plan: &PublicationPlan,
@@ -31,8 +31,8 @@ impl Change {
         Self { name: name.to_owned(), plan: plan.clone(), alignment }
     }
 
-    fn step(&self) -> Step<'_> {
-        Step { name: &self.name, plan: &self.plan, alignment: self.alignment.as_ref() }
+    fn step(&self) -> PublicationStep<'_> {
+        PublicationStep { name: &self.name, plan: &self.plan, alignment: self.alignment.as_ref() }
     }
 
     pub(super) fn added(&self) -> &[PublishTable] {
@@ -103,7 +103,7 @@ impl Change {
 /// later startup can continue after any of them.
 pub(super) async fn apply(
     sql: &Sql,
-    changes: &[Change],
+    changes: &[PublicationChange],
     published: &HashMap<TableName, TableOid>,
 ) -> Result<(), Fault> {
     let tables = changes.iter().flat_map(|change| change.tables(published));
@@ -126,7 +126,7 @@ pub(super) async fn apply(
     Ok(())
 }
 
-fn tables_per_transaction(changes: &[Change]) -> usize {
+fn tables_per_transaction(changes: &[PublicationChange]) -> usize {
     if fault_point::is_enabled(SMALL_INPUTS) {
         2
     } else if changes.iter().all(|change| change.dropped().is_empty()) {
@@ -141,12 +141,12 @@ fn tables_per_transaction(changes: &[Change]) -> usize {
 /// error that concurrent DDL explains is retryable.
 async fn alter(
     sql: &Sql,
-    changes: &[Change],
+    changes: &[PublicationChange],
     published: &HashMap<TableName, TableOid>,
 ) -> Result<(), Fault> {
     let tables = changes.iter().flat_map(|change| change.tables(published));
     let tables: Vec<_> = tables.filter(|(_, oid)| *oid != TableOid::INVALID).collect();
-    let steps: Vec<_> = changes.iter().map(Change::step).collect();
+    let steps: Vec<_> = changes.iter().map(PublicationChange::step).collect();
     let Err(fault) = publication::align(sql, &steps, &tables).await else { return Ok(()) };
 
     let current = by_oid(catalog::list(sql).await?);

@@ -1,6 +1,6 @@
 //! Tracks the tables that cannot be published yet, so that the task can continue without them.
 
-use tidewire_cdc::checks::assess::ProblemKind;
+use tidewire_cdc::checks::assess::TableProblemKind;
 use tidewire_cdc::replication::publish::PublishTable;
 use tidewire_cdc::stream::snapshot::UnpublishedTable;
 use tidewire_cdc::tables::objects::ListedTable;
@@ -11,11 +11,17 @@ use tidewire_shared::{Fault, TableOid};
 use super::SourceObjects;
 
 /// The problems for which the server refuses to publish a table.
-const DENIED: &[ProblemKind] =
-    &[ProblemKind::UnpublishableRoot, ProblemKind::SchemaUsage, ProblemKind::Ownership];
+const DENIED: &[TableProblemKind] = &[
+    TableProblemKind::UnpublishableRoot,
+    TableProblemKind::SchemaUsage,
+    TableProblemKind::Ownership,
+];
 /// The problems for which a table's updates and deletes must not be published.
-const UNSAFE: &[ProblemKind] =
-    &[ProblemKind::BreaksWrites, ProblemKind::InvalidFilter, ProblemKind::Unfilterable];
+const UNSAFE: &[TableProblemKind] = &[
+    TableProblemKind::BreaksWrites,
+    TableProblemKind::InvalidFilter,
+    TableProblemKind::Unfilterable,
+];
 
 /// Tables that are locked, belong to another role, or have no key yet, as during a restore.
 #[derive(Clone, Debug, Default)]
@@ -129,7 +135,7 @@ impl SourceObjects {
         &self,
         sql: &mut Sql,
         tables: &[PublishTable],
-        kinds: &[ProblemKind],
+        kinds: &[TableProblemKind],
     ) -> Result<Vec<(PublishTable, Fault)>, Fault> {
         let named: Vec<_> = tables.iter().map(|table| (table.oid, &table.name)).collect();
         let mut faults = snapshot::lock_faults(sql, &named).await?;

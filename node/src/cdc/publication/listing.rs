@@ -7,7 +7,7 @@ use tidewire_postgres::Sql;
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, TableOid, TablePositions};
 
-use super::{Listing, SourceObjects};
+use super::{SourceObjects, TableListing};
 
 impl SourceObjects {
     /// Lists the tables that are not deferred. A published table stays in the list even if it is
@@ -17,7 +17,7 @@ impl SourceObjects {
         &self,
         sql: &mut Sql,
         stored: &TablePositions,
-    ) -> Result<Listing, Fault> {
+    ) -> Result<TableListing, Fault> {
         let published = self.publications.published();
         let waits = |table: &ListedTable| {
             self.deferred.contains(table) && !published.contains_key(&table.oid)
@@ -32,9 +32,9 @@ impl SourceObjects {
         &self,
         sql: &mut Sql,
         stored: &TablePositions,
-    ) -> Result<Listing, Fault> {
+    ) -> Result<TableListing, Fault> {
         if self.absent_tables().next().is_none() && !objects::has_patterns(&self.selection.rules) {
-            return Ok(Listing::default());
+            return Ok(TableListing::default());
         }
         self.survey(sql, stored).await
     }
@@ -48,7 +48,7 @@ impl SourceObjects {
     }
 
     /// Returns the tables that newly match a pattern, and the absent tables that exist now.
-    pub(crate) fn new_tables(&self, listing: &Listing) -> Result<Vec<String>, Fault> {
+    pub(crate) fn new_tables(&self, listing: &TableListing) -> Result<Vec<String>, Fault> {
         let listed = &listing.tables;
         if listed.is_empty() {
             return Ok(Vec::new());
@@ -67,7 +67,7 @@ impl SourceObjects {
 
     /// Returns the task's tables that are now left out, restricted under a former name, or
     /// partitions of an excluded table.
-    pub(crate) fn leaving_tables(&self, listing: &Listing) -> Vec<String> {
+    pub(crate) fn leaving_tables(&self, listing: &TableListing) -> Vec<String> {
         let published = self.publications.published();
         // A renamed table keeps its former name and rule until its pending changes are delivered.
         let restricted = listing

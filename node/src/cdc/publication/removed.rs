@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_cdc::replication::publication_mark::Comparison;
+use tidewire_cdc::replication::publication_mark::MarkComparison;
 use tidewire_cdc::replication::publish::{PublicationPlan, PublishTable};
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{PublicationFacts, PublishedTable};
@@ -41,7 +41,7 @@ impl Publications {
             let snapshot = publication_mark::fetch(sql, before, plan, self.managed).await?;
             let current = publication::fetch(sql, name).await?;
             if let Some((snapshot, before)) = snapshot.as_ref().zip(mark.as_ref()) {
-                let comparison = Comparison { publication: name, before, now: snapshot };
+                let comparison = MarkComparison { publication: name, before, now: snapshot };
                 if let Some(gap) = comparison.gap() {
                     let fault = comparison.fault(&gap, from, to);
                     return Err(self.with_ongoing_omissions(fault, current.as_ref()));

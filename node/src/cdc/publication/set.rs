@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use tidewire_cdc::replication::publication_mark::{Comparison, retain_absent_tables};
+use tidewire_cdc::replication::publication_mark::{MarkComparison, retain_absent_tables};
 use tidewire_cdc::replication::publish::{PublicationPlan, PublicationPlans, PublishTable};
-use tidewire_cdc::replication::reconnect::{DecodingOptions, ExpectedPublication, Fingerprint};
+use tidewire_cdc::replication::reconnect::{
+    DecodingFingerprint, DecodingOptions, ExpectedPublication,
+};
 use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{PublicationFacts, ServerFacts};
@@ -15,8 +17,8 @@ use tidewire_postgres::{Sql, publication, publication_mark, server};
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Acknowledgement, Fault, Lsn, PgPosition, PublicationMark, TableOid};
 
-use super::change::{self, Change};
-use crate::cdc::selection::Selection;
+use super::change::{self, PublicationChange};
+use crate::cdc::selection::TableSelection;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Publications {
@@ -47,7 +49,7 @@ pub(super) struct Publication {
 }
 
 impl Publications {
-    pub(super) fn new(selection: &Selection) -> Self {
+    pub(super) fn new(selection: &TableSelection) -> Self {
         let plan = PublicationPlans::existing(&TaskTables::default()).changes;
         let unread = |name: &String| Publication {
             name: name.clone(),
@@ -96,7 +98,11 @@ impl Publications {
     }
 
     /// Applies `changes` to the publications on the server, and queues task log lines about them.
-    pub(super) async fn apply(&mut self, sql: &Sql, changes: &[Change]) -> Result<(), Fault> {
+    pub(super) async fn apply(
+        &mut self,
+        sql: &Sql,
+        changes: &[PublicationChange],
+    ) -> Result<(), Fault> {
         for change in changes {
             if let [first, ..] = change.added() {
                 let count = change.added().len();
@@ -156,7 +162,7 @@ impl Publications {
 
         let log_lines = match before {
             Some(before) => {
-                let rows = Comparison { publication: name, before, now: &now };
+                let rows = MarkComparison { publication: name, before, now: &now };
                 let accepted = self.check_gap(sql, rows).await?;
                 self.has_accepted_gap |= accepted.is_some();
                 accepted
@@ -178,7 +184,11 @@ impl Publications {
 
     /// Fails on a publication gap. If the user has acknowledged the gap by resuming the task,
     /// returns a log line instead.
-    async fn check_gap(&self, sql: &Sql, rows: Comparison<'_>) -> Result<Option<String>, Fault> {
+    async fn check_gap(
+        &self,
+        sql: &Sql,
+        rows: MarkComparison<'_>,
+    ) -> Result<Option<String>, Fault> {
         let Some(gap) = rows.gap() else { return Ok(None) };
         if Acknowledgement::PublicationGap(gap.clone()).is_in(&self.acknowledged) {
             return Ok(Some(format!(
@@ -237,12 +247,12 @@ impl Publications {
         expected.collect()
     }
 
-    pub(crate) fn fingerprint(&self, server: &ServerFacts) -> Fingerprint {
+    pub(crate) fn fingerprint(&self, server: &ServerFacts) -> DecodingFingerprint {
         self.fingerprint_on(server.version_num / 10_000)
     }
 
     /// Returns the fingerprint that the publications would have under this major version.
-    pub(crate) fn fingerprint_on(&self, server_major: u32) -> Fingerprint {
+    pub(crate) fn fingerprint_on(&self, server_major: u32) -> DecodingFingerprint {
         let mut oids = self
             .list
             .iter()

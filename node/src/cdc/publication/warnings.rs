@@ -6,11 +6,11 @@ use tidewire_shared::documents::spec::{ObjectRule, TableName};
 use tidewire_shared::{Fault, TableOid};
 
 use super::SourceObjects;
-use crate::cdc::selection::Problems;
+use crate::cdc::selection::TableProblems;
 
 impl SourceObjects {
     /// Assesses the tables whose replica identity may no longer be sufficient.
-    pub(crate) async fn identity_problems(&self, sql: &mut Sql) -> Result<Problems, Fault> {
+    pub(crate) async fn identity_problems(&self, sql: &mut Sql) -> Result<TableProblems, Fault> {
         let tables =
             self.tables.iter().filter(|(_, rule)| rule.operations.update || rule.operations.delete);
         let names: Vec<_> = tables.map(|(name, _)| name.clone()).collect();

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_cdc::checks::assess::{self, ProblemKind, TableProblem};
+use tidewire_cdc::checks::assess::{self, TableProblem, TableProblemKind};
 use tidewire_cdc::stream::snapshot::UnpublishedTable;
 use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_cdc::values::facts::PublicationFacts;
@@ -11,11 +11,11 @@ use tidewire_postgres::{Sql, assessment, catalog, snapshot};
 use tidewire_shared::documents::spec::{NamePattern, ObjectRule, TableName};
 use tidewire_shared::{Fault, TableOid};
 
-use super::Selection;
+use super::TableSelection;
 
 /// Removes the tables that are left out from `listed`, and returns them.
 pub(super) async fn remove(
-    selection: &Selection,
+    selection: &TableSelection,
     sql: &mut Sql,
     publications: &[PublicationFacts],
     listed: &mut Vec<ListedTable>,
@@ -25,9 +25,9 @@ pub(super) async fn remove(
         .flat_map(|publication| &publication.tables)
         .map(|table| table.oid)
         .collect();
-    let mut obstacles = vec![ProblemKind::BreaksWrites];
+    let mut obstacles = vec![TableProblemKind::BreaksWrites];
     if !selection.is_managed() && !publications.is_empty() {
-        obstacles.push(ProblemKind::NotPublished);
+        obstacles.push(TableProblemKind::NotPublished);
 
         // Ignore an unpublished root table if the publication contains its partitions instead.
         let partitions = listed.iter().filter(|table| published.contains(&table.oid));
@@ -69,7 +69,7 @@ pub(super) async fn remove(
 
 /// Returns the unlogged tables that patterns match, and the unlogged partitions of `selected` ones.
 async fn unlogged_tables(
-    selection: &Selection,
+    selection: &TableSelection,
     sql: &Sql,
     selected: &BTreeSet<TableOid>,
 ) -> Result<Vec<UnpublishedTable>, Fault> {
@@ -81,7 +81,7 @@ async fn unlogged_tables(
 
     let left_out = |table: &ListedTable| {
         let fault =
-            TableProblem::fault(&[assess::unlogged(&table.name)], &[ProblemKind::NotLogged])?;
+            TableProblem::fault(&[assess::unlogged(&table.name)], &[TableProblemKind::NotLogged])?;
         Some(unpublished(table, fault))
     };
     Ok(selection

@@ -6,16 +6,16 @@ use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::status::problem::{self, ProblemKind};
 use tidewire_shared::{Fault, Problem, TablePositions};
 
-use super::{Listing, Selection};
+use super::{TableListing, TableSelection};
 
-impl Selection {
+impl TableSelection {
     /// Compares the tables with the restrictions that the task has `stored`, and takes those that
     /// have to wait out of `listing`.
     pub(crate) async fn review_restrictions(
         &self,
         sql: &Sql,
         stored: &TablePositions,
-        listing: &mut Listing,
+        listing: &mut TableListing,
     ) -> Result<(), Fault> {
         if !has_restrictions(&self.task.objects) && stored.restricted.is_empty() {
             return Ok(());
@@ -41,7 +41,7 @@ impl Selection {
     }
 }
 
-impl Listing {
+impl TableListing {
     /// Returns the problems of the partitions that are delivered without their root's restriction.
     pub(crate) fn exposed_partitions(&self) -> Vec<Problem> {
         let exposed = self.restrictions.exposed_partitions.iter();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tidewire_delivery::writers::WrittenTopic;
-use tidewire_kafka::Isolation;
+use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_shared::{Fault, RetryClass};
 
@@ -35,8 +35,9 @@ pub(super) fn end_offsets(
         partitions.extend((0..topic.partitions).map(|number| (topic.name.as_str(), number)));
     }
     let first_offsets_at_ms = now_ms();
-    let mut ends =
-        topics.all_offsets(&partitions, OffsetSpec::Latest(Isolation::Uncommitted))?.into_iter();
+    let mut ends = topics
+        .all_offsets(&partitions, OffsetSpec::Latest(IsolationLevel::Uncommitted))?
+        .into_iter();
     let written = existing.into_iter().map(|topic| {
         let first_offsets =
             (0..topic.partitions).zip(&mut ends).filter(|(_, end)| *end > 0).collect();

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidewire_cdc::stream::encode::{FoundRecord, FoundRecords};
-use tidewire_cdc::values::envelope::{EnvelopeReader, Provenance, payload};
-use tidewire_kafka::Settings;
+use tidewire_cdc::values::envelope::{EnvelopeReader, RecordProvenance, payload};
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_registry::AvroDecoder;
 use tidewire_shared::documents::spec::PostgresTask;
@@ -22,7 +22,7 @@ type Offsets = BTreeMap<(String, u32), (i64, i64)>;
 /// them, or after a rewind.
 pub(super) async fn read(
     task: &PostgresTask,
-    settings: &Settings,
+    settings: &KafkaSettings,
     position: &PgPosition,
 ) -> Result<FoundRecords, Fault> {
     let ahead =
@@ -45,7 +45,7 @@ pub(super) async fn read(
 
 fn read_topics(
     task: &PostgresTask,
-    settings: &Settings,
+    settings: &KafkaSettings,
     offsets: &Offsets,
 ) -> Result<FoundRecords, Fault> {
     let topics = KafkaAdmin::new(settings)?;
@@ -67,7 +67,7 @@ fn read_topics(
         let value = value.map(|json| payload(&json));
         let key = record.key;
         let value = value.as_ref();
-        if let Provenance::Stream(position) = readers[index].next(prefix, key, value) {
+        if let RecordProvenance::Stream(position) = readers[index].next(prefix, key, value) {
             let add =
                 if record.offset < ends[index] { FoundRecords::add } else { FoundRecords::add_own };
             add(&mut found, &ranges[index].topic, FoundRecord { lsn: position.lsn, key, value });

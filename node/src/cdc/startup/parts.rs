@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_cdc::replication::progress::Progress;
+use tidewire_cdc::replication::progress::CdcProgress;
 use tidewire_cdc::stream::catalog::compare_rule;
-use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderOptions};
 use tidewire_cdc::stream::encode::{
-    DeadLetterTopic, EncodeConfig, EncodeContext, Encoder, FoundRecords, Output, TopicLimits,
+    DeadLetterTopic, EncodeConfig, EncodeContext, Encoder, EncoderOutput, FoundRecords, TopicLimits,
 };
-use tidewire_cdc::stream::snapshot::{Changelogs, Gaps, Roster, StatusBoard};
+use tidewire_cdc::stream::snapshot::{AcceptedGaps, Changelogs, StatusBoard, TableRoster};
 use tidewire_cdc::tables::changelog;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::tables::table_state::TableStates;
-use tidewire_delivery::startup::Start;
-use tidewire_delivery::throttle::Throttle;
-use tidewire_kafka::{Idempotence, TopicIdentity};
+use tidewire_delivery::startup::StreamStart;
+use tidewire_delivery::throttle::ShardThrottle;
+use tidewire_kafka::{Idempotence, TopicIdentityChecker};
 use tidewire_postgres::ChangeReader;
-use tidewire_postgres::heartbeat::{HeartbeatMethod, Heartbeats};
+use tidewire_postgres::heartbeat::{HeartbeatMethod, SourceHeartbeats};
 use tidewire_postgres::replication::TimelineGuard;
-use tidewire_registry::Registry;
+use tidewire_registry::RegistryClient;
 use tidewire_shared::documents::spec::{
     BadRecord, Delivery, HeartbeatMode, Limits, OnDrift, PartitionPolicy, PostgresTask,
     UnchangedValues, UnpublishableTables,
@@ -36,27 +36,29 @@ use crate::cdc::catch_up;
 use crate::cdc::dead_letters::DeadLetterReporter;
 use crate::cdc::delivery::{PostgresWriter, PostgresWriterParts};
 use crate::cdc::monitor::{SourceMonitor, WalEnd};
-use crate::cdc::pipeline::{Encoding, Fetcher, Finish, HeartbeatWriter, PostgresParts, Truncates};
+use crate::cdc::pipeline::{
+    HeartbeatWriter, PipelineFinish, PostgresParts, TaskEncoder, TruncateHandler, ValueFetcher,
+};
 use crate::cdc::state::{OtherTasks, ShardContext};
 use crate::cdc::verify::TruncateReader;
 use crate::lease::Lease;
 use crate::runtime::delivery::DeliveryParts;
 use crate::runtime::monitor::TargetMonitor;
 use crate::runtime::periodic::PeriodicPart;
-use crate::runtime::pool::Pool;
+use crate::runtime::pool::BatchPool;
 use crate::runtime::target::{SinkTopic, TargetSide, step_out_of_order};
 
 /// Assembles the decoder, the encoder, the delivery and the monitors.
-pub(super) struct PipelineBuilder<'a> {
+pub(super) struct CdcPipelineBuilder<'a> {
     pub(super) task: &'a PostgresTask,
     pub(super) tables: TaskTables,
     pub(super) topic_limits: BTreeMap<String, TopicLimits>,
-    pub(super) start: Start<PgPosition>,
+    pub(super) start: StreamStart<PgPosition>,
     pub(super) context: ShardContext,
     pub(super) other_tasks: OtherTasks,
 }
 
-impl PipelineBuilder<'_> {
+impl CdcPipelineBuilder<'_> {
     /// Returns all pipeline components.
     pub(super) async fn build(
         self,
@@ -67,7 +69,7 @@ impl PipelineBuilder<'_> {
     ) -> Result<PostgresParts, Fault> {
         let Self { task, start, context, .. } = &self;
         let ShardContext { telemetry, kill, .. } = context;
-        let pool = Pool::new();
+        let pool = BatchPool::new();
         let (source_end, source_end_rx) = watch::channel(WalEnd::default());
         let (stream_lsn, stream_lsn_rx) = watch::channel(start.params.from);
 
@@ -79,7 +81,7 @@ impl PipelineBuilder<'_> {
 
         let (table_positions, tables) = self.table_state(&stream, &target);
         let progress =
-            Progress::resume(&start.claim, start.params, stream.confirmed, Duration::ZERO)?
+            CdcProgress::resume(&start.claim, start.params, stream.confirmed, Duration::ZERO)?
                 .with_publications(stream.objects.publications.marks())
                 .with_tables(Arc::clone(&table_positions));
         let is_exact = task.delivery == Delivery::ExactlyOnce;
@@ -111,7 +113,7 @@ impl PipelineBuilder<'_> {
             topics: self.tables.topics().to_vec(),
         });
 
-        let throttle = Throttle::new(&task.limits, 1);
+        let throttle = ShardThrottle::new(&task.limits, 1);
         let catch_up = stream.may_catch_up.then(|| catch_up::permit(&stream.source, context));
         let guard = stream
             .standby
@@ -120,7 +122,7 @@ impl PipelineBuilder<'_> {
         Ok(PostgresParts {
             context: context.clone(),
             fetcher: self.fetcher(&stream, &options, heartbeat_request.clone()),
-            decoder: Decoder::new(options),
+            decoder: ChangeDecoder::new(options),
             truncates,
             finish,
             heartbeat,
@@ -167,7 +169,7 @@ impl PipelineBuilder<'_> {
         let ShardContext { telemetry, kill, state, .. } = &self.context;
         let claim = &self.start.claim;
         state.log_ends().lock().watch(&claim.topics);
-        let client = TopicIdentity::new(&target.settings)?;
+        let client = TopicIdentityChecker::new(&target.settings)?;
         Ok(target.monitor(client, claim, &self.sink_topics(), policy(self.task), telemetry, kill))
     }
 
@@ -178,7 +180,7 @@ impl PipelineBuilder<'_> {
         target: &TargetSide,
     ) -> (Arc<TablePositions>, TableStatus) {
         let claim = &self.start.claim.position;
-        let roster = Roster { tables: &stream.task_tables, mode: self.task.snapshot.mode };
+        let roster = TableRoster { tables: &stream.task_tables, mode: self.task.snapshot.mode };
         let mut positions = TableStates::new(roster.resume(
             claim,
             &stream.snapshot_requests,
@@ -210,7 +212,7 @@ impl PipelineBuilder<'_> {
             }
         }
 
-        let gaps = Gaps {
+        let gaps = AcceptedGaps {
             topics: &self.start.claim.topics,
             spreads_records: self.task.partition != PartitionPolicy::AllToPartition0,
             has_publication_gap: stream.objects.publications.has_accepted_gap,
@@ -260,7 +262,7 @@ impl PipelineBuilder<'_> {
         }
     }
 
-    fn truncates(&self, stream: &OpenStream, target: &TargetSide) -> Truncates {
+    fn truncates(&self, stream: &OpenStream, target: &TargetSide) -> TruncateHandler {
         let reader = TruncateReader {
             task: self.task.clone(),
             rules: self.tables.clone(),
@@ -268,7 +270,7 @@ impl PipelineBuilder<'_> {
             owner: stream.owner.clone(),
             target: target.settings.clone(),
         };
-        Truncates {
+        TruncateHandler {
             reader: Arc::new(reader),
             other_tasks: self.other_tasks.clone(),
             awaited_commit: Arc::default(),
@@ -293,8 +295,8 @@ impl PipelineBuilder<'_> {
         topics.map(|name| SinkTopic { name: name.clone(), compression: None }).collect()
     }
 
-    fn finish(&self, stream: &OpenStream) -> Finish {
-        Finish {
+    fn finish(&self, stream: &OpenStream) -> PipelineFinish {
+        PipelineFinish {
             finishing: CancellationToken::new(),
             source: stream.standby.as_ref().unwrap_or(&stream.source).clone(),
             slot: stream.slot.clone(),
@@ -306,11 +308,11 @@ impl PipelineBuilder<'_> {
     fn fetcher(
         &self,
         stream: &OpenStream,
-        options: &Options,
+        options: &DecoderOptions,
         heartbeat_request: Option<Arc<Notify>>,
-    ) -> Option<Fetcher> {
+    ) -> Option<ValueFetcher> {
         options.fetches_values.then(|| {
-            Fetcher::new(
+            ValueFetcher::new(
                 options,
                 stream.source.clone(),
                 stream.objects.publications.names().into_iter().map(str::to_owned).collect(),
@@ -326,8 +328,8 @@ impl PipelineBuilder<'_> {
         stream: &OpenStream,
         encoder: &Encoder,
         tables: Arc<TablePositions>,
-    ) -> Options {
-        let mut options = Options::new(self.tables.clone(), self.start.params.from);
+    ) -> DecoderOptions {
+        let mut options = DecoderOptions::new(self.tables.clone(), self.start.params.from);
         options.hold = encoder.needs_transaction_size() || self.task.atomic;
         options.splits_key_changes = encoder.splits_key_changes();
         options.fetches_values = self.task.source.unchanged_values == UnchangedValues::Fetch;
@@ -378,7 +380,7 @@ impl PipelineBuilder<'_> {
                 .and_then(|requested| usize::try_from(requested).ok())
                 .map_or(max, |w| max.min(w))
         };
-        let (rows, bytes) = Throttle::new(&self.task.limits, 1).batch_limits();
+        let (rows, bytes) = ShardThrottle::new(&self.task.limits, 1).batch_limits();
         options.batch_changes = size(options.batch_changes, rows);
         options.batch_bytes = size(options.batch_bytes, bytes);
         options
@@ -433,16 +435,22 @@ impl PipelineBuilder<'_> {
                 found_records,
                 last_version: self.start.claim.position.last_version,
                 run_id: uuid::Uuid::new_v4().to_string(),
-                output: Output::Records,
+                output: EncoderOutput::Records,
                 helper_threads: task.snapshot.readers().min(cores).saturating_sub(1),
             },
         })
     }
 
-    fn encoding(&self, encoder: Encoder) -> Result<Encoding, Fault> {
-        let registry =
-            self.task.format.debezium.schema_registry.as_deref().map(Registry::new).transpose()?;
-        Ok(Encoding { encoder, registry, topics: self.tables.topics().to_vec() })
+    fn encoding(&self, encoder: Encoder) -> Result<TaskEncoder, Fault> {
+        let registry = self
+            .task
+            .format
+            .debezium
+            .schema_registry
+            .as_deref()
+            .map(RegistryClient::new)
+            .transpose()?;
+        Ok(TaskEncoder { encoder, registry, topics: self.tables.topics().to_vec() })
     }
 
     /// Returns the writer of heartbeats, unless they are off.
@@ -463,7 +471,7 @@ impl PipelineBuilder<'_> {
         };
 
         let interval = config.interval.duration();
-        let mut heartbeats = Heartbeats::new(
+        let mut heartbeats = SourceHeartbeats::new(
             stream.source.clone(),
             method,
             interval,

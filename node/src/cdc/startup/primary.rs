@@ -2,13 +2,13 @@
 //! operations, except those on a slot that a standby has.
 
 use tidewire_cdc::replication::reconnect::select_primary;
-use tidewire_postgres::{SlotServer, Source, Sql, Writable};
+use tidewire_postgres::{SlotServer, SourceConnector, Sql, WritableHost};
 use tidewire_shared::{Fault, FaultKind, PgPosition};
 
 /// The primary of a source.
 pub(crate) struct Primary {
     /// The source settings, restricted to this server.
-    pub(crate) source: Source,
+    pub(crate) source: SourceConnector,
     pub(crate) sql: Sql,
     /// Task log lines that explain why other hosts were skipped.
     pub(crate) log_lines: Vec<String>,
@@ -17,7 +17,7 @@ pub(crate) struct Primary {
 impl Primary {
     /// Returns the primary whose WAL a running task reads. A former primary may accept writes too,
     /// and its positions are not comparable with those of the task.
-    pub(crate) async fn of_stream(source: &Source, slot: &str) -> Result<Self, Fault> {
+    pub(crate) async fn of_stream(source: &SourceConnector, slot: &str) -> Result<Self, Fault> {
         let mut streaming = Vec::new();
         for host in source.writable().await? {
             let slot = SlotServer::fetch_slot(&host.source, &host.sql, slot).await?;
@@ -39,11 +39,11 @@ impl Primary {
     /// Selects the primary, comparing timelines if several servers accept writes. That happens when
     /// a former primary restarts after its standby was promoted.
     pub(crate) async fn select(
-        mut writable: Vec<Writable>,
+        mut writable: Vec<WritableHost>,
         position: Option<&PgPosition>,
     ) -> Result<Self, Fault> {
         if writable.len() == 1
-            && let Some(Writable { source, sql }) = writable.pop()
+            && let Some(WritableHost { source, sql }) = writable.pop()
         {
             return Ok(Self { source, sql, log_lines: Vec::new() });
         }
@@ -70,7 +70,7 @@ impl Primary {
                 Fault::new(FaultKind::SourceUnreachable, "source", "none of its hosts responded")
             }));
         };
-        let Writable { source, sql } = candidates.remove(chosen);
+        let WritableHost { source, sql } = candidates.remove(chosen);
 
         let identity_of =
             |at: usize| servers.get(at).map(|(server, _)| (server.timeline, server.system_id));

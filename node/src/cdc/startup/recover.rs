@@ -3,20 +3,22 @@
 use std::sync::Arc;
 
 use tidewire_cdc::replication::reconnect::{ExpectedSlot, confirmed_lsn};
-use tidewire_cdc::stream::recovery::{Situation, SourceTable, carry_over, describe_repairs};
+use tidewire_cdc::stream::recovery::{
+    RecoverySituation, SourceTable, carry_over, describe_repairs,
+};
 use tidewire_postgres::snapshot::{count_rows, estimate_rows};
 use tidewire_postgres::{catalog, slot};
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::{Fault, Gap, PgPosition, RetryClass, TablePositions, WalRewindTarget};
 
-use super::rewind::{Goal, SourceRewind};
+use super::rewind::{RepositionGoal, SourceRewind};
 use crate::cdc::publication::SourceObjects;
 
 /// The number of rows beyond which a table's size is estimated.
 const MAX_COUNTED_ROWS: u64 = 100_000;
 
 /// How a stopped task continues.
-pub(super) struct Course {
+pub(super) struct RecoveryCourse {
     pub(super) destination: WalRewindTarget,
     /// The state of the tables to carry over, if the task continues on another database.
     pub(super) carried: Option<TablePositions>,
@@ -28,14 +30,14 @@ pub(super) struct Course {
 impl SourceRewind<'_> {
     pub(super) async fn choose_course(
         &mut self,
-        goal: Goal,
+        goal: RepositionGoal,
         position: &PgPosition,
         objects: &SourceObjects,
-    ) -> Result<Course, Fault> {
+    ) -> Result<RecoveryCourse, Fault> {
         let (server, history) = self.source.history().await?;
         let slot = slot::fetch(self.slot_server.sql(&self.sql), &self.slot).await?;
         let tables = self.tables(objects).await?;
-        let situation = Situation {
+        let situation = RecoverySituation {
             position,
             server: &server,
             history: &history,
@@ -53,16 +55,21 @@ impl SourceRewind<'_> {
         let carry =
             || position.tables.as_deref().map(|before| carry_over(before, &tables, &listed));
         match goal {
-            Goal::Rewind(destination) => {
+            RepositionGoal::Rewind(destination) => {
                 let carried = (server.system_id != position.system_id).then(carry).flatten();
-                return Ok(Course { destination, carried, gap: Gap::Rewind, recovery: None });
+                return Ok(RecoveryCourse {
+                    destination,
+                    carried,
+                    gap: Gap::Rewind,
+                    recovery: None,
+                });
             }
-            Goal::Recover { is_automatic: true } => situation.check_automatic()?,
-            Goal::Recover { is_automatic: false } => {}
+            RepositionGoal::Recover { is_automatic: true } => situation.check_automatic()?,
+            RepositionGoal::Recover { is_automatic: false } => {}
         }
 
         let is_other_database = situation.is_other_database();
-        Ok(Course {
+        Ok(RecoveryCourse {
             destination: situation.destination(),
             carried: is_other_database.then(carry).flatten(),
             gap: if is_other_database { Gap::OtherDatabase } else { Gap::Recovery },
@@ -89,7 +96,7 @@ impl SourceRewind<'_> {
     /// Describes a recovery. Fails if it would continue on an empty database.
     async fn describe(
         &mut self,
-        situation: &Situation<'_>,
+        situation: &RecoverySituation<'_>,
         objects: &SourceObjects,
     ) -> Result<wire::Recovery, Fault> {
         let is_other_database = situation.is_other_database();

@@ -7,13 +7,13 @@
 
 use std::time::Duration;
 
-use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::replication::publication_mark::PublicationSnapshot;
 use tidewire_cdc::replication::reconnect::{ExpectedSlot, confirmed_lsn, is_lost};
-use tidewire_cdc::replication::rewind::{Rewind, RewindPlan, check_rewindable, intact};
+use tidewire_cdc::replication::rewind::{RewindInput, RewindPlan, check_rewindable, intact};
 use tidewire_cdc::tables::objects::TopicNames;
 use tidewire_delivery::startup::PositionEntry;
-use tidewire_postgres::{SlotServer, Source, Sql, publication_mark, slot};
+use tidewire_postgres::{SlotServer, SourceConnector, Sql, publication_mark, slot};
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::documents::spec::{Delivery, PostgresTask};
@@ -21,11 +21,11 @@ use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, NodeName, PgPosition, Wa
 use tidewire_supervisor::fault_point;
 
 use super::primary::Primary;
-use super::recover::Course;
+use super::recover::RecoveryCourse;
 use super::target;
 use crate::cdc::publication::SourceObjects;
 use crate::cdc::wal;
-use crate::runtime::assignment::Assignment;
+use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::monitor::SharedLogEnds;
 
 /// How long slot creation may wait for open transactions. The rewind request blocks for this time.
@@ -33,7 +33,7 @@ const SLOT_CREATION_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The operation that moves the position of a stopped task.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Goal {
+pub(crate) enum RepositionGoal {
     Rewind(WalRewindTarget),
     /// A recovery. An automatic recovery, which the user has not confirmed, is allowed only for a
     /// lost slot.
@@ -43,18 +43,18 @@ pub(crate) enum Goal {
 }
 
 /// The shard of a task that is not running.
-pub(crate) struct StoppedShard<'a> {
+pub(crate) struct StoppedCdcShard<'a> {
     pub(crate) spec: &'a PostgresTask,
-    pub(crate) assignment: &'a Assignment,
+    pub(crate) assignment: &'a ShardAssignment,
     pub(crate) cluster: &'a ClusterId,
     pub(crate) node: &'a NodeName,
 }
 
-impl StoppedShard<'_> {
+impl StoppedCdcShard<'_> {
     /// Moves the shard's position. With `dry_run`, only describes the effect.
     pub(crate) async fn reposition(
         &self,
-        goal: Goal,
+        goal: RepositionGoal,
         dry_run: bool,
     ) -> Result<pb::RewindDone, Fault> {
         let Self { spec, assignment, cluster, node } = *self;
@@ -66,12 +66,12 @@ impl StoppedShard<'_> {
         };
         let latest: PositionEntry<PgPosition> = check_rewindable(latest, assignment.epoch)?;
 
-        let owner = Owner {
+        let owner = SessionOwner {
             cluster: cluster.clone(),
             shard: assignment.shard.clone(),
             epoch: assignment.epoch,
         };
-        let all = Source::new(&spec.source, &owner.application_name())?;
+        let all = SourceConnector::new(&spec.source, &owner.application_name())?;
         let Primary { source, sql, .. } =
             Primary::select(all.writable().await?, Some(&latest.position)).await?;
         let slot = spec.source.slot.name(&owner.shard.slot_name());
@@ -115,8 +115,8 @@ impl StoppedShard<'_> {
 /// The source side of a rewind.
 pub(super) struct SourceRewind<'a> {
     pub(super) spec: &'a PostgresTask,
-    owner: Owner,
-    pub(super) source: Source,
+    owner: SessionOwner,
+    pub(super) source: SourceConnector,
     pub(super) sql: Sql,
     pub(super) slot: String,
     pub(super) slot_server: SlotServer,
@@ -130,7 +130,7 @@ impl SourceRewind<'_> {
         &mut self,
         latest: &PositionEntry<PgPosition>,
         mut objects: SourceObjects,
-        course: Course,
+        course: RecoveryCourse,
     ) -> Result<RewindPlan, Fault> {
         let found = self.repair_publications(&mut objects, &latest.position).await?;
         // Read the server state after resolving the target, so that its WAL end is not before the
@@ -140,7 +140,7 @@ impl SourceRewind<'_> {
         let to = to.unwrap_or(server.flush_lsn);
 
         let outboxes = objects.task_tables().into_iter().filter(|table| table.is_outbox);
-        Rewind {
+        RewindInput {
             newest: latest,
             epoch: self.owner.epoch,
             server: &server,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use tidewire_cdc::checks::topic_settings::{SIZE_LIMIT, needs_higher_limit};
 use tidewire_delivery::facts::TopicFacts;
-use tidewire_kafka::Settings;
-use tidewire_kafka::topics::{Changes, KafkaAdmin, TopicResults};
+use tidewire_kafka::KafkaSettings;
+use tidewire_kafka::topics::{ConfigChanges, KafkaAdmin, TopicResults};
 use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::{Fault, FaultKind, RetryClass};
 
@@ -16,7 +16,7 @@ use crate::runtime::target::REQUEST_TIMEOUT;
 /// the brokers refuse.
 pub(super) async fn raise(
     task: &PostgresTask,
-    settings: &Settings,
+    settings: &KafkaSettings,
     described: &mut [(String, Option<TopicFacts>)],
 ) -> Result<Option<String>, Fault> {
     let existing = described.iter_mut().filter_map(|(_, facts)| facts.as_mut());
@@ -47,7 +47,7 @@ fn alter(
     names: &[String],
     bytes: u64,
 ) -> Result<BTreeMap<String, Fault>, Fault> {
-    let change = Changes::from([(SIZE_LIMIT.to_owned(), Some(bytes.to_string()))]);
+    let change = ConfigChanges::from([(SIZE_LIMIT.to_owned(), Some(bytes.to_string()))]);
     let changes: Vec<_> = names.iter().map(|name| (name.as_str(), change.clone())).collect();
     let outcomes = topics.alter_configs(&changes, REQUEST_TIMEOUT).unwrap_or_else(|fault| {
         names.iter().map(|name| (name.clone(), Err(fault.clone()))).collect()

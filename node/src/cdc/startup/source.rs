@@ -7,19 +7,19 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use tidewire_cdc::checks::topic_settings::TableKeys;
-use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::replication::reconnect::{ExpectedSlot, ResumeCheck, other_server};
 use tidewire_cdc::stream::decode::Charset;
-use tidewire_cdc::stream::recovery::Upgrade;
+use tidewire_cdc::stream::recovery::ServerUpgrade;
 use tidewire_cdc::stream::snapshot::{TaskTable, loses_changes_of_open_writers};
 use tidewire_cdc::tables::changelog;
 use tidewire_cdc::tables::objects::TopicNames;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::values::facts::{Hypertable, ServerFacts, TypeFacts};
-use tidewire_delivery::startup::{Fact, Start};
+use tidewire_delivery::startup::{StartupFact, StreamStart};
 use tidewire_postgres::{
-    Feedback, ReplicationClient, SlotServer, Source, Sql, StreamReader, Writable, catalog,
-    heartbeat, hypertables, publication, server, slot,
+    Feedback, ReplicationClient, SlotServer, SourceConnector, Sql, StreamReader, WritableHost,
+    catalog, heartbeat, hypertables, publication, server, slot,
 };
 use tidewire_shared::documents::spec::{
     Managed, PostgresSource, PostgresTask, SnapshotMode, StartAt, TableName,
@@ -30,7 +30,7 @@ use super::primary::Primary;
 use crate::cdc::catch_up;
 use crate::cdc::publication::{MissingTopic, SourceObjects};
 use crate::cdc::state::CdcState;
-use crate::runtime::assignment::Assignment;
+use crate::runtime::assignment::ShardAssignment;
 use crate::runtime::target::step_out_of_order;
 
 /// The source state of one shard during startup.
@@ -42,14 +42,14 @@ pub(super) struct SourceSide {
     snapshot_mode: SnapshotMode,
     snapshot_requests: Vec<SnapshotRequest>,
     repair_requests: Vec<SnapshotRequest>,
-    owner: Owner,
+    owner: SessionOwner,
     objects: SourceObjects,
     slot: String,
     publication: String,
     heartbeat: Option<TableName>,
     /// Restricted to the primary after the first connection.
-    source: Source,
-    connecting: Option<tokio::task::JoinHandle<Result<Vec<Writable>, Fault>>>,
+    source: SourceConnector,
+    connecting: Option<tokio::task::JoinHandle<Result<Vec<WritableHost>, Fault>>>,
     sql: Option<Sql>,
     /// The shard's stored position, or `None` at its first start.
     position: Option<PgPosition>,
@@ -67,9 +67,9 @@ pub(super) struct SourceSide {
 /// An open replication stream and the source metadata that the pipeline needs.
 pub(super) struct OpenStream {
     /// The primary.
-    pub(super) source: Source,
+    pub(super) source: SourceConnector,
     /// The server with the slot, unless that is the primary.
-    pub(super) standby: Option<Source>,
+    pub(super) standby: Option<SourceConnector>,
     pub(super) reader: StreamReader,
     pub(super) feedback: Feedback,
     pub(super) confirmed: Lsn,
@@ -78,7 +78,7 @@ pub(super) struct OpenStream {
     /// The result of [`SourceObjects::task_tables`].
     pub(super) task_tables: Arc<[TaskTable]>,
     pub(super) slot: String,
-    pub(super) owner: Owner,
+    pub(super) owner: SessionOwner,
     /// The heartbeat table, if one is configured.
     pub(super) heartbeat: Option<TableName>,
     /// `server_version`, like `15.18`.
@@ -106,19 +106,19 @@ pub(super) struct OpenStream {
 impl SourceSide {
     pub(super) fn new(
         task: &PostgresTask,
-        assignment: &Assignment,
+        assignment: &ShardAssignment,
         cluster: &ClusterId,
         state: CdcState,
     ) -> Result<Self, Fault> {
         let spec = task.source.clone();
-        let owner = Owner {
+        let owner = SessionOwner {
             cluster: cluster.clone(),
             shard: assignment.shard.clone(),
             epoch: assignment.epoch,
         };
         let own = assignment.shard.slot_name();
-        let source =
-            Source::new(&spec, &owner.application_name())?.for_records_of(task.limits.record_bytes);
+        let source = SourceConnector::new(&spec, &owner.application_name())?
+            .for_records_of(task.limits.record_bytes);
 
         Ok(Self {
             objects: SourceObjects::for_assignment(task, assignment),
@@ -222,7 +222,7 @@ impl SourceSide {
         let slot = slot::untouched(sql, &self.slot).await?.ok_or_else(refusal)?;
 
         self.objects.resolve(sql).await?;
-        let upgrade = Upgrade {
+        let upgrade = ServerUpgrade {
             position,
             server,
             untouched_slot: &slot,
@@ -268,11 +268,11 @@ impl SourceSide {
     }
 
     /// Creates the managed publications if they do not exist. Called only at the first start.
-    pub(super) async fn ensure_publication(&mut self) -> Result<Fact<PgPosition>, Fault> {
+    pub(super) async fn ensure_publication(&mut self) -> Result<StartupFact<PgPosition>, Fault> {
         self.sql().await?;
         let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
         self.objects.create(sql).await?;
-        Ok(Fact::SourcePrepared)
+        Ok(StartupFact::SourcePrepared)
     }
 
     /// Creates and publishes the heartbeat table, so that its changes advance the confirmed LSN.
@@ -300,7 +300,7 @@ impl SourceSide {
     pub(super) async fn verify(
         &mut self,
         position: &PgPosition,
-    ) -> Result<Fact<PgPosition>, Fault> {
+    ) -> Result<StartupFact<PgPosition>, Fault> {
         self.ensure_heartbeat().await?;
         self.sql().await?;
         let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
@@ -332,14 +332,14 @@ impl SourceSide {
         self.confirmed = slot.and_then(|slot| slot.confirmed_flush).unwrap_or(Lsn::ZERO);
         self.client = Some(client);
         self.server = Some(facts);
-        Ok(Fact::SourceVerified(verdict))
+        Ok(StartupFact::SourceVerified(verdict))
     }
 
     /// Starts replication.
     pub(super) async fn stream(
         self,
         task: &PostgresTask,
-        start: &Start<PgPosition>,
+        start: &StreamStart<PgPosition>,
     ) -> Result<OpenStream, Fault> {
         let mut client = self.client.ok_or_else(step_out_of_order)?;
         let mut sql = self.sql.ok_or_else(step_out_of_order)?;

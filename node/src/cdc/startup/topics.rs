@@ -23,7 +23,7 @@ use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide};
 use crate::runtime::writers::OwnerCheck;
 
 /// The topics of a task at startup.
-pub(super) struct TargetTopics {
+pub(super) struct ResolvedTopics {
     /// The topics that the task writes to, with their descriptions. `None` means that the topic
     /// does not exist, which stops the task.
     pub(super) described: Vec<(String, Option<TopicFacts>)>,
@@ -33,7 +33,7 @@ pub(super) struct TargetTopics {
 
 /// The topics that this shard's previous pipelines needed, and that the next startup has to
 /// resolve.
-pub(super) struct Demand {
+pub(super) struct TopicDemand {
     /// The topics of tables that the stream has changes for.
     pub(super) streamed: BTreeSet<String>,
     /// The topics that outbox rows have named.
@@ -52,11 +52,11 @@ pub(super) async fn resolve(
     task: &PostgresTask,
     target: &mut TargetSide,
     tables: &mut TaskTables,
-    mut demand: Demand,
+    mut demand: TopicDemand,
     compactable: BTreeSet<String>,
     stored: Option<&PgPosition>,
     owner_check: Option<OwnerCheck>,
-) -> Result<TargetTopics, Fault> {
+) -> Result<ResolvedTopics, Fault> {
     let mut missing = BTreeMap::new();
     let absent = |fault| MissingTopic { fault, exists: false };
     for topic in task.auxiliary_topics() {
@@ -133,7 +133,7 @@ pub(super) async fn resolve(
     }
 
     tables.remove_topics(missing.keys().cloned().collect());
-    Ok(TargetTopics { described, missing })
+    Ok(ResolvedTopics { described, missing })
 }
 
 /// Returns the names of the tables that have no key. A table that already waits for its topic does
@@ -150,7 +150,7 @@ fn lost_topics(
     task: &PostgresTask,
     tables: &TaskTables,
     keyless: &BTreeSet<&String>,
-    demand: &Demand,
+    demand: &TopicDemand,
     compactable: &BTreeSet<String>,
     pins: &BTreeMap<&str, &TopicPin>,
     responses: &[TopicResponse],

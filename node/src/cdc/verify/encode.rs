@@ -4,19 +4,20 @@ use std::sync::Arc;
 
 use tidewire_cdc::checks::verify::EncodedRows;
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::{Charset, Decoder, Options};
+use tidewire_cdc::stream::decode::{ChangeDecoder, Charset, DecoderOptions};
 use tidewire_cdc::stream::encode::{
-    DeadLetterTopic, EncodeConfig, EncodeContext, Encoded, EncodedBatch, Encoder, Output,
+    DeadLetterTopic, EncodeConfig, EncodeContext, EncodeOutcome, EncodedBatch, Encoder,
+    EncoderOutput,
 };
 use tidewire_cdc::stream::snapshot::Chunk;
 use tidewire_cdc::tables::relation::Relation;
 use tidewire_cdc::tables::table_rules::TaskTables;
-use tidewire_cdc::values::change::Address;
-use tidewire_registry::Registry;
+use tidewire_cdc::values::change::RecordAddress;
+use tidewire_registry::RegistryClient;
 use tidewire_shared::documents::spec::{PostgresTask, RecordKey, SnapshotMarker};
 use tidewire_shared::{Fault, Lsn, TablePositions};
 
-use super::Mode;
+use super::ComparisonMode;
 use crate::runtime::blocking::blocking;
 
 /// The settings and state that determine how a table's rows are encoded as records.
@@ -27,40 +28,40 @@ pub(crate) struct RowFormat<'a> {
     pub(crate) topic: &'a str,
     pub(crate) partitions: u32,
     pub(crate) encoding: &'a Arc<TablePositions>,
-    pub(crate) mode: Mode,
+    pub(crate) mode: ComparisonMode,
 }
 
 /// Encodes chunks of rows. A row that cannot be encoded becomes a dead letter instead of an error.
 pub(crate) struct RowEncoder {
-    decoder: Decoder,
+    decoder: ChangeDecoder,
     changes: ChangeBatch,
     /// The index of each change in its chunk.
     rows: Vec<usize>,
     values: (Encoder, EncodedBatch),
     addresses: (Encoder, EncodedBatch),
     /// The schema registry. Only a repair registers schemas.
-    registry: Option<Registry>,
+    registry: Option<RegistryClient>,
     key_subject: String,
 }
 
 impl RowEncoder {
     pub(crate) fn new(format: RowFormat<'_>, charset: Option<Charset>) -> Result<Self, Fault> {
         let RowFormat { task, tables, topic, encoding, mode, .. } = format;
-        let options = Options::new(tables.clone(), Lsn::ZERO);
-        let registry = task.format.debezium.schema_registry.as_deref().map(Registry::new);
+        let options = DecoderOptions::new(tables.clone(), Lsn::ZERO);
+        let registry = task.format.debezium.schema_registry.as_deref().map(RegistryClient::new);
         Ok(Self {
-            decoder: Decoder::new(Options {
+            decoder: ChangeDecoder::new(DecoderOptions {
                 charset,
                 table_positions: Arc::clone(encoding),
                 ..options
             }),
             changes: ChangeBatch::new(),
             rows: Vec::new(),
-            values: (format.encoder(Output::Values)?, EncodedBatch::new()),
-            addresses: (format.encoder(Output::Addresses)?, EncodedBatch::new()),
-            registry: registry
-                .transpose()?
-                .map(|registry| if mode == Mode::Repair { registry } else { registry.read_only() }),
+            values: (format.encoder(EncoderOutput::Values)?, EncodedBatch::new()),
+            addresses: (format.encoder(EncoderOutput::Addresses)?, EncodedBatch::new()),
+            registry: registry.transpose()?.map(|registry| {
+                if mode == ComparisonMode::Repair { registry } else { registry.read_only() }
+            }),
             key_subject: format!("{topic}-key"),
         })
     }
@@ -78,9 +79,9 @@ impl RowEncoder {
         let (encoder, addresses) = &mut self.addresses;
         loop {
             let (request, error) = match encoder.encode(changes, 0, addresses)? {
-                Encoded::Complete => break,
-                Encoded::NeedsSchema(request, error) => (request, error),
-                Encoded::NeedsTopic(_, error) => return Err(error.into()),
+                EncodeOutcome::Complete => break,
+                EncodeOutcome::NeedsSchema(request, error) => (request, error),
+                EncodeOutcome::NeedsTopic(_, error) => return Err(error.into()),
             };
             let registry = self.registry.clone().ok_or(error)?;
             let subject = self.key_subject.clone();
@@ -96,7 +97,7 @@ impl RowEncoder {
     pub(crate) async fn addresses(
         &mut self,
         chunk: &Chunk,
-    ) -> Result<Vec<(usize, Address)>, Fault> {
+    ) -> Result<Vec<(usize, RecordAddress)>, Fault> {
         self.encode(chunk).await?;
         let rows = self.rows.iter().zip(self.addresses.1.addresses());
         Ok(rows.filter_map(|(row, address)| Some((*row, address?))).collect())
@@ -104,11 +105,11 @@ impl RowEncoder {
 }
 
 impl RowFormat<'_> {
-    fn encoder(&self, output: Output) -> Result<Encoder, Fault> {
+    fn encoder(&self, output: EncoderOutput) -> Result<Encoder, Fault> {
         let Self { task, tables, partitions, mode, .. } = *self;
         let mut format = task.format.clone();
         format.debezium.topic_prefix.get_or_insert_with(|| task.name.to_string());
-        if output == Output::Values {
+        if output == EncoderOutput::Values {
             format.key = RecordKey::None;
         }
         Encoder::new(EncodeConfig {
@@ -120,7 +121,7 @@ impl RowFormat<'_> {
             partitions: vec![partitions; tables.topics().len()],
             // A repair must not write a row that would stop the task.
             record_bytes: match (mode, output) {
-                (Mode::Repair, Output::Values) => task.limits.record_bytes.0,
+                (ComparisonMode::Repair, EncoderOutput::Values) => task.limits.record_bytes.0,
                 _ => u32::MAX.into(),
             },
             next_ordinal: 1,

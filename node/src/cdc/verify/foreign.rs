@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use tidewire_cdc::checks::verify::{Caveat, Correction};
-use tidewire_cdc::replication::holder::Owner;
-use tidewire_delivery::writers::{ForeignRecords, Writers};
-use tidewire_kafka::Settings;
+use tidewire_cdc::replication::holder::SessionOwner;
+use tidewire_delivery::writers::{ForeignRecords, WritingShards};
+use tidewire_kafka::KafkaSettings;
 use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::PostgresTask;
 
@@ -13,16 +13,20 @@ use crate::runtime::writers;
 
 pub(super) struct DeleteCheck<'a> {
     task: &'a PostgresTask,
-    owner: &'a Owner,
-    target: &'a Settings,
+    owner: &'a SessionOwner,
+    target: &'a KafkaSettings,
     /// The writers of the target, read at the first delete. The topics have been read by then, so
     /// none of their writers is missed.
-    writers: Option<Writers>,
+    writers: Option<WritingShards>,
     foreign: BTreeMap<String, ForeignRecords>,
 }
 
 impl<'a> DeleteCheck<'a> {
-    pub(super) fn new(task: &'a PostgresTask, owner: &'a Owner, target: &'a Settings) -> Self {
+    pub(super) fn new(
+        task: &'a PostgresTask,
+        owner: &'a SessionOwner,
+        target: &'a KafkaSettings,
+    ) -> Self {
         Self { task, owner, target, writers: None, foreign: BTreeMap::new() }
     }
 
@@ -33,7 +37,7 @@ impl<'a> DeleteCheck<'a> {
             return Ok(());
         }
 
-        let Owner { cluster, shard, .. } = self.owner;
+        let SessionOwner { cluster, shard, .. } = self.owner;
         let writers = match &self.writers {
             Some(writers) => writers,
             None => self.writers.insert(writers::read(self.target, cluster, &shard.task)?),

@@ -4,29 +4,29 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use tidewire_cdc::checks::verify::{Caveat, Difference, KeyFilter};
+use tidewire_cdc::checks::verify::{Caveat, DifferingKey, KeyFilter};
 use tidewire_cdc::stream::snapshot::ChunkLimits;
 use tidewire_postgres::hypertables::has_compressed_chunks;
 use tidewire_postgres::snapshot::{TableReader, open_writers};
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 
-use super::heap::{self, Chunks};
-use super::target::{Target, Window};
+use super::heap::{self, HeapChunks};
+use super::target::{ComparisonWindow, TargetCluster};
 use super::topic::TopicComparison;
-use super::{Mode, Run, Table, WAIT_INTERVAL, is_comparable};
+use super::{ComparisonMode, TableVerification, VerifiedTable, WAIT_INTERVAL, is_comparable};
 
 const WRITERS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of tables whose definitions are read at once.
 const DEFINITIONS_MAX: usize = 500;
 
 /// Receives each difference that a repair needs, with its table.
-pub(super) type Accept<'a> = &'a mut dyn FnMut(&Table, Difference) -> Result<(), Fault>;
+pub(super) type Accept<'a> = &'a mut dyn FnMut(&VerifiedTable, DifferingKey) -> Result<(), Fault>;
 
 /// A topic and its tables.
 struct Comparison<'a> {
     topic: TopicComparison,
-    tables: &'a mut [Table],
+    tables: &'a mut [VerifiedTable],
 }
 
 /// Locates a table: the index of its topic's comparison, and its index within that comparison.
@@ -36,14 +36,14 @@ struct Place {
     table: usize,
 }
 
-impl Run<'_> {
+impl TableVerification<'_> {
     /// Compares the topic of each window with its `tables`. Stores in each table either its
     /// `tally`, or the `obstacle` that prevented its comparison.
     pub(super) async fn compare<'a>(
         &mut self,
-        target: &Target<'_>,
-        windows: &'a [Window],
-        tables: impl IntoIterator<Item = &'a mut Vec<Table>>,
+        target: &TargetCluster<'_>,
+        windows: &'a [ComparisonWindow],
+        tables: impl IntoIterator<Item = &'a mut Vec<VerifiedTable>>,
         accept: Accept<'_>,
     ) -> Result<(), Fault> {
         let begin =
@@ -64,8 +64,8 @@ impl Run<'_> {
 
     fn begin<'a>(
         &self,
-        window: &Window,
-        tables: &'a mut [Table],
+        window: &ComparisonWindow,
+        tables: &'a mut [VerifiedTable],
         group_size: usize,
     ) -> Comparison<'a> {
         let is_own = !self.has_other_task(&window.topic);
@@ -77,10 +77,10 @@ impl Run<'_> {
             group_size,
         );
         topic.collector = match self.mode {
-            Mode::Verify if self.request.show_keys => topic.collector.showing_keys(),
-            Mode::Verify => topic.collector,
-            Mode::Check => topic.collector.for_repair(),
-            Mode::Repair => topic.collector.for_repair().restoring_values(),
+            ComparisonMode::Verify if self.request.show_keys => topic.collector.showing_keys(),
+            ComparisonMode::Verify => topic.collector,
+            ComparisonMode::Check => topic.collector.for_repair(),
+            ComparisonMode::Repair => topic.collector.for_repair().restoring_values(),
         };
         if matches!(*self.keys.borrow(), KeyFilter::Listing(_)) {
             topic.collector = topic.collector.locating_deletes();
@@ -155,7 +155,7 @@ impl Run<'_> {
         &self,
         group: &mut [Comparison<'_>],
         place: Place,
-        chunks: Chunks,
+        chunks: HeapChunks,
     ) -> Result<(), Fault> {
         let Comparison { topic: TopicComparison { window, collector, spill, .. }, tables } =
             &mut group[place.topic];
@@ -169,7 +169,7 @@ impl Run<'_> {
 
     /// Waits for the transactions that have written to the table so far. Returns whether they
     /// ended.
-    async fn wait_for_writers(&mut self, table: &Table) -> Result<bool, Fault> {
+    async fn wait_for_writers(&mut self, table: &VerifiedTable) -> Result<bool, Fault> {
         let sql = self.source.reconnect(&mut self.sql).await?;
         let mut open = open_writers(sql, &[table.oid]).await?;
         let started = Instant::now();
@@ -187,7 +187,7 @@ impl Run<'_> {
     }
 
     /// Whether a table's records in one partition can end its rows in another.
-    fn has_rows_across_partitions(&self, topic: &TopicComparison, table: &Table) -> bool {
+    fn has_rows_across_partitions(&self, topic: &TopicComparison, table: &VerifiedTable) -> bool {
         // Debezium's format has one truncate record for all partitions.
         let has_truncates = self.task.format.debezium.debezium_version.is_some()
             && self.objects.tables().rule(&table.name).is_some_and(|rule| rule.operations.truncate);
@@ -197,7 +197,7 @@ impl Run<'_> {
     fn fold(
         &self,
         comparison: Comparison<'_>,
-        target: &Target<'_>,
+        target: &TargetCluster<'_>,
         accept: Accept<'_>,
     ) -> Result<(), Fault> {
         let Comparison { topic, tables } = comparison;
@@ -212,7 +212,7 @@ impl Run<'_> {
             table.caveats.extend(is_unordered.then_some(Caveat::PartialOrder));
         }
 
-        let mut accept = |difference: Difference| {
+        let mut accept = |difference: DifferingKey| {
             let table = tables.iter().find(|compared| compared.index == Some(difference.table));
             table.map_or(Ok(()), |table| accept(table, difference))
         };

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use tidewire_cdc::checks::backfill::{Lookup, LookupKey};
+use tidewire_cdc::checks::backfill::{KeyLookup, LookupKey};
 use tidewire_cdc::stream::decode::Charset;
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkLimits};
 use tidewire_cdc::tables::table_rules::TableRule;
-use tidewire_postgres::Source;
+use tidewire_postgres::SourceConnector;
 use tidewire_postgres::snapshot::{ScanOrder, TableReader};
 use tidewire_shared::{Fault, TableOid};
 use tokio::sync::mpsc;
@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 use crate::runtime::verification::spawn_runtime;
 
 /// A table to read.
-pub(super) struct Heap {
-    pub(super) source: Source,
+pub(super) struct HeapScan {
+    pub(super) source: SourceConnector,
     pub(super) publications: Vec<String>,
     pub(super) oid: TableOid,
     pub(super) limits: ChunkLimits,
@@ -45,10 +45,10 @@ pub(super) struct HeapChunk {
 }
 
 type Sender = mpsc::Sender<Result<HeapChunk, Fault>>;
-pub(super) type Chunks = mpsc::Receiver<Result<HeapChunk, Fault>>;
+pub(super) type HeapChunks = mpsc::Receiver<Result<HeapChunk, Fault>>;
 
 /// Wraps a table that has already been read as a single chunk in a channel of chunks.
-pub(super) fn whole(chunk: Chunk, charset: Option<&Charset>) -> Chunks {
+pub(super) fn whole(chunk: Chunk, charset: Option<&Charset>) -> HeapChunks {
     let (sender, chunks) = mpsc::channel(1);
     drop(sender.try_send(Ok(HeapChunk {
         chunk: Some(chunk),
@@ -58,10 +58,10 @@ pub(super) fn whole(chunk: Chunk, charset: Option<&Charset>) -> Chunks {
     chunks
 }
 
-impl Heap {
+impl HeapScan {
     /// Starts reading the table. The thread stays one chunk ahead of the receiver, and stops when
     /// the receiver is dropped.
-    pub(super) fn read(self) -> Result<Chunks, Fault> {
+    pub(super) fn read(self) -> Result<HeapChunks, Fault> {
         let (sender, chunks) = mpsc::channel(1);
         let errors = sender.clone();
         spawn_runtime(
@@ -91,7 +91,7 @@ impl Heap {
                 RowSelection::All => (reader.next(self.limits).await?, reader.is_scanned()),
                 RowSelection::Definition => (reader.next(self.limits).await?, true),
                 RowSelection::Keys { columns, keys } => {
-                    let lookup = Lookup { columns, keys: &keys[next_key..] };
+                    let lookup = KeyLookup { columns, keys: &keys[next_key..] };
                     let found = reader.look_up(lookup, self.limits).await?;
                     next_key += found.as_ref().map_or(0, |found| found.consumed);
                     (found.map(|found| found.chunk), next_key == keys.len())

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use tidewire_cdc::checks::backfill::periodic::{Findings, MAX_RECORDS, MAX_ROWS};
-use tidewire_cdc::checks::verify::{Caveat, Difference, Evidence};
+use tidewire_cdc::checks::backfill::periodic::{MAX_RECORDS, MAX_ROWS, TableFindings};
+use tidewire_cdc::checks::verify::{Caveat, DifferingKey, TableEvidence};
 use tidewire_cdc::stream::snapshot::ChunkLimits;
-use tidewire_cdc::tables::table_state::Finding;
+use tidewire_cdc::tables::table_state::TableFinding;
 use tidewire_postgres::snapshot::estimate_rows;
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, TablePositions, VerdictKind};
 use tidewire_supervisor::fault_point;
@@ -15,8 +15,11 @@ use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 use super::foreign::DeleteCheck;
 use super::repair::{RepairInput, ended, try_result};
-use super::{Run, Table, TablesByTopic, Target, Window, comparable, into_groups, is_comparable};
-use crate::runtime::verification::{self, Verification};
+use super::{
+    ComparisonWindow, TableVerification, TablesByTopic, TargetCluster, VerifiedTable, comparable,
+    into_groups, is_comparable,
+};
+use crate::runtime::verification::{self, VerificationState};
 
 /// The rows or records that a check processes between two pauses. One such slice takes a few
 /// milliseconds.
@@ -28,8 +31,8 @@ static THREADS: Semaphore = Semaphore::const_new(1);
 
 /// A running check. Dropping it stops the thread.
 pub(crate) struct PeriodicCheck {
-    verification: Verification,
-    result: oneshot::Receiver<Result<Findings, Fault>>,
+    verification: VerificationState,
+    result: oneshot::Receiver<Result<TableFindings, Fault>>,
 }
 
 impl PeriodicCheck {
@@ -45,7 +48,7 @@ impl PeriodicCheck {
     ) -> Result<Self, Fault> {
         let (sender, result) = oneshot::channel();
         let verification =
-            verification::spawn(permit, async move |verification: &Verification| {
+            verification::spawn(permit, async move |verification: &VerificationState| {
                 verification.pace();
                 let findings = match ScheduledRun::new(verification, &input, &state) {
                     Ok(run) => Box::pin(run.confirmed_findings()).await,
@@ -63,7 +66,7 @@ impl PeriodicCheck {
         &mut self,
         delivered: Lsn,
         is_paused: bool,
-    ) -> Option<Result<Findings, Fault>> {
+    ) -> Option<Result<TableFindings, Fault>> {
         self.verification.keep_alive(delivered);
         self.verification.set_paused(is_paused);
         try_result(&mut self.result)
@@ -78,17 +81,17 @@ impl Drop for PeriodicCheck {
 
 /// One scheduled comparison.
 pub(super) struct ScheduledRun<'a> {
-    pub(super) run: Run<'a>,
+    pub(super) run: TableVerification<'a>,
     pub(super) input: &'a RepairInput,
     /// The state of the task's tables when the comparison began.
     pub(super) state: &'a TablePositions,
-    pub(super) target: Target<'a>,
+    pub(super) target: TargetCluster<'a>,
     deletes: DeleteCheck<'a>,
 }
 
 impl<'a> ScheduledRun<'a> {
     fn new(
-        verification: &'a Verification,
+        verification: &'a VerificationState,
         input: &'a RepairInput,
         state: &'a TablePositions,
     ) -> Result<Self, Fault> {
@@ -96,19 +99,19 @@ impl<'a> ScheduledRun<'a> {
             run: input.run(verification),
             input,
             state,
-            target: Target::new(&input.target)?.in_slices_of(SLICE.rows),
+            target: TargetCluster::new(&input.target)?.in_slices_of(SLICE.rows),
             deletes: DeleteCheck::new(&input.task, &input.owner, &input.target),
         })
     }
 
     /// Compares again before a difference becomes a warning. While a topic is read, compaction can
     /// remove a record whose successor is beyond the end of the read.
-    async fn confirmed_findings(mut self) -> Result<Findings, Fault> {
+    async fn confirmed_findings(mut self) -> Result<TableFindings, Fault> {
         let mut findings = Box::pin(self.findings(&|_| true)).await?;
         let state = self.state;
         let is_suspect = |table: TableOid| {
             let state = state.comparison(table).cloned().unwrap_or_default();
-            matches!(findings.get(&table), Some(Finding::Differs(differences))
+            matches!(findings.get(&table), Some(TableFinding::Differs(differences))
                 if !differences.is_sample && differences.known_cause(&state).is_none())
         };
         if findings.keys().copied().any(is_suspect) {
@@ -121,9 +124,12 @@ impl<'a> ScheduledRun<'a> {
         Ok(findings)
     }
 
-    async fn findings(&mut self, is_wanted: &dyn Fn(TableOid) -> bool) -> Result<Findings, Fault> {
+    async fn findings(
+        &mut self,
+        is_wanted: &dyn Fn(TableOid) -> bool,
+    ) -> Result<TableFindings, Fault> {
         let mut topics = self.select(is_wanted)?;
-        let mut findings = Findings::new();
+        let mut findings = TableFindings::new();
         for (topic, tables) in self.take_large_topics(&mut topics).await? {
             findings.extend(Box::pin(self.sample(&topic, &tables)).await?);
         }
@@ -209,7 +215,7 @@ impl<'a> ScheduledRun<'a> {
 
     pub(super) async fn estimate_rows(
         &mut self,
-        tables: impl Iterator<Item = &Table>,
+        tables: impl Iterator<Item = &VerifiedTable>,
     ) -> Result<BTreeMap<TableOid, u64>, Fault> {
         let oids: Vec<_> = tables.map(|table| table.oid).collect();
         estimate_rows(self.run.source.reconnect(&mut self.run.sql).await?, &oids).await
@@ -221,8 +227,8 @@ impl<'a> ScheduledRun<'a> {
         &mut self,
         group: &mut TablesByTopic,
         ranges: Option<&[Range<i64>]>,
-    ) -> Result<Findings, Fault> {
-        let mut evidence = BTreeMap::<TableOid, Evidence>::new();
+    ) -> Result<TableFindings, Fault> {
+        let mut evidence = BTreeMap::<TableOid, TableEvidence>::new();
         let names = comparable(group);
         if !names.is_empty() {
             self.run.wait_for_delivery().await?;
@@ -235,12 +241,13 @@ impl<'a> ScheduledRun<'a> {
             }
 
             let rules = self.input.objects.tables();
-            let mut accept = |table: &Table, mut difference: Difference| -> Result<(), Fault> {
-                let topic = rules.rule(&table.name).map(|rule| rules.topic_of(rule));
-                self.deletes.apply(topic.ok_or_else(ended)?, &mut difference.correction)?;
-                evidence.entry(table.oid).or_default().add(&difference);
-                Ok(())
-            };
+            let mut accept =
+                |table: &VerifiedTable, mut difference: DifferingKey| -> Result<(), Fault> {
+                    let topic = rules.rule(&table.name).map(|rule| rules.topic_of(rule));
+                    self.deletes.apply(topic.ok_or_else(ended)?, &mut difference.correction)?;
+                    evidence.entry(table.oid).or_default().add(&difference);
+                    Ok(())
+                };
             let tables = group.values_mut().filter(|tables| is_comparable(tables));
             self.run.compare(&self.target, &windows, tables, &mut accept).await?;
         }
@@ -252,7 +259,11 @@ impl<'a> ScheduledRun<'a> {
         Ok(findings.collect())
     }
 
-    fn check_partitions(&self, window: &Window, tables: &[Table]) -> Result<(), Fault> {
+    fn check_partitions(
+        &self,
+        window: &ComparisonWindow,
+        tables: &[VerifiedTable],
+    ) -> Result<(), Fault> {
         let mut entries = tables.iter().filter_map(|table| self.state.catalog.get(&table.oid));
         if entries.any(|entry| ![0, window.partitions()].contains(&entry.topic_partitions)) {
             let message = "has another number of partitions than the task writes to";

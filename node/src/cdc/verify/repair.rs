@@ -6,13 +6,15 @@ use std::sync::Arc;
 
 use tidewire_cdc::checks::backfill::periodic::MAX_RECORDS;
 use tidewire_cdc::checks::backfill::{
-    ComparisonRequest, Differences, KeyStore, LookupKey, Outcomes, Pass,
+    ComparisonRequest, LookupKey, RepairKeyStore, RepairPass, TableDifferences, TableOutcomes,
 };
-use tidewire_cdc::checks::verify::{Caveat, ChangelogScope, Correction, Difference, Evidence};
-use tidewire_cdc::replication::holder::Owner;
-use tidewire_cdc::tables::table_state::Finding;
-use tidewire_kafka::Settings;
-use tidewire_postgres::Source;
+use tidewire_cdc::checks::verify::{
+    Caveat, ChangelogScope, Correction, DifferingKey, TableEvidence,
+};
+use tidewire_cdc::replication::holder::SessionOwner;
+use tidewire_cdc::tables::table_state::TableFinding;
+use tidewire_kafka::KafkaSettings;
+use tidewire_postgres::SourceConnector;
 use tidewire_proto::node::v1::VerifyStart;
 use tidewire_proto::verify::v1::VerifyTaskRequest;
 use tidewire_shared::documents::spec::{BadRecord, PostgresTask, TableName};
@@ -22,21 +24,21 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::foreign::DeleteCheck;
 use super::item_file::{ItemFile, ItemWriter};
-use super::{Mode, Run, Table, Target};
+use super::{ComparisonMode, TableVerification, TargetCluster, VerifiedTable};
 use crate::cdc::publication::SourceObjects;
-use crate::runtime::verification::{self, Verification};
+use crate::runtime::verification::{self, VerificationState};
 
 /// The repairs of a node compare one at a time, which bounds their memory.
 static THREADS: Semaphore = Semaphore::const_new(1);
 
-type RepairOutcomes = Outcomes<KeyFile>;
+type RepairOutcomes = TableOutcomes<KeyFile>;
 
 /// What a comparison needs from the running pipeline.
 pub(crate) struct RepairInput {
     pub(crate) task: PostgresTask,
-    pub(crate) owner: Owner,
-    pub(crate) source: Source,
-    pub(crate) target: Settings,
+    pub(crate) owner: SessionOwner,
+    pub(crate) source: SourceConnector,
+    pub(crate) target: KafkaSettings,
     pub(crate) objects: Arc<SourceObjects>,
     pub(crate) other_topics: Vec<String>,
     pub(crate) encoding: Arc<TablePositions>,
@@ -44,11 +46,11 @@ pub(crate) struct RepairInput {
 }
 
 impl RepairInput {
-    pub(super) fn run<'a>(&'a self, verification: &'a Verification) -> Run<'a> {
+    pub(super) fn run<'a>(&'a self, verification: &'a VerificationState) -> TableVerification<'a> {
         let names = self.objects.publications.published();
         let tables = self.request.tables.keys().chain(&self.request.doubtful_tables);
         let tables = tables.filter_map(|oid| Some(names.get(oid)?.to_string())).collect();
-        Run {
+        TableVerification {
             verification,
             task: &self.task,
             order: VerifyStart {
@@ -70,9 +72,9 @@ impl RepairInput {
 /// A comparison on its own thread. Dropping it stops the thread.
 pub(crate) struct RepairComparison {
     pub(crate) tables: Vec<TableOid>,
-    pub(crate) mode: Mode,
+    pub(crate) mode: ComparisonMode,
     pub(crate) other_topics: Vec<String>,
-    verification: Verification,
+    verification: VerificationState,
     result: oneshot::Receiver<Result<RepairOutcomes, Fault>>,
 }
 
@@ -90,7 +92,7 @@ impl RepairComparison {
         let mode = input.request.mode;
         let (sender, result) = oneshot::channel();
         let verification =
-            verification::spawn(permit, async move |verification: &Verification| {
+            verification::spawn(permit, async move |verification: &VerificationState| {
                 drop(sender.send(Box::pin(compare(verification, input)).await));
                 Ok(())
             })?;
@@ -129,14 +131,14 @@ pub(super) fn ended() -> Fault {
 }
 
 /// The keys under which a topic differs from one table.
-pub(crate) type KeyFile = ItemFile<(Pass, LookupKey)>;
+pub(crate) type KeyFile = ItemFile<(RepairPass, LookupKey)>;
 
-impl KeyStore for KeyFile {
+impl RepairKeyStore for KeyFile {
     fn rewind(&mut self) -> Result<(), Fault> {
         self.restart()
     }
 
-    fn next_key(&mut self, pass: Pass) -> Result<Option<LookupKey>, Fault> {
+    fn next_key(&mut self, pass: RepairPass) -> Result<Option<LookupKey>, Fault> {
         while let Some((stored_pass, key)) = self.read()? {
             if stored_pass == pass {
                 return Ok(Some(key));
@@ -149,10 +151,10 @@ impl KeyStore for KeyFile {
 /// Accumulates the differences of one table during a comparison.
 #[derive(Default)]
 struct Collected {
-    keys: ItemWriter<(Pass, LookupKey)>,
+    keys: ItemWriter<(RepairPass, LookupKey)>,
     extra: u64,
     missing: u64,
-    evidence: Evidence,
+    evidence: TableEvidence,
     /// Why an extra row in the topic is not deleted, and the remedy.
     kept_extra: Option<(&'static str, Remedy)>,
 }
@@ -161,8 +163,8 @@ impl Collected {
     fn add(
         &mut self,
         task: &PostgresTask,
-        table: &Table,
-        difference: Difference,
+        table: &VerifiedTable,
+        difference: DifferingKey,
     ) -> Result<(), Fault> {
         let Some(relation) = table.relation.as_ref() else { return Ok(()) };
         self.evidence.add(&difference);
@@ -177,7 +179,7 @@ impl Collected {
     }
 
     /// Adds the listed keys of a changelog, given the `columns` of the table's other keys.
-    fn add_listed(&mut self, table: &Table, columns: &[String]) -> Result<(), Fault> {
+    fn add_listed(&mut self, table: &VerifiedTable, columns: &[String]) -> Result<(), Fault> {
         let Some(ChangelogScope { is_withheld: true, listed }) = &table.history.changelog else {
             return Ok(());
         };
@@ -195,13 +197,17 @@ impl Collected {
         if columns.starts_with(&listed.columns) {
             for mut values in listed.values() {
                 values.resize(columns.len(), None);
-                self.keys.push(&(Pass::Listed, LookupKey::new(values)))?;
+                self.keys.push(&(RepairPass::Listed, LookupKey::new(values)))?;
             }
         }
         Ok(())
     }
 
-    fn finish(mut self, task: &PostgresTask, table: Table) -> Result<Differences<KeyFile>, Fault> {
+    fn finish(
+        mut self,
+        task: &PostgresTask,
+        table: VerifiedTable,
+    ) -> Result<TableDifferences<KeyFile>, Fault> {
         let refusal = |message: &str, remedy: Remedy| {
             Fault::new(FaultKind::SourceState, format!("table {}", table.name), message)
                 .remedy(remedy)
@@ -240,10 +246,10 @@ impl Collected {
         });
         let keys = self.keys.finish()?;
         let proven = match table.finding(&self.evidence, None) {
-            Finding::Differs(differences) => Some(differences),
+            TableFinding::Differs(differences) => Some(differences),
             _ => None,
         };
-        Ok(Differences {
+        Ok(TableDifferences {
             proven,
             columns,
             continuity: tally.continuity,
@@ -275,13 +281,16 @@ pub(super) fn too_large(object: String, limit: u64, unit: &str) -> Fault {
     Fault::new(FaultKind::SourceState, object, message).remedy(remedy)
 }
 
-async fn compare(verification: &Verification, input: RepairInput) -> Result<RepairOutcomes, Fault> {
+async fn compare(
+    verification: &VerificationState,
+    input: RepairInput,
+) -> Result<RepairOutcomes, Fault> {
     let RepairInput { task, target, .. } = &input;
     let ComparisonRequest { tables: requested, first_offsets, .. } = &input.request;
     let mode = input.request.mode;
     let rules = input.objects.tables();
     let mut run = input.run(verification);
-    let cluster = Target::new(target)?;
+    let cluster = TargetCluster::new(target)?;
     let mut outcomes = Vec::new();
     for (topic, mut tables) in run.select()? {
         if let Some(obstacles) = tables
@@ -303,13 +312,15 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
         for window in &mut windows {
             window.skip_to(first_offsets);
         }
-        if mode == Mode::Check && windows.iter().any(|window| window.offsets > MAX_RECORDS) {
+        if mode == ComparisonMode::Check
+            && windows.iter().any(|window| window.offsets > MAX_RECORDS)
+        {
             return Err(too_large(format!("topic {topic}"), MAX_RECORDS, "offsets"));
         }
         let mut collected = BTreeMap::<TableOid, Collected>::new();
         let mut deletes = DeleteCheck::new(task, &input.owner, target);
         let only_values = |table| requested.get(&table).is_some_and(|request| request.only_values);
-        let mut accept = |table: &Table, mut difference: Difference| {
+        let mut accept = |table: &VerifiedTable, mut difference: DifferingKey| {
             // If the table's rule omits deletes, the topic is meant to keep rows that the table no
             // longer has.
             let is_meant = difference.correction.is_for_extra_row()
@@ -330,7 +341,7 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
                 && matches!(difference.correction, Correction::Delete { .. })
             {
                 difference.correction = Correction::Keep(Caveat::SharedTopic);
-            } else if mode == Mode::Repair {
+            } else if mode == ComparisonMode::Repair {
                 deletes.apply(&topic, &mut difference.correction)?;
             }
             collected.entry(table.oid).or_default().add(task, table, difference)
@@ -342,7 +353,7 @@ async fn compare(verification: &Verification, input: RepairInput) -> Result<Repa
             let only_values = only_values(oid);
             outcomes.push((
                 oid,
-                differences.map(|differences| Differences { only_values, ..differences }),
+                differences.map(|differences| TableDifferences { only_values, ..differences }),
             ));
         }
     }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_cdc::checks::backfill::periodic::OBSERVATIONS;
-use tidewire_cdc::checks::verify::{Evidence, TableHistory};
+use tidewire_cdc::checks::verify::{TableEvidence, TableHistory};
 use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::table_state::{Comparer, TableEvent};
 use tidewire_shared::{ShardId, TablePositions};
 use tokio::sync::mpsc;
 
-use super::table::Table;
+use super::table::VerifiedTable;
 use crate::cdc::backfill::TrackerLink;
 use crate::clock::now_ms;
 use crate::runtime::exit::PartResult;
@@ -89,7 +89,7 @@ impl VerdictWriter {
     /// task's tables.
     pub(super) async fn begin(
         &self,
-        tables: impl Iterator<Item = &mut Table>,
+        tables: impl Iterator<Item = &mut VerifiedTable>,
     ) -> Arc<TablePositions> {
         let state = self.inbox.link.view().tables;
         let mut events = Vec::new();
@@ -102,11 +102,15 @@ impl VerdictWriter {
     }
 
     /// Reports the results of `tables`, whose comparison began in this `state`.
-    pub(super) async fn end(&self, tables: impl Iterator<Item = &Table>, state: &TablePositions) {
+    pub(super) async fn end(
+        &self,
+        tables: impl Iterator<Item = &VerifiedTable>,
+        state: &TablePositions,
+    ) {
         let mut differences = Vec::new();
         let mut others = Vec::new();
         for table in tables {
-            let finding = table.finding(&Evidence::default(), Some(state));
+            let finding = table.finding(&TableEvidence::default(), Some(state));
             let events = if finding.is_difference() { &mut differences } else { &mut others };
             events.push((table.oid, TableEvent::ComparisonEnded(self.comparer, now_ms(), finding)));
         }

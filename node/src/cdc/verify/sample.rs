@@ -5,12 +5,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 
 use tidewire_cdc::checks::backfill::LookupKey;
-use tidewire_cdc::checks::backfill::periodic::{Findings, MAX_RECORDS};
+use tidewire_cdc::checks::backfill::periodic::{MAX_RECORDS, TableFindings};
 use tidewire_cdc::checks::verify::ranges::{
     PROBE_OFFSETS, newest_ranges, older_ranges, sample_offsets,
 };
 use tidewire_cdc::checks::verify::{Caveat, KeyFilter, KeyList};
-use tidewire_cdc::tables::table_state::{Coverage, Doubt, Finding, RowDifferences};
+use tidewire_cdc::tables::table_state::{RowCoverage, RowDifferences, TableFinding, VerdictDoubt};
 use tidewire_postgres::snapshot::{count_rows, has_updates_or_deletes};
 use tidewire_shared::documents::spec::Managed;
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
@@ -18,7 +18,7 @@ use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 use super::heap::RowSelection;
 use super::periodic::ScheduledRun;
 use super::repair::ended;
-use super::{Table, TablesByTopic};
+use super::{TablesByTopic, VerifiedTable};
 
 /// The keys in some ranges of a topic, with the tables prepared to look them up.
 struct SampledKeys {
@@ -37,8 +37,8 @@ impl ScheduledRun<'_> {
     pub(super) async fn sample(
         &mut self,
         topic: &str,
-        tables: &[Table],
-    ) -> Result<Findings, Fault> {
+        tables: &[VerifiedTable],
+    ) -> Result<TableFindings, Fault> {
         self.target.set_max_records(u64::MAX);
         let result = Box::pin(self.try_to_sample(topic, tables)).await;
         self.run.keys.take();
@@ -48,7 +48,11 @@ impl ScheduledRun<'_> {
         }))
     }
 
-    async fn try_to_sample(&mut self, topic: &str, tables: &[Table]) -> Result<Findings, Fault> {
+    async fn try_to_sample(
+        &mut self,
+        topic: &str,
+        tables: &[VerifiedTable],
+    ) -> Result<TableFindings, Fault> {
         let logs = self.target.open(&[topic])?.pop().ok_or_else(ended)?.logs();
         let probe = self.list_keys(topic, tables, &newest_ranges(&logs, PROBE_OFFSETS)).await?;
         let offsets = sample_offsets(probe.bytes);
@@ -56,7 +60,7 @@ impl ScheduledRun<'_> {
         let newest = newest_ranges(&logs, offsets);
         let keys = self.list_keys(topic, tables, &newest).await?;
         let mut findings = self.compare_to_end(&keys, &newest).await?;
-        if keys.has_only_inserts && !findings.values().any(Finding::is_difference) {
+        if keys.has_only_inserts && !findings.values().any(TableFinding::is_difference) {
             let older = older_ranges(&logs, &newest, offsets, RandomState::new().hash_one(topic));
             for (table, finding) in self.sample_older(topic, tables, &older, &logs).await? {
                 findings.entry(table).and_modify(|newest| newest.add_sample(finding));
@@ -69,10 +73,10 @@ impl ScheduledRun<'_> {
                 continue;
             }
             if let Some(differences) = self.count_missing_rows(topic, table).await? {
-                *finding = Finding::Differs(differences);
+                *finding = TableFinding::Differs(differences);
             } else if table.history.has_deleted_records {
                 let reason = "records were deleted from its topic, and a sample cannot show whether rows are missing";
-                *finding = Finding::Inconclusive(Doubt::unfinished(reason));
+                *finding = TableFinding::Inconclusive(VerdictDoubt::unfinished(reason));
             }
         }
         Ok(findings)
@@ -83,16 +87,16 @@ impl ScheduledRun<'_> {
     async fn sample_older(
         &mut self,
         topic: &str,
-        tables: &[Table],
+        tables: &[VerifiedTable],
         ranges: &[Range<i64>],
         logs: &[Range<i64>],
-    ) -> Result<Findings, Fault> {
+    ) -> Result<TableFindings, Fault> {
         let keys = self.list_keys(topic, tables, ranges).await?;
         if !keys.has_only_inserts {
-            return Ok(Findings::new());
+            return Ok(TableFindings::new());
         }
         let findings = self.compare_keys(&keys, ranges).await?;
-        if !findings.values().any(Finding::is_difference) {
+        if !findings.values().any(TableFinding::is_difference) {
             return Ok(findings);
         }
 
@@ -100,7 +104,7 @@ impl ScheduledRun<'_> {
         let oids: Vec<_> = tables.iter().map(|table| table.oid).collect();
         let sql = self.run.source.reconnect(&mut self.run.sql).await?;
         if rest.sum::<u64>() > MAX_RECORDS && has_updates_or_deletes(sql, &oids).await? {
-            return Ok(Findings::new());
+            return Ok(TableFindings::new());
         }
         self.compare_to_end(&keys, ranges).await
     }
@@ -111,10 +115,10 @@ impl ScheduledRun<'_> {
         &mut self,
         keys: &SampledKeys,
         ranges: &[Range<i64>],
-    ) -> Result<Findings, Fault> {
+    ) -> Result<TableFindings, Fault> {
         let ranges: Vec<_> = ranges.iter().map(|range| range.start..i64::MAX).collect();
         let findings = self.compare_keys(keys, &ranges).await?;
-        if findings.values().any(Finding::is_difference) {
+        if findings.values().any(TableFinding::is_difference) {
             return self.compare_keys(keys, &ranges).await;
         }
         Ok(findings)
@@ -124,17 +128,17 @@ impl ScheduledRun<'_> {
         &mut self,
         keys: &SampledKeys,
         ranges: &[Range<i64>],
-    ) -> Result<Findings, Fault> {
+    ) -> Result<TableFindings, Fault> {
         self.run.keys.replace(KeyFilter::Only(keys.hashes.clone()));
         let mut findings = Box::pin(self.compare(&mut keys.topic.clone(), Some(ranges))).await?;
         for (table, finding) in &mut findings {
             match finding {
-                Finding::Agrees { coverage, stray_records } => {
-                    *coverage = Coverage::Sample { keys: keys.counts[table], bytes: keys.bytes };
+                TableFinding::Agrees { coverage, stray_records } => {
+                    *coverage = RowCoverage::Sample { keys: keys.counts[table], bytes: keys.bytes };
                     stray_records.take_if(|count| *count == 0);
                 }
-                Finding::Differs(differences) => differences.is_sample = true,
-                Finding::Inconclusive(_) | Finding::Failed(_) => {}
+                TableFinding::Differs(differences) => differences.is_sample = true,
+                TableFinding::Inconclusive(_) | TableFinding::Failed(_) => {}
             }
         }
         Ok(findings)
@@ -143,11 +147,12 @@ impl ScheduledRun<'_> {
     async fn list_keys(
         &mut self,
         topic: &str,
-        tables: &[Table],
+        tables: &[VerifiedTable],
         ranges: &[Range<i64>],
     ) -> Result<SampledKeys, Fault> {
-        let described =
-            tables.iter().map(|table| Table { rows: RowSelection::Definition, ..table.clone() });
+        let described = tables
+            .iter()
+            .map(|table| VerifiedTable { rows: RowSelection::Definition, ..table.clone() });
         let mut listed: TablesByTopic = [(topic.to_owned(), described.collect())].into();
         self.run.keys.replace(KeyFilter::Listing(KeyList::default()));
         Box::pin(self.compare(&mut listed, Some(ranges))).await?;
@@ -183,7 +188,7 @@ impl ScheduledRun<'_> {
                 Some(without_keys(table, !columns.is_empty(), tables.len() > 1))
             };
             let rows = RowSelection::Keys { columns, keys: keys.into() };
-            prepared.push(Table { rows, obstacle, ..table.clone() });
+            prepared.push(VerifiedTable { rows, obstacle, ..table.clone() });
         }
         Ok(SampledKeys {
             topic: [(topic.to_owned(), prepared)].into(),
@@ -200,7 +205,7 @@ impl ScheduledRun<'_> {
     async fn count_missing_rows(
         &mut self,
         topic: &str,
-        table: &Table,
+        table: &VerifiedTable,
     ) -> Result<Option<RowDifferences>, Fault> {
         let has_all_rows = self.input.task.source.publication == Managed::Managed
             && self
@@ -230,7 +235,7 @@ impl ScheduledRun<'_> {
     }
 
     /// Whether a topic lacks its first records, and its retention explains that.
-    fn has_expired_records(&self, topic: &str, table: &Table) -> Result<bool, Fault> {
+    fn has_expired_records(&self, topic: &str, table: &VerifiedTable) -> Result<bool, Fault> {
         let logs = self.target.open(&[topic])?.pop().ok_or_else(ended)?.logs();
         Ok(logs.iter().any(|log| log.start > 0)
             && !table.history.has_deleted_records
@@ -238,7 +243,7 @@ impl ScheduledRun<'_> {
     }
 
     /// Returns the most rows that a topic can have, including those that its retention has removed.
-    fn possible_rows(&self, topic: &str, table: &Table) -> Result<u64, Fault> {
+    fn possible_rows(&self, topic: &str, table: &VerifiedTable) -> Result<u64, Fault> {
         let window = self.target.open(&[topic])?.pop().ok_or_else(ended)?;
         if !self.has_expired_records(topic, table)? {
             return Ok(window.offsets);
@@ -248,13 +253,13 @@ impl ScheduledRun<'_> {
 }
 
 /// Returns the obstacle of a table whose records have all expired.
-fn expired(table: &Table) -> Fault {
+fn expired(table: &VerifiedTable) -> Fault {
     let (reason, remedy) = Caveat::Retention.explain();
     Fault::new(FaultKind::Configuration, format!("table {}", table.name), reason).remedy(remedy)
 }
 
 /// Returns the obstacle of a table none of whose keys is in a sample.
-fn without_keys(table: &Table, has_key: bool, has_neighbours: bool) -> Fault {
+fn without_keys(table: &VerifiedTable, has_key: bool, has_neighbours: bool) -> Fault {
     let object = format!("table {}", table.name);
     let is_shared = has_neighbours || table.caveats.contains(&Caveat::SharedTopic);
     let (kind, message) = match (has_key, is_shared) {

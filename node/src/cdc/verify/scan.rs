@@ -4,28 +4,28 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidewire_cdc::checks::backfill::periodic::MAX_ROWS;
-use tidewire_cdc::checks::verify::Collector;
+use tidewire_cdc::checks::verify::EntryCollector;
 use tidewire_cdc::stream::snapshot::ChunkLimits;
 use tidewire_cdc::tables::relation::Relation;
 use tidewire_shared::{Fault, FaultKind, ScanRange, counted};
 
 use super::encode::{RowEncoder, RowFormat};
-use super::heap::{Chunks, Heap, HeapChunk};
+use super::heap::{HeapChunk, HeapChunks, HeapScan};
 use super::periodic::SLICE;
 use super::repair::{no_key, too_large};
-use super::spill::Spill;
-use super::{Mode, Run, Table, WAIT_INTERVAL, Window};
+use super::spill::EntrySpill;
+use super::{ComparisonMode, ComparisonWindow, TableVerification, VerifiedTable, WAIT_INTERVAL};
 use crate::runtime::verification::internal;
 
-impl Run<'_> {
+impl TableVerification<'_> {
     /// Adds a table and its rows to a comparison. Sets `table.index` as soon as the table is added.
     pub(super) async fn scan(
         &self,
-        table: &mut Table,
-        mut chunks: Chunks,
-        window: &Window,
-        collector: &mut Collector,
-        spill: &mut Spill,
+        table: &mut VerifiedTable,
+        mut chunks: HeapChunks,
+        window: &ComparisonWindow,
+        collector: &mut EntryCollector,
+        spill: &mut EntrySpill,
     ) -> Result<(), Fault> {
         let name = &table.name;
         let altered = || {
@@ -69,8 +69,8 @@ impl Run<'_> {
                     .remedy("compare what consumers have stored instead"));
             }
             match self.mode {
-                Mode::Repair if relation.key.is_empty() => return Err(no_key(name)),
-                Mode::Check if rows > MAX_ROWS => {
+                ComparisonMode::Repair if relation.key.is_empty() => return Err(no_key(name)),
+                ComparisonMode::Check if rows > MAX_ROWS => {
                     table.is_too_large = true;
                     return Err(too_large(format!("table {name}"), MAX_ROWS, "rows"));
                 }
@@ -118,8 +118,8 @@ impl Run<'_> {
         if self.verification.is_paced() { SLICE } else { ChunkLimits::default() }
     }
 
-    pub(super) fn heap(&self, table: &Table) -> Heap {
-        Heap {
+    pub(super) fn heap(&self, table: &VerifiedTable) -> HeapScan {
+        HeapScan {
             source: self.source.clone(),
             publications: self
                 .objects

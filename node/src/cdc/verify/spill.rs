@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
 
 use bincode::config::standard;
 use tempfile::SpooledTempFile;
-use tidewire_cdc::checks::verify::{BUCKETS, Difference, Entry, Fold};
+use tidewire_cdc::checks::verify::{BUCKETS, BucketFold, DifferingKey, KeyEntry};
 use tidewire_shared::{Fault, FaultKind};
 
 pub(super) const IN_MEMORY_BYTES: usize = 64 << 10;
@@ -19,12 +19,12 @@ const CHECK_ENTRIES: usize = 2_000;
 type Progress<'a> = &'a dyn Fn(usize) -> Result<(), Fault>;
 
 /// Entries, divided into buckets that keep their order.
-pub(super) struct Spill {
+pub(super) struct EntrySpill {
     buckets: Vec<BufWriter<SpooledTempFile>>,
     depth: u32,
 }
 
-impl Spill {
+impl EntrySpill {
     pub(super) fn new() -> Self {
         Self::one_of(1)
     }
@@ -37,7 +37,7 @@ impl Spill {
         Self { buckets: (0..BUCKETS.div_ceil(spills)).map(bucket).collect(), depth: 0 }
     }
 
-    pub(super) fn push(&mut self, entry: &Entry) -> Result<(), Fault> {
+    pub(super) fn push(&mut self, entry: &KeyEntry) -> Result<(), Fault> {
         let index = entry.bucket(self.depth) % self.buckets.len();
         let bucket = &mut self.buckets[index];
         match bincode::encode_into_std_write(entry, bucket, standard()) {
@@ -51,10 +51,10 @@ impl Spill {
     /// memory is divided again. `accept` gets the differences that a repair needs.
     pub(super) fn pass(
         &mut self,
-        fold: &mut Fold,
+        fold: &mut BucketFold,
         bytes_max: usize,
         progress: Progress<'_>,
-        accept: &mut dyn FnMut(Difference) -> Result<(), Fault>,
+        accept: &mut dyn FnMut(DifferingKey) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         let count = self.buckets.len();
         for (index, bucket) in self.buckets.iter_mut().enumerate() {
@@ -81,7 +81,7 @@ impl Spill {
 fn read(
     bucket: &mut BufWriter<SpooledTempFile>,
     check: &dyn Fn() -> Result<(), Fault>,
-    mut accept: impl FnMut(Entry) -> Result<bool, Fault>,
+    mut accept: impl FnMut(KeyEntry) -> Result<bool, Fault>,
 ) -> Result<bool, Fault> {
     bucket.flush().and_then(|()| bucket.rewind()).map_err(fault::<io::Error>)?;
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, bucket.get_mut());
@@ -106,7 +106,7 @@ pub(super) fn fault<E: std::fmt::Display>(error: E) -> Fault {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_cdc::checks::verify::{Collector, RowIdentity, TopicRecord};
+    use tidewire_cdc::checks::verify::{EntryCollector, RowIdentity, TopicRecord};
     use tidewire_cdc::tables::relation::{ColumnDetail, Relation, RelationColumn};
     use tidewire_cdc::values::facts::ReplicaIdentity;
     use tidewire_shared::TableOid;
@@ -131,7 +131,7 @@ mod tests {
             out_name: name,
             out_database: None,
             topic: 0,
-            purpose: tidewire_cdc::tables::relation::Purpose::Table,
+            purpose: tidewire_cdc::tables::relation::RelationPurpose::Table,
             identity: ReplicaIdentity::Default,
             columns: vec![id],
             key: vec![0],
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn dividing_a_bucket_keeps_every_entry_in_order() {
         let format = Format { kind: FormatKind::ShareplexJson, ..Format::default() };
-        let mut collector = Collector::new(&format, RowIdentity::Columns, true);
+        let mut collector = EntryCollector::new(&format, RowIdentity::Columns, true);
         let table = collector.add_table("shop", &relation());
         collector.finish_table(table);
         let changes = (0..500).map(|id| ("ins", id)).chain((0..200).map(|id| ("del", id)));
@@ -166,7 +166,7 @@ mod tests {
             };
             collector.add_records(&[record], &mut entries);
         }
-        let (mut spill, mut fold) = (Spill::new(), Fold::new(collector));
+        let (mut spill, mut fold) = (EntrySpill::new(), BucketFold::new(collector));
         entries.iter().try_for_each(|entry| spill.push(entry)).unwrap();
         spill.pass(&mut fold, 1, &|_| Ok(()), &mut |_| Ok(())).unwrap();
         assert_eq!(fold.finish_pass().unwrap()[0].extra, 300);

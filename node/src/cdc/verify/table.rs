@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use tidewire_cdc::checks::verify::{Caveat, Evidence, Mismatch, TableHistory, Tally, Verdict};
+use tidewire_cdc::checks::verify::{
+    Caveat, Mismatch, TableEvidence, TableHistory, TableTally, TableVerdict,
+};
 use tidewire_cdc::tables::relation::Relation;
-use tidewire_cdc::tables::table_state::{Doubt, Finding};
+use tidewire_cdc::tables::table_state::{TableFinding, VerdictDoubt};
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, Remedy, TableOid, TablePositions, TaskName};
@@ -14,13 +16,13 @@ use super::repair::ended;
 
 /// A table to compare.
 #[derive(Clone)]
-pub(super) struct Table {
+pub(super) struct VerifiedTable {
     pub(super) name: TableName,
     pub(super) oid: TableOid,
     pub(super) rows: RowSelection,
     /// The table's index in the collector, once it is added.
     pub(super) index: Option<usize>,
-    pub(super) tally: Option<Tally>,
+    pub(super) tally: Option<TableTally>,
     pub(super) caveats: Vec<Caveat>,
     /// Why the table cannot be compared at all. The kind is `Configuration` if the document has
     /// chosen that.
@@ -33,7 +35,7 @@ pub(super) struct Table {
     pub(super) history: TableHistory,
 }
 
-impl Table {
+impl VerifiedTable {
     pub(super) fn new(name: TableName, oid: TableOid) -> Self {
         Self {
             name,
@@ -50,7 +52,7 @@ impl Table {
     }
 
     /// Returns the counts with all caveats, unless the table was not compared.
-    fn complete_tally(&self) -> Option<Tally> {
+    fn complete_tally(&self) -> Option<TableTally> {
         let (Some(mut tally), None) = (self.tally.clone(), &self.obstacle) else { return None };
         tally.caveats.extend(&self.caveats);
         Some(tally)
@@ -58,11 +60,15 @@ impl Table {
 
     /// Returns what the comparison proves. `evidence` has the differences that it has listed, and
     /// `state` is that of the task's tables when it began.
-    pub(super) fn finding(&self, evidence: &Evidence, state: Option<&TablePositions>) -> Finding {
+    pub(super) fn finding(
+        &self,
+        evidence: &TableEvidence,
+        state: Option<&TablePositions>,
+    ) -> TableFinding {
         let Some(tally) = self.complete_tally() else {
             let fault = self.obstacle.clone().unwrap_or_else(ended);
             let is_of_table = fault.object == format!("table {}", self.name);
-            return Finding::from(Fault {
+            return TableFinding::from(Fault {
                 // The problem names the table, and lists tables together if their reasons are
                 // equal.
                 object: if is_of_table { "the table".to_owned() } else { fault.object.clone() },
@@ -73,7 +79,7 @@ impl Table {
         let finding = evidence.finding(tally);
         if finding.is_difference() && state.is_some_and(|state| self.has_new_key(state)) {
             let remedy = Remedy::run("repair it", "tidewire task verify <task> --repair --yes");
-            return Finding::Inconclusive(Doubt::new(
+            return TableFinding::Inconclusive(VerdictDoubt::new(
                 "its key has changed since its last record",
                 remedy,
             ));
@@ -111,12 +117,12 @@ impl Table {
         let Some(tally) = self.complete_tally() else { return result };
         let (verdict, reasons) = tally.verdict();
         result.set_verdict(match verdict {
-            Verdict::Match => pb::Verdict::Match,
-            Verdict::Differs => pb::Verdict::Differs,
-            Verdict::Inconclusive => pb::Verdict::Inconclusive,
+            TableVerdict::Match => pb::Verdict::Match,
+            TableVerdict::Differs => pb::Verdict::Differs,
+            TableVerdict::Inconclusive => pb::Verdict::Inconclusive,
         });
 
-        let Tally { rows, missing, extra, different, unverified, columns, keys, .. } = tally;
+        let TableTally { rows, missing, extra, different, unverified, columns, keys, .. } = tally;
         pb::Comparison {
             rows,
             missing,

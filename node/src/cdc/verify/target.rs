@@ -9,7 +9,7 @@ use tidewire_cdc::checks::verify::TopicRecord;
 use tidewire_delivery::log_watch::{RETENTION_SETTINGS, minimum_retention_ms};
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{
-    Fetched, Isolation, PartitionReader, Settings, SourcePartition, SourceRecord,
+    FetchedRecords, IsolationLevel, KafkaSettings, RangeReader, SourcePartition, SourceRecord,
 };
 use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::{Fault, FaultKind};
@@ -22,11 +22,11 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Receives what a comparison is doing. An error ends the work.
-pub(super) type Progress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
+pub(super) type ComparisonProgress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
 
 /// The cluster that has the topics.
-pub(super) struct Target<'a> {
-    settings: &'a Settings,
+pub(super) struct TargetCluster<'a> {
+    settings: &'a KafkaSettings,
     topics: KafkaAdmin,
     /// The most records between two reports of progress.
     slice_records: usize,
@@ -46,7 +46,7 @@ struct ReadTotals {
 
 /// A topic, and the offsets at which the window of its comparison starts.
 #[derive(Clone, Default)]
-pub(super) struct Window {
+pub(super) struct ComparisonWindow {
     pub(super) topic: String,
     starts: Vec<i64>,
     /// The log start offset of each partition.
@@ -62,7 +62,7 @@ pub(super) struct Window {
     pub(super) offsets: u64,
 }
 
-impl Window {
+impl ComparisonWindow {
     /// Returns the end of each partition when the window was opened.
     pub(super) fn starts(&self) -> PartitionOffsets {
         (0..).zip(self.starts.iter().copied()).collect()
@@ -108,8 +108,8 @@ struct Log {
     offsets: Range<i64>,
 }
 
-impl<'a> Target<'a> {
-    pub(super) fn new(settings: &'a Settings) -> Result<Self, Fault> {
+impl<'a> TargetCluster<'a> {
+    pub(super) fn new(settings: &'a KafkaSettings) -> Result<Self, Fault> {
         Ok(Self {
             settings,
             topics: KafkaAdmin::new(settings)?,
@@ -150,8 +150,11 @@ impl<'a> Target<'a> {
 
     /// Starts a window at the current end of each topic. The last stable offset can be much
     /// earlier, and a window from there would accept states that the topic has already lost.
-    pub(super) fn open(&self, topics: &[&str]) -> Result<Vec<Window>, Fault> {
-        let empty = |topic: &&str| Window { topic: (*topic).to_owned(), ..Window::default() };
+    pub(super) fn open(&self, topics: &[&str]) -> Result<Vec<ComparisonWindow>, Fault> {
+        let empty = |topic: &&str| ComparisonWindow {
+            topic: (*topic).to_owned(),
+            ..ComparisonWindow::default()
+        };
         let mut windows: Vec<_> = topics.iter().map(empty).collect();
         for Log { topic, offsets, .. } in self.logs(topics)? {
             windows[topic].starts.push(offsets.end);
@@ -165,8 +168,8 @@ impl<'a> Target<'a> {
     /// Returns the indexes of the topics from which retention has removed earlier records.
     pub(super) fn read(
         &self,
-        windows: &[Window],
-        progress: Progress<'_>,
+        windows: &[ComparisonWindow],
+        progress: ComparisonProgress<'_>,
         mut accept: impl FnMut(usize, &[TopicRecord<'_>]) -> Result<(), Fault>,
     ) -> Result<BTreeSet<usize>, Fault> {
         let topics: Vec<_> = windows.iter().map(|window| window.topic.as_str()).collect();
@@ -179,7 +182,7 @@ impl<'a> Target<'a> {
                 log.offsets.start.max(first(log)),
             )
         });
-        let mut reader = PartitionReader::open(self.settings, POLL_TIMEOUT)?;
+        let mut reader = RangeReader::open(self.settings, POLL_TIMEOUT)?;
         let ends =
             logs.iter().map(|log| match windows[log.topic].last_offsets.get(&log.partition) {
                 Some(last) => log.offsets.end.min(*last).max(log.offsets.start),
@@ -187,7 +190,7 @@ impl<'a> Target<'a> {
             });
         reader.assign(&from.collect::<Vec<_>>(), ends)?;
 
-        let remaining = |reader: &PartitionReader| -> i64 {
+        let remaining = |reader: &RangeReader| -> i64 {
             reader.unread().map(|range| range.end - range.start).sum()
         };
         let total = remaining(&reader);
@@ -200,7 +203,7 @@ impl<'a> Target<'a> {
             report()?;
             let fetched = reader.next(POLL_TIMEOUT).map_err(explain_denial)?;
             let mut by_topic = BTreeMap::<usize, Vec<_>>::new();
-            for record in fetched.iter().flat_map(Fetched::records) {
+            for record in fetched.iter().flat_map(FetchedRecords::records) {
                 let SourceRecord { slot, offset, key, value, .. } = record;
                 let Log { topic, partition, .. } = logs[slot];
                 let start = windows[topic].starts.get(partition as usize);
@@ -264,7 +267,8 @@ impl<'a> Target<'a> {
             partitions.iter().map(|(topic, partition)| (topics[*topic], *partition)).collect();
         // Use the high watermark, because the last stable offset can still be before a transaction
         // that has just committed.
-        let ends = self.topics.all_offsets(&named, OffsetSpec::Latest(Isolation::Uncommitted))?;
+        let ends =
+            self.topics.all_offsets(&named, OffsetSpec::Latest(IsolationLevel::Uncommitted))?;
         let lows = self.topics.all_offsets(&named, OffsetSpec::Earliest)?;
         let offsets = lows.into_iter().zip(ends).map(|(low, end)| low..end);
         let logs = partitions.into_iter().zip(offsets);

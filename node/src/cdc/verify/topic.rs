@@ -2,15 +2,16 @@
 //! their tables.
 
 use tidewire_cdc::checks::verify::{
-    Collector, Difference, Entry, Fold, KeyFilter, RowIdentity, Tally, TopicRecord,
+    BucketFold, DifferingKey, EntryCollector, KeyEntry, KeyFilter, RowIdentity, TableTally,
+    TopicRecord,
 };
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_registry::AvroDecoder;
 use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::{PostgresTask, TableName};
 
-use super::spill::Spill;
-use super::target::{Progress, Target, Window};
+use super::spill::EntrySpill;
+use super::target::{ComparisonProgress, ComparisonWindow, TargetCluster};
 
 /// The memory for the keys that are compared at one time.
 const FOLD_BYTES_MAX: usize = 32 << 20;
@@ -20,9 +21,9 @@ const THREADS_MAX: usize = 4;
 
 /// The comparison of one topic. Its tables are added to the collector before it is read.
 pub(super) struct TopicComparison {
-    pub(super) window: Window,
-    pub(super) collector: Collector,
-    pub(super) spill: Spill,
+    pub(super) window: ComparisonWindow,
+    pub(super) collector: EntryCollector,
+    pub(super) spill: EntrySpill,
     /// Whether retention has removed records that should have been read.
     pub(super) has_expired_records: bool,
     /// The database name and table name, as records show them, of each table that is routed to the
@@ -37,7 +38,7 @@ impl TopicComparison {
     pub(super) fn new(
         task: &PostgresTask,
         rules: &TaskTables,
-        window: Window,
+        window: ComparisonWindow,
         may_be_exclusive: bool,
         group_size: usize,
     ) -> Self {
@@ -54,8 +55,9 @@ impl TopicComparison {
         });
         Self {
             window,
-            collector: Collector::new(&task.format, identity, is_exclusive).with_threads(threads()),
-            spill: Spill::one_of(group_size),
+            collector: EntryCollector::new(&task.format, identity, is_exclusive)
+                .with_threads(threads()),
+            spill: EntrySpill::one_of(group_size),
             has_expired_records: false,
             neighbours: neighbours.collect(),
         }
@@ -64,10 +66,10 @@ impl TopicComparison {
     /// Reads the topics of `group` up to their ends, and keeps the entries that `keys` admits.
     pub(super) fn read_all(
         mut group: Vec<&mut Self>,
-        target: &Target<'_>,
+        target: &TargetCluster<'_>,
         task: &PostgresTask,
         keys: &mut KeyFilter,
-        progress: Progress<'_>,
+        progress: ComparisonProgress<'_>,
     ) -> Result<(), Fault> {
         for Self { neighbours, collector, .. } in &mut group {
             for (database, name) in neighbours.iter() {
@@ -96,10 +98,10 @@ impl TopicComparison {
     /// Passes the differences that a repair needs to `accept`, and returns the tally of each table.
     pub(super) fn fold(
         mut self,
-        progress: Progress<'_>,
-        accept: &mut dyn FnMut(Difference) -> Result<(), Fault>,
-    ) -> Result<Vec<Tally>, Fault> {
-        let mut fold = Fold::new(self.collector);
+        progress: ComparisonProgress<'_>,
+        accept: &mut dyn FnMut(DifferingKey) -> Result<(), Fault>,
+    ) -> Result<Vec<TableTally>, Fault> {
+        let mut fold = BucketFold::new(self.collector);
         let report =
             |percent| progress(format!("comparing topic {}: {percent}%", self.window.topic));
         loop {
@@ -118,10 +120,10 @@ fn threads() -> usize {
 
 /// Adds records to a comparison, as JSON if they are Avro of a schema registry.
 fn add_records(
-    collector: &mut Collector,
+    collector: &mut EntryCollector,
     avro: &mut AvroDecoder,
     records: &[TopicRecord<'_>],
-    entries: &mut Vec<Entry>,
+    entries: &mut Vec<KeyEntry>,
 ) -> Result<(), Fault> {
     let mut decoded = Vec::with_capacity(records.len());
     for record in records {

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use tidewire_cdc::checks::backfill::periodic::GROUP_TOPICS_MAX;
-use tidewire_cdc::checks::verify::{Caveat, Correction, Difference, KeyFilter};
-use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::checks::verify::{Caveat, Correction, DifferingKey, KeyFilter};
+use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::stream::catalog::has_predecessor;
 use tidewire_cdc::stream::decode::TruncatedTable;
 use tidewire_cdc::tables::changelog::DeliveredRow;
 use tidewire_cdc::tables::objects::may_write_to;
 use tidewire_cdc::tables::table_rules::TaskTables;
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_shared::documents::spec::{PostgresTask, TableName};
 use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::{Fault, FaultKind, TableOid, TablePositions};
@@ -19,18 +19,18 @@ use tokio_util::sync::CancellationToken;
 
 use super::foreign::DeleteCheck;
 use super::item_file::{ItemFile, ItemWriter};
-use super::target::{Progress, Target, Window};
+use super::target::{ComparisonProgress, ComparisonWindow, TargetCluster};
 use super::topic::TopicComparison;
 
 /// The rows that truncated tables still have in their topics.
 pub(crate) struct TopicRows {
-    pub(crate) file: ItemFile<TopicRow>,
+    pub(crate) file: ItemFile<TruncatedRow>,
     /// The tables that may have further rows, each with the reason.
     pub(crate) caveats: BTreeMap<TableOid, Caveat>,
 }
 
 #[derive(bincode::Encode, bincode::Decode)]
-pub(crate) struct TopicRow {
+pub(crate) struct TruncatedRow {
     /// The OID of its table.
     pub(crate) table: u32,
     pub(crate) row: DeliveredRow,
@@ -39,7 +39,7 @@ pub(crate) struct TopicRow {
 
 #[derive(Default)]
 struct Found {
-    rows: ItemWriter<TopicRow>,
+    rows: ItemWriter<TruncatedRow>,
     caveats: BTreeMap<TableOid, Caveat>,
 }
 
@@ -48,8 +48,8 @@ pub(crate) struct TruncateReader {
     pub(crate) rules: TaskTables,
     /// The published tables.
     pub(crate) names: HashMap<TableOid, TableName>,
-    pub(crate) owner: Owner,
-    pub(crate) target: Settings,
+    pub(crate) owner: SessionOwner,
+    pub(crate) target: KafkaSettings,
 }
 
 impl TruncateReader {
@@ -78,11 +78,12 @@ impl TruncateReader {
             }
             Ok(())
         };
-        let target = Target::new(&self.target)?;
+        let target = TargetCluster::new(&self.target)?;
         let topics: Vec<_> = by_topic.keys().copied().collect();
         for group in topics.chunks(GROUP_TOPICS_MAX) {
-            let begin =
-                |window: Window| self.begin(&by_topic[&*window.topic], window, state, group.len());
+            let begin = |window: ComparisonWindow| {
+                self.begin(&by_topic[&*window.topic], window, state, group.len())
+            };
             let mut comparisons: Vec<_> = target.open(group)?.into_iter().map(begin).collect();
             TopicComparison::read_all(
                 comparisons.iter_mut().collect(),
@@ -107,8 +108,8 @@ impl TruncateReader {
     ) -> Result<BTreeMap<u16, PartitionOffsets>, Fault> {
         let indexes: BTreeSet<_> = tables.iter().map(|table| table.relation.topic).collect();
         let topics: Vec<_> = indexes.iter().map(|index| self.topic(*index)).collect();
-        let windows = Target::new(&self.target)?.open(&topics)?;
-        Ok(indexes.into_iter().zip(windows.iter().map(Window::starts)).collect())
+        let windows = TargetCluster::new(&self.target)?.open(&topics)?;
+        Ok(indexes.into_iter().zip(windows.iter().map(ComparisonWindow::starts)).collect())
     }
 
     fn topic(&self, index: u16) -> &str {
@@ -118,7 +119,7 @@ impl TruncateReader {
     fn begin(
         &self,
         tables: &[&TruncatedTable],
-        mut window: Window,
+        mut window: ComparisonWindow,
         state: &TablePositions,
         group_size: usize,
     ) -> TopicComparison {
@@ -159,18 +160,18 @@ impl Found {
         comparison: TopicComparison,
         tables: &[&TruncatedTable],
         deletes: &mut DeleteCheck<'_>,
-        check: Progress<'_>,
+        check: ComparisonProgress<'_>,
     ) -> Result<(), Fault> {
         let topic = comparison.window.topic.clone();
         let has_expired_records = comparison.has_expired_records;
-        let tallies = comparison.fold(check, &mut |mut difference: Difference| {
+        let tallies = comparison.fold(check, &mut |mut difference: DifferingKey| {
             let relation = &tables[difference.table].relation;
             let copies = difference.copies;
             deletes.apply(&topic, &mut difference.correction)?;
             if let Correction::Keep(caveat) = difference.correction {
                 self.caveats.insert(relation.oid, caveat);
             } else if let Some(row) = difference.into_old_row(relation) {
-                self.rows.push(&TopicRow { table: relation.oid.0, row, copies })?;
+                self.rows.push(&TruncatedRow { table: relation.oid.0, row, copies })?;
             }
             Ok(())
         })?;

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::fmt;
 
-use tidewire_cdc::replication::holder::Owner;
+use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::values::identifier::{identifier, qualified};
-use tidewire_postgres::hosts::Hosts;
-use tidewire_postgres::{Source, Sql, heartbeat, publication};
+use tidewire_postgres::hosts::HostConnections;
+use tidewire_postgres::{SourceConnector, Sql, heartbeat, publication};
 use tidewire_shared::documents::spec::{Managed, PostgresTask, ReadFrom, TableName};
 use tidewire_shared::{ClusterId, Fault, FaultKind, Lsn, ShardId};
 
@@ -15,7 +15,7 @@ use crate::cdc::wal::drop_now;
 
 /// Why the objects are dropped.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Occasion {
+pub(crate) enum CleanUpOccasion {
     /// The task has been deleted. An unreachable host is an error, so that the cleanup is retried.
     Deletion,
     /// The task remains, and only releases its slot. If an unreachable host returns with a stale
@@ -30,7 +30,7 @@ pub(crate) async fn clean_source(
     spec: &PostgresTask,
     shard: &ShardId,
     in_use: &HashMap<String, String>,
-    occasion: Occasion,
+    occasion: CleanUpOccasion,
 ) -> Vec<String> {
     let names = SourceNames::new(spec, shard);
     let database = &spec.source.database;
@@ -77,7 +77,7 @@ pub(crate) async fn clean_source(
             leftovers.push(format!("{object} in database {database}: {fault}; {drop_statement}"));
             // Stop a release at the first error, so that a task that still has its slot also keeps
             // its publications, and can resume.
-            if occasion == Occasion::Release {
+            if occasion == CleanUpOccasion::Release {
                 break;
             }
         }
@@ -137,11 +137,11 @@ impl fmt::Display for ManagedObject {
 
 /// The source of the task whose objects are dropped.
 struct Cleaner {
-    source: Source,
+    source: SourceConnector,
     primary: Sql,
-    owner: Owner,
+    owner: SessionOwner,
     read_from: ReadFrom,
-    occasion: Occasion,
+    occasion: CleanUpOccasion,
 }
 
 impl Cleaner {
@@ -162,7 +162,7 @@ impl Cleaner {
 
     /// Drops the slot on every host that allows it, and returns the first error.
     async fn drop_slot(&self, name: &str) -> Result<(), Fault> {
-        let mut hosts = Hosts::new(&self.source, name);
+        let mut hosts = HostConnections::new(&self.source, name);
         let topology = hosts.inspect(&self.primary).await?;
         if topology.has_permanent_slot(Lsn::ZERO)
             && topology.has_permanent_slot(self.timeline_start().await?)
@@ -187,7 +187,7 @@ impl Cleaner {
         }
         result?;
         match (self.occasion, topology.unreachable.first()) {
-            (Occasion::Deletion, Some(fault)) => Err(fault.clone()),
+            (CleanUpOccasion::Deletion, Some(fault)) => Err(fault.clone()),
             _ => topology.check_slot_is_known(self.read_from),
         }
     }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::consumer::{Consumer, TableTopic};
-use tidewire_cdc::stream::decode::{Decoder, Options};
+use tidewire_cdc::stream::consumer::{ConsumingSystem, TableTopic};
+use tidewire_cdc::stream::decode::{ChangeDecoder, DecoderOptions};
 use tidewire_cdc::stream::snapshot::ChunkLimits;
 use tidewire_cdc::tables::changelog;
 use tidewire_cdc::tables::objects::{TopicNames, may_write_to};
 use tidewire_cdc::tables::table_rules::TaskTables;
-use tidewire_kafka::Settings;
+use tidewire_kafka::KafkaSettings;
 use tidewire_postgres::catalog;
 use tidewire_postgres::snapshot::{ScanOrder, TableReader};
 use tidewire_proto::consumer::v1 as pb;
@@ -45,8 +45,8 @@ pub(crate) async fn define(
     let topics =
         wanted.map(|rule| tables.topic_of(rule).to_owned()).filter(|topic| !topic.is_empty());
     let mut policies = BTreeMap::new();
-    if consumer == Consumer::Flink && changelog::is_enabled(task) {
-        let settings = Settings::new(&task.target, task.limits.record_bytes)?;
+    if consumer == ConsumingSystem::Flink && changelog::is_enabled(task) {
+        let settings = KafkaSettings::new(&task.target, task.limits.record_bytes)?;
         policies = cleanup_policies(settings, topics.collect()).await?.policies;
     }
 
@@ -86,12 +86,12 @@ pub(crate) async fn define(
     Ok(pb::GetConsumerDefinitionsResponse { definitions })
 }
 
-fn parse_consumer(consumer: pb::Consumer) -> Result<Consumer, Fault> {
+fn parse_consumer(consumer: pb::Consumer) -> Result<ConsumingSystem, Fault> {
     match consumer {
-        pb::Consumer::Flink => Ok(Consumer::Flink),
-        pb::Consumer::Spark => Ok(Consumer::Spark),
-        pb::Consumer::Clickhouse => Ok(Consumer::ClickHouse),
-        pb::Consumer::Connect => Ok(Consumer::Connect),
+        pb::Consumer::Flink => Ok(ConsumingSystem::Flink),
+        pb::Consumer::Spark => Ok(ConsumingSystem::Spark),
+        pb::Consumer::Clickhouse => Ok(ConsumingSystem::ClickHouse),
+        pb::Consumer::Connect => Ok(ConsumingSystem::Connect),
         pb::Consumer::Unspecified => {
             Err(Fault::new(FaultKind::Internal, "consumer", "is not supported by this node")
                 .remedy("run the same release on all coordinators and nodes"))
@@ -99,12 +99,12 @@ fn parse_consumer(consumer: pb::Consumer) -> Result<Consumer, Fault> {
     }
 }
 
-async fn decoder(reader: &mut TableReader, tables: &TaskTables) -> Result<Decoder, Fault> {
+async fn decoder(reader: &mut TableReader, tables: &TaskTables) -> Result<ChangeDecoder, Fault> {
     let money_scale = Some(catalog::money_scale(reader.sql_mut()).await?);
-    Ok(Decoder::new(Options {
+    Ok(ChangeDecoder::new(DecoderOptions {
         charset: reader.charset().cloned(),
         table_positions: Arc::new(TablePositions { money_scale, ..TablePositions::default() }),
-        ..Options::new(tables.clone(), Lsn::ZERO)
+        ..DecoderOptions::new(tables.clone(), Lsn::ZERO)
     }))
 }
 

@@ -5,28 +5,28 @@ use tidewire_proto::node::v1 as pb;
 use tidewire_proto::task::v1::TaskSpec;
 use tidewire_shared::{ClusterId, Fault, NodeName};
 
-use super::clean_up::{Occasion, clean_source};
+use super::clean_up::{CleanUpOccasion, clean_source};
 use super::parse_postgres;
-use crate::cdc::startup::{Goal, StoppedShard};
+use crate::cdc::startup::{RepositionGoal, StoppedCdcShard};
 use crate::runtime::work_order::{first_shard, invalid, log_rewind, stopped_assignment};
 use crate::task_log::TaskLog;
 
 /// The node that executes an order.
 #[derive(Clone, Copy)]
-pub(crate) struct Executor<'a> {
+pub(crate) struct ExecutingNode<'a> {
     pub(crate) node: &'a NodeName,
     pub(crate) cluster: &'a ClusterId,
     pub(crate) log: &'a TaskLog,
 }
 
-impl Executor<'_> {
+impl ExecutingNode<'_> {
     pub(crate) async fn rewind(self, order: pb::RewindLog) -> Result<pb::RewindDone, Fault> {
-        let goal = Goal::Rewind(required("at", order.at).map_err(invalid)?);
+        let goal = RepositionGoal::Rewind(required("at", order.at).map_err(invalid)?);
         self.reposition(order.spec, &order.task_id, order.shard, goal, order.look_only).await
     }
 
     pub(crate) async fn recover(self, order: pb::Recover) -> Result<pb::RewindDone, Fault> {
-        let goal = Goal::Recover { is_automatic: order.is_automatic };
+        let goal = RepositionGoal::Recover { is_automatic: order.is_automatic };
         self.reposition(order.spec, &order.task_id, order.shard, goal, order.dry_run).await
     }
 
@@ -35,7 +35,7 @@ impl Executor<'_> {
         spec: Option<TaskSpec>,
         task_id: &str,
         shard: Option<pb::ShardAtRest>,
-        goal: Goal,
+        goal: RepositionGoal,
         dry_run: bool,
     ) -> Result<pb::RewindDone, Fault> {
         let spec = parse_postgres(spec)?;
@@ -44,7 +44,7 @@ impl Executor<'_> {
         let assignment =
             stopped_assignment(&spec.clone().into(), &first, shard).map_err(invalid)?;
         let Self { node, cluster, log } = self;
-        let shard = StoppedShard { spec: &spec, assignment: &assignment, cluster, node };
+        let shard = StoppedCdcShard { spec: &spec, assignment: &assignment, cluster, node };
         let done = Box::pin(shard.reposition(goal, dry_run)).await?;
         if !dry_run {
             log_rewind(log, &assignment, &done.moved);
@@ -61,6 +61,6 @@ pub(crate) async fn release_slot(
 ) -> Result<pb::CleanUpDone, Fault> {
     let spec = parse_postgres(order.spec)?;
     let shard = first_shard(&order.task_id)?;
-    let left = clean_source(cluster, &spec, &shard, &order.in_use, Occasion::Release).await;
+    let left = clean_source(cluster, &spec, &shard, &order.in_use, CleanUpOccasion::Release).await;
     Ok(pb::CleanUpDone { left })
 }

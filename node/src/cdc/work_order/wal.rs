@@ -4,7 +4,7 @@
 use tidewire_cdc::replication::reconnect::{ExpectedSlot, confirmed_lsn};
 use tidewire_cdc::replication::topology::CopyTracker;
 use tidewire_cdc::values::facts::{HostFacts, SlotFacts};
-use tidewire_postgres::hosts::Hosts;
+use tidewire_postgres::hosts::HostConnections;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::{ClusterId, Fault, Lsn, NodeName};
 
@@ -21,7 +21,7 @@ pub(crate) async fn measure(
     let shard = first_shard(&order.task_id)?;
     let name = SourceNames::new(&spec, &shard).slot;
     let source = source(cluster, &spec, &shard)?;
-    let mut hosts = Hosts::new(&source, &name);
+    let mut hosts = HostConnections::new(&source, &name);
     let mut topology = hosts.inspect(&source.connect().await?).await?;
     topology.check_slot_is_known(spec.source.read_from)?;
     let copies = CopyTracker::default();

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidewire_copy::cutover::{Finding, acl_findings, retention_finding, setting_differences};
+use tidewire_copy::cutover::{
+    CutoverFinding, acl_findings, retention_finding, setting_differences,
+};
 use tidewire_copy::facts::TopicSettings;
 use tidewire_copy::precheck::setting_warnings;
-use tidewire_copy::{CopiedTopic, Layout, compacts};
+use tidewire_copy::{CopiedTopic, CopyLayout, compacts};
 use tidewire_kafka_batch::client_acls;
 use tidewire_proto::cutover::v1::Group;
 use tidewire_shared::Fault;
@@ -21,7 +23,7 @@ pub(super) struct ClientChecks<'a> {
     task: &'a InspectedTask,
     pub(super) topics: Vec<CopiedTopic>,
     /// A finding for each topic whose target may retain less than the source topic does.
-    pub(super) findings: Vec<Finding>,
+    pub(super) findings: Vec<CutoverFinding>,
     pub(super) warnings: Vec<String>,
     /// The source topics from which compaction removes no records in either cluster.
     pub(super) uncompacted: BTreeSet<String>,
@@ -30,7 +32,7 @@ pub(super) struct ClientChecks<'a> {
 impl<'a> ClientChecks<'a> {
     pub(super) fn new(
         task: &'a InspectedTask,
-        layout: Option<&Layout>,
+        layout: Option<&CopyLayout>,
         cut_over: &BTreeSet<String>,
     ) -> Result<Self, Fault> {
         let topics = layout
@@ -59,14 +61,15 @@ impl<'a> ClientChecks<'a> {
         Ok(Self { task, topics: topics.topics, findings, warnings, uncompacted })
     }
 
-    pub(super) fn acl_findings(&self, groups: &[Group]) -> Vec<Finding> {
+    pub(super) fn acl_findings(&self, groups: &[Group]) -> Vec<CutoverFinding> {
         if !self.task.spec.sync_acls || self.topics.is_empty() {
             return Vec::new();
         }
-        self.compare_acls(groups).unwrap_or_else(|fault| vec![Finding::unchecked_acls(&fault)])
+        self.compare_acls(groups)
+            .unwrap_or_else(|fault| vec![CutoverFinding::unchecked_acls(&fault)])
     }
 
-    fn compare_acls(&self, groups: &[Group]) -> Result<Vec<Finding>, Fault> {
+    fn compare_acls(&self, groups: &[Group]) -> Result<Vec<CutoverFinding>, Fault> {
         let InspectedTask { spec, source, target, .. } = self.task;
         let of_source = client_acls(&source.topics, REQUEST_TIMEOUT)?;
         if of_source.values().all(Vec::is_empty) {

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use tidewire_copy::cutover::{Finding, GroupChecks, share_warning, unsupported_client};
-use tidewire_copy::{Group, Membership, OffsetState, PartitionKey, PartitionOffsets};
+use tidewire_copy::cutover::{CutoverFinding, GroupChecks, share_warning, unsupported_client};
+use tidewire_copy::{ConsumerGroup, GroupMembership, GroupPartition, OffsetState, PartitionKey};
 use tidewire_proto::cutover::v1::{self as pb, GroupState};
 use tidewire_proto::node::v1::CutoverFacts;
 use tidewire_shared::documents::spec::Delivery;
@@ -13,12 +13,12 @@ use tidewire_shared::{Fault, RetryClass};
 
 use super::clients::ClientChecks;
 use crate::copy::clients::unless_refused;
-use crate::copy::groups::lookup::{Clusters, distribute, lookups_for};
+use crate::copy::groups::lookup::{TranslationClusters, distribute, lookups_for};
 use crate::copy::groups::offsets::{CommitMode, GroupOffsets, read_all};
-use crate::copy::groups::requests::Listing;
+use crate::copy::groups::requests::GroupListing;
 use crate::copy::groups::{READ_TIMEOUT, REQUEST_TIMEOUT};
 use crate::copy::inspection::InspectedTask;
-use crate::copy::maps::Maps;
+use crate::copy::maps::PartitionMaps;
 
 /// How long errors such as a loading group coordinator are retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -44,7 +44,7 @@ pub(super) fn source_offsets(task: &InspectedTask) -> Result<SourceOffsets, Faul
 /// The inputs for inspecting the consumer groups in one step of a cutover.
 pub(super) struct GroupInspection<'a> {
     pub(super) task: &'a InspectedTask,
-    pub(super) maps: &'a Maps,
+    pub(super) maps: &'a PartitionMaps,
     pub(super) clients: &'a ClientChecks<'a>,
     pub(super) has_source: bool,
     /// The offsets at the beginning of the step, if it watches the source.
@@ -57,7 +57,7 @@ pub(super) struct GroupInspection<'a> {
 
 impl GroupInspection<'_> {
     /// Adds the groups that have offsets in the partitions of `facts`, and returns their findings.
-    pub(super) fn run(&self, facts: &mut CutoverFacts) -> Vec<Finding> {
+    pub(super) fn run(&self, facts: &mut CutoverFacts) -> Vec<CutoverFinding> {
         let started = Instant::now();
         loop {
             let listed = self.has_source.then(|| self.task.source.list_groups());
@@ -66,7 +66,7 @@ impl GroupInspection<'_> {
                     .inspect(listed.as_ref(), facts)
                     .unwrap_or_else(|fault| (Vec::new(), Some(fault))),
                 Err(fault) if fault.retry_class() == RetryClass::Permanent => {
-                    (vec![Finding::unlisted_groups(&fault)], None)
+                    (vec![CutoverFinding::unlisted_groups(&fault)], None)
                 }
                 Err(fault) => (Vec::new(), Some(fault)),
             };
@@ -84,9 +84,9 @@ impl GroupInspection<'_> {
     /// findings. Also returns the first error that concerns only a group or a partition.
     fn inspect(
         &self,
-        listed: Option<&Listing>,
+        listed: Option<&GroupListing>,
         facts: &mut CutoverFacts,
-    ) -> Result<(Vec<Finding>, Option<Fault>), Fault> {
+    ) -> Result<(Vec<CutoverFinding>, Option<Fault>), Fault> {
         let InspectedTask { spec, source, target, .. } = self.task;
         let mut offsets =
             GroupOffsets::new(&spec.sync_groups, target, self.task.store()?, self.maps);
@@ -112,7 +112,7 @@ impl GroupInspection<'_> {
         let ends: BTreeMap<_, _> = ends.filter(|(at, _)| !self.cut_over.contains(&at.0)).collect();
         // Allow a lag of one offset, because a consumer that has read everything may stay before
         // the last transaction marker.
-        let is_behind = |(at, offsets): (&PartitionKey, &PartitionOffsets)| {
+        let is_behind = |(at, offsets): (&PartitionKey, &GroupPartition)| {
             offsets
                 .source
                 .as_ref()
@@ -150,9 +150,9 @@ impl GroupInspection<'_> {
     }
 
     /// Checks the client IDs of the moving groups' members in both clusters.
-    fn unsupported_clients(&self, groups: &[Group]) -> Result<Vec<Finding>, Fault> {
+    fn unsupported_clients(&self, groups: &[ConsumerGroup]) -> Result<Vec<CutoverFinding>, Fault> {
         let InspectedTask { spec, source, target, .. } = self.task;
-        let is_moving = |group: &&Group| {
+        let is_moving = |group: &&ConsumerGroup| {
             !group.is_share && group.partitions.keys().any(|at| !self.cut_over.contains(&at.0))
         };
         let moving: BTreeMap<_, _> =
@@ -162,7 +162,7 @@ impl GroupInspection<'_> {
         }
 
         let mut clusters = Vec::from_iter(self.has_source.then_some(source));
-        if moving.values().any(|group| group.on_target == Membership::Active) {
+        if moving.values().any(|group| group.on_target == GroupMembership::Active) {
             clusters.push(target);
         }
         let mut findings = BTreeMap::new();
@@ -179,9 +179,11 @@ impl GroupInspection<'_> {
 
     /// Translates the groups' offsets, and counts the records that each group would miss on the
     /// target. Returns the first error of a partition, if any.
-    fn prove(&self, groups: &mut [Group]) -> Result<Option<Fault>, Fault> {
-        let clusters =
-            Clusters { from: self.has_source.then_some(&self.task.source), to: &self.task.target };
+    fn prove(&self, groups: &mut [ConsumerGroup]) -> Result<Option<Fault>, Fault> {
+        let clusters = TranslationClusters {
+            from: self.has_source.then_some(&self.task.source),
+            to: &self.task.target,
+        };
         let mut lookups = lookups_for(groups, self.maps);
         let started = Instant::now();
         clusters.fetch_bounds(&mut lookups)?;
@@ -202,7 +204,7 @@ impl GroupInspection<'_> {
         }))
     }
 
-    fn report(&self, group: &Group, has_unread: bool) -> Option<pb::Group> {
+    fn report(&self, group: &ConsumerGroup, has_unread: bool) -> Option<pb::Group> {
         let offsets = group.partitions.iter().filter_map(|((topic, partition), offsets)| {
             let state = match offsets.state(group.is_synchronized)? {
                 OffsetState::Moved => GroupState::Moved,
@@ -233,10 +235,11 @@ impl GroupInspection<'_> {
             name: group.name.clone(),
             state: offsets.iter().map(|offsets| offsets.state).max()?,
             detail: String::new(),
-            is_consuming: has_committed || (has_unread && group.on_source == Membership::Active),
+            is_consuming: has_committed
+                || (has_unread && group.on_source == GroupMembership::Active),
             offsets,
             is_share: group.is_share,
-            is_active_on_target: group.on_target == Membership::Active,
+            is_active_on_target: group.on_target == GroupMembership::Active,
         })
     }
 }

@@ -3,29 +3,29 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_copy::cutover::Finding;
+use tidewire_copy::cutover::CutoverFinding;
 use tidewire_copy::{lost_copies, recorded_divergence};
 use tidewire_shared::Fault;
 
 use crate::copy::deletions::early_deletions;
-use crate::copy::groups::lookup::Clusters;
+use crate::copy::groups::lookup::TranslationClusters;
 use crate::copy::inspection::{TopicPositions, copied_offset};
-use crate::copy::maps::Maps;
+use crate::copy::maps::PartitionMaps;
 use crate::copy::truncation::{remaining_maps, target_ends};
 
 /// Returns a finding for each partition that has lost copied records, in the topics that are not
 /// `cut_over` yet.
 pub(super) fn findings(
-    clusters: Clusters<'_>,
+    clusters: TranslationClusters<'_>,
     copied: &TopicPositions,
-    maps: &Maps,
+    maps: &PartitionMaps,
     cut_over: &BTreeSet<String>,
-) -> Vec<Finding> {
+) -> Vec<CutoverFinding> {
     let mut findings = Vec::new();
-    let mut unmarked = Maps::new();
+    let mut unmarked = PartitionMaps::new();
     for (at, partition) in maps.iter().filter(|(at, _)| !cut_over.contains(&at.0)) {
         match recorded_divergence(&at.0, at.1, &partition.target_topic, &copied[&at.0]) {
-            Some(fault) => findings.push(Finding::truncated(&at.0, at.1, fault)),
+            Some(fault) => findings.push(CutoverFinding::truncated(&at.0, at.1, fault)),
             None => drop(unmarked.insert(at.clone(), partition.clone())),
         }
     }
@@ -35,16 +35,16 @@ pub(super) fn findings(
     });
     match checked {
         Ok(deletions) => findings.extend(deletions),
-        Err(fault) => findings.push(Finding::unchecked_target(&fault)),
+        Err(fault) => findings.push(CutoverFinding::unchecked_target(&fault)),
     }
     findings
 }
 
 fn new_losses(
-    clusters: Clusters<'_>,
+    clusters: TranslationClusters<'_>,
     copied: &TopicPositions,
-    maps: &Maps,
-) -> Result<Vec<Finding>, Fault> {
+    maps: &PartitionMaps,
+) -> Result<Vec<CutoverFinding>, Fault> {
     let mut cuts = target_ends(&clusters.to.topics, maps)?;
     // Also treat a log that has lost only its final commit marker as truncated. Without the marker,
     // the last transaction is invisible to consumers.
@@ -55,16 +55,19 @@ fn new_losses(
     let findings = remaining.iter().filter_map(|((topic, number), partition)| {
         let next = copied_offset(copied, topic, *number)?;
         let fault = lost_copies(topic, *number, &partition.target_topic, &partition.map, next)?;
-        Some(Finding::truncated(topic, *number, fault))
+        Some(CutoverFinding::truncated(topic, *number, fault))
     });
     Ok(findings.collect())
 }
 
-fn deletions(clusters: Clusters<'_>, maps: &Maps) -> Result<Vec<Finding>, Fault> {
+fn deletions(
+    clusters: TranslationClusters<'_>,
+    maps: &PartitionMaps,
+) -> Result<Vec<CutoverFinding>, Fault> {
     let Some(source) = clusters.from else { return Ok(Vec::new()) };
     let deletions = early_deletions(&source.topics, &clusters.to.topics, maps.iter())?;
     let findings = deletions.into_iter().map(|((topic, number), deletion)| {
-        Finding::deleted(&topic, number, deletion.first, deletion.records)
+        CutoverFinding::deleted(&topic, number, deletion.first, deletion.records)
     });
     Ok(findings.collect())
 }

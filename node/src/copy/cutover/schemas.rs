@@ -7,15 +7,15 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tidewire_copy::CopiedTopic;
-use tidewire_copy::cutover::Finding;
+use tidewire_copy::cutover::CutoverFinding;
 use tidewire_copy::schemas::SchemaReport;
-use tidewire_registry::{Action, Registries, version_url};
+use tidewire_registry::{MissingSchemaAction, Registries, version_url};
 use tidewire_shared::documents::spec::Schemas;
 use tidewire_shared::{Fault, FaultKind};
 
 use crate::copy::inspection::InspectedTask;
-use crate::copy::maps::Maps;
-use crate::copy::schemas::{Depth, SchemaCheck, sample, topic_names, unchecked_warning};
+use crate::copy::maps::PartitionMaps;
+use crate::copy::schemas::{SampleDepth, SchemaCheck, sample, topic_names, unchecked_warning};
 
 /// How long a cutover step may read schemas. The step must end before the leader gives up on it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(540);
@@ -25,7 +25,7 @@ pub(super) struct SchemaInspection<'a> {
     pub(super) task: &'a InspectedTask,
     /// The topics that are not cut over yet. There are none if the source is unreachable.
     pub(super) topics: &'a [CopiedTopic],
-    pub(super) maps: &'a Maps,
+    pub(super) maps: &'a PartitionMaps,
     /// The target topics of the source topics that the cutover has stopped.
     pub(super) stopped: Vec<&'a str>,
     pub(super) is_dry_run: bool,
@@ -33,7 +33,7 @@ pub(super) struct SchemaInspection<'a> {
 }
 
 impl SchemaInspection<'_> {
-    pub(super) fn run(&self, warnings: &mut Vec<String>) -> Vec<Finding> {
+    pub(super) fn run(&self, warnings: &mut Vec<String>) -> Vec<CutoverFinding> {
         let Some(settings) = &self.task.spec.schemas else {
             // Sample the records only in a dry run or once topics are stopped, because users see
             // only the warnings of the last step.
@@ -52,7 +52,7 @@ impl SchemaInspection<'_> {
                 checked.and(unlocked)
             },
         );
-        findings.extend(result.err().map(|fault| Finding::unchecked_schemas(&fault)));
+        findings.extend(result.err().map(|fault| CutoverFinding::unchecked_schemas(&fault)));
         findings
     }
 
@@ -60,7 +60,7 @@ impl SchemaInspection<'_> {
         &self,
         settings: &Schemas,
         registries: &mut Registries,
-        findings: &mut Vec<Finding>,
+        findings: &mut Vec<CutoverFinding>,
         warnings: &mut Vec<String>,
     ) -> Result<(), Fault> {
         if self.topics.is_empty() {
@@ -69,9 +69,9 @@ impl SchemaInspection<'_> {
             return Ok(());
         }
         let action = match (settings.sync, self.is_dry_run) {
-            (false, _) => Action::Compare,
-            (true, true) => Action::Plan,
-            (true, false) => Action::Copy,
+            (false, _) => MissingSchemaAction::Compare,
+            (true, true) => MissingSchemaAction::Plan,
+            (true, false) => MissingSchemaAction::Copy,
         };
         let progress = |_| {
             if self.started.elapsed() < STEP_TIMEOUT {
@@ -84,7 +84,7 @@ impl SchemaInspection<'_> {
 
         let source = &self.task.source.topics;
         let names = topic_names(source)?;
-        let mut topics = sample(source, self.topics, Depth::BothEnds)?;
+        let mut topics = sample(source, self.topics, SampleDepth::BothEnds)?;
         // Any record can name a schema of another topic, as in a dead-letter topic. That is
         // harmless only if all records were read, or if the target's registry has all such schemas.
         let foreign = registries.foreign_subjects(&names, &topics)?;
@@ -108,29 +108,30 @@ impl SchemaInspection<'_> {
             warnings.extend(result.iter().filter_map(|report| pending_warning(report, name)));
             findings.extend(result.iter().flat_map(|report| undeleted_findings(report, settings)));
             let problem = result.map_or_else(Some, |report| report.problem(name, settings.sync));
-            findings.extend(problem.map(|fault| Finding::schemas(name, fault)));
+            findings.extend(problem.map(|fault| CutoverFinding::schemas(name, fault)));
         }
 
         let shared = shared?;
         warnings.extend(pending_warning(&shared, "shared subjects"));
         warnings.extend(shared.level_warning());
         findings.extend(undeleted_findings(&shared, settings));
-        findings.extend(shared.shared_problem(settings.sync).map(Finding::shared_schemas));
+        findings.extend(shared.shared_problem(settings.sync).map(CutoverFinding::shared_schemas));
 
         if !unread.is_empty() {
             examined.extend(shared.used);
             let subject = registries.first_undecodable(&foreign, &examined, &progress)?;
-            findings.extend(subject.map(|subject| Finding::foreign_schemas(&unread, subject)));
+            findings
+                .extend(subject.map(|subject| CutoverFinding::foreign_schemas(&unread, subject)));
         }
         Ok(())
     }
 }
 
-fn undeleted_findings(report: &SchemaReport, settings: &Schemas) -> Vec<Finding> {
+fn undeleted_findings(report: &SchemaReport, settings: &Schemas) -> Vec<CutoverFinding> {
     let findings = report.undeleted.iter().map(|(subject, versions)| {
         let urls =
             versions.iter().map(|version| version_url(&settings.target.url, subject, *version));
-        Finding::undeleted_schemas(subject, versions, urls)
+        CutoverFinding::undeleted_schemas(subject, versions, urls)
     });
     findings.collect()
 }

@@ -3,19 +3,20 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use tidewire_copy::batch_read::{BatchPart, Step, Steps};
+use tidewire_copy::batch_read::{BatchPart, FetchStep, FetchSteps};
 use tidewire_copy::pass_through::PassedBatch;
 use tidewire_delivery::record_batch::{BatchError, BatchRecord};
 use tidewire_kafka::{
-    Batch, Fetched, Headers, Item, Record, SourceRecord, Timestamp, unreadable_batch,
+    FetchedItem, FetchedRecords, ProducerHeaders, ProducerRecord, SourceRecord, Timestamp,
+    WholeBatch, unreadable_batch,
 };
 use tidewire_shared::documents::spec::Compression;
 use tidewire_shared::{Fault, FaultKind, PartitionPosition};
 
 use super::{CopyWriter, unknown_slot};
-use crate::copy::admission::Decision;
-use crate::runtime::delivery::{BatchOutcome, Writer};
-use crate::runtime::sink::Outgoing;
+use crate::copy::admission::RecordDecision;
+use crate::runtime::delivery::{BatchOutcome, TransactionWriter};
+use crate::runtime::sink::OutgoingRecord;
 
 /// How far a producer's clock may be ahead of this node's. Later timestamps are ignored when
 /// computing lag.
@@ -27,19 +28,21 @@ impl CopyWriter {
     /// Copies what librdkafka has fetched, up to a record that stops the pipeline.
     pub(super) fn copy_records(
         &mut self,
-        fetched: &Fetched,
-        writer: &mut Writer,
+        fetched: &FetchedRecords,
+        writer: &mut TransactionWriter,
         outcome: &mut BatchOutcome,
     ) -> Result<(), Fault> {
         self.checks.codecs.sample_pending(fetched, &self.slots, &self.telemetry);
         for item in fetched {
             match item {
                 _ if self.stopped_by.is_some() => break,
-                Item::Record(record) => {
+                FetchedItem::Record(record) => {
                     let topic = self.slots.get(record.slot).ok_or_else(unknown_slot)?.target;
                     self.copy(&record, self.checks.codecs.get(topic), writer, outcome)?;
                 }
-                Item::EndOfPartition { slot, offset } => self.on_partition_end(slot, offset)?,
+                FetchedItem::EndOfPartition { slot, offset } => {
+                    self.on_partition_end(slot, offset)?
+                }
             }
         }
         Ok(())
@@ -48,22 +51,26 @@ impl CopyWriter {
     /// Like [`Self::copy_records`], for the batch path.
     pub(super) fn copy_batches(
         &mut self,
-        steps: &Steps,
-        writer: &mut Writer,
+        steps: &FetchSteps,
+        writer: &mut TransactionWriter,
         outcome: &mut BatchOutcome,
     ) -> Result<(), Fault> {
         for &(slot, ref step) in steps {
             match *step {
                 _ if self.stopped_by.is_some() => break,
-                Step::Records(ref part) => match self.copy_batch(slot, part, writer, outcome) {
-                    Err(fault) if fault.kind == FaultKind::Decode => self.stopped_by = Some(fault),
-                    copied => copied?,
-                },
-                Step::Skip(PartitionPosition { next, leader_epoch }) => {
+                FetchStep::Records(ref part) => {
+                    match self.copy_batch(slot, part, writer, outcome) {
+                        Err(fault) if fault.kind == FaultKind::Decode => {
+                            self.stopped_by = Some(fault)
+                        }
+                        copied => copied?,
+                    }
+                }
+                FetchStep::Skip(PartitionPosition { next, leader_epoch }) => {
                     self.admit(slot, next..next)?;
                     self.progress.accept(slot, next, leader_epoch)?;
                 }
-                Step::End(offset) => self.on_partition_end(slot, offset)?,
+                FetchStep::End(offset) => self.on_partition_end(slot, offset)?,
             }
         }
         Ok(())
@@ -73,7 +80,7 @@ impl CopyWriter {
         &mut self,
         slot: usize,
         part: &BatchPart,
-        writer: &mut Writer,
+        writer: &mut TransactionWriter,
         outcome: &mut BatchOutcome,
     ) -> Result<(), Fault> {
         self.admit(slot, part.offsets.clone())?;
@@ -85,7 +92,8 @@ impl CopyWriter {
         {
             outcome.rows += u64::from(batch.count());
             outcome.bytes += bytes;
-            let batch = Batch { partition: self.slots[slot].partition, records: batch, tag: slot };
+            let batch =
+                WholeBatch { partition: self.slots[slot].partition, records: batch, tag: slot };
             writer.send_batch(self.slots[slot].target, batch, bytes)?;
             self.on_sent(slot, part.offsets.clone(), bytes, part.batch.max_timestamp());
         } else {
@@ -136,7 +144,7 @@ impl CopyWriter {
         &mut self,
         record: &SourceRecord<'_>,
         codec: Option<Compression>,
-        writer: &mut Writer,
+        writer: &mut TransactionWriter,
         outcome: &mut BatchOutcome,
     ) -> Result<(), Fault> {
         let offsets = record.offset..record.offset + 1;
@@ -145,12 +153,12 @@ impl CopyWriter {
 
         let slot = &mut self.slots[record.slot];
         let decision = self.checks.admission.check(slot, record, codec, self.batch_ms)?;
-        if let Decision::Block(fault) = decision {
+        if let RecordDecision::Block(fault) = decision {
             self.checks.admission.stop_at(slot, &fault);
             self.stopped_by = Some(fault);
             return Ok(());
         }
-        if let Decision::Reject(fault) = decision {
+        if let RecordDecision::Reject(fault) = decision {
             if self.checks.bad_records.handle(
                 (slot, record),
                 &fault,
@@ -168,13 +176,13 @@ impl CopyWriter {
         }
 
         let stamp = record.timestamp.millis();
-        let outgoing = Outgoing {
+        let outgoing = OutgoingRecord {
             topic: slot.target,
-            record: Record {
+            record: ProducerRecord {
                 partition: slot.partition,
                 key: record.key,
                 value: record.value,
-                headers: Headers::Of(record.headers),
+                headers: ProducerHeaders::Of(record.headers),
                 timestamp: Some(stamp),
                 tag: Some(record.slot),
                 compression: codec.or(Some(Compression::None)),
@@ -182,7 +190,7 @@ impl CopyWriter {
         };
         writer.send(&outgoing)?;
 
-        if matches!(decision, Decision::Probe)
+        if matches!(decision, RecordDecision::Probe)
             && let Err(fault) = writer.sink.flush(PROBE_TIMEOUT)
         {
             if writer.sink.queue().oversized() == Some(outgoing.record.size()) {

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_copy::{CommitHistory, Histories, PartitionKey, TranslatedOffset};
-use tidewire_kafka::positions::Section;
+use tidewire_copy::{CommitHistory, PartitionHistories, PartitionKey, TranslatedOffset};
+use tidewire_kafka::positions::PositionsSection;
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::Fault;
 
@@ -19,17 +19,17 @@ pub(in crate::copy) type Change<'a> = (&'a str, &'a PartitionKey, CommitHistory)
 /// The histories of some target partitions.
 pub(in crate::copy) struct CommitLog {
     /// Where the histories are stored in the positions topic. If `None`, they are only in memory.
-    section: Option<Section>,
+    section: Option<PositionsSection>,
     task: String,
     /// The partitions, sorted. The histories refer to them by index.
     partitions: Vec<PartitionKey>,
-    histories: BTreeMap<String, Histories>,
+    histories: BTreeMap<String, PartitionHistories>,
 }
 
 impl CommitLog {
     pub(super) fn new(store: &MapStore, partitions: BTreeSet<PartitionKey>) -> Self {
         Self {
-            section: store.positions.as_ref().map(tidewire_kafka::Positions::commits),
+            section: store.positions.as_ref().map(tidewire_kafka::PositionsTopic::commits),
             task: store.task.clone(),
             partitions: partitions.into_iter().collect(),
             histories: BTreeMap::new(),
@@ -97,14 +97,14 @@ impl CommitLog {
 
     /// Returns the number of partitions in which a group has a history.
     pub(super) fn count(&self, group: &str) -> usize {
-        self.histories.get(group).map_or(0, Histories::count)
+        self.histories.get(group).map_or(0, PartitionHistories::count)
     }
 
     pub(in crate::copy) fn of(
         &self,
         group: &str,
     ) -> impl Iterator<Item = (&PartitionKey, CommitHistory)> {
-        let histories = self.histories.get(group).into_iter().flat_map(Histories::iter);
+        let histories = self.histories.get(group).into_iter().flat_map(PartitionHistories::iter);
         histories.map(|(index, history)| (&self.partitions[index as usize], history))
     }
 
@@ -131,7 +131,7 @@ impl CommitLog {
 
 /// Stores a history, and returns whether it is new.
 fn set(
-    all: &mut BTreeMap<String, Histories>,
+    all: &mut BTreeMap<String, PartitionHistories>,
     group: &str,
     index: u32,
     history: CommitHistory,

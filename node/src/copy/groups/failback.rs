@@ -10,27 +10,28 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use tidewire_copy::offset_map::{Precision, Translation, invert};
+use tidewire_copy::offset_map::{OffsetTranslation, TranslationPrecision, invert};
 use tidewire_copy::{
-    Commit, CommitHistory, Group, Membership, PartitionKey, TranslatedOffset, target_of,
+    CommitHistory, ConsumerGroup, GroupMembership, OffsetCommit, PartitionKey, TranslatedOffset,
+    target_of,
 };
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{ClusterId, Epoch, Fault, ShardId};
 
-use super::lookup::{Clusters, Lookup};
+use super::lookup::{OffsetLookup, TranslationClusters};
 use super::offsets::GroupOffsets;
 use super::requests::group_offset;
 use super::sync::error_text;
 use super::{READ_TIMEOUT, REQUEST_TIMEOUT};
 use crate::copy::clients::ClusterClient;
 use crate::copy::inspection::{InspectedTask, copy_spec, target_client};
-use crate::copy::maps::Maps;
+use crate::copy::maps::PartitionMaps;
 use crate::runtime::work_order::first_shard;
 use crate::task_log::TaskLog;
 
 /// The source offset for each consumed target offset, by source partition.
-type Translations = BTreeMap<PartitionKey, Result<BTreeMap<i64, Translation>, Fault>>;
+type Translations = BTreeMap<PartitionKey, Result<BTreeMap<i64, OffsetTranslation>, Fault>>;
 
 /// Runs one round for all groups that the reverse task selects. Blocks.
 pub(crate) fn run(
@@ -99,17 +100,17 @@ fn round(forward: &InspectedTask, reverse: &KafkaTask) -> Result<Vec<String>, Fa
 
 fn translate(
     forward: &InspectedTask,
-    groups: &[Group],
-    maps: &Maps,
+    groups: &[ConsumerGroup],
+    maps: &PartitionMaps,
 ) -> Result<Translations, Fault> {
     let inverted: Vec<_> =
         maps.iter().map(|(at, mapped)| (at, &mapped.target_topic, invert(&mapped.map))).collect();
-    let lookups = inverted.iter().map(|(at, copy, map)| Lookup {
+    let lookups = inverted.iter().map(|(at, copy, map)| OffsetLookup {
         offsets: groups.iter().filter_map(|group| group.partitions.get(at)?.consumed()).collect(),
-        ..Lookup::new(((*copy).clone(), at.1), &at.0, map)
+        ..OffsetLookup::new(((*copy).clone(), at.1), &at.0, map)
     });
     let mut lookups: Vec<_> = lookups.filter(|lookup| !lookup.offsets.is_empty()).collect();
-    let clusters = Clusters { from: Some(&forward.target), to: &forward.source };
+    let clusters = TranslationClusters { from: Some(&forward.target), to: &forward.source };
     let started = Instant::now();
     clusters.fetch_bounds(&mut lookups)?;
     clusters.run(&mut lookups, &|| started.elapsed() > READ_TIMEOUT, |translator, _, offset| {
@@ -124,7 +125,7 @@ fn translate(
 /// Advances a group on the source, and updates its histories. Returns a warning, if any.
 fn return_group(
     origin: &ClusterClient,
-    group: &mut Group,
+    group: &mut ConsumerGroup,
     translations: &Translations,
 ) -> Result<Option<String>, Fault> {
     group.fault.take().map_or(Ok(()), Err)?;
@@ -144,11 +145,11 @@ fn return_group(
             }
             None => None,
         };
-        let Some(&Translation { offset, precision, .. }) = translation else { continue };
+        let Some(&OffsetTranslation { offset, precision, .. }) = translation else { continue };
 
         let current = offsets.source.as_ref().map(|commit| commit.offset);
         let topic = &at.0;
-        if precision == Precision::Inexact {
+        if precision == TranslationPrecision::Inexact {
             warning = Some(format!(
                 "cannot translate the offset of consumer group {name} back to topic {topic} exactly, so it may read records again"
             ));
@@ -160,7 +161,7 @@ fn return_group(
             ));
         } else {
             if current < Some(offset) {
-                commits.push((at, Commit { offset, ..target }));
+                commits.push((at, OffsetCommit { offset, ..target }));
             }
             let written = Some(TranslatedOffset {
                 source_offset: offset,
@@ -181,7 +182,7 @@ fn return_group(
         origin.set_offsets(group, &commits)?;
     }
 
-    if group.on_target != Membership::Active {
+    if group.on_target != GroupMembership::Active {
         for (at, history) in histories {
             group.partitions.entry(at).or_default().history = history;
         }

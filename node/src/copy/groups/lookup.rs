@@ -5,23 +5,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use tidewire_copy::offset_map::{RangeLog, Translator};
-use tidewire_copy::verify::Log;
-use tidewire_copy::{Group, LogRecord, PartitionKey, PartitionOffsets};
-use tidewire_kafka::Isolation;
+use tidewire_copy::verify::CommittedLog;
+use tidewire_copy::{ConsumerGroup, GroupPartition, LogRecord, PartitionKey};
+use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_shared::{Fault, FaultKind, OffsetMap};
 
 use super::{REQUEST_TIMEOUT, in_parallel};
 use crate::copy::clients::ClusterClient;
-use crate::copy::maps::Maps;
-use crate::copy::partition_log::{ClusterReader, Progress};
+use crate::copy::maps::PartitionMaps;
+use crate::copy::partition_log::{ClusterReader, ReadProgress};
 
 /// The number of threads that translate offsets. Each may open two consumers, and hold a span of
 /// each log in memory.
 const THREADS: usize = 4;
 
 /// The offsets to translate in one partition, and their results.
-pub(in crate::copy) struct Lookup<'a, T> {
+pub(in crate::copy) struct OffsetLookup<'a, T> {
     /// The partition that `offsets` belong to. `map` translates them to the partition with the same
     /// number in `to_topic`.
     pub(in crate::copy) from: PartitionKey,
@@ -29,12 +29,12 @@ pub(in crate::copy) struct Lookup<'a, T> {
     pub(in crate::copy) map: &'a OffsetMap,
     pub(in crate::copy) offsets: BTreeSet<i64>,
     /// The start and end offsets of `from`, then those of the partition in `to_topic`.
-    /// [`Clusters::fetch_bounds`] fills them in.
+    /// [`TranslationClusters::fetch_bounds`] fills them in.
     pub(in crate::copy) bounds: [Option<Range<i64>>; 2],
     pub(in crate::copy) results: Result<BTreeMap<i64, T>, Fault>,
 }
 
-impl<'a, T> Lookup<'a, T> {
+impl<'a, T> OffsetLookup<'a, T> {
     pub(in crate::copy) fn new(from: PartitionKey, to_topic: &'a str, map: &'a OffsetMap) -> Self {
         Self {
             from,
@@ -50,17 +50,17 @@ impl<'a, T> Lookup<'a, T> {
 /// The two clusters of a translation: offsets in `from` become offsets in `to`. `from` is `None` if
 /// that cluster is lost.
 #[derive(Clone, Copy)]
-pub(in crate::copy) struct Clusters<'a> {
+pub(in crate::copy) struct TranslationClusters<'a> {
     pub(in crate::copy) from: Option<&'a ClusterClient>,
     pub(in crate::copy) to: &'a ClusterClient,
 }
 
-impl Clusters<'_> {
+impl TranslationClusters<'_> {
     /// Fetches the start and end offsets of each lookup's two partitions into `bounds`. If a
     /// partition's offsets cannot be fetched, the error becomes the lookup's result.
     pub(in crate::copy) fn fetch_bounds<T>(
         self,
-        lookups: &mut [Lookup<'_, T>],
+        lookups: &mut [OffsetLookup<'_, T>],
     ) -> Result<(), Fault> {
         for (side, cluster) in [self.from, Some(self.to)].into_iter().enumerate() {
             let Some(cluster) = cluster else { continue };
@@ -71,7 +71,7 @@ impl Clusters<'_> {
             let starts = cluster.topics.offsets(&names, OffsetSpec::Earliest, REQUEST_TIMEOUT)?;
             let ends = cluster.topics.offsets(
                 &names,
-                OffsetSpec::Latest(Isolation::Uncommitted),
+                OffsetSpec::Latest(IsolationLevel::Uncommitted),
                 REQUEST_TIMEOUT,
             )?;
             for ((lookup, start), end) in lookups.iter_mut().zip(starts).zip(ends) {
@@ -88,7 +88,7 @@ impl Clusters<'_> {
     /// lookup.
     pub(in crate::copy) fn run<T: Send>(
         self,
-        lookups: &mut [Lookup<'_, T>],
+        lookups: &mut [OffsetLookup<'_, T>],
         is_cancelled: &(dyn Fn() -> bool + Sync),
         translate: impl Fn(&mut Translator<'_, ClusterLog<'_>>, &PartitionKey, i64) -> Result<T, Fault>
         + Sync,
@@ -108,7 +108,7 @@ impl Clusters<'_> {
                 ClusterLog::new(self.from.unwrap_or(self.to), &progress),
                 ClusterLog::new(self.to, &progress),
             );
-            for Lookup { from, to_topic, map, offsets, bounds, results } in lookups {
+            for OffsetLookup { from, to_topic, map, offsets, bounds, results } in lookups {
                 let Ok(known) = results else { continue };
                 logs.0.select(from.clone(), bounds[0].clone());
                 logs.1.select(((*to_topic).to_owned(), from.1), bounds[1].clone());
@@ -141,7 +141,7 @@ pub(in crate::copy) struct ClusterLog<'a> {
 }
 
 impl<'a> ClusterLog<'a> {
-    fn new(cluster: &'a ClusterClient, progress: Progress<'a>) -> Self {
+    fn new(cluster: &'a ClusterClient, progress: ReadProgress<'a>) -> Self {
         let reader = ClusterReader::new(&cluster.settings, progress);
         Self { cluster, reader, at: PartitionKey::default(), bounds: None, last_read: None }
     }
@@ -181,15 +181,18 @@ impl RangeLog for ClusterLog<'_> {
 }
 
 /// Returns a lookup for each partition in which a group has an offset and is synchronized.
-pub(in crate::copy) fn lookups_for<'m, T>(groups: &[Group], maps: &'m Maps) -> Vec<Lookup<'m, T>> {
+pub(in crate::copy) fn lookups_for<'m, T>(
+    groups: &[ConsumerGroup],
+    maps: &'m PartitionMaps,
+) -> Vec<OffsetLookup<'m, T>> {
     let mut lookups = BTreeMap::new();
     for (at, offsets) in
         groups.iter().filter(|group| group.is_synchronized).flat_map(|group| &group.partitions)
     {
         let Some((at, partition)) = maps.get_key_value(at) else { continue };
-        let lookup = lookups
-            .entry(at)
-            .or_insert_with(|| Lookup::new(at.clone(), &partition.target_topic, &partition.map));
+        let lookup = lookups.entry(at).or_insert_with(|| {
+            OffsetLookup::new(at.clone(), &partition.target_topic, &partition.map)
+        });
         lookup.offsets.extend(offsets.source.as_ref().map(|commit| commit.offset));
     }
     lookups.into_values().collect()
@@ -198,15 +201,16 @@ pub(in crate::copy) fn lookups_for<'m, T>(groups: &[Group], maps: &'m Maps) -> V
 /// Passes the result for each source offset of the synchronized groups to `accept`. Partitions
 /// without a result are removed from the groups. Returns the first error of such a partition.
 pub(in crate::copy) fn distribute<T>(
-    groups: &mut [Group],
-    lookups: &[Lookup<'_, T>],
-    accept: impl Fn(&mut PartitionOffsets, &T),
+    groups: &mut [ConsumerGroup],
+    lookups: &[OffsetLookup<'_, T>],
+    accept: impl Fn(&mut GroupPartition, &T),
 ) -> Option<Fault> {
     let by_partition: BTreeMap<_, _> =
         lookups.iter().map(|lookup| (&lookup.from, lookup)).collect();
     for group in groups.iter_mut().filter(|group| group.is_synchronized) {
         group.partitions.retain(|at, offsets| {
-            let Some(Lookup { results: Ok(results), bounds, .. }) = by_partition.get(at) else {
+            let Some(OffsetLookup { results: Ok(results), bounds, .. }) = by_partition.get(at)
+            else {
                 return false;
             };
             if let Some(result) =

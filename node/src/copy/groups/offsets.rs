@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_copy::{
-    Commit, CommitHistory, Group, Membership, PartitionKey, PartitionOffsets, TranslatedOffset,
+    CommitHistory, ConsumerGroup, GroupMembership, GroupPartition, OffsetCommit, PartitionKey,
+    TranslatedOffset,
 };
 use tidewire_shared::documents::spec::SyncGroups;
 use tidewire_shared::{Fault, FaultKind, RetryClass};
 
 use super::commit_log::CommitLog;
-use super::requests::{Listing, group_offset};
+use super::requests::{GroupListing, group_offset};
 use super::{REQUEST_TIMEOUT, in_parallel};
 use crate::copy::clients::ClusterClient;
-use crate::copy::maps::{MapStore, Maps};
+use crate::copy::maps::{MapStore, PartitionMaps};
 
 /// The number of threads that send requests about groups. Each group takes its own requests, so
 /// distant brokers need several in flight. librdkafka remembers the coordinators of only ten
@@ -28,7 +29,7 @@ pub(in crate::copy) struct GroupOffsets {
     targets: BTreeMap<PartitionKey, PartitionKey>,
     sources: BTreeMap<PartitionKey, PartitionKey>,
     log: CommitLog,
-    /// Whether [`Group::other_topics`] is complete.
+    /// Whether [`ConsumerGroup::other_topics`] is complete.
     reads_other_topics: bool,
 }
 
@@ -46,9 +47,9 @@ pub(in crate::copy) enum CommitMode {
 
 /// The changes to one group on the target.
 struct Update<'g> {
-    group: &'g mut Group,
+    group: &'g mut ConsumerGroup,
     /// The new offset for each source partition that changes. `None` removes the offset.
-    changes: Vec<(PartitionKey, Option<(TranslatedOffset, Commit)>)>,
+    changes: Vec<(PartitionKey, Option<(TranslatedOffset, OffsetCommit)>)>,
 }
 
 impl GroupOffsets {
@@ -56,7 +57,7 @@ impl GroupOffsets {
         sync: &SyncGroups,
         target: &ClusterClient,
         store: &MapStore,
-        maps: &Maps,
+        maps: &PartitionMaps,
     ) -> Self {
         let pairs =
             || maps.iter().map(|(at, mapped)| (at.clone(), (mapped.target_topic.clone(), at.1)));
@@ -81,19 +82,19 @@ impl GroupOffsets {
     pub(in crate::copy) fn read(
         &mut self,
         source: &ClusterClient,
-        listed: &Listing,
-    ) -> Result<Vec<Group>, Fault> {
+        listed: &GroupListing,
+    ) -> Result<Vec<ConsumerGroup>, Fault> {
         let mut groups = self.groups(listed)?;
         self.read_sources(source, &mut groups);
         self.read_targets(groups)
     }
 
     /// Returns the groups of [`Self::read`] without their offsets, sorted by name.
-    pub(super) fn groups(&mut self, listed: &Listing) -> Result<Vec<Group>, Fault> {
+    pub(super) fn groups(&mut self, listed: &GroupListing) -> Result<Vec<ConsumerGroup>, Fault> {
         self.log.refresh()?;
         let earlier = self.log.groups().filter(|name| self.sync.selects(name));
         let names: BTreeSet<_> = listed.members.keys().chain(earlier).collect();
-        let group = |name: &String| Group {
+        let group = |name: &String| ConsumerGroup {
             is_synchronized: self.sync.selects(name),
             on_source: listed.members.get(name).copied().unwrap_or_default(),
             ..listed.group(name)
@@ -101,14 +102,14 @@ impl GroupOffsets {
         Ok(names.into_iter().map(group).collect())
     }
 
-    pub(super) fn read_sources(&self, source: &ClusterClient, groups: &mut [Group]) {
+    pub(super) fn read_sources(&self, source: &ClusterClient, groups: &mut [ConsumerGroup]) {
         for_each(groups, |group| self.read_source(source, group));
     }
 
     /// Returns whether the group needs no update: the task has committed an exact translation of
     /// each source offset that was read, and has no history in any other partition.
-    pub(super) fn is_current(&self, group: &Group) -> bool {
-        let is_current = |(at, offsets): (&PartitionKey, &PartitionOffsets)| {
+    pub(super) fn is_current(&self, group: &ConsumerGroup) -> bool {
+        let is_current = |(at, offsets): (&PartitionKey, &GroupPartition)| {
             let history = self.log.get(&group.name, &self.targets[at]);
             offsets.source.as_ref().is_some_and(|source| history.is_current(source.offset))
         };
@@ -119,14 +120,17 @@ impl GroupOffsets {
 
     /// Completes groups whose source offsets have been read. Adds their offsets and membership on
     /// the target, and their commit histories.
-    pub(super) fn read_targets(&mut self, mut groups: Vec<Group>) -> Result<Vec<Group>, Fault> {
+    pub(super) fn read_targets(
+        &mut self,
+        mut groups: Vec<ConsumerGroup>,
+    ) -> Result<Vec<ConsumerGroup>, Fault> {
         self.log.refresh()?;
         let on_target = self.target.membership(&groups)?;
         for_each(&mut groups, |group| {
             // A group that the target does not list is assumed to have no offsets there. If it has
             // some after all, the commit notices them, and leaves a history.
             let may_have_offsets =
-                on_target.contains_key(&group.name) || group.on_source == Membership::Unknown;
+                on_target.contains_key(&group.name) || group.on_source == GroupMembership::Unknown;
             let is_relevant = (may_have_offsets && !group.partitions.is_empty())
                 || self.log.count(&group.name) > 0;
             if is_relevant { self.read_target(group) } else { Ok(()) }
@@ -139,12 +143,13 @@ impl GroupOffsets {
     pub(in crate::copy) fn read_from_target(
         &mut self,
         source: Option<&ClusterClient>,
-    ) -> Result<Vec<Group>, Fault> {
+    ) -> Result<Vec<ConsumerGroup>, Fault> {
         self.log.refresh()?;
         let listed = self.target.list_groups()?;
         let names = listed.members.keys().filter(|name| self.sync.selects(name));
-        let mut groups: Vec<_> =
-            names.map(|name| Group { is_synchronized: true, ..listed.group(name) }).collect();
+        let mut groups: Vec<_> = names
+            .map(|name| ConsumerGroup { is_synchronized: true, ..listed.group(name) })
+            .collect();
         for_each(&mut groups, |group| {
             self.read_target(group)?;
             match source {
@@ -156,8 +161,8 @@ impl GroupOffsets {
         if source.is_none() {
             for offsets in groups.iter_mut().flat_map(|group| group.partitions.values_mut()) {
                 let last = offsets.last_translation().zip(offsets.target.clone());
-                offsets.source =
-                    last.map(|(last, commit)| Commit { offset: last.source_offset, ..commit });
+                offsets.source = last
+                    .map(|(last, commit)| OffsetCommit { offset: last.source_offset, ..commit });
             }
         }
         Ok(groups)
@@ -170,8 +175,8 @@ impl GroupOffsets {
         &self,
         cluster: &ClusterClient,
         partitions: &BTreeMap<PartitionKey, PartitionKey>,
-        group: &Group,
-    ) -> Result<BTreeMap<PartitionKey, Commit>, Fault> {
+        group: &ConsumerGroup,
+    ) -> Result<BTreeMap<PartitionKey, OffsetCommit>, Fault> {
         let known = group.partitions.len().max(self.log.count(&group.name));
         if !self.reads_other_topics && 2 * known > partitions.len() {
             cluster.offsets_in(group, partitions.keys())
@@ -180,7 +185,7 @@ impl GroupOffsets {
         }
     }
 
-    fn read_source(&self, source: &ClusterClient, group: &mut Group) -> Result<(), Fault> {
+    fn read_source(&self, source: &ClusterClient, group: &mut ConsumerGroup) -> Result<(), Fault> {
         for (at, commit) in self.fetch(source, &self.targets, group)? {
             if self.targets.contains_key(&at) {
                 group.partitions.entry(at).or_default().source = Some(commit);
@@ -191,7 +196,7 @@ impl GroupOffsets {
         Ok(())
     }
 
-    fn read_target(&self, group: &mut Group) -> Result<(), Fault> {
+    fn read_target(&self, group: &mut ConsumerGroup) -> Result<(), Fault> {
         group.partitions.values_mut().for_each(|offsets| offsets.target = None);
         for (at, commit) in self.fetch(&self.target, &self.sources, group)? {
             match self.sources.get(&at) {
@@ -209,7 +214,7 @@ impl GroupOffsets {
     /// Adds each group's commit histories and its membership on the target. If another writer has
     /// changed a group's history meanwhile, reads the group again, because that writer's commit
     /// would look like a consumer's.
-    fn complete(&mut self, mut groups: Vec<Group>) -> Result<Vec<Group>, Fault> {
+    fn complete(&mut self, mut groups: Vec<ConsumerGroup>) -> Result<Vec<ConsumerGroup>, Fault> {
         if groups.is_empty() {
             return Ok(groups);
         }
@@ -242,7 +247,7 @@ impl GroupOffsets {
     /// accepts. The history records each commit before and after it happens.
     pub(in crate::copy) fn commit(
         &mut self,
-        groups: &mut [Group],
+        groups: &mut [ConsumerGroup],
         mode: CommitMode,
         includes: impl Fn(&str) -> bool,
     ) -> Result<(), Fault> {
@@ -272,7 +277,7 @@ impl GroupOffsets {
 
     fn plan<'g>(
         &self,
-        group: &'g mut Group,
+        group: &'g mut ConsumerGroup,
         mode: CommitMode,
         includes: impl Fn(&str) -> bool,
     ) -> Update<'g> {
@@ -285,7 +290,7 @@ impl GroupOffsets {
         let renews = mode == CommitMode::Renewal && !group.is_share;
         // Keep the history of a group of unknown type. It may be a share group, in which case its
         // offsets were not read.
-        let keeps_history = group.on_source == Membership::Unknown;
+        let keeps_history = group.on_source == GroupMembership::Unknown;
 
         let mut changes = Vec::new();
         let mut is_different = false;
@@ -321,7 +326,7 @@ impl GroupOffsets {
             }
         }
 
-        if group.on_target == Membership::Active {
+        if group.on_target == GroupMembership::Active {
             let object = format!("{} group {}", group.kind(), group.name);
             let fault = Fault::new(FaultKind::TargetState, object, "is in use by active consumers on the target")
                 .remedy("no action is needed if the consumers have moved to the target; otherwise stop them");
@@ -335,7 +340,7 @@ impl GroupOffsets {
     fn apply(&self, Update { group, changes }: &mut Update<'_>) -> Result<(), Fault> {
         let now = self.fetch(&self.target, &self.sources, group)?;
         let progress =
-            |commit: &Commit| (commit.offset, commit.is_exceeded(), commit.metadata.clone());
+            |commit: &OffsetCommit| (commit.offset, commit.is_exceeded(), commit.metadata.clone());
         changes.retain(|(at, _)| {
             now.get(&self.targets[at]).map(progress)
                 == group.partitions[at].target.as_ref().map(progress)
@@ -346,7 +351,7 @@ impl GroupOffsets {
         for (at, wanted) in changes.iter() {
             match wanted {
                 Some((_, commit)) => commits.push(group_offset(&self.targets[at], commit.clone())),
-                None => removals.push(group_offset(&self.targets[at], Commit::default())),
+                None => removals.push(group_offset(&self.targets[at], OffsetCommit::default())),
             }
         }
 
@@ -360,7 +365,7 @@ impl GroupOffsets {
             let (written, target) = wanted.unzip();
             let history = CommitHistory { written, ..CommitHistory::default() };
             group.partitions.entry(at).and_modify(|offsets| {
-                *offsets = PartitionOffsets { target, history, ..offsets.clone() }
+                *offsets = GroupPartition { target, history, ..offsets.clone() }
             });
         }
         removed
@@ -369,7 +374,7 @@ impl GroupOffsets {
     /// Stores those histories of the groups that have changed.
     pub(super) fn record<'g>(
         &mut self,
-        groups: impl Iterator<Item = &'g Group>,
+        groups: impl Iterator<Item = &'g ConsumerGroup>,
     ) -> Result<(), Fault> {
         let mut changes = Vec::new();
         for group in groups {
@@ -386,7 +391,10 @@ impl GroupOffsets {
 
 /// Runs `work` for all groups without an error, and stores its errors in them. After a timeout, the
 /// further groups of a thread get the same error without a request.
-fn for_each(groups: &mut [Group], work: impl Fn(&mut Group) -> Result<(), Fault> + Sync) {
+fn for_each(
+    groups: &mut [ConsumerGroup],
+    work: impl Fn(&mut ConsumerGroup) -> Result<(), Fault> + Sync,
+) {
     in_parallel(groups, THREADS, |groups| {
         let mut outage = None;
         for group in groups.iter_mut().filter(|group| group.fault.is_none()) {
@@ -397,26 +405,24 @@ fn for_each(groups: &mut [Group], work: impl Fn(&mut Group) -> Result<(), Fault>
 }
 
 /// Returns a group's error if further requests would probably wait for the same timeout.
-pub(super) fn outage_of(group: &Group) -> Option<Fault> {
+pub(super) fn outage_of(group: &ConsumerGroup) -> Option<Fault> {
     group.fault.clone().filter(|fault| fault.retry_class() == RetryClass::Connection)
 }
 
 /// Returns the offsets of the listed groups. A group that cannot be read gets an empty map.
 pub(in crate::copy) fn read_all(
     cluster: &ClusterClient,
-    listed: &Listing,
+    listed: &GroupListing,
 ) -> BTreeMap<String, BTreeMap<PartitionKey, i64>> {
     let mut groups: Vec<_> = listed.members.keys().map(|name| listed.group(name)).collect();
     for_each(&mut groups, |group| {
         let offsets = cluster.offsets(group)?.into_iter();
         group.partitions = offsets
-            .map(|(at, commit)| {
-                (at, PartitionOffsets { source: Some(commit), ..Default::default() })
-            })
+            .map(|(at, commit)| (at, GroupPartition { source: Some(commit), ..Default::default() }))
             .collect();
         Ok(())
     });
-    let offsets = |group: Group| {
+    let offsets = |group: ConsumerGroup| {
         group
             .partitions
             .into_iter()

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_copy::{Commit, Group, Membership, PartitionKey};
-use tidewire_kafka::Isolation;
+use tidewire_copy::{ConsumerGroup, GroupMembership, OffsetCommit, PartitionKey};
+use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::{GroupOffset, OffsetSpec};
 use tidewire_shared::Fault;
 
@@ -13,35 +13,41 @@ use crate::copy::clients::{ClusterClient, unless_refused};
 
 /// The groups of a cluster.
 #[derive(Clone, Default)]
-pub(in crate::copy) struct Listing {
-    pub(in crate::copy) members: BTreeMap<String, Membership>,
+pub(in crate::copy) struct GroupListing {
+    pub(in crate::copy) members: BTreeMap<String, GroupMembership>,
     /// The share groups among them.
     pub(in crate::copy) shares: BTreeSet<String>,
 }
 
-impl Listing {
+impl GroupListing {
     /// Returns a `Group` with this name and no offsets. The name need not be in the listing.
-    pub(in crate::copy) fn group(&self, name: &str) -> Group {
-        Group { name: name.to_owned(), is_share: self.shares.contains(name), ..Group::default() }
+    pub(in crate::copy) fn group(&self, name: &str) -> ConsumerGroup {
+        ConsumerGroup {
+            name: name.to_owned(),
+            is_share: self.shares.contains(name),
+            ..ConsumerGroup::default()
+        }
     }
 }
 
 impl ClusterClient {
-    /// Lists the groups of all types. A share group that cannot be read is [`Membership::Unknown`].
-    pub(in crate::copy) fn list_groups(&self) -> Result<Listing, Fault> {
+    /// Lists the groups of all types. A share group that cannot be read is
+    /// [`GroupMembership::Unknown`].
+    pub(in crate::copy) fn list_groups(&self) -> Result<GroupListing, Fault> {
         let mut members = self.topics.groups_of_any_type(REQUEST_TIMEOUT)?;
-        let has_other_types = members.values().any(|membership| *membership == Membership::Unknown);
+        let has_other_types =
+            members.values().any(|membership| *membership == GroupMembership::Unknown);
         let shares = if has_other_types { self.share_groups()? } else { BTreeMap::new() };
         members.extend(shares.clone());
-        Ok(Listing { members, shares: shares.into_keys().collect() })
+        Ok(GroupListing { members, shares: shares.into_keys().collect() })
     }
 
     /// Returns the membership of the cluster's consumer groups, and also of its share groups if
     /// `groups` contains a share group.
     pub(super) fn membership(
         &self,
-        groups: &[Group],
-    ) -> Result<BTreeMap<String, Membership>, Fault> {
+        groups: &[ConsumerGroup],
+    ) -> Result<BTreeMap<String, GroupMembership>, Fault> {
         let mut members = self.topics.group_membership(REQUEST_TIMEOUT)?;
         if groups.iter().any(|group| group.is_share) {
             members.extend(self.share_groups()?);
@@ -49,15 +55,15 @@ impl ClusterClient {
         Ok(members)
     }
 
-    fn share_groups(&self) -> Result<BTreeMap<String, Membership>, Fault> {
+    fn share_groups(&self) -> Result<BTreeMap<String, GroupMembership>, Fault> {
         Ok(unless_refused(self.shares.list())?.unwrap_or_default())
     }
 
     /// Returns all offsets of a group.
     pub(in crate::copy) fn offsets(
         &self,
-        group: &Group,
-    ) -> Result<BTreeMap<PartitionKey, Commit>, Fault> {
+        group: &ConsumerGroup,
+    ) -> Result<BTreeMap<PartitionKey, OffsetCommit>, Fault> {
         if group.is_share {
             self.share_offsets(&group.name)
         } else {
@@ -67,7 +73,7 @@ impl ClusterClient {
 
     /// Returns the offsets of a share group. Describes the group twice, because its lag must be
     /// newer than the end offsets.
-    fn share_offsets(&self, group: &str) -> Result<BTreeMap<PartitionKey, Commit>, Fault> {
+    fn share_offsets(&self, group: &str) -> Result<BTreeMap<PartitionKey, OffsetCommit>, Fault> {
         let known = self.shares.partitions(group)?;
         if known.is_empty() {
             return Ok(BTreeMap::new());
@@ -76,7 +82,7 @@ impl ClusterClient {
             known.iter().map(|request| (request.at.0.as_str(), request.at.1)).collect();
         let ends = self.topics.offsets(
             &names,
-            OffsetSpec::Latest(Isolation::Uncommitted),
+            OffsetSpec::Latest(IsolationLevel::Uncommitted),
             REQUEST_TIMEOUT,
         )?;
         let ends =
@@ -84,7 +90,7 @@ impl ClusterClient {
         let ends = ends.collect::<Result<BTreeMap<_, _>, Fault>>()?;
         let offsets = self.shares.partitions(group)?.into_iter().map(|partition| {
             let end = ends.get(&partition.at).copied().flatten();
-            (partition.at, Commit::of_share_group(partition.start_offset, partition.lag, end))
+            (partition.at, OffsetCommit::of_share_group(partition.start_offset, partition.lag, end))
         });
         Ok(offsets.collect())
     }
@@ -92,9 +98,9 @@ impl ClusterClient {
     /// Returns a group's offsets in `partitions`, and possibly in other partitions too.
     pub(super) fn offsets_in<'p>(
         &self,
-        group: &Group,
+        group: &ConsumerGroup,
         partitions: impl ExactSizeIterator<Item = &'p PartitionKey>,
-    ) -> Result<BTreeMap<PartitionKey, Commit>, Fault> {
+    ) -> Result<BTreeMap<PartitionKey, OffsetCommit>, Fault> {
         if group.is_share {
             return self.offsets(group);
         }
@@ -105,7 +111,11 @@ impl ClusterClient {
             .map_or_else(|| self.offsets(group), |committed| Ok(by_partition(committed)))
     }
 
-    pub(super) fn set_offsets(&self, group: &Group, offsets: &[GroupOffset]) -> Result<(), Fault> {
+    pub(super) fn set_offsets(
+        &self,
+        group: &ConsumerGroup,
+        offsets: &[GroupOffset],
+    ) -> Result<(), Fault> {
         if group.is_share {
             self.shares.set_offsets(&group.name, offsets)
         } else {
@@ -114,16 +124,16 @@ impl ClusterClient {
     }
 }
 
-fn by_partition(offsets: Vec<GroupOffset>) -> BTreeMap<PartitionKey, Commit> {
+fn by_partition(offsets: Vec<GroupOffset>) -> BTreeMap<PartitionKey, OffsetCommit> {
     let entry = |GroupOffset { topic, partition, offset, metadata }| {
-        ((topic, partition), Commit { offset, metadata, acknowledged: None })
+        ((topic, partition), OffsetCommit { offset, metadata, acknowledged: None })
     };
     offsets.into_iter().map(entry).collect()
 }
 
 pub(super) fn group_offset(
     (topic, partition): &PartitionKey,
-    Commit { offset, metadata, .. }: Commit,
+    OffsetCommit { offset, metadata, .. }: OffsetCommit,
 ) -> GroupOffset {
     GroupOffset { topic: topic.clone(), partition: *partition, offset, metadata }
 }

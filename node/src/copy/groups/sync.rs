@@ -7,18 +7,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use tidewire_copy::offset_map::{Precision, Translation};
-use tidewire_copy::{Group, Membership, PartitionKey, PartitionOffsets};
+use tidewire_copy::offset_map::{OffsetTranslation, TranslationPrecision};
+use tidewire_copy::{ConsumerGroup, GroupMembership, GroupPartition, PartitionKey};
 use tidewire_shared::documents::spec::SyncGroups;
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, MapPoint, RetryClass};
 
 use super::REQUEST_TIMEOUT;
-use super::lookup::{Clusters, Lookup, distribute, lookups_for};
+use super::lookup::{OffsetLookup, TranslationClusters, distribute, lookups_for};
 use super::offsets::{CommitMode, GroupOffsets, THREADS, outage_of};
-use super::requests::Listing;
+use super::requests::GroupListing;
 use crate::copy::clients::ClusterClient;
-use crate::copy::maps::{MapStore, Maps};
+use crate::copy::maps::{MapStore, PartitionMaps};
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::task_log;
 use crate::timing::TIMING;
@@ -37,7 +37,7 @@ const KEPT_TRANSLATIONS: usize = 10_000;
 /// The values that must stay the same for a cached translation to be reused: the offset map's first
 /// point, the `pass` of its last point, and the start offset of the target partition.
 type Basis = (Option<MapPoint>, Option<i64>, Option<i64>);
-type Translations = BTreeMap<PartitionKey, (Basis, BTreeMap<i64, Translation>)>;
+type Translations = BTreeMap<PartitionKey, (Basis, BTreeMap<i64, OffsetTranslation>)>;
 /// The task log message about each group, by group name.
 type Messages = BTreeMap<String, String>;
 /// The error of each group, by group name. The key `None` holds an error that is not specific to a
@@ -52,7 +52,7 @@ pub(in crate::copy) struct GroupSync {
     telemetry: ShardTelemetry,
     offsets: Option<GroupOffsets>,
     /// The source's groups that only a full listing shows, and the time of that listing.
-    other_types: Option<(Instant, Listing)>,
+    other_types: Option<(Instant, GroupListing)>,
     /// The last group that the rotating check of unchanged groups has covered, or `None` if the
     /// next round starts a new rotation.
     last_turn: Option<String>,
@@ -72,12 +72,12 @@ pub(in crate::copy) struct GroupSync {
 /// and [`GroupSync::commit`].
 #[derive(Default)]
 pub(in crate::copy) struct Round {
-    unread: std::vec::IntoIter<Group>,
+    unread: std::vec::IntoIter<ConsumerGroup>,
     /// The groups that this round checks on the target even if they have not changed on the source.
     turn: BTreeSet<String>,
     is_last_turn: bool,
     /// The groups that wait for a full batch.
-    changed: Vec<Group>,
+    changed: Vec<ConsumerGroup>,
     translated: Translations,
     messages: Messages,
     faults: Faults,
@@ -106,7 +106,11 @@ impl GroupSync {
         }
     }
 
-    pub(in crate::copy) fn begin(&mut self, store: &MapStore, maps: &Maps) -> Result<Round, Fault> {
+    pub(in crate::copy) fn begin(
+        &mut self,
+        store: &MapStore,
+        maps: &PartitionMaps,
+    ) -> Result<Round, Fault> {
         if maps.is_empty() {
             return Ok(Round::default());
         }
@@ -123,7 +127,7 @@ impl GroupSync {
         Ok(Round { unread: groups.into_iter(), turn, is_last_turn, ..Round::default() })
     }
 
-    fn list(&mut self) -> Result<Listing, Fault> {
+    fn list(&mut self) -> Result<GroupListing, Fault> {
         let interval = TIMING.group_listing;
         if let Some((_, others)) =
             self.other_types.as_ref().filter(|(at, _)| at.elapsed() < interval)
@@ -137,7 +141,7 @@ impl GroupSync {
         let listed = self.source.list_groups()?;
         let mut others = listed.clone();
         others.members.retain(|name, membership| {
-            *membership == Membership::Unknown || listed.shares.contains(name)
+            *membership == GroupMembership::Unknown || listed.shares.contains(name)
         });
         self.other_types = Some((Instant::now(), others));
         Ok(listed)
@@ -148,8 +152,8 @@ impl GroupSync {
     pub(in crate::copy) fn read(
         &mut self,
         round: &mut Round,
-        maps: &Maps,
-    ) -> Result<Option<Vec<Group>>, Fault> {
+        maps: &PartitionMaps,
+    ) -> Result<Option<Vec<ConsumerGroup>>, Fault> {
         let count = (BATCH_OFFSETS / maps.len().max(1)).next_multiple_of(THREADS).max(THREADS);
         let mut groups: Vec<_> = round.unread.by_ref().take(count).collect();
         if groups.is_empty() {
@@ -184,11 +188,11 @@ impl GroupSync {
     pub(in crate::copy) fn translate(
         &self,
         round: &mut Round,
-        groups: &mut [Group],
-        maps: &Maps,
+        groups: &mut [ConsumerGroup],
+        maps: &PartitionMaps,
         is_cancelled: &(dyn Fn() -> bool + Sync),
     ) -> Result<(), Fault> {
-        let clusters = Clusters { from: Some(&self.source), to: &self.target };
+        let clusters = TranslationClusters { from: Some(&self.source), to: &self.target };
         let mut lookups = lookups_for(groups, maps);
         clusters.fetch_bounds(&mut lookups)?;
         for lookup in &mut lookups {
@@ -212,8 +216,8 @@ impl GroupSync {
     pub(in crate::copy) fn commit(
         &mut self,
         round: &mut Round,
-        groups: &mut [Group],
-        maps: &Maps,
+        groups: &mut [ConsumerGroup],
+        maps: &PartitionMaps,
     ) -> Result<(), Fault> {
         let Some(offsets) = &mut self.offsets else { return Ok(()) };
         let mode = if self.renews { CommitMode::Renewal } else { CommitMode::Periodic };
@@ -221,7 +225,7 @@ impl GroupSync {
         for group in groups {
             round.messages.extend(self.notice(group, maps).map(|text| (group.name.clone(), text)));
             // A group whose consumers have moved to the target needs no synchronization.
-            if group.on_target != Membership::Active
+            if group.on_target != GroupMembership::Active
                 && let Some(fault) = &group.fault
             {
                 round.faults.insert(Some(group.name.clone()), fault.clone());
@@ -249,8 +253,8 @@ impl GroupSync {
     }
 
     /// Returns what the task log has to say about a group, apart from a failure.
-    fn notice(&self, group: &Group, maps: &Maps) -> Option<String> {
-        let copy_where = |has: fn(&PartitionOffsets) -> bool| {
+    fn notice(&self, group: &ConsumerGroup, maps: &PartitionMaps) -> Option<String> {
+        let copy_where = |has: fn(&GroupPartition) -> bool| {
             let (at, _) = group
                 .partitions
                 .iter()
@@ -259,7 +263,7 @@ impl GroupSync {
         };
         let kind = group.kind();
         let name = group.name.escape_debug();
-        if let Some(copy) = copy_where(PartitionOffsets::has_moved) {
+        if let Some(copy) = copy_where(GroupPartition::has_moved) {
             return Some(format!(
                 "{kind} group {name} is in use on the target, so its offsets are not synchronized; to synchronize \
                  them again, stop its consumers on the target and run: kafka-{kind}-groups.sh --bootstrap-server {} \
@@ -271,9 +275,9 @@ impl GroupSync {
         let inexact = copy_where(|offsets| {
             offsets
                 .translation
-                .is_some_and(|translation| translation.precision == Precision::Inexact)
+                .is_some_and(|translation| translation.precision == TranslationPrecision::Inexact)
         });
-        if group.on_target == Membership::Active
+        if group.on_target == GroupMembership::Active
             && let Some(in_use) = group.fault.as_ref().and_then(error_text)
         {
             return Some(in_use);
@@ -297,7 +301,7 @@ impl GroupSync {
 
 impl Round {
     /// Keeps the translations that the growth of their map cannot change.
-    fn keep(&mut self, lookups: Vec<Lookup<'_, Translation>>) {
+    fn keep(&mut self, lookups: Vec<OffsetLookup<'_, OffsetTranslation>>) {
         if self.translated.values().map(|(_, results)| results.len()).sum::<usize>()
             >= KEPT_TRANSLATIONS
         {
@@ -316,7 +320,7 @@ impl Round {
     }
 }
 
-fn basis<T>(lookup: &Lookup<'_, T>) -> Basis {
+fn basis<T>(lookup: &OffsetLookup<'_, T>) -> Basis {
     let points = &lookup.map.points;
     (
         points.first().copied(),

@@ -7,7 +7,7 @@ use futures::executor::block_on;
 use tidewire_delivery::memory::MemoryShare;
 use tokio::sync::mpsc;
 
-use super::Polled;
+use super::PolledRecords;
 use crate::copy::delivery::CopyBatch;
 use crate::runtime::memory;
 
@@ -31,7 +31,7 @@ impl ReadAhead {
 
     /// Queues a batch, and blocks until there is room for it.
     pub(super) fn send(&mut self, batch: CopyBatch) {
-        self.sizes.push_back(batch.fetched.as_ref().map_or(0, Polled::memory_bytes));
+        self.sizes.push_back(batch.fetched.as_ref().map_or(0, PolledRecords::memory_bytes));
         // The produce actor stops only after it has ended the pipeline.
         self.sender.blocking_send(batch).ok();
     }

@@ -2,51 +2,51 @@
 
 use std::time::Duration;
 
-use tidewire_copy::batch_read::{Step, Steps, divide};
-use tidewire_kafka::{Consumer, Fetched, Unreachable};
-use tidewire_kafka_batch::Fetcher;
+use tidewire_copy::batch_read::{FetchStep, FetchSteps, divide};
+use tidewire_kafka::{FetchedRecords, SourceConsumer, SourceOutage};
+use tidewire_kafka_batch::BatchFetcher;
 use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::Limits;
 
 /// The result of one poll.
-pub(crate) enum Polled {
-    Records(Fetched),
-    Batches(Steps),
+pub(crate) enum PolledRecords {
+    Records(FetchedRecords),
+    Batches(FetchSteps),
 }
 
-impl Polled {
+impl PolledRecords {
     pub(super) fn memory_bytes(&self) -> u64 {
         match self {
             Self::Records(fetched) => fetched.memory_bytes(),
             Self::Batches(steps) => {
-                steps.iter().map(|(_, step)| (size_of::<Step>() + step.size()) as u64).sum()
+                steps.iter().map(|(_, step)| (size_of::<FetchStep>() + step.size()) as u64).sum()
             }
         }
     }
 }
 
-pub(crate) enum Source {
-    Librdkafka(Box<Consumer>),
+pub(crate) enum CopySource {
+    Librdkafka(Box<SourceConsumer>),
     Batch {
-        fetcher: Box<Fetcher>,
+        fetcher: Box<BatchFetcher>,
         limits: Limits,
         /// The rest of a response.
-        pending: std::vec::IntoIter<Steps>,
+        pending: std::vec::IntoIter<FetchSteps>,
     },
 }
 
-impl Source {
+impl CopySource {
     /// Returns records up to about `max_bytes`, or `None` if nothing arrives within `timeout`.
     pub(super) fn poll(
         &mut self,
         max_bytes: Option<u64>,
         timeout: Duration,
-    ) -> Result<Option<Polled>, Fault> {
+    ) -> Result<Option<PolledRecords>, Fault> {
         match self {
             Self::Librdkafka(consumer) => {
                 let max_bytes =
                     max_bytes.and_then(|bytes| bytes.try_into().ok()).unwrap_or(usize::MAX);
-                Ok(consumer.next_up_to(max_bytes, timeout)?.map(Polled::Records))
+                Ok(consumer.next_up_to(max_bytes, timeout)?.map(PolledRecords::Records))
             }
             Self::Batch { fetcher, limits, pending } => {
                 if pending.len() == 0 {
@@ -55,13 +55,13 @@ impl Source {
                     let bytes = bytes.into_iter().chain(max_bytes).min();
                     *pending = divide(fetcher.next(timeout)?, records, bytes).into_iter();
                 }
-                Ok(pending.next().filter(|steps| !steps.is_empty()).map(Polled::Batches))
+                Ok(pending.next().filter(|steps| !steps.is_empty()).map(PolledRecords::Batches))
             }
         }
     }
 
     /// Returns an ongoing outage. `has_records` is whether the last poll returned any.
-    pub(super) fn outage(&self, has_records: bool) -> Option<Unreachable> {
+    pub(super) fn outage(&self, has_records: bool) -> Option<SourceOutage> {
         match self {
             Self::Librdkafka(consumer) if has_records => consumer.unresponsive(),
             Self::Librdkafka(consumer) => consumer.unreachable(),

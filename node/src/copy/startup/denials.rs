@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_copy::Layout;
-use tidewire_kafka::topics::Operation;
+use tidewire_copy::CopyLayout;
+use tidewire_kafka::topics::AclOperation;
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{Fault, FaultKind};
 
-use crate::copy::clients::Clients;
+use crate::copy::clients::CopyClients;
 use crate::copy::state::CopyState;
 use crate::runtime::blocking::blocking;
 use crate::runtime::target::REQUEST_TIMEOUT;
@@ -16,8 +16,8 @@ use crate::runtime::telemetry::ShardTelemetry;
 /// Reports the missing rights in place of the brokers' refusals.
 pub(super) async fn explain(
     task: &KafkaTask,
-    clients: &Clients,
-    layout: &Layout,
+    clients: &CopyClients,
+    layout: &CopyLayout,
     state: &CopyState,
     telemetry: &ShardTelemetry,
 ) {
@@ -32,9 +32,9 @@ pub(super) async fn explain(
 
     // Committing a group's offsets needs Read on their topics.
     let target_access: &[_] = if task.sync_groups.is_off() {
-        &[Operation::Write]
+        &[AclOperation::Write]
     } else {
-        &[Operation::Write, Operation::Read]
+        &[AclOperation::Write, AclOperation::Read]
     };
     let clients = clients.clone();
     match blocking(move || missing_rights(&clients, &sources, &source_of, target_access)).await {
@@ -54,14 +54,14 @@ fn denied_topics(state: &CopyState, kind: FaultKind) -> Vec<String> {
 /// Returns the errors of `sources`, and of the target topics that are the keys of `source_of`, by
 /// source topic.
 fn missing_rights(
-    clients: &Clients,
+    clients: &CopyClients,
     sources: &[String],
     source_of: &BTreeMap<String, String>,
-    target_access: &[Operation],
+    target_access: &[AclOperation],
 ) -> Result<BTreeMap<String, Fault>, Fault> {
     let sources: Vec<_> = sources.iter().map(String::as_str).collect();
     let mut missing =
-        clients.source.missing_copy_rights(&sources, &[Operation::Read], REQUEST_TIMEOUT)?;
+        clients.source.missing_copy_rights(&sources, &[AclOperation::Read], REQUEST_TIMEOUT)?;
 
     let targets: Vec<_> = source_of.keys().map(String::as_str).collect();
     for (target, fault) in

@@ -6,14 +6,16 @@ use std::time::Instant;
 
 use tidewire_copy::offset_map::{MapRecorder, is_current};
 use tidewire_copy::{
-    CopiedTopic, CopyProgress, Layout, PartitionFacts, TargetLimits, TombstoneWatch,
+    CopiedTopic, CopyLayout, CopyProgress, PartitionFacts, TargetLimits, TombstoneWatch,
 };
 use tidewire_delivery::record_batch::Codec;
-use tidewire_delivery::startup::{PinPolicy, Start};
-use tidewire_delivery::throttle::Throttle;
-use tidewire_kafka::topics::{Config, KafkaAdmin};
-use tidewire_kafka::{Consumer, Idempotence, Settings, SourceLimits, TopicIdentity, codec};
-use tidewire_kafka_batch::Fetcher;
+use tidewire_delivery::startup::{PinPolicy, StreamStart};
+use tidewire_delivery::throttle::ShardThrottle;
+use tidewire_kafka::topics::{KafkaAdmin, TopicConfig};
+use tidewire_kafka::{
+    Idempotence, KafkaSettings, SourceConsumer, SourceLimits, TopicIdentityChecker, codec,
+};
+use tidewire_kafka_batch::BatchFetcher;
 use tidewire_shared::documents::spec::{BadCopyRecord, Compression, Delivery, KafkaTask, Limits};
 use tidewire_shared::{
     ClusterId, Fault, KafkaPosition, PartitionProgress, TaskId, TopicHold, counted,
@@ -21,18 +23,18 @@ use tidewire_shared::{
 
 use super::denials;
 use crate::clock::now_ms;
-use crate::copy::admission::{Admission, TargetTopic};
+use crate::copy::admission::{RecordAdmission, TargetTopic};
 use crate::copy::bad_records::BadRecords;
-use crate::copy::clients::{Clients, ClusterClient, unless_refused};
+use crate::copy::clients::{ClusterClient, CopyClients, unless_refused};
 use crate::copy::codecs::TopicCodecs;
-use crate::copy::delivery::{Checks, CopyWriter};
+use crate::copy::delivery::{CopyChecks, CopyWriter};
 use crate::copy::groups::sync::GroupSync;
 use crate::copy::map_keeper::{DetailedMaps, MapKeeper, RecentMaps};
-use crate::copy::maps::{Maps, Resumed, open_maps};
+use crate::copy::maps::{PartitionMaps, ResumedPartition, open_maps};
 use crate::copy::metadata_sync::{AclSync, ConfigSync, CopiedTopics, SettingsCheck, SyncRunner};
-use crate::copy::monitor::{MonitorTimers, SourceIdentity, SourceTopicsMonitor};
+use crate::copy::monitor::{MonitorTimers, SourceIdentityChecker, SourceTopicsMonitor};
 use crate::copy::pipeline::CopyParts;
-use crate::copy::read::{BrokerCheckTimer, PartitionReader, Source};
+use crate::copy::read::{BrokerCheckTimer, CopySource, ShardReader};
 use crate::copy::schemas::SchemaSync;
 use crate::copy::slot::PartitionSlot;
 use crate::copy::state::CopyState;
@@ -45,20 +47,20 @@ use crate::runtime::target::{REQUEST_TIMEOUT, SinkTopic, TargetSide, step_out_of
 use crate::runtime::telemetry::ShardTelemetry;
 
 /// Assembles the reader, the delivery and the monitors.
-pub(super) struct PipelineBuilder<'a> {
+pub(super) struct CopyPipelineBuilder<'a> {
     pub(super) task: &'a KafkaTask,
     pub(super) ids: (ClusterId, TaskId),
-    pub(super) source: Settings,
-    pub(super) clients: Clients,
-    pub(super) layout: Layout,
+    pub(super) source: KafkaSettings,
+    pub(super) clients: CopyClients,
+    pub(super) layout: CopyLayout,
     pub(super) facts: Vec<PartitionFacts>,
     pub(super) replicated: BTreeSet<String>,
-    pub(super) start: Start<KafkaPosition>,
+    pub(super) start: StreamStart<KafkaPosition>,
     pub(super) telemetry: &'a ShardTelemetry,
     pub(super) state: CopyState,
 }
 
-impl PipelineBuilder<'_> {
+impl CopyPipelineBuilder<'_> {
     /// Opens the consumer and returns all pipeline components.
     pub(super) async fn build(
         mut self,
@@ -108,7 +110,7 @@ impl PipelineBuilder<'_> {
         let schema_sync = self.schema_sync(&kill);
 
         Ok(CopyParts {
-            reader: PartitionReader {
+            reader: ShardReader {
                 size_limit: target.size_limit.clone(),
                 reported_at: Instant::now(),
                 broker_check: BrokerCheckTimer { last_check: Instant::now() },
@@ -122,10 +124,10 @@ impl PipelineBuilder<'_> {
                 route_writer,
                 sink,
                 size_limit: target.size_limit.clone(),
-                throttle: Throttle::new(&self.task.limits, self.layout.active_shards()),
+                throttle: ShardThrottle::new(&self.task.limits, self.layout.active_shards()),
             },
             target_monitor: target.monitor(
-                TopicIdentity::with(Arc::clone(&self.clients.target)),
+                TopicIdentityChecker::with(Arc::clone(&self.clients.target)),
                 &self.start.claim,
                 &topics,
                 PinPolicy::Mirrored,
@@ -152,7 +154,7 @@ impl PipelineBuilder<'_> {
         target: &TargetSide,
         kill: &KillSwitch,
         maps: RecentMaps,
-    ) -> Result<Checks, Fault> {
+    ) -> Result<CopyChecks, Fault> {
         let copied: Vec<_> = self.layout.topics_of_shard().cloned().collect();
         let clients = self.clients.clone();
         let listed = copied.clone();
@@ -163,14 +165,14 @@ impl PipelineBuilder<'_> {
         .await?;
 
         let topics = copied.into_iter().map(|copied| TargetTopic {
-            limits: TargetLimits::new(of_target.get(&copied.target).unwrap_or(&Config::new())),
+            limits: TargetLimits::new(of_target.get(&copied.target).unwrap_or(&TopicConfig::new())),
             is_replicated: self.replicated.contains(&copied.target),
             fixed: BTreeSet::new(),
             read_at_ms: 0,
             copied,
         });
 
-        let admission = Admission {
+        let admission = RecordAdmission {
             topics: topics.collect(),
             source: Arc::clone(&self.clients.source),
             target: Arc::clone(&self.clients.target),
@@ -194,11 +196,11 @@ impl PipelineBuilder<'_> {
             telemetry: self.telemetry.clone(),
         };
 
-        let Start { claim, params } = &self.start;
+        let StreamStart { claim, params } = &self.start;
         let tombstones =
             TombstoneWatch::new(&claim.position, &self.layout, params, &of_source, now_ms());
         let codecs = self.codecs(&target.path).await?;
-        Ok(Checks { source: self.identity(), admission, bad_records, codecs, tombstones, maps })
+        Ok(CopyChecks { source: self.identity(), admission, bad_records, codecs, tombstones, maps })
     }
 
     /// Returns the recorded offsets of blocked, paused and cut-over partitions, so that their lag
@@ -246,7 +248,7 @@ impl PipelineBuilder<'_> {
         let names: Vec<_> =
             self.layout.topics_of_shard().map(|topic| topic.source.name.clone()).collect();
         blocking(move || {
-            let mut sampled = codec::Codecs::new();
+            let mut sampled = codec::SampledCodecs::new();
             if needs_samples {
                 let names: Vec<_> = names.iter().map(String::as_str).collect();
                 sampled = codec::codec_of(&source, &names, REQUEST_TIMEOUT)?;
@@ -267,9 +269,9 @@ impl PipelineBuilder<'_> {
 
     /// Returns the offset maps of the shard's partitions, and whether one has to be committed for
     /// the first time.
-    async fn maps(&self) -> Result<(Maps, bool), Fault> {
+    async fn maps(&self) -> Result<(PartitionMaps, bool), Fault> {
         let partitions =
-            self.layout.partitions().zip(&self.start.params).map(|(at, start)| Resumed {
+            self.layout.partitions().zip(&self.start.params).map(|(at, start)| ResumedPartition {
                 at: (start.topic.clone(), start.partition),
                 target_topic: at.copied.target.clone(),
                 next: start.offset,
@@ -283,7 +285,11 @@ impl PipelineBuilder<'_> {
         Ok((blocking(move || open_maps(&target, partitions)).await?, has_new))
     }
 
-    fn slots(&self, topics: &[SinkTopic], maps: &Maps) -> Result<Vec<PartitionSlot>, Fault> {
+    fn slots(
+        &self,
+        topics: &[SinkTopic],
+        maps: &PartitionMaps,
+    ) -> Result<Vec<PartitionSlot>, Fault> {
         let numbers: BTreeMap<&str, usize> = topics
             .iter()
             .enumerate()
@@ -298,7 +304,7 @@ impl PipelineBuilder<'_> {
         slots.collect()
     }
 
-    async fn open(&self, path: &PathChoice) -> Result<Source, Fault> {
+    async fn open(&self, path: &PathChoice) -> Result<CopySource, Fault> {
         let settings = self.source.clone();
         let partitions = self.start.params.clone();
         let limits = SourceLimits::for_partitions(partitions.len());
@@ -308,14 +314,14 @@ impl PipelineBuilder<'_> {
             matches!(path, PathChoice::Librdkafka) && settings.rack().is_some();
 
         if let PathChoice::Batch(fallback) = path {
-            let fetcher = Fetcher::open(
+            let fetcher = BatchFetcher::open(
                 &settings,
                 &limits,
                 &partitions,
                 Arc::clone(&self.clients.source),
                 fallback,
             )?;
-            return Ok(Source::Batch {
+            return Ok(CopySource::Batch {
                 fetcher: Box::new(fetcher),
                 limits: self.task.limits,
                 pending: Default::default(),
@@ -323,20 +329,20 @@ impl PipelineBuilder<'_> {
         }
 
         blocking(move || {
-            let mut consumer = Consumer::for_copying(&settings, limits)?;
+            let mut consumer = SourceConsumer::for_copying(&settings, limits)?;
             if !partitions.is_empty() {
                 consumer.assign(&partitions, REQUEST_TIMEOUT)?;
             }
-            Ok(Source::Librdkafka(Box::new(consumer)))
+            Ok(CopySource::Librdkafka(Box::new(consumer)))
         })
         .await
     }
 
-    fn identity(&self) -> SourceIdentity {
+    fn identity(&self) -> SourceIdentityChecker {
         let expected = self.layout.topics_of_shard();
         let expected = expected.map(|topic| (topic.source.name.clone(), topic.source.id)).collect();
         let cluster = self.layout.cluster().cloned();
-        SourceIdentity {
+        SourceIdentityChecker {
             topics: Arc::clone(&self.clients.source),
             expected: Arc::new(expected),
             cluster,
@@ -346,8 +352,8 @@ impl PipelineBuilder<'_> {
     /// Creates the map keeper. Each shard synchronizes the consumer groups for its own partitions.
     fn map_keeper(
         &self,
-        target: &Settings,
-        maps: Maps,
+        target: &KafkaSettings,
+        maps: PartitionMaps,
         recent: RecentMaps,
         kill: &KillSwitch,
     ) -> MapKeeper {
@@ -421,7 +427,7 @@ fn configs(
     cluster: &KafkaAdmin,
     topics: &[CopiedTopic],
     name: fn(&CopiedTopic) -> &str,
-) -> Result<BTreeMap<String, Config>, Fault> {
+) -> Result<BTreeMap<String, TopicConfig>, Fault> {
     let reported =
         cluster.all_configs(&topics.iter().map(name).collect::<Vec<_>>(), REQUEST_TIMEOUT)?;
     let mut configs = BTreeMap::new();

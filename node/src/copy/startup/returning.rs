@@ -1,7 +1,7 @@
 //! Makes a task that copies topics back to their original cluster skip the records that came from
 //! that cluster.
 
-use tidewire_copy::offset_map::{Detail, append, move_source};
+use tidewire_copy::offset_map::{MapDetail, append, move_source};
 use tidewire_shared::documents::spec::ExistingData;
 use tidewire_shared::{Fault, FaultKind, KafkaPosition, PartitionPosition, counted};
 
@@ -68,7 +68,7 @@ impl KafkaStartup<'_> {
             let mut map = details.clone();
             let start = position.of(topic, *partition).map_or(0, |stored| stored.next);
             let next = map.points.last().map_or(start, |last| last.source.max(start));
-            append(&mut map, &[], Detail::POSITION);
+            append(&mut map, &[], MapDetail::POSITION);
             move_source(&mut map, next, false);
             let known = position.topics.entry(topic.clone()).or_default();
             known.partitions.insert(*partition, PartitionPosition { next, leader_epoch: None });

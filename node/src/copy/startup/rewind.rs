@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_copy::{MoveFacts, PartitionMove, SourceTopic, moves, rewound};
-use tidewire_delivery::startup::{Fact, PinPolicy, PositionEntry, TopicPin, inherit_pins};
-use tidewire_kafka::Settings;
+use tidewire_delivery::startup::{PinPolicy, PositionEntry, StartupFact, TopicPin, inherit_pins};
+use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::documents::spec::KafkaTask;
@@ -19,7 +19,7 @@ use tidewire_shared::{
 use super::{KafkaStartup, bounds, layout};
 use crate::copy::clients::source_settings;
 use crate::copy::state::CopyState;
-use crate::runtime::assignment::{Assignment, RetiredShard};
+use crate::runtime::assignment::{RetiredShard, ShardAssignment};
 use crate::runtime::blocking::blocking;
 use crate::runtime::target::{REQUEST_TIMEOUT, TargetSide};
 
@@ -40,7 +40,7 @@ struct StoppedShard<'a> {
 /// error.
 pub(crate) async fn rewind(
     task: &KafkaTask,
-    (shards, predecessors): (&[Assignment], &[Vec<RetiredShard>]),
+    (shards, predecessors): (&[ShardAssignment], &[Vec<RetiredShard>]),
     targets: &[CopyRewindTarget],
     cluster: &ClusterId,
     node: &NodeName,
@@ -103,7 +103,7 @@ pub(crate) async fn rewind(
 /// Empties the maps of the deleted or recreated target topics whose pins a rewind has dropped. The
 /// next startup would otherwise report their records as lost.
 async fn forget_deleted_targets(
-    target: &Settings,
+    target: &KafkaSettings,
     pins: &[TopicPin],
     rewound: &mut PositionEntry<KafkaPosition>,
 ) -> Result<(), Fault> {
@@ -153,7 +153,7 @@ impl KafkaStartup<'_> {
         let rules = self.task.topics.clone();
         let shard = self.shard;
         self.layout = blocking(move || layout(&rules, &source, shard, true)).await?;
-        let Fact::StartInherited(position, pins) = self.initial_position().await? else {
+        let StartupFact::StartInherited(position, pins) = self.initial_position().await? else {
             return Ok(None);
         };
         let brokers = self.task.target.brokers.join(",");

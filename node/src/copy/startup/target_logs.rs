@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use tidewire_copy::offset_map::{Detail, append, is_current};
-use tidewire_copy::{Layout, lost_copies};
+use tidewire_copy::offset_map::{MapDetail, append, is_current};
+use tidewire_copy::{CopyLayout, lost_copies};
 use tidewire_kafka::topics::KafkaAdmin;
 use tidewire_shared::{Fault, KafkaPosition};
 
 use super::KafkaStartup;
 use crate::copy::clients::ClusterClient;
-use crate::copy::groups::lookup::Clusters;
-use crate::copy::maps::{MapStore, MappedPartition, Maps};
+use crate::copy::groups::lookup::TranslationClusters;
+use crate::copy::maps::{MapStore, MappedPartition, PartitionMaps};
 use crate::copy::truncation::{TargetOffsets, remaining_maps, target_ends};
 use crate::runtime::blocking::blocking;
 
@@ -35,7 +35,7 @@ impl KafkaStartup<'_> {
                 state.blocks.add(&fault, &self.layout);
                 losses.push((at.clone(), fault));
             }
-            append(&mut map, &[], Detail::POSITION);
+            append(&mut map, &[], MapDetail::POSITION);
             state.truncated_maps.insert(at, map);
         }
         state.reused_offsets.retain(|at, _| !self.layout.copies(&at.0, at.1));
@@ -47,7 +47,7 @@ impl KafkaStartup<'_> {
     }
 
     /// Returns the maps of what remains in the truncated partitions, and saves their details.
-    async fn truncated_maps(&mut self, position: &KafkaPosition) -> Result<Maps, Fault> {
+    async fn truncated_maps(&mut self, position: &KafkaPosition) -> Result<PartitionMaps, Fault> {
         let clients = self.clients().await?;
         let source = ClusterClient::with(&self.source, &clients.source);
         let target = ClusterClient::with(&self.target.settings, &clients.target);
@@ -58,13 +58,13 @@ impl KafkaStartup<'_> {
         let id = self.task_id.clone();
         blocking(move || {
             if cuts(&target.topics, &maps, &reused)?.is_empty() {
-                return Ok(Maps::new());
+                return Ok(PartitionMaps::new());
             }
             std::thread::sleep(CONFIRMATION_DELAY);
             let cuts = cuts(&target.topics, &maps, &reused)?;
             let store = MapStore::open(&task, &cluster, &id)?;
             store.load(&mut maps)?;
-            let clusters = Clusters { from: Some(&source), to: &target };
+            let clusters = TranslationClusters { from: Some(&source), to: &target };
             let remaining = remaining_maps(clusters, &maps, &cuts)?;
             store.save(remaining.iter().map(|(at, partition)| (at, &partition.map)))?;
             Ok(remaining)
@@ -74,7 +74,7 @@ impl KafkaStartup<'_> {
 }
 
 /// Returns the maps that the shard is about to continue.
-fn recorded_maps(layout: &Layout, position: &KafkaPosition) -> Maps {
+fn recorded_maps(layout: &CopyLayout, position: &KafkaPosition) -> PartitionMaps {
     let maps = layout.partitions().filter_map(|at| {
         let topic = &at.copied.source.name;
         let recorded = position.topics.get(topic)?;
@@ -88,7 +88,11 @@ fn recorded_maps(layout: &Layout, position: &KafkaPosition) -> Maps {
 }
 
 /// Returns the offsets at which logs were cut. A log may have grown again from a `reused` offset.
-fn cuts(target: &KafkaAdmin, maps: &Maps, reused: &TargetOffsets) -> Result<TargetOffsets, Fault> {
+fn cuts(
+    target: &KafkaAdmin,
+    maps: &PartitionMaps,
+    reused: &TargetOffsets,
+) -> Result<TargetOffsets, Fault> {
     let mut cuts = target_ends(target, maps)?;
     for (at, offset) in reused {
         cuts.entry(at.clone()).and_modify(|end| *end = (*end).min(*offset));

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use tidewire_copy::{CopiedTopic, Layout, new_topic_configs, replication_factor};
+use tidewire_copy::{CopiedTopic, CopyLayout, new_topic_configs, replication_factor};
 use tidewire_delivery::facts::TopicFacts;
 use tidewire_kafka::topics::{KafkaAdmin, NewTopic, NewTopicConfigs};
 use tidewire_shared::documents::spec::{BadCopyRecord, KafkaTask};
@@ -19,7 +19,7 @@ use crate::runtime::writers::OwnerCheck;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The inputs for preparing a shard's target topics.
-pub(super) struct TargetTopics<'a> {
+pub(super) struct TargetPreparation<'a> {
     pub(super) source: &'a KafkaAdmin,
     pub(super) target: &'a KafkaAdmin,
     pub(super) task: &'a KafkaTask,
@@ -28,14 +28,14 @@ pub(super) struct TargetTopics<'a> {
     /// Each has its highest pinned number of partitions.
     pub(super) pinned: BTreeMap<&'a str, u32>,
     /// The topics and partitions that the shard copies.
-    pub(super) layout: &'a Layout,
+    pub(super) layout: &'a CopyLayout,
     pub(super) owner_check: Option<OwnerCheck>,
     pub(super) progress: StartupProgress,
 }
 
 type TopicDescriptions = Vec<(String, Option<TopicFacts>)>;
 
-impl TargetTopics<'_> {
+impl TargetPreparation<'_> {
     /// Ensures that each target topic exists with at least as many partitions as its source, except
     /// for deleted pinned topics. Returns the topic descriptions and a log line for each change.
     pub(super) fn ensure(&self) -> Result<(TopicDescriptions, Vec<String>), Fault> {

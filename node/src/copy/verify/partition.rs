@@ -5,31 +5,32 @@ use std::ops::Range;
 
 use tidewire_copy::offset_map::foreign_ranges;
 use tidewire_copy::verify::{
-    Allowances, Outcome, PartitionSample, SAMPLE_BYTES, SampleRange, TopicTally, compare,
+    ComparisonAllowances, ComparisonOutcome, PartitionSample, SAMPLE_BYTES, SampleRange,
+    TopicTally, compare,
 };
 use tidewire_copy::{CopiedTopic, MIN_COMPACTION_LAG, PartitionKey, compacts};
-use tidewire_kafka::Isolation;
-use tidewire_kafka::topics::{Config, OffsetSpec};
+use tidewire_kafka::IsolationLevel;
+use tidewire_kafka::topics::{OffsetSpec, TopicConfig};
 use tidewire_shared::documents::spec::{ExistingData, KafkaStart, KafkaTask};
 use tidewire_shared::{Fault, FaultKind, MapPoint, OffsetMap, Remedy};
 use tidewire_supervisor::fault_point;
 
-use super::Run;
-use super::verdict::Evidence;
+use super::CopyVerification;
+use super::verdict::PartitionEvidence;
 use crate::clock::now_ms;
 use crate::copy::deletions::early_deletions;
 use crate::copy::inspection::{InspectedTask, copied_offset};
 use crate::copy::maps::copied_range;
 
 /// A partition, with the settings of its topic on both sides.
-pub(super) struct Partition<'a> {
+pub(super) struct ComparedPartition<'a> {
     pub(super) topic: &'a CopiedTopic,
     pub(super) number: u32,
-    pub(super) source: &'a Config,
-    pub(super) target: &'a Config,
+    pub(super) source: &'a TopicConfig,
+    pub(super) target: &'a TopicConfig,
 }
 
-impl Partition<'_> {
+impl ComparedPartition<'_> {
     fn key(&self) -> PartitionKey {
         (self.topic.source.name.clone(), self.number)
     }
@@ -45,10 +46,10 @@ pub(super) struct Logs {
     is_held_back: bool,
 }
 
-impl Run<'_> {
-    pub(super) fn logs(&self, partition: &Partition<'_>) -> Result<Logs, Fault> {
+impl CopyVerification<'_> {
+    pub(super) fn logs(&self, partition: &ComparedPartition<'_>) -> Result<Logs, Fault> {
         let InspectedTask { source, target, .. } = self.task;
-        let Partition { topic, number, .. } = *partition;
+        let ComparedPartition { topic, number, .. } = *partition;
         let is_recreated = || self.copied[&topic.source.name].id.differs_from(topic.source.id);
         let copied = match copied_offset(&self.copied, &topic.source.name, number) {
             Some(offset) if !is_recreated() => offset,
@@ -65,7 +66,7 @@ impl Run<'_> {
         let to = [(topic.target.as_str(), number)];
         let (target_ends, is_held_back) = target.topics.stable_ends(&to)?;
         let source_end =
-            source.topics.all_offsets(&from, OffsetSpec::Latest(Isolation::Committed))?[0];
+            source.topics.all_offsets(&from, OffsetSpec::Latest(IsolationLevel::Committed))?[0];
         let source_start = source.topics.all_offsets(&from, OffsetSpec::Earliest)?[0];
         let target_start = target.topics.all_offsets(&to, OffsetSpec::Earliest)?[0];
         Ok(Logs {
@@ -80,10 +81,10 @@ impl Run<'_> {
     /// second comparison finds one too, because compaction can cause a false one.
     pub(super) fn compare_within_budget(
         &mut self,
-        partition: &Partition<'_>,
+        partition: &ComparedPartition<'_>,
         topic_bytes: u64,
         tally: &mut TopicTally,
-    ) -> Result<Vec<Evidence>, Fault> {
+    ) -> Result<Vec<PartitionEvidence>, Fault> {
         let seed = RandomState::new().hash_one(partition.number);
         let parts = self.compare_parts(partition, topic_bytes, seed, tally)?;
         if parts.iter().any(|part| part.outcome.first_difference.is_some()) {
@@ -94,11 +95,11 @@ impl Run<'_> {
 
     fn compare_parts(
         &mut self,
-        partition: &Partition<'_>,
+        partition: &ComparedPartition<'_>,
         topic_bytes: u64,
         seed: u64,
         tally: &mut TopicTally,
-    ) -> Result<Vec<Evidence>, Fault> {
+    ) -> Result<Vec<PartitionEvidence>, Fault> {
         let logs = self.logs(partition)?;
         let map = self.map(partition).cloned().unwrap_or_default();
         let sample = PartitionSample {
@@ -116,14 +117,14 @@ impl Run<'_> {
         let mapped = self.maps.partitions.get_key_value(&partition.key());
         let mapped = mapped.filter(|(key, _)| !self.may_delete_early(&key.0));
         let deletions = early_deletions(&source.topics, &target.topics, mapped.into_iter())?;
-        let deletions = deletions.into_values().map(|deletion| Evidence {
-            outcome: Outcome::of_deletion(deletion.first, deletion.records),
-            ..Evidence::default()
+        let deletions = deletions.into_values().map(|deletion| PartitionEvidence {
+            outcome: ComparisonOutcome::of_deletion(deletion.first, deletion.records),
+            ..PartitionEvidence::default()
         });
 
         let mut parts: Vec<_> = deletions.collect();
         for range in sample.ranges(seed) {
-            let allowed = Allowances {
+            let allowed = ComparisonAllowances {
                 copied: logs.copied,
                 is_excerpt: range.is_excerpt,
                 // The map may no longer say where the producers of a cutover have written.
@@ -131,16 +132,19 @@ impl Run<'_> {
                 ..compaction(partition)
             };
             let outcome = self.compare_range(partition, range, &[], allowed)?;
-            parts.push(Evidence { has_backlog: false, ..self.evidence(partition, &logs, outcome) });
+            parts.push(PartitionEvidence {
+                has_backlog: false,
+                ..self.evidence(partition, &logs, outcome)
+            });
         }
         Ok(parts)
     }
 
     pub(super) fn compare_whole(
         &mut self,
-        partition: &Partition<'_>,
+        partition: &ComparedPartition<'_>,
         logs: &Logs,
-    ) -> Result<Evidence, Fault> {
+    ) -> Result<PartitionEvidence, Fault> {
         let spec = &self.task.spec;
         let map = self.map(partition).cloned().unwrap_or_default();
         let is_start_unknown = map.has_unmapped_past && map.returned_until.is_none();
@@ -149,7 +153,7 @@ impl Run<'_> {
         let may_start_late = spec.start != KafkaStart::Earliest && !is_target_trimmed;
         let is_cut_over = self.cut_over_topics.contains(&partition.topic.source.name);
 
-        let allowed = Allowances {
+        let allowed = ComparisonAllowances {
             // After a cutover, expect the target to have all source records, because nothing will
             // copy those that reach the source later.
             copied: if is_cut_over { logs.source.end } else { logs.copied },
@@ -187,12 +191,12 @@ impl Run<'_> {
 
     fn compare_range(
         &mut self,
-        partition: &Partition<'_>,
+        partition: &ComparedPartition<'_>,
         range: SampleRange,
         points: &[MapPoint],
-        allowed: Allowances,
-    ) -> Result<Outcome, Fault> {
-        let Partition { topic, number, .. } = *partition;
+        allowed: ComparisonAllowances,
+    ) -> Result<ComparisonOutcome, Fault> {
+        let ComparedPartition { topic, number, .. } = *partition;
         let map = self.map(partition);
         let copies = map.and_then(copied_range);
         let foreign = match map {
@@ -218,25 +222,35 @@ impl Run<'_> {
         compare(source, target, points, allowed)
     }
 
-    fn evidence(&self, partition: &Partition<'_>, logs: &Logs, outcome: Outcome) -> Evidence {
+    fn evidence(
+        &self,
+        partition: &ComparedPartition<'_>,
+        logs: &Logs,
+        outcome: ComparisonOutcome,
+    ) -> PartitionEvidence {
         let is_compacted_early = compaction_lag(&self.task.spec, partition.source)
             .is_some_and(|lag| outcome.newest_compacted > Some(now_ms().saturating_sub(lag)));
         let has_backlog = logs.copied < logs.source.end;
-        Evidence { outcome, is_held_back: logs.is_held_back, has_backlog, is_compacted_early }
+        PartitionEvidence {
+            outcome,
+            is_held_back: logs.is_held_back,
+            has_backlog,
+            is_compacted_early,
+        }
     }
 
-    pub(super) fn map(&self, partition: &Partition<'_>) -> Option<&OffsetMap> {
+    pub(super) fn map(&self, partition: &ComparedPartition<'_>) -> Option<&OffsetMap> {
         self.maps.partitions.get(&partition.key()).map(|mapped| &mapped.map)
     }
 
     /// Whether the topic is or once was cut over.
-    fn expects_producers(&self, partition: &Partition<'_>) -> bool {
+    fn expects_producers(&self, partition: &ComparedPartition<'_>) -> bool {
         let name = &partition.topic.source.name;
         self.cut_over_topics.contains(name) || self.maps.once_cut_over.contains(name)
     }
 
     /// Whether another task may write to the target topic.
-    fn is_shared(&self, partition: &Partition<'_>) -> bool {
+    fn is_shared(&self, partition: &ComparedPartition<'_>) -> bool {
         self.other_topics
             .iter()
             .any(|pattern| pattern.matches(&partition.topic.target) != Ok(false))
@@ -248,20 +262,24 @@ pub(super) fn sample_bytes() -> u64 {
 }
 
 /// Returns the allowances for the cleanup policies of both sides.
-fn compaction(partition: &Partition<'_>) -> Allowances {
+fn compaction(partition: &ComparedPartition<'_>) -> ComparisonAllowances {
     let [source_is_compacted, target_is_compacted] = [partition.source, partition.target]
         .map(|config| config.get("cleanup.policy").is_some_and(|policy| compacts(policy)));
-    Allowances { source_is_compacted, target_is_compacted, ..Allowances::default() }
+    ComparisonAllowances {
+        source_is_compacted,
+        target_is_compacted,
+        ..ComparisonAllowances::default()
+    }
 }
 
 /// Returns for how long the copy must retain a replaced record, if at all.
-fn compaction_lag(task: &KafkaTask, source: &Config) -> Option<i64> {
+fn compaction_lag(task: &KafkaTask, source: &TopicConfig) -> Option<i64> {
     let chosen = task.new_topics.configs.get(MIN_COMPACTION_LAG);
     chosen.or_else(|| source.get(MIN_COMPACTION_LAG))?.parse().ok().filter(|lag| *lag > 0)
 }
 
 /// Returns a retention setting, if it is limited and the topic's `cleanup.policy` applies it.
-fn retention(config: &Config, name: &str) -> Option<i64> {
+fn retention(config: &TopicConfig, name: &str) -> Option<i64> {
     config.get("cleanup.policy").filter(|policy| policy.contains("delete"))?;
     config.get(name)?.parse().ok().filter(|limit| *limit >= 0)
 }

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use tidewire_copy::CopiedTopic;
-use tidewire_copy::schemas::{Sample, SchemaReport};
+use tidewire_copy::schemas::{SchemaReport, SchemaSample};
 use tidewire_proto::verify::v1 as pb;
-use tidewire_registry::{Action, Registries, SampledTopic};
+use tidewire_registry::{MissingSchemaAction, Registries, SampledTopic};
 use tidewire_shared::Fault;
 
 use super::verdict::inconclusive;
 use crate::copy::inspection::InspectedTask;
 use crate::copy::schemas::{SchemaCheck, unchecked_warning};
-use crate::runtime::verification::Verification;
+use crate::runtime::verification::VerificationState;
 
 /// The schemas that the records of the verified topics name.
 #[derive(Default)]
@@ -22,7 +22,7 @@ pub(super) struct ReadTopics {
 }
 
 impl ReadTopics {
-    pub(super) fn add(&mut self, topic: &CopiedTopic, sample: Sample) {
+    pub(super) fn add(&mut self, topic: &CopiedTopic, sample: SchemaSample) {
         let source = topic.source.name.clone();
         self.topics.push(SampledTopic { source, target: topic.target.clone(), sample });
     }
@@ -37,7 +37,7 @@ impl ReadTopics {
         self,
         task: &InspectedTask,
         topics: &[CopiedTopic],
-        verification: &Verification,
+        verification: &VerificationState,
     ) -> Result<Vec<pb::Comparison>, Fault> {
         let Some(settings) = &task.spec.schemas else {
             verification.warn(unchecked_warning(&task.source.topics, topics));
@@ -47,7 +47,8 @@ impl ReadTopics {
         let progress = |activity| verification.progress(activity);
         // If the task copies schemas, plan that copy, which shows why missing schemas are not being
         // copied.
-        let action = if settings.sync { Action::Plan } else { Action::Compare };
+        let action =
+            if settings.sync { MissingSchemaAction::Plan } else { MissingSchemaAction::Compare };
         let check = Registries::new(settings).and_then(|mut registries| {
             SchemaCheck::run(&mut registries, self.topics, action, &progress)
         });

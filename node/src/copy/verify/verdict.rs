@@ -1,15 +1,15 @@
 //! Turns the counts of a partition's comparison into its verdict.
 
 use tidewire_copy::verify::DoubtKind::{Chosen, Lasting, Transient};
-use tidewire_copy::verify::{Outcome, PartitionDoubt};
+use tidewire_copy::verify::{ComparisonOutcome, PartitionDoubt};
 use tidewire_proto::verify::v1 as pb;
 use tidewire_shared::Remedy;
 use tidewire_shared::documents::spec::{Delivery, ExistingData, KafkaTask};
 
 /// A finished comparison, with the circumstances that limit what it proves.
 #[derive(Default)]
-pub(super) struct Evidence {
-    pub(super) outcome: Outcome,
+pub(super) struct PartitionEvidence {
+    pub(super) outcome: ComparisonOutcome,
     /// Whether an open transaction hides records of the target.
     pub(super) is_held_back: bool,
     /// Whether the source has offsets that were not copied yet.
@@ -18,9 +18,9 @@ pub(super) struct Evidence {
     pub(super) is_compacted_early: bool,
 }
 
-impl Evidence {
+impl PartitionEvidence {
     pub(super) fn evaluate(&self, subject: pb::Comparison, task: &KafkaTask) -> pb::Comparison {
-        let Outcome {
+        let ComparisonOutcome {
             matched,
             missing,
             extra,
@@ -54,7 +54,7 @@ impl Evidence {
 
     /// Returns why the counts prove nothing, if so.
     pub(super) fn doubt(&self, task: &KafkaTask) -> Option<PartitionDoubt> {
-        let Outcome { matched, missing, extra, different, .. } = self.outcome;
+        let ComparisonOutcome { matched, missing, extra, different, .. } = self.outcome;
         Some(if self.is_held_back && missing > 0 && extra + different == 0 {
             PartitionDoubt::new(
                 Transient,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidewire_kafka::positions::{PositionParts, close_detail_ranges, parse_part_key};
-use tidewire_kafka::producer::Lifecycle;
+use tidewire_kafka::producer::ProducerLifecycle;
 use tidewire_shared::{
     CatalogEntry, CatalogRow, Epoch, Lsn, PartitionPosition, PublicationMark, TableOid,
     TopicPosition, Xid,
@@ -24,7 +24,7 @@ struct Partition {
 impl Partition {
     fn new() -> Self {
         let writer = PositionWriter {
-            topic: Lifecycle::new("fake").handle(0),
+            topic: ProducerLifecycle::new("fake").handle(0),
             topic_id: TopicId::UNKNOWN,
             partition: 0,
             key: KEY.to_owned(),
@@ -35,7 +35,7 @@ impl Partition {
             may_split: true,
             splitter: Default::default(),
             log_ends: Some(SharedLogEnds::default()),
-            provenance: Provenance::default(),
+            provenance: WriterProvenance::default(),
         };
         Self { writer, records: Vec::new() }
     }

@@ -7,7 +7,7 @@ use prost::Message;
 use tidewire_delivery::startup::{PositionEntry, TopicPin};
 use tidewire_delivery::writers::WrittenTopic;
 use tidewire_kafka::positions::{PartKind, pin_part};
-use tidewire_kafka::{Record, Sent, TopicHandle, Transactional};
+use tidewire_kafka::{ProducerRecord, SendOutcome, TopicHandle, TransactionalClient};
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind, NodeName, TaskName, TopicId};
@@ -52,13 +52,13 @@ pub(crate) struct PositionWriter {
     pub(crate) may_split: bool,
     pub(crate) splitter: PositionSplitter,
     pub(crate) log_ends: Option<SharedLogEnds>,
-    pub(crate) provenance: Provenance,
+    pub(crate) provenance: WriterProvenance,
 }
 
 /// The details in a PostgreSQL shard's position records that show other tasks, and the shard's own
 /// repairs, who wrote to a topic.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Provenance {
+pub(crate) struct WriterProvenance {
     pub(crate) source: Option<pb::SourceDatabase>,
     pub(crate) topics: BTreeMap<String, WrittenTopic>,
 }
@@ -68,19 +68,23 @@ impl PositionWriter {
     /// `StatusRecorder::as_of` for `as_of`.
     pub(crate) fn send<P: StoredPosition>(
         &mut self,
-        producer: &mut dyn Transactional,
+        producer: &mut dyn TransactionalClient,
         position: &SealedPosition<'_, P>,
         as_of: Option<i64>,
     ) -> Result<(), Fault> {
         let Self { topic, partition, .. } = *self;
         let value = self.encode(position, as_of, &mut |key, value| {
-            let record =
-                Record { partition, key: Some(key.as_bytes()), value, ..Record::default() };
+            let record = ProducerRecord {
+                partition,
+                key: Some(key.as_bytes()),
+                value,
+                ..ProducerRecord::default()
+            };
             producer.send_waiting(&topic, &record, ENQUEUE_TIMEOUT)
         })?;
 
         let key = Some(self.key.as_bytes());
-        while producer.send_marked(&topic, partition, key, &value)? == Sent::Full {
+        while producer.send_marked(&topic, partition, key, &value)? == SendOutcome::Full {
             if !producer.wait_for_capacity(ENQUEUE_TIMEOUT)? {
                 return Err(Fault::new(
                     FaultKind::TargetBusy,
@@ -168,7 +172,7 @@ impl PositionWriter {
     /// Returns the location of the position record with this serial after its commit.
     pub(crate) fn committed_hint(
         &mut self,
-        producer: &dyn Transactional,
+        producer: &dyn TransactionalClient,
         serial: u64,
     ) -> Option<PositionHint> {
         let topic_id = self.topic_id;

@@ -4,12 +4,13 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 
-use tidewire_delivery::pacing::Backlog;
+use tidewire_delivery::pacing::SourceLag;
 use tidewire_delivery::startup::PositionEntry;
-use tidewire_delivery::throttle::Throttle;
-use tidewire_kafka::producer::Lifecycle;
+use tidewire_delivery::throttle::ShardThrottle;
+use tidewire_kafka::producer::ProducerLifecycle;
 use tidewire_kafka::{
-    Batch, EndReport, QueueStatus, Record, Sent, Settings, TopicHandle, Transactional,
+    EndReport, KafkaSettings, ProducerRecord, QueueStatus, SendOutcome, TopicHandle,
+    TransactionalClient, WholeBatch,
 };
 use tidewire_shared::documents::spec::{Compression, DataPath, KafkaTarget, Limits};
 use tidewire_shared::status::report::{PositionHint, ShardReport};
@@ -17,12 +18,12 @@ use tidewire_shared::{Epoch, FaultKind, KafkaPosition, ShardId, TopicId};
 
 use super::*;
 use crate::lease::Lease;
-use crate::runtime::delivery::{BatchOutcome, Writer};
+use crate::runtime::delivery::{BatchOutcome, TransactionWriter};
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::positions::{PositionWriter, SealedPosition};
 use crate::runtime::repeating::RepeatingPart;
-use crate::runtime::sink::{FencedSink, Outgoing, Sink};
-use crate::runtime::spare_producer::{Origin, SpareProducer};
+use crate::runtime::sink::{FencedSink, OutgoingRecord, Sink};
+use crate::runtime::spare_producer::{ProducerOrigin, SpareProducer};
 use crate::runtime::stage::{self, Stage, forward};
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::task_log::TaskLog;
@@ -50,13 +51,13 @@ struct FakeProducer(Arc<Mutex<Topic>>);
 
 const CLEAN_END: EndReport = EndReport { clean: true, outcome: Ok(()), end_requests: 1 };
 
-impl Transactional for FakeProducer {
+impl TransactionalClient for FakeProducer {
     fn init_while(&mut self, _: Duration, _: &dyn Fn() -> bool) -> Result<(), Fault> {
         Ok(())
     }
 
     fn register_topic(&mut self, _: &str, _: Option<Compression>) -> TopicHandle {
-        Lifecycle::new("fake").handle(0)
+        ProducerLifecycle::new("fake").handle(0)
     }
 
     fn begin(&mut self) -> Result<(), Fault> {
@@ -70,21 +71,21 @@ impl Transactional for FakeProducer {
     fn enqueue(
         &mut self,
         _: &TopicHandle,
-        record: &Record<'_>,
+        record: &ProducerRecord<'_>,
         is_position: bool,
-    ) -> Result<Sent, Fault> {
+    ) -> Result<SendOutcome, Fault> {
         let mut topic = self.0.lock().unwrap();
         if topic.refusals > 0 {
             topic.refusals -= 1;
-            return Ok(Sent::Full);
+            return Ok(SendOutcome::Full);
         }
         if !is_position {
             topic.uncommitted.push(String::from_utf8_lossy(record.value.unwrap()).into_owned());
         }
-        Ok(Sent::Queued)
+        Ok(SendOutcome::Queued)
     }
 
-    fn send_batch(&mut self, _: &TopicHandle, _: Batch) -> Result<(), Fault> {
+    fn send_batch(&mut self, _: &TopicHandle, _: WholeBatch) -> Result<(), Fault> {
         unreachable!("the script sends single records")
     }
 
@@ -160,13 +161,16 @@ impl RouteWriter for ScriptedWriter {
     fn write_batch(
         &mut self,
         batch: Vec<Step>,
-        writer: &mut Writer,
+        writer: &mut TransactionWriter,
     ) -> Result<BatchOutcome, Fault> {
         for step in batch {
             match step {
                 Step::Send(value) => {
-                    let record = Record { value: Some(value.as_bytes()), ..Record::default() };
-                    writer.send(&Outgoing { topic: 0, record })?;
+                    let record = ProducerRecord {
+                        value: Some(value.as_bytes()),
+                        ..ProducerRecord::default()
+                    };
+                    writer.send(&OutgoingRecord { topic: 0, record })?;
                 }
                 Step::End(exit) => self.kill.end(exit),
                 Step::FillQueue(refusals) => self.topic.lock().unwrap().refusals = refusals,
@@ -180,8 +184,8 @@ impl RouteWriter for ScriptedWriter {
         &self.telemetry
     }
 
-    fn backlog(&self) -> Backlog {
-        Backlog::Near
+    fn backlog(&self) -> SourceLag {
+        SourceLag::Near
     }
 
     fn seal(&mut self) -> Result<(), Fault> {
@@ -199,11 +203,11 @@ impl RouteWriter for ScriptedWriter {
         Some((&*ENTRY).into())
     }
 
-    fn committed(&mut self, _: Option<PositionHint>, _: &Writer) -> Result<(), Fault> {
+    fn committed(&mut self, _: Option<PositionHint>, _: &TransactionWriter) -> Result<(), Fault> {
         Ok(())
     }
 
-    fn idle(&mut self, _: &Writer) -> Result<bool, Fault> {
+    fn idle(&mut self, _: &TransactionWriter) -> Result<bool, Fault> {
         Ok(false)
     }
 }
@@ -240,7 +244,7 @@ impl Shard {
         let kill = KillSwitch::new();
         let pipeline = Pipeline::new(kill.clone());
         let route_writer = ScriptedWriter { topic: Arc::clone(&topic), kill, telemetry };
-        let throttle = Throttle::new(&Limits::default(), 1);
+        let throttle = ShardThrottle::new(&Limits::default(), 1);
         let (batches, input) = mpsc::channel(1);
         pipeline.spawn_produce(
             DeliveryParts { route_writer, sink, throttle, size_limit: Default::default() },
@@ -284,14 +288,14 @@ fn sink(mut producer: FakeProducer, telemetry: &ShardTelemetry, spare: &SparePro
         provenance: Default::default(),
     };
     let target = KafkaTarget { brokers: vec!["kafka:9092".to_owned()], ..KafkaTarget::default() };
-    let settings = Settings::new(&target, Limits::default().record_bytes).unwrap();
+    let settings = KafkaSettings::new(&target, Limits::default().record_bytes).unwrap();
     Sink::Fenced(Box::new(FencedSink {
         topics: vec![producer.topic("orders")],
         producer: Box::new(producer),
         positions,
         telemetry: telemetry.clone(),
         lease: Lease::default(),
-        origin: Origin { settings, path: DataPath::Batch },
+        origin: ProducerOrigin { settings, path: DataPath::Batch },
         spare: spare.clone(),
     }))
 }
@@ -349,7 +353,7 @@ async fn full_queue_holds_back_the_previous_stage() {
 
 /// Where a scripted part sends its batches.
 enum Next {
-    Stage(Recipient<stage::Batch<Vec<Step>>>),
+    Stage(Recipient<stage::BatchMessage<Vec<Step>>>),
     Produce(mpsc::Sender<Vec<Step>>),
 }
 

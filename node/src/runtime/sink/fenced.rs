@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_delivery::startup::PositionEntry;
 use tidewire_delivery::transaction::{CallOutcome, EndKind, EndVerdict, TransactionEnd};
-use tidewire_kafka::{EndReport, TopicHandle, Transactional};
+use tidewire_kafka::{EndReport, TopicHandle, TransactionalClient};
 use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_supervisor::fault_point;
@@ -17,7 +17,7 @@ use crate::lease::Lease;
 use crate::runtime::exit::PipelineExit;
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::positions::{PositionWriter, StoredPosition};
-use crate::runtime::spare_producer::{Origin, SpareProducer};
+use crate::runtime::spare_producer::{ProducerOrigin, SpareProducer};
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::timing::TIMING;
 
@@ -27,13 +27,13 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A transactional producer and its position writer.
 pub(crate) struct FencedSink {
-    pub(crate) producer: Box<dyn Transactional>,
+    pub(crate) producer: Box<dyn TransactionalClient>,
     /// The task's topics, in the encoder's index order.
     pub(crate) topics: Vec<TopicHandle>,
     pub(crate) positions: PositionWriter,
     pub(crate) telemetry: ShardTelemetry,
     pub(crate) lease: Lease,
-    pub(in crate::runtime) origin: Origin,
+    pub(in crate::runtime) origin: ProducerOrigin,
     pub(crate) spare: SpareProducer,
 }
 

@@ -3,9 +3,9 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
 use serde_json::Value;
-use tidewire_cdc::values::envelope::{EnvelopeReader, Provenance, has_schema};
+use tidewire_cdc::values::envelope::{EnvelopeReader, RecordProvenance, has_schema};
 use tidewire_kafka::SourceRecord;
-use tidewire_readback::rehearsal::{DifferenceKind, Sample};
+use tidewire_readback::rehearsal::{DifferenceKind, HashedRecord};
 use tidewire_registry::AvroDecoder;
 use tidewire_shared::documents::spec::{AddedField, PostgresTask};
 use tidewire_shared::{Fault, TaskSpec};
@@ -17,7 +17,7 @@ const RUN_HEADER: &str = "__debezium.context.runId";
 const AVRO_HEADER_BYTES: usize = 5;
 
 /// A record without the details of the run that wrote it.
-pub(super) struct Content {
+pub(super) struct RecordContent {
     key: Option<Vec<u8>>,
     headers: Vec<(String, Option<Vec<u8>>)>,
     /// What is compared byte for byte: the header of an Avro value, or a whole value that is not
@@ -45,11 +45,11 @@ impl<'a> ContentReader<'a> {
         &mut self,
         record: &SourceRecord<'_>,
         envelopes: &mut EnvelopeReader,
-    ) -> Result<(Content, Provenance), Fault> {
+    ) -> Result<(RecordContent, RecordProvenance), Fault> {
         let header = |(name, value): (&[u8], Option<&[u8]>)| {
             (String::from_utf8_lossy(name).into_owned(), value.map(<[u8]>::to_vec))
         };
-        let mut content = Content {
+        let mut content = RecordContent {
             key: record.key.map(<[u8]>::to_vec),
             headers: record.headers.iter().map(header).collect(),
             bytes: record.value.map(<[u8]>::to_vec),
@@ -58,7 +58,7 @@ impl<'a> ContentReader<'a> {
         };
 
         let Some((task, decoder)) = &mut self.cdc else {
-            return Ok((content, Provenance::Unknown));
+            return Ok((content, RecordProvenance::Unknown));
         };
         if let Some(bytes) = &mut content.bytes
             && let Ok(json) = serde_json::from_slice(&decoder.decode(bytes)?)
@@ -77,7 +77,7 @@ impl<'a> ContentReader<'a> {
             flatten.map_or((&[][..], &[][..]), |flatten| (&flatten.fields, &flatten.headers));
         let is_of_run = |added: &&AddedField| RUN_FIELDS.contains(&added.from.as_str());
         let pointers = match provenance {
-            Provenance::Unknown => fields
+            RecordProvenance::Unknown => fields
                 .iter()
                 .filter(is_of_run)
                 .map(|field| format!("/{}", field.name))
@@ -96,19 +96,19 @@ impl<'a> ContentReader<'a> {
             }
         }
 
-        content.has_column_names = provenance != Provenance::Unknown
+        content.has_column_names = provenance != RecordProvenance::Unknown
             || task.objects.iter().all(|rule| rule.outbox.is_none());
         Ok((content, provenance))
     }
 }
 
-impl Content {
-    pub(super) fn hashes(&self) -> Sample {
-        Sample {
+impl RecordContent {
+    pub(super) fn hashes(&self) -> HashedRecord {
+        HashedRecord {
             key: hash(&self.key),
             headers: hash(&self.headers),
             value: self.bytes.as_ref().map(|bytes| hash((bytes, &self.json))),
-            ..Sample::default()
+            ..HashedRecord::default()
         }
     }
 

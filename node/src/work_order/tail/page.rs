@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use tidewire_kafka::source::scan;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
-use tidewire_kafka::{Isolation, Item, Settings, SourcePartition, SourceRecord};
+use tidewire_kafka::{FetchedItem, IsolationLevel, KafkaSettings, SourcePartition, SourceRecord};
 use tidewire_proto::tail::v1::record::Value;
 use tidewire_proto::tail::v1::search::Start;
 use tidewire_proto::tail::v1::{self as pb};
 use tidewire_readback::record_key::WantedKey;
-use tidewire_readback::record_merge::{Entry, RecordMerge};
+use tidewire_readback::record_merge::{MergeEntry, RecordMerge};
 use tidewire_shared::{ByteSize, Fault, FaultKind};
 
 const PAGE_BYTES_MAX: usize = 16 << 20;
@@ -24,7 +24,7 @@ const STEP_GROWTH: i64 = 8;
 
 /// Reads one page from a fixed list of partitions.
 pub(super) struct PageReader<'a> {
-    settings: &'a Settings,
+    settings: &'a KafkaSettings,
     topics: &'a KafkaAdmin,
     partitions: &'a [(&'a str, u32)],
     limit: usize,
@@ -35,7 +35,7 @@ pub(super) struct PageReader<'a> {
 
 impl<'a> PageReader<'a> {
     pub(super) fn new(
-        settings: &'a Settings,
+        settings: &'a KafkaSettings,
         topics: &'a KafkaAdmin,
         partitions: &'a [(&'a str, u32)],
         limit: usize,
@@ -46,8 +46,9 @@ impl<'a> PageReader<'a> {
 
     /// Returns the cursor at an offset or a time, or as close to it as each partition allows.
     pub(super) fn cursor_at(&self, start: Start) -> Result<pb::Cursor, Fault> {
-        let ends =
-            self.topics.all_offsets(self.partitions, OffsetSpec::Latest(Isolation::Committed))?;
+        let ends = self
+            .topics
+            .all_offsets(self.partitions, OffsetSpec::Latest(IsolationLevel::Committed))?;
         let offsets = match start {
             Start::Offset(offset) => vec![Some(offset); self.partitions.len()],
             Start::TimestampMs(at) => {
@@ -119,8 +120,9 @@ impl<'a> PageReader<'a> {
         let entries = cursor.partitions.iter();
         let mut next: BTreeMap<_, _> =
             entries.map(|at| ((at.topic.as_str(), at.partition), at.offset)).collect();
-        let ends =
-            self.topics.all_offsets(self.partitions, OffsetSpec::Latest(Isolation::Committed))?;
+        let ends = self
+            .topics
+            .all_offsets(self.partitions, OffsetSpec::Latest(IsolationLevel::Committed))?;
         let mut unread = self.retained(&ends)?;
 
         let mut warnings = Vec::new();
@@ -162,7 +164,7 @@ impl<'a> PageReader<'a> {
     fn read(
         &self,
         ranges: &mut [Range<i64>],
-        mut accept: impl FnMut(Entry<pb::Record>) -> bool,
+        mut accept: impl FnMut(MergeEntry<pb::Record>) -> bool,
     ) -> Result<bool, Fault> {
         let indexes: Vec<_> =
             (0..ranges.len()).filter(|index| !ranges[*index].is_empty()).collect();
@@ -177,13 +179,13 @@ impl<'a> PageReader<'a> {
         let finished = scan(self.settings, &from, timeout, &|| false, |slot, item| {
             let range = &mut ranges[indexes[slot]];
             range.start = match item {
-                Item::EndOfPartition { offset, .. } => offset.min(range.end),
-                Item::Record(record) if record.offset >= range.end => range.end,
-                Item::Record(record) if !self.is_wanted(&record) => record.offset + 1,
-                Item::Record(record) if accept(self.entry(indexes[slot], &record)) => {
+                FetchedItem::EndOfPartition { offset, .. } => offset.min(range.end),
+                FetchedItem::Record(record) if record.offset >= range.end => range.end,
+                FetchedItem::Record(record) if !self.is_wanted(&record) => record.offset + 1,
+                FetchedItem::Record(record) if accept(self.entry(indexes[slot], &record)) => {
                     record.offset + 1
                 }
-                Item::Record(_) => return false,
+                FetchedItem::Record(_) => return false,
             };
             range.start < range.end
         })?;
@@ -200,7 +202,7 @@ impl<'a> PageReader<'a> {
         self.key.as_ref().is_none_or(|wanted| record.key.is_some_and(|key| wanted.matches(key)))
     }
 
-    fn entry(&self, index: usize, source: &SourceRecord<'_>) -> Entry<pb::Record> {
+    fn entry(&self, index: usize, source: &SourceRecord<'_>) -> MergeEntry<pb::Record> {
         let (topic, partition) = self.partitions[index];
         let offset = source.offset;
         let timestamp = source.timestamp.millis();
@@ -224,7 +226,7 @@ impl<'a> PageReader<'a> {
                 value: value.map(<[u8]>::to_vec),
             }));
         }
-        Entry { partition: index, offset, timestamp, bytes: record.encoded_len(), record }
+        MergeEntry { partition: index, offset, timestamp, bytes: record.encoded_len(), record }
     }
 }
 

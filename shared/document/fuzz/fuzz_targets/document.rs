@@ -6,18 +6,18 @@
 mod names;
 
 use libfuzzer_sys::fuzz_target;
-use tidewire_document::{Explained, Resource, parse_all};
+use tidewire_document::{ExplainedDocument, DocumentResource, parse_all};
 
 fuzz_target!(|text: &str| {
     for document in parse_all(text).unwrap_or_default() {
         let explained = match &document.resource {
-            Resource::Connection(connection) => Explained::new(connection),
-            Resource::Channel(channel) => Explained::new(channel),
-            Resource::Task(task) => Explained::new(task),
+            DocumentResource::Connection(connection) => ExplainedDocument::new(connection),
+            DocumentResource::Channel(channel) => ExplainedDocument::new(channel),
+            DocumentResource::Task(task) => ExplainedDocument::new(task),
         };
         let again = parse_all(&explained.yaml().expect("it writes")).expect("it parses");
         assert_eq!(again[0].resource, document.resource);
-        if let Resource::Task(task) = &document.resource {
+        if let DocumentResource::Task(task) = &document.resource {
             drop(names::apply(task));
         }
     }

@@ -7,13 +7,13 @@ mod names;
 
 use libfuzzer_sys::fuzz_target;
 use tidewire_document::Document;
-use tidewire_import::{Request, import};
+use tidewire_import::{ImportInput, import};
 
 fuzz_target!(|text: &str| {
     let (configuration, worker) =
         text.split_once("#worker\n").unwrap_or((text, "bootstrap.servers=k1:9092"));
     let request =
-        Request { configuration, worker: Some(worker), version: Some("3.7"), ..Request::default() };
+        ImportInput { configuration, worker: Some(worker), version: Some("3.7"), ..ImportInput::default() };
     let Ok(imported) = import(request) else { return };
     for task in imported.tasks {
         let document = Document::parse(&task.document.yaml()).expect("it parses");

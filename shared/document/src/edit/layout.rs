@@ -31,13 +31,13 @@ const FIRST_KEYS: &[&str] = &[
 const MAX_LINE_BYTES: usize = 72;
 
 /// A value of a document. A short list takes one line, and so does a mapping such as `{env: NAME}`.
-pub(super) struct Layout<'a> {
+pub(super) struct YamlLayout<'a> {
     value: &'a Value,
     /// The number of mappings between the value and the nearest list, or the top of the document.
     depth: usize,
 }
 
-impl<'a> Layout<'a> {
+impl<'a> YamlLayout<'a> {
     pub(super) fn of(value: &'a Value) -> Self {
         Self { value, depth: 0 }
     }
@@ -57,7 +57,7 @@ impl<'a> Layout<'a> {
     }
 }
 
-impl Serialize for Layout<'_> {
+impl Serialize for YamlLayout<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.value {
             Value::Array(items) if self.fits_one_line(items.iter()) => {

@@ -6,15 +6,15 @@ use percent_encoding::percent_decode_str;
 use tidewire_shared::documents::connection::{KAFKA_PORT, POSTGRES_PORT};
 use tidewire_shared::documents::schema::{Brokers, Hosts};
 
-use super::Either;
-use crate::Problem;
-use crate::cursor::Cursor;
-use crate::node::Node;
-use crate::registry::Registry;
+use super::ShortOrLong;
+use crate::DocumentProblem;
+use crate::cursor::DocumentCursor;
+use crate::node::DocumentNode;
+use crate::registry::RuleRegistry;
 
-type Addresses = Either<String, Vec<String>>;
+type Addresses = ShortOrLong<String, Vec<String>>;
 
-pub(super) fn register(types: &mut Registry) {
+pub(super) fn register(types: &mut RuleRegistry) {
     types.of::<Hosts>().form(|at, _: Addresses| Some(addresses(at, POSTGRES_PORT, |host| host)));
     types.of::<Brokers>().form(|at, _: Addresses| {
         Some(addresses(at, KAFKA_PORT, |broker| listener(broker).map_or(broker, |parts| parts.1)))
@@ -22,15 +22,15 @@ pub(super) fn register(types: &mut Registry) {
 }
 
 /// Returns the entries of a list, or a single string.
-fn entries<'a>(at: &Cursor<'a>) -> impl Iterator<Item = Cursor<'a>> + use<'a> {
+fn entries<'a>(at: &DocumentCursor<'a>) -> impl Iterator<Item = DocumentCursor<'a>> + use<'a> {
     at.items().chain(at.node.text().map(|_| at.clone()))
 }
 
-fn addresses(at: &Cursor<'_>, port: u16, strip_scheme: fn(&str) -> &str) -> Vec<String> {
+fn addresses(at: &DocumentCursor<'_>, port: u16, strip_scheme: fn(&str) -> &str) -> Vec<String> {
     if at.node.is_empty() {
         at.error("is empty", "add at least one entry");
     }
-    let read = |entry: Cursor<'_>| {
+    let read = |entry: DocumentCursor<'_>| {
         let parts = entry.text().split(',').map(|part| address(strip_scheme(part.trim()), port));
         entry.ok(if at.report.from_spec {
             address(entry.text(), port).map(|address| vec![address])
@@ -41,9 +41,9 @@ fn addresses(at: &Cursor<'_>, port: u16, strip_scheme: fn(&str) -> &str) -> Vec<
     entries(at).filter_map(read).flatten().collect()
 }
 
-fn address(text: &str, default_port: u16) -> Result<String, Problem> {
+fn address(text: &str, default_port: u16) -> Result<String, DocumentProblem> {
     if text.contains(['@', '=']) || text.contains("://") {
-        return Err(Problem::new(
+        return Err(DocumentProblem::new(
             "is a connection string, not an address",
             "use HOST:PORT; a PostgreSQL URL belongs in `url`",
         ));
@@ -54,14 +54,17 @@ fn address(text: &str, default_port: u16) -> Result<String, Problem> {
     };
     let is_invalid = |c: char| c.is_whitespace() || matches!(c, '/' | ',' | '?' | '{');
     if host.is_empty() || host.contains(is_invalid) {
-        return Err(Problem::new("is not a valid address", "use HOST:PORT"));
+        return Err(DocumentProblem::new("is not a valid address", "use HOST:PORT"));
     }
     if port.is_empty() {
         return Ok(format!("{host}:{default_port}"));
     }
     match port.strip_prefix(':').map(str::parse::<u16>) {
         Some(Ok(port @ 1..)) => Ok(format!("{host}:{port}")),
-        _ => Err(Problem::new("has an invalid port", "use HOST:PORT with a port from 1 to 65535")),
+        _ => Err(DocumentProblem::new(
+            "has an invalid port",
+            "use HOST:PORT with a port from 1 to 65535",
+        )),
     }
 }
 
@@ -74,7 +77,7 @@ fn listener(text: &str) -> Option<(&'static str, &str)> {
 
 /// Sets `security.protocol` from the schemes in `brokers`. They must all agree, so that a
 /// connection is never less secure than any part of the document says.
-pub(super) fn expand_listeners(at: &Cursor<'_>) -> Option<Node> {
+pub(super) fn expand_listeners(at: &DocumentCursor<'_>) -> Option<DocumentNode> {
     let brokers = at.key("brokers");
     let mut schemes =
         entries(&brokers).flat_map(|entry| entry.text().split(',')).filter_map(listener);
@@ -88,7 +91,10 @@ pub(super) fn expand_listeners(at: &Cursor<'_>) -> Option<Node> {
         return protocol.fail(problem, "use the protocol of the brokers' listener in both places");
     }
     let mut section = at.node.clone();
-    section.set("security.protocol", Node { position: brokers.position, ..Node::of(scheme) });
+    section.set(
+        "security.protocol",
+        DocumentNode { position: brokers.position, ..DocumentNode::of(scheme) },
+    );
     Some(section)
 }
 
@@ -108,7 +114,7 @@ const PARAMETERS: [(&str, &str); 7] = [
 ];
 
 /// Replaces `url` with the keys that it stands for.
-pub(super) fn expand_url(at: &Cursor<'_>) -> Option<Node> {
+pub(super) fn expand_url(at: &DocumentCursor<'_>) -> Option<DocumentNode> {
     let url = at.has("url").then(|| at.key("url"))?;
     if at.has("connection") {
         return url.fail("cannot be combined with a connection", "keep one of them");
@@ -116,11 +122,11 @@ pub(super) fn expand_url(at: &Cursor<'_>) -> Option<Node> {
     let mut section = at.node.clone();
     section.splice("url", []);
     for (path, text) in url.ok(url_keys(url.text()))? {
-        if path.split('.').try_fold(&section, Node::get).is_some() {
+        if path.split('.').try_fold(&section, DocumentNode::get).is_some() {
             return url.fail(format!("sets {path}, which is already set"), "set it in one place");
         }
         let path = if path == "password" { "password.value" } else { path };
-        section.set(path, Node { position: url.position, ..Node::of(text) });
+        section.set(path, DocumentNode { position: url.position, ..DocumentNode::of(text) });
     }
     Some(section)
 }
@@ -132,16 +138,16 @@ pub(crate) fn database_in_url(url: &str) -> Option<String> {
 }
 
 /// Parses a libpq connection URI. Generic URL parsers reject its list of hosts.
-fn url_keys(url: &str) -> Result<Vec<(&'static str, String)>, Problem> {
+fn url_keys(url: &str) -> Result<Vec<(&'static str, String)>, DocumentProblem> {
     let Some(("postgres" | "postgresql", rest)) = url.split_once("://") else {
         let remedy =
             "use postgres://USER@HOST:PORT/DATABASE; a secret reference goes in `password`";
-        return Err(Problem::new("is not a PostgreSQL URL", remedy));
+        return Err(DocumentProblem::new("is not a PostgreSQL URL", remedy));
     };
 
     let unescaped = || {
         let remedy = "write @ as %40, / as %2F, ? as %3F and % as %25 in names and passwords";
-        Problem::new("is not correctly percent-encoded", remedy)
+        DocumentProblem::new("is not correctly percent-encoded", remedy)
     };
 
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -160,12 +166,15 @@ fn url_keys(url: &str) -> Result<Vec<(&'static str, String)>, Problem> {
     let implied = ["", "target_session_attrs=read-write", "target_session_attrs=primary"];
     for parameter in query.split('&').filter(|parameter| !implied.contains(parameter)) {
         if parameter == "sslrootcert=system" {
-            return Err(Problem::new("sets sslrootcert=system", "use sslmode=verify-full instead"));
+            return Err(DocumentProblem::new(
+                "sets sslrootcert=system",
+                "use sslmode=verify-full instead",
+            ));
         }
         let (name, value) = parameter.split_once('=').unwrap_or_default();
         let Some((_, key)) = PARAMETERS.iter().find(|(known, _)| *known == name) else {
             let remedy = format!("use only {}", PARAMETERS.map(|(name, _)| name).join(", "));
-            return Err(Problem::new("has an unsupported parameter", remedy));
+            return Err(DocumentProblem::new("has an unsupported parameter", remedy));
         };
         keys.push((key, value));
     }

@@ -6,26 +6,26 @@ use tidewire_shared::documents::channel::{Mail, MailSecurity};
 use tidewire_shared::documents::schema::{HealthValues, Mailbox, Phases};
 use tidewire_shared::{AlertRule, Health, HostPort, Phase};
 
-use super::Either;
-use crate::Problem;
-use crate::cursor::Cursor;
-use crate::registry::Registry;
+use super::ShortOrLong;
+use crate::DocumentProblem;
+use crate::cursor::DocumentCursor;
+use crate::registry::RuleRegistry;
 
-pub(super) fn register(types: &mut Registry) {
-    types.of::<Phases>().form(|_, phases: Either<Phase, _>| match phases {
-        Either::Short(phase) => Some(vec![phase]),
-        Either::Long(phases) => Some(phases),
+pub(super) fn register(types: &mut RuleRegistry) {
+    types.of::<Phases>().form(|_, phases: ShortOrLong<Phase, _>| match phases {
+        ShortOrLong::Short(phase) => Some(vec![phase]),
+        ShortOrLong::Long(phases) => Some(phases),
     });
-    types.of::<HealthValues>().form(|_, health: Either<Health, _>| match health {
-        Either::Short(value) => Some(vec![value]),
-        Either::Long(values) => Some(values),
+    types.of::<HealthValues>().form(|_, health: ShortOrLong<Health, _>| match health {
+        ShortOrLong::Short(value) => Some(vec![value]),
+        ShortOrLong::Long(values) => Some(values),
     });
     types.of::<Mailbox>().syntax(mailbox);
     types.of::<Mail>().check(mail);
 }
 
 /// Checks the alerts of a task. Only a task with a replication slot retains WAL.
-pub(super) fn check(at: &Cursor<'_>, alerts: &[AlertRule], has_slot: bool) {
+pub(super) fn check(at: &DocumentCursor<'_>, alerts: &[AlertRule], has_slot: bool) {
     let mut names = BTreeSet::new();
     for (at, alert) in at.items().zip(alerts) {
         if !names.insert(&alert.name) {
@@ -48,7 +48,7 @@ pub(super) fn check(at: &Cursor<'_>, alerts: &[AlertRule], has_slot: bool) {
     }
 }
 
-fn mail(at: &Cursor<'_>, Mail { server, security, user, .. }: &mut Mail) {
+fn mail(at: &DocumentCursor<'_>, Mail { server, security, user, .. }: &mut Mail) {
     let is_valid = HostPort::parse(server).is_some_and(|address| {
         !address.host.is_empty() && !address.host.contains('@') && address.port != 0
     });
@@ -62,7 +62,7 @@ fn mail(at: &Cursor<'_>, Mail { server, security, user, .. }: &mut Mail) {
 }
 
 /// Checks for `name@host` or `Name <name@host>`. The mail library validates fully when sending.
-fn mailbox(text: &str) -> Result<(), Problem> {
+fn mailbox(text: &str) -> Result<(), DocumentProblem> {
     let address = match text.split_once('<') {
         Some((_, rest)) => rest.strip_suffix('>').unwrap_or_default(),
         None => text,
@@ -74,7 +74,7 @@ fn mailbox(text: &str) -> Result<(), Problem> {
         || address.contains(char::is_whitespace)
     {
         let remedy = "use the form ops@example.com or Name <ops@example.com>";
-        return Err(Problem::new("is not a valid email address", remedy));
+        return Err(DocumentProblem::new("is not a valid email address", remedy));
     }
     Ok(())
 }

@@ -11,9 +11,9 @@ use tidewire_shared::documents::spec::{
 };
 
 use super::{alert, objects};
-use crate::Problem;
-use crate::cursor::Cursor;
-use crate::registry::Registry;
+use crate::DocumentProblem;
+use crate::cursor::DocumentCursor;
+use crate::registry::RuleRegistry;
 
 #[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -24,7 +24,7 @@ enum Headers {
     None,
 }
 
-pub(super) fn register(types: &mut Registry) {
+pub(super) fn register(types: &mut RuleRegistry) {
     types.of::<PostgresTask>().check(task);
     types.of::<PartitionPolicy>().rename("all_to_partition_0", "all_to_partition0");
     types.of::<BadRecord>().rename("deadLetterTopic", "dead_letter");
@@ -40,12 +40,13 @@ pub(super) fn register(types: &mut Registry) {
         .write(|identity| if identity { Headers::Identity } else { Headers::None });
 }
 
-fn lsn(text: &str) -> Result<Lsn, Problem> {
-    text.parse()
-        .map_err(|_| Problem::new(format!("`{text}` is not a valid LSN"), "use the form 0/16B3748"))
+fn lsn(text: &str) -> Result<Lsn, DocumentProblem> {
+    text.parse().map_err(|_| {
+        DocumentProblem::new(format!("`{text}` is not a valid LSN"), "use the form 0/16B3748")
+    })
 }
 
-fn task(at: &Cursor<'_>, task: &mut PostgresTask) {
+fn task(at: &DocumentCursor<'_>, task: &mut PostgresTask) {
     // Normalize an explicit default, so that the spec equals one that omits it.
     task.format.debezium.topic_prefix.take_if(|prefix| prefix == task.name.as_str());
     objects::check(&at.key("objects"), task);
@@ -90,7 +91,7 @@ fn task(at: &Cursor<'_>, task: &mut PostgresTask) {
     }
 }
 
-fn source(at: &Cursor<'_>, task: &PostgresTask) {
+fn source(at: &DocumentCursor<'_>, task: &PostgresTask) {
     if task.delivery == Delivery::ExactlyOnce {
         return;
     }
@@ -105,7 +106,7 @@ fn source(at: &Cursor<'_>, task: &PostgresTask) {
     }
 }
 
-fn snapshot(at: &Cursor<'_>, task: &PostgresTask) {
+fn snapshot(at: &DocumentCursor<'_>, task: &PostgresTask) {
     if task.snapshot.mode != SnapshotMode::Never && task.delivery != Delivery::ExactlyOnce {
         let remedy = "set snapshot.mode: never, or use exactly_once with Kafka 2.5 or later";
         at.key("mode").error("snapshots require delivery: exactly_once", remedy);

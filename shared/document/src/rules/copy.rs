@@ -13,11 +13,11 @@ use tidewire_shared::documents::spec::{
 use tidewire_shared::documents::topic_name::MAX_LENGTH;
 
 use super::alert;
-use crate::Problem;
-use crate::cursor::Cursor;
+use crate::DocumentProblem;
+use crate::cursor::DocumentCursor;
 use crate::defaults::EXCLUDE_SERVICE_TOPICS;
-use crate::node::Node;
-use crate::registry::Registry;
+use crate::node::DocumentNode;
+use crate::registry::RuleRegistry;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
@@ -42,11 +42,11 @@ enum Partitions {
 
 type ByPartition<P> = BTreeMap<String, BTreeMap<P, i64>>;
 
-pub(super) fn register(types: &mut Registry) {
+pub(super) fn register(types: &mut RuleRegistry) {
     types
         .of::<KafkaTask>()
         .key::<Partitions>("partitions", "Partitions of a target topic.")
-        .explain(|task| task.set("partitions", Node::of(Partitions::Keep)))
+        .explain(|task| task.set("partitions", DocumentNode::of(Partitions::Keep)))
         .check(task);
     types.of::<Partitions>().expand(|at| {
         let remedy = "remove it: a target topic has as many partitions as its source topic";
@@ -69,7 +69,7 @@ pub(super) fn register(types: &mut Registry) {
              platform to `exclude`.",
         )
         .explain(|rule| {
-            if rule.get("match").is_none_or(Node::is_empty) {
+            if rule.get("match").is_none_or(DocumentNode::is_empty) {
                 rule.prepend("all", true);
             }
         })
@@ -109,7 +109,7 @@ pub(super) fn register(types: &mut Registry) {
     });
 }
 
-fn task(at: &Cursor<'_>, task: &mut KafkaTask) {
+fn task(at: &DocumentCursor<'_>, task: &mut KafkaTask) {
     alert::check(&at.key("alerts"), &task.alerts, false);
     super::check_data_path(at, task.data_path, task.delivery);
     let mut seen = BTreeSet::new();
@@ -123,7 +123,7 @@ fn task(at: &Cursor<'_>, task: &mut KafkaTask) {
     }
 }
 
-fn topic_rule(at: &Cursor<'_>, rule: &mut TopicRule) {
+fn topic_rule(at: &DocumentCursor<'_>, rule: &mut TopicRule) {
     if at.key("all").node.to().unwrap_or(false) == at.has("match") {
         at.error("must have exactly one topic selector", "set either `match` or `all: true`");
     }
@@ -139,20 +139,21 @@ fn topic_rule(at: &Cursor<'_>, rule: &mut TopicRule) {
     }
 }
 
-fn texts<'a>(rule: &'a Node, key: &str) -> Vec<&'a str> {
-    rule.get(key).into_iter().flat_map(Node::items).filter_map(Node::text).collect()
+fn texts<'a>(rule: &'a DocumentNode, key: &str) -> Vec<&'a str> {
+    rule.get(key).into_iter().flat_map(DocumentNode::items).filter_map(DocumentNode::text).collect()
 }
 
 /// Returns the exclusions that `excludeServiceTopics` adds to a rule. A topic that the rule names
 /// is copied even if it belongs to a service.
-fn service_globs(rule: &Node) -> Vec<&'static str> {
+fn service_globs(rule: &DocumentNode) -> Vec<&'static str> {
     service_topics::globs_without(&texts(rule, "match"))
 }
 
 /// Writes `excludeServiceTopics` into a rule, in place of the exclusions that it stands for.
-pub(crate) fn summarize_service_topics(rule: &mut Node) {
-    let own = texts(rule, "exclude").strip_suffix(service_globs(rule).as_slice()).map(Node::of);
-    rule.set(EXCLUDE_SERVICE_TOPICS, Node::of(own.is_some()));
+pub(crate) fn summarize_service_topics(rule: &mut DocumentNode) {
+    let own =
+        texts(rule, "exclude").strip_suffix(service_globs(rule).as_slice()).map(DocumentNode::of);
+    rule.set(EXCLUDE_SERVICE_TOPICS, DocumentNode::of(own.is_some()));
     match own {
         Some(own) if own.is_empty() => rule.splice("exclude", []),
         Some(own) => rule.set("exclude", own),
@@ -160,12 +161,13 @@ pub(crate) fn summarize_service_topics(rule: &mut Node) {
     }
 }
 
-fn timestamp(text: &str) -> Result<i64, Problem> {
-    let invalid = |_| Problem::new("is not a valid timestamp", "use the form 2026-01-01T00:00:00Z");
+fn timestamp(text: &str) -> Result<i64, DocumentProblem> {
+    let invalid =
+        |_| DocumentProblem::new("is not a valid timestamp", "use the form 2026-01-01T00:00:00Z");
     text.parse().map(jiff::Timestamp::as_millisecond).map_err(invalid)
 }
 
-fn offsets(at: &Cursor<'_>, _: ByPartition<String>) -> Option<Vec<StartOffset>> {
+fn offsets(at: &DocumentCursor<'_>, _: ByPartition<String>) -> Option<Vec<StartOffset>> {
     let mut starts = Vec::new();
     for (topic, partitions) in at.entries() {
         // Limit the length of the topic name first, because the name is cloned for every partition.
@@ -188,7 +190,7 @@ fn offsets(at: &Cursor<'_>, _: ByPartition<String>) -> Option<Vec<StartOffset>> 
 }
 
 /// Reports the mistakes in a spec that are lost when it is written as a document.
-pub(crate) fn check_unwritable(at: &Cursor<'_>, spec: &TaskSpec) {
+pub(crate) fn check_unwritable(at: &DocumentCursor<'_>, spec: &TaskSpec) {
     let task = match spec {
         TaskSpec::KafkaToKafka(task) => task,
         TaskSpec::PostgresToKafka(task) => {
@@ -219,7 +221,7 @@ pub(crate) fn check_unwritable(at: &Cursor<'_>, spec: &TaskSpec) {
     }
 }
 
-fn check_distinct(at: &Cursor<'_>, starts: &[StartOffset]) {
+fn check_distinct(at: &DocumentCursor<'_>, starts: &[StartOffset]) {
     let mut seen = BTreeSet::new();
     if !starts.iter().all(|start| seen.insert((&start.topic, start.partition))) {
         at.error("lists a partition twice", "list it once");

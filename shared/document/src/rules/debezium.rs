@@ -8,15 +8,18 @@ use tidewire_shared::documents::spec::{
     AddedField, DebeziumVersion, Encoding, Flatten, PostgresTask, SchemaRegistry,
 };
 
-use crate::Problem;
-use crate::cursor::Cursor;
+use crate::DocumentProblem;
+use crate::cursor::DocumentCursor;
 use crate::problem::suggestion;
-use crate::registry::Registry;
+use crate::registry::RuleRegistry;
 
-pub(super) fn register(types: &mut Registry) {
+pub(super) fn register(types: &mut RuleRegistry) {
     types.of::<DebeziumVersion>().parse(|text| {
         text.parse::<DebeziumVersion>().map_err(|problem| {
-            Problem::new(format!("`{text}` {problem}"), "use a version such as 3.7 or 2.7.4.Final")
+            DocumentProblem::new(
+                format!("`{text}` {problem}"),
+                "use a version such as 3.7 or 2.7.4.Final",
+            )
         })
     });
     types.of::<RegistryUrl>().syntax(|urls| urls.split(',').map(str::trim).try_for_each(url));
@@ -40,17 +43,17 @@ pub(super) fn register(types: &mut Registry) {
 
 /// Checks the URL of a schema registry. The error does not quote the URL, which may contain a
 /// password.
-fn url(text: &str) -> Result<(), Problem> {
+fn url(text: &str) -> Result<(), DocumentProblem> {
     match origin(text) {
         _ if text.contains('@') => {
-            Err(Problem::new("contains credentials", "move them to `user` and `password`"))
+            Err(DocumentProblem::new("contains credentials", "move them to `user` and `password`"))
         }
-        None => Err(Problem::new("is not a valid URL", "use the form https://host:8081")),
+        None => Err(DocumentProblem::new("is not a valid URL", "use the form https://host:8081")),
         Some(_) => Ok(()),
     }
 }
 
-fn registry(at: &Cursor<'_>, registry: &mut SchemaRegistry) {
+fn registry(at: &DocumentCursor<'_>, registry: &mut SchemaRegistry) {
     let logins = [registry.password.is_some(), registry.token.is_some(), registry.oauth.is_some()];
     if logins.into_iter().filter(|is_set| *is_set).count() > 1 {
         at.error("has more than one of password, token and oauth", "keep one of them");
@@ -65,7 +68,7 @@ fn registry(at: &Cursor<'_>, registry: &mut SchemaRegistry) {
 }
 
 /// Checks the options against each other and against the task's topics.
-pub(super) fn check(at: &Cursor<'_>, task: &PostgresTask) {
+pub(super) fn check(at: &DocumentCursor<'_>, task: &PostgresTask) {
     let options = &task.format.debezium;
     match (options.encodings().contains(&Encoding::Avro), &options.schema_registry) {
         (true, None) => {

@@ -5,10 +5,10 @@ use tidewire_shared::documents::spec::{
 };
 use tidewire_shared::documents::topic_name::MAX_LENGTH;
 
-use crate::cursor::Cursor;
-use crate::registry::Registry;
+use crate::cursor::DocumentCursor;
+use crate::registry::RuleRegistry;
 
-pub(super) fn register(types: &mut Registry) {
+pub(super) fn register(types: &mut RuleRegistry) {
     types.of::<NameRegex>().read(|at, text: String| {
         let regex = parse(&text);
         compile(at, &regex).map(|()| regex)
@@ -22,14 +22,14 @@ pub(super) fn parse(text: &str) -> NameRegex {
 }
 
 /// Validates the pattern at the cursor, if it is a regular expression.
-pub(super) fn check_pattern(at: &Cursor<'_>, pattern: &NamePattern) -> Option<()> {
+pub(super) fn check_pattern(at: &DocumentCursor<'_>, pattern: &NamePattern) -> Option<()> {
     match pattern {
         NamePattern::Regex(regex) => compile(at, regex),
         NamePattern::Exact(_) | NamePattern::Glob(_) => Some(()),
     }
 }
 
-fn compile(at: &Cursor<'_>, regex: &NameRegex) -> Option<()> {
+fn compile(at: &DocumentCursor<'_>, regex: &NameRegex) -> Option<()> {
     let mut budget = at.report.expressions.borrow_mut();
     let is_reported = budget.is_exceeded() && at.report.count() > 0;
     match budget.compile(regex) {
@@ -40,7 +40,7 @@ fn compile(at: &Cursor<'_>, regex: &NameRegex) -> Option<()> {
 }
 
 /// Tries the rewrites of a rule on one table. The precheck applies them to every table.
-pub(super) fn check_rewrites(at: &Cursor<'_>, rule: &ObjectRule, database: &str) {
+pub(super) fn check_rewrites(at: &DocumentCursor<'_>, rule: &ObjectRule, database: &str) {
     // Skip the check after an earlier problem or with an overlong database name, because the topic
     // template could then expand to any length.
     if rule.topic_rewrites.is_empty() || at.report.count() > 0 || database.len() > MAX_LENGTH {

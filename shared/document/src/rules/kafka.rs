@@ -10,9 +10,9 @@ use tidewire_shared::documents::spec::{
 };
 
 use super::address::expand_listeners;
-use crate::cursor::Cursor;
-use crate::node::Node;
-use crate::registry::Registry;
+use crate::cursor::DocumentCursor;
+use crate::node::DocumentNode;
+use crate::registry::RuleRegistry;
 use crate::schema::remove_key;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -38,17 +38,20 @@ enum AutoReplicas {
     Auto,
 }
 
-fn reject_zero(at: &Cursor<'_>) {
+fn reject_zero(at: &DocumentCursor<'_>) {
     at.error("0 is out of range", "use a positive number, or -1 for the brokers' default");
 }
 
 /// Reads `true` as `{enabled: true}`.
-fn expand_switch(at: &Cursor<'_>) -> Option<Node> {
+fn expand_switch(at: &DocumentCursor<'_>) -> Option<DocumentNode> {
     let is_switch = at.node.json_type() == "boolean";
-    is_switch.then(|| Node { position: at.node.position, ..Node::of(json!({"enabled": at.node})) })
+    is_switch.then(|| DocumentNode {
+        position: at.node.position,
+        ..DocumentNode::of(json!({"enabled": at.node}))
+    })
 }
 
-pub(super) fn register(types: &mut Registry) {
+pub(super) fn register(types: &mut RuleRegistry) {
     types
         .of::<Replicas>()
         .form(|at, replicas| match replicas {
@@ -95,7 +98,7 @@ pub(super) fn register(types: &mut Registry) {
     });
 }
 
-fn security(at: &Cursor<'_>, security: &mut KafkaSecurity) {
+fn security(at: &DocumentCursor<'_>, security: &mut KafkaSecurity) {
     if security.skip_hostname_verification && !security.uses_custom_ca() {
         at.key("skipHostnameVerification").error(
             "requires TLS and a ca",

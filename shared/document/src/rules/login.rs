@@ -8,8 +8,8 @@ use tidewire_shared::documents::schema::RolePassword;
 use tidewire_shared::documents::spec::{AwsIam, Kerberos, OAuth, TokenSource};
 
 use super::secret::{reject_string, warn_if_inline};
-use crate::cursor::Cursor;
-use crate::registry::Registry;
+use crate::cursor::DocumentCursor;
+use crate::registry::RuleRegistry;
 use crate::schema::variants;
 
 /// The document form of the stored fields `password` and `passwordToken`.
@@ -20,7 +20,7 @@ enum Password {
     Token(Box<TokenSource>),
 }
 
-pub(super) fn register(types: &mut Registry) {
+pub(super) fn register(types: &mut RuleRegistry) {
     types.of::<OAuth>().check(oauth);
     types.of::<AwsIam>().check(aws_iam);
     types.of::<Kerberos>().check(kerberos);
@@ -43,7 +43,7 @@ pub(super) fn register(types: &mut Registry) {
         });
 }
 
-fn oauth(at: &Cursor<'_>, oauth: &mut OAuth) {
+fn oauth(at: &DocumentCursor<'_>, oauth: &mut OAuth) {
     match (&oauth.token_url, &oauth.token) {
         (None, None) => at.error(
             "has no source of tokens",
@@ -69,7 +69,7 @@ fn oauth(at: &Cursor<'_>, oauth: &mut OAuth) {
     }
 }
 
-fn aws_iam(at: &Cursor<'_>, aws: &mut AwsIam) {
+fn aws_iam(at: &DocumentCursor<'_>, aws: &mut AwsIam) {
     // The region becomes a part of host names.
     if !aws.region.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-')) {
         at.key("region").error("is not a region code", "use a code such as eu-west-1");
@@ -81,7 +81,7 @@ fn aws_iam(at: &Cursor<'_>, aws: &mut AwsIam) {
     }
 }
 
-fn kerberos(at: &Cursor<'_>, kerberos: &mut Kerberos) {
+fn kerberos(at: &DocumentCursor<'_>, kerberos: &mut Kerberos) {
     if !kerberos.keytab.starts_with('/') {
         at.key("keytab")
             .error("is not an absolute path", "use the path of the keytab on the nodes");

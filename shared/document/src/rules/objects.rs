@@ -11,9 +11,9 @@ use tidewire_shared::documents::spec::{
 };
 
 use super::table_name::{exact, table};
-use crate::Problem;
-use crate::cursor::Cursor;
-use crate::registry::Registry;
+use crate::DocumentProblem;
+use crate::cursor::DocumentCursor;
+use crate::registry::RuleRegistry;
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -31,7 +31,7 @@ enum Operation {
 const OPERATIONS: [Operation; 4] =
     [Operation::Insert, Operation::Update, Operation::Delete, Operation::Truncate];
 
-pub(super) fn register(types: &mut Registry) {
+pub(super) fn register(types: &mut RuleRegistry) {
     types
         .of::<ObjectRule>()
         .rename("where", "filter")
@@ -43,9 +43,9 @@ pub(super) fn register(types: &mut Registry) {
     // The precheck verifies that the columns exist.
     types.of::<RowFilter>().syntax(|text| {
         if text.contains(|c: char| c.is_control() && !c.is_ascii_whitespace()) {
-            return Err(Problem::new("contains control characters", "remove them"));
+            return Err(DocumentProblem::new("contains control characters", "remove them"));
         }
-        Expression::parse(text).map(drop).map_err(|why| Problem::new(why, SUPPORTED_SYNTAX))
+        Expression::parse(text).map(drop).map_err(|why| DocumentProblem::new(why, SUPPORTED_SYNTAX))
     });
     types
         .of::<Operations>()
@@ -61,7 +61,7 @@ pub(super) fn register(types: &mut Registry) {
 }
 
 /// Checks the rules against each other and against the task.
-pub(super) fn check(at: &Cursor<'_>, task: &PostgresTask) {
+pub(super) fn check(at: &DocumentCursor<'_>, task: &PostgresTask) {
     let mut seen = BTreeSet::new();
     for (at, rule) in at.items().zip(&task.objects) {
         super::expression::check_rewrites(&at, rule, &task.source.database);
@@ -86,7 +86,7 @@ pub(super) fn check(at: &Cursor<'_>, task: &PostgresTask) {
     }
 }
 
-fn exclusions(at: &Cursor<'_>, rule: &mut ObjectRule) {
+fn exclusions(at: &DocumentCursor<'_>, rule: &mut ObjectRule) {
     let at = at.key("exclude");
     let named: BTreeSet<_> = rule.tables.iter().collect();
     for (at, pattern) in at.items().zip(&rule.exclude) {
@@ -100,7 +100,7 @@ fn exclusions(at: &Cursor<'_>, rule: &mut ObjectRule) {
     }
 }
 
-fn columns(at: &Cursor<'_>, rule: &mut ObjectRule) {
+fn columns(at: &DocumentCursor<'_>, rule: &mut ObjectRule) {
     let [include, exclude] =
         [&rule.columns.include, &rule.columns.exclude].map(BTreeSet::from_iter);
     if !include.is_empty() && !exclude.is_empty() {
@@ -123,7 +123,7 @@ fn columns(at: &Cursor<'_>, rule: &mut ObjectRule) {
     }
 }
 
-fn mask(at: &Cursor<'_>, mask: &mut Mask) {
+fn mask(at: &DocumentCursor<'_>, mask: &mut Mask) {
     let actions = [mask.replace.is_some(), mask.hash.is_some(), mask.truncate.is_some()];
     if actions.into_iter().filter(|is_set| *is_set).count() != 1 {
         at.error("must have exactly one action", "set one of replace, hash and truncate");
@@ -133,7 +133,7 @@ fn mask(at: &Cursor<'_>, mask: &mut Mask) {
     }
 }
 
-fn outbox(at: &Cursor<'_>, rule: &mut ObjectRule) {
+fn outbox(at: &DocumentCursor<'_>, rule: &mut ObjectRule) {
     let inserts = Operations { insert: true, update: false, delete: false, truncate: false };
     match rule.outbox {
         None if rule.routes_rows() => at

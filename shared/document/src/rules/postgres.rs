@@ -7,8 +7,8 @@ use tidewire_shared::documents::schema::{self, Database};
 use tidewire_shared::documents::spec::{AtLimit, Managed, PostgresSource, SlotFailover, WalBudget};
 
 use super::address::{URL, expand_url};
-use crate::cursor::Cursor;
-use crate::registry::Registry;
+use crate::cursor::DocumentCursor;
+use crate::registry::RuleRegistry;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 struct Ownership {
@@ -36,7 +36,7 @@ struct Slot {
     failover: SlotFailover,
 }
 
-pub(super) fn register(types: &mut Registry) {
+pub(super) fn register(types: &mut RuleRegistry) {
     types
         .of::<PostgresEndpoint>()
         .expand(expand_url)
@@ -61,7 +61,7 @@ pub(super) fn register(types: &mut Registry) {
     types.of::<WalBudget>().check(wal_budget);
 }
 
-fn source(at: &Cursor<'_>, source: &mut PostgresSource) {
+fn source(at: &DocumentCursor<'_>, source: &mut PostgresSource) {
     if source.connection.is_none() && source.database.is_empty() {
         at.missing("database");
     }
@@ -91,7 +91,7 @@ fn source(at: &Cursor<'_>, source: &mut PostgresSource) {
     }
 }
 
-fn managed(at: &Cursor<'_>, Ownership { mode, name }: Ownership) -> Option<Managed> {
+fn managed(at: &DocumentCursor<'_>, Ownership { mode, name }: Ownership) -> Option<Managed> {
     match (mode, name) {
         (Some(OwnershipMode::Managed), Some(_)) => {
             at.key("name").fail("cannot be set with mode: managed", "set mode: existing")
@@ -111,7 +111,7 @@ fn ownership(object: Managed) -> Ownership {
     Ownership { mode: Some(mode), name }
 }
 
-fn slot(at: &Cursor<'_>, slot: Slot) -> Option<(Managed, SlotFailover)> {
+fn slot(at: &DocumentCursor<'_>, slot: Slot) -> Option<(Managed, SlotFailover)> {
     let name = slot.ownership.name.as_deref().unwrap_or_default();
     if name.len() > 63 || !name.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_')) {
         at.key("name").error(
@@ -122,7 +122,7 @@ fn slot(at: &Cursor<'_>, slot: Slot) -> Option<(Managed, SlotFailover)> {
     Some((managed(at, slot.ownership)?, slot.failover))
 }
 
-fn wal_budget(at: &Cursor<'_>, WalBudget { warn, limit, .. }: &mut WalBudget) {
+fn wal_budget(at: &DocumentCursor<'_>, WalBudget { warn, limit, .. }: &mut WalBudget) {
     // Require a unit for a limit below 1 MiB. With a forgotten unit, `drop_slot` would drop the
     // slot as soon as the task lags.
     let written = at.key("limit");

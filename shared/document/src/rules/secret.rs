@@ -5,21 +5,21 @@ use tidewire_shared::documents::channel::origin;
 use tidewire_shared::documents::connection::REDACTED;
 use tidewire_shared::documents::schema::{Pem, WebhookUrl};
 
-use super::Either;
-use crate::cursor::Cursor;
-use crate::node::Node;
-use crate::registry::Registry;
+use super::ShortOrLong;
+use crate::cursor::DocumentCursor;
+use crate::node::DocumentNode;
+use crate::registry::RuleRegistry;
 
-pub(super) fn register(types: &mut Registry) {
+pub(super) fn register(types: &mut RuleRegistry) {
     types.of::<SecretRef>().expand(reject_string).check(warn_if_inline);
     types.of::<Pem>().form(|_, pem| match pem {
-        Either::Short(path) => Some(SecretRef::File(path)),
-        Either::Long(reference) => Some(reference),
+        ShortOrLong::Short(path) => Some(SecretRef::File(path)),
+        ShortOrLong::Long(reference) => Some(reference),
     });
     types.of::<WebhookUrl>().form(webhook_url);
 }
 
-pub(super) fn reject_string(at: &Cursor<'_>) -> Option<Node> {
+pub(super) fn reject_string(at: &DocumentCursor<'_>) -> Option<DocumentNode> {
     at.node.text()?;
     at.fail(
         "must be a secret reference, not a string",
@@ -27,7 +27,7 @@ pub(super) fn reject_string(at: &Cursor<'_>) -> Option<Node> {
     )
 }
 
-pub(super) fn warn_if_inline(at: &Cursor<'_>, secret: &mut SecretRef) {
+pub(super) fn warn_if_inline(at: &DocumentCursor<'_>, secret: &mut SecretRef) {
     let is_certificate = matches!(at.path.rsplit('.').next(), Some("ca" | "cert" | "accessKeyId"));
     if matches!(secret, SecretRef::Value(_)) && !is_certificate {
         at.warn(INLINE);
@@ -37,13 +37,13 @@ pub(super) fn warn_if_inline(at: &Cursor<'_>, secret: &mut SecretRef) {
 const INLINE: &str = "the secret is stored in plain text in the document and the coordinators' \
     log; use {secret: NAME}, {env: NAME} or {file: PATH}";
 
-fn webhook_url(at: &Cursor<'_>, url: Either<String, SecretRef>) -> Option<SecretRef> {
+fn webhook_url(at: &DocumentCursor<'_>, url: ShortOrLong<String, SecretRef>) -> Option<SecretRef> {
     let url = match url {
-        Either::Short(url) => {
+        ShortOrLong::Short(url) => {
             at.warn(INLINE);
             SecretRef::Value(url)
         }
-        Either::Long(reference) => reference,
+        ShortOrLong::Long(reference) => reference,
     };
     if let SecretRef::Value(text) = &url
         && text != REDACTED

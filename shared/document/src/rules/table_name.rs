@@ -7,13 +7,13 @@ use tidewire_shared::documents::schema::{Column, Tables};
 use tidewire_shared::documents::spec::{NamePattern, TableName, TablePattern, quote_identifier};
 
 use super::expression;
-use crate::Problem;
-use crate::registry::Registry;
+use crate::DocumentProblem;
+use crate::registry::RuleRegistry;
 
 /// PostgreSQL truncates longer identifiers (NAMEDATALEN - 1).
 const MAX_IDENTIFIER_BYTES: usize = 63;
 
-pub(super) fn register(types: &mut Registry) {
+pub(super) fn register(types: &mut RuleRegistry) {
     types.of::<Column>().parse(column).write(|name: String| quote_identifier(&name));
     types.of::<TableName>().parse(table).write(|name: TableName| name.quoted());
     types
@@ -43,12 +43,12 @@ pub(super) fn register(types: &mut Registry) {
         });
 }
 
-fn invalid<T>(problem: impl AsRef<str>, remedy: impl AsRef<str>) -> Result<T, Problem> {
-    Err(Problem::new(problem, remedy))
+fn invalid<T>(problem: impl AsRef<str>, remedy: impl AsRef<str>) -> Result<T, DocumentProblem> {
+    Err(DocumentProblem::new(problem, remedy))
 }
 
 /// Parses `/REGEX/` or `schema.table`. In unquoted parts, `*` and `?` are wildcards.
-fn table_pattern(text: &str) -> Result<TablePattern, Problem> {
+fn table_pattern(text: &str) -> Result<TablePattern, DocumentProblem> {
     if text.len() > 2 && text.starts_with('/') && text.ends_with('/') {
         return Ok(TablePattern::regex(expression::parse(text)));
     }
@@ -64,9 +64,9 @@ fn table_pattern(text: &str) -> Result<TablePattern, Problem> {
 }
 
 /// Parses `schema.table`, rejecting wildcards.
-pub(super) fn table(text: &str) -> Result<TableName, Problem> {
+pub(super) fn table(text: &str) -> Result<TableName, DocumentProblem> {
     exact(&table_pattern(text)?)
-        .ok_or_else(|| Problem::new("must not be a pattern", "specify a single table"))
+        .ok_or_else(|| DocumentProblem::new("must not be a pattern", "specify a single table"))
 }
 
 /// Parses `table` or `schema.table` as SQL does. Returns the schema, if there is one, and the
@@ -74,7 +74,7 @@ pub(super) fn table(text: &str) -> Result<TableName, Problem> {
 ///
 /// # Errors
 /// If `text` is not the name of a single table.
-pub fn parse_table_reference(text: &str) -> Result<(Option<String>, String), Problem> {
+pub fn parse_table_reference(text: &str) -> Result<(Option<String>, String), DocumentProblem> {
     let mut parts =
         identifiers(text, Wildcards::Refused)?.into_iter().map(|identifier| identifier.to_string());
     match (parts.next_back(), parts.next_back(), parts.next()) {
@@ -108,7 +108,7 @@ enum Wildcards {
 }
 
 /// Reads one column name.
-fn column(text: &str) -> Result<String, Problem> {
+fn column(text: &str) -> Result<String, DocumentProblem> {
     let mut parts = identifiers(text, Wildcards::Refused)?;
     match (parts.pop(), parts.is_empty()) {
         (Some(NamePattern::Exact(column)), true) => Ok(column),
@@ -119,7 +119,7 @@ fn column(text: &str) -> Result<String, Problem> {
     }
 }
 
-fn identifiers(text: &str, wildcards: Wildcards) -> Result<Vec<NamePattern>, Problem> {
+fn identifiers(text: &str, wildcards: Wildcards) -> Result<Vec<NamePattern>, DocumentProblem> {
     let mut parts = Vec::new();
     let mut rest = text;
     loop {
@@ -154,7 +154,7 @@ fn identifiers(text: &str, wildcards: Wildcards) -> Result<Vec<NamePattern>, Pro
 }
 
 /// Parses up to the closing quote, unescaping `""`. Returns the name and the remaining input.
-fn in_quotes(text: &str) -> Result<(String, &str), Problem> {
+fn in_quotes(text: &str) -> Result<(String, &str), DocumentProblem> {
     let mut name = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('"') {
@@ -178,7 +178,7 @@ fn bare<'t>(
     whole: &str,
     text: &'t str,
     wildcards: Wildcards,
-) -> Result<(NamePattern, &'t str), Problem> {
+) -> Result<(NamePattern, &'t str), DocumentProblem> {
     let end = text.find('.').unwrap_or(text.len());
     let (name, after) = text.split_at_checked(end).unwrap_or((text, ""));
     let is_wildcard = |c: char| wildcards == Wildcards::Allowed && matches!(c, '*' | '?');

@@ -3,17 +3,17 @@
 use tidewire_shared::documents::schema::{TableTopic, Topic, TopicPattern, TopicRename};
 use tidewire_shared::documents::spec::{NamePattern, TopicRewrite, fill};
 use tidewire_shared::documents::spelling::nearest;
-use tidewire_shared::documents::topic_name::{self, InvalidName, MAX_LENGTH};
+use tidewire_shared::documents::topic_name::{self, InvalidTopicName, MAX_LENGTH};
 
 use super::expression::check_pattern;
-use crate::cursor::Cursor;
-use crate::node::Node;
-use crate::problem::Problem;
-use crate::registry::Registry;
+use crate::cursor::DocumentCursor;
+use crate::node::DocumentNode;
+use crate::problem::DocumentProblem;
+use crate::registry::RuleRegistry;
 
 const TABLE_VARIABLES: [&str; 4] = ["database", "schema", "table", "route"];
 
-pub(super) fn register(types: &mut Registry) {
+pub(super) fn register(types: &mut RuleRegistry) {
     let write = |pattern: NamePattern| pattern.to_string();
     types.of::<Topic>().syntax(|text| target(text, text));
     types.of::<TableTopic>().expand(unquoted).syntax(|text| template(text, &TABLE_VARIABLES));
@@ -27,7 +27,7 @@ pub(super) fn register(types: &mut Registry) {
     types.of::<TopicRewrite>().check(rewrite);
 }
 
-fn rewrite(at: &Cursor<'_>, TopicRewrite { from, to }: &mut TopicRewrite) {
+fn rewrite(at: &DocumentCursor<'_>, TopicRewrite { from, to }: &mut TopicRewrite) {
     let has_group = match from.group_test() {
         Ok(test) => test,
         Err(error) => return at.key("from").error(error.to_string(), error.remedy()),
@@ -46,14 +46,14 @@ fn rewrite(at: &Cursor<'_>, TopicRewrite { from, to }: &mut TopicRewrite) {
     }
 }
 
-fn topic_pattern(text: &str) -> Result<NamePattern, Problem> {
+fn topic_pattern(text: &str) -> Result<NamePattern, DocumentProblem> {
     let pattern = NamePattern::parse_topic(text);
     if pattern.is_regex() {
         return Ok(pattern);
     }
     name(text, &text.replace(['*', '?'], "x")).map(|()| pattern).map_err(|problem| {
         if text.contains(['/', '^', '$', '|', '(', '[', '+', '\\']) {
-            Problem {
+            DocumentProblem {
                 remedy: format!(
                     "write a regular expression between slashes: '/{}/'",
                     text.trim_matches('/')
@@ -67,13 +67,13 @@ fn topic_pattern(text: &str) -> Result<NamePattern, Problem> {
 }
 
 /// Reports `topic: {table}`, which YAML reads as a mapping.
-fn unquoted(at: &Cursor<'_>) -> Option<Node> {
+fn unquoted(at: &DocumentCursor<'_>) -> Option<DocumentNode> {
     let (name, _) = at.node.entries().first().filter(|(_, value)| value.is_null())?;
     let remedy = format!("put the template in quotes: \"{{{name}}}\"");
     at.fail("expected a string, found a mapping", remedy)
 }
 
-fn template(text: &str, variables: &[&str]) -> Result<(), Problem> {
+fn template(text: &str, variables: &[&str]) -> Result<(), DocumentProblem> {
     let placeholders: Vec<_> = variables.iter().map(|name| format!("{{{name}}}")).collect();
     let plain = placeholders
         .iter()
@@ -82,26 +82,29 @@ fn template(text: &str, variables: &[&str]) -> Result<(), Problem> {
     if let Some((name, _)) = plain.split_once('{').and_then(|(_, rest)| rest.split_once('}')) {
         let remedy = nearest(name, variables.iter().copied())
             .map_or(known, |variable| format!("did you mean {{{variable}}}?"));
-        return Err(Problem::new(format!("unknown {{{name}}}"), remedy));
+        return Err(DocumentProblem::new(format!("unknown {{{name}}}"), remedy));
     }
     if plain.contains(['{', '}']) {
-        return Err(Problem::new(format!("`{text}` contains an unmatched brace"), known));
+        return Err(DocumentProblem::new(format!("`{text}` contains an unmatched brace"), known));
     }
     target(text, &plain)
 }
 
 /// Like [`name`], but also rejects the topics of Kafka and Tidewire.
-fn target(text: &str, plain: &str) -> Result<(), Problem> {
-    if topic_name::check_target(text) == Err(InvalidName::Reserved) {
-        return Err(Problem::new(format!("{text} is an internal topic"), "choose another topic"));
+fn target(text: &str, plain: &str) -> Result<(), DocumentProblem> {
+    if topic_name::check_target(text) == Err(InvalidTopicName::Reserved) {
+        return Err(DocumentProblem::new(
+            format!("{text} is an internal topic"),
+            "choose another topic",
+        ));
     }
     name(text, plain)
 }
 
 /// Applies Kafka's naming rules to `plain`, which is `text` without placeholders and wildcards.
-fn name(text: &str, plain: &str) -> Result<(), Problem> {
+fn name(text: &str, plain: &str) -> Result<(), DocumentProblem> {
     if topic_name::check(plain).is_err() {
-        return Err(Problem::new(
+        return Err(DocumentProblem::new(
             format!("`{text}` is not a valid topic name"),
             format!("use at most {MAX_LENGTH} characters from a-z, A-Z, 0-9, `.`, `_` and `-`"),
         ));

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use serde_json::json;
 
-use crate::Problem;
-use crate::node::{Data, Node};
+use crate::DocumentProblem;
+use crate::node::{DocumentNode, NodeData};
 
 /// The keys of servers and profiles that decide who is trusted, and what they may do.
 const SECURITY_KEYS: [&str; 16] = [
@@ -28,8 +28,11 @@ const SECURITY_KEYS: [&str; 16] = [
 ];
 
 /// Keeps the last entry of each key. `section` is the security setting that `node` is a part of.
-pub(super) fn remove(node: &mut Node, section: Option<&'static str>) -> Result<(), Problem> {
-    let Data::Map(entries) = &mut node.data else { return Ok(()) };
+pub(super) fn remove(
+    node: &mut DocumentNode,
+    section: Option<&'static str>,
+) -> Result<(), DocumentProblem> {
+    let NodeData::Map(entries) = &mut node.data else { return Ok(()) };
     let mut latest: HashMap<String, usize> = HashMap::new();
     for (index, (key, value)) in entries.iter().enumerate() {
         let Some(earlier) = latest.insert(key.clone(), index) else { continue };
@@ -43,7 +46,7 @@ pub(super) fn remove(node: &mut Node, section: Option<&'static str>) -> Result<(
                 "repeats the key on line {line} with another value, which affects the security setting `{setting}`"
             );
             let remedy = "merge the two into one key with the intended value";
-            return Err(Problem::new(problem, remedy).at(value.key_position));
+            return Err(DocumentProblem::new(problem, remedy).at(value.key_position));
         }
     }
     let mut indexes = 0..;
@@ -57,7 +60,7 @@ fn security_key(key: &str) -> Option<&'static str> {
     SECURITY_KEYS.into_iter().find(|known| *known == key)
 }
 
-fn security_key_within(key: &str, value: &Node) -> Option<&'static str> {
+fn security_key_within(key: &str, value: &DocumentNode) -> Option<&'static str> {
     let mut nested = value.entries().iter();
     security_key(key).or_else(|| nested.find_map(|(key, value)| security_key_within(key, value)))
 }

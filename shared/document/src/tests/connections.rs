@@ -9,7 +9,7 @@ use tidewire_shared::documents::spec::Flavor;
 use tidewire_shared::{SecretRef, TaskSpec};
 
 use super::{PLAIN, spec};
-use crate::{ConnectionDocument, Document, Explained, ExplainedConnection};
+use crate::{ConnectionDocument, Document, ExplainedConnection, ExplainedDocument};
 
 const SHOP: &str = "\
 apiVersion: tidewire/v1
@@ -86,7 +86,7 @@ fn task_with_connections_keeps_its_own_settings() {
     assert_eq!((spec.source.database.as_str(), spec.source.hosts.len()), ("shop", 0));
     assert_eq!(spec.target.connection, Some("bus".parse().expect("a name")));
     assert_eq!(spec.target.properties["linger.ms"], "5");
-    let yaml = Explained::new(&TaskSpec::from(spec)).yaml().expect("it writes");
+    let yaml = ExplainedDocument::new(&TaskSpec::from(spec)).yaml().expect("it writes");
     assert!(yaml.contains("connection: shop-db"), "{yaml}");
     for absent in ["hosts:", "user:", "tls:", "flavor:", "brokers:", "security:"] {
         assert!(!yaml.contains(absent), "{absent} in {yaml}");

@@ -204,7 +204,7 @@ fn pasted_markup_is_named_as_the_cause() {
 #[test]
 fn explain_hides_the_password_of_a_url() {
     let explained = |text: &str| {
-        crate::Explained::new(&Document::parse_for_display(text).expect("valid").spec)
+        crate::ExplainedDocument::new(&Document::parse_for_display(text).expect("valid").spec)
             .yaml()
             .expect("YAML")
     };

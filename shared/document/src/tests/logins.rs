@@ -1,6 +1,6 @@
 //! Tests of token sources and Kerberos identities.
 
-use crate::{ConnectionDocument, Explained};
+use crate::{ConnectionDocument, ExplainedDocument};
 
 const CLIENT: &str = "clientId: a, clientSecret: {value: swordfish}";
 
@@ -27,7 +27,7 @@ fn secrets_of_token_sources_are_redacted_and_need_cluster_version_3() {
         {
             let connection = parse(&keys).unwrap().connection;
             assert_eq!(connection.newest_feature().unwrap().version, 3);
-            let shown = Explained::new(&connection.redacted()).yaml().unwrap();
+            let shown = ExplainedDocument::new(&connection.redacted()).yaml().unwrap();
             assert!(shown.contains("***") && !shown.contains("swordfish"), "{shown}");
         }
     }

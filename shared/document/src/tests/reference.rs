@@ -7,7 +7,7 @@ use tidewire_shared::documents::schema::{INLINE_ONLY, NEEDS, ONLY_WITH, RANGE};
 
 use crate::registry::TYPES;
 use crate::schema::{default, keys, leaves, strings, type_name};
-use crate::{KINDS, Key, defaults, kind, schema, schema_of};
+use crate::{KINDS, KeySchema, defaults, kind, schema, schema_of};
 
 const INTRODUCTION: &str = "\
 <!-- Generated from the spec types in shared/src by shared/document/src/tests/reference.rs. -->
@@ -172,7 +172,7 @@ fn defaults_by_version() -> Vec<String> {
     ];
     for kind in &kind::ALL {
         for defaults::Entry { path, value, condition } in defaults::entries(kind) {
-            let in_v1 = match Key::of(kind.name, path).expect("a key").default() {
+            let in_v1 = match KeySchema::of(kind.name, path).expect("a key").default() {
                 Some(default) => text(&default),
                 None if *value == "true" => "false".to_owned(),
                 None => "none".to_owned(),

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tidewire_shared::Period;
 
-use crate::{Settings, SettingsError};
+use crate::{SettingsError, SettingsMapping};
 
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -40,7 +40,7 @@ enum Mode {
 }
 
 fn read(text: &str) -> Result<Server, SettingsError> {
-    let mut settings = Settings::parse(text).map_err(SettingsError::Invalid)?;
+    let mut settings = SettingsMapping::parse(text).map_err(SettingsError::Invalid)?;
     settings.merge(&json!({}), "peers");
     settings.read()
 }
@@ -115,7 +115,7 @@ fn ignored_text_gets_a_warning() {
         ("timing: {lease:5s}", "1:10: has no value"),
         ("timing: {lease:\u{a0}5s}", "no-break space"),
     ] {
-        let warnings = Settings::parse(text).expect(text).warnings;
+        let warnings = SettingsMapping::parse(text).expect(text).warnings;
         assert!(warnings[0].to_string().contains(expected), "{warnings:?}");
     }
 }
@@ -123,7 +123,7 @@ fn ignored_text_gets_a_warning() {
 #[test]
 fn overrides_replace_values_and_extend_sections() {
     let mut settings =
-        Settings::parse("{name: a, join: [a], peers: {a: x}, tls: {ca: a}}").unwrap();
+        SettingsMapping::parse("{name: a, join: [a], peers: {a: x}, tls: {ca: a}}").unwrap();
     let flags = json!({"name": null, "join": ["b"], "peers": {"b": "y"}, "tls": {"mode": "allow"}});
     settings.merge(&flags, "peers");
     let expected = read("{name: a, join: [b], peers: {a: x, b: y}, tls: {ca: a, mode: allow}}");
@@ -140,7 +140,7 @@ fn conflicting_security_settings_are_refused() {
         "adminTokenHash: hunter2\nadminTokenHash: b",
         "profiles: {a: {token: hunter2},\n  a: {}}",
     ] {
-        let problems = Settings::parse(text).expect_err(text);
+        let problems = SettingsMapping::parse(text).expect_err(text);
         let message = problems.to_string();
         assert_eq!(problems.first().line, 2, "{text}");
         assert!(message.contains("line 1") && !message.contains("hunter2"), "{message}");

@@ -7,7 +7,7 @@ use tidewire_shared::version::Feature;
 
 use super::refusals::MIRROR;
 use super::{PLAIN, parse_task};
-use crate::{Problem, validate_task};
+use crate::{DocumentProblem, validate_task};
 
 /// Changes a task's stored JSON, which must stay readable, and returns the paths of its problems.
 fn problems(document: &str, field: &str, value: Value) -> String {
@@ -20,7 +20,7 @@ fn problems(document: &str, field: &str, value: Value) -> String {
     let spec: TaskSpec = serde_json::from_value(stored).expect("stored specs are not validated");
     let Err(problems) = validate_task(&spec) else { return String::new() };
     assert!(!problems.first().path.is_empty(), "{problems}");
-    problems.iter().map(Problem::location).collect::<Vec<_>>().join(" ")
+    problems.iter().map(DocumentProblem::location).collect::<Vec<_>>().join(" ")
 }
 
 #[test]

@@ -6,8 +6,8 @@ use tidewire_samples::arbitrary;
 use tidewire_shared::TaskSpec;
 
 use super::parse_task;
-use crate::edit::Document;
-use crate::{ApiVersion, Explained, Resource, defaults, kind, path};
+use crate::edit::EditableDocument;
+use crate::{ApiVersion, DocumentResource, ExplainedDocument, defaults, kind, path};
 
 const SHOP: &str = "\
 apiVersion: tidewire/v2
@@ -42,16 +42,16 @@ unpublishableTables: leave_out
 objects: [{tables: [public.*], escapeNames: true}]
 ";
 
-fn task_of(document: &Document) -> Option<TaskSpec> {
+fn task_of(document: &EditableDocument) -> Option<TaskSpec> {
     crate::Document::parse(&json!(document).to_string()).ok().map(|it| it.spec)
 }
 
 /// Returns the value of `key` in the task that results from one edit of [`SHOP`].
 fn after_edit(edited: &str, value: Value, key: &str) -> Value {
-    let mut document = Document::shortest(&parse_task(SHOP));
+    let mut document = EditableDocument::shortest(&parse_task(SHOP));
     document.set(edited, value);
-    let Resource::Task(spec) = document.parse().unwrap() else { panic!("not a task") };
-    json!(Document::of(&spec).get(key))
+    let DocumentResource::Task(spec) = document.parse().unwrap() else { panic!("not a task") };
+    json!(EditableDocument::of(&spec).get(key))
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn none_turns_off_the_comparisons_of_a_copy() {
     assert!(parse_task(copy).as_copy().unwrap().has_schedule());
     let task = parse_task(&copy.replace("topics:", "verifyInterval: none, topics:"));
     assert!(!task.as_copy().unwrap().has_schedule());
-    assert_eq!(task_of(&Document::shortest(&task)), Some(task));
+    assert_eq!(task_of(&EditableDocument::shortest(&task)), Some(task));
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn copy_of_all_topics_leaves_out_those_of_services() {
             "source": {"brokers": ["a:1"]}, "target": {"brokers": ["b:1"]}, "topics": [rule],
         });
         let spec = parse_task(&written.to_string());
-        assert_eq!(json!(Document::shortest(&spec)), written);
+        assert_eq!(json!(EditableDocument::shortest(&spec)), written);
 
         let TaskSpec::KafkaToKafka(task) = spec else { panic!("not a copy") };
         let selects = |topic| task.topics[0].selects(topic).unwrap();
@@ -179,7 +179,7 @@ fn shortest_document_has_only_what_the_user_chose() {
         objects:
         - tables: [public.*]
     "#]]
-    .assert_eq(&Document::shortest(&parse_task(SHOP_IN_V1)).yaml());
+    .assert_eq(&EditableDocument::shortest(&parse_task(SHOP_IN_V1)).yaml());
 }
 
 /// Lists the paths of all keys in a value.
@@ -198,8 +198,8 @@ fn paths(value: &Value, at: &str) -> Vec<String> {
 proptest! {
     #[test]
     fn any_task_keeps_its_spec_in_v2(spec in arbitrary::spec()) {
-        let complete = Explained::in_version(&spec, ApiVersion::V2).yaml().unwrap();
-        for yaml in [complete, Document::shortest(&spec).yaml()] {
+        let complete = ExplainedDocument::in_version(&spec, ApiVersion::V2).yaml().unwrap();
+        for yaml in [complete, EditableDocument::shortest(&spec).yaml()] {
             let read = crate::Document::parse(&yaml).map(|document| document.spec);
             prop_assert_eq!(read, Ok(spec.clone()), "{}", yaml);
         }
@@ -207,7 +207,7 @@ proptest! {
 
     #[test]
     fn no_choice_makes_a_default_invalid(spec in arbitrary::spec(), removed: u32) {
-        let mut document = Document::shortest(&spec);
+        let mut document = EditableDocument::shortest(&spec);
         for (index, entry) in defaults::entries(&kind::CDC).iter().enumerate() {
             // The user's other keys need the format that they were written for.
             if (removed >> index) & 1 == 1 && entry.path != "format.type" {
@@ -223,7 +223,7 @@ proptest! {
 
     #[test]
     fn shortest_document_needs_each_of_its_keys(spec in arbitrary::spec()) {
-        let shortest = Document::shortest(&spec);
+        let shortest = EditableDocument::shortest(&spec);
         let is_needless = |key: &String| {
             let mut shorter = shortest.clone();
             shorter.remove(key);

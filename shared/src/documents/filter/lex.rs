@@ -2,7 +2,7 @@
 
 /// A token of a condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Token {
+pub(super) enum FilterToken {
     /// A keyword or unquoted identifier, folded to lower case as in PostgreSQL.
     Word(String),
     /// A double-quoted identifier.
@@ -19,18 +19,18 @@ pub(super) enum Token {
 const SYMBOLS: [&str; 12] = ["<>", "!=", "<=", ">=", "=", "<", ">", "(", ")", ",", "-", "+"];
 
 /// Splits a condition into tokens.
-pub(super) fn tokens(text: &str) -> Result<Vec<Token>, String> {
+pub(super) fn tokens(text: &str) -> Result<Vec<FilterToken>, String> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
         let (token, after) = match first {
             '"' => {
                 let (name, after) = quoted(rest, '"')?;
-                (Token::Quoted(name), after)
+                (FilterToken::Quoted(name), after)
             }
             '\'' => {
                 let (text, after) = quoted(rest, '\'')?;
-                (Token::Text(text), after)
+                (FilterToken::Text(text), after)
             }
             c if c.is_ascii_digit() => number(rest)?,
             c if c.is_alphabetic() || c == '_' => word(rest),
@@ -63,7 +63,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
     Err(format!("is missing a closing {quote}"))
 }
 
-fn number(text: &str) -> Result<(Token, &str), String> {
+fn number(text: &str) -> Result<(FilterToken, &str), String> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (digits, after) = text.split_at(end);
     let continues_word = after.starts_with(|c: char| c.is_alphanumeric() || c == '_');
@@ -73,7 +73,7 @@ fn number(text: &str) -> Result<(Token, &str), String> {
             first_word(after)
         ));
     }
-    Ok((Token::Number(digits.to_owned()), after))
+    Ok((FilterToken::Number(digits.to_owned()), after))
 }
 
 fn first_word(text: &str) -> &str {
@@ -81,20 +81,20 @@ fn first_word(text: &str) -> &str {
     text.get(..end).unwrap_or_default()
 }
 
-fn word(text: &str) -> (Token, &str) {
+fn word(text: &str) -> (FilterToken, &str) {
     let continues_word = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
     let end = text.find(|c: char| !continues_word(c)).unwrap_or(text.len());
     let (word, after) = text.split_at(end);
-    (Token::Word(word.to_ascii_lowercase()), after)
+    (FilterToken::Word(word.to_ascii_lowercase()), after)
 }
 
-fn symbol(text: &str) -> Result<(Token, &str), String> {
+fn symbol(text: &str) -> Result<(FilterToken, &str), String> {
     // In PostgreSQL, `--` starts a comment, so it must not be read as two minus signs.
     let matched = SYMBOLS.iter().find(|symbol| text.starts_with(**symbol));
     match matched {
         Some(symbol) if !text.starts_with("--") => {
             let after = text.get(symbol.len()..).unwrap_or_default();
-            Ok((Token::Symbol(symbol), after))
+            Ok((FilterToken::Symbol(symbol), after))
         }
         _ => Err(format!(
             "contains the unexpected character `{}`",

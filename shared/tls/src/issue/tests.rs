@@ -15,7 +15,7 @@ fn read(pem: &str) -> MemberCertificate {
 }
 
 fn coordinator() -> PeerIdentity {
-    PeerIdentity::new(Role::Coordinator, "c1")
+    PeerIdentity::new(CertificateRole::Coordinator, "c1")
 }
 
 #[test]
@@ -25,7 +25,8 @@ fn signing_request_contributes_only_its_key() {
     wanted.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let key = KeyPair::generate().unwrap();
     let request = wanted.serialize_request(&key).unwrap().pem().unwrap();
-    let (authority, node) = (Authority::generate().unwrap(), PeerIdentity::new(Role::Node, "n1"));
+    let (authority, node) =
+        (CertificateAuthority::generate().unwrap(), PeerIdentity::new(CertificateRole::Node, "n1"));
 
     let signed = read(&authority.sign(&request, &node, &["c1.example".to_owned()]).unwrap());
     assert_eq!((&signed.identity, signed.hosts.len()), (&node, 0));
@@ -37,7 +38,7 @@ fn signing_request_contributes_only_its_key() {
 
 #[test]
 fn renewal_keeps_key_and_names_and_requires_the_same_authority() {
-    let authority = Authority::generate().unwrap();
+    let authority = CertificateAuthority::generate().unwrap();
     let hosts = ["c1.example", "[fd00::1]"].map(str::to_owned);
     let past = SystemTime::now() - CLOCK_SKEW;
     let old = read(&authority.issue_until(&coordinator(), &hosts, past).unwrap().cert);
@@ -50,15 +51,20 @@ fn renewal_keeps_key_and_names_and_requires_the_same_authority() {
     assert_ne!(before.serial, after.serial);
     assert_eq!(new.first_issued_ms, old.first_issued_ms, "a renewal must not escape a revocation");
     assert!(authority.can_extend(&old) && !authority.can_extend(&new));
-    let refused = Authority::generate().unwrap().renew(&old, MEMBER_VALIDITY).unwrap_err();
+    let refused =
+        CertificateAuthority::generate().unwrap().renew(&old, MEMBER_VALIDITY).unwrap_err();
     assert_eq!(refused.message, "was issued by another CA");
 }
 
 #[test]
 fn load_selects_the_certificate_of_the_key() {
-    let (old, new) = (Authority::generate().unwrap(), Authority::generate().unwrap());
+    let (old, new) =
+        (CertificateAuthority::generate().unwrap(), CertificateAuthority::generate().unwrap());
     let (both, key) = (file(&(old.cert_pem() + &new.cert_pem())), file(&new.key_pem()));
-    assert_eq!(Authority::load(both.path(), key.path()).unwrap().cert_pem(), new.cert_pem());
-    let fault = Authority::load(file(&old.cert_pem()).path(), key.path()).unwrap_err();
+    assert_eq!(
+        CertificateAuthority::load(both.path(), key.path()).unwrap().cert_pem(),
+        new.cert_pem()
+    );
+    let fault = CertificateAuthority::load(file(&old.cert_pem()).path(), key.path()).unwrap_err();
     assert!(fault.message.contains("is not the key of"), "{fault}");
 }

@@ -4,23 +4,32 @@ use std::fs;
 use std::time::{Duration, SystemTime};
 
 use super::fixture::{Pki, Server};
-use crate::{Credentials, Dialer, Role, TlsConfig};
+use crate::{CertificateRole, Dialer, MemberCredentials, TlsConfig};
 
 #[track_caller]
 fn assert_rejected(config: &TlsConfig, cause: &str) {
-    let fault = Credentials::load(config, Role::Coordinator, "c1").unwrap_err();
+    let fault = MemberCredentials::load(config, CertificateRole::Coordinator, "c1").unwrap_err();
     assert!(fault.to_string().contains(cause) && !fault.remedy.is_empty(), "{fault:?}");
 }
 
 #[test]
 fn errors_name_the_file_and_the_cause() {
     let (pki, other) = (Pki::new(), Pki::new());
-    assert_rejected(&pki.issue(Role::Node, "c1"), "issued to node c1, but this is coordinator c1");
-    assert_rejected(&pki.issue(Role::Coordinator, "c2"), "c2.crt: was issued to coordinator c2");
+    assert_rejected(
+        &pki.issue(CertificateRole::Node, "c1"),
+        "issued to node c1, but this is coordinator c1",
+    );
+    assert_rejected(
+        &pki.issue(CertificateRole::Coordinator, "c2"),
+        "c2.crt: was issued to coordinator c2",
+    );
     let past = SystemTime::now() - Duration::from_secs(5);
-    assert_rejected(&pki.issue_until(Role::Coordinator, "c1", past), "c1.crt: expired at 2");
+    assert_rejected(
+        &pki.issue_until(CertificateRole::Coordinator, "c1", past),
+        "c1.crt: expired at 2",
+    );
 
-    let valid = pki.issue(Role::Coordinator, "c1");
+    let valid = pki.issue(CertificateRole::Coordinator, "c1");
     pki.openssl("pkey -in c1.key -aes128 -passout pass:secret -out locked.key");
     for (key, cause) in [
         ("c2.key", "c2.key: does not match certificate"),
@@ -73,10 +82,11 @@ async fn shared_certificates_from_an_intermediate_ca_work_with_every_key_format(
         let both = pki.path("own.pem");
         fs::write(&both, parts.concat()).unwrap();
         let config = TlsConfig { cert: both.clone(), key: both, ..pki.config("own") };
-        let dialer = Dialer::for_member(Some(&config), Role::Coordinator, "pod-7").unwrap();
+        let dialer =
+            Dialer::for_member(Some(&config), CertificateRole::Coordinator, "pod-7").unwrap();
         let server = Server::start(dialer.credentials().cloned()).await;
         let peer = server.accepts(&dialer, "127.0.0.1").await.peer.unwrap();
-        assert_eq!((peer.role, peer.name), (Role::Coordinator, None));
+        assert_eq!((peer.role, peer.name), (CertificateRole::Coordinator, None));
     }
 }
 

@@ -15,20 +15,25 @@ use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::issue::{Authority, MEMBER_VALIDITY};
-use crate::{ConnectionInfo, Credentials, Dialer, PeerIdentity, Role, TlsConfig, TlsMode};
+use crate::issue::{CertificateAuthority, MEMBER_VALIDITY};
+use crate::{
+    CertificateRole, ClusterTlsMode, ConnectionInfo, Dialer, MemberCredentials, PeerIdentity,
+    TlsConfig,
+};
 
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Pki {
     directory: TempDir,
-    pub(super) authority: Authority,
+    pub(super) authority: CertificateAuthority,
 }
 
 impl Pki {
     pub(super) fn new() -> Self {
-        let pki =
-            Self { directory: TempDir::new().unwrap(), authority: Authority::generate().unwrap() };
+        let pki = Self {
+            directory: TempDir::new().unwrap(),
+            authority: CertificateAuthority::generate().unwrap(),
+        };
         fs::write(pki.path("ca.crt"), pki.authority.cert_pem()).unwrap();
         pki
     }
@@ -39,15 +44,20 @@ impl Pki {
 
     pub(super) fn config(&self, name: &str) -> TlsConfig {
         let [cert, key] = ["crt", "key"].map(|it| self.path(&format!("{name}.{it}")));
-        TlsConfig { ca: self.path("ca.crt"), cert, key, mode: TlsMode::Require }
+        TlsConfig { ca: self.path("ca.crt"), cert, key, mode: ClusterTlsMode::Require }
     }
 
-    pub(super) fn issue(&self, role: Role, name: &str) -> TlsConfig {
+    pub(super) fn issue(&self, role: CertificateRole, name: &str) -> TlsConfig {
         self.issue_until(role, name, SystemTime::now() + MEMBER_VALIDITY)
     }
 
     /// Writes a certificate for the host `localhost`, and its key.
-    pub(super) fn issue_until(&self, role: Role, name: &str, expiry: SystemTime) -> TlsConfig {
+    pub(super) fn issue_until(
+        &self,
+        role: CertificateRole,
+        name: &str,
+        expiry: SystemTime,
+    ) -> TlsConfig {
         let (identity, hosts) = (PeerIdentity::new(role, name), ["localhost".to_owned()]);
         let issued = self.authority.issue_until(&identity, &hosts, expiry).unwrap();
         let config = self.config(name);
@@ -56,13 +66,18 @@ impl Pki {
         config
     }
 
-    pub(super) fn coordinator(&self) -> Credentials {
-        Credentials::load(&self.issue(Role::Coordinator, "c1"), Role::Coordinator, "c1").unwrap()
+    pub(super) fn coordinator(&self) -> MemberCredentials {
+        MemberCredentials::load(
+            &self.issue(CertificateRole::Coordinator, "c1"),
+            CertificateRole::Coordinator,
+            "c1",
+        )
+        .unwrap()
     }
 
-    pub(super) fn node(&self, mode: TlsMode) -> Dialer {
-        let config = TlsConfig { mode, ..self.issue(Role::Node, "n1") };
-        Dialer::for_member(Some(&config), Role::Node, "n1").unwrap()
+    pub(super) fn node(&self, mode: ClusterTlsMode) -> Dialer {
+        let config = TlsConfig { mode, ..self.issue(CertificateRole::Node, "n1") };
+        Dialer::for_member(Some(&config), CertificateRole::Node, "n1").unwrap()
     }
 
     pub(super) fn client(&self) -> Dialer {
@@ -96,7 +111,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    pub(super) async fn start(credentials: Option<Credentials>) -> Self {
+    pub(super) async fn start(credentials: Option<MemberCredentials>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server =
             Self { port: listener.local_addr().unwrap().port(), connections: Arc::default() };

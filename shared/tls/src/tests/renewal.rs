@@ -7,24 +7,25 @@ use std::time::{Duration, SystemTime};
 
 use super::fixture::{Pki, Server};
 use crate::issue::{MEMBER_VALIDITY, MemberCertificate};
-use crate::{Credentials, Dialer, PeerIdentity, Role, TlsConfig, TlsMode};
+use crate::{CertificateRole, ClusterTlsMode, Dialer, MemberCredentials, PeerIdentity, TlsConfig};
 
 fn expiring(pki: &Pki, mode: u32) -> TlsConfig {
-    let config = pki.issue_until(Role::Node, "n1", SystemTime::now() + Duration::from_hours(1));
+    let config =
+        pki.issue_until(CertificateRole::Node, "n1", SystemTime::now() + Duration::from_hours(1));
     fs::set_permissions(&config.cert, Permissions::from_mode(mode)).unwrap();
     config
 }
 
-fn load(config: &TlsConfig, data_dir: &Path) -> Credentials {
-    Credentials::load_in(Some(data_dir), config, Role::Node, "n1").unwrap()
+fn load(config: &TlsConfig, data_dir: &Path) -> MemberCredentials {
+    MemberCredentials::load_in(Some(data_dir), config, CertificateRole::Node, "n1").unwrap()
 }
 
-fn renew(pki: &Pki, member: &Credentials) {
+fn renew(pki: &Pki, member: &MemberCredentials) {
     member.install(&pki.authority.renew(&member.certificate(), MEMBER_VALIDITY).unwrap()).unwrap();
 }
 
 /// Returns whether the certificate in use is a renewed one, and whether the reported expiry is.
-fn is_renewed(member: &Credentials) -> [bool; 2] {
+fn is_renewed(member: &MemberCredentials) -> [bool; 2] {
     let later = SystemTime::now() + MEMBER_VALIDITY / 2;
     let reported = jiff::Timestamp::from_second(member.expiry().certificate).unwrap();
     [member.certificate().expires > later, SystemTime::from(reported) > later]
@@ -62,7 +63,7 @@ fn a_renewal_that_others_cannot_start_from_reports_the_expiry_of_the_file() {
     assert_eq!(is_renewed(&in_memory), [true, false]);
 
     // This file also holds the key, so it must not be replaced either.
-    let any_node = PeerIdentity { role: Role::Node, name: None };
+    let any_node = PeerIdentity { role: CertificateRole::Node, name: None };
     let issued = pki.authority.issue(&any_node, &[], Duration::from_hours(1)).unwrap();
     fs::write(pki.path("both"), issued.cert + &issued.key).unwrap();
     let config = TlsConfig { cert: pki.path("both"), key: pki.path("both"), ..pki.config("n1") };
@@ -84,7 +85,7 @@ fn a_certificate_for_another_key_is_not_installed() {
 async fn a_member_does_not_connect_to_a_revoked_coordinator() {
     let pki = Pki::new();
     let server = Server::start(Some(pki.coordinator())).await;
-    let member: Dialer = pki.node(TlsMode::Require);
+    let member: Dialer = pki.node(ClusterTlsMode::Require);
     server.accepts(&member, "localhost").await;
     let revoked = MemberCertificate::read(&pki.config("c1").cert).unwrap();
     member.credentials().unwrap().set_revoked(move |it| *it == revoked);

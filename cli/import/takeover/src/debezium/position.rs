@@ -1,21 +1,21 @@
 //! Debezium's stored offset, and the records that may follow it.
 
 use serde_json::Value;
-use tidewire_cdc::values::envelope::{Provenance, RecordPosition, lsn, xid};
+use tidewire_cdc::values::envelope::{RecordPosition, RecordProvenance, lsn, xid};
 use tidewire_cdc::values::facts::SlotFacts;
 use tidewire_shared::documents::spec::Delivered;
 use tidewire_shared::{Lsn, Xid};
 
-use super::shape::Shape;
+use super::shape::ObservedRecordShape;
 
 /// A stored offset.
-pub(super) struct Offset {
+pub(super) struct DebeziumOffset {
     pub(super) delivered: Delivered,
     pub(super) has_finished_snapshot: bool,
     pub(super) has_incremental_snapshot: bool,
 }
 
-impl Offset {
+impl DebeziumOffset {
     /// Parses Debezium's stored offset. `offset` is null if none is stored.
     pub(super) fn of(offset: &Value) -> Self {
         let is_in_snapshot = !offset["snapshot"].is_null() && offset["snapshot"] != false;
@@ -50,7 +50,7 @@ impl Offset {
 
 /// Where the task's stream begins.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Start {
+pub(super) struct TakeoverStart {
     /// The server does not send the transactions that ended at or before this LSN.
     pub(super) lsn: Option<Lsn>,
     /// The slot's restart LSN. No transaction that the slot still sends has an earlier change.
@@ -61,10 +61,10 @@ pub(super) struct Start {
     pub(super) wal_end: Lsn,
 }
 
-impl Start {
+impl TakeoverStart {
     /// Combines the stored offset with the slot's state. Returns `None` if the offset is beyond
     /// `wal_end`.
-    pub(super) fn new(offset: &Offset, slot: &SlotFacts, wal_end: Lsn) -> Option<Self> {
+    pub(super) fn new(offset: &DebeziumOffset, slot: &SlotFacts, wal_end: Lsn) -> Option<Self> {
         let Delivered { before, xid, lsn, .. } = offset.delivered;
         (before.max(lsn) <= Some(wal_end)).then(|| Self {
             lsn: before.max(slot.confirmed_flush),
@@ -87,7 +87,7 @@ impl Start {
 
 /// What the last records of a partition show.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Tail {
+pub(super) struct PartitionTail {
     /// The Kafka offset of the first record whose change the slot may send again.
     pub(super) first_offset: Option<i64>,
     /// Whether the partition has been read far enough back, so that earlier records need not be
@@ -97,12 +97,12 @@ pub(super) struct Tail {
     pub(super) ends_in_stream: bool,
     pub(super) lacks_positions: bool,
     pub(super) lacks_keys: bool,
-    pub(super) last_shape: Option<Shape>,
+    pub(super) last_shape: Option<ObservedRecordShape>,
     /// The transaction of the last record.
     xid: Option<Xid>,
 }
 
-impl Tail {
+impl PartitionTail {
     /// Creates an empty tail. `is_whole` is whether the records begin at the start of the
     /// partition.
     pub(super) fn new(is_whole: bool) -> Self {
@@ -110,12 +110,17 @@ impl Tail {
     }
 
     /// Adds the next record that has a value.
-    pub(super) fn push(&mut self, offset: i64, provenance: Provenance, start: &Start) {
+    pub(super) fn push(
+        &mut self,
+        offset: i64,
+        provenance: RecordProvenance,
+        start: &TakeoverStart,
+    ) {
         let change = match provenance {
-            Provenance::Stream(change) => change,
-            Provenance::IncrementalSnapshot | Provenance::OtherConnector => return,
-            Provenance::Snapshot | Provenance::Unknown => {
-                self.lacks_positions = provenance == Provenance::Unknown;
+            RecordProvenance::Stream(change) => change,
+            RecordProvenance::IncrementalSnapshot | RecordProvenance::OtherConnector => return,
+            RecordProvenance::Snapshot | RecordProvenance::Unknown => {
+                self.lacks_positions = provenance == RecordProvenance::Unknown;
                 self.ends_in_stream = false;
                 return self.forget_earlier_records();
             }
@@ -149,16 +154,20 @@ mod tests {
     /// Each change is a transaction ID, the previous commit and an LSN. The stream starts at 200.
     fn tail(changes: &[(u32, u64, u64)], stored: Option<(u32, Lsn)>) -> (Option<i64>, bool) {
         let stored = stored.map(|(xid, lsn)| (Xid(xid), lsn));
-        let start =
-            Start { lsn: Some(Lsn(200)), restart_lsn: Some(Lsn(50)), stored, wal_end: Lsn(900) };
-        let mut tail = Tail::default();
+        let start = TakeoverStart {
+            lsn: Some(Lsn(200)),
+            restart_lsn: Some(Lsn(50)),
+            stored,
+            wal_end: Lsn(900),
+        };
+        let mut tail = PartitionTail::default();
         for (offset, (xid, previous, lsn)) in (0..).zip(changes) {
             let change = RecordPosition {
                 lsn: Lsn(*lsn),
                 xid: Some(Xid(*xid)),
                 previous_commit: Some(Lsn(*previous)),
             };
-            tail.push(offset, Provenance::Stream(change), &start);
+            tail.push(offset, RecordProvenance::Stream(change), &start);
         }
         (tail.first_offset, tail.is_complete)
     }
@@ -185,8 +194,9 @@ mod tests {
 
     #[test]
     fn offset_of_a_commit_names_no_partly_delivered_transaction() {
-        let offset =
-            Offset::of(&json!({"lsn": 120, "txId": 7, "lsn_commit": 120, "messageType": "COMMIT"}));
+        let offset = DebeziumOffset::of(
+            &json!({"lsn": 120, "txId": 7, "lsn_commit": 120, "messageType": "COMMIT"}),
+        );
         assert_eq!(offset.delivered, Delivered { before: Some(Lsn(120)), ..Delivered::default() });
         assert!(offset.has_finished_snapshot);
     }
@@ -194,10 +204,10 @@ mod tests {
     #[test]
     fn incremental_snapshot_is_noticed() {
         assert!(
-            Offset::of(&json!({"incremental_snapshot_collections": "[{}]"}))
+            DebeziumOffset::of(&json!({"incremental_snapshot_collections": "[{}]"}))
                 .has_incremental_snapshot
         );
-        assert!(!Offset::of(&json!({"lsn": 5})).has_incremental_snapshot);
+        assert!(!DebeziumOffset::of(&json!({"lsn": 5})).has_incremental_snapshot);
     }
 
     #[test]
@@ -207,7 +217,7 @@ mod tests {
             json!({"lsn": 5, "snapshot": true}),
             json!({"snapshot": "INITIAL", "snapshot_completed": false}),
         ] {
-            assert!(!Offset::of(&offset).has_finished_snapshot, "{offset}");
+            assert!(!DebeziumOffset::of(&offset).has_finished_snapshot, "{offset}");
         }
     }
 }

@@ -8,7 +8,7 @@ use tidewire_shared::{Fault, FaultKind, Remedy};
 
 /// What a table's record shows about the converters and transforms.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct ObservedRecordShape {
     pub(super) timestamp: i64,
     /// The encodings of the key and of the value.
     encodings: [Option<Encoding>; 2],
@@ -18,7 +18,7 @@ pub(crate) struct Shape {
     version: Option<(u16, u16)>,
 }
 
-impl Shape {
+impl ObservedRecordShape {
     /// Determines the shape of `record`. `payload` is its decoded value.
     pub(super) fn of(record: &SourceRecord<'_>, payload: &Value) -> Self {
         Self {

@@ -1,6 +1,6 @@
 //! The properties of librdkafka, as kcat and the Python, Go and .NET clients take them.
 
-use crate::translation::{Properties, Translation};
+use crate::translation::{ConnectorProperties, ConnectorTranslation};
 
 /// Each property, and the one with the same meaning in the Java client.
 const SYNONYMS: [(&str, &str); 6] = [
@@ -21,9 +21,9 @@ const HOSTNAME_CHECK: &str = "ssl.endpoint.identification.algorithm";
 
 /// Returns the properties in `text` if it is a librdkafka configuration. Unlike a Java properties
 /// file, that has no escapes, and may have the sections of an INI file.
-pub(super) fn read(text: &str) -> Option<Properties> {
+pub(super) fn read(text: &str) -> Option<ConnectorProperties> {
     let lines = text.trim_start_matches('\u{feff}').lines().filter_map(|line| line.split_once('='));
-    let properties: Properties =
+    let properties: ConnectorProperties =
         lines.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect();
 
     let logins = ["sasl.username", "sasl.kerberos.keytab", VERIFICATION];
@@ -35,7 +35,7 @@ pub(super) fn read(text: &str) -> Option<Properties> {
 
 /// Translates the properties that the Java client lacks into `section`, and renames the other
 /// properties to their Java names.
-pub(super) fn translate(translation: &mut Translation<'_>, section: &str) {
+pub(super) fn translate(translation: &mut ConnectorTranslation<'_>, section: &str) {
     for (own, java) in SYNONYMS {
         translation.rename(own, java);
     }

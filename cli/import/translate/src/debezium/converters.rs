@@ -1,6 +1,6 @@
 //! Translates key and value converters into encodings and a schema registry.
 
-use crate::translation::Translation;
+use crate::translation::ConnectorTranslation;
 use crate::{client, worker};
 
 const REGISTRY: &str = "format.schemaRegistry";
@@ -10,7 +10,7 @@ const SAME_SCHEMAS: &str = "remove it if consumers accept the default schemas an
 
 /// Whether the connector itself sets an Avro converter. Debezium 1 does not see the converters that
 /// a connector inherits from its worker.
-pub(super) fn connector_names_avro(translation: &Translation<'_>) -> bool {
+pub(super) fn connector_names_avro(translation: &ConnectorTranslation<'_>) -> bool {
     ["key.converter", "value.converter"].iter().any(|key| {
         translation.peek(key).is_some_and(|class| class.ends_with("AvroConverter"))
             && translation.name_of(key) == *key
@@ -19,7 +19,7 @@ pub(super) fn connector_names_avro(translation: &Translation<'_>) -> bool {
 
 /// Translates the key and value converters. Returns whether values that are bytes are written as
 /// they are.
-pub(super) fn translate(translation: &mut Translation<'_>) -> bool {
+pub(super) fn translate(translation: &mut ConnectorTranslation<'_>) -> bool {
     let is_binary = translation.peek("value.converter").is_some_and(|class| {
         BINARY_CONVERTERS.contains(&class.rsplit('.').next().unwrap_or_default())
     });
@@ -80,7 +80,10 @@ pub(super) fn translate(translation: &mut Translation<'_>) -> bool {
 }
 
 /// Translates a JsonConverter. Returns the encoding, and whether NULL is written as the default.
-fn json_converter(translation: &mut Translation<'_>, prefix: &str) -> (&'static str, bool) {
+fn json_converter(
+    translation: &mut ConnectorTranslation<'_>,
+    prefix: &str,
+) -> (&'static str, bool) {
     translation.only_default(
         &format!("{prefix}decimal.format"),
         "base64",
@@ -92,7 +95,7 @@ fn json_converter(translation: &mut Translation<'_>, prefix: &str) -> (&'static 
 }
 
 /// Translates Confluent's AvroConverter. Returns whether NULL is written as the default.
-fn confluent(translation: &mut Translation<'_>, prefix: &str) -> bool {
+fn confluent(translation: &mut ConnectorTranslation<'_>, prefix: &str) -> bool {
     let key = |name: &str| format!("{prefix}{name}");
     let url = translation.required(&key("schema.registry.url"));
     let registers = translation.flag(&key("auto.register.schemas")).unwrap_or(true);
@@ -156,7 +159,7 @@ fn confluent(translation: &mut Translation<'_>, prefix: &str) -> bool {
     !translation.flag(&key("ignore.default.for.nullables")).unwrap_or(false)
 }
 
-fn oauth(translation: &mut Translation<'_>, prefix: &str) {
+fn oauth(translation: &mut ConnectorTranslation<'_>, prefix: &str) {
     for (name, path) in [
         ("issuer.endpoint.url", "tokenUrl"),
         ("client.id", "clientId"),
@@ -173,7 +176,7 @@ fn oauth(translation: &mut Translation<'_>, prefix: &str) {
 
 /// Translates Apicurio's AvroConverter, which must be configured to write Confluent's framing.
 /// Returns whether NULL is written as the default.
-fn apicurio(translation: &mut Translation<'_>, prefix: &str) -> bool {
+fn apicurio(translation: &mut ConnectorTranslation<'_>, prefix: &str) -> bool {
     let key = |name: &str| format!("{prefix}apicurio.registry.{name}");
     let framing = [("as-confluent", "true"), ("headers.enabled", "false"), ("use-id", "contentId")];
     if framing
@@ -192,7 +195,7 @@ fn apicurio(translation: &mut Translation<'_>, prefix: &str) -> bool {
     true
 }
 
-fn registry(translation: &mut Translation<'_>, key: &str, url: &str, registers: bool) {
+fn registry(translation: &mut ConnectorTranslation<'_>, key: &str, url: &str, registers: bool) {
     let path = format!("{REGISTRY}.url");
     if url.contains('@') {
         translation.refuse(

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use fancy_regex::escape;
 use serde_json::{Value, json};
 
-use crate::translation::Translation;
+use crate::translation::ConnectorTranslation;
 
 /// What the transforms do to the columns of all tables.
 #[derive(Default)]
-pub(super) struct Fields {
+pub(super) struct FieldTransforms {
     pub(super) masks: Vec<Value>,
     pub(super) include: Vec<String>,
     pub(super) exclude: Vec<String>,
@@ -18,13 +18,13 @@ pub(super) struct Fields {
     pub(super) renames: BTreeMap<String, String>,
 }
 
-impl Fields {
+impl FieldTransforms {
     /// Whether a ReplaceField has changed the row, so that a later transform sees other fields.
     pub(super) fn is_replaced(&self) -> bool {
         !(self.include.is_empty() && self.exclude.is_empty() && self.renames.is_empty())
     }
 
-    pub(super) fn mask(&mut self, translation: &mut Translation<'_>, prefix: &str) {
+    pub(super) fn mask(&mut self, translation: &mut ConnectorTranslation<'_>, prefix: &str) {
         let key = format!("{prefix}fields");
         let names = translation.list(&key);
         if names.is_empty() || names.iter().any(|name| is_added(translation, name)) {
@@ -37,7 +37,7 @@ impl Fields {
         self.masks.insert(0, mask);
     }
 
-    pub(super) fn replace(&mut self, translation: &mut Translation<'_>, prefix: &str) {
+    pub(super) fn replace(&mut self, translation: &mut ConnectorTranslation<'_>, prefix: &str) {
         let key = |name: &str| format!("{prefix}{name}");
         translation.rename(&key("blacklist"), &key("exclude"));
         translation.rename(&key("whitelist"), &key("include"));
@@ -101,7 +101,7 @@ const DELETED: &str = "__deleted";
 const ADDED_FIELDS: &str = "format.flatten.fields";
 
 /// Whether ExtractNewRecordState adds a field of this name to the columns.
-fn is_added(translation: &Translation<'_>, name: &str) -> bool {
+fn is_added(translation: &ConnectorTranslation<'_>, name: &str) -> bool {
     let mut added = translation.document.get(ADDED_FIELDS).as_array().into_iter().flatten();
     added.any(|field| field["name"] == name)
         || (name == DELETED && translation.document.get("format.flatten.deletes") == "rewrite")

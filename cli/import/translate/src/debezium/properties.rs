@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
-use super::Release;
-use crate::translation::{Inert, Translation};
+use super::DebeziumRelease;
+use crate::translation::{ConnectorTranslation, InertProperties};
 
 pub(super) const REMOVED: &str = "this release of Debezium ignores them";
 
-pub(super) const INERT: &[Inert] = &[
+pub(super) const INERT: &[InertProperties] = &[
     (
         "they tune Kafka Connect or Debezium",
         "tasks.max* *plugin.version config.action.reload exactly.once.support transaction.boundary* errors.log.* \
@@ -114,11 +114,11 @@ const NOT_PERFORMED: [(&str, &str); 5] = [
 const EXTERNAL_FLUSH: [(&str, &str); 2] =
     [("flush.lsn.source", "false"), ("lsn.flush.mode", "manual")];
 
-const FIRST: Release = (0, 0);
-const NEVER: Release = (u16::MAX, 0);
+const FIRST: DebeziumRelease = (0, 0);
+const NEVER: DebeziumRelease = (u16::MAX, 0);
 
 /// The properties that only some releases read. The others ignore them without an error.
-const RELEASES: [(&str, Range<Release>); 13] = [
+const RELEASES: [(&str, Range<DebeziumRelease>); 13] = [
     ("extended.headers.enabled", (3, 3)..NEVER),
     ("field.name.adjustment.mode", (2, 2)..NEVER),
     ("heartbeat.topics.prefix", FIRST..(2, 0)),
@@ -134,14 +134,20 @@ const RELEASES: [(&str, Range<Release>); 13] = [
     ("truncate.handling.mode", FIRST..(2, 3)),
 ];
 
-pub(super) fn ignore_outside_their_releases(translation: &mut Translation<'_>, release: Release) {
+pub(super) fn ignore_outside_their_releases(
+    translation: &mut ConnectorTranslation<'_>,
+    release: DebeziumRelease,
+) {
     for (key, _) in RELEASES.iter().filter(|(_, releases)| !releases.contains(&release)) {
         translation.ignore(key, REMOVED);
     }
 }
 
 /// Gives properties of Debezium 1 their current names.
-pub(super) fn adopt_old_names(translation: &mut Translation<'_>, release: Release) {
+pub(super) fn adopt_old_names(
+    translation: &mut ConnectorTranslation<'_>,
+    release: DebeziumRelease,
+) {
     let mut names = vec![
         ("database.server.name".to_owned(), "topic.prefix".to_owned()),
         ("toasted.value.placeholder".to_owned(), "unavailable.value.placeholder".to_owned()),
@@ -167,7 +173,7 @@ pub(super) fn adopt_old_names(translation: &mut Translation<'_>, release: Releas
     }
 }
 
-pub(super) fn check_unsupported(translation: &mut Translation<'_>) {
+pub(super) fn check_unsupported(translation: &mut ConnectorTranslation<'_>) {
     for (key, default, alternative) in ONLY_DEFAULT {
         translation.only_default(key, default, alternative);
     }

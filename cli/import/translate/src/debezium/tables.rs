@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use tidewire_shared::documents::spec::{MatchError, ObjectRule, TableName, try_any, try_filter};
 
-use super::fields::Fields;
-use super::transforms::{Chain, Router};
-use crate::translation::Translation;
+use super::fields::FieldTransforms;
+use super::transforms::{EventRouter, TransformChain};
+use crate::translation::ConnectorTranslation;
 
 /// The maximum number of patterns that are generated for tables listed by name. With more tables,
 /// each pattern matches several names, because every pattern is tried for every table.
@@ -22,7 +22,11 @@ struct Selection {
     exclude: Vec<String>,
 }
 
-pub(super) fn translate(translation: &mut Translation<'_>, prefix: &str, chain: &Chain) {
+pub(super) fn translate(
+    translation: &mut ConnectorTranslation<'_>,
+    prefix: &str,
+    chain: &TransformChain,
+) {
     let Selection { named, patterns, exclude } = select(translation);
     let shared = columns(translation, &chain.fields);
     let topic = format!("{prefix}.{{schema}}.{{table}}");
@@ -90,7 +94,7 @@ pub(super) fn translate(translation: &mut Translation<'_>, prefix: &str, chain: 
 }
 
 /// Returns the keys of a rule that select, mask and rename columns.
-fn columns(translation: &mut Translation<'_>, fields: &Fields) -> Value {
+fn columns(translation: &mut ConnectorTranslation<'_>, fields: &FieldTransforms) -> Value {
     // Put the masks of transforms first, so that they take precedence. In Kafka Connect, a
     // transform overwrites the value that Debezium has masked.
     let masks = [fields.masks.clone(), masks(translation)].concat();
@@ -124,7 +128,7 @@ fn as_patterns(tables: &[TableName]) -> Vec<String> {
 /// Returns the tables to which the outbox router applies, and the others.
 fn split(
     tables: Vec<TableName>,
-    chain: &Chain,
+    chain: &TransformChain,
     template: &str,
 ) -> Result<(Vec<TableName>, Vec<TableName>), MatchError> {
     let Some(router) = &chain.router else { return Ok((Vec::new(), tables)) };
@@ -145,7 +149,7 @@ fn split(
 
 /// Returns a pattern for the tables to whose topics the router does not apply. Returns `None` if
 /// its predicate may depend on more of a topic than `SCHEMA.TABLE`.
-fn unrouted_tables(router: &Router, prefix: &str) -> Option<String> {
+fn unrouted_tables(router: &EventRouter, prefix: &str) -> Option<String> {
     if router.position != 0 {
         return None;
     }
@@ -168,7 +172,7 @@ fn unrouted_tables(router: &Router, prefix: &str) -> Option<String> {
     Some(if *wanted { format!("/(?!{table}$).*/") } else { format!("/{table}/") })
 }
 
-fn select(translation: &mut Translation<'_>) -> Selection {
+fn select(translation: &mut ConnectorTranslation<'_>) -> Selection {
     let [schemas, other_schemas, tables, other_tables] =
         ["schema.include.list", "schema.exclude.list", "table.include.list", "table.exclude.list"]
             .map(|key| checked(translation, key));
@@ -212,7 +216,7 @@ fn select(translation: &mut Translation<'_>) -> Selection {
 }
 
 fn remove_excluded(
-    translation: &mut Translation<'_>,
+    translation: &mut ConnectorTranslation<'_>,
     tables: &mut Vec<TableName>,
     excluded: &[String],
 ) {
@@ -246,7 +250,7 @@ fn is_plain(name: &str) -> bool {
 }
 
 /// Reads a list of regular expressions.
-fn checked(translation: &mut Translation<'_>, key: &str) -> Vec<String> {
+fn checked(translation: &mut ConnectorTranslation<'_>, key: &str) -> Vec<String> {
     let entries = translation.list(key);
     // Do not compile plain table names. They are always valid, and a connector may list more of
     // them than the budget for regular expressions allows.
@@ -257,13 +261,16 @@ fn checked(translation: &mut Translation<'_>, key: &str) -> Vec<String> {
 }
 
 /// Reads a list as expressions for a document. Returns `None` if it is empty.
-pub(super) fn expressions(translation: &mut Translation<'_>, key: &str) -> Option<Vec<String>> {
+pub(super) fn expressions(
+    translation: &mut ConnectorTranslation<'_>,
+    key: &str,
+) -> Option<Vec<String>> {
     Some(checked(translation, key).iter().map(|entry| format!("(?i){entry}")).collect::<Vec<_>>())
         .filter(|columns| !columns.is_empty())
 }
 
 /// Returns the operations that the connector delivers, or `None` for the default.
-fn operations(translation: &mut Translation<'_>) -> Option<Vec<&'static str>> {
+fn operations(translation: &mut ConnectorTranslation<'_>) -> Option<Vec<&'static str>> {
     let includes_truncates = translation
         .choice("truncate.handling.mode", &[("skip", false), ("include", true)])
         == Some(true);
@@ -286,7 +293,7 @@ fn operations(translation: &mut Translation<'_>) -> Option<Vec<&'static str>> {
 }
 
 /// Returns the masks in the order in which Debezium prefers them.
-fn masks(translation: &mut Translation<'_>) -> Vec<Value> {
+fn masks(translation: &mut ConnectorTranslation<'_>) -> Vec<Value> {
     let mut masks = Vec::new();
     for prefix in ["column.truncate.to.", "column.mask.with.", "column.mask.hash."] {
         for key in translation.keys(prefix) {

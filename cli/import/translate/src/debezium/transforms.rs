@@ -4,10 +4,10 @@ use fancy_regex::{Captures, Regex};
 use serde_json::{Value, json};
 use tidewire_shared::documents::spec::{NameRegex, Outbox, TopicRewrite};
 
-use super::Release;
-use super::fields::Fields;
+use super::DebeziumRelease;
+use super::fields::FieldTransforms;
 use super::properties::REMOVED;
-use crate::translation::Translation;
+use crate::translation::ConnectorTranslation;
 
 /// What to do instead of a transform that is not supported.
 const ALTERNATIVES: [(&str, &str); 6] = [
@@ -27,14 +27,14 @@ const ALTERNATIVES: [(&str, &str); 6] = [
 
 /// The transforms that belong to table rules.
 #[derive(Default)]
-pub(super) struct Chain {
+pub(super) struct TransformChain {
     pub(super) rewrites: Vec<TopicRewrite>,
-    pub(super) router: Option<Router>,
-    pub(super) fields: Fields,
+    pub(super) router: Option<EventRouter>,
+    pub(super) fields: FieldTransforms,
 }
 
 /// An outbox event router.
-pub(super) struct Router {
+pub(super) struct EventRouter {
     pub(super) outbox: Value,
     pub(super) topic: String,
     /// The number of rewrites that come before it.
@@ -44,8 +44,11 @@ pub(super) struct Router {
     pub(super) condition: Option<(NameRegex, bool)>,
 }
 
-pub(super) fn translate(translation: &mut Translation<'_>, release: Release) -> Chain {
-    let mut chain = Chain::default();
+pub(super) fn translate(
+    translation: &mut ConnectorTranslation<'_>,
+    release: DebeziumRelease,
+) -> TransformChain {
+    let mut chain = TransformChain::default();
     for alias in translation.list("transforms") {
         let prefix = format!("transforms.{alias}.");
         let key = format!("transforms.{alias}.type");
@@ -94,7 +97,7 @@ pub(super) fn translate(translation: &mut Translation<'_>, release: Release) -> 
     chain
 }
 
-fn flatten(translation: &mut Translation<'_>, prefix: &str, release: Release) {
+fn flatten(translation: &mut ConnectorTranslation<'_>, prefix: &str, release: DebeziumRelease) {
     let key = |name: &str| format!("{prefix}{name}");
     let [current, deletes, drops] =
         ["delete.tombstone.handling.mode", "delete.handling.mode", "drop.tombstones"].map(key);
@@ -164,7 +167,11 @@ fn added_field(prefix: &str, entry: &str) -> Value {
     json!({"name": format!("{prefix}{name}"), "from": format!("{parent}{path}")})
 }
 
-fn router(translation: &mut Translation<'_>, prefix: &str, position: usize) -> Router {
+fn router(
+    translation: &mut ConnectorTranslation<'_>,
+    prefix: &str,
+    position: usize,
+) -> EventRouter {
     let key = |name: &str| format!("{prefix}{name}");
     let mut outbox = json!({});
     for (name, field) in [
@@ -235,10 +242,13 @@ fn router(translation: &mut Translation<'_>, prefix: &str, position: usize) -> R
         .text(&key("route.topic.replacement"))
         .unwrap_or_else(|| "outbox.event.$1".to_owned());
     let topic = topic.replace("${routedByValue}", Outbox::ROUTE).replace("$1", Outbox::ROUTE);
-    Router { outbox, topic, position, condition: condition(translation, prefix) }
+    EventRouter { outbox, topic, position, condition: condition(translation, prefix) }
 }
 
-fn condition(translation: &mut Translation<'_>, prefix: &str) -> Option<(NameRegex, bool)> {
+fn condition(
+    translation: &mut ConnectorTranslation<'_>,
+    prefix: &str,
+) -> Option<(NameRegex, bool)> {
     let alias = translation.text(&format!("{prefix}predicate"))?;
     let is_negated = translation.flag(&format!("{prefix}negate")) == Some(true);
     translation.raw("predicates");
@@ -250,7 +260,7 @@ fn condition(translation: &mut Translation<'_>, prefix: &str) -> Option<(NameReg
     Some((regex(translation, &format!("predicates.{alias}.pattern"))?, !is_negated))
 }
 
-fn rewrite(translation: &mut Translation<'_>, prefix: &str) -> Option<TopicRewrite> {
+fn rewrite(translation: &mut ConnectorTranslation<'_>, prefix: &str) -> Option<TopicRewrite> {
     // `${name}` refers to a group here.
     let replacement = translation.raw(&format!("{prefix}replacement")).unwrap_or_default();
     let from = regex(translation, &format!("{prefix}regex"))?;
@@ -264,7 +274,7 @@ fn rewrite(translation: &mut Translation<'_>, prefix: &str) -> Option<TopicRewri
     Some(TopicRewrite { from, to: to.into_owned() })
 }
 
-fn regex(translation: &mut Translation<'_>, key: &str) -> Option<NameRegex> {
+fn regex(translation: &mut ConnectorTranslation<'_>, key: &str) -> Option<NameRegex> {
     let text = translation.required(key);
     translation.regex(key, text)
 }

@@ -10,7 +10,7 @@ sasl.password=a\b=c
 ssl.ca.location=/etc/ca.pem
 ";
 
-fn translate(text: &str) -> Result<ClientSecurity, Vec<Problem>> {
+fn translate(text: &str) -> Result<ClientSecurity, Vec<DocumentProblem>> {
     client_security(text, "k1:9092", &|_| None)
 }
 

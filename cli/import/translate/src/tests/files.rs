@@ -10,11 +10,11 @@ fn connector_json() -> String {
 }
 
 fn with_worker(worker: &str) -> Result<Import, String> {
-    let request = Request {
+    let request = ImportInput {
         configuration: CONNECTOR,
         worker: Some(worker),
         version: Some("3.7"),
-        ..Request::default()
+        ..ImportInput::default()
     };
     import(request).map_err(|problems| problems[0].to_string())
 }
@@ -78,12 +78,12 @@ fn variable_without_braces_is_refused() {
 fn variable_that_the_script_sets_is_not_taken_from_the_importing_shell() {
     let json = connector_json().replace('\\', r"\\").replace("cdc", "${USER}");
     let user_after = |line: &str| {
-        let imported = import(Request {
+        let imported = import(ImportInput {
             configuration: &format!("{line}\ncurl -d @- <<EOF\n{json}\nEOF"),
             worker: Some(WORKER),
             version: Some("3.7"),
             resolver: Some(&|_| Some("importer".to_owned())),
-            ..Request::default()
+            ..ImportInput::default()
         });
         imported.map(|it| it.tasks[0].document.get("source.user").clone())
     };

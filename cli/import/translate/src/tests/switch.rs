@@ -3,8 +3,8 @@
 use super::*;
 
 fn rehearsal(configuration: &str) -> Import {
-    let (worker, version, purpose) = (Some(WORKER), Some("3.7"), Purpose::Rehearsal);
-    import(Request { configuration, worker, version, resolver: None, purpose }).unwrap()
+    let (worker, version, purpose) = (Some(WORKER), Some("3.7"), ImportPurpose::Rehearsal);
+    import(ImportInput { configuration, worker, version, resolver: None, purpose }).unwrap()
 }
 
 fn warnings(properties: &str) -> String {

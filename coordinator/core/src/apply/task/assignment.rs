@@ -5,11 +5,11 @@ use tidewire_shared::{Epoch, NodeName, ShardId};
 
 use super::refused;
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 use crate::state::task::Task;
 use crate::state::task::action::allowed_actions;
 use crate::state::task::lifecycle::settled_phase;
-use crate::state::task::shard::{Assignment, Shard, SpecRevisions};
+use crate::state::task::shard::{Shard, ShardOwner, SpecRevisions};
 
 /// The highest epoch that a claim may have. No cluster issues this many epochs, so a claim with a
 /// higher epoch was not written by Tidewire.
@@ -29,10 +29,10 @@ impl Task {
 pub(crate) fn assign(
     state: &mut ClusterState,
     id: &ShardId,
-    mut to: Assignment,
+    mut to: ShardOwner,
     expect: Epoch,
 ) -> ApplyResult {
-    let node = state.nodes.get(&to.node).ok_or_else(|| Rejection::no_node(&to.node))?;
+    let node = state.nodes.get(&to.node).ok_or_else(|| CommandRejection::no_node(&to.node))?;
     // A draining node may still be reassigned its own shard, to receive a newer spec.
     let same_owner = state
         .shard(id)
@@ -43,11 +43,11 @@ pub(crate) fn assign(
     }
 
     to.given = state.task(&id.task).map(|task| state.revisions_of(task)).unwrap_or_default();
-    let task = state.tasks.get_mut(&id.task).ok_or_else(|| Rejection::no_task(&id.task))?;
+    let task = state.tasks.get_mut(&id.task).ok_or_else(|| CommandRejection::no_task(&id.task))?;
     if !task.may_run() {
         return Err(stale(id, "the task is not runnable"));
     }
-    let shard = task.shards.get_mut(&id.index).ok_or_else(|| Rejection::no_shard(id))?;
+    let shard = task.shards.get_mut(&id.index).ok_or_else(|| CommandRejection::no_shard(id))?;
     expect_epoch(id, shard, expect)?;
 
     let epoch = next_epoch(id, shard.epoch)?;
@@ -57,7 +57,7 @@ pub(crate) fn assign(
     if !same_owner {
         shard.wanted_on = None;
     }
-    Ok(Outcome::Epoch(epoch))
+    Ok(CommandOutcome::Epoch(epoch))
 }
 
 pub(crate) fn raise_epoch(
@@ -69,7 +69,7 @@ pub(crate) fn raise_epoch(
     let revisions = state.task(&id.task).map(|task| state.revisions_of(task)).unwrap_or_default();
     let shard = shard_mut(state, id)?;
     if observed_epoch <= shard.epoch {
-        return Ok(Outcome::Epoch(shard.epoch));
+        return Ok(CommandOutcome::Epoch(shard.epoch));
     }
     let epoch = next_epoch(id, observed_epoch)?;
     shard.epoch = epoch;
@@ -77,32 +77,32 @@ pub(crate) fn raise_epoch(
         owner.since_ms = at_ms;
         owner.given = revisions;
     }
-    Ok(Outcome::Epoch(epoch))
+    Ok(CommandOutcome::Epoch(epoch))
 }
 
 pub(crate) fn release(state: &mut ClusterState, id: &ShardId, epoch: Epoch) -> ApplyResult {
     let shard = shard_mut(state, id)?;
     expect_epoch(id, shard, epoch)?;
     if shard.assignment.take().is_none() {
-        return Ok(Outcome::Unchanged);
+        return Ok(CommandOutcome::Unchanged);
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Records the destination of a shard move. The owner keeps the shard until the destination node is
 /// ready.
 pub(crate) fn move_shard(state: &mut ClusterState, id: &ShardId, to: &NodeName) -> ApplyResult {
-    let node = state.nodes.get(to).ok_or_else(|| Rejection::no_node(to))?;
+    let node = state.nodes.get(to).ok_or_else(|| CommandRejection::no_node(to))?;
     let object = format!("node {to}");
     if node.is_draining() {
-        return Err(Rejection::new(RejectionCode::Refused, object, "the node is draining")
+        return Err(CommandRejection::new(RejectionCode::Refused, object, "the node is draining")
             .with_remedy(format!("run `tidewire nodes resume {to}`, or choose another node")));
     }
     // Once the cluster version allows empty shards, the leader checks the capacity before it
     // proposes the move, because only the leader knows which shards are empty.
     let full = !state.allows(Feature::EMPTY_SHARDS) && state.load_of(to) >= node.capacity;
 
-    let task = state.tasks.get_mut(&id.task).ok_or_else(|| Rejection::no_task(&id.task))?;
+    let task = state.tasks.get_mut(&id.task).ok_or_else(|| CommandRejection::no_task(&id.task))?;
     if !task.may_run() {
         let phase = settled_phase(task);
         return Err(refused(
@@ -112,13 +112,13 @@ pub(crate) fn move_shard(state: &mut ClusterState, id: &ShardId, to: &NodeName) 
         ));
     }
 
-    let shard = task.shards.get_mut(&id.index).ok_or_else(|| Rejection::no_shard(id))?;
+    let shard = task.shards.get_mut(&id.index).ok_or_else(|| CommandRejection::no_shard(id))?;
     let destination = (!shard.is_on(to)).then(|| to.clone());
     if shard.wanted_on == destination {
-        return Ok(Outcome::Unchanged);
+        return Ok(CommandOutcome::Unchanged);
     }
     if full && destination.is_some() {
-        return Err(Rejection::full_node(to));
+        return Err(CommandRejection::full_node(to));
     }
 
     // An explicit move to a node where the shard crashed is a request to retry there.
@@ -126,7 +126,7 @@ pub(crate) fn move_shard(state: &mut ClusterState, id: &ShardId, to: &NodeName) 
         shard.crashed_on.remove(to);
     }
     shard.wanted_on = destination;
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Records that an unassigned shard was rewound.
@@ -134,36 +134,40 @@ pub(crate) fn record_rewind(state: &mut ClusterState, id: &ShardId) -> ApplyResu
     if shard_mut(state, id)?.assignment.is_some() {
         return Err(stale(id, "the shard has been assigned to a node again"));
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 pub(super) fn shard_mut<'s>(
     state: &'s mut ClusterState,
     id: &ShardId,
-) -> Result<&'s mut Shard, Rejection> {
+) -> Result<&'s mut Shard, CommandRejection> {
     state
         .tasks
         .get_mut(&id.task)
         .and_then(|task| task.shards.get_mut(&id.index))
-        .ok_or_else(|| Rejection::no_shard(id))
+        .ok_or_else(|| CommandRejection::no_shard(id))
 }
 
-pub(super) fn expect_epoch(id: &ShardId, shard: &Shard, expect: Epoch) -> Result<(), Rejection> {
+pub(super) fn expect_epoch(
+    id: &ShardId,
+    shard: &Shard,
+    expect: Epoch,
+) -> Result<(), CommandRejection> {
     if shard.epoch == expect {
         return Ok(());
     }
     Err(stale(id, format_args!("the current epoch is {}, expected {expect}", shard.epoch)))
 }
 
-pub(super) fn stale(id: &ShardId, message: impl std::fmt::Display) -> Rejection {
-    Rejection::new(RejectionCode::Stale, format_args!("shard {id}"), message)
+pub(super) fn stale(id: &ShardId, message: impl std::fmt::Display) -> CommandRejection {
+    CommandRejection::new(RejectionCode::Stale, format_args!("shard {id}"), message)
 }
 
-fn next_epoch(id: &ShardId, epoch: Epoch) -> Result<Epoch, Rejection> {
+fn next_epoch(id: &ShardId, epoch: Epoch) -> Result<Epoch, CommandRejection> {
     if epoch < MAX_PLAUSIBLE_EPOCH {
         return Ok(epoch.next());
     }
-    Err(Rejection::new(
+    Err(CommandRejection::new(
         RejectionCode::Invalid,
         format_args!("shard {id}"),
         format_args!(

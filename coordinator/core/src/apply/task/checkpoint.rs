@@ -2,13 +2,13 @@
 
 use crate::state::cluster::ClusterState;
 use crate::state::command::CheckpointReport;
-use crate::state::outcome::Outcome;
+use crate::state::outcome::CommandOutcome;
 use crate::state::task::shard::Shard;
 
 /// Stores the checkpoints that are newer and from the current epoch, and counts the rest as stale.
 ///
 /// The command is never rejected, so that one stale report cannot discard the others.
-pub(crate) fn record(state: &mut ClusterState, reports: &[CheckpointReport]) -> Outcome {
+pub(crate) fn record(state: &mut ClusterState, reports: &[CheckpointReport]) -> CommandOutcome {
     let mut accepted = 0_u32;
     let mut stale = 0_u32;
     for report in reports {
@@ -26,7 +26,7 @@ pub(crate) fn record(state: &mut ClusterState, reports: &[CheckpointReport]) -> 
             None => stale = stale.saturating_add(1),
         }
     }
-    Outcome::Checkpointed { accepted, stale }
+    CommandOutcome::Checkpointed { accepted, stale }
 }
 
 /// Returns whether a report is from the current epoch and newer than the stored checkpoint.

@@ -3,15 +3,15 @@
 use tidewire_shared::TaskId;
 
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::Outcome;
+use crate::state::outcome::CommandOutcome;
 use crate::state::task::indicators::{Indicators, MINUTES_KEPT};
 
 /// Appends each sample to its task. Skips tasks that no longer exist.
-pub(crate) fn record(state: &mut ClusterState, minutes: &[(TaskId, Indicators)]) -> Outcome {
+pub(crate) fn record(state: &mut ClusterState, minutes: &[(TaskId, Indicators)]) -> CommandOutcome {
     for (id, minute) in minutes {
         if let Some(task) = state.tasks.get_mut(id) {
             task.indicators.push(*minute, MINUTES_KEPT);
         }
     }
-    Outcome::Done
+    CommandOutcome::Done
 }

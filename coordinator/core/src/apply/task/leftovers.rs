@@ -3,10 +3,10 @@
 use tidewire_shared::TaskId;
 
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 use crate::state::task::Task;
 use crate::state::task::removed::{Leftovers, MAX_LEFTOVERS};
-use crate::state::task::revision::Document;
+use crate::state::task::revision::StoredSpec;
 
 /// Stores the objects that a task's cleanup could not drop.
 pub(super) fn insert(state: &mut ClusterState, task: &Task, left: &[String], at_ms: i64) {
@@ -14,7 +14,7 @@ pub(super) fn insert(state: &mut ClusterState, task: &Task, left: &[String], at_
         return;
     }
     let leftovers = Leftovers {
-        document: Document { spec: std::sync::Arc::clone(&task.spec) },
+        document: StoredSpec { spec: std::sync::Arc::clone(&task.spec) },
         shards: task.all_shard_ordinals(),
         left: left.to_vec(),
         since_ms: at_ms,
@@ -34,15 +34,15 @@ pub(crate) fn record(state: &mut ClusterState, id: &TaskId, left: &[String]) -> 
     } else {
         entry.left = left.to_vec();
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 pub(crate) fn forget(state: &mut ClusterState, id: &TaskId) -> ApplyResult {
-    state.leftovers.remove(id).map(|_| Outcome::Done).ok_or_else(|| not_found(id))
+    state.leftovers.remove(id).map(|_| CommandOutcome::Done).ok_or_else(|| not_found(id))
 }
 
-fn not_found(id: &TaskId) -> Rejection {
-    Rejection::new(
+fn not_found(id: &TaskId) -> CommandRejection {
+    CommandRejection::new(
         RejectionCode::NotFound,
         format_args!("task {id}"),
         "no leftovers are recorded for this task",

@@ -13,13 +13,13 @@ use super::{leftovers, refused};
 use crate::apply::secrets::restore_task_secrets;
 use crate::state::cluster::ClusterState;
 use crate::state::collections::Ring;
-use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 use crate::state::task::action::{TaskAction, allowed_actions};
 use crate::state::task::lifecycle::{is_crash, settled_phase};
 use crate::state::task::removed::{MAX_REMOVED_TASKS, RemovedTask};
 use crate::state::task::revision::push_revision;
 use crate::state::task::shard::SpecRevisions;
-use crate::state::task::{Failure, PrecheckState, QUARANTINE_NODES, Task};
+use crate::state::task::{PrecheckState, QUARANTINE_NODES, Task, TaskFailure};
 
 pub(crate) fn create(
     state: &mut ClusterState,
@@ -29,7 +29,7 @@ pub(crate) fn create(
 ) -> ApplyResult {
     if let Some(existing) = state.task_named(spec.name()) {
         if existing.spec == *spec && existing.desired != Desired::Deleted {
-            return Ok(Outcome::Exists(existing.id.clone()));
+            return Ok(CommandOutcome::Exists(existing.id.clone()));
         }
         let message = match existing.desired {
             Desired::Deleted => "a task with this name is being deleted",
@@ -38,7 +38,7 @@ pub(crate) fn create(
             }
         };
         let object = format!("task {}", spec.name());
-        return Err(Rejection::new(RejectionCode::AlreadyExists, object, message));
+        return Err(CommandRejection::new(RejectionCode::AlreadyExists, object, message));
     }
 
     if state.tasks.contains_key(id)
@@ -47,7 +47,7 @@ pub(crate) fn create(
     {
         let message = "this task ID has already been used";
         let object = format!("task {id}");
-        return Err(Rejection::new(RejectionCode::AlreadyExists, object, message));
+        return Err(CommandRejection::new(RejectionCode::AlreadyExists, object, message));
     }
 
     state.resolve(spec)?;
@@ -81,7 +81,7 @@ pub(crate) fn create(
     };
 
     state.tasks.insert_mut(id.clone(), task);
-    Ok(Outcome::Created(id.clone()))
+    Ok(CommandOutcome::Created(id.clone()))
 }
 
 pub(crate) fn set_desired(
@@ -90,10 +90,10 @@ pub(crate) fn set_desired(
     request: TaskAction,
     at_ms: i64,
 ) -> ApplyResult {
-    let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
+    let task = state.tasks.get_mut(id).ok_or_else(|| CommandRejection::no_task(id))?;
     if task.desired == Desired::Deleted {
         return match request {
-            TaskAction::Delete => Ok(Outcome::Unchanged),
+            TaskAction::Delete => Ok(CommandOutcome::Unchanged),
             TaskAction::Start | TaskAction::Pause | TaskAction::Resume | TaskAction::Terminate => {
                 Err(refused(task, format_args!("cannot {request}: the task is being deleted"), &[]))
             }
@@ -121,7 +121,7 @@ pub(crate) fn set_desired(
         TaskAction::Terminate | TaskAction::Delete => abandon_draft(task),
     }
     task.updated_at_ms = at_ms;
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Names a phase for a rejection message. The replicated state does not distinguish the phases of a
@@ -151,11 +151,15 @@ pub(crate) fn record_precheck(
     report: &PrecheckReport,
     at_ms: i64,
 ) -> ApplyResult {
-    let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
+    let task = state.tasks.get_mut(id).ok_or_else(|| CommandRejection::no_task(id))?;
     // A delayed report for an earlier revision must not allow the current revision to start.
     if task.revision != revision {
         let message = format!("the current revision is {}, not {revision}", task.revision);
-        return Err(Rejection::new(RejectionCode::Stale, format!("task {}", task.name()), message));
+        return Err(CommandRejection::new(
+            RejectionCode::Stale,
+            format!("task {}", task.name()),
+            message,
+        ));
     }
 
     let report = report.clone().waived(&task.waivers);
@@ -176,7 +180,7 @@ pub(crate) fn record_precheck(
 
     task.precheck = Some(Arc::new(report));
     task.updated_at_ms = at_ms;
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// The precheck items that a user ignores or overrides.
@@ -193,7 +197,7 @@ pub(crate) fn waive(
     request: &WaiverRequest<'_>,
     at_ms: i64,
 ) -> ApplyResult {
-    let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
+    let task = state.tasks.get_mut(id).ok_or_else(|| CommandRejection::no_task(id))?;
     if matches!(task.desired, Desired::Terminated | Desired::Deleted) {
         return Err(refused(
             task,
@@ -208,7 +212,7 @@ pub(crate) fn waive(
     }
     task.precheck = task.precheck().map(|report| Arc::new(report.clone().waived(&task.waivers)));
     task.updated_at_ms = at_ms;
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// A permanent shard failure reported by a node.
@@ -228,11 +232,11 @@ pub(crate) fn fail(
     at_ms: i64,
 ) -> ApplyResult {
     let id = failed.shard;
-    let task = state.tasks.get_mut(&id.task).ok_or_else(|| Rejection::no_task(&id.task))?;
+    let task = state.tasks.get_mut(&id.task).ok_or_else(|| CommandRejection::no_task(&id.task))?;
     if !task.may_run() {
         return Err(stale(id, "the task is not runnable"));
     }
-    let shard = task.shards.get_mut(&id.index).ok_or_else(|| Rejection::no_shard(id))?;
+    let shard = task.shards.get_mut(&id.index).ok_or_else(|| CommandRejection::no_shard(id))?;
     expect_epoch(id, shard, failed.epoch)?;
     if !shard.is_on(failed.node) {
         return Err(stale(id, format_args!("the shard is not assigned to node {}", failed.node)));
@@ -245,7 +249,7 @@ pub(crate) fn fail(
 
     let quarantined = crash && (last_node || shard.crashed_on.len() >= QUARANTINE_NODES);
     if quarantined || !crash {
-        task.failure = Some(Failure {
+        task.failure = Some(TaskFailure {
             fault: failed.fault.clone(),
             shard: id.clone(),
             node: failed.node.clone(),
@@ -254,7 +258,7 @@ pub(crate) fn fail(
         });
     }
     task.updated_at_ms = at_ms;
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Fails a task whose slot was dropped while it was not running.
@@ -265,8 +269,8 @@ pub(crate) fn slot_dropped(
     fault: &Fault,
     at_ms: i64,
 ) -> ApplyResult {
-    let task = state.tasks.get_mut(&id.task).ok_or_else(|| Rejection::no_task(&id.task))?;
-    task.failure = Some(Failure {
+    let task = state.tasks.get_mut(&id.task).ok_or_else(|| CommandRejection::no_task(&id.task))?;
+    task.failure = Some(TaskFailure {
         fault: fault.clone(),
         shard: id.clone(),
         node: node.clone(),
@@ -274,24 +278,24 @@ pub(crate) fn slot_dropped(
         at_ms,
     });
     task.updated_at_ms = at_ms;
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Records that partitions of a copy task were rewound. A shard assigned in the meantime is safe:
 /// its owner either read the new offsets or fenced the rewind.
 pub(crate) fn record_partition_rewind(state: &mut ClusterState, id: &TaskId) -> ApplyResult {
-    state.task(id).ok_or_else(|| Rejection::no_task(id))?;
-    Ok(Outcome::Done)
+    state.task(id).ok_or_else(|| CommandRejection::no_task(id))?;
+    Ok(CommandOutcome::Done)
 }
 
 pub(crate) fn clear_fault(state: &mut ClusterState, id: &TaskId, at_ms: i64) -> ApplyResult {
-    let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
+    let task = state.tasks.get_mut(id).ok_or_else(|| CommandRejection::no_task(id))?;
     if task.failure.is_none() {
-        return Ok(Outcome::Unchanged);
+        return Ok(CommandOutcome::Unchanged);
     }
     clear_failure(task);
     task.updated_at_ms = at_ms;
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 pub(crate) fn remove(
@@ -300,7 +304,7 @@ pub(crate) fn remove(
     left: &[String],
     at_ms: i64,
 ) -> ApplyResult {
-    let task = state.tasks.get(id).ok_or_else(|| Rejection::no_task(id))?;
+    let task = state.tasks.get(id).ok_or_else(|| CommandRejection::no_task(id))?;
     if task.desired != Desired::Deleted {
         let legal = allowed_actions(settled_phase(task));
         return Err(refused(task, "deletion was not requested", legal));
@@ -323,7 +327,7 @@ pub(crate) fn remove(
         state.topic_holds.remove(task.name());
         leftovers::insert(state, &task, left, at_ms);
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Stores the IDs of a task's source and target clusters.
@@ -333,8 +337,8 @@ pub(crate) fn record_clusters(
     clusters: &ClusterIds,
 ) -> ApplyResult {
     if !state.tasks.contains_key(id) {
-        return Err(Rejection::no_task(id));
+        return Err(CommandRejection::no_task(id));
     }
     state.clusters.insert_mut(id.clone(), clusters.clone());
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }

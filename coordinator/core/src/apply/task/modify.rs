@@ -9,11 +9,12 @@ use super::refused;
 use super::reshard::{check_reshard_allowed, resize_if_never_run};
 use crate::apply::secrets::restore_task_secrets;
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 use crate::state::task::action::allowed_actions;
 use crate::state::task::lifecycle::settled_phase;
 use crate::state::task::revision::{
-    Document, Draft, Revision, RevisionVerdict, changed_immutable_key, difference, push_revision,
+    Revision, RevisionVerdict, SpecDraft, StoredSpec, changed_immutable_key, difference,
+    push_revision,
 };
 use crate::state::task::{PrecheckState, Task};
 
@@ -42,13 +43,13 @@ pub(crate) fn modify(
     origin: RequestOrigin<'_>,
 ) -> ApplyResult {
     state.check_channels_exist(spec)?;
-    let task = state.tasks.get(id).ok_or_else(|| Rejection::no_task(id))?;
+    let task = state.tasks.get(id).ok_or_else(|| CommandRejection::no_task(id))?;
     let spec = &restore_task_secrets(spec, Some(&task.spec))?;
     let requested = state.resolve(spec)?;
     // Compare the resolved specs, because a key may come from a connection.
     let current = state.resolve(&task.spec)?;
 
-    let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
+    let task = state.tasks.get_mut(id).ok_or_else(|| CommandRejection::no_task(id))?;
     if let Some(outcome) = early_outcome(task, spec)? {
         return Ok(outcome);
     }
@@ -74,7 +75,7 @@ pub(crate) fn modify(
 
     let not_started =
         matches!(settled_phase(task), Phase::NotStarted | Phase::PrecheckFailed | Phase::Ready);
-    let document = Document { spec: Arc::clone(spec) };
+    let document = StoredSpec { spec: Arc::clone(spec) };
     if not_started || !ran {
         revision.verdict = RevisionVerdict::Taken;
         if not_started {
@@ -85,18 +86,18 @@ pub(crate) fn modify(
             task.clearance = PrecheckState::Wanted;
         }
         task.precheck = None;
-        promote(task, Draft { revision: number, document, refused: None });
+        promote(task, SpecDraft { revision: number, document, refused: None });
     } else if differs_only_in_alerts(&task.spec, spec) {
         revision.verdict = RevisionVerdict::Taken;
-        promote_without_restart(task, Draft { revision: number, document, refused: None });
+        promote_without_restart(task, SpecDraft { revision: number, document, refused: None });
     } else {
-        task.draft = Some(Draft { revision: number, document, refused: None });
+        task.draft = Some(SpecDraft { revision: number, document, refused: None });
     }
 
     push_revision(&mut task.revisions, revision);
     task.updated_at_ms = origin.at_ms;
     resize_if_never_run(state, id);
-    Ok(Outcome::Modified { task: id.clone(), revision: number })
+    Ok(CommandOutcome::Modified { task: id.clone(), revision: number })
 }
 
 impl ClusterState {
@@ -105,7 +106,7 @@ impl ClusterState {
     ///
     /// # Errors
     /// The rejection that applying the spec would produce.
-    pub fn dry_run_apply(&self, spec: &Arc<TaskSpec>) -> Result<Arc<TaskSpec>, Rejection> {
+    pub fn dry_run_apply(&self, spec: &Arc<TaskSpec>) -> Result<Arc<TaskSpec>, CommandRejection> {
         if let Some(task) = self.task_named(spec.name()) {
             let origin = RequestOrigin { by: "", at_ms: 0 };
             modify(&mut self.clone(), task.id(), spec, origin)?;
@@ -116,16 +117,23 @@ impl ClusterState {
 
 /// Returns the outcome of a request that repeats the current spec or draft, or a rejection if the
 /// task cannot be modified now. `None` means that the modification can proceed.
-fn early_outcome(task: &mut Task, spec: &Arc<TaskSpec>) -> Result<Option<Outcome>, Rejection> {
+fn early_outcome(
+    task: &mut Task,
+    spec: &Arc<TaskSpec>,
+) -> Result<Option<CommandOutcome>, CommandRejection> {
     if task.spec.name() != spec.name() {
         let object = format!("task {}", task.name());
-        return Err(Rejection::new(RejectionCode::Invalid, object, "a task cannot be renamed"));
+        return Err(CommandRejection::new(
+            RejectionCode::Invalid,
+            object,
+            "a task cannot be renamed",
+        ));
     }
     let phase = settled_phase(task);
     if let Some(draft) = task.unchecked_draft() {
         if draft.document.spec == *spec {
             let revision = draft.revision;
-            return Ok(Some(Outcome::Modified { task: task.id.clone(), revision }));
+            return Ok(Some(CommandOutcome::Modified { task: task.id.clone(), revision }));
         }
         let message =
             format!("cannot modify: the precheck of revision {} is still running", draft.revision);
@@ -133,7 +141,7 @@ fn early_outcome(task: &mut Task, spec: &Arc<TaskSpec>) -> Result<Option<Outcome
     }
     if task.spec == *spec && task.desired != Desired::Deleted {
         task.draft = None;
-        return Ok(Some(Outcome::Exists(task.id.clone())));
+        return Ok(Some(CommandOutcome::Exists(task.id.clone())));
     }
     match phase {
         Phase::Terminated | Phase::Prechecking => {
@@ -155,7 +163,7 @@ fn differs_only_in_alerts(old: &TaskSpec, new: &TaskSpec) -> bool {
 }
 
 /// Promotes a draft to the task's spec without restarting its shards.
-fn promote_without_restart(task: &mut Task, draft: Draft) {
+fn promote_without_restart(task: &mut Task, draft: SpecDraft) {
     let old = task.revision;
     let new = draft.revision;
     promote(task, draft);
@@ -166,7 +174,7 @@ fn promote_without_restart(task: &mut Task, draft: Draft) {
 }
 
 /// Promotes a draft to the task's spec. Reconciliation then reassigns each shard to its owner.
-fn promote(task: &mut Task, draft: Draft) {
+fn promote(task: &mut Task, draft: SpecDraft) {
     task.spec = draft.document.spec;
     task.revision = draft.revision;
     task.draft = None;
@@ -179,11 +187,15 @@ pub(crate) fn record_revision(
     report: &PrecheckReport,
     at_ms: i64,
 ) -> ApplyResult {
-    let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
+    let task = state.tasks.get_mut(id).ok_or_else(|| CommandRejection::no_task(id))?;
     let Some(draft) = task.unchecked_draft().filter(|draft| draft.revision == number).cloned()
     else {
         let message = format!("revision {number} is not waiting for a precheck");
-        return Err(Rejection::new(RejectionCode::Stale, format!("task {}", task.name()), message));
+        return Err(CommandRejection::new(
+            RejectionCode::Stale,
+            format!("task {}", task.name()),
+            message,
+        ));
     };
     let report = report.clone().waived(&task.waivers);
     if report.passed() {
@@ -194,10 +206,10 @@ pub(crate) fn record_revision(
         let failed = report.items.iter().filter(|item| item.result == CheckResult::Fail);
         let items = failed.map(|item| item.name.clone()).collect();
         set_verdict(task, number, RevisionVerdict::Refused(items));
-        task.draft = Some(Draft { refused: Some(report), ..draft });
+        task.draft = Some(SpecDraft { refused: Some(report), ..draft });
     }
     task.updated_at_ms = at_ms;
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Discards the draft of a task that is being terminated or deleted.

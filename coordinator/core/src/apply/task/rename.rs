@@ -10,7 +10,7 @@ use tidewire_shared::{Desired, Phase, TaskId, TaskName};
 use super::modify::RequestOrigin;
 use super::{lifecycle, refused};
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 use crate::state::task::Task;
 use crate::state::task::action::TaskAction;
 use crate::state::task::lifecycle::settled_phase;
@@ -22,10 +22,10 @@ pub(crate) fn apply(
     name: &TaskName,
     origin: RequestOrigin<'_>,
 ) -> ApplyResult {
-    let task = state.task(id).ok_or_else(|| Rejection::no_task(id))?;
+    let task = state.task(id).ok_or_else(|| CommandRejection::no_task(id))?;
     let old = task.name().clone();
     if old == *name {
-        return Ok(Outcome::Unchanged);
+        return Ok(CommandOutcome::Unchanged);
     }
     check(task)?;
     remove_namesake(state, name, origin.at_ms)?;
@@ -34,7 +34,7 @@ pub(crate) fn apply(
     move_entry(&mut state.repair_requests, &old, name);
     move_entry(&mut state.topic_holds, &old, name);
 
-    let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
+    let task = state.tasks.get_mut(id).ok_or_else(|| CommandRejection::no_task(id))?;
     let spec = Arc::new(task.spec.as_ref().clone().renamed(name.clone()));
     task.newest_revision = task.newest_revision.saturating_add(1);
     task.revision = task.newest_revision;
@@ -49,10 +49,10 @@ pub(crate) fn apply(
     task.spec = spec;
     task.draft = None;
     task.updated_at_ms = origin.at_ms;
-    Ok(Outcome::Modified { task: id.clone(), revision: task.revision })
+    Ok(CommandOutcome::Modified { task: id.clone(), revision: task.revision })
 }
 
-fn check(task: &Task) -> Result<(), Rejection> {
+fn check(task: &Task) -> Result<(), CommandRejection> {
     let phase = settled_phase(task);
     if matches!(phase, Phase::Modifying | Phase::Prechecking) || task.desired == Desired::Deleted {
         return Err(refused(task, format_args!("cannot rename: the task is {phase}"), &[])
@@ -74,11 +74,15 @@ fn check(task: &Task) -> Result<(), Rejection> {
 /// Removes the task that already has the new name, or fails if that task has run. It usually exists
 /// because the user has applied the document with the new name before renaming.
 fn remove_namesake(state: &mut ClusterState, name: &TaskName, at_ms: i64) -> ApplyResult {
-    let Some(other) = state.task_named(name) else { return Ok(Outcome::Unchanged) };
+    let Some(other) = state.task_named(name) else { return Ok(CommandOutcome::Unchanged) };
     if other.has_run() {
         let object = format!("task {name}");
-        return Err(Rejection::new(RejectionCode::AlreadyExists, object, "exists, and has run")
-            .with_remedy("choose another name"));
+        return Err(CommandRejection::new(
+            RejectionCode::AlreadyExists,
+            object,
+            "exists, and has run",
+        )
+        .with_remedy("choose another name"));
     }
     let id = other.id.clone();
     lifecycle::set_desired(state, &id, TaskAction::Delete, at_ms)?;

@@ -7,7 +7,7 @@ use tidewire_shared::{Epoch, TaskId};
 
 use super::refused;
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 use crate::state::task::Task;
 use crate::state::task::generation::{Generation, PREDECESSORS_MAX};
 use crate::state::task::shard::Shard;
@@ -59,7 +59,7 @@ pub(super) fn resize_if_never_run(state: &mut ClusterState, id: &TaskId) {
 }
 
 /// Rejects a new shard count if the task already has the maximum number of predecessor generations.
-pub(super) fn check_reshard_allowed(task: &Task, count: u32) -> Result<(), Rejection> {
+pub(super) fn check_reshard_allowed(task: &Task, count: u32) -> Result<(), CommandRejection> {
     let adds_generation = count != task.shard_count() && task.generation_has_run();
     if !adds_generation || task.predecessors.len() < PREDECESSORS_MAX {
         return Ok(());
@@ -75,9 +75,10 @@ pub(super) fn check_reshard_allowed(task: &Task, count: u32) -> Result<(), Rejec
 /// Replaces a task's shards with a new generation sized by its spec. Shard numbers are never
 /// reused.
 pub(crate) fn reshard(state: &mut ClusterState, id: &TaskId, at_ms: i64) -> ApplyResult {
-    let task = state.tasks.get(id).ok_or_else(|| Rejection::no_task(id))?;
-    let stale =
-        |message| Rejection::new(RejectionCode::Stale, format!("task {}", task.name()), message);
+    let task = state.tasks.get(id).ok_or_else(|| CommandRejection::no_task(id))?;
+    let stale = |message| {
+        CommandRejection::new(RejectionCode::Stale, format!("task {}", task.name()), message)
+    };
     if !task.needs_reshard() {
         return Err(stale("the task has ended or already has the requested shard count"));
     }
@@ -89,7 +90,7 @@ pub(crate) fn reshard(state: &mut ClusterState, id: &TaskId, at_ms: i64) -> Appl
         .checked_add(task.spec.shards())
         .ok_or_else(|| stale("shard numbers are exhausted"))?;
     let shards = new_shards(state, first..end);
-    let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
+    let task = state.tasks.get_mut(id).ok_or_else(|| CommandRejection::no_task(id))?;
     let ran = task.generation_has_run();
     let old = std::mem::replace(&mut task.shards, shards);
     task.shard_numbers = end;
@@ -99,5 +100,5 @@ pub(crate) fn reshard(state: &mut ClusterState, id: &TaskId, at_ms: i64) -> Appl
         task.predecessors.insert(0, Generation::retire(old));
     }
     task.updated_at_ms = at_ms;
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use tidewire_shared::{SnapshotRequest, TaskId};
 
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{ApplyResult, Outcome, Rejection};
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection};
 use crate::state::query::snapshot_request::TableWork;
 
 /// Maximum number of tables named by a task's requests other than the newest. Above it, the oldest
@@ -26,7 +26,7 @@ pub(crate) fn apply(
     cancel: bool,
     at_ms: i64,
 ) -> ApplyResult {
-    let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
+    let task = state.tasks.get_mut(id).ok_or_else(|| CommandRejection::no_task(id))?;
     task.check_table_request(work, cancel)?;
     task.restart_shards(at_ms);
     let name = task.name().clone();
@@ -40,7 +40,7 @@ pub(crate) fn apply(
     let id = u64::try_from(at_ms).unwrap_or(0).max(next);
     remove_superseded(requests, tables);
     requests.push(SnapshotRequest { id, tables: tables.keys().copied().collect(), cancel });
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Removes `tables` from earlier requests. An empty map stands for all tables.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tidewire_shared::{TaskId, TaskName, TopicHold};
 
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{ApplyResult, Outcome, Rejection, RejectionCode};
+use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 
 /// Maximum number of held topics in one task.
 pub const MAX_HELD_TOPICS: usize = 20_000;
@@ -18,7 +18,7 @@ pub(crate) fn apply(
     hold: Option<TopicHold>,
     at_ms: i64,
 ) -> ApplyResult {
-    let task = state.tasks.get_mut(id).ok_or_else(|| Rejection::no_task(id))?;
+    let task = state.tasks.get_mut(id).ok_or_else(|| CommandRejection::no_task(id))?;
     task.check_topic_holds()?;
 
     let name = task.name().clone();
@@ -30,7 +30,7 @@ pub(crate) fn apply(
     }
     if holds.len() > MAX_HELD_TOPICS {
         let message = format!("cannot pause or cut over more than {MAX_HELD_TOPICS} topics");
-        return Err(Rejection::new(RejectionCode::Refused, format!("task {name}"), message)
+        return Err(CommandRejection::new(RejectionCode::Refused, format!("task {name}"), message)
             .with_remedy("divide the topics among several tasks"));
     }
 
@@ -42,7 +42,7 @@ pub(crate) fn apply(
     } else {
         state.topic_holds.insert(name, holds);
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 fn check_transition(
@@ -50,7 +50,7 @@ fn check_transition(
     topic: &str,
     from: Option<TopicHold>,
     to: Option<TopicHold>,
-) -> Result<(), Rejection> {
+) -> Result<(), CommandRejection> {
     use TopicHold::{CutOver, CuttingOver, Paused};
     let (message, remedy) = match (from, to) {
         (Some(CutOver), Some(Paused | CuttingOver)) => (
@@ -62,6 +62,6 @@ fn check_transition(
         }
         _ => return Ok(()),
     };
-    Err(Rejection::new(RejectionCode::Refused, format!("topic {topic}"), message)
+    Err(CommandRejection::new(RejectionCode::Refused, format!("topic {topic}"), message)
         .with_remedy(remedy))
 }

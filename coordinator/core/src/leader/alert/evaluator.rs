@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::errors::remedy::Step;
+use tidewire_shared::errors::remedy::RemedyStep;
 use tidewire_shared::{AlertName, AlertRule, Fault, Phase, Remedy, TaskId};
 
 use super::escalation::Escalation;
-use super::facts::{Facts, evaluate, facts};
-use crate::leader::observed::Observed;
-use crate::leader::timing::Now;
+use super::facts::{AlertFacts, evaluate, facts};
+use crate::leader::observed::ObservedCluster;
+use crate::leader::timing::LeaderTime;
 use crate::state::alert::{
     AT_ONCE, AlertTransition, ResolveReason, TaskObservation, TransitionKind,
 };
@@ -23,9 +23,9 @@ const TEXT_MAX: usize = 1_000;
 /// Maximum number of characters kept from a remedy, which notifications do not truncate again.
 const REMEDY_MAX: usize = 700;
 
-impl From<Facts> for TaskObservation {
-    fn from(facts: Facts) -> Self {
-        let Facts { phase, delay_ms, wal_bytes, fault, object_fault, warning, .. } = facts;
+impl From<AlertFacts> for TaskObservation {
+    fn from(facts: AlertFacts) -> Self {
+        let AlertFacts { phase, delay_ms, wal_bytes, fault, object_fault, warning, .. } = facts;
         let fault = match object_fault {
             // An alert on the phase `Failed` fires for this table's error, so its message shows
             // that error.
@@ -50,7 +50,7 @@ fn shortened(remedy: Remedy) -> Remedy {
     if remedy.text().chars().count() <= REMEDY_MAX {
         return remedy;
     }
-    let describe = |step: Step| {
+    let describe = |step: RemedyStep| {
         let choices: Vec<_> = step.choices.into_iter().map(|choice| choice.text).collect();
         choices.join(", or ")
     };
@@ -109,8 +109,8 @@ impl AlertEvaluator {
     pub fn evaluate(
         &mut self,
         state: &ClusterState,
-        observations: (&Observed, &BTreeMap<TaskId, u64>),
-        now: Now,
+        observations: (&ObservedCluster, &BTreeMap<TaskId, u64>),
+        now: LeaderTime,
         clear_ms: u64,
     ) -> Vec<AlertTransition> {
         let elapsed_ms = self.evaluated_ms.map_or(0, |then| now.mono_ms.saturating_sub(then));
@@ -214,7 +214,7 @@ impl AlertEvaluator {
         &mut self,
         task: &TaskId,
         rule: &AlertRule,
-        facts: &Facts,
+        facts: &AlertFacts,
         elapsed_ms: u64,
         clear_ms: u64,
     ) -> bool {

@@ -10,17 +10,17 @@ use tidewire_shared::status::precheck::{CheckItem, CheckResult};
 use tidewire_shared::{Fault, FaultKind, Health, Phase, ProblemKind, TaskId};
 
 use crate::leader::delay::DelayBasis;
-use crate::leader::observed::Observed;
+use crate::leader::observed::ObservedCluster;
 use crate::leader::phase::phase_of;
-use crate::leader::session::ShardPhase;
+use crate::leader::session::ObservedShardPhase;
 use crate::leader::task_health::ObjectFault;
-use crate::leader::timing::Now;
+use crate::leader::timing::LeaderTime;
 use crate::state::task::Task;
 use crate::state::task::lifecycle::settled_phase;
 
 /// The inputs to alert conditions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct AlertFacts {
     /// The phase shown to users.
     pub phase: Phase,
     /// Whether all reports that determine the phase have arrived.
@@ -55,26 +55,26 @@ pub struct Facts {
 #[must_use]
 pub fn wal_bytes(
     task: &Task,
-    observed: &Observed,
+    observed: &ObservedCluster,
     idle_wal: &BTreeMap<TaskId, u64>,
 ) -> Option<u64> {
     task.spec().as_postgres()?;
     let reports = task.shards().filter_map(|(id, shard)| observed.owner_report(&id, shard));
     // An owner reports zero until it has streamed, which is not a measurement.
-    let measured =
-        reports.filter(|report| report.phase == ShardPhase::Synchronizing || report.wal_bytes > 0);
+    let measured = reports
+        .filter(|report| report.phase == ObservedShardPhase::Synchronizing || report.wal_bytes > 0);
     idle_wal.get(task.id()).copied().or_else(|| measured.map(|measured| measured.wal_bytes).max())
 }
 
 /// Collects the current facts about a task.
 pub fn facts(
     task: &Task,
-    (observed, idle_wal): (&Observed, &BTreeMap<TaskId, u64>),
-    now: Now,
-) -> Facts {
+    (observed, idle_wal): (&ObservedCluster, &BTreeMap<TaskId, u64>),
+    now: LeaderTime,
+) -> AlertFacts {
     let delay = observed.delay(task, now);
     let health = observed.task_health(task, now.mono_ms);
-    Facts {
+    AlertFacts {
         phase: phase_of(task, observed),
         phase_is_known: phase_is_known(task, observed),
         health,
@@ -110,7 +110,7 @@ fn precheck_error(task: &Task) -> Option<Fault> {
 }
 
 /// Returns `false` while a shard report that could change the task's phase is outstanding.
-fn phase_is_known(task: &Task, observed: &Observed) -> bool {
+fn phase_is_known(task: &Task, observed: &ObservedCluster) -> bool {
     if settled_phase(task) == Phase::Failed {
         return true;
     }
@@ -122,7 +122,7 @@ fn phase_is_known(task: &Task, observed: &Observed) -> bool {
 
 /// Evaluates a condition. Returns `None` if the result is not known yet.
 #[must_use]
-pub fn evaluate(when: &When, facts: &Facts) -> Option<bool> {
+pub fn evaluate(when: &When, facts: &AlertFacts) -> Option<bool> {
     let has_failed_object =
         facts.object_fault.as_ref().is_some_and(|fault| fault.counts_as_failure);
     let phase = match when.phases.as_slice() {
@@ -187,9 +187,9 @@ mod tests {
         }
     }
 
-    fn facts_with(phase: Phase, known: bool, delay_ms: Option<u64>, exact: bool) -> Facts {
+    fn facts_with(phase: Phase, known: bool, delay_ms: Option<u64>, exact: bool) -> AlertFacts {
         let (phase_is_known, delay_is_exact) = (known, exact);
-        Facts {
+        AlertFacts {
             phase,
             phase_is_known,
             health: Health::Unknown,
@@ -210,7 +210,7 @@ mod tests {
         let mut wal_exceeded = when(None, &[]);
         wal_exceeded.wal_above = Some(ByteSize(100));
         let retaining =
-            |wal_bytes| Facts { wal_bytes, ..facts_with(Phase::Paused, true, None, true) };
+            |wal_bytes| AlertFacts { wal_bytes, ..facts_with(Phase::Paused, true, None, true) };
         assert_eq!(evaluate(&wal_exceeded, &retaining(None)), None);
         assert_eq!(evaluate(&wal_exceeded, &retaining(Some(100))), Some(false));
         assert_eq!(evaluate(&wal_exceeded, &retaining(Some(101))), Some(true));
@@ -232,9 +232,9 @@ mod tests {
         let when = When { problem: true, ..when(None, &[]) };
         let fine = facts_with(Phase::Synchronizing, true, None, true);
         assert_eq!(evaluate(&when, &fine), Some(false));
-        let late = Facts { worst_problem: Some(ProblemKind::Behind), ..fine.clone() };
+        let late = AlertFacts { worst_problem: Some(ProblemKind::Behind), ..fine.clone() };
         assert_eq!(evaluate(&when, &late), Some(true));
-        assert_eq!(evaluate(&when, &Facts { awaits_report: true, ..fine }), None);
+        assert_eq!(evaluate(&when, &AlertFacts { awaits_report: true, ..fine }), None);
     }
 
     #[test]

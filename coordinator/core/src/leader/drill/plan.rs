@@ -10,11 +10,11 @@ use tidewire_shared::{NodeName, Remedy};
 
 use super::view::LeaderView;
 use crate::leader::phase::phase_of;
-use crate::leader::schedule::{Candidate, Placement, candidates, choose};
-use crate::leader::timing::Timing;
-use crate::state::drill::{DrillPlan, Victim};
-use crate::state::node::Node;
-use crate::state::outcome::{Rejection, RejectionCode};
+use crate::leader::schedule::{CandidateNode, Placement, candidates, choose};
+use crate::leader::timing::LeaderTiming;
+use crate::state::drill::{DrillPlan, DrillVictim};
+use crate::state::node::RegisteredNode;
+use crate::state::outcome::{CommandRejection, RejectionCode};
 use crate::state::task::Task;
 
 /// The interruption that a takeover may cause by default.
@@ -27,7 +27,7 @@ const FREEZE_MARGIN_MS: u64 = 4_000;
 
 /// The voters of the Raft group, including the leader.
 #[derive(Clone, Copy, Debug)]
-pub struct Coordinators {
+pub struct RaftVoters {
     /// Number of voters.
     pub voters: usize,
     /// Number of voters that have just answered a probe.
@@ -41,17 +41,17 @@ pub struct Coordinators {
 /// could not run all of the victim's shards, or none of them can observe.
 pub fn plan(
     view: LeaderView<'_>,
-    coordinators: Coordinators,
+    coordinators: RaftVoters,
     fault: DrillFault,
     task: &Task,
-) -> Result<DrillPlan, Rejection> {
+) -> Result<DrillPlan, CommandRejection> {
     let LeaderView { state, observed, now, .. } = view;
     let owner = main_owner(view, task)?;
 
     let mut survivors = candidates(state, observed, now.mono_ms);
     let victim = if fault == DrillFault::KillLeader {
         check_quorum(coordinators)?;
-        Victim::Leader(view.leader.to_owned(), view.instance)
+        DrillVictim::Leader(view.leader.to_owned(), view.instance)
     } else {
         survivors.retain(|candidate| candidate.node != *owner.name());
         if fault == DrillFault::IsolateNode {
@@ -60,7 +60,7 @@ pub fn plan(
             });
         }
         place_shards(view, owner, &mut survivors)?;
-        Victim::Node(owner.name().clone(), owner.instance())
+        DrillVictim::Node(owner.name().clone(), owner.instance())
     };
 
     let measured =
@@ -83,14 +83,22 @@ pub fn plan(
     })
 }
 
-fn refused(object: impl std::fmt::Display, message: &str, remedy: impl Into<Remedy>) -> Rejection {
-    Rejection::new(RejectionCode::Refused, object, message).with_remedy(remedy)
+fn refused(
+    object: impl std::fmt::Display,
+    message: &str,
+    remedy: impl Into<Remedy>,
+) -> CommandRejection {
+    CommandRejection::new(RejectionCode::Refused, object, message).with_remedy(remedy)
 }
 
 /// Returns the node with most of the task's shards, provided that all of them stream.
-fn main_owner<'a>(view: LeaderView<'a>, task: &Task) -> Result<&'a Node, Rejection> {
+fn main_owner<'a>(
+    view: LeaderView<'a>,
+    task: &Task,
+) -> Result<&'a RegisteredNode, CommandRejection> {
     let streams = task.may_run() && view.observed.is_streaming(task, view.now.mono_ms);
-    let owned = |node: &Node| task.shards().filter(|(_, shard)| shard.is_on(node.name())).count();
+    let owned =
+        |node: &RegisteredNode| task.shards().filter(|(_, shard)| shard.is_on(node.name())).count();
     let owner = view.state.nodes().min_by_key(|node| Reverse(owned(node)));
     if task.may_run()
         && let Some(obstacle) = view.observed.shard_fault(task, view.now.mono_ms)
@@ -113,7 +121,7 @@ fn main_owner<'a>(view: LeaderView<'a>, task: &Task) -> Result<&'a Node, Rejecti
     ))
 }
 
-fn check_quorum(Coordinators { voters, healthy }: Coordinators) -> Result<(), Rejection> {
+fn check_quorum(RaftVoters { voters, healthy }: RaftVoters) -> Result<(), CommandRejection> {
     let remaining = healthy.saturating_sub(1);
     if remaining * 2 > voters {
         return Ok(());
@@ -128,9 +136,9 @@ fn check_quorum(Coordinators { voters, healthy }: Coordinators) -> Result<(), Re
 /// Places the victim's shards on the survivors as the scheduler would.
 fn place_shards(
     view: LeaderView<'_>,
-    victim: &Node,
-    survivors: &mut [Candidate],
-) -> Result<(), Rejection> {
+    victim: &RegisteredNode,
+    survivors: &mut [CandidateNode],
+) -> Result<(), CommandRejection> {
     let LeaderView { state, observed, .. } = view;
     let name = victim.name();
     let object = format!("node {name}");
@@ -173,8 +181,8 @@ fn place_shards(
 fn observer(
     view: LeaderView<'_>,
     task: &Task,
-    survivors: &[Candidate],
-) -> Result<NodeName, Rejection> {
+    survivors: &[CandidateNode],
+) -> Result<NodeName, CommandRejection> {
     let unable: BTreeSet<_> = view.observed.nodes_missing_resource(task.id()).collect();
     let capable = survivors.iter().filter(|candidate| {
         view.observed.supports(&candidate.node, Some(Feature::DRILLS))
@@ -195,7 +203,7 @@ fn observer(
 impl DrillPlan {
     /// Returns the longest interruption with which the drill passes, if the caller sets no limit.
     #[must_use]
-    pub fn default_max_interruption_ms(&self, timing: &Timing) -> u64 {
+    pub fn default_max_interruption_ms(&self, timing: &LeaderTiming) -> u64 {
         match self.fault {
             DrillFault::IsolateNode => ISOLATION_INTERRUPTION_MS,
             _ => DEFAULT_INTERRUPTION_MS + self.lease_wait_ms(timing),
@@ -205,11 +213,11 @@ impl DrillPlan {
     /// Returns how long to freeze the victim so that its shards have been reassigned when it wakes
     /// up.
     #[must_use]
-    pub fn freeze_ms(&self, timing: &Timing) -> u64 {
+    pub fn freeze_ms(&self, timing: &LeaderTiming) -> u64 {
         timing.gone_after_silence_ms.max(self.lease_wait_ms(timing)) + FREEZE_MARGIN_MS
     }
 
-    fn lease_wait_ms(&self, timing: &Timing) -> u64 {
+    fn lease_wait_ms(&self, timing: &LeaderTiming) -> u64 {
         match self.delivery {
             Delivery::ExactlyOnce => 0,
             Delivery::AtLeastOnce => timing.reassign_ms,

@@ -10,20 +10,20 @@ use tidewire_shared::{NodeName, ShardId};
 use super::view::LeaderView;
 use crate::leader::routes::is_unreachable;
 use crate::leader::session::ShardObservation;
-use crate::state::drill::{Drill, DrillPlan, Takeover, Victim};
+use crate::state::drill::{Drill, DrillPlan, DrillVictim, TakeoverTimes};
 use crate::state::task::Task;
 use crate::state::task::shard::Shard;
 
 /// Follows the shards from the fault until they deliver again.
 #[derive(Debug, Default)]
-pub struct Recovery {
+pub struct RecoveryTracker {
     replaced_ms: Option<u64>,
     streaming_ms: Option<u64>,
     /// Each shard's position serial when it was first seen streaming.
     serials: BTreeMap<u32, u64>,
 }
 
-impl Recovery {
+impl RecoveryTracker {
     /// Returns the takeover and its description once every measured shard has committed again or
     /// is caught up, and the victim's other shards stream.
     ///
@@ -34,7 +34,7 @@ impl Recovery {
         drill: &Drill,
         view: LeaderView<'_>,
         is_caught_up: impl Fn(&NodeName, &ShardId) -> bool,
-    ) -> Result<(Takeover, String), String> {
+    ) -> Result<(TakeoverTimes, String), String> {
         let plan = &drill.plan;
         let injected_at_ms = drill.report.injected_at_ms.unwrap_or(drill.started_at_ms);
         let elapsed_ms = u64::try_from(view.now.wall_ms - injected_at_ms).unwrap_or(0);
@@ -73,14 +73,14 @@ impl Recovery {
 
         let owners = owners.into_iter().collect::<Vec<_>>().join(", ");
         let detail = format!("reported as streaming on {owners} {streaming_ms} ms after the fault");
-        Ok((Takeover { replaced_ms, streaming_ms, restarted }, detail))
+        Ok((TakeoverTimes { replaced_ms, streaming_ms, restarted }, detail))
     }
 }
 
 fn is_replaced(plan: &DrillPlan, view: LeaderView<'_>) -> bool {
     let (node, instance) = match &plan.victim {
-        Victim::Node(node, instance) => (node, instance),
-        Victim::Leader(_, instance) => return view.instance != *instance,
+        DrillVictim::Node(node, instance) => (node, instance),
+        DrillVictim::Leader(_, instance) => return view.instance != *instance,
     };
     plan.shard_ids().all(|id| {
         let owner = view.state.shard(&id).and_then(Shard::assignment);
@@ -107,7 +107,7 @@ pub fn fault_evidence(
     VictimReport { frozen_ms, cut_connections }: VictimReport,
 ) -> Result<String, String> {
     let name = plan.victim.name();
-    let Victim::Node(node, instance) = &plan.victim else {
+    let DrillVictim::Node(node, instance) = &plan.victim else {
         let LeaderView { leader, term, .. } = view;
         if !is_replaced(plan, view) {
             return Err(format!("{name} still leads"));

@@ -3,7 +3,7 @@
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::drill::{DrillFault, RecordTally, ShardFindings};
 
-use crate::state::drill::{Drill, DrillCheck, DrillStage, Interruption};
+use crate::state::drill::{DeliveryInterruption, Drill, DrillCheck, DrillStage};
 
 /// A drill passes only if it has made each of these checks.
 const REQUIRED_CHECKS: [&str; 4] = ["recovery", "fault", "interruption", "records"];
@@ -64,7 +64,7 @@ impl Drill {
 
     /// Returns the pause between records if they flowed through the takeover, and otherwise the
     /// length of the takeover itself.
-    fn interruption(&self, found: &ShardFindings) -> Interruption {
+    fn interruption(&self, found: &ShardFindings) -> DeliveryInterruption {
         let takeover = self.report.takeover;
         // A dead owner writes nothing, so a shorter pause means that the observer was lagging.
         let shortest_ms = match self.plan.fault {
@@ -75,12 +75,12 @@ impl Drill {
         };
         match found.longest_pause_ms {
             Some(ms) if found.last_record_ms > takeover.replaced_ms && ms >= shortest_ms => {
-                Interruption { ms, between_records: true }
+                DeliveryInterruption { ms, between_records: true }
             }
             pause_ms => {
                 let stopped = takeover.restarted || self.plan.delivery == Delivery::AtLeastOnce;
                 let ms = if stopped { takeover.streaming_ms } else { pause_ms.unwrap_or(0) };
-                Interruption { ms, between_records: false }
+                DeliveryInterruption { ms, between_records: false }
             }
         }
     }
@@ -104,8 +104,8 @@ impl Drill {
     }
 }
 
-fn check_interruption(interruption: Interruption, limit_ms: u64) -> Result<String, String> {
-    let Interruption { ms, between_records } = interruption;
+fn check_interruption(interruption: DeliveryInterruption, limit_ms: u64) -> Result<String, String> {
+    let DeliveryInterruption { ms, between_records } = interruption;
     let measured = if between_records {
         format!("the longest pause between records was {ms} ms")
     } else {

@@ -3,9 +3,9 @@
 use tidewire_shared::{NodeName, ShardId};
 
 use crate::leader::liveness::NodeLiveness;
-use crate::leader::observed::Observed;
-use crate::leader::session::{ShardObservation, ShardPhase};
-use crate::leader::timing::Now;
+use crate::leader::observed::ObservedCluster;
+use crate::leader::session::{ObservedShardPhase, ShardObservation};
+use crate::leader::timing::LeaderTime;
 use crate::state::cluster::ClusterState;
 
 /// The leader's knowledge at one moment.
@@ -14,7 +14,7 @@ pub struct LeaderView<'a> {
     /// The replicated state.
     pub state: &'a ClusterState,
     /// Sessions and shard reports.
-    pub observed: &'a Observed,
+    pub observed: &'a ObservedCluster,
     /// The leader's name.
     pub leader: &'a str,
     /// Identifies the leader's process. A leader that restarts before an election keeps its term.
@@ -22,7 +22,7 @@ pub struct LeaderView<'a> {
     /// The leader's Raft term.
     pub term: u64,
     /// The current time.
-    pub now: Now,
+    pub now: LeaderTime,
 }
 
 impl<'a> LeaderView<'a> {
@@ -33,7 +33,7 @@ impl<'a> LeaderView<'a> {
         let owner = &shard.assignment()?.node;
         let report = self.observed.owner_report(id, shard)?;
         let is_live = self.observed.liveness(owner, self.now.mono_ms) == NodeLiveness::Live;
-        (is_live && report.phase == ShardPhase::Synchronizing).then_some((owner, report))
+        (is_live && report.phase == ObservedShardPhase::Synchronizing).then_some((owner, report))
     }
 
     pub(super) fn not_streaming(self, id: &ShardId) -> String {

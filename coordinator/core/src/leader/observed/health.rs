@@ -7,16 +7,16 @@
 
 use tidewire_shared::{Desired, Fault, FaultKind, Phase, Remedy, ShardId};
 
-use super::Observed;
+use super::ObservedCluster;
 use crate::leader::delay::{Delay, DelayBasis, ShardHealth};
 use crate::leader::liveness::NodeLiveness;
-use crate::leader::session::{ShardObservation, ShardPhase};
-use crate::leader::timing::Now;
+use crate::leader::session::{ObservedShardPhase, ShardObservation};
+use crate::leader::timing::LeaderTime;
 use crate::state::cluster::ClusterState;
 use crate::state::task::shard::Shard;
 use crate::state::task::{PrecheckState, Task};
 
-impl Observed {
+impl ObservedCluster {
     pub(crate) fn update_health(&mut self, state: &ClusterState, now_ms: u64) {
         let shards = state.shards().filter(|(_, task, _)| should_replicate(task));
         let updated = shards.map(|(id, task, shard)| {
@@ -85,7 +85,7 @@ impl Observed {
             return None;
         }
         let report = self.owner_report(id, shard)?;
-        (report.phase == ShardPhase::Synchronizing).then_some(report)
+        (report.phase == ObservedShardPhase::Synchronizing).then_some(report)
     }
 
     /// Explains why no node runs the shard: its owners keep dying, its owner is gone or does not
@@ -134,7 +134,7 @@ impl Observed {
     /// Returns the largest delay among the shards, or `None` if the task is not meant to replicate
     /// now.
     #[must_use]
-    pub fn delay(&self, task: &Task, now: Now) -> Option<Delay> {
+    pub fn delay(&self, task: &Task, now: LeaderTime) -> Option<Delay> {
         if !should_replicate(task) {
             return None;
         }
@@ -143,7 +143,7 @@ impl Observed {
             .reduce(|a, b| Delay { ms: a.ms.max(b.ms), basis: a.basis.min(b.basis) })
     }
 
-    fn shard_delay(&self, task: &Task, id: &ShardId, shard: &Shard, now: Now) -> Delay {
+    fn shard_delay(&self, task: &Task, id: &ShardId, shard: &Shard, now: LeaderTime) -> Delay {
         if let Some(report) = self.streaming_report(id, shard, now.mono_ms) {
             return Delay { ms: report.delay_ms, basis: DelayBasis::Measured };
         }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 
 use tidewire_shared::{NodeName, ShardId};
 
-use super::Observed;
+use super::ObservedCluster;
 use crate::leader::session::ShardObservation;
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::Rejection;
+use crate::state::outcome::CommandRejection;
 use crate::state::task::Task;
 use crate::state::task::shard::Shard;
 
-impl Observed {
+impl ObservedCluster {
     /// Returns the load of each node that has any. The shards of a node's earlier process do not
     /// count, because a full node could otherwise never take them back.
     #[must_use]
@@ -60,14 +60,14 @@ impl Observed {
         state: &ClusterState,
         id: &ShardId,
         node: &NodeName,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), CommandRejection> {
         let load = self.loads(state).get(node).copied().unwrap_or(0);
         let is_full = state.node(node).is_some_and(|node| load >= node.capacity());
         let is_new = state
             .shard(id)
             .is_some_and(|shard| !shard.is_on(node) && shard.move_target() != Some(node));
         let is_empty = state.task(&id.task).is_some_and(|task| self.is_known_empty(task, id));
-        if is_full && is_new && !is_empty { Err(Rejection::full_node(node)) } else { Ok(()) }
+        if is_full && is_new && !is_empty { Err(CommandRejection::full_node(node)) } else { Ok(()) }
     }
 }
 

@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::{Epoch, Fault, FaultKind, NodeName, Remedy, ShardId};
 
-use super::Observed;
+use super::ObservedCluster;
 use crate::leader::liveness::NodeLiveness;
 use crate::state::cluster::ClusterState;
-use crate::state::task::shard::{Assignment, Shard};
+use crate::state::task::shard::{Shard, ShardOwner};
 
 /// After this many of its owners have died in a row, a shard starts only where no other shard is
 /// starting.
@@ -60,7 +60,7 @@ enum Status {
     Counted,
 }
 
-impl Observed {
+impl ObservedCluster {
     pub(super) fn update_suspects(&mut self, state: &ClusterState, now_ms: u64) {
         let mut histories = std::mem::take(&mut self.owner_histories);
         histories.retain(|id, _| {
@@ -117,7 +117,7 @@ impl Observed {
     }
 
     /// Whether the owner's process has ended without notice. Silence alone may be a network fault.
-    fn has_died(&self, state: &ClusterState, owner: &Assignment, now_ms: u64) -> bool {
+    fn has_died(&self, state: &ClusterState, owner: &ShardOwner, now_ms: u64) -> bool {
         let Some(node) = state.node(&owner.node) else { return false };
         let has_closed =
             self.session(&owner.node).is_some_and(|session| session.closed_ms.is_some())

@@ -2,7 +2,7 @@
 
 use tidewire_shared::{Fault, NodeName, Remedy, counted};
 
-use super::Observed;
+use super::ObservedCluster;
 use crate::leader::liveness::NodeLiveness;
 use crate::state::cluster::ClusterState;
 use crate::state::node::DrainCause;
@@ -24,7 +24,7 @@ enum Unavailability {
     Full { capacity: u32 },
 }
 
-impl Observed {
+impl ObservedCluster {
     /// Notes the live nodes that accept no shard, while a shard lacks an owner.
     pub(super) fn update_unavailable_nodes(&mut self, state: &ClusterState, now_ms: u64) {
         self.unavailable_nodes.clear();

@@ -9,9 +9,9 @@ use std::cmp::Reverse;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{NodeName, ShardId};
 
-use super::plan::Plan;
-use crate::leader::schedule::Candidate;
-use crate::leader::session::ShardPhase;
+use super::plan::ReconcilePlan;
+use crate::leader::schedule::CandidateNode;
+use crate::leader::session::ObservedShardPhase;
 use crate::leader::timing::STABLE_INTERVAL_MS;
 use crate::state::command::CommandKind;
 use crate::state::task::Task;
@@ -23,16 +23,16 @@ const FLAPPING_TIMEOUT_MS: u64 = 300_000;
 /// Minimum load difference, in shards, that justifies a move.
 const MIN_IMBALANCE: u32 = 2;
 
-pub(super) fn reconcile(plan: &mut Plan<'_>) {
+pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     let highest = plan.candidates().iter().map(|candidate| candidate.load).max().unwrap_or(0);
     // Until the upgrade is finalized, shards without partitions also count against a node's
     // capacity, and a move to a full node is refused.
-    let has_capacity = |candidate: &Candidate| {
+    let has_capacity = |candidate: &CandidateNode| {
         candidate.load < candidate.capacity
             && (plan.state.allows(Feature::EMPTY_SHARDS)
                 || plan.load_of(&candidate.node) < candidate.capacity)
     };
-    let is_underloaded = |candidate: &Candidate| {
+    let is_underloaded = |candidate: &CandidateNode| {
         has_capacity(candidate) && candidate.load.saturating_add(MIN_IMBALANCE) <= highest
     };
     if !plan.candidates().iter().any(is_underloaded) || !is_stable(plan) {
@@ -40,17 +40,17 @@ pub(super) fn reconcile(plan: &mut Plan<'_>) {
     }
 
     let since = |at_ms: u64| plan.now.mono_ms.saturating_sub(at_ms);
-    let session_of = |candidate: &Candidate| plan.observed.session(&candidate.node);
-    let is_new = |candidate: &Candidate| {
+    let session_of = |candidate: &CandidateNode| plan.observed.session(&candidate.node);
+    let is_new = |candidate: &CandidateNode| {
         session_of(candidate).is_none_or(|session| since(session.opened_ms) < STABLE_INTERVAL_MS)
     };
-    let is_flapping = |candidate: &Candidate| {
+    let is_flapping = |candidate: &CandidateNode| {
         is_new(candidate)
             && session_of(candidate)
                 .is_some_and(|session| since(session.flapping_since_ms) >= FLAPPING_TIMEOUT_MS)
     };
 
-    let mut destinations: Vec<&Candidate> = plan
+    let mut destinations: Vec<&CandidateNode> = plan
         .candidates()
         .iter()
         .filter(|candidate| is_underloaded(candidate) && !is_flapping(candidate))
@@ -78,7 +78,7 @@ struct Movable<'s> {
 
 impl Movable<'_> {
     /// How many more shards of this task the owner has than `node`.
-    fn surplus_over(&self, node: &NodeName, plan: &Plan<'_>) -> usize {
+    fn surplus_over(&self, node: &NodeName, plan: &ReconcilePlan<'_>) -> usize {
         let siblings = plan.placement(self.task, &self.id).siblings;
         let count = |node| siblings.iter().filter(|sibling| **sibling == node).count();
         self.shard
@@ -90,7 +90,7 @@ impl Movable<'_> {
 
 /// Returns the shards that may be moved: from the most loaded node first, then the
 /// longest-assigned.
-fn movable_shards<'s>(plan: &Plan<'s>) -> Vec<Movable<'s>> {
+fn movable_shards<'s>(plan: &ReconcilePlan<'s>) -> Vec<Movable<'s>> {
     let shards = plan.state.shards().filter(|(id, task, shard)| {
         may_move(plan, id, shard) && !plan.observed.runs_empty(task, id, shard)
     });
@@ -109,7 +109,11 @@ fn movable_shards<'s>(plan: &Plan<'s>) -> Vec<Movable<'s>> {
 /// Picks a shard that `to` can run and whose move would reduce the imbalance. Among the shards of
 /// the most loaded nodes, it prefers the task that is spread least evenly, because one task may
 /// have all the work.
-fn shard_to_move(plan: &Plan<'_>, movable: &[Movable<'_>], to: &Candidate) -> Option<ShardId> {
+fn shard_to_move(
+    plan: &ReconcilePlan<'_>,
+    movable: &[Movable<'_>],
+    to: &CandidateNode,
+) -> Option<ShardId> {
     movable
         .iter()
         .take_while(|entry| entry.owner_load >= to.load.saturating_add(MIN_IMBALANCE))
@@ -120,7 +124,7 @@ fn shard_to_move(plan: &Plan<'_>, movable: &[Movable<'_>], to: &Candidate) -> Op
 }
 
 /// Returns whether no move is in progress and every runnable shard has a live owner.
-fn is_stable(plan: &Plan<'_>) -> bool {
+fn is_stable(plan: &ReconcilePlan<'_>) -> bool {
     // Wait for starting shards, because a shard without partitions counts as load until it has
     // started.
     if plan.observed.has_starting_shard(plan.now.mono_ms) {
@@ -137,11 +141,11 @@ fn is_stable(plan: &Plan<'_>) -> bool {
     })
 }
 
-fn may_move(plan: &Plan<'_>, id: &ShardId, shard: &Shard) -> bool {
+fn may_move(plan: &ReconcilePlan<'_>, id: &ShardId, shard: &Shard) -> bool {
     let streams = plan
         .observed
         .owner_report(id, shard)
-        .is_some_and(|report| report.phase == ShardPhase::Synchronizing);
+        .is_some_and(|report| report.phase == ObservedShardPhase::Synchronizing);
     let since_ms = shard.assignment().map_or(plan.now.wall_ms, |owner| owner.since_ms);
     let age_ms = u64::try_from(plan.now.wall_ms.saturating_sub(since_ms)).unwrap_or(0);
     streams && age_ms >= STABLE_INTERVAL_MS

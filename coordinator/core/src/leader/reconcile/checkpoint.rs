@@ -14,12 +14,12 @@
 use tidewire_shared::ShardId;
 use tidewire_shared::documents::spec::Delivery;
 
-use super::plan::Plan;
+use super::plan::ReconcilePlan;
 use crate::apply::task::checkpoint::advances_checkpoint;
 use crate::state::command::{CheckpointReport, CommandKind};
 use crate::state::task::shard::{Checkpoint, Shard};
 
-pub(super) fn reconcile(plan: &mut Plan<'_>) {
+pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     let timing = plan.observed.timing();
     let stopping = plan.stopping_shards();
     let mut period_ms = timing.checkpoint_ms;
@@ -49,7 +49,7 @@ pub(super) fn reconcile(plan: &mut Plan<'_>) {
 }
 
 /// Returns the owner's reported checkpoint if it is newer than the stored one.
-fn report_of(plan: &Plan<'_>, id: &ShardId, shard: &Shard) -> Option<CheckpointReport> {
+fn report_of(plan: &ReconcilePlan<'_>, id: &ShardId, shard: &Shard) -> Option<CheckpointReport> {
     let last = plan.observed.release_of(id, shard).and_then(|release| release.report.as_ref());
     let observation = last.or_else(|| plan.observed.owner_report(id, shard))?;
     let checkpoint = Checkpoint {

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_shared::version::Feature;
 use tidewire_shared::{NodeName, ShardId};
 
-use super::plan::Plan;
-use crate::leader::action::Action;
+use super::plan::ReconcilePlan;
+use crate::leader::action::LeaderAction;
 use crate::leader::liveness::NodeLiveness;
-use crate::leader::routes::{Probes, RoundId, Route};
+use crate::leader::routes::{RoundId, RouteId, RouteProbes};
 use crate::leader::schedule::choose;
 use crate::state::command::CommandKind;
 use crate::state::task::Task;
@@ -36,7 +36,7 @@ struct Stalled<'r> {
     owner: &'r NodeName,
 }
 
-pub(super) fn reconcile(plan: &mut Plan<'_>) {
+pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     let probed = &plan.observed.routes.probes;
     let mut routes = stalled_routes(plan);
     // An isolated node keeps probing after it has lost its shards, to show when it has recovered.
@@ -52,7 +52,7 @@ pub(super) fn reconcile(plan: &mut Plan<'_>) {
         let is_confirmation = probes.is_some_and(|round| !unconfirmed(round, stalled).is_empty());
         let pause_ms = if is_confirmation { CONFIRMATION_PAUSE_MS } else { PAUSE_MS };
         let due_ms = probes.map_or(0, |round| round.ended_ms.saturating_add(pause_ms));
-        if due_ms <= plan.now.mono_ms && !probes.is_some_and(Probes::is_running) {
+        if due_ms <= plan.now.mono_ms && !probes.is_some_and(RouteProbes::is_running) {
             due.push(((!is_confirmation, due_ms), *route, stalled));
         }
     }
@@ -64,7 +64,7 @@ pub(super) fn reconcile(plan: &mut Plan<'_>) {
 }
 
 /// Returns the stalled shards of the nodes that can probe, by route.
-fn stalled_routes<'r>(plan: &Plan<'r>) -> BTreeMap<Route, Vec<Stalled<'r>>> {
+fn stalled_routes<'r>(plan: &ReconcilePlan<'r>) -> BTreeMap<RouteId, Vec<Stalled<'r>>> {
     let mut routes = BTreeMap::<_, Vec<_>>::new();
     for (owner, stalls) in
         plan.observed.routes.stalls.iter().filter(|(task, _)| can_probe(plan, task))
@@ -76,14 +76,14 @@ fn stalled_routes<'r>(plan: &Plan<'r>) -> BTreeMap<Route, Vec<Stalled<'r>>> {
                 && shard.is_on(owner)
             {
                 let stalled = Stalled { id, task, shard, owner };
-                routes.entry(Route::of(task.spec())).or_default().push(stalled);
+                routes.entry(RouteId::of(task.spec())).or_default().push(stalled);
             }
         }
     }
     routes
 }
 
-fn can_probe(plan: &Plan<'_>, node: &NodeName) -> bool {
+fn can_probe(plan: &ReconcilePlan<'_>, node: &NodeName) -> bool {
     plan.liveness(node) == NodeLiveness::Live
         && plan.observed.supports(node, Some(Feature::ISOLATION_FAILOVER))
 }
@@ -94,14 +94,14 @@ fn owners<'r>(stalled: &[Stalled<'r>]) -> BTreeSet<&'r NodeName> {
 
 /// Returns the nodes that connected in the last round of probes while a stalled shard's owner could
 /// not. Skips the owners whose isolation two rounds have already confirmed.
-fn unconfirmed<'p>(probes: &'p Probes, stalled: &[Stalled<'_>]) -> BTreeSet<&'p NodeName> {
+fn unconfirmed<'p>(probes: &'p RouteProbes, stalled: &[Stalled<'_>]) -> BTreeSet<&'p NodeName> {
     let suspects = owners(stalled).into_iter();
     let suspects = suspects.filter(|owner| probes.confirmed_witnesses(owner).is_empty());
     suspects.flat_map(|owner| probes.latest_witnesses(owner)).collect()
 }
 
 /// Requests a move for each shard whose owner is proven to be isolated.
-fn move_shards(plan: &mut Plan<'_>, probes: &Probes, stalled: &[Stalled<'_>]) {
+fn move_shards(plan: &mut ReconcilePlan<'_>, probes: &RouteProbes, stalled: &[Stalled<'_>]) {
     for Stalled { id, task, shard, owner } in stalled {
         let is_moving = || shard.move_target().is_some_and(|to| plan.accepts(to, task.spec()));
         if probes.obstacle_of(owner).is_none() || is_moving() {
@@ -122,7 +122,11 @@ fn move_shards(plan: &mut Plan<'_>, probes: &Probes, stalled: &[Stalled<'_>]) {
 
 /// Returns the action that starts a route's next round of probes, or `None` if no result could move
 /// a shard or show that an isolated node has recovered.
-fn next_round(plan: &Plan<'_>, route: Route, stalled: &[Stalled<'_>]) -> Option<Action> {
+fn next_round(
+    plan: &ReconcilePlan<'_>,
+    route: RouteId,
+    stalled: &[Stalled<'_>],
+) -> Option<LeaderAction> {
     let probes = plan.observed.routes.probes.get(&route);
     let number = probes.map_or(0, |round| round.rounds) + 1;
     let mut witnesses = probes.map(|round| unconfirmed(round, stalled)).unwrap_or_default();
@@ -130,7 +134,7 @@ fn next_round(plan: &Plan<'_>, route: Route, stalled: &[Stalled<'_>]) -> Option<
     // invalid credentials cannot block the others. A confirming round uses the same task as the
     // round that it confirms.
     let previous = probes.and_then(|round| plan.state.task(&round.task));
-    let previous = previous.filter(|task| Route::of(task.spec()) == route);
+    let previous = previous.filter(|task| RouteId::of(task.spec()) == route);
     let next = || Some(stalled.get(number.checked_rem(stalled.len())?)?.task);
     let task = if witnesses.is_empty() { next().or(previous) } else { previous.or_else(next) }?;
     let is_capable = |node: &&NodeName| can_probe(plan, node) && plan.supports(node, task.spec());
@@ -144,10 +148,10 @@ fn next_round(plan: &Plan<'_>, route: Route, stalled: &[Stalled<'_>]) -> Option<
         let first = (number * MAX_WITNESSES).checked_rem(others.len()).unwrap_or(0);
         witnesses.extend(others.into_iter().cycle().skip(first).take(MAX_WITNESSES));
     }
-    let isolated = probes.into_iter().flat_map(Probes::isolated_nodes);
+    let isolated = probes.into_iter().flat_map(RouteProbes::isolated_nodes);
     let nodes = witnesses.into_iter().take(MAX_WITNESSES).chain(suspects).chain(isolated);
     let nodes: BTreeSet<_> = nodes.filter(is_capable).cloned().collect();
     let round = RoundId { route, number };
     let task = task.id().clone();
-    (!nodes.is_empty()).then_some(Action::Probe { round, task, nodes })
+    (!nodes.is_empty()).then_some(LeaderAction::Probe { round, task, nodes })
 }

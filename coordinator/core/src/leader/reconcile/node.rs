@@ -3,14 +3,14 @@
 
 use tidewire_shared::{NodeName, ShardId};
 
-use super::plan::Plan;
+use super::plan::ReconcilePlan;
 use crate::leader::action::Directive;
 use crate::leader::liveness::NodeLiveness;
-use crate::leader::session::{Session, ShardObservation};
+use crate::leader::session::{NodeSession, ShardObservation};
 use crate::state::command::CommandKind;
-use crate::state::node::{DrainCause, Node};
+use crate::state::node::{DrainCause, RegisteredNode};
 
-pub(super) fn reconcile(plan: &mut Plan<'_>) {
+pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     for (name, session) in &plan.observed.sessions {
         for (id, report) in session.shards.iter().flatten() {
             revoke_if_stray(plan, name, session, id, report);
@@ -28,9 +28,9 @@ pub(super) fn reconcile(plan: &mut Plan<'_>) {
 /// the state was restored from a backup, or this leader has unapplied log entries and the raise has
 /// no effect.
 fn revoke_if_stray(
-    plan: &mut Plan<'_>,
+    plan: &mut ReconcilePlan<'_>,
     node: &NodeName,
-    session: &Session,
+    session: &NodeSession,
     id: &ShardId,
     report: &ShardObservation,
 ) {
@@ -53,9 +53,9 @@ fn revoke_if_stray(
 }
 
 fn revoke(
-    plan: &mut Plan<'_>,
+    plan: &mut ReconcilePlan<'_>,
     node: &NodeName,
-    session: &Session,
+    session: &NodeSession,
     id: &ShardId,
     report: &ShardObservation,
 ) {
@@ -67,7 +67,7 @@ fn revoke(
 ///
 /// The report may predate a shard that the node has since started and lost. That is safe: the node
 /// stops all shards before it exits, and losing the shard did not depend on its cooperation.
-fn dismiss(plan: &mut Plan<'_>, node: &Node) {
+fn dismiss(plan: &mut ReconcilePlan<'_>, node: &RegisteredNode) {
     let reports_no_shards = plan
         .observed
         .session(node.name())
@@ -81,7 +81,7 @@ fn dismiss(plan: &mut Plan<'_>, node: &Node) {
     }
 }
 
-fn forget(plan: &mut Plan<'_>, node: &Node) {
+fn forget(plan: &mut ReconcilePlan<'_>, node: &RegisteredNode) {
     let observed = plan.observed;
     let last_heartbeat_ms = observed
         .session(node.name())

@@ -6,35 +6,39 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{NodeName, ShardId, TaskSpec};
 
-use crate::leader::action::{Action, Directive};
+use crate::leader::action::{Directive, LeaderAction};
 use crate::leader::liveness::NodeLiveness;
-use crate::leader::observed::Observed;
-use crate::leader::routes::Probes;
-use crate::leader::schedule::{Candidate, Placement, candidates, choose};
-use crate::leader::timing::Now;
+use crate::leader::observed::ObservedCluster;
+use crate::leader::routes::RouteProbes;
+use crate::leader::schedule::{CandidateNode, Placement, candidates, choose};
+use crate::leader::timing::LeaderTime;
 use crate::state::cluster::ClusterState;
-use crate::state::command::{Command, CommandKind};
-use crate::state::node::Node;
+use crate::state::command::{CommandKind, RaftCommand};
+use crate::state::node::RegisteredNode;
 use crate::state::task::Task;
-use crate::state::task::shard::{Assignment, Shard};
+use crate::state::task::shard::{Shard, ShardOwner};
 
-pub(super) struct Plan<'r> {
+pub(super) struct ReconcilePlan<'r> {
     pub(super) state: &'r ClusterState,
-    pub(super) observed: &'r Observed,
-    pub(super) now: Now,
+    pub(super) observed: &'r ObservedCluster,
+    pub(super) now: LeaderTime,
     /// Nodes that accept shards. Their load includes the assignments planned in this round.
-    candidates: Vec<Candidate>,
+    candidates: Vec<CandidateNode>,
     /// The stored load of each node, counted on first use.
     loads: OnceCell<BTreeMap<&'r NodeName, u32>>,
     /// The nodes whose clocks are wrong.
     wrong_clocks: Vec<NodeName>,
     /// The new owner of each shard that this round assigns or prepares to move.
     assigned: BTreeMap<ShardId, NodeName>,
-    actions: Vec<Action>,
+    actions: Vec<LeaderAction>,
 }
 
-impl<'r> Plan<'r> {
-    pub(super) fn new(state: &'r ClusterState, observed: &'r Observed, now: Now) -> Self {
+impl<'r> ReconcilePlan<'r> {
+    pub(super) fn new(
+        state: &'r ClusterState,
+        observed: &'r ObservedCluster,
+        now: LeaderTime,
+    ) -> Self {
         let wrong_clocks =
             observed.sessions.iter().filter(|(_, session)| session.clock.is_wrong(now.mono_ms));
         let mut plan = Self {
@@ -55,30 +59,31 @@ impl<'r> Plan<'r> {
         plan
     }
 
-    pub(super) fn into_actions(self) -> Vec<Action> {
+    pub(super) fn into_actions(self) -> Vec<LeaderAction> {
         self.actions
     }
 
     /// Adds an action unless an identical one was executed recently.
-    pub(super) fn push(&mut self, action: Action) {
+    pub(super) fn push(&mut self, action: LeaderAction) {
         if !self.observed.was_recently_executed(&action, self.now.mono_ms) {
             self.actions.push(action);
         }
     }
 
     pub(super) fn propose(&mut self, kind: CommandKind) {
-        self.push(Action::Propose(Command::internal(self.now.wall_ms, kind)));
+        self.push(LeaderAction::Propose(RaftCommand::internal(self.now.wall_ms, kind)));
     }
 
     /// Proposes a command ahead of this round's other actions, even if it was proposed recently.
     pub(super) fn propose_first(&mut self, kind: CommandKind) {
-        self.actions.insert(0, Action::Propose(Command::internal(self.now.wall_ms, kind)));
+        self.actions
+            .insert(0, LeaderAction::Propose(RaftCommand::internal(self.now.wall_ms, kind)));
     }
 
     /// Returns the shards that this round reassigns, releases or records as failed.
     pub(super) fn stopping_shards(&self) -> BTreeSet<&ShardId> {
         let shards = self.actions.iter().filter_map(|action| match action {
-            Action::Propose(Command {
+            LeaderAction::Propose(RaftCommand {
                 kind:
                     CommandKind::Assign { shard, .. }
                     | CommandKind::Release { shard, .. }
@@ -94,7 +99,7 @@ impl<'r> Plan<'r> {
     /// Sends to a node if its process has an open session.
     pub(super) fn send(&mut self, node: &NodeName, instance: u64, directive: Directive) {
         if self.is_reachable(node, instance) {
-            self.push(Action::Send(node.clone(), directive));
+            self.push(LeaderAction::Send(node.clone(), directive));
         }
     }
 
@@ -136,7 +141,7 @@ impl<'r> Plan<'r> {
     }
 
     /// Returns a node with its planned load, if it accepts shards.
-    pub(super) fn candidate(&self, node: &NodeName) -> Option<&Candidate> {
+    pub(super) fn candidate(&self, node: &NodeName) -> Option<&CandidateNode> {
         self.candidates
             .get(self.candidates.binary_search_by_key(&node, |candidate| &candidate.node).ok()?)
     }
@@ -147,7 +152,7 @@ impl<'r> Plan<'r> {
     }
 
     /// Returns the nodes that accept shards, with their planned load.
-    pub(super) fn candidates(&self) -> &[Candidate] {
+    pub(super) fn candidates(&self) -> &[CandidateNode] {
         &self.candidates
     }
 
@@ -156,7 +161,7 @@ impl<'r> Plan<'r> {
     ///
     /// A node in [`Self::unsuitable`] is chosen only if the cluster has no other node or a user
     /// requested it.
-    pub(super) fn choose_node(&self, id: &ShardId, shard: &Shard) -> Option<Candidate> {
+    pub(super) fn choose_node(&self, id: &ShardId, shard: &Shard) -> Option<CandidateNode> {
         let task = self.state.task(&id.task)?;
         let spec = task.spec();
         let feature = self.state.newest_feature(spec);
@@ -165,7 +170,7 @@ impl<'r> Plan<'r> {
             busy = self.observed.busy_nodes(self.state, id, self.now.mono_ms);
             busy.extend(self.assigned.values());
         }
-        let can_start = |candidate: &&Candidate| {
+        let can_start = |candidate: &&CandidateNode| {
             self.observed.supports(&candidate.node, feature) && !busy.contains(&candidate.node)
         };
         let capable = || self.candidates.iter().filter(can_start);
@@ -223,7 +228,7 @@ impl<'r> Plan<'r> {
         let task = self.state.task(&id.task);
         let probes = task.and_then(|task| self.observed.routes.probes_of(task.spec()));
         let mut avoided = self.failed_on(id, shard);
-        avoided.extend(probes.into_iter().flat_map(Probes::isolated_nodes).cloned());
+        avoided.extend(probes.into_iter().flat_map(RouteProbes::isolated_nodes).cloned());
         avoided
     }
 
@@ -260,7 +265,7 @@ impl<'r> Plan<'r> {
         failed: &BTreeSet<NodeName>,
         skip: usize,
     ) -> Option<(NodeName, u64)> {
-        let mut live: Vec<&Node> = self
+        let mut live: Vec<&RegisteredNode> = self
             .state
             .nodes()
             .filter(|node| {
@@ -280,14 +285,14 @@ impl<'r> Plan<'r> {
 
     /// Returns whether a shard's owner is lost. If Kafka does not fence the owner, its lease must
     /// also have expired.
-    pub(super) fn is_lost(&self, task: &Task, owner: &Assignment) -> bool {
+    pub(super) fn is_lost(&self, task: &Task, owner: &ShardOwner) -> bool {
         let fenced = task.spec().delivery() == Delivery::ExactlyOnce;
         self.is_gone(owner)
             && (fenced
                 || self.observed.lease_expired(&owner.node, owner.instance, self.now.mono_ms))
     }
 
-    fn is_gone(&self, owner: &Assignment) -> bool {
+    fn is_gone(&self, owner: &ShardOwner) -> bool {
         let registered = self.state.node(&owner.node).map(|node| node.instance());
         let connected = self.observed.session(&owner.node).map(|session| session.instance);
         registered != Some(owner.instance)
@@ -296,7 +301,7 @@ impl<'r> Plan<'r> {
     }
 
     /// Asks a shard's next owner to prepare, and counts the shard towards that node's load.
-    pub(super) fn prepare(&mut self, next: &Candidate, directive: Directive) {
+    pub(super) fn prepare(&mut self, next: &CandidateNode, directive: Directive) {
         self.add_load(&next.node);
         if let Directive::Prepare { shard, .. } = &directive {
             self.assigned.insert(shard.clone(), next.node.clone());

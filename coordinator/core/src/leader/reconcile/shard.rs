@@ -20,16 +20,16 @@ use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::version::Feature;
 use tidewire_shared::{Fault, FaultKind, ShardId, TaskSpec};
 
-use super::plan::Plan;
+use super::plan::ReconcilePlan;
 use crate::leader::action::Directive;
-use crate::leader::session::{ShardObservation, ShardPhase};
+use crate::leader::session::{ObservedShardPhase, ShardObservation};
 use crate::state::command::CommandKind;
 use crate::state::node::DrainCause;
 use crate::state::task::Task;
 use crate::state::task::lifecycle::{is_crash, is_missing_resource};
-use crate::state::task::shard::{Assignment, Shard, SpecRevisions};
+use crate::state::task::shard::{Shard, ShardOwner, SpecRevisions};
 
-pub(super) fn reconcile(plan: &mut Plan<'_>) {
+pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     for task in plan.tasks() {
         reshard(plan, task);
         // `ClearFault` restarts the task. Unlike a resume, it does not acknowledge a gap on the
@@ -54,7 +54,7 @@ pub(super) fn reconcile(plan: &mut Plan<'_>) {
 }
 
 /// Proposes a pending reshard once all of the task's shards are released.
-fn reshard(plan: &mut Plan<'_>, task: &Task) {
+fn reshard(plan: &mut ReconcilePlan<'_>, task: &Task) {
     let owned = task.shards().any(|(_, shard)| shard.assignment().is_some());
     if task.needs_reshard() && !owned {
         plan.propose(CommandKind::Reshard { task: task.id().clone() });
@@ -66,11 +66,11 @@ struct OwnedShard<'s> {
     id: ShardId,
     task: &'s Task,
     shard: &'s Shard,
-    owner: &'s Assignment,
+    owner: &'s ShardOwner,
 }
 
 impl OwnedShard<'_> {
-    fn reconcile(&self, plan: &mut Plan<'_>) {
+    fn reconcile(&self, plan: &mut ReconcilePlan<'_>) {
         let wanted = plan.observed.should_run(self.task);
         if plan.is_lost(self.task, self.owner) {
             return if wanted { self.replace_owner(plan) } else { self.release(plan) };
@@ -82,7 +82,9 @@ impl OwnedShard<'_> {
         match report {
             _ if !wanted || !plan.supports(&self.owner.node, self.task.spec()) => self.revoke(plan),
             _ if self.owner.given == SpecRevisions::default() => self.reassign_to_owner(plan),
-            Some(report) if report.phase == ShardPhase::Failed => self.handle_failure(plan, report),
+            Some(report) if report.phase == ObservedShardPhase::Failed => {
+                self.handle_failure(plan, report)
+            }
             _ if self.hand_over(plan) => {}
             _ if self.owner.given != plan.state.revisions_of(self.task) => {
                 self.reassign_to_owner(plan)
@@ -96,7 +98,7 @@ impl OwnedShard<'_> {
     /// Assigns the shard of a lost owner to another node, or fails the task if the shard makes its
     /// owners die. If no node is eligible, the assignment is kept, so that a returning owner can
     /// continue.
-    fn replace_owner(&self, plan: &mut Plan<'_>) {
+    fn replace_owner(&self, plan: &mut ReconcilePlan<'_>) {
         let Some(fault) = plan.observed.reason_to_quarantine(&self.id) else {
             plan.assign(&self.id, self.shard);
             return;
@@ -111,13 +113,13 @@ impl OwnedShard<'_> {
     }
 
     /// Reassigns a shard that its owner has stopped, or releases it if that is not possible.
-    fn relocate(&self, plan: &mut Plan<'_>) {
+    fn relocate(&self, plan: &mut ReconcilePlan<'_>) {
         if !(plan.observed.should_run(self.task) && plan.assign(&self.id, self.shard)) {
             self.release(plan);
         }
     }
 
-    fn release(&self, plan: &mut Plan<'_>) {
+    fn release(&self, plan: &mut ReconcilePlan<'_>) {
         let shard = self.id.clone();
         let epoch = self.shard.epoch();
         plan.propose(CommandKind::Release { shard, epoch });
@@ -126,14 +128,14 @@ impl OwnedShard<'_> {
     /// Asks the owner to stop the shard. Only an explicit confirmation counts as a release: a
     /// heartbeat without the shard may predate the assignment or come from another process with the
     /// same node name.
-    fn revoke(&self, plan: &mut Plan<'_>) {
+    fn revoke(&self, plan: &mut ReconcilePlan<'_>) {
         let directive = Directive::Revoke { shard: self.id.clone(), epoch: self.shard.epoch() };
         plan.send(&self.owner.node, self.owner.instance, directive);
     }
 
     /// Reassigns the shard to the same process under the next epoch after its task or a connection
     /// has changed. The shard restarts with the new spec from its current position.
-    fn reassign_to_owner(&self, plan: &mut Plan<'_>) {
+    fn reassign_to_owner(&self, plan: &mut ReconcilePlan<'_>) {
         plan.propose(CommandKind::Assign {
             shard: self.id.clone(),
             node: self.owner.node.clone(),
@@ -143,11 +145,11 @@ impl OwnedShard<'_> {
     }
 
     /// Returns the resolved task spec. The state machine rejects specs that do not resolve.
-    fn resolved_spec(&self, plan: &Plan<'_>) -> Option<Arc<TaskSpec>> {
+    fn resolved_spec(&self, plan: &ReconcilePlan<'_>) -> Option<Arc<TaskSpec>> {
         plan.state.resolve(self.task.spec()).ok()
     }
 
-    fn assign(&self, plan: &mut Plan<'_>) {
+    fn assign(&self, plan: &mut ReconcilePlan<'_>) {
         let Some(spec) = self.resolved_spec(plan) else { return };
         let checkpoint = self.shard.checkpoint();
         let predecessors = match checkpoint {
@@ -173,7 +175,7 @@ impl OwnedShard<'_> {
     /// Handles a failed shard. A crash is recorded, and the shard then moves to a node where it has
     /// not crashed, until the state machine quarantines the task. If the node is missing a
     /// resource, the shard moves while untried nodes remain. Any other error fails the task.
-    fn handle_failure(&self, plan: &mut Plan<'_>, report: &ShardObservation) {
+    fn handle_failure(&self, plan: &mut ReconcilePlan<'_>, report: &ShardObservation) {
         let mut fault = report.fault.clone().unwrap_or_else(|| {
             Fault::new(
                 FaultKind::Internal,
@@ -214,7 +216,7 @@ impl OwnedShard<'_> {
 
     /// Revokes the shard from an owner whose clock is wrong, if a suitable node can take it.
     /// Otherwise the owner keeps retrying.
-    fn leave_wrong_clock(&self, plan: &mut Plan<'_>) {
+    fn leave_wrong_clock(&self, plan: &mut ReconcilePlan<'_>) {
         let clock_of =
             |node| plan.observed.session(node).map(|session| session.clock).unwrap_or_default();
         let own = clock_of(&self.owner.node);
@@ -236,7 +238,7 @@ impl OwnedShard<'_> {
     /// The next owner gets time to prepare before the current one stops. If there is no
     /// destination, a node that is shutting down still releases the shard, whereas a node drained
     /// by an operator keeps running it.
-    fn hand_over(&self, plan: &mut Plan<'_>) -> bool {
+    fn hand_over(&self, plan: &mut ReconcilePlan<'_>) -> bool {
         let drain = plan.state.node(&self.owner.node).and_then(|node| node.drain());
         let wanted =
             self.shard.move_target().is_some_and(|node| plan.accepts(node, self.task.spec()));

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::{Desired, Fault, TaskSpec};
 
-use super::plan::Plan;
-use crate::leader::action::{Action, WorkKind};
+use super::plan::ReconcilePlan;
+use crate::leader::action::{LeaderAction, WorkKind};
 use crate::leader::liveness::NodeLiveness;
 use crate::leader::observed::WorkAttempts;
 use crate::state::command::CommandKind;
@@ -27,7 +27,7 @@ const RETRY_INTERVAL_MS: u64 = 2_000;
 /// Initial and maximum backoff between sweeps of leftovers, in milliseconds.
 const SWEEP_BACKOFF_MS: (u64, u64) = (5_000, 600_000);
 
-pub(super) fn reconcile(plan: &mut Plan<'_>) {
+pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     for task in plan.tasks() {
         for (kind, spec) in due_work(task) {
             match kind {
@@ -54,7 +54,7 @@ pub(crate) fn due_work(task: &Task) -> impl Iterator<Item = (WorkKind, &Arc<Task
 }
 
 /// Retries dropping the leftovers of each removed task, with backoff, on any live node.
-fn sweep(plan: &mut Plan<'_>) {
+fn sweep(plan: &mut ReconcilePlan<'_>) {
     let no_attempts = WorkAttempts::default();
     for (id, leftovers) in plan.state.leftovers() {
         let attempts =
@@ -72,12 +72,12 @@ fn sweep(plan: &mut Plan<'_>) {
         {
             let kind = WorkKind::Sweep;
             let task = id.clone();
-            plan.push(Action::Order { kind, draft: 0, task, node, instance });
+            plan.push(LeaderAction::Order { kind, draft: 0, task, node, instance });
         }
     }
 }
 
-fn order(plan: &mut Plan<'_>, task: &Task, kind: WorkKind, spec: &TaskSpec) {
+fn order(plan: &mut ReconcilePlan<'_>, task: &Task, kind: WorkKind, spec: &TaskSpec) {
     let no_attempts = WorkAttempts::default();
     let attempts = plan.observed.work.get(&(task.id().clone(), kind)).unwrap_or(&no_attempts);
     if is_in_progress(plan, attempts) {
@@ -105,10 +105,10 @@ fn order(plan: &mut Plan<'_>, task: &Task, kind: WorkKind, spec: &TaskSpec) {
     let skip = failures.saturating_sub(attempts.failed_on.len());
     let Some((node, instance)) = plan.worker(spec, &attempts.failed_on, skip) else { return };
     let draft = task.unchecked_draft().map_or(0, |draft| draft.revision);
-    plan.push(Action::Order { kind, draft, task: task.id().clone(), node, instance });
+    plan.push(LeaderAction::Order { kind, draft, task: task.id().clone(), node, instance });
 }
 
-fn is_in_progress(plan: &Plan<'_>, attempts: &WorkAttempts) -> bool {
+fn is_in_progress(plan: &ReconcilePlan<'_>, attempts: &WorkAttempts) -> bool {
     attempts.running.as_ref().is_some_and(|(node, instance, since_ms)| {
         plan.liveness(node) != NodeLiveness::Gone
             && plan.observed.session(node).is_some_and(|session| session.instance == *instance)
@@ -116,7 +116,7 @@ fn is_in_progress(plan: &Plan<'_>, attempts: &WorkAttempts) -> bool {
     })
 }
 
-fn give_up(plan: &mut Plan<'_>, task: &Task, kind: WorkKind, fault: &Fault) {
+fn give_up(plan: &mut ReconcilePlan<'_>, task: &Task, kind: WorkKind, fault: &Fault) {
     let id = task.id().clone();
     match (kind, task.unchecked_draft()) {
         (WorkKind::CleanUp | WorkKind::Sweep, _) => {
@@ -136,7 +136,7 @@ fn give_up(plan: &mut Plan<'_>, task: &Task, kind: WorkKind, fault: &Fault) {
 }
 
 /// Builds the failed report for a precheck that no node could run.
-fn failure_report(plan: &Plan<'_>, fault: &Fault) -> PrecheckReport {
+fn failure_report(plan: &ReconcilePlan<'_>, fault: &Fault) -> PrecheckReport {
     let item = CheckItem {
         name: CheckItem::NOT_RUN.to_owned(),
         result: CheckResult::Fail,
@@ -154,6 +154,6 @@ fn describe_leftover(fault: &Fault) -> String {
     if fault.remedy.is_empty() { fault.to_string() } else { format!("{fault}; {}", fault.remedy) }
 }
 
-fn remove(plan: &mut Plan<'_>, task: &Task, left: Vec<String>) {
+fn remove(plan: &mut ReconcilePlan<'_>, task: &Task, left: Vec<String>) {
     plan.propose(CommandKind::RemoveTask { task: task.id().clone(), left });
 }

@@ -51,9 +51,9 @@ impl LogLine {
 type Entry = (u64, Arc<LogLine>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Logs {
+pub(super) struct StoredLogs {
     last_sequence: u64,
-    tasks: BTreeMap<TaskId, Arc<TaskLog>>,
+    tasks: BTreeMap<TaskId, Arc<StoredTaskLog>>,
     /// Identifies the last line received from each node, to detect duplicates. Nodes resend their
     /// recent lines whenever they reconnect.
     received: BTreeMap<NodeName, Received>,
@@ -67,12 +67,12 @@ struct Received {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct TaskLog {
+struct StoredTaskLog {
     lines: VecDeque<Entry>,
     bytes: usize,
 }
 
-impl Logs {
+impl StoredLogs {
     pub(super) fn tasks(&self) -> impl Iterator<Item = &TaskId> {
         self.tasks.keys()
     }
@@ -141,7 +141,7 @@ impl Logs {
     }
 }
 
-impl TaskLog {
+impl StoredTaskLog {
     /// Whether the lines exceed the task's limits. The newest line is always kept, however small
     /// `share` is.
     fn exceeds(&self, share: usize) -> bool {

@@ -11,9 +11,9 @@ fn shard(task: u64) -> ShardId {
     ShardId { task: format!("t{task}").parse().unwrap(), index: 0 }
 }
 
-fn reading(epoch: u64, instance: u64, records: u64) -> Reading {
+fn reading(epoch: u64, instance: u64, records: u64) -> CounterReading {
     let counters = Counters { records, ..Counters::default() };
-    Reading { epoch: Epoch(epoch), instance, counters, errors: 0, released: false }
+    CounterReading { epoch: Epoch(epoch), instance, counters, errors: 0, released: false }
 }
 
 fn line(task: u64, serial: u64, text: &str) -> LogLine {
@@ -31,7 +31,7 @@ fn line(task: u64, serial: u64, text: &str) -> LogLine {
 }
 
 /// Returns the records and failovers that the readings add up to.
-fn sum(readings: &[Reading]) -> (u64, u64) {
+fn sum(readings: &[CounterReading]) -> (u64, u64) {
     let mut shard = ShardTotals::default();
     readings.iter().for_each(|reading| shard.record(*reading));
     (shard.totals().counters.records, shard.totals().failovers)
@@ -43,7 +43,7 @@ fn only_a_takeover_without_a_release_is_a_failover() {
     assert_eq!(sum(&[first, reading(2, 2, 5), reading(3, 1, 1)]), (16, 2));
     assert_eq!(sum(&[first, reading(2, 1, 5)]), (15, 0), "a new revision on the same node");
     // A node of release 0.1.0 sends no final counters.
-    let released = Reading { released: true, ..reading(1, 1, 0) };
+    let released = CounterReading { released: true, ..reading(1, 1, 0) };
     assert_eq!(sum(&[first, released, reading(2, 2, 5)]), (15, 0));
 }
 
@@ -58,7 +58,7 @@ fn late_and_repeated_readings_count_once() {
 
 #[test]
 fn new_leader_recovers_from_live_nodes_what_was_not_stored() {
-    let (mut leader, mut stored) = (Activity::default(), Activity::default());
+    let (mut leader, mut stored) = (TaskActivity::default(), TaskActivity::default());
     leader.add_reading(&shard(1), reading(1, 7, 100));
     leader.add_reading(&ShardId { index: 1, ..shard(1) }, reading(1, 7, 1_000));
     leader.add_reading(&shard(1), reading(2, 1, 20));
@@ -81,7 +81,8 @@ fn new_leader_recovers_from_live_nodes_what_was_not_stored() {
 
 #[test]
 fn busy_shards_take_turns() {
-    let (mut leader, mut stored, mut cursor) = (Activity::default(), Activity::default(), None);
+    let (mut leader, mut stored, mut cursor) =
+        (TaskActivity::default(), TaskActivity::default(), None);
     for round in 1..=10 {
         (0..2_000).for_each(|task| leader.add_reading(&shard(task), reading(1, 1, round)));
         let update = leader.next_update(&stored, &mut cursor).unwrap();
@@ -93,7 +94,7 @@ fn busy_shards_take_turns() {
 
 #[test]
 fn logs_and_their_updates_are_bounded() {
-    let (mut leader, mut stored) = (Activity::default(), Activity::default());
+    let (mut leader, mut stored) = (TaskActivity::default(), TaskActivity::default());
     let text = "€".repeat(1_000);
     (0..400).for_each(|serial| leader.add_line(line(0, serial, &text)));
     assert_eq!(leader.lines(&shard(0).task).count(), LINES_MAX);
@@ -112,10 +113,10 @@ fn logs_and_their_updates_are_bounded() {
 
 #[test]
 fn nothing_is_kept_for_a_task_that_does_not_exist() {
-    let (mut leader, mut state) = (Activity::default(), ClusterState::default());
+    let (mut leader, mut state) = (TaskActivity::default(), ClusterState::default());
     leader.record_reading(&state, &shard(1), reading(1, 1, 5));
     leader.record_line(&state, line(1, 1, "unknown"));
-    assert_eq!(leader, Activity::default());
+    assert_eq!(leader, TaskActivity::default());
     leader.add_reading(&shard(1), reading(1, 1, 5));
     leader.add_line(line(1, 1, "removed meanwhile"));
     let update = leader.next_update(state.activity(), &mut None).unwrap();

@@ -42,7 +42,7 @@ impl Sum for Totals {
 
 /// An owner's running count under one epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reading {
+pub struct CounterReading {
     /// The owner's epoch.
     pub epoch: Epoch,
     /// The instance ID of the owner's process.
@@ -55,7 +55,7 @@ pub struct Reading {
     pub released: bool,
 }
 
-impl Reading {
+impl CounterReading {
     fn totals(&self) -> Totals {
         Totals { counters: self.counters, errors: self.errors, failovers: 0 }
     }
@@ -66,15 +66,15 @@ pub(super) struct ShardTotals {
     /// All failovers, and the counts of the epochs before `open`.
     closed: Totals,
     /// The highest reading of each of the latest epochs, oldest first.
-    open: Vec<Reading>,
+    open: Vec<CounterReading>,
 }
 
 impl ShardTotals {
     pub(super) fn totals(&self) -> Totals {
-        self.open.iter().map(Reading::totals).chain([self.closed]).sum()
+        self.open.iter().map(CounterReading::totals).chain([self.closed]).sum()
     }
 
-    pub(super) fn record(&mut self, reading: Reading) {
+    pub(super) fn record(&mut self, reading: CounterReading) {
         match self.open.binary_search_by_key(&reading.epoch, |open| open.epoch) {
             Ok(index) => {
                 let known = &mut self.open[index];

@@ -7,7 +7,7 @@ use tidewire_shared::{AlertName, ChannelName, Fault, Phase, TaskId, TaskName};
 
 /// A message addressed to all channels of an alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Message {
+pub struct AlertMessage {
     /// Cluster-wide sequence number, starting at 1. A redelivered message keeps its number.
     pub id: u64,
     /// The event that the message reports.
@@ -33,7 +33,7 @@ pub struct Message {
     pub pushes: BTreeMap<ChannelName, PushStatus>,
 }
 
-impl Message {
+impl AlertMessage {
     /// Returns whether delivery to any channel is pending.
     #[must_use]
     pub fn is_waiting(&self) -> bool {

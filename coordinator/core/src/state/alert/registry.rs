@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use tidewire_shared::{AlertName, Channel, ChannelName, TaskId};
 
 use super::firing::AlertState;
-use super::message::{Message, PushStatus};
+use super::message::{AlertMessage, PushStatus};
 use crate::state::collections::Ring;
-use crate::state::registered::Registered;
+use crate::state::registered::RegisteredResource;
 
 /// Maximum number of delivered or abandoned messages in the history.
 pub const MAX_ALERT_HISTORY: usize = 1_000;
@@ -20,25 +20,25 @@ pub const MAX_OUTBOX: usize = 5_000;
 /// The replicated alerting state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alerts {
-    pub(crate) channels: BTreeMap<ChannelName, Registered<Channel>>,
+    pub(crate) channels: BTreeMap<ChannelName, RegisteredResource<Channel>>,
     pub(crate) standings: BTreeMap<(TaskId, AlertName), AlertState>,
     /// The pending messages by ID. They are in an `Arc` because every coordinator clones the state
     /// for each command.
-    outbox: BTreeMap<u64, Arc<Message>>,
-    history: Ring<Arc<Message>>,
+    outbox: BTreeMap<u64, Arc<AlertMessage>>,
+    history: Ring<Arc<AlertMessage>>,
     /// Number of messages created so far.
     pub(crate) made: u64,
 }
 
 impl Alerts {
     /// Returns all channels, ordered by name.
-    pub fn channels(&self) -> impl Iterator<Item = &Registered<Channel>> {
+    pub fn channels(&self) -> impl Iterator<Item = &RegisteredResource<Channel>> {
         self.channels.values()
     }
 
     /// Returns the channel with this name.
     #[must_use]
-    pub fn channel(&self, name: &ChannelName) -> Option<&Registered<Channel>> {
+    pub fn channel(&self, name: &ChannelName) -> Option<&RegisteredResource<Channel>> {
         self.channels.get(name)
     }
 
@@ -55,23 +55,23 @@ impl Alerts {
     }
 
     /// Returns the pending messages, oldest first.
-    pub fn outbox(&self) -> impl Iterator<Item = &Arc<Message>> {
+    pub fn outbox(&self) -> impl Iterator<Item = &Arc<AlertMessage>> {
         self.outbox.values()
     }
 
     /// Returns the pending message with this ID.
     #[must_use]
-    pub fn waiting(&self, id: u64) -> Option<&Arc<Message>> {
+    pub fn waiting(&self, id: u64) -> Option<&Arc<AlertMessage>> {
         self.outbox.get(&id)
     }
 
     /// Returns delivered and abandoned messages in order of completion.
-    pub fn history(&self) -> impl DoubleEndedIterator<Item = &Arc<Message>> {
+    pub fn history(&self) -> impl DoubleEndedIterator<Item = &Arc<AlertMessage>> {
         self.history.iter()
     }
 
     /// Adds a message to the outbox.
-    pub(crate) fn enqueue(&mut self, message: Message, at_ms: i64) {
+    pub(crate) fn enqueue(&mut self, message: AlertMessage, at_ms: i64) {
         self.outbox.insert(message.id, Arc::new(message));
         if self.outbox.len() > MAX_OUTBOX
             && let Some((_, oldest)) = self.outbox.pop_first()

@@ -3,7 +3,7 @@
 use tidewire_shared::{AlertName, AlertRule, ChannelName, TaskId, TaskName, TaskSpec};
 
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::Rejection;
+use crate::state::outcome::CommandRejection;
 
 impl ClusterState {
     /// Returns the sorted names of tasks whose spec or drafts send alerts to this channel.
@@ -23,10 +23,10 @@ impl ClusterState {
     ///
     /// # Errors
     /// `not_found` for the first unknown channel.
-    pub(crate) fn check_channels_exist(&self, spec: &TaskSpec) -> Result<(), Rejection> {
+    pub(crate) fn check_channels_exist(&self, spec: &TaskSpec) -> Result<(), CommandRejection> {
         match channels_of(spec).find(|name| !self.alerts.channels.contains_key(name)) {
             None => Ok(()),
-            Some(name) => Err(Rejection::no_channel(name)),
+            Some(name) => Err(CommandRejection::no_channel(name)),
         }
     }
 

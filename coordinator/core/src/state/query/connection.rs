@@ -11,20 +11,20 @@ use tidewire_shared::documents::connection::Endpoint;
 use tidewire_shared::{Connection, ConnectionName, TaskName, TaskSpec};
 
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{Rejection, RejectionCode};
-use crate::state::registered::Registered;
+use crate::state::outcome::{CommandRejection, RejectionCode};
+use crate::state::registered::RegisteredResource;
 use crate::state::task::Task;
 use crate::state::task::shard::SpecRevisions;
 
 impl ClusterState {
     /// Returns all connections, ordered by name.
-    pub fn connections(&self) -> impl Iterator<Item = &Registered> {
+    pub fn connections(&self) -> impl Iterator<Item = &RegisteredResource> {
         self.connections.values()
     }
 
     /// Returns the connection with this name.
     #[must_use]
-    pub fn connection(&self, name: &ConnectionName) -> Option<&Registered> {
+    pub fn connection(&self, name: &ConnectionName) -> Option<&RegisteredResource> {
         self.connections.get(name)
     }
 
@@ -53,7 +53,7 @@ impl ClusterState {
     /// # Errors
     /// Fails if a connection or secret does not exist, a connection has the wrong kind, or no
     /// database is specified.
-    pub fn resolve(&self, spec: &Arc<TaskSpec>) -> Result<Arc<TaskSpec>, Rejection> {
+    pub fn resolve(&self, spec: &Arc<TaskSpec>) -> Result<Arc<TaskSpec>, CommandRejection> {
         self.check_secrets_exist(spec.stored_secrets())?;
         resolve(spec, &self.connections)
     }
@@ -97,14 +97,14 @@ pub(crate) fn connection_names(spec: &TaskSpec) -> [Option<&ConnectionName>; 2] 
 /// See [`ClusterState::resolve`].
 pub(crate) fn resolve(
     spec: &Arc<TaskSpec>,
-    connections: &BTreeMap<ConnectionName, Registered>,
-) -> Result<Arc<TaskSpec>, Rejection> {
+    connections: &BTreeMap<ConnectionName, RegisteredResource>,
+) -> Result<Arc<TaskSpec>, CommandRejection> {
     if connection_names(spec) == [None, None] {
         return Ok(Arc::clone(spec));
     }
     let find = |name: &ConnectionName| {
         let found = connections.get(name).map(|registered| &registered.document);
-        found.ok_or_else(|| Rejection::no_connection(name))
+        found.ok_or_else(|| CommandRejection::no_connection(name))
     };
     let mut filled = spec.as_ref().clone();
     if let Some(name) = spec.source_connection() {
@@ -120,14 +120,14 @@ pub(crate) fn resolve(
     Ok(Arc::new(filled))
 }
 
-fn fill_source(filled: &mut TaskSpec, connection: &Connection) -> Result<(), Rejection> {
+fn fill_source(filled: &mut TaskSpec, connection: &Connection) -> Result<(), CommandRejection> {
     let object = format!("task {}", filled.name());
     match (filled, &connection.endpoint) {
         (TaskSpec::PostgresToKafka(task), Endpoint::Postgres(from)) => {
             from.fill(&mut task.source);
             if task.source.database.is_empty() {
                 let message = "no database is set in the task or in connection ";
-                return Err(Rejection::new(
+                return Err(CommandRejection::new(
                     RejectionCode::Invalid,
                     object,
                     format_args!("{message}{}", connection.name),
@@ -146,8 +146,8 @@ fn fill_source(filled: &mut TaskSpec, connection: &Connection) -> Result<(), Rej
     Ok(())
 }
 
-fn wrong_kind(connection: &Connection, requested: &str) -> Rejection {
-    Rejection::new(
+fn wrong_kind(connection: &Connection, requested: &str) -> CommandRejection {
+    CommandRejection::new(
         RejectionCode::Invalid,
         format_args!("connection {}", connection.name),
         format_args!(

@@ -5,8 +5,8 @@ use std::fmt;
 use tidewire_shared::SecretName;
 
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::Rejection;
-use crate::state::registered::Registered;
+use crate::state::outcome::CommandRejection;
+use crate::state::registered::RegisteredResource;
 use crate::state::vault::Sealed;
 
 /// The resources that reference a secret. Each list is sorted.
@@ -59,13 +59,13 @@ pub(crate) fn format_names<T: fmt::Display>(kind: &str, names: &[T]) -> String {
 
 impl ClusterState {
     /// Returns all secrets, ordered by name.
-    pub fn secrets(&self) -> impl Iterator<Item = (&SecretName, &Registered<Sealed>)> {
+    pub fn secrets(&self) -> impl Iterator<Item = (&SecretName, &RegisteredResource<Sealed>)> {
         self.secrets.iter()
     }
 
     /// Returns the secret with this name.
     #[must_use]
-    pub fn secret(&self, name: &SecretName) -> Option<&Registered<Sealed>> {
+    pub fn secret(&self, name: &SecretName) -> Option<&RegisteredResource<Sealed>> {
         self.secrets.get(name)
     }
 
@@ -76,10 +76,10 @@ impl ClusterState {
         let mut tasks: Vec<String> = tasks.map(|spec| spec.name().to_string()).collect();
         tasks.sort();
         tasks.dedup();
-        let connections = self.connections().map(Registered::document);
+        let connections = self.connections().map(RegisteredResource::document);
         let connections = connections
             .filter(|connection| connection.stored_secrets().any(|secret| secret == name));
-        let channels = self.alerts.channels().map(Registered::document);
+        let channels = self.alerts.channels().map(RegisteredResource::document);
         let channels =
             channels.filter(|channel| channel.stored_secrets().any(|secret| secret == name));
         SecretUsers {
@@ -96,10 +96,10 @@ impl ClusterState {
     pub fn check_secrets_exist<'n>(
         &self,
         mut names: impl Iterator<Item = &'n SecretName>,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), CommandRejection> {
         match names.find(|name| !self.secrets.contains_key(name)) {
             None => Ok(()),
-            Some(name) => Err(Rejection::no_secret(name)),
+            Some(name) => Err(CommandRejection::no_secret(name)),
         }
     }
 }

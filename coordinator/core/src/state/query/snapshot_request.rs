@@ -4,7 +4,7 @@ use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::{Phase, SnapshotRequest, TaskName};
 
 use crate::state::cluster::ClusterState;
-use crate::state::outcome::{Rejection, RejectionCode};
+use crate::state::outcome::{CommandRejection, RejectionCode};
 use crate::state::task::Task;
 use crate::state::task::lifecycle::settled_phase;
 
@@ -44,7 +44,11 @@ impl Task {
     /// # Errors
     /// `Refused` unless it is a running `exactly_once` task with a PostgreSQL source. Warnings can
     /// be dismissed in either delivery mode.
-    pub fn check_table_request(&self, work: TableWork, cancel: bool) -> Result<(), Rejection> {
+    pub fn check_table_request(
+        &self,
+        work: TableWork,
+        cancel: bool,
+    ) -> Result<(), CommandRejection> {
         let is_dismissal = work == TableWork::Repair && cancel;
         let subject = match work {
             TableWork::Snapshot => "snapshots",
@@ -80,7 +84,7 @@ impl Task {
             (format!("{subject} require a running task, but the task is {phase}"), remedy)
         };
 
-        Err(Rejection::new(RejectionCode::Refused, format!("task {name}"), message)
+        Err(CommandRejection::new(RejectionCode::Refused, format!("task {name}"), message)
             .with_remedy(remedy))
     }
 }

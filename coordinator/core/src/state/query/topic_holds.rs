@@ -4,7 +4,7 @@
 use tidewire_shared::{Phase, TaskName, TaskSpec, TopicHold};
 
 use crate::state::cluster::{ClusterState, TopicHolds};
-use crate::state::outcome::{Rejection, RejectionCode};
+use crate::state::outcome::{CommandRejection, RejectionCode};
 use crate::state::task::Task;
 use crate::state::task::lifecycle::settled_phase;
 
@@ -51,7 +51,7 @@ impl Task {
     ///
     /// # Errors
     /// `Refused` unless it is a copy task that has not been terminated.
-    pub fn check_topic_holds(&self) -> Result<(), Rejection> {
+    pub fn check_topic_holds(&self) -> Result<(), CommandRejection> {
         let (message, remedy) = if self.spec.as_copy().is_none() {
             ("reads from PostgreSQL, so it has no source topics", "name a kafka_to_kafka task")
         } else if settled_phase(self) == Phase::Terminated {
@@ -60,6 +60,6 @@ impl Task {
             return Ok(());
         };
         let object = format!("task {}", self.name());
-        Err(Rejection::new(RejectionCode::Refused, object, message).with_remedy(remedy))
+        Err(CommandRejection::new(RejectionCode::Refused, object, message).with_remedy(remedy))
     }
 }

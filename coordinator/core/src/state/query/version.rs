@@ -10,7 +10,7 @@ use super::connection::connection_names;
 use crate::state::alert::TransitionKind;
 use crate::state::cluster::ClusterState;
 use crate::state::command::CommandKind;
-use crate::state::outcome::{Rejection, RejectionCode};
+use crate::state::outcome::{CommandRejection, RejectionCode};
 
 impl CommandKind {
     /// Returns the newest feature that the command stores. The match has no wildcard arm, so that a
@@ -87,7 +87,7 @@ impl ClusterState {
     ///
     /// # Errors
     /// `Refused` if a coordinator of the previous release could not read the command.
-    pub fn check_version(&self, command: &CommandKind) -> Result<(), Rejection> {
+    pub fn check_version(&self, command: &CommandKind) -> Result<(), CommandRejection> {
         let current = self.cluster_version;
         let Some(feature) = command.newest_feature().filter(|feature| feature.version > current)
         else {
@@ -98,7 +98,7 @@ impl ClusterState {
             feature.version
         );
         let finalize = Remedy::run("finalize the upgrade", "tidewire cluster finalize-upgrade");
-        Err(Rejection::new(RejectionCode::Refused, "cluster", message)
+        Err(CommandRejection::new(RejectionCode::Refused, "cluster", message)
             .with_remedy(Remedy::from("upgrade all coordinators").then(finalize)))
     }
 

@@ -20,12 +20,12 @@ pub const PREDECESSORS_MAX: usize = 4;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
     /// Keyed by shard number. The numbers are consecutive.
-    pub(crate) shards: BTreeMap<u32, RetiredShard>,
+    pub(crate) shards: BTreeMap<u32, StoredRetiredShard>,
 }
 
 /// A shard of a retired generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RetiredShard {
+pub struct StoredRetiredShard {
     /// The shard's ordinal in the positions topic.
     pub ordinal: u64,
     /// The shard's last replicated checkpoint. The shard may have started even if this is `None`.
@@ -35,8 +35,10 @@ pub struct RetiredShard {
 impl Generation {
     /// Builds a retired generation from released shards.
     pub(crate) fn retire(shards: BTreeMap<u32, Shard>) -> Self {
-        let retired =
-            |shard: Shard| RetiredShard { ordinal: shard.ordinal, checkpoint: shard.checkpoint };
+        let retired = |shard: Shard| StoredRetiredShard {
+            ordinal: shard.ordinal,
+            checkpoint: shard.checkpoint,
+        };
         Self {
             shards: shards.into_iter().map(|(number, shard)| (number, retired(shard))).collect(),
         }
@@ -49,7 +51,7 @@ impl Generation {
     }
 
     /// Returns the shards, ordered by number.
-    pub fn shards(&self) -> impl Iterator<Item = &RetiredShard> {
+    pub fn shards(&self) -> impl Iterator<Item = &StoredRetiredShard> {
         self.shards.values()
     }
 }

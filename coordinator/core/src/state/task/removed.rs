@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use tidewire_shared::{TaskId, TaskName};
 
-use super::revision::Document;
+use super::revision::StoredSpec;
 
 /// Maximum number of removed tasks whose cleanup result is kept.
 pub const MAX_REMOVED_TASKS: usize = 1_000;
@@ -29,7 +29,7 @@ pub struct RemovedTask {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leftovers {
     /// The task's last spec, which locates the objects.
-    pub document: Document,
+    pub document: StoredSpec,
     /// The number and ordinal of every shard that the task ever had.
     pub shards: Vec<(u32, u64)>,
     /// Objects that could not be dropped, each with instructions for dropping it manually.

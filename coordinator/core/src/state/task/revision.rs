@@ -11,7 +11,7 @@ mod rules;
 
 use std::sync::Arc;
 
-pub use difference::{Change, difference};
+pub use difference::{KeyDifference, difference};
 pub use rules::{Mutability, changed_immutable_key, immutable_keys, mutability, output_settings};
 use serde::{Deserialize, Serialize};
 use tidewire_shared::TaskSpec;
@@ -27,7 +27,7 @@ pub const MAX_HISTORY_CHANGES: usize = 500;
 
 /// A task spec as stored in the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Document {
+pub struct StoredSpec {
     /// The spec.
     #[serde(with = "crate::state::spec_text")]
     pub spec: Arc<TaskSpec>,
@@ -35,11 +35,11 @@ pub struct Document {
 
 /// A proposed replacement for a task's spec.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Draft {
+pub struct SpecDraft {
     /// The revision number.
     pub revision: u64,
     /// The proposed spec.
-    pub document: Document,
+    pub document: StoredSpec,
     /// The report of the failed precheck. `None` while the precheck is pending.
     pub refused: Option<PrecheckReport>,
 }
@@ -54,7 +54,7 @@ pub struct Revision {
     /// The requester, as in the audit log.
     pub by: String,
     /// The changes from the previous revision. Empty for the first.
-    pub changes: Vec<Change>,
+    pub changes: Vec<KeyDifference>,
     /// Whether the revision was accepted.
     pub verdict: RevisionVerdict,
 }
@@ -103,7 +103,8 @@ mod tests {
     fn old_revision_diffs_are_summarized() {
         let mut history = Ring::default();
         for number in 1..=250 {
-            let change = |at| Change { path: format!("objects[{at}]"), old: None, new: None };
+            let change =
+                |at| KeyDifference { path: format!("objects[{at}]"), old: None, new: None };
             let revision = Revision {
                 number,
                 at_ms: 0,

@@ -8,7 +8,7 @@ use tidewire_shared::{Epoch, Lsn, NodeName};
 /// The unit of work that is assigned to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
-    pub(crate) assignment: Option<Assignment>,
+    pub(crate) assignment: Option<ShardOwner>,
     pub(crate) epoch: Epoch,
     pub(crate) ordinal: u64,
     pub(crate) checkpoint: Option<Checkpoint>,
@@ -19,7 +19,7 @@ pub struct Shard {
 impl Shard {
     /// Returns the current assignment.
     #[must_use]
-    pub fn assignment(&self) -> Option<&Assignment> {
+    pub fn assignment(&self) -> Option<&ShardOwner> {
         self.assignment.as_ref()
     }
 
@@ -62,7 +62,7 @@ impl Shard {
 
 /// The owner of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Assignment {
+pub struct ShardOwner {
     /// The node.
     pub node: NodeName,
     /// The instance ID of the node process.
@@ -92,7 +92,7 @@ pub struct Checkpoint {
     /// number of records that the owner has durably written.
     pub lsn: Lsn,
     /// The location of the latest known position record.
-    pub hint: PositionHint,
+    pub hint: StoredPositionHint,
     /// Report time, in Unix milliseconds.
     pub at_ms: i64,
     /// The position record of an at_least_once task, which is stored only here. Empty otherwise.
@@ -101,7 +101,7 @@ pub struct Checkpoint {
 
 /// The location of a position record in the positions topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PositionHint {
+pub struct StoredPositionHint {
     /// High half of the topic ID. Both halves are 0 if the brokers do not support topic IDs.
     pub topic_id_high: i64,
     /// Low half of the topic ID.

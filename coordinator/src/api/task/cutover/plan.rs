@@ -24,7 +24,7 @@ use tidewire_shared::{Fault, TopicHold, TopicProblem, counted};
 pub(super) use findings::{add_differences, explain, prepare_findings};
 
 /// Everything that a step depends on.
-pub(super) struct Situation<'a> {
+pub(super) struct CutoverSituation<'a> {
     pub(super) request: &'a CutOverTaskRequest,
     pub(super) facts: &'a CutoverFacts,
     pub(super) holds: &'a TopicHolds,
@@ -36,7 +36,7 @@ pub(super) struct Situation<'a> {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Step {
+pub(super) struct CutoverStep {
     pub(super) stage: Stage,
     pub(super) activity: String,
     pub(super) obstacles: Vec<Fault>,
@@ -44,18 +44,18 @@ pub(super) struct Step {
     pub(super) change: Option<(BTreeSet<String>, Option<TopicHold>)>,
 }
 
-impl Situation<'_> {
-    pub(super) fn step(&self) -> Step {
+impl CutoverSituation<'_> {
+    pub(super) fn step(&self) -> CutoverStep {
         let is_forced = self.request.force;
         let topics = self.topics(|_| true);
         let change = |topics: BTreeSet<String>, hold| {
             (!topics.is_empty() && !self.request.dry_run).then_some((topics, hold))
         };
-        let waiting = |activity, change| Step {
+        let waiting = |activity, change| CutoverStep {
             stage: Stage::InProgress,
             activity,
             change,
-            ..Step::default()
+            ..CutoverStep::default()
         };
 
         if topics.is_empty() {
@@ -68,10 +68,15 @@ impl Situation<'_> {
             change(self.topics(|at| is_stopped(at) && (at.has_producer || lag(at) > 0)), None);
         let obstacles = if is_forced { Vec::new() } else { self.obstacles() };
         if !obstacles.is_empty() {
-            return Step { stage: Stage::Blocked, obstacles, change: release, ..Step::default() };
+            return CutoverStep {
+                stage: Stage::Blocked,
+                obstacles,
+                change: release,
+                ..CutoverStep::default()
+            };
         }
         if self.request.dry_run {
-            return Step { stage: Stage::Ready, ..Step::default() };
+            return CutoverStep { stage: Stage::Ready, ..CutoverStep::default() };
         }
 
         let backlog: i64 = self.remaining().map(lag).sum();
@@ -102,21 +107,21 @@ impl Situation<'_> {
             );
         }
 
-        Step {
+        CutoverStep {
             stage: Stage::Done,
             change: change(topics, Some(TopicHold::CutOver)),
-            ..Step::default()
+            ..CutoverStep::default()
         }
     }
 
     /// Returns the result of repeating a complete cutover.
-    fn finished(&self) -> Step {
+    fn finished(&self) -> CutoverStep {
         let mut obstacles = if self.request.force { Vec::new() } else { self.late_records() };
         obstacles.extend(self.open_findings());
-        Step {
+        CutoverStep {
             stage: if obstacles.is_empty() { Stage::Done } else { Stage::Blocked },
             obstacles,
-            ..Step::default()
+            ..CutoverStep::default()
         }
     }
 

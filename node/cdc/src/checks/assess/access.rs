@@ -4,7 +4,7 @@ use tidewire_shared::Remedy;
 use tidewire_shared::documents::spec::{ObjectRule, SnapshotMode};
 
 use super::identity::filter_column_names;
-use super::{Assessor, ProblemKind, TableProblem};
+use super::{Assessor, TableProblem, TableProblemKind};
 use crate::values::facts::{RelationKind, TableFacts};
 use crate::values::identifier::{identifier, qualified};
 
@@ -21,7 +21,7 @@ pub(super) fn problems(
         let schema = identifier(&table.name.schema);
         let message = format!("is in schema {schema}, which {role} may not use");
         let grant = Remedy::run(GIVE_ACCESS, format!("GRANT USAGE ON SCHEMA {schema} TO {role};"));
-        problems.push(TableProblem::new(ProblemKind::SchemaUsage, table, message, grant));
+        problems.push(TableProblem::new(TableProblemKind::SchemaUsage, table, message, grant));
     }
 
     // A column counts as needed if a regular expression of the rule cannot be evaluated for its
@@ -37,7 +37,7 @@ pub(super) fn problems(
         problems.push(not_owned(table, &role));
     } else if let Some(grant) = select_grant(table, is_needed, &role) {
         problems.push(TableProblem::new(
-            ProblemKind::Select,
+            TableProblemKind::Select,
             table,
             "is not readable by the role",
             Remedy::run(GIVE_ACCESS, grant),
@@ -60,7 +60,7 @@ fn not_owned(table: &TableFacts, role: &str) -> TableProblem {
         Remedy::run(GIVE_ACCESS, format!("GRANT {owner} TO {role};"))
     };
     TableProblem::new(
-        ProblemKind::Ownership,
+        TableProblemKind::Ownership,
         table,
         format!("is owned by {owner}, so {role} cannot publish it"),
         remedy,
@@ -69,7 +69,7 @@ fn not_owned(table: &TableFacts, role: &str) -> TableProblem {
 
 fn hidden_rows(table: &TableFacts, role: &str) -> Option<TableProblem> {
     let problem = |message| {
-        TableProblem::new(ProblemKind::HiddenRows, table, message, read_remedy(table, role))
+        TableProblem::new(TableProblemKind::HiddenRows, table, message, read_remedy(table, role))
     };
     if table.row_security {
         let cost = Some("BYPASSRLS lets the role see every row of the tables that it may read");

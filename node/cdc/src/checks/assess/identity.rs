@@ -5,12 +5,12 @@
 use tidewire_shared::Remedy;
 use tidewire_shared::documents::spec::{ObjectRule, PartitionPolicy, PostgresTask, RecordKey};
 
-use super::{Assessor, ProblemKind, TableProblem};
+use super::{Assessor, TableProblem, TableProblemKind};
 use crate::replication::publish::{
     filter_columns, has_replica_identity, identity_columns, publishes_generated,
     unpublished_identity_column,
 };
-use crate::tables::filter::Condition;
+use crate::tables::filter::FilterCondition;
 use crate::values::facts::{RelationKind, ReplicaIdentity, TableFacts, UniqueKey};
 use crate::values::identifier::{identifier, qualified};
 
@@ -73,7 +73,11 @@ impl<'a> Advice<'a> {
         }
     }
 
-    fn problem(self, table: &TableFacts, (kind, message): (ProblemKind, String)) -> TableProblem {
+    fn problem(
+        self,
+        table: &TableFacts,
+        (kind, message): (TableProblemKind, String),
+    ) -> TableProblem {
         let name = qualified(&table.name);
         let alter =
             |text: &str, action: &str| Remedy::run(text, format!("ALTER TABLE {name} {action};"));
@@ -174,7 +178,7 @@ pub(super) fn problems(
                 "has a different replica identity than {}, whose partition it is",
                 qualified(&table.name)
             );
-            (ProblemKind::PartitionIdentity, message)
+            (TableProblemKind::PartitionIdentity, message)
         });
         let defects =
             defect(partition, &published, assessor.version_num).into_iter().chain(mismatch);
@@ -188,10 +192,10 @@ fn defect(
     table: &TableFacts,
     published: &[String],
     version_num: u32,
-) -> Option<(ProblemKind, String)> {
+) -> Option<(TableProblemKind, String)> {
     if !has_replica_identity(table) {
         return Some((
-            ProblemKind::BreaksWrites,
+            TableProblemKind::BreaksWrites,
             format!("has no usable replica identity, {HARM}"),
         ));
     }
@@ -200,9 +204,9 @@ fn defect(
     let message =
         format!("has generated column {column} in its replica identity, which is not published");
     Some(if version_num >= 180_000 {
-        (ProblemKind::BreaksWrites, format!("{message}, {HARM}"))
+        (TableProblemKind::BreaksWrites, format!("{message}, {HARM}"))
     } else {
-        (ProblemKind::IncompleteIdentity, message)
+        (TableProblemKind::IncompleteIdentity, message)
     })
 }
 
@@ -245,12 +249,12 @@ fn published_generated_columns(
 
 /// Returns the rule's row filter, or `None` if the filter is absent or cannot be parsed. The
 /// precheck and the task's startup refuse a filter that cannot be parsed.
-fn condition(rule: &ObjectRule) -> Option<Condition> {
-    if rule.filter.is_empty() { None } else { Condition::parse(&rule.filter).ok() }
+fn condition(rule: &ObjectRule) -> Option<FilterCondition> {
+    if rule.filter.is_empty() { None } else { FilterCondition::parse(&rule.filter).ok() }
 }
 
 pub(super) fn filter_column_names(rule: &ObjectRule) -> Vec<String> {
-    condition(rule).iter().flat_map(Condition::columns).map(str::to_owned).collect()
+    condition(rule).iter().flat_map(FilterCondition::columns).map(str::to_owned).collect()
 }
 
 /// Returns the problem of a row filter that does not fit the table's columns. The table waits for a
@@ -268,7 +272,7 @@ fn invalid_filter(
     let error = condition(rule)?.bind(&filter_columns(table)).err()?;
     let message = format!("has a `where` condition that {error}");
     Some(TableProblem::new(
-        ProblemKind::InvalidFilter,
+        TableProblemKind::InvalidFilter,
         table,
         message,
         "correct `where` in objects, or alter the table",
@@ -289,7 +293,7 @@ fn outside_identity(
     rule: &ObjectRule,
     table: &TableFacts,
     identity: &[String],
-) -> Vec<(ProblemKind, String)> {
+) -> Vec<(TableProblemKind, String)> {
     // Ignore the columns of an invalid filter, because no replica identity can fix that filter.
     let is_valid =
         condition(rule).is_some_and(|expression| expression.bind(&filter_columns(table)).is_ok());
@@ -305,8 +309,8 @@ fn outside_identity(
     }
 
     let needs = [
-        (ProblemKind::Unfilterable, "its `where` condition", filtering),
-        (ProblemKind::IncompleteIdentity, "its record key or partition", locating),
+        (TableProblemKind::Unfilterable, "its `where` condition", filtering),
+        (TableProblemKind::IncompleteIdentity, "its record key or partition", locating),
     ];
     let describe = |(kind, user, mut columns): (_, &str, Vec<String>)| {
         columns.retain(|name| !identity.contains(name));

@@ -14,11 +14,11 @@ use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
 use tidewire_shared::{Fault, ShardReport, TableOid, TablePositions, TableReport};
 
 pub use self::statistics::ChangeCounts;
-use super::{ComparedTable, ComparisonRequest, Mode};
+use super::{ComparedTable, ComparisonMode, ComparisonRequest};
 use crate::checks::verify::TableHistory;
 use crate::stream::catalog::has_predecessor;
 use crate::stream::snapshot::TaskTable;
-use crate::tables::table_state::{Doubt, Finding};
+use crate::tables::table_state::{TableFinding, VerdictDoubt};
 
 /// The maximum number of rows in a table that is compared whole without a request.
 pub const MAX_ROWS: u64 = 2_000_000;
@@ -45,7 +45,7 @@ const BACKOFF_FACTOR: u32 = 4;
 pub const OBSERVATIONS: u32 = 3;
 
 /// The result for each table of a comparison.
-pub type Findings = BTreeMap<TableOid, Finding>;
+pub type TableFindings = BTreeMap<TableOid, TableFinding>;
 
 /// Whether a task has a backlog, or a snapshot or a repair that can run.
 #[must_use]
@@ -58,7 +58,7 @@ pub fn is_busy(report: &ShardReport, tables: &[TableReport]) -> bool {
 
 /// Chooses the next comparison from the stored state alone, so that a restart changes nothing.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan<'a> {
+pub struct ComparisonPlan<'a> {
     /// The published tables.
     pub tables: &'a [TaskTable],
     /// The value of `snapshot.verifyInterval`.
@@ -67,7 +67,7 @@ pub struct Plan<'a> {
     pub first_retry: Duration,
 }
 
-impl Plan<'_> {
+impl ComparisonPlan<'_> {
     /// Returns the pause between two comparisons.
     #[must_use]
     pub fn pause(&self) -> Duration {
@@ -134,7 +134,7 @@ impl Plan<'_> {
             (table.oid, ComparedTable { only_values: false, history })
         });
         ComparisonRequest {
-            mode: Mode::Check,
+            mode: ComparisonMode::Check,
             tables: tables.collect(),
             doubtful_tables: Vec::new(),
             first_offsets: PartitionOffsets::new(),
@@ -154,17 +154,17 @@ impl Plan<'_> {
 
 /// A comparison that has begun. It can outlive its pipeline. Times are those of a monotonic clock.
 #[derive(Debug)]
-pub struct Attempt {
+pub struct ComparisonAttempt {
     tables: BTreeSet<TableOid>,
     /// When the comparison was last seen running while the task was not busy.
     worked_at: Duration,
-    findings: Option<Findings>,
+    findings: Option<TableFindings>,
     /// The pipeline's count of catalog observations at the last call of `poll` or `finish`.
     observations: u64,
     awaited_observations: u32,
 }
 
-impl Attempt {
+impl ComparisonAttempt {
     /// Creates the state of a comparison that starts at `now`.
     #[must_use]
     pub fn new(request: &ComparisonRequest, now: Duration) -> Self {
@@ -180,10 +180,11 @@ impl Attempt {
 
     /// Stores the result of the comparison. A difference becomes final only after the task has
     /// looked for DDL and dead letters that explain the difference.
-    pub fn finish(&mut self, result: Result<Findings, Fault>, observations: u64) {
-        let findings =
-            result.unwrap_or_else(|fault| self.failed(Doubt::new(fault.to_string(), fault.remedy)));
-        if findings.values().any(Finding::is_difference) {
+    pub fn finish(&mut self, result: Result<TableFindings, Fault>, observations: u64) {
+        let findings = result.unwrap_or_else(|fault| {
+            self.failed(VerdictDoubt::new(fault.to_string(), fault.remedy))
+        });
+        if findings.values().any(TableFinding::is_difference) {
             self.awaited_observations = OBSERVATIONS;
         }
         self.observations = observations;
@@ -191,7 +192,12 @@ impl Attempt {
     }
 
     /// Returns the findings once they are final. Each pipeline counts its `observations` from 0.
-    pub fn poll(&mut self, now: Duration, is_busy: bool, observations: u64) -> Option<Findings> {
+    pub fn poll(
+        &mut self,
+        now: Duration,
+        is_busy: bool,
+        observations: u64,
+    ) -> Option<TableFindings> {
         if observations != self.observations && observations > 0 {
             self.awaited_observations = self.awaited_observations.saturating_sub(1);
         }
@@ -207,10 +213,10 @@ impl Attempt {
             }
         };
         (now.saturating_sub(self.worked_at) >= MAX_WAIT)
-            .then(|| self.failed(Doubt::unfinished(reason)))
+            .then(|| self.failed(VerdictDoubt::unfinished(reason)))
     }
 
-    fn failed(&self, doubt: Doubt) -> Findings {
-        self.tables.iter().map(|table| (*table, Finding::Failed(doubt.clone()))).collect()
+    fn failed(&self, doubt: VerdictDoubt) -> TableFindings {
+        self.tables.iter().map(|table| (*table, TableFinding::Failed(doubt.clone()))).collect()
     }
 }

@@ -16,16 +16,18 @@ use tidewire_shared::{
     Fault, RepairFailure, RepairPhase, RetryClass, SnapshotPhase, TableOid, TablePositions,
 };
 
-pub use self::comparison::{ComparedTable, ComparisonRequest, Differences, Mode, Outcomes};
-pub use self::keys::{KeyStore, Lookup, LookupKey, LookupResult, Pass};
-use self::passes::{Passes, RoundResult};
-use super::session::Session;
-use super::{Settings, StatusUpdate, Steps};
+pub use self::comparison::{
+    ComparedTable, ComparisonMode, ComparisonRequest, TableDifferences, TableOutcomes,
+};
+pub use self::keys::{KeyLookup, LookupKey, LookupResult, RepairKeyStore, RepairPass};
+use self::passes::{RepairPasses, RoundResult};
+use super::session::BackfillSession;
+use super::{BackfillSettings, BackfillSteps, StatusUpdate};
 use crate::checks::verify::{ChangelogScope, TableHistory};
 use crate::stream::catalog::has_predecessor;
 use crate::stream::snapshot::NeighbourKeys;
 use crate::stream::tracker::{TrackerMessage, TrackerView};
-use crate::tables::table_state::{Comparer, Finding, TableEvent};
+use crate::tables::table_state::{Comparer, TableEvent, TableFinding};
 
 /// The maximum number of tables in one comparison. Each table can keep a temporary file open.
 const MAX_TABLES: usize = 64;
@@ -50,7 +52,7 @@ impl Repairs {
     /// Creates the repair state of a new pipeline. A comparison that an earlier pipeline started
     /// keeps running, unless one of its tables has a changelog, whose repair needs the keys that
     /// have changed since the comparison began.
-    pub(super) fn resume<S: Steps>(session: &mut Session<'_, S>) -> Self {
+    pub(super) fn resume<S: BackfillSteps>(session: &mut BackfillSession<'_, S>) -> Self {
         if let Some((_, tables)) = session.steps.running_comparison()
             && tables.iter().any(|table| session.tables().changelog(*table).is_some())
         {
@@ -60,7 +62,10 @@ impl Repairs {
     }
 
     /// Runs one round of a repair or a check. Returns `false` if no table is due for either.
-    pub(super) async fn run_round<S: Steps>(&mut self, session: &mut Session<'_, S>) -> bool {
+    pub(super) async fn run_round<S: BackfillSteps>(
+        &mut self,
+        session: &mut BackfillSession<'_, S>,
+    ) -> bool {
         count_rows(session).await;
         let resumed = session.steps.running_comparison();
         let Some((mode, mut tables)) = resumed.clone().or_else(|| next_comparison(session)) else {
@@ -99,15 +104,15 @@ impl Repairs {
     }
 
     /// Begins a round, and returns the tables that do not have to wait for an open transaction.
-    async fn begin<S: Steps>(
+    async fn begin<S: BackfillSteps>(
         &mut self,
-        session: &mut Session<'_, S>,
-        mode: Mode,
+        session: &mut BackfillSession<'_, S>,
+        mode: ComparisonMode,
         tables: Vec<TableOid>,
     ) -> Vec<TableOid> {
         let mut ready = Vec::new();
         for table in tables {
-            if mode == Mode::Check {
+            if mode == ComparisonMode::Check {
                 let now_ms = session.steps.unix_ms();
                 session.apply(table, TableEvent::ComparisonBegun(Comparer::Check, now_ms)).await;
                 ready.push(table);
@@ -135,10 +140,10 @@ impl Repairs {
         ready
     }
 
-    async fn start_comparison<S: Steps>(
+    async fn start_comparison<S: BackfillSteps>(
         &self,
-        session: &mut Session<'_, S>,
-        mode: Mode,
+        session: &mut BackfillSession<'_, S>,
+        mode: ComparisonMode,
         tables: &[TableOid],
     ) -> Result<(), Fault> {
         let in_topic = tables_in_topic(&session.settings, tables);
@@ -151,7 +156,7 @@ impl Repairs {
         // round therefore deletes nothing. If that round finds extra keys, a second round reads
         // those tables too.
         let is_first = tables.iter().all(|table| !self.rounds.contains_key(table));
-        if mode == Mode::Repair && (doubtful_tables.is_empty() || !is_first) {
+        if mode == ComparisonMode::Repair && (doubtful_tables.is_empty() || !is_first) {
             allow_deletes(session, tables).await;
         } else {
             doubtful_tables.clear();
@@ -162,7 +167,7 @@ impl Repairs {
         let first_offsets = match tables {
             [table]
                 if in_topic.len() == 1
-                    && (mode == Mode::Check || self.automatic.contains(table)) =>
+                    && (mode == ComparisonMode::Check || self.automatic.contains(table)) =>
             {
                 view.tables.offsets_after_truncate(*table)
             }
@@ -177,22 +182,22 @@ impl Repairs {
             .await
     }
 
-    async fn handle_outcome<S: Steps>(
+    async fn handle_outcome<S: BackfillSteps>(
         &mut self,
-        session: &mut Session<'_, S>,
-        mode: Mode,
+        session: &mut BackfillSession<'_, S>,
+        mode: ComparisonMode,
         table: TableOid,
-        outcome: Result<Differences<S::Keys>, Fault>,
+        outcome: Result<TableDifferences<S::Keys>, Fault>,
     ) {
         let warnings = outcome.iter().flat_map(|found| warnings(session, mode, table, found));
         for warning in warnings.collect::<Vec<_>>() {
             session.apply(table, warning).await;
         }
 
-        if mode == Mode::Check {
+        if mode == ComparisonMode::Check {
             // A check that has a transient error is repeated.
             if !outcome.as_ref().is_err_and(is_transient) {
-                let finding = outcome.map_or_else(Finding::from, |found| found.finding());
+                let finding = outcome.map_or_else(TableFinding::from, |found| found.finding());
                 let now_ms = session.steps.unix_ms();
                 session
                     .apply(table, TableEvent::ComparisonEnded(Comparer::Check, now_ms, finding))
@@ -210,7 +215,7 @@ impl Repairs {
         }
 
         let result = match outcome {
-            Ok(differences) => Box::pin(Passes::new(session, table, differences).run()).await,
+            Ok(differences) => Box::pin(RepairPasses::new(session, table, differences).run()).await,
             Err(fault) => Err(fault),
         };
         session.steps.report(StatusUpdate::Repairing(table, None));
@@ -218,9 +223,9 @@ impl Repairs {
     }
 
     /// Ends a table's repair unless it needs another round.
-    async fn conclude<S: Steps>(
+    async fn conclude<S: BackfillSteps>(
         &mut self,
-        session: &mut Session<'_, S>,
+        session: &mut BackfillSession<'_, S>,
         table: TableOid,
         result: Result<RoundResult, Fault>,
     ) {
@@ -281,7 +286,7 @@ impl Repairs {
 }
 
 /// Counts the rows of the tables with new drift, up to `snapshot.maxRepairRows`.
-async fn count_rows<S: Steps>(session: &mut Session<'_, S>) {
+async fn count_rows<S: BackfillSteps>(session: &mut BackfillSession<'_, S>) {
     let Some(limit) = session.settings.task.snapshot.max_repair_rows else { return };
     let tables = session.tables();
     for oid in session.schedule.uncounted(&tables, session.steps.now()) {
@@ -312,11 +317,13 @@ async fn count_rows<S: Steps>(session: &mut Session<'_, S>) {
 }
 
 /// Returns the tables of one topic that are due for a repair, or else for a check.
-fn next_comparison<S: Steps>(session: &Session<'_, S>) -> Option<(Mode, Vec<TableOid>)> {
+fn next_comparison<S: BackfillSteps>(
+    session: &BackfillSession<'_, S>,
+) -> Option<(ComparisonMode, Vec<TableOid>)> {
     // A check starts only if no comparison of another task is in its way, because this task's
     // snapshots would have to wait together with the check.
-    let check = session.steps.can_compare().then_some(Mode::Check);
-    [Mode::Repair].into_iter().chain(check).find_map(|mode| {
+    let check = session.steps.can_compare().then_some(ComparisonMode::Check);
+    [ComparisonMode::Repair].into_iter().chain(check).find_map(|mode| {
         let due = session.due_comparisons(mode, MAX_TABLES);
         let topic = &due.first()?.topic;
         let in_topic = due.iter().filter(|table| table.topic == *topic);
@@ -325,7 +332,7 @@ fn next_comparison<S: Steps>(session: &Session<'_, S>) -> Option<(Mode, Vec<Tabl
 }
 
 /// Returns all tables that have the topic of `tables`.
-fn tables_in_topic(settings: &Settings<'_>, tables: &[TableOid]) -> BTreeSet<TableOid> {
+fn tables_in_topic(settings: &BackfillSettings<'_>, tables: &[TableOid]) -> BTreeSet<TableOid> {
     let all = settings.tables;
     let topic = all.iter().find(|table| tables.contains(&table.oid)).map(|table| &table.topic);
     all.iter().filter(|table| Some(&table.topic) == topic).map(|table| table.oid).collect()
@@ -333,7 +340,10 @@ fn tables_in_topic(settings: &Settings<'_>, tables: &[TableOid]) -> BTreeSet<Tab
 
 /// Allows this round to write deletes. The tracker starts to track the keys that the topic's tables
 /// write, so that the round does not delete a key that another table writes meanwhile.
-async fn allow_deletes<S: Steps>(session: &mut Session<'_, S>, tables: &[TableOid]) {
+async fn allow_deletes<S: BackfillSteps>(
+    session: &mut BackfillSession<'_, S>,
+    tables: &[TableOid],
+) {
     let keys = NeighbourKeys::of(tables_in_topic(&session.settings, tables));
     session.steps.send(TrackerMessage::Neighbours(Box::new(keys))).await;
 }
@@ -349,7 +359,7 @@ fn restores_only_values(tables: &TablePositions, table: TableOid) -> bool {
 
 /// Describes a table whose round has just begun.
 fn describe(
-    settings: &Settings<'_>,
+    settings: &BackfillSettings<'_>,
     view: &TrackerView,
     table: TableOid,
     in_topic: &BTreeSet<TableOid>,
@@ -373,11 +383,11 @@ fn describe(
 }
 
 /// Returns the warnings about what a comparison has found, or what its repair is going to write.
-fn warnings<S: Steps>(
-    session: &Session<'_, S>,
-    mode: Mode,
+fn warnings<S: BackfillSteps>(
+    session: &BackfillSession<'_, S>,
+    mode: ComparisonMode,
     table: TableOid,
-    found: &Differences<S::Keys>,
+    found: &TableDifferences<S::Keys>,
 ) -> Vec<TableEvent<'static>> {
     let mut warnings = Vec::new();
     if found.may_lack_deletes(mode)
@@ -390,10 +400,10 @@ fn warnings<S: Steps>(
     let invalid_ms = found.last_invalid_ms(session.settings.task, &session.tables(), table, now_ms);
     warnings.extend(invalid_ms.map(TableEvent::InvalidRecordFound));
 
-    if mode == Mode::Repair {
+    if mode == ComparisonMode::Repair {
         warnings.extend(found.rejected_rows.clone().map(TableEvent::RowsRejected));
     }
-    if mode == Mode::Repair && found.has_expired_records && found.missing > 0 {
+    if mode == ComparisonMode::Repair && found.has_expired_records && found.missing > 0 {
         warnings.push(TableEvent::ChangelogBroken("a repair repeats the rows that have expired"));
     }
     warnings

@@ -8,7 +8,7 @@ use tidewire_shared::{
     DriftCause, RepairPhase, Resolution, SnapshotPhase, TableOid, TablePositions,
 };
 
-use super::{Mode, RETRY_INTERVAL};
+use super::{ComparisonMode, RETRY_INTERVAL};
 use crate::stream::snapshot::AutomaticRepairs;
 use crate::values::facts::record_key;
 
@@ -18,7 +18,7 @@ const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_DOUBLINGS: u32 = 8;
 
 #[derive(Clone, Copy, Debug)]
-struct Retry {
+struct ScheduledRetry {
     at: Duration,
     last_wait: Duration,
 }
@@ -26,11 +26,11 @@ struct Retry {
 /// What one pipeline remembers in order to choose its next read. Times are those of a monotonic
 /// clock.
 #[derive(Debug, Default)]
-pub(super) struct Schedule {
+pub(super) struct BackfillSchedule {
     automatic: AutomaticRepairs,
     max_repair_rows: Option<u64>,
     /// The tables that had an error.
-    retries: BTreeMap<TableOid, Retry>,
+    retries: BTreeMap<TableOid, ScheduledRetry>,
     /// The estimated rows of each table, kept only if the last row of the snapshot must be marked.
     /// An empty table has no row to mark, so empty tables are read first.
     sizes: BTreeMap<TableOid, u64>,
@@ -44,7 +44,7 @@ pub(super) struct Schedule {
     is_within_limit: BTreeMap<TableOid, bool>,
 }
 
-impl Schedule {
+impl BackfillSchedule {
     pub(super) fn new(task: &PostgresTask) -> Self {
         Self {
             automatic: AutomaticRepairs::of(task),
@@ -58,7 +58,7 @@ impl Schedule {
     pub(super) fn postpone(&mut self, table: TableOid, now: Duration) {
         let before = self.retries.get(&table).map_or(Duration::ZERO, |retry| retry.last_wait);
         let wait = (before * 2).clamp(RETRY_INTERVAL, MAX_RETRY_INTERVAL);
-        self.retries.insert(table, Retry { at: now + wait, last_wait: wait });
+        self.retries.insert(table, ScheduledRetry { at: now + wait, last_wait: wait });
     }
 
     pub(super) fn forget_errors(&mut self, table: TableOid) {
@@ -176,7 +176,7 @@ impl Schedule {
     /// those whose changes are withheld.
     pub(super) fn comparisons(
         &self,
-        mode: Mode,
+        mode: ComparisonMode,
         tables: &TablePositions,
         now: Duration,
     ) -> Vec<TableOid> {
@@ -188,16 +188,16 @@ impl Schedule {
 
     pub(super) fn is_due(
         &self,
-        mode: Mode,
+        mode: ComparisonMode,
         tables: &TablePositions,
         table: TableOid,
         now: Duration,
     ) -> bool {
         let is_wanted = if tables.repair_phase(table) == RepairPhase::Running {
-            mode != Mode::Check
+            mode != ComparisonMode::Check
         } else if self.automatic_at.get(&table).is_some_and(|at| *at > now) {
             false
-        } else if mode == Mode::Check {
+        } else if mode == ComparisonMode::Check {
             tables.drift(table).any(|cause| cause.is_resolved_by(Resolution::Match))
                 && !tables.catalog[&table].is_checked
         } else {
@@ -239,7 +239,7 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
     const REWRITTEN: TableEvent<'_> = TableEvent::Drifted(DriftCause::Rewritten, "");
 
-    fn drifted(tables: &[TableOid]) -> (Schedule, TableStates) {
+    fn drifted(tables: &[TableOid]) -> (BackfillSchedule, TableStates) {
         let mut states = TableStates::default();
         for table in tables {
             let columns = vec!["id".into()];
@@ -248,10 +248,10 @@ mod tests {
             states.apply(*table, REWRITTEN);
         }
         let automatic = AutomaticRepairs { repairs_drift: true, fetches_values: false };
-        (Schedule { automatic, ..Schedule::default() }, states)
+        (BackfillSchedule { automatic, ..BackfillSchedule::default() }, states)
     }
 
-    fn fail(schedule: &mut Schedule, states: &mut TableStates) {
+    fn fail(schedule: &mut BackfillSchedule, states: &mut TableStates) {
         states.apply(A, TableEvent::RepairBegun { only_values: false });
         states.apply(A, TableEvent::RepairEnded(Err(RepairFailure::default())));
         schedule.end_repair(A, true);
@@ -262,10 +262,10 @@ mod tests {
     fn failed_repair_is_repeated_after_new_drift_of_the_same_kind() {
         let (mut schedule, mut states) = drifted(&[A]);
         fail(&mut schedule, &mut states);
-        assert_eq!(schedule.comparisons(Mode::Repair, &states, MINUTE), []);
+        assert_eq!(schedule.comparisons(ComparisonMode::Repair, &states, MINUTE), []);
 
         states.apply(A, REWRITTEN);
-        assert_eq!(schedule.comparisons(Mode::Repair, &states, MINUTE), [A]);
+        assert_eq!(schedule.comparisons(ComparisonMode::Repair, &states, MINUTE), [A]);
     }
 
     #[test]
@@ -274,16 +274,16 @@ mod tests {
         fail(&mut schedule, &mut states);
         fail(&mut schedule, &mut states);
         states.apply(A, REWRITTEN);
-        assert_eq!(schedule.comparisons(Mode::Repair, &states, MINUTE), []);
-        assert_eq!(schedule.comparisons(Mode::Repair, &states, MINUTE * 2), [A]);
+        assert_eq!(schedule.comparisons(ComparisonMode::Repair, &states, MINUTE), []);
+        assert_eq!(schedule.comparisons(ComparisonMode::Repair, &states, MINUTE * 2), [A]);
     }
 
     #[test]
     fn table_with_an_error_waits_and_then_goes_last() {
         let (mut schedule, states) = drifted(&[A, B]);
         schedule.postpone(A, Duration::ZERO);
-        assert_eq!(schedule.comparisons(Mode::Repair, &states, Duration::ZERO), [B]);
-        assert_eq!(schedule.comparisons(Mode::Repair, &states, RETRY_INTERVAL), [B, A]);
+        assert_eq!(schedule.comparisons(ComparisonMode::Repair, &states, Duration::ZERO), [B]);
+        assert_eq!(schedule.comparisons(ComparisonMode::Repair, &states, RETRY_INTERVAL), [B, A]);
     }
 
     #[test]
@@ -291,10 +291,10 @@ mod tests {
         let (mut schedule, states) = drifted(&[A, B]);
         schedule.max_repair_rows = Some(10);
         assert_eq!(schedule.uncounted(&states, Duration::ZERO), [A, B]);
-        assert_eq!(schedule.comparisons(Mode::Repair, &states, Duration::ZERO), []);
+        assert_eq!(schedule.comparisons(ComparisonMode::Repair, &states, Duration::ZERO), []);
 
         schedule.set_counted(A, false);
         schedule.set_counted(B, true);
-        assert_eq!(schedule.comparisons(Mode::Repair, &states, Duration::ZERO), [B]);
+        assert_eq!(schedule.comparisons(ComparisonMode::Repair, &states, Duration::ZERO), [B]);
     }
 }

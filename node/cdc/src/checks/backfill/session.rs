@@ -5,19 +5,22 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidewire_delivery::throttle::Throttle;
+use tidewire_delivery::throttle::ShardThrottle;
 use tidewire_shared::{DriftCause, Fault, FaultKind, Lsn, Remedy, TableOid, TablePositions};
 
-use super::schedule::Schedule;
-use super::{Mode, POLL_INTERVAL, Settings, StatusUpdate, Steps, WRITER_REPORT_TIMEOUT};
-use crate::stream::decode::Decoder;
+use super::schedule::BackfillSchedule;
+use super::{
+    BackfillSettings, BackfillSteps, ComparisonMode, POLL_INTERVAL, StatusUpdate,
+    WRITER_REPORT_TIMEOUT,
+};
+use crate::stream::decode::ChangeDecoder;
 use crate::stream::snapshot::{Chunk, ChunkLimits, ChunkReply, TaskTable};
 use crate::stream::tracker::TrackerMessage;
 use crate::tables::table_rules::TableRule;
 use crate::tables::table_state::TableEvent;
 
-/// The size of a chunk under [`Settings::has_small_inputs`]. Only a table of one page then counts
-/// as small.
+/// The size of a chunk under [`BackfillSettings::has_small_inputs`]. Only a table of one page then
+/// counts as small.
 const SMALL_CHUNK_BYTES: usize = 8 << 10;
 /// The maximum size of a chunk. A pipeline delivers this much in about 30 ms. Half this size would
 /// make a snapshot a quarter slower.
@@ -30,11 +33,11 @@ const MAX_FUTILE_ATTEMPTS: u32 = 10;
 /// table that it has read, and never frees that memory.
 const TABLES_PER_CONNECTION: usize = 5_000;
 
-pub(super) struct Session<'a, S> {
-    pub(super) settings: Settings<'a>,
+pub(super) struct BackfillSession<'a, S> {
+    pub(super) settings: BackfillSettings<'a>,
     pub(super) steps: S,
-    pub(super) schedule: Schedule,
-    throttle: Throttle,
+    pub(super) schedule: BackfillSchedule,
+    throttle: ShardThrottle,
     attempt: u64,
     /// The number of chunks that the attempt has sent.
     sent: u64,
@@ -44,11 +47,11 @@ pub(super) struct Session<'a, S> {
     read_tables: BTreeSet<TableOid>,
 }
 
-impl<'a, S: Steps> Session<'a, S> {
-    pub(super) fn new(settings: Settings<'a>, steps: S) -> Self {
+impl<'a, S: BackfillSteps> BackfillSession<'a, S> {
+    pub(super) fn new(settings: BackfillSettings<'a>, steps: S) -> Self {
         Self {
-            schedule: Schedule::new(settings.task),
-            throttle: Throttle::new(&settings.limits, 1),
+            schedule: BackfillSchedule::new(settings.task),
+            throttle: ShardThrottle::new(&settings.limits, 1),
             settings,
             steps,
             attempt: 0,
@@ -99,7 +102,7 @@ impl<'a, S: Steps> Session<'a, S> {
     }
 
     /// Returns up to `limit` tables that are due for a repair or a check.
-    pub(super) fn due_comparisons(&self, mode: Mode, limit: usize) -> Vec<TaskTable> {
+    pub(super) fn due_comparisons(&self, mode: ComparisonMode, limit: usize) -> Vec<TaskTable> {
         let view = self.steps.view();
         // No comparison starts before the first observation of the catalog, because drift that is
         // found during a round outdates the round.
@@ -117,7 +120,12 @@ impl<'a, S: Steps> Session<'a, S> {
         view.observations > 0
             && view.tables.catalog.iter().any(|(table, entry)| {
                 entry.has_drift(DriftCause::ChangesWithheld)
-                    && self.schedule.is_due(Mode::Repair, &view.tables, *table, self.steps.now())
+                    && self.schedule.is_due(
+                        ComparisonMode::Repair,
+                        &view.tables,
+                        *table,
+                        self.steps.now(),
+                    )
                     && self.steps.table(*table).is_some()
             })
     }
@@ -220,7 +228,7 @@ impl<'a, S: Steps> Session<'a, S> {
         if waited >= patience {
             others.push(self.schedule.uncounted(&tables, now));
             others.extend(
-                [Mode::Repair, Mode::Check]
+                [ComparisonMode::Repair, ComparisonMode::Check]
                     .map(|mode| self.schedule.comparisons(mode, &tables, now)),
             );
         }
@@ -260,7 +268,7 @@ impl<'a, S: Steps> Session<'a, S> {
 
     /// Counts a chunk against the rate limit. Fails if decoding it would stop the other tables.
     pub(super) fn accept(&mut self, chunk: &Chunk) -> Result<(), Fault> {
-        Decoder::check_shape(self.settings.rules, &self.tables().catalog, chunk).map_err(
+        ChangeDecoder::check_shape(self.settings.rules, &self.tables().catalog, chunk).map_err(
             |error| Fault { object: format!("table {}", chunk.shape.facts.name), ..error.into() },
         )?;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tidewire_shared::{Fault, RetryClass, RowKey, TableOid, TablePositions};
 
-use super::session::Session;
-use super::{StatusUpdate, Steps};
+use super::session::BackfillSession;
+use super::{BackfillSteps, StatusUpdate};
 use crate::stream::snapshot::PageOrder;
 use crate::stream::tracker::{TrackerMessage, TrackerView};
 use crate::tables::table_state::TableEvent;
@@ -22,9 +22,9 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     /// Runs one attempt for `table`, which is the next in the schedule.
-    pub(super) async fn read<S: Steps>(
+    pub(super) async fn read<S: BackfillSteps>(
         &mut self,
-        session: &mut Session<'_, S>,
+        session: &mut BackfillSession<'_, S>,
         table: TableOid,
     ) -> Result<(), Fault> {
         session.connect().await?;
@@ -57,15 +57,18 @@ impl Snapshots {
     }
 }
 
-fn page_order<S: Steps>(session: &Session<'_, S>, table: TableOid) -> Option<PageOrder> {
+fn page_order<S: BackfillSteps>(
+    session: &BackfillSession<'_, S>,
+    table: TableOid,
+) -> Option<PageOrder> {
     let has_changelog = session.tables().changelog(table).is_some();
     let conditions = PageOrder::of(session.settings.task, session.rule(table)?, has_changelog)?;
     Some(PageOrder { is_forced: session.settings.has_small_inputs, ..conditions })
 }
 
 /// Sends chunks until the attempt ends.
-async fn scan<S: Steps>(
-    session: &mut Session<'_, S>,
+async fn scan<S: BackfillSteps>(
+    session: &mut BackfillSession<'_, S>,
     table: TableOid,
     mut is_scanned: bool,
 ) -> Result<(), Fault> {
@@ -118,8 +121,8 @@ async fn scan<S: Steps>(
 
 /// Reads the small tables among `candidates` together, in one attempt. Each table that the attempt
 /// does not finish is later read by itself.
-async fn read_small<S: Steps>(
-    session: &mut Session<'_, S>,
+async fn read_small<S: BackfillSteps>(
+    session: &mut BackfillSession<'_, S>,
     candidates: &[TableOid],
 ) -> Result<(), Fault> {
     let result = send_small(session, candidates).await;
@@ -138,8 +141,8 @@ async fn read_small<S: Steps>(
 
 /// Sends the chunks of the small tables among `candidates`. It does not wait for open writers, and
 /// instead discards a chunk that does not see an open writer of the chunk's table.
-async fn send_small<S: Steps>(
-    session: &mut Session<'_, S>,
+async fn send_small<S: BackfillSteps>(
+    session: &mut BackfillSession<'_, S>,
     candidates: &[TableOid],
 ) -> Result<(), Fault> {
     let limits = session.chunk_limits();

@@ -9,21 +9,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_shared::documents::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, Scan, TableOid, TablePositions, Xid};
+use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, TableOid, TablePositions, TableScan, Xid};
 
-use super::repair::{ComparisonRequest, KeyStore, Lookup, LookupResult, Mode, Outcomes};
+use super::repair::{
+    ComparisonMode, ComparisonRequest, KeyLookup, LookupResult, RepairKeyStore, TableOutcomes,
+};
 use crate::stream::snapshot::{Chunk, ChunkLimits, PageOrder, TaskTable};
 use crate::stream::tracker::{TrackerMessage, TrackerView};
-use crate::values::change::Address;
+use crate::values::change::RecordAddress;
 use crate::values::visibility::Visibility;
 
 /// All steps.
-pub trait Steps: Pipeline + Source + Comparisons {}
+pub trait BackfillSteps: PipelineSteps + SourceSteps + ComparisonSteps {}
 
-impl<S: Pipeline + Source + Comparisons> Steps for S {}
+impl<S: PipelineSteps + SourceSteps + ComparisonSteps> BackfillSteps for S {}
 
 /// The pipeline into which rows are merged, its status and its clocks.
-pub trait Pipeline {
+pub trait PipelineSteps {
     /// Returns the latest state of the tracker.
     fn view(&self) -> TrackerView;
     /// Queues a message for the tracker.
@@ -53,7 +55,7 @@ pub trait Pipeline {
 }
 
 /// The source database. It reads one table at a time, and needs [`Self::connect`] first.
-pub trait Source {
+pub trait SourceSteps {
     /// Connects if necessary. Returns whether the connection is new.
     async fn connect(&mut self) -> Result<bool, Fault>;
     /// Closes all connections.
@@ -73,7 +75,7 @@ pub trait Source {
     async fn open_writers(
         &mut self,
         tables: &[TableOid],
-    ) -> Result<(Vec<Writer>, Visibility), Fault>;
+    ) -> Result<(Vec<OpenSourceTransaction>, Visibility), Fault>;
     /// Returns what a new transaction sees.
     async fn visibility(&mut self) -> Result<Visibility, Fault>;
 
@@ -91,7 +93,7 @@ pub trait Source {
     fn start_scan(
         &mut self,
         table: TableOid,
-        resume: Option<&Scan>,
+        resume: Option<&TableScan>,
         page_order: Option<PageOrder>,
     ) -> Result<(), Fault>;
     /// Reads the scan's next rows if `reread` is empty. Otherwise reads the rows for some of the
@@ -104,12 +106,12 @@ pub trait Source {
     /// dropped.
     async fn look_up(
         &mut self,
-        lookup: Lookup<'_>,
+        lookup: KeyLookup<'_>,
         limits: ChunkLimits,
     ) -> Result<Option<LookupResult>, Fault>;
     /// Returns the partition and record key that each row of a chunk would get, together with the
     /// row's index.
-    async fn addresses(&mut self, chunk: &Chunk) -> Result<Vec<(usize, Address)>, Fault>;
+    async fn addresses(&mut self, chunk: &Chunk) -> Result<Vec<(usize, RecordAddress)>, Fault>;
 
     /// Reads rows by the `columns` of their replica identity. Returns `None` if the table has been
     /// dropped.
@@ -123,19 +125,19 @@ pub trait Source {
 }
 
 /// Compares tables with their topic. A comparison can outlive the pipeline that started it.
-pub trait Comparisons {
+pub trait ComparisonSteps {
     /// Holds the keys that differ.
-    type Keys: KeyStore;
+    type Keys: RepairKeyStore;
 
     /// Returns the purpose and the tables of the comparison that has not been finished or
     /// discarded.
-    fn running_comparison(&self) -> Option<(Mode, Vec<TableOid>)>;
+    fn running_comparison(&self) -> Option<(ComparisonMode, Vec<TableOid>)>;
     /// Whether a comparison could start without waiting for that of another task.
     fn can_compare(&self) -> bool;
     /// Starts a comparison.
     async fn start_comparison(&mut self, request: ComparisonRequest) -> Result<(), Fault>;
     /// Waits for the result of the running comparison.
-    async fn finish_comparison(&mut self) -> Result<Outcomes<Self::Keys>, Fault>;
+    async fn finish_comparison(&mut self) -> Result<TableOutcomes<Self::Keys>, Fault>;
     /// Stops the running comparison, if any.
     fn discard_comparison(&mut self);
 }
@@ -181,7 +183,7 @@ pub enum StatusUpdate {
 
 /// An open transaction that has written to a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Writer {
+pub struct OpenSourceTransaction {
     /// The table.
     pub table: TableOid,
     /// The ID of the transaction or of one of its subtransactions.
@@ -190,7 +192,7 @@ pub struct Writer {
     pub holder: String,
 }
 
-impl Writer {
+impl OpenSourceTransaction {
     /// Whether `chunk` belongs to the table, and was read before the transaction ended.
     #[must_use]
     pub fn is_missed_by(&self, chunk: &Chunk) -> bool {

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use tidewire_shared::{Fault, PartialRows, RetryClass, TableOid};
 
-use super::session::Session;
-use super::{POLL_INTERVAL, StatusUpdate, Steps};
+use super::session::BackfillSession;
+use super::{BackfillSteps, POLL_INTERVAL, StatusUpdate};
 use crate::stream::snapshot::ChunkKind;
 use crate::stream::tracker::TrackerMessage;
 use crate::tables::table_state::TableEvent;
 
 /// Makes one attempt per table to read and deliver the rows whose last record lacks a TOAST value.
 /// Returns `false` if no table is due.
-pub(super) async fn complete_rows<S: Steps>(session: &mut Session<'_, S>) -> bool {
+pub(super) async fn complete_rows<S: BackfillSteps>(session: &mut BackfillSession<'_, S>) -> bool {
     let tables = session.schedule.partial_rows(&session.tables(), session.steps.now());
     if tables.is_empty() {
         return false;
@@ -38,7 +38,10 @@ pub(super) async fn complete_rows<S: Steps>(session: &mut Session<'_, S>) -> boo
 
 /// Reads the table's rows whose last record lacks a TOAST value, and sends them to the merger.
 /// Stops early if the attempt ends.
-async fn send_rows<S: Steps>(session: &mut Session<'_, S>, table: TableOid) -> Result<(), Fault> {
+async fn send_rows<S: BackfillSteps>(
+    session: &mut BackfillSession<'_, S>,
+    table: TableOid,
+) -> Result<(), Fault> {
     session.connect().await?;
     session.begin_attempt(&[table]).await;
     session.wait_for_writers(table, Duration::ZERO).await?;

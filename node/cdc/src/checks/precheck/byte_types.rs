@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_delivery::precheck::Finding;
+use tidewire_delivery::precheck::PrecheckFinding;
 use tidewire_shared::Remedy;
 use tidewire_shared::documents::spec::{Format, FormatKind};
 
@@ -15,7 +15,7 @@ use crate::values::facts::{ColumnFacts, SourcePrecheck};
 use crate::values::identifier::{identifier, qualified};
 
 /// Warns about each type that is sent as bytes, with its first column as an example.
-pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
+pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<PrecheckFinding> {
     let format = &input.spec.format;
     if format.kind != FormatKind::DebeziumJson {
         return None;
@@ -47,7 +47,7 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<F
             )
         })
         .unzip();
-    Some(Finding::warn(
+    Some(PrecheckFinding::warn(
         format!("types without an encoding: {}", found.join(", ")),
         "records have the text of these values as bytes, by default in base64",
         remedy(&columns, format),

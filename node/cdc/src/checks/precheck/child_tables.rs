@@ -1,7 +1,7 @@
 //! Reports child tables whose rows appear in a task's table but whose changes are not captured, and
 //! what happens to the rows of a partition that leaves its table.
 
-use tidewire_delivery::precheck::{Finding, combined, lines, listed};
+use tidewire_delivery::precheck::{PrecheckFinding, combined, lines, listed};
 use tidewire_shared::documents::spec::{ObjectRule, OnDrift};
 use tidewire_shared::{Problem, ProblemKind, Remedy};
 
@@ -22,7 +22,7 @@ pub fn child_table_problem(rules: &[ObjectRule], children: &[ChildTable]) -> Opt
     uncaptured(&tables).into_problem(ProblemKind::LeftOut, "child tables")
 }
 
-pub(super) fn check(facts: &SourcePrecheck) -> Finding {
+pub(super) fn check(facts: &SourcePrecheck) -> PrecheckFinding {
     let children = &facts.environment.uncaptured_children;
     let hypertables = facts.tables.iter().filter(|table| table.kind == RelationKind::Hypertable);
     let found: Vec<_> =
@@ -32,7 +32,7 @@ pub(super) fn check(facts: &SourcePrecheck) -> Finding {
     if !children.is_empty() || found.is_empty() || has_all_chunks {
         return uncaptured(children);
     }
-    Finding::warn(
+    PrecheckFinding::warn(
         lines(&found),
         "rows that are written to a new chunk before it is published arrive only with a \
          repair. A repair needs a key, and is automatic only up to snapshot.maxRepairRows",
@@ -42,11 +42,14 @@ pub(super) fn check(facts: &SourcePrecheck) -> Finding {
 
 /// Says what becomes of the rows of a partition or chunk that is removed, for which PostgreSQL
 /// streams nothing.
-pub(super) fn removed_partitions(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+pub(super) fn removed_partitions(
+    input: &SourceInput<'_>,
+    facts: &SourcePrecheck,
+) -> PrecheckFinding {
     let partitioned: Vec<_> =
         tables::present(input, facts).filter(|(table, _)| table.kind.has_partitions()).collect();
     if partitioned.is_empty() {
-        return Finding::pass("no table is partitioned");
+        return PrecheckFinding::pass("no table is partitioned");
     }
 
     let with_deletes: Vec<_> = partitioned
@@ -57,7 +60,9 @@ pub(super) fn removed_partitions(input: &SourceInput<'_>, facts: &SourcePrecheck
         .map(|(table, _)| qualified(&table.name))
         .collect();
     if with_deletes.is_empty() {
-        return Finding::pass("the rows of a removed partition are not deleted from the topics");
+        return PrecheckFinding::pass(
+            "the rows of a removed partition are not deleted from the topics",
+        );
     }
 
     let found = format!("partitioned: {}", listed(&with_deletes, ", "));
@@ -68,12 +73,12 @@ pub(super) fn removed_partitions(input: &SourceInput<'_>, facts: &SourcePrecheck
          leaves out its DELETE statements",
     );
     match input.spec.snapshot.on_drift {
-        OnDrift::Repair => Finding::warn(
+        OnDrift::Repair => PrecheckFinding::warn(
             found,
             format!("{event}, the automatic repair deletes its rows from the topic, and so from consumers"),
             keep_history.or("set snapshot.onDrift: warn, and dismiss each warning instead of repairing the table"),
         ),
-        OnDrift::Warn => Finding::warn(
+        OnDrift::Warn => PrecheckFinding::warn(
             found,
             format!("{event}, its rows stay in the topic and the table gets a warning. A repair deletes them"),
             keep_history.or("dismiss each warning instead of repairing the table"),
@@ -81,9 +86,9 @@ pub(super) fn removed_partitions(input: &SourceInput<'_>, facts: &SourcePrecheck
     }
 }
 
-fn uncaptured(children: &[ChildTable]) -> Finding {
+fn uncaptured(children: &[ChildTable]) -> PrecheckFinding {
     if children.is_empty() {
-        return Finding::pass("no child table is left out");
+        return PrecheckFinding::pass("no child table is left out");
     }
 
     let describe = |child: &ChildTable| {
@@ -109,7 +114,7 @@ fn uncaptured(children: &[ChildTable]) -> Finding {
     };
 
     let (found, remedies): (Vec<_>, Vec<Remedy>) = children.iter().map(describe).unzip();
-    Finding::warn(
+    PrecheckFinding::warn(
         lines(&found),
         "changes to a child's rows are not delivered, even if the statement names the parent",
         combined(&remedies),

@@ -1,6 +1,6 @@
 //! Checks the columns of the selected tables and reports values that cannot be delivered.
 
-use tidewire_delivery::precheck::{Finding, lines, listed};
+use tidewire_delivery::precheck::{PrecheckFinding, lines, listed};
 use tidewire_shared::Remedy;
 use tidewire_shared::documents::spec::{Managed, ObjectRule};
 
@@ -14,10 +14,10 @@ use crate::values::identifier::{identifier, qualified};
 const OID: u32 = 26;
 
 /// Checks that every configured column exists and that all values can be encoded.
-pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
     let missing = missing_partition_columns(input, facts);
     if !missing.is_empty() {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             lines(&missing),
             "partitionBy refers to missing or unpublished columns",
             "correct partitionBy, or add the columns",
@@ -25,7 +25,7 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
     }
     let problems = selection::errors(input, facts);
     if !problems.is_empty() {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             lines(&problems),
             "the columns, masks, rename or where options do not match the table definitions",
             "correct the task's objects, or alter the tables",
@@ -36,7 +36,7 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
     }
     let unknown = selection::unknown_columns(input, facts);
     if !unknown.is_empty() {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             lines(&unknown),
             "the columns, masks, rename or where options refer to columns that do not exist, and a \
              mistyped name hides nothing",
@@ -49,7 +49,7 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
     }
     let renamed = renamed_keys(input, facts);
     if !renamed.is_empty() {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             lines(&renamed),
             "renaming key columns changes the record keys, so compacted topics also keep the \
              old keys. With by_record_key, new records go to different partitions and lose \
@@ -62,7 +62,7 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
     let encoding = format!("server_encoding {}", facts.encoding);
     // The server converts every encoding to UTF-8 except SQL_ASCII.
     if facts.encoding == "SQL_ASCII" {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             encoding,
             "SQL_ASCII does not validate text, and a value that is not UTF-8 stops the task or \
              becomes a dead letter",
@@ -77,11 +77,15 @@ pub(super) fn types(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding 
         generated(input, facts),
         byte_types::check(input, facts),
     ];
-    warnings.into_iter().flatten().reduce(join_warnings).unwrap_or_else(|| Finding::pass(encoding))
+    warnings
+        .into_iter()
+        .flatten()
+        .reduce(join_warnings)
+        .unwrap_or_else(|| PrecheckFinding::pass(encoding))
 }
 
-fn join_warnings(first: Finding, second: Finding) -> Finding {
-    Finding::warn(
+fn join_warnings(first: PrecheckFinding, second: PrecheckFinding) -> PrecheckFinding {
+    PrecheckFinding::warn(
         format!("{}\n{}", first.found, second.found),
         format!("{}; {}", first.message, second.message),
         first.remedy.then(second.remedy),
@@ -89,12 +93,12 @@ fn join_warnings(first: Finding, second: Finding) -> Finding {
 }
 
 /// Warns about the column expressions that match no column.
-fn unused_expressions(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
+fn unused_expressions(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<PrecheckFinding> {
     let unused = selection::without_effect(input, facts);
     if unused.is_empty() {
         return None;
     }
-    Some(Finding::warn(
+    Some(PrecheckFinding::warn(
         lines(&unused),
         "these expressions have no effect, so a column that they should hide is delivered",
         "make each expression match the whole of SCHEMA.TABLE.COLUMN, such as .*\\.card_number, \
@@ -104,15 +108,15 @@ fn unused_expressions(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option
 
 /// Refuses new rules whose order exposes a column. A task that already runs with such rules gets a
 /// table warning instead.
-fn exposed(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
+fn exposed(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<PrecheckFinding> {
     let is_unchanged = input.before.is_none_or(|before| before.objects == input.spec.objects);
     if input.started_before && is_unchanged && !input.is_continued {
         return None;
     }
     match selection::exposed_columns(input, facts) {
-        Err(error) => Some(Finding::from_fault(&error.into())),
+        Err(error) => Some(PrecheckFinding::from_fault(&error.into())),
         Ok(exposed) if exposed.is_empty() => None,
-        Ok(exposed) => Some(Finding::fail(
+        Ok(exposed) => Some(PrecheckFinding::fail(
             lines(&exposed),
             "only the first matching pattern applies, so these columns would be delivered",
             "move that entry of objects before the pattern, or exclude these tables from it",
@@ -121,7 +125,7 @@ fn exposed(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
 }
 
 /// Warns about generated columns that the server does not send.
-fn generated(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
+fn generated(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<PrecheckFinding> {
     let generated = columns(input, facts, |table, rule, column| {
         !is_published(input, facts, table, included(rule), column)
     });
@@ -139,7 +143,11 @@ fn generated(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding>
         }
     };
     let found = format!("generated columns: {}", listed(&generated, ", "));
-    Some(Finding::warn(found, "these columns are not published, so records omit them", remedy))
+    Some(PrecheckFinding::warn(
+        found,
+        "these columns are not published, so records omit them",
+        remedy,
+    ))
 }
 
 /// Whether records can have `column`. They have a generated column only if it is in the column
@@ -205,15 +213,15 @@ fn missing_partition_columns(input: &SourceInput<'_>, facts: &SourcePrecheck) ->
 }
 
 /// Warns that logical decoding delivers only the OIDs of large objects.
-pub(super) fn large_objects(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+pub(super) fn large_objects(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
     if !facts.environment.large_objects {
-        return Finding::pass("the database holds no large objects");
+        return PrecheckFinding::pass("the database holds no large objects");
     }
     let oids = columns(input, facts, |_, _, column| column.base.oid == OID);
     if oids.is_empty() {
-        return Finding::pass("no column refers to large objects");
+        return PrecheckFinding::pass("no column refers to large objects");
     }
-    Finding::warn(
+    PrecheckFinding::warn(
         format!("large objects, and columns of type oid: {}", listed(&oids, ", ")),
         "large object contents are not decoded: records contain only their OIDs",
         "keep the content in bytea columns, or leave these columns out of the task",

@@ -1,7 +1,7 @@
 //! Checks that a PostgreSQL task continues from its predecessor's slot, publication and LSN.
 
 use tidewire_delivery::facts::TargetPrecheck;
-use tidewire_delivery::precheck::Finding;
+use tidewire_delivery::precheck::PrecheckFinding;
 use tidewire_delivery::precheck::earlier_position::{
     EarlierPosition, ITEM, NONE_FOUND, STOP_OLD_NODES, Successor, or_restart_dev,
 };
@@ -41,14 +41,14 @@ impl Successor for CdcSuccessor<'_> {
     fn check(&self, predecessors: &[Earlier]) -> CheckItem {
         let latest = predecessors.iter().max_by_key(|earlier| earlier.written_at_ms);
         let Some(latest) = latest.filter(|latest| latest.orphaned) else {
-            return Finding::pass(NONE_FOUND).item(ITEM);
+            return PrecheckFinding::pass(NONE_FOUND).item(ITEM);
         };
 
         let found = format!("{} has delivered up to {}", latest.author(), latest.position.lsn);
         if self.starts_at(&latest.position) {
             return match latest.position.inside {
-                None => Finding::pass(format!("{found}; this task continues from there")),
-                Some(inside) => Finding::warn(
+                None => PrecheckFinding::pass(format!("{found}; this task continues from there")),
+                Some(inside) => PrecheckFinding::warn(
                     found,
                     format!(
                         "the first {} of transaction {} will be delivered again",
@@ -66,7 +66,7 @@ impl Successor for CdcSuccessor<'_> {
         let creator = with_slot.max_by_key(|earlier| earlier.written_at_ms).unwrap_or(latest);
         let message =
             "this task does not continue from there, so changes would be skipped or repeated";
-        Finding::fail(found, message, self.remedy(&latest.position, &creator.shard))
+        PrecheckFinding::fail(found, message, self.remedy(&latest.position, &creator.shard))
             .overridable()
             .item(ITEM)
     }

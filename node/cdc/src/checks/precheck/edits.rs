@@ -1,6 +1,6 @@
 //! Warns if an edit of `objects` selects other rows or values than the topics already hold.
 
-use tidewire_delivery::precheck::{Finding, listed};
+use tidewire_delivery::precheck::{PrecheckFinding, listed};
 use tidewire_shared::Remedy;
 use tidewire_shared::documents::spec::{Delivery, ObjectRule, OnDrift};
 
@@ -10,7 +10,7 @@ use crate::tables::table_rules::TaskTables;
 use crate::values::facts::{SourcePrecheck, TableFacts};
 use crate::values::identifier::qualified;
 
-pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
+pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<PrecheckFinding> {
     let before = input
         .before
         .filter(|before| input.started_before && before.objects != input.spec.objects)?;
@@ -41,7 +41,7 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<F
         }
         _ => repair("once the task runs, repair these tables"),
     };
-    Some(Finding::warn(
+    Some(PrecheckFinding::warn(
         format!("the document now selects other rows or values for {}", listed(&edited, ", ")),
         "these tables differ from their topics until a repair, and earlier values stay \
          readable until compaction or retention removes them",

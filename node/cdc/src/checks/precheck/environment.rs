@@ -1,7 +1,7 @@
 //! Checks the source's environment: open transactions, WAL retention, heartbeat
 //! privileges and clock skew.
 
-use tidewire_delivery::precheck::{Finding, MAX_LISTED, listed};
+use tidewire_delivery::precheck::{MAX_LISTED, PrecheckFinding, listed};
 use tidewire_shared::documents::spec::{HeartbeatMode, Managed, PostgresTask, TableName};
 use tidewire_shared::{ByteSize, Period, Remedy};
 
@@ -20,7 +20,7 @@ const MAX_SKEW_MS: u64 = 1_000;
 pub const MANAGED_SLOT_PREFIX: &str = "tidewire_";
 
 /// Warns about long transactions, which block slot creation and force existing slots to retain WAL.
-pub(super) fn long_transactions(facts: &SourcePrecheck) -> Finding {
+pub(super) fn long_transactions(facts: &SourcePrecheck) -> PrecheckFinding {
     let is_new_slot = facts.slot.is_none();
     let max_age = if is_new_slot { NEW_SLOT_MAX_AGE_MS } else { EXISTING_SLOT_MAX_AGE_MS };
     let open = &facts.environment.open_transactions;
@@ -33,8 +33,8 @@ pub(super) fn long_transactions(facts: &SourcePrecheck) -> Finding {
         .collect();
     if long.is_empty() {
         return match open.iter().filter(|transaction| transaction.age_ms.is_none()).count() {
-            0 => Finding::pass("none"),
-            hidden => Finding::pass(format!(
+            0 => PrecheckFinding::pass("none"),
+            hidden => PrecheckFinding::pass(format!(
                 "none found; the role cannot see the age of {hidden} of the open transactions"
             )),
         };
@@ -53,7 +53,7 @@ pub(super) fn long_transactions(facts: &SourcePrecheck) -> Finding {
     } else {
         "the slot retains all WAL since these transactions began"
     };
-    Finding::warn(
+    PrecheckFinding::warn(
         listed(&found, "; "),
         message,
         Remedy::from("end the transactions").commands(statements),
@@ -61,7 +61,7 @@ pub(super) fn long_transactions(facts: &SourcePrecheck) -> Finding {
 }
 
 /// Warns about settings that let the server remove WAL that the slot needs.
-pub(super) fn wal_retention(spec: &PostgresTask, facts: &SourcePrecheck) -> Finding {
+pub(super) fn wal_retention(spec: &PostgresTask, facts: &SourcePrecheck) -> PrecheckFinding {
     let environment = &facts.environment;
     let budget = spec.source.wal_budget.limit;
     let mut found = Vec::new();
@@ -84,9 +84,9 @@ pub(super) fn wal_retention(spec: &PostgresTask, facts: &SourcePrecheck) -> Find
             || "max_slot_wal_keep_size unlimited".to_owned(),
             |bytes| format!("max_slot_wal_keep_size {}", ByteSize(bytes)),
         );
-        return Finding::pass(setting);
+        return PrecheckFinding::pass(setting);
     }
-    Finding::warn(
+    PrecheckFinding::warn(
         found.join("; "),
         "the server can remove WAL that a paused or slow task still needs, after which the task \
          cannot resume",
@@ -95,11 +95,11 @@ pub(super) fn wal_retention(spec: &PostgresTask, facts: &SourcePrecheck) -> Find
 }
 
 /// Checks that the task can write its heartbeat.
-pub(super) fn heartbeat_privileges(spec: &PostgresTask, facts: &SourcePrecheck) -> Finding {
+pub(super) fn heartbeat_privileges(spec: &PostgresTask, facts: &SourcePrecheck) -> PrecheckFinding {
     let heartbeat = &spec.source.heartbeat;
     let role = identifier(&spec.source.user);
     match heartbeat.mode {
-        HeartbeatMode::Off => Finding::warn(
+        HeartbeatMode::Off => PrecheckFinding::warn(
             "source.heartbeat.mode off",
             "without heartbeats, an idle database cannot be distinguished from a stalled stream",
             "set source.heartbeat.mode: auto",
@@ -108,12 +108,12 @@ pub(super) fn heartbeat_privileges(spec: &PostgresTask, facts: &SourcePrecheck) 
         HeartbeatMode::Auto | HeartbeatMode::Message => {
             let refused = &facts.environment.denied_emit_functions;
             if refused.is_empty() {
-                return Finding::pass("the role can emit logical messages");
+                return PrecheckFinding::pass("the role can emit logical messages");
             }
             let grants = refused
                 .iter()
                 .map(|function| format!("GRANT EXECUTE ON FUNCTION {function} TO {role};"));
-            Finding::fail(
+            PrecheckFinding::fail(
                 format!("role {role} may not call {}", refused.join(", ")),
                 "the task could not write its heartbeat",
                 Remedy::from("let the role emit logical messages").commands(grants),
@@ -121,12 +121,11 @@ pub(super) fn heartbeat_privileges(spec: &PostgresTask, facts: &SourcePrecheck) 
         }
         HeartbeatMode::Table => match heartbeat.target_table() {
             Some(named) => match check_writable(&named, &role, facts) {
-                Ok(found) => {
-                    unpublished(spec, &named, &role, facts).unwrap_or_else(|| Finding::pass(found))
-                }
+                Ok(found) => unpublished(spec, &named, &role, facts)
+                    .unwrap_or_else(|| PrecheckFinding::pass(found)),
                 Err(failure) => failure,
             },
-            None => Finding::pass("no table"),
+            None => PrecheckFinding::pass("no table"),
         },
     }
 }
@@ -136,7 +135,7 @@ fn check_writable(
     named: &TableName,
     role: &str,
     facts: &SourcePrecheck,
-) -> Result<String, Finding> {
+) -> Result<String, PrecheckFinding> {
     let table = qualified(named);
     let schema = identifier(&named.schema);
     let privileges = facts.environment.heartbeat;
@@ -166,7 +165,7 @@ fn check_writable(
     };
 
     let remedy = Remedy::from("give the role access to the heartbeat table").commands(statements);
-    Err(Finding::fail(found, "the task could not write its heartbeat", remedy))
+    Err(PrecheckFinding::fail(found, "the task could not write its heartbeat", remedy))
 }
 
 /// Returns the reason why the heartbeat table would not be published, if any.
@@ -175,7 +174,7 @@ fn unpublished(
     named: &TableName,
     role: &str,
     facts: &SourcePrecheck,
-) -> Option<Finding> {
+) -> Option<PrecheckFinding> {
     let table = qualified(named);
     let privileges = facts.environment.heartbeat;
     let includes_table = |publication: &PublicationFacts| {
@@ -208,25 +207,28 @@ fn unpublished(
             (format!("publication {publication} does not include {table}"), remedy)
         }
     };
-    Some(Finding::fail(found, "heartbeats would be written but never replicated", remedy))
+    Some(PrecheckFinding::fail(found, "heartbeats would be written but never replicated", remedy))
 }
 
 /// Warns about other tasks on the database, because each slot decodes all of its WAL.
-pub(super) fn slots_on_database(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+pub(super) fn slots_on_database(
+    input: &SourceInput<'_>,
+    facts: &SourcePrecheck,
+) -> PrecheckFinding {
     let slots = &facts.environment.other_slots;
     let (tasks, others): (Vec<_>, Vec<_>) =
         slots.iter().cloned().partition(|name| name.starts_with(MANAGED_SLOT_PREFIX));
     if !input.started_before && repeats_connector(input.spec, input.tables) && !others.is_empty() {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             format!("other logical slots: {}", listed(&others, ", ")),
             "if Debezium reads one of them and writes to the same topics, every row arrives twice",
             IMPORT_REMEDY,
         );
     }
     if tasks.is_empty() {
-        return Finding::pass(format!("{} other logical slots", slots.len()));
+        return PrecheckFinding::pass(format!("{} other logical slots", slots.len()));
     }
-    Finding::warn(
+    PrecheckFinding::warn(
         listed(&tasks, ", "),
         "another task uses the same database, and each slot decodes all of its WAL",
         "put the tables into one task, or delete the task that is not needed",
@@ -234,20 +236,20 @@ pub(super) fn slots_on_database(input: &SourceInput<'_>, facts: &SourcePrecheck)
 }
 
 /// Warns about clock skew, because delay is computed as node time minus source commit time.
-pub(super) fn clock_skew(facts: &SourcePrecheck) -> Finding {
+pub(super) fn clock_skew(facts: &SourcePrecheck) -> PrecheckFinding {
     let environment = &facts.environment;
     let ahead = environment.clock_ahead_ms;
     // The server read its clock at an unknown point during the round trip.
     let error = environment.clock_error_ms.unsigned_abs().max(1);
     if ahead.unsigned_abs() <= error {
-        return Finding::pass(format!("no skew detected (accuracy {error} ms)"));
+        return PrecheckFinding::pass(format!("no skew detected (accuracy {error} ms)"));
     }
     let direction = if ahead > 0 { "ahead of" } else { "behind" };
     let found = format!("the server's clock is {} ms {direction} the node's", ahead.unsigned_abs());
     if ahead.unsigned_abs() <= MAX_SKEW_MS.saturating_add(error) {
-        return Finding::pass(found);
+        return PrecheckFinding::pass(found);
     }
-    Finding::warn(
+    PrecheckFinding::warn(
         found,
         "the task's reported delay is off by this amount",
         "synchronize the server and node clocks, for example with chrony or ntpd",

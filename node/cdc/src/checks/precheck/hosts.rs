@@ -1,6 +1,6 @@
 //! Checks the standby from which a task reads, and what a failover would do to its slot.
 
-use tidewire_delivery::precheck::{Finding, combined, lines};
+use tidewire_delivery::precheck::{PrecheckFinding, combined, lines};
 use tidewire_shared::documents::spec::{Managed, ReadFrom, SlotFailover};
 use tidewire_shared::{Lsn, counted};
 
@@ -9,10 +9,10 @@ use crate::replication::topology::{FailoverCheck, decoding_obstacle, remedies};
 use crate::values::facts::{SourcePrecheck, Topology};
 
 /// Checks the standby of a task with `readFrom: standby`.
-pub(super) fn standby(input: &SourceInput<'_>, topology: &Topology) -> Finding {
+pub(super) fn standby(input: &SourceInput<'_>, topology: &Topology) -> PrecheckFinding {
     let host = match topology.decoding_host() {
         Ok(host) if !host.in_recovery => {
-            return Finding::warn(
+            return PrecheckFinding::warn(
                 format!("the slot is on the primary {}", host.address),
                 "a slot cannot move, so the task decodes there",
                 remedies::move_slot(),
@@ -21,16 +21,20 @@ pub(super) fn standby(input: &SourceInput<'_>, topology: &Topology) -> Finding {
         found => found.and_then(|host| decoding_obstacle(host).map_or(Ok(host), Err)),
     };
     match host {
-        Ok(host) => {
-            Finding::pass(format!("{}, with physical slot {}", host.address, host.upstream_slot))
-        }
+        Ok(host) => PrecheckFinding::pass(format!(
+            "{}, with physical slot {}",
+            host.address, host.upstream_slot
+        )),
         Err(fault) => input.until_recovery(fault.object, &fault.message, fault.remedy),
     }
 }
 
 /// Refuses a change of `readFrom` that would need the slot to move between the primary and a
 /// standby. A stopped task gets only a warning.
-pub(super) fn unmoved_slot(input: &SourceInput<'_>, topology: &Topology) -> Option<Finding> {
+pub(super) fn unmoved_slot(
+    input: &SourceInput<'_>,
+    topology: &Topology,
+) -> Option<PrecheckFinding> {
     let wanted = input.spec.source.read_from;
     let before = input.before?.source.read_from;
     let host = topology.slot_host(before)?;
@@ -46,7 +50,7 @@ pub(super) fn unmoved_slot(input: &SourceInput<'_>, topology: &Topology) -> Opti
 }
 
 /// Checks that the task can resume after a standby is promoted.
-pub(super) fn slot_failover(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+pub(super) fn slot_failover(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
     let source = &input.spec.source;
     let topology = &facts.environment.topology;
     let check = FailoverCheck { source, slot: input.slot, topology, copies: None };
@@ -57,7 +61,7 @@ pub(super) fn slot_failover(input: &SourceInput<'_>, facts: &SourcePrecheck) -> 
 
     let problems = check.verdict().problems.into_iter().map(|problem| {
         let found = format!("{} {}", problem.object, problem.message);
-        Finding::warn(
+        PrecheckFinding::warn(
             found,
             "the task may not be able to continue after a failover",
             problem.remedy,
@@ -69,7 +73,7 @@ pub(super) fn slot_failover(input: &SourceInput<'_>, facts: &SourcePrecheck) -> 
         .chain(unawaited_standbys(&check))
         .collect();
     if warnings.is_empty() {
-        return Finding::pass(match topology.standbys().count() {
+        return PrecheckFinding::pass(match topology.standbys().count() {
             0 => "no standby".to_owned(),
             count => format!("{} inspected", counted(count, "standby")),
         });
@@ -79,17 +83,17 @@ pub(super) fn slot_failover(input: &SourceInput<'_>, facts: &SourcePrecheck) -> 
     let mut messages: Vec<_> = warnings.iter().map(|warning| warning.message.as_str()).collect();
     messages.dedup();
     let remedies: Vec<_> = warnings.iter().map(|warning| warning.remedy.clone()).collect();
-    Finding::warn(lines(&found), messages.join("; "), combined(&remedies))
+    PrecheckFinding::warn(lines(&found), messages.join("; "), combined(&remedies))
 }
 
 /// Fails if `slot.failover: on` cannot be met. Startup enables failover on a managed slot.
-fn required_failover(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<Finding> {
+fn required_failover(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<PrecheckFinding> {
     let source = &input.spec.source;
     if source.slot_failover != SlotFailover::On {
         return None;
     }
     if facts.server.version_num < 170_000 {
-        let failure = Finding::fail(
+        let failure = PrecheckFinding::fail(
             format!("PostgreSQL {}", facts.version),
             "failover slots require PostgreSQL 17 or later",
             "set source.slot.failover: auto, or upgrade the server",
@@ -104,10 +108,10 @@ fn required_failover(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<
         remedies::set_failover(source, &slot.name, true)
     };
     let found = format!("slot {} does not have failover enabled", slot.name);
-    Some(Finding::fail(found, "source.slot.failover: on requires a failover slot", remedy))
+    Some(PrecheckFinding::fail(found, "source.slot.failover: on requires a failover slot", remedy))
 }
 
-fn missing_awaited_slot(check: &FailoverCheck<'_>) -> Option<Finding> {
+fn missing_awaited_slot(check: &FailoverCheck<'_>) -> Option<PrecheckFinding> {
     if !check.is_failover_slot() {
         return None;
     }
@@ -115,20 +119,20 @@ fn missing_awaited_slot(check: &FailoverCheck<'_>) -> Option<Finding> {
     let awaited = primary.awaited_slots.iter().map(String::as_str);
     let (known, unknown): (Vec<_>, Vec<_>) =
         awaited.partition(|name| primary.physical_slots.iter().any(|slot| slot == name));
-    Some(Finding::fail(
+    Some(PrecheckFinding::fail(
         format!("synchronized_standby_slots names {}, which does not exist", unknown.first()?),
         "the server would wait for that slot indefinitely and send no changes",
         remedies::await_standbys(primary.has_patroni, &known),
     ))
 }
 
-fn unawaited_standbys(check: &FailoverCheck<'_>) -> Option<Finding> {
+fn unawaited_standbys(check: &FailoverCheck<'_>) -> Option<PrecheckFinding> {
     let primary = &check.topology.primary;
     let slots: Vec<_> = primary.connected_standbys.iter().flatten().map(String::as_str).collect();
     if !check.is_failover_slot() || slots.is_empty() || !primary.awaited_slots.is_empty() {
         return None;
     }
-    Some(Finding::warn(
+    Some(PrecheckFinding::warn(
         "synchronized_standby_slots is empty",
         "the task can get ahead of a standby, and stops if that standby is promoted",
         remedies::await_standbys(primary.has_patroni, &slots),
@@ -137,7 +141,7 @@ fn unawaited_standbys(check: &FailoverCheck<'_>) -> Option<Finding> {
 
 /// Warns that Patroni may drop the task's slot. Patroni's configuration cannot be read by SQL, so
 /// only a copy of the slot shows that the slot is protected.
-fn dropped_by_patroni(check: &FailoverCheck<'_>) -> Option<Finding> {
+fn dropped_by_patroni(check: &FailoverCheck<'_>) -> Option<PrecheckFinding> {
     let FailoverCheck { source, topology, .. } = check;
     if !topology.has_patroni() || check.is_failover_slot() || topology.has_permanent_slot(Lsn::ZERO)
     {
@@ -145,7 +149,7 @@ fn dropped_by_patroni(check: &FailoverCheck<'_>) -> Option<Finding> {
     }
     let is_to_be_copied =
         source.read_from == ReadFrom::Primary && topology.standbys().next().is_some();
-    Some(Finding::warn(
+    Some(PrecheckFinding::warn(
         "Patroni manages the server",
         "Patroni drops the slot while the task is paused or retrying, unless `slots` or `ignore_slots` has it",
         // If the slot is to be copied, the failover verdict's remedy already has the entry for

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_delivery::precheck::{Finding, combined, lines, listed};
+use tidewire_delivery::precheck::{PrecheckFinding, combined, lines, listed};
 use tidewire_shared::documents::spec::{Managed, Operations, PostgresTask, TableName};
 use tidewire_shared::status::problem;
 use tidewire_shared::{Fault, FaultKind, Problem, Remedy, counted};
 
 use super::environment::MANAGED_SLOT_PREFIX;
 use super::{SourceInput, child_tables, tables};
-use crate::checks::assess::{ProblemKind, TableProblem, publication_entry};
+use crate::checks::assess::{TableProblem, TableProblemKind, publication_entry};
 use crate::replication::publish::operation_names;
 use crate::values::facts::{PublicationFacts, RelationKind, SourcePrecheck};
 use crate::values::identifier::{identifier, qualified};
@@ -20,12 +20,12 @@ pub(super) fn check(
     input: &SourceInput<'_>,
     facts: &SourcePrecheck,
     table_problems: &[TableProblem],
-) -> Finding {
+) -> PrecheckFinding {
     let managed = input.spec.source.publication == Managed::Managed;
     let name = identifier(input.publication);
     let Some(published) = &facts.publication else {
         return match (managed, input.started_before) {
-            (true, false) if reuses_task_slot(input) => Finding::fail(
+            (true, false) if reuses_task_slot(input) => PrecheckFinding::fail(
                 format!("no publication yet, but slot {} already exists", input.slot),
                 "changes pending in the slot cannot be decoded with a newer publication: they \
                  would be skipped or block the stream permanently",
@@ -36,20 +36,20 @@ pub(super) fn check(
                 ),
             ),
             (true, false) if matches!(input.spec.source.slot, Managed::Existing(_)) => {
-                Finding::warn(
+                PrecheckFinding::warn(
                     format!("the publication will be created after slot {}", input.slot),
                     "changes that predate the publication cannot be decoded: PostgreSQL 18 and \
                      later skip them, and earlier versions block the stream permanently",
                     "use a publication that is older than the slot, or let the task create both",
                 )
             }
-            (true, false) => Finding::pass("will be created at startup"),
+            (true, false) => PrecheckFinding::pass("will be created at startup"),
             (true, true) => input.until_recovery(
                 format!("publication {name} does not exist"),
                 "the publication was dropped or renamed, and later changes may be lost",
                 recover_remedy(),
             ),
-            (false, _) => Finding::fail(
+            (false, _) => PrecheckFinding::fail(
                 format!("publication {name} does not exist"),
                 "source.publication.mode is existing, so the task does not create it",
                 Remedy::run("create the publication", create_statement(input, facts)),
@@ -60,12 +60,12 @@ pub(super) fn check(
     let found = format!("publication {name} with {}", counted(published.tables.len(), "table"));
     if managed {
         // Startup adds newly selected tables and fails if any were removed externally.
-        return Finding::pass(found);
+        return PrecheckFinding::pass(found);
     }
 
     let (problems, remedies) = omissions(input, facts, published, table_problems);
     if !problems.is_empty() {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             lines(&problems),
             "the publication would silently omit changes that the task selects",
             combined(&remedies),
@@ -73,7 +73,7 @@ pub(super) fn check(
     }
 
     if !input.started_before && facts.slot_predates_publication {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             format!("{found}, created or altered after slot {}", input.slot),
             "changes that predate the publication cannot be decoded: PostgreSQL 18 and later \
              skip them, and earlier versions block the stream permanently",
@@ -81,7 +81,7 @@ pub(super) fn check(
              publication",
         );
     }
-    filtered_tables(input, published).unwrap_or_else(|| Finding::pass(found))
+    filtered_tables(input, published).unwrap_or_else(|| PrecheckFinding::pass(found))
 }
 
 /// Whether the spec uses an existing slot that a Tidewire task created.
@@ -141,14 +141,18 @@ fn omissions(
         return (problems, remedies);
     }
 
-    let (unpublished, additions) = tables::of_kinds(table_problems, &[ProblemKind::NotPublished]);
+    let (unpublished, additions) =
+        tables::of_kinds(table_problems, &[TableProblemKind::NotPublished]);
     problems.extend(unpublished);
     remedies.extend(additions);
     (problems, remedies)
 }
 
 /// Warns about selected tables that have a row filter or column list.
-fn filtered_tables(input: &SourceInput<'_>, published: &PublicationFacts) -> Option<Finding> {
+fn filtered_tables(
+    input: &SourceInput<'_>,
+    published: &PublicationFacts,
+) -> Option<PrecheckFinding> {
     let mut found = Vec::new();
     let mut filtered = Vec::new();
     let members: BTreeMap<_, _> =
@@ -170,7 +174,11 @@ fn filtered_tables(input: &SourceInput<'_>, published: &PublicationFacts) -> Opt
         ["DROP", "ADD"].map(|verb| format!("{alter} {verb} TABLE {};", filtered.join(", ")));
     let remedy = Remedy::from("to publish everything, add the tables again in one transaction")
         .commands(["BEGIN;", &drop, &add, "COMMIT;"]);
-    Some(Finding::warn(lines(&found), "the publication filters out rows or columns", remedy))
+    Some(PrecheckFinding::warn(
+        lines(&found),
+        "the publication filters out rows or columns",
+        remedy,
+    ))
 }
 
 /// The warning for partitions whose attribute numbers differ from their root's. If the catalog
@@ -196,7 +204,7 @@ pub fn shifted_partition_problems(partitions: &[TableName]) -> Vec<Problem> {
 
 /// Checks that partitioned tables can be published, and warns about partition operations that never
 /// are.
-pub(super) fn partition_roots(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+pub(super) fn partition_roots(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
     let roots: Vec<_> = tables::present(input, facts)
         .filter(|(table, _)| table.kind == RelationKind::Partitioned)
         .map(|(table, _)| qualified(&table.name))
@@ -207,7 +215,7 @@ pub(super) fn partition_roots(input: &SourceInput<'_>, facts: &SourcePrecheck) -
 
     let found = format!("partitioned: {}", listed(&roots, ", "));
     if facts.server.version_num < 130_000 {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             found,
             "PostgreSQL 11 and 12 cannot publish a partitioned table",
             "list the partitions in objects instead, or upgrade the server",
@@ -216,7 +224,7 @@ pub(super) fn partition_roots(input: &SourceInput<'_>, facts: &SourcePrecheck) -
 
     if !facts.shifted_partitions.is_empty() {
         let names: Vec<_> = facts.shifted_partitions.iter().map(qualified).collect();
-        return Finding::warn(
+        return PrecheckFinding::warn(
             format!("column positions differ from the root table: {}", listed(&names, ", ")),
             SHIFTED_COLUMNS_WARNING,
             SHIFTED_COLUMNS_REMEDY,

@@ -1,6 +1,6 @@
 //! Warns about tables whose records will be missing a key or a value.
 
-use tidewire_delivery::precheck::{Finding, combined, lines};
+use tidewire_delivery::precheck::{PrecheckFinding, combined, lines};
 use tidewire_shared::Remedy;
 use tidewire_shared::documents::spec::{
     Delivery, ObjectRule, PartitionPolicy, PostgresTask, RecordKey, UnchangedValues,
@@ -17,7 +17,7 @@ const TOASTED: &str = "PostgreSQL does not send TOASTed values that an UPDATE le
     they are missing from its record, and from the INSERT that a key change produces";
 
 /// The result of `tables_keyed` once every table has a usable replica identity.
-pub(super) fn completeness(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+pub(super) fn completeness(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
     let mut found = Vec::new();
     let mut messages = Vec::new();
     let mut remedies = Vec::new();
@@ -73,10 +73,10 @@ pub(super) fn completeness(input: &SourceInput<'_>, facts: &SourcePrecheck) -> F
     }
 
     if found.is_empty() {
-        return Finding::pass("every table has a replica identity");
+        return PrecheckFinding::pass("every table has a replica identity");
     }
     messages.dedup();
-    Finding::warn(lines(&found), messages.join("; "), combined(&remedies))
+    PrecheckFinding::warn(lines(&found), messages.join("; "), combined(&remedies))
 }
 
 fn loses_key(spec: &PostgresTask, table: &TableFacts, rule: Option<&ObjectRule>) -> bool {

@@ -9,7 +9,7 @@ use super::{SourceInput, tables};
 use crate::replication::publish::{filter_columns, identity_columns};
 use crate::stream::decode::delivered_column;
 use crate::stream::transform::mask_refusal;
-use crate::tables::filter::Condition;
+use crate::tables::filter::FilterCondition;
 use crate::tables::objects::ShadowedPatterns;
 use crate::values::facts::{ColumnFacts, SourcePrecheck, TableFacts};
 use crate::values::identifier::{identifier, qualified};
@@ -164,8 +164,8 @@ pub(super) fn without_effect(input: &SourceInput<'_>, facts: &SourcePrecheck) ->
     found
 }
 
-fn condition(rule: &ObjectRule) -> Option<Result<Condition, String>> {
-    (!rule.filter.is_empty()).then(|| Condition::parse(&rule.filter))
+fn condition(rule: &ObjectRule) -> Option<Result<FilterCondition, String>> {
+    (!rule.filter.is_empty()).then(|| FilterCondition::parse(&rule.filter))
 }
 
 fn has_column(table: &TableFacts, name: &str) -> bool {

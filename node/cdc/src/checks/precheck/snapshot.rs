@@ -1,10 +1,10 @@
 //! Checks that snapshots can read every row, and warns about tables that get a weaker guarantee.
 
-use tidewire_delivery::precheck::{Finding, combined, lines};
+use tidewire_delivery::precheck::{PrecheckFinding, combined, lines};
 use tidewire_shared::documents::spec::SnapshotMode;
 
 use super::{SourceInput, tables};
-use crate::checks::assess::{ProblemKind, TableProblem};
+use crate::checks::assess::{TableProblem, TableProblemKind};
 use crate::stream::snapshot::scan_key;
 use crate::values::facts::{SourcePrecheck, TableFacts};
 use crate::values::identifier::qualified;
@@ -18,9 +18,9 @@ pub(super) fn check(
     input: &SourceInput<'_>,
     facts: &SourcePrecheck,
     problems: &[TableProblem],
-) -> Finding {
+) -> PrecheckFinding {
     if input.spec.snapshot.mode == SnapshotMode::Never {
-        return Finding::pass("snapshots are off");
+        return PrecheckFinding::pass("snapshots are off");
     }
     let snapshot_tables = || {
         let tables = tables::present(input, facts);
@@ -28,10 +28,10 @@ pub(super) fn check(
             .filter(|(_, rule)| rule.is_none_or(|rule| rule.operations.insert))
             .map(|(table, _)| table)
     };
-    let (found, remedies) = tables::of_kinds(problems, &[ProblemKind::HiddenRows]);
+    let (found, remedies) = tables::of_kinds(problems, &[TableProblemKind::HiddenRows]);
     if !found.is_empty() {
         let message = "a snapshot must read every row, so these tables would wait";
-        return Finding::fail(lines(&found), message, combined(&remedies)).overridable();
+        return PrecheckFinding::fail(lines(&found), message, combined(&remedies)).overridable();
     }
 
     let is_keyless = |table: &&TableFacts| {
@@ -45,9 +45,9 @@ pub(super) fn check(
         .map(|table| format!("{} has no key", qualified(&table.name)));
     let keyless: Vec<_> = keyless.collect();
     if keyless.is_empty() {
-        return Finding::pass("every table can be read in key order");
+        return PrecheckFinding::pass("every table can be read in key order");
     }
     let remedy = "add a primary key or a unique index on NOT NULL columns, or avoid updates and \
         deletes during the snapshot";
-    Finding::warn(lines(&keyless), KEYLESS, remedy)
+    PrecheckFinding::warn(lines(&keyless), KEYLESS, remedy)
 }

@@ -1,6 +1,6 @@
 //! Prechecks for a PostgreSQL source: version, privileges, WAL settings and replication slot.
 
-use tidewire_delivery::precheck::Finding;
+use tidewire_delivery::precheck::PrecheckFinding;
 use tidewire_delivery::precheck::task_size;
 use tidewire_shared::documents::spec::{Managed, PostgresTask, ReadFrom, StartAt, WalBudget};
 use tidewire_shared::status::precheck::{CheckItem, CheckResult};
@@ -54,11 +54,16 @@ impl SourceInput<'_> {
     /// Returns the finding for a problem that only a recovery solves, such as a missing slot. For
     /// an update of a stopped task the finding is only a warning, because the recovery may need
     /// that update.
-    pub(super) fn until_recovery(&self, found: String, message: &str, remedy: Remedy) -> Finding {
+    pub(super) fn until_recovery(
+        &self,
+        found: String,
+        message: &str,
+        remedy: Remedy,
+    ) -> PrecheckFinding {
         if self.is_continued || (self.is_stopped && self.before.is_some()) {
-            Finding::warn(found, message, remedy)
+            PrecheckFinding::warn(found, message, remedy)
         } else {
-            Finding::fail(found, message, remedy)
+            PrecheckFinding::fail(found, message, remedy)
         }
     }
 }
@@ -78,7 +83,7 @@ pub fn is_too_old(facts: &SourcePrecheck) -> bool {
 pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
     let facts = match input.facts {
         Ok(facts) => facts,
-        Err(fault) => return vec![Finding::from_fault(fault).item("source_connect")],
+        Err(fault) => return vec![PrecheckFinding::from_fault(fault).item("source_connect")],
     };
     let connect = connect(facts).item("source_connect");
     let version = version(input, facts).item("source_version");
@@ -131,15 +136,15 @@ pub fn check_source(input: &SourceInput<'_>) -> Vec<CheckItem> {
     items
 }
 
-fn connect(facts: &SourcePrecheck) -> Finding {
+fn connect(facts: &SourcePrecheck) -> PrecheckFinding {
     if facts.server.in_recovery {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             "a standby in recovery",
             "only a primary can be the source",
             "list the primary in source.hosts, or promote this server",
         );
     }
-    Finding::pass(format!("system {}", facts.server.system_id))
+    PrecheckFinding::pass(format!("system {}", facts.server.system_id))
 }
 
 /// The first minor releases with both logical decoding fixes: for changes lost during concurrent
@@ -147,9 +152,9 @@ fn connect(facts: &SourcePrecheck) -> Finding {
 /// not fixed.
 const DECODING_FIX_RELEASES: &[(u32, u32)] = &[(13, 22), (14, 19), (15, 14), (16, 10), (17, 6)];
 
-fn version(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+fn version(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
     if input.spec.format.debezium.messages.is_some() && facts.server.version_num < 140_000 {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             &facts.version,
             "pgoutput sends logical decoding messages only from PostgreSQL 14",
             "remove format.messages",
@@ -159,21 +164,21 @@ fn version(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
     let found = format!("PostgreSQL {}", facts.version);
     match facts.server.version_num / 10_000 {
         MIN_MAJOR_VERSION..=19 if facts.server.includes_fix(DECODING_FIX_RELEASES) => {
-            Finding::pass(found)
+            PrecheckFinding::pass(found)
         }
-        MIN_MAJOR_VERSION..=19 => Finding::warn(
+        MIN_MAJOR_VERSION..=19 => PrecheckFinding::warn(
             found,
             "this release may lose changes from transactions that are open while a table is \
              added to the publication, or run out of memory while decoding. Both bugs are \
              fixed in 13.22, 14.19, 15.14, 16.10 and 17.6",
             "install the latest minor release of a maintained PostgreSQL version",
         ),
-        0..MIN_MAJOR_VERSION => Finding::fail(
+        0..MIN_MAJOR_VERSION => PrecheckFinding::fail(
             found,
             "Tidewire requires PostgreSQL 11 or later",
             "upgrade the server to a supported version, 11 to 19",
         ),
-        _ => Finding::warn(
+        _ => PrecheckFinding::warn(
             found,
             "Tidewire is tested only with PostgreSQL 11 to 19",
             "monitor the task closely for the first few hours",
@@ -181,7 +186,7 @@ fn version(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
     }
 }
 
-fn account(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+fn account(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
     let user = identifier(&input.spec.source.user);
     let database = identifier(&input.spec.source.database);
     let grant_create = (facts.publication.is_none() && !facts.may_create).then(|| {
@@ -190,14 +195,14 @@ fn account(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
     });
 
     if facts.may_replicate == Some(false) {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             format!("role {user} has no REPLICATION"),
             "the role may not stream changes",
             grant_create.into_iter().fold(grant_replication(&user, facts.rds), Remedy::then),
         );
     }
     if let Some(grant_create) = grant_create {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             format!("role {user} has no CREATE on database {database}"),
             "the role cannot create the publication",
             grant_create,
@@ -205,30 +210,30 @@ fn account(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
     }
 
     if facts.may_replicate.is_none() {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             format!("the replication privilege of role {user} is unknown"),
             "no WAL sender was free for a test connection",
             "raise max_wal_senders and run the precheck again",
         );
     }
-    Finding::pass(format!("role {user} may replicate"))
+    PrecheckFinding::pass(format!("role {user} may replicate"))
 }
 
 /// Warns if only the lack of a `temp_file_limit` keeps the task from reading a backlog by SQL.
-fn catch_up(spec: &PostgresTask, facts: &SourcePrecheck) -> Finding {
+fn catch_up(spec: &PostgresTask, facts: &SourcePrecheck) -> PrecheckFinding {
     let source = &spec.source;
     if !(source.catch_up.is_default()
         && source.read_from.is_default()
         && catch_up::is_supported(&facts.server))
     {
-        return Finding::pass("a backlog is streamed");
+        return PrecheckFinding::pass("a backlog is streamed");
     }
     if !facts.environment.lacks_temp_file_limit {
-        return Finding::pass("the role's temporary files are limited");
+        return PrecheckFinding::pass("the role's temporary files are limited");
     }
 
     let user = identifier(&source.user);
-    Finding::warn(
+    PrecheckFinding::warn(
         format!("role {user} has no temp_file_limit"),
         "a large backlog is streamed instead of read by SQL, which can take twice as long",
         Remedy::run("set a limit as a superuser", limit_temp_files(&user))
@@ -264,12 +269,12 @@ pub fn enable_logical_wal(rds: bool) -> Remedy {
     }
 }
 
-fn wal_level(facts: &SourcePrecheck) -> Finding {
+fn wal_level(facts: &SourcePrecheck) -> PrecheckFinding {
     let found = facts.server.wal_level.as_str();
     if allows_logical_slots(found, facts.server.version_num) {
-        return Finding::pass(found);
+        return PrecheckFinding::pass(found);
     }
-    Finding::fail(
+    PrecheckFinding::fail(
         found,
         "logical decoding requires wal_level = logical",
         enable_logical_wal(facts.rds),
@@ -277,27 +282,31 @@ fn wal_level(facts: &SourcePrecheck) -> Finding {
 }
 
 /// Checks that a slot or WAL sender is free, unless the task already has one.
-fn capacity(capacity: Capacity, ours: bool, setting: &str, reservation: &str) -> Finding {
+fn capacity(capacity: Capacity, ours: bool, setting: &str, reservation: &str) -> PrecheckFinding {
     let Capacity { limit, used, reserved } = capacity;
     let found = format!("{used} of {limit} used");
     if !capacity.is_exhausted() || ours {
-        return Finding::pass(found);
+        return PrecheckFinding::pass(found);
     }
 
     let larger = used.saturating_add(reserved).saturating_add(10);
     let raise = format!("ALTER SYSTEM SET {setting} = {larger};");
     if used >= limit {
         let remedy = Remedy::run("raise the limit", raise).then("restart the server");
-        return Finding::fail(found, format!("the server has reached {setting}"), remedy);
+        return PrecheckFinding::fail(found, format!("the server has reached {setting}"), remedy);
     }
 
     let remedy = Remedy::from("end the reservation")
         .commands([format!("ALTER SYSTEM SET {reservation} = -1;"), RELOAD.to_owned()])
         .or(Remedy::run("raise the limit, and then restart the server", raise));
-    Finding::fail(found, format!("{reservation} keeps the free ones for superusers"), remedy)
+    PrecheckFinding::fail(
+        found,
+        format!("{reservation} keeps the free ones for superusers"),
+        remedy,
+    )
 }
 
-fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
     if let Some(finding) = hosts::unmoved_slot(input, &facts.environment.topology) {
         return finding;
     }
@@ -306,7 +315,7 @@ fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
     let Some(slot) = &facts.slot else {
         match &input.spec.source.slot {
             _ if input.started_before => {}
-            Managed::Managed => return Finding::pass("will be created at startup"),
+            Managed::Managed => return PrecheckFinding::pass("will be created at startup"),
             Managed::Existing(_) => {
                 // Changes written after the slot is created but before the publication exists
                 // cannot be decoded.
@@ -318,7 +327,7 @@ fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
                     "SELECT pg_create_logical_replication_slot('{}', 'pgoutput');",
                     name.replace('\'', "''")
                 );
-                return Finding::fail(
+                return PrecheckFinding::fail(
                     format!("slot {name} does not exist"),
                     "source.slot.mode is existing, so the task does not create it",
                     Remedy::run(text, create).or("set source.slot: {mode: managed}"),
@@ -335,7 +344,7 @@ fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
     }
 
     let finding = match unusable_slot(slot, input.spec.source.database.as_str()) {
-        None if input.started_before => Finding::pass(describe_slot(slot, facts)),
+        None if input.started_before => PrecheckFinding::pass(describe_slot(slot, facts)),
         None => start_position(input.spec.start, slot, facts),
         Some(message) if input.started_before => input.until_recovery(
             describe_slot(slot, facts),
@@ -348,12 +357,12 @@ fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
             } else {
                 Remedy::run("remove the slot", drop_statement(slot))
             };
-            Finding::fail(describe_slot(slot, facts), message, remedy)
+            PrecheckFinding::fail(describe_slot(slot, facts), message, remedy)
         }
     };
 
     match finding.result {
-        CheckResult::Pass if slot.wal_status == UNRESERVED => Finding::warn(
+        CheckResult::Pass if slot.wal_status == UNRESERVED => PrecheckFinding::warn(
             describe_slot(slot, facts),
             "the next checkpoint removes WAL that the slot needs; unless the task reads it \
              first, the task cannot resume",
@@ -377,7 +386,7 @@ fn keep_more_wal(spec: &PostgresTask) -> Remedy {
 
 /// Reports that a previously started task has no slot, either because it was dropped or because the
 /// spec now points to another database.
-fn missing(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Finding {
+fn missing(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
     let source = &input.spec.source;
     if let Err(fault) = facts.environment.topology.check_slot_is_known(source.read_from) {
         return input.until_recovery(fault.object, &fault.message, fault.remedy);
@@ -435,11 +444,11 @@ fn drop_statement(slot: &SlotFacts) -> String {
 
 /// Fails if another task owns the slot or a session is streaming from it. A terminated task's slot
 /// is available.
-fn in_use(owners: &[SlotOwner], slot: &SlotFacts) -> Option<Finding> {
+fn in_use(owners: &[SlotOwner], slot: &SlotFacts) -> Option<PrecheckFinding> {
     let ours =
         |owner: &&SlotOwner| owner.slot == slot.name && slot.name.starts_with(MANAGED_SLOT_PREFIX);
     match owners.iter().find(ours) {
-        Some(SlotOwner { task, deleted: false, .. }) => Some(Finding::fail(
+        Some(SlotOwner { task, deleted: false, .. }) => Some(PrecheckFinding::fail(
             format!("slot {} of task {task}", slot.name),
             "this task would consume changes that the other task needs",
             Remedy::run(
@@ -448,14 +457,14 @@ fn in_use(owners: &[SlotOwner], slot: &SlotFacts) -> Option<Finding> {
             )
             .or(USE_ANOTHER_SLOT),
         )),
-        Some(SlotOwner { task, deleted: true, .. }) => Some(Finding::fail(
+        Some(SlotOwner { task, deleted: true, .. }) => Some(PrecheckFinding::fail(
             format!("slot {} of the deleted task {task}", slot.name),
             "the slot is scheduled to be dropped",
             USE_ANOTHER_SLOT,
         )),
         None => slot.active_pid.map(|pid| {
             let client = slot.active_application.as_deref().unwrap_or_default();
-            Finding::fail(
+            PrecheckFinding::fail(
                 format!("slot {} is in use by backend {pid} `{client}`", slot.name),
                 "a slot cannot be shared: changes consumed by one client are lost to the others",
                 Remedy::from("stop that client").or(terminate_remedy(pid)).or(USE_ANOTHER_SLOT),
@@ -472,16 +481,16 @@ fn lost_wal_remedy(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Remedy {
 }
 
 /// Checks that the start LSN is within the range that the slot can provide.
-fn start_position(start: StartAt, slot: &SlotFacts, facts: &SourcePrecheck) -> Finding {
+fn start_position(start: StartAt, slot: &SlotFacts, facts: &SourcePrecheck) -> PrecheckFinding {
     let from = slot.confirmed_flush.unwrap_or_default();
     let to = facts.server.flush_lsn;
     match start {
-        StartAt::Lsn(start) if !(from..=to).contains(&start) => Finding::fail(
+        StartAt::Lsn(start) if !(from..=to).contains(&start) => PrecheckFinding::fail(
             format!("start {start}; slot {} covers WAL from {from} to {to}", slot.name),
             "the start LSN is no longer available or has not been reached yet",
             format!("set start: now, or start: {{lsn: …}} between {from} and {to}"),
         ),
-        StartAt::Lsn(_) | StartAt::Now => Finding::pass(describe_slot(slot, facts)),
+        StartAt::Lsn(_) | StartAt::Now => PrecheckFinding::pass(describe_slot(slot, facts)),
     }
 }
 

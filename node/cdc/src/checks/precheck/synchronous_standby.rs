@@ -2,7 +2,7 @@
 //!
 //! The wildcard in `synchronous_standby_names` matches every WAL sender, including logical ones.
 
-use tidewire_delivery::precheck::Finding;
+use tidewire_delivery::precheck::PrecheckFinding;
 use tidewire_shared::{Problem, ProblemKind, Remedy};
 
 /// Returns the problem of a running task if this value of `synchronous_standby_names` matches the
@@ -12,12 +12,12 @@ pub fn synchronous_standby_problem(setting: &str) -> Option<Problem> {
     check(setting).into_problem(ProblemKind::Warning, "source")
 }
 
-pub(super) fn check(setting: &str) -> Finding {
+pub(super) fn check(setting: &str) -> PrecheckFinding {
     let found = format!("synchronous_standby_names = '{setting}'");
     if !has_wildcard(setting) {
-        return Finding::pass(found);
+        return PrecheckFinding::pass(found);
     }
-    Finding::fail(
+    PrecheckFinding::fail(
         found,
         "the task can become a synchronous standby; commits are then acknowledged without a \
          replica, and hang while Kafka is unavailable",

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_delivery::precheck::{Finding, MAX_LINES, combined, lines, listed};
+use tidewire_delivery::precheck::{MAX_LINES, PrecheckFinding, combined, lines, listed};
 use tidewire_shared::documents::spec::{
     Managed, MatchError, ObjectRule, PostgresTask, TableName, TablePattern, try_any, try_filter,
 };
@@ -13,24 +13,24 @@ use tidewire_shared::{Remedy, counted};
 
 use super::SourceInput;
 pub(super) use crate::checks::assess::key;
-use crate::checks::assess::{Assessor, ProblemKind, TableProblem};
+use crate::checks::assess::{Assessor, TableProblem, TableProblemKind};
 use crate::replication::publish::has_replica_identity;
 use crate::values::facts::{SourcePrecheck, TableFacts};
 use crate::values::identifier::qualified;
 
 /// The problems that `tables_exist` reports.
-const ACCESS: &[ProblemKind] = &[
-    ProblemKind::NotATable,
-    ProblemKind::SchemaUsage,
-    ProblemKind::Ownership,
-    ProblemKind::Select,
+const ACCESS: &[TableProblemKind] = &[
+    TableProblemKind::NotATable,
+    TableProblemKind::SchemaUsage,
+    TableProblemKind::Ownership,
+    TableProblemKind::Select,
 ];
 /// The problems that `tables_keyed` reports.
-const IDENTITY: &[ProblemKind] = &[
-    ProblemKind::BreaksWrites,
-    ProblemKind::Unfilterable,
-    ProblemKind::IncompleteIdentity,
-    ProblemKind::PartitionIdentity,
+const IDENTITY: &[TableProblemKind] = &[
+    TableProblemKind::BreaksWrites,
+    TableProblemKind::Unfilterable,
+    TableProblemKind::IncompleteIdentity,
+    TableProblemKind::PartitionIdentity,
 ];
 
 /// Returns the names of the selected tables.
@@ -53,7 +53,7 @@ pub(super) fn present<'a>(
 /// Returns the only item of a precheck whose rules cannot be applied to the source's tables.
 #[must_use]
 pub fn unresolved_tables(error: MatchError) -> CheckItem {
-    Finding::from_fault(&error.into()).item("tables_exist")
+    PrecheckFinding::from_fault(&error.into()).item("tables_exist")
 }
 
 /// Returns the problems of the selected tables.
@@ -76,7 +76,7 @@ pub(super) fn assess(input: &SourceInput<'_>, observed: &SourcePrecheck) -> Vec<
 /// Returns the descriptions and the remedies of some kinds of problems.
 pub(super) fn of_kinds(
     problems: &[TableProblem],
-    kinds: &[ProblemKind],
+    kinds: &[TableProblemKind],
 ) -> (Vec<String>, Vec<Remedy>) {
     let chosen = problems.iter().filter(|problem| kinds.contains(&problem.kind));
     chosen.map(|problem| (problem.description(), problem.remedy.clone())).unzip()
@@ -87,7 +87,7 @@ pub(super) fn exist(
     input: &SourceInput<'_>,
     observed: &SourcePrecheck,
     problems: &[TableProblem],
-) -> Finding {
+) -> PrecheckFinding {
     let existing: BTreeSet<_> = observed.tables.iter().map(|table| &table.name).collect();
     let mut found = Vec::new();
     let mut remedies = Vec::new();
@@ -105,7 +105,7 @@ pub(super) fn exist(
     found.extend(denied);
     remedies.extend(grants);
     if !found.is_empty() {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             lines(&found),
             "the task cannot publish all of its tables",
             combined(&remedies),
@@ -114,8 +114,8 @@ pub(super) fn exist(
 
     match unmatched_patterns(input) {
         Ok(Some(idle)) => idle,
-        Ok(None) => Finding::pass(counted(selected(input).count(), "table")),
-        Err(error) => Finding::from_fault(&error.into()),
+        Ok(None) => PrecheckFinding::pass(counted(selected(input).count(), "table")),
+        Err(error) => PrecheckFinding::from_fault(&error.into()),
     }
 }
 
@@ -124,7 +124,7 @@ pub(super) fn keyed(
     input: &SourceInput<'_>,
     observed: &SourcePrecheck,
     problems: &[TableProblem],
-) -> Finding {
+) -> PrecheckFinding {
     let (found, remedies) = of_kinds(problems, IDENTITY);
     if found.is_empty() {
         return super::records::completeness(input, observed);
@@ -133,22 +133,25 @@ pub(super) fn keyed(
     let harm = "publishing such tables would make the application's UPDATE and DELETE fail";
     let loss =
         "the key, partition or row filter result of an UPDATE or DELETE could not be determined";
-    let message =
-        match problems.iter().filter(|problem| problem.kind == ProblemKind::BreaksWrites).count() {
-            0 => loss.to_owned(),
-            harmful if harmful == found.len() => harm.to_owned(),
-            _ => format!("{harm}; {loss}"),
-        };
-    Finding::fail(lines(&found), message, combined(&remedies))
+    let message = match problems
+        .iter()
+        .filter(|problem| problem.kind == TableProblemKind::BreaksWrites)
+        .count()
+    {
+        0 => loss.to_owned(),
+        harmful if harmful == found.len() => harm.to_owned(),
+        _ => format!("{harm}; {loss}"),
+    };
+    PrecheckFinding::fail(lines(&found), message, combined(&remedies))
 }
 
 /// Rejects temporary, unlogged and foreign tables, whose changes are not in the WAL.
-pub(super) fn logged(problems: &[TableProblem]) -> Finding {
-    let (found, remedies) = of_kinds(problems, &[ProblemKind::NotLogged]);
+pub(super) fn logged(problems: &[TableProblem]) -> PrecheckFinding {
+    let (found, remedies) = of_kinds(problems, &[TableProblemKind::NotLogged]);
     if found.is_empty() {
-        return Finding::pass("every table is logged");
+        return PrecheckFinding::pass("every table is logged");
     }
-    Finding::fail(
+    PrecheckFinding::fail(
         lines(&found),
         "changes to these tables are not written to the WAL",
         combined(&remedies),
@@ -166,7 +169,7 @@ fn similar_table<'a>(name: &TableName, tables: &'a [TableName]) -> Option<&'a Ta
 }
 
 /// Warns about include and exclude patterns that match no table, which usually indicates a typo.
-fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<Finding>, MatchError> {
+fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<PrecheckFinding>, MatchError> {
     // An exclusion also has no effect if the rule's patterns never select the table.
     let excludes_any = |rule: &ObjectRule, pattern: &TablePattern| {
         try_any(input.listed, |table| {
@@ -204,7 +207,7 @@ fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<Finding>, MatchE
         consequences.push("tables that were meant to be excluded may be replicated");
     }
     Ok((!consequences.is_empty())
-        .then(|| Finding::warn(found.join("; "), consequences.join("; "), correct)))
+        .then(|| PrecheckFinding::warn(found.join("; "), consequences.join("; "), correct)))
 }
 
 /// Whether the task reads Debezium's publication, and that publication already includes `table`

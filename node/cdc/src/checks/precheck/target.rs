@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_delivery::facts::{OtherTask, Release, TargetPrecheck, TopicFacts};
+use tidewire_delivery::facts::{KafkaRelease, OtherTask, TargetPrecheck, TopicFacts};
 use tidewire_delivery::precheck::auth::{connection, principal};
 use tidewire_delivery::precheck::exactly_once::{ExactlyOnceFacts, NO_TRANSACTIONS, check_release};
-use tidewire_delivery::precheck::topics::{Problem, alter_config, topics_command};
-use tidewire_delivery::precheck::{Finding, combined, lines, listed, network};
+use tidewire_delivery::precheck::topics::{SettingProblem, alter_config, topics_command};
+use tidewire_delivery::precheck::{PrecheckFinding, combined, lines, listed, network};
 use tidewire_shared::documents::spec::{
     BadRecord, Delivery, OnDrift, OnSlotLoss, PostgresTask, RecordKey, SnapshotMethod,
     SnapshotMode, UnchangedValues,
@@ -70,17 +70,19 @@ pub fn check_target(input: &TargetInput<'_>) -> Vec<CheckItem> {
 #[must_use]
 pub fn check_schema_registry(attempt: &Result<(), Fault>) -> CheckItem {
     let finding = match attempt {
-        Ok(()) => Finding::pass("the registry answers"),
-        Err(fault) => {
-            Finding::fail(fault.to_string(), "Avro records need schema IDs", fault.remedy.clone())
-        }
+        Ok(()) => PrecheckFinding::pass("the registry answers"),
+        Err(fault) => PrecheckFinding::fail(
+            fault.to_string(),
+            "Avro records need schema IDs",
+            fault.remedy.clone(),
+        ),
     };
     finding.item("schema_registry")
 }
 
-fn transactions(input: &TargetInput<'_>) -> Finding {
+fn transactions(input: &TargetInput<'_>) -> PrecheckFinding {
     if input.spec.delivery == Delivery::AtLeastOnce {
-        return Finding::pass(NO_TRANSACTIONS);
+        return PrecheckFinding::pass(NO_TRANSACTIONS);
     }
     let observed = input.observed;
     if let Some(finding) =
@@ -114,29 +116,29 @@ fn settings_without_transactions(spec: &PostgresTask) -> Vec<&'static str> {
 
 /// Infers the broker version from features, since brokers do not report it. Topic IDs imply 2.8 or
 /// later.
-fn version(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
+fn version(spec: &PostgresTask, observed: &TargetPrecheck) -> PrecheckFinding {
     let of_topics = observed.existing_topics();
     let of_positions = observed.positions_topic.as_ref().ok().and_then(Option::as_ref);
     let ids: Vec<_> = of_topics.chain(of_positions).map(|topic| topic.id).collect();
     if ids.is_empty() && observed.release.is_none() {
-        return Finding::pass("unknown: no topic exists yet");
+        return PrecheckFinding::pass("unknown: no topic exists yet");
     }
-    if ids.iter().any(|id| id.is_known()) || observed.release == Some(Release::V2_8) {
-        return Finding::pass("2.8 or later");
+    if ids.iter().any(|id| id.is_known()) || observed.release == Some(KafkaRelease::V2_8) {
+        return PrecheckFinding::pass("2.8 or later");
     }
 
     let old = are_before_0_11(observed);
     let headers =
         spec.format.identity_headers || matches!(spec.on_bad_record, BadRecord::DeadLetter(_));
     if old && headers {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             "older than 0.11",
             "these brokers do not support record headers",
             "set format.headers: none and onBadRecord: stop, or upgrade the brokers",
         );
     }
     if old && spec.delivery == Delivery::AtLeastOnce {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             "older than 0.11",
             "these brokers do not support idempotent producers: any lost connection can \
              duplicate records",
@@ -144,7 +146,7 @@ fn version(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
         );
     }
 
-    Finding::warn(
+    PrecheckFinding::warn(
         "older than 2.8: topics have no ids",
         "a recreated topic cannot be detected",
         "upgrade the brokers to 2.8 or later",
@@ -153,7 +155,7 @@ fn version(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
 
 fn are_before_0_11(observed: &TargetPrecheck) -> bool {
     let mut topics = observed.existing_topics();
-    observed.release == Some(Release::V0_10) || topics.any(TopicFacts::is_on_legacy_brokers)
+    observed.release == Some(KafkaRelease::V0_10) || topics.any(TopicFacts::is_on_legacy_brokers)
 }
 
 /// Returns the tables' topics and those for dead letters and schema changes.
@@ -167,7 +169,7 @@ fn required_topics<'a>(input: &TargetInput<'a>) -> BTreeSet<&'a str> {
         .collect()
 }
 
-fn exist(input: &TargetInput<'_>) -> Finding {
+fn exist(input: &TargetInput<'_>) -> PrecheckFinding {
     let TargetInput { spec, observed, .. } = *input;
     let by_name: BTreeMap<_, _> =
         observed.topics.iter().map(|(topic, result)| (topic.as_str(), result)).collect();
@@ -195,7 +197,7 @@ fn exist(input: &TargetInput<'_>) -> Finding {
         (&spec.target.create_topics, &observed.brokers, required_topics.iter().find(absent))
         && i64::from(options.replication_factor) > i64::from(*brokers)
     {
-        return Finding::fail(
+        return PrecheckFinding::fail(
             format!("{first} would be created with {} replicas", options.replication_factor),
             format!("the replication factor exceeds the number of brokers ({brokers})"),
             format!("set target.createTopics.replicationFactor: {brokers}"),
@@ -203,7 +205,7 @@ fn exist(input: &TargetInput<'_>) -> Finding {
     }
     if failures.is_empty() {
         let to_create = required_topics.iter().filter(absent).count();
-        return Finding::pass(match to_create {
+        return PrecheckFinding::pass(match to_create {
             0 => counted(required_topics.len(), "topic"),
             to_create => {
                 format!("{} exist, {to_create} will be created", required_topics.len() - to_create)
@@ -218,7 +220,7 @@ fn exist(input: &TargetInput<'_>) -> Finding {
             format!("{topic} is for dead letters, and onBadRecord can name another topic").into(),
         );
     }
-    let failure = |message| Finding::fail(lines(&failures), message, combined(&remedies));
+    let failure = |message| PrecheckFinding::fail(lines(&failures), message, combined(&remedies));
     match spec.target.create_topics {
         Some(_) => failure("the task cannot describe these topics"),
         None => {
@@ -228,7 +230,7 @@ fn exist(input: &TargetInput<'_>) -> Finding {
     }
 }
 
-fn write_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
+fn write_access(spec: &PostgresTask, observed: &TargetPrecheck) -> PrecheckFinding {
     let refused: Vec<_> = observed
         .writable
         .iter()
@@ -252,12 +254,16 @@ fn write_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
     } else {
         first.remedy.clone()
     };
-    Finding::fail(lines(&found), "the task is not authorized to write to these topics", remedy)
+    PrecheckFinding::fail(
+        lines(&found),
+        "the task is not authorized to write to these topics",
+        remedy,
+    )
 }
 
 /// Warns about missing Read ACLs, as the result of `topic_rights` once no topic is known to be
 /// unwritable. The check does not fail, because a task delivers its changes without Read.
-fn read_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
+fn read_access(spec: &PostgresTask, observed: &TargetPrecheck) -> PrecheckFinding {
     let reads = spec.snapshot.on_drift == OnDrift::Repair
         || spec.snapshot.method == SnapshotMethod::Auto
         || spec.source.unchanged_values == UnchangedValues::Fetch
@@ -267,14 +273,14 @@ fn read_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
     let (topics, remedies): (Vec<_>, Vec<_>) =
         observed.unreadable.iter().filter(|(topic, _)| is_read(topic)).cloned().unzip();
     if !topics.is_empty() {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             format!("no Read ACL on {}", listed(&topics, ", ")),
             "the comparisons, repairs or deletes after a truncate that this document asks for would fail",
             combined(&remedies),
         );
     }
 
-    Finding::pass(if observed.writable.iter().all(|(_, access)| access.is_ok()) {
+    PrecheckFinding::pass(if observed.writable.iter().all(|(_, access)| access.is_ok()) {
         "all topics are writable"
     } else if reads {
         "unknown for topics that do not exist yet; the task needs Write and Read on them"
@@ -283,7 +289,7 @@ fn read_access(spec: &PostgresTask, observed: &TargetPrecheck) -> Finding {
     })
 }
 
-fn policy(input: &TargetInput<'_>, brokers: u32) -> Finding {
+fn policy(input: &TargetInput<'_>, brokers: u32) -> PrecheckFinding {
     let topics = input.observed.existing_topics();
     let unreported: BTreeSet<_> =
         topics.clone().flat_map(TopicFacts::unreported_settings).collect();
@@ -292,13 +298,15 @@ fn policy(input: &TargetInput<'_>, brokers: u32) -> Finding {
         topics.flat_map(|topic| topic_problems(input, topic, brokers, &compactable)).collect();
     if problems.is_empty() && !unreported.is_empty() {
         let names = unreported.into_iter().collect::<Vec<_>>().join(", ");
-        return Finding::pass(format!("no conflict found; the brokers do not report {names}"));
+        return PrecheckFinding::pass(format!(
+            "no conflict found; the brokers do not report {names}"
+        ));
     }
     if problems.is_empty() {
-        return Finding::pass("no conflicting topic settings");
+        return PrecheckFinding::pass("no conflicting topic settings");
     }
     let warning = "acknowledged records may be lost in a broker failure or removed by compaction";
-    Problem::finding(problems, "records would be refused or removed", warning)
+    SettingProblem::finding(problems, "records would be refused or removed", warning)
 }
 
 /// Returns the topics that the task would create as compacted ones.
@@ -371,7 +379,7 @@ fn topic_problems(
     topic: &TopicFacts,
     brokers: u32,
     compactable: &BTreeSet<String>,
-) -> Vec<Problem> {
+) -> Vec<SettingProblem> {
     let spec = input.spec;
     let name = &topic.name;
     let set = |setting: &str| alter_config(&spec.target.brokers, name, setting);
@@ -383,7 +391,7 @@ fn topic_problems(
 
     let largest = spec.limits.record_bytes.0;
     if topic.is_on_legacy_brokers() && largest > OLD_MESSAGE_BYTES {
-        problems.push(Problem::warn(
+        problems.push(SettingProblem::warn(
             format!(
                 "{name}: the brokers do not report max.message.bytes (default \
                  {OLD_MESSAGE_BYTES}); limits.recordBytes is {largest}"
@@ -398,7 +406,11 @@ fn topic_problems(
     if topic.max_message_bytes < largest && !raises_size_limits(spec) {
         // A task that replaces Debezium gets only a warning, because Debezium would have failed on
         // the same record.
-        let problem = if spec.replaces_debezium() { Problem::warn } else { Problem::overridable };
+        let problem = if spec.replaces_debezium() {
+            SettingProblem::warn
+        } else {
+            SettingProblem::overridable
+        };
         problems.push(problem(
             format!(
                 "{name} accepts up to {} bytes (max.message.bytes), but limits.recordBytes is \
@@ -410,7 +422,7 @@ fn topic_problems(
     }
 
     if topic.min_insync_replicas > topic.replication_factor {
-        problems.push(Problem::fail(
+        problems.push(SettingProblem::fail(
             format!(
                 "{name} has min.insync.replicas {} but replication factor {}",
                 topic.min_insync_replicas, topic.replication_factor
@@ -418,7 +430,7 @@ fn topic_problems(
             set(&format!("min.insync.replicas={}", topic.replication_factor)),
         ));
     } else if brokers >= 3 && topic.min_insync_replicas == 1 {
-        problems.push(Problem::warn(
+        problems.push(SettingProblem::warn(
             format!(
                 "{name} can acknowledge writes stored on only one replica (min.insync.replicas 1)"
             ),
@@ -427,7 +439,7 @@ fn topic_problems(
     }
 
     if topic.unclean_elections && topic.replication_factor > 1 {
-        problems.push(Problem::warn(
+        problems.push(SettingProblem::warn(
             format!(
                 "{name} allows an out-of-sync replica to become leader \
                  (unclean.leader.election.enable)"
@@ -445,29 +457,29 @@ fn compaction_problem(
     input: &TargetInput<'_>,
     topic: &TopicFacts,
     end_compaction: Remedy,
-) -> Option<Problem> {
+) -> Option<SettingProblem> {
     let what = format!("{} is compacted (cleanup.policy {})", topic.name, topic.cleanup_policy);
     let is_takeover = input.spec.replaces_debezium();
     let Some(Keyless { reason, is_certain, remedy }) = keyless(input, &topic.name) else {
         // Records are changes, so the latest one for a key may not be enough to reconstruct the
         // row.
         let what = format!("{what}, so earlier changes of a key are removed");
-        return (!is_takeover).then(|| Problem::warn(what, end_compaction));
+        return (!is_takeover).then(|| SettingProblem::warn(what, end_compaction));
     };
     let what = format!("{what} and refuses records without a key: {reason}");
     // Dead letters keep one table without a key from stopping the others.
     let has_dead_letters =
         compacts_topics(input.spec) && input.spec.on_bad_record != BadRecord::Stop;
     if is_takeover {
-        return Some(Problem::warn(what, remedy));
+        return Some(SettingProblem::warn(what, remedy));
     }
 
     let remedy = Remedy::from(remedy).or(end_compaction);
     Some(if !is_certain {
-        Problem::overridable(what, remedy)
+        SettingProblem::overridable(what, remedy)
     } else if has_dead_letters && input.spec.format.key != RecordKey::None {
-        Problem::warn(what, remedy)
+        SettingProblem::warn(what, remedy)
     } else {
-        Problem::fail(what, remedy)
+        SettingProblem::fail(what, remedy)
     })
 }

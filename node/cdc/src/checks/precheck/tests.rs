@@ -1,4 +1,4 @@
-use tidewire_delivery::facts::{ClusterFacts, OtherTask, Release, TargetPrecheck, TopicFacts};
+use tidewire_delivery::facts::{ClusterFacts, KafkaRelease, OtherTask, TargetPrecheck, TopicFacts};
 use tidewire_samples::cases;
 use tidewire_samples::precheck::Outcome::{Fail, Overridable, Pass, Warn};
 use tidewire_samples::precheck::{Checker, Precheck, wording};
@@ -245,7 +245,7 @@ fn target() -> TargetPrecheck {
             addresses: vec!["k:9092".into()],
             link: None,
         },
-        release: Some(Release::V2_8),
+        release: Some(KafkaRelease::V2_8),
         health: Vec::new(),
         topics: vec![("orders".into(), Ok(Some(topic())))],
         unreadable: Vec::new(),

@@ -4,7 +4,7 @@ use tidewire_delivery::facts::TargetPrecheck;
 use tidewire_delivery::precheck::topics::{
     RENAME_REMEDY, blocked_reason, collision_finding, unwritable, writers,
 };
-use tidewire_delivery::precheck::{Finding, lines, listed};
+use tidewire_delivery::precheck::{PrecheckFinding, lines, listed};
 use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::{Remedy, counted};
 
@@ -15,7 +15,7 @@ use crate::values::identifier::qualified;
 
 /// Checks that no other task writes to the topics and that no template maps two tables to the same
 /// topic.
-pub(super) fn collision(input: &TargetInput<'_>) -> Finding {
+pub(super) fn collision(input: &TargetInput<'_>) -> PrecheckFinding {
     let mut remedy = Remedy::default();
     let brokers = input.spec.target.brokers.iter().chain(input.observed.cluster.names());
     let mut problems =
@@ -35,7 +35,7 @@ pub(super) fn collision(input: &TargetInput<'_>) -> Finding {
 
     let suffixed = suffixed_topics(input);
     if problems.is_empty() && !suffixed.is_empty() {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             lines(&suffixed),
             "these topics have a suffix, because their names would collide with others",
             "to choose other names, set a topic for each table, or escapeNames: true",
@@ -67,7 +67,7 @@ fn template_collisions(input: &TargetInput<'_>) -> Vec<String> {
 }
 
 /// Checks that every partition is writable and that partition counts match `createTopics`.
-pub(super) fn partitions(spec: &PostgresTask, facts: &TargetPrecheck) -> Finding {
+pub(super) fn partitions(spec: &PostgresTask, facts: &TargetPrecheck) -> PrecheckFinding {
     let mut problems = Vec::new();
     let mut counts = Vec::new();
     for topic in facts.existing_topics() {
@@ -81,14 +81,18 @@ pub(super) fn partitions(spec: &PostgresTask, facts: &TargetPrecheck) -> Finding
     }
     let mismatches = partition_mismatches(spec, facts);
     if !mismatches.is_empty() {
-        return Finding::warn(
+        return PrecheckFinding::warn(
             lines(&mismatches),
             "target.createTopics does not change topics that exist",
             "set target.createTopics.partitions to the partition count of these topics, or \
              delete these topics if they are empty",
         );
     }
-    Finding::pass(if counts.is_empty() { "no topic yet".to_owned() } else { listed(&counts, ", ") })
+    PrecheckFinding::pass(if counts.is_empty() {
+        "no topic yet".to_owned()
+    } else {
+        listed(&counts, ", ")
+    })
 }
 
 /// Describes existing topics whose partition count differs from `createTopics`.

@@ -8,16 +8,18 @@ use std::collections::{HashMap, HashSet};
 use tidewire_shared::documents::spec::{Encoding, FlattenedDelete, Format, FormatKind, TableName};
 
 use super::collected_table::{CollectedTable, value};
-use super::entry::{Effect, Entry, Event, NOT_CARRIED, PositionFilter, cell, wide_hash};
+use super::entry::{
+    KeyEntry, NOT_CARRIED, PositionFilter, RecordEffect, RecordEvent, cell, wide_hash,
+};
 use super::history::TableHistory;
 use super::identity::RowIdentity;
 use super::parallel;
 use super::report::Caveat;
 use crate::stream::batch::ChangeBatch;
-use crate::stream::encode::reader::{RecordReader, Row, RowChange};
+use crate::stream::encode::reader::{DeliveredColumns, ParsedChange, RecordReader};
 use crate::stream::encode::{EncodedBatch, column_name, flattened_reader, reader_for};
 use crate::tables::relation::Relation;
-use crate::values::change::{Operation, Value};
+use crate::values::change::{ChangeOperation, ColumnValue};
 use crate::values::envelope::payload;
 use crate::values::facts::ReplicaIdentity;
 
@@ -51,9 +53,9 @@ pub struct TopicRecord<'a> {
 pub struct EncodedRows<'a> {
     /// The rows.
     pub changes: &'a ChangeBatch,
-    /// Their records as [`Output::Values`](crate::stream::encode::Output::Values).
+    /// Their records as [`Output::Values`](crate::stream::encode::EncoderOutput::Values).
     pub values: &'a EncodedBatch,
-    /// Their records as [`Output::Addresses`](crate::stream::encode::Output::Addresses).
+    /// Their records as [`Output::Addresses`](crate::stream::encode::EncoderOutput::Addresses).
     pub addresses: &'a EncodedBatch,
 }
 
@@ -69,7 +71,7 @@ enum Finding {
     /// is `None` if the tombstone's table is unknown.
     Tombstone {
         partition: u32,
-        delete: Option<Entry>,
+        delete: Option<KeyEntry>,
     },
     /// A tombstone whose key cannot be read.
     UnreadableTombstone {
@@ -81,23 +83,23 @@ enum Finding {
     },
     /// A record that is not in the task's format. It may come between a delete and its tombstone.
     Stray,
-    Entry(Entry),
+    Entry(KeyEntry),
     Caveat {
         table: usize,
         caveat: Caveat,
     },
     Truncate {
         table: usize,
-        event: Event,
+        event: RecordEvent,
     },
 }
 
 /// The partition and the key of a record.
-type RecordAddress<'a> = (u32, Option<&'a [u8]>);
+type CollectedAddress<'a> = (u32, Option<&'a [u8]>);
 
 /// Turns the rows of a topic's tables, and then the topic's records, into entries.
 #[derive(Debug)]
-pub struct Collector {
+pub struct EntryCollector {
     reader: &'static dyn RecordReader,
     format: Format,
     identity: RowIdentity,
@@ -122,7 +124,7 @@ pub struct Collector {
     pub(super) partial_inserts: PositionFilter,
 }
 
-impl Collector {
+impl EntryCollector {
     /// Creates a collector. `exclusive` states that only one table is written to the topic.
     #[must_use]
     pub fn new(format: &Format, identity: RowIdentity, exclusive: bool) -> Self {
@@ -158,7 +160,7 @@ impl Collector {
         Self { show_keys: true, ..self }
     }
 
-    /// Makes the fold return each [`Difference`](super::Difference).
+    /// Makes the fold return each [`Difference`](super::DifferingKey).
     #[must_use]
     pub fn for_repair(self) -> Self {
         Self { repairs: true, ..self }
@@ -278,7 +280,7 @@ impl Collector {
 
     /// Appends the entries for source rows of one table. A row that cannot be encoded or read
     /// counts as unverified.
-    pub fn add_rows(&mut self, table: usize, rows: EncodedRows<'_>, out: &mut Vec<Entry>) {
+    pub fn add_rows(&mut self, table: usize, rows: EncodedRows<'_>, out: &mut Vec<KeyEntry>) {
         let EncodedRows { changes, values, addresses } = rows;
         let locating = match changes.relations().first() {
             Some(relation) if self.repairs => Some(relation.locating_columns()),
@@ -292,12 +294,12 @@ impl Collector {
             let row = if is_encoded { self.reader.change(values.value(record)) } else { None };
             let entry = row.and_then(|row| self.entry(table, None, address, [&row.after; 2]));
             let text = |at: &usize| match changes.new_image(change).value(*at) {
-                Value::Text(text) => Some(String::from_utf8_lossy(text).into_owned()),
-                Value::Null | Value::Missing => None,
+                ColumnValue::Text(text) => Some(String::from_utf8_lossy(text).into_owned()),
+                ColumnValue::Null | ColumnValue::Missing => None,
             };
             let locator = locating.iter().flatten().map(text).collect();
             out.push(match (entry, changes.relations().first()) {
-                (Some(entry), _) => Ok(Entry { locator, ..entry }),
+                (Some(entry), _) => Ok(KeyEntry { locator, ..entry }),
                 (None, Some(relation)) if self.show_keys => {
                     Err(label(&self.tables[table].key, relation.key.iter().map(text)))
                 }
@@ -320,13 +322,13 @@ impl Collector {
 
     /// Appends the entries for records. They must follow all source rows, and be in offset order
     /// within each partition.
-    pub fn add_records(&mut self, records: &[TopicRecord<'_>], out: &mut Vec<Entry>) {
+    pub fn add_records(&mut self, records: &[TopicRecord<'_>], out: &mut Vec<KeyEntry>) {
         let findings =
             parallel::flat_map(records, self.threads, |record, out| self.parse(*record, out));
         out.extend(findings.filter_map(|finding| self.apply(finding)));
     }
 
-    fn apply(&mut self, finding: Finding) -> Option<Entry> {
+    fn apply(&mut self, finding: Finding) -> Option<KeyEntry> {
         match finding {
             Finding::Change { partition, expects_tombstone: true } => {
                 self.after_delete.insert(partition);
@@ -348,8 +350,11 @@ impl Collector {
             }
             Finding::Stray => self.stray_records += 1,
             Finding::Entry(entry) => {
-                if let Some(Event { effect: Effect::Insert, position: Some(position), .. }) =
-                    entry.event
+                if let Some(RecordEvent {
+                    effect: RecordEffect::Insert,
+                    position: Some(position),
+                    ..
+                }) = entry.event
                     && entry.cells.contains(&NOT_CARRIED)
                 {
                     self.partial_inserts.insert(position);
@@ -364,7 +369,7 @@ impl Collector {
         None
     }
 
-    fn truncate(&mut self, table: usize, event: Event) {
+    fn truncate(&mut self, table: usize, event: RecordEvent) {
         let table = &mut self.tables[table];
         table.truncated_at.insert(event.partition, event.offset);
         if self.format.debezium.debezium_version.is_some() {
@@ -376,8 +381,8 @@ impl Collector {
 
     fn parse(&self, record: TopicRecord<'_>, out: &mut Vec<Finding>) {
         let TopicRecord { partition, offset, timestamp, in_window, key, value, .. } = record;
-        let mut event = Event {
-            effect: Effect::Delete,
+        let mut event = RecordEvent {
+            effect: RecordEffect::Delete,
             partition,
             offset,
             timestamp,
@@ -397,14 +402,18 @@ impl Collector {
             }
             out.push(Finding::Stray);
             if let (RowIdentity::Address, Some(key)) = (self.identity, key) {
-                let event = Event { effect: Effect::Replace, ..event };
-                out.push(Finding::Entry(Entry::new(0, wide_hash((partition, key)), Some(event))));
+                let event = RecordEvent { effect: RecordEffect::Replace, ..event };
+                out.push(Finding::Entry(KeyEntry::new(
+                    0,
+                    wide_hash((partition, key)),
+                    Some(event),
+                )));
             }
             return;
         };
 
         let expects_tombstone =
-            change.operation == Operation::Delete && self.reader.has_tombstones();
+            change.operation == ChangeOperation::Delete && self.reader.has_tombstones();
         out.push(Finding::Change { partition, expects_tombstone });
         event.position = change.position;
 
@@ -427,7 +436,7 @@ impl Collector {
     /// Whether a record under a table's name may be of a table with another key, which had that
     /// name before. Rows that are folded by their key columns are not otherwise matched with the
     /// rows of such a table. For a table without a key, every record key is foreign.
-    fn has_foreign_key(&self, table: usize, key: Option<&[u8]>, change: &RowChange<'_>) -> bool {
+    fn has_foreign_key(&self, table: usize, key: Option<&[u8]>, change: &ParsedChange<'_>) -> bool {
         let own = &self.tables[table];
         if own.key.is_empty() {
             return key.is_some();
@@ -465,10 +474,11 @@ impl Collector {
 
     /// Reads a tombstone as a delete, because compaction can leave the tombstone without the delete
     /// before it.
-    fn tombstone(&self, event: Event, record: TopicRecord<'_>) -> Finding {
+    fn tombstone(&self, event: RecordEvent, record: TopicRecord<'_>) -> Finding {
         let partition = event.partition;
         let columns = record.readable_key.and_then(|key| self.reader.tombstone_key(key));
-        let Some(key) = columns.or_else(|| self.deletes_by_address().then(Row::new)) else {
+        let Some(key) = columns.or_else(|| self.deletes_by_address().then(DeliveredColumns::new))
+        else {
             return Finding::UnreadableTombstone { partition };
         };
         let has_table = self.exclusive && self.tables.iter().any(|other| !other.key.is_empty());
@@ -481,36 +491,41 @@ impl Collector {
     fn parse_change(
         &self,
         index: usize,
-        event: Event,
+        event: RecordEvent,
         key: Option<&[u8]>,
-        RowChange { operation, before, after, .. }: &RowChange<'_>,
+        ParsedChange { operation, before, after, .. }: &ParsedChange<'_>,
         out: &mut Vec<Finding>,
     ) -> Option<()> {
-        let with = |effect| Some(Event { effect, ..event });
+        let with = |effect| Some(RecordEvent { effect, ..event });
         let address = (event.partition, key);
         let old = || {
-            let mut entry = self.entry(index, with(Effect::Delete), address, [before, after])?;
+            let mut entry =
+                self.entry(index, with(RecordEffect::Delete), address, [before, after])?;
             let table = &self.tables[index];
             if table.history.changelog.is_some() && !before.is_empty() {
                 entry.old_cells = table.values([before, after]).map(cell).collect();
             }
             Some(entry)
         };
-        let new = || self.entry(index, with(Effect::Insert), address, [after, before]);
+        let new = || self.entry(index, with(RecordEffect::Insert), address, [after, before]);
 
         let keyless = self.tables[index].key.is_empty();
         let new = match operation {
-            Operation::Insert => new()?,
-            Operation::Delete => {
+            ChangeOperation::Insert => new()?,
+            ChangeOperation::Delete => {
                 out.push(Finding::Entry(old()?));
                 return Some(());
             }
             // Without an old row, the key is unchanged.
-            Operation::Update => match (old()?, new()?) {
+            ChangeOperation::Update => match (old()?, new()?) {
                 (old, new) if old.key == new.key && !keyless => {
                     let has_old_row = before.len() >= self.tables[index].columns.len();
-                    Entry {
-                        event: Some(Event { effect: Effect::Update, has_old_row, ..event }),
+                    KeyEntry {
+                        event: Some(RecordEvent {
+                            effect: RecordEffect::Update,
+                            has_old_row,
+                            ..event
+                        }),
                         old_cells: old.old_cells,
                         ..new
                     }
@@ -520,7 +535,7 @@ impl Collector {
                     new
                 }
             },
-            Operation::Truncate => {
+            ChangeOperation::Truncate => {
                 out.push(Finding::Truncate { table: index, event });
                 return Some(());
             }
@@ -539,14 +554,14 @@ impl Collector {
     fn entry(
         &self,
         index: usize,
-        event: Option<Event>,
-        (partition, record_key): RecordAddress<'_>,
-        rows: [&Row<'_>; 2],
-    ) -> Option<Entry> {
+        event: Option<RecordEvent>,
+        (partition, record_key): CollectedAddress<'_>,
+        rows: [&DeliveredColumns<'_>; 2],
+    ) -> Option<KeyEntry> {
         let table = &self.tables[index];
-        let mut entry = Entry::new(index, 0, event);
+        let mut entry = KeyEntry::new(index, 0, event);
 
-        if table.needs_old_rows && event.is_some_and(|event| event.effect != Effect::Delete) {
+        if table.needs_old_rows && event.is_some_and(|event| event.effect != RecordEffect::Delete) {
             entry.values =
                 table.values(rows).map(|values| values.flatten().map(str::to_owned)).collect();
             entry.record_key = record_key.map(<[u8]>::to_vec);
@@ -555,7 +570,7 @@ impl Collector {
         if table.key.is_empty() {
             let row: Vec<_> =
                 table.columns.iter().map(|name| value(rows, name).flatten()).collect();
-            return Some(Entry { key: wide_hash((index, row)), ..entry });
+            return Some(KeyEntry { key: wide_hash((index, row)), ..entry });
         }
 
         let key: Option<Vec<_>> = table.key.iter().map(|name| value(rows, name)).collect();
@@ -565,7 +580,7 @@ impl Collector {
             _ => wide_hash((partition, &table.key, key.as_ref()?)),
         };
 
-        let writes_row = event.is_none_or(|event| event.effect != Effect::Delete);
+        let writes_row = event.is_none_or(|event| event.effect != RecordEffect::Delete);
         if writes_row {
             entry.cells = table.values([rows[0]]).map(cell).collect();
         }

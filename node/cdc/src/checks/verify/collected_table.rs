@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-use super::entry::Event;
+use super::entry::RecordEvent;
 use super::history::TableHistory;
-use super::report::Tally;
-use crate::stream::encode::reader::{Position, Row, RowChange};
+use super::report::TableTally;
+use crate::stream::encode::reader::{ChangePosition, DeliveredColumns, ParsedChange};
 
 const CLOCK_SKEW_MS: i64 = 2_000;
 
@@ -31,14 +31,14 @@ pub(super) struct CollectedTable {
     pub(super) needs_old_rows: bool,
     /// The source names of `columns`.
     pub(super) source_columns: Vec<String>,
-    pub(super) tally: Tally,
+    pub(super) tally: TableTally,
 }
 
 impl CollectedTable {
     /// Returns the [`value`] of each column.
     pub(super) fn values<'r, const N: usize>(
         &self,
-        rows: [&'r Row<'r>; N],
+        rows: [&'r DeliveredColumns<'r>; N],
     ) -> impl Iterator<Item = Option<Option<&'r str>>> {
         self.columns.iter().enumerate().map(move |(index, name)| {
             // A search would take quadratic time for the usual record, which has all columns in
@@ -49,16 +49,16 @@ impl CollectedTable {
     }
 
     /// Whether a record has a column that an edit of the rule may have excluded.
-    pub(super) fn rejects_a_column_of(&self, change: &RowChange<'_>) -> bool {
+    pub(super) fn rejects_a_column_of(&self, change: &ParsedChange<'_>) -> bool {
         let mut names = change.after.iter().chain(&change.before).map(|(name, _)| name);
         self.history.has_new_rule && names.any(|name| !self.columns.iter().any(|own| name == own))
     }
 
     /// Whether a truncate follows `event`.
-    pub(super) fn is_truncated(&self, event: Event) -> bool {
+    pub(super) fn is_truncated(&self, event: RecordEvent) -> bool {
         // Compare the timestamps too. If the task has moved to another server, a record that
         // follows the truncate can have a lower LSN than the truncate.
-        let precedes = |((timestamp, truncate), (_, lsn)): ((i64, u64), Position)| {
+        let precedes = |((timestamp, truncate), (_, lsn)): ((i64, u64), ChangePosition)| {
             lsn < truncate && event.timestamp <= timestamp.saturating_add(CLOCK_SKEW_MS)
         };
         self.truncated_at.get(&event.partition).is_some_and(|at| event.offset < *at)
@@ -68,7 +68,7 @@ impl CollectedTable {
 
 /// Returns a column's value from the first row that carries it. The inner `None` is NULL.
 pub(super) fn value<'r, const N: usize>(
-    rows: [&'r Row<'_>; N],
+    rows: [&'r DeliveredColumns<'_>; N],
     name: &str,
 ) -> Option<Option<&'r str>> {
     let column = rows.into_iter().flatten().find(|(column, _)| column == name);

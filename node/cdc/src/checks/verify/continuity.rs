@@ -1,6 +1,6 @@
 //! Finds the records of a changelog that do not continue the previous record of their key.
 
-use super::entry::{Cell, Effect, Event, NOT_CARRIED, NULL};
+use super::entry::{NOT_CARRIED, NULL, RecordEffect, RecordEvent, ValueHash};
 
 /// The timestamps of the latest invalid records, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -15,14 +15,24 @@ pub struct Continuity {
 impl Continuity {
     /// Checks that the `old` row of a record equals `previous`, the row that the earlier records of
     /// its key have left. Stores the record's timestamp if the record is invalid.
-    pub(super) fn check(&mut self, event: Event, old: &[Cell], previous: Option<&[Cell]>) {
+    pub(super) fn check(
+        &mut self,
+        event: RecordEvent,
+        old: &[ValueHash],
+        previous: Option<&[ValueHash]>,
+    ) {
         // Consumers read a column that was added after the previous record as NULL.
-        let differs = |(old, new): (&Cell, &Cell)| *old != NOT_CARRIED && *old != NULL.max(*new);
+        let differs =
+            |(old, new): (&ValueHash, &ValueHash)| *old != NOT_CARRIED && *old != NULL.max(*new);
         let last = match previous {
-            Some(row) if event.effect == Effect::Insert || old.iter().zip(row).any(differs) => {
+            Some(row)
+                if event.effect == RecordEffect::Insert || old.iter().zip(row).any(differs) =>
+            {
                 &mut self.last_conflict_ms
             }
-            None if event.effect == Effect::Update || !old.is_empty() => &mut self.last_orphan_ms,
+            None if event.effect == RecordEffect::Update || !old.is_empty() => {
+                &mut self.last_orphan_ms
+            }
             _ => return,
         };
         *last = Some(event.timestamp).max(*last);

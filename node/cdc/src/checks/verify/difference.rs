@@ -6,8 +6,8 @@ use crate::tables::relation::Relation;
 
 /// A key that a repair must look at.
 #[derive(Clone)]
-pub struct Difference {
-    /// The table's index in the `Collector`.
+pub struct DifferingKey {
+    /// The table's index in the `EntryCollector`.
     pub table: usize,
     /// What the records prove. A key that has changed during the comparison is unverified.
     pub mismatch: Mismatch,
@@ -23,7 +23,7 @@ pub struct Difference {
     pub copies: u64,
 }
 
-impl Difference {
+impl DifferingKey {
     /// Returns the topic's row for a delete that takes no value from the source. If the comparison
     /// has not kept the whole row, the result has only the key and partitioning columns.
     #[must_use]
@@ -42,7 +42,7 @@ impl Difference {
     }
 }
 
-/// The action that corrects a [`Difference`].
+/// The action that corrects a [`DifferingKey`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Correction {
     /// Only the table has a row, which must be written.
@@ -68,7 +68,7 @@ impl Correction {
     }
 }
 
-impl std::fmt::Debug for Difference {
+impl std::fmt::Debug for DifferingKey {
     /// Omits the locator, which holds row values.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Difference").field("table", &self.table).finish_non_exhaustive()

@@ -4,30 +4,30 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bincode::{Decode, Encode};
 
-use crate::stream::encode::reader::Position;
+use crate::stream::encode::reader::ChangePosition;
 
-/// The number of buckets into which [`Entry::bucket`] divides the keys.
+/// The number of buckets into which [`KeyEntry::bucket`] divides the keys.
 pub const BUCKETS: usize = 64;
 const POSITION_FILTER_WORDS: usize = 1 << 20;
 
 /// The hash of a column's value, or one of the two constants below.
-pub(super) type Cell = u64;
-pub(super) const NOT_CARRIED: Cell = 0;
-pub(super) const NULL: Cell = 1;
+pub(super) type ValueHash = u64;
+pub(super) const NOT_CARRIED: ValueHash = 0;
+pub(super) const NULL: ValueHash = 1;
 
 /// A source row, or the effect of a record on one key.
 #[derive(Clone, Encode, Decode)]
-pub struct Entry {
+pub struct KeyEntry {
     pub(super) table: usize,
     /// The hash of the [`super::RowIdentity`], or of the table and the whole row if the table has
     /// no key.
     pub(super) key: u128,
     /// The record's effect and location, or `None` for a source row.
-    pub(super) event: Option<Event>,
+    pub(super) event: Option<RecordEvent>,
     /// The hash of each column. Empty for a delete, and if the table has no key.
-    pub(super) cells: Vec<Cell>,
+    pub(super) cells: Vec<ValueHash>,
     /// In a changelog, the old row of an update or a delete that has one.
-    pub(super) old_cells: Vec<Cell>,
+    pub(super) old_cells: Vec<ValueHash>,
     /// The values of a record that writes a row, if a later record is going to repeat them.
     pub(super) values: Vec<Option<String>>,
     /// The key as text. Empty unless keys were requested.
@@ -39,9 +39,9 @@ pub struct Entry {
     pub(super) record_key: Option<Vec<u8>>,
 }
 
-impl Entry {
+impl KeyEntry {
     /// Creates an entry without values.
-    pub(super) fn new(table: usize, key: u128, event: Option<Event>) -> Self {
+    pub(super) fn new(table: usize, key: u128, event: Option<RecordEvent>) -> Self {
         Self {
             table,
             key,
@@ -63,7 +63,7 @@ impl Entry {
     }
 }
 
-impl std::fmt::Debug for Entry {
+impl std::fmt::Debug for KeyEntry {
     /// Omits the label, which holds row values.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Entry").field("event", &self.event).finish_non_exhaustive()
@@ -71,13 +71,13 @@ impl std::fmt::Debug for Entry {
 }
 
 #[derive(Clone, Copy, Debug, Encode, Decode)]
-pub(super) struct Event {
-    pub(super) effect: Effect,
+pub(super) struct RecordEvent {
+    pub(super) effect: RecordEffect,
     pub(super) partition: u32,
     pub(super) offset: i64,
     pub(super) timestamp: i64,
     pub(super) in_window: bool,
-    pub(super) position: Option<Position>,
+    pub(super) position: Option<ChangePosition>,
     /// Whether the record has the whole old row, so that its new row may list only what changed.
     pub(super) has_old_row: bool,
     /// Whether the record may belong to an earlier table that had this table's name and other key
@@ -88,7 +88,7 @@ pub(super) struct Event {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) enum Effect {
+pub(super) enum RecordEffect {
     Insert,
     Update,
     Delete,
@@ -98,7 +98,7 @@ pub(super) enum Effect {
 
 /// Returns the cell for a value. `None` is a value that the record does not carry, and `Some(None)`
 /// is NULL.
-pub(super) fn cell(value: Option<Option<&str>>) -> Cell {
+pub(super) fn cell(value: Option<Option<&str>>) -> ValueHash {
     match value {
         None => NOT_CARRIED,
         Some(None) => NULL,
@@ -121,13 +121,13 @@ pub(super) fn hash(value: impl Hash) -> u64 {
 pub(super) struct PositionFilter(Vec<u64>);
 
 impl PositionFilter {
-    pub(super) fn insert(&mut self, position: Position) {
+    pub(super) fn insert(&mut self, position: ChangePosition) {
         self.0.resize(POSITION_FILTER_WORDS, 0);
         let (word, bit) = Self::locate(position);
         self.0[word] |= bit;
     }
 
-    pub(super) fn contains(&self, position: Position) -> bool {
+    pub(super) fn contains(&self, position: ChangePosition) -> bool {
         let (word, bit) = Self::locate(position);
         self.0.get(word).is_some_and(|word| word & bit != 0)
     }
@@ -136,7 +136,7 @@ impl PositionFilter {
         self.0.is_empty()
     }
 
-    fn locate(position: Position) -> (usize, u64) {
+    fn locate(position: ChangePosition) -> (usize, u64) {
         let hash = hash(position);
         ((hash >> 32) as usize % POSITION_FILTER_WORDS, 1 << (hash % 64))
     }

@@ -1,22 +1,22 @@
 //! Decides what a comparison proves about a table, if nobody is there to interpret its counts.
 
-use super::difference::{Correction, Difference};
-use super::report::{Caveat, Mismatch, Tally, Verdict};
-use crate::tables::table_state::{Coverage, Doubt, Finding, RowDifferences};
+use super::difference::{Correction, DifferingKey};
+use super::report::{Caveat, Mismatch, TableTally, TableVerdict};
+use crate::tables::table_state::{RowCoverage, RowDifferences, TableFinding, VerdictDoubt};
 
 /// Counts the keys that a comparison has listed for one table.
 #[derive(Debug, Default)]
-pub struct Evidence {
-    listed: Tally,
+pub struct TableEvidence {
+    listed: TableTally,
     /// Whether the last record of an extra row predates the task.
     has_earlier_rows: bool,
     /// Why an extra row may be of another table or writer.
     foreign_rows: Option<Caveat>,
 }
 
-impl Evidence {
+impl TableEvidence {
     /// Counts one key.
-    pub fn add(&mut self, difference: &Difference) {
+    pub fn add(&mut self, difference: &DifferingKey) {
         match difference.correction {
             Correction::Keep(Caveat::EarlierRow) => self.has_earlier_rows = true,
             Correction::Keep(caveat) => return self.foreign_rows = Some(caveat),
@@ -28,11 +28,11 @@ impl Evidence {
     /// Returns what the comparison proves. `tally` has the rows that were not listed, and all
     /// caveats.
     #[must_use]
-    pub fn finding(&self, mut tally: Tally) -> Finding {
+    pub fn finding(&self, mut tally: TableTally) -> TableFinding {
         if let Some(reason) = &tally.first_rejection {
             let remedy = "correct that row, or raise limits.recordBytes if it exceeds that";
             let reason = format!("a row cannot be encoded: {reason}");
-            return Finding::Inconclusive(Doubt::new(reason, remedy));
+            return TableFinding::Inconclusive(VerdictDoubt::new(reason, remedy));
         }
 
         tally.missing += self.listed.missing;
@@ -48,10 +48,10 @@ impl Evidence {
         // A child table has a verdict or a problem of its own.
         tally.caveats.retain(|caveat| ![Caveat::Retention, Caveat::ChildRows].contains(caveat));
 
-        let Tally { rows, missing, extra, different, unverified, .. } = tally;
+        let TableTally { rows, missing, extra, different, unverified, .. } = tally;
         let (verdict, reasons) = tally.verdict();
         let coverage = match (verdict, reasons.first().or(self.foreign_rows.as_ref())) {
-            (Verdict::Differs, _) => {
+            (TableVerdict::Differs, _) => {
                 let has_earlier_rows = self.has_earlier_rows;
                 let differences = RowDifferences {
                     missing,
@@ -61,11 +61,11 @@ impl Evidence {
                     hides_key_changes: tally.caveats.contains(&Caveat::HiddenKeyChanges),
                     is_sample: false,
                 };
-                return Finding::Differs(differences);
+                return TableFinding::Differs(differences);
             }
-            (_, None) => Coverage::All { rows, has_expired_records: lacks_first_records },
+            (_, None) => RowCoverage::All { rows, has_expired_records: lacks_first_records },
             (_, Some(Caveat::Unverified)) if rows > unverified => {
-                Coverage::Determined { compared: rows - unverified, rows, has_expired_records }
+                RowCoverage::Determined { compared: rows - unverified, rows, has_expired_records }
             }
             (_, Some(Caveat::Unverified)) if has_expired_records => {
                 return doubt(Caveat::Retention);
@@ -75,25 +75,27 @@ impl Evidence {
 
         // Another task may have another format.
         let is_shared = tally.caveats.contains(&Caveat::SharedTopic);
-        Finding::Agrees {
+        TableFinding::Agrees {
             coverage,
             stray_records: Some(if is_shared { 0 } else { tally.stray_records }),
         }
     }
 }
 
-fn doubt(caveat: Caveat) -> Finding {
+fn doubt(caveat: Caveat) -> TableFinding {
     let (reason, remedy) = caveat.explain();
-    let doubt = Doubt::new(reason, remedy);
+    let doubt = VerdictDoubt::new(reason, remedy);
     match caveat {
-        Caveat::Truncated | Caveat::OpenWriter => Finding::Failed(doubt),
+        Caveat::Truncated | Caveat::OpenWriter => TableFinding::Failed(doubt),
         // If no row stays verifiable, the cause is a choice such as placeholders, or has a warning.
-        Caveat::Unverified => Finding::Failed(Doubt { is_chosen: true, ..doubt }),
+        Caveat::Unverified => TableFinding::Failed(VerdictDoubt { is_chosen: true, ..doubt }),
         Caveat::Retention
         | Caveat::PartialOrder
         | Caveat::OperationsFiltered
         | Caveat::SharedTopic
-        | Caveat::SharedKey => Finding::Inconclusive(Doubt { is_chosen: true, ..doubt }),
-        _ => Finding::Inconclusive(doubt),
+        | Caveat::SharedKey => {
+            TableFinding::Inconclusive(VerdictDoubt { is_chosen: true, ..doubt })
+        }
+        _ => TableFinding::Inconclusive(doubt),
     }
 }

@@ -6,17 +6,17 @@
 //!
 //! The insert of a key change can lack columns, which it inherits from the old key. That key is
 //! usually in another bucket, so an extra pass over all buckets collects the old rows first.
-//! [`Collector::follows_key_changes`] says when the new key inherits nothing.
+//! [`EntryCollector::follows_key_changes`] says when the new key inherits nothing.
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::collect::Collector;
-use super::difference::{Correction, Difference};
-use super::entry::{Cell, Effect, Entry, Event, NOT_CARRIED, NULL};
-use super::report::{Caveat, Mismatch, Tally};
-use crate::stream::encode::reader::Position;
+use super::collect::EntryCollector;
+use super::difference::{Correction, DifferingKey};
+use super::entry::{KeyEntry, NOT_CARRIED, NULL, RecordEffect, RecordEvent, ValueHash};
+use super::report::{Caveat, Mismatch, TableTally};
+use crate::stream::encode::reader::ChangePosition;
 use crate::tables::changelog::DeliveredRow;
-use crate::values::change::Address;
+use crate::values::change::RecordAddress;
 
 /// The approximate memory that a key, a partition or an old row takes, without cells and label.
 const OVERHEAD_BYTES: usize = 160;
@@ -27,25 +27,25 @@ const OLD_ROWS_BYTES_MAX: usize = 32 << 20;
 /// Compares one bucket at a time. In each pass, the caller adds every bucket's entries in the order
 /// in which they were collected.
 #[derive(Debug)]
-pub struct Fold {
-    collected: Collector,
+pub struct BucketFold {
+    collected: EntryCollector,
     /// Whether this pass only collects `old_rows`.
     preparing: bool,
     /// The rows that were deleted at the position of a partial insert.
-    old_rows: BTreeMap<Position, FoldedRow>,
+    old_rows: BTreeMap<ChangePosition, FoldedRow>,
     old_rows_bytes: usize,
     /// The state of each key in each table that has it.
     keyed: HashMap<u128, Vec<Keyed>>,
     keyless: HashMap<u128, Keyless>,
     bucket_bytes: usize,
-    differences: Vec<Difference>,
+    differences: Vec<DifferingKey>,
 }
 
 #[derive(Clone, Debug)]
 struct FoldedRow {
-    cells: Vec<Cell>,
+    cells: Vec<ValueHash>,
     /// The position of the insert that created the row.
-    inserted_at: Option<Position>,
+    inserted_at: Option<ChangePosition>,
 }
 
 /// The result of comparing one row: `None` for a match, or the mismatch with the index of the first
@@ -54,14 +54,14 @@ type Outcome = Option<(Mismatch, Option<usize>)>;
 
 /// Orders the states of a key in different partitions. At one position, a row follows its absence,
 /// because the delete of a split update precedes the insert.
-type Version = (Position, bool);
+type Version = (ChangePosition, bool);
 
 #[derive(Debug, Default)]
 struct Keyed {
     table: usize,
     label: String,
     locator: Vec<Option<String>>,
-    source: Option<Vec<Cell>>,
+    source: Option<Vec<ValueHash>>,
     /// Several source rows have this key, because the format drops part of its value.
     ambiguous: bool,
     partitions: Vec<KeyInPartition>,
@@ -78,15 +78,15 @@ struct Keyed {
 struct KeyInPartition {
     partition: u32,
     row: Option<FoldedRow>,
-    position: Position,
+    position: ChangePosition,
     /// The offset of the last record.
     offset: i64,
     record_key: Option<Vec<u8>>,
-    /// See [`Entry::values`].
+    /// See [`KeyEntry::values`].
     values: Vec<Option<String>>,
-    /// See [`Event::has_foreign_key`].
+    /// See [`RecordEvent::has_foreign_key`].
     has_foreign_key: bool,
-    /// See [`Event::has_other_column`].
+    /// See [`RecordEvent::has_other_column`].
     has_other_column: bool,
     /// A stray record with the row's key follows the row's last record.
     is_replaced: bool,
@@ -114,10 +114,10 @@ struct Keyless {
     last_record: Option<Box<KeyInPartition>>,
 }
 
-impl Fold {
+impl BucketFold {
     /// Starts the first pass.
     #[must_use]
-    pub fn new(collected: Collector) -> Self {
+    pub fn new(collected: EntryCollector) -> Self {
         Self {
             preparing: !collected.partial_inserts.is_empty() && collected.follows_key_changes(),
             differences: Vec::new(),
@@ -138,11 +138,11 @@ impl Fold {
     }
 
     /// Adds the next entry of the current bucket.
-    pub fn add(&mut self, entry: Entry) {
-        if let Some(event) = entry.event.filter(|event| event.effect == Effect::Replace) {
+    pub fn add(&mut self, entry: KeyEntry) {
+        if let Some(event) = entry.event.filter(|event| event.effect == RecordEffect::Replace) {
             return self.replace(entry.key, event);
         }
-        let Entry {
+        let KeyEntry {
             table: index,
             key,
             event,
@@ -157,13 +157,13 @@ impl Fold {
         if event.is_some_and(|event| table.is_truncated(event)) {
             return;
         }
-        let row_bytes = OVERHEAD_BYTES + table.columns.len() * size_of::<Cell>();
+        let row_bytes = OVERHEAD_BYTES + table.columns.len() * size_of::<ValueHash>();
         if table.key.is_empty() {
             let state = self.keyless.entry(key).or_insert_with(|| {
                 self.bucket_bytes += OVERHEAD_BYTES;
                 Keyless { table: index, ..Keyless::default() }
             });
-            if let Some(Event { partition, offset, .. }) = event
+            if let Some(RecordEvent { partition, offset, .. }) = event
                 && !values.is_empty()
             {
                 let bytes = OVERHEAD_BYTES + size_of_texts(&values);
@@ -193,7 +193,7 @@ impl Fold {
             state.ambiguous |= state.source.replace(cells).is_some();
             return;
         };
-        if event.effect == Effect::Insert
+        if event.effect == RecordEffect::Insert
             && !self.preparing
             && let Some(old) = event.position.and_then(|position| self.old_rows.get(&position))
         {
@@ -220,14 +220,14 @@ impl Fold {
 
     /// Applies a stray record to the rows that have its key. One in the window is left to the next
     /// comparison.
-    fn replace(&mut self, key: u128, event: Event) {
+    fn replace(&mut self, key: u128, event: RecordEvent) {
         let tables = self.keyed.get_mut(&key).into_iter().flatten();
         for state in tables.flat_map(|table| &mut table.partitions) {
             state.is_replaced |= !event.in_window;
         }
     }
 
-    fn keep_old_row(&mut self, position: Position, row: FoldedRow) {
+    fn keep_old_row(&mut self, position: ChangePosition, row: FoldedRow) {
         if self.preparing
             && self.collected.partial_inserts.contains(position)
             && self.old_rows_bytes < OLD_ROWS_BYTES_MAX
@@ -321,7 +321,7 @@ impl Fold {
                 _ => None,
             };
             let locator = state.locator.clone();
-            return self.differences.push(Difference {
+            return self.differences.push(DifferingKey {
                 table: state.table,
                 mismatch: if state.is_in_window() { Mismatch::Unverified } else { mismatch },
                 correction,
@@ -338,12 +338,12 @@ impl Fold {
     }
 
     /// Takes the differences of the finished buckets. The tallies of a repair do not count them.
-    pub fn take_differences(&mut self) -> Vec<Difference> {
+    pub fn take_differences(&mut self) -> Vec<DifferingKey> {
         std::mem::take(&mut self.differences)
     }
 
     /// Ends a pass. Returns the tallies by table index, or `None` if another pass is needed.
-    pub fn finish_pass(&mut self) -> Option<Vec<Tally>> {
+    pub fn finish_pass(&mut self) -> Option<Vec<TableTally>> {
         if std::mem::take(&mut self.preparing) {
             // In position order, each old row inherits from one that is already complete.
             for (position, mut row) in std::mem::take(&mut self.old_rows) {
@@ -379,8 +379,8 @@ impl Keyed {
     /// Applies a record. Returns the row that it deletes, if any.
     fn add(
         &mut self,
-        event: Event,
-        mut cells: Vec<Cell>,
+        event: RecordEvent,
+        mut cells: Vec<ValueHash>,
         record_key: Option<Vec<u8>>,
     ) -> Option<FoldedRow> {
         let index = self.partition_index(event.partition);
@@ -396,18 +396,18 @@ impl Keyed {
         state.record_key = record_key;
         state.has_foreign_key = event.has_foreign_key;
         state.has_other_column = event.has_other_column;
-        state.patched = event.effect == Effect::Update && cells.contains(&NOT_CARRIED);
+        state.patched = event.effect == RecordEffect::Update && cells.contains(&NOT_CARRIED);
         let mut values = cells.iter().zip(source.unwrap_or_default());
         state.lacks_value = !event.has_old_row
             && values.any(|(cell, source)| *cell == NOT_CARRIED && *source > NULL);
-        self.moved |= event.in_window && event.effect != Effect::Insert;
+        self.moved |= event.in_window && event.effect != RecordEffect::Insert;
 
         let previous = state.row.take();
         state.row = match (event.effect, &previous) {
-            (Effect::Delete | Effect::Replace, _) => None,
-            (Effect::Insert, _) => Some(FoldedRow { cells, inserted_at: event.position }),
-            (Effect::Update, None) => Some(FoldedRow { cells, inserted_at: None }),
-            (Effect::Update, Some(previous)) => {
+            (RecordEffect::Delete | RecordEffect::Replace, _) => None,
+            (RecordEffect::Insert, _) => Some(FoldedRow { cells, inserted_at: event.position }),
+            (RecordEffect::Update, None) => Some(FoldedRow { cells, inserted_at: None }),
+            (RecordEffect::Update, Some(previous)) => {
                 inherit(&mut cells, &previous.cells);
                 Some(FoldedRow { cells, inserted_at: previous.inserted_at })
             }
@@ -420,13 +420,13 @@ impl Keyed {
                 Some(_) => {}
             }
         }
-        if event.effect == Effect::Delete { previous } else { None }
+        if event.effect == RecordEffect::Delete { previous } else { None }
     }
 
     /// Returns the rows whose delete is in another partition, with the position of that delete. An
     /// update that changes the key is written only to the new key's partition under `keyChange:
     /// keep`.
-    fn moved_across(&self) -> impl Iterator<Item = (Position, &FoldedRow)> {
+    fn moved_across(&self) -> impl Iterator<Item = (ChangePosition, &FoldedRow)> {
         self.partitions.iter().filter(|version| version.row.is_none()).filter_map(|delete| {
             let earlier =
                 self.partitions.iter().filter(|version| version.position < delete.position);
@@ -503,7 +503,7 @@ impl KeyInPartition {
     fn delivered(&self, columns: &[String]) -> DeliveredRow {
         let values = columns.iter().zip(&self.values);
         DeliveredRow {
-            address: Address { partition: self.partition, key: self.record_key.clone() },
+            address: RecordAddress { partition: self.partition, key: self.record_key.clone() },
             values: values
                 .filter_map(|(name, value)| Some((name.clone(), value.clone()?)))
                 .collect(),
@@ -517,7 +517,7 @@ impl KeyInPartition {
 
     /// Compares the folded row with the `source` row. A column that no record has carried matches
     /// NULL, and is unverified against any other value.
-    fn compare(&self, source: Option<&[Cell]>) -> Outcome {
+    fn compare(&self, source: Option<&[ValueHash]>) -> Outcome {
         let (source, target) = match (source, &self.row) {
             (None, None) => return None,
             (Some(_), None) => return Some((Mismatch::Missing, None)),
@@ -541,25 +541,25 @@ impl KeyInPartition {
 }
 
 impl Keyless {
-    fn add(&mut self, event: Option<Event>) {
-        match event.map(|event| (event.effect == Effect::Delete, event.in_window)) {
+    fn add(&mut self, event: Option<RecordEvent>) {
+        match event.map(|event| (event.effect == RecordEffect::Delete, event.in_window)) {
             None => self.source += 1,
             Some((false, false)) => self.before_window += 1,
             Some((false, true)) => self.inserted_in_window += 1,
             Some((true, false)) => self.before_window = self.before_window.saturating_sub(1),
             Some((true, true)) => self.deleted_in_window += 1,
         }
-        self.ever_deleted |= event.is_some_and(|event| event.effect == Effect::Delete);
+        self.ever_deleted |= event.is_some_and(|event| event.effect == RecordEffect::Delete);
 
         if let Some(event) = event.filter(|event| event.has_foreign_key) {
-            self.is_under_former_key = event.effect != Effect::Delete;
+            self.is_under_former_key = event.effect != RecordEffect::Delete;
         }
     }
 
     /// Returns the copies of the row that a truncate has to delete.
-    fn remaining_copies(&self, columns: &[String]) -> Option<Difference> {
+    fn remaining_copies(&self, columns: &[String]) -> Option<DifferingKey> {
         let last = self.last_record.as_ref()?;
-        (self.before_window > 0).then(|| Difference {
+        (self.before_window > 0).then(|| DifferingKey {
             table: self.table,
             mismatch: Mismatch::Extra,
             correction: Correction::Delete { partition: last.partition, offset: last.offset },
@@ -572,7 +572,7 @@ impl Keyless {
     /// Adds the missing and the surplus copies of the row to `tally`. Snapshots and replays repeat
     /// rows, so a surplus proves a difference only for a row that is absent from the source and was
     /// never deleted.
-    fn count(&self, tally: &mut Tally) {
+    fn count(&self, tally: &mut TableTally) {
         let missing = self.source.saturating_sub(self.before_window + self.inserted_in_window);
         let copies = self.before_window.max(self.is_under_former_key.into());
         let surplus = copies.saturating_sub(self.deleted_in_window + self.source);
@@ -587,7 +587,7 @@ fn size_of_texts(values: &[Option<String>]) -> usize {
     size_of_val(values) + values.iter().flatten().map(String::len).sum::<usize>()
 }
 
-fn inherit(cells: &mut [Cell], earlier: &[Cell]) {
+fn inherit(cells: &mut [ValueHash], earlier: &[ValueHash]) {
     for (cell, earlier) in cells.iter_mut().zip(earlier).filter(|(cell, _)| **cell == NOT_CARRIED) {
         *cell = *earlier;
     }

@@ -6,7 +6,7 @@ use tidewire_shared::Remedy;
 use tidewire_shared::documents::spec::{Encoding, FlattenedDelete, Format};
 
 use super::Continuity;
-use crate::tables::relation::Purpose;
+use crate::tables::relation::RelationPurpose;
 use crate::tables::table_rules::TableRule;
 use crate::tables::table_state::HIDDEN_KEY_CHANGES;
 
@@ -28,7 +28,7 @@ pub enum Mismatch {
 
 /// The result of a table's comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum TableVerdict {
     /// Every row matches.
     Match,
     /// The topic differs from the table.
@@ -171,7 +171,7 @@ pub fn format_obstacle(
     const CONSUMERS: &str = "compare what consumers have stored instead";
     let options = &format.debezium;
     match options.flatten.as_deref().map(|flatten| flatten.deletes) {
-        _ if rule.purpose != Purpose::Table => {
+        _ if rule.purpose != RelationPurpose::Table => {
             Some(("outbox events are not the rows of their table", CONSUMERS))
         }
         _ if options.encodings()[1] == Encoding::String => {
@@ -190,7 +190,7 @@ pub fn format_obstacle(
 
 /// The counts of one table.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct TableTally {
     /// Rows read from the table.
     pub rows: u64,
     /// See [`Mismatch::Missing`].
@@ -217,7 +217,7 @@ pub struct Tally {
     pub continuity: Continuity,
 }
 
-impl Tally {
+impl TableTally {
     pub(super) fn count(&mut self, mismatch: Mismatch, rows: u64, key: String) {
         let count = match mismatch {
             Mismatch::Missing => &mut self.missing,
@@ -265,7 +265,7 @@ impl Tally {
     /// Returns the verdict and, if it is inconclusive, the reasons. A caveat that can only cause
     /// differences does not weaken a match.
     #[must_use]
-    pub fn verdict(&self) -> (Verdict, Vec<Caveat>) {
+    pub fn verdict(&self) -> (TableVerdict, Vec<Caveat>) {
         let differences = self.missing + self.extra + self.different;
         let applies = |caveat: &Caveat| match caveat {
             Caveat::Unreadable | Caveat::KeyNotCarried | Caveat::Truncated => true,
@@ -281,14 +281,14 @@ impl Tally {
         };
         let mut reasons: Vec<_> = self.caveats.iter().copied().filter(applies).collect();
         if reasons.is_empty() && differences > 0 {
-            return (Verdict::Differs, reasons);
+            return (TableVerdict::Differs, reasons);
         }
         reasons.extend((self.unverified > 0).then_some(Caveat::Unverified));
-        (if reasons.is_empty() { Verdict::Match } else { Verdict::Inconclusive }, reasons)
+        (if reasons.is_empty() { TableVerdict::Match } else { TableVerdict::Inconclusive }, reasons)
     }
 }
 
-impl std::fmt::Debug for Tally {
+impl std::fmt::Debug for TableTally {
     /// Omits the keys, which are row values.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Tally").field("verdict", &self.verdict()).finish_non_exhaustive()

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use super::entry::{Effect, Entry};
+use super::entry::{KeyEntry, RecordEffect};
 
 /// The keys whose rows and records a comparison considers.
 #[derive(Debug, Default)]
@@ -31,12 +31,13 @@ pub struct KeyList {
 
 impl KeyFilter {
     /// Whether `entry` is to be compared.
-    pub fn admits(&mut self, entry: &Entry) -> bool {
+    pub fn admits(&mut self, entry: &KeyEntry) -> bool {
         match self {
             Self::All => true,
             Self::Only(keys) => keys.contains(&entry.key),
             Self::Listing(list) => {
-                list.has_changes |= entry.event.is_some_and(|event| event.effect != Effect::Insert);
+                list.has_changes |=
+                    entry.event.is_some_and(|event| event.effect != RecordEffect::Insert);
                 if entry.event.is_some() && !entry.locator.is_empty() {
                     list.locators
                         .entry((entry.table, entry.key))

@@ -30,8 +30,8 @@ fn claim() -> PositionEntry<PgPosition> {
     }
 }
 
-fn progress() -> Progress {
-    Progress::resume(&claim(), PARAMS, Lsn(90), NOW).expect("resumes")
+fn progress() -> CdcProgress {
+    CdcProgress::resume(&claim(), PARAMS, Lsn(90), NOW).expect("resumes")
 }
 
 fn inside(final_lsn: u64, sequence: u64) -> StreamPosition {
@@ -81,7 +81,7 @@ fn a_part_of_a_transaction_is_durable_but_not_confirmed() {
 #[test]
 fn delivered_lsn_ignores_transactions_without_output() {
     let mut progress = progress();
-    let delivered = |progress: &Progress| progress.accepted().position().delivered;
+    let delivered = |progress: &CdcProgress| progress.accepted().position().delivered;
     progress.accept(StreamPosition::End(Lsn(120)), 1).expect("forward");
     assert_eq!(delivered(&progress), Lsn(120));
     progress.accept(StreamPosition::End(Lsn(130)), 0).expect("forward");
@@ -94,7 +94,7 @@ fn delivered_lsn_ignores_transactions_without_output() {
 #[test]
 fn resumes_at_timeline_switch_if_only_idle_wal_was_lost() {
     let params = StreamParams { from: Lsn(95), timeline: 2, fingerprint: 9 };
-    let mut progress = Progress::resume(&claim(), params, Lsn(90), NOW).expect("resumes");
+    let mut progress = CdcProgress::resume(&claim(), params, Lsn(90), NOW).expect("resumes");
     assert_eq!(progress.confirmable(), Lsn(95));
     progress.accept(StreamPosition::End(Lsn(98)), 1).expect("after the timeline switch");
     let position = progress.seal().expect("first").cloned().expect("new").position;
@@ -112,7 +112,7 @@ fn slot_restart_lsn_resets_on_a_new_timeline() {
     assert_eq!(entry.position.slot_restart, Lsn(70));
     let resumed = |timeline| {
         let params = StreamParams { from: Lsn(120), timeline, fingerprint: 9 };
-        let progress = Progress::resume(&entry, params, Lsn(90), NOW).expect("resumes");
+        let progress = CdcProgress::resume(&entry, params, Lsn(90), NOW).expect("resumes");
         progress.durable().position().slot_restart
     };
     assert_eq!((resumed(1), resumed(2)), (Lsn(70), Lsn::ZERO));
@@ -173,7 +173,7 @@ fn keepalive_waits_for_pending_rows_to_commit() {
 
 #[test]
 fn a_slot_ahead_of_the_claim_is_refused() {
-    assert!(Progress::resume(&claim(), PARAMS, Lsn(101), NOW).is_err());
+    assert!(CdcProgress::resume(&claim(), PARAMS, Lsn(101), NOW).is_err());
 }
 
 #[test]

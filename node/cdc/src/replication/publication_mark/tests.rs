@@ -24,7 +24,7 @@ fn snapshot(xmin: u32, tables: &[(u32, &str, u32, u32)]) -> PublicationSnapshot 
 }
 
 fn gap(before: &PublicationSnapshot, now: &PublicationSnapshot) -> Option<String> {
-    Comparison { publication: "p", before: &before.mark, now }.gap().map(|gap| gap.to_string())
+    MarkComparison { publication: "p", before: &before.mark, now }.gap().map(|gap| gap.to_string())
 }
 
 /// Two tables, added by transactions 8 and 9.
@@ -108,19 +108,19 @@ fn switch_between_table_and_schema_entries_needs_overlap() {
 fn resume_acknowledges_only_the_reported_gap() {
     let now = snapshot(7, &[(1, "a", 110, 12), (2, "b", 101, 9)]);
     let before = two();
-    let comparison = Comparison { publication: "p", before: &before.mark, now: &now };
+    let comparison = MarkComparison { publication: "p", before: &before.mark, now: &now };
     let gap = comparison.gap().expect("a gap");
     let fault = comparison.fault(&gap, Lsn(1), Lsn(2));
     assert!(fault.remedy.text().contains("between 0/1 and 0/2"), "{}", fault.remedy);
     assert!(fault.remedy.text().contains("resuming accepts the gap"), "{}", fault.remedy);
     let acknowledged = [*fault.acknowledgement.expect("an acknowledgement")];
-    let is_acknowledged = |comparison: Comparison<'_>| {
+    let is_acknowledged = |comparison: MarkComparison<'_>| {
         Acknowledgement::PublicationGap(comparison.gap().expect("a gap")).is_in(&acknowledged)
     };
     assert!(is_acknowledged(comparison));
     let later = snapshot(7, &[(1, "a", 111, 13), (2, "b", 101, 9)]);
-    assert!(!is_acknowledged(Comparison { now: &later, ..comparison }));
-    assert!(!is_acknowledged(Comparison { publication: "q", ..comparison }));
+    assert!(!is_acknowledged(MarkComparison { now: &later, ..comparison }));
+    assert!(!is_acknowledged(MarkComparison { publication: "q", ..comparison }));
 }
 
 #[test]

@@ -2,12 +2,12 @@
 
 use tidewire_shared::PgPosition;
 
-use super::{Lineage, regressed_restart_lsn};
+use super::{ServerLineage, regressed_restart_lsn};
 use crate::values::facts::{ServerFacts, SlotFacts, TimelineEnd};
 
 /// A server on which a task without coordinator data is about to continue.
 #[derive(Clone, Copy, Debug)]
-pub struct Candidate<'a> {
+pub struct CandidateServer<'a> {
     /// The server.
     pub server: &'a ServerFacts,
     /// Its timeline history.
@@ -20,13 +20,13 @@ pub struct Candidate<'a> {
     pub expects_slot_loss: bool,
 }
 
-impl Candidate<'_> {
+impl CandidateServer<'_> {
     /// Returns why the server may be a restored copy of the server from which the task read up to
     /// `position`.
     #[must_use]
     pub fn sign_of_copy(&self, position: &PgPosition) -> Option<&'static str> {
-        let lineage = Lineage::of(position, self.server, self.history);
-        if !matches!(lineage, Lineage::Continuous { .. })
+        let lineage = ServerLineage::of(position, self.server, self.history);
+        if !matches!(lineage, ServerLineage::Continuous { .. })
             || regressed_restart_lsn(position, self.server, self.slot).is_some()
         {
             return Some("lacks WAL that the task has read");

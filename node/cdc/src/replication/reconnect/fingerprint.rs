@@ -23,12 +23,12 @@ pub struct DecodingOptions {
 /// because a table joins a publication at a WAL position that is the same for every decoding
 /// session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Fingerprint(u64);
+pub struct DecodingFingerprint(u64);
 
 impl DecodingOptions {
     /// Computes the fingerprint with FNV-1a. The value is stable across machines and releases.
     #[must_use]
-    pub fn fingerprint(&self) -> Fingerprint {
+    pub fn fingerprint(&self) -> DecodingFingerprint {
         let oid = |oid: Option<u32>| {
             oid.map_or(0, |oid| {
                 let mut fnv = Fnv::default();
@@ -46,11 +46,11 @@ impl DecodingOptions {
             options.add_text(value);
         }
         let upper = (publication.folded(24) << 16) | oid(self.inserts);
-        Fingerprint((upper << 24) | options.folded(24))
+        DecodingFingerprint((upper << 24) | options.folded(24))
     }
 }
 
-impl Fingerprint {
+impl DecodingFingerprint {
     /// Whether `current` has the same publications, apart from a newly added insert-only
     /// publication.
     #[must_use]
@@ -72,14 +72,14 @@ impl Fingerprint {
     }
 }
 
-impl From<u64> for Fingerprint {
+impl From<u64> for DecodingFingerprint {
     fn from(number: u64) -> Self {
         Self(number)
     }
 }
 
-impl From<Fingerprint> for u64 {
-    fn from(fingerprint: Fingerprint) -> Self {
+impl From<DecodingFingerprint> for u64 {
+    fn from(fingerprint: DecodingFingerprint) -> Self {
         fingerprint.0
     }
 }

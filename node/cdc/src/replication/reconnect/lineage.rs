@@ -9,7 +9,7 @@ use crate::values::facts::{ServerFacts, TimelineEnd};
 
 /// How a server's history relates to a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lineage {
+pub enum ServerLineage {
     /// The history contains every delivered change.
     Continuous {
         /// The LSN to resume from: the position, or an earlier timeline switch if nothing was
@@ -27,7 +27,7 @@ pub enum Lineage {
     Foreign,
 }
 
-impl Lineage {
+impl ServerLineage {
     /// Classifies `server` relative to `position`. `history` may be empty if both are on the same
     /// timeline.
     #[must_use]
@@ -78,8 +78,8 @@ pub fn select_primary(
     servers: &[(ServerFacts, Vec<TimelineEnd>)],
 ) -> Option<usize> {
     let rank = |(index, (server, history)): &(usize, &(ServerFacts, Vec<TimelineEnd>))| {
-        let lineage = position.map(|position| Lineage::of(position, server, history));
-        let related = !matches!(lineage, Some(Lineage::Unrelated | Lineage::Foreign));
+        let lineage = position.map(|position| ServerLineage::of(position, server, history));
+        let related = !matches!(lineage, Some(ServerLineage::Unrelated | ServerLineage::Foreign));
         (related, server.timeline, Reverse(*index))
     };
     servers.iter().enumerate().max_by_key(rank).map(|(index, _)| index)

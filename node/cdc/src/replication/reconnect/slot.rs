@@ -7,7 +7,7 @@ use tidewire_shared::{
     Fault, FaultKind, Lsn, PgPosition, PublicationMark, Remedy, WalRewindTarget,
 };
 
-use super::{ExpectedSlot, Fingerprint};
+use super::{DecodingFingerprint, ExpectedSlot};
 use crate::values::facts::{ServerFacts, SlotFacts};
 use crate::values::remedy::{recover_remedy, rewind_remedy};
 
@@ -214,7 +214,7 @@ pub struct FirstSlot<'a> {
     /// The configured start position.
     pub start: StartAt,
     /// Fingerprint of the decoding settings.
-    pub fingerprint: Fingerprint,
+    pub fingerprint: DecodingFingerprint,
     /// Current state of the publications.
     pub publications: Arc<Vec<PublicationMark>>,
 }

@@ -88,7 +88,7 @@ fn healthy() -> Fixture {
 }
 
 impl Fixture {
-    fn verdict(&self) -> Verdict<StreamParams> {
+    fn verdict(&self) -> SourceVerdict<StreamParams> {
         let planned = PublishTable {
             name: table(),
             oid: TableOid(2),
@@ -109,7 +109,7 @@ impl Fixture {
                 plan: &plan,
                 actual: self.publication.as_ref(),
             }],
-            fingerprint: Fingerprint::from(self.fingerprint),
+            fingerprint: DecodingFingerprint::from(self.fingerprint),
         }
         .verify()
     }
@@ -119,11 +119,11 @@ impl Fixture {
         let mut fixture = healthy();
         change(&mut fixture);
         match fixture.verdict() {
-            Verdict::Stop(fault) => {
+            SourceVerdict::Stop(fault) => {
                 assert!(!fault.remedy.is_empty(), "{fault} has no remedy");
                 fault
             }
-            stream @ Verdict::Stream(_) => panic!("expected to stop: {stream:?}"),
+            stream @ SourceVerdict::Stream(_) => panic!("expected to stop: {stream:?}"),
         }
     }
 
@@ -144,8 +144,8 @@ impl Fixture {
 }
 
 /// Returns the verdict expected for a healthy source that resumes at `from`.
-fn streams(from: Lsn, timeline: u32) -> Verdict<StreamParams> {
-    Verdict::Stream(StreamParams { from, timeline, fingerprint: healthy().fingerprint })
+fn streams(from: Lsn, timeline: u32) -> SourceVerdict<StreamParams> {
+    SourceVerdict::Stream(StreamParams { from, timeline, fingerprint: healthy().fingerprint })
 }
 
 #[test]
@@ -191,17 +191,17 @@ fn promotion_that_lost_only_idle_wal_is_accepted() {
     assert_eq!(fixture.verdict(), streams(Lsn(0xC0), 2));
     // Changes that the slot confirmed after the switch were never sent to the task.
     fixture.slot.as_mut().expect("slot").confirmed_flush = Some(Lsn(0xC8));
-    let Verdict::Stop(fault) = fixture.verdict() else { panic!("resumed across a gap") };
+    let SourceVerdict::Stop(fault) = fixture.verdict() else { panic!("resumed across a gap") };
     assert!(fault.message.contains("[0/C0, 0/C8) were not delivered"), "{fault}");
     fixture.position.delivered = Lsn(0xC1);
-    assert!(matches!(fixture.verdict(), Verdict::Stop(_)), "delivered changes were lost");
+    assert!(matches!(fixture.verdict(), SourceVerdict::Stop(_)), "delivered changes were lost");
 }
 
 #[test]
 fn range_delivered_after_the_switch_is_reported() {
     let stopped = |fixture: Fixture| match fixture.verdict() {
-        Verdict::Stop(fault) => fault,
-        stream @ Verdict::Stream(_) => panic!("expected to stop: {stream:?}"),
+        SourceVerdict::Stop(fault) => fault,
+        stream @ SourceVerdict::Stream(_) => panic!("expected to stop: {stream:?}"),
     };
     let fault = stopped(healthy().switched(0xFF));
     assert_eq!(fault.kind, FaultKind::SourceHistory);
@@ -294,7 +294,7 @@ fn a_partly_delivered_transaction_must_have_survived_the_switch() {
         let mut fixture = healthy().switched(switch);
         fixture.position.inside =
             Some(InTransaction { final_lsn: Lsn(0x110), xid: Xid(3), sequence: 9 });
-        assert_eq!(matches!(fixture.verdict(), Verdict::Stream(_)), resumes);
+        assert_eq!(matches!(fixture.verdict(), SourceVerdict::Stream(_)), resumes);
     }
 }
 
@@ -303,7 +303,7 @@ fn the_first_switch_after_our_timeline_counts() {
     let mut fixture = healthy().switched(0x90);
     fixture.server.timeline = 3;
     fixture.history.push(TimelineEnd { timeline: 2, switch_lsn: Lsn(0x150) });
-    assert!(matches!(fixture.verdict(), Verdict::Stop(_)));
+    assert!(matches!(fixture.verdict(), SourceVerdict::Stop(_)));
 }
 
 #[test]
@@ -335,7 +335,7 @@ fn restored_server_is_detected_by_restart_lsn() {
         let mut fixture = healthy();
         fixture.position.slot_restart = Lsn(0x81);
         change(&mut fixture);
-        assert!(matches!(fixture.verdict(), Verdict::Stream(_)), "{:?}", fixture.verdict());
+        assert!(matches!(fixture.verdict(), SourceVerdict::Stream(_)), "{:?}", fixture.verdict());
     };
     resumes(|fixture| fixture.position.slot_restart = Lsn(0x80));
     // In this version, `restart_lsn` can move backward without a restore.
@@ -415,11 +415,11 @@ fn a_publication_that_changed_is_refused() {
 fn decoding_may_change_between_transactions_but_not_inside_one() {
     let mut fixture = healthy();
     fixture.fingerprint = 5 << 40 | 7;
-    assert!(matches!(fixture.verdict(), Verdict::Stream(_)));
+    assert!(matches!(fixture.verdict(), SourceVerdict::Stream(_)));
     fixture.position.inside =
         Some(InTransaction { final_lsn: Lsn(0x110), xid: Xid(3), sequence: 9 });
     assert!(
-        matches!(fixture.verdict(), Verdict::Stop(fault) if fault.kind == FaultKind::SourceHistory)
+        matches!(fixture.verdict(), SourceVerdict::Stop(fault) if fault.kind == FaultKind::SourceHistory)
     );
 }
 
@@ -432,7 +432,7 @@ fn first_start_uses_slot_position_or_configured_lsn() {
             expected: SLOT,
             origin: SlotOrigin::Found(fixture.slot.clone().expect("a slot")),
             start,
-            fingerprint: Fingerprint::from(5),
+            fingerprint: DecodingFingerprint::from(5),
             publications: Arc::default(),
         };
         first_position(&first).map(|position| position.lsn)
@@ -481,7 +481,7 @@ fn restored_copy_is_told_from_the_server_of_the_task() {
         let mut fixture = healthy();
         change(&mut fixture);
         let Fixture { position, server, history, slot, .. } = &fixture;
-        let candidate = Candidate {
+        let candidate = CandidateServer {
             server,
             history,
             slot: slot.as_ref(),

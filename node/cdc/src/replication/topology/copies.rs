@@ -15,7 +15,7 @@ use crate::values::facts::{HostFacts, SlotFacts, Topology};
 
 /// What is known about the progress of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Motion {
+pub(super) enum CopyMotion {
     /// The copy has not been seen to advance, but has not yet lagged for longer than the timeout.
     Unknown,
     /// The copy advances with the task's slot.
@@ -31,7 +31,7 @@ struct Observation {
     confirmed: Option<Lsn>,
     /// How long the copy has stayed at `confirmed` although it could have advanced.
     behind_for: Duration,
-    motion: Motion,
+    motion: CopyMotion,
 }
 
 /// Follows the copies of a slot from one inspection to the next.
@@ -49,26 +49,26 @@ impl CopyTracker {
             let Some(copy) = &host.slot else { continue };
             let confirmed = copy.confirmed_flush;
             let first =
-                Observation { confirmed, behind_for: Duration::ZERO, motion: Motion::Unknown };
+                Observation { confirmed, behind_for: Duration::ZERO, motion: CopyMotion::Unknown };
 
             let mut now = before.unwrap_or(first);
             if confirmed > now.confirmed {
-                now = Observation { motion: Motion::Following, ..first };
+                now = Observation { motion: CopyMotion::Following, ..first };
             } else if confirmed < original.min(Some(host.replayed)) {
                 now.behind_for += interval;
             }
             if now.behind_for > timeout {
                 now.motion = match now.motion {
-                    Motion::Unknown | Motion::Abandoned => Motion::Abandoned,
-                    Motion::Following | Motion::Stopped => Motion::Stopped,
+                    CopyMotion::Unknown | CopyMotion::Abandoned => CopyMotion::Abandoned,
+                    CopyMotion::Following | CopyMotion::Stopped => CopyMotion::Stopped,
                 };
             }
             self.by_host.insert(host.address.clone(), now);
         }
     }
 
-    pub(super) fn motion(&self, host: &HostFacts) -> Motion {
-        self.by_host.get(&host.address).map_or(Motion::Unknown, |copy| copy.motion)
+    pub(super) fn motion(&self, host: &HostFacts) -> CopyMotion {
+        self.by_host.get(&host.address).map_or(CopyMotion::Unknown, |copy| copy.motion)
     }
 
     /// Returns the hosts whose slot is superseded by the task's, and is maintained by nothing.
@@ -92,7 +92,7 @@ impl CopyTracker {
                 is_older || home.connected_standbys.contains(&Some(host.upstream_slot.clone()))
             } else {
                 let blocks_synchronization = own.failover && host.syncs_slots;
-                is_older && (blocks_synchronization || self.motion(host) == Motion::Abandoned)
+                is_older && (blocks_synchronization || self.motion(host) == CopyMotion::Abandoned)
             }
         };
         let others = topology

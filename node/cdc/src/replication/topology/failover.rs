@@ -5,7 +5,7 @@ use tidewire_shared::documents::spec::{
 };
 use tidewire_shared::{Fault, FaultKind, Remedy, SourceFailover, Survival};
 
-use super::copies::{CopyTracker, Motion};
+use super::copies::{CopyMotion, CopyTracker};
 use super::{feedback_obstacle, remedies};
 use crate::replication::reconnect::is_lost;
 use crate::values::facts::{HostFacts, SlotFacts, Topology};
@@ -124,7 +124,7 @@ impl FailoverCheck<'_> {
             );
         }
         let motion = self.copies.map(|copies| copies.motion(standby));
-        let stands_still = matches!(motion, Some(Motion::Stopped | Motion::Abandoned));
+        let stands_still = matches!(motion, Some(CopyMotion::Stopped | CopyMotion::Abandoned));
         (copy.failover || self.is_failover_slot() || stands_still).then_some(drop)
     }
 
@@ -218,7 +218,7 @@ impl FailoverCheck<'_> {
         }
 
         let is_current = copy.confirmed_flush == original.confirmed_flush;
-        if copy.synced || is_current || self.copies?.motion(host) != Motion::Unknown {
+        if copy.synced || is_current || self.copies?.motion(host) != CopyMotion::Unknown {
             return None;
         }
         Some(

@@ -8,7 +8,7 @@ use tidewire_shared::positions::table_catalog::{
 use tidewire_shared::{CatalogEntry, Drift, DriftCause, TableOid, Xid};
 
 use super::ObservedTable;
-use crate::tables::relation::Purpose;
+use crate::tables::relation::RelationPurpose;
 use crate::values::facts::RelationKind;
 
 /// How many former partitions are remembered. A detached partition joins the task long before this
@@ -32,7 +32,8 @@ impl ObservedTable {
         };
         // A topic without deletes is not meant to lose rows when its table does.
         let loses_rows = self.rule.operations.delete;
-        let rewrite = if self.rule.purpose == Purpose::Table { self.rewrite(entry) } else { None };
+        let rewrite =
+            if self.rule.purpose == RelationPurpose::Table { self.rewrite(entry) } else { None };
 
         let has_lost_partition =
             entry.occupied.iter().any(|partition| !self.definition.files.contains_key(partition));

@@ -17,7 +17,7 @@ use crate::values::visibility::Visibility;
 
 /// The tables whose catalog entries differ from the source.
 #[derive(Clone, Debug, Default)]
-pub struct Observation {
+pub struct CatalogObservation {
     /// The definitions are at least as new as this snapshot.
     pub visibility: Visibility,
     /// Everything that was read committed before this LSN.
@@ -34,7 +34,7 @@ pub struct Observation {
     pub rejected: BTreeMap<TableOid, Option<String>>,
 }
 
-impl Observation {
+impl CatalogObservation {
     /// Whether no table differs.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -8,7 +8,7 @@ use tidewire_shared::documents::spec::{ColumnChoice, Mask, Operations, Rename};
 use tidewire_shared::positions::table_catalog::{ColumnDefinition, RuleDigest};
 use tidewire_shared::{CatalogEntry, DriftCause, TableOid};
 
-use crate::tables::relation::Purpose;
+use crate::tables::relation::RelationPurpose;
 use crate::tables::table_rules::TableRule;
 use crate::tables::table_state::{TableEvent, TableStates};
 use crate::values::facts::TableFacts;
@@ -51,7 +51,7 @@ pub(crate) fn has_other_effect(old: &TableRule, new: &TableRule, table: &TableFa
 
 /// Whether a topic is meant to have the rows of its table.
 fn follows_table(rule: &TableRule) -> bool {
-    rule.purpose == Purpose::Table && rule.operations.insert
+    rule.purpose == RelationPurpose::Table && rule.operations.insert
 }
 
 fn row_change(before: RuleDigest, now: RuleDigest) -> Option<&'static str> {

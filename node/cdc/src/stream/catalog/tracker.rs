@@ -7,7 +7,7 @@ use tidewire_shared::positions::table_catalog::RecordLayout;
 use tidewire_shared::{CatalogEntry, Drift, DriftCause, Lsn, TableOid, Xid};
 
 use super::names::add_former_name;
-use super::{Observation, copies};
+use super::{CatalogObservation, copies};
 use crate::tables::relation::Relation;
 use crate::tables::table_state::TableStates;
 use crate::values::data_type::money;
@@ -23,7 +23,7 @@ type NewDrift = Vec<(TableOid, Drift)>;
 /// The comparisons of the catalog with the source on one connection.
 #[derive(Debug, Default)]
 pub(crate) struct CatalogTracker {
-    waiting: Option<Observation>,
+    waiting: Option<CatalogObservation>,
     applied: u64,
     /// The tables whose dead letters have a warning that no batch carries yet.
     warned_tables: Vec<TableOid>,
@@ -49,7 +49,7 @@ impl CatalogTracker {
 
     /// Queues an observation until the stream has passed its fence. An empty observation does not
     /// have to wait, and is returned instead.
-    pub(crate) fn push(&mut self, observation: Observation) -> Option<Observation> {
+    pub(crate) fn push(&mut self, observation: CatalogObservation) -> Option<CatalogObservation> {
         if self.waiting.is_none() && observation.is_empty() {
             return Some(observation);
         }
@@ -58,13 +58,17 @@ impl CatalogTracker {
     }
 
     #[inline]
-    pub(crate) fn take_due(&mut self, lsn: Lsn) -> Option<Observation> {
+    pub(crate) fn take_due(&mut self, lsn: Lsn) -> Option<CatalogObservation> {
         self.waiting.take_if(|observation| observation.fence <= lsn)
     }
 
     /// Updates the entries of the tables that still exist.
-    pub(crate) fn apply(&mut self, observation: Observation, tables: &mut TableStates) -> NewDrift {
-        let Observation { visibility, changed, lost_records, rejected, .. } = observation;
+    pub(crate) fn apply(
+        &mut self,
+        observation: CatalogObservation,
+        tables: &mut TableStates,
+    ) -> NewDrift {
+        let CatalogObservation { visibility, changed, lost_records, rejected, .. } = observation;
         self.applied += 1;
         self.changed_by.retain(|_, xid| !visibility.sees(*xid));
 

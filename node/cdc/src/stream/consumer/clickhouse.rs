@@ -6,10 +6,10 @@
 use tidewire_shared::documents::spec::{BinaryMode, Sasl, SecurityProtocol};
 
 use super::client;
-use super::rows::{Field, Rows, list, micros, null_outside_range};
+use super::rows::{ConsumerField, ConsumerRows, list, micros, null_outside_range};
 use crate::stream::encode::fields::FieldType;
 
-pub(super) fn definition(rows: &Rows<'_>) -> String {
+pub(super) fn definition(rows: &ConsumerRows<'_>) -> String {
     let envelope = if rows.has_schema { "_tw_record, 'payload'" } else { "_tw_record" };
     let mut filter = "_tw_op IN ('c', 'r', 'u', 'd')".to_owned();
     if rows.table.is_shared {
@@ -24,7 +24,7 @@ pub(super) fn definition(rows: &Rows<'_>) -> String {
         "_offset".to_owned()
     };
 
-    let name = |field: &Field| identifier(&field.name);
+    let name = |field: &ConsumerField| identifier(&field.name);
     let columns = list(&rows.fields, ",\n  ", |field| {
         format!("{} {}", name(field), nullable(&field.value, column_type))
     });
@@ -67,7 +67,7 @@ CREATE VIEW {view} AS SELECT * EXCEPT (_tw_version, _tw_deleted) FROM {versions}
     )
 }
 
-fn settings(rows: &Rows<'_>) -> Vec<String> {
+fn settings(rows: &ConsumerRows<'_>) -> Vec<String> {
     let target = &rows.table.task.target;
     let setting = |name: &str, value: &str| format!("kafka_{name} = {}", literal(value));
     // Tables that share a topic must not share a group. ClickHouse expands these two macros.

@@ -4,7 +4,7 @@ use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::{BinaryMode, Encoding, RecordKey};
 
 use super::client;
-use super::rows::{Field, Rows, list, micros, null_outside_range};
+use super::rows::{ConsumerField, ConsumerRows, list, micros, null_outside_range};
 use crate::stream::encode::fields::FieldType;
 
 /// `flink-sql-connector-kafka` moves Kafka's classes to this package.
@@ -31,7 +31,7 @@ struct Source {
     row: Option<&'static str>,
 }
 
-pub(super) fn definition(rows: &Rows<'_>) -> Result<String, Fault> {
+pub(super) fn definition(rows: &ConsumerRows<'_>) -> Result<String, Fault> {
     let table = rows.table;
     if table.is_shared {
         return Err(table.refusal(
@@ -79,7 +79,7 @@ FROM {records}{filter};
     ))
 }
 
-fn changelog(rows: &Rows<'_>) -> Source {
+fn changelog(rows: &ConsumerRows<'_>) -> Source {
     let mut options = vec![
         ("connector", "kafka"),
         ("scan.startup.mode", "earliest-offset"),
@@ -98,9 +98,9 @@ fn changelog(rows: &Rows<'_>) -> Source {
     }
 }
 
-fn upserts(rows: &Rows<'_>) -> Result<Source, Fault> {
+fn upserts(rows: &ConsumerRows<'_>) -> Result<Source, Fault> {
     let format = &rows.table.task.format;
-    let key_name = |field: &Field| identifier(&format!("key_{}", field.name));
+    let key_name = |field: &ConsumerField| identifier(&format!("key_{}", field.name));
     let (key_columns, key) = match (format.key, format.debezium.encodings()) {
         (RecordKey::Json, [Encoding::Json, _]) => (
             list(&rows.key, ",\n  ", |field| {
@@ -143,7 +143,7 @@ fn upserts(rows: &Rows<'_>) -> Result<Source, Fault> {
     })
 }
 
-fn declaration(field: &Field) -> String {
+fn declaration(field: &ConsumerField) -> String {
     format!("{} {}", identifier(&field.name), json_type(&field.value))
 }
 

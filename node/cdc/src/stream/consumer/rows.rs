@@ -12,31 +12,31 @@ const TOAST_NOTE: &str = "\
 -- that, give the task `source.unchangedValues: fetch`.
 ";
 
-pub(super) struct Field {
+pub(super) struct ConsumerField {
     pub(super) name: String,
     pub(super) value: FieldType,
 }
 
-pub(super) struct Rows<'a> {
+pub(super) struct ConsumerRows<'a> {
     pub(super) table: &'a TableTopic<'a>,
     /// The unquoted name of the view that has the current rows.
     pub(super) name: String,
-    pub(super) fields: Vec<Field>,
+    pub(super) fields: Vec<ConsumerField>,
     /// The fields of the record key, in key order. Never empty.
-    pub(super) key: Vec<Field>,
+    pub(super) key: Vec<ConsumerField>,
     /// Whether values wrap the envelope in `payload`.
     pub(super) has_schema: bool,
     /// Whether `source.lsn` orders the records of a key. Otherwise only their offsets do.
     pub(super) has_versions: bool,
 }
 
-impl<'a> Rows<'a> {
+impl<'a> ConsumerRows<'a> {
     pub(super) fn new(table: &'a TableTopic<'a>) -> Result<Self, Fault> {
         check_records(table)?;
         let relation = table.relation;
         let options = &table.task.format.debezium;
         let typed = |field: &RowField| match &field.value {
-            Some(value) => Ok(Field { name: field.name.clone(), value: value.clone() }),
+            Some(value) => Ok(ConsumerField { name: field.name.clone(), value: value.clone() }),
             None => Err(table.refusal(
                 &format!("column {} is a decimal in base64, which SQL does not decode", field.name),
                 "deliver the table with a task that has `format.decimal: string`",
@@ -132,7 +132,11 @@ fn check_records(table: &TableTopic<'_>) -> Result<(), Fault> {
 }
 
 /// Joins one piece of SQL for each field.
-pub(super) fn list(fields: &[Field], separator: &str, sql: impl Fn(&Field) -> String) -> String {
+pub(super) fn list(
+    fields: &[ConsumerField],
+    separator: &str,
+    sql: impl Fn(&ConsumerField) -> String,
+) -> String {
     fields.iter().map(sql).collect::<Vec<_>>().join(separator)
 }
 

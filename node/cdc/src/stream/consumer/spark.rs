@@ -4,10 +4,10 @@ use tidewire_shared::Fault;
 use tidewire_shared::documents::spec::BinaryMode;
 
 use super::client;
-use super::rows::{Rows, list, micros, null_outside_range};
+use super::rows::{ConsumerRows, list, micros, null_outside_range};
 use crate::stream::encode::fields::FieldType;
 
-pub(super) fn definition(rows: &Rows<'_>) -> Result<String, Fault> {
+pub(super) fn definition(rows: &ConsumerRows<'_>) -> Result<String, Fault> {
     // Refuse `${` even in a quoted name, because Spark substitutes variables before it parses a
     // statement.
     rows.check_names("`${`", |name| name.contains("${"))?;

@@ -6,7 +6,7 @@ use tidewire_shared::documents::spec::{
     DecimalMode, LsnMode, SaslMechanism, SecurityProtocol, TableName,
 };
 
-use super::Consumer::{ClickHouse, Connect, Flink, Spark};
+use super::ConsumingSystem::{ClickHouse, Connect, Flink, Spark};
 use super::*;
 use crate::tables::relation::{ColumnDetail, RelationColumn};
 use crate::values::facts::ReplicaIdentity;
@@ -40,7 +40,7 @@ fn orders() -> Relation {
         name,
         out_database: None,
         topic: 0,
-        purpose: Purpose::Table,
+        purpose: RelationPurpose::Table,
         identity: ReplicaIdentity::Full,
         columns: vec![column("id", INT4), column("amount", NUMERIC)],
         key: vec![0],
@@ -51,7 +51,7 @@ fn orders() -> Relation {
     }
 }
 
-fn define(consumer: Consumer, change: Change) -> Result<String, Fault> {
+fn define(consumer: ConsumingSystem, change: Change) -> Result<String, Fault> {
     let mut task = tidewire_samples::postgres_task();
     task.format.kind = FormatKind::DebeziumJson;
     task.format.debezium.decimal = DecimalMode::String;
@@ -69,7 +69,7 @@ fn define(consumer: Consumer, change: Change) -> Result<String, Fault> {
 
 #[test]
 fn records_that_would_give_wrong_rows_are_refused_with_the_fix() {
-    let cases: [(Consumer, Change, &str); 11] = [
+    let cases: [(ConsumingSystem, Change, &str); 11] = [
         (Connect, |it| it.task.format.kind = FormatKind::DtsAvro, "debezium_json"),
         (Spark, |it| it.task.format.debezium.decimal = DecimalMode::Precise, "decimal: string"),
         (

@@ -9,6 +9,7 @@ mod needs;
 mod replacement;
 mod restrictions;
 mod snapshot;
+mod transaction;
 mod truncate;
 mod verify;
 
@@ -19,32 +20,28 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::positions::position::InTransaction;
 use tidewire_shared::{Lsn, TableOid, Xid};
 
-pub use self::needs::{DecoderNeed, FeedOutcome, TableLookup, TopicRequest};
+pub use self::needs::{DecoderNeed, FeedOutcome, TableLookup, UnresolvedTopic};
 use self::restrictions::SourceName;
+use self::transaction::IncomingTransaction;
 pub use self::truncate::{TruncateOutcome, TruncatedTable};
-use super::frames::{self, Frame, Next};
+use super::frames::{self, FrameParse, ReplicationFrame};
 use super::hypertables::DescribedChunks;
 use super::relations::Relations;
-use super::{Charset, DecodeError, Options, StreamType};
+use super::{Charset, DecodeError, DecoderOptions, StreamType};
 use crate::stream::batch::ChangeBatch;
 use crate::stream::tracker::TableTracker;
 use crate::tables::relation::Relation;
-use crate::values::change::{Operation, Origin, Transaction, TransactionKind};
+use crate::values::change::{ChangeOperation, ReplicationOrigin, Transaction, TransactionKind};
 use crate::values::facts::{TableFacts, TypeFacts};
-use crate::values::pgoutput::{self, Message, RelationMessage};
-
-/// The maximum number of row messages in a transaction that [`Options::hold`] keeps in one batch.
-const HOLD_CHANGES: u64 = 1_000;
-/// The maximum size of a held transaction's row messages, which bounds memory for wide rows.
-const HOLD_BYTES: u64 = 32 << 20;
+use crate::values::pgoutput::{self, PgoutputMessage, RelationMessage};
 
 /// The maximum number of tables in one catalog lookup.
 const MAX_TABLES_AHEAD: usize = 500;
 
 /// Decodes the stream of one replication connection. Each connection needs a new decoder.
 #[derive(Debug)]
-pub struct Decoder {
-    options: Options,
+pub struct ChangeDecoder {
+    options: DecoderOptions,
     /// The size at which a batch is full. It never exceeds `options.batch_bytes`.
     batch_bytes: usize,
     relations: Relations,
@@ -52,11 +49,11 @@ pub struct Decoder {
     /// A Relation message that is waiting for catalog metadata.
     pending: Option<PendingRelation>,
     /// Set once a change has been left out for lack of its topic.
-    topic_request: Option<TopicRequest>,
+    topic_request: Option<UnresolvedTopic>,
     /// The relation of the last Relation message, until a change follows it.
     described: Option<(TableOid, TableName)>,
     warnings: Vec<String>,
-    open: Option<OpenTransaction>,
+    open: Option<IncomingTransaction>,
     /// Whether a transaction that began in an earlier batch has just ended.
     split_ended: bool,
     /// The durable part of the first transaction; cleared at its commit.
@@ -73,7 +70,7 @@ pub struct Decoder {
     snapshot_table: Option<snapshot::SnapshotTable>,
     /// The tables of the next message, a truncate, whose deletes have been attempted.
     cleared_tables: Vec<TableOid>,
-    replacement: Option<Box<replacement::Replacement>>,
+    replacement: Option<Box<replacement::TableReplacement>>,
     /// The tables for which [`Self::remove_predecessor`] has been called.
     examined_replacements: BTreeSet<TableOid>,
 }
@@ -85,71 +82,10 @@ struct PendingRelation {
     looked_up: bool,
 }
 
-/// The transaction that is being received.
-#[derive(Debug)]
-struct OpenTransaction {
-    transaction: Transaction,
-    /// Row messages so far.
-    sequence: u64,
-    /// The number of deletes generated for this transaction's truncates so far. These deletes have
-    /// sequence numbers, but no row messages.
-    truncate_deletes: u64,
-    /// The LSN of the latest message.
-    lsn: Lsn,
-    /// Whether the latest row message is already durable.
-    is_replaying: bool,
-    /// Heartbeat rows and messages so far.
-    heartbeats: u64,
-    /// The total size of all row messages so far.
-    bytes: u64,
-    /// The transaction's cached index in a batch; validated before use.
-    batch_index: Option<u32>,
-    /// Whether all changes that were not already durable are in one batch.
-    in_one_batch: bool,
-}
-
-impl OpenTransaction {
-    fn new(transaction: Transaction) -> Self {
-        Self {
-            lsn: transaction.final_lsn,
-            is_replaying: false,
-            transaction,
-            sequence: 0,
-            truncate_deletes: 0,
-            heartbeats: 0,
-            bytes: 0,
-            batch_index: None,
-            in_one_batch: true,
-        }
-    }
-
-    /// Whether the transaction is small enough to keep in one batch.
-    fn holdable(&self) -> bool {
-        self.sequence <= HOLD_CHANGES && self.bytes <= HOLD_BYTES
-    }
-
-    /// Returns the transaction's index in `batch`, adding it if necessary.
-    #[inline]
-    fn index_in(&mut self, batch: &mut ChangeBatch) -> u32 {
-        let same = |t: &Transaction| t.final_lsn == self.transaction.final_lsn;
-        if let Some(batch_index) = self.batch_index {
-            if batch.transactions.get(batch_index as usize).is_some_and(same) {
-                return batch_index;
-            }
-            self.in_one_batch = false;
-        }
-        // A batch has no more transactions than changes, which are also indexed by u32.
-        let batch_index = u32::try_from(batch.transactions.len()).unwrap_or(u32::MAX);
-        batch.transactions.push(self.transaction.clone());
-        self.batch_index = Some(batch_index);
-        batch_index
-    }
-}
-
-impl Decoder {
+impl ChangeDecoder {
     /// Creates a decoder for a new stream.
     #[must_use]
-    pub fn new(mut options: Options) -> Self {
+    pub fn new(mut options: DecoderOptions) -> Self {
         Self {
             relations: Relations::new(&mut options),
             batch_bytes: options.batch_bytes,
@@ -200,8 +136,11 @@ impl Decoder {
             }
 
             match frames::next(rest) {
-                Next::Frame(frame, length) => {
-                    if let Frame::XLogData { start, payload: payload @ [b'T', ..], .. } = frame {
+                FrameParse::Frame(frame, length) => {
+                    if let ReplicationFrame::XLogData {
+                        start, payload: payload @ [b'T', ..], ..
+                    } = frame
+                    {
                         let truncated = self.tables_to_clear(start, payload);
                         if !truncated.is_empty() {
                             break DecoderNeed::TruncatedRows(truncated);
@@ -210,9 +149,9 @@ impl Decoder {
                     self.frame(frame, batch)?;
                     consumed += length;
                 }
-                Next::Partial if self.holds(batch) => break DecoderNeed::RestOfTransaction,
-                Next::Partial => break DecoderNeed::Input,
-                Next::Malformed(reason) => {
+                FrameParse::Partial if self.holds(batch) => break DecoderNeed::RestOfTransaction,
+                FrameParse::Partial => break DecoderNeed::Input,
+                FrameParse::Malformed(reason) => {
                     return Err(DecodeError::malformed(self.current_lsn(), reason));
                 }
             }
@@ -282,13 +221,15 @@ impl Decoder {
     #[must_use]
     pub fn tables_ahead(&self, mut bytes: &[u8]) -> Vec<TableOid> {
         let mut ahead = Vec::new();
-        while let Next::Frame(frame, length) = frames::next(bytes) {
+        while let FrameParse::Frame(frame, length) = frames::next(bytes) {
             bytes = bytes.get(length..).unwrap_or_default();
-            let Frame::XLogData { payload: payload @ [b'R', ..], .. } = frame else { continue };
+            let ReplicationFrame::XLogData { payload: payload @ [b'R', ..], .. } = frame else {
+                continue;
+            };
             let converted =
                 self.options.charset.as_ref().and_then(|charset| charset.convert_names(payload));
             let payload = converted.as_deref().unwrap_or(payload);
-            let Ok(Message::Relation(relation)) = pgoutput::parse(payload) else { break };
+            let Ok(PgoutputMessage::Relation(relation)) = pgoutput::parse(payload) else { break };
             let included = self.relations.needs_lookup(&relation, &self.options.tables);
             if included && !ahead.contains(&relation.oid) {
                 ahead.push(relation.oid);
@@ -313,7 +254,7 @@ impl Decoder {
 
     #[inline]
     fn holds(&self, batch: &ChangeBatch) -> bool {
-        let holdable = |open: &OpenTransaction| {
+        let holdable = |open: &IncomingTransaction| {
             open.in_one_batch && open.batch_index.is_some() && open.holdable()
         };
         self.options.hold && !batch.is_empty() && self.open.as_ref().is_some_and(holdable)
@@ -354,9 +295,13 @@ impl Decoder {
     }
 
     #[inline]
-    fn frame(&mut self, frame: Frame<'_>, batch: &mut ChangeBatch) -> Result<(), DecodeError> {
+    fn frame(
+        &mut self,
+        frame: ReplicationFrame<'_>,
+        batch: &mut ChangeBatch,
+    ) -> Result<(), DecodeError> {
         match frame {
-            Frame::XLogData { start, wal_end, payload } => {
+            ReplicationFrame::XLogData { start, wal_end, payload } => {
                 if let Some(open) = &mut self.open {
                     open.lsn = start;
                 }
@@ -371,7 +316,7 @@ impl Decoder {
                     .map_err(|reason| DecodeError::malformed(self.current_lsn(), reason))?;
                 self.message(message, (start, payload), batch)
             }
-            Frame::Keepalive { wal_end, reply_requested } => {
+            ReplicationFrame::Keepalive { wal_end, reply_requested } => {
                 self.server_wal_end = self.server_wal_end.max(wal_end);
                 batch.end.reply_requested |= reply_requested;
                 self.keepalive(wal_end)
@@ -399,22 +344,22 @@ impl Decoder {
     #[inline]
     fn message(
         &mut self,
-        message: Message<'_>,
+        message: PgoutputMessage<'_>,
         (start, payload): (Lsn, &[u8]),
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
         let length = payload.len() as u64;
         match message {
-            Message::Insert { relation, rows } => {
-                self.row(Operation::Insert, relation, rows, length, batch)
+            PgoutputMessage::Insert { relation, rows } => {
+                self.row(ChangeOperation::Insert, relation, rows, length, batch)
             }
-            Message::Update { relation, rows } => {
-                self.row(Operation::Update, relation, rows, length, batch)
+            PgoutputMessage::Update { relation, rows } => {
+                self.row(ChangeOperation::Update, relation, rows, length, batch)
             }
-            Message::Delete { relation, rows } => {
-                self.row(Operation::Delete, relation, rows, length, batch)
+            PgoutputMessage::Delete { relation, rows } => {
+                self.row(ChangeOperation::Delete, relation, rows, length, batch)
             }
-            Message::Begin { final_lsn, commit_time_us, xid } => {
+            PgoutputMessage::Begin { final_lsn, commit_time_us, xid } => {
                 let transaction = Transaction::new(
                     TransactionKind::Committed,
                     final_lsn,
@@ -423,27 +368,30 @@ impl Decoder {
                 );
                 self.begin(Transaction { xid, begin_lsn: start, ..transaction })
             }
-            Message::Commit { commit_lsn, end_lsn, .. } => self.commit(commit_lsn, end_lsn, batch),
-            Message::Relation(relation) => {
+            PgoutputMessage::Commit { commit_lsn, end_lsn, .. } => {
+                self.commit(commit_lsn, end_lsn, batch)
+            }
+            PgoutputMessage::Relation(relation) => {
                 self.described = Some((relation.oid, relation.table_name()));
                 self.relation(&relation, payload, false)
             }
-            Message::Truncate(truncate) => self.truncate(truncate, length, batch),
-            Message::Type { oid, schema, name } => {
+            PgoutputMessage::Truncate(truncate) => self.truncate(truncate, length, batch),
+            PgoutputMessage::Type { oid, schema, name } => {
                 let schema = if schema.is_empty() { "pg_catalog" } else { schema }.to_owned();
                 self.relations.types.announce(StreamType { oid, schema, name: name.to_owned() });
                 Ok(())
             }
-            Message::Origin { lsn, name } => {
-                if let Some(OpenTransaction { transaction, .. }) = &mut self.open {
+            PgoutputMessage::Origin { lsn, name } => {
+                if let Some(IncomingTransaction { transaction, .. }) = &mut self.open {
                     // A Begin message that precedes an Origin message has no LSN, so use the LSN of
                     // the Origin message.
                     transaction.begin_lsn = transaction.begin_lsn.max(start);
-                    transaction.origin = Some(Arc::new(Origin { name: name.to_owned(), lsn }));
+                    transaction.origin =
+                        Some(Arc::new(ReplicationOrigin { name: name.to_owned(), lsn }));
                 }
                 Ok(())
             }
-            Message::Logical(message) => self.logical_message(message, length, batch),
+            PgoutputMessage::Logical(message) => self.logical_message(message, length, batch),
         }
     }
 
@@ -477,7 +425,8 @@ impl Decoder {
         self.last_commit_time_us = transaction.commit_time_us;
         let durable = self.tracker.tables().truncate_deletes;
         let truncate_deletes = if durable.final_lsn == final_lsn { durable.count } else { 0 };
-        self.open = Some(OpenTransaction { truncate_deletes, ..OpenTransaction::new(transaction) });
+        self.open =
+            Some(IncomingTransaction { truncate_deletes, ..IncomingTransaction::new(transaction) });
         Ok(())
     }
 
@@ -591,7 +540,7 @@ impl Decoder {
     #[inline]
     fn retry_pending(&mut self) -> Result<Option<TableLookup>, DecodeError> {
         let Some(pending) = self.pending.take() else { return Ok(None) };
-        if let Ok(Message::Relation(message)) = pgoutput::parse(&pending.payload) {
+        if let Ok(PgoutputMessage::Relation(message)) = pgoutput::parse(&pending.payload) {
             self.relation(&message, &pending.payload, pending.looked_up)?;
         }
         Ok(self.pending.as_ref().map(|pending| pending.need.clone()))

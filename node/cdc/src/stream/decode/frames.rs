@@ -10,7 +10,7 @@ use tidewire_shared::Lsn;
 
 /// A replication message from the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Frame<'a> {
+pub enum ReplicationFrame<'a> {
     /// A logical message of the output plugin.
     XLogData {
         /// The LSN of the WAL record that the message describes, or zero.
@@ -31,9 +31,9 @@ pub enum Frame<'a> {
 
 /// The result of parsing the start of a buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next<'a> {
+pub enum FrameParse<'a> {
     /// A complete frame and its length in bytes.
-    Frame(Frame<'a>, usize),
+    Frame(ReplicationFrame<'a>, usize),
     /// The buffer is empty or holds an incomplete frame.
     Partial,
     /// Not a frame of the replication stream.
@@ -48,41 +48,48 @@ const KEEPALIVE: usize = 18;
 /// Parses the frame at the start of `buffer`.
 #[must_use]
 #[inline]
-pub fn next(buffer: &[u8]) -> Next<'_> {
+pub fn next(buffer: &[u8]) -> FrameParse<'_> {
     let Some((header, rest)) = buffer.split_first_chunk::<COPY_DATA_HEADER>() else {
         return match buffer.first() {
-            Some(tag) if *tag != b'd' => Next::Malformed("message is not CopyData"),
-            _ => Next::Partial,
+            Some(tag) if *tag != b'd' => FrameParse::Malformed("message is not CopyData"),
+            _ => FrameParse::Partial,
         };
     };
     let [tag, length @ ..] = *header;
     if tag != b'd' {
-        return Next::Malformed("message is not CopyData");
+        return FrameParse::Malformed("message is not CopyData");
     }
     let length = u32::from_be_bytes(length) as usize;
     let Some(body_length) = length.checked_sub(4).filter(|n| *n > 0) else {
-        return Next::Malformed("CopyData is shorter than its header");
+        return FrameParse::Malformed("CopyData is shorter than its header");
     };
-    let Some(body) = rest.get(..body_length) else { return Next::Partial };
+    let Some(body) = rest.get(..body_length) else { return FrameParse::Partial };
     match frame(body) {
-        Ok(frame) => Next::Frame(frame, COPY_DATA_HEADER + body_length),
-        Err(reason) => Next::Malformed(reason),
+        Ok(frame) => FrameParse::Frame(frame, COPY_DATA_HEADER + body_length),
+        Err(reason) => FrameParse::Malformed(reason),
     }
 }
 
 #[inline]
-fn frame(body: &[u8]) -> Result<Frame<'_>, &'static str> {
+fn frame(body: &[u8]) -> Result<ReplicationFrame<'_>, &'static str> {
     match body.first() {
         Some(b'w') => {
             let (header, payload) = body
                 .split_first_chunk::<XLOG_DATA_HEADER>()
                 .ok_or("XLogData is shorter than its header")?;
-            Ok(Frame::XLogData { start: lsn(header, 1), wal_end: lsn(header, 9), payload })
+            Ok(ReplicationFrame::XLogData {
+                start: lsn(header, 1),
+                wal_end: lsn(header, 9),
+                payload,
+            })
         }
         Some(b'k') => {
             let header: &[u8; KEEPALIVE] =
                 body.try_into().map_err(|_| "keepalive has an invalid length")?;
-            Ok(Frame::Keepalive { wal_end: lsn(header, 1), reply_requested: header[17] != 0 })
+            Ok(ReplicationFrame::Keepalive {
+                wal_end: lsn(header, 1),
+                reply_requested: header[17] != 0,
+            })
         }
         _ => Err("CopyData contains neither XLogData nor a keepalive"),
     }

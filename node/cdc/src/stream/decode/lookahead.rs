@@ -23,14 +23,14 @@ use tidewire_delivery::memory::MemoryShare;
 use tidewire_shared::{Lsn, RowKey, TableOid, Xid};
 
 use self::cache::ValueCache;
-use self::history::{History, has_unchanged_value};
-use self::layout::Layout;
-use self::partial::{Outcome, PartialChange};
-use super::Options;
-use super::frames::{self, Frame, Next};
+use self::history::{StreamHistory, has_unchanged_value};
+use self::layout::RelationLayout;
+use self::partial::{LookupOutcome, PartialChange};
+use super::DecoderOptions;
+use super::frames::{self, FrameParse, ReplicationFrame};
 use crate::stream::snapshot::{Chunk, ChunkKind, RowImages, SentColumns};
 use crate::tables::table_rules::TableRule;
-use crate::values::pgoutput::{self, Message};
+use crate::values::pgoutput::{self, PgoutputMessage};
 
 /// The size of the queued frames at which `wants_batch` returns `false`.
 const MAX_QUEUE_BYTES: u64 = 1 << 20;
@@ -48,7 +48,7 @@ const FIRST_ROW_BYTES: usize = 64 << 10;
 /// The part of the stream that waits for TOAST values.
 #[derive(Debug)]
 pub struct Lookahead {
-    history: History,
+    history: StreamHistory,
     /// The batches that have been observed and not pushed.
     observed: VecDeque<ObservedBatch>,
     queue: VecDeque<Segment>,
@@ -92,7 +92,7 @@ pub struct ValueRequest {
     pub columns: BTreeSet<String>,
     /// The intended size of the response.
     pub bytes: usize,
-    layout: Arc<Layout>,
+    layout: Arc<RelationLayout>,
     /// The stream offset of the last change that the request is for.
     last_offset: u64,
 }
@@ -117,7 +117,7 @@ impl ValueRequest {
 
 /// Why some requested values cannot be used yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Shortfall {
+pub enum LookupShortfall {
     /// The lookup did not see a change's transaction, which may be waiting for a synchronous
     /// standby.
     NotVisible,
@@ -128,9 +128,9 @@ pub enum Shortfall {
 impl Lookahead {
     /// Creates the lookahead for a decoder with these options. It caches values in `memory`.
     #[must_use]
-    pub fn new(options: &Options, memory: MemoryShare<'static>) -> Self {
+    pub fn new(options: &DecoderOptions, memory: MemoryShare<'static>) -> Self {
         Self {
-            history: History::new(options, ValueCache::new(memory)),
+            history: StreamHistory::new(options, ValueCache::new(memory)),
             observed: VecDeque::new(),
             queue: VecDeque::new(),
             observed_bytes: 0,
@@ -146,8 +146,8 @@ impl Lookahead {
         let mut has_messages = false;
         let open = self.history.open;
         let mut at = 0;
-        while let Next::Frame(frame, length) = frames::next(&batch[at..]) {
-            has_messages |= matches!(frame, Frame::XLogData { .. });
+        while let FrameParse::Frame(frame, length) = frames::next(&batch[at..]) {
+            has_messages |= matches!(frame, ReplicationFrame::XLogData { .. });
             self.history.observe(frame, self.observed_bytes + at as u64);
             at += length;
         }
@@ -183,7 +183,7 @@ impl Lookahead {
             self.observed.pop_front()
         {
             let mut at = 0;
-            while let Next::Frame(frame, length) = frames::next(&batch[at..]) {
+            while let FrameParse::Frame(frame, length) = frames::next(&batch[at..]) {
                 let offset = self.pushed_bytes + at as u64;
                 if let Some(mut change) = self.partial_change(frame, offset, &mut open) {
                     if queued < at {
@@ -207,20 +207,22 @@ impl Lookahead {
     /// `frame` field. For a Begin message, sets `open` to the transaction's ID.
     fn partial_change(
         &self,
-        frame: Frame<'_>,
+        frame: ReplicationFrame<'_>,
         offset: u64,
         open: &mut Option<Xid>,
     ) -> Option<PartialChange> {
-        let Frame::XLogData { payload: payload @ [b'B' | b'I' | b'U', ..], .. } = frame else {
+        let ReplicationFrame::XLogData { payload: payload @ [b'B' | b'I' | b'U', ..], .. } = frame
+        else {
             return None;
         };
 
         match pgoutput::parse(payload).ok()? {
-            Message::Begin { xid, .. } => {
+            PgoutputMessage::Begin { xid, .. } => {
                 *open = Some(xid);
                 None
             }
-            Message::Insert { relation, rows } | Message::Update { relation, rows }
+            PgoutputMessage::Insert { relation, rows }
+            | PgoutputMessage::Update { relation, rows }
                 if has_unchanged_value(rows) =>
             {
                 let layout = self.history.layout(relation, offset)?;
@@ -232,7 +234,7 @@ impl Lookahead {
                     key: images.new_key(&layout.key)?,
                     omitted: layout.omitted(&images),
                     layout: Arc::clone(layout),
-                    outcome: Outcome::Pending,
+                    outcome: LookupOutcome::Pending,
                 };
                 (!change.omitted.is_empty()).then_some(change)
             }
@@ -333,7 +335,7 @@ impl Lookahead {
     /// Decides for each change of `request` whether it gets its missing values, from `response` and
     /// the stream so far. Returns why some changes must still wait. The caller must ensure that no
     /// DDL has changed the table's values since those changes, or since [`Self::forget_values`].
-    pub fn supply(&mut self, request: &ValueRequest, response: &Chunk) -> Option<Shortfall> {
+    pub fn supply(&mut self, request: &ValueRequest, response: &Chunk) -> Option<LookupShortfall> {
         let sent = SentColumns::of(&response.shape, request.layout.hash);
         let (Some(sent), ChunkKind::Lookup(answered)) = (sent, &response.kind) else {
             self.give_up(request);
@@ -360,14 +362,14 @@ impl Lookahead {
     pub fn give_up_transaction(&mut self) {
         for change in partial_changes(&mut self.queue).filter(|change| change.outcome.is_pending())
         {
-            change.outcome = Outcome::Unknown;
+            change.outcome = LookupOutcome::Unknown;
         }
     }
 
     /// Lets the unsettled changes of `request` pass without their values.
     pub fn give_up(&mut self, request: &ValueRequest) {
         for change in requested(&mut self.queue, request) {
-            change.outcome = Outcome::Unknown;
+            change.outcome = LookupOutcome::Unknown;
         }
     }
 }
@@ -377,38 +379,38 @@ impl Lookahead {
 /// or `None` if the response was cut short.
 fn settle(
     change: &mut PartialChange,
-    history: &mut History,
+    history: &mut StreamHistory,
     response: &Chunk,
     sent: SentColumns,
     answer: Option<Option<usize>>,
-) -> Option<Shortfall> {
+) -> Option<LookupShortfall> {
     let table = change.layout.table;
     if !history.keeps_values(change) {
-        change.outcome = Outcome::Unknown;
+        change.outcome = LookupOutcome::Unknown;
         return None;
     }
     // Even a cached value is used only if the lookup sees the transaction, which may have run DDL.
     if !response.visibility.sees(change.xid) {
-        return Some(Shortfall::NotVisible);
+        return Some(LookupShortfall::NotVisible);
     }
     if let Some(values) = history.cache.get(table, &change.key, &change.omitted) {
-        change.outcome = Outcome::Found(values);
+        change.outcome = LookupOutcome::Found(values);
         return None;
     }
     let Some(row) = answer? else {
-        change.outcome = Outcome::Unknown;
+        change.outcome = LookupOutcome::Unknown;
         return None;
     };
     let has_version = response.rows.xmin(row).is_some_and(|xmin| history.has_commit(xmin, change));
     if !has_version && history.lsn < response.fence {
-        return Some(Shortfall::StreamBehind);
+        return Some(LookupShortfall::StreamBehind);
     }
 
     let values = change.values_in(response, sent, row);
     for (column, value) in change.omitted.iter().zip(values.iter().flatten()) {
         history.cache.insert(table, &change.key, *column, value.clone());
     }
-    change.outcome = values.map_or(Outcome::Unknown, Outcome::Found);
+    change.outcome = values.map_or(LookupOutcome::Unknown, LookupOutcome::Found);
     None
 }
 

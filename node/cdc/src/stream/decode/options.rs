@@ -11,9 +11,9 @@ use super::Charset;
 use crate::tables::table_rules::TaskTables;
 use crate::values::facts::{Hypertable, TypeFacts, UniqueKey};
 
-/// The configuration of a [`Decoder`](super::Decoder).
+/// The configuration of a [`Decoder`](super::ChangeDecoder).
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct DecoderOptions {
     /// The tables to replicate.
     pub tables: TaskTables,
     /// The heartbeat table, whose changes are neither delivered nor counted.
@@ -68,7 +68,7 @@ pub struct Options {
     pub batch_changes: usize,
 }
 
-impl Options {
+impl DecoderOptions {
     /// Creates options that limit batches to 1 MiB or 1,000 changes, whichever is reached first.
     #[must_use]
     pub fn new(tables: TaskTables, start: Lsn) -> Self {

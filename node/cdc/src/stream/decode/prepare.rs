@@ -12,17 +12,17 @@ use std::collections::BTreeSet;
 
 pub(super) use columns::ColumnPolicy;
 pub use columns::encoding_state;
-pub(super) use exposure::{Exposure, check_types};
+pub(super) use exposure::{ExposureCheck, check_types};
 pub(super) use generated::{has_ambiguous_column, without_generated};
-pub(super) use keys::{KeyEvidence, Keys};
+pub(super) use keys::{KeyEvidence, RelationKeys};
 use tidewire_shared::documents::spec::{MatchError, TableName, try_filter};
+pub(super) use types::KnownTypes;
 pub use types::StreamType;
-pub(super) use types::Types;
 pub(crate) use types::delivered_column;
 
-use super::selection::Selection;
+use super::selection::ColumnSelection;
 use crate::stream::transform;
-use crate::tables::relation::{Purpose, Relation, RelationColumn};
+use crate::tables::relation::{Relation, RelationColumn, RelationPurpose};
 use crate::tables::table_rules::TableRule;
 use crate::values::facts::{POLARDB_ROWID, ReplicaIdentity, TableFacts, UniqueKey};
 use crate::values::pgoutput::RelationMessage;
@@ -38,10 +38,10 @@ pub(super) fn relation(
     message: &RelationMessage<'_>,
     rule: &TableRule,
     facts: Option<&TableFacts>,
-    types: &Types,
-    keys: Keys,
+    types: &KnownTypes,
+    keys: RelationKeys,
     policy: ColumnPolicy<'_>,
-) -> Result<(Relation, Option<Selection>), String> {
+) -> Result<(Relation, Option<ColumnSelection>), String> {
     let oracle_types = policy.format.oracle_types;
     let sent = message.columns.iter();
     let sent: Vec<_> = sent
@@ -95,7 +95,7 @@ pub(super) fn relation(
         unique_keys,
         debezium_key,
     };
-    let selection = Selection::new(sent, &relation.columns, rule.filter.as_ref())?;
+    let selection = ColumnSelection::new(sent, &relation.columns, rule.filter.as_ref())?;
     Ok((relation, selection))
 }
 
@@ -143,7 +143,7 @@ fn delivered_keys(
 
 /// Requires the columns from which the records of an outbox table are built.
 fn check_outbox_columns(rule: &TableRule, columns: &[RelationColumn]) -> Result<(), String> {
-    let Purpose::Outbox(route) = &rule.purpose else { return Ok(()) };
+    let RelationPurpose::Outbox(route) = &rule.purpose else { return Ok(()) };
     for name in route.columns.columns() {
         let is_needed = route.template.is_some() || *name != route.columns.route;
         if is_needed && !columns.iter().any(|column| column.name == *name) {

@@ -8,19 +8,21 @@ use tidewire_shared::positions::table_catalog::HiddenColumn;
 use tidewire_shared::{Catalog, Lsn, TableOid, Xid};
 
 use super::error::InapplicableRule;
-use super::prepare::{self, ColumnPolicy, Exposure, KeyEvidence, Keys, StreamType, Types};
-use super::rows::Images;
-use super::selection::Selection;
-use super::{DecodeError, Options};
+use super::prepare::{
+    self, ColumnPolicy, ExposureCheck, KeyEvidence, KnownTypes, RelationKeys, StreamType,
+};
+use super::rows::ImageLocations;
+use super::selection::ColumnSelection;
+use super::{DecodeError, DecoderOptions};
 use crate::stream::batch::ChangeBatch;
 use crate::stream::snapshot::{StreamedChange, layout_hash};
 use crate::stream::tracker::TableTracker;
 use crate::tables::relation::Relation;
 use crate::tables::table_rules::{TableMatch, TableRule, TaskTables};
-use crate::values::change::{Column, ColumnKind, Operation};
+use crate::values::change::{ChangeOperation, ColumnKind, ImageColumn};
 use crate::values::data_type::{LogicalType, money};
 use crate::values::facts::{RelationKind, ReplicaIdentity, TableFacts, UniqueKey};
-use crate::values::pgoutput::{RelationMessage, RelationMessageColumn, Rows};
+use crate::values::pgoutput::{RelationMessage, RelationMessageColumn, TupleCursor};
 
 /// How many versions of a table's keys are remembered. Only changes still in flight need old ones.
 const KEY_HISTORY_MAX: usize = 8;
@@ -59,7 +61,7 @@ pub(super) struct SkippedTable {
 pub(super) struct IncludedTable {
     pub(super) relation: Arc<Relation>,
     /// The row and column filters; `None` selects everything.
-    pub(super) selection: Option<Selection>,
+    pub(super) selection: Option<ColumnSelection>,
     pub(super) operations: Operations,
     /// The [`layout_hash`] of the columns that the server sends.
     layout: u64,
@@ -92,8 +94,8 @@ impl IncludedTable {
     pub(super) fn variant_for_row(
         &mut self,
         xid: Xid,
-        operation: Operation,
-        rows: Rows<'_>,
+        operation: ChangeOperation,
+        rows: TupleCursor<'_>,
     ) -> &mut Self {
         if let Some((_, successor)) = self.successor.take_if(|(from, _)| !xid.precedes(*from)) {
             *self = *successor;
@@ -112,7 +114,7 @@ impl IncludedTable {
     pub(super) fn streamed<'a>(
         &'a self,
         xid: Xid,
-        operation: Operation,
+        operation: ChangeOperation,
         tuples: &'a [u8],
     ) -> StreamedChange<'a> {
         let columns =
@@ -125,7 +127,7 @@ impl IncludedTable {
     /// Marks the columns that hold NULL in the batch's last row as nullable: their NOT NULL
     /// constraint is newer than the change, and would contradict the value in a record's schema.
     #[cold]
-    pub(super) fn allow_nulls(&mut self, images: Images, batch: &ChangeBatch) {
+    pub(super) fn allow_nulls(&mut self, images: ImageLocations, batch: &ChangeBatch) {
         let indexes = (0..self.relation.columns.len()).cycle();
         for (value, index) in batch.columns.iter().skip(images.old as usize).zip(indexes) {
             if value.kind == ColumnKind::Null && self.relation.columns[index].detail.not_null {
@@ -136,7 +138,7 @@ impl IncludedTable {
 
     /// Rewrites the values of `money_columns` in the batch's last row.
     #[cold]
-    pub(super) fn rescale_money(&self, images: Images, batch: &mut ChangeBatch) {
+    pub(super) fn rescale_money(&self, images: ImageLocations, batch: &mut ChangeBatch) {
         let columns = &self.relation.columns;
         let mut text = Vec::new();
         for image in batch.columns[images.old as usize..].chunks_mut(columns.len()) {
@@ -153,7 +155,7 @@ impl IncludedTable {
                     scale.unsigned_abs() as usize,
                     &mut text,
                 );
-                if let Ok(rescaled) = Column::text(batch.bytes.len(), text.len()) {
+                if let Ok(rescaled) = ImageColumn::text(batch.bytes.len(), text.len()) {
                     *value = rescaled;
                     batch.bytes.extend_from_slice(&text);
                 }
@@ -207,12 +209,12 @@ pub(super) struct Relations {
     key_history: HashMap<TableOid, Vec<Vec<UniqueKey>>>,
     /// The task's catalog at the start of the stream.
     stored: Arc<Catalog>,
-    pub(super) types: Types,
+    pub(super) types: KnownTypes,
 }
 
 impl Relations {
     /// Takes the keys and types out of `options`.
-    pub(super) fn new(options: &mut Options) -> Self {
+    pub(super) fn new(options: &mut DecoderOptions) -> Self {
         let stored = Arc::clone(&options.table_positions.catalog);
         let heartbeat = options.heartbeat.clone();
         let mut relations = Self { heartbeat, stored: Arc::clone(&stored), ..Self::default() };
@@ -259,7 +261,7 @@ impl Relations {
     pub(super) fn describe(
         &mut self,
         message: &RelationMessage<'_>,
-        options: &Options,
+        options: &DecoderOptions,
         catalog: &Catalog,
         (lsn, xid): (Lsn, Xid),
         looked_up: bool,
@@ -313,7 +315,9 @@ impl Relations {
                 return Ok(true);
             }
         }
-        let hidden = match (Exposure { message, rule: &rule, facts: table, catalog }).check(lsn) {
+        let hidden = match (ExposureCheck { message, rule: &rule, facts: table, catalog })
+            .check(lsn)
+        {
             Err(error) if !options.tables.names_explicitly(&name) => {
                 self.skip(message, format!("changes were not replicated: {}", error.message), true);
                 return Ok(true);
@@ -400,7 +404,7 @@ impl Relations {
     ) -> Result<Option<IncludedTable>, DecodeError> {
         let name = message.table_name();
         let Some(rule) = tables.rule(&name) else { return Ok(None) };
-        let hidden = Exposure { message, rule, facts: Some(facts), catalog }.check(lsn)?;
+        let hidden = ExposureCheck { message, rule, facts: Some(facts), catalog }.check(lsn)?;
         self.types
             .remember(facts.columns.iter().map(|column| (column.type_oid, column.base.clone())));
         let table = Some(facts);
@@ -417,7 +421,7 @@ impl Relations {
         message: &RelationMessage<'_>,
         rule: &TableRule,
         table: Option<&TableFacts>,
-        keys: Keys,
+        keys: RelationKeys,
         hidden: &[HiddenColumn],
         policy: ColumnPolicy<'_>,
     ) -> Result<IncludedTable, InapplicableRule> {
@@ -512,7 +516,7 @@ impl Relations {
 fn with_default_identity<'a>(
     message: &RelationMessage<'a>,
     facts: &TableFacts,
-    keys: &Keys,
+    keys: &RelationKeys,
 ) -> Option<RelationMessage<'a>> {
     if message.identity != ReplicaIdentity::Full || facts.kind != RelationKind::Partitioned {
         return None;

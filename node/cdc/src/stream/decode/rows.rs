@@ -4,17 +4,17 @@ use tidewire_shared::documents::spec::Operations;
 
 use super::Charset;
 use super::relations::IncludedTable;
-use super::selection::Selection;
+use super::selection::ColumnSelection;
 use crate::stream::batch::ChangeBatch;
 use crate::tables::relation::RelationColumn;
-use crate::values::change::{Column, ColumnKind, OldRow, Operation, RowDefect};
+use crate::values::change::{ChangeOperation, ColumnKind, ImageColumn, OldRow, RowDefect};
 use crate::values::facts::ReplicaIdentity;
 use crate::values::oversized::omitted_bytes;
-use crate::values::pgoutput::{Rows, TupleColumn, TupleKind};
+use crate::values::pgoutput::{TupleColumn, TupleCursor, TupleKind};
 
 /// The locations in a batch of one row message's images.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Images {
+pub(super) struct ImageLocations {
     pub(super) old_row: OldRow,
     pub(super) old: u32,
     pub(super) new: u32,
@@ -26,7 +26,7 @@ pub(super) struct Images {
     pub(super) has_unchanged: bool,
 }
 
-impl Images {
+impl ImageLocations {
     /// No row images, as for a truncate.
     pub(super) const NONE: Self = Self {
         old_row: OldRow::Absent,
@@ -57,12 +57,12 @@ impl From<String> for RowError {
 /// delete.
 #[inline]
 pub(super) fn copy(
-    operation: Operation,
-    rows: Rows<'_>,
+    operation: ChangeOperation,
+    rows: TupleCursor<'_>,
     table: &IncludedTable,
     charset: Option<&Charset>,
     batch: &mut ChangeBatch,
-) -> Result<Option<(Operation, Images)>, RowError> {
+) -> Result<Option<(ChangeOperation, ImageLocations)>, RowError> {
     let Some(selection) = &table.selection else {
         if !operation.is_in(table.operations) {
             return Ok(None);
@@ -74,7 +74,7 @@ pub(super) fn copy(
 
     let operations = table.operations;
     // A row filter never turns a delete into another operation.
-    if operation == Operation::Delete && !operations.delete {
+    if operation == ChangeOperation::Delete && !operations.delete {
         return Ok(None);
     }
 
@@ -96,7 +96,7 @@ pub(super) fn copy(
     };
 
     selection.project(&mut images, &mut batch.columns);
-    if effective == Operation::Insert {
+    if effective == ChangeOperation::Insert {
         images.old_row = OldRow::Absent;
     }
     Ok(Some((effective, images)))
@@ -105,34 +105,34 @@ pub(super) fn copy(
 /// Copies the delete of a repair, which has only the columns that locate its row. The row filter
 /// does not apply, because the topic has the row.
 pub(super) fn copy_repair_delete(
-    rows: Rows<'_>,
+    rows: TupleCursor<'_>,
     table: &IncludedTable,
     charset: Option<&Charset>,
     batch: &mut ChangeBatch,
-) -> Result<Images, RowError> {
+) -> Result<ImageLocations, RowError> {
     let sent =
         table.selection.as_ref().map_or(&table.relation.columns, |selection| &selection.sent);
-    let mut images = copy_tuples(Operation::Delete, rows, table, sent, charset, batch)?;
+    let mut images = copy_tuples(ChangeOperation::Delete, rows, table, sent, charset, batch)?;
     if let Some(selection) = &table.selection {
         selection.project(&mut images, &mut batch.columns);
     }
-    Ok(Images { old_row: OldRow::Identity, ..images })
+    Ok(ImageLocations { old_row: OldRow::Identity, ..images })
 }
 
 /// Applies the row filter. Returns the resulting operation if the task replicates it.
 #[inline]
 fn apply_filter(
-    operation: Operation,
-    images: Images,
-    selection: &Selection,
+    operation: ChangeOperation,
+    images: ImageLocations,
+    selection: &ColumnSelection,
     operations: Operations,
     batch: &ChangeBatch,
-) -> Result<Option<Operation>, RowError> {
+) -> Result<Option<ChangeOperation>, RowError> {
     let inserts_only = !operations.update && !operations.delete;
     let effective = match selection.operation(operation, images, batch) {
         // Insert-only tasks do not require the replica identity to cover the filter's columns. If
         // it does not, skip the update, as an insert-only publication would.
-        Err(_) if operation == Operation::Update && inserts_only => None,
+        Err(_) if operation == ChangeOperation::Update && inserts_only => None,
         result => result.map_err(|reason| RowError { reason, is_unfilterable: true })?,
     };
     Ok(effective.filter(|effective| effective.is_in(operations)))
@@ -142,12 +142,12 @@ fn apply_filter(
 /// old row could have become any row operation, so it is skipped only if all three are disabled.
 #[cold]
 fn keep_undecidable(
-    operation: Operation,
-    images: Images,
+    operation: ChangeOperation,
+    images: ImageLocations,
     operations: Operations,
-) -> Option<Operation> {
+) -> Option<ChangeOperation> {
     let any = operations.insert || operations.update || operations.delete;
-    let split = operation == Operation::Update && images.old_row != OldRow::Absent;
+    let split = operation == ChangeOperation::Update && images.old_row != OldRow::Absent;
     (operation.is_in(operations) || (split && any)).then_some(operation)
 }
 
@@ -166,17 +166,17 @@ fn no_old_row() -> RowError {
 /// which `keyed` describes. Such a partition sends no old row for updates that keep the key. Its
 /// other old rows are marked as complete, but have NULL outside the key, even in NOT NULL columns.
 pub(super) fn has_default_identity(
-    operation: Operation,
-    mut rows: Rows<'_>,
+    operation: ChangeOperation,
+    mut rows: TupleCursor<'_>,
     keyed: &IncludedTable,
 ) -> bool {
-    if !matches!(operation, Operation::Update | Operation::Delete) {
+    if !matches!(operation, ChangeOperation::Update | ChangeOperation::Delete) {
         return false;
     }
     let sent =
         keyed.selection.as_ref().map_or(&keyed.relation.columns, |selection| &selection.sent);
     match rows.header() {
-        Ok((TupleKind::New, _)) => operation == Operation::Update,
+        Ok((TupleKind::New, _)) => operation == ChangeOperation::Update,
         Ok((_, width)) => sent.iter().take(width).any(|column| {
             let not_null = column.in_identity || column.detail.not_null;
             matches!(rows.column(), Ok(TupleColumn::Null)) && not_null
@@ -188,22 +188,22 @@ pub(super) fn has_default_identity(
 
 /// Copies all tuples of a row message.
 fn copy_tuples(
-    operation: Operation,
-    mut rows: Rows<'_>,
+    operation: ChangeOperation,
+    mut rows: TupleCursor<'_>,
     table: &IncludedTable,
     columns: &[RelationColumn],
     charset: Option<&Charset>,
     batch: &mut ChangeBatch,
-) -> Result<Images, String> {
+) -> Result<ImageLocations, String> {
     let start = end_of(&batch.columns)?;
-    let mut images = Images { old: start, new: start, ..Images::NONE };
+    let mut images = ImageLocations { old: start, new: start, ..ImageLocations::NONE };
     let (mut kind, mut width) = rows.header()?;
 
     if kind != TupleKind::New {
         if table.key_only {
             kind = TupleKind::OldKey;
         }
-        if operation == Operation::Insert {
+        if operation == ChangeOperation::Insert {
             return Err("insert has an old row".to_owned());
         }
         images.old_row = match kind {
@@ -212,21 +212,21 @@ fn copy_tuples(
         };
         copy_tuple(&mut rows, (kind, width), table, columns, charset, &mut images, batch)?;
         images.new = end_of(&batch.columns)?;
-        if operation == Operation::Update {
+        if operation == ChangeOperation::Update {
             (kind, width) = rows.header()?;
         }
     }
 
     match operation {
-        Operation::Insert | Operation::Update if kind == TupleKind::New => {
+        ChangeOperation::Insert | ChangeOperation::Update if kind == TupleKind::New => {
             copy_tuple(&mut rows, (kind, width), table, columns, charset, &mut images, batch)?;
         }
-        Operation::Delete if kind != TupleKind::New => {}
+        ChangeOperation::Delete if kind != TupleKind::New => {}
         _ => return Err("row message has its tuples in the wrong order".to_owned()),
     }
     rows.end()?;
 
-    if operation == Operation::Update {
+    if operation == ChangeOperation::Update {
         if images.old_row != OldRow::Absent {
             fill_unchanged(batch, images);
         } else if table.relation.identity == ReplicaIdentity::Full {
@@ -243,19 +243,19 @@ fn worst_defect(old: Option<RowDefect>, new: Option<RowDefect>) -> Option<RowDef
     if new.is_some_and(RowDefect::prevents_filtering) { new } else { old.or(new) }
 }
 
-pub(super) fn end_of(columns: &[Column]) -> Result<u32, String> {
+pub(super) fn end_of(columns: &[ImageColumn]) -> Result<u32, String> {
     u32::try_from(columns.len()).map_err(|_| "batch has too many columns".to_owned())
 }
 
 /// Copies one tuple and records any defect in `images`. A value that cannot be represented in UTF-8
 /// is stored in the hexadecimal format of `bytea`.
 fn copy_tuple(
-    rows: &mut Rows<'_>,
+    rows: &mut TupleCursor<'_>,
     (kind, width): (TupleKind, usize),
     table: &IncludedTable,
     columns: &[RelationColumn],
     charset: Option<&Charset>,
-    images: &mut Images,
+    images: &mut ImageLocations,
     batch: &mut ChangeBatch,
 ) -> Result<(), String> {
     if width != columns.len() {
@@ -272,21 +272,21 @@ fn copy_tuple(
         let column = match rows.column()? {
             TupleColumn::Text(text) => {
                 is_utf8 &= needs_no_conversion(text, charset);
-                Column::text(base + (rows.position() - text.len() - from), text.len())?
+                ImageColumn::text(base + (rows.position() - text.len() - from), text.len())?
             }
             TupleColumn::Null => {
                 images.unexpected_null |= sent && described.detail.not_null;
-                Column::NULL
+                ImageColumn::NULL
             }
             TupleColumn::Unchanged => {
                 images.has_unchanged = true;
-                Column::MISSING
+                ImageColumn::MISSING
             }
             TupleColumn::Binary(_) => {
                 return Err("row is in binary format, but text format was requested".to_owned());
             }
         };
-        batch.columns.push(if sent { column } else { Column::MISSING });
+        batch.columns.push(if sent { column } else { ImageColumn::MISSING });
     }
     batch.bytes.extend_from_slice(rows.consumed_since(from));
 
@@ -313,7 +313,7 @@ struct Unconverted {
 /// Converts the tuple that was just copied to the batch's columns from `first` on.
 #[inline(never)]
 fn convert(
-    mut rows: Rows<'_>,
+    mut rows: TupleCursor<'_>,
     first: usize,
     charset: Option<&Charset>,
     batch: &mut ChangeBatch,
@@ -329,7 +329,7 @@ fn convert(
             failed.oversized.push(index);
             append_placeholder(length, &mut batch.bytes)?
         } else if charset.is_some_and(|charset| charset.decode(text, &mut batch.bytes)) {
-            Column::text(offset, batch.bytes.len() - offset)?
+            ImageColumn::text(offset, batch.bytes.len() - offset)?
         } else {
             failed.invalid.push(index);
             append_hex(text, &mut batch.bytes)?
@@ -358,14 +358,17 @@ fn oversize_defect(indexes: &[usize], table: &IncludedTable) -> Option<RowDefect
 
 /// Appends what a dead letter shows for a value that was left out.
 #[cold]
-pub(super) fn append_placeholder(length: usize, arena: &mut Vec<u8>) -> Result<Column, String> {
+pub(super) fn append_placeholder(
+    length: usize,
+    arena: &mut Vec<u8>,
+) -> Result<ImageColumn, String> {
     let offset = arena.len();
     arena.extend_from_slice(format!("__tidewire_omitted_{length}_bytes").as_bytes());
-    Column::text(offset, arena.len() - offset)
+    ImageColumn::text(offset, arena.len() - offset)
 }
 
 #[cold]
-pub(super) fn append_hex(bytes: &[u8], arena: &mut Vec<u8>) -> Result<Column, String> {
+pub(super) fn append_hex(bytes: &[u8], arena: &mut Vec<u8>) -> Result<ImageColumn, String> {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let offset = arena.len();
     arena.extend_from_slice(b"\\x");
@@ -373,12 +376,12 @@ pub(super) fn append_hex(bytes: &[u8], arena: &mut Vec<u8>) -> Result<Column, St
         let digit = |nibble: u8| DIGITS.get(usize::from(nibble)).copied().unwrap_or(b'?');
         arena.extend([digit(byte >> 4), digit(byte & 0xF)]);
     }
-    Column::text(offset, arena.len() - offset)
+    ImageColumn::text(offset, arena.len() - offset)
 }
 
 /// Fills unchanged TOAST values in the new row from the old row. An old NULL is not copied: it
 /// cannot be a TOAST value, and comes from a partition without REPLICA IDENTITY FULL.
-fn fill_unchanged(batch: &mut ChangeBatch, images: Images) {
+fn fill_unchanged(batch: &mut ChangeBatch, images: ImageLocations) {
     let tail = batch.columns.get_mut(images.old as usize..).unwrap_or_default();
     let (old, new) = tail.split_at_mut((images.new - images.old) as usize);
     for (new, old) in new.iter_mut().zip(old) {

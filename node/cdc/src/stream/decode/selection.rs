@@ -4,15 +4,15 @@
 //! delete if only its old row matches.
 //! <https://www.postgresql.org/docs/current/logical-replication-row-filter.html>
 
-use super::rows::Images;
+use super::rows::ImageLocations;
 use crate::stream::batch::ChangeBatch;
-use crate::tables::filter::{BoundCondition, Condition, FilterColumn};
+use crate::tables::filter::{BoundCondition, FilterColumn, FilterCondition};
 use crate::tables::relation::RelationColumn;
-use crate::values::change::{Column, OldRow, Operation, RowDefect};
+use crate::values::change::{ChangeOperation, ImageColumn, OldRow, RowDefect};
 
 /// The column selection and row filter of one table.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Selection {
+pub(super) struct ColumnSelection {
     /// The columns as the server sends them.
     pub(super) sent: Vec<RelationColumn>,
     /// Indexes of the selected columns; `None` selects all.
@@ -25,13 +25,13 @@ pub(super) struct Selection {
     outside_identity: Option<String>,
 }
 
-impl Selection {
+impl ColumnSelection {
     /// Keeps the `selected` columns and the rows that match `condition`. Returns `None` if nothing
     /// is filtered.
     pub(super) fn new(
         sent: Vec<RelationColumn>,
         selected: &[RelationColumn],
-        condition: Option<&Condition>,
+        condition: Option<&FilterCondition>,
     ) -> Result<Option<Self>, String> {
         let columns: Vec<_> = sent
             .iter()
@@ -47,7 +47,7 @@ impl Selection {
             .transpose()
             .map_err(|what| format!("the `where` condition {what}"))?;
 
-        let names = condition.map(Condition::columns).unwrap_or_default();
+        let names = condition.map(FilterCondition::columns).unwrap_or_default();
         let is_in_filter =
             |(_, column): &(usize, &RelationColumn)| names.contains(&column.name.as_str());
         let filter_columns =
@@ -94,10 +94,10 @@ impl Selection {
     /// filter columns, the new row determines the result; otherwise this fails.
     pub(super) fn operation(
         &self,
-        operation: Operation,
-        images: Images,
+        operation: ChangeOperation,
+        images: ImageLocations,
         batch: &ChangeBatch,
-    ) -> Result<Option<Operation>, String> {
+    ) -> Result<Option<ChangeOperation>, String> {
         let Some(filter) = &self.filter else { return Ok(Some(operation)) };
         let matches = |from: u32| {
             filter.matches(&|at| batch.value(from, at)).map_err(|unavailable| {
@@ -107,9 +107,9 @@ impl Selection {
         };
 
         Ok(match operation {
-            Operation::Insert => matches(images.new)?.then_some(operation),
-            Operation::Delete => matches(images.old)?.then_some(operation),
-            Operation::Update if images.old_row == OldRow::Absent => {
+            ChangeOperation::Insert => matches(images.new)?.then_some(operation),
+            ChangeOperation::Delete => matches(images.old)?.then_some(operation),
+            ChangeOperation::Update if images.old_row == OldRow::Absent => {
                 if let Some(name) = &self.outside_identity {
                     return Err(format!(
                         "the `where` condition needs the old value of column {name}, which is \
@@ -118,18 +118,18 @@ impl Selection {
                 }
                 matches(images.new)?.then_some(operation)
             }
-            Operation::Update => match (matches(images.old)?, matches(images.new)?) {
-                (true, true) => Some(Operation::Update),
-                (true, false) => Some(Operation::Delete),
-                (false, true) => Some(Operation::Insert),
+            ChangeOperation::Update => match (matches(images.old)?, matches(images.new)?) {
+                (true, true) => Some(ChangeOperation::Update),
+                (true, false) => Some(ChangeOperation::Delete),
+                (false, true) => Some(ChangeOperation::Insert),
                 (false, false) => None,
             },
-            Operation::Truncate => Some(operation),
+            ChangeOperation::Truncate => Some(operation),
         })
     }
 
     /// Removes unselected columns from the images at the end of `columns`.
-    pub(super) fn project(&self, images: &mut Images, columns: &mut Vec<Column>) {
+    pub(super) fn project(&self, images: &mut ImageLocations, columns: &mut Vec<ImageColumn>) {
         let Some(selected) = &self.selected else { return };
         let old = images.old as usize;
         let new = images.new as usize;

@@ -12,21 +12,23 @@ use tidewire_shared::documents::spec::{
 };
 use tidewire_shared::{Lsn, TableOid};
 
-use super::columns::Columns;
+use super::columns::JsonColumns;
 use super::dead_letter::DeadLetterWriter;
-use super::delivered::{DeliveredFilter, Seen, Written};
+use super::delivered::{DeliveredFilter, FilterProgress, WrittenRecords};
 use super::format::RecordFormat;
-use super::found::Subject;
-use super::marker::{EventCounts, Marker};
+use super::found::RecordSubject;
+use super::marker::{EventCounts, MarkerRecord};
 use super::partitioner::Partitioner;
-use super::rejection::Rejection;
-use super::row::Row;
+use super::rejection::RowRejection;
+use super::row::OutputRow;
 use super::writer::{RecordWriter, TablePlan};
-use super::{EncodeConfig, EncodeError, EncodedBatch, Interruption, Output, SchemaRequest};
+use super::{
+    EncodeConfig, EncodeError, EncodeInterruption, EncodedBatch, EncoderOutput, SchemaRequest,
+};
 use crate::stream::batch::ChangeBatch;
-use crate::stream::transform::Router;
+use crate::stream::transform::TopicRouter;
 use crate::tables::relation::Relation;
-use crate::values::change::{Change, Operation, Transaction, TransactionKind};
+use crate::values::change::{ChangeOperation, SourceChange, Transaction, TransactionKind};
 use crate::values::hash::JavaHash;
 
 /// Erases the format type of a [`BatchEncoder`].
@@ -36,7 +38,7 @@ pub(super) trait EncodeBatch: Debug + Send {
         batch: &ChangeBatch,
         now_us: i64,
         out: &mut EncodedBatch,
-    ) -> Result<(), Interruption>;
+    ) -> Result<(), EncodeInterruption>;
     fn provide_schema(&mut self, request: &SchemaRequest, id: u32);
     fn take_warnings(&mut self) -> Vec<String>;
 }
@@ -60,7 +62,7 @@ pub(super) struct BatchEncoder<F: RecordFormat> {
     read_tables: BTreeSet<TableOid>,
     /// The plans for the current batch, indexed like its relations.
     batch_plans: Vec<Arc<TablePlan<F>>>,
-    helpers: Vec<pool::Helper<F>>,
+    helpers: Vec<pool::EncoderHelper<F>>,
 }
 
 /// The encoder's state between batches. It is rolled back if a batch cannot be encoded.
@@ -72,7 +74,7 @@ struct State {
     last_heartbeat: i64,
     /// The `final_lsn` of the last transaction whose start was written.
     begun: Lsn,
-    seen: Seen,
+    seen: FilterProgress,
 }
 
 impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
@@ -81,7 +83,7 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
         batch: &ChangeBatch,
         now_us: i64,
         out: &mut EncodedBatch,
-    ) -> Result<(), Interruption> {
+    ) -> Result<(), EncodeInterruption> {
         self.plan(batch)?;
         self.writer.format.begin_batch(now_us);
         out.next_ordinal = self.state.next_ordinal;
@@ -147,11 +149,11 @@ impl<F: RecordFormat> BatchEncoder<F> {
                 format,
                 partitioner,
                 partitions,
-                router: Router::new(&config.context.tables),
+                router: TopicRouter::new(&config.context.tables),
                 key_change: config.key_change,
                 record_bytes,
                 topic_limits: config.context.topic_limits,
-                writes_values: config.context.output != Output::Addresses,
+                writes_values: config.context.output != EncoderOutput::Addresses,
                 dead_letters,
                 counts: transaction_topic.map(|_| EventCounts::default()),
                 counts_messages: config
@@ -197,7 +199,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
     }
 
     /// Looks up or builds the plan for each relation in the batch.
-    fn plan(&mut self, batch: &ChangeBatch) -> Result<(), Interruption> {
+    fn plan(&mut self, batch: &ChangeBatch) -> Result<(), EncodeInterruption> {
         self.drop_plans_of_read_tables(batch);
         self.batch_plans.clear();
         for decoded in batch.relations() {
@@ -215,7 +217,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
             let plan = Arc::new(TablePlan {
                 decoded: Arc::clone(decoded),
                 table_hash: JavaHash::of(&format!("{}.{}", self.database, relation.name)),
-                key: Columns::key(&relation),
+                key: JsonColumns::key(&relation),
                 format: self.writer.format.plan(&self.database, &relation),
                 relation,
             });
@@ -248,7 +250,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         batch: &ChangeBatch,
         now_us: i64,
         out: &mut EncodedBatch,
-    ) -> Result<(), Interruption> {
+    ) -> Result<(), EncodeInterruption> {
         if self.can_divide(batch) {
             self.divide(batch, now_us, out)?;
         } else {
@@ -258,7 +260,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
             && std::mem::replace(&mut self.state.last_heartbeat, now_us / interval)
                 != now_us / interval
         {
-            self.marker(&Marker::Heartbeat, topic, out)?;
+            self.marker(&MarkerRecord::Heartbeat, topic, out)?;
         }
         Ok(())
     }
@@ -267,7 +269,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         &mut self,
         batch: &ChangeBatch,
         out: &mut EncodedBatch,
-    ) -> Result<(), Interruption> {
+    ) -> Result<(), EncodeInterruption> {
         let mut changes = batch.changes().iter().peekable();
         for (index, transaction) in (0..).zip(batch.transactions()) {
             self.writer.format.begin_transaction(transaction);
@@ -298,22 +300,22 @@ impl<F: RecordFormat> BatchEncoder<F> {
         &mut self,
         batch: &ChangeBatch,
         transaction: &Transaction,
-        change: &Change,
+        change: &SourceChange,
         out: &mut EncodedBatch,
-    ) -> Result<(), Interruption> {
+    ) -> Result<(), EncodeInterruption> {
         let plan = self
             .batch_plans
             .get(change.relation as usize)
             .ok_or_else(|| orphaned_change(batch, change))?;
 
         let is_snapshot = transaction.is_snapshot();
-        let numbered = Change { sequence: out.next_ordinal, ..*change };
+        let numbered = SourceChange { sequence: out.next_ordinal, ..*change };
         let change = if is_snapshot { &numbered } else { change };
         // The rows of a chunk have different keys, so they can share one version. That keeps
         // versions close to the LSN.
         let previous = if is_snapshot { self.state.last_version } else { out.last_version };
         let version = transaction.final_lsn.0.max(previous + 1);
-        let row = Row {
+        let row = OutputRow {
             version,
             operation: change.operation,
             old: batch.old_image(change),
@@ -322,7 +324,9 @@ impl<F: RecordFormat> BatchEncoder<F> {
             change,
             transaction,
             ordinal: out.next_ordinal,
-            marked: self.marks_snapshots && is_snapshot && change.operation == Operation::Insert,
+            marked: self.marks_snapshots
+                && is_snapshot
+                && change.operation == ChangeOperation::Insert,
             topic: plan.relation.topic,
             is_keyed: self.writer.partitioner.record_key == RecordKey::Json,
             order: None,
@@ -347,13 +351,15 @@ impl<F: RecordFormat> BatchEncoder<F> {
             self.delivered.covers_change(seen, at, out.records.len() - first) || change.is_replayed;
 
         let subject = match change.operation {
-            Operation::Truncate => Subject::Table,
-            Operation::Insert if plan.relation.key.is_empty() || plan.relation.is_rekeyed() => {
-                Subject::Row
+            ChangeOperation::Truncate => RecordSubject::Table,
+            ChangeOperation::Insert
+                if plan.relation.key.is_empty() || plan.relation.is_rekeyed() =>
+            {
+                RecordSubject::Row
             }
-            _ => Subject::Key,
+            _ => RecordSubject::Key,
         };
-        self.delivered.remove(seen, Written { at, subject, first, is_delivered }, out);
+        self.delivered.remove(seen, WrittenRecords { at, subject, first, is_delivered }, out);
 
         if out.records.len() == first {
             out.counters = counters;
@@ -369,9 +375,9 @@ impl<F: RecordFormat> BatchEncoder<F> {
         lsn: Lsn,
         counts: Option<&EventCounts>,
         out: &mut EncodedBatch,
-    ) -> Result<(), Interruption> {
+    ) -> Result<(), EncodeInterruption> {
         let Some(topic) = self.transaction_topic else { return Ok(()) };
-        self.marker(&Marker::Boundary { transaction, lsn, counts }, topic, out)?;
+        self.marker(&MarkerRecord::Boundary { transaction, lsn, counts }, topic, out)?;
         // Limit the LSN to `final_lsn`, because the record that ends a transaction has the LSN
         // after the commit record.
         if !self.delivered.reaches(lsn.min(transaction.final_lsn)) {
@@ -383,7 +389,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         let first = out.records.len() - 1;
         self.delivered.remove(
             seen,
-            Written { at, subject: Subject::Key, first, is_delivered },
+            WrittenRecords { at, subject: RecordSubject::Key, first, is_delivered },
             out,
         );
         Ok(())
@@ -391,16 +397,16 @@ impl<F: RecordFormat> BatchEncoder<F> {
 
     fn marker(
         &mut self,
-        marker: &Marker<'_>,
+        marker: &MarkerRecord<'_>,
         topic: u16,
         out: &mut EncodedBatch,
-    ) -> Result<(), Interruption> {
+    ) -> Result<(), EncodeInterruption> {
         self.writer.marker(marker, topic, out).map_err(|rejection| {
             let message = "a heartbeat or transaction record cannot be written";
             let error = Box::new(internal(None, out.end.lsn, message));
             match rejection {
-                Rejection::Needs(need) => Interruption::Needs(need, error),
-                _ => Interruption::Failed(error),
+                RowRejection::Needs(need) => EncodeInterruption::Needs(need, error),
+                _ => EncodeInterruption::Failed(error),
             }
         })
     }
@@ -409,7 +415,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
 /// Reports a change whose table or transaction is missing from its batch, which indicates a decoder
 /// bug.
 #[cold]
-fn orphaned_change(batch: &ChangeBatch, change: &Change) -> EncodeError {
+fn orphaned_change(batch: &ChangeBatch, change: &SourceChange) -> EncodeError {
     let table = batch.relation(change).map(|relation| relation.name.clone());
     EncodeError {
         sequence: change.sequence,

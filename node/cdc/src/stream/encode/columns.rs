@@ -2,15 +2,15 @@
 //! formats without typed values.
 
 use super::json;
-use crate::stream::batch::Image;
+use crate::stream::batch::RowImage;
 use crate::tables::relation::Relation;
-use crate::values::change::Value;
+use crate::values::change::ColumnValue;
 
 /// Each column's index in row images and its serialized `"name":` prefix.
 #[derive(Debug)]
-pub(crate) struct Columns(Vec<(usize, Vec<u8>)>);
+pub(crate) struct JsonColumns(Vec<(usize, Vec<u8>)>);
 
-impl Columns {
+impl JsonColumns {
     pub(crate) fn new<'a>(names: impl Iterator<Item = (usize, &'a String)>) -> Self {
         Self(names.map(|(index, name)| (index, [&*quoted(name), b":"].concat())).collect())
     }
@@ -32,12 +32,12 @@ impl Columns {
 
     /// Writes an object without the columns that are missing.
     #[inline]
-    pub(crate) fn write<'a>(&self, out: &mut Vec<u8>, value: impl Fn(usize) -> Value<'a>) {
+    pub(crate) fn write<'a>(&self, out: &mut Vec<u8>, value: impl Fn(usize) -> ColumnValue<'a>) {
         out.push(b'{');
         let mut first = true;
         for (index, name) in &self.0 {
             let value = value(*index);
-            if value == Value::Missing {
+            if value == ColumnValue::Missing {
                 continue;
             }
             if !std::mem::take(&mut first) {
@@ -45,8 +45,8 @@ impl Columns {
             }
             out.extend_from_slice(name);
             match value {
-                Value::Text(text) => json::string(out, text),
-                Value::Null | Value::Missing => out.extend_from_slice(b"null"),
+                ColumnValue::Text(text) => json::string(out, text),
+                ColumnValue::Null | ColumnValue::Missing => out.extend_from_slice(b"null"),
             }
         }
         out.push(b'}');
@@ -54,16 +54,21 @@ impl Columns {
 
     /// Writes an object of the values in `image` that differ from those in `other`.
     #[inline]
-    pub(crate) fn write_changed(&self, out: &mut Vec<u8>, image: Image<'_>, other: Image<'_>) {
+    pub(crate) fn write_changed(
+        &self,
+        out: &mut Vec<u8>,
+        image: RowImage<'_>,
+        other: RowImage<'_>,
+    ) {
         self.write(out, |index| match image.value(index) {
-            same if same == other.value(index) => Value::Missing,
+            same if same == other.value(index) => ColumnValue::Missing,
             changed => changed,
         });
     }
 
     /// Writes an object, or nothing if there are no columns. Returns whether it wrote one.
     #[inline]
-    pub(crate) fn write_key(&self, out: &mut Vec<u8>, image: Image<'_>) -> bool {
+    pub(crate) fn write_key(&self, out: &mut Vec<u8>, image: RowImage<'_>) -> bool {
         if !self.0.is_empty() {
             self.write(out, |index| image.value(index));
         }

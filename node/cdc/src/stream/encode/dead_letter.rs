@@ -3,10 +3,10 @@
 
 use tidewire_shared::documents::spec::RecordKey;
 
-use super::columns::Columns;
+use super::columns::JsonColumns;
 use super::partitioner::{Partitioner, key_hash};
-use super::row::Row;
-use super::{EncodedBatch, Record, columns, json, text};
+use super::row::OutputRow;
+use super::{EncodedBatch, EncodedRecord, columns, json, text};
 use crate::values::hash;
 
 /// Bytes reserved in each record for JSON punctuation, field names and numbers.
@@ -38,7 +38,12 @@ pub(super) struct DeadLetterWriter {
 
 impl DeadLetterWriter {
     /// Writes the dead-letter records for one change and returns their count.
-    pub(super) fn write(&self, out: &mut EncodedBatch, rejected: &Row<'_>, reason: &str) -> u64 {
+    pub(super) fn write(
+        &self,
+        out: &mut EncodedBatch,
+        rejected: &OutputRow<'_>,
+        reason: &str,
+    ) -> u64 {
         let image = rejected.image();
         let hash = key_hash(rejected.relation, image);
         let min_bytes = usize::try_from(DeadLetterTopic::MIN_RECORD_BYTES).unwrap_or(usize::MAX);
@@ -48,7 +53,7 @@ impl DeadLetterWriter {
         if self.partitioner.record_key == RecordKey::Json
             && self.partitioner.check_key(rejected.relation, image).is_ok()
         {
-            Columns::key(rejected.relation).write_key(&mut key, image);
+            JsonColumns::key(rejected.relation).write_key(&mut key, image);
         }
         let key = Some(key).filter(|key| (1..max_bytes / 4).contains(&key.len()));
 
@@ -72,7 +77,7 @@ impl DeadLetterWriter {
             out.buf.push(b'}');
 
             out.max_record_bytes = out.max_record_bytes.max(out.buf.len() - start);
-            out.records.push(Record {
+            out.records.push(EncodedRecord {
                 topic: self.destination.topic,
                 partition: hash::of_java_hash(hash, self.partitions),
                 key: key.is_some().then_some(start..value),
@@ -87,8 +92,8 @@ impl DeadLetterWriter {
     }
 
     /// Serializes the fields that precede the part number.
-    fn head(&self, rejected: &Row<'_>, hash: i32, reason: &str) -> Vec<u8> {
-        let Row { change, transaction, relation, .. } = rejected;
+    fn head(&self, rejected: &OutputRow<'_>, hash: i32, reason: &str) -> Vec<u8> {
+        let OutputRow { change, transaction, relation, .. } = rejected;
         let mut time = Vec::new();
         text::utc_time(&mut time, transaction.commit_time_us);
         let number = |number: u64| number.to_string().into_bytes();
@@ -118,9 +123,9 @@ impl DeadLetterWriter {
 }
 
 /// Serializes the change's row images as `{"old":{…},"new":{…}}`, using source column names.
-fn row(rejected: &Row<'_>) -> Vec<u8> {
+fn row(rejected: &OutputRow<'_>) -> Vec<u8> {
     let columns =
-        Columns::new(rejected.relation.columns.iter().map(|column| &column.name).enumerate());
+        JsonColumns::new(rejected.relation.columns.iter().map(|column| &column.name).enumerate());
     let mut out = Vec::new();
     for (name, image) in [("old", rejected.old), ("new", rejected.new)] {
         if image.is_empty() {

@@ -11,7 +11,7 @@ use tidewire_shared::Lsn;
 use tidewire_shared::documents::spec::Delivered;
 
 use super::EncodedBatch;
-use super::found::{Candidate, FoundInTopic, FoundRecords, Progress, Subject};
+use super::found::{CandidateRecord, FoundInTopic, FoundRecords, MatchProgress, RecordSubject};
 use crate::values::change::Transaction;
 
 /// A topic's index and a partition, or `None` for all partitions.
@@ -19,17 +19,17 @@ type Scope = Option<(u16, i32)>;
 
 /// The filter's progress through the changes and records that it has examined.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct FilterProgress {
     /// The number of changes or records at the LSN of each bound.
     at_bounds: HashMap<Scope, u64>,
-    topics: HashMap<u16, Progress>,
+    topics: HashMap<u16, MatchProgress>,
 }
 
 /// The last records of a batch, which belong to one change or transaction boundary.
 #[derive(Clone, Copy)]
-pub(super) struct Written<'a> {
+pub(super) struct WrittenRecords<'a> {
     pub(super) at: (&'a Transaction, Lsn),
-    pub(super) subject: Subject,
+    pub(super) subject: RecordSubject,
     /// The index of the first of these records in the batch.
     pub(super) first: usize,
     /// Whether all of them are already known to be delivered.
@@ -76,7 +76,7 @@ impl DeliveredFilter {
     /// stored its position after the first record.
     pub(super) fn covers_change(
         &self,
-        seen: &mut Seen,
+        seen: &mut FilterProgress,
         at: (&Transaction, Lsn),
         records: usize,
     ) -> bool {
@@ -96,8 +96,13 @@ impl DeliveredFilter {
     }
 
     /// Removes those of the `written` records that were delivered.
-    pub(super) fn remove(&self, seen: &mut Seen, written: Written<'_>, out: &mut EncodedBatch) {
-        let Written { at, subject, first, is_delivered } = written;
+    pub(super) fn remove(
+        &self,
+        seen: &mut FilterProgress,
+        written: WrittenRecords<'_>,
+        out: &mut EncodedBatch,
+    ) {
+        let WrittenRecords { at, subject, first, is_delivered } = written;
         let mut removals = Vec::new();
         for record in &out.records[first..] {
             let mut is_removed =
@@ -105,7 +110,7 @@ impl DeliveredFilter {
             if let Some(found) = self.found.get(&record.topic) {
                 let progress = seen.topics.entry(record.topic).or_default();
                 let value = (!record.tombstone).then(|| out.value(record));
-                let candidate = Candidate { lsn: at.1, subject, key: out.key(record), value };
+                let candidate = CandidateRecord { lsn: at.1, subject, key: out.key(record), value };
                 is_removed |= found.take(progress, &candidate);
                 if !is_removed {
                     found.note_written(progress, &candidate);
@@ -119,7 +124,7 @@ impl DeliveredFilter {
 
     fn covers(
         &self,
-        seen: &mut Seen,
+        seen: &mut FilterProgress,
         scope: Scope,
         (transaction, lsn): (&Transaction, Lsn),
         margin: u64,

@@ -10,7 +10,7 @@ use tidewire_shared::{Fault, FaultKind};
 use super::batch_encoder::{BatchEncoder, EncodeBatch};
 use super::dead_letter::DeadLetterTopic;
 use super::format::{CanalJson, DebeziumJson, DtsAvro, RecordFormat, ShareplexJson};
-use super::{EncodeError, Encoded, EncodedBatch, FoundRecords, SchemaRequest};
+use super::{EncodeError, EncodeOutcome, EncodedBatch, FoundRecords, SchemaRequest};
 use crate::stream::batch::ChangeBatch;
 use crate::tables::table_rules::TaskTables;
 
@@ -59,7 +59,7 @@ pub struct EncodeContext {
     /// A UUID for this run of the pipeline.
     pub run_id: String,
     /// What the records are for.
-    pub output: Output,
+    pub output: EncoderOutput,
     /// The number of further threads that encode the rows of snapshots.
     pub helper_threads: usize,
 }
@@ -75,7 +75,7 @@ pub struct TopicLimits {
 
 /// What an [`Encoder`] writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Output {
+pub enum EncoderOutput {
     /// The task's records.
     #[default]
     Records,
@@ -109,7 +109,7 @@ impl Encoder {
             FormatKind::CanalJson => Self::with(config, |_| CanalJson::default()),
             FormatKind::DebeziumJson => Self::with(config, |config| {
                 let EncodeContext { run_id, output, .. } = &config.context;
-                DebeziumJson::new(&config.format.debezium, run_id, *output == Output::Values)
+                DebeziumJson::new(&config.format.debezium, run_id, *output == EncoderOutput::Values)
             }),
         }
     }
@@ -151,8 +151,8 @@ impl Encoder {
         self.counts_changes
     }
 
-    /// Supplies the ID that [`Encoded::NeedsSchema`] asked for. The caller then encodes the batch
-    /// again.
+    /// Supplies the ID that [`EncodeOutcome::NeedsSchema`] asked for. The caller then encodes the
+    /// batch again.
     pub fn provide_schema(&mut self, request: &SchemaRequest, id: u32) {
         self.inner.provide_schema(request, id);
     }
@@ -184,10 +184,10 @@ impl Encoder {
         batch: &ChangeBatch,
         now_us: i64,
         out: &mut EncodedBatch,
-    ) -> Result<Encoded, EncodeError> {
+    ) -> Result<EncodeOutcome, EncodeError> {
         out.clear();
         let Err(interruption) = self.inner.encode(batch, now_us, out) else {
-            return Ok(Encoded::Complete);
+            return Ok(EncodeOutcome::Complete);
         };
         out.clear();
         interruption.into_result()

@@ -26,7 +26,7 @@ pub struct EncodeError {
 /// The result of encoding a batch. Each request comes with the error that applies if it cannot be
 /// met. After a request, the output is empty, and the batch has to be encoded again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Encoded {
+pub enum EncodeOutcome {
     /// The output has all records of the batch.
     Complete,
     /// The ID of a schema, for [`Encoder::provide_schema`](super::Encoder::provide_schema).
@@ -35,7 +35,7 @@ pub enum Encoded {
     NeedsTopic(String, EncodeError),
 }
 
-impl Encoded {
+impl EncodeOutcome {
     /// Turns a request into its error, for a caller that cannot meet it.
     ///
     /// # Errors
@@ -50,31 +50,31 @@ impl Encoded {
 
 /// What the encoder cannot find out without I/O.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(crate) enum EncoderNeed {
     Schema(SchemaRequest),
     Topic(String),
 }
 
 /// Why the encoding of a batch has ended early.
 #[derive(Debug)]
-pub(super) enum Interruption {
+pub(super) enum EncodeInterruption {
     Failed(Box<EncodeError>),
-    Needs(Box<Need>, Box<EncodeError>),
+    Needs(Box<EncoderNeed>, Box<EncodeError>),
 }
 
-impl From<EncodeError> for Interruption {
+impl From<EncodeError> for EncodeInterruption {
     fn from(error: EncodeError) -> Self {
         Self::Failed(Box::new(error))
     }
 }
 
-impl Interruption {
-    pub(super) fn into_result(self) -> Result<Encoded, EncodeError> {
+impl EncodeInterruption {
+    pub(super) fn into_result(self) -> Result<EncodeOutcome, EncodeError> {
         match self {
             Self::Failed(error) => Err(*error),
             Self::Needs(need, error) => Ok(match *need {
-                Need::Schema(request) => Encoded::NeedsSchema(request, *error),
-                Need::Topic(topic) => Encoded::NeedsTopic(topic, *error),
+                EncoderNeed::Schema(request) => EncodeOutcome::NeedsSchema(request, *error),
+                EncoderNeed::Topic(topic) => EncodeOutcome::NeedsTopic(topic, *error),
             }),
         }
     }

@@ -16,18 +16,18 @@ use std::fmt::Debug;
 pub(super) use canal_json::CanalJson;
 pub(super) use debezium::DebeziumJson;
 pub use debezium::avro_reader::AvroReader;
-pub use debezium::connect::{SchemaRequest, Subject};
+pub use debezium::connect::{RegistrySubject, SchemaRequest};
 pub(crate) use debezium::fields;
 pub(super) use dts_avro::DtsAvro;
 pub(super) use shareplex_json::ShareplexJson;
 use tidewire_shared::documents::spec::{Format, FormatKind};
 
 use self::reader::RecordReader;
-use super::columns::Columns;
-use super::marker::Marker;
-use super::record::Headers;
-use super::rejection::Rejection;
-use super::row::Row;
+use super::columns::JsonColumns;
+use super::marker::MarkerRecord;
+use super::record::EncodedHeaders;
+use super::rejection::RowRejection;
+use super::row::OutputRow;
 use crate::tables::relation::{Relation, RelationColumn};
 use crate::values::change::Transaction;
 use crate::values::data_type::LogicalType;
@@ -36,10 +36,10 @@ use crate::values::data_type::LogicalType;
 #[must_use]
 pub fn reader_for(format: FormatKind) -> &'static dyn RecordReader {
     match format {
-        FormatKind::DtsAvro => &dts_avro::reader::Reader,
-        FormatKind::ShareplexJson => &shareplex_json::reader::Reader,
-        FormatKind::CanalJson => &canal_json::reader::Reader,
-        FormatKind::DebeziumJson => &debezium::reader::Reader,
+        FormatKind::DtsAvro => &dts_avro::reader::DtsReader,
+        FormatKind::ShareplexJson => &shareplex_json::reader::SharePlexReader,
+        FormatKind::CanalJson => &canal_json::reader::CanalReader,
+        FormatKind::DebeziumJson => &debezium::reader::DebeziumReader,
     }
 }
 
@@ -71,8 +71,8 @@ pub fn source_text(format: &Format, column: &RelationColumn, value: &str) -> Opt
     }
 }
 
-/// Serializes records. The methods that take a [`Row`] append to `out` and must not allocate, so a
-/// format prepares what it can for each table, batch and transaction.
+/// Serializes records. The methods that take a [`OutputRow`] append to `out` and must not allocate,
+/// so a format prepares what it can for each table, batch and transaction.
 pub(crate) trait RecordFormat: Debug + Send + 'static {
     /// The precomputed encoding of one table.
     type Plan: Debug + Send + Sync;
@@ -83,7 +83,7 @@ pub(crate) trait RecordFormat: Debug + Send + 'static {
     /// Whether a change of the record key splits an update even if the partition stays the same.
     const SPLITS_ON_KEY_CHANGE: bool = false;
 
-    /// Whether snapshot rows are [marked](Row::marked) by default, because the format's usual
+    /// Whether snapshot rows are [marked](OutputRow::marked) by default, because the format's usual
     /// readers accept the marker.
     const MARKS_SNAPSHOTS: bool = false;
 
@@ -98,8 +98,8 @@ pub(crate) trait RecordFormat: Debug + Send + 'static {
 
     /// Decides whether the row gets a record, and whether that has a value.
     #[inline]
-    fn disposition(&self, _plan: &Self::Plan, _row: &Row<'_>) -> Disposition {
-        Disposition::Value
+    fn disposition(&self, _plan: &Self::Plan, _row: &OutputRow<'_>) -> RowDisposition {
+        RowDisposition::Value
     }
 
     /// Writes the record's value.
@@ -107,8 +107,8 @@ pub(crate) trait RecordFormat: Debug + Send + 'static {
         &mut self,
         out: &mut Vec<u8>,
         plan: &Self::Plan,
-        row: &Row<'_>,
-    ) -> Result<(), Rejection>;
+        row: &OutputRow<'_>,
+    ) -> Result<(), RowRejection>;
 
     /// Writes the record's key, and returns whether it has one. The default is an object with
     /// string values, such as `{"id":"42"}`.
@@ -117,9 +117,9 @@ pub(crate) trait RecordFormat: Debug + Send + 'static {
         &mut self,
         out: &mut Vec<u8>,
         _plan: &Self::Plan,
-        key: &Columns,
-        row: &Row<'_>,
-    ) -> Result<bool, Rejection> {
+        key: &JsonColumns,
+        row: &OutputRow<'_>,
+    ) -> Result<bool, RowRejection> {
         Ok(key.write_key(out, row.image()))
     }
 
@@ -127,11 +127,11 @@ pub(crate) trait RecordFormat: Debug + Send + 'static {
     #[inline]
     fn write_headers(
         &mut self,
-        _out: &mut Headers,
+        _out: &mut EncodedHeaders,
         _plan: &Self::Plan,
-        _row: &Row<'_>,
+        _row: &OutputRow<'_>,
         _is_tombstone: bool,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), RowRejection> {
         Ok(())
     }
 
@@ -144,10 +144,10 @@ pub(crate) trait RecordFormat: Debug + Send + 'static {
     fn write_marker(
         &mut self,
         _out: &mut Vec<u8>,
-        _marker: &Marker<'_>,
-        _subject: Subject,
-    ) -> Result<(), Rejection> {
-        Err(Rejection::UnknownTopic)
+        _marker: &MarkerRecord<'_>,
+        _subject: RegistrySubject,
+    ) -> Result<(), RowRejection> {
+        Err(RowRejection::UnknownTopic)
     }
 
     /// Receives the ID of a schema that the format has asked for.
@@ -161,7 +161,7 @@ pub(crate) trait RecordFormat: Debug + Send + 'static {
 
 /// What a row becomes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Disposition {
+pub(crate) enum RowDisposition {
     /// A record with a value.
     Value,
     /// A record whose value is null.

@@ -29,7 +29,7 @@ pub struct FoundRecord<'a> {
 
 /// The part of a record that distinguishes it from other records with the same LSN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Subject {
+pub(super) enum RecordSubject {
     Key,
     /// The whole row, for records without a unique key, because the rows of a `COPY` share LSNs.
     Row,
@@ -38,9 +38,9 @@ pub(super) enum Subject {
 }
 
 /// A record that the task is about to write.
-pub(super) struct Candidate<'a> {
+pub(super) struct CandidateRecord<'a> {
     pub(super) lsn: Lsn,
-    pub(super) subject: Subject,
+    pub(super) subject: RecordSubject,
     pub(super) key: Option<&'a [u8]>,
     pub(super) value: Option<&'a [u8]>,
 }
@@ -57,7 +57,7 @@ pub(super) struct FoundInTopic {
 
 /// The records that one pipeline has written or matched in a topic.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct MatchProgress {
     writes: Writes,
     /// The last LSN, and the fingerprints at that LSN that have been matched. A fingerprint matches
     /// only one record.
@@ -121,15 +121,15 @@ impl FoundRecords {
 
 impl FoundInTopic {
     /// Whether `record` can be skipped.
-    pub(super) fn take(&self, progress: &mut Progress, record: &Candidate<'_>) -> bool {
-        let Candidate { lsn, subject, key, value } = *record;
+    pub(super) fn take(&self, progress: &mut MatchProgress, record: &CandidateRecord<'_>) -> bool {
+        let CandidateRecord { lsn, subject, key, value } = *record;
         let is_needed = |writes: &Writes| {
             writes.has_truncate
                 || writes.keys.contains(&hash(key))
-                || (subject == Subject::Table && writes.has_records)
+                || (subject == RecordSubject::Table && writes.has_records)
         };
         let fingerprint = match value {
-            Some(value) if subject != Subject::Key => by_content(lsn, key, &payload(value)),
+            Some(value) if subject != RecordSubject::Key => by_content(lsn, key, &payload(value)),
             _ => by_key(lsn, key, value.is_some()),
         };
         if progress.taken.0 != lsn {
@@ -141,10 +141,10 @@ impl FoundInTopic {
             && !is_needed(&progress.writes)
     }
 
-    pub(super) fn note_written(&self, progress: &mut Progress, record: &Candidate<'_>) {
+    pub(super) fn note_written(&self, progress: &mut MatchProgress, record: &CandidateRecord<'_>) {
         let writes = &mut progress.writes;
         writes.has_records = true;
-        writes.has_truncate |= record.subject == Subject::Table;
+        writes.has_truncate |= record.subject == RecordSubject::Table;
         writes.keys.extend(Some(hash(record.key)).filter(|key| self.by_key.contains_key(key)));
     }
 }
@@ -176,15 +176,15 @@ mod tests {
             let record = FoundRecord { lsn: Lsn(*lsn), key: key(text), value: Some(&value(row)) };
             if index < theirs.len() { found.add("t", record) } else { found.add_own("t", record) }
         }
-        let (found, mut progress) = (&found.0["t"], Progress::default());
+        let (found, mut progress) = (&found.0["t"], MatchProgress::default());
         let is_written = |(lsn, text, row): &Change| {
             let subject = match (*text, *row) {
-                (_, "truncate") => Subject::Table,
-                ("", _) => Subject::Row,
-                _ => Subject::Key,
+                (_, "truncate") => RecordSubject::Table,
+                ("", _) => RecordSubject::Row,
+                _ => RecordSubject::Key,
             };
             let value = value(row).to_string();
-            let record = Candidate {
+            let record = CandidateRecord {
                 lsn: Lsn(*lsn),
                 subject,
                 key: key(text),

@@ -3,12 +3,12 @@
 
 use tidewire_shared::{Lsn, TableOid, Xid};
 
-use crate::tables::relation::{Purpose, Relation};
-use crate::values::change::{Identity, Transaction};
+use crate::tables::relation::{Relation, RelationPurpose};
+use crate::values::change::{ChangeIdentity, Transaction};
 
 /// A record that describes no change.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Marker<'a> {
+pub(crate) enum MarkerRecord<'a> {
     Heartbeat,
     /// The start of a transaction or, with its counts, the end.
     Boundary {
@@ -18,13 +18,15 @@ pub(crate) enum Marker<'a> {
     },
 }
 
-impl Marker<'_> {
+impl MarkerRecord<'_> {
     /// Returns an identity that orders the markers of one topic. `position` is the stream's
     /// position.
-    pub(super) fn identity(&self, position: Lsn) -> Identity {
+    pub(super) fn identity(&self, position: Lsn) -> ChangeIdentity {
         match self {
-            Self::Heartbeat => Identity { commit_lsn: position, sequence: 0, xid: Xid::INVALID },
-            Self::Boundary { transaction, counts, .. } => Identity {
+            Self::Heartbeat => {
+                ChangeIdentity { commit_lsn: position, sequence: 0, xid: Xid::INVALID }
+            }
+            Self::Boundary { transaction, counts, .. } => ChangeIdentity {
                 commit_lsn: transaction.final_lsn,
                 sequence: counts.map_or(0, |counts| counts.total),
                 xid: transaction.xid,
@@ -59,7 +61,7 @@ impl EventCounts {
         let index =
             self.tables.iter().rposition(|table| table.oid == relation.oid).unwrap_or_else(|| {
                 let name = match relation.purpose {
-                    Purpose::Messages => "LOGICAL_DECODING_MESSAGE".to_owned(),
+                    RelationPurpose::Messages => "LOGICAL_DECODING_MESSAGE".to_owned(),
                     _ => relation.out_name.to_string(),
                 };
                 self.tables.push(TableEvents { oid: relation.oid, name, events: 0 });

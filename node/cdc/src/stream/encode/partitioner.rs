@@ -3,9 +3,9 @@
 
 use tidewire_shared::documents::spec::{PartitionPolicy, RecordKey};
 
-use crate::stream::batch::Image;
+use crate::stream::batch::RowImage;
 use crate::tables::relation::Relation;
-use crate::values::change::{OldRow, Value};
+use crate::values::change::{ColumnValue, OldRow};
 use crate::values::hash::{self, JavaHash};
 
 /// The index of a key or partitioning column that the server did not send.
@@ -29,7 +29,7 @@ impl Partitioner {
         self,
         relation: &Relation,
         table_hash: i32,
-        image: Image<'_>,
+        image: RowImage<'_>,
         record_key: Option<&[u8]>,
         partitions: i32,
     ) -> Result<i32, MissingColumn> {
@@ -85,13 +85,13 @@ impl Partitioner {
         self,
         relation: &Relation,
         old_row: OldRow,
-        old: Image<'_>,
-        new: Image<'_>,
+        old: RowImage<'_>,
+        new: RowImage<'_>,
     ) -> Result<bool, MissingColumn> {
         if relation.is_rekeyed() {
             // Like Debezium, this takes a column that a partial old row lacks for NULL.
             let differs = |index: &usize| match (old.value(*index), new.value(*index)) {
-                (_, Value::Missing) | (Value::Missing, Value::Null) => false,
+                (_, ColumnValue::Missing) | (ColumnValue::Missing, ColumnValue::Null) => false,
                 (old, new) => old != new,
             };
             return Ok(old_row != OldRow::Absent && self.columns(relation).any(differs));
@@ -108,7 +108,7 @@ impl Partitioner {
                 }
             }
             match (old.value(*index), new.value(*index)) {
-                (Value::Missing, _) | (_, Value::Missing) => return not_sent,
+                (ColumnValue::Missing, _) | (_, ColumnValue::Missing) => return not_sent,
                 (old, new) if old != new => return Ok(true),
                 _ => {}
             }
@@ -121,9 +121,9 @@ impl Partitioner {
     pub(crate) fn check_key(
         self,
         relation: &Relation,
-        image: Image<'_>,
+        image: RowImage<'_>,
     ) -> Result<(), MissingColumn> {
-        match relation.key.iter().find(|index| image.value(**index) == Value::Missing) {
+        match relation.key.iter().find(|index| image.value(**index) == ColumnValue::Missing) {
             Some(index) if self.record_key == RecordKey::Json && !relation.is_rekeyed() => {
                 Err(MissingColumn(*index))
             }
@@ -133,29 +133,29 @@ impl Partitioner {
 }
 
 /// Hashes the values joined by U+001F, treating NULL as an empty string.
-fn values_hash(columns: &[usize], image: Image<'_>) -> Result<i32, MissingColumn> {
+fn values_hash(columns: &[usize], image: RowImage<'_>) -> Result<i32, MissingColumn> {
     let mut hash = JavaHash::default();
     for (position, index) in columns.iter().enumerate() {
         if position > 0 {
             hash.separator();
         }
         match image.value(*index) {
-            Value::Text(text) => hash.text(text),
-            Value::Null => {}
-            Value::Missing => return Err(MissingColumn(*index)),
+            ColumnValue::Text(text) => hash.text(text),
+            ColumnValue::Null => {}
+            ColumnValue::Missing => return Err(MissingColumn(*index)),
         }
     }
     Ok(hash.value())
 }
 
 /// Hashes the available key values to identify a row in errors.
-pub(crate) fn key_hash(relation: &Relation, image: Image<'_>) -> i32 {
+pub(crate) fn key_hash(relation: &Relation, image: RowImage<'_>) -> i32 {
     let mut hash = JavaHash::default();
     for (position, index) in relation.key.iter().enumerate() {
         if position > 0 {
             hash.separator();
         }
-        if let Value::Text(text) = image.value(*index) {
+        if let ColumnValue::Text(text) = image.value(*index) {
             hash.text(text);
         }
     }

@@ -9,7 +9,7 @@ use tidewire_shared::{Counters, TableActivity, TableOid, TablePositions};
 use super::EncodeError;
 use crate::stream::batch::BatchEnd;
 use crate::stream::catalog::SchemaChange;
-use crate::values::change::{Address, Identity, Operation};
+use crate::values::change::{ChangeIdentity, ChangeOperation, RecordAddress};
 
 /// The buffer capacity that a cleared batch retains. The rest is freed, so that one huge record
 /// does not pin memory.
@@ -23,7 +23,7 @@ pub struct EncodedBatch {
     /// Keys and values of all records.
     pub buf: Vec<u8>,
     /// The records, in the order they have to be produced.
-    pub records: Vec<Record>,
+    pub records: Vec<EncodedRecord>,
     /// The shard's position once all records are durable.
     pub end: BatchEnd,
     /// The state of the tables at `end`, if the batch changed that state.
@@ -48,17 +48,17 @@ pub struct EncodedBatch {
     pub warned_tables: Vec<TableOid>,
     /// Size of the largest record, key and value together, in bytes.
     pub max_record_bytes: usize,
-    /// Whether records should carry [`Identity::headers`].
+    /// Whether records should carry [`ChangeIdentity::headers`].
     pub identity_headers: bool,
     /// Whether any record is a snapshot row.
     pub has_snapshot_rows: bool,
     /// The headers that the format gives records.
-    pub(crate) headers: Headers,
+    pub(crate) headers: EncodedHeaders,
 }
 
 /// A record whose bytes are stored in [`EncodedBatch::buf`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct EncodedRecord {
     /// Index of the topic in [`crate::tables::table_rules::TaskTables::topics`].
     pub topic: u16,
     /// Partition.
@@ -68,7 +68,7 @@ pub struct Record {
     /// The byte range of the value.
     pub value: Range<usize>,
     /// The identity of the source change.
-    pub identity: Identity,
+    pub identity: ChangeIdentity,
     /// Whether this is a dead letter. Dead letters always carry identity headers.
     pub dead_letter: bool,
     /// Whether this is a tombstone, whose value is null instead of empty.
@@ -79,14 +79,14 @@ pub struct Record {
 
 /// The names and values of headers, stored apart from keys and values.
 #[derive(Debug, Default)]
-pub(crate) struct Headers {
+pub(crate) struct EncodedHeaders {
     names: String,
     values: Vec<u8>,
     /// Each header's name and, unless it is null, its value.
     entries: Vec<(Range<usize>, Option<Range<usize>>)>,
 }
 
-impl Headers {
+impl EncodedHeaders {
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
@@ -168,7 +168,7 @@ impl EncodedBatch {
 
     /// Appends the records of the next `part` of the same batch, which has no dead letters.
     pub(super) fn append(&mut self, part: &Self) {
-        self.records.extend(part.records.iter().map(|record| Record {
+        self.records.extend(part.records.iter().map(|record| EncodedRecord {
             key: record.key.as_ref().map(|key| shift(key, self.buf.len())),
             value: shift(&record.value, self.buf.len()),
             headers: shift(&record.headers, self.headers.len()),
@@ -186,12 +186,17 @@ impl EncodedBatch {
 
     /// Counts a change of a table. `commit_time_ms` is 0 for the row of a snapshot.
     #[inline]
-    pub(super) fn count(&mut self, table: TableOid, operation: Operation, commit_time_ms: i64) {
+    pub(super) fn count(
+        &mut self,
+        table: TableOid,
+        operation: ChangeOperation,
+        commit_time_ms: i64,
+    ) {
         let is = |other| u64::from(operation == other);
         let change = TableActivity {
-            inserts: is(Operation::Insert),
-            updates: is(Operation::Update),
-            deletes: is(Operation::Delete),
+            inserts: is(ChangeOperation::Insert),
+            updates: is(ChangeOperation::Update),
+            deletes: is(ChangeOperation::Delete),
             last_change_ms: commit_time_ms,
         };
         match self.activity.last_mut() {
@@ -202,28 +207,28 @@ impl EncodedBatch {
 
     /// The key of a record of this batch.
     #[must_use]
-    pub fn key(&self, record: &Record) -> Option<&[u8]> {
+    pub fn key(&self, record: &EncodedRecord) -> Option<&[u8]> {
         record.key.clone().and_then(|range| self.buf.get(range))
     }
 
     /// Returns the first record of each change, because a dead letter can have several parts.
-    pub(crate) fn first_records(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn first_records(&self) -> impl Iterator<Item = &EncodedRecord> {
         let changes = self.records.chunk_by(|a, b| a.dead_letter && a.identity == b.identity);
         changes.map(|parts| &parts[0])
     }
 
     /// Returns the address of each change's first record, unless that is a dead letter.
-    pub fn addresses(&self) -> impl Iterator<Item = Option<Address>> {
+    pub fn addresses(&self) -> impl Iterator<Item = Option<RecordAddress>> {
         self.first_records().map(|record| {
             let partition = record.partition.unsigned_abs();
             let key = self.key(record);
-            (!record.dead_letter).then(|| Address { partition, key: key.map(<[u8]>::to_vec) })
+            (!record.dead_letter).then(|| RecordAddress { partition, key: key.map(<[u8]>::to_vec) })
         })
     }
 
     /// Returns the names and values of the headers that the format gave a record.
-    pub fn headers(&self, record: &Record) -> impl Iterator<Item = (&str, Option<&[u8]>)> {
-        let Headers { names, values, entries } = &self.headers;
+    pub fn headers(&self, record: &EncodedRecord) -> impl Iterator<Item = (&str, Option<&[u8]>)> {
+        let EncodedHeaders { names, values, entries } = &self.headers;
         entries.get(record.headers.clone()).unwrap_or_default().iter().map(|(name, value)| {
             (
                 names.get(name.clone()).unwrap_or_default(),
@@ -237,7 +242,7 @@ impl EncodedBatch {
     pub(super) fn remove_from(
         &mut self,
         first: usize,
-        mut is_removed: impl FnMut(&Record) -> bool,
+        mut is_removed: impl FnMut(&EncodedRecord) -> bool,
     ) {
         self.next_ordinal -=
             self.records.extract_if(first.., |record| is_removed(record)).count() as u64;
@@ -251,7 +256,7 @@ impl EncodedBatch {
 
     /// The value of a record of this batch; empty for a tombstone.
     #[must_use]
-    pub fn value(&self, record: &Record) -> &[u8] {
+    pub fn value(&self, record: &EncodedRecord) -> &[u8] {
         self.buf.get(record.value.clone()).unwrap_or_default()
     }
 }

@@ -1,16 +1,16 @@
 //! The reasons why a change cannot be encoded, with their messages and remedies.
 
 use tidewire_shared::documents::spec::MatchError;
-use tidewire_shared::documents::topic_name::InvalidName;
+use tidewire_shared::documents::topic_name::InvalidTopicName;
 
-use super::Need;
+use super::EncoderNeed;
 use super::format::InvalidValue;
 use super::partitioner::MissingColumn;
 use crate::stream::transform::RouteError;
 use crate::tables::relation::Relation;
 
 /// Why a row cannot be encoded.
-pub(crate) enum Rejection {
+pub(crate) enum RowRejection {
     NotSent(usize),
     InvalidUtf8(usize),
     /// The row filter reads a column with invalid UTF-8.
@@ -31,43 +31,43 @@ pub(crate) enum Rejection {
     /// A value does not fit the schema that its encoding needs.
     OutsideSchema,
     NoRoute,
-    InvalidRoute(InvalidName),
+    InvalidRoute(InvalidTopicName),
     RouteRewrite(Box<MatchError>),
     MissingTopic(String),
     /// The encoder needs something from its caller first. The row is not at fault, so it never
     /// becomes a dead letter.
-    Needs(Box<Need>),
+    Needs(Box<EncoderNeed>),
     /// The relation's topic is not in the encoder's configuration.
     UnknownTopic,
 }
 
-impl From<MissingColumn> for Rejection {
+impl From<MissingColumn> for RowRejection {
     fn from(MissingColumn(index): MissingColumn) -> Self {
         Self::NotSent(index)
     }
 }
 
-impl From<InvalidValue> for Rejection {
+impl From<InvalidValue> for RowRejection {
     fn from(invalid: InvalidValue) -> Self {
         Self::Invalid(invalid)
     }
 }
 
-impl From<RouteError> for Rejection {
+impl From<RouteError> for RowRejection {
     fn from(error: RouteError) -> Self {
         match error {
             RouteError::Null => Self::NoRoute,
             RouteError::Invalid(reason) => Self::InvalidRoute(reason),
             RouteError::Rewrite(error) => Self::RouteRewrite(error),
             RouteError::Missing(topic) => Self::MissingTopic(topic),
-            RouteError::New(topic) => Self::Needs(Box::new(Need::Topic(topic))),
+            RouteError::New(topic) => Self::Needs(Box::new(EncoderNeed::Topic(topic))),
         }
     }
 }
 
 const DEAD_LETTERS: &str = "set onBadRecord: {deadLetterTopic: …} to send such rows there";
 
-impl Rejection {
+impl RowRejection {
     /// Returns the message and the remedy. Neither contains row values.
     pub(super) fn explain(&self, relation: &Relation) -> (String, &'static str) {
         let message = match self {

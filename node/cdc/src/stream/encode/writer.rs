@@ -6,17 +6,21 @@ use std::sync::Arc;
 
 use tidewire_shared::documents::spec::{KeyChange, PartitionPolicy};
 
-use super::columns::Columns;
+use super::columns::JsonColumns;
 use super::dead_letter::DeadLetterWriter;
-use super::format::{Disposition, RecordFormat};
-use super::marker::{EventCounts, Marker};
+use super::format::{RecordFormat, RowDisposition};
+use super::marker::{EventCounts, MarkerRecord};
 use super::partitioner::{Partitioner, key_hash};
-use super::rejection::Rejection;
-use super::row::Row;
-use super::{EncodeError, EncodedBatch, Interruption, Record, Subject, TopicLimits};
-use crate::stream::transform::Router;
-use crate::tables::relation::{Purpose, Relation};
-use crate::values::change::{Address, Change, Operation, RowDefect, TransactionKind};
+use super::rejection::RowRejection;
+use super::row::OutputRow;
+use super::{
+    EncodeError, EncodeInterruption, EncodedBatch, EncodedRecord, RegistrySubject, TopicLimits,
+};
+use crate::stream::transform::TopicRouter;
+use crate::tables::relation::{Relation, RelationPurpose};
+use crate::values::change::{
+    ChangeOperation, RecordAddress, RowDefect, SourceChange, TransactionKind,
+};
 use crate::values::hash;
 
 /// The overhead per record that brokers count toward their size limit, including small headers and
@@ -31,7 +35,7 @@ pub(super) struct TablePlan<F: RecordFormat> {
     /// The table of `decoded`, with the key that its records get.
     pub(super) relation: Arc<Relation>,
     pub(super) table_hash: i32,
-    pub(super) key: Columns,
+    pub(super) key: JsonColumns,
     pub(super) format: F::Plan,
 }
 
@@ -42,12 +46,12 @@ pub(super) struct RecordWriter<F> {
     pub(super) partitioner: Partitioner,
     /// Partition counts, by topic index.
     pub(super) partitions: Vec<i32>,
-    pub(super) router: Router,
+    pub(super) router: TopicRouter,
     pub(super) key_change: KeyChange,
     pub(super) record_bytes: usize,
     pub(super) topic_limits: Vec<TopicLimits>,
     pub(super) writes_values: bool,
-    /// Whether records carry their [`Row::version`].
+    /// Whether records carry their [`OutputRow::version`].
     pub(super) keeps_versions: bool,
     pub(super) dead_letters: Option<DeadLetterWriter>,
     /// The records of the open transaction, if the task writes transaction boundaries.
@@ -72,28 +76,32 @@ impl<F: RecordFormat> RecordWriter<F> {
     pub(super) fn write(
         &mut self,
         plan: &TablePlan<F>,
-        row: &Row<'_>,
+        row: &OutputRow<'_>,
         out: &mut EncodedBatch,
-    ) -> Result<(), Interruption> {
+    ) -> Result<(), EncodeInterruption> {
         match row.operation {
-            Operation::Insert => out.counters.insert += 1,
-            Operation::Update => out.counters.update += 1,
-            Operation::Delete => out.counters.delete += 1,
-            Operation::Truncate => out.counters.truncate += 1,
+            ChangeOperation::Insert => out.counters.insert += 1,
+            ChangeOperation::Update => out.counters.update += 1,
+            ChangeOperation::Delete => out.counters.delete += 1,
+            ChangeOperation::Truncate => out.counters.truncate += 1,
         }
         let written = match (row.change.defect, row.operation) {
-            (Some(RowDefect::InvalidUtf8(column)), _) => Err(Rejection::InvalidUtf8(column.into())),
+            (Some(RowDefect::InvalidUtf8(column)), _) => {
+                Err(RowRejection::InvalidUtf8(column.into()))
+            }
             (Some(RowDefect::Oversized(column)), _) => {
-                Err(Rejection::Oversized(Some(column.into())))
+                Err(RowRejection::Oversized(Some(column.into())))
             }
-            (Some(RowDefect::FilterOnOversized), _) => Err(Rejection::Oversized(None)),
-            (Some(RowDefect::NoOldRow), _) => Err(Rejection::NoOldRow),
+            (Some(RowDefect::FilterOnOversized), _) => Err(RowRejection::Oversized(None)),
+            (Some(RowDefect::NoOldRow), _) => Err(RowRejection::NoOldRow),
             (Some(RowDefect::FilterUndecidable(column)), _) => {
-                Err(Rejection::FilterUndecidable(column.map(usize::from)))
+                Err(RowRejection::FilterUndecidable(column.map(usize::from)))
             }
-            (None, Operation::Truncate) => self.truncate(plan, row, out),
-            (None, Operation::Update) => self.update(plan, row, out),
-            (None, Operation::Insert | Operation::Delete) => self.record(plan, row, out),
+            (None, ChangeOperation::Truncate) => self.truncate(plan, row, out),
+            (None, ChangeOperation::Update) => self.update(plan, row, out),
+            (None, ChangeOperation::Insert | ChangeOperation::Delete) => {
+                self.record(plan, row, out)
+            }
         };
         written.or_else(|rejection| self.reject(rejection, row, out))
     }
@@ -104,16 +112,16 @@ impl<F: RecordFormat> RecordWriter<F> {
     pub(super) fn write_at(
         &mut self,
         plan: &TablePlan<F>,
-        row: &Row<'_>,
-        address: &Address,
+        row: &OutputRow<'_>,
+        address: &RecordAddress,
         out: &mut EncodedBatch,
-    ) -> Result<(), Interruption> {
+    ) -> Result<(), EncodeInterruption> {
         let written = match row.operation {
-            Operation::Delete => {
+            ChangeOperation::Delete => {
                 out.counters.delete += 1;
                 self.delete_at(plan, row, address, out)
             }
-            Operation::Update if row.change.defect.is_none() => {
+            ChangeOperation::Update if row.change.defect.is_none() => {
                 out.counters.update += 1;
                 self.update_at(plan, row, address, out)
             }
@@ -125,10 +133,10 @@ impl<F: RecordFormat> RecordWriter<F> {
     fn delete_at(
         &mut self,
         plan: &TablePlan<F>,
-        row: &Row<'_>,
-        address: &Address,
+        row: &OutputRow<'_>,
+        address: &RecordAddress,
         out: &mut EncodedBatch,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), RowRejection> {
         let key = address.key.as_ref().map(|key| {
             out.buf.extend_from_slice(key);
             out.buf.len() - key.len()..out.buf.len()
@@ -141,31 +149,31 @@ impl<F: RecordFormat> RecordWriter<F> {
     fn update_at(
         &mut self,
         plan: &TablePlan<F>,
-        row: &Row<'_>,
-        address: &Address,
+        row: &OutputRow<'_>,
+        address: &RecordAddress,
         out: &mut EncodedBatch,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), RowRejection> {
         let keyed = self.write_key(plan, row, out)?;
         let key = keyed.key.clone().map(|key| &out.buf[key]);
         if keyed.partition == address.partition.cast_signed() && key == address.key.as_deref() {
             match self.record_at(plan, row, keyed, out) {
-                Err(Rejection::TooLarge { .. }) => {}
+                Err(RowRejection::TooLarge { .. }) => {}
                 written => return written,
             }
         }
         out.discard_partial_record();
 
-        let [delete, insert] = [Operation::Delete, Operation::Insert]
-            .map(|operation| Change { operation, ..*row.change });
+        let [delete, insert] = [ChangeOperation::Delete, ChangeOperation::Insert]
+            .map(|operation| SourceChange { operation, ..*row.change });
         let first = out.records.len();
         self.delete_at(
             plan,
-            &Row { operation: delete.operation, change: &delete, ..*row },
+            &OutputRow { operation: delete.operation, change: &delete, ..*row },
             address,
             out,
         )?;
-        let insert = Change { sequence: out.next_ordinal, ..insert };
-        let inserted = self.insert_after_delete(plan, &Row { change: &insert, ..*row }, out);
+        let insert = SourceChange { sequence: out.next_ordinal, ..insert };
+        let inserted = self.insert_after_delete(plan, &OutputRow { change: &insert, ..*row }, out);
         // If the insert is rejected, remove the delete too, so that a row that becomes a dead
         // letter keeps its earlier record.
         inserted.inspect_err(|_| out.remove_from(first, |_| true))
@@ -174,32 +182,36 @@ impl<F: RecordFormat> RecordWriter<F> {
     fn insert_after_delete(
         &mut self,
         plan: &TablePlan<F>,
-        row: &Row<'_>,
+        row: &OutputRow<'_>,
         out: &mut EncodedBatch,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), RowRejection> {
         let ordinal = out.next_ordinal;
         let version = row.version + 1;
-        self.record(plan, &Row { operation: Operation::Insert, ordinal, version, ..*row }, out)
+        self.record(
+            plan,
+            &OutputRow { operation: ChangeOperation::Insert, ordinal, version, ..*row },
+            out,
+        )
     }
 
     /// Writes a heartbeat or a transaction boundary.
     pub(super) fn marker(
         &mut self,
-        marker: &Marker<'_>,
+        marker: &MarkerRecord<'_>,
         topic: u16,
         out: &mut EncodedBatch,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), RowRejection> {
         let start = out.buf.len();
-        self.format.write_marker(&mut out.buf, marker, Subject { topic, is_key: true })?;
+        self.format.write_marker(&mut out.buf, marker, RegistrySubject { topic, is_key: true })?;
         let value = out.buf.len();
         let partition = match self.partitioner.policy {
             PartitionPolicy::AllToPartition0 => 0,
-            _ if self.reproduces_debezium && matches!(marker, Marker::Heartbeat) => 0,
+            _ if self.reproduces_debezium && matches!(marker, MarkerRecord::Heartbeat) => 0,
             _ => hash::of_record_key(&out.buf[start..], self.partitions_of(topic)?),
         };
-        self.format.write_marker(&mut out.buf, marker, Subject { topic, is_key: false })?;
+        self.format.write_marker(&mut out.buf, marker, RegistrySubject { topic, is_key: false })?;
         out.next_ordinal += 1;
-        out.records.push(Record {
+        out.records.push(EncodedRecord {
             topic,
             partition,
             key: Some(start..value),
@@ -213,20 +225,21 @@ impl<F: RecordFormat> RecordWriter<F> {
     }
 
     #[inline]
-    fn partitions_of(&self, topic: u16) -> Result<i32, Rejection> {
-        self.partitions.get(usize::from(topic)).copied().ok_or(Rejection::UnknownTopic)
+    fn partitions_of(&self, topic: u16) -> Result<i32, RowRejection> {
+        self.partitions.get(usize::from(topic)).copied().ok_or(RowRejection::UnknownTopic)
     }
 
     /// Gives the row its topic and its number in the transaction.
     #[inline]
-    fn place<'r>(&mut self, row: &Row<'r>) -> Result<Row<'r>, Rejection> {
-        let is_counted = self.counts_messages || !matches!(row.relation.purpose, Purpose::Messages);
+    fn place<'r>(&mut self, row: &OutputRow<'r>) -> Result<OutputRow<'r>, RowRejection> {
+        let is_counted =
+            self.counts_messages || !matches!(row.relation.purpose, RelationPurpose::Messages);
         let is_committed = row.transaction.kind == TransactionKind::Committed;
         let order = match &mut self.counts {
             Some(counts) if is_counted && is_committed => Some(counts.count(row.relation)),
             _ => None,
         };
-        Ok(Row { topic: self.router.topic(row.relation, row.new)?, order, ..*row })
+        Ok(OutputRow { topic: self.router.topic(row.relation, row.new)?, order, ..*row })
     }
 
     /// Writes an update, or a delete with the old key and an insert with the new key if it must be
@@ -235,9 +248,9 @@ impl<F: RecordFormat> RecordWriter<F> {
     fn update(
         &mut self,
         plan: &TablePlan<F>,
-        row: &Row<'_>,
+        row: &OutputRow<'_>,
         out: &mut EncodedBatch,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), RowRejection> {
         let split = self.key_change == KeyChange::Split
             && self.partitioner.splits_update(
                 row.relation,
@@ -248,7 +261,7 @@ impl<F: RecordFormat> RecordWriter<F> {
         if !split {
             return self.record(plan, row, out);
         }
-        self.record(plan, &Row { operation: Operation::Delete, ..*row }, out)?;
+        self.record(plan, &OutputRow { operation: ChangeOperation::Delete, ..*row }, out)?;
         self.insert_after_delete(plan, row, out)
     }
 
@@ -257,20 +270,26 @@ impl<F: RecordFormat> RecordWriter<F> {
     fn truncate(
         &mut self,
         plan: &TablePlan<F>,
-        row: &Row<'_>,
+        row: &OutputRow<'_>,
         out: &mut EncodedBatch,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), RowRejection> {
         let row = self.place(row)?;
         let partitions = self.partitions_of(row.topic)?;
-        if self.format.disposition(&plan.format, &row) == Disposition::Omit {
+        if self.format.disposition(&plan.format, &row) == RowDisposition::Omit {
             return Ok(());
         }
         let fixed = self.partitioner.fixed_partition(plan.table_hash, partitions).or_else(|| {
             self.reproduces_debezium.then(|| hash::of_java_hash(plan.table_hash, partitions))
         });
         for partition in fixed.map_or(0..partitions, |fixed| fixed..fixed + 1) {
-            let row = Row { ordinal: out.next_ordinal, ..row };
-            self.push(plan, &row, Keyed { partition, key: None }, Some(Disposition::Value), out)?;
+            let row = OutputRow { ordinal: out.next_ordinal, ..row };
+            self.push(
+                plan,
+                &row,
+                Keyed { partition, key: None },
+                Some(RowDisposition::Value),
+                out,
+            )?;
         }
         Ok(())
     }
@@ -280,9 +299,9 @@ impl<F: RecordFormat> RecordWriter<F> {
     fn record(
         &mut self,
         plan: &TablePlan<F>,
-        row: &Row<'_>,
+        row: &OutputRow<'_>,
         out: &mut EncodedBatch,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), RowRejection> {
         let row = &self.place(row)?;
         let keyed = self.write_key(plan, row, out)?;
         self.record_at(plan, row, keyed, out)
@@ -292,9 +311,9 @@ impl<F: RecordFormat> RecordWriter<F> {
     fn write_key(
         &mut self,
         plan: &TablePlan<F>,
-        row: &Row<'_>,
+        row: &OutputRow<'_>,
         out: &mut EncodedBatch,
-    ) -> Result<Keyed, Rejection> {
+    ) -> Result<Keyed, RowRejection> {
         let image = row.image();
         let start = out.buf.len();
         let mut key = None;
@@ -315,15 +334,16 @@ impl<F: RecordFormat> RecordWriter<F> {
     fn record_at(
         &mut self,
         plan: &TablePlan<F>,
-        row: &Row<'_>,
+        row: &OutputRow<'_>,
         keyed: Keyed,
         out: &mut EncodedBatch,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), RowRejection> {
         let disposition = self.format.disposition(&plan.format, row);
-        if disposition != Disposition::Omit {
+        if disposition != RowDisposition::Omit {
             self.push(plan, row, keyed.clone(), Some(disposition), out)?;
         }
-        if row.is_keyed && row.operation == Operation::Delete && self.format.has_tombstones() {
+        if row.is_keyed && row.operation == ChangeOperation::Delete && self.format.has_tombstones()
+        {
             self.push(plan, row, keyed, None, out)?;
         }
         Ok(())
@@ -334,20 +354,20 @@ impl<F: RecordFormat> RecordWriter<F> {
     fn push(
         &mut self,
         plan: &TablePlan<F>,
-        row: &Row<'_>,
+        row: &OutputRow<'_>,
         Keyed { partition, key }: Keyed,
-        disposition: Option<Disposition>,
+        disposition: Option<RowDisposition>,
         out: &mut EncodedBatch,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), RowRejection> {
         let limits = self.topic_limits.get(usize::from(row.topic)).copied().unwrap_or_default();
-        if limits.needs_key && key.is_none() && row.operation != Operation::Truncate {
-            return Err(Rejection::NoKey);
+        if limits.needs_key && key.is_none() && row.operation != ChangeOperation::Truncate {
+            return Err(RowRejection::NoKey);
         }
 
         let value = out.buf.len();
         let headers = out.headers.len();
         let header_bytes = out.headers.bytes();
-        let has_value = disposition == Some(Disposition::Value);
+        let has_value = disposition == Some(RowDisposition::Value);
         if has_value && self.writes_values {
             self.format.write_value(&mut out.buf, &plan.format, row)?;
         }
@@ -356,14 +376,14 @@ impl<F: RecordFormat> RecordWriter<F> {
         let framed_size = size + (out.headers.bytes() - header_bytes) + FRAMING_BYTES;
         let limit = limits.record_bytes.unwrap_or(self.record_bytes);
         if framed_size > limit {
-            return Err(Rejection::TooLarge { size: framed_size, limit });
+            return Err(RowRejection::TooLarge { size: framed_size, limit });
         }
         out.max_record_bytes = out.max_record_bytes.max(size);
         if self.keeps_versions {
             out.last_version = out.last_version.max(row.version);
         }
         out.next_ordinal += 1;
-        out.records.push(Record {
+        out.records.push(EncodedRecord {
             topic: row.topic,
             partition,
             key,
@@ -380,10 +400,10 @@ impl<F: RecordFormat> RecordWriter<F> {
     #[cold]
     fn reject(
         &self,
-        rejection: Rejection,
-        row: &Row<'_>,
+        rejection: RowRejection,
+        row: &OutputRow<'_>,
         out: &mut EncodedBatch,
-    ) -> Result<(), Interruption> {
+    ) -> Result<(), EncodeInterruption> {
         let (message, remedy) = rejection.explain(row.relation);
         let error = EncodeError {
             table: row.relation.name.clone(),
@@ -394,8 +414,10 @@ impl<F: RecordFormat> RecordWriter<F> {
             remedy,
         };
         let dead_letters = match (rejection, &self.dead_letters) {
-            (Rejection::Needs(need), _) => return Err(Interruption::Needs(need, Box::new(error))),
-            (Rejection::UnknownTopic, _) | (_, None) => return Err(error.into()),
+            (RowRejection::Needs(need), _) => {
+                return Err(EncodeInterruption::Needs(need, Box::new(error)));
+            }
+            (RowRejection::UnknownTopic, _) | (_, None) => return Err(error.into()),
             (_, Some(dead_letters)) => dead_letters,
         };
         out.discard_partial_record();

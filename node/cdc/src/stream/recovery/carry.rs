@@ -10,7 +10,7 @@ use tidewire_shared::{CatalogEntry, DriftCause, RestrictedTables, TableOid, Tabl
 use super::SourceTable;
 use crate::stream::catalog::hidden::{merge, still_hidden};
 use crate::tables::objects::{ListedTable, destination};
-use crate::tables::relation::Purpose;
+use crate::tables::relation::RelationPurpose;
 use crate::tables::table_state::{TableEvent, TableStates};
 
 /// Returns the state `before` in terms of the new database. `tables` are the selected tables, and
@@ -75,7 +75,7 @@ pub fn carry_over(
         topic_origins: Arc::clone(&before.topic_origins),
     });
 
-    for outbox in tables.iter().filter(|table| table.rule.purpose != Purpose::Table) {
+    for outbox in tables.iter().filter(|table| table.rule.purpose != RelationPurpose::Table) {
         let scan = predecessor(outbox).and_then(|oid| before.scans.get(&oid));
         if scan.is_some_and(|scan| scan.rows > 0) {
             let message = "its snapshot started over on another database";

@@ -61,7 +61,7 @@ fn position() -> PgPosition {
     }
 }
 
-fn fingerprint(server_major: u32) -> Fingerprint {
+fn fingerprint(server_major: u32) -> DecodingFingerprint {
     DecodingOptions {
         options: Default::default(),
         publication: Some(5),
@@ -118,7 +118,7 @@ fn skips_only_what_is_lost_and_asks_unless_the_database_is_the_same() {
         (&other, Some(20), 2, (Now, false, true)),
     ] {
         let slot = confirmed.map(slot);
-        let situation = Situation {
+        let situation = RecoverySituation {
             position: &position,
             server,
             history: &[],
@@ -158,7 +158,7 @@ fn upgrade_needs_an_old_server_with_slots_the_same_tables_and_later_wal() {
         let server = &ServerFacts { system_id: 99, ..server(position) };
         let (untouched_slot, published) = (&slot(confirmed), [TableOid(oid)].into());
         let upgrade =
-            Upgrade { position, server, untouched_slot, published, marks: Arc::default() };
+            ServerUpgrade { position, server, untouched_slot, published, marks: Arc::default() };
         upgrade.position(fingerprint).map(|position| (position.system_id, position.lsn))
     };
     assert_eq!(moved(17, 1, 300), Some((99, Lsn(300))));

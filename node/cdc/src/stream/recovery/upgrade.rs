@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use tidewire_shared::{Lsn, PgPosition, PublicationMark, TableOid, TablePositions};
 
-use crate::replication::reconnect::{Fingerprint, is_lost};
+use crate::replication::reconnect::{DecodingFingerprint, is_lost};
 use crate::values::facts::{ServerFacts, SlotFacts};
 
 /// A server with another system identifier than the task's position.
 #[derive(Clone, Debug)]
-pub struct Upgrade<'a> {
+pub struct ServerUpgrade<'a> {
     /// The durable position.
     pub position: &'a PgPosition,
     /// The server.
@@ -27,17 +27,17 @@ pub struct Upgrade<'a> {
     pub marks: Arc<Vec<PublicationMark>>,
 }
 
-impl Upgrade<'_> {
+impl ServerUpgrade<'_> {
     /// Returns the task's position on this server, if the server results from an upgrade.
     /// `fingerprint` computes the decoding fingerprint of the current publications for a given
     /// major version.
-    pub fn position(self, fingerprint: impl Fn(u32) -> Fingerprint) -> Option<PgPosition> {
+    pub fn position(self, fingerprint: impl Fn(u32) -> DecodingFingerprint) -> Option<PgPosition> {
         let before = self.position;
         let major = self.server.version_num / 10_000;
         let tables = before.tables.as_deref()?;
         let slot = Some(self.untouched_slot).filter(|slot| !is_lost(Some(slot)))?;
         let lsn = slot.confirmed_flush.filter(|confirmed| *confirmed > before.lsn)?;
-        let stored = Fingerprint::from(before.fingerprint);
+        let stored = DecodingFingerprint::from(before.fingerprint);
         let is_upgrade = (17..=major).any(|old| stored.same_options(fingerprint(old)))
             && before.inside.is_none()
             && tables.known.keys().all(|table| self.published.contains(table));

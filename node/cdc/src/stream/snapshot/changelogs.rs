@@ -28,7 +28,7 @@ pub struct Changelogs<'a> {
 }
 
 impl Changelogs<'_> {
-    /// Updates the state that [`Roster::resume`](super::Roster::resume) has returned.
+    /// Updates the state that [`Roster::resume`](super::TableRoster::resume) has returned.
     pub fn update(&self, tables: &[TaskTable], state: &mut TableStates) {
         for table in tables {
             let oid = table.oid;

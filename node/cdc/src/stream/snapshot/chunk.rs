@@ -8,7 +8,7 @@ use tidewire_shared::{Lsn, RowKey, ScanRange, TableOid, Xid};
 
 use crate::replication::publish::identity_columns;
 use crate::tables::changelog::DeliveredRow;
-use crate::values::change::Address;
+use crate::values::change::RecordAddress;
 use crate::values::facts::{ColumnFacts, ReplicaIdentity, TableFacts, UniqueKey, record_key};
 use crate::values::pgoutput::{RelationMessage, RelationMessageColumn};
 use crate::values::visibility::Visibility;
@@ -143,7 +143,7 @@ impl Chunk {
     /// Cancels the deletes of a repair that would remove a row of this chunk. `rows` has the index
     /// and the address (partition and record key) of each row. Returns whether the key of such a
     /// row still has a delete at another address.
-    pub fn spare(&mut self, rows: impl IntoIterator<Item = (usize, Address)>) -> bool {
+    pub fn spare(&mut self, rows: impl IntoIterator<Item = (usize, RecordAddress)>) -> bool {
         let columns = self.key_columns();
         let ChunkKind::Repair(keys) = &mut self.kind else { return false };
         let keyed = |(row, address)| Some((self.rows.cursor(row, &columns)?, address));

@@ -15,7 +15,7 @@ use crate::values::facts::record_key;
 /// The gaps that a startup has accepted, and the facts that decide which tables get a warning for
 /// them.
 #[derive(Clone, Copy, Debug)]
-pub struct Gaps<'a> {
+pub struct AcceptedGaps<'a> {
     /// The topics as they are now.
     pub topics: &'a [TopicPin],
     /// Whether a record's partition depends on the number of partitions.
@@ -34,7 +34,7 @@ pub(super) fn id_hash(topic: &TopicPin) -> Option<u32> {
     }
 }
 
-impl Gaps<'_> {
+impl AcceptedGaps<'_> {
     /// Adds the warnings for `tables` to their state at the start of a stream.
     pub fn warn(&self, tables: &[TaskTable], state: &mut TableStates) {
         let gap = state.take_gap();

@@ -1,6 +1,6 @@
 //! Orders the chunks of a snapshot among the changes of the stream.
 //!
-//! The reader works in *attempts*. Each starts with [`Merger::begin`], from which on the
+//! The reader works in *attempts*. Each starts with [`ChunkMerger::begin`], from which on the
 //! changes of its tables are retained. The reader then waits for their open writers, so that its
 //! chunks see every earlier change. Whenever a chunk cannot be brought up to date, its table leaves
 //! the attempt, and the reader begins another one at the cursor.
@@ -14,14 +14,14 @@ use std::collections::BTreeMap;
 
 use tidewire_shared::{Lsn, RepairPhase, RowKey, TableOid};
 
-use self::attempt::{Attempt, Emission};
+use self::attempt::{ChunkEmission, ReadAttempt};
 pub use self::folding::{KeyInterval, OrderRequest};
 pub(crate) use self::repair::RepairRecord;
 use super::tail::{StreamedChange, key_to_reread};
 use super::tuple::RowImages;
 use super::{Chunk, ChunkKind};
 use crate::tables::table_state::{TableEvent, TableStates};
-use crate::values::change::Operation;
+use crate::values::change::ChangeOperation;
 use crate::values::visibility::Visibility;
 
 /// The size of a table's keys to reread at which its snapshot starts over. They are part of every
@@ -68,20 +68,20 @@ impl AttemptProgress {
 /// The chunks that wait for the stream of one replication connection, and the changes that they
 /// lack. The tables' cursors are in the [`TableStates`] that each method is given.
 #[derive(Debug, Default)]
-pub(crate) struct Merger {
+pub(crate) struct ChunkMerger {
     last_attempt: u64,
-    attempt: Option<Attempt>,
+    attempt: Option<ReadAttempt>,
     last_emitted: Option<(u64, ChunkReply)>,
     /// Tables whose snapshot started over, each with the reason.
     restarts: Vec<(TableOid, &'static str)>,
     key_orders: BTreeMap<TableOid, folding::OrderResponse>,
 }
 
-impl Merger {
+impl ChunkMerger {
     pub(crate) fn progress(&self) -> AttemptProgress {
         AttemptProgress {
             attempt: self.last_attempt,
-            emitted: self.attempt.as_ref().map(Attempt::emitted),
+            emitted: self.attempt.as_ref().map(ReadAttempt::emitted),
             last_emitted: self.last_emitted,
         }
     }
@@ -93,7 +93,7 @@ impl Merger {
                 || states.partial_rows.contains_key(table)
                 || states.repair_phase(*table) == RepairPhase::Running
         });
-        self.attempt = Attempt::new(pending.collect());
+        self.attempt = ReadAttempt::new(pending.collect());
         self.last_attempt = attempt;
         self.last_emitted = None;
     }
@@ -148,7 +148,8 @@ impl Merger {
             // After the scan, a row's values have been delivered unless its old key is still
             // listed.
             let is_listed = || images.old_key(&key).is_some_and(|old| scan.reread.contains(&old));
-            let matters = !scan.scanned || change.operation == Operation::Insert || is_listed();
+            let matters =
+                !scan.scanned || change.operation == ChangeOperation::Insert || is_listed();
             let to_reread = key_to_reread(change.operation, &images, &key)?;
             Some(if matters { to_reread } else { None })
         });
@@ -187,7 +188,8 @@ impl Merger {
     ) -> Result<(), E> {
         let folded_rows = self.folded_rows(states);
         self.start_emission(states);
-        let Some(Attempt { tail, chunks, emission: Some((next, patches)), .. }) = &mut self.attempt
+        let Some(ReadAttempt { tail, chunks, emission: Some((next, patches)), .. }) =
+            &mut self.attempt
         else {
             return Ok(());
         };

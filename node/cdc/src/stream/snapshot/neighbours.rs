@@ -7,7 +7,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use tidewire_shared::TableOid;
 
 use crate::stream::batch::ChangeBatch;
-use crate::values::change::{Operation, Value};
+use crate::values::change::{ChangeOperation, ColumnValue};
 
 /// The maximum number of keys to track. Beyond this limit, no delete is known to be safe.
 const MAX_KEYS: usize = 1 << 20;
@@ -67,11 +67,11 @@ fn last_key(batch: &ChangeBatch) -> Option<(TableOid, u64)> {
     let relation = batch.relation(change)?;
     let mut hasher = DefaultHasher::new();
     let image = match change.operation {
-        Operation::Delete => batch.old_image(change),
+        ChangeOperation::Delete => batch.old_image(change),
         _ => batch.new_image(change),
     };
     for at in &relation.key {
-        let Value::Text(text) = image.value(*at) else { return None };
+        let ColumnValue::Text(text) = image.value(*at) else { return None };
         (&relation.columns[*at].out_name, text).hash(&mut hasher);
     }
     Some((relation.oid, hasher.finish()))

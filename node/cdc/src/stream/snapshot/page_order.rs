@@ -5,7 +5,7 @@
 
 use tidewire_shared::documents::spec::{PostgresTask, SnapshotMethod, UnchangedValues};
 
-use crate::tables::relation::Purpose;
+use crate::tables::relation::RelationPurpose;
 use crate::tables::table_rules::TableRule;
 
 /// The conditions under which a table is read in page order. The reader checks them on the server.
@@ -24,7 +24,7 @@ impl PageOrder {
     pub fn of(task: &PostgresTask, rule: &TableRule, has_changelog: bool) -> Option<Self> {
         let is_allowed = task.snapshot.method == SnapshotMethod::Auto
             && !has_changelog
-            && rule.purpose == Purpose::Table
+            && rule.purpose == RelationPurpose::Table
             && rule.operations.update;
         let allows_toast = task.source.unchanged_values == UnchangedValues::Fetch;
         is_allowed.then_some(Self { allows_toast, is_forced: false })

@@ -71,14 +71,14 @@ impl TaskTable {
 
 /// A task's published tables and its snapshot mode.
 #[derive(Clone, Copy, Debug)]
-pub struct Roster<'a> {
+pub struct TableRoster<'a> {
     /// The tables.
     pub tables: &'a [TaskTable],
     /// Which tables get a snapshot without a request.
     pub mode: SnapshotMode,
 }
 
-impl Roster<'_> {
+impl TableRoster<'_> {
     /// Returns the state for the task's first position.
     #[must_use]
     pub fn first(&self) -> TablePositions {

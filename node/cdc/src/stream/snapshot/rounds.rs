@@ -24,7 +24,7 @@ pub(super) const TOO_MANY_KEYS: &str = "too many rows changed during its repair"
 
 /// Tracks which keys of one table have changed or been written since its comparison began.
 #[derive(Default)]
-pub(super) struct Round {
+pub(super) struct RepairRound {
     pub(super) columns: Vec<String>,
     /// The keys that have changed, except listed ones.
     changed: KeySet,
@@ -34,7 +34,7 @@ pub(super) struct Round {
     released: KeySet,
 }
 
-/// What has happened to a key during a [`Round`].
+/// What has happened to a key during a [`RepairRound`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyState {
     Unchanged,
@@ -45,7 +45,7 @@ pub(super) enum KeyState {
     Released,
 }
 
-impl Round {
+impl RepairRound {
     pub(super) fn state(&self, key: &RowKey) -> KeyState {
         let key = key.0.join(&0);
         if self.released.contains(&*key) {
@@ -93,7 +93,7 @@ impl Round {
     }
 }
 
-impl fmt::Debug for Round {
+impl fmt::Debug for RepairRound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} changed keys", self.changed.len())
     }
@@ -102,7 +102,7 @@ impl fmt::Debug for Round {
 /// The running round of each table whose changelog is being repaired.
 #[derive(Debug, Default)]
 pub(crate) struct RepairRounds {
-    rounds: BTreeMap<TableOid, Round>,
+    rounds: BTreeMap<TableOid, RepairRound>,
 }
 
 impl RepairRounds {
@@ -112,7 +112,7 @@ impl RepairRounds {
         rounds.filter_map(|(table, round)| Some((*table, round.listed_keys()?))).collect()
     }
 
-    pub(super) fn get_mut(&mut self, table: TableOid) -> Option<&mut Round> {
+    pub(super) fn get_mut(&mut self, table: TableOid) -> Option<&mut RepairRound> {
         self.rounds.get_mut(&table)
     }
 
@@ -127,7 +127,7 @@ impl RepairRounds {
 
         let columns = key.columns.clone();
         let listed = if before.columns == columns { before.unreleased() } else { None };
-        self.rounds.insert(table, Round { columns, listed, ..Round::default() });
+        self.rounds.insert(table, RepairRound { columns, listed, ..RepairRound::default() });
     }
 
     /// Ends a round that has written all its differences.
@@ -135,7 +135,11 @@ impl RepairRounds {
         let Some(round) = self.rounds.remove(&table) else { return };
         let listed = round.unreleased().unwrap_or_else(|| Arc::new(round.changed));
         if states.is_withheld(table) && !listed.is_empty() {
-            let next = Round { columns: round.columns, listed: Some(listed), ..Round::default() };
+            let next = RepairRound {
+                columns: round.columns,
+                listed: Some(listed),
+                ..RepairRound::default()
+            };
             self.rounds.insert(table, next);
         } else {
             states.apply(table, TableEvent::ChangelogCompleted);
@@ -162,7 +166,7 @@ impl RepairRounds {
         let key_states = keys.map(|key| round.change(&key));
         if round.has_overflowed() {
             let columns = std::mem::take(&mut round.columns);
-            *round = Round { columns, bytes: round.bytes, ..Round::default() };
+            *round = RepairRound { columns, bytes: round.bytes, ..RepairRound::default() };
             states.apply(table, TableEvent::WithholdingAbandoned(TOO_MANY_KEYS));
             return [false; 2];
         }

@@ -12,7 +12,7 @@ use tidewire_shared::{
     SnapshotProgress, TableOid, TablePositions, TableReport, TableState, TopicVerdict, VerdictKind,
 };
 
-use super::{Roster, TaskTable};
+use super::{TableRoster, TaskTable};
 use crate::values::facts::record_key;
 
 /// How long a table is read before its rate predicts the remaining time.
@@ -100,7 +100,7 @@ impl StatusBoard {
     /// Creates the status at the start of a stream.
     #[must_use]
     pub fn new(
-        roster: Roster<'_>,
+        roster: TableRoster<'_>,
         unpublished: Vec<UnpublishedTable>,
         durable: Arc<TablePositions>,
     ) -> Self {
@@ -345,7 +345,7 @@ fn report_former(TableInTopic { table, topic, .. }: &TableInTopic) -> TableRepor
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::{Lsn, Scan};
+    use tidewire_shared::{Lsn, TableScan};
 
     use super::*;
     use crate::tables::table_state::{TableEvent, TableStates};
@@ -407,7 +407,7 @@ mod tests {
         let set_rows = |board: &mut StatusBoard, rows| {
             Arc::make_mut(&mut board.durable)
                 .scans
-                .insert(TableOid(1), Scan { rows, ..Scan::default() });
+                .insert(TableOid(1), TableScan { rows, ..TableScan::default() });
         };
         let remaining = |board: &StatusBoard, at| board.reports(at)[0].snapshot?.remaining_ms;
         set_rows(&mut board, 400);

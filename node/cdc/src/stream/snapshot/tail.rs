@@ -10,7 +10,7 @@ use super::Chunk;
 use super::layout::SentColumns;
 use super::tuple::RowImages;
 use crate::tables::relation::RelationColumn;
-use crate::values::change::Operation;
+use crate::values::change::ChangeOperation;
 use crate::values::visibility::Visibility;
 
 /// The size at which the tail is given up, together with the chunks that need it.
@@ -21,7 +21,7 @@ const MAX_BYTES: usize = 16 << 20;
 pub(crate) struct StreamedChange<'a> {
     pub(crate) table: TableOid,
     pub(crate) xid: Xid,
-    pub(crate) operation: Operation,
+    pub(crate) operation: ChangeOperation,
     /// The tuples of the row message; empty for a truncate.
     pub(crate) tuples: &'a [u8],
     /// The columns of the tuples, and their [`layout_hash`](super::layout_hash).
@@ -43,7 +43,7 @@ impl StreamedChange<'_> {
         let images = RowImages::parse(self.tuples)?;
         let old = images.old_key(&key)?;
         let new = match self.operation {
-            Operation::Update => images.new_key(&key)?,
+            ChangeOperation::Update => images.new_key(&key)?,
             _ => old.clone(),
         };
         Some([old, new])
@@ -53,7 +53,7 @@ impl StreamedChange<'_> {
 struct Entry {
     table: TableOid,
     xid: Xid,
-    operation: Operation,
+    operation: ChangeOperation,
     layout: u64,
     tuples: Box<[u8]>,
 }
@@ -89,12 +89,12 @@ impl<'a> Replay<'a> {
 
 /// Changes of the tables of an attempt, in stream order.
 #[derive(Default)]
-pub(super) struct Tail {
+pub(super) struct ChangeTail {
     entries: Vec<Entry>,
     bytes: usize,
 }
 
-impl Tail {
+impl ChangeTail {
     /// Appends a change, unless no read after `horizon` needs it. Returns `false` if the tail is
     /// now too large.
     pub(super) fn push(
@@ -144,12 +144,12 @@ impl Tail {
 
     /// Prepares the changes for the rows of `chunk`. Returns `None` if one cannot be applied: a
     /// truncate, or a change with other columns or without its key.
-    pub(super) fn patches(&self, chunk: &Chunk) -> Option<Patches> {
+    pub(super) fn patches(&self, chunk: &Chunk) -> Option<RowPatches> {
         let sent = self.sent_columns(chunk)?;
         let key = &chunk.identifying_columns()?[..];
-        let mut patches = Patches { key: key.to_vec(), sent, ..Patches::default() };
+        let mut patches = RowPatches { key: key.to_vec(), sent, ..RowPatches::default() };
         for (index, entry) in self.unseen(chunk) {
-            if entry.operation == Operation::Truncate {
+            if entry.operation == ChangeOperation::Truncate {
                 return None;
             }
             let images = sent.parse(&entry.tuples)?;
@@ -158,15 +158,16 @@ impl Tail {
             }
 
             let mut stays = false;
-            if entry.operation != Operation::Insert {
+            if entry.operation != ChangeOperation::Insert {
                 let old = images.old_key(key)?;
-                stays = entry.operation == Operation::Update && images.new_key(key)? == old;
+                stays = entry.operation == ChangeOperation::Update && images.new_key(key)? == old;
                 patches.by_key.entry(old).or_default().push_back(stays.then_some(index));
             }
 
             // The chunk may already have the row that this change brings, and must not deliver it
             // too.
-            let brings_key = !stays && entry.operation != Operation::Delete && !key.is_empty();
+            let brings_key =
+                !stays && entry.operation != ChangeOperation::Delete && !key.is_empty();
             if brings_key && chunk.visibility.is_lower_bound() {
                 patches.by_key.entry(images.new_key(key)?).or_default().push_back(None);
             }
@@ -175,8 +176,13 @@ impl Tail {
     }
 
     /// Returns the rows that got their key from an insert or a key change, as they are after all
-    /// changes. A row that lacks a TOAST value is left out, and its key is in [`Patches::reread`].
-    pub(super) fn new_rows(&self, chunk: &Chunk, patches: &Patches) -> BTreeMap<RowKey, Vec<u8>> {
+    /// changes. A row that lacks a TOAST value is left out, and its key is in
+    /// [`RowPatches::reread`].
+    pub(super) fn new_rows(
+        &self,
+        chunk: &Chunk,
+        patches: &RowPatches,
+    ) -> BTreeMap<RowKey, Vec<u8>> {
         let key = &chunk.key_columns();
         let mut rows = BTreeMap::<RowKey, Vec<u8>>::new();
         for (_, entry) in self.unseen(chunk) {
@@ -185,7 +191,7 @@ impl Tail {
             let before = rows.remove(&old);
             let Some(new) = images.new_key(key) else { continue };
 
-            let after = if entry.operation == Operation::Update && new == old {
+            let after = if entry.operation == ChangeOperation::Update && new == old {
                 before.and_then(|row| images.overwrite(&row))
             } else {
                 (!images.is_missing_a_value()).then(|| images.new_tuple())
@@ -196,14 +202,14 @@ impl Tail {
     }
 
     /// Returns the keys before and after each change that `chunk` may not see.
-    pub(super) fn keys(&self, chunk: &Chunk, patches: &Patches) -> BTreeSet<RowKey> {
+    pub(super) fn keys(&self, chunk: &Chunk, patches: &RowPatches) -> BTreeSet<RowKey> {
         let key = &chunk.key_columns();
         let images = self.unseen(chunk).filter_map(|(_, entry)| patches.sent.parse(&entry.tuples));
         images.flat_map(|image| [image.old_key(key), image.new_key(key)]).flatten().collect()
     }
 }
 
-impl fmt::Debug for Tail {
+impl fmt::Debug for ChangeTail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} changes", self.entries.len())
     }
@@ -212,7 +218,7 @@ impl fmt::Debug for Tail {
 /// Returns the key that a change introduces without all its values, if it does. The outer `None`
 /// means that this cannot be determined.
 pub(super) fn key_to_reread(
-    operation: Operation,
+    operation: ChangeOperation,
     images: &RowImages<'_>,
     key: &[usize],
 ) -> Option<Option<RowKey>> {
@@ -221,13 +227,13 @@ pub(super) fn key_to_reread(
     }
     let new = images.new_key(key)?;
     // A publication's row filter turns an update into an insert, which can be missing values too.
-    let is_new = operation == Operation::Insert || images.old_key(key)? != new;
+    let is_new = operation == ChangeOperation::Insert || images.old_key(key)? != new;
     Some(is_new.then_some(new))
 }
 
-/// The changes of a [`Tail`], indexed by the key of the row that they modify.
+/// The changes of a [`ChangeTail`], indexed by the key of the row that they modify.
 #[derive(Debug, Default)]
-pub(super) struct Patches {
+pub(super) struct RowPatches {
     key: Vec<usize>,
     sent: SentColumns,
     /// For each key, in order: the index of an update in place, or `None` for a change that removes
@@ -237,7 +243,7 @@ pub(super) struct Patches {
     pub(super) reread: BTreeSet<RowKey>,
 }
 
-impl Patches {
+impl RowPatches {
     /// The indexes of the key columns.
     pub(super) fn key(&self) -> &[usize] {
         &self.key
@@ -245,7 +251,7 @@ impl Patches {
 
     /// Returns the tuple `row` as it is after the changes, or `None` if its key no longer exists.
     /// Each change is used once, because a table without a key can have identical rows.
-    pub(super) fn apply<'a>(&mut self, row: &'a [u8], tail: &Tail) -> Option<Cow<'a, [u8]>> {
+    pub(super) fn apply<'a>(&mut self, row: &'a [u8], tail: &ChangeTail) -> Option<Cow<'a, [u8]>> {
         let mut row = Cow::Borrowed(row);
         if self.by_key.is_empty() {
             return Some(row);

@@ -2,7 +2,7 @@
 
 use tidewire_shared::RowKey;
 
-use crate::values::pgoutput::{Rows, TupleColumn, TupleKind};
+use crate::values::pgoutput::{TupleColumn, TupleCursor, TupleKind};
 
 /// Stands for NULL in a [`RowKey`] that consists of the whole row, as for a table without a key.
 /// Text cannot contain a NUL byte.
@@ -20,7 +20,7 @@ pub(crate) struct RowImages<'a> {
 impl<'a> RowImages<'a> {
     /// Parses the tuples of a row message, or returns `None` if they are malformed.
     pub(crate) fn parse(tuples: &'a [u8]) -> Option<Self> {
-        let mut rows = Rows::new(tuples);
+        let mut rows = TupleCursor::new(tuples);
         let mut images = Self::default();
         while rows.end().is_err() {
             let (kind, width) = rows.header().ok()?;

@@ -7,7 +7,7 @@ use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{Catalog, DriftCause, DriftClass, Lsn, TableOid, Xid};
 
 use super::TableTracker;
-use crate::stream::catalog::{Observation, hidden};
+use crate::stream::catalog::{CatalogObservation, hidden};
 use crate::tables::relation::Relation;
 use crate::tables::table_state::{RestrictionChange, TableEvent};
 
@@ -24,7 +24,7 @@ impl TableTracker {
         self.states.take_new_warnings()
     }
 
-    pub(super) fn observe_catalog(&mut self, observation: Observation) {
+    pub(super) fn observe_catalog(&mut self, observation: CatalogObservation) {
         if let Some(empty) = self.observations.push(observation) {
             self.apply_observation(empty);
         }
@@ -39,7 +39,7 @@ impl TableTracker {
     }
 
     #[cold]
-    fn apply_observation(&mut self, mut observation: Observation) {
+    fn apply_observation(&mut self, mut observation: CatalogObservation) {
         let gone = std::mem::take(&mut observation.gone);
         self.states.forget_restrictions(&observation.dropped_restricted);
         for (table, drift) in self.observations.apply(observation, &mut self.states) {

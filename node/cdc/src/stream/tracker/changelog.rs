@@ -6,13 +6,13 @@ use tidewire_shared::TableOid;
 use super::TableTracker;
 use crate::stream::snapshot::{RowImages, StreamedChange};
 use crate::tables::table_state::TableEvent;
-use crate::values::change::Operation;
+use crate::values::change::ChangeOperation;
 
 /// What is delivered of a change.
-pub(crate) enum Admission {
+pub(crate) enum ChangeAdmission {
     Whole,
     /// The delete or the insert of a key change, with its tuple.
-    Part(Operation, Vec<u8>),
+    Part(ChangeOperation, Vec<u8>),
     Nothing,
 }
 
@@ -29,9 +29,9 @@ impl TableTracker {
 
     /// Decides how much to deliver of a change to a table that [has a
     /// changelog](Self::has_changelog).
-    pub(crate) fn admit(&mut self, change: &StreamedChange<'_>) -> Admission {
+    pub(crate) fn admit(&mut self, change: &StreamedChange<'_>) -> ChangeAdmission {
         let table = change.table;
-        if change.operation != Operation::Insert
+        if change.operation != ChangeOperation::Insert
             && !change.columns.iter().all(|column| column.in_identity)
         {
             let reason = "it or one of its partitions lacks REPLICA IDENTITY FULL";
@@ -45,10 +45,10 @@ impl TableTracker {
         };
         let images = || RowImages::parse(change.tuples).unwrap_or_default();
         match (lacks_old, lacks_new) {
-            (false, false) => Admission::Whole,
-            (false, true) => Admission::Part(Operation::Delete, images().old_tuple()),
-            (true, false) => Admission::Part(Operation::Insert, images().new_tuple()),
-            (true, true) => Admission::Nothing,
+            (false, false) => ChangeAdmission::Whole,
+            (false, true) => ChangeAdmission::Part(ChangeOperation::Delete, images().old_tuple()),
+            (true, false) => ChangeAdmission::Part(ChangeOperation::Insert, images().new_tuple()),
+            (true, true) => ChangeAdmission::Nothing,
         }
     }
 }

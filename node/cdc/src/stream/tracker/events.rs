@@ -7,8 +7,8 @@ use tidewire_shared::{DriftCause, RowKey, TableOid};
 
 use super::TableTracker;
 use crate::stream::batch::ChangeBatch;
-use crate::tables::relation::{Purpose, Relation};
-use crate::values::change::Value;
+use crate::tables::relation::{Relation, RelationPurpose};
+use crate::values::change::ColumnValue;
 
 /// How many events are remembered for a table. They are part of every position record.
 const MAX_EVENTS: usize = 8 << 10;
@@ -18,11 +18,12 @@ const INTEGER_TYPES: [u32; 3] = [20, 21, 23];
 /// Returns the table and the key of the batch's last change, if that is an event with a key.
 fn last_event(batch: &ChangeBatch) -> Option<(TableOid, RowKey)> {
     let change = batch.changes.last()?;
-    let relation =
-        batch.relation(change).filter(|relation| matches!(relation.purpose, Purpose::Outbox(_)))?;
+    let relation = batch
+        .relation(change)
+        .filter(|relation| matches!(relation.purpose, RelationPurpose::Outbox(_)))?;
     let text = |at: &usize| match batch.new_image(change).value(*at) {
-        Value::Text(text) => Some(text.to_vec()),
-        Value::Null | Value::Missing => None,
+        ColumnValue::Text(text) => Some(text.to_vec()),
+        ColumnValue::Null | ColumnValue::Missing => None,
     };
     let key: Vec<_> = relation.key.iter().map(text).collect::<Option<_>>()?;
     (!key.is_empty()).then_some((relation.oid, RowKey(key)))

@@ -1,5 +1,5 @@
-//! Lends the tables' states to the [`Merger`](crate::stream::snapshot::Merger), whose methods of
-//! the same names describe each step.
+//! Lends the tables' states to the [`Merger`](crate::stream::snapshot::ChunkMerger), whose methods
+//! of the same names describe each step.
 
 use std::collections::BTreeSet;
 

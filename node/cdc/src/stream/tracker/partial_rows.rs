@@ -4,11 +4,11 @@
 //! has all its values. The reader looks those rows up, and they are merged into the stream like a
 //! repair's.
 
-use tidewire_shared::{DriftCause, PartialRows, RowKey, Scan, TableOid};
+use tidewire_shared::{DriftCause, PartialRows, RowKey, TableOid, TableScan};
 
 use super::TableTracker;
 use crate::stream::snapshot::{RowImages, StreamedChange};
-use crate::values::change::Operation;
+use crate::values::change::ChangeOperation;
 
 /// The maximum total size of the keys of partial rows, which are part of every position record.
 /// Beyond this size, a table's keys are dropped, and a comparison has to find the rows.
@@ -18,7 +18,7 @@ impl TableTracker {
     /// Records that an insert was delivered without an unchanged TOAST value.
     pub(crate) fn note_missing_value(&mut self, table: TableOid) {
         // A snapshot reads such a row again until its scan has ended.
-        let can_reread = |scan: &Scan| !scan.scanned && !scan.range.key.is_empty();
+        let can_reread = |scan: &TableScan| !scan.scanned && !scan.range.key.is_empty();
         let is_pending = self.states.pending.contains(&table);
         if is_pending && self.states.scans.get(&table).is_none_or(can_reread) {
             return;
@@ -48,7 +48,7 @@ impl TableTracker {
             identity.map(|(at, column)| (at, &column.name)).unzip();
         let images = RowImages::parse(change.tuples).unwrap_or_default();
         let superseded = match listed {
-            Some(rows) if change.operation != Operation::Insert => {
+            Some(rows) if change.operation != ChangeOperation::Insert => {
                 images.old_key(&positions).filter(|key| rows.keys.contains(key))
             }
             _ => None,

@@ -8,7 +8,7 @@ use tidewire_shared::{Secret, SecretRef};
 
 use crate::stream::batch::ChangeBatch;
 use crate::tables::relation::{ColumnMask, Relation, RelationColumn};
-use crate::values::change::{Column, ColumnKind, Value};
+use crate::values::change::{ColumnKind, ColumnValue, ImageColumn};
 use crate::values::data_type::LogicalType;
 
 /// Whether `mask` would change the values of a column. Truncation ignores types without a length.
@@ -109,17 +109,17 @@ impl ColumnMask {
         &self,
         column: &RelationColumn,
         value: &[u8],
-        now: Value<'_>,
+        now: ColumnValue<'_>,
         may_predate_mask: bool,
     ) -> bool {
         const MIN_DIGITS: usize = 32;
         let mut masked = Vec::new();
         self.apply(column, value, &mut masked);
         match self {
-            _ if now == Value::Text(value) => true,
+            _ if now == ColumnValue::Text(value) => true,
             Self::Hash { .. } => {
                 !may_predate_mask
-                    && now != Value::Text(&masked)
+                    && now != ColumnValue::Text(&masked)
                     && value.len() == masked.len()
                     && value.len() >= MIN_DIGITS
                     && value.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
@@ -190,7 +190,8 @@ pub(crate) fn mask_row(relation: &Relation, first: usize, batch: &mut ChangeBatc
                 &batch.bytes[value.offset as usize..][..value.len as usize],
                 &mut masked,
             );
-            *value = Column::text(batch.bytes.len(), masked.len()).unwrap_or(Column::MISSING);
+            *value =
+                ImageColumn::text(batch.bytes.len(), masked.len()).unwrap_or(ImageColumn::MISSING);
             batch.bytes.extend_from_slice(&masked);
         }
     }

@@ -3,18 +3,18 @@
 use std::collections::{BTreeSet, HashMap};
 
 use tidewire_shared::documents::spec::{MatchError, Outbox, TopicRewrite};
-use tidewire_shared::documents::topic_name::{self, InvalidName};
+use tidewire_shared::documents::topic_name::{self, InvalidTopicName};
 
-use crate::stream::batch::Image;
-use crate::tables::relation::{Purpose, Relation};
+use crate::stream::batch::RowImage;
+use crate::tables::relation::{Relation, RelationPurpose};
 use crate::tables::table_rules::TaskTables;
-use crate::values::change::Value;
+use crate::values::change::ColumnValue;
 
 /// Why a row has no topic.
 pub(crate) enum RouteError {
     /// The route column is NULL.
     Null,
-    Invalid(InvalidName),
+    Invalid(InvalidTopicName),
     Rewrite(Box<MatchError>),
     /// The topic does not exist, and the task could not create it.
     Missing(String),
@@ -24,12 +24,12 @@ pub(crate) enum RouteError {
 
 /// The topics that a task has resolved.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Router {
+pub(crate) struct TopicRouter {
     indexes: HashMap<String, u16>,
     missing: BTreeSet<String>,
 }
 
-impl Router {
+impl TopicRouter {
     pub(crate) fn new(tables: &TaskTables) -> Self {
         Self {
             indexes: tables.topics().iter().cloned().zip(0..).collect(),
@@ -39,11 +39,15 @@ impl Router {
 
     /// Returns the index of the topic for a row of `relation`.
     #[inline]
-    pub(crate) fn topic(&self, relation: &Relation, image: Image<'_>) -> Result<u16, RouteError> {
-        let Purpose::Outbox(route) = &relation.purpose else { return Ok(relation.topic) };
+    pub(crate) fn topic(
+        &self,
+        relation: &Relation,
+        image: RowImage<'_>,
+    ) -> Result<u16, RouteError> {
+        let RelationPurpose::Outbox(route) = &relation.purpose else { return Ok(relation.topic) };
         let Some(template) = &route.template else { return Ok(relation.topic) };
         let column = relation.columns.iter().position(|column| column.name == route.columns.route);
-        let Some(Value::Text(value)) = column.map(|index| image.value(index)) else {
+        let Some(ColumnValue::Text(value)) = column.map(|index| image.value(index)) else {
             return Err(RouteError::Null);
         };
         let topic = TopicRewrite::apply_all(

@@ -2,12 +2,14 @@
 
 use std::cmp::Ordering;
 
-use tidewire_shared::documents::filter::{Comparison, Expression, Operand, SUPPORTED_SYNTAX};
+use tidewire_shared::documents::filter::{
+    ComparisonOperator, Expression, Operand, SUPPORTED_SYNTAX,
+};
 use tidewire_shared::documents::spelling;
 
 use super::class::TypeClass;
-use super::like::Pattern;
-use crate::values::change::Value;
+use super::like::LikePattern;
+use crate::values::change::ColumnValue;
 use crate::values::identifier::identifier;
 
 /// A column that a condition can reference.
@@ -40,9 +42,9 @@ enum Node {
     All(Vec<Node>),
     Any(Vec<Node>),
     Not(Box<Node>),
-    Compare(TypeClass, Term, Comparison, Term),
+    Compare(TypeClass, Term, ComparisonOperator, Term),
     IsNull(usize),
-    Like(usize, Pattern),
+    Like(usize, LikePattern),
     Constant(bool),
 }
 
@@ -55,11 +57,11 @@ enum Term {
 
 /// A parsed row filter that is not yet bound to a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Condition {
+pub struct FilterCondition {
     root: Expression,
 }
 
-impl Condition {
+impl FilterCondition {
     /// Parses a condition.
     ///
     /// # Errors
@@ -124,11 +126,11 @@ impl Binder<'_> {
                 if !matches!(class, TypeClass::Text | TypeClass::Padded) {
                     return Err(format!("uses LIKE on non-text column {name}"));
                 }
-                Node::Like(at, Pattern::new(pattern)?)
+                Node::Like(at, LikePattern::new(pattern)?)
             }
             Expression::IsTrue(Operand::Bool(constant)) => Node::Constant(*constant),
             Expression::IsTrue(operand) => {
-                self.compare(operand, Comparison::Equal, &Operand::Bool(true))?
+                self.compare(operand, ComparisonOperator::Equal, &Operand::Bool(true))?
             }
         })
     }
@@ -136,7 +138,7 @@ impl Binder<'_> {
     fn compare(
         &self,
         left: &Operand,
-        comparison: Comparison,
+        comparison: ComparisonOperator,
         right: &Operand,
     ) -> Result<Node, String> {
         let class_of = |operand: &Operand| match operand {
@@ -157,7 +159,8 @@ impl Binder<'_> {
             (Some(known), _) | (None, Some(known)) => known,
         };
 
-        let by_equality = matches!(comparison, Comparison::Equal | Comparison::NotEqual);
+        let by_equality =
+            matches!(comparison, ComparisonOperator::Equal | ComparisonOperator::NotEqual);
         if class == TypeClass::Opaque || (!by_equality && !class.is_ordered()) {
             let what = if class == TypeClass::Opaque { "comparison" } else { "ordering" };
             return Err(format!(
@@ -227,14 +230,14 @@ impl Binder<'_> {
     }
 }
 
-fn operator(comparison: Comparison) -> &'static str {
+fn operator(comparison: ComparisonOperator) -> &'static str {
     match comparison {
-        Comparison::Equal => "=",
-        Comparison::NotEqual => "<>",
-        Comparison::Less => "<",
-        Comparison::LessOrEqual => "<=",
-        Comparison::Greater => ">",
-        Comparison::GreaterOrEqual => ">=",
+        ComparisonOperator::Equal => "=",
+        ComparisonOperator::NotEqual => "<>",
+        ComparisonOperator::Less => "<",
+        ComparisonOperator::LessOrEqual => "<=",
+        ComparisonOperator::Greater => ">",
+        ComparisonOperator::GreaterOrEqual => ">=",
     }
 }
 
@@ -380,7 +383,7 @@ impl BoundCondition {
     /// Returns the column whose value is needed but unavailable.
     pub fn matches<'v>(
         &self,
-        value: &impl Fn(usize) -> Value<'v>,
+        value: &impl Fn(usize) -> ColumnValue<'v>,
     ) -> Result<bool, UnavailableColumn> {
         Ok(evaluate(&self.root, value)? == Some(true))
     }
@@ -389,16 +392,16 @@ impl BoundCondition {
 /// Evaluates `node` with SQL's three-valued logic. `None` means unknown.
 fn evaluate<'v>(
     node: &Node,
-    value: &impl Fn(usize) -> Value<'v>,
+    value: &impl Fn(usize) -> ColumnValue<'v>,
 ) -> Result<Option<bool>, UnavailableColumn> {
     match node {
         Node::All(parts) => fold(parts, value, false),
         Node::Any(parts) => fold(parts, value, true),
         Node::Not(part) => Ok(evaluate(part, value)?.map(|is_true| !is_true)),
         Node::IsNull(at) => match value(*at) {
-            Value::Missing => Err(UnavailableColumn(*at)),
-            Value::Null => Ok(Some(true)),
-            Value::Text(_) => Ok(Some(false)),
+            ColumnValue::Missing => Err(UnavailableColumn(*at)),
+            ColumnValue::Null => Ok(Some(true)),
+            ColumnValue::Text(_) => Ok(Some(false)),
         },
         Node::Like(at, pattern) => {
             Ok(text(&Term::Column(*at), value)?.map(|text| pattern.matches(text)))
@@ -423,7 +426,7 @@ fn evaluate<'v>(
 /// determines the result, even if others cannot be evaluated.
 fn fold<'v>(
     parts: &[Node],
-    value: &impl Fn(usize) -> Value<'v>,
+    value: &impl Fn(usize) -> ColumnValue<'v>,
     decisive: bool,
 ) -> Result<Option<bool>, UnavailableColumn> {
     let mut result = Ok(Some(!decisive));
@@ -441,28 +444,28 @@ fn fold<'v>(
 /// The text of a term; `None` for NULL.
 fn text<'a, 'v: 'a>(
     term: &'a Term,
-    value: &impl Fn(usize) -> Value<'v>,
+    value: &impl Fn(usize) -> ColumnValue<'v>,
 ) -> Result<Option<&'a str>, UnavailableColumn> {
     match term {
         Term::Literal(text) => Ok(Some(text)),
         Term::Column(at) => match value(*at) {
-            Value::Missing => Err(UnavailableColumn(*at)),
-            Value::Null => Ok(None),
-            Value::Text(text) => {
+            ColumnValue::Missing => Err(UnavailableColumn(*at)),
+            ColumnValue::Null => Ok(None),
+            ColumnValue::Text(text) => {
                 std::str::from_utf8(text).map(Some).map_err(|_| UnavailableColumn(*at))
             }
         },
     }
 }
 
-fn satisfies(comparison: Comparison, order: Ordering) -> bool {
+fn satisfies(comparison: ComparisonOperator, order: Ordering) -> bool {
     match comparison {
-        Comparison::Equal => order.is_eq(),
-        Comparison::NotEqual => order.is_ne(),
-        Comparison::Less => order.is_lt(),
-        Comparison::LessOrEqual => order.is_le(),
-        Comparison::Greater => order.is_gt(),
-        Comparison::GreaterOrEqual => order.is_ge(),
+        ComparisonOperator::Equal => order.is_eq(),
+        ComparisonOperator::NotEqual => order.is_ne(),
+        ComparisonOperator::Less => order.is_lt(),
+        ComparisonOperator::LessOrEqual => order.is_le(),
+        ComparisonOperator::Greater => order.is_gt(),
+        ComparisonOperator::GreaterOrEqual => order.is_ge(),
     }
 }
 
@@ -486,16 +489,16 @@ mod tests {
     }
 
     fn bound(text: &str) -> Result<BoundCondition, String> {
-        Condition::parse(text)?.bind(&columns())
+        FilterCondition::parse(text)?.bind(&columns())
     }
 
-    const ROW: [Value<'static>; 6] = [
-        Value::Text(b"42"),
-        Value::Null,
-        Value::Text(b"t"),
-        Value::Text(b"2026-01-02 03:04:05.5+00"),
-        Value::Missing,
-        Value::Text(b"sad"),
+    const ROW: [ColumnValue<'static>; 6] = [
+        ColumnValue::Text(b"42"),
+        ColumnValue::Null,
+        ColumnValue::Text(b"t"),
+        ColumnValue::Text(b"2026-01-02 03:04:05.5+00"),
+        ColumnValue::Missing,
+        ColumnValue::Text(b"sad"),
     ];
 
     #[test]
@@ -556,7 +559,7 @@ mod tests {
             assert!(bound(text).is_err(), "{text}");
         }
         let deep = format!("{}id = 1{}", "(".repeat(100), ")".repeat(100));
-        assert!(Condition::parse(&deep).is_err());
+        assert!(FilterCondition::parse(&deep).is_err());
     }
 
     #[test]
@@ -574,7 +577,8 @@ mod tests {
 
     #[test]
     fn referenced_columns_are_deduplicated() {
-        let condition = Condition::parse("b = 1 OR a IN (1, 2) OR c LIKE 'x'").expect("parsed");
+        let condition =
+            FilterCondition::parse("b = 1 OR a IN (1, 2) OR c LIKE 'x'").expect("parsed");
         assert_eq!(condition.columns(), ["a", "b", "c"]);
     }
 }

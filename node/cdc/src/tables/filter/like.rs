@@ -11,12 +11,12 @@ enum Part {
 
 /// A parsed LIKE pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Pattern {
+pub(super) struct LikePattern {
     text: String,
     parts: Vec<Part>,
 }
 
-impl Pattern {
+impl LikePattern {
     pub(super) fn new(text: &str) -> Result<Self, String> {
         let mut parts = Vec::new();
         let mut chars = text.chars();
@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn matches_wildcards_and_escapes() {
-        let matches = |pattern: &str, text| Pattern::new(pattern).expect("pattern").matches(text);
+        let matches =
+            |pattern: &str, text| LikePattern::new(pattern).expect("pattern").matches(text);
         assert!(
             matches("a%", "a") && matches("%", "") && matches("_", "é") && matches("%a%b", "xaab")
         );
@@ -92,6 +93,6 @@ mod tests {
                 && !matches("", "x")
                 && !matches("a%b", "ac")
         );
-        assert!(Pattern::new("a\\").is_err());
+        assert!(LikePattern::new("a\\").is_err());
     }
 }

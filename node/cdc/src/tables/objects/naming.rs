@@ -64,13 +64,13 @@ enum Selector {
 
 /// A table's claim to its plain topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Claim {
+pub(super) struct TopicClaim {
     selector: Selector,
     /// The digest of the topic's [unaltered name](unaltered_topic).
     origin: u64,
 }
 
-impl Claim {
+impl TopicClaim {
     pub(super) fn new(rule: &ObjectRule, database: &str, table: &TableName, plain: &str) -> Self {
         let used = |variable, name| if rule.topic.contains(variable) { name } else { "" };
         let selector = match (used("{schema}", &table.schema), used("{table}", &table.table)) {
@@ -145,12 +145,12 @@ fn spell_illegal_characters(name: &str) -> String {
 struct Candidate {
     table: TableName,
     plain: String,
-    claim: Claim,
+    claim: TopicClaim,
 }
 
 impl Candidate {
     fn new(rule: &ObjectRule, database: &str, table: &TableName, plain: String) -> Self {
-        Self { table: table.clone(), claim: Claim::new(rule, database, table, &plain), plain }
+        Self { table: table.clone(), claim: TopicClaim::new(rule, database, table, &plain), plain }
     }
 
     fn destination(&self) -> u32 {
@@ -183,7 +183,7 @@ pub struct TopicNames {
     /// The origin of each taken topic, unless it is the digest of the topic's own name.
     origins: BTreeMap<String, u64>,
     /// The claims of the tables that have been assigned each plain topic.
-    claims: BTreeMap<String, BTreeSet<Claim>>,
+    claims: BTreeMap<String, BTreeSet<TopicClaim>>,
     /// The tables in the stored position that have not been assigned yet, by [`destination`].
     delivered: BTreeMap<u32, BTreeSet<TableOid>>,
     /// The destinations of tables that have left the task.

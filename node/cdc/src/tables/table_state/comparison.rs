@@ -9,7 +9,7 @@ use tidewire_shared::{
 };
 
 use super::TableStates;
-use super::finding::{Comparer, Coverage, Doubt, Finding, RowDifferences};
+use super::finding::{Comparer, RowCoverage, RowDifferences, TableFinding, VerdictDoubt};
 
 const INTERRUPTED: &str = "a restart, a truncate, a repair or a warning interrupted the comparison";
 
@@ -29,7 +29,7 @@ impl TableStates {
             state.is_attempt_valid && state.unfinished_attempts >= MAX_FAILED_COMPARISONS
         });
         if keeps_restarting {
-            self.note_doubt(table, now_ms, Doubt::unfinished(INTERRUPTED));
+            self.note_doubt(table, now_ms, VerdictDoubt::unfinished(INTERRUPTED));
         }
         self.edit_comparison(table, |state| {
             state.attempted_at_ms = Some(now_ms);
@@ -52,7 +52,7 @@ impl TableStates {
         table: TableOid,
         comparer: Comparer,
         now_ms: i64,
-        finding: Finding,
+        finding: TableFinding,
     ) {
         let finding = match comparer {
             Comparer::Schedule => self.end_attempt(table, now_ms, finding),
@@ -72,42 +72,47 @@ impl TableStates {
         };
 
         match finding {
-            Finding::Agrees { coverage, stray_records } => {
+            TableFinding::Agrees { coverage, stray_records } => {
                 self.note_agreement(table, now_ms, coverage);
                 if let Some(count) = stray_records {
                     self.note_stray_records(table, count);
                 }
             }
-            Finding::Differs(differences) => self.note_differences(table, now_ms, differences),
-            Finding::Inconclusive(doubt) => self.note_doubt(table, now_ms, doubt),
-            Finding::Failed(_) => {}
+            TableFinding::Differs(differences) => self.note_differences(table, now_ms, differences),
+            TableFinding::Inconclusive(doubt) => self.note_doubt(table, now_ms, doubt),
+            TableFinding::Failed(_) => {}
         }
     }
 
     /// Ends a scheduled attempt, and returns the finding that counts.
-    fn end_attempt(&mut self, table: TableOid, now_ms: i64, mut finding: Finding) -> Finding {
+    fn end_attempt(
+        &mut self,
+        table: TableOid,
+        now_ms: i64,
+        mut finding: TableFinding,
+    ) -> TableFinding {
         let state = self.comparison(table).cloned().unwrap_or_default();
         if !state.is_attempt_valid {
-            finding = Finding::Failed(Doubt::unfinished(INTERRUPTED));
+            finding = TableFinding::Failed(VerdictDoubt::unfinished(INTERRUPTED));
         }
         self.edit_comparison(table, |state| {
             state.is_attempt_valid = false;
             state.attempted_at_ms = Some(now_ms);
-            if !matches!(finding, Finding::Failed(_)) {
+            if !matches!(finding, TableFinding::Failed(_)) {
                 state.unfinished_attempts = 0;
             }
         });
 
         match finding {
-            Finding::Failed(doubt) if state.unfinished_attempts >= MAX_FAILED_COMPARISONS => {
-                Finding::Inconclusive(doubt)
+            TableFinding::Failed(doubt) if state.unfinished_attempts >= MAX_FAILED_COMPARISONS => {
+                TableFinding::Inconclusive(doubt)
             }
             finding => finding,
         }
     }
 
-    fn note_agreement(&mut self, table: TableOid, now_ms: i64, coverage: Coverage) {
-        let Coverage::All { has_expired_records, .. } = coverage else {
+    fn note_agreement(&mut self, table: TableOid, now_ms: i64, coverage: RowCoverage) {
+        let RowCoverage::All { has_expired_records, .. } = coverage else {
             let verdict = TopicVerdict::new(VerdictKind::Sampled, now_ms, coverage.describe());
             return self.set_verdict(table, verdict);
         };
@@ -189,7 +194,7 @@ impl TableStates {
         self.set_verdict(table, verdict);
     }
 
-    fn note_doubt(&mut self, table: TableOid, now_ms: i64, doubt: Doubt) {
+    fn note_doubt(&mut self, table: TableOid, now_ms: i64, doubt: VerdictDoubt) {
         let is_dismissed = self
             .comparison(table)
             .is_some_and(|state| state.accepts_unknown || state.accepts_difference);

@@ -20,25 +20,25 @@ pub enum Comparer {
 
 /// The result of a comparison for one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub enum TableFinding {
     /// No compared row differs.
     Agrees {
         /// What was compared.
-        coverage: Coverage,
+        coverage: RowCoverage,
         /// The records of the topic that are not in the task's format, if their number is known.
         stray_records: Option<u64>,
     },
     /// The topic differs from the table.
     Differs(RowDifferences),
     /// There is no verdict, for a reason that is likely to last.
-    Inconclusive(Doubt),
+    Inconclusive(VerdictDoubt),
     /// There is no verdict, for a reason that may end soon.
-    Failed(Doubt),
+    Failed(VerdictDoubt),
 }
 
 /// The rows that a comparison has covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Coverage {
+pub enum RowCoverage {
     /// The whole table.
     All {
         /// The number of its rows.
@@ -83,7 +83,7 @@ pub struct RowDifferences {
 
 /// Why a comparison has no verdict.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Doubt {
+pub struct VerdictDoubt {
     /// The cause, as a sentence without a full stop.
     pub reason: String,
     /// What makes a comparison possible.
@@ -92,7 +92,7 @@ pub struct Doubt {
     pub is_chosen: bool,
 }
 
-impl Doubt {
+impl VerdictDoubt {
     /// Creates a doubt that the document has not chosen.
     #[must_use]
     pub fn new(reason: impl Into<String>, remedy: impl Into<Remedy>) -> Self {
@@ -106,21 +106,21 @@ impl Doubt {
     }
 }
 
-impl From<Fault> for Finding {
+impl From<Fault> for TableFinding {
     /// An error of the kind `Configuration` is a choice of the document.
     fn from(fault: Fault) -> Self {
         let is_lasting = fault.retry_class() == RetryClass::Permanent;
         let is_chosen = fault.kind == FaultKind::Configuration;
-        let doubt = Doubt { reason: fault.to_string(), remedy: fault.remedy, is_chosen };
+        let doubt = VerdictDoubt { reason: fault.to_string(), remedy: fault.remedy, is_chosen };
         if is_lasting { Self::Inconclusive(doubt) } else { Self::Failed(doubt) }
     }
 }
 
-impl Finding {
+impl TableFinding {
     /// Returns the finding that all `rows` match, and nothing else is known.
     #[must_use]
     pub const fn all_match(rows: u64) -> Self {
-        let coverage = Coverage::All { rows, has_expired_records: false };
+        let coverage = RowCoverage::All { rows, has_expired_records: false };
         Self::Agrees { coverage, stray_records: None }
     }
 
@@ -128,9 +128,9 @@ impl Finding {
     pub fn add_sample(&mut self, other: Self) {
         match (&mut *self, other) {
             (
-                Self::Agrees { coverage: Coverage::Sample { keys, bytes }, .. },
+                Self::Agrees { coverage: RowCoverage::Sample { keys, bytes }, .. },
                 Self::Agrees {
-                    coverage: Coverage::Sample { keys: more_keys, bytes: more_bytes },
+                    coverage: RowCoverage::Sample { keys: more_keys, bytes: more_bytes },
                     ..
                 },
             ) => {
@@ -149,7 +149,7 @@ impl Finding {
     }
 }
 
-impl Coverage {
+impl RowCoverage {
     pub(super) fn describe(self) -> String {
         match self {
             Self::All { rows, .. } => counted(rows, "row"),

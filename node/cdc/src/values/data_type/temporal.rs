@@ -1,15 +1,15 @@
 //! Parses dates, times and intervals, as PostgreSQL prints them with `DateStyle=ISO` and
 //! `IntervalStyle=postgres`.
 //!
-//! The functions that pass an [`Instant`] are always inlined, because returning one through memory
-//! makes encoding a date measurably slower.
+//! The functions that pass an [`PgInstant`] are always inlined, because returning one through
+//! memory makes encoding a date measurably slower.
 
 /// The microseconds in a day.
 pub(crate) const DAY_US: i64 = 86_400_000_000;
 
 /// A `date`, `timestamp` or `timestamptz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Instant {
+pub(crate) enum PgInstant {
     At(DateTime),
     /// `infinity`.
     Future,
@@ -17,12 +17,12 @@ pub(crate) enum Instant {
     Past,
 }
 
-/// The components of a finite [`Instant`], as they were printed.
+/// The components of a finite [`PgInstant`], as they were printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DateTime {
     pub(crate) date: Date,
     pub(crate) is_bc: bool,
-    pub(crate) time: Option<Time>,
+    pub(crate) time: Option<TimeOfDay>,
     pub(crate) zone: Option<Zone>,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Date {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Time {
+pub(crate) struct TimeOfDay {
     pub(crate) hour: i32,
     pub(crate) minute: i32,
     pub(crate) second: i32,
@@ -64,12 +64,12 @@ impl DateTime {
         let Date { year, month, day } = self.date;
         let year = if self.is_bc { 1 - year } else { year };
         let days = unix_days(year.into(), month.into(), day.into());
-        let time = self.time.map_or(0, Time::micros) - self.zone.map_or(0, Zone::micros);
+        let time = self.time.map_or(0, TimeOfDay::micros) - self.zone.map_or(0, Zone::micros);
         (days + time.div_euclid(DAY_US), time.rem_euclid(DAY_US))
     }
 }
 
-impl Time {
+impl TimeOfDay {
     /// Microseconds since midnight. `24:00:00` is a full day.
     #[inline]
     pub(crate) fn micros(self) -> i64 {
@@ -104,14 +104,14 @@ fn unix_days(year: i64, month: i64, day: i64) -> i64 {
 
 /// Parses a date such as `2026-08-10`, `0044-03-15 BC` or `infinity`.
 #[inline(always)]
-pub(crate) fn date(text: &[u8]) -> Option<Instant> {
+pub(crate) fn date(text: &[u8]) -> Option<PgInstant> {
     instant(text, |_| Some((None, None)))
 }
 
 /// Parses a timestamp such as `2026-08-10 06:16:00.123456`, followed by an offset if `with_zone` is
 /// set.
 #[inline(always)]
-pub(crate) fn timestamp(text: &[u8], with_zone: bool) -> Option<Instant> {
+pub(crate) fn timestamp(text: &[u8], with_zone: bool) -> Option<PgInstant> {
     instant(text, |cursor| {
         cursor.expect(b' ')?;
         let time = cursor.time()?;
@@ -123,24 +123,24 @@ pub(crate) fn timestamp(text: &[u8], with_zone: bool) -> Option<Instant> {
 #[inline(always)]
 fn instant(
     text: &[u8],
-    read_time: impl FnOnce(&mut Cursor<'_>) -> Option<(Option<Time>, Option<Zone>)>,
-) -> Option<Instant> {
+    read_time: impl FnOnce(&mut Cursor<'_>) -> Option<(Option<TimeOfDay>, Option<Zone>)>,
+) -> Option<PgInstant> {
     let mut cursor = Cursor { rest: text };
     let Some(date) = cursor.date() else {
         return match text {
-            b"infinity" => Some(Instant::Future),
-            b"-infinity" => Some(Instant::Past),
+            b"infinity" => Some(PgInstant::Future),
+            b"-infinity" => Some(PgInstant::Past),
             _ => None,
         };
     };
     let (time, zone) = read_time(&mut cursor)?;
     let is_bc = cursor.rest == b" BC";
-    (is_bc || cursor.rest.is_empty()).then_some(Instant::At(DateTime { date, is_bc, time, zone }))
+    (is_bc || cursor.rest.is_empty()).then_some(PgInstant::At(DateTime { date, is_bc, time, zone }))
 }
 
 /// Parses a time such as `06:16:00.123456`.
 #[inline]
-pub(crate) fn time(text: &[u8]) -> Option<Time> {
+pub(crate) fn time(text: &[u8]) -> Option<TimeOfDay> {
     let mut cursor = Cursor { rest: text };
     let time = cursor.time()?;
     cursor.rest.is_empty().then_some(time)
@@ -148,7 +148,7 @@ pub(crate) fn time(text: &[u8]) -> Option<Time> {
 
 /// Parses a time such as `06:16:00.123456+02`.
 #[inline]
-pub(crate) fn time_with_zone(text: &[u8]) -> Option<(Time, Zone)> {
+pub(crate) fn time_with_zone(text: &[u8]) -> Option<(TimeOfDay, Zone)> {
     let mut cursor = Cursor { rest: text };
     let time = cursor.time()?;
     let zone = cursor.zone()?;
@@ -249,14 +249,14 @@ impl Cursor<'_> {
 
     /// Parses a time of day. PostgreSQL allows `24:00:00` and, on input only, second 60.
     #[inline]
-    fn time(&mut self) -> Option<Time> {
+    fn time(&mut self) -> Option<TimeOfDay> {
         let hour = self.two_digits(0, 24)?;
         self.time_after(hour)
     }
 
     /// Parses the `:MM:SS.ffffff` after `hour`.
     #[inline]
-    fn time_after(&mut self, hour: i32) -> Option<Time> {
+    fn time_after(&mut self, hour: i32) -> Option<TimeOfDay> {
         self.expect(b':')?;
         let minute = self.two_digits(0, 59)?;
         self.expect(b':')?;
@@ -268,7 +268,7 @@ impl Cursor<'_> {
             let nanos = fraction * 10_i32.pow(9 - u32::try_from(count).ok()?);
             micro = (nanos % 1_000 == 0).then_some(nanos / 1_000)?;
         }
-        Some(Time { hour, minute, second, micro })
+        Some(TimeOfDay { hour, minute, second, micro })
     }
 
     #[inline]
@@ -294,8 +294,8 @@ impl Cursor<'_> {
 mod tests {
     use super::*;
 
-    fn finite(instant: Option<Instant>) -> DateTime {
-        let Some(Instant::At(at)) = instant else { panic!("{instant:?}") };
+    fn finite(instant: Option<PgInstant>) -> DateTime {
+        let Some(PgInstant::At(at)) = instant else { panic!("{instant:?}") };
         at
     }
 
@@ -303,11 +303,11 @@ mod tests {
     fn components_are_preserved() {
         let at = finite(timestamp(b"2026-08-10 06:16:00.1204+00", true));
         assert_eq!(at.date, Date { year: 2026, month: 8, day: 10 });
-        assert_eq!(at.time, Some(Time { hour: 6, minute: 16, second: 0, micro: 120_400 }));
+        assert_eq!(at.time, Some(TimeOfDay { hour: 6, minute: 16, second: 0, micro: 120_400 }));
         assert_eq!(finite(date(b"294276-12-31")).date.year, 294_276);
         assert_eq!(finite(date(b"5874897-12-31")).date.year, 5_874_897);
         assert_eq!(finite(timestamp(b"0001-01-01 00:00:00", false)).date.year, 1);
-        assert_eq!(time(b"24:00:00").map(Time::micros), Some(DAY_US));
+        assert_eq!(time(b"24:00:00").map(TimeOfDay::micros), Some(DAY_US));
     }
 
     #[test]

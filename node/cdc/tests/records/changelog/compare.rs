@@ -2,11 +2,11 @@
 
 use tidewire_cdc::checks::backfill::LookupKey;
 use tidewire_cdc::checks::verify::{
-    Collector, Continuity, Difference, EncodedRows, Entry, Fold, RowIdentity, TableHistory,
-    TopicRecord,
+    BucketFold, Continuity, DifferingKey, EncodedRows, EntryCollector, KeyEntry, RowIdentity,
+    TableHistory, TopicRecord,
 };
 use tidewire_cdc::stream::batch::ChangeBatch;
-use tidewire_cdc::stream::decode::Decoder;
+use tidewire_cdc::stream::decode::ChangeDecoder;
 use tidewire_cdc::stream::snapshot::{Chunk, RepairKey, StaleRow};
 use tidewire_shared::positions::table_catalog::PartitionOffsets;
 
@@ -22,13 +22,17 @@ pub(super) struct Scope {
     pub(super) window: Option<usize>,
 }
 
-pub(super) fn collector(task: &Task) -> Collector {
-    Collector::new(&task.config.format, RowIdentity::Address, true).for_repair()
+pub(super) fn collector(task: &Task) -> EntryCollector {
+    EntryCollector::new(&task.config.format, RowIdentity::Address, true).for_repair()
 }
 
-pub(super) fn compare(task: &Task, heap: &[Chunk], scope: &Scope) -> (Vec<Difference>, Continuity) {
+pub(super) fn compare(
+    task: &Task,
+    heap: &[Chunk],
+    scope: &Scope,
+) -> (Vec<DifferingKey>, Continuity) {
     let mut collector = collector(task).restoring_values();
-    let mut decoder = Decoder::new(task.options.clone());
+    let mut decoder = ChangeDecoder::new(task.options.clone());
     decoder.decode_chunk(&heap[0], &mut ChangeBatch::new()).unwrap();
     let table = collector.add_table("shop", decoder.chunk_relation().unwrap());
 
@@ -45,10 +49,10 @@ pub(super) fn compare(task: &Task, heap: &[Chunk], scope: &Scope) -> (Vec<Differ
 /// The model's partitions share their offsets.
 pub(super) fn fold(
     task: &Task,
-    mut collector: Collector,
-    mut entries: Vec<Entry>,
+    mut collector: EntryCollector,
+    mut entries: Vec<KeyEntry>,
     scope: &Scope,
-) -> (Vec<Difference>, Continuity) {
+) -> (Vec<DifferingKey>, Continuity) {
     let records = task.topic.iter().enumerate().map(|(offset, record)| TopicRecord {
         partition: record.partition,
         offset: offset.try_into().unwrap(),
@@ -61,7 +65,7 @@ pub(super) fn fold(
     let records = records.filter(|it| Some(&it.offset) >= scope.first_offsets.get(&0));
     collector.add_records(&records.collect::<Vec<_>>(), &mut entries);
 
-    let mut fold = Fold::new(collector);
+    let mut fold = BucketFold::new(collector);
     entries.into_iter().for_each(|entry| fold.add(entry));
     fold.finish_bucket();
     let mut differences = fold.take_differences();
@@ -69,7 +73,7 @@ pub(super) fn fold(
     (differences, fold.finish_pass().unwrap()[0].continuity)
 }
 
-pub(super) fn lookup_key(difference: Difference) -> LookupKey {
+pub(super) fn lookup_key(difference: DifferingKey) -> LookupKey {
     let is_extra = difference.correction.is_for_extra_row();
     LookupKey { values: difference.locator, delivered: difference.delivered, is_extra }
 }

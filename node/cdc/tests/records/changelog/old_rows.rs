@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use serde_json::json;
 use tidewire_cdc::checks::verify::{Caveat, ChangelogScope, Continuity, Correction};
-use tidewire_cdc::stream::encode::reader::RowChange;
+use tidewire_cdc::stream::encode::reader::ParsedChange;
 use tidewire_cdc::stream::encode::reader_for;
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkRows, NeighbourKeys, TableShape};
 use tidewire_cdc::stream::tracker::TrackerMessage;
 use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::tables::table_state::TableEvent;
-use tidewire_cdc::values::change::Operation;
+use tidewire_cdc::values::change::ChangeOperation;
 use tidewire_shared::DriftCause;
 use tidewire_shared::documents::spec::FormatKind;
 
@@ -49,7 +49,7 @@ fn repair(task: &mut Task, type_oid: u32, value: Option<&str>) {
     task.handle(TrackerMessage::RoundWritten(TABLE));
 }
 
-fn change(task: &Task, offset: usize) -> RowChange<'_> {
+fn change(task: &Task, offset: usize) -> ParsedChange<'_> {
     reader_for(task.config.format.kind).change(task.topic[offset].value.as_ref().unwrap()).unwrap()
 }
 
@@ -128,7 +128,7 @@ fn update_that_is_too_large_becomes_a_delete_and_an_insert() {
     repair(&mut task, 25, Some(&"b".repeat(5_000)));
     assert_eq!(
         [1, 2].map(|at| change(&task, at).operation),
-        [Operation::Delete, Operation::Insert]
+        [ChangeOperation::Delete, ChangeOperation::Insert]
     );
 }
 
@@ -167,6 +167,10 @@ fn update_of_a_repair_has_every_column_in_its_new_row() {
         repair(&mut task, 23, Some("1"));
         repair(&mut task, 23, Some("2"));
         let update = change(&task, 1);
-        assert_eq!((update.operation, update.after.len()), (Operation::Update, 2), "{format:?}");
+        assert_eq!(
+            (update.operation, update.after.len()),
+            (ChangeOperation::Update, 2),
+            "{format:?}"
+        );
     }
 }

@@ -7,17 +7,18 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tidewire_cdc::checks::backfill::{
-    self, ComparisonRequest, Comparisons, Differences, KeyStore, Lookup, LookupKey, LookupResult,
-    Mode, Outcomes, Pass, Pipeline, ScanChunks, StatusUpdate, Writer,
+    self, ComparisonMode, ComparisonRequest, ComparisonSteps, KeyLookup, LookupKey, LookupResult,
+    OpenSourceTransaction, PipelineSteps, RepairKeyStore, RepairPass, ScanChunks, StatusUpdate,
+    TableDifferences, TableOutcomes,
 };
 use tidewire_cdc::checks::verify::Continuity;
 use tidewire_cdc::stream::snapshot::{
     Chunk, ChunkKind, ChunkLimits, KeyInterval, PageOrder, TaskTable,
 };
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
-use tidewire_cdc::values::change::Address;
+use tidewire_cdc::values::change::RecordAddress;
 use tidewire_cdc::values::visibility::Visibility;
-use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, Scan, TableOid, TablePositions};
+use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, TableOid, TablePositions, TableScan};
 
 use super::World;
 use super::compare::{Scope, compare, lookup_key, repair_key};
@@ -29,7 +30,7 @@ pub(super) struct ModelSteps<'w> {
     world: &'w RefCell<World>,
     now: Duration,
     has_small_table: bool,
-    scan: Option<Scan>,
+    scan: Option<TableScan>,
     comparison: Option<ComparisonRequest>,
 }
 
@@ -65,7 +66,7 @@ impl<'w> ModelSteps<'w> {
     }
 
     /// Reads the rest of a scan on two connections, the later range first.
-    async fn read_in_parallel(&self, scan: &Scan, split: RowKey) -> Result<Vec<Chunk>, Fault> {
+    async fn read_in_parallel(&self, scan: &TableScan, split: RowKey) -> Result<Vec<Chunk>, Fault> {
         let second = KeyInterval { after: Some(split.clone()), ..unread(scan) };
         let second = self.query(|source| read_range(source, scan, second)).await?;
         let first = KeyInterval { last: split, ..unread(scan) };
@@ -74,7 +75,7 @@ impl<'w> ModelSteps<'w> {
     }
 }
 
-impl Pipeline for ModelSteps<'_> {
+impl PipelineSteps for ModelSteps<'_> {
     fn view(&self) -> TrackerView {
         self.world.borrow_mut().task.view()
     }
@@ -123,7 +124,7 @@ impl Pipeline for ModelSteps<'_> {
     }
 }
 
-impl backfill::Source for ModelSteps<'_> {
+impl backfill::SourceSteps for ModelSteps<'_> {
     async fn connect(&mut self) -> Result<bool, Fault> {
         self.query(|_| false).await
     }
@@ -140,7 +141,10 @@ impl backfill::Source for ModelSteps<'_> {
         self.query(|source| source.rows.len() as u64).await
     }
 
-    async fn open_writers(&mut self, _: &[TableOid]) -> Result<(Vec<Writer>, Visibility), Fault> {
+    async fn open_writers(
+        &mut self,
+        _: &[TableOid],
+    ) -> Result<(Vec<OpenSourceTransaction>, Visibility), Fault> {
         Ok((Vec::new(), self.visibility().await?))
     }
 
@@ -168,7 +172,7 @@ impl backfill::Source for ModelSteps<'_> {
     fn start_scan(
         &mut self,
         _: TableOid,
-        resume: Option<&Scan>,
+        resume: Option<&TableScan>,
         _: Option<PageOrder>,
     ) -> Result<(), Fault> {
         self.scan = resume.cloned();
@@ -198,7 +202,7 @@ impl backfill::Source for ModelSteps<'_> {
 
     async fn look_up(
         &mut self,
-        lookup: Lookup<'_>,
+        lookup: KeyLookup<'_>,
         _: ChunkLimits,
     ) -> Result<Option<LookupResult>, Fault> {
         let wanted = &lookup.keys[..lookup.keys.len().min(CHUNK_ROWS)];
@@ -213,7 +217,7 @@ impl backfill::Source for ModelSteps<'_> {
         .await
     }
 
-    async fn addresses(&mut self, chunk: &Chunk) -> Result<Vec<(usize, Address)>, Fault> {
+    async fn addresses(&mut self, chunk: &Chunk) -> Result<Vec<(usize, RecordAddress)>, Fault> {
         let (_, records) = self.world.borrow().task.encode(chunk);
         Ok(records.addresses().flatten().enumerate().collect())
     }
@@ -229,10 +233,10 @@ impl backfill::Source for ModelSteps<'_> {
     }
 }
 
-impl Comparisons for ModelSteps<'_> {
+impl ComparisonSteps for ModelSteps<'_> {
     type Keys = Keys;
 
-    fn running_comparison(&self) -> Option<(Mode, Vec<TableOid>)> {
+    fn running_comparison(&self) -> Option<(ComparisonMode, Vec<TableOid>)> {
         self.comparison.as_ref().map(|request| (request.mode, vec![TABLE]))
     }
 
@@ -249,7 +253,7 @@ impl Comparisons for ModelSteps<'_> {
     }
 
     /// Reads each half of the table at another time, and then the topic.
-    async fn finish_comparison(&mut self) -> Result<Outcomes<Keys>, Fault> {
+    async fn finish_comparison(&mut self) -> Result<TableOutcomes<Keys>, Fault> {
         let ComparisonRequest { tables, first_offsets, .. } = self.comparison.take().unwrap();
         let window = Some(self.wait_for_delivery());
         let scope = Scope { history: tables[&TABLE].history.clone(), first_offsets, window };
@@ -269,15 +273,16 @@ impl Comparisons for ModelSteps<'_> {
             scope.history.changelog.iter().flat_map(|it| it.listed.values()).collect();
         listed.sort();
         let found = differences.into_iter().map(lookup_key).map(|key| (key.pass(), key));
-        let all: Vec<_> =
-            found.chain(listed.into_iter().map(|it| (Pass::Listed, LookupKey::new(it)))).collect();
-        let differences = Differences {
+        let all: Vec<_> = found
+            .chain(listed.into_iter().map(|it| (RepairPass::Listed, LookupKey::new(it))))
+            .collect();
+        let differences = TableDifferences {
             columns: vec!["id".into()],
             count: all.len(),
             keys: Keys { all, next: 0 },
             is_complete: true,
             continuity,
-            ..Differences::default()
+            ..TableDifferences::default()
         };
         Ok(vec![(TABLE, Ok(differences))])
     }
@@ -289,17 +294,17 @@ impl Comparisons for ModelSteps<'_> {
 
 #[derive(Default)]
 pub(super) struct Keys {
-    all: Vec<(Pass, LookupKey)>,
+    all: Vec<(RepairPass, LookupKey)>,
     next: usize,
 }
 
-impl KeyStore for Keys {
+impl RepairKeyStore for Keys {
     fn rewind(&mut self) -> Result<(), Fault> {
         self.next = 0;
         Ok(())
     }
 
-    fn next_key(&mut self, pass: Pass) -> Result<Option<LookupKey>, Fault> {
+    fn next_key(&mut self, pass: RepairPass) -> Result<Option<LookupKey>, Fault> {
         let Some(at) = (self.next..self.all.len()).find(|at| self.all[*at].0 == pass) else {
             return Ok(None);
         };
@@ -308,14 +313,14 @@ impl KeyStore for Keys {
     }
 }
 
-fn unread(scan: &Scan) -> KeyInterval {
+fn unread(scan: &TableScan) -> KeyInterval {
     KeyInterval { after: scan.cursor.clone(), last: scan.range.upper.clone().unwrap() }
 }
 
 /// Continues a scan, or begins another if the table has a new file.
-fn next_chunk(source: &Source, scan: &mut Option<Scan>) -> Chunk {
+fn next_chunk(source: &Source, scan: &mut Option<TableScan>) -> Chunk {
     let Some(scan) = scan.as_mut().filter(|scan| scan.range.file == source.file) else {
-        *scan = Some(Scan { range: source.range(), ..Scan::default() });
+        *scan = Some(TableScan { range: source.range(), ..TableScan::default() });
         return Chunk { scanned: source.rows.is_empty(), ..source.chunk(ChunkKind::Bounds, []) };
     };
 
@@ -337,7 +342,7 @@ fn ids_within(source: &Source, interval: &KeyInterval) -> Vec<u32> {
     ids
 }
 
-fn read_range(source: &Source, scan: &Scan, interval: KeyInterval) -> Chunk {
+fn read_range(source: &Source, scan: &TableScan, interval: KeyInterval) -> Chunk {
     let ids = ids_within(source, &interval);
     Chunk { range: scan.range.clone(), ..source.chunk(ChunkKind::Rows(Some(interval.last)), ids) }
 }

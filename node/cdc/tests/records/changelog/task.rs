@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use tidewire_cdc::stream::batch::{BatchEnd, ChangeBatch};
 use tidewire_cdc::stream::decode::{
-    Decoder, DecoderNeed, Options, TruncateOutcome, TruncatedTable,
+    ChangeDecoder, DecoderNeed, DecoderOptions, TruncateOutcome, TruncatedTable,
 };
 use tidewire_cdc::stream::encode::{EncodeConfig, EncodedBatch, Encoder};
 use tidewire_cdc::stream::snapshot::Chunk;
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::tables::table_state::{TableEvent, TableStates};
-use tidewire_cdc::values::change::Identity;
+use tidewire_cdc::values::change::ChangeIdentity;
 use tidewire_shared::documents::spec::{FormatKind, LsnMode};
 use tidewire_shared::{CatalogEntry, Lsn, TablePositions};
 
@@ -20,7 +20,7 @@ use crate::encode::config;
 use crate::stream::{ColumnSpec, Stream, options};
 
 pub(super) struct Record {
-    pub(super) identity: Identity,
+    pub(super) identity: ChangeIdentity,
     pub(super) partition: u32,
     pub(super) key: Option<Vec<u8>>,
     pub(super) value: Option<Vec<u8>>,
@@ -36,7 +36,7 @@ struct Position {
 
 pub(super) struct Task {
     pub(super) config: EncodeConfig,
-    pub(super) options: Options,
+    pub(super) options: DecoderOptions,
     pub(super) topic: Vec<Record>,
     /// Whether the topic cannot be read for the next truncate.
     pub(super) fails_next_truncate: bool,
@@ -46,7 +46,7 @@ pub(super) struct Task {
     /// The columns that the stream describes after a restart.
     pub(super) columns: [ColumnSpec; 2],
     has_changelog: bool,
-    decoder: Decoder,
+    decoder: ChangeDecoder,
     encoder: Encoder,
     position: Position,
     /// The earlier positions to which a crash can return, oldest first.
@@ -57,7 +57,7 @@ impl Task {
     pub(super) fn start(format: FormatKind, has_changelog: bool) -> Self {
         let mut config = config(format);
         config.format.debezium.lsn = LsnMode::Rising;
-        let options = Options {
+        let options = DecoderOptions {
             repairs_truncates: true,
             batch_changes: 2,
             ..options(&[("public", "t", "t")])
@@ -68,7 +68,7 @@ impl Task {
         let tables = Arc::new(TablePositions { catalog, ..TablePositions::default() });
         let end = BatchEnd { lsn: Lsn(STEP), ..BatchEnd::default() };
         let mut task = Self {
-            decoder: Decoder::new(options.clone()),
+            decoder: ChangeDecoder::new(options.clone()),
             encoder: Encoder::new(config.clone()).unwrap(),
             position: Position { end, tables, ..Position::default() },
             uncommitted: Vec::new(),
@@ -97,7 +97,7 @@ impl Task {
 
         self.config.context.last_version = self.position.last_version;
         self.encoder = Encoder::new(self.config.clone()).unwrap();
-        self.decoder = Decoder::new(Options {
+        self.decoder = ChangeDecoder::new(DecoderOptions {
             start: self.position.end.lsn,
             resume: self.position.end.inside,
             table_positions: Arc::clone(tables.stored()),
@@ -156,7 +156,7 @@ impl Task {
     /// Encodes a chunk apart from the stream, as a comparison does.
     pub(super) fn encode(&self, chunk: &Chunk) -> (ChangeBatch, EncodedBatch) {
         let (mut changes, mut records) = (ChangeBatch::new(), EncodedBatch::new());
-        Decoder::new(self.options.clone()).decode_chunk(chunk, &mut changes).unwrap();
+        ChangeDecoder::new(self.options.clone()).decode_chunk(chunk, &mut changes).unwrap();
         Encoder::new(self.config.clone()).unwrap().encode(&changes, 0, &mut records).unwrap();
         (changes, records)
     }

@@ -84,7 +84,7 @@ fn truncate_is_ddl_and_non_public_tables_are_qualified() {
     stream.begin(LSN, COMMIT_US, 741).relation(OID, special_name, 'd', &columns());
     stream.insert(OID, &row("1", "n", "1")).truncate(&[OID]).commit(LSN, LSN + 8);
     let tables = with_truncate(&[(special_name.0, special_name.1, "orders")]);
-    let mut decoder = Decoder::new(Options::new(tables, Lsn::ZERO));
+    let mut decoder = ChangeDecoder::new(DecoderOptions::new(tables, Lsn::ZERO));
     decoder.provide(OID, Some(orders()));
     let batch = decode_all(&mut decoder, &stream.bytes).remove(0);
     let records = canal(&batch);
@@ -104,7 +104,7 @@ fn keyless_table_has_null_pk_names() {
     let columns = [described(true, "a", 25)];
     stream.begin(LSN, COMMIT_US, 741).relation(OID, ("public", "orders"), 'f', &columns);
     stream.insert(OID, &[text("x")]).commit(LSN, LSN + 8);
-    let mut decoder = Decoder::new(options(&[("public", "orders", "orders")]));
+    let mut decoder = ChangeDecoder::new(options(&[("public", "orders", "orders")]));
     decoder.provide(OID, Some(facts(OID, name("public", "orders"), &columns, Vec::new())));
     let batch = decode_all(&mut decoder, &stream.bytes).remove(0);
     assert_eq!(canal(&batch)[0].get("pkNames"), Some(&Value::Null));

@@ -1,6 +1,6 @@
 //! Tests dead letters for changes that cannot be encoded.
 
-use tidewire_cdc::stream::encode::{DeadLetterTopic, Record};
+use tidewire_cdc::stream::encode::{DeadLetterTopic, EncodedRecord};
 use tidewire_shared::documents::spec::{ColumnChoice, ObjectRule, Operations};
 
 use super::*;
@@ -92,7 +92,7 @@ fn large_row_is_split_within_size_limit() {
 fn change_missing_partition_column_is_dead_lettered() {
     let mut rules = rules(&[("public", "orders", "orders")]);
     rules[0].partition_by = vec!["note".to_owned()];
-    let options = Options::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO);
+    let options = DecoderOptions::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO);
     let batch = batch_of(options, 'd', |s| {
         s.delete(OID, b'K', &key_only("1")).insert(OID, &row("2", "n", "1"));
     });
@@ -179,11 +179,11 @@ fn invalid_utf8_in_old_row_is_dead_lettered() {
 }
 
 /// Options of a decoder with one rule for `public.orders`.
-fn options_with_rule(change: impl FnOnce(&mut ObjectRule)) -> Options {
+fn options_with_rule(change: impl FnOnce(&mut ObjectRule)) -> DecoderOptions {
     let mut rules = rules(&[("public", "orders", "orders")]);
     change(&mut rules[0]);
     let tables = TaskTables::resolve(&rules, "shop", &[]).expect("rules");
-    Options { hold: true, ..Options::new(tables, Lsn::ZERO) }
+    DecoderOptions { hold: true, ..DecoderOptions::new(tables, Lsn::ZERO) }
 }
 
 fn invalid_utf8_row(id: &str, amount: &str) -> [Cell; 3] {
@@ -193,7 +193,7 @@ fn invalid_utf8_row(id: &str, amount: &str) -> [Cell; 3] {
 /// Summarizes each record as its operation, adding the reason for a dead letter.
 fn summaries(out: &EncodedBatch) -> Vec<String> {
     let records = out.records.iter().zip(json_of(out));
-    let summarize = |(record, value): (&Record, Value)| {
+    let summarize = |(record, value): (&EncodedRecord, Value)| {
         let text = |member: &str| value[member].as_str().unwrap_or_default().to_owned();
         if record.dead_letter {
             format!("letter {}: {}", text("operation"), text("reason"))

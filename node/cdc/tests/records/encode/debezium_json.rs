@@ -116,14 +116,14 @@ fn value_of(type_oid: u32, input: &str, options: &DebeziumOptions) -> Value {
     let mut stream = Stream::default();
     stream.begin(LSN, COMMIT_US, 741).relation(OID, ("public", "t"), 'd', &columns);
     stream.insert(OID, &[text("1"), text(input)]).commit(LSN, LSN + 48);
-    let mut decoder = Decoder::new(options_of("t"));
+    let mut decoder = ChangeDecoder::new(options_of("t"));
     decoder.provide(OID, Some(table));
     let batch = decode_all(&mut decoder, &stream.bytes).remove(0);
     let value = records(&encode(debezium(options.clone()), &batch)).remove(0).1.expect("a value");
     value["after"].get("v").cloned().unwrap_or_else(|| json!("left out"))
 }
 
-fn options_of(table: &str) -> Options {
+fn options_of(table: &str) -> DecoderOptions {
     options(&[("public", table, "t")])
 }
 
@@ -196,7 +196,7 @@ fn hstore(options: &DebeziumOptions) -> Value {
     let mut stream = Stream::default();
     stream.begin(LSN, COMMIT_US, 741).relation(OID, ("public", "t"), 'd', &columns);
     stream.insert(OID, &[text("1"), text(r#""a"=>"1", "b"=>NULL"#)]).commit(LSN, LSN + 48);
-    let mut decoder = Decoder::new(options_of("t"));
+    let mut decoder = ChangeDecoder::new(options_of("t"));
     decoder.provide(OID, Some(table));
     let batch = decode_all(&mut decoder, &stream.bytes).remove(0);
     let value = records(&encode(debezium(options.clone()), &batch)).remove(0).1.expect("a value");
@@ -267,7 +267,7 @@ fn extension_types_have_debeziums_encodings_on_request() {
         let mut stream = Stream::default();
         stream.begin(LSN, COMMIT_US, 741).relation(OID, ("public", "orders"), 'd', &columns);
         stream.insert(OID, &row("1", text, "1")).commit(LSN, LSN + 48);
-        let mut decoder = Decoder::new(options(&[("public", "orders", "orders")]));
+        let mut decoder = ChangeDecoder::new(options(&[("public", "orders", "orders")]));
         decoder.provide(OID, Some(table));
 
         let config = debezium(DebeziumOptions { extension_types, ..DebeziumOptions::default() });

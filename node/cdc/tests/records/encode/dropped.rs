@@ -17,9 +17,9 @@ fn dropped_table_batch(
     stream.insert(OID, &row("42", "n", "1")).truncate(&[OID]).commit(LSN, LSN + 48);
     let mut rules = rules(&[("public", "orders", "orders")]);
     rules[0].operations.truncate = true;
-    let mut options = Options::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO);
+    let mut options = DecoderOptions::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO);
     options.keys = keys_at_start.into_iter().map(|keys| (OID, keys)).collect();
-    let mut decoder = Decoder::new(options);
+    let mut decoder = ChangeDecoder::new(options);
     decoder.provide(OID, None);
     decode_all(&mut decoder, &stream.bytes).remove(0)
 }

@@ -21,7 +21,7 @@ fn record(format: &Format, base: TypeFacts, value: &str) -> Vec<u8> {
 
     let mut options = options(&[("public", "orders", "orders")]);
     options.tables = options.tables.with_format(Arc::new(format.clone()));
-    let mut decoder = Decoder::new(options);
+    let mut decoder = ChangeDecoder::new(options);
     decoder.provide(OID, Some(table));
 
     let out = encode(config(format.kind), &decode_all(&mut decoder, &stream.bytes)[0]);

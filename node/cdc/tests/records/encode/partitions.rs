@@ -18,7 +18,7 @@ fn changes_of((kind, identity): (char, char), build: impl FnOnce(&mut Stream)) -
     stream.begin(LSN, COMMIT_US, 741).relation(OID, ("public", "orders"), identity, &columns);
     build(&mut stream);
     stream.commit(LSN, LSN + 48);
-    let mut decoder = Decoder::new(options(&[("public", "orders", "orders")]));
+    let mut decoder = ChangeDecoder::new(options(&[("public", "orders", "orders")]));
     let mut facts = TableFacts { kind: kind.into(), ..orders() };
     facts.columns[2].not_null = true;
     decoder.provide(OID, Some(facts));

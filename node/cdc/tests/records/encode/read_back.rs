@@ -1,6 +1,6 @@
 //! Tests decoding the encoder's output.
 
-use tidewire_cdc::stream::encode::reader::{PrintableChange, Row};
+use tidewire_cdc::stream::encode::reader::{DeliveredColumns, PrintableChange};
 use tidewire_cdc::stream::encode::reader_for;
 
 use super::*;
@@ -18,19 +18,23 @@ fn read(value: &[u8]) -> Option<PrintableChange> {
     by_library
 }
 
-fn row<'a>(columns: &[(&'a str, Option<&'a str>)]) -> Row<'a> {
+fn row<'a>(columns: &[(&'a str, Option<&'a str>)]) -> DeliveredColumns<'a> {
     columns.iter().map(|(name, value)| ((*name).into(), value.map(Into::into))).collect()
 }
 
 fn every_operation() -> ChangeBatch {
     let tables = with_truncate(&[("public", "orders", "orders")]);
-    batch_of(Options { hold: true, ..Options::new(tables, Lsn::ZERO) }, 'd', |stream| {
-        stream
-            .insert(OID, &[text("1"), text("a"), Cell::Null])
-            .update(OID, None, &[text("1"), Cell::Unchanged, text("2.50")])
-            .delete(OID, b'K', &[text("1"), Cell::Null, Cell::Null])
-            .truncate(&[OID]);
-    })
+    batch_of(
+        DecoderOptions { hold: true, ..DecoderOptions::new(tables, Lsn::ZERO) },
+        'd',
+        |stream| {
+            stream
+                .insert(OID, &[text("1"), text("a"), Cell::Null])
+                .update(OID, None, &[text("1"), Cell::Unchanged, text("2.50")])
+                .delete(OID, b'K', &[text("1"), Cell::Null, Cell::Null])
+                .truncate(&[OID]);
+        },
+    )
 }
 
 #[test]
@@ -76,7 +80,7 @@ fn column_text_survives_a_round_trip() {
         let mut stream = Stream::default();
         stream.begin(LSN, COMMIT_US, 741).relation(OID, ("public", "orders"), 'f', &columns);
         stream.insert(OID, &[text(value)]).commit(LSN, LSN + 48);
-        let mut decoder = Decoder::new(options(&[("public", "orders", "orders")]));
+        let mut decoder = ChangeDecoder::new(options(&[("public", "orders", "orders")]));
         decoder.provide(OID, Some(facts(OID, name("public", "orders"), &columns, Vec::new())));
         let encoded = values(FormatKind::DtsAvro, &decode_all(&mut decoder, &stream.bytes)[0]);
         assert_eq!(read(&encoded[0]).expect(value).after, row(&[("c", Some(value))]));

@@ -6,7 +6,8 @@ use super::*;
 
 fn decoded(stream: &Stream, table: TableFacts, keys_at_start: Vec<UniqueKey>) -> ChangeBatch {
     let keys = [(OID, keys_at_start)].into();
-    let mut decoder = Decoder::new(Options { keys, ..options(&[("public", "orders", "orders")]) });
+    let mut decoder =
+        ChangeDecoder::new(DecoderOptions { keys, ..options(&[("public", "orders", "orders")]) });
     decoder.provide(OID, Some(table));
     decode_all(&mut decoder, &stream.bytes).remove(0)
 }
@@ -83,7 +84,7 @@ fn a_dropped_composite_is_left_out_like_other_unknown_types() {
     stream
         .relation(OID, ("public", "orders"), 'd', &columns)
         .insert(OID, &[text("(1)"), text("paid")]);
-    let mut decoder = Decoder::new(options(&[("public", "orders", "orders")]));
+    let mut decoder = ChangeDecoder::new(options(&[("public", "orders", "orders")]));
     let fed = decoder.feed(&stream.bytes, &mut ChangeBatch::new()).expect("decodes");
     decoder.provide(OID, Some(TableFacts::default()));
     let batch = decode_all(&mut decoder, &stream.bytes[fed.consumed..]).remove(0);

@@ -1,7 +1,8 @@
 //! Tests the comparison of source rows with delivered records, in every format.
 
 use tidewire_cdc::checks::verify::{
-    Caveat, Collector, EncodedRows, Fold, Mismatch, RowIdentity, Tally, TopicRecord, Verdict,
+    BucketFold, Caveat, EncodedRows, EntryCollector, Mismatch, RowIdentity, TableTally,
+    TableVerdict, TopicRecord,
 };
 use tidewire_cdc::values::facts::ReplicaIdentity;
 
@@ -54,8 +55,8 @@ impl Fixture {
         stream.begin(LSN, COMMIT_US, 741).relation(OID, ("public", "orders"), identity, &columns);
         build(&mut stream);
         stream.commit(LSN, LSN + 48);
-        let options = Options::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO);
-        let mut decoder = Decoder::new(Options { hold: true, ..options });
+        let options = DecoderOptions::new(TaskTables::new(&rules).expect("rules"), Lsn::ZERO);
+        let mut decoder = ChangeDecoder::new(DecoderOptions { hold: true, ..options });
         decoder.provide(OID, Some(self.table.clone()));
         decode_all(&mut decoder, &stream.bytes).remove(0)
     }
@@ -72,7 +73,7 @@ impl Fixture {
     }
 
     /// Compares with the partitions read in ascending and in descending order, which must agree.
-    fn compare(&self, source: &[[Cell; 3]], records: &[Delivered]) -> Tally {
+    fn compare(&self, source: &[[Cell; 3]], records: &[Delivered]) -> TableTally {
         let rows = self.batch(|stream| {
             for row in source {
                 stream.insert(OID, row);
@@ -82,7 +83,7 @@ impl Fixture {
             let EncodeConfig { format, partition, key_change, .. } = &self.config;
             let has_partition_by = !self.partition_by.is_empty();
             let identity = RowIdentity::of(format, *partition, *key_change, has_partition_by);
-            let mut collector = Collector::new(format, identity, true).showing_keys();
+            let mut collector = EntryCollector::new(format, identity, true).showing_keys();
             let table = collector.add_table("shop", &rows.relations()[0]);
             let (mut entries, encoded) = (Vec::new(), &encode(self.config.clone(), &rows));
             let encoded = EncodedRows { changes: &rows, values: encoded, addresses: encoded };
@@ -104,7 +105,7 @@ impl Fixture {
                 };
                 collector.add_records(&[record], &mut entries);
             }
-            let mut fold = Fold::new(collector);
+            let mut fold = BucketFold::new(collector);
             loop {
                 entries.iter().cloned().for_each(|entry| fold.add(entry));
                 fold.finish_bucket();
@@ -119,7 +120,7 @@ impl Fixture {
 
     /// Asserts the numbers of missing, extra, different and unverified rows.
     #[track_caller]
-    fn expect(&self, source: &[[Cell; 3]], records: &[Delivered], counts: [u64; 4]) -> Tally {
+    fn expect(&self, source: &[[Cell; 3]], records: &[Delivered], counts: [u64; 4]) -> TableTally {
         let it = self.compare(source, records);
         let format = self.config.format.kind;
         assert_eq!([it.missing, it.extra, it.different, it.unverified], counts, "{format:?}");
@@ -145,11 +146,11 @@ fn finds_missing_extra_and_different_rows() {
             s.update(OID, None, &toasted("1", "1.5"));
         });
         let same = fixture.expect(&[row("1", "a", "1.5"), row("2", "b", "2")], &records, [0; 4]);
-        assert_eq!(same.verdict(), (Verdict::Match, Vec::new()));
+        assert_eq!(same.verdict(), (TableVerdict::Match, Vec::new()));
 
         let source = [row("1", "x", "1.5"), row("3", "c", "3")];
         let tally = fixture.expect(&source, &records, [1, 1, 1, 0]);
-        assert_eq!(tally.verdict().0, Verdict::Differs);
+        assert_eq!(tally.verdict().0, TableVerdict::Differs);
         assert_eq!(Vec::from_iter(&tally.columns), ["note"]);
         let keys: Vec<_> = tally.keys.iter().map(|(kind, key)| (*kind, key.as_str())).collect();
         let expected =
@@ -211,7 +212,7 @@ fn value_that_was_never_delivered_matches_only_null() {
         });
         fixture.expect(&[[text("1"), Cell::Null, text("1")]], &records, [0; 4]);
         let tally = fixture.expect(&[row("1", "large", "1")], &records, [0, 0, 0, 1]);
-        assert_eq!(tally.verdict(), (Verdict::Inconclusive, vec![Caveat::Unverified]));
+        assert_eq!(tally.verdict(), (TableVerdict::Inconclusive, vec![Caveat::Unverified]));
     }
 }
 
@@ -238,9 +239,9 @@ fn row_that_moves_between_partitions_survives_a_replay() {
         // These updates carry only the changed column, and the last partition has no earlier
         // record.
         let partial = *kind == FormatKind::ShareplexJson && key_change == KeyChange::Keep;
-        let expected = if partial { Verdict::Inconclusive } else { Verdict::Match };
+        let expected = if partial { TableVerdict::Inconclusive } else { TableVerdict::Match };
         assert_eq!(tally.verdict().0, expected, "{kind:?} {key_change:?}");
-        assert_ne!(fixture.compare(&versions[..1], &replayed).verdict().0, Verdict::Match);
+        assert_ne!(fixture.compare(&versions[..1], &replayed).verdict().0, TableVerdict::Match);
     }
 }
 
@@ -255,7 +256,7 @@ fn truncate_empties_the_table_unless_it_is_in_the_window() {
         fixture.expect(&source, &records, [0; 4]);
         fixture.window = 3;
         let verdict = fixture.compare(&source, &records).verdict();
-        assert_eq!(verdict, (Verdict::Inconclusive, vec![Caveat::Truncated]));
+        assert_eq!(verdict, (TableVerdict::Inconclusive, vec![Caveat::Truncated]));
     }
 }
 
@@ -333,20 +334,21 @@ fn record_that_may_be_the_tasks_own_prevents_a_match_if_it_cannot_be_parsed() {
     let mut records = fixture.deliver(|s| _ = s.insert(OID, &row("1", "a", "1")));
     records.push(Delivered { value: Some(vec![0xff; 17 << 20]), ..records[0].clone() });
     let verdict = fixture.compare(&[row("1", "a", "1")], &records).verdict();
-    assert_eq!(verdict, (Verdict::Inconclusive, vec![Caveat::Unreadable]));
+    assert_eq!(verdict, (TableVerdict::Inconclusive, vec![Caveat::Unreadable]));
 }
 
 #[test]
 fn caveats_excuse_only_the_differences_that_they_can_cause() {
     for (caveat, missing, different, verdict) in [
-        (Caveat::Retention, 0, 0, Verdict::Match),
-        (Caveat::Retention, 1, 0, Verdict::Inconclusive),
-        (Caveat::Retention, 1, 1, Verdict::Differs),
-        (Caveat::OperationsFiltered, 0, 0, Verdict::Match),
-        (Caveat::OperationsFiltered, 0, 1, Verdict::Inconclusive),
-        (Caveat::KeyNotCarried, 0, 0, Verdict::Inconclusive),
+        (Caveat::Retention, 0, 0, TableVerdict::Match),
+        (Caveat::Retention, 1, 0, TableVerdict::Inconclusive),
+        (Caveat::Retention, 1, 1, TableVerdict::Differs),
+        (Caveat::OperationsFiltered, 0, 0, TableVerdict::Match),
+        (Caveat::OperationsFiltered, 0, 1, TableVerdict::Inconclusive),
+        (Caveat::KeyNotCarried, 0, 0, TableVerdict::Inconclusive),
     ] {
-        let tally = Tally { missing, different, caveats: [caveat].into(), ..Tally::default() };
+        let tally =
+            TableTally { missing, different, caveats: [caveat].into(), ..TableTally::default() };
         assert_eq!(tally.verdict().0, verdict, "{caveat:?} {missing} {different}");
     }
 }
@@ -378,9 +380,17 @@ fn state_that_the_records_describe_only_in_part_proves_no_difference() {
             }
         });
         let tally = fixture.compare(&[row("2", "large", "1")], &records);
-        assert_eq!(tally.verdict(), (Verdict::Inconclusive, vec![Caveat::Unverified]), "{window}");
+        assert_eq!(
+            tally.verdict(),
+            (TableVerdict::Inconclusive, vec![Caveat::Unverified]),
+            "{window}"
+        );
 
         let tally = fixture.compare(&[row("2", "large", "9")], &records);
-        assert_eq!(tally.verdict().0, Verdict::Differs, "a column that the records have differs");
+        assert_eq!(
+            tally.verdict().0,
+            TableVerdict::Differs,
+            "a column that the records have differs"
+        );
     }
 }

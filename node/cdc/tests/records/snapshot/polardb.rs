@@ -76,7 +76,7 @@ fn delete_without_the_row_id_finds_its_row_in_a_table_without_a_key() {
 
 #[test]
 fn row_id_is_delivered_as_the_key_on_request_and_after_earlier_records_with_it() {
-    let deliver = |key: &str, change: &dyn Fn(&mut Options)| {
+    let deliver = |key: &str, change: &dyn Fn(&mut DecoderOptions)| {
         let table = facts(TABLE, name("public", "t"), &with_rowid(), vec![primary_key(&[key])]);
         let mut task = Task::with(table, &[key], change);
         task.send(task.chunk(&["1 901 1 a"]));

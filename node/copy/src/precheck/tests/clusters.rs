@@ -52,19 +52,20 @@ fn cleartext_password_warns_for_affected_cluster(check: &Check) {
 }
 
 fn old_brokers_warn_about_missing_features(check: &Check) {
-    for release in [Release::V2_5, Release::V0_10] {
+    for release in [KafkaRelease::V2_5, KafkaRelease::V0_10] {
         check.only("source_version", Warn, |it| it.facts.source.release = Some(release));
     }
-    check.only("target_version", Warn, |it| it.facts.target.release = Some(Release::V2_5));
+    check.only("target_version", Warn, |it| it.facts.target.release = Some(KafkaRelease::V2_5));
     check.only("target_version", Warn, |it| {
         it.task.delivery = Delivery::AtLeastOnce;
-        it.facts.target.release = Some(Release::V0_10);
+        it.facts.target.release = Some(KafkaRelease::V0_10);
     });
     check.item("target_version", Pass, |it| it.facts.target.release = None).finds("unknown");
 }
 
 fn exactly_once_requires_transaction_support(check: &Check) {
-    check.item("target_transactions", Fail, |it| it.facts.target.release = Some(Release::V2_3));
+    check
+        .item("target_transactions", Fail, |it| it.facts.target.release = Some(KafkaRelease::V2_3));
     let fault = denied(FaultKind::TargetDenied, "transactional id");
     check.only("target_transactions", Fail, |it| it.facts.transactions = Err(fault));
 }

@@ -41,7 +41,7 @@ fn rewrite_fails_if_records_cannot_be_deleted(check: &Check) {
     check.item("topic_data", Fail, |it| {
         fill(it, Rewrite);
         it.task.delivery = Delivery::AtLeastOnce;
-        it.facts.target.release = Some(Release::V0_10);
+        it.facts.target.release = Some(KafkaRelease::V0_10);
     });
 }
 

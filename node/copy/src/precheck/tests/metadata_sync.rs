@@ -18,7 +18,7 @@ fn readable(topic: &str) -> Acls {
         prefixed: false,
         principal: "User:ann".to_owned(),
         host: "*".to_owned(),
-        operation: Operation::Read,
+        operation: AclOperation::Read,
         allows: true,
     }])
 }

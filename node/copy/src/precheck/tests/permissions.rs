@@ -1,6 +1,6 @@
 //! Tests for the task's ACLs on the source and target.
 
-use Operation::{Alter, AlterConfigs, Delete, Describe, Write};
+use AclOperation::{Alter, AlterConfigs, Delete, Describe, Write};
 
 use super::*;
 

@@ -109,7 +109,7 @@ fn min_isr_above_replication_factor_fails(check: &Check) {
 
 fn new_topic_retains_as_much_as_its_source(check: &Check) {
     let broker_wide = |name: &str, value: &str| {
-        [(name.to_owned(), Setting { value: value.to_owned(), is_override: false })].into()
+        [(name.to_owned(), TopicSetting { value: value.to_owned(), is_override: false })].into()
     };
     let created = |task: &KafkaTask, name, source, default: Option<&str>| {
         let defaults = default.map(|value| broker_wide(name, value)).unwrap_or_default();

@@ -13,25 +13,25 @@ use ring::{digest, hmac, pbkdf2};
 const MAX_ITERATIONS: u32 = 1_000_000;
 
 #[derive(Clone, Copy)]
-pub(super) struct Hash {
+pub(super) struct ScramHash {
     pub(super) mechanism: &'static str,
     hmac: &'static hmac::Algorithm,
     pbkdf2: &'static pbkdf2::Algorithm,
 }
 
-pub(super) static SHA_256: Hash = Hash {
+pub(super) static SHA_256: ScramHash = ScramHash {
     mechanism: "SCRAM-SHA-256",
     hmac: &hmac::HMAC_SHA256,
     pbkdf2: &pbkdf2::PBKDF2_HMAC_SHA256,
 };
-pub(super) static SHA_512: Hash = Hash {
+pub(super) static SHA_512: ScramHash = ScramHash {
     mechanism: "SCRAM-SHA-512",
     hmac: &hmac::HMAC_SHA512,
     pbkdf2: &pbkdf2::PBKDF2_HMAC_SHA512,
 };
 
 pub(super) struct Scram {
-    hash: Hash,
+    hash: ScramHash,
     nonce: String,
     first_bare: String,
 }
@@ -43,7 +43,7 @@ pub(super) struct Proof {
 }
 
 impl Scram {
-    pub(super) fn new(hash: Hash, user: &str, nonce: String) -> Self {
+    pub(super) fn new(hash: ScramHash, user: &str, nonce: String) -> Self {
         let user = user.replace('=', "=3D").replace(',', "=2C");
         Self { hash, first_bare: format!("n={user},r={nonce}"), nonce }
     }

@@ -9,23 +9,23 @@ use std::time::{Duration, Instant};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::list_offsets_response::ListOffsetsPartitionResponse;
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
-use tidewire_copy::batch_read::{Step, Steps};
+use tidewire_copy::batch_read::{FetchStep, FetchSteps};
 use tidewire_kafka::KafkaError;
 use tidewire_shared::Fault;
 
-use super::{CONSUMER, Partitions};
+use super::{CONSUMER, FetchedPartitions};
 use crate::connection::is_retriable;
-use crate::fetcher::follower::Verdict;
-use crate::fetcher::partition::Partition;
+use crate::fetcher::follower::FollowerVerdict;
+use crate::fetcher::partition::FetchedPartition;
 use crate::fetcher::session::READ_COMMITTED;
 
 /// The timestamp that stands for the end of a partition.
 const LATEST: i64 = -1;
 
-impl Partitions {
+impl FetchedPartitions {
     /// Returns the leaders of the partitions that followers serve.
     pub(in crate::fetcher) fn delegating_leaders(&self) -> BTreeSet<i32> {
-        self.all.iter().filter_map(Partition::delegating_leader).collect()
+        self.all.iter().filter_map(FetchedPartition::delegating_leader).collect()
     }
 
     /// Returns the request for the last stable offsets of a leader's partitions that followers
@@ -56,7 +56,7 @@ impl Partitions {
         &mut self,
         leader: i32,
         response: &ListOffsetsResponse,
-        steps: &mut Steps,
+        steps: &mut FetchSteps,
     ) {
         for topic in &response.topics {
             for end in &topic.partitions {
@@ -85,7 +85,10 @@ impl Partitions {
     }
 }
 
-fn compare(partition: &mut Partition, end: &ListOffsetsPartitionResponse) -> Option<Step> {
+fn compare(
+    partition: &mut FetchedPartition,
+    end: &ListOffsetsPartitionResponse,
+) -> Option<FetchStep> {
     if is_retriable(end.error_code) {
         partition.retry(&KafkaError::from_code(end.error_code));
         return None;
@@ -99,9 +102,9 @@ fn compare(partition: &mut Partition, end: &ListOffsetsPartitionResponse) -> Opt
     partition.last_stable_offset = Some(end.offset);
     partition.high_watermark = partition.high_watermark.max(Some(end.offset));
     match partition.follower.as_mut()?.check(end.offset, partition.position.next, Instant::now()) {
-        Verdict::Continue => {}
-        Verdict::LeaseExpired => partition.read_from_leader(),
-        Verdict::Lagging => partition.leave_follower("the follower lags"),
+        FollowerVerdict::Continue => {}
+        FollowerVerdict::LeaseExpired => partition.read_from_leader(),
+        FollowerVerdict::Lagging => partition.leave_follower("the follower lags"),
     }
     partition.take_end()
 }

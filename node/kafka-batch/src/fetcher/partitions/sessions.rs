@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use super::Partitions;
+use super::FetchedPartitions;
 use crate::fetcher::activity::{SessionKind, needs_busy_session};
-use crate::fetcher::partition::{Partition, Phase};
-use crate::fetcher::session::Wanted;
+use crate::fetcher::partition::{FetchPhase, FetchedPartition};
+use crate::fetcher::session::WantedPartition;
 
-impl Partitions {
+impl FetchedPartitions {
     /// Returns the brokers that serve partitions in a session for busy ones.
     pub(in crate::fetcher) fn busy_brokers(&self) -> BTreeSet<i32> {
         let busy =
             self.all.iter().filter(|partition| partition.session() == Some(SessionKind::Busy));
-        busy.filter_map(Partition::broker).collect()
+        busy.filter_map(FetchedPartition::broker).collect()
     }
 
     /// Returns the partitions of a session's next fetch.
@@ -24,7 +24,7 @@ impl Partitions {
         &mut self,
         broker: i32,
         session: SessionKind,
-    ) -> Vec<Wanted<'_>> {
+    ) -> Vec<WantedPartition<'_>> {
         if session == SessionKind::Main {
             self.assign_sessions(broker, Instant::now());
         }
@@ -32,8 +32,8 @@ impl Partitions {
         let mut wanted = Vec::new();
         for (slot, partition) in self.all.iter_mut().enumerate() {
             if partition.broker() == Some(broker) && partition.session() == Some(session) {
-                partition.phase = Phase::Fetching(session);
-                wanted.push(Wanted {
+                partition.phase = FetchPhase::Fetching(session);
+                wanted.push(WantedPartition {
                     slot,
                     topic: &partition.topic,
                     topic_id: partition.topic_id,
@@ -52,14 +52,14 @@ impl Partitions {
         for partition in &mut self.all {
             if partition.broker() == Some(broker) && partition.session() == Some(SessionKind::Busy)
             {
-                partition.phase = Phase::Ready(SessionKind::Main);
+                partition.phase = FetchPhase::Ready(SessionKind::Main);
                 partition.activity.note_failure(Instant::now());
             }
         }
     }
 
     fn assign_sessions(&mut self, broker: i32, now: Instant) {
-        let is_served = |partition: &Partition| {
+        let is_served = |partition: &FetchedPartition| {
             partition.broker() == Some(broker) && partition.session().is_some()
         };
         let idle = self
@@ -72,7 +72,7 @@ impl Partitions {
             let is_busy = has_two_sessions && partition.activity.is_busy(now);
             let session = if is_busy { SessionKind::Busy } else { SessionKind::Main };
             if partition.session() != Some(session) {
-                partition.phase = Phase::Ready(session);
+                partition.phase = FetchPhase::Ready(session);
             }
         }
     }

@@ -12,15 +12,15 @@ static BUDGET: MemoryBudget = MemoryBudget::new(96 << 20);
 /// is one small batch.
 const MAX_BATCHES: usize = 256;
 
-pub(in crate::replication) fn queue() -> (Sender, Receiver) {
+pub(in crate::replication) fn queue() -> (BacklogSender, BacklogReceiver) {
     let (batches, received) = mpsc::channel(MAX_BATCHES);
     let (taken, taken_receiver) = watch::channel(0);
-    let sender = Sender { batches, sent: 0, taken: taken_receiver, memory: BUDGET.share() };
-    (sender, Receiver { batches: received, taken })
+    let sender = BacklogSender { batches, sent: 0, taken: taken_receiver, memory: BUDGET.share() };
+    (sender, BacklogReceiver { batches: received, taken })
 }
 
 #[derive(Debug)]
-pub(in crate::replication) struct Sender {
+pub(in crate::replication) struct BacklogSender {
     batches: mpsc::Sender<RawBatch>,
     /// The total bytes of the batches that were sent. `taken` counts the bytes that the receiver
     /// has taken.
@@ -29,7 +29,7 @@ pub(in crate::replication) struct Sender {
     memory: MemoryShare<'static>,
 }
 
-impl Sender {
+impl BacklogSender {
     /// Adds a batch, and waits until the queue is within its share of memory.
     pub(super) async fn push(&mut self, mut frames: Vec<u8>) {
         frames.shrink_to_fit();
@@ -52,12 +52,12 @@ impl Sender {
 }
 
 #[derive(Debug)]
-pub(in crate::replication) struct Receiver {
+pub(in crate::replication) struct BacklogReceiver {
     batches: mpsc::Receiver<RawBatch>,
     taken: watch::Sender<u64>,
 }
 
-impl Receiver {
+impl BacklogReceiver {
     /// Returns the next batch, or `None` after the sender's last batch. Cancel safe.
     pub(in crate::replication) async fn next(&mut self) -> Option<RawBatch> {
         let batch = self.batches.recv().await?;

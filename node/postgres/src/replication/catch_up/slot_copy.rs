@@ -11,20 +11,20 @@ use futures::FutureExt as _;
 use postgres_protocol::IsNull;
 use postgres_protocol::message::backend::{DataRowBody, Message};
 use postgres_protocol::message::frontend;
-use tidewire_cdc::replication::catch_up::{Range, RangeOutcome, SourceState};
+use tidewire_cdc::replication::catch_up::{RangeOutcome, SourceState, WalRange};
 use tidewire_cdc::values::oversized::RowMessage;
 use tidewire_shared::{Fault, FaultKind, Lsn};
 use tokio::time::Instant;
 
-use super::queue::Sender;
+use super::queue::BacklogSender;
 use crate::fault::{ServerError, protocol_error};
 use crate::hosts::HAS_PATRONI;
 use crate::replication::client::Subscription;
-use crate::replication::feedback::Progress;
+use crate::replication::feedback::StreamProgress;
 use crate::replication::frames::{put_keepalive, put_message};
 use crate::transport::check_isolation;
-use crate::wire::{Received, Wire, within};
-use crate::{Source, quote, slot};
+use crate::wire::{BackendMessage, WireConnection, within};
+use crate::{SourceConnector, quote, slot};
 
 /// The client waits this much longer than the server, so that the server's error comes first.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(5);
@@ -48,7 +48,7 @@ pub(super) struct SlotPosition {
 
 /// The state of the task's real slot and of its temporary copy.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Slots {
+pub(super) struct SlotAndCopy {
     pub(super) real: SlotPosition,
     /// The backend that uses the real slot.
     pub(super) active_pid: Option<i32>,
@@ -59,7 +59,7 @@ pub(super) struct Slots {
 
 #[derive(Debug)]
 pub(super) struct SlotCopy {
-    wire: Wire,
+    wire: WireConnection,
     /// The name of the slot's copy in errors.
     object: String,
     /// The names of the slots, as literals.
@@ -75,7 +75,7 @@ pub(super) struct SlotCopy {
 impl SlotCopy {
     /// Opens a session that formats and encodes values as the subscription's walsender does.
     pub(super) async fn connect(
-        source: &Source,
+        source: &SourceConnector,
         subscription: &Subscription,
         step_timeout: Duration,
     ) -> Result<Self, Fault> {
@@ -103,7 +103,7 @@ impl SlotCopy {
 
     /// Reads the state of the real slot and its copy. Fails if the real slot is gone or
     /// invalidated.
-    pub(super) async fn slots(&mut self) -> Result<Slots, Fault> {
+    pub(super) async fn slots(&mut self) -> Result<SlotAndCopy, Fault> {
         let Self { wire, object, real, copy, .. } = self;
         // A failover slot may deliver only WAL that its standbys have received. The server does not
         // enforce that for the copy.
@@ -136,7 +136,7 @@ impl SlotCopy {
             has_temp_file_limit: required(&row, 7)?,
             may_lose_inactive_slot: required(&row, 8)?,
         };
-        Ok(Slots { real, active_pid: column(&row, 2)?, copy: position(&row, 3)?, source })
+        Ok(SlotAndCopy { real, active_pid: column(&row, 2)?, copy: position(&row, 3)?, source })
     }
 
     /// Whether the server has a walsender with this PID and with this session's `application_name`.
@@ -167,9 +167,9 @@ impl SlotCopy {
     /// returns `None` if the range's last WAL record is not on the standbys yet.
     pub(super) async fn read(
         &mut self,
-        range: Range,
-        queue: &mut Sender,
-        progress: &Progress,
+        range: WalRange,
+        queue: &mut BacklogSender,
+        progress: &StreamProgress,
     ) -> Result<Option<RangeOutcome>, Fault> {
         let deadline = self.deadline.clone();
         let first = deadline.limit(self.decode(range)).await?;
@@ -192,7 +192,7 @@ impl SlotCopy {
     }
 
     /// Makes the server decode a range, and returns the first row.
-    async fn decode(&mut self, range: Range) -> Result<Option<DataRowBody>, Fault> {
+    async fn decode(&mut self, range: WalRange) -> Result<Option<DataRowBody>, Fault> {
         self.wire.command(&self.object, "BEGIN ISOLATION LEVEL READ COMMITTED").await?;
         let mut request = BytesMut::new();
         let upto = range.upto.to_string();
@@ -218,8 +218,8 @@ impl SlotCopy {
         &mut self,
         first: Option<DataRowBody>,
         end: Lsn,
-        queue: &mut Sender,
-        progress: &Progress,
+        queue: &mut BacklogSender,
+        progress: &StreamProgress,
     ) -> Result<RangeOutcome, Fault> {
         let started = Instant::now();
         let mut messages = 0;
@@ -262,9 +262,9 @@ impl SlotCopy {
     async fn next_row(&mut self) -> Result<Option<DataRowBody>, Fault> {
         loop {
             match self.wire.receive().await? {
-                Received::Message(Message::DataRow(body)) => return Ok(Some(body)),
-                Received::Message(Message::ReadyForQuery(_)) => return Ok(None),
-                Received::Message(Message::ErrorResponse(body)) => {
+                BackendMessage::Message(Message::DataRow(body)) => return Ok(Some(body)),
+                BackendMessage::Message(Message::ReadyForQuery(_)) => return Ok(None),
+                BackendMessage::Message(Message::ErrorResponse(body)) => {
                     let error = ServerError::from_response(&body);
                     let fault = error.fault(&self.object, &self.wire.session);
                     // Only the stream tells which transaction has the row, so the task continues

@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkLimits};
-use tidewire_shared::{Fault, RowKey, Scan};
+use tidewire_shared::{Fault, RowKey, TableScan};
 use tokio::time::{Instant, timeout};
 
 use super::{CHUNK_TIMEOUT, GROWTH_FACTOR, TableReader};
 use crate::snapshot::activity::unreadable;
 use crate::snapshot::page_range::PageRange;
 use crate::snapshot::plan::ScanPlan;
-use crate::snapshot::transaction::{Failure, Query, Response, lock, run, run_all, with_filter};
-use crate::wire::Wire;
+use crate::snapshot::transaction::{
+    ChunkFailure, QueryResponse, RowQuery, lock, run, run_all, with_filter,
+};
+use crate::wire::WireConnection;
 
 /// Chunks shrink if they take longer than this, as on a table that is not cached.
 const SLOW_CHUNK: Duration = Duration::from_secs(1);
@@ -33,13 +35,13 @@ struct Range {
 
 /// The result of reading one [`Range`].
 struct Rows {
-    response: Response,
+    response: QueryResponse,
     duration: Duration,
     split_keys: Vec<RowKey>,
 }
 
 impl Range {
-    async fn read(&self, wire: &mut Wire, plan: &ScanPlan) -> Result<Rows, Failure> {
+    async fn read(&self, wire: &mut WireConnection, plan: &ScanPlan) -> Result<Rows, ChunkFailure> {
         let ChunkLimits { rows, bytes } = self.limits;
         let columns = with_filter(&plan.columns, plan.row_filter.as_deref());
         let text = &match self.pages {
@@ -50,8 +52,8 @@ impl Range {
         };
         let has_filter = plan.row_filter.is_some();
         let mut queries =
-            vec![Query { text, has_filter, has_location: self.pages.is_some(), bytes }];
-        queries.extend(self.split_query.iter().map(|text| Query::plain(text, usize::MAX / 2)));
+            vec![RowQuery { text, has_filter, has_location: self.pages.is_some(), bytes }];
+        queries.extend(self.split_query.iter().map(|text| RowQuery::plain(text, usize::MAX / 2)));
 
         let started = Instant::now();
         let mut responses =
@@ -68,11 +70,11 @@ impl TableReader {
     /// Reads one chunk. Also returns whether the connection has unread rows.
     pub(super) async fn read_next_rows(
         &mut self,
-        wire: &mut Wire,
+        wire: &mut WireConnection,
         plan: &ScanPlan,
-        scan: Scan,
+        scan: TableScan,
         limits: ChunkLimits,
-    ) -> Result<(Chunk, bool), Failure> {
+    ) -> Result<(Chunk, bool), ChunkFailure> {
         let range = match scan.range.upper.clone() {
             Some(last) if !plan.key.is_empty() => {
                 let limits =
@@ -131,7 +133,7 @@ impl TableReader {
         ((most * 2 / 3).max(1), ChunkLimits { rows: most, ..limits })
     }
 
-    fn page_ranges(&self, scan: &Scan, count: usize, limits: ChunkLimits) -> Vec<Range> {
+    fn page_ranges(&self, scan: &TableScan, count: usize, limits: ChunkLimits) -> Vec<Range> {
         let (rows, limits) = self.range_size(limits);
         let range_after = |after: Option<RowKey>| {
             let bounds = (after.as_ref(), scan.range.upper.as_ref()?);
@@ -150,7 +152,7 @@ impl TableReader {
     async fn key_ranges(
         &mut self,
         plan: &ScanPlan,
-        scan: &Scan,
+        scan: &TableScan,
         limits: ChunkLimits,
     ) -> Result<Vec<Range>, Fault> {
         let Some(upper) = &scan.range.upper else { return Ok(Vec::new()) };
@@ -163,7 +165,7 @@ impl TableReader {
         let mut ends = std::mem::take(&mut self.split_keys);
         if ends.is_empty() {
             let text = split_query(scan.cursor.as_ref());
-            let split = run(&mut wire, plan, Query::plain(&text, usize::MAX / 2));
+            let split = run(&mut wire, plan, RowQuery::plain(&text, usize::MAX / 2));
             let Ok(Ok(response)) = timeout(CHUNK_TIMEOUT, split).await else {
                 return Ok(Vec::new());
             };
@@ -186,7 +188,7 @@ impl TableReader {
     }
 
     /// Moves the cursor past the rows of a range, and adapts the size of the next one.
-    fn accept(&mut self, plan: &ScanPlan, mut scan: Scan, range: &Range, rows: Rows) -> Chunk {
+    fn accept(&mut self, plan: &ScanPlan, mut scan: TableScan, range: &Range, rows: Rows) -> Chunk {
         let Rows { response, duration, split_keys } = rows;
         let ChunkLimits { rows: limit, bytes } = range.limits;
         let examined = response.rows.examined();
@@ -213,7 +215,7 @@ impl TableReader {
 }
 
 /// Returns the result of a split query.
-fn keys_in(response: &Response, plan: &ScanPlan) -> Vec<RowKey> {
+fn keys_in(response: &QueryResponse, plan: &ScanPlan) -> Vec<RowKey> {
     let columns: Vec<_> = (0..plan.key.len()).collect();
     (0..response.rows.len()).filter_map(|row| response.rows.cursor(row, &columns)).collect()
 }

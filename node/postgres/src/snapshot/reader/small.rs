@@ -8,14 +8,14 @@ use std::collections::{HashMap, VecDeque};
 use futures::future::join_all;
 use tidewire_cdc::stream::snapshot::{Chunk, ChunkKind, ChunkLimits, scan_key};
 use tidewire_cdc::values::facts::TableFacts;
-use tidewire_shared::{Fault, Scan, ScanRange, TableOid};
+use tidewire_shared::{Fault, ScanRange, TableOid, TableScan};
 use tokio::time::timeout;
 
 use super::{CHUNK_TIMEOUT, TableReader};
-use crate::row::{Columns, oid_array};
-use crate::snapshot::definition::{Definition, Version};
-use crate::snapshot::transaction::{Failure, Query, Response, run_all, with_filter};
-use crate::wire::Wire;
+use crate::row::{RowAccess, oid_array};
+use crate::snapshot::definition::{PublishedDefinition, RelationVersion};
+use crate::snapshot::transaction::{ChunkFailure, QueryResponse, RowQuery, run_all, with_filter};
+use crate::wire::WireConnection;
 use crate::{Sql, quote};
 
 /// The largest size of a small table, including its TOAST table.
@@ -44,7 +44,7 @@ pub struct SmallTables(VecDeque<SmallTable>);
 
 #[derive(Debug)]
 struct SmallTable {
-    definition: Definition,
+    definition: PublishedDefinition,
     bytes: usize,
 }
 
@@ -107,11 +107,11 @@ impl SmallTable {
 
     /// Converts a response to the table's chunk. Returns `None` unless the response has the whole
     /// table.
-    fn chunk(&self, response: Response) -> Option<Chunk> {
-        let Version { oid, file, .. } = self.definition.version;
+    fn chunk(&self, response: QueryResponse) -> Option<Chunk> {
+        let RelationVersion { oid, file, .. } = self.definition.version;
         let key = self.key().to_vec();
         let range = ScanRange { relation: oid, file_of: oid, file, key, ..ScanRange::default() };
-        let scan = Scan { range, scanned: true, ..Scan::default() };
+        let scan = TableScan { range, scanned: true, ..TableScan::default() };
         let is_whole = !response.is_cut && response.rows.examined() < MAX_ROWS;
         is_whole.then(|| response.into_chunk(&self.definition.shape, ChunkKind::Table, &scan))
     }
@@ -130,7 +130,7 @@ impl TableReader {
         let sizes = sizes(&self.sql, tables).await?;
         let unlocked: Vec<_> = sizes.keys().copied().collect();
         let mut definitions =
-            Definition::read(&mut self.sql, &unlocked, &self.publications).await?;
+            PublishedDefinition::read(&mut self.sql, &unlocked, &self.publications).await?;
 
         let mut small = SmallTables::default();
         for oid in tables {
@@ -154,7 +154,7 @@ impl TableReader {
     /// groups concurrently.
     ///
     /// # Errors
-    /// See [`Source::connect`](crate::Source::connect).
+    /// See [`Source::connect`](crate::SourceConnector::connect).
     pub async fn read_small(
         &mut self,
         tables: &mut SmallTables,
@@ -204,10 +204,10 @@ async fn sizes(sql: &Sql, tables: &[TableOid]) -> Result<HashMap<TableOid, usize
 }
 
 async fn read_group(
-    wire: &mut Wire,
+    wire: &mut WireConnection,
     group: &[SmallTable],
     limits: ChunkLimits,
-) -> Result<Vec<Response>, Failure> {
+) -> Result<Vec<QueryResponse>, ChunkFailure> {
     let versions: Vec<_> = group.iter().map(|table| &table.definition.version).collect();
     let names =
         versions.iter().map(|table| quote::only(&table.name)).collect::<Result<Vec<_>, _>>()?;
@@ -218,10 +218,10 @@ async fn read_group(
     let queries: Vec<_> = group
         .iter()
         .zip(&texts)
-        .map(|(table, text)| Query {
+        .map(|(table, text)| RowQuery {
             has_filter: table.definition.row_filter.is_some(),
-            ..Query::plain(text, limits.bytes)
+            ..RowQuery::plain(text, limits.bytes)
         })
         .collect();
-    run_all(wire, &lock, &Version::are_current(versions)?, &queries).await
+    run_all(wire, &lock, &RelationVersion::are_current(versions)?, &queries).await
 }

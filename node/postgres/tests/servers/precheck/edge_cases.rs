@@ -1,6 +1,6 @@
 //! Precheck edge cases: old versions, clock skew, standbys, and unusual slots and tables.
 
-use tidewire_postgres::{Source, slot};
+use tidewire_postgres::{SourceConnector, slot};
 use tidewire_shared::Lsn;
 use tidewire_shared::documents::spec::{
     Flavor, Managed, Operations, PostgresTask, SlotFailover, StartAt, TableName,
@@ -182,7 +182,7 @@ async fn failover_is_checked_with_attached_standby() {
     assert_eq!(item.result, Warn);
     assert!(item.remedy.text().contains("set source.slot.failover: auto"), "{item:?}");
 
-    let source = Source::new(&spec.source, "test").expect("source");
+    let source = SourceConnector::new(&spec.source, "test").expect("source");
     let wait = std::time::Duration::from_secs(10);
     slot::create(&source, SLOT, false, wait, |_| false).await.expect("slot");
     spec.source.slot_failover = SlotFailover::On;

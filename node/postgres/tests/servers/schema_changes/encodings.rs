@@ -1,7 +1,7 @@
 //! Text in databases whose encoding is not UTF-8.
 
-use tidewire_cdc::values::change::Value;
-use tidewire_postgres::Source;
+use tidewire_cdc::values::change::ColumnValue;
+use tidewire_postgres::SourceConnector;
 use tidewire_shared::documents::spec::{FormatKind, PostgresSource};
 use tidewire_testbed::servers::postgres::PostgresAddress;
 
@@ -34,7 +34,7 @@ async fn unconvertible_text_affects_only_its_own_row() {
             statements.iter().for_each(|it| client.batch_execute(it).expect(it));
         });
         let spec = PostgresSource { database: encoding.into(), ..spec(&server) };
-        let source = Source::new(&spec, "encodings").expect("source");
+        let source = SourceConnector::new(&spec, "encodings").expect("source");
         let options = start_options(&mut source.connect().await.expect("connection")).await;
         let decoded = decode(&source, encoding, word, options).await;
 
@@ -42,7 +42,11 @@ async fn unconvertible_text_affects_only_its_own_row() {
         let values: Vec<_> =
             batch.changes().iter().map(|it| batch.new_image(it).value(0)).collect();
         let expected = [format!("\\x{invalid}"), format!("a{word}z")];
-        assert_eq!(values, expected.each_ref().map(|it| Value::Text(it.as_bytes())), "{encoding}");
+        assert_eq!(
+            values,
+            expected.each_ref().map(|it| ColumnValue::Text(it.as_bytes())),
+            "{encoding}"
+        );
         assert_eq!(batch.relations()[0].columns[1].type_name, word);
         let fault = decoded.json(FormatKind::CanalJson).expect_err(encoding);
         assert!(fault.object.starts_with("table public.t at 0/"), "{fault}");

@@ -2,7 +2,7 @@
 
 use tidewire_cdc::stream::snapshot::PageOrder;
 use tidewire_postgres::snapshot::ScanOrder;
-use tidewire_shared::Scan;
+use tidewire_shared::TableScan;
 
 use super::*;
 
@@ -52,7 +52,7 @@ async fn refused_connections_leave_one_reader(server: &Postgres) {
     sql(server, "CREATE ROLE limited LOGIN PASSWORD 'secret' CONNECTION LIMIT 2").await;
     let password = Some(SecretRef::Value("secret".into()));
     let role = PostgresSource { user: "limited".into(), password, ..spec(server) };
-    let source = Source::new(&role, "test").expect("source");
+    let source = SourceConnector::new(&role, "test").expect("source");
     let mut scanner =
         Scanner::with(server, &source, &format!("{FORTY}; GRANT SELECT ON t TO limited")).await;
     scanner.begin().await;
@@ -62,7 +62,7 @@ async fn refused_connections_leave_one_reader(server: &Postgres) {
 }
 
 async fn page_order_is_chosen_where_it_is_cheaper_and_correct(server: &Postgres) {
-    let uses_pages = async |scanner: &mut Scanner, allows_toast, resume: Option<&Scan>| {
+    let uses_pages = async |scanner: &mut Scanner, allows_toast, resume: Option<&TableScan>| {
         scanner.reader.configure(ScanOrder::Key, None);
         scanner.reader.allow_page_order(PageOrder { allows_toast, is_forced: false });
         scanner.reader.start(scanner.oid, resume);
@@ -87,10 +87,11 @@ async fn page_order_is_chosen_where_it_is_cheaper_and_correct(server: &Postgres)
     }
 
     let mut scanner = Scanner::new(server, &table(uuid, 20_000)).await;
-    let by_key = Scan { range: scanner.begin().await.range, ..Scan::default() };
+    let by_key = TableScan { range: scanner.begin().await.range, ..TableScan::default() };
     assert!(!uses_pages(&mut scanner, false, Some(&by_key)).await);
     assert!(uses_pages(&mut scanner, false, None).await);
-    let by_pages = Scan { range: scanner.next().await.expect("rows").range, ..Scan::default() };
+    let by_pages =
+        TableScan { range: scanner.next().await.expect("rows").range, ..TableScan::default() };
     sql(server, "INSERT INTO t VALUES (md5('')::uuid, repeat('x', 9000))").await;
     assert!(uses_pages(&mut scanner, true, Some(&by_pages)).await);
     assert!(!uses_pages(&mut scanner, false, Some(&by_pages)).await);

@@ -6,11 +6,11 @@ use std::time::Duration;
 use tidewire_cdc::replication::reconnect::{
     ExpectedSlot, FirstSlot, SlotOrigin, first_position, is_lost,
 };
-use tidewire_cdc::stream::snapshot::Roster;
+use tidewire_cdc::stream::snapshot::TableRoster;
 use tidewire_cdc::tables::table_state::TableStates;
 use tidewire_cdc::values::facts::Topology;
 use tidewire_cdc::values::identifier::identifier;
-use tidewire_delivery::startup::Fact;
+use tidewire_delivery::startup::StartupFact;
 use tidewire_postgres::{SlotServer, catalog, server, slot};
 use tidewire_shared::documents::spec::{Managed, OnSlotLoss, ReadFrom, SlotFailover};
 use tidewire_shared::{Fault, FaultKind, PgPosition, Remedy, TablePositions};
@@ -30,7 +30,7 @@ impl SourceSide {
     pub(crate) async fn ensure_slot(
         &mut self,
         telemetry: &ShardTelemetry,
-    ) -> Result<Fact<PgPosition>, Fault> {
+    ) -> Result<StartupFact<PgPosition>, Fault> {
         let facts = server::facts(self.sql().await?).await?;
         let origin = self.find_or_create_slot(telemetry).await?;
         let mut position = first_position(&FirstSlot {
@@ -44,14 +44,14 @@ impl SourceSide {
         let sql = self.sql.as_mut().ok_or_else(step_out_of_order)?;
         let money_scale = Some(catalog::money_scale(sql).await?);
         self.objects.load_keys(sql).await?;
-        let roster = Roster { tables: &self.objects.task_tables(), mode: self.snapshot_mode };
+        let roster = TableRoster { tables: &self.objects.task_tables(), mode: self.snapshot_mode };
         let topic_origins = Arc::new(self.objects.tables().topic_names().origins().clone());
         let mut tables =
             TableStates::new(TablePositions { money_scale, topic_origins, ..roster.first() });
         tables.change_restrictions(&self.objects.restriction_changes);
         position.tables = Some(Arc::clone(tables.stored()));
         self.objects.publications.set_position(&position);
-        Ok(Fact::StartFound(position))
+        Ok(StartupFact::StartFound(position))
     }
 
     async fn find_or_create_slot(&self, telemetry: &ShardTelemetry) -> Result<SlotOrigin, Fault> {
@@ -95,7 +95,7 @@ impl SourceSide {
     }
 
     /// Finds the server with the slot, and ends the stream of an earlier owner.
-    pub(crate) async fn take_slot(&mut self) -> Result<Fact<PgPosition>, Fault> {
+    pub(crate) async fn take_slot(&mut self) -> Result<StartupFact<PgPosition>, Fault> {
         self.sql().await?;
         let primary = self.sql.as_ref().ok_or_else(step_out_of_order)?;
         let server = SlotServer::find(&self.source, primary, &self.slot).await?;
@@ -112,7 +112,7 @@ impl SourceSide {
             ReadFrom::Standby => {}
         }
         self.slot_server = Some(server);
-        Ok(Fact::SourceTaken)
+        Ok(StartupFact::SourceTaken)
     }
 
     /// Fails, so that the shard retries, while the slot may be on a standby that does not answer.

@@ -10,7 +10,7 @@ use tidewire_registry::SampledTopic;
 use tidewire_shared::Fault;
 
 use crate::copy::inspection::InspectedTask;
-use crate::copy::maps::{Maps, copied_range};
+use crate::copy::maps::{PartitionMaps, copied_range};
 
 /// The most offsets that one step reads in both clusters together. The number is limited because
 /// the user's clients are stopped during the step.
@@ -25,7 +25,7 @@ type Ranges = Vec<(usize, PartitionRange)>;
 /// topics.
 pub(super) fn read_all(
     task: &InspectedTask,
-    maps: &Maps,
+    maps: &PartitionMaps,
     topics: &mut [SampledTopic],
 ) -> Result<Vec<String>, Fault> {
     let originals =

@@ -14,7 +14,7 @@ const TEXT_MAX: usize = 200;
 
 /// A change to one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
+pub struct KeyDifference {
     /// The key's path in the task document, such as `objects[0].tables`.
     pub path: String,
     /// The old value, if any.
@@ -26,7 +26,7 @@ pub struct Change {
 /// Returns the changes between two specs. Lists of names are compared as sets, with one change per
 /// added or removed name.
 #[must_use]
-pub fn difference(old: &TaskSpec, new: &TaskSpec) -> Vec<Change> {
+pub fn difference(old: &TaskSpec, new: &TaskSpec) -> Vec<KeyDifference> {
     let mut changes = full_difference(old, new);
     let omitted = changes.len().saturating_sub(CHANGES_MAX);
     if omitted > 0 {
@@ -38,7 +38,7 @@ pub fn difference(old: &TaskSpec, new: &TaskSpec) -> Vec<Change> {
 
 /// Returns the untruncated diff. Validation must also see the changes that follow a long list of
 /// tables.
-pub(super) fn full_difference(old: &TaskSpec, new: &TaskSpec) -> Vec<Change> {
+pub(super) fn full_difference(old: &TaskSpec, new: &TaskSpec) -> Vec<KeyDifference> {
     let mut diff = Diff::default();
     if old.kind() != new.kind() {
         let kind = |spec: &TaskSpec| Some(spec.kind().to_owned());
@@ -62,13 +62,13 @@ fn tree(spec: &TaskSpec) -> Value {
 }
 
 /// Returns the summary entry for `count` omitted changes.
-pub(super) fn omitted_changes(count: usize) -> Change {
-    Change { path: "…".to_owned(), old: None, new: Some(format!("{count} more")) }
+pub(super) fn omitted_changes(count: usize) -> KeyDifference {
+    KeyDifference { path: "…".to_owned(), old: None, new: Some(format!("{count} more")) }
 }
 
 #[derive(Default)]
 struct Diff {
-    changes: Vec<Change>,
+    changes: Vec<KeyDifference>,
 }
 
 impl Diff {
@@ -154,7 +154,7 @@ impl Diff {
     }
 
     fn push(&mut self, path: &str, old: Option<String>, new: Option<String>) {
-        self.changes.push(Change { path: document_path(path), old, new });
+        self.changes.push(KeyDifference { path: document_path(path), old, new });
     }
 }
 

@@ -10,11 +10,11 @@ use tidewire_shared::documents::spec::glob_matches;
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Fault, FaultKind, Remedy, TaskName, TopicHold, counted};
 
-use super::{Situation, lag};
+use super::{CutoverSituation, lag};
 
 const STOP_ON_TARGET: &str = "stop its consumers on the target until the cutover is complete";
 
-impl Situation<'_> {
+impl CutoverSituation<'_> {
     pub(super) fn obstacles(&self) -> Vec<Fault> {
         if let Some(fault) = parsed(self.facts.source_fault.as_ref()) {
             let remedy = "make the source reachable, or, if it is lost, add --force to stop at the \

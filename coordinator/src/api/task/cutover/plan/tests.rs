@@ -48,9 +48,9 @@ impl Case {
         self
     }
 
-    fn situation(&self) -> Situation<'_> {
+    fn situation(&self) -> CutoverSituation<'_> {
         let Self { request, facts, holds, translated, is_running, target_brokers } = self;
-        Situation {
+        CutoverSituation {
             request,
             facts,
             holds,

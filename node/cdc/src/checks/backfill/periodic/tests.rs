@@ -6,22 +6,26 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{DriftCause, VerdictKind};
 
 use super::*;
-use crate::checks::verify::{Caveat, Correction, Difference, Evidence, Mismatch, Tally};
+use crate::checks::verify::{
+    Caveat, Correction, DifferingKey, Mismatch, TableEvidence, TableTally,
+};
 use crate::tables::table_state::Comparer::{Check, Request, Schedule};
-use crate::tables::table_state::{Coverage, RowDifferences, TableEvent, TableStates};
+use crate::tables::table_state::{RowCoverage, RowDifferences, TableEvent, TableStates};
 
 const A: TableOid = TableOid(1);
 const B: TableOid = TableOid(2);
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 86_400_000;
-const MATCH: Finding = Finding::all_match(3);
-const SAMPLED: Finding =
-    Finding::Agrees { coverage: Coverage::Sample { keys: 1, bytes: 9 }, stray_records: None };
-const DIFFERS: Finding = differs(1, 2);
+const MATCH: TableFinding = TableFinding::all_match(3);
+const SAMPLED: TableFinding = TableFinding::Agrees {
+    coverage: RowCoverage::Sample { keys: 1, bytes: 9 },
+    stray_records: None,
+};
+const DIFFERS: TableFinding = differs(1, 2);
 const REWRITTEN: TableEvent<'_> = TableEvent::Drifted(DriftCause::Rewritten, "");
 
-const fn differs(missing: u64, different: u64) -> Finding {
-    Finding::Differs(RowDifferences {
+const fn differs(missing: u64, different: u64) -> TableFinding {
+    TableFinding::Differs(RowDifferences {
         missing,
         extra: 0,
         different,
@@ -73,7 +77,7 @@ impl Task {
     fn request(&self, now_ms: i64) -> Option<ComparisonRequest> {
         let [interval, first_retry] =
             [DAY_MS, MINUTE_MS].map(|ms| Duration::from_millis(ms.unsigned_abs()));
-        let plan = Plan { tables: &self.tables, interval, first_retry };
+        let plan = ComparisonPlan { tables: &self.tables, interval, first_retry };
         let rows = self.tables.iter().map(|table| (table.oid, self.rows)).collect();
         let due = plan.due(&self.states, now_ms);
         (!due.is_empty()).then(|| plan.request(&self.states, &due, &rows))
@@ -83,7 +87,7 @@ impl Task {
         self.request(now_ms).into_iter().flat_map(|it| it.tables.into_keys()).collect()
     }
 
-    fn compare(&mut self, table: TableOid, now_ms: i64, finding: Finding) {
+    fn compare(&mut self, table: TableOid, now_ms: i64, finding: TableFinding) {
         self.apply(table, TableEvent::ComparisonBegun(Schedule, now_ms));
         self.apply(table, TableEvent::ComparisonEnded(Schedule, now_ms, finding));
     }
@@ -179,7 +183,7 @@ fn difference_stays_until_a_match_or_a_repair() {
     );
     assert_eq!(task.states.repair(A), None);
 
-    for weaker in [SAMPLED, Finding::Inconclusive(Doubt::default())] {
+    for weaker in [SAMPLED, TableFinding::Inconclusive(VerdictDoubt::default())] {
         task.compare(A, 1, weaker);
         assert_eq!(task.verdict(), (VerdictKind::Differs, true));
         assert_eq!(task.warnings(), [DriftCause::Unexplained]);
@@ -211,11 +215,11 @@ fn match_of_any_comparer_removes_a_warning_and_a_sample_does_not() {
 fn requested_difference_keeps_the_remedy_and_makes_a_scheduled_comparison_due() {
     let extra = RowDifferences { extra: 2, ..RowDifferences::default() };
     let mut task = Task::new(&["a"]);
-    task.compare(A, 0, Finding::Differs(RowDifferences { has_earlier_rows: true, ..extra }));
+    task.compare(A, 0, TableFinding::Differs(RowDifferences { has_earlier_rows: true, ..extra }));
     assert_eq!(task.due(1), []);
 
     task.states.apply(A, TableEvent::ComparisonBegun(Request(7), 1));
-    task.apply(A, TableEvent::ComparisonEnded(Request(7), 1, Finding::Differs(extra)));
+    task.apply(A, TableEvent::ComparisonEnded(Request(7), 1, TableFinding::Differs(extra)));
     assert!(task.states.verdict(A).unwrap().remedy.text().contains("deleteForeignRows"));
     assert_eq!(task.due(2), [A]);
 }
@@ -247,15 +251,17 @@ fn repair_of_a_purged_topic_leaves_no_warning_about_deletes() {
 fn table_whose_rows_all_stay_unverified_is_no_problem() {
     let mut task = Task::new(&["a"]);
     for now_ms in 0..3 {
-        let tally = Tally { rows: 2, unverified: 2, ..Tally::default() };
-        task.compare(A, now_ms, Evidence::default().finding(tally));
+        let tally = TableTally { rows: 2, unverified: 2, ..TableTally::default() };
+        task.compare(A, now_ms, TableEvidence::default().finding(tally));
     }
     assert_eq!(task.verdict(), (VerdictKind::Unknown, false));
 }
 
 #[test]
 fn unknown_verdict_is_a_problem_unless_it_was_chosen_or_once_dismissed() {
-    let unknown = |is_chosen| Finding::Inconclusive(Doubt { is_chosen, ..Doubt::default() });
+    let unknown = |is_chosen| {
+        TableFinding::Inconclusive(VerdictDoubt { is_chosen, ..VerdictDoubt::default() })
+    };
     let mut task = Task::new(&["a"]);
     task.compare(A, 0, unknown(true));
     assert_eq!(task.verdict(), (VerdictKind::Unknown, false));
@@ -302,14 +308,15 @@ fn dismissal_or_missing_snapshot_explains_a_difference_until_a_match() {
 
 #[test]
 fn neither_a_missing_snapshot_nor_retention_explains_a_wrong_value() {
-    let tally = Tally { different: 1, caveats: [Caveat::Retention].into(), ..Tally::default() };
+    let tally =
+        TableTally { different: 1, caveats: [Caveat::Retention].into(), ..TableTally::default() };
     let mut task = Task::without_snapshot(&["a"]);
-    task.compare(A, 0, Evidence::default().finding(tally));
+    task.compare(A, 0, TableEvidence::default().finding(tally));
     assert_eq!(task.warnings(), [DriftCause::Unexplained]);
 }
 
-fn attempt() -> Attempt {
-    Attempt::new(&Task::new(&["a"]).request(0).unwrap(), Duration::ZERO)
+fn attempt() -> ComparisonAttempt {
+    ComparisonAttempt::new(&Task::new(&["a"]).request(0).unwrap(), Duration::ZERO)
 }
 
 #[test]
@@ -327,14 +334,14 @@ fn lasting_backlog_ends_the_attempt() {
     let mut attempt = attempt();
     assert_eq!(attempt.poll(MAX_WAIT, false, 1), None);
     assert_eq!(attempt.poll(MAX_WAIT, true, 1), None);
-    assert!(matches!(attempt.poll(MAX_WAIT * 2, true, 1).unwrap()[&A], Finding::Failed(_)));
+    assert!(matches!(attempt.poll(MAX_WAIT * 2, true, 1).unwrap()[&A], TableFinding::Failed(_)));
 }
 
 #[test]
 fn doubt_is_neither_a_match_nor_a_difference() {
     let finding = |mismatch, correction, caveat: Option<Caveat>| {
-        let mut evidence = Evidence::default();
-        evidence.add(&Difference {
+        let mut evidence = TableEvidence::default();
+        evidence.add(&DifferingKey {
             table: 0,
             mismatch,
             correction,
@@ -342,7 +349,8 @@ fn doubt_is_neither_a_match_nor_a_difference() {
             delivered: None,
             copies: 1,
         });
-        evidence.finding(Tally { caveats: caveat.into_iter().collect(), ..Tally::default() })
+        evidence
+            .finding(TableTally { caveats: caveat.into_iter().collect(), ..TableTally::default() })
     };
     assert!(finding(Mismatch::Missing, Correction::Write, None).is_difference());
 
@@ -353,6 +361,9 @@ fn doubt_is_neither_a_match_nor_a_difference() {
         finding(Mismatch::Missing, Correction::Write, Some(Caveat::OpenWriter)),
         finding(Mismatch::Different, Correction::Overwrite, Some(Caveat::SharedTopic)),
     ] {
-        assert!(matches!(doubtful, Finding::Failed(_) | Finding::Inconclusive(_)), "{doubtful:?}");
+        assert!(
+            matches!(doubtful, TableFinding::Failed(_) | TableFinding::Inconclusive(_)),
+            "{doubtful:?}"
+        );
     }
 }

@@ -9,11 +9,11 @@ use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::{DriftCause, Fault, FaultKind, Remedy, TableOid, TablePositions};
 
 use crate::checks::verify::{Continuity, TableHistory};
-use crate::tables::table_state::{Doubt, Finding, RowDifferences};
+use crate::tables::table_state::{RowDifferences, TableFinding, VerdictDoubt};
 
 /// What a comparison is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub enum ComparisonMode {
     /// Reporting the differences.
     Verify,
     /// Finding the keys that a repair must write.
@@ -27,7 +27,7 @@ pub enum Mode {
 #[derive(Clone, Debug)]
 pub struct ComparisonRequest {
     /// Its purpose.
-    pub mode: Mode,
+    pub mode: ComparisonMode,
     /// The tables whose differences are wanted.
     pub tables: BTreeMap<TableOid, ComparedTable>,
     /// Other tables of the same topic that may have rows which the topic lacks.
@@ -46,11 +46,11 @@ pub struct ComparedTable {
 }
 
 /// The result of a comparison for each table. A permanent error ends that table's repair.
-pub type Outcomes<K> = Vec<(TableOid, Result<Differences<K>, Fault>)>;
+pub type TableOutcomes<K> = Vec<(TableOid, Result<TableDifferences<K>, Fault>)>;
 
 /// The keys under which a topic differs from one table.
 #[derive(Debug, Default)]
-pub struct Differences<K> {
+pub struct TableDifferences<K> {
     /// The keys.
     pub keys: K,
     /// The source columns of each key's values.
@@ -79,26 +79,28 @@ pub struct Differences<K> {
     pub proven: Option<RowDifferences>,
 }
 
-impl<K> Differences<K> {
+impl<K> TableDifferences<K> {
     /// Whether the topic is known to equal the table.
     pub(super) fn is_empty(&self) -> bool {
         self.count == 0 && self.is_complete && self.leftover.is_none()
     }
 
     /// Returns the result of a check.
-    pub(super) fn finding(&self) -> Finding {
+    pub(super) fn finding(&self) -> TableFinding {
         match self.proven {
-            _ if self.is_empty() => Finding::all_match(self.shared),
-            Some(differences) => Finding::Differs(differences),
-            None => Finding::Failed(Doubt::unfinished("some rows could not be compared")),
+            _ if self.is_empty() => TableFinding::all_match(self.shared),
+            Some(differences) => TableFinding::Differs(differences),
+            None => {
+                TableFinding::Failed(VerdictDoubt::unfinished("some rows could not be compared"))
+            }
         }
     }
 
     /// Whether the comparison is about to remove warnings although retention has removed records.
     /// Consumers may then hold keys that the comparison has not seen, and that get no delete.
-    pub(super) fn may_lack_deletes(&self, mode: Mode) -> bool {
+    pub(super) fn may_lack_deletes(&self, mode: ComparisonMode) -> bool {
         let removes_warnings =
-            if mode == Mode::Check { self.is_empty() } else { !self.only_values };
+            if mode == ComparisonMode::Check { self.is_empty() } else { !self.only_values };
         removes_warnings && self.has_expired_records
     }
 

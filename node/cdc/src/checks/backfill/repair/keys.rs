@@ -3,7 +3,7 @@
 use tidewire_shared::documents::spec::Format;
 use tidewire_shared::{Fault, Remedy};
 
-use crate::checks::verify::{Correction, Difference};
+use crate::checks::verify::{Correction, DifferingKey};
 use crate::stream::encode::source_text;
 use crate::stream::snapshot::Chunk;
 use crate::tables::changelog::DeliveredRow;
@@ -12,7 +12,7 @@ use crate::values::data_type::LogicalType;
 
 /// The groups in which a round writes its keys, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
-pub enum Pass {
+pub enum RepairPass {
     /// The keys that only the topic has.
     Extra,
     /// The other keys that differ.
@@ -23,7 +23,7 @@ pub enum Pass {
 }
 
 /// The keys that a comparison has found. There can be more than fit into memory.
-pub trait KeyStore {
+pub trait RepairKeyStore {
     /// Starts reading from the beginning.
     ///
     /// # Errors
@@ -34,19 +34,19 @@ pub trait KeyStore {
     ///
     /// # Errors
     /// If the store cannot be read.
-    fn next_key(&mut self, pass: Pass) -> Result<Option<LookupKey>, Fault>;
+    fn next_key(&mut self, pass: RepairPass) -> Result<Option<LookupKey>, Fault>;
 }
 
 /// The keys to look up.
 #[derive(Clone, Copy, Debug)]
-pub struct Lookup<'a> {
+pub struct KeyLookup<'a> {
     /// The columns of the record key, followed by any others that a delete needs.
     pub columns: &'a [String],
     /// The keys. One lookup may read only a prefix of this list.
     pub keys: &'a [LookupKey],
 }
 
-/// One key of a [`Lookup`].
+/// One key of a [`KeyLookup`].
 #[derive(Clone, bincode::Encode, bincode::Decode)]
 pub struct LookupKey {
     /// For each column, text that the server accepts, or `None` for NULL.
@@ -72,7 +72,7 @@ impl LookupKey {
     pub fn for_difference(
         format: &Format,
         relation: &Relation,
-        difference: Difference,
+        difference: DifferingKey,
     ) -> Result<Self, (&'static str, Remedy)> {
         match difference.correction {
             Correction::Write | Correction::Overwrite => {
@@ -128,8 +128,8 @@ impl LookupKey {
 
     /// Returns the pass that writes the key of a difference.
     #[must_use]
-    pub fn pass(&self) -> Pass {
-        if self.is_extra { Pass::Extra } else { Pass::Different }
+    pub fn pass(&self) -> RepairPass {
+        if self.is_extra { RepairPass::Extra } else { RepairPass::Different }
     }
 }
 
@@ -151,7 +151,7 @@ impl std::fmt::Debug for LookupKey {
     }
 }
 
-/// What a [`Lookup`] found.
+/// What a [`KeyLookup`] found.
 #[derive(Debug)]
 pub struct LookupResult {
     /// The rows, with the keys as the server prints them.

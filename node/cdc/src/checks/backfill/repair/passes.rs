@@ -1,12 +1,12 @@
-//! Writes the records for the differences of one table, in the order of [`Pass`].
+//! Writes the records for the differences of one table, in the order of [`RepairPass`].
 
 use std::time::Duration;
 
 use tidewire_shared::{DriftCause, Fault, RetryClass, TableOid, TablePositions};
 
-use super::{Differences, KeyStore, Lookup, LookupKey, Pass};
-use crate::checks::backfill::session::Session;
-use crate::checks::backfill::{POLL_INTERVAL, StatusUpdate, Steps, dropped};
+use super::{KeyLookup, LookupKey, RepairKeyStore, RepairPass, TableDifferences};
+use crate::checks::backfill::session::BackfillSession;
+use crate::checks::backfill::{BackfillSteps, POLL_INTERVAL, StatusUpdate, dropped};
 use crate::stream::snapshot::ChunkReply;
 use crate::stream::tracker::TrackerMessage;
 use crate::tables::changelog::DeliveredRow;
@@ -30,10 +30,10 @@ pub(super) enum RoundResult {
     Uncertain,
 }
 
-pub(super) struct Passes<'s, 'a, S: Steps> {
-    session: &'s mut Session<'a, S>,
+pub(super) struct RepairPasses<'s, 'a, S: BackfillSteps> {
+    session: &'s mut BackfillSession<'a, S>,
     table: TableOid,
-    differences: Differences<S::Keys>,
+    differences: TableDifferences<S::Keys>,
     written_keys: usize,
     /// Whether only another comparison can show that the written keys correct the topic.
     is_doubtful: bool,
@@ -43,11 +43,11 @@ pub(super) struct Passes<'s, 'a, S: Steps> {
     has_deferred_keys: bool,
 }
 
-impl<'s, 'a, S: Steps> Passes<'s, 'a, S> {
+impl<'s, 'a, S: BackfillSteps> RepairPasses<'s, 'a, S> {
     pub(super) fn new(
-        session: &'s mut Session<'a, S>,
+        session: &'s mut BackfillSession<'a, S>,
         table: TableOid,
-        differences: Differences<S::Keys>,
+        differences: TableDifferences<S::Keys>,
     ) -> Self {
         Self {
             session,
@@ -96,7 +96,7 @@ impl<'s, 'a, S: Steps> Passes<'s, 'a, S> {
     /// Runs the passes in order. Returns whether a record was written for every difference that can
     /// be repaired.
     async fn write_all(&mut self) -> Result<bool, Fault> {
-        match self.write(Pass::Extra).await {
+        match self.write(RepairPass::Extra).await {
             // Remember a permanent error and continue with the other passes. The cause may be that
             // the columns no longer accept the values of an extra key.
             Err(fault) if fault.retry_class() == RetryClass::Permanent => {
@@ -105,21 +105,21 @@ impl<'s, 'a, S: Steps> Passes<'s, 'a, S> {
             result => result?,
         }
 
-        // Moved rows are also among the keys of `Pass::Different`. If that pass is skipped, the
-        // next round finds the keys that still differ.
+        // Moved rows are also among the keys of `RepairPass::Different`. If that pass is skipped,
+        // the next round finds the keys that still differ.
         if !self.has_moved_rows || self.differences.leftover.is_some() {
-            self.write(Pass::Different).await?;
+            self.write(RepairPass::Different).await?;
         }
 
         let is_written =
             self.differences.is_complete && !self.has_moved_rows && !self.has_deferred_keys;
         if is_written && self.session.steps.view().listed_keys.contains_key(&self.table) {
-            self.write(Pass::Listed).await?;
+            self.write(RepairPass::Listed).await?;
         }
         Ok(is_written)
     }
 
-    async fn write(&mut self, pass: Pass) -> Result<(), Fault> {
+    async fn write(&mut self, pass: RepairPass) -> Result<(), Fault> {
         let table = self.table;
         let mut keys = Vec::new();
         let mut has_begun = false;
@@ -147,7 +147,7 @@ impl<'s, 'a, S: Steps> Passes<'s, 'a, S> {
 
     /// Fills the buffer `keys` with the next keys of `pass`. Returns `false` if the buffer is
     /// empty.
-    fn fill(&mut self, keys: &mut Vec<LookupKey>, pass: Pass) -> Result<bool, Fault> {
+    fn fill(&mut self, keys: &mut Vec<LookupKey>, pass: RepairPass) -> Result<bool, Fault> {
         let size = |key: &LookupKey| key.delivered.as_ref().map_or(0, DeliveredRow::size);
         let mut bytes: usize = keys.iter().map(size).sum();
         while keys.len() < BUFFERED_KEYS
@@ -162,14 +162,18 @@ impl<'s, 'a, S: Steps> Passes<'s, 'a, S> {
 
     /// Writes the records for as many of the first `keys` as fit into one chunk, and removes these
     /// keys from the list. Returns whether any key was written.
-    async fn write_chunk(&mut self, keys: &mut Vec<LookupKey>, pass: Pass) -> Result<bool, Fault> {
+    async fn write_chunk(
+        &mut self,
+        keys: &mut Vec<LookupKey>,
+        pass: RepairPass,
+    ) -> Result<bool, Fault> {
         let limits = self.session.next_limits().await;
-        let lookup = Lookup { columns: &self.differences.columns, keys };
+        let lookup = KeyLookup { columns: &self.differences.columns, keys };
         let mut found = self.session.steps.look_up(lookup, limits).await?.ok_or_else(dropped)?;
         self.session.accept(&found.chunk)?;
 
         let mut has_moved_rows = false;
-        if pass == Pass::Extra {
+        if pass == RepairPass::Extra {
             let live_rows = self.session.steps.addresses(&found.chunk).await?;
             has_moved_rows = found.chunk.spare(live_rows);
         }
@@ -179,7 +183,7 @@ impl<'s, 'a, S: Steps> Passes<'s, 'a, S> {
             return Ok(false);
         };
         self.has_deferred_keys |= has_deferred_keys;
-        self.is_doubtful |= pass != Pass::Listed && found.doubtful > 0;
+        self.is_doubtful |= pass != RepairPass::Listed && found.doubtful > 0;
 
         let done: Vec<_> = keys.drain(..found.consumed).collect();
         self.written_keys += done.len();

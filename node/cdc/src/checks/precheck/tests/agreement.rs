@@ -9,8 +9,8 @@ use proptest::test_runner::{RngSeed, TestRunner};
 use tidewire_shared::documents::spec::SnapshotMode;
 
 use super::*;
-use crate::checks::assess::{Assessor, ProblemKind, TableProblem};
-use crate::checks::setup::Inventory;
+use crate::checks::assess::{Assessor, TableProblem, TableProblemKind};
+use crate::checks::setup::DatabaseInventory;
 
 /// Each changes one fact of the catalog, or one key of the document.
 const VARIATIONS: [fn(&mut Setup); 19] = [
@@ -52,12 +52,12 @@ fn use_publication(setup: &mut Setup, tables: &[&str]) {
 
 /// Returns the statements of the script, unless it cannot make the table join.
 fn of_init(setup: &Setup) -> Option<BTreeSet<String>> {
-    let inventory = Inventory {
+    let inventory = DatabaseInventory {
         role: setup.spec.source.user.clone(),
         version_num: setup.source.server.version_num,
         may_create: true,
         publication: setup.source.publication.clone(),
-        ..Inventory::default()
+        ..DatabaseInventory::default()
     };
     let plan =
         inventory.plan(&setup.spec, &[(&setup.spec.objects[0], &setup.source.tables[0])], true);
@@ -86,7 +86,7 @@ fn all_three_have_the_same_problems_and_statements() {
         let assessor =
             Assessor::new(spec, &spec.source.user, source.server.version_num, &source.publication);
         let problems = assessor.assess(&spec.objects[0], &source.tables[0]);
-        let kinds: Vec<ProblemKind> = problems.iter().map(|problem| problem.kind).collect();
+        let kinds: Vec<TableProblemKind> = problems.iter().map(|problem| problem.kind).collect();
         let fault = TableProblem::fault(&problems, &kinds);
         let of_task: BTreeSet<_> = fault.iter().flat_map(|it| it.remedy.all_commands()).collect();
         seen.borrow_mut().extend(kinds);

@@ -4,7 +4,7 @@ use tidewire_shared::ByteSize;
 use tidewire_shared::documents::spec::{HeartbeatMode, SlotFailover};
 
 use super::*;
-use crate::values::facts::{HeartbeatPrivileges, HostFacts, OpenTransaction, Topology};
+use crate::values::facts::{HeartbeatPrivileges, HostFacts, OpenTransactionFacts, Topology};
 
 cases![
     long_transactions_warn,
@@ -17,7 +17,7 @@ cases![
 ];
 
 fn long_transactions_warn(check: &Check) {
-    let open = |age_ms, prepared| OpenTransaction {
+    let open = |age_ms, prepared| OpenTransactionFacts {
         description: "pid 7 (app in shop, active)".into(),
         prepared,
         age_ms,

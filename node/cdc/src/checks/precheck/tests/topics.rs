@@ -203,10 +203,10 @@ fn brokers_without_topic_ids_are_old(check: &Check) {
         it.target.release = release;
     };
     check.only("target_version", Warn, |it| old(it, None));
-    check.item("target_transactions", Fail, |it| old(it, Some(Release::V2_3)));
+    check.item("target_transactions", Fail, |it| old(it, Some(KafkaRelease::V2_3)));
     check
         .item("target_transactions", Fail, |it| {
-            old(it, Some(Release::V1_0));
+            old(it, Some(KafkaRelease::V1_0));
             it.spec.snapshot.mode = tidewire_shared::documents::spec::SnapshotMode::Initial;
             it.spec.atomic = true;
         })

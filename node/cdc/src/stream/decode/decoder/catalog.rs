@@ -2,20 +2,20 @@
 
 use tidewire_shared::{DriftCause, Lsn, TableOid, Xid};
 
-use super::super::Options;
+use super::super::DecoderOptions;
 use super::super::relations::{IncludedTable, RelationEntry};
-use super::Decoder;
+use super::ChangeDecoder;
 use crate::stream::batch::ChangeBatch;
 use crate::stream::catalog::{SchemaChange, layout_of};
 use crate::stream::snapshot::StreamedChange;
 use crate::stream::tracker::TableTracker;
-use crate::tables::relation::Purpose;
+use crate::tables::relation::RelationPurpose;
 use crate::tables::table_state::TableEvent;
-use crate::values::change::{OldRow, Operation, Value};
+use crate::values::change::{ChangeOperation, ColumnValue, OldRow};
 
 /// The transaction ID and the LSN of a batch's last change.
 #[derive(Clone, Copy)]
-pub(super) struct Record {
+pub(super) struct ChangeLocation {
     pub(super) xid: Xid,
     pub(super) lsn: Lsn,
 }
@@ -25,15 +25,15 @@ pub(super) struct Record {
 /// or an earlier record lacks a TOAST value.
 #[inline]
 pub(super) fn note_change(
-    record: Record,
-    sent: Option<(Operation, &[u8])>,
+    record: ChangeLocation,
+    sent: Option<(ChangeOperation, &[u8])>,
     table: &mut IncludedTable,
-    options: &Options,
+    options: &DecoderOptions,
     tracker: &mut TableTracker,
     batch: &mut ChangeBatch,
 ) {
     tracker.neighbour_keys.note(table.relation.oid, batch);
-    if matches!(table.relation.purpose, Purpose::Outbox(_)) {
+    if matches!(table.relation.purpose, RelationPurpose::Outbox(_)) {
         tracker.note_event(batch, &table.relation);
     }
     if !table.is_recorded {
@@ -48,9 +48,9 @@ pub(super) fn note_change(
 /// definition. Adds a schema change to `batch` if the layout is new and the task announces layouts.
 #[inline(never)]
 pub(super) fn note(
-    record: Record,
+    record: ChangeLocation,
     table: &mut IncludedTable,
-    options: &Options,
+    options: &DecoderOptions,
     tracker: &mut TableTracker,
     batch: &mut ChangeBatch,
 ) {
@@ -82,14 +82,14 @@ pub(super) fn note(
 fn note_values(
     streamed: &StreamedChange<'_>,
     table: &IncludedTable,
-    options: &Options,
+    options: &DecoderOptions,
     tracker: &mut TableTracker,
     batch: &ChangeBatch,
 ) {
     let mut values =
         batch.changes.last().into_iter().flat_map(|change| batch.new_image(change).values());
-    let is_partial =
-        table.relation.purpose == Purpose::Table && values.any(|value| value == Value::Missing);
+    let is_partial = table.relation.purpose == RelationPurpose::Table
+        && values.any(|value| value == ColumnValue::Missing);
     // Fetching requires inserts among the table's operations, because the fetched row is delivered
     // as an insert.
     let is_fetched = options.fetches_values && table.operations.insert;
@@ -117,10 +117,10 @@ fn is_insert(batch: &ChangeBatch, splits_key_changes: bool) -> bool {
             && change.old_row != OldRow::Absent
             && columns.any(|at| old.value(*at) != new.value(*at))
     };
-    change.operation == Operation::Insert || is_split()
+    change.operation == ChangeOperation::Insert || is_split()
 }
 
-impl Decoder {
+impl ChangeDecoder {
     /// Takes the warnings for the task's log that decoding has produced since the last call.
     pub fn take_warnings(&mut self) -> Vec<String> {
         let mut warnings = std::mem::take(&mut self.warnings);

@@ -5,31 +5,31 @@ use std::collections::HashMap;
 
 use tidewire_shared::Xid;
 
-use super::super::frames::{self, Frame, Next};
+use super::super::frames::{self, FrameParse, ReplicationFrame};
 use super::super::relations::{RelationEntry, Relations};
 use super::super::rows::end_of;
-use super::Decoder;
+use super::ChangeDecoder;
 use crate::stream::batch::ChangeBatch;
 use crate::stream::snapshot::{OrderRequest, StreamedChange};
 use crate::tables::changelog::DeliveredRow;
 use crate::tables::relation::Relation;
-use crate::values::change::{Change, Column, OldRow, Operation};
-use crate::values::pgoutput::{self, Message};
+use crate::values::change::{ChangeOperation, ImageColumn, OldRow, SourceChange};
+use crate::values::pgoutput::{self, PgoutputMessage};
 
 /// The number of keys at which an [`OrderRequest`] stops collecting keys from later frames. The
 /// response is valid only until the next snapshot chunk.
 const MAX_KEYS_AHEAD: usize = 4_000;
 
-impl Decoder {
+impl ChangeDecoder {
     /// Returns a request for the server's sort order of keys, if the change in the first frame
     /// needs that order. The request also includes the keys of the following frames.
     #[inline(never)]
     pub(super) fn order_request(&mut self, mut bytes: &[u8]) -> Option<OrderRequest> {
         let mut request: Option<OrderRequest> = None;
-        while let Next::Frame(frame, length) = frames::next(bytes) {
+        while let FrameParse::Frame(frame, length) = frames::next(bytes) {
             bytes = &bytes[length..];
             // Stop at a Relation message, because the rows after it may have other columns.
-            if matches!(frame, Frame::XLogData { payload: [b'R', ..], .. }) {
+            if matches!(frame, ReplicationFrame::XLogData { payload: [b'R', ..], .. }) {
                 break;
             }
             match (row_change(frame, &mut self.relations), &mut request) {
@@ -44,12 +44,15 @@ impl Decoder {
 }
 
 /// Returns the change in a frame, if that has a row of a table that the task replicates.
-fn row_change<'a>(frame: Frame<'a>, relations: &'a mut Relations) -> Option<StreamedChange<'a>> {
-    let Frame::XLogData { payload, .. } = frame else { return None };
+fn row_change<'a>(
+    frame: ReplicationFrame<'a>,
+    relations: &'a mut Relations,
+) -> Option<StreamedChange<'a>> {
+    let ReplicationFrame::XLogData { payload, .. } = frame else { return None };
     let (operation, table, rows) = match pgoutput::parse(payload).ok()? {
-        Message::Insert { relation, rows } => (Operation::Insert, relation, rows),
-        Message::Update { relation, rows } => (Operation::Update, relation, rows),
-        Message::Delete { relation, rows } => (Operation::Delete, relation, rows),
+        PgoutputMessage::Insert { relation, rows } => (ChangeOperation::Insert, relation, rows),
+        PgoutputMessage::Update { relation, rows } => (ChangeOperation::Update, relation, rows),
+        PgoutputMessage::Delete { relation, rows } => (ChangeOperation::Delete, relation, rows),
         _ => return None,
     };
     let RelationEntry::IncludedTable(included) = relations.get(table)? else { return None };
@@ -60,7 +63,7 @@ fn row_change<'a>(frame: Frame<'a>, relations: &'a mut Relations) -> Option<Stre
 /// `false` if a value had to be hidden. With `may_predate_masks`, a value that looks like a digest
 /// may be an unmasked value.
 pub(super) fn set_old_row(
-    change: &mut Change,
+    change: &mut SourceChange,
     row: &DeliveredRow,
     relation: &Relation,
     may_predate_masks: bool,
@@ -84,17 +87,17 @@ pub(super) fn set_old_row(
         is_whole &= !is_unmasked;
         match value {
             Some(text) if !is_unmasked => {
-                batch.columns.push(Column::text(batch.bytes.len(), text.len())?);
+                batch.columns.push(ImageColumn::text(batch.bytes.len(), text.len())?);
                 batch.bytes.extend_from_slice(text);
             }
-            None if row.is_partial => batch.columns.push(Column::MISSING),
-            _ => batch.columns.push(Column::NULL),
+            None if row.is_partial => batch.columns.push(ImageColumn::MISSING),
+            _ => batch.columns.push(ImageColumn::NULL),
         }
     }
 
     change.old_row = OldRow::Delivered;
-    if change.operation == Operation::Insert {
-        change.operation = Operation::Update;
+    if change.operation == ChangeOperation::Insert {
+        change.operation = ChangeOperation::Update;
     }
     Ok(is_whole)
 }

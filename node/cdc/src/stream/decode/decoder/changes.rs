@@ -4,24 +4,24 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{DriftCause, Lsn, TableOid, Xid};
 
 use super::super::relations::{IncludedTable, RelationEntry};
-use super::super::rows::{self, Images, REMOVE_WHERE_REMEDY, RowError};
-use super::super::{DecodeError, Options};
-use super::{Decoder, OpenTransaction, TopicRequest, catalog, truncate};
+use super::super::rows::{self, ImageLocations, REMOVE_WHERE_REMEDY, RowError};
+use super::super::{DecodeError, DecoderOptions};
+use super::{ChangeDecoder, IncomingTransaction, UnresolvedTopic, catalog, truncate};
 use crate::stream::batch::ChangeBatch;
-use crate::stream::tracker::{Admission, TableTracker};
+use crate::stream::tracker::{ChangeAdmission, TableTracker};
 use crate::stream::transform;
 use crate::tables::table_state::TableEvent;
-use crate::values::change::{Change, Operation, SnapshotPlace};
-use crate::values::pgoutput::{Rows, Truncate};
+use crate::values::change::{ChangeOperation, SnapshotPlace, SourceChange};
+use crate::values::pgoutput::{Truncate, TupleCursor};
 
-impl Decoder {
+impl ChangeDecoder {
     /// Counts a row message. Returns the open transaction, or `None` if the row is already durable
     /// and is not replayed.
     #[inline]
     pub(super) fn count(
         &mut self,
         length: u64,
-    ) -> Result<Option<&mut OpenTransaction>, DecodeError> {
+    ) -> Result<Option<&mut IncomingTransaction>, DecodeError> {
         let at = self.current_lsn();
         let Some(open) = &mut self.open else {
             return Err(DecodeError::malformed(at, "row message outside a transaction"));
@@ -35,9 +35,9 @@ impl Decoder {
     #[inline]
     pub(super) fn row(
         &mut self,
-        operation: Operation,
+        operation: ChangeOperation,
         oid: TableOid,
-        rows: Rows<'_>,
+        rows: TupleCursor<'_>,
         length: u64,
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
@@ -79,7 +79,7 @@ impl Decoder {
             }
             RelationEntry::NewTopic(name, topic) => {
                 self.topic_request =
-                    Some(TopicRequest { table: name.clone(), topic: topic.clone(), lsn: at });
+                    Some(UnresolvedTopic { table: name.clone(), topic: topic.clone(), lsn: at });
                 return Ok(());
             }
         };
@@ -96,7 +96,7 @@ impl Decoder {
         match copy(&admission, operation, rows, included, &self.options, batch) {
             Ok(Some((delivered, images))) => {
                 push(delivered, images, included, open, batch);
-                let record = catalog::Record { xid, lsn: at };
+                let record = catalog::ChangeLocation { xid, lsn: at };
                 let streamed = (images.has_unchanged || self.tracker.has_partial_rows())
                     .then(|| (operation, rows.remaining()));
                 catalog::note_change(
@@ -145,9 +145,9 @@ impl Decoder {
     #[cold]
     fn replay(
         &mut self,
-        operation: Operation,
+        operation: ChangeOperation,
         oid: TableOid,
-        rows: Rows<'_>,
+        rows: TupleCursor<'_>,
         batch: &mut ChangeBatch,
     ) {
         if let (Some(RelationEntry::IncludedTable(included)), Some(open)) =
@@ -187,7 +187,7 @@ impl Decoder {
                 && !open.is_replaying
             {
                 let xid = open.transaction.xid;
-                self.tracker.observe(&included.streamed(xid, Operation::Truncate, &[]));
+                self.tracker.observe(&included.streamed(xid, ChangeOperation::Truncate, &[]));
                 self.tracker.note_truncate(oid, included.operations);
                 if truncate::needs_deletes(included, &self.options, self.tracker.tables())
                     && !cleared.contains(&oid)
@@ -201,7 +201,7 @@ impl Decoder {
                 RelationEntry::IncludedTable(included)
                     if included.operations.truncate && !self.tracker.is_withheld(oid) =>
                 {
-                    push(Operation::Truncate, Images::NONE, included, open, batch);
+                    push(ChangeOperation::Truncate, ImageLocations::NONE, included, open, batch);
                 }
                 RelationEntry::IncludedTable(_)
                 | RelationEntry::ExcludedTable
@@ -209,8 +209,11 @@ impl Decoder {
                 RelationEntry::Heartbeat => {}
                 RelationEntry::NewTopic(..) if open.is_replaying => {}
                 RelationEntry::NewTopic(name, topic) => {
-                    self.topic_request =
-                        Some(TopicRequest { table: name.clone(), topic: topic.clone(), lsn: at });
+                    self.topic_request = Some(UnresolvedTopic {
+                        table: name.clone(),
+                        topic: topic.clone(),
+                        lsn: at,
+                    });
                     return Ok(());
                 }
             }
@@ -224,40 +227,40 @@ fn admit(
     tracker: &mut TableTracker,
     table: &IncludedTable,
     xid: Xid,
-    operation: Operation,
-    rows: Rows<'_>,
-) -> Admission {
+    operation: ChangeOperation,
+    rows: TupleCursor<'_>,
+) -> ChangeAdmission {
     if tracker.has_changelog(table.relation.oid) {
         tracker.admit(&table.streamed(xid, operation, rows.remaining()))
     } else {
-        Admission::Whole
+        ChangeAdmission::Whole
     }
 }
 
 /// Copies the part of a row message that `admission` lets through, like [`rows::copy`].
 #[inline]
 fn copy(
-    admission: &Admission,
-    operation: Operation,
-    rows: Rows<'_>,
+    admission: &ChangeAdmission,
+    operation: ChangeOperation,
+    rows: TupleCursor<'_>,
     table: &IncludedTable,
-    options: &Options,
+    options: &DecoderOptions,
     batch: &mut ChangeBatch,
-) -> Result<Option<(Operation, Images)>, RowError> {
+) -> Result<Option<(ChangeOperation, ImageLocations)>, RowError> {
     let (operation, rows) = match admission {
-        Admission::Whole => (operation, rows),
-        Admission::Part(operation, tuple) => (*operation, Rows::new(tuple)),
-        Admission::Nothing => return Ok(None),
+        ChangeAdmission::Whole => (operation, rows),
+        ChangeAdmission::Part(operation, tuple) => (*operation, TupleCursor::new(tuple)),
+        ChangeAdmission::Nothing => return Ok(None),
     };
     rows::copy(operation, rows, table, options.charset.as_ref(), batch)
 }
 
 #[inline]
 pub(super) fn push(
-    operation: Operation,
-    images: Images,
+    operation: ChangeOperation,
+    images: ImageLocations,
     included: &mut IncludedTable,
-    open: &mut OpenTransaction,
+    open: &mut IncomingTransaction,
     batch: &mut ChangeBatch,
 ) {
     if images.unexpected_null {
@@ -266,7 +269,7 @@ pub(super) fn push(
     if !included.money_columns.is_empty() {
         included.rescale_money(images, batch);
     }
-    if included.has_masks && operation != Operation::Truncate {
+    if included.has_masks && operation != ChangeOperation::Truncate {
         transform::mask_row(&included.relation, images.old as usize, batch);
     }
     let relation = included.index_in(batch);
@@ -276,17 +279,17 @@ pub(super) fn push(
 /// Appends a change whose columns are already in `batch`.
 #[inline]
 pub(super) fn append(
-    operation: Operation,
-    images: Images,
+    operation: ChangeOperation,
+    images: ImageLocations,
     relation: u32,
-    open: &mut OpenTransaction,
+    open: &mut IncomingTransaction,
     batch: &mut ChangeBatch,
 ) {
     let transaction = open.index_in(batch);
-    let Images { old_row, old, new, defect, .. } = images;
-    let OpenTransaction { sequence, lsn, is_replaying: is_replayed, .. } = *open;
+    let ImageLocations { old_row, old, new, defect, .. } = images;
+    let IncomingTransaction { sequence, lsn, is_replaying: is_replayed, .. } = *open;
     let place = SnapshotPlace::Incremental;
-    batch.changes.push(Change {
+    batch.changes.push(SourceChange {
         operation,
         old_row,
         relation,

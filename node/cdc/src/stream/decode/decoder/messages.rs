@@ -7,12 +7,14 @@ use tidewire_shared::TableOid;
 use tidewire_shared::documents::spec::{MessageRecords, TableName};
 
 use super::super::DecodeError;
-use super::super::rows::{self, Images};
+use super::super::rows::{self, ImageLocations};
 use super::changes::append;
-use super::{Decoder, OpenTransaction};
+use super::{ChangeDecoder, IncomingTransaction};
 use crate::stream::batch::ChangeBatch;
-use crate::tables::relation::{ColumnDetail, Purpose, Relation, RelationColumn};
-use crate::values::change::{Column, Operation, RowDefect, Transaction, TransactionKind};
+use crate::tables::relation::{ColumnDetail, Relation, RelationColumn, RelationPurpose};
+use crate::values::change::{
+    ChangeOperation, ImageColumn, RowDefect, Transaction, TransactionKind,
+};
 use crate::values::facts::ReplicaIdentity;
 use crate::values::oversized::omitted_bytes;
 use crate::values::pgoutput::LogicalMessage;
@@ -21,7 +23,7 @@ const TEXT: u32 = 25;
 const BYTEA: u32 = 17;
 const CONTENT_COLUMN: u16 = 1;
 
-impl Decoder {
+impl ChangeDecoder {
     pub(super) fn logical_message(
         &mut self,
         message: LogicalMessage<'_>,
@@ -51,7 +53,7 @@ impl Decoder {
             // The message's identity must differ from the identity of a commit record that starts
             // where the message ends, so it uses the LSN one byte earlier.
             let before = tidewire_shared::Lsn(message.lsn.0 - 1);
-            alone = OpenTransaction::new(Transaction::new(
+            alone = IncomingTransaction::new(Transaction::new(
                 TransactionKind::Message,
                 before,
                 self.last_commit_time_us,
@@ -72,7 +74,7 @@ impl Decoder {
                 batch.relations.len() - 1
             });
             append(
-                Operation::Insert,
+                ChangeOperation::Insert,
                 images,
                 u32::try_from(index).unwrap_or(u32::MAX),
                 open,
@@ -83,9 +85,9 @@ impl Decoder {
     }
 }
 
-fn copy(message: LogicalMessage<'_>, batch: &mut ChangeBatch) -> Result<Images, String> {
+fn copy(message: LogicalMessage<'_>, batch: &mut ChangeBatch) -> Result<ImageLocations, String> {
     let start = rows::end_of(&batch.columns)?;
-    batch.columns.push(Column::text(batch.bytes.len(), message.prefix.len())?);
+    batch.columns.push(ImageColumn::text(batch.bytes.len(), message.prefix.len())?);
     batch.bytes.extend_from_slice(message.prefix.as_bytes());
 
     let omitted = omitted_bytes(message.content);
@@ -94,7 +96,7 @@ fn copy(message: LogicalMessage<'_>, batch: &mut ChangeBatch) -> Result<Images, 
         None => rows::append_hex(message.content, &mut batch.bytes)?,
     });
     let defect = omitted.is_some().then_some(RowDefect::Oversized(CONTENT_COLUMN));
-    Ok(Images { old: start, new: start, defect, ..Images::NONE })
+    Ok(ImageLocations { old: start, new: start, defect, ..ImageLocations::NONE })
 }
 
 fn relation(topic: u16) -> Relation {
@@ -116,7 +118,7 @@ fn relation(topic: u16) -> Relation {
         out_name: TableName { schema: String::new(), table: String::new() },
         out_database: None,
         topic,
-        purpose: Purpose::Messages,
+        purpose: RelationPurpose::Messages,
         identity: ReplicaIdentity::Full,
         columns: vec![column("prefix", TEXT), column("content", BYTEA)],
         key: vec![0],

@@ -7,9 +7,9 @@ use super::TruncatedTable;
 use crate::stream::decode::StreamType;
 use crate::stream::snapshot::OrderRequest;
 #[cfg(doc)]
-use crate::stream::{decode::Decoder, tracker::TableTracker};
+use crate::stream::{decode::ChangeDecoder, tracker::TableTracker};
 
-/// The outcome of one call to [`Decoder::feed`].
+/// The outcome of one call to [`ChangeDecoder::feed`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FeedOutcome {
     /// The number of input bytes consumed.
@@ -18,22 +18,23 @@ pub struct FeedOutcome {
     pub need: DecoderNeed,
 }
 
-/// What a [`Decoder`] needs in order to continue.
+/// What a [`ChangeDecoder`] needs in order to continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecoderNeed {
-    /// A table's catalog metadata. Look it up, and call [`Decoder::provide`].
+    /// A table's catalog metadata. Look it up, and call [`ChangeDecoder::provide`].
     Table(TableLookup),
     /// The order of some keys. Ask the server, and call [`TableTracker::provide_order`].
     KeyOrder(OrderRequest),
     /// The rows of the tables that are truncated or replaced here. Commit the batch, pass their
-    /// rows in the topics to [`Decoder::delete_truncated`], and call [`Decoder::finish_truncate`].
+    /// rows in the topics to [`ChangeDecoder::delete_truncated`], and call
+    /// [`ChangeDecoder::finish_truncate`].
     TruncatedRows(Vec<TruncatedTable>),
-    /// Snapshot rows belong here. Fill the empty batch with [`Decoder::emit_snapshot`], and encode
-    /// it.
+    /// Snapshot rows belong here. Fill the empty batch with [`ChangeDecoder::emit_snapshot`], and
+    /// encode it.
     SnapshotRows,
     /// A topic that only a new pipeline can resolve. The batch has been cleared, and the decoder
     /// cannot continue.
-    Topic(TopicRequest),
+    Topic(UnresolvedTopic),
     /// An empty batch, because this one is ready to encode.
     NextBatch,
     /// More input. The batch can be encoded, and any remaining input is an incomplete frame.
@@ -45,7 +46,7 @@ pub enum DecoderNeed {
 
 /// A change of a table that was created or renamed after the task had resolved its topics.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicRequest {
+pub struct UnresolvedTopic {
     /// The table.
     pub table: TableName,
     /// The topic that its rule names.
@@ -54,7 +55,7 @@ pub struct TopicRequest {
     pub lsn: Lsn,
 }
 
-impl TopicRequest {
+impl UnresolvedTopic {
     /// Returns the error that applies if a new pipeline does not resolve the topic either.
     #[must_use]
     pub fn fault(&self) -> Fault {
@@ -75,6 +76,6 @@ pub struct TableLookup {
     pub name: String,
     /// The ID of the transaction that wrote the change.
     pub xid: Xid,
-    /// Column types that are not known yet, for [`Decoder::provide_types`].
+    /// Column types that are not known yet, for [`ChangeDecoder::provide_types`].
     pub types: Vec<StreamType>,
 }

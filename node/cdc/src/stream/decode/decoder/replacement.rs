@@ -10,23 +10,23 @@ use tidewire_shared::{DriftCause, Lsn, TableOid};
 
 use super::super::DecodeError;
 use super::super::relations::IncludedTable;
-use super::super::rows::Images;
+use super::super::rows::ImageLocations;
 use super::changes::push;
-use super::{Decoder, DecoderNeed, OpenTransaction, TruncateOutcome, TruncatedTable};
+use super::{ChangeDecoder, DecoderNeed, IncomingTransaction, TruncateOutcome, TruncatedTable};
 use crate::stream::batch::ChangeBatch;
 use crate::stream::snapshot::Chunk;
-use crate::tables::relation::Purpose;
+use crate::tables::relation::RelationPurpose;
 use crate::tables::table_state::TableEvent;
-use crate::values::change::Operation;
+use crate::values::change::ChangeOperation;
 
 /// A table whose predecessor's rows are being deleted, and the transaction of those deletes.
 #[derive(Debug)]
-pub(super) struct Replacement {
+pub(super) struct TableReplacement {
     pub(super) table: IncludedTable,
-    pub(super) open: OpenTransaction,
+    pub(super) open: IncomingTransaction,
 }
 
-impl Decoder {
+impl ChangeDecoder {
     /// Whether `chunk` begins the snapshot of a table that has replaced another.
     #[inline]
     pub(super) fn follows_replacement(&self, chunk: &Chunk) -> bool {
@@ -60,14 +60,14 @@ impl Decoder {
         };
         self.tracker.merger.leave_attempt(oid);
         if table.operations.truncate {
-            push(Operation::Truncate, Images::NONE, &mut table, &mut open, batch);
+            push(ChangeOperation::Truncate, ImageLocations::NONE, &mut table, &mut open, batch);
             self.tracker.apply(oid, TableEvent::PredecessorRemoved);
             return Ok(Some(DecoderNeed::NextBatch));
         }
 
         let since = self.tracker.offsets_of_predecessor(oid);
         let truncated = TruncatedTable { relation: Arc::clone(&table.relation), since };
-        self.replacement = Some(Box::new(Replacement { table, open }));
+        self.replacement = Some(Box::new(TableReplacement { table, open }));
         Ok(Some(DecoderNeed::TruncatedRows(vec![truncated])))
     }
 
@@ -79,7 +79,7 @@ impl Decoder {
             && matches!(relation.rekeyed(&self.options.tables.format().debezium), Ok(None));
         self.options.repairs_drift
             && relation.key.is_empty()
-            && relation.purpose == Purpose::Table
+            && relation.purpose == RelationPurpose::Table
             && (operations.truncate || can_delete)
             && !self.options.tables.has_namesake(relation)
             && !self.tracker.tables().has_drift(relation.oid, DriftCause::SourceReplaced)

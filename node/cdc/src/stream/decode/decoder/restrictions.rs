@@ -5,7 +5,7 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{DriftCause, TableOid};
 
 use super::super::relations::RelationEntry;
-use super::Decoder;
+use super::ChangeDecoder;
 use crate::stream::catalog::restrictions::{SelectedTable, is_restricted};
 use crate::stream::tracker::TableTracker;
 use crate::tables::table_state::RestrictionChange;
@@ -38,7 +38,7 @@ pub(super) fn add_name(
     tracker.change_restrictions(&[change]);
 }
 
-impl Decoder {
+impl ChangeDecoder {
     /// Records that a row of `table` is in `partition`.
     #[cold]
     pub(super) fn note_partition_of(

@@ -6,17 +6,19 @@ use tidewire_shared::{Catalog, Lsn, TableOid, TablePositions, Xid};
 
 use super::super::relations::{IncludedTable, Relations};
 use super::super::{DecodeError, rows};
-use super::catalog::{Record, note};
+use super::catalog::{ChangeLocation, note};
 use super::changelog::set_old_row;
 use super::changes::push;
-use super::{Decoder, OpenTransaction};
+use super::{ChangeDecoder, IncomingTransaction};
 use crate::stream::batch::ChangeBatch;
 use crate::stream::snapshot::{Chunk, ChunkKind, NeighbourKeys, RepairRecord, TableShape};
 use crate::stream::tracker::TableTracker;
 use crate::tables::table_rules::TaskTables;
 use crate::tables::table_state::TableEvent;
-use crate::values::change::{Change, Operation, SnapshotPlace, Transaction, TransactionKind};
-use crate::values::pgoutput::Rows;
+use crate::values::change::{
+    ChangeOperation, SnapshotPlace, SourceChange, Transaction, TransactionKind,
+};
+use crate::values::pgoutput::TupleCursor;
 
 /// The table that snapshot rows were last decoded for. The second part is `None` if the task
 /// excludes the table.
@@ -29,9 +31,9 @@ struct RepairContext {
     has_whole_old_rows: bool,
 }
 
-impl Decoder {
-    /// The state of the tables. After passing it a message, call [`Decoder::feed`], even without
-    /// input.
+impl ChangeDecoder {
+    /// The state of the tables. After passing it a message, call [`ChangeDecoder::feed`], even
+    /// without input.
     pub fn tracker(&mut self) -> &mut TableTracker {
         &mut self.tracker
     }
@@ -81,7 +83,7 @@ impl Decoder {
             self.emit_repairs(&mut tracker, &mut table, &mut open, batch)
         } else if is_lookup {
             tracker.emit_partial_rows(|tuple| {
-                self.snapshot_row(Operation::Insert, tuple, &mut table, &mut open, batch)
+                self.snapshot_row(ChangeOperation::Insert, tuple, &mut table, &mut open, batch)
             })
         } else {
             let is_first = tracker.tables().scans.get(&oid).is_none_or(|scan| scan.rows == 0);
@@ -94,7 +96,7 @@ impl Decoder {
             && let Some(table) = table.1.as_mut()
         {
             let record =
-                Record { xid: Xid(xid.0.wrapping_sub(1)), lsn: open.transaction.final_lsn };
+                ChangeLocation { xid: Xid(xid.0.wrapping_sub(1)), lsn: open.transaction.final_lsn };
             note(record, table, &self.options, &mut tracker, batch);
         }
         self.tracker = tracker;
@@ -106,13 +108,13 @@ impl Decoder {
         &self,
         tracker: &mut TableTracker,
         table: &mut SnapshotTable,
-        open: &mut OpenTransaction,
+        open: &mut IncomingTransaction,
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
         let streamed = tracker.tables().streamed_events.get(&table.0.facts.oid).cloned();
         tracker.emit(|tuple| {
             let count = batch.changes.len();
-            self.snapshot_row(Operation::Insert, tuple, table, open, batch)?;
+            self.snapshot_row(ChangeOperation::Insert, tuple, table, open, batch)?;
             if streamed.as_ref().is_some_and(|streamed_table| {
                 TableTracker::is_streamed_event(streamed_table, batch)
             }) {
@@ -126,7 +128,7 @@ impl Decoder {
         &self,
         tracker: &mut TableTracker,
         table: &mut SnapshotTable,
-        open: &mut OpenTransaction,
+        open: &mut IncomingTransaction,
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
         let mut repair = RepairContext {
@@ -163,7 +165,7 @@ impl Decoder {
         let mut selected = Vec::new();
         for (index, tuple) in (0..).map_while(|index| Some((index, chunk.rows.tuple(index)?))) {
             let before = batch.changes.len();
-            self.snapshot_row(Operation::Insert, tuple, &mut table, &mut open, batch)?;
+            self.snapshot_row(ChangeOperation::Insert, tuple, &mut table, &mut open, batch)?;
             selected.extend((batch.changes.len() > before).then_some(index));
         }
         self.snapshot_table = Some(table);
@@ -189,10 +191,15 @@ impl Decoder {
     /// Returns the transaction under which a chunk's rows are delivered. Its LSN is one byte before
     /// the stream's position. No commit record starts there, so the rows sort between the
     /// transactions around them.
-    pub(super) fn snapshot_transaction(&self, chunk: &Chunk, begun_at: Lsn) -> OpenTransaction {
+    pub(super) fn snapshot_transaction(&self, chunk: &Chunk, begun_at: Lsn) -> IncomingTransaction {
         let kind = TransactionKind::Snapshot { xid: chunk.visibility.xmax(), begun_at };
         let lsn = Lsn(self.lsn.0.saturating_sub(1));
-        OpenTransaction::new(Transaction::new(kind, lsn, chunk.read_at_us, self.previous_commit))
+        IncomingTransaction::new(Transaction::new(
+            kind,
+            lsn,
+            chunk.read_at_us,
+            self.previous_commit,
+        ))
     }
 
     pub(super) fn take_snapshot_table(
@@ -233,16 +240,16 @@ impl Decoder {
         record: RepairRecord<'_>,
         repair: &mut RepairContext,
         table: &mut SnapshotTable,
-        open: &mut OpenTransaction,
+        open: &mut IncomingTransaction,
         batch: &mut ChangeBatch,
     ) -> Result<bool, DecodeError> {
         let (operation, tuple, stale) = match record {
-            RepairRecord::Row(tuple, replaced) => (Operation::Insert, tuple, replaced),
-            RepairRecord::Delete(stale) => (Operation::Delete, &*stale.tuple, Some(stale)),
+            RepairRecord::Row(tuple, replaced) => (ChangeOperation::Insert, tuple, replaced),
+            RepairRecord::Delete(stale) => (ChangeOperation::Delete, &*stale.tuple, Some(stale)),
         };
         let index = batch.changes.len();
         self.snapshot_row(operation, tuple, table, open, batch)?;
-        if operation == Operation::Delete && !repair.neighbour_keys.is_own(batch) {
+        if operation == ChangeOperation::Delete && !repair.neighbour_keys.is_own(batch) {
             batch.changes.truncate(index);
         }
         let Some(mut change) = batch.changes.get(index).copied() else { return Ok(false) };
@@ -267,18 +274,20 @@ impl Decoder {
     #[inline]
     fn snapshot_row(
         &self,
-        operation: Operation,
+        operation: ChangeOperation,
         tuple: &[u8],
         (shape, table): &mut SnapshotTable,
-        open: &mut OpenTransaction,
+        open: &mut IncomingTransaction,
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
         let Some(table) = table else { return Ok(()) };
         let charset = self.options.charset.as_ref();
         let copied = match operation {
-            Operation::Delete => rows::copy_repair_delete(Rows::new(tuple), table, charset, batch)
-                .map(|images| Some((operation, images))),
-            _ => rows::copy(operation, Rows::new(tuple), table, charset, batch),
+            ChangeOperation::Delete => {
+                rows::copy_repair_delete(TupleCursor::new(tuple), table, charset, batch)
+                    .map(|images| Some((operation, images)))
+            }
+            _ => rows::copy(operation, TupleCursor::new(tuple), table, charset, batch),
         };
         match copied {
             Ok(Some((operation, images))) => push(operation, images, table, open, batch),
@@ -293,7 +302,7 @@ impl Decoder {
 
 /// Marks the first and last rows of an initial snapshot. `is_first` is whether `rows` begin their
 /// table.
-fn mark_places(table: TableOid, is_first: bool, after: &TablePositions, rows: &mut [Change]) {
+fn mark_places(table: TableOid, is_first: bool, after: &TablePositions, rows: &mut [SourceChange]) {
     if after.last_request > 0 {
         return;
     }

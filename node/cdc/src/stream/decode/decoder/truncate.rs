@@ -12,19 +12,19 @@ use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{DriftCause, Lsn, TableOid, TablePositions};
 
 use super::super::relations::{IncludedTable, RelationEntry};
-use super::super::rows::Images;
-use super::super::{DecodeError, Options};
-use super::Decoder;
-use super::catalog::{Record, note};
+use super::super::rows::ImageLocations;
+use super::super::{DecodeError, DecoderOptions};
+use super::ChangeDecoder;
+use super::catalog::{ChangeLocation, note};
 use super::changelog::set_old_row;
 use super::changes::append;
-use super::replacement::Replacement;
+use super::replacement::TableReplacement;
 use crate::stream::batch::ChangeBatch;
 use crate::tables::changelog::DeliveredRow;
-use crate::tables::relation::{Purpose, Relation};
+use crate::tables::relation::{Relation, RelationPurpose};
 use crate::tables::table_state::TableEvent;
-use crate::values::change::Operation;
-use crate::values::pgoutput::{self, Message, Rows};
+use crate::values::change::ChangeOperation;
+use crate::values::pgoutput::{self, PgoutputMessage, TupleCursor};
 
 /// A table whose rows have to be deleted from its topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,26 +50,26 @@ pub struct TruncateOutcome {
 /// changes are left to a snapshot or a repair, which delivers the resulting rows instead.
 pub(super) fn needs_deletes(
     table: &IncludedTable,
-    options: &Options,
+    options: &DecoderOptions,
     tables: &TablePositions,
 ) -> bool {
     let Operations { insert, delete, truncate, .. } = table.operations;
     let oid = table.relation.oid;
     options.repairs_truncates
         && (insert && delete && !truncate)
-        && table.relation.purpose == Purpose::Table
+        && table.relation.purpose == RelationPurpose::Table
         && tables.has_records(oid)
         && !tables.is_folding(oid)
         && !tables.is_withheld(oid)
 }
 
-impl Decoder {
+impl ChangeDecoder {
     /// Returns the tables whose deletes must precede the truncate message at `lsn`.
     #[cold]
     pub(super) fn tables_to_clear(&mut self, lsn: Lsn, payload: &[u8]) -> Vec<TruncatedTable> {
         // Ignore a malformed message here, because the caller decodes it next and reports the
         // error.
-        let (Ok(Message::Truncate(truncate)), Some(open)) =
+        let (Ok(PgoutputMessage::Truncate(truncate)), Some(open)) =
             (pgoutput::parse(payload), &mut self.open)
         else {
             return Vec::new();
@@ -88,8 +88,11 @@ impl Decoder {
             let Some(RelationEntry::IncludedTable(table)) = self.relations.get(oid) else {
                 continue;
             };
-            let table =
-                table.variant_for_row(open.transaction.xid, Operation::Truncate, Rows::new(&[]));
+            let table = table.variant_for_row(
+                open.transaction.xid,
+                ChangeOperation::Truncate,
+                TupleCursor::new(&[]),
+            );
             // Skip a table whose records have Debezium's key instead of the table's own key,
             // because Debezium's key need not identify a row.
             let has_own_key =
@@ -130,7 +133,7 @@ impl Decoder {
     ) -> Result<bool, DecodeError> {
         let lsn = self.current_lsn();
         let (table, open) =
-            if let Some(Replacement { table, open }) = self.replacement.as_deref_mut() {
+            if let Some(TableReplacement { table, open }) = self.replacement.as_deref_mut() {
                 (table, open)
             } else if let Some(RelationEntry::IncludedTable(table)) = self.relations.get(oid)
                 && let Some(open) = &mut self.open
@@ -142,7 +145,7 @@ impl Decoder {
 
         let index = batch.changes.len();
         open.truncate_deletes += 1;
-        append(Operation::Delete, Images::NONE, table.index_in(batch), open, batch);
+        append(ChangeOperation::Delete, ImageLocations::NONE, table.index_in(batch), open, batch);
         let mut change = batch.changes[index];
 
         let may_predate_masks =
@@ -153,7 +156,7 @@ impl Decoder {
         batch.addresses.insert(change.old, row.address.clone());
 
         note(
-            Record { xid: open.transaction.xid, lsn },
+            ChangeLocation { xid: open.transaction.xid, lsn },
             table,
             &self.options,
             &mut self.tracker,

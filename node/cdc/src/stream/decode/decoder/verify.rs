@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use super::Decoder;
+use super::ChangeDecoder;
 use crate::tables::relation::Relation;
 
-impl Decoder {
-    /// Returns the table of the last [`Decoder::decode_chunk`], or `None` if the task excludes it.
+impl ChangeDecoder {
+    /// Returns the table of the last [`ChangeDecoder::decode_chunk`], or `None` if the task
+    /// excludes it.
     #[must_use]
     pub fn chunk_relation(&self) -> Option<&Arc<Relation>> {
         let (_, table) = self.snapshot_table.as_ref()?;

@@ -10,22 +10,22 @@ use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Lsn, RowKey, TableOid, Xid};
 
 use super::cache::ValueCache;
-use super::layout::Layout;
+use super::layout::RelationLayout;
 use super::partial::PartialChange;
-use super::recent::Recent;
-use crate::stream::decode::frames::Frame;
+use super::recent::RecentWrites;
+use crate::stream::decode::frames::ReplicationFrame;
 use crate::stream::decode::hypertables::DescribedChunks;
-use crate::stream::decode::{Charset, Options};
+use crate::stream::decode::{Charset, DecoderOptions};
 use crate::stream::snapshot::RowImages;
 use crate::tables::table_rules::{TableMatch, TaskTables};
-use crate::values::change::Operation;
+use crate::values::change::ChangeOperation;
 use crate::values::facts::Hypertable;
-use crate::values::pgoutput::{self, Message, RelationMessage, Rows, TupleColumn};
+use crate::values::pgoutput::{self, PgoutputMessage, RelationMessage, TupleColumn, TupleCursor};
 
 /// The table layouts, writes and commits in the stream received so far. An *offset* is the number
 /// of bytes before a frame.
 #[derive(Debug)]
-pub(super) struct History {
+pub(super) struct StreamHistory {
     rules: TaskTables,
     names: HashMap<TableOid, TableName>,
     hypertables: Vec<Hypertable>,
@@ -35,9 +35,9 @@ pub(super) struct History {
     tables: HashMap<TableOid, Table>,
     /// The values that were set, by a hash of table, key and column. A collision only leaves a
     /// value omitted.
-    writes: Recent<u64>,
+    writes: RecentWrites<u64>,
     hasher: RandomState,
-    commits: Recent<Xid>,
+    commits: RecentWrites<Xid>,
     pub(super) cache: ValueCache,
     /// The frames before this offset have left the lookahead.
     released: u64,
@@ -51,7 +51,7 @@ pub(super) struct History {
 
 #[derive(Debug)]
 struct Table {
-    layout: Arc<Layout>,
+    layout: Arc<RelationLayout>,
     /// The offset of the last event that may have changed every row, or the layout.
     reset_at: u64,
     /// The columns that any change has omitted.
@@ -59,8 +59,8 @@ struct Table {
     last_partial: Option<u64>,
 }
 
-impl History {
-    pub(super) fn new(options: &Options, cache: ValueCache) -> Self {
+impl StreamHistory {
+    pub(super) fn new(options: &DecoderOptions, cache: ValueCache) -> Self {
         Self {
             rules: options.tables.clone(),
             names: options.names.clone(),
@@ -68,9 +68,9 @@ impl History {
             chunks: DescribedChunks::default(),
             charset: options.charset.clone(),
             tables: HashMap::new(),
-            writes: Recent::default(),
+            writes: RecentWrites::default(),
             hasher: RandomState::new(),
-            commits: Recent::default(),
+            commits: RecentWrites::default(),
             cache,
             released: 0,
             last_partial: None,
@@ -92,7 +92,7 @@ impl History {
     }
 
     /// Returns the layout of a row message at `offset`, unless its values cannot be fetched.
-    pub(super) fn layout(&self, relation: TableOid, offset: u64) -> Option<&Arc<Layout>> {
+    pub(super) fn layout(&self, relation: TableOid, offset: u64) -> Option<&Arc<RelationLayout>> {
         let table = self.tables.get(&self.chunks.table_of(relation))?;
         (table.reset_at < offset).then_some(&table.layout)
     }
@@ -113,10 +113,10 @@ impl History {
 
     /// Updates the history with the frame at `offset`. A malformed frame is ignored, because the
     /// decoder reports it.
-    pub(super) fn observe(&mut self, frame: Frame<'_>, offset: u64) {
+    pub(super) fn observe(&mut self, frame: ReplicationFrame<'_>, offset: u64) {
         let payload = match frame {
-            Frame::XLogData { payload, .. } => payload,
-            Frame::Keepalive { wal_end, .. } => {
+            ReplicationFrame::XLogData { payload, .. } => payload,
+            ReplicationFrame::Keepalive { wal_end, .. } => {
                 if self.open.is_none() {
                     self.lsn = self.lsn.max(wal_end);
                 }
@@ -127,17 +127,17 @@ impl History {
         let converted = self.charset.as_ref().and_then(|charset| charset.convert_names(payload));
         let Ok(message) = pgoutput::parse(converted.as_deref().unwrap_or(payload)) else { return };
         match message {
-            Message::Insert { relation, rows } => {
-                self.row(Operation::Insert, relation, rows, offset)
+            PgoutputMessage::Insert { relation, rows } => {
+                self.row(ChangeOperation::Insert, relation, rows, offset)
             }
-            Message::Update { relation, rows } => {
-                self.row(Operation::Update, relation, rows, offset)
+            PgoutputMessage::Update { relation, rows } => {
+                self.row(ChangeOperation::Update, relation, rows, offset)
             }
-            Message::Delete { relation, rows } => {
-                self.row(Operation::Delete, relation, rows, offset)
+            PgoutputMessage::Delete { relation, rows } => {
+                self.row(ChangeOperation::Delete, relation, rows, offset)
             }
-            Message::Begin { xid, .. } => self.open = Some(xid),
-            Message::Commit { end_lsn, .. } => {
+            PgoutputMessage::Begin { xid, .. } => self.open = Some(xid),
+            PgoutputMessage::Commit { end_lsn, .. } => {
                 if let Some(xid) = self.open.take()
                     && self.last_partial >= Some(self.released)
                 {
@@ -145,15 +145,21 @@ impl History {
                 }
                 self.lsn = end_lsn;
             }
-            Message::Relation(relation) => self.describe(&relation, offset),
-            Message::Truncate(truncate) => {
+            PgoutputMessage::Relation(relation) => self.describe(&relation, offset),
+            PgoutputMessage::Truncate(truncate) => {
                 truncate.relations().for_each(|oid| self.reset(self.chunks.table_of(oid), offset));
             }
             _ => {}
         }
     }
 
-    fn row(&mut self, operation: Operation, relation: TableOid, rows: Rows<'_>, offset: u64) {
+    fn row(
+        &mut self,
+        operation: ChangeOperation,
+        relation: TableOid,
+        rows: TupleCursor<'_>,
+        offset: u64,
+    ) {
         let oid = self.chunks.table_of(relation);
         let Some(table) = self.tables.get_mut(&oid) else { return };
         let has_waiting_change = table.last_partial >= Some(self.released);
@@ -165,11 +171,11 @@ impl History {
         };
         let old = images.old_key(&table.layout.key);
         let new = images.new_key(&table.layout.key);
-        if old.is_none() || (new.is_none() && operation != Operation::Delete) {
+        if old.is_none() || (new.is_none() && operation != ChangeOperation::Delete) {
             return self.reset(oid, offset);
         }
 
-        let keeps_row = operation == Operation::Update && old == new;
+        let keeps_row = operation == ChangeOperation::Update && old == new;
         let mut set: Vec<_> = table.omitted.iter().copied().collect();
         set.retain(|column| !(keeps_row && images.leaves_unchanged(*column)));
         let omitted = table.layout.omitted(&images);
@@ -199,7 +205,7 @@ impl History {
 
         let name = self.names.get(&message.oid).cloned().unwrap_or_else(|| message.table_name());
         let layout = match self.rules.match_table(&name) {
-            Ok(TableMatch::Included(rule)) => Layout::new(message, rule),
+            Ok(TableMatch::Included(rule)) => RelationLayout::new(message, rule),
             _ => None,
         };
         let Some(layout) = layout.map(Arc::new) else {
@@ -230,7 +236,7 @@ impl History {
     }
 }
 
-pub(super) fn has_unchanged_value(mut rows: Rows<'_>) -> bool {
+pub(super) fn has_unchanged_value(mut rows: TupleCursor<'_>) -> bool {
     while let Ok((_, width)) = rows.header() {
         if (0..width).any(|_| rows.column() == Ok(TupleColumn::Unchanged)) {
             return true;

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use tidewire_shared::TableOid;
 
 use crate::stream::snapshot::{RowImages, layout_hash};
-use crate::tables::relation::Purpose;
+use crate::tables::relation::RelationPurpose;
 use crate::tables::table_rules::TableRule;
 use crate::values::facts::ReplicaIdentity;
 use crate::values::pgoutput::RelationMessage;
 
 /// A table as a Relation message describes it.
 #[derive(Debug)]
-pub(super) struct Layout {
+pub(super) struct RelationLayout {
     pub(super) table: TableOid,
     pub(super) rule: Arc<TableRule>,
     pub(super) hash: u64,
@@ -22,14 +22,14 @@ pub(super) struct Layout {
     needed: Vec<usize>,
 }
 
-impl Layout {
+impl RelationLayout {
     /// Returns the layout of the described table, or `None` if its values are not fetched. Fetching
     /// requires the table's inserts, without which the stream would not show that a key has passed
     /// to another row.
     pub(super) fn new(message: &RelationMessage<'_>, rule: Arc<TableRule>) -> Option<Self> {
         let indexes = 0..message.columns.len();
         let key: Vec<_> = indexes.clone().filter(|at| message.columns[*at].in_identity).collect();
-        let is_fetched = rule.purpose == Purpose::Table
+        let is_fetched = rule.purpose == RelationPurpose::Table
             && rule.operations.insert
             && rule.operations.update
             && message.identity != ReplicaIdentity::Full

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidewire_shared::{RowKey, Xid};
 
-use super::layout::Layout;
-use crate::stream::decode::frames::{self, Frame, Next};
+use super::layout::RelationLayout;
+use crate::stream::decode::frames::{self, FrameParse, ReplicationFrame};
 use crate::stream::snapshot::{Chunk, RowImages, SentColumns, write_value};
-use crate::values::pgoutput::{self, Message, TupleColumn, TupleKind};
+use crate::values::pgoutput::{self, PgoutputMessage, TupleColumn, TupleKind};
 
 /// A change whose new row lacks values that the task needs.
 pub(super) struct PartialChange {
     pub(super) frame: Bytes,
-    pub(super) layout: Arc<Layout>,
+    pub(super) layout: Arc<RelationLayout>,
     pub(super) xid: Xid,
     /// The number of bytes before it in the stream.
     pub(super) offset: u64,
@@ -22,11 +22,11 @@ pub(super) struct PartialChange {
     pub(super) key: RowKey,
     /// The indexes of the missing values.
     pub(super) omitted: Vec<usize>,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: LookupOutcome,
 }
 
 /// What is known about the missing values of a change.
-pub(super) enum Outcome {
+pub(super) enum LookupOutcome {
     Pending,
     /// The values at the time of the change cannot be determined, so the change is delivered
     /// without them.
@@ -35,7 +35,7 @@ pub(super) enum Outcome {
     Found(Vec<Bytes>),
 }
 
-impl Outcome {
+impl LookupOutcome {
     pub(super) fn is_pending(&self) -> bool {
         matches!(self, Self::Pending)
     }
@@ -69,12 +69,14 @@ impl PartialChange {
     }
 
     fn write_complete(&self, output: &mut Vec<u8>) -> Option<()> {
-        let Outcome::Found(values) = &self.outcome else { return None };
+        let LookupOutcome::Found(values) = &self.outcome else { return None };
         let mut values = values.iter();
-        let Next::Frame(Frame::XLogData { payload, .. }, _) = frames::next(&self.frame) else {
+        let FrameParse::Frame(ReplicationFrame::XLogData { payload, .. }, _) =
+            frames::next(&self.frame)
+        else {
             return None;
         };
-        let (Message::Insert { mut rows, .. } | Message::Update { mut rows, .. }) =
+        let (PgoutputMessage::Insert { mut rows, .. } | PgoutputMessage::Update { mut rows, .. }) =
             pgoutput::parse(payload).ok()?
         else {
             return None;

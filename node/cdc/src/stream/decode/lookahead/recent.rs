@@ -8,13 +8,13 @@ use std::hash::Hash;
 const RETAINED_ENTRIES: usize = 1 << 10;
 
 #[derive(Debug, Default)]
-pub(super) struct Recent<K> {
+pub(super) struct RecentWrites<K> {
     offsets: HashMap<K, u64>,
     /// Every occurrence, oldest first.
     order: VecDeque<(K, u64)>,
 }
 
-impl<K: Copy + Eq + Hash> Recent<K> {
+impl<K: Copy + Eq + Hash> RecentWrites<K> {
     pub(super) fn len(&self) -> usize {
         self.order.len()
     }

@@ -10,7 +10,7 @@ use crate::values::pgoutput::RelationMessage;
 
 /// Where a catalog column is in a Relation message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Position {
+pub(super) enum ColumnPosition {
     At(usize),
     /// The column was not published, or was added later.
     Absent,
@@ -18,7 +18,7 @@ pub(super) enum Position {
 }
 
 /// The possible alignments of one message with the current catalog.
-pub(super) struct Alignment<'a> {
+pub(super) struct ColumnAlignment<'a> {
     message: &'a RelationMessage<'a>,
     /// The table's columns by attribute number; `None` for a dropped one.
     attributes: Vec<Option<&'a ColumnFacts>>,
@@ -38,7 +38,7 @@ enum Assumption {
     NamesReused,
 }
 
-impl<'a> Alignment<'a> {
+impl<'a> ColumnAlignment<'a> {
     pub(super) fn new(message: &'a RelationMessage<'a>, table: &'a TableFacts) -> Self {
         let mut live = table.columns.iter();
         let attributes = (1..=table.columns.len() + table.dropped_columns.len())
@@ -67,9 +67,9 @@ impl<'a> Alignment<'a> {
 
     /// The position of the column that is now called `name`. Under another name it is recognized
     /// only if it still has the same type.
-    pub(super) fn position(&self, name: &str) -> Position {
+    pub(super) fn position(&self, name: &str) -> ColumnPosition {
         if self.pairs.is_empty() {
-            return self.message.position(name).map_or(Position::Absent, Position::At);
+            return self.message.position(name).map_or(ColumnPosition::Absent, ColumnPosition::At);
         }
         let mut positions = self.pairs.iter().filter_map(|&(attribute, position)| {
             let column = self.attributes.get(attribute)?.filter(|column| column.name == name)?;
@@ -77,9 +77,9 @@ impl<'a> Alignment<'a> {
             (sent.name == name || sent.type_oid == column.type_oid).then_some(position)
         });
         match (positions.next(), positions.next()) {
-            (None, _) => Position::Absent,
-            (Some(position), None) => Position::At(position),
-            (Some(_), Some(_)) => Position::Ambiguous,
+            (None, _) => ColumnPosition::Absent,
+            (Some(position), None) => ColumnPosition::At(position),
+            (Some(_), Some(_)) => ColumnPosition::Ambiguous,
         }
     }
 

@@ -5,7 +5,7 @@ use tidewire_shared::documents::spec::quote_identifier;
 use tidewire_shared::positions::table_catalog::{HiddenColumn, TableDefinition};
 use tidewire_shared::{Catalog, Lsn, Remedy};
 
-use super::alignment::Alignment;
+use super::alignment::ColumnAlignment;
 use crate::stream::catalog::hidden::{HiddenColumns, NumberedColumn, still_hidden};
 use crate::stream::decode::DecodeError;
 use crate::stream::decode::error::{APPLY_WITH_OLD_COLUMNS, InapplicableRule};
@@ -15,7 +15,7 @@ use crate::values::facts::{ColumnFacts, TableFacts};
 use crate::values::pgoutput::RelationMessage;
 
 /// A table as a Relation message or a snapshot describes it.
-pub(in crate::stream::decode) struct Exposure<'a> {
+pub(in crate::stream::decode) struct ExposureCheck<'a> {
     pub(in crate::stream::decode) message: &'a RelationMessage<'a>,
     pub(in crate::stream::decode) rule: &'a TableRule,
     /// The table's current definition in the source, or `None` if the table has been dropped.
@@ -23,7 +23,7 @@ pub(in crate::stream::decode) struct Exposure<'a> {
     pub(in crate::stream::decode) catalog: &'a Catalog,
 }
 
-impl<'a> Exposure<'a> {
+impl<'a> ExposureCheck<'a> {
     /// Returns the hidden columns for the catalog, or fails if one would be delivered.
     pub(in crate::stream::decode) fn check(
         &self,
@@ -38,7 +38,7 @@ impl<'a> Exposure<'a> {
             let may_be_unsent = |column: &ColumnFacts| {
                 column.generated || (table.has_column_list && rule.hides(&column.name))
             };
-            Alignment::new(message, table).numbered(may_be_unsent)
+            ColumnAlignment::new(message, table).numbered(may_be_unsent)
         });
         let is_certain = columns.is_some();
         let definition = catalog.get(&message.oid).and_then(|entry| entry.definition.as_ref());

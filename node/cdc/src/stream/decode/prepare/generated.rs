@@ -4,7 +4,7 @@
 use tidewire_shared::positions::table_catalog::TableDefinition;
 use tidewire_shared::{Catalog, Xid};
 
-use super::alignment::{Alignment, Position};
+use super::alignment::{ColumnAlignment, ColumnPosition};
 use crate::replication::publish::inserts_only;
 use crate::tables::table_rules::{TableRule, TaskTables};
 use crate::values::facts::{ReplicaIdentity, TableFacts};
@@ -75,13 +75,13 @@ fn may_have_renamed_column(
     definition: Option<&TableDefinition>,
 ) -> bool {
     let unknown = unknown_columns(message, Some(table), definition);
-    let alignment = Alignment::new(message, table);
+    let alignment = ColumnAlignment::new(message, table);
     let mut ordinary = table.columns.iter().filter(|column| !column.generated);
     !unknown.is_empty()
         && ordinary.any(|column| match alignment.position(&column.name) {
-            Position::At(position) => unknown.contains(&message.columns[position].name),
-            Position::Ambiguous => true,
-            Position::Absent => false,
+            ColumnPosition::At(position) => unknown.contains(&message.columns[position].name),
+            ColumnPosition::Ambiguous => true,
+            ColumnPosition::Absent => false,
         })
 }
 
@@ -127,7 +127,7 @@ fn unknown_columns<'a>(
     definition: Option<&TableDefinition>,
 ) -> Vec<&'a str> {
     let dropped = match table {
-        Some(table) => Alignment::new(message, table).dropped_positions(),
+        Some(table) => ColumnAlignment::new(message, table).dropped_positions(),
         None => (0..message.columns.len()).collect(),
     };
     let defined = definition.map_or(&[][..], |definition| &definition.columns);
@@ -137,13 +137,13 @@ fn unknown_columns<'a>(
 
 /// Returns the names that `message` has for the present generated columns of `table`.
 fn still_generated<'a>(message: &RelationMessage<'a>, table: &'a TableFacts) -> Vec<&'a str> {
-    let alignment = Alignment::new(message, table);
+    let alignment = ColumnAlignment::new(message, table);
     let stored = table.columns.iter().filter(|column| column.generated && !column.is_virtual);
     stored
         .filter_map(|column| match alignment.position(&column.name) {
-            Position::At(at) => message.columns.get(at).map(|sent| sent.name),
-            Position::Ambiguous => Some(column.name.as_str()),
-            Position::Absent => None,
+            ColumnPosition::At(at) => message.columns.get(at).map(|sent| sent.name),
+            ColumnPosition::Ambiguous => Some(column.name.as_str()),
+            ColumnPosition::Absent => None,
         })
         .collect()
 }

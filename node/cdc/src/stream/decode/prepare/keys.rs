@@ -6,13 +6,13 @@
 
 use tidewire_shared::Xid;
 
-use super::alignment::{Alignment, Position};
+use super::alignment::{ColumnAlignment, ColumnPosition};
 use crate::values::facts::{POLARDB_ROWID, ReplicaIdentity, TableFacts, UniqueKey, record_key};
 use crate::values::pgoutput::RelationMessage;
 
 /// The keys of a table at the time of a change, with columns named as in the Relation message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Keys {
+pub(crate) struct RelationKeys {
     /// The columns of the record key, empty if the table had none. `None`: it cannot be determined.
     pub(crate) record: Option<Vec<String>>,
     /// The unique keys whose columns are all published: the primary key first, then by name.
@@ -34,10 +34,11 @@ pub(crate) struct KeyEvidence<'a> {
 
 impl KeyEvidence<'_> {
     /// The keys for changes of transaction `xid`.
-    pub(crate) fn keys(&self, xid: Xid) -> Keys {
+    pub(crate) fn keys(&self, xid: Xid) -> RelationKeys {
         let flagged = self.flagged();
-        let by_name =
-            |name: &str| self.message.position(name).map_or(Position::Ambiguous, Position::At);
+        let by_name = |name: &str| {
+            self.message.position(name).map_or(ColumnPosition::Ambiguous, ColumnPosition::At)
+        };
         let mut earlier = self
             .history
             .iter()
@@ -50,10 +51,12 @@ impl KeyEvidence<'_> {
             // The replica identity flags give the primary key's columns, but not their order, so
             // only a key of one column is certain.
             let is_key = self.message.identity == ReplicaIdentity::Default && flagged.len() == 1;
-            return earlier.next().unwrap_or_else(|| Keys { is_guess: !is_key, ..self.guess() });
+            return earlier
+                .next()
+                .unwrap_or_else(|| RelationKeys { is_guess: !is_key, ..self.guess() });
         };
 
-        let alignment = Alignment::new(self.message, table);
+        let alignment = ColumnAlignment::new(self.message, table);
         let current =
             self.choose(&table.unique_keys, &flagged, xid, |name| alignment.position(name));
         let known = match current.record.as_deref() {
@@ -75,8 +78,8 @@ impl KeyEvidence<'_> {
         known.unwrap_or_else(|| self.guess())
     }
 
-    fn guess(&self) -> Keys {
-        Keys { record: Some(self.flagged()), unique: Vec::new(), is_guess: true }
+    fn guess(&self) -> RelationKeys {
+        RelationKeys { record: Some(self.flagged()), unique: Vec::new(), is_guess: true }
     }
 
     /// The transaction that created the table's current record key, if that follows `xid`.
@@ -90,8 +93,8 @@ impl KeyEvidence<'_> {
         snapshot: &[UniqueKey],
         flagged: &[String],
         xid: Xid,
-        locate: impl Fn(&str) -> Position,
-    ) -> Keys {
+        locate: impl Fn(&str) -> ColumnPosition,
+    ) -> RelationKeys {
         let identity = self.message.identity;
         let is_flagged = |columns: &[String]| {
             columns.len() == flagged.len() && columns.iter().all(|name| flagged.contains(name))
@@ -106,9 +109,9 @@ impl KeyEvidence<'_> {
             let mut columns = self.names(&positions);
             if is_newer && (self.was_retyped(key) || is_flagged(&key.columns)) {
                 columns.clone_from(&key.columns);
-            } else if is_newer || positions.contains(&Position::Ambiguous) {
+            } else if is_newer || positions.contains(&ColumnPosition::Ambiguous) {
                 columns.clear();
-            } else if positions.contains(&Position::Absent) {
+            } else if positions.contains(&ColumnPosition::Absent) {
                 partly_published |= (key.primary || key.replica_identity) && is_flagged(&columns);
                 continue;
             }
@@ -146,7 +149,7 @@ impl KeyEvidence<'_> {
 
         unique.retain(|key| !key.columns.is_empty());
         unique.sort_by(|a, b| (!a.primary, &a.name).cmp(&(!b.primary, &b.name)));
-        Keys { record, unique, is_guess: false }
+        RelationKeys { record, unique, is_guess: false }
     }
 
     /// Whether the Relation message has all columns of `key`, and the type of at least one of those
@@ -163,10 +166,12 @@ impl KeyEvidence<'_> {
     }
 
     /// The message's names for those of `positions` that are known.
-    fn names(&self, positions: &[Position]) -> Vec<String> {
-        let name = |position: &Position| match position {
-            Position::At(at) => self.message.columns.get(*at).map(|column| column.name.to_owned()),
-            Position::Absent | Position::Ambiguous => None,
+    fn names(&self, positions: &[ColumnPosition]) -> Vec<String> {
+        let name = |position: &ColumnPosition| match position {
+            ColumnPosition::At(at) => {
+                self.message.columns.get(*at).map(|column| column.name.to_owned())
+            }
+            ColumnPosition::Absent | ColumnPosition::Ambiguous => None,
         };
         positions.iter().filter_map(name).collect()
     }

@@ -24,14 +24,14 @@ pub struct StreamType {
 
 /// The types known on one connection, by declared OID.
 #[derive(Debug, Default)]
-pub(crate) struct Types {
+pub(crate) struct KnownTypes {
     catalog: HashMap<u32, TypeFacts>,
     stream: HashMap<u32, StreamType>,
     /// The decimal places of `money`, unless they are those of the C locale.
     pub(crate) money_scale: Option<u32>,
 }
 
-impl Types {
+impl KnownTypes {
     pub(crate) fn remember(&mut self, types: impl IntoIterator<Item = (u32, TypeFacts)>) {
         self.catalog.extend(types);
     }
@@ -118,7 +118,7 @@ impl Types {
 /// Describes the type of a column in the catalog as the encoders will see it.
 pub(crate) fn delivered_column(column: &ColumnFacts, oracle_types: bool) -> RelationColumn {
     let ColumnFacts { ref name, type_oid, type_modifier, .. } = *column;
-    let mut types = Types::default();
+    let mut types = KnownTypes::default();
     types.remember([(type_oid, column.base.clone())]);
 
     let sent = RelationMessageColumn { in_identity: false, name, type_oid, type_modifier };

@@ -9,14 +9,14 @@ use std::{iter, thread};
 use super::{BatchEncoder, orphaned_change};
 use crate::stream::batch::ChangeBatch;
 use crate::stream::encode::format::RecordFormat;
-use crate::stream::encode::{EncodedBatch, Interruption};
-use crate::values::change::{Change, Transaction};
+use crate::stream::encode::{EncodeInterruption, EncodedBatch};
+use crate::values::change::{SourceChange, Transaction};
 
 /// The minimum number of rows for a thread. A smaller part saves less than the thread costs.
 const MIN_PART_ROWS: usize = 125;
 
 #[derive(Debug)]
-pub(super) struct Helper<F: RecordFormat> {
+pub(super) struct EncoderHelper<F: RecordFormat> {
     encoder: BatchEncoder<F>,
     out: EncodedBatch,
     /// The ordinal of the first record in `out`, or `None` unless the helper has encoded its whole
@@ -24,8 +24,8 @@ pub(super) struct Helper<F: RecordFormat> {
     first_ordinal: Option<u64>,
 }
 
-impl<F: RecordFormat> Helper<F> {
-    fn encode(&mut self, batch: &ChangeBatch, part: &[Change], ordinal: u64) {
+impl<F: RecordFormat> EncoderHelper<F> {
+    fn encode(&mut self, batch: &ChangeBatch, part: &[SourceChange], ordinal: u64) {
         self.out.clear();
         self.out.next_ordinal = ordinal;
         let result = self.encoder.rows(batch, part, &mut self.out);
@@ -38,7 +38,7 @@ impl<F: RecordFormat> Helper<F> {
 impl<F: RecordFormat> BatchEncoder<F> {
     /// Adds a thread, whose encoder must have the same settings.
     pub(in crate::stream::encode) fn add_helper(&mut self, encoder: Self) {
-        self.helpers.push(Helper { encoder, out: EncodedBatch::new(), first_ordinal: None });
+        self.helpers.push(EncoderHelper { encoder, out: EncodedBatch::new(), first_ordinal: None });
     }
 
     /// The format of each thread.
@@ -56,7 +56,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         batch: &ChangeBatch,
         now_us: i64,
         out: &mut EncodedBatch,
-    ) -> Result<(), Interruption> {
+    ) -> Result<(), EncodeInterruption> {
         let mut helpers = std::mem::take(&mut self.helpers);
         let size = batch.changes().len().div_ceil(helpers.len() + 1).max(MIN_PART_ROWS);
         let mut parts = batch.changes().chunks(size);
@@ -77,7 +77,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
             self.rows(batch, own, out)
         });
 
-        let join = |(helper, part): (&Helper<F>, &[Change])| {
+        let join = |(helper, part): (&EncoderHelper<F>, &[SourceChange])| {
             if helper.first_ordinal != Some(out.next_ordinal) {
                 return self.rows(batch, part, out);
             }
@@ -92,9 +92,9 @@ impl<F: RecordFormat> BatchEncoder<F> {
     fn rows(
         &mut self,
         batch: &ChangeBatch,
-        part: &[Change],
+        part: &[SourceChange],
         out: &mut EncodedBatch,
-    ) -> Result<(), Interruption> {
+    ) -> Result<(), EncodeInterruption> {
         for chunk in part.chunk_by(|a, b| a.transaction == b.transaction) {
             let transaction =
                 batch.transaction(&chunk[0]).ok_or_else(|| orphaned_change(batch, &chunk[0]))?;

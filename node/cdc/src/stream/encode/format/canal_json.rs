@@ -7,16 +7,16 @@ pub(super) mod reader;
 mod sql_type;
 
 use super::RecordFormat;
-use crate::stream::encode::columns::{Columns, quoted};
-use crate::stream::encode::rejection::Rejection;
-use crate::stream::encode::row::Row;
+use crate::stream::encode::columns::{JsonColumns, quoted};
+use crate::stream::encode::rejection::RowRejection;
+use crate::stream::encode::row::OutputRow;
 use crate::stream::encode::text;
 use crate::tables::relation::Relation;
-use crate::values::change::{OldRow, Operation, Transaction};
+use crate::values::change::{ChangeOperation, OldRow, Transaction};
 
 /// Precomputed JSON fragments for one table.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub(crate) struct CanalPlan {
     /// From `database` up to the operation.
     row_head: Vec<u8>,
     /// From `sql` up to the row's fields.
@@ -25,7 +25,7 @@ pub(crate) struct Plan {
     truncate_head: Vec<u8>,
     /// For a truncate, from `sql` up to `gtid`.
     truncate_tail: Vec<u8>,
-    columns: Columns,
+    columns: JsonColumns,
 }
 
 /// A JSON array of the key columns; null without a key.
@@ -40,7 +40,7 @@ fn pk_names(relation: &Relation) -> Vec<u8> {
 }
 
 /// Serializes the column types. Every record lists all columns, including those that were not sent.
-fn row_types(relation: &Relation, columns: &Columns) -> Vec<u8> {
+fn row_types(relation: &Relation, columns: &JsonColumns) -> Vec<u8> {
     let mut codes = Vec::new();
     let mut names = Vec::new();
     for (name, column) in columns.names().zip(&relation.columns) {
@@ -69,10 +69,10 @@ pub(crate) struct CanalJson {
 }
 
 impl RecordFormat for CanalJson {
-    type Plan = Plan;
+    type Plan = CanalPlan;
 
-    fn plan(&self, database: &str, relation: &Relation) -> Plan {
-        let columns = Columns::all(relation);
+    fn plan(&self, database: &str, relation: &Relation) -> CanalPlan {
+        let columns = JsonColumns::all(relation);
         let name = &relation.out_name;
         let table = if name.schema == "public" { name.table.clone() } else { name.to_string() };
 
@@ -91,7 +91,7 @@ impl RecordFormat for CanalJson {
             .concat()
         };
 
-        Plan {
+        CanalPlan {
             row_head: object(&pk_names(relation), b"false"),
             row_types: row_types(relation, &columns),
             truncate_head: object(b"null", b"true"),
@@ -124,10 +124,10 @@ impl RecordFormat for CanalJson {
     fn write_value(
         &mut self,
         out: &mut Vec<u8>,
-        plan: &Plan,
-        row: &Row<'_>,
-    ) -> Result<(), Rejection> {
-        let truncate = row.operation == Operation::Truncate;
+        plan: &CanalPlan,
+        row: &OutputRow<'_>,
+    ) -> Result<(), RowRejection> {
+        let truncate = row.operation == ChangeOperation::Truncate;
         out.extend_from_slice(b"{\"id\":");
         text::number(out, row.ordinal);
         out.extend_from_slice(if truncate { &plan.truncate_head } else { &plan.row_head });
@@ -141,7 +141,7 @@ impl RecordFormat for CanalJson {
             let image = row.image();
             out.extend_from_slice(&plan.row_types);
             plan.columns.write(out, |index| image.value(index));
-            if row.operation == Operation::Update && row.change.old_row != OldRow::Absent {
+            if row.operation == ChangeOperation::Update && row.change.old_row != OldRow::Absent {
                 out.extend_from_slice(b"],\"old\":[");
                 plan.columns.write_changed(out, row.old, row.new);
                 out.push(b']');

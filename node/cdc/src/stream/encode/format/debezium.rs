@@ -35,45 +35,45 @@ mod temporal;
 mod value;
 mod vector;
 
-use profile::Since;
+use profile::DebeziumBehaviour;
 use tidewire_shared::documents::spec::{DebeziumOptions, FlattenedDelete};
 
-use self::column::{Missing, Values};
-use self::connect::{SchemaRequest, Serializers, Subject};
-use self::envelope::Envelope;
-use self::marker::Markers;
-use self::profile::Profile;
-use self::table::{FlattenedPlan, Plan, Shape};
-use super::{Disposition, RecordFormat};
-use crate::stream::encode::columns::Columns;
-use crate::stream::encode::marker::Marker;
-use crate::stream::encode::record::Headers;
-use crate::stream::encode::rejection::Rejection;
-use crate::stream::encode::row::Row;
+use self::column::{MissingValue, ValueWriter};
+use self::connect::{RegistrySubject, SchemaRequest, SerializerState};
+use self::envelope::EnvelopeWriter;
+use self::marker::MarkerSerializers;
+use self::profile::DebeziumProfile;
+use self::table::{DebeziumPlan, FlattenedPlan, ValueShape};
+use super::{RecordFormat, RowDisposition};
+use crate::stream::encode::columns::JsonColumns;
+use crate::stream::encode::marker::MarkerRecord;
+use crate::stream::encode::record::EncodedHeaders;
+use crate::stream::encode::rejection::RowRejection;
+use crate::stream::encode::row::OutputRow;
 use crate::tables::relation::Relation;
-use crate::values::change::{OldRow, Operation, Transaction};
+use crate::values::change::{ChangeOperation, OldRow, Transaction};
 
 /// Writes records.
 #[derive(Debug)]
 pub(crate) struct DebeziumJson {
-    profile: Profile,
-    envelope: Envelope,
-    markers: Markers,
+    profile: DebeziumProfile,
+    envelope: EnvelopeWriter,
+    markers: MarkerSerializers,
     /// The headers of every change.
     context: Vec<(String, String)>,
-    values: Values,
-    serializers: Serializers,
+    values: ValueWriter,
+    serializers: SerializerState,
     /// A buffer for the JSON of a header or an outbox event, before it is converted.
     json: Vec<u8>,
 }
 
 impl RecordFormat for DebeziumJson {
-    type Plan = Plan;
+    type Plan = DebeziumPlan;
     const SPLITS_ON_KEY_CHANGE: bool = true;
     const MARKS_SNAPSHOTS: bool = true;
 
-    fn plan(&self, database: &str, relation: &Relation) -> Plan {
-        Plan::new(database, relation, &self.profile)
+    fn plan(&self, database: &str, relation: &Relation) -> DebeziumPlan {
+        DebeziumPlan::new(database, relation, &self.profile)
     }
 
     fn begin_batch(&mut self, now_us: i64) {
@@ -85,38 +85,44 @@ impl RecordFormat for DebeziumJson {
     }
 
     #[inline]
-    fn disposition(&self, plan: &Plan, row: &Row<'_>) -> Disposition {
+    fn disposition(&self, plan: &DebeziumPlan, row: &OutputRow<'_>) -> RowDisposition {
         match (&plan.shape, row.operation) {
-            (Shape::Flattened(_), Operation::Truncate) => Disposition::Omit,
-            (Shape::Flattened(flattened), Operation::Delete) => match flattened.deletes {
-                FlattenedDelete::Drop => Disposition::Omit,
-                FlattenedDelete::Tombstone if self.has_tombstones() => Disposition::Omit,
-                FlattenedDelete::NullRow if flattened.null_row.writes_null() => Disposition::Value,
-                FlattenedDelete::Tombstone | FlattenedDelete::NullRow => Disposition::Null,
-                FlattenedDelete::Rewrite => Disposition::Value,
-            },
-            (Shape::Outbox(outbox), _) if outbox.is_tombstone(row.new, &plan.value) => {
-                Disposition::Null
+            (ValueShape::Flattened(_), ChangeOperation::Truncate) => RowDisposition::Omit,
+            (ValueShape::Flattened(flattened), ChangeOperation::Delete) => {
+                match flattened.deletes {
+                    FlattenedDelete::Drop => RowDisposition::Omit,
+                    FlattenedDelete::Tombstone if self.has_tombstones() => RowDisposition::Omit,
+                    FlattenedDelete::NullRow if flattened.null_row.writes_null() => {
+                        RowDisposition::Value
+                    }
+                    FlattenedDelete::Tombstone | FlattenedDelete::NullRow => RowDisposition::Null,
+                    FlattenedDelete::Rewrite => RowDisposition::Value,
+                }
             }
-            _ => Disposition::Value,
+            (ValueShape::Outbox(outbox), _) if outbox.is_tombstone(row.new, &plan.value) => {
+                RowDisposition::Null
+            }
+            _ => RowDisposition::Value,
         }
     }
 
     fn write_value(
         &mut self,
         out: &mut Vec<u8>,
-        plan: &Plan,
-        row: &Row<'_>,
-    ) -> Result<(), Rejection> {
-        let subject = Subject { topic: row.topic, is_key: false };
+        plan: &DebeziumPlan,
+        row: &OutputRow<'_>,
+    ) -> Result<(), RowRejection> {
+        let subject = RegistrySubject { topic: row.topic, is_key: false };
         let serializer = match &plan.shape {
-            Shape::Flattened(flattened)
+            ValueShape::Flattened(flattened)
                 if flattened.deletes == FlattenedDelete::NullRow && !row.has_new() =>
             {
                 &flattened.null_row
             }
-            Shape::Outbox(outbox) if outbox.is_binary => return outbox.write_bytes(out, row.new),
-            Shape::Outbox(outbox) => {
+            ValueShape::Outbox(outbox) if outbox.is_binary => {
+                return outbox.write_bytes(out, row.new);
+            }
+            ValueShape::Outbox(outbox) => {
                 self.json.clear();
                 let own = outbox.write(&mut self.json, row.new, &mut self.values)?;
                 let serializer = own.as_ref().unwrap_or(&plan.value);
@@ -129,8 +135,8 @@ impl RecordFormat for DebeziumJson {
 
         let start = serializer.begin(out);
         match &plan.shape {
-            Shape::Flattened(flattened) => self.flattened(out, plan, flattened, row)?,
-            Shape::Message => self.message(out, plan, row)?,
+            ValueShape::Flattened(flattened) => self.flattened(out, plan, flattened, row)?,
+            ValueShape::Message => self.message(out, plan, row)?,
             _ => self.change_event(out, plan, row)?,
         }
         self.serializers.finish(out, serializer, start, subject)
@@ -139,12 +145,12 @@ impl RecordFormat for DebeziumJson {
     fn write_key(
         &mut self,
         out: &mut Vec<u8>,
-        plan: &Plan,
-        _key: &Columns,
-        row: &Row<'_>,
-    ) -> Result<bool, Rejection> {
+        plan: &DebeziumPlan,
+        _key: &JsonColumns,
+        row: &OutputRow<'_>,
+    ) -> Result<bool, RowRejection> {
         let start;
-        if let Shape::Outbox(outbox) = &plan.shape {
+        if let ValueShape::Outbox(outbox) = &plan.shape {
             let value = row.new.value(outbox.key.index);
             if outbox.key.is_null(value) && !plan.key.writes_null() {
                 return Ok(false);
@@ -153,25 +159,26 @@ impl RecordFormat for DebeziumJson {
             self.values.write(out, &outbox.key, value)?;
         } else if plan.key_columns().len() > 0 {
             start = plan.key.begin(out);
-            let missing = if row.has_new() { Missing::Unavailable } else { Missing::Absent };
+            let missing =
+                if row.has_new() { MissingValue::Unavailable } else { MissingValue::Absent };
             self.values.open_row(out, plan.key_columns(), row.image(), missing)?;
             out.push(b'}');
         } else {
             return Ok(false);
         }
         self.serializers
-            .finish(out, &plan.key, start, Subject { topic: row.topic, is_key: true })
+            .finish(out, &plan.key, start, RegistrySubject { topic: row.topic, is_key: true })
             .map(|()| true)
     }
 
     #[inline]
     fn write_headers(
         &mut self,
-        out: &mut Headers,
-        plan: &Plan,
-        row: &Row<'_>,
+        out: &mut EncodedHeaders,
+        plan: &DebeziumPlan,
+        row: &OutputRow<'_>,
         is_tombstone: bool,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), RowRejection> {
         self.headers(out, plan, row, is_tombstone)
     }
 
@@ -182,9 +189,9 @@ impl RecordFormat for DebeziumJson {
     fn write_marker(
         &mut self,
         out: &mut Vec<u8>,
-        marker: &Marker<'_>,
-        subject: Subject,
-    ) -> Result<(), Rejection> {
+        marker: &MarkerRecord<'_>,
+        subject: RegistrySubject,
+    ) -> Result<(), RowRejection> {
         let serializer = self.markers.serializer(marker, subject.is_key);
         let start = serializer.begin(out);
         if subject.is_key {
@@ -206,14 +213,14 @@ impl RecordFormat for DebeziumJson {
 
 impl DebeziumJson {
     pub(crate) fn new(options: &DebeziumOptions, run_id: &str, keeps_values: bool) -> Self {
-        let profile = Profile { options: options.clone(), keeps_values };
-        let mut serializers = Serializers::default();
+        let profile = DebeziumProfile { options: options.clone(), keeps_values };
+        let mut serializers = SerializerState::default();
         serializers.java_keys = profile.reproduces_debezium();
         Self {
-            envelope: Envelope::new(&profile),
-            markers: Markers::new(&profile),
+            envelope: EnvelopeWriter::new(&profile),
+            markers: MarkerSerializers::new(&profile),
             context: headers::context(&profile, run_id),
-            values: Values::default(),
+            values: ValueWriter::default(),
             serializers,
             json: Vec::new(),
             profile,
@@ -225,16 +232,16 @@ impl DebeziumJson {
     fn open_old_row(
         &mut self,
         out: &mut Vec<u8>,
-        plan: &Plan,
-        row: &Row<'_>,
-    ) -> Result<(), Rejection> {
+        plan: &DebeziumPlan,
+        row: &OutputRow<'_>,
+    ) -> Result<(), RowRejection> {
         let missing = match row.change.old_row {
             OldRow::Delivered => {
                 delivered_row::open(out, &plan.columns, row.old, &self.profile);
                 return Ok(());
             }
-            OldRow::Full => Missing::Unavailable,
-            OldRow::Absent | OldRow::Identity => Missing::Absent,
+            OldRow::Full => MissingValue::Unavailable,
+            OldRow::Absent | OldRow::Identity => MissingValue::Absent,
         };
         self.values.open_row(out, &plan.columns, row.old, missing)
     }
@@ -243,9 +250,9 @@ impl DebeziumJson {
     fn change_event(
         &mut self,
         out: &mut Vec<u8>,
-        plan: &Plan,
-        row: &Row<'_>,
-    ) -> Result<(), Rejection> {
+        plan: &DebeziumPlan,
+        row: &OutputRow<'_>,
+    ) -> Result<(), RowRejection> {
         out.extend_from_slice(b"{\"before\":");
         // An update has a `before` row only if the server sent the full old row or the old key.
         if row.has_old() && row.change.old_row != OldRow::Absent {
@@ -255,7 +262,7 @@ impl DebeziumJson {
             out.extend_from_slice(b"null,\"after\":");
         }
         if row.has_new() {
-            self.values.open_row(out, &plan.columns, row.new, Missing::Unavailable)?;
+            self.values.open_row(out, &plan.columns, row.new, MissingValue::Unavailable)?;
             out.push(b'}');
         } else {
             out.extend_from_slice(b"null");
@@ -269,12 +276,14 @@ impl DebeziumJson {
     fn flattened(
         &mut self,
         out: &mut Vec<u8>,
-        plan: &Plan,
+        plan: &DebeziumPlan,
         flattened: &FlattenedPlan,
-        row: &Row<'_>,
-    ) -> Result<(), Rejection> {
+        row: &OutputRow<'_>,
+    ) -> Result<(), RowRejection> {
         match (row.has_new(), flattened.deletes) {
-            (true, _) => self.values.open_row(out, &plan.columns, row.new, Missing::Unavailable)?,
+            (true, _) => {
+                self.values.open_row(out, &plan.columns, row.new, MissingValue::Unavailable)?
+            }
             (false, FlattenedDelete::Rewrite) => self.open_old_row(out, plan, row)?,
             (false, _) => {
                 out.extend_from_slice(b"null");
@@ -302,15 +311,20 @@ impl DebeziumJson {
         Ok(())
     }
 
-    fn message(&mut self, out: &mut Vec<u8>, plan: &Plan, row: &Row<'_>) -> Result<(), Rejection> {
+    fn message(
+        &mut self,
+        out: &mut Vec<u8>,
+        plan: &DebeziumPlan,
+        row: &OutputRow<'_>,
+    ) -> Result<(), RowRejection> {
         out.extend_from_slice(b"{\"op\":\"m\",\"ts_ms\":");
         out.extend_from_slice(self.envelope.now_ms());
         self.envelope.write_source(out, &plan.names, row);
-        if self.profile.has(Since::MessagesInTransactions) {
+        if self.profile.has(DebeziumBehaviour::MessagesInTransactions) {
             self.envelope.write_transaction(out, &plan.names, row);
         }
         out.extend_from_slice(b",\"message\":");
-        self.values.open_row(out, &plan.columns, row.new, Missing::Unavailable)?;
+        self.values.open_row(out, &plan.columns, row.new, MissingValue::Unavailable)?;
         out.extend_from_slice(b"}}");
         Ok(())
     }
@@ -318,5 +332,5 @@ impl DebeziumJson {
 
 /// Returns the name under which records carry the output column `name`.
 pub(super) fn field_name(options: &DebeziumOptions, name: &str) -> String {
-    Profile { options: options.clone(), keeps_values: false }.field_name(name)
+    DebeziumProfile { options: options.clone(), keeps_values: false }.field_name(name)
 }

@@ -12,11 +12,11 @@ mod value;
 use tidewire_shared::documents::spec::TimestampUnit;
 
 use super::{InvalidValue, RecordFormat};
-use crate::stream::encode::rejection::Rejection;
-use crate::stream::encode::row::Row;
+use crate::stream::encode::rejection::RowRejection;
+use crate::stream::encode::row::OutputRow;
 use crate::stream::encode::{json, text};
 use crate::tables::relation::{Relation, RelationColumn};
-use crate::values::change::{OldRow, Operation, Transaction, Value};
+use crate::values::change::{ChangeOperation, ColumnValue, OldRow, Transaction};
 use crate::values::data_type::LogicalType;
 
 /// `SourceType` PostgreSQL.
@@ -31,7 +31,7 @@ const NONE_VALUE: [u8; 2] = [24, 2];
 
 /// The precomputed encoding of one table.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub(crate) struct DtsPlan {
     types: Vec<LogicalType>,
     /// For a row, the fields from `objectName` through `fields`.
     row_middle: Vec<u8>,
@@ -78,12 +78,12 @@ impl DtsAvro {
 }
 
 impl RecordFormat for DtsAvro {
-    type Plan = Plan;
+    type Plan = DtsPlan;
 
     const MARKS_SNAPSHOTS: bool = true;
 
-    fn plan(&self, database: &str, relation: &Relation) -> Plan {
-        Plan {
+    fn plan(&self, database: &str, relation: &Relation) -> DtsPlan {
+        DtsPlan {
             types: relation.columns.iter().map(RelationColumn::logical_type).collect(),
             row_middle: row_middle(database, relation),
             truncate: truncate(database, relation),
@@ -110,9 +110,9 @@ impl RecordFormat for DtsAvro {
     fn write_value(
         &mut self,
         out: &mut Vec<u8>,
-        plan: &Plan,
-        row: &Row<'_>,
-    ) -> Result<(), Rejection> {
+        plan: &DtsPlan,
+        row: &OutputRow<'_>,
+    ) -> Result<(), RowRejection> {
         avro::long(out, 0);
         avro::long(out, row.ordinal.cast_signed());
         avro::long(out, row.transaction.commit_time_us.div_euclid(self.divisor()));
@@ -121,7 +121,7 @@ impl RecordFormat for DtsAvro {
         out.extend_from_slice(&self.source);
         avro::long(out, if row.marked { INIT } else { operation(row.operation) });
 
-        if row.operation == Operation::Truncate {
+        if row.operation == ChangeOperation::Truncate {
             out.extend_from_slice(&plan.truncate);
         } else {
             out.extend_from_slice(&plan.row_middle);
@@ -144,30 +144,30 @@ impl RecordFormat for DtsAvro {
     }
 }
 
-fn operation(operation: Operation) -> i64 {
+fn operation(operation: ChangeOperation) -> i64 {
     match operation {
-        Operation::Insert => 0,
-        Operation::Update => 1,
-        Operation::Delete => 2,
+        ChangeOperation::Insert => 0,
+        ChangeOperation::Update => 1,
+        ChangeOperation::Delete => 2,
         // DDL.
-        Operation::Truncate => 3,
+        ChangeOperation::Truncate => 3,
     }
 }
 
 #[inline]
 fn image<'a>(
     out: &mut Vec<u8>,
-    plan: &Plan,
-    value: impl Fn(usize) -> Value<'a>,
+    plan: &DtsPlan,
+    value: impl Fn(usize) -> ColumnValue<'a>,
     write: impl Fn(&mut Vec<u8>, LogicalType, &[u8]) -> Result<(), &'static str>,
 ) -> Result<(), InvalidValue> {
     avro::long(out, ARRAY);
     avro::block(out, plan.types.len());
     for (index, logical_type) in plan.types.iter().enumerate() {
         match value(index) {
-            Value::Null => out.push(avro::NULL),
-            Value::Missing => out.extend_from_slice(&NONE_VALUE),
-            Value::Text(text) => write(out, *logical_type, text)
+            ColumnValue::Null => out.push(avro::NULL),
+            ColumnValue::Missing => out.extend_from_slice(&NONE_VALUE),
+            ColumnValue::Text(text) => write(out, *logical_type, text)
                 .map_err(|expected| InvalidValue { index, expected })?,
         }
     }
@@ -278,7 +278,7 @@ mod tests {
                 not_null: true,
                 columns: vec!["id".to_owned()],
             }],
-            purpose: crate::tables::relation::Purpose::Table,
+            purpose: crate::tables::relation::RelationPurpose::Table,
         }
     }
 
@@ -318,7 +318,7 @@ mod tests {
         let mut out = head(0);
         out.extend_from_slice(&plan.row_middle);
         out.push(avro::NULL);
-        image(&mut out, &plan, |index| Value::Text(row[index].as_bytes()), value::write)
+        image(&mut out, &plan, |index| ColumnValue::Text(row[index].as_bytes()), value::write)
             .expect("valid");
         avro::long(&mut out, 1_786_342_560_123);
         assert_eq!(hex(&out), INSERT);

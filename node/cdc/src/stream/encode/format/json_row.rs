@@ -1,4 +1,5 @@
-//! Parses a JSON object of columns into a [`Row`], for the readers of all JSON formats.
+//! Parses a JSON object of columns into a [`DeliveredColumns`], for the readers of all JSON
+//! formats.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,12 +9,12 @@ use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use super::reader::Row;
-use crate::values::change::Operation;
+use super::reader::DeliveredColumns;
+use crate::values::change::ChangeOperation;
 
 /// The columns of an object, in its order.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct JsonRow<'a>(pub(super) Row<'a>);
+pub(super) struct JsonRow<'a>(pub(super) DeliveredColumns<'a>);
 
 /// Parses a record. Validating all its text at once is faster than doing so for each string.
 pub(super) fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Option<T> {
@@ -22,12 +23,12 @@ pub(super) fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Option<T> {
 
 /// Returns the old and the new row of a format whose `data` is the old row of a delete.
 pub(super) fn images<'a>(
-    operation: Operation,
+    operation: ChangeOperation,
     data: JsonRow<'a>,
     old: JsonRow<'a>,
-) -> (Row<'a>, Row<'a>) {
+) -> (DeliveredColumns<'a>, DeliveredColumns<'a>) {
     match operation {
-        Operation::Delete => (data.0, Row::new()),
+        ChangeOperation::Delete => (data.0, DeliveredColumns::new()),
         _ => (old.0, data.0),
     }
 }
@@ -48,7 +49,7 @@ impl<'de> Visitor<'de> for RowVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let mut row = Row::with_capacity(16);
+        let mut row = DeliveredColumns::with_capacity(16);
         while let Some((Text(name), Text(value))) = map.next_entry()? {
             row.push((name.unwrap_or_default(), value));
         }

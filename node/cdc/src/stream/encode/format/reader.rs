@@ -9,7 +9,7 @@ use std::fmt::Debug;
 use tidewire_shared::Lsn;
 use tidewire_shared::documents::spec::TableName;
 
-use crate::values::change::Operation;
+use crate::values::change::ChangeOperation;
 
 /// WAL records start at multiples of this, even on a 32-bit server.
 const WAL_ALIGNMENT: u64 = 4;
@@ -17,7 +17,7 @@ const WAL_ALIGNMENT: u64 = 4;
 /// Parses the records of one format. Its input may come from any producer.
 pub trait RecordReader: Debug + Sync {
     /// Parses a record's value. Returns `None` if it is not a row change of this format.
-    fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>>;
+    fn change<'a>(&self, value: &'a [u8]) -> Option<ParsedChange<'a>>;
 
     /// Returns the name by which records refer to a table with these output names.
     fn table_name(&self, database: &str, name: &TableName) -> String;
@@ -45,7 +45,7 @@ pub trait RecordReader: Debug + Sync {
     }
 
     /// Parses the key of a tombstone.
-    fn tombstone_key<'a>(&self, _key: &'a [u8]) -> Option<Row<'a>> {
+    fn tombstone_key<'a>(&self, _key: &'a [u8]) -> Option<DeliveredColumns<'a>> {
         None
     }
 
@@ -57,24 +57,24 @@ pub trait RecordReader: Debug + Sync {
 
 /// Column names and values, without the columns that the record does not carry. A value is `None`
 /// for NULL. Text is borrowed from the record if it needs no conversion.
-pub type Row<'a> = Vec<(Cow<'a, str>, Option<Cow<'a, str>>)>;
+pub type DeliveredColumns<'a> = Vec<(Cow<'a, str>, Option<Cow<'a, str>>)>;
 
 /// The commit LSN of a change and its number in the transaction.
-pub type Position = (u64, u64);
+pub type ChangePosition = (u64, u64);
 
 /// The change that a record describes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RowChange<'a> {
+pub struct ParsedChange<'a> {
     /// The table, as [`RecordReader::table_name`] returns it.
     pub table: Cow<'a, str>,
     /// The operation. A snapshot record is an insert.
-    pub operation: Operation,
+    pub operation: ChangeOperation,
     /// The position, if the record has a valid one.
-    pub position: Option<Position>,
+    pub position: Option<ChangePosition>,
     /// The old row.
-    pub before: Row<'a>,
+    pub before: DeliveredColumns<'a>,
     /// The new row.
-    pub after: Row<'a>,
+    pub after: DeliveredColumns<'a>,
 }
 
 /// A binary record as text, in its format's own terms. Column values are text that PostgreSQL
@@ -88,23 +88,23 @@ pub struct PrintableChange {
     /// `COMMIT_LSN@NUMBER`.
     pub position: String,
     /// The old row.
-    pub before: Row<'static>,
+    pub before: DeliveredColumns<'static>,
     /// The new row.
-    pub after: Row<'static>,
+    pub after: DeliveredColumns<'static>,
     /// The statement of a DDL operation.
     pub statement: Option<String>,
 }
 
 /// Parses the name of an operation. `names` are the format's names for insert, snapshot record,
 /// update, delete and truncate.
-pub(super) fn operation(name: &str, names: [&str; 5]) -> Option<Operation> {
-    use Operation::{Delete, Insert, Truncate, Update};
+pub(super) fn operation(name: &str, names: [&str; 5]) -> Option<ChangeOperation> {
+    use ChangeOperation::{Delete, Insert, Truncate, Update};
     let index = names.iter().position(|known| *known == name)?;
     [Insert, Insert, Update, Delete, Truncate].get(index).copied()
 }
 
 /// Parses a position such as `0/16B3748@2`.
-pub(super) fn position(text: &str, separator: char) -> Option<Position> {
+pub(super) fn position(text: &str, separator: char) -> Option<ChangePosition> {
     let (lsn, number) = text.split_once(separator)?;
     Some((lsn.parse::<Lsn>().ok()?.0, number.parse().ok()?))
 }

@@ -4,19 +4,19 @@
 pub(super) mod reader;
 
 use super::RecordFormat;
-use crate::stream::encode::columns::{Columns, quoted};
-use crate::stream::encode::rejection::Rejection;
-use crate::stream::encode::row::Row;
+use crate::stream::encode::columns::{JsonColumns, quoted};
+use crate::stream::encode::rejection::RowRejection;
+use crate::stream::encode::row::OutputRow;
 use crate::stream::encode::text;
 use crate::tables::relation::Relation;
-use crate::values::change::{OldRow, Operation, Transaction};
+use crate::values::change::{ChangeOperation, OldRow, Transaction};
 
 /// Precomputed JSON fragments for one table.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub(crate) struct SharePlexPlan {
     /// `"schema.table"`, quoted.
     table: Vec<u8>,
-    columns: Columns,
+    columns: JsonColumns,
 }
 
 /// Writes records, caching the fragments shared by the current transaction.
@@ -34,12 +34,15 @@ pub(crate) struct ShareplexJson {
 }
 
 impl RecordFormat for ShareplexJson {
-    type Plan = Plan;
+    type Plan = SharePlexPlan;
 
     const NEEDS_TRANSACTION_SIZE: bool = true;
 
-    fn plan(&self, _database: &str, relation: &Relation) -> Plan {
-        Plan { table: quoted(&relation.out_name.to_string()), columns: Columns::all(relation) }
+    fn plan(&self, _database: &str, relation: &Relation) -> SharePlexPlan {
+        SharePlexPlan {
+            table: quoted(&relation.out_name.to_string()),
+            columns: JsonColumns::all(relation),
+        }
     }
 
     fn begin_batch(&mut self, now_us: i64) {
@@ -71,10 +74,10 @@ impl RecordFormat for ShareplexJson {
     fn write_value(
         &mut self,
         out: &mut Vec<u8>,
-        plan: &Plan,
-        row: &Row<'_>,
-    ) -> Result<(), Rejection> {
-        let update = row.operation == Operation::Update;
+        plan: &SharePlexPlan,
+        row: &OutputRow<'_>,
+    ) -> Result<(), RowRejection> {
+        let update = row.operation == ChangeOperation::Update;
         let image = row.image();
         self.meta(out, plan, row);
         out.extend_from_slice(b",\"data\":");
@@ -95,7 +98,7 @@ impl RecordFormat for ShareplexJson {
 }
 
 impl ShareplexJson {
-    fn meta(&self, out: &mut Vec<u8>, plan: &Plan, row: &Row<'_>) {
+    fn meta(&self, out: &mut Vec<u8>, plan: &SharePlexPlan, row: &OutputRow<'_>) {
         let mut digits = itoa::Buffer::new();
         let sequence = digits.format(row.change.sequence).as_bytes();
         for piece in [
@@ -120,11 +123,11 @@ impl ShareplexJson {
     }
 }
 
-fn operation(operation: Operation) -> &'static [u8] {
+fn operation(operation: ChangeOperation) -> &'static [u8] {
     match operation {
-        Operation::Insert => b"ins",
-        Operation::Update => b"upd",
-        Operation::Delete => b"del",
-        Operation::Truncate => b"trunc",
+        ChangeOperation::Insert => b"ins",
+        ChangeOperation::Update => b"upd",
+        ChangeOperation::Delete => b"del",
+        ChangeOperation::Truncate => b"trunc",
     }
 }

@@ -4,16 +4,16 @@ use std::collections::{BTreeSet, VecDeque};
 
 use tidewire_shared::{Lsn, TableOid};
 
-use crate::stream::snapshot::tail::{Patches, Tail};
+use crate::stream::snapshot::tail::{ChangeTail, RowPatches};
 use crate::stream::snapshot::{Chunk, StreamedChange};
 use crate::values::visibility::Visibility;
 
 /// An attempt to read one table, or many small tables.
 #[derive(Debug, Default)]
-pub(super) struct Attempt {
+pub(super) struct ReadAttempt {
     /// The tables whose chunks are still wanted.
     pub(super) tables: BTreeSet<TableOid>,
-    pub(super) tail: Tail,
+    pub(super) tail: ChangeTail,
     /// The position of the stream when the attempt began.
     pub(super) begun_at: Option<Lsn>,
     /// The transactions that are visible to every chunk that is still to be emitted.
@@ -21,18 +21,18 @@ pub(super) struct Attempt {
     pub(super) chunks: VecDeque<Chunk>,
     received: u64,
     /// The next row of the oldest chunk and the changes to apply, once its emission has started.
-    pub(super) emission: Option<(usize, Patches)>,
+    pub(super) emission: Option<(usize, RowPatches)>,
 }
 
 /// The oldest chunk of an attempt, with the changes that apply to its rows.
-pub(super) struct Emission<'a> {
+pub(super) struct ChunkEmission<'a> {
     pub(super) table: TableOid,
     pub(super) chunk: &'a Chunk,
-    pub(super) tail: &'a Tail,
-    pub(super) patches: &'a mut Patches,
+    pub(super) tail: &'a ChangeTail,
+    pub(super) patches: &'a mut RowPatches,
 }
 
-impl Attempt {
+impl ReadAttempt {
     /// Begins an attempt to read `tables`, or returns `None` if there are no tables.
     pub(super) fn new(tables: BTreeSet<TableOid>) -> Option<Self> {
         (!tables.is_empty()).then(|| Self { tables, ..Self::default() })
@@ -44,11 +44,11 @@ impl Attempt {
     }
 
     /// Returns the oldest chunk with the changes to apply to it, or `None` until
-    /// [`super::Merger::start_emission`] has indexed the tail.
-    pub(super) fn emission(&mut self) -> Option<Emission<'_>> {
+    /// [`super::ChunkMerger::start_emission`] has indexed the tail.
+    pub(super) fn emission(&mut self) -> Option<ChunkEmission<'_>> {
         let (_, patches) = self.emission.as_mut()?;
         let chunk = self.chunks.front()?;
-        Some(Emission { table: chunk.table(), chunk, tail: &self.tail, patches })
+        Some(ChunkEmission { table: chunk.table(), chunk, tail: &self.tail, patches })
     }
 
     /// Retains a change if a chunk may need it. Returns `false` if the tail is now too large.

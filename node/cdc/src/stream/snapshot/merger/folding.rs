@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::{RowKey, Scan, ScanRange, TableOid};
+use tidewire_shared::{RowKey, ScanRange, TableOid, TableScan};
 
-use super::{Attempt, Merger};
+use super::{ChunkMerger, ReadAttempt};
 use crate::stream::snapshot::{Chunk, ChunkKind, StreamedChange};
 use crate::tables::table_state::{TableEvent, TableStates};
 
@@ -50,7 +50,7 @@ enum Region {
 }
 
 impl Region {
-    fn unread(scan: Option<&Scan>) -> Self {
+    fn unread(scan: Option<&TableScan>) -> Self {
         let Some(scan) = scan.filter(|scan| has_final_range(scan.checked_pages)) else {
             return Self::All;
         };
@@ -63,7 +63,7 @@ impl Region {
     }
 
     /// The keys that cease to be unread with a chunk that continues `scan`.
-    fn read_by(chunk: &Chunk, scan: Option<&Scan>) -> Self {
+    fn read_by(chunk: &Chunk, scan: Option<&TableScan>) -> Self {
         match &chunk.kind {
             ChunkKind::Table => Self::All,
             ChunkKind::Bounds if has_final_range(chunk.checked_pages) => {
@@ -83,10 +83,10 @@ impl Region {
 /// Whether a scan has its final range, which is the case unless an index check is in progress. An
 /// index check advances by some heap pages at a time, and begins a new range each time.
 fn has_final_range(checked_pages: u64) -> bool {
-    matches!(checked_pages, 0 | Scan::CHECKED)
+    matches!(checked_pages, 0 | TableScan::CHECKED)
 }
 
-impl Merger {
+impl ChunkMerger {
     /// Returns what the server must answer before `change` is admitted.
     pub(crate) fn order_request(
         &self,
@@ -155,7 +155,7 @@ impl Merger {
     /// Returns the oldest chunk of a folding scan, the keys that the chunk covers, and the new rows
     /// that the chunk's read did not see. Returns `None` once the chunk's emission has begun.
     fn unseen_rows(&self, states: &TableStates) -> Option<(&Chunk, Region, RowsByKey)> {
-        let Attempt { tail, chunks, emission, .. } = self.attempt.as_ref()?;
+        let ReadAttempt { tail, chunks, emission, .. } = self.attempt.as_ref()?;
         let chunk = chunks.front()?;
         let table = chunk.table();
         if emission.is_some() || !states.is_folding(table) || chunk.range.key.is_empty() {

@@ -1,10 +1,10 @@
 //! Orders the rows that were looked up for their TOASTed values among the changes of the stream.
 
-use super::{Attempt, ChunkReply, Emission, Merger};
+use super::{ChunkEmission, ChunkMerger, ChunkReply, ReadAttempt};
 use crate::stream::snapshot::ChunkKind;
 use crate::tables::table_state::TableStates;
 
-impl Merger {
+impl ChunkMerger {
     /// Passes those rows of the [due](Self::due) lookup to `write` that are still partial.
     pub(crate) fn emit_partial_rows<E>(
         &mut self,
@@ -12,8 +12,8 @@ impl Merger {
         mut write: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         self.start_emission(states);
-        let emission = self.attempt.as_mut().and_then(Attempt::emission);
-        let Some(Emission { table, chunk, tail, patches }) = emission else { return Ok(()) };
+        let emission = self.attempt.as_mut().and_then(ReadAttempt::emission);
+        let Some(ChunkEmission { table, chunk, tail, patches }) = emission else { return Ok(()) };
         let ChunkKind::Lookup(keys) = &chunk.kind else { return Ok(()) };
 
         let rows = chunk.rows.by_key(patches.key());

@@ -6,8 +6,8 @@
 
 use std::borrow::Cow;
 
-use super::{Attempt, ChunkReply, Emission, Merger};
-use crate::stream::snapshot::rounds::{KeyState, RepairRounds, Round, TOO_MANY_KEYS};
+use super::{ChunkEmission, ChunkMerger, ChunkReply, ReadAttempt};
+use crate::stream::snapshot::rounds::{KeyState, RepairRound, RepairRounds, TOO_MANY_KEYS};
 use crate::stream::snapshot::{ChunkKind, RepairKey, StaleRow};
 use crate::tables::table_state::{TableEvent, TableStates};
 
@@ -50,8 +50,8 @@ impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
         Ok(self.deferred == before)
     }
 
-    fn upsert(&mut self, keys: &[RepairKey], emission: Emission<'_>) -> Result<(), E> {
-        let Emission { chunk, tail, patches, .. } = emission;
+    fn upsert(&mut self, keys: &[RepairKey], emission: ChunkEmission<'_>) -> Result<(), E> {
+        let ChunkEmission { chunk, tail, patches, .. } = emission;
         let rows = chunk.rows.by_key(patches.key());
         let changed = tail.keys(chunk, patches);
         for RepairKey { key, deletes, .. } in keys {
@@ -73,11 +73,11 @@ impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
     fn changelog(
         &mut self,
         keys: &[RepairKey],
-        emission: Emission<'_>,
-        round: &mut Round,
+        emission: ChunkEmission<'_>,
+        round: &mut RepairRound,
         lists_changed_keys: bool,
     ) -> Result<(), E> {
-        let Emission { chunk, tail, patches, .. } = emission;
+        let ChunkEmission { chunk, tail, patches, .. } = emission;
         let rows = chunk.rows.by_key(patches.key());
         let mut new_rows = tail.new_rows(chunk, patches);
 
@@ -111,7 +111,7 @@ impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
     }
 }
 
-impl Merger {
+impl ChunkMerger {
     /// Passes the records of the [due](Self::due) repair chunk to `write`, which returns whether it
     /// has written the record.
     pub(crate) fn emit_repairs<E>(
@@ -121,10 +121,10 @@ impl Merger {
         write: impl FnMut(RepairRecord<'_>) -> Result<bool, E>,
     ) -> Result<(), E> {
         self.start_emission(states);
-        let Some(emission) = self.attempt.as_mut().and_then(Attempt::emission) else {
+        let Some(emission) = self.attempt.as_mut().and_then(ReadAttempt::emission) else {
             return Ok(());
         };
-        let Emission { table, chunk, .. } = emission;
+        let ChunkEmission { table, chunk, .. } = emission;
         let ChunkKind::Repair(keys) = &chunk.kind else { return Ok(()) };
 
         let mut output = Output { write, written: 0, deleted: 0, deferred: 0 };

@@ -1,5 +1,5 @@
 use tidewire_samples::position as position_at;
-use tidewire_shared::{CatalogRow, PublicationMark, Scan};
+use tidewire_shared::{CatalogRow, PublicationMark, TableScan};
 
 use super::*;
 
@@ -31,8 +31,8 @@ fn mode_decides_which_tables_get_a_snapshot() {
         (SnapshotMode::NewTables, vec![2]),
         (SnapshotMode::Never, vec![]),
     ] {
-        let first = Roster { tables: &before, mode }.first();
-        let state = Roster { tables: &after, mode }.resume(&stored(first), &[], &[]);
+        let first = TableRoster { tables: &before, mode }.first();
+        let state = TableRoster { tables: &after, mode }.resume(&stored(first), &[], &[]);
         assert_eq!(oids(&state.pending), expected, "{mode:?}");
         assert_eq!(oids(state.joining.keys()), [2], "{mode:?}");
     }
@@ -41,16 +41,20 @@ fn mode_decides_which_tables_get_a_snapshot() {
 #[test]
 fn restart_keeps_the_cursor_but_a_rename_starts_over() {
     let mode = SnapshotMode::Initial;
-    let mut first = Roster { tables: &[table(1, "a"), table(2, "b"), table(3, "c")], mode }.first();
-    first.scans = [1, 2, 3].map(|oid| (TableOid(oid), Scan::default())).into();
-    let state =
-        Roster { tables: &[table(1, "a"), table(2, "z")], mode }.resume(&stored(first), &[], &[]);
+    let mut first =
+        TableRoster { tables: &[table(1, "a"), table(2, "b"), table(3, "c")], mode }.first();
+    first.scans = [1, 2, 3].map(|oid| (TableOid(oid), TableScan::default())).into();
+    let state = TableRoster { tables: &[table(1, "a"), table(2, "z")], mode }.resume(
+        &stored(first),
+        &[],
+        &[],
+    );
     assert_eq!((oids(&state.pending), oids(state.scans.keys())), (vec![1, 2], vec![1]));
 }
 
 #[test]
 fn each_request_runs_once_and_a_cancelled_table_is_incomplete() {
-    let roster = Roster { tables: &[table(1, "a"), table(2, "b")], mode: SnapshotMode::Never };
+    let roster = TableRoster { tables: &[table(1, "a"), table(2, "b")], mode: SnapshotMode::Never };
     let requests = [
         SnapshotRequest { id: 5, tables: vec![], cancel: false },
         SnapshotRequest { id: 6, tables: vec![2], cancel: true },
@@ -63,7 +67,7 @@ fn each_request_runs_once_and_a_cancelled_table_is_incomplete() {
 
 #[test]
 fn joining_ends_with_a_stream_that_starts_past_the_reconnect_lsn() {
-    let roster = Roster { tables: &[table(1, "a")], mode: SnapshotMode::Never };
+    let roster = TableRoster { tables: &[table(1, "a")], mode: SnapshotMode::Never };
     for (lsn, has_passed) in [(0, false), (100, true), (101, false)] {
         let position =
             stored(TablePositions { joining: [(TableOid(1), Lsn(lsn))].into(), ..roster.first() });
@@ -74,7 +78,8 @@ fn joining_ends_with_a_stream_that_starts_past_the_reconnect_lsn() {
 
 #[test]
 fn position_of_an_earlier_release_knows_the_tables_of_its_marks() {
-    let roster = Roster { tables: &[table(1, "a"), table(2, "b")], mode: SnapshotMode::NewTables };
+    let roster =
+        TableRoster { tables: &[table(1, "a"), table(2, "b")], mode: SnapshotMode::NewTables };
     assert_eq!(oids(&roster.resume(&position_at(100), &[], &[]).pending), [0; 0], "no marks");
     let tables = [(1, CatalogRow::default())].into();
     let publications = Arc::new(vec![PublicationMark { tables, ..PublicationMark::default() }]);
@@ -85,7 +90,7 @@ fn position_of_an_earlier_release_knows_the_tables_of_its_marks() {
 #[test]
 fn shared_topic_has_a_warning_until_it_is_dismissed_or_needs_a_repair() {
     let tables = [table(1, "a"), TaskTable { topic: "a".into(), ..table(2, "b") }, table(3, "c")];
-    let roster = Roster { tables: &tables, mode: SnapshotMode::Never };
+    let roster = TableRoster { tables: &tables, mode: SnapshotMode::Never };
     let collisions = [("a".to_owned(), vec![tables[0].name.clone(), tables[1].name.clone()])];
     let causes = |state: &TableStates| [1, 2, 3].map(|oid| state.drift(TableOid(oid)).next());
     let shared = Some(DriftCause::TopicShared);

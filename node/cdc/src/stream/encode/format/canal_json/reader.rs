@@ -6,7 +6,7 @@ use serde::Deserialize;
 use tidewire_shared::documents::spec::TableName;
 
 use crate::stream::encode::format::json_row::{self, JsonRow};
-use crate::stream::encode::format::reader::{self, RecordReader, RowChange};
+use crate::stream::encode::format::reader::{self, ParsedChange, RecordReader};
 
 #[derive(Deserialize)]
 struct Record<'a> {
@@ -22,10 +22,10 @@ struct Record<'a> {
 }
 
 #[derive(Debug)]
-pub(crate) struct Reader;
+pub(crate) struct CanalReader;
 
-impl RecordReader for Reader {
-    fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>> {
+impl RecordReader for CanalReader {
+    fn change<'a>(&self, value: &'a [u8]) -> Option<ParsedChange<'a>> {
         let record: Record<'a> = json_row::parse(value)?;
         let names = ["INSERT", "INIT", "UPDATE", "DELETE", "TRUNCATE"];
         let operation = reader::operation(record.r#type, names)?;
@@ -34,7 +34,7 @@ impl RecordReader for Reader {
         let (before, after) = json_row::images(operation, data, old);
         let table = format!("{}.{}", record.database, record.table).into();
         let position = reader::position(&record.gtid, '@');
-        Some(RowChange { table, operation, position, before, after })
+        Some(ParsedChange { table, operation, position, before, after })
     }
 
     fn table_name(&self, database: &str, name: &TableName) -> String {

@@ -5,31 +5,31 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tidewire_shared::documents::spec::DecimalMode;
 
-use super::connect::{Schema, Type};
+use super::connect::{ConnectSchema, ConnectType};
 use super::deviation;
-use super::kind::Kind;
-use super::profile::Profile;
-use super::value::Scratch;
-use crate::stream::batch::Image;
+use super::kind::DebeziumKind;
+use super::profile::DebeziumProfile;
+use super::value::ScratchBuffers;
+use crate::stream::batch::RowImage;
 use crate::stream::encode::format::InvalidValue;
 use crate::stream::encode::json;
-use crate::stream::encode::rejection::Rejection;
+use crate::stream::encode::rejection::RowRejection;
 use crate::tables::relation::{ColumnMask, Relation, RelationColumn};
-use crate::values::change::Value;
+use crate::values::change::ColumnValue;
 
 const NULL: &[u8] = b"null";
 
 /// An output column.
 #[derive(Debug)]
-pub(super) struct Column {
+pub(super) struct DebeziumColumn {
     /// The column's index in row images.
     pub(super) index: usize,
     /// The field name.
     pub(super) field: String,
     /// `"name":`
     pub(super) name: Vec<u8>,
-    pub(super) kind: Kind,
-    pub(super) schema: Schema,
+    pub(super) kind: DebeziumKind,
+    pub(super) schema: ConnectSchema,
     /// What NULL is written as.
     null: Vec<u8>,
     /// The substitute for an unchanged TOAST value that was not sent, if the schema allows one.
@@ -39,7 +39,7 @@ pub(super) struct Column {
     /// Whether some values of its type need a substitute.
     has_substitutes: bool,
     reproduces_debezium: bool,
-    replacements: &'static [deviation::Replacement],
+    replacements: &'static [deviation::ValueReplacement],
     /// Whether the column has a geometric type that the reproduced Debezium release does not know.
     is_shape: bool,
     /// Whether values that look like a composite or a range are left out. Set if the column's type
@@ -51,7 +51,7 @@ pub(super) struct Column {
 
 /// Why a row image lacks a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Missing {
+pub(super) enum MissingValue {
     /// It is an unchanged TOAST value.
     Unavailable,
     /// The image has only the replica identity.
@@ -60,29 +60,38 @@ pub(super) enum Missing {
 
 /// Working space, and the warnings for the task's log.
 #[derive(Debug, Default)]
-pub(super) struct Values {
-    scratch: Scratch,
+pub(super) struct ValueWriter {
+    scratch: ScratchBuffers,
     pub(super) warnings: Vec<String>,
 }
 
-impl Column {
+impl DebeziumColumn {
     /// Returns `None` if the column is omitted from records.
-    pub(super) fn new(relation: &Relation, index: usize, profile: &Profile) -> Option<Self> {
+    pub(super) fn new(
+        relation: &Relation,
+        index: usize,
+        profile: &DebeziumProfile,
+    ) -> Option<Self> {
         Some(Self::of_kind(
             relation,
             index,
-            Kind::of(relation.columns.get(index)?, profile)?,
+            DebeziumKind::of(relation.columns.get(index)?, profile)?,
             profile,
         ))
     }
 
     /// Like [`Self::new`], but writes a column that would be omitted as text.
-    pub(super) fn required(relation: &Relation, index: usize, profile: &Profile) -> Self {
+    pub(super) fn required(relation: &Relation, index: usize, profile: &DebeziumProfile) -> Self {
         Self::new(relation, index, profile)
-            .unwrap_or_else(|| Self::of_kind(relation, index, Kind::Text(""), profile))
+            .unwrap_or_else(|| Self::of_kind(relation, index, DebeziumKind::Text(""), profile))
     }
 
-    fn of_kind(relation: &Relation, index: usize, kind: Kind, profile: &Profile) -> Self {
+    fn of_kind(
+        relation: &Relation,
+        index: usize,
+        kind: DebeziumKind,
+        profile: &DebeziumProfile,
+    ) -> Self {
         let column = &relation.columns[index];
         let field = profile.field_name(&column.out_name);
         let mut name = Vec::new();
@@ -116,7 +125,7 @@ impl Column {
                 ColumnMask::Truncate(length) => schema.with("truncateLength", length),
                 _ => schema.with("masked", true),
             };
-            if schema.kind == Type::String {
+            if schema.kind == ConnectType::String {
                 if let Some(unavailable) = &mut unavailable {
                     mask_json(unavailable, mask, column);
                 }
@@ -128,18 +137,20 @@ impl Column {
 
         let replacements = deviation::replacements(&kind, profile);
         let is_shape = profile.reproduces_debezium()
-            && matches!(kind, Kind::Unknown(_))
-            && Kind::is_shape(column.logical_type());
+            && matches!(kind, DebeziumKind::Unknown(_))
+            && DebeziumKind::is_shape(column.logical_type());
         let has_substitutes = !replacements.is_empty()
             || is_shape
-            || matches!(kind, Kind::Dropped | Kind::Undetermined)
+            || matches!(kind, DebeziumKind::Dropped | DebeziumKind::Undetermined)
             || profile.is_typed()
                 && matches!(
                     kind,
-                    Kind::Decimal(DecimalMode::Precise, _) | Kind::Array(_) | Kind::Lost { .. }
+                    DebeziumKind::Decimal(DecimalMode::Precise, _)
+                        | DebeziumKind::Array(_)
+                        | DebeziumKind::Lost { .. }
                 );
 
-        let omit_unknown = kind == Kind::Dropped && !profile.options.unknown_types;
+        let omit_unknown = kind == DebeziumKind::Dropped && !profile.options.unknown_types;
         let loss = (format!("{}.{}", relation.name, column.name), AtomicBool::new(false));
         Self {
             index,
@@ -160,8 +171,10 @@ impl Column {
     }
 
     /// Returns the schema of a structure with these columns.
-    pub(super) fn structure<'c>(columns: impl IntoIterator<Item = &'c Self>) -> Schema {
-        Schema::structure(columns.into_iter().map(|column| (&column.field, column.schema.clone())))
+    pub(super) fn structure<'c>(columns: impl IntoIterator<Item = &'c Self>) -> ConnectSchema {
+        ConnectSchema::structure(
+            columns.into_iter().map(|column| (&column.field, column.schema.clone())),
+        )
     }
 
     pub(super) fn invalid(&self) -> InvalidValue {
@@ -169,8 +182,8 @@ impl Column {
     }
 
     /// Whether `value` is written as null.
-    pub(super) fn is_null(&self, value: Value<'_>) -> bool {
-        value == Value::Null && self.null == NULL
+    pub(super) fn is_null(&self, value: ColumnValue<'_>) -> bool {
+        value == ColumnValue::Null && self.null == NULL
     }
 }
 
@@ -185,21 +198,21 @@ fn mask_json(substitute: &mut Vec<u8>, mask: &ColumnMask, column: &RelationColum
     }
 }
 
-impl Values {
+impl ValueWriter {
     /// Writes the columns as the members of an object, without its closing brace.
     #[inline]
     pub(super) fn open_row<'c>(
         &mut self,
         out: &mut Vec<u8>,
-        columns: impl IntoIterator<Item = &'c Column>,
-        image: Image<'_>,
-        missing: Missing,
-    ) -> Result<(), Rejection> {
+        columns: impl IntoIterator<Item = &'c DebeziumColumn>,
+        image: RowImage<'_>,
+        missing: MissingValue,
+    ) -> Result<(), RowRejection> {
         out.push(b'{');
         let start = out.len();
         for column in columns {
             let value = image.value(column.index);
-            if column.omit_unknown && matches!(value, Value::Text([b'(' | b'[', ..])) {
+            if column.omit_unknown && matches!(value, ColumnValue::Text([b'(' | b'[', ..])) {
                 continue;
             }
             if out.len() > start {
@@ -207,7 +220,9 @@ impl Values {
             }
             out.extend_from_slice(&column.name);
             match (value, missing) {
-                (Value::Missing, Missing::Absent) => out.extend_from_slice(&column.absent),
+                (ColumnValue::Missing, MissingValue::Absent) => {
+                    out.extend_from_slice(&column.absent)
+                }
                 _ => self.write(out, column, value)?,
             }
         }
@@ -218,16 +233,18 @@ impl Values {
     pub(super) fn write(
         &mut self,
         out: &mut Vec<u8>,
-        column: &Column,
-        value: Value<'_>,
-    ) -> Result<(), Rejection> {
+        column: &DebeziumColumn,
+        value: ColumnValue<'_>,
+    ) -> Result<(), RowRejection> {
         match (value, &column.unavailable) {
-            (Value::Null, _) => out.extend_from_slice(&column.null),
-            (Value::Missing, Some(unavailable)) => out.extend_from_slice(unavailable),
-            (Value::Missing, None) => return self.lose(out, column, "an unchanged TOASTed value"),
-            (Value::Text(text), _)
+            (ColumnValue::Null, _) => out.extend_from_slice(&column.null),
+            (ColumnValue::Missing, Some(unavailable)) => out.extend_from_slice(unavailable),
+            (ColumnValue::Missing, None) => {
+                return self.lose(out, column, "an unchanged TOASTed value");
+            }
+            (ColumnValue::Text(text), _)
                 if column.has_substitutes && self.substitute(out, column, text)? => {}
-            (Value::Text(text), _) => {
+            (ColumnValue::Text(text), _) => {
                 column.kind.write(out, text, &mut self.scratch).ok_or_else(|| column.invalid())?;
             }
         }
@@ -238,25 +255,25 @@ impl Values {
     fn substitute(
         &mut self,
         out: &mut Vec<u8>,
-        column: &Column,
+        column: &DebeziumColumn,
         text: &[u8],
-    ) -> Result<bool, Rejection> {
+    ) -> Result<bool, RowRejection> {
         let (scalar, is_array) = match &column.kind {
-            Kind::Array(element) => (&**element, true),
+            DebeziumKind::Array(element) => (&**element, true),
             kind => (kind, false),
         };
 
         match scalar {
-            Kind::Decimal(mode, _)
+            DebeziumKind::Decimal(mode, _)
                 if (*mode == DecimalMode::Precise || column.reproduces_debezium)
                     && memchr::memchr2(b'a', b'I', text).is_some() =>
             {
                 return self.lose(out, column, "NaN or an infinity").map(|()| true);
             }
-            Kind::Dropped | Kind::Undetermined => self.warn_once(column, |name| {
+            DebeziumKind::Dropped | DebeziumKind::Undetermined => self.warn_once(column, |name| {
                 format!("column {name} is delivered as text, because its type was dropped")
             }),
-            Kind::Lost { .. } => {
+            DebeziumKind::Lost { .. } => {
                 self.warn(column, "Debezium does not deliver the values of its type")
             }
             _ if is_array && text.starts_with(b"{{") => {
@@ -284,7 +301,7 @@ impl Values {
                 }
                 return Ok(true);
             }
-            Kind::Unknown(_) if column.is_shape => {
+            DebeziumKind::Unknown(_) if column.is_shape => {
                 let text = deviation::shape_text(text).ok_or_else(|| column.invalid())?;
                 return Ok(column.kind.write(out, &text, &mut self.scratch).is_some());
             }
@@ -298,22 +315,22 @@ impl Values {
     fn lose(
         &mut self,
         out: &mut Vec<u8>,
-        column: &Column,
+        column: &DebeziumColumn,
         what: &'static str,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), RowRejection> {
         if !column.schema.is_optional && column.null == NULL {
-            return Err(Rejection::Unrepresentable(column.index, what));
+            return Err(RowRejection::Unrepresentable(column.index, what));
         }
         self.warn(column, &format!("its schema cannot hold {what}, which is delivered as NULL"));
         out.extend_from_slice(&column.null);
         Ok(())
     }
 
-    fn warn(&mut self, column: &Column, cause: &str) {
+    fn warn(&mut self, column: &DebeziumColumn, cause: &str) {
         self.warn_once(column, |name| format!("consumers lose a value of column {name}: {cause}"));
     }
 
-    fn warn_once(&mut self, column: &Column, warning: impl FnOnce(&str) -> String) {
+    fn warn_once(&mut self, column: &DebeziumColumn, warning: impl FnOnce(&str) -> String) {
         let (name, is_reported) = &column.loss;
         if !is_reported.swap(true, Ordering::Relaxed) {
             self.warnings.push(warning(name));

@@ -2,16 +2,20 @@
 
 use tidewire_shared::documents::spec::DecimalMode;
 
-use super::kind::{Kind, Precision};
-use super::profile::{Profile, Since};
-use super::value::Scratch;
+use super::kind::{DebeziumKind, TemporalPrecision};
+use super::profile::{DebeziumBehaviour, DebeziumProfile};
+use super::value::ScratchBuffers;
 use crate::tables::relation::RelationColumn;
 use crate::values::data_type::LogicalType;
 use crate::values::data_type::number::Numeric;
 
-impl Kind {
+impl DebeziumKind {
     /// Converts the DEFAULT of `column` to JSON.
-    pub(super) fn default(&self, column: &RelationColumn, profile: &Profile) -> Option<Vec<u8>> {
+    pub(super) fn default(
+        &self,
+        column: &RelationColumn,
+        profile: &DebeziumProfile,
+    ) -> Option<Vec<u8>> {
         let expression = column.detail.default.as_deref()?;
         let text = match (expression, self) {
             (_, Self::Bytes(_) | Self::Unknown(_) | Self::Array(_)) => return None,
@@ -44,7 +48,7 @@ impl Kind {
             _ => text,
         };
         let mut out = Vec::new();
-        let mut work = Scratch::default();
+        let mut work = ScratchBuffers::default();
         self.write(&mut out, text.as_bytes(), &mut work)?;
         Some(out)
     }
@@ -57,11 +61,11 @@ impl Kind {
     /// Java's first or last date, which either overflows, or fails and leaves no default.
     fn infinite_default(&self, is_negative: bool) -> Option<&'static str> {
         match (self, is_negative) {
-            (Self::Date(Precision::Iso), _) => None,
+            (Self::Date(TemporalPrecision::Iso), _) => None,
             (Self::Date(_), false) => Some("169560311"),
             (Self::Date(_), true) => Some("-170999002"),
-            (Self::Timestamp(Precision::Micros), false) => Some("-9223372036853775810"),
-            (Self::Timestamp(Precision::Micros), true) => Some("-9223372036854775808"),
+            (Self::Timestamp(TemporalPrecision::Micros), false) => Some("-9223372036853775810"),
+            (Self::Timestamp(TemporalPrecision::Micros), true) => Some("-9223372036854775808"),
             _ => None,
         }
     }
@@ -86,7 +90,7 @@ fn literal(expression: &str) -> Option<String> {
 fn as_debezium_reads(
     expression: &str,
     column: &RelationColumn,
-    profile: &Profile,
+    profile: &DebeziumProfile,
 ) -> Option<String> {
     use LogicalType as Type;
 
@@ -111,7 +115,7 @@ fn as_debezium_reads(
         _ if is_generated(expression) => zero.to_owned(),
         None if expression.starts_with("NULL::") => return None,
         None => expression.to_owned(),
-        Some((_, rest)) if profile.has(Since::UnescapedDefaults) => {
+        Some((_, rest)) if profile.has(DebeziumBehaviour::UnescapedDefaults) => {
             rest.replace("''", "\0").split('\'').next()?.replace('\0', "'")
         }
         Some((_, rest)) => rest.split('\'').next()?.to_owned(),

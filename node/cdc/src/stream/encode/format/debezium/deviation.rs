@@ -1,32 +1,39 @@
 //! Values that a release of Debezium writes differently from what its documentation says.
 
-use super::kind::{Kind, Precision};
+use super::kind::{DebeziumKind, TemporalPrecision};
 use super::number::float;
-use super::profile::{Profile, Since};
+use super::profile::{DebeziumBehaviour, DebeziumProfile};
 
 /// The JSON of a value, and what Debezium writes in its place.
-pub(super) type Replacement = (&'static str, &'static str);
+pub(super) type ValueReplacement = (&'static str, &'static str);
 
 /// Returns the replacements for infinities and for the time 24:00, most of which come from the JDBC
 /// driver.
-pub(super) fn replacements(kind: &Kind, profile: &Profile) -> &'static [Replacement] {
+pub(super) fn replacements(
+    kind: &DebeziumKind,
+    profile: &DebeziumProfile,
+) -> &'static [ValueReplacement] {
     let (kind, is_array) = match kind {
-        Kind::Array(element) => (&**element, true),
+        DebeziumKind::Array(element) => (&**element, true),
         kind => (kind, false),
     };
     match kind {
         _ if !profile.reproduces_debezium() || profile.keeps_values => &[],
-        Kind::Time(Precision::Micros) if is_array => &[("86400000000", "0")],
-        Kind::Time(Precision::Millis | Precision::Connect) if is_array => &[("86400000", "0")],
-        Kind::Date(_) if is_array => &[("2146033979", "-622191234")],
-        Kind::ZonedTime if !profile.has(Since::EndOfDay) => &[("\"24:00:00Z\"", "\"00:00:00Z\"")],
-        _ if profile.has(Since::Infinities) => &[],
-        Kind::Date(_) => &[("2146033979", "-2147472692")],
-        Kind::Timestamp(Precision::Micros) => &[
+        DebeziumKind::Time(TemporalPrecision::Micros) if is_array => &[("86400000000", "0")],
+        DebeziumKind::Time(TemporalPrecision::Millis | TemporalPrecision::Connect) if is_array => {
+            &[("86400000", "0")]
+        }
+        DebeziumKind::Date(_) if is_array => &[("2146033979", "-622191234")],
+        DebeziumKind::ZonedTime if !profile.has(DebeziumBehaviour::EndOfDay) => {
+            &[("\"24:00:00Z\"", "\"00:00:00Z\"")]
+        }
+        _ if profile.has(DebeziumBehaviour::Infinities) => &[],
+        DebeziumKind::Date(_) => &[("2146033979", "-2147472692")],
+        DebeziumKind::Timestamp(TemporalPrecision::Micros) => &[
             ("9223372036854775807", "9223372036825200000"),
             ("-9223372036854775808", "-9223372036832400000"),
         ],
-        Kind::Timestamp(Precision::Millis | Precision::Connect) => &[
+        DebeziumKind::Timestamp(TemporalPrecision::Millis | TemporalPrecision::Connect) => &[
             ("9223372036825200000", "9223372036825200"),
             ("-9223372036832400000", "-9223372036832400"),
         ],
@@ -40,7 +47,7 @@ pub(super) fn is_extreme(text: &[u8]) -> bool {
 }
 
 /// Replaces a scalar, or the elements of an array.
-pub(super) fn replace(out: &mut Vec<u8>, json: &[u8], replacements: &[Replacement]) {
+pub(super) fn replace(out: &mut Vec<u8>, json: &[u8], replacements: &[ValueReplacement]) {
     for piece in json.split_inclusive(|byte| b"[,]".contains(byte)) {
         let (value, rest) = piece.split_at(
             piece.len() - usize::from(piece.last().is_some_and(|byte| b"[,]".contains(byte))),

@@ -3,19 +3,19 @@
 use tidewire_shared::Lsn;
 use tidewire_shared::documents::spec::{AddedField, LsnMode};
 
-use super::connect::{Schema, Type};
-use super::profile::{Profile, Since};
+use super::connect::{ConnectSchema, ConnectType};
+use super::profile::{DebeziumBehaviour, DebeziumProfile};
 use super::schema::enumeration;
 use crate::stream::encode::columns::quoted;
-use crate::stream::encode::row::Row;
+use crate::stream::encode::row::OutputRow;
 use crate::stream::encode::{json, text};
 use crate::tables::relation::Relation;
-use crate::values::change::{Operation, SnapshotPlace, Transaction, TransactionKind};
+use crate::values::change::{ChangeOperation, SnapshotPlace, Transaction, TransactionKind};
 
 /// A field of a change event besides its rows. The variants are in the order of
 /// [`AddedField::PATHS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::VariantArray)]
-pub(super) enum Field {
+pub(super) enum EnvelopeField {
     Op,
     NowMs,
     NowUs,
@@ -41,18 +41,19 @@ pub(super) enum Field {
     TableOrder,
 }
 
-impl Field {
+impl EnvelopeField {
     /// Returns the fields that records have, with their paths.
-    pub(super) fn all(profile: &Profile) -> impl Iterator<Item = (&'static str, Self)> {
+    pub(super) fn all(profile: &DebeziumProfile) -> impl Iterator<Item = (&'static str, Self)> {
         let all = AddedField::PATHS
             .into_iter()
             .zip(<Self as strum::VariantArray>::VARIANTS.iter().copied());
         all.filter(|(_, field)| {
-            profile.has(Since::Origin) || !matches!(field, Self::Origin | Self::OriginLsn)
+            profile.has(DebeziumBehaviour::Origin)
+                || !matches!(field, Self::Origin | Self::OriginLsn)
         })
     }
 
-    pub(super) fn schema(self, profile: &Profile) -> Schema {
+    pub(super) fn schema(self, profile: &DebeziumProfile) -> ConnectSchema {
         match self {
             Self::Op
             | Self::Version
@@ -61,18 +62,21 @@ impl Field {
             | Self::Database
             | Self::SchemaName
             | Self::Table
-            | Self::TransactionId => Type::String.required(),
-            Self::CommitMs | Self::TotalOrder | Self::TableOrder => Type::Int64.required(),
-            Self::Sequence | Self::Origin => Type::String.optional(),
+            | Self::TransactionId => ConnectType::String.required(),
+            Self::CommitMs | Self::TotalOrder | Self::TableOrder => ConnectType::Int64.required(),
+            Self::Sequence | Self::Origin => ConnectType::String.optional(),
             Self::Snapshot => {
-                let labels = if profile.has(Since::AllSnapshotMarks) {
+                let labels = if profile.has(DebeziumBehaviour::AllSnapshotMarks) {
                     "true,first,first_in_data_collection,last_in_data_collection,last,false,incremental"
                 } else {
                     "true,last,false,incremental"
                 };
-                Schema { default: Some(quoted("false")), ..enumeration(labels).optional_if(true) }
+                ConnectSchema {
+                    default: Some(quoted("false")),
+                    ..enumeration(labels).optional_if(true)
+                }
             }
-            _ => Type::Int64.optional(),
+            _ => ConnectType::Int64.optional(),
         }
     }
 }
@@ -81,21 +85,22 @@ impl Field {
 #[derive(Debug, Default)]
 struct Members {
     /// The members whose values vary, each with the text that precedes its value.
-    varying: Vec<(Vec<u8>, Field)>,
+    varying: Vec<(Vec<u8>, EnvelopeField)>,
     /// The text after the last of those values.
     end: Vec<u8>,
 }
 
 fn members<'p>(
-    profile: &'p Profile,
+    profile: &'p DebeziumProfile,
     parent: &'p str,
-) -> impl Iterator<Item = (&'static str, Field)> + 'p {
-    Field::all(profile).filter_map(move |(path, field)| Some((path.strip_prefix(parent)?, field)))
+) -> impl Iterator<Item = (&'static str, EnvelopeField)> + 'p {
+    EnvelopeField::all(profile)
+        .filter_map(move |(path, field)| Some((path.strip_prefix(parent)?, field)))
 }
 
 impl Members {
     /// Writes the names, and the values that `envelope` has for all records.
-    fn new(profile: &Profile, parent: &str, envelope: &Envelope) -> Self {
+    fn new(profile: &DebeziumProfile, parent: &str, envelope: &EnvelopeWriter) -> Self {
         let mut varying = Vec::new();
         let mut text = Vec::new();
         for (index, (name, field)) in members(profile, parent).enumerate() {
@@ -111,28 +116,33 @@ impl Members {
     }
 }
 
-fn structure(profile: &Profile, parent: &str) -> Schema {
-    Schema::structure(members(profile, parent).map(|(name, field)| (name, field.schema(profile))))
+fn structure(profile: &DebeziumProfile, parent: &str) -> ConnectSchema {
+    ConnectSchema::structure(
+        members(profile, parent).map(|(name, field)| (name, field.schema(profile))),
+    )
 }
 
-pub(super) fn source_schema(profile: &Profile) -> Schema {
+pub(super) fn source_schema(profile: &DebeziumProfile) -> ConnectSchema {
     let source = structure(profile, "source.").named("io.debezium.connector.postgresql.Source");
-    Schema { version: profile.has(Since::VersionedSource).then_some(1), ..source }
+    ConnectSchema {
+        version: profile.has(DebeziumBehaviour::VersionedSource).then_some(1),
+        ..source
+    }
 }
 
-pub(super) fn transaction_schema(profile: &Profile) -> Schema {
+pub(super) fn transaction_schema(profile: &DebeziumProfile) -> ConnectSchema {
     structure(profile, "transaction.").named("event.block").version(1).optional_if(true)
 }
 
 /// The quoted names of a table.
 #[derive(Debug)]
-pub(super) struct Names {
+pub(super) struct QuotedNames {
     database: Vec<u8>,
     schema: Vec<u8>,
     table: Vec<u8>,
 }
 
-impl Names {
+impl QuotedNames {
     pub(super) fn new(database: &str, relation: &Relation) -> Self {
         let name = &relation.out_name;
         Self {
@@ -159,7 +169,7 @@ impl Time {
 
 /// Writes the fields, caching the values that a batch or transaction shares.
 #[derive(Debug, Default)]
-pub(super) struct Envelope {
+pub(super) struct EnvelopeWriter {
     reproduces_debezium: bool,
     has_rising_lsn: bool,
     /// Whether a change has `snapshot: null`, because Debezium leaves it to the default.
@@ -174,8 +184,8 @@ pub(super) struct Envelope {
     commit: Time,
 }
 
-impl Envelope {
-    pub(super) fn new(profile: &Profile) -> Self {
+impl EnvelopeWriter {
+    pub(super) fn new(profile: &DebeziumProfile) -> Self {
         let version = profile
             .options
             .debezium_version
@@ -196,13 +206,15 @@ impl Envelope {
     }
 
     /// Returns the value of a field that is the same in all records of the task.
-    fn constant(&self, field: Field) -> Option<&[u8]> {
+    fn constant(&self, field: EnvelopeField) -> Option<&[u8]> {
         match field {
-            Field::Version => Some(&self.version),
-            Field::Connector => Some(b"\"postgresql\""),
-            Field::Name => Some(&self.name),
-            Field::Xmin => Some(b"null"),
-            Field::Origin | Field::OriginLsn if !self.reproduces_debezium => Some(b"null"),
+            EnvelopeField::Version => Some(&self.version),
+            EnvelopeField::Connector => Some(b"\"postgresql\""),
+            EnvelopeField::Name => Some(&self.name),
+            EnvelopeField::Xmin => Some(b"null"),
+            EnvelopeField::Origin | EnvelopeField::OriginLsn if !self.reproduces_debezium => {
+                Some(b"null")
+            }
             _ => None,
         }
     }
@@ -226,14 +238,19 @@ impl Envelope {
 
     /// Writes the member `source`, after a comma.
     #[inline]
-    pub(super) fn write_source(&self, out: &mut Vec<u8>, names: &Names, row: &Row<'_>) {
+    pub(super) fn write_source(&self, out: &mut Vec<u8>, names: &QuotedNames, row: &OutputRow<'_>) {
         out.extend_from_slice(b",\"source\":");
         self.write_object(out, &self.source, names, row);
     }
 
     /// Writes the member `transaction`, after a comma.
     #[inline]
-    pub(super) fn write_transaction(&self, out: &mut Vec<u8>, names: &Names, row: &Row<'_>) {
+    pub(super) fn write_transaction(
+        &self,
+        out: &mut Vec<u8>,
+        names: &QuotedNames,
+        row: &OutputRow<'_>,
+    ) {
         out.extend_from_slice(b",\"transaction\":");
         match row.order {
             Some(_) => self.write_object(out, &self.transaction, names, row),
@@ -243,14 +260,20 @@ impl Envelope {
 
     /// Writes the members that end a change event, and its closing brace.
     #[inline]
-    pub(super) fn write_end(&self, out: &mut Vec<u8>, row: &Row<'_>) {
+    pub(super) fn write_end(&self, out: &mut Vec<u8>, row: &OutputRow<'_>) {
         out.extend_from_slice(b",\"op\":");
         out.extend_from_slice(operation(row));
         out.extend_from_slice(&self.end);
     }
 
     #[inline]
-    fn write_object(&self, out: &mut Vec<u8>, members: &Members, names: &Names, row: &Row<'_>) {
+    fn write_object(
+        &self,
+        out: &mut Vec<u8>,
+        members: &Members,
+        names: &QuotedNames,
+        row: &OutputRow<'_>,
+    ) {
         for (prefix, field) in &members.varying {
             out.extend_from_slice(prefix);
             self.write(out, *field, names, row);
@@ -260,65 +283,76 @@ impl Envelope {
 
     /// Writes the value of one field.
     #[inline]
-    pub(super) fn write(&self, out: &mut Vec<u8>, field: Field, names: &Names, row: &Row<'_>) {
+    pub(super) fn write(
+        &self,
+        out: &mut Vec<u8>,
+        field: EnvelopeField,
+        names: &QuotedNames,
+        row: &OutputRow<'_>,
+    ) {
         let transaction = row.transaction;
         let origin = if self.reproduces_debezium { transaction.origin.as_ref() } else { None };
         let is_incremental = transaction.is_snapshot()
             && (!self.reproduces_debezium || row.change.place == SnapshotPlace::Incremental);
 
         let text: &[u8] = match field {
-            Field::Op => operation(row),
-            Field::NowMs => &self.now.0[0],
-            Field::NowUs => &self.now.0[1],
-            Field::NowNs => &self.now.0[2],
-            Field::Version | Field::Connector | Field::Name | Field::Xmin => {
-                self.constant(field).unwrap_or_default()
-            }
-            Field::CommitMs => &self.commit.0[0],
-            Field::CommitUs => &self.commit.0[1],
-            Field::CommitNs => &self.commit.0[2],
-            Field::Snapshot if is_incremental => b"\"incremental\"",
-            Field::Snapshot if transaction.is_snapshot() => {
+            EnvelopeField::Op => operation(row),
+            EnvelopeField::NowMs => &self.now.0[0],
+            EnvelopeField::NowUs => &self.now.0[1],
+            EnvelopeField::NowNs => &self.now.0[2],
+            EnvelopeField::Version
+            | EnvelopeField::Connector
+            | EnvelopeField::Name
+            | EnvelopeField::Xmin => self.constant(field).unwrap_or_default(),
+            EnvelopeField::CommitMs => &self.commit.0[0],
+            EnvelopeField::CommitUs => &self.commit.0[1],
+            EnvelopeField::CommitNs => &self.commit.0[2],
+            EnvelopeField::Snapshot if is_incremental => b"\"incremental\"",
+            EnvelopeField::Snapshot if transaction.is_snapshot() => {
                 return json::string(out, <&str>::from(row.change.place).as_bytes());
             }
-            Field::Snapshot if self.omits_snapshot => b"null",
-            Field::Snapshot => b"\"false\"",
-            Field::Database => &names.database,
-            Field::SchemaName => &names.schema,
-            Field::Table => &names.table,
-            Field::Sequence => return self.write_sequence(out, row, is_incremental),
-            Field::Lsn if self.has_rising_lsn => return text::number(out, self.rising_lsn(row)),
-            Field::Xid | Field::Lsn if is_incremental => b"null",
-            Field::Xid => match transaction.kind {
+            EnvelopeField::Snapshot if self.omits_snapshot => b"null",
+            EnvelopeField::Snapshot => b"\"false\"",
+            EnvelopeField::Database => &names.database,
+            EnvelopeField::SchemaName => &names.schema,
+            EnvelopeField::Table => &names.table,
+            EnvelopeField::Sequence => return self.write_sequence(out, row, is_incremental),
+            EnvelopeField::Lsn if self.has_rising_lsn => {
+                return text::number(out, self.rising_lsn(row));
+            }
+            EnvelopeField::Xid | EnvelopeField::Lsn if is_incremental => b"null",
+            EnvelopeField::Xid => match transaction.kind {
                 TransactionKind::Committed => return text::number(out, transaction.xid.0),
                 TransactionKind::Snapshot { xid, .. } => return text::number(out, xid.0),
                 TransactionKind::Message => b"null",
             },
-            Field::Lsn => {
+            EnvelopeField::Lsn => {
                 let lsn =
                     if self.reproduces_debezium { row.change.lsn } else { transaction.final_lsn };
                 return text::number(out, lsn.0);
             }
-            Field::Origin | Field::OriginLsn => match (origin, field) {
-                (Some(origin), Field::Origin) => return json::string(out, origin.name.as_bytes()),
+            EnvelopeField::Origin | EnvelopeField::OriginLsn => match (origin, field) {
+                (Some(origin), EnvelopeField::Origin) => {
+                    return json::string(out, origin.name.as_bytes());
+                }
                 (Some(origin), _) => return text::number(out, origin.lsn.0),
                 (None, _) => b"null",
             },
-            Field::TransactionId | Field::TotalOrder | Field::TableOrder => {
-                match (row.order, field) {
-                    (Some(_), Field::TransactionId) => {
-                        return transaction_id(out, transaction, row.change.lsn);
-                    }
-                    (Some(order), Field::TotalOrder) => return text::number(out, order.total),
-                    (Some(order), _) => return text::number(out, order.in_table),
-                    (None, _) => b"null",
+            EnvelopeField::TransactionId
+            | EnvelopeField::TotalOrder
+            | EnvelopeField::TableOrder => match (row.order, field) {
+                (Some(_), EnvelopeField::TransactionId) => {
+                    return transaction_id(out, transaction, row.change.lsn);
                 }
-            }
+                (Some(order), EnvelopeField::TotalOrder) => return text::number(out, order.total),
+                (Some(order), _) => return text::number(out, order.in_table),
+                (None, _) => b"null",
+            },
         };
         out.extend_from_slice(text);
     }
 
-    fn rising_lsn(&self, row: &Row<'_>) -> u64 {
+    fn rising_lsn(&self, row: &OutputRow<'_>) -> u64 {
         match row.transaction.kind {
             _ if !self.reproduces_debezium => row.version,
             // Later changes carry their own LSNs, so a snapshot row gets an LSN below theirs, and a
@@ -331,7 +365,7 @@ impl Envelope {
     }
 
     /// Writes two numbers that order the changes, as a JSON array in a string.
-    fn write_sequence(&self, out: &mut Vec<u8>, row: &Row<'_>, is_incremental: bool) {
+    fn write_sequence(&self, out: &mut Vec<u8>, row: &OutputRow<'_>, is_incremental: bool) {
         let transaction = row.transaction;
         let (first, second) = if !self.reproduces_debezium {
             (Some(transaction.final_lsn), row.change.sequence)
@@ -353,13 +387,13 @@ impl Envelope {
     }
 }
 
-fn operation(row: &Row<'_>) -> &'static [u8] {
+fn operation(row: &OutputRow<'_>) -> &'static [u8] {
     match row.operation {
         _ if row.marked => b"\"r\"",
-        Operation::Insert => b"\"c\"",
-        Operation::Update => b"\"u\"",
-        Operation::Delete => b"\"d\"",
-        Operation::Truncate => b"\"t\"",
+        ChangeOperation::Insert => b"\"c\"",
+        ChangeOperation::Update => b"\"u\"",
+        ChangeOperation::Delete => b"\"d\"",
+        ChangeOperation::Truncate => b"\"t\"",
     }
 }
 

@@ -4,22 +4,22 @@
 //! As in Debezium, members that are null or empty arrays are left out, and a payload with an array
 //! of mixed types has no schema.
 
-use super::connect::{Scanner, Schema, Token, Type};
+use super::connect::{ConnectSchema, ConnectType, JsonScanner, JsonToken};
 use super::number::double_of;
 use crate::stream::encode::json;
 
 enum Node<'a> {
-    Scalar(Token<'a>),
+    Scalar(JsonToken<'a>),
     Array(Vec<Node<'a>>),
     Object(Vec<(String, Node<'a>)>),
 }
 
 /// Writes the structure and returns its schema, or writes nothing if `payload` cannot be expanded.
-pub(super) fn write(out: &mut Vec<u8>, name: &str, payload: &[u8]) -> Option<Schema> {
+pub(super) fn write(out: &mut Vec<u8>, name: &str, payload: &[u8]) -> Option<ConnectSchema> {
     if !is_object(payload) {
         return None;
     }
-    let node = parse(&mut Scanner(payload))?;
+    let node = parse(&mut JsonScanner(payload))?;
     let schema = infer(name, &node)??;
     let start = out.len();
     if write_node(out, &schema, &node).is_none() {
@@ -34,18 +34,18 @@ pub(super) fn is_object(payload: &[u8]) -> bool {
     payload.starts_with(b"{") && serde_json::from_slice::<serde_json::Map<_, _>>(payload).is_ok()
 }
 
-fn parse<'a>(json: &mut Scanner<'a>) -> Option<Node<'a>> {
+fn parse<'a>(json: &mut JsonScanner<'a>) -> Option<Node<'a>> {
     Some(match json.next()? {
-        Token::Array => {
+        JsonToken::Array => {
             let mut items = Vec::new();
-            while !json.accept(Token::End) {
+            while !json.accept(JsonToken::End) {
                 items.push(parse(json)?);
             }
             Node::Array(items)
         }
-        Token::Object => {
+        JsonToken::Object => {
             let mut members: Vec<(String, Node<'a>)> = Vec::new();
-            while let Token::String(name) = json.next()? {
+            while let JsonToken::String(name) = json.next()? {
                 members.push((
                     serde_json::from_slice(&[b"\"", name, b"\""].concat()).ok()?,
                     parse(json)?,
@@ -59,18 +59,18 @@ fn parse<'a>(json: &mut Scanner<'a>) -> Option<Node<'a>> {
 
 /// Infers the schema of a JSON value. Returns `None` if the payload cannot be expanded, and
 /// `Some(None)` if the value is left out.
-fn infer(name: &str, node: &Node<'_>) -> Option<Option<Schema>> {
+fn infer(name: &str, node: &Node<'_>) -> Option<Option<ConnectSchema>> {
     let schema = match node {
-        Node::Scalar(Token::String(_)) => Type::String.required(),
-        Node::Scalar(Token::Boolean(_)) => Type::Boolean.required(),
-        Node::Scalar(Token::Number(text)) => match str::from_utf8(text).ok()?.parse::<i64>() {
-            Ok(number) if i32::try_from(number).is_ok() => Type::Int32.required(),
-            Ok(_) => Type::Int64.required(),
+        Node::Scalar(JsonToken::String(_)) => ConnectType::String.required(),
+        Node::Scalar(JsonToken::Boolean(_)) => ConnectType::Boolean.required(),
+        Node::Scalar(JsonToken::Number(text)) => match str::from_utf8(text).ok()?.parse::<i64>() {
+            Ok(number) if i32::try_from(number).is_ok() => ConnectType::Int32.required(),
+            Ok(_) => ConnectType::Int64.required(),
             // A larger integer would lose digits.
             Err(_) => text
                 .iter()
                 .any(|byte| matches!(byte, b'.' | b'e' | b'E'))
-                .then(|| Type::Double.required())?,
+                .then(|| ConnectType::Double.required())?,
         },
         Node::Scalar(_) => return Some(None),
         Node::Array(items) if items.is_empty() => return Some(None),
@@ -81,11 +81,11 @@ fn infer(name: &str, node: &Node<'_>) -> Option<Option<Schema>> {
             let merged = schemas.try_fold(first.clone(), merge)?;
             // Debezium's union of different structures is required.
             let is_optional = merged == first
-                || items.iter().any(|item| matches!(item, Node::Scalar(Token::Null)));
-            Schema { is_optional, ..merged }.array()
+                || items.iter().any(|item| matches!(item, Node::Scalar(JsonToken::Null)));
+            ConnectSchema { is_optional, ..merged }.array()
         }
         Node::Object(members) => {
-            let mut fields: Vec<(String, Schema)> = Vec::new();
+            let mut fields: Vec<(String, ConnectSchema)> = Vec::new();
             for (member, value) in members {
                 if fields.iter().any(|(other, _)| other == member) {
                     return None;
@@ -94,16 +94,16 @@ fn infer(name: &str, node: &Node<'_>) -> Option<Option<Schema>> {
                     fields.push((member.clone(), schema));
                 }
             }
-            Schema::structure(fields).named(name)
+            ConnectSchema::structure(fields).named(name)
         }
     };
     Some(Some(schema.optional_if(true)))
 }
 
 /// Combines the schemas of two array elements.
-fn merge(mut schema: Schema, other: Schema) -> Option<Schema> {
+fn merge(mut schema: ConnectSchema, other: ConnectSchema) -> Option<ConnectSchema> {
     match (&mut schema.kind, other.kind) {
-        (Type::Struct(fields), Type::Struct(others)) => {
+        (ConnectType::Struct(fields), ConnectType::Struct(others)) => {
             for (name, other) in others {
                 match fields.iter_mut().find(|(known, _)| *known == name) {
                     Some((_, field)) => *field = merge(field.clone(), other)?,
@@ -111,31 +111,35 @@ fn merge(mut schema: Schema, other: Schema) -> Option<Schema> {
                 }
             }
         }
-        (Type::Array(items), Type::Array(others)) => **items = merge((**items).clone(), *others)?,
+        (ConnectType::Array(items), ConnectType::Array(others)) => {
+            **items = merge((**items).clone(), *others)?
+        }
         (kind, other) => (*kind == other).then_some(())?,
     }
     Some(schema)
 }
 
-fn write_node(out: &mut Vec<u8>, schema: &Schema, node: &Node<'_>) -> Option<()> {
+fn write_node(out: &mut Vec<u8>, schema: &ConnectSchema, node: &Node<'_>) -> Option<()> {
     let mut fits = Some(());
     match (&schema.kind, node) {
-        (Type::Struct(fields), Node::Object(members)) => {
+        (ConnectType::Struct(fields), Node::Object(members)) => {
             json::list(out, b"{}", fields, |out, (name, field)| {
                 json::name(out, name);
                 let value =
                     members.iter().find(|(member, _)| member == name).map(|(_, value)| value);
-                let value = value.unwrap_or(&Node::Scalar(Token::Null));
+                let value = value.unwrap_or(&Node::Scalar(JsonToken::Null));
                 fits = fits.and_then(|()| write_node(out, field, value));
             })
         }
-        (Type::Array(items), Node::Array(nodes)) => json::list(out, b"[]", nodes, |out, node| {
-            fits = fits.and_then(|()| write_node(out, items, node))
-        }),
-        (Type::Double, Node::Scalar(Token::Number(text))) => double_of(out, text)?,
-        (_, Node::Scalar(Token::Number(text))) => out.extend_from_slice(text),
-        (_, Node::Scalar(Token::String(text))) => out.extend([b"\"", *text, b"\""].concat()),
-        (_, Node::Scalar(Token::Boolean(value))) => out.extend(value.to_string().bytes()),
+        (ConnectType::Array(items), Node::Array(nodes)) => {
+            json::list(out, b"[]", nodes, |out, node| {
+                fits = fits.and_then(|()| write_node(out, items, node))
+            })
+        }
+        (ConnectType::Double, Node::Scalar(JsonToken::Number(text))) => double_of(out, text)?,
+        (_, Node::Scalar(JsonToken::Number(text))) => out.extend_from_slice(text),
+        (_, Node::Scalar(JsonToken::String(text))) => out.extend([b"\"", *text, b"\""].concat()),
+        (_, Node::Scalar(JsonToken::Boolean(value))) => out.extend(value.to_string().bytes()),
         (_, Node::Scalar(_)) => out.extend_from_slice(b"null"),
         _ => return None,
     }

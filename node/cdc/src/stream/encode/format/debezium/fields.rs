@@ -3,10 +3,10 @@
 
 use tidewire_shared::documents::spec::{BinaryMode, DebeziumOptions, DecimalMode, IntervalMode};
 
-use super::column::Column;
-use super::connect::Type;
-use super::kind::{Kind, Precision};
-use super::profile::Profile;
+use super::column::DebeziumColumn;
+use super::connect::ConnectType;
+use super::kind::{DebeziumKind, TemporalPrecision};
+use super::profile::DebeziumProfile;
 use crate::tables::relation::{Relation, RelationColumn};
 use crate::values::data_type::number::Numeric;
 
@@ -65,16 +65,16 @@ pub(crate) enum TimeUnit {
 
 /// Whether a column's type has no encoding, so that records have the bytes of its text.
 pub(crate) fn is_sent_as_bytes(column: &RelationColumn, options: &DebeziumOptions) -> bool {
-    let profile = Profile { options: options.clone(), ..Profile::default() };
-    Kind::of(column, &profile).is_some_and(|kind| kind.is_unknown())
+    let profile = DebeziumProfile { options: options.clone(), ..DebeziumProfile::default() };
+    DebeziumKind::of(column, &profile).is_some_and(|kind| kind.is_unknown())
 }
 
 impl RowField {
     /// Returns the fields of a table's rows, in order.
     pub(crate) fn all(relation: &Relation, options: &DebeziumOptions) -> Vec<Self> {
-        let profile = Profile { options: options.clone(), ..Profile::default() };
+        let profile = DebeziumProfile { options: options.clone(), ..DebeziumProfile::default() };
         (0..relation.columns.len())
-            .filter_map(|index| Column::new(relation, index, &profile))
+            .filter_map(|index| DebeziumColumn::new(relation, index, &profile))
             .map(|column| Self {
                 column: column.index,
                 value: FieldType::of(&column.kind),
@@ -85,35 +85,36 @@ impl RowField {
 }
 
 impl FieldType {
-    fn of(kind: &Kind) -> Option<Self> {
-        let array = |element: &Kind| Some(Self::Array(Box::new(Self::of(element)?)));
+    fn of(kind: &DebeziumKind) -> Option<Self> {
+        let array = |element: &DebeziumKind| Some(Self::Array(Box::new(Self::of(element)?)));
         Some(match kind {
-            Kind::Bool | Kind::Bit => Self::Bool,
-            Kind::Integer(Type::Int16) => Self::Int16,
-            Kind::Integer(Type::Int32) => Self::Int32,
-            Kind::Integer(_) | Kind::Interval(IntervalMode::Numeric) => Self::Int64,
-            Kind::Float(Type::Float) => Self::Float32,
-            Kind::Float(_) => Self::Float64,
-            Kind::Decimal(mode, numeric) | Kind::Money(mode, numeric) => match mode {
+            DebeziumKind::Bool | DebeziumKind::Bit => Self::Bool,
+            DebeziumKind::Integer(ConnectType::Int16) => Self::Int16,
+            DebeziumKind::Integer(ConnectType::Int32) => Self::Int32,
+            DebeziumKind::Integer(_) | DebeziumKind::Interval(IntervalMode::Numeric) => Self::Int64,
+            DebeziumKind::Float(ConnectType::Float) => Self::Float32,
+            DebeziumKind::Float(_) => Self::Float64,
+            DebeziumKind::Decimal(mode, numeric) | DebeziumKind::Money(mode, numeric) => match mode
+            {
                 DecimalMode::Precise => return None,
                 DecimalMode::Double => Self::Float64,
                 DecimalMode::String => Self::decimal(*numeric),
             },
-            Kind::Bytes(mode) | Kind::Unknown(mode) => Self::Bytes(*mode),
-            Kind::Bits(_) => Self::Bytes(BinaryMode::Bytes),
-            Kind::Date(Precision::Iso) => Self::IsoDate,
-            Kind::Date(_) => Self::Date,
-            Kind::Time(Precision::Iso) => Self::IsoTime,
-            Kind::Time(Precision::Micros) => Self::Time(TimeUnit::Micros),
-            Kind::Time(_) => Self::Time(TimeUnit::Millis),
-            Kind::Timestamp(Precision::Iso) => Self::IsoTimestamp,
-            Kind::Timestamp(Precision::Micros) => Self::Timestamp(TimeUnit::Micros),
-            Kind::Timestamp(_) => Self::Timestamp(TimeUnit::Millis),
-            Kind::ZonedTimestamp(_) => Self::Instant,
-            Kind::Array(element) => array(element)?,
-            Kind::Vector(number) => array(&Kind::Integer(number.clone()))?,
-            Kind::DenseVector(number) => array(&Kind::Float(number.clone()))?,
-            Kind::Lost { like, .. } => Self::of(like)?,
+            DebeziumKind::Bytes(mode) | DebeziumKind::Unknown(mode) => Self::Bytes(*mode),
+            DebeziumKind::Bits(_) => Self::Bytes(BinaryMode::Bytes),
+            DebeziumKind::Date(TemporalPrecision::Iso) => Self::IsoDate,
+            DebeziumKind::Date(_) => Self::Date,
+            DebeziumKind::Time(TemporalPrecision::Iso) => Self::IsoTime,
+            DebeziumKind::Time(TemporalPrecision::Micros) => Self::Time(TimeUnit::Micros),
+            DebeziumKind::Time(_) => Self::Time(TimeUnit::Millis),
+            DebeziumKind::Timestamp(TemporalPrecision::Iso) => Self::IsoTimestamp,
+            DebeziumKind::Timestamp(TemporalPrecision::Micros) => Self::Timestamp(TimeUnit::Micros),
+            DebeziumKind::Timestamp(_) => Self::Timestamp(TimeUnit::Millis),
+            DebeziumKind::ZonedTimestamp(_) => Self::Instant,
+            DebeziumKind::Array(element) => array(element)?,
+            DebeziumKind::Vector(number) => array(&DebeziumKind::Integer(number.clone()))?,
+            DebeziumKind::DenseVector(number) => array(&DebeziumKind::Float(number.clone()))?,
+            DebeziumKind::Lost { like, .. } => Self::of(like)?,
             _ => Self::Text,
         })
     }

@@ -5,7 +5,7 @@
 use base64::engine::general_purpose::STANDARD;
 
 use super::number::float;
-use super::value::{Scratch, base64};
+use super::value::{ScratchBuffers, base64};
 use crate::stream::encode::text;
 use crate::values::data_type::geometry::{self, numbers};
 
@@ -22,13 +22,13 @@ fn wkb(out: &mut Vec<u8>, wkb: &[u8]) {
 }
 
 /// Writes a point such as `(1,2.5)`.
-pub(super) fn point(out: &mut Vec<u8>, text: &[u8], work: &mut Scratch) -> Option<()> {
+pub(super) fn point(out: &mut Vec<u8>, text: &[u8], work: &mut ScratchBuffers) -> Option<()> {
     let mut numbers = numbers(text);
     xy(out, [numbers.next()?, numbers.next()?], work)?;
     numbers.next().is_none().then_some(())
 }
 
-fn xy(out: &mut Vec<u8>, [x, y]: [&[u8]; 2], work: &mut Scratch) -> Option<()> {
+fn xy(out: &mut Vec<u8>, [x, y]: [&[u8]; 2], work: &mut ScratchBuffers) -> Option<()> {
     geometry::point([x, y], &mut work.bytes)?;
     member(out, b"{\"x\":", x)?;
     member(out, b",\"y\":", y)?;
@@ -49,7 +49,7 @@ pub(super) fn line(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
 }
 
 /// Writes a circle such as `<(1,2),3>`.
-pub(super) fn circle(out: &mut Vec<u8>, text: &[u8], work: &mut Scratch) -> Option<()> {
+pub(super) fn circle(out: &mut Vec<u8>, text: &[u8], work: &mut ScratchBuffers) -> Option<()> {
     let mut numbers = numbers(text);
     out.extend_from_slice(b"{\"center\":");
     xy(out, [numbers.next()?, numbers.next()?], work)?;
@@ -63,7 +63,7 @@ pub(super) fn line_string(
     out: &mut Vec<u8>,
     text: &[u8],
     name: &str,
-    work: &mut Scratch,
+    work: &mut ScratchBuffers,
 ) -> Option<()> {
     geometry::line_string(text, &mut work.bytes)?;
     let closed = match (name, text.first()?) {
@@ -76,14 +76,14 @@ pub(super) fn line_string(
 }
 
 /// Writes a box such as `(1,1),(0,0)`.
-pub(super) fn rectangle(out: &mut Vec<u8>, text: &[u8], work: &mut Scratch) -> Option<()> {
+pub(super) fn rectangle(out: &mut Vec<u8>, text: &[u8], work: &mut ScratchBuffers) -> Option<()> {
     geometry::rectangle(text, &mut work.bytes)?;
     geometry(out, &work.bytes, "box", "");
     Some(())
 }
 
 /// Writes a polygon such as `((0,0),(1,1),(1,0))`.
-pub(super) fn polygon(out: &mut Vec<u8>, text: &[u8], work: &mut Scratch) -> Option<()> {
+pub(super) fn polygon(out: &mut Vec<u8>, text: &[u8], work: &mut ScratchBuffers) -> Option<()> {
     geometry::polygon(text, &mut work.bytes)?;
     geometry(out, &work.bytes, "polygon", "");
     Some(())
@@ -104,7 +104,7 @@ pub(super) fn postgis(
     out: &mut Vec<u8>,
     text: &[u8],
     has_extensions: bool,
-    work: &mut Scratch,
+    work: &mut ScratchBuffers,
 ) -> Option<()> {
     const HAS_SRID: i32 = 0x2000_0000;
     work.bytes.clear();

@@ -4,26 +4,26 @@
 use tidewire_shared::documents::spec::DecimalMode;
 
 use super::DebeziumJson;
-use super::column::{Column, Missing};
-use super::connect::text::{self, Style};
-use super::connect::{Scanner, Schema};
-use super::envelope::Field;
-use super::kind::Kind;
-use super::profile::{Profile, Since};
-use super::table::{Plan, Shape};
-use crate::stream::encode::record::Headers;
-use crate::stream::encode::rejection::Rejection;
-use crate::stream::encode::row::Row;
-use crate::values::change::{Operation, Value};
+use super::column::{DebeziumColumn, MissingValue};
+use super::connect::text::{self, TextStyle};
+use super::connect::{ConnectSchema, JsonScanner};
+use super::envelope::EnvelopeField;
+use super::kind::DebeziumKind;
+use super::profile::{DebeziumBehaviour, DebeziumProfile};
+use super::table::{DebeziumPlan, ValueShape};
+use crate::stream::encode::record::EncodedHeaders;
+use crate::stream::encode::rejection::RowRejection;
+use crate::stream::encode::row::OutputRow;
+use crate::values::change::{ChangeOperation, ColumnValue};
 use crate::values::data_type::number::Numeric;
 
 /// Returns the headers that identify a run of the connector.
-pub(super) fn context(profile: &Profile, run_id: &str) -> Vec<(String, String)> {
+pub(super) fn context(profile: &DebeziumProfile, run_id: &str) -> Vec<(String, String)> {
     let headers = [
-        ("connectorLogicalName", profile.prefix(), Since::ContextHeaders),
-        ("taskId", "0", Since::ContextHeaders),
-        ("connectorName", "postgresql", Since::ContextHeaders),
-        ("runId", run_id, Since::RunIdHeader),
+        ("connectorLogicalName", profile.prefix(), DebeziumBehaviour::ContextHeaders),
+        ("taskId", "0", DebeziumBehaviour::ContextHeaders),
+        ("connectorName", "postgresql", DebeziumBehaviour::ContextHeaders),
+        ("runId", run_id, DebeziumBehaviour::RunIdHeader),
     ];
     let present = headers
         .into_iter()
@@ -35,19 +35,19 @@ pub(super) fn context(profile: &Profile, run_id: &str) -> Vec<(String, String)> 
 
 /// Adds a header with the text of the JSON value in `json`, which is then cleared.
 fn convert(
-    out: &mut Headers,
+    out: &mut EncodedHeaders,
     name: &str,
-    schema: &Schema,
+    schema: &ConnectSchema,
     json: &mut Vec<u8>,
-) -> Result<(), Rejection> {
+) -> Result<(), RowRejection> {
     let is_null = json == b"null";
     let converted = out.push_with(name, |out| {
         if is_null {
             return Ok(false);
         }
-        text::write(out, schema, &mut Scanner(json), Style::Header)
+        text::write(out, schema, &mut JsonScanner(json), TextStyle::Header)
             .map(|()| true)
-            .ok_or(Rejection::OutsideSchema)
+            .ok_or(RowRejection::OutsideSchema)
     });
     json.clear();
     converted
@@ -57,37 +57,39 @@ impl DebeziumJson {
     #[inline]
     pub(super) fn headers(
         &mut self,
-        out: &mut Headers,
-        plan: &Plan,
-        row: &Row<'_>,
+        out: &mut EncodedHeaders,
+        plan: &DebeziumPlan,
+        row: &OutputRow<'_>,
         is_tombstone: bool,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), RowRejection> {
         self.json.clear();
         if row.operation != row.change.operation && row.is_keyed && plan.key_columns().len() > 0 {
             self.other_key(out, plan, row)?;
         }
-        if !matches!(plan.shape, Shape::Message) {
+        if !matches!(plan.shape, ValueShape::Message) {
             self.context.iter().for_each(|(name, value)| out.push(name, value.as_bytes()));
         }
 
         match &plan.shape {
-            Shape::Flattened(flattened) => {
+            ValueShape::Flattened(flattened) => {
                 // Debezium's tombstone has the headers of its delete, and the operation once more.
                 let again = flattened.headers.iter().filter(|(_, field, _)| {
-                    is_tombstone && *field == Field::Op && self.profile.reproduces_debezium()
+                    is_tombstone
+                        && *field == EnvelopeField::Op
+                        && self.profile.reproduces_debezium()
                 });
                 for (name, field, schema) in flattened.headers.iter().chain(again) {
                     self.envelope.write(&mut self.json, *field, &plan.names, row);
                     convert(out, name, schema, &mut self.json)?;
                 }
             }
-            Shape::Outbox(outbox) => {
+            ValueShape::Outbox(outbox) => {
                 for (name, column) in &outbox.headers {
                     self.values.write(&mut self.json, column, row.new.value(column.index))?;
                     convert(out, name, &column.schema, &mut self.json)?;
                 }
             }
-            Shape::Envelope | Shape::Message => {}
+            ValueShape::Envelope | ValueShape::Message => {}
         }
         Ok(())
     }
@@ -96,12 +98,12 @@ impl DebeziumJson {
     /// the insert.
     fn other_key(
         &mut self,
-        out: &mut Headers,
-        plan: &Plan,
-        row: &Row<'_>,
-    ) -> Result<(), Rejection> {
+        out: &mut EncodedHeaders,
+        plan: &DebeziumPlan,
+        row: &OutputRow<'_>,
+    ) -> Result<(), RowRejection> {
         let (name, image) = match row.operation {
-            Operation::Delete => ("__debezium.newkey", row.new),
+            ChangeOperation::Delete => ("__debezium.newkey", row.new),
             _ => ("__debezium.oldkey", row.old),
         };
 
@@ -110,10 +112,15 @@ impl DebeziumJson {
                 &mut self.json,
                 plan.key_columns(),
                 image,
-                Missing::Unavailable,
+                MissingValue::Unavailable,
             )?;
             self.json.push(b'}');
-            return convert(out, name, &Column::structure(plan.key_columns()), &mut self.json);
+            return convert(
+                out,
+                name,
+                &DebeziumColumn::structure(plan.key_columns()),
+                &mut self.json,
+            );
         }
 
         out.push_with(name, |out| {
@@ -122,8 +129,8 @@ impl DebeziumJson {
                 out.extend_from_slice(&column.name);
                 match (image.value(column.index), &column.kind) {
                     (
-                        Value::Text(text),
-                        Kind::Decimal(DecimalMode::Precise, Numeric::Fixed { .. }),
+                        ColumnValue::Text(text),
+                        DebeziumKind::Decimal(DecimalMode::Precise, Numeric::Fixed { .. }),
                     ) => out.extend_from_slice(text),
                     (value, _) => self.values.write(out, column, value)?,
                 }

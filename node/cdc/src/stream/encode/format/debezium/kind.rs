@@ -7,8 +7,8 @@ use tidewire_shared::documents::spec::{
     BinaryMode, DebeziumOptions, DecimalMode, HstoreMode, IntervalMode, TimeMode,
 };
 
-use super::connect::Type;
-use super::profile::{Profile, Since};
+use super::connect::ConnectType;
+use super::profile::{DebeziumBehaviour, DebeziumProfile};
 use crate::tables::relation::{ColumnDetail, RelationColumn};
 use crate::values::data_type::LogicalType;
 use crate::values::data_type::number::Numeric;
@@ -17,12 +17,12 @@ const FIRST_USER_OID: u32 = 16_384;
 
 /// The Debezium encoding of a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum DebeziumKind {
     /// An integer, written verbatim.
-    Integer(Type),
+    Integer(ConnectType),
     /// `t` or `f`.
     Bool,
-    Float(Type),
+    Float(ConnectType),
     Decimal(DecimalMode, Numeric),
     Money(DecimalMode, Numeric),
     /// A string. Holds the semantic type name, which may be empty.
@@ -43,9 +43,9 @@ pub(super) enum Kind {
     Bit,
     /// A bit string as little-endian bytes. Holds the maximum length, or −1 if unlimited.
     Bits(i32),
-    Date(Precision),
-    Time(Precision),
-    Timestamp(Precision),
+    Date(TemporalPrecision),
+    Time(TemporalPrecision),
+    Timestamp(TemporalPrecision),
     /// A `timestamptz`. Holds the minimum number of fractional digits.
     ZonedTimestamp(usize),
     ZonedTime,
@@ -58,20 +58,20 @@ pub(super) enum Kind {
     Polygon,
     Circle,
     Hstore(HstoreMode),
-    Array(Box<Kind>),
+    Array(Box<DebeziumKind>),
     /// `oidvector` or `int2vector`: space-separated numbers.
-    Vector(Type),
+    Vector(ConnectType),
     /// PostGIS's `geometry`.
     Geometry {
         has_extensions: bool,
     },
     Geography,
     /// pgvector's `vector` or `halfvec`.
-    DenseVector(Type),
+    DenseVector(ConnectType),
     SparseVector,
     /// A type for which Debezium has the schema of `like`, but writes `json` for every value.
     Lost {
-        like: Box<Kind>,
+        like: Box<DebeziumKind>,
         json: &'static [u8],
     },
     /// A type whose columns Debezium leaves out.
@@ -80,7 +80,7 @@ pub(super) enum Kind {
 
 /// How a date or time is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Precision {
+pub(super) enum TemporalPrecision {
     /// Days, or milliseconds.
     Millis,
     /// Microseconds. Equivalent to `Millis` for dates.
@@ -91,9 +91,9 @@ pub(super) enum Precision {
     Iso,
 }
 
-impl Kind {
+impl DebeziumKind {
     /// Returns the encoding of `column`, or `None` if it is omitted from records.
-    pub(super) fn of(column: &RelationColumn, profile: &Profile) -> Option<Self> {
+    pub(super) fn of(column: &RelationColumn, profile: &DebeziumProfile) -> Option<Self> {
         let options = &profile.options;
         let (logical_type, levels) =
             column.element_type().unwrap_or_else(|| (column.logical_type(), 0));
@@ -118,15 +118,17 @@ impl Kind {
     }
 
     /// Returns the encoding of a column whose type has the name of one of PostGIS or pgvector.
-    fn of_extension(column: &RelationColumn, profile: &Profile) -> Option<Self> {
+    fn of_extension(column: &RelationColumn, profile: &DebeziumProfile) -> Option<Self> {
         let is_array = column.element_type().is_some();
         let name = if is_array { &column.detail.element_name } else { &column.type_name };
         let kind = match name.as_str() {
-            "geometry" => Self::Geometry { has_extensions: profile.has(Since::GeometryExtensions) },
+            "geometry" => Self::Geometry {
+                has_extensions: profile.has(DebeziumBehaviour::GeometryExtensions),
+            },
             "geography" => Self::Geography,
-            _ if is_array || !profile.has(Since::PgVector) => return None,
-            "vector" => Self::DenseVector(Type::Double),
-            "halfvec" => Self::DenseVector(Type::Float),
+            _ if is_array || !profile.has(DebeziumBehaviour::PgVector) => return None,
+            "vector" => Self::DenseVector(ConnectType::Double),
+            "halfvec" => Self::DenseVector(ConnectType::Float),
             "sparsevec" => Self::SparseVector,
             _ => return None,
         };
@@ -135,7 +137,12 @@ impl Kind {
 
     /// Adapts an encoding to the types that a release of Debezium knows. `base` is the type of the
     /// column or of its elements.
-    fn in_release(self, column: &RelationColumn, base: LogicalType, profile: &Profile) -> Self {
+    fn in_release(
+        self,
+        column: &RelationColumn,
+        base: LogicalType,
+        profile: &DebeziumProfile,
+    ) -> Self {
         use LogicalType as Base;
 
         let is_array = matches!(self, Self::Array(_));
@@ -169,13 +176,13 @@ impl Kind {
             (Base::Int2Vector | Base::OidVector, _) if !is_array => lost(self, b"[]"),
             (Base::Name, _) if !profile.options.unknown_types => lost(self, b"null"),
             (Base::Time, _)
-                if self == Self::Array(Box::new(Self::Time(Precision::Connect)))
-                    && !profile.has(Since::ConnectTimeArrays) =>
+                if self == Self::Array(Box::new(Self::Time(TemporalPrecision::Connect)))
+                    && !profile.has(DebeziumBehaviour::ConnectTimeArrays) =>
             {
-                lost(Self::Array(Box::new(Self::Time(Precision::Micros))), b"null")
+                lost(Self::Array(Box::new(Self::Time(TemporalPrecision::Micros))), b"null")
             }
-            _ if Self::is_shape(base) && !profile.has(Since::GeometricTypes) => unknown,
-            (Base::TsVector, _) if !profile.has(Since::TsVector) => unknown,
+            _ if Self::is_shape(base) && !profile.has(DebeziumBehaviour::GeometricTypes) => unknown,
+            (Base::TsVector, _) if !profile.has(DebeziumBehaviour::TsVector) => unknown,
             _ => match self {
                 // Debezium reads a negative scale as an unsigned number.
                 Self::Decimal(mode, Numeric::Fixed { precision, scale })
@@ -200,16 +207,20 @@ impl Kind {
     fn scalar(logical_type: LogicalType, detail: &ColumnDetail, options: &DebeziumOptions) -> Self {
         let modifier = detail.type_modifier;
         let adaptive = |precision: i32| {
-            if (0..=3).contains(&precision) { Precision::Millis } else { Precision::Micros }
+            if (0..=3).contains(&precision) {
+                TemporalPrecision::Millis
+            } else {
+                TemporalPrecision::Micros
+            }
         };
         match logical_type {
             LogicalType::Bool => Self::Bool,
             LogicalType::Bytea => Self::Bytes(options.binary),
-            LogicalType::Int8 | LogicalType::Oid => Self::Integer(Type::Int64),
-            LogicalType::Int2 => Self::Integer(Type::Int16),
-            LogicalType::Int4 => Self::Integer(Type::Int32),
-            LogicalType::Int2Vector => Self::Vector(Type::Int16),
-            LogicalType::OidVector => Self::Vector(Type::Int64),
+            LogicalType::Int8 | LogicalType::Oid => Self::Integer(ConnectType::Int64),
+            LogicalType::Int2 => Self::Integer(ConnectType::Int16),
+            LogicalType::Int4 => Self::Integer(ConnectType::Int32),
+            LogicalType::Int2Vector => Self::Vector(ConnectType::Int16),
+            LogicalType::OidVector => Self::Vector(ConnectType::Int64),
             LogicalType::Text
             | LogicalType::PaddedText
             | LogicalType::Char
@@ -229,24 +240,26 @@ impl Kind {
             LogicalType::Polygon => Self::Polygon,
             LogicalType::Line => Self::Line,
             LogicalType::Circle => Self::Circle,
-            LogicalType::Float4 => Self::Float(Type::Float),
-            LogicalType::Float8 => Self::Float(Type::Double),
+            LogicalType::Float4 => Self::Float(ConnectType::Float),
+            LogicalType::Float8 => Self::Float(ConnectType::Double),
             LogicalType::Money => Self::Money(options.decimal, Numeric::of_money(modifier)),
             LogicalType::Numeric => Self::Decimal(options.decimal, Numeric::of(modifier)),
             LogicalType::Date => Self::Date(match options.time {
-                TimeMode::Isostring => Precision::Iso,
-                TimeMode::Connect => Precision::Connect,
-                TimeMode::Adaptive | TimeMode::AdaptiveTimeMicroseconds => Precision::Millis,
+                TimeMode::Isostring => TemporalPrecision::Iso,
+                TimeMode::Connect => TemporalPrecision::Connect,
+                TimeMode::Adaptive | TimeMode::AdaptiveTimeMicroseconds => {
+                    TemporalPrecision::Millis
+                }
             }),
             LogicalType::Time => Self::Time(match options.time {
-                TimeMode::Isostring => Precision::Iso,
-                TimeMode::Connect => Precision::Connect,
+                TimeMode::Isostring => TemporalPrecision::Iso,
+                TimeMode::Connect => TemporalPrecision::Connect,
                 TimeMode::Adaptive => adaptive(modifier),
-                TimeMode::AdaptiveTimeMicroseconds => Precision::Micros,
+                TimeMode::AdaptiveTimeMicroseconds => TemporalPrecision::Micros,
             }),
             LogicalType::Timestamp => Self::Timestamp(match options.time {
-                TimeMode::Isostring => Precision::Iso,
-                TimeMode::Connect => Precision::Connect,
+                TimeMode::Isostring => TemporalPrecision::Iso,
+                TimeMode::Connect => TemporalPrecision::Connect,
                 TimeMode::Adaptive | TimeMode::AdaptiveTimeMicroseconds => adaptive(modifier),
             }),
             LogicalType::TimestampTz => {
@@ -268,7 +281,7 @@ impl Kind {
         match self {
             Self::Decimal(DecimalMode::Precise, _)
             | Self::Bits(_)
-            | Self::Timestamp(Precision::Micros) => true,
+            | Self::Timestamp(TemporalPrecision::Micros) => true,
             Self::Time(_) => options.time == TimeMode::Adaptive,
             _ => false,
         }

@@ -1,41 +1,43 @@
 //! Writes heartbeat records, and the records that begin and end a transaction.
 
-use super::connect::{Schema, Serializer, Type};
+use super::connect::{ConnectSchema, ConnectType, SchemaSerializer};
 use super::envelope::transaction_id;
-use super::profile::Profile;
-use crate::stream::encode::marker::{EventCounts, Marker};
+use super::profile::DebeziumProfile;
+use crate::stream::encode::marker::{EventCounts, MarkerRecord};
 use crate::stream::encode::{json, text};
 use crate::values::hash::JavaHash;
 
 /// The serializers for the keys and values of markers.
 #[derive(Debug)]
-pub(super) struct Markers {
-    heartbeat: [Serializer; 2],
-    transaction: [Serializer; 2],
+pub(super) struct MarkerSerializers {
+    heartbeat: [SchemaSerializer; 2],
+    transaction: [SchemaSerializer; 2],
     server_name: String,
 }
 
-impl Markers {
-    pub(super) fn new(profile: &Profile) -> Self {
-        let named = |name: &str, fields: Vec<(&str, Schema)>| {
-            Schema::structure(fields)
+impl MarkerSerializers {
+    pub(super) fn new(profile: &DebeziumProfile) -> Self {
+        let named = |name: &str, fields: Vec<(&str, ConnectSchema)>| {
+            ConnectSchema::structure(fields)
                 .named(&format!("io.debezium.connector.common.{name}"))
                 .version(1)
         };
         let [keys, values] = profile.encodings();
-        let serializers =
-            |key, value| [Serializer::new(keys, || key), Serializer::new(values, || value)];
-        let string = || Type::String.required();
-        let number = || Type::Int64.required();
+        let serializers = |key, value| {
+            [SchemaSerializer::new(keys, || key), SchemaSerializer::new(values, || value)]
+        };
+        let string = || ConnectType::String.required();
+        let number = || ConnectType::Int64.required();
 
-        let count = Schema::structure([("data_collection", string()), ("event_count", number())])
-            .named("event.collection")
-            .version(1)
-            .optional_if(true);
+        let count =
+            ConnectSchema::structure([("data_collection", string()), ("event_count", number())])
+                .named("event.collection")
+                .version(1)
+                .optional_if(true);
         let boundary = vec![
             ("status", string()),
             ("id", string()),
-            ("event_count", Type::Int64.optional()),
+            ("event_count", ConnectType::Int64.optional()),
             ("data_collections", count.array().optional_if(true)),
             ("ts_ms", number()),
         ];
@@ -53,19 +55,22 @@ impl Markers {
         }
     }
 
-    pub(super) fn serializer(&self, marker: &Marker<'_>, is_key: bool) -> &Serializer {
-        let pair =
-            if matches!(marker, Marker::Heartbeat) { &self.heartbeat } else { &self.transaction };
+    pub(super) fn serializer(&self, marker: &MarkerRecord<'_>, is_key: bool) -> &SchemaSerializer {
+        let pair = if matches!(marker, MarkerRecord::Heartbeat) {
+            &self.heartbeat
+        } else {
+            &self.transaction
+        };
         &pair[usize::from(!is_key)]
     }
 
-    pub(super) fn write_key(&self, out: &mut Vec<u8>, marker: &Marker<'_>) {
+    pub(super) fn write_key(&self, out: &mut Vec<u8>, marker: &MarkerRecord<'_>) {
         match marker {
-            Marker::Heartbeat => {
+            MarkerRecord::Heartbeat => {
                 out.extend_from_slice(b"{\"serverName\":");
                 json::string(out, self.server_name.as_bytes());
             }
-            Marker::Boundary { transaction, lsn, .. } => {
+            MarkerRecord::Boundary { transaction, lsn, .. } => {
                 out.extend_from_slice(b"{\"id\":");
                 transaction_id(out, transaction, *lsn);
             }
@@ -74,8 +79,8 @@ impl Markers {
     }
 }
 
-pub(super) fn write_value(out: &mut Vec<u8>, marker: &Marker<'_>, now_ms: &[u8]) {
-    let Marker::Boundary { transaction, lsn, counts } = marker else {
+pub(super) fn write_value(out: &mut Vec<u8>, marker: &MarkerRecord<'_>, now_ms: &[u8]) {
+    let MarkerRecord::Boundary { transaction, lsn, counts } = marker else {
         return out.extend([b"{\"ts_ms\":", now_ms, b"}"].into_iter().flatten());
     };
     out.extend_from_slice(if counts.is_some() {

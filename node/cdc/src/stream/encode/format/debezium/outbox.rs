@@ -2,25 +2,25 @@
 
 use tidewire_shared::documents::spec::{Encoding, Outbox};
 
-use super::column::{Column, Values};
-use super::connect::{Schema, Serializer};
+use super::column::{DebeziumColumn, ValueWriter};
+use super::connect::{ConnectSchema, SchemaSerializer};
 use super::expand;
-use super::profile::Profile;
-use crate::stream::batch::Image;
+use super::profile::DebeziumProfile;
+use crate::stream::batch::RowImage;
 use crate::stream::encode::json;
-use crate::stream::encode::rejection::Rejection;
+use crate::stream::encode::rejection::RowRejection;
 use crate::tables::relation::Relation;
-use crate::values::change::Value;
+use crate::values::change::ColumnValue;
 use crate::values::data_type::{LogicalType, binary};
 
 /// The columns of an event.
 #[derive(Debug)]
 pub(super) struct OutboxPlan {
-    pub(super) key: Column,
-    pub(super) payload: Column,
+    pub(super) key: DebeziumColumn,
+    pub(super) payload: DebeziumColumn,
     /// The name and the column of each header, starting with the event's ID.
-    pub(super) headers: Vec<(String, Column)>,
-    fields: Vec<(String, Column)>,
+    pub(super) headers: Vec<(String, DebeziumColumn)>,
+    fields: Vec<(String, DebeziumColumn)>,
     route: usize,
     /// The namespace of the table's schemas.
     table: String,
@@ -40,12 +40,12 @@ impl OutboxPlan {
         relation: &Relation,
         outbox: &Outbox,
         table: &str,
-        profile: &Profile,
+        profile: &DebeziumProfile,
     ) -> Self {
         let index = |name: &str| {
             relation.columns.iter().position(|column| column.name == name).unwrap_or(0)
         };
-        let column = |name: &str| Column::required(relation, index(name), profile);
+        let column = |name: &str| DebeziumColumn::required(relation, index(name), profile);
         let named = |field: &tidewire_shared::documents::spec::OutboxColumn| {
             (field.name.clone(), column(&field.column))
         };
@@ -72,19 +72,23 @@ impl OutboxPlan {
     }
 
     /// Whether the event is a tombstone. `serializer` is that of a plain payload.
-    pub(super) fn is_tombstone(&self, image: Image<'_>, serializer: &Serializer) -> bool {
+    pub(super) fn is_tombstone(&self, image: RowImage<'_>, serializer: &SchemaSerializer) -> bool {
         let payload = image.value(self.payload.index);
         let is_null = self.payload.is_null(payload);
-        let is_blank = matches!(payload, Value::Text(text) if text.trim_ascii().is_empty());
+        let is_blank = matches!(payload, ColumnValue::Text(text) if text.trim_ascii().is_empty());
         (self.tombstone_if_empty && (is_null || is_blank))
             || (is_null && self.fields.is_empty() && (self.is_binary || !serializer.writes_null()))
     }
 
     /// Writes a `bytea` payload as it is.
-    pub(super) fn write_bytes(&self, out: &mut Vec<u8>, image: Image<'_>) -> Result<(), Rejection> {
+    pub(super) fn write_bytes(
+        &self,
+        out: &mut Vec<u8>,
+        image: RowImage<'_>,
+    ) -> Result<(), RowRejection> {
         let written = match image.value(self.payload.index) {
-            Value::Text(text) => binary::bytea(text, out),
-            Value::Null | Value::Missing => None,
+            ColumnValue::Text(text) => binary::bytea(text, out),
+            ColumnValue::Null | ColumnValue::Missing => None,
         };
         written.ok_or_else(|| self.payload.invalid().into())
     }
@@ -93,9 +97,9 @@ impl OutboxPlan {
     pub(super) fn write(
         &self,
         out: &mut Vec<u8>,
-        image: Image<'_>,
-        values: &mut Values,
-    ) -> Result<Option<Serializer>, Rejection> {
+        image: RowImage<'_>,
+        values: &mut ValueWriter,
+    ) -> Result<Option<SchemaSerializer>, RowRejection> {
         let is_wrapped = !self.fields.is_empty();
         if is_wrapped {
             out.extend_from_slice(b"{\"payload\":");
@@ -103,21 +107,21 @@ impl OutboxPlan {
 
         let payload = image.value(self.payload.index);
         let expanded = match payload {
-            Value::Text(text) if self.expands && !self.passes_json => {
+            ColumnValue::Text(text) if self.expands && !self.passes_json => {
                 expand::write(out, &self.payload.field, text)
             }
             _ => None,
         };
         match payload {
             _ if expanded.is_some() => {}
-            Value::Text(text) if self.passes_json && expand::is_object(text) => {
+            ColumnValue::Text(text) if self.passes_json && expand::is_object(text) => {
                 out.extend_from_slice(text);
             }
             _ => values.write(out, &self.payload, payload)?,
         }
 
         if !is_wrapped {
-            return Ok(expanded.map(|schema| Serializer::new(self.encoding, || schema)));
+            return Ok(expanded.map(|schema| SchemaSerializer::new(self.encoding, || schema)));
         }
 
         for (name, column) in &self.fields {
@@ -125,15 +129,15 @@ impl OutboxPlan {
         }
         out.push(b'}');
 
-        Ok(Some(Serializer::new(self.encoding, || {
+        Ok(Some(SchemaSerializer::new(self.encoding, || {
             let route = match image.value(self.route) {
-                Value::Text(text) => String::from_utf8_lossy(text),
-                Value::Null | Value::Missing => "".into(),
+                ColumnValue::Text(text) => String::from_utf8_lossy(text),
+                ColumnValue::Null | ColumnValue::Missing => "".into(),
             };
             let payload = ("payload", expanded.unwrap_or_else(|| self.payload.schema.clone()));
             let fields =
                 self.fields.iter().map(|(name, column)| (name.as_str(), column.schema.clone()));
-            Schema::structure([payload].into_iter().chain(fields))
+            ConnectSchema::structure([payload].into_iter().chain(fields))
                 .named(&format!("{}.{route}.Value", self.table))
         })))
     }

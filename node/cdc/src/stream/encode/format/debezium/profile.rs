@@ -6,7 +6,7 @@ use tidewire_shared::documents::spec::{DebeziumOptions, Encoding, NameAdjustment
 
 /// A behaviour that a release of Debezium introduced. `cargo x parity` checks 2.7 and 3.7 only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Since {
+pub(super) enum DebeziumBehaviour {
     PgVector,
     VersionedSource,
     AllSnapshotMarks,
@@ -24,7 +24,7 @@ pub(super) enum Since {
     ConnectTimeArrays,
 }
 
-impl Since {
+impl DebeziumBehaviour {
     fn release(self) -> (u16, u16) {
         match self {
             Self::PgVector | Self::MessagesInTransactions => (3, 0),
@@ -42,21 +42,21 @@ impl Since {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Profile {
+pub(super) struct DebeziumProfile {
     pub(super) options: DebeziumOptions,
     /// Whether values are kept even where Debezium or a schema loses them, so that a verification
     /// notices the loss.
     pub(super) keeps_values: bool,
 }
 
-impl Profile {
+impl DebeziumProfile {
     /// Whether records are those of a Debezium release, including its losses.
     pub(super) fn reproduces_debezium(&self) -> bool {
         self.options.debezium_version.is_some()
     }
 
     /// Whether records have this behaviour. Without a release to reproduce, they follow the newest.
-    pub(super) fn has(&self, behaviour: Since) -> bool {
+    pub(super) fn has(&self, behaviour: DebeziumBehaviour) -> bool {
         let (major, minor) = behaviour.release();
         !self.reproduces_debezium() || self.options.is_at_least(major, minor)
     }
@@ -100,7 +100,7 @@ impl Profile {
         // Earlier releases take each byte of a name for a character, and extend its sign.
         let misread =
             |byte: u8| char::from_u32(u32::from(byte) | if byte.is_ascii() { 0 } else { 0xFF00 });
-        let name: String = if self.has(Since::Utf8ColumnNames) {
+        let name: String = if self.has(DebeziumBehaviour::Utf8ColumnNames) {
             name.to_owned()
         } else {
             name.bytes().filter_map(misread).collect()

@@ -12,8 +12,8 @@ use serde_json::json;
 use tidewire_shared::documents::spec::TableName;
 
 use crate::stream::encode::format::json_row::{self, JsonRow};
-use crate::stream::encode::format::reader::{self, RecordReader, Row, RowChange};
-use crate::values::change::Operation;
+use crate::stream::encode::format::reader::{self, DeliveredColumns, ParsedChange, RecordReader};
+use crate::values::change::ChangeOperation;
 
 /// The forms in which a record marks an unchanged TOAST value, depending on the column type.
 static UNAVAILABLE: LazyLock<[String; 8]> = LazyLock::new(|| {
@@ -62,10 +62,10 @@ struct WithSchema<'a> {
 }
 
 #[derive(Debug)]
-pub(crate) struct Reader;
+pub(crate) struct DebeziumReader;
 
-impl RecordReader for Reader {
-    fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>> {
+impl RecordReader for DebeziumReader {
+    fn change<'a>(&self, value: &'a [u8]) -> Option<ParsedChange<'a>> {
         let mut outer: Envelope<'a> = json_row::parse(value)?;
         let envelope = outer.payload.take().map_or(outer, |payload| *payload);
         let Source { db, schema, table, sequence } = envelope.source?;
@@ -75,7 +75,7 @@ impl RecordReader for Reader {
             Some((lsn.unwrap_or("0").parse().ok()?, number.parse().ok()?))
         };
 
-        Some(RowChange {
+        Some(ParsedChange {
             table: [db, schema, table].join(".").into(),
             operation: reader::operation(envelope.op?, ["c", "r", "u", "d", "t"])?,
             position: position(),
@@ -98,7 +98,7 @@ impl RecordReader for Reader {
         true
     }
 
-    fn tombstone_key<'a>(&self, key: &'a [u8]) -> Option<Row<'a>> {
+    fn tombstone_key<'a>(&self, key: &'a [u8]) -> Option<DeliveredColumns<'a>> {
         payload(key)?.map(|row| row.0)
     }
 }
@@ -108,15 +108,15 @@ impl RecordReader for Reader {
 pub(crate) struct FlattenedReader;
 
 impl RecordReader for FlattenedReader {
-    fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>> {
+    fn change<'a>(&self, value: &'a [u8]) -> Option<ParsedChange<'a>> {
         let row = payload(value)??;
         let is_deleted = row.0.contains(&("__deleted".into(), Some("true".into())));
         let (operation, before, after) = if is_deleted {
-            (Operation::Delete, carried(Some(row)), Row::new())
+            (ChangeOperation::Delete, carried(Some(row)), DeliveredColumns::new())
         } else {
-            (Operation::Update, Row::new(), carried(Some(row)))
+            (ChangeOperation::Update, DeliveredColumns::new(), carried(Some(row)))
         };
-        Some(RowChange { table: Cow::default(), operation, position: None, before, after })
+        Some(ParsedChange { table: Cow::default(), operation, position: None, before, after })
     }
 
     fn table_name(&self, _database: &str, _name: &TableName) -> String {
@@ -128,8 +128,8 @@ impl RecordReader for FlattenedReader {
             && payload(value) == Some(None)
     }
 
-    fn tombstone_key<'a>(&self, key: &'a [u8]) -> Option<Row<'a>> {
-        Reader.tombstone_key(key)
+    fn tombstone_key<'a>(&self, key: &'a [u8]) -> Option<DeliveredColumns<'a>> {
+        DebeziumReader.tombstone_key(key)
     }
 }
 
@@ -139,7 +139,7 @@ fn payload(json: &[u8]) -> Option<Option<JsonRow<'_>>> {
     payload.or_else(|| json_row::parse(json))
 }
 
-fn carried(image: Option<JsonRow<'_>>) -> Row<'_> {
+fn carried(image: Option<JsonRow<'_>>) -> DeliveredColumns<'_> {
     let is_marker = |text: &str| UNAVAILABLE.iter().any(|marker| marker == text);
     let mut row = image.unwrap_or_default().0;
     row.retain(|(_, value)| !value.as_deref().is_some_and(is_marker));

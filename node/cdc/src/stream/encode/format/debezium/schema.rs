@@ -2,43 +2,45 @@
 
 use tidewire_shared::documents::spec::{BinaryMode, DecimalMode, HstoreMode, IntervalMode};
 
-use super::connect::{Schema, Type};
-use super::kind::{Kind, Precision};
-use super::profile::Profile;
+use super::connect::{ConnectSchema, ConnectType};
+use super::kind::{DebeziumKind, TemporalPrecision};
+use super::profile::DebeziumProfile;
 use crate::values::data_type::number::Numeric;
 
-impl Kind {
+impl DebeziumKind {
     /// Returns the schema of a NOT NULL column. Debezium makes some geometric types optional
     /// regardless.
-    pub(super) fn schema(&self, profile: &Profile) -> Schema {
+    pub(super) fn schema(&self, profile: &DebeziumProfile) -> ConnectSchema {
         match self {
             Self::Integer(kind) | Self::Float(kind) => kind.clone().required(),
-            Self::Bool | Self::Bit => Type::Boolean.required(),
+            Self::Bool | Self::Bit => ConnectType::Boolean.required(),
             Self::Decimal(mode, numeric) => decimal(*mode, *numeric),
             Self::Money(DecimalMode::Precise, Numeric::Fixed { scale, .. }) => {
-                Type::Bytes.semantic(Schema::DECIMAL).with("scale", scale)
+                ConnectType::Bytes.semantic(ConnectSchema::DECIMAL).with("scale", scale)
             }
             Self::Money(mode, _) => decimal(*mode, Numeric::Variable),
             Self::Text("") | Self::Omitted | Self::Dropped | Self::Undetermined => {
-                Type::String.required()
+                ConnectType::String.required()
             }
-            Self::Text(name) => Type::String.semantic(name),
+            Self::Text(name) => ConnectType::String.semantic(name),
             Self::Enum(labels) => enumeration(&labels.join(",")),
             Self::Bytes(BinaryMode::Bytes) | Self::Unknown(BinaryMode::Bytes) => {
-                Type::Bytes.required()
+                ConnectType::Bytes.required()
             }
-            Self::Bytes(_) | Self::Unknown(_) => Type::String.required(),
-            Self::Bits(length) => Type::Bytes
+            Self::Bytes(_) | Self::Unknown(_) => ConnectType::String.required(),
+            Self::Bits(length) => ConnectType::Bytes
                 .semantic("io.debezium.data.Bits")
                 .with("length", if *length < 0 { i32::MAX } else { *length }),
             Self::Date(_) | Self::Time(_) | Self::Timestamp(_) => temporal(self),
-            Self::ZonedTimestamp(_) => Type::String.semantic("io.debezium.time.ZonedTimestamp"),
-            Self::ZonedTime => Type::String.semantic("io.debezium.time.ZonedTime"),
+            Self::ZonedTimestamp(_) => {
+                ConnectType::String.semantic("io.debezium.time.ZonedTimestamp")
+            }
+            Self::ZonedTime => ConnectType::String.semantic("io.debezium.time.ZonedTime"),
             Self::Interval(IntervalMode::Numeric) => {
-                Type::Int64.semantic("io.debezium.time.MicroDuration")
+                ConnectType::Int64.semantic("io.debezium.time.MicroDuration")
             }
             Self::Interval(IntervalMode::String) => {
-                Type::String.semantic("io.debezium.time.Interval")
+                ConnectType::String.semantic("io.debezium.time.Interval")
             }
             Self::Point => point(),
             Self::Line => {
@@ -51,9 +53,9 @@ impl Kind {
             Self::Segment | Self::Rectangle | Self::Path | Self::Polygon => geometry(true),
             Self::Geometry { has_extensions } => geometry(*has_extensions),
             Self::Geography => shape("Geography", "Geography", spatial_fields()),
-            Self::Hstore(HstoreMode::Json) => Type::String.semantic("io.debezium.data.Json"),
+            Self::Hstore(HstoreMode::Json) => ConnectType::String.semantic("io.debezium.data.Json"),
             Self::Hstore(HstoreMode::Map) => {
-                Schema::map(Type::String.required(), Type::String.optional())
+                ConnectSchema::map(ConnectType::String.required(), ConnectType::String.optional())
             }
             Self::Array(element) => {
                 // Debezium marks these elements as required, although they can be NULL.
@@ -62,16 +64,23 @@ impl Kind {
                 element.schema(profile).optional_if(!is_required).array()
             }
             Self::Vector(kind) => kind.clone().required().array(),
-            Self::DenseVector(Type::Float) => {
-                Type::Float.required().array().named("io.debezium.data.FloatVector").version(1)
-            }
-            Self::DenseVector(_) => {
-                Type::Double.required().array().named("io.debezium.data.DoubleVector").version(1)
-            }
+            Self::DenseVector(ConnectType::Float) => ConnectType::Float
+                .required()
+                .array()
+                .named("io.debezium.data.FloatVector")
+                .version(1),
+            Self::DenseVector(_) => ConnectType::Double
+                .required()
+                .array()
+                .named("io.debezium.data.DoubleVector")
+                .version(1),
             Self::SparseVector => {
-                let vector = Schema::map(Type::Int16.required(), Type::Double.required());
-                let fields = [("dimensions", Type::Int16.required()), ("vector", vector)];
-                Schema::structure(fields)
+                let vector = ConnectSchema::map(
+                    ConnectType::Int16.required(),
+                    ConnectType::Double.required(),
+                );
+                let fields = [("dimensions", ConnectType::Int16.required()), ("vector", vector)];
+                ConnectSchema::structure(fields)
                     .named("io.debezium.data.SparseDoubleVector")
                     .version(1)
                     .doc("Sparse double vector")
@@ -81,71 +90,90 @@ impl Kind {
     }
 }
 
-pub(super) fn enumeration(labels: &str) -> Schema {
-    Type::String.semantic("io.debezium.data.Enum").with("allowed", labels)
+pub(super) fn enumeration(labels: &str) -> ConnectSchema {
+    ConnectType::String.semantic("io.debezium.data.Enum").with("allowed", labels)
 }
 
-fn decimal(mode: DecimalMode, numeric: Numeric) -> Schema {
+fn decimal(mode: DecimalMode, numeric: Numeric) -> ConnectSchema {
     match (mode, numeric) {
-        (DecimalMode::String, _) => Type::String.required(),
-        (DecimalMode::Double, _) => Type::Double.required(),
+        (DecimalMode::String, _) => ConnectType::String.required(),
+        (DecimalMode::Double, _) => ConnectType::Double.required(),
         (DecimalMode::Precise, Numeric::Variable) => {
-            let fields = [("scale", Type::Int32.required()), ("value", Type::Bytes.required())];
-            Schema::structure(fields)
+            let fields = [
+                ("scale", ConnectType::Int32.required()),
+                ("value", ConnectType::Bytes.required()),
+            ];
+            ConnectSchema::structure(fields)
                 .named("io.debezium.data.VariableScaleDecimal")
                 .version(1)
                 .doc("Variable scaled decimal")
         }
-        (DecimalMode::Precise, Numeric::Fixed { precision, scale }) => Type::Bytes
-            .semantic(Schema::DECIMAL)
+        (DecimalMode::Precise, Numeric::Fixed { precision, scale }) => ConnectType::Bytes
+            .semantic(ConnectSchema::DECIMAL)
             .with("scale", scale)
-            .with(Schema::PRECISION, precision),
+            .with(ConnectSchema::PRECISION, precision),
     }
 }
 
-fn temporal(kind: &Kind) -> Schema {
+fn temporal(kind: &DebeziumKind) -> ConnectSchema {
     let (kind, name) = match kind {
-        Kind::Date(Precision::Iso) => (Type::String, "io.debezium.time.IsoDate"),
-        Kind::Date(Precision::Connect) => (Type::Int32, Schema::DATE),
-        Kind::Date(_) => (Type::Int32, "io.debezium.time.Date"),
-        Kind::Time(Precision::Iso) => (Type::String, "io.debezium.time.IsoTime"),
-        Kind::Time(Precision::Connect) => (Type::Int32, Schema::TIME),
-        Kind::Time(Precision::Millis) => (Type::Int32, "io.debezium.time.Time"),
-        Kind::Time(Precision::Micros) => (Type::Int64, "io.debezium.time.MicroTime"),
-        Kind::Timestamp(Precision::Iso) => (Type::String, "io.debezium.time.IsoTimestamp"),
-        Kind::Timestamp(Precision::Connect) => (Type::Int64, Schema::TIMESTAMP),
-        Kind::Timestamp(Precision::Millis) => (Type::Int64, "io.debezium.time.Timestamp"),
-        _ => (Type::Int64, "io.debezium.time.MicroTimestamp"),
+        DebeziumKind::Date(TemporalPrecision::Iso) => {
+            (ConnectType::String, "io.debezium.time.IsoDate")
+        }
+        DebeziumKind::Date(TemporalPrecision::Connect) => (ConnectType::Int32, ConnectSchema::DATE),
+        DebeziumKind::Date(_) => (ConnectType::Int32, "io.debezium.time.Date"),
+        DebeziumKind::Time(TemporalPrecision::Iso) => {
+            (ConnectType::String, "io.debezium.time.IsoTime")
+        }
+        DebeziumKind::Time(TemporalPrecision::Connect) => (ConnectType::Int32, ConnectSchema::TIME),
+        DebeziumKind::Time(TemporalPrecision::Millis) => {
+            (ConnectType::Int32, "io.debezium.time.Time")
+        }
+        DebeziumKind::Time(TemporalPrecision::Micros) => {
+            (ConnectType::Int64, "io.debezium.time.MicroTime")
+        }
+        DebeziumKind::Timestamp(TemporalPrecision::Iso) => {
+            (ConnectType::String, "io.debezium.time.IsoTimestamp")
+        }
+        DebeziumKind::Timestamp(TemporalPrecision::Connect) => {
+            (ConnectType::Int64, ConnectSchema::TIMESTAMP)
+        }
+        DebeziumKind::Timestamp(TemporalPrecision::Millis) => {
+            (ConnectType::Int64, "io.debezium.time.Timestamp")
+        }
+        _ => (ConnectType::Int64, "io.debezium.time.MicroTimestamp"),
     };
     kind.semantic(name)
 }
 
-type Fields = Vec<(&'static str, Schema)>;
+type Fields = Vec<(&'static str, ConnectSchema)>;
 
-fn shape(name: &str, doc: &'static str, fields: Fields) -> Schema {
-    Schema::structure(fields)
+fn shape(name: &str, doc: &'static str, fields: Fields) -> ConnectSchema {
+    ConnectSchema::structure(fields)
         .named(&format!("io.debezium.data.geometry.{name}"))
         .version(1)
         .doc(doc)
 }
 
 fn doubles(names: &[&'static str]) -> Fields {
-    names.iter().map(|name| (*name, Type::Double.required())).collect()
+    names.iter().map(|name| (*name, ConnectType::Double.required())).collect()
 }
 
 fn spatial_fields() -> Fields {
-    vec![("wkb", Type::Bytes.required()), ("srid", Type::Int32.optional())]
+    vec![("wkb", ConnectType::Bytes.required()), ("srid", ConnectType::Int32.optional())]
 }
 
-fn point() -> Schema {
-    let spatial = vec![("wkb", Type::Bytes.optional()), ("srid", Type::Int32.optional())];
+fn point() -> ConnectSchema {
+    let spatial =
+        vec![("wkb", ConnectType::Bytes.optional()), ("srid", ConnectType::Int32.optional())];
     shape("Point", "Geometry (POINT)", [doubles(&["x", "y"]), spatial].concat())
 }
 
-fn geometry(has_extensions: bool) -> Schema {
+fn geometry(has_extensions: bool) -> ConnectSchema {
     let mut fields = spatial_fields();
     let extensions =
-        Schema::map(Type::String.required(), Type::String.required()).optional_if(true);
+        ConnectSchema::map(ConnectType::String.required(), ConnectType::String.required())
+            .optional_if(true);
     fields.extend(has_extensions.then_some(("extensions", extensions)));
     shape("Geometry", "Geometry", fields)
         .version(if has_extensions { 2 } else { 1 })

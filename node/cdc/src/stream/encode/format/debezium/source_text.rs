@@ -6,8 +6,8 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use serde::Deserialize;
 use tidewire_shared::documents::spec::{BinaryMode, DebeziumOptions, DecimalMode};
 
-use super::kind::{Kind, Precision};
-use super::profile::Profile;
+use super::kind::{DebeziumKind, TemporalPrecision};
+use super::profile::DebeziumProfile;
 use crate::stream::encode::text::{iso_date, iso_time};
 use crate::tables::relation::RelationColumn;
 use crate::values::data_type::number::Numeric;
@@ -27,34 +27,44 @@ pub(crate) fn source_text(
     value: &str,
 ) -> Option<String> {
     let has_micros = !(0..=3).contains(&column.detail.type_modifier);
-    match Kind::of(column, &Profile { options: options.clone(), keeps_values: true })? {
+    match DebeziumKind::of(
+        column,
+        &DebeziumProfile { options: options.clone(), keeps_values: true },
+    )? {
         // These two encodings round values. A lookup would miss the row, and the repair would then
         // delete its record.
-        Kind::Decimal(DecimalMode::Double, _) => None,
-        Kind::Time(Precision::Connect) | Kind::Timestamp(Precision::Connect) if has_micros => None,
-        Kind::Date(Precision::Iso)
-        | Kind::Time(Precision::Iso)
-        | Kind::Integer(_)
-        | Kind::Bool
-        | Kind::Float(_)
-        | Kind::Text(_)
-        | Kind::Enum(_)
-        | Kind::Decimal(DecimalMode::String, _) => Some(value.to_owned()),
+        DebeziumKind::Decimal(DecimalMode::Double, _) => None,
+        DebeziumKind::Time(TemporalPrecision::Connect)
+        | DebeziumKind::Timestamp(TemporalPrecision::Connect)
+            if has_micros =>
+        {
+            None
+        }
+        DebeziumKind::Date(TemporalPrecision::Iso)
+        | DebeziumKind::Time(TemporalPrecision::Iso)
+        | DebeziumKind::Integer(_)
+        | DebeziumKind::Bool
+        | DebeziumKind::Float(_)
+        | DebeziumKind::Text(_)
+        | DebeziumKind::Enum(_)
+        | DebeziumKind::Decimal(DecimalMode::String, _) => Some(value.to_owned()),
         // Oracle types accept only the notation that the server prints.
-        Kind::Timestamp(Precision::Iso) => Some(value.replace('T', " ").replace('Z', "")),
-        Kind::ZonedTimestamp(_) => Some(value.replace('T', " ").replace('Z', "+00")),
-        Kind::Decimal(_, Numeric::Fixed { scale, .. }) => decimal(value, scale),
-        Kind::Decimal(_, Numeric::Variable) => {
+        DebeziumKind::Timestamp(TemporalPrecision::Iso) => {
+            Some(value.replace('T', " ").replace('Z', ""))
+        }
+        DebeziumKind::ZonedTimestamp(_) => Some(value.replace('T', " ").replace('Z', "+00")),
+        DebeziumKind::Decimal(_, Numeric::Fixed { scale, .. }) => decimal(value, scale),
+        DebeziumKind::Decimal(_, Numeric::Variable) => {
             let VariableDecimal { scale, value } = serde_json::from_str(value).ok()?;
             decimal(&value, scale)
         }
-        Kind::Bytes(mode) => Some(format!("\\x{}", hex(value, mode)?)),
-        Kind::Unknown(BinaryMode::Bytes | BinaryMode::Base64) => {
+        DebeziumKind::Bytes(mode) => Some(format!("\\x{}", hex(value, mode)?)),
+        DebeziumKind::Unknown(BinaryMode::Bytes | BinaryMode::Base64) => {
             String::from_utf8(STANDARD.decode(value).ok()?).ok()
         }
-        Kind::Date(_) => date_and_time(Some(value.parse().ok()?), None),
-        Kind::Time(precision) => date_and_time(None, Some(micros(value, precision)?)),
-        Kind::Timestamp(precision) => {
+        DebeziumKind::Date(_) => date_and_time(Some(value.parse().ok()?), None),
+        DebeziumKind::Time(precision) => date_and_time(None, Some(micros(value, precision)?)),
+        DebeziumKind::Timestamp(precision) => {
             let micros = micros(value, precision)?;
             date_and_time(Some(micros.div_euclid(DAY_US)), Some(micros.rem_euclid(DAY_US)))
         }
@@ -79,8 +89,12 @@ fn hex(value: &str, mode: BinaryMode) -> Option<String> {
     Some(bytes.ok()?.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-fn micros(value: &str, precision: Precision) -> Option<i64> {
-    value.parse::<i64>().ok()?.checked_mul(if precision == Precision::Micros { 1 } else { 1_000 })
+fn micros(value: &str, precision: TemporalPrecision) -> Option<i64> {
+    value.parse::<i64>().ok()?.checked_mul(if precision == TemporalPrecision::Micros {
+        1
+    } else {
+        1_000
+    })
 }
 
 fn date_and_time(days: Option<i64>, micros: Option<i64>) -> Option<String> {

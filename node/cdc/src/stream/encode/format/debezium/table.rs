@@ -3,29 +3,29 @@
 use tidewire_shared::documents::spec::{AddedField, Flatten, FlattenedDelete};
 use tidewire_shared::documents::topic_name;
 
-use super::column::Column;
-use super::connect::{Schema, Serializer, Type};
-use super::envelope::{self, Field, Names};
+use super::column::DebeziumColumn;
+use super::connect::{ConnectSchema, ConnectType, SchemaSerializer};
+use super::envelope::{self, EnvelopeField, QuotedNames};
 use super::outbox::OutboxPlan;
-use super::profile::{Profile, Since};
+use super::profile::{DebeziumBehaviour, DebeziumProfile};
 use crate::stream::encode::json;
-use crate::tables::relation::{Purpose, Relation};
+use crate::tables::relation::{Relation, RelationPurpose};
 
 /// The precomputed encoding of one table.
 #[derive(Debug)]
-pub(crate) struct Plan {
-    pub(super) columns: Vec<Column>,
+pub(crate) struct DebeziumPlan {
+    pub(super) columns: Vec<DebeziumColumn>,
     /// The positions of the key columns in `columns`; empty without a key.
     key_columns: Vec<usize>,
-    pub(super) names: Names,
-    pub(super) key: Serializer,
-    pub(super) value: Serializer,
-    pub(super) shape: Shape,
+    pub(super) names: QuotedNames,
+    pub(super) key: SchemaSerializer,
+    pub(super) value: SchemaSerializer,
+    pub(super) shape: ValueShape,
 }
 
 /// What a record's value consists of.
 #[derive(Debug)]
-pub(super) enum Shape {
+pub(super) enum ValueShape {
     Envelope,
     Flattened(FlattenedPlan),
     Outbox(Box<OutboxPlan>),
@@ -36,16 +36,16 @@ pub(super) enum Shape {
 pub(super) struct FlattenedPlan {
     pub(super) deletes: FlattenedDelete,
     /// Each added field with its `"name":`.
-    pub(super) fields: Vec<(Vec<u8>, Field)>,
-    pub(super) headers: Vec<(String, Field, Schema)>,
+    pub(super) fields: Vec<(Vec<u8>, EnvelopeField)>,
+    pub(super) headers: Vec<(String, EnvelopeField, ConnectSchema)>,
     /// The serializer for a delete under [`FlattenedDelete::NullRow`].
-    pub(super) null_row: Serializer,
+    pub(super) null_row: SchemaSerializer,
 }
 
-impl Plan {
-    pub(super) fn new(database: &str, relation: &Relation, profile: &Profile) -> Self {
+impl DebeziumPlan {
+    pub(super) fn new(database: &str, relation: &Relation, profile: &DebeziumProfile) -> Self {
         let columns: Vec<_> = (0..relation.columns.len())
-            .filter_map(|index| Column::new(relation, index, profile))
+            .filter_map(|index| DebeziumColumn::new(relation, index, profile))
             .collect();
         let position = |index: &usize| columns.iter().position(|column| column.index == *index);
         let key_columns: Vec<_> =
@@ -57,101 +57,119 @@ impl Plan {
         }
         let name = |suffix: &str| profile.schema_name(&format!("{table}.{suffix}"));
 
-        let key = || Column::structure(key_columns.iter().map(|at| &columns[*at]));
-        let row = || Column::structure(&columns).named(&name("Value")).optional_if(true);
+        let key = || DebeziumColumn::structure(key_columns.iter().map(|at| &columns[*at]));
+        let row = || DebeziumColumn::structure(&columns).named(&name("Value")).optional_if(true);
         let [keys, values] = profile.encodings();
-        let table_key = || Serializer::new(keys, || key().named(&name("Key")));
+        let table_key = || SchemaSerializer::new(keys, || key().named(&name("Key")));
 
         let (key, value, shape) = match (&relation.purpose, &profile.options.flatten) {
-            (Purpose::Messages, _) => {
-                let key = Serializer::new(keys, || key().named(&message_name("Key")).version(1));
-                (key, Serializer::new(values, || message(&columns, profile)), Shape::Message)
+            (RelationPurpose::Messages, _) => {
+                let key =
+                    SchemaSerializer::new(keys, || key().named(&message_name("Key")).version(1));
+                (
+                    key,
+                    SchemaSerializer::new(values, || message(&columns, profile)),
+                    ValueShape::Message,
+                )
             }
-            (Purpose::Outbox(route), _) => {
+            (RelationPurpose::Outbox(route), _) => {
                 let outbox = OutboxPlan::new(
                     relation,
                     &route.columns,
                     &profile.schema_name(&table),
                     profile,
                 );
-                let [key, value] = [(keys, &outbox.key), (values, &outbox.payload)]
-                    .map(|(encoding, column)| Serializer::new(encoding, || column.schema.clone()));
-                (key, value, Shape::Outbox(Box::new(outbox)))
+                let [key, value] =
+                    [(keys, &outbox.key), (values, &outbox.payload)].map(|(encoding, column)| {
+                        SchemaSerializer::new(encoding, || column.schema.clone())
+                    });
+                (key, value, ValueShape::Outbox(Box::new(outbox)))
             }
-            (Purpose::Table, Some(flatten)) => {
-                let value = Serializer::new(values, || flattened(row(), flatten, profile));
-                let plan = FlattenedPlan::new(flatten, Serializer::new(values, row), profile);
-                (table_key(), value, Shape::Flattened(plan))
+            (RelationPurpose::Table, Some(flatten)) => {
+                let value = SchemaSerializer::new(values, || flattened(row(), flatten, profile));
+                let plan = FlattenedPlan::new(flatten, SchemaSerializer::new(values, row), profile);
+                (table_key(), value, ValueShape::Flattened(plan))
             }
-            (Purpose::Table, None) => {
-                let value = Serializer::new(values, || {
+            (RelationPurpose::Table, None) => {
+                let value = SchemaSerializer::new(values, || {
                     change_event(&row(), profile).named(&name("Envelope"))
                 });
-                (table_key(), value, Shape::Envelope)
+                (table_key(), value, ValueShape::Envelope)
             }
         };
 
-        Self { columns, key_columns, names: Names::new(database, relation), key, value, shape }
+        Self {
+            columns,
+            key_columns,
+            names: QuotedNames::new(database, relation),
+            key,
+            value,
+            shape,
+        }
     }
 
-    pub(super) fn key_columns(&self) -> impl ExactSizeIterator<Item = &Column> {
+    pub(super) fn key_columns(&self) -> impl ExactSizeIterator<Item = &DebeziumColumn> {
         self.key_columns.iter().map(|at| &self.columns[*at])
     }
 }
 
-fn change_event(row: &Schema, profile: &Profile) -> Schema {
+fn change_event(row: &ConnectSchema, profile: &DebeziumProfile) -> ConnectSchema {
     let fields = [
         ("before", row.clone()),
         ("after", row.clone()),
         ("source", envelope::source_schema(profile)),
         ("transaction", envelope::transaction_schema(profile)),
-        ("op", Type::String.required()),
-        ("ts_ms", Type::Int64.optional()),
-        ("ts_us", Type::Int64.optional()),
-        ("ts_ns", Type::Int64.optional()),
+        ("op", ConnectType::String.required()),
+        ("ts_ms", ConnectType::Int64.optional()),
+        ("ts_us", ConnectType::Int64.optional()),
+        ("ts_ns", ConnectType::Int64.optional()),
     ];
-    Schema::structure(fields).version(2)
+    ConnectSchema::structure(fields).version(2)
 }
 
 fn message_name(suffix: &str) -> String {
     format!("io.debezium.connector.postgresql.Message{suffix}")
 }
 
-fn message(columns: &[Column], profile: &Profile) -> Schema {
+fn message(columns: &[DebeziumColumn], profile: &DebeziumProfile) -> ConnectSchema {
     let fields = [
-        ("op", Type::String.required()),
-        ("ts_ms", Type::Int64.optional()),
+        ("op", ConnectType::String.required()),
+        ("ts_ms", ConnectType::Int64.optional()),
         ("source", envelope::source_schema(profile)),
         ("transaction", envelope::transaction_schema(profile)),
-        ("message", Column::structure(columns).named(&message_name("")).version(1)),
+        ("message", DebeziumColumn::structure(columns).named(&message_name("")).version(1)),
     ];
-    let fields = fields
-        .into_iter()
-        .filter(|(name, _)| *name != "transaction" || profile.has(Since::MessagesInTransactions));
-    Schema::structure(fields).named(&message_name("Value")).version(1)
+    let fields = fields.into_iter().filter(|(name, _)| {
+        *name != "transaction" || profile.has(DebeziumBehaviour::MessagesInTransactions)
+    });
+    ConnectSchema::structure(fields).named(&message_name("Value")).version(1)
 }
 
 /// Returns the name, source and schema of each field that `flatten` adds. Like Debezium, leaves out
 /// the fields that the reproduced release does not have.
 fn added<'a>(
     fields: &'a [AddedField],
-    profile: &'a Profile,
-) -> impl Iterator<Item = (String, Field, Schema)> {
+    profile: &'a DebeziumProfile,
+) -> impl Iterator<Item = (String, EnvelopeField, ConnectSchema)> {
     fields.iter().filter_map(|AddedField { name, from }| {
-        let (_, field) = Field::all(profile).find(|(path, _)| path == from)?;
+        let (_, field) = EnvelopeField::all(profile).find(|(path, _)| path == from)?;
         Some((
             name.clone(),
             field,
-            Schema { default: None, ..field.schema(profile).optional_if(true) },
+            ConnectSchema { default: None, ..field.schema(profile).optional_if(true) },
         ))
     })
 }
 
-fn flattened(mut row: Schema, flatten: &Flatten, profile: &Profile) -> Schema {
-    if let Type::Struct(fields) = &mut row.kind {
+fn flattened(
+    mut row: ConnectSchema,
+    flatten: &Flatten,
+    profile: &DebeziumProfile,
+) -> ConnectSchema {
+    if let ConnectType::Struct(fields) = &mut row.kind {
         fields.extend(
             (flatten.deletes == FlattenedDelete::Rewrite)
-                .then(|| ("__deleted".to_owned(), Type::String.optional())),
+                .then(|| ("__deleted".to_owned(), ConnectType::String.optional())),
         );
         fields.extend(added(&flatten.fields, profile).map(|(name, _, schema)| (name, schema)));
     }
@@ -159,7 +177,7 @@ fn flattened(mut row: Schema, flatten: &Flatten, profile: &Profile) -> Schema {
 }
 
 impl FlattenedPlan {
-    fn new(flatten: &Flatten, null_row: Serializer, profile: &Profile) -> Self {
+    fn new(flatten: &Flatten, null_row: SchemaSerializer, profile: &DebeziumProfile) -> Self {
         let fields = added(&flatten.fields, profile).map(|(name, field, _)| {
             let mut prefix = Vec::new();
             json::member(&mut prefix, &name);

@@ -3,7 +3,7 @@
 //! Source: `io.debezium.time` in Debezium 3.7, verified by `cargo x parity`.
 
 use crate::stream::encode::text::{self, fraction, iso_date, iso_time};
-use crate::values::data_type::temporal::{DAY_US, Instant, Interval};
+use crate::values::data_type::temporal::{DAY_US, Interval, PgInstant};
 
 /// Debezium's values for infinite dates, which result from Java and JDBC conversions.
 const FUTURE_DAY: i64 = 2_146_033_979;
@@ -46,34 +46,34 @@ pub(super) fn iso_interval(out: &mut Vec<u8>, Interval { months, days, micros }:
 
 /// Returns the days since 1970.
 #[inline]
-pub(super) fn days(instant: Instant) -> i64 {
+pub(super) fn days(instant: PgInstant) -> i64 {
     match instant {
-        Instant::At(at) => at.utc().0,
-        Instant::Future => FUTURE_DAY,
-        Instant::Past => PAST_DAY,
+        PgInstant::At(at) => at.utc().0,
+        PgInstant::Future => FUTURE_DAY,
+        PgInstant::Past => PAST_DAY,
     }
 }
 
 /// Returns the Unix time in microseconds if `unit` is 1, or in milliseconds if it is 1,000.
 #[inline]
-pub(super) fn epoch(instant: Instant, unit: i64) -> i64 {
+pub(super) fn epoch(instant: PgInstant, unit: i64) -> i64 {
     match instant {
-        Instant::At(at) => {
+        PgInstant::At(at) => {
             let (day, time) = at.utc();
             day.saturating_mul(DAY_US / unit).saturating_add(time.div_euclid(unit))
         }
-        Instant::Future if unit == 1 => i64::MAX,
-        Instant::Future => FUTURE_MS,
-        Instant::Past if unit == 1 => i64::MIN,
-        Instant::Past => PAST_MS,
+        PgInstant::Future if unit == 1 => i64::MAX,
+        PgInstant::Future => FUTURE_MS,
+        PgInstant::Past if unit == 1 => i64::MIN,
+        PgInstant::Past => PAST_MS,
     }
 }
 
 /// Writes `"2026-08-10T06:16:00.123456Z"` with at least `digits` digits of the fraction.
 #[inline]
-pub(super) fn iso_timestamp(out: &mut Vec<u8>, instant: Instant, digits: usize) {
+pub(super) fn iso_timestamp(out: &mut Vec<u8>, instant: PgInstant, digits: usize) {
     match instant {
-        Instant::At(at) => {
+        PgInstant::At(at) => {
             let (day, time) = at.utc();
             out.push(b'"');
             iso_date(out, day);
@@ -81,8 +81,8 @@ pub(super) fn iso_timestamp(out: &mut Vec<u8>, instant: Instant, digits: usize) 
             iso_time(out, time, digits);
             out.extend_from_slice(b"Z\"");
         }
-        Instant::Future => out.extend_from_slice(b"\"+292278994-08-16T23:00:00Z\""),
-        Instant::Past => out.extend_from_slice(b"\"-292275055-05-16T23:00:00Z\""),
+        PgInstant::Future => out.extend_from_slice(b"\"+292278994-08-16T23:00:00Z\""),
+        PgInstant::Past => out.extend_from_slice(b"\"-292275055-05-16T23:00:00Z\""),
     }
 }
 

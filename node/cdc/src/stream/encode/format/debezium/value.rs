@@ -4,8 +4,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use tidewire_shared::documents::spec::{BinaryMode, DecimalMode, HstoreMode, IntervalMode};
 
-use super::connect::{Schema, Type};
-use super::kind::{Kind, Precision};
+use super::connect::{ConnectSchema, ConnectType};
+use super::kind::{DebeziumKind, TemporalPrecision};
 use super::number::{double_of, float};
 use super::temporal::{days, epoch, interval_micros, iso_interval, iso_timestamp};
 use super::{geometry, vector};
@@ -13,14 +13,14 @@ use crate::stream::encode::{json, text as texts};
 use crate::values::data_type::binary;
 use crate::values::data_type::collection::{self, ArrayToken};
 use crate::values::data_type::number::{self, Decimal, Numeric};
-use crate::values::data_type::temporal::{self, DAY_US, Instant};
+use crate::values::data_type::temporal::{self, DAY_US, PgInstant};
 
 /// Debezium's marker for a value that the source did not send.
 const UNAVAILABLE: &[u8] = b"__debezium_unavailable_value";
 
 /// Reusable buffers that avoid per-row heap allocation.
 #[derive(Debug, Default)]
-pub(super) struct Scratch {
+pub(super) struct ScratchBuffers {
     /// Working space for decimals.
     limbs: Vec<u32>,
     /// Bytes before they are written as text.
@@ -31,9 +31,14 @@ pub(super) struct Scratch {
     element: Vec<u8>,
 }
 
-impl Kind {
+impl DebeziumKind {
     /// Encodes a value from PostgreSQL's text format. Returns `None` if it is invalid for the type.
-    pub(super) fn write(&self, out: &mut Vec<u8>, text: &[u8], work: &mut Scratch) -> Option<()> {
+    pub(super) fn write(
+        &self,
+        out: &mut Vec<u8>,
+        text: &[u8],
+        work: &mut ScratchBuffers,
+    ) -> Option<()> {
         match self {
             Self::Integer(_) => out.extend_from_slice(text),
             Self::Bool => boolean(out, binary::boolean(text)?),
@@ -116,7 +121,8 @@ impl Kind {
                         // The name-based UUID that Java derives from the marker.
                         json::string(&mut out, b"b68a35a7-17ad-35b3-af2a-ae46edb4545a");
                     }
-                    Self::Integer(Type::Int32 | Type::Int64) | Self::Date(Precision::Millis) => {
+                    Self::Integer(ConnectType::Int32 | ConnectType::Int64)
+                    | Self::Date(TemporalPrecision::Millis) => {
                         return marker_as_numbers();
                     }
                     _ => json::string(&mut out, UNAVAILABLE),
@@ -130,20 +136,25 @@ impl Kind {
 
     /// Like [`Self::unavailable`], for a substitute that must fit `schema`. Returns `None` if none
     /// does.
-    pub(super) fn typed_unavailable(&self, schema: &Schema) -> Option<Vec<u8>> {
+    pub(super) fn typed_unavailable(&self, schema: &ConnectSchema) -> Option<Vec<u8>> {
         let as_bytes = || Self::Bytes(BinaryMode::Bytes).unavailable();
         let (scalar, is_array) = match &schema.kind {
-            Type::Array(element) => (&**element, true),
+            ConnectType::Array(element) => (&**element, true),
             _ => (schema, false),
         };
         match (&scalar.kind, is_array) {
-            (Type::String, _) | (Type::Map(_), false) => Some(self.unavailable()),
-            (Type::Bytes, _) if scalar.is(Schema::DECIMAL) => None,
-            (Type::Bytes, false) => Some(as_bytes()),
-            (Type::Bytes, true) => Some([b"[", &*as_bytes(), b"]"].concat()),
-            (Type::Int16 | Type::Int32 | Type::Int64 | Type::Float | Type::Double, true) => {
-                Some(marker_as_numbers())
-            }
+            (ConnectType::String, _) | (ConnectType::Map(_), false) => Some(self.unavailable()),
+            (ConnectType::Bytes, _) if scalar.is(ConnectSchema::DECIMAL) => None,
+            (ConnectType::Bytes, false) => Some(as_bytes()),
+            (ConnectType::Bytes, true) => Some([b"[", &*as_bytes(), b"]"].concat()),
+            (
+                ConnectType::Int16
+                | ConnectType::Int32
+                | ConnectType::Int64
+                | ConnectType::Float
+                | ConnectType::Double,
+                true,
+            ) => Some(marker_as_numbers()),
             _ => None,
         }
     }
@@ -197,7 +208,7 @@ impl Kind {
         };
 
         let mut out = Vec::new();
-        let mut work = Scratch::default();
+        let mut work = ScratchBuffers::default();
         if self.write(&mut out, zero, &mut work).is_none() {
             out = b"null".to_vec();
         }
@@ -218,7 +229,7 @@ fn decimal(
     text: &[u8],
     mode: DecimalMode,
     numeric: Numeric,
-    work: &mut Scratch,
+    work: &mut ScratchBuffers,
 ) -> Option<()> {
     let Some(parsed) = Decimal::parse(text) else {
         let word: &[u8] = match (text, mode) {
@@ -263,7 +274,7 @@ fn money(
     text: &[u8],
     mode: DecimalMode,
     numeric: Numeric,
-    work: &mut Scratch,
+    work: &mut ScratchBuffers,
 ) -> Option<()> {
     let mut amount = std::mem::take(&mut work.piece);
     number::money(text, &mut amount);
@@ -301,9 +312,9 @@ pub(super) fn base64(
     out.truncate(start + written);
 }
 
-fn date(out: &mut Vec<u8>, text: &[u8], precision: Precision) -> Option<()> {
+fn date(out: &mut Vec<u8>, text: &[u8], precision: TemporalPrecision) -> Option<()> {
     let days = days(temporal::date(text)?);
-    if precision == Precision::Iso {
+    if precision == TemporalPrecision::Iso {
         out.push(b'"');
         texts::iso_date(out, days);
         out.extend_from_slice(b"Z\"");
@@ -313,34 +324,36 @@ fn date(out: &mut Vec<u8>, text: &[u8], precision: Precision) -> Option<()> {
     Some(())
 }
 
-fn time(out: &mut Vec<u8>, text: &[u8], precision: Precision) -> Option<()> {
+fn time(out: &mut Vec<u8>, text: &[u8], precision: TemporalPrecision) -> Option<()> {
     let time = temporal::time(text)?.micros();
     match precision {
-        Precision::Iso => {
+        TemporalPrecision::Iso => {
             out.push(b'"');
             texts::iso_time(out, time, 0);
             out.extend_from_slice(b"Z\"");
         }
-        Precision::Micros => texts::number(out, time),
-        Precision::Millis | Precision::Connect => texts::number(out, time / 1_000),
+        TemporalPrecision::Micros => texts::number(out, time),
+        TemporalPrecision::Millis | TemporalPrecision::Connect => texts::number(out, time / 1_000),
     }
     Some(())
 }
 
-fn timestamp(out: &mut Vec<u8>, text: &[u8], precision: Precision) -> Option<()> {
+fn timestamp(out: &mut Vec<u8>, text: &[u8], precision: TemporalPrecision) -> Option<()> {
     let at = temporal::timestamp(text, false)?;
     match precision {
-        Precision::Micros => texts::number(out, epoch(at, 1)),
-        Precision::Millis | Precision::Connect => texts::number(out, epoch(at, 1_000)),
-        Precision::Iso => iso_timestamp(out, at, 0),
+        TemporalPrecision::Micros => texts::number(out, epoch(at, 1)),
+        TemporalPrecision::Millis | TemporalPrecision::Connect => {
+            texts::number(out, epoch(at, 1_000))
+        }
+        TemporalPrecision::Iso => iso_timestamp(out, at, 0),
     }
     Some(())
 }
 
 fn zoned_timestamp(out: &mut Vec<u8>, text: &[u8], digits: usize) -> Option<()> {
     match temporal::timestamp(text, true)? {
-        at @ Instant::At(_) => iso_timestamp(out, at, digits),
-        Instant::Future | Instant::Past => json::string(out, text),
+        at @ PgInstant::At(_) => iso_timestamp(out, at, digits),
+        PgInstant::Future | PgInstant::Past => json::string(out, text),
     }
     Some(())
 }
@@ -397,14 +410,19 @@ fn hstore(out: &mut Vec<u8>, text: &[u8], buffer: &mut Vec<u8>) -> Option<()> {
 }
 
 /// Writes an array as JSON, with one level of nesting per dimension.
-fn array(out: &mut Vec<u8>, text: &[u8], element: &Kind, work: &mut Scratch) -> Option<()> {
+fn array(
+    out: &mut Vec<u8>,
+    text: &[u8],
+    element: &DebeziumKind,
+    work: &mut ScratchBuffers,
+) -> Option<()> {
     let mut innermost = element;
-    while let Kind::Array(inner) = innermost {
+    while let DebeziumKind::Array(inner) = innermost {
         innermost = inner;
     }
     let delimiter = match innermost {
-        Kind::Rectangle => b';',
-        Kind::Geometry { .. } | Kind::Geography => b':',
+        DebeziumKind::Rectangle => b';',
+        DebeziumKind::Geometry { .. } | DebeziumKind::Geography => b':',
         _ => b',',
     };
     let mut buffer = std::mem::take(&mut work.element);

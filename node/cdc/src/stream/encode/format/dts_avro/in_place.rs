@@ -5,11 +5,11 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-use crate::stream::encode::format::reader::{self, Row, RowChange};
-use crate::values::change::Operation;
+use crate::stream::encode::format::reader::{self, DeliveredColumns, ParsedChange};
+use crate::values::change::ChangeOperation;
 
 /// Returns `None` if `value` is not exactly one record of a row change or of DDL.
-pub(super) fn change(value: &[u8]) -> Option<RowChange<'_>> {
+pub(super) fn change(value: &[u8]) -> Option<ParsedChange<'_>> {
     let mut input = Input(value);
     input.skip_longs(3)?; // version, id, sourceTimestamp
     let position = reader::position(input.string()?, '@');
@@ -18,10 +18,10 @@ pub(super) fn change(value: &[u8]) -> Option<RowChange<'_>> {
     input.long()?; // source.sourceType
     input.bytes()?; // source.version
     let operation = match input.long()? {
-        0 | 16 => Operation::Insert,
-        1 => Operation::Update,
-        2 => Operation::Delete,
-        3 => Operation::Truncate,
+        0 | 16 => ChangeOperation::Insert,
+        1 => ChangeOperation::Update,
+        2 => ChangeOperation::Delete,
+        3 => ChangeOperation::Truncate,
         _ => return None,
     };
     let table = input.optional(Input::string)??.into();
@@ -35,15 +35,15 @@ pub(super) fn change(value: &[u8]) -> Option<RowChange<'_>> {
     let before = input.image(&names)?;
     let after = input.image(&names)?;
     input.long()?; // bornTimestamp
-    input.0.is_empty().then_some(RowChange { table, operation, position, before, after })
+    input.0.is_empty().then_some(ParsedChange { table, operation, position, before, after })
 }
 
 /// The unread part of a record. Each method returns `None` if it is malformed.
 struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
-    fn image(&mut self, names: &[&'a str]) -> Option<Row<'a>> {
-        let mut row = Row::new();
+    fn image(&mut self, names: &[&'a str]) -> Option<DeliveredColumns<'a>> {
+        let mut row = DeliveredColumns::new();
         let mut unread = names.iter();
         let is_array = self.array(|input| {
             row.reserve(unread.len());
@@ -91,12 +91,12 @@ impl<'a> Input<'a> {
         })
     }
 
-    fn date_time(&mut self) -> Option<DateTime> {
+    fn date_time(&mut self) -> Option<DtsDateTime> {
         let mut parts = [None; 7];
         for part in &mut parts {
             *part = self.optional(|input| input.long()?.try_into().ok())?;
         }
-        Some(DateTime(parts))
+        Some(DtsDateTime(parts))
     }
 
     /// Reads a union of null, a string and an array. Returns whether it is the array.
@@ -160,9 +160,9 @@ impl<'a> Input<'a> {
 
 /// The year, month, day, hour, minute, second and `millis`, which despite its name holds
 /// microseconds.
-pub(super) struct DateTime(pub(super) [Option<i32>; 7]);
+pub(super) struct DtsDateTime(pub(super) [Option<i32>; 7]);
 
-impl DateTime {
+impl DtsDateTime {
     /// Formats a date, a time or both.
     pub(super) fn text(&self) -> Option<String> {
         let mut text = String::with_capacity(32);

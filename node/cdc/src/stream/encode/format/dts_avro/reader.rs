@@ -10,8 +10,10 @@ use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::types::Value;
 use tidewire_shared::documents::spec::TableName;
 
-use super::in_place::{self, DateTime, bytea_text, float_text};
-use crate::stream::encode::format::reader::{self, PrintableChange, RecordReader, Row, RowChange};
+use super::in_place::{self, DtsDateTime, bytea_text, float_text};
+use crate::stream::encode::format::reader::{
+    self, DeliveredColumns, ParsedChange, PrintableChange, RecordReader,
+};
 
 /// Limits what a length prefix in another producer's record can make the reader allocate. A record
 /// with a larger column is unreadable.
@@ -33,10 +35,10 @@ static DATUM_READER: LazyLock<Option<GenericDatumReader<'static>>> = LazyLock::n
 });
 
 #[derive(Debug)]
-pub(crate) struct Reader;
+pub(crate) struct DtsReader;
 
-impl RecordReader for Reader {
-    fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>> {
+impl RecordReader for DtsReader {
+    fn change<'a>(&self, value: &'a [u8]) -> Option<ParsedChange<'a>> {
         let change = in_place::change(value)?;
         let is_sampled = value.len() <= ALLOCATION_BYTES_MAX
             && self.ordinal(value).is_none_or(|ordinal| ordinal % SAMPLE_INTERVAL == 1);
@@ -68,17 +70,17 @@ impl RecordReader for Reader {
     }
 }
 
-fn row_change(change: PrintableChange) -> Option<RowChange<'static>> {
+fn row_change(change: PrintableChange) -> Option<ParsedChange<'static>> {
     let PrintableChange { operation, table, position, before, after, .. } = change;
     let operation = reader::operation(&operation, ["INSERT", "INIT", "UPDATE", "DELETE", "DDL"])?;
     let position = reader::position(&position, '@');
-    Some(RowChange { table: table.into(), operation, position, before, after })
+    Some(ParsedChange { table: table.into(), operation, position, before, after })
 }
 
-fn row(record: &Value, image: &str) -> Option<Row<'static>> {
-    let Value::Array(values) = field(record, image)? else { return Some(Row::new()) };
+fn row(record: &Value, image: &str) -> Option<DeliveredColumns<'static>> {
+    let Value::Array(values) = field(record, image)? else { return Some(DeliveredColumns::new()) };
     let Value::Array(columns) = field(record, "fields")? else { return None };
-    let mut row = Row::new();
+    let mut row = DeliveredColumns::new();
     for (column, value) in columns.iter().zip(values) {
         let value = match branch(value) {
             Value::Enum(_, symbol) if symbol == "NONE" => continue,
@@ -110,7 +112,7 @@ fn date_time(value: &Value) -> Option<String> {
         Value::Int(number) => Some(*number),
         _ => None,
     };
-    DateTime(["year", "month", "day", "hour", "minute", "second", "millis"].map(part)).text()
+    DtsDateTime(["year", "month", "day", "hour", "minute", "second", "millis"].map(part)).text()
 }
 
 fn text(record: &Value, name: &str) -> Option<String> {

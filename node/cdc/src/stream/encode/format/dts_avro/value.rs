@@ -2,7 +2,7 @@
 
 use super::avro;
 use crate::values::data_type::number::{self, Decimal};
-use crate::values::data_type::temporal::{self, Date, Instant, Time, Zone};
+use crate::values::data_type::temporal::{self, Date, PgInstant, TimeOfDay, Zone};
 use crate::values::data_type::{LogicalType, binary};
 
 /// The type name for values without a dedicated branch.
@@ -137,9 +137,9 @@ fn float(out: &mut Vec<u8>, text: &[u8]) -> Result<(), &'static str> {
 /// Writes a date or timestamp. `DateTime` cannot represent BC dates and infinities, so they are
 /// written as text.
 #[inline]
-fn instant(out: &mut Vec<u8>, text: &[u8], value: Instant) {
+fn instant(out: &mut Vec<u8>, text: &[u8], value: PgInstant) {
     match value {
-        Instant::At(at) if !at.is_bc => date_time(out, Some(at.date), at.time, at.zone),
+        PgInstant::At(at) if !at.is_bc => date_time(out, Some(at.date), at.time, at.zone),
         _ => text_object(out, XTYPE, text),
     }
 }
@@ -147,7 +147,7 @@ fn instant(out: &mut Vec<u8>, text: &[u8], value: Instant) {
 /// Writes the components from year to microsecond, with null for absent ones, then the offset if
 /// there is one.
 #[inline]
-fn date_time(out: &mut Vec<u8>, date: Option<Date>, time: Option<Time>, zone: Option<Zone>) {
+fn date_time(out: &mut Vec<u8>, date: Option<Date>, time: Option<TimeOfDay>, zone: Option<Zone>) {
     out.push(branch(if zone.is_some() { TIMESTAMP_WITH_TIME_ZONE } else { DATE_TIME }));
     parts(out, date.map(|date| [date.year, date.month, date.day]));
     parts(out, time.map(|time| [time.hour, time.minute, time.second, time.micro]));

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use tidewire_shared::documents::spec::TableName;
 
 use crate::stream::encode::format::json_row::{self, JsonRow};
-use crate::stream::encode::format::reader::{self, RecordReader, RowChange};
+use crate::stream::encode::format::reader::{self, ParsedChange, RecordReader};
 
 #[derive(Deserialize)]
 struct Record<'a> {
@@ -26,15 +26,15 @@ struct Meta<'a> {
 }
 
 #[derive(Debug)]
-pub(crate) struct Reader;
+pub(crate) struct SharePlexReader;
 
-impl RecordReader for Reader {
-    fn change<'a>(&self, value: &'a [u8]) -> Option<RowChange<'a>> {
+impl RecordReader for SharePlexReader {
+    fn change<'a>(&self, value: &'a [u8]) -> Option<ParsedChange<'a>> {
         let Record { meta, data, key } = json_row::parse(value)?;
         let operation = reader::operation(meta.op, ["ins", "ins", "upd", "del", "trunc"])?;
         let (before, after) = json_row::images(operation, data, key.unwrap_or_default());
         let position = reader::position(&meta.rowid, '.');
-        Some(RowChange { table: meta.table, operation, position, before, after })
+        Some(ParsedChange { table: meta.table, operation, position, before, after })
     }
 
     fn table_name(&self, _database: &str, name: &TableName) -> String {

@@ -2,51 +2,59 @@
 
 use tidewire_delivery::varint::write as long;
 
-use super::scanner::{self, Scanner, Token};
-use super::{Schema, Type};
+use super::scanner::{self, JsonScanner, JsonToken};
+use super::{ConnectSchema, ConnectType};
 
 /// Appends the next value of `json`. Returns `None` if it does not fit `schema`.
-pub(super) fn write(out: &mut Vec<u8>, schema: &Schema, json: &mut Scanner<'_>) -> Option<()> {
+pub(super) fn write(
+    out: &mut Vec<u8>,
+    schema: &ConnectSchema,
+    json: &mut JsonScanner<'_>,
+) -> Option<()> {
     let token = json.next()?;
     if schema.is_optional {
         // A union starts with the type of its default.
-        let is_first_branch = (token == Token::Null) == schema.default.is_none();
+        let is_first_branch = (token == JsonToken::Null) == schema.default.is_none();
         long(out, (!is_first_branch).into());
-        if token == Token::Null {
+        if token == JsonToken::Null {
             return Some(());
         }
     }
 
     match (&schema.kind, token) {
-        (Type::Int16 | Type::Int32, Token::Number(text)) => {
+        (ConnectType::Int16 | ConnectType::Int32, JsonToken::Number(text)) => {
             long(out, scanner::parse::<i32>(text)?.into())
         }
-        (Type::Int64, Token::Number(text)) => long(out, scanner::parse(text)?),
-        (Type::Float, Token::Number(text) | Token::String(text)) => {
+        (ConnectType::Int64, JsonToken::Number(text)) => long(out, scanner::parse(text)?),
+        (ConnectType::Float, JsonToken::Number(text) | JsonToken::String(text)) => {
             out.extend(scanner::parse::<f32>(text)?.to_le_bytes())
         }
-        (Type::Double, Token::Number(text) | Token::String(text)) => {
+        (ConnectType::Double, JsonToken::Number(text) | JsonToken::String(text)) => {
             out.extend(scanner::parse::<f64>(text)?.to_le_bytes())
         }
-        (Type::Boolean, Token::Boolean(value)) => out.push(value.into()),
-        (Type::String, Token::String(text)) => {
+        (ConnectType::Boolean, JsonToken::Boolean(value)) => out.push(value.into()),
+        (ConnectType::String, JsonToken::String(text)) => {
             with_length(out, |out| scanner::unescape(out, text))?
         }
-        (Type::Bytes, Token::String(text)) => with_length(out, |out| scanner::bytes(out, text))?,
-        (Type::Array(items), Token::Array) => {
+        (ConnectType::Bytes, JsonToken::String(text)) => {
+            with_length(out, |out| scanner::bytes(out, text))?
+        }
+        (ConnectType::Array(items), JsonToken::Array) => {
             block(out, json, |out, json| write(out, items, json))?
         }
-        (Type::Map(parts), Token::Object | Token::Array) => block(out, json, |out, json| {
-            let is_pair = json.accept(Token::Array);
-            parts.iter().try_for_each(|part| write(out, part, json))?;
-            (!is_pair || json.accept(Token::End)).then_some(())
-        })?,
-        (Type::Struct(fields), Token::Object) => {
+        (ConnectType::Map(parts), JsonToken::Object | JsonToken::Array) => {
+            block(out, json, |out, json| {
+                let is_pair = json.accept(JsonToken::Array);
+                parts.iter().try_for_each(|part| write(out, part, json))?;
+                (!is_pair || json.accept(JsonToken::End)).then_some(())
+            })?
+        }
+        (ConnectType::Struct(fields), JsonToken::Object) => {
             for (_, field) in fields {
                 json.next()?;
                 write(out, field, json)?;
             }
-            json.accept(Token::End).then_some(())?;
+            json.accept(JsonToken::End).then_some(())?;
         }
         _ => return None,
     }
@@ -75,13 +83,13 @@ fn with_length(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> Option<()>
 /// Writes the items up to the end of an array or object as one block.
 fn block(
     out: &mut Vec<u8>,
-    json: &mut Scanner<'_>,
-    item: impl Fn(&mut Vec<u8>, &mut Scanner<'_>) -> Option<()>,
+    json: &mut JsonScanner<'_>,
+    item: impl Fn(&mut Vec<u8>, &mut JsonScanner<'_>) -> Option<()>,
 ) -> Option<()> {
     let start = out.len();
     let mut count = 0;
     out.push(0);
-    while !json.accept(Token::End) {
+    while !json.accept(JsonToken::End) {
         item(out, json)?;
         count += 1;
     }

@@ -5,14 +5,14 @@
 
 use std::collections::HashSet;
 
-use super::scanner::{self, Scanner, Token};
-use super::{Schema, Type};
+use super::scanner::{self, JsonScanner, JsonToken};
+use super::{ConnectSchema, ConnectType};
 use crate::stream::encode::{json, text};
 
 /// The precision that the converter declares for a decimal without one.
 const DEFAULT_PRECISION: &str = "64";
 
-pub(super) fn text(schema: &Schema) -> String {
+pub(super) fn text(schema: &ConnectSchema) -> String {
     let mut out = Vec::new();
     Records::default().write(&mut out, schema, "");
     String::from_utf8_lossy(&out).into_owned()
@@ -23,7 +23,7 @@ pub(super) fn text(schema: &Schema) -> String {
 struct Records(HashSet<String>);
 
 impl Records {
-    fn write(&mut self, out: &mut Vec<u8>, schema: &Schema, namespace: &str) {
+    fn write(&mut self, out: &mut Vec<u8>, schema: &ConnectSchema, namespace: &str) {
         let (before, after): (&[u8], &[u8]) = match (schema.is_optional, &schema.default) {
             (false, _) => (b"", b""),
             (true, None) => (b"[\"null\",", b"]"),
@@ -34,22 +34,22 @@ impl Records {
         out.extend_from_slice(after);
     }
 
-    fn write_required(&mut self, out: &mut Vec<u8>, schema: &Schema, namespace: &str) {
+    fn write_required(&mut self, out: &mut Vec<u8>, schema: &ConnectSchema, namespace: &str) {
         let properties = properties(schema);
         let primitive = match &schema.kind {
-            Type::Int16 | Type::Int32 => "int",
-            Type::Int64 => "long",
-            Type::Float => "float",
-            Type::Double => "double",
-            Type::Boolean => "boolean",
-            Type::String => "string",
-            Type::Bytes => "bytes",
-            Type::Struct(fields) => {
+            ConnectType::Int16 | ConnectType::Int32 => "int",
+            ConnectType::Int64 => "long",
+            ConnectType::Float => "float",
+            ConnectType::Double => "double",
+            ConnectType::Boolean => "boolean",
+            ConnectType::String => "string",
+            ConnectType::Bytes => "bytes",
+            ConnectType::Struct(fields) => {
                 let name =
                     schema.name.as_deref().unwrap_or("io.confluent.connect.avro.ConnectDefault");
                 return self.write_record(out, (name, namespace), fields, &properties);
             }
-            Type::Array(_) | Type::Map(_) => "",
+            ConnectType::Array(_) | ConnectType::Map(_) => "",
         };
         if !primitive.is_empty() && properties.is_empty() {
             return json::string(out, primitive.as_bytes());
@@ -57,15 +57,15 @@ impl Records {
 
         out.extend_from_slice(b"{\"type\":");
         match &schema.kind {
-            Type::Array(items) => {
+            ConnectType::Array(items) => {
                 out.extend_from_slice(b"\"array\"");
                 self.write(json::member(out, "items"), items, namespace);
             }
-            Type::Map(parts) if parts[0].kind == Type::String => {
+            ConnectType::Map(parts) if parts[0].kind == ConnectType::String => {
                 out.extend_from_slice(b"\"map\"");
                 self.write(json::member(out, "values"), &parts[1], namespace);
             }
-            Type::Map(parts) => {
+            ConnectType::Map(parts) => {
                 out.extend_from_slice(b"\"array\"");
                 let fields =
                     [("key".to_owned(), parts[0].clone()), ("value".to_owned(), parts[1].clone())];
@@ -86,7 +86,7 @@ impl Records {
         &mut self,
         out: &mut Vec<u8>,
         (full_name, outer): (&str, &str),
-        fields: &[(String, Schema)],
+        fields: &[(String, ConnectSchema)],
         properties: &[u8],
     ) {
         let (namespace, name) = full_name.rsplit_once('.').unwrap_or(("", full_name));
@@ -113,9 +113,11 @@ impl Records {
 }
 
 /// Returns the default in Avro's JSON encoding, which has one character for each byte.
-fn default(schema: &Schema) -> Option<Vec<u8>> {
+fn default(schema: &ConnectSchema) -> Option<Vec<u8>> {
     let default = schema.default.as_ref()?;
-    let (Type::Bytes, Some(Token::String(text))) = (&schema.kind, Scanner(default).next()) else {
+    let (ConnectType::Bytes, Some(JsonToken::String(text))) =
+        (&schema.kind, JsonScanner(default).next())
+    else {
         return Some(default.clone());
     };
     let mut bytes = Vec::new();
@@ -127,10 +129,10 @@ fn default(schema: &Schema) -> Option<Vec<u8>> {
 }
 
 /// Returns the members that keep Connect's metadata, each after a comma.
-fn properties(schema: &Schema) -> Vec<u8> {
+fn properties(schema: &ConnectSchema) -> Vec<u8> {
     let mut out = Vec::new();
     if let Some(scale) = schema.parameter("scale") {
-        let precision = schema.parameter(Schema::PRECISION).unwrap_or(DEFAULT_PRECISION);
+        let precision = schema.parameter(ConnectSchema::PRECISION).unwrap_or(DEFAULT_PRECISION);
         json::member(&mut out, "scale").extend(scale.bytes());
         json::member(&mut out, "precision").extend(precision.bytes());
     }
@@ -145,12 +147,16 @@ fn properties(schema: &Schema) -> Vec<u8> {
         json::member(&mut out, "connect.default").extend(default);
     }
     json::text_member(&mut out, "connect.name", schema.name.as_deref());
-    json::text_member(&mut out, "connect.type", (schema.kind == Type::Int16).then_some("int16"));
+    json::text_member(
+        &mut out,
+        "connect.type",
+        (schema.kind == ConnectType::Int16).then_some("int16"),
+    );
     let logical_type = match schema.name.as_deref() {
-        Some(Schema::DECIMAL) => Some("decimal"),
-        Some(Schema::DATE) => Some("date"),
-        Some(Schema::TIME) => Some("time-millis"),
-        Some(Schema::TIMESTAMP) => Some("timestamp-millis"),
+        Some(ConnectSchema::DECIMAL) => Some("decimal"),
+        Some(ConnectSchema::DATE) => Some("date"),
+        Some(ConnectSchema::TIME) => Some("time-millis"),
+        Some(ConnectSchema::TIMESTAMP) => Some("timestamp-millis"),
         _ => None,
     };
     json::text_member(&mut out, "logicalType", logical_type);

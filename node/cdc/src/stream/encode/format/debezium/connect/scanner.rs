@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Token<'a> {
+pub(crate) enum JsonToken<'a> {
     Null,
     Boolean(bool),
     Number(&'a [u8]),
@@ -17,27 +17,27 @@ pub(crate) enum Token<'a> {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Scanner<'a>(pub(crate) &'a [u8]);
+pub(crate) struct JsonScanner<'a>(pub(crate) &'a [u8]);
 
-impl<'a> Scanner<'a> {
+impl<'a> JsonScanner<'a> {
     /// Returns the next token. Commas and colons count as white space.
     #[inline]
-    pub(crate) fn next(&mut self) -> Option<Token<'a>> {
+    pub(crate) fn next(&mut self) -> Option<JsonToken<'a>> {
         let start = self.0.iter().position(|byte| !matches!(byte, b',' | b':' | ..=b' '))?;
         let rest = &self.0[start..];
         let (token, length) = match rest[0] {
-            b'{' => (Token::Object, 1),
-            b'[' => (Token::Array, 1),
-            b'}' | b']' => (Token::End, 1),
-            b'n' => (Token::Null, 4),
-            b't' => (Token::Boolean(true), 4),
-            b'f' => (Token::Boolean(false), 5),
+            b'{' => (JsonToken::Object, 1),
+            b'[' => (JsonToken::Array, 1),
+            b'}' | b']' => (JsonToken::End, 1),
+            b'n' => (JsonToken::Null, 4),
+            b't' => (JsonToken::Boolean(true), 4),
+            b'f' => (JsonToken::Boolean(false), 5),
             b'"' => {
                 let mut end = 1;
                 loop {
                     end += memchr::memchr2(b'"', b'\\', rest.get(end..)?)?;
                     if rest[end] == b'"' {
-                        break (Token::String(&rest[1..end]), end + 1);
+                        break (JsonToken::String(&rest[1..end]), end + 1);
                     }
                     end += 2;
                 }
@@ -45,7 +45,7 @@ impl<'a> Scanner<'a> {
             _ => {
                 let is_end = |byte: &u8| matches!(byte, b',' | b'}' | b']' | ..=b' ');
                 let length = rest.iter().position(is_end).unwrap_or(rest.len());
-                (Token::Number(&rest[..length]), length)
+                (JsonToken::Number(&rest[..length]), length)
             }
         };
         self.0 = rest.get(length..)?;
@@ -54,7 +54,7 @@ impl<'a> Scanner<'a> {
 
     /// Consumes the next token if it is `token`.
     #[inline]
-    pub(crate) fn accept(&mut self, token: Token<'_>) -> bool {
+    pub(crate) fn accept(&mut self, token: JsonToken<'_>) -> bool {
         let mut ahead = *self;
         let is_next = ahead.next() == Some(token);
         if is_next {
@@ -64,7 +64,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Appends the text of a [`Token::String`].
+/// Appends the text of a [`JsonToken::String`].
 #[inline]
 pub(super) fn unescape(out: &mut Vec<u8>, mut text: &[u8]) -> Option<()> {
     let unit = |digits: &[u8]| u16::from_str_radix(str::from_utf8(digits.get(..4)?).ok()?, 16).ok();
@@ -92,7 +92,7 @@ pub(super) fn unescape(out: &mut Vec<u8>, mut text: &[u8]) -> Option<()> {
     Some(())
 }
 
-/// Appends the bytes of a [`Token::String`] in Base64.
+/// Appends the bytes of a [`JsonToken::String`] in Base64.
 pub(super) fn bytes(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
     STANDARD.decode_vec(text, out).ok()
 }

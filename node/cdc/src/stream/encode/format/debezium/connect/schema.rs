@@ -6,8 +6,8 @@ use crate::stream::encode::{json, text};
 
 /// A Kafka Connect schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Schema {
-    pub(crate) kind: Type,
+pub(crate) struct ConnectSchema {
+    pub(crate) kind: ConnectType,
     pub(crate) is_optional: bool,
     pub(crate) name: Option<String>,
     pub(crate) version: Option<u32>,
@@ -18,7 +18,7 @@ pub(crate) struct Schema {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Type {
+pub(crate) enum ConnectType {
     Int16,
     Int32,
     Int64,
@@ -27,15 +27,15 @@ pub(crate) enum Type {
     Boolean,
     String,
     Bytes,
-    Array(Box<Schema>),
+    Array(Box<ConnectSchema>),
     /// In JSON, an object if the keys are strings, and otherwise an array of pairs.
-    Map(Box<[Schema; 2]>),
-    Struct(Vec<(String, Schema)>),
+    Map(Box<[ConnectSchema; 2]>),
+    Struct(Vec<(String, ConnectSchema)>),
 }
 
-impl Type {
-    pub(crate) fn required(self) -> Schema {
-        Schema {
+impl ConnectType {
+    pub(crate) fn required(self) -> ConnectSchema {
+        ConnectSchema {
             kind: self,
             is_optional: false,
             name: None,
@@ -46,12 +46,12 @@ impl Type {
         }
     }
 
-    pub(crate) fn optional(self) -> Schema {
+    pub(crate) fn optional(self) -> ConnectSchema {
         self.required().optional_if(true)
     }
 
     /// A semantic type of version 1.
-    pub(crate) fn semantic(self, name: &str) -> Schema {
+    pub(crate) fn semantic(self, name: &str) -> ConnectSchema {
         self.required().named(name).version(1)
     }
 
@@ -72,7 +72,7 @@ impl Type {
     }
 }
 
-impl Schema {
+impl ConnectSchema {
     pub(crate) const DECIMAL: &str = "org.apache.kafka.connect.data.Decimal";
     pub(crate) const DATE: &str = "org.apache.kafka.connect.data.Date";
     pub(crate) const TIME: &str = "org.apache.kafka.connect.data.Time";
@@ -80,16 +80,18 @@ impl Schema {
     pub(crate) const PRECISION: &str = "connect.decimal.precision";
 
     pub(crate) fn structure<N: Into<String>>(fields: impl IntoIterator<Item = (N, Self)>) -> Self {
-        Type::Struct(fields.into_iter().map(|(name, schema)| (name.into(), schema)).collect())
-            .required()
+        ConnectType::Struct(
+            fields.into_iter().map(|(name, schema)| (name.into(), schema)).collect(),
+        )
+        .required()
     }
 
     pub(crate) fn array(self) -> Self {
-        Type::Array(Box::new(self)).required()
+        ConnectType::Array(Box::new(self)).required()
     }
 
     pub(crate) fn map(keys: Self, values: Self) -> Self {
-        Type::Map(Box::new([keys, values])).required()
+        ConnectType::Map(Box::new([keys, values])).required()
     }
 
     pub(crate) fn optional_if(self, is_optional: bool) -> Self {
@@ -134,12 +136,12 @@ impl Schema {
         out.extend_from_slice(b"{\"type\":");
         json::string(out, self.kind.name().as_bytes());
         match &self.kind {
-            Type::Array(items) => items.write_json(json::member(out, "items"), None),
-            Type::Map(parts) => {
+            ConnectType::Array(items) => items.write_json(json::member(out, "items"), None),
+            ConnectType::Map(parts) => {
                 parts[0].write_json(json::member(out, "keys"), None);
                 parts[1].write_json(json::member(out, "values"), None);
             }
-            Type::Struct(fields) => {
+            ConnectType::Struct(fields) => {
                 json::list(json::member(out, "fields"), b"[]", fields, |out, (name, schema)| {
                     schema.write_json(out, Some(name));
                 })

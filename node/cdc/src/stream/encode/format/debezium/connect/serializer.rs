@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use tidewire_shared::documents::spec::Encoding;
 
-use super::text::{self, Style};
-use super::{Scanner, Schema, avro, avro_schema};
-use crate::stream::encode::error::Need;
+use super::text::{self, TextStyle};
+use super::{ConnectSchema, JsonScanner, avro, avro_schema};
+use crate::stream::encode::error::EncoderNeed;
 use crate::stream::encode::json;
-use crate::stream::encode::rejection::Rejection;
+use crate::stream::encode::rejection::RowRejection;
 
 /// The maximum number of cached schema IDs. The cache needs a limit because expanded outbox
 /// payloads can have any number of schemas.
@@ -18,7 +18,7 @@ const IDS_MAX: usize = 200_000;
 
 /// A schema registry subject: the keys or the values of one topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Subject {
+pub struct RegistrySubject {
     /// Index of the topic in [`crate::tables::table_rules::TaskTables::topics`].
     pub topic: u16,
     /// Whether these are the keys.
@@ -29,7 +29,7 @@ pub struct Subject {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchemaRequest {
     /// Where the schema is used.
-    pub subject: Subject,
+    pub subject: RegistrySubject,
     /// The schema as JSON.
     pub schema: Arc<str>,
     hash: u64,
@@ -37,20 +37,20 @@ pub struct SchemaRequest {
 
 /// The precomputed encoding of one schema.
 #[derive(Debug)]
-pub(crate) enum Serializer {
+pub(crate) enum SchemaSerializer {
     Json,
     /// Holds the text before the payload.
     JsonWithSchema(Vec<u8>),
     Avro {
-        schema: Schema,
+        schema: ConnectSchema,
         text: Arc<str>,
         hash: u64,
     },
-    String(Schema),
+    String(ConnectSchema),
 }
 
-impl Serializer {
-    pub(crate) fn new(encoding: Encoding, schema: impl FnOnce() -> Schema) -> Self {
+impl SchemaSerializer {
+    pub(crate) fn new(encoding: Encoding, schema: impl FnOnce() -> ConnectSchema) -> Self {
         match encoding {
             Encoding::Json => Self::Json,
             Encoding::JsonWithSchema => {
@@ -76,7 +76,7 @@ impl Serializer {
     }
 
     /// Writes what precedes the payload, and returns the `start` offset for
-    /// [`Serializers::finish`].
+    /// [`SerializerState::finish`].
     #[inline]
     pub(crate) fn begin(&self, out: &mut Vec<u8>) -> usize {
         let start = out.len();
@@ -89,14 +89,14 @@ impl Serializer {
 
 /// The state that all serializers of an encoder share.
 #[derive(Debug, Default)]
-pub(crate) struct Serializers {
+pub(crate) struct SerializerState {
     /// Whether JSON keys get the escapes of Java's JsonConverter.
     pub(crate) java_keys: bool,
-    ids: HashMap<(Subject, u64), u32>,
+    ids: HashMap<(RegistrySubject, u64), u32>,
     payload: Vec<u8>,
 }
 
-impl Serializers {
+impl SerializerState {
     pub(crate) fn provide(&mut self, request: &SchemaRequest, id: u32) {
         if self.ids.len() >= IDS_MAX {
             self.ids.clear();
@@ -109,11 +109,11 @@ impl Serializers {
     pub(crate) fn finish(
         &mut self,
         out: &mut Vec<u8>,
-        serializer: &Serializer,
+        serializer: &SchemaSerializer,
         start: usize,
-        subject: Subject,
-    ) -> Result<(), Rejection> {
-        if let Serializer::JsonWithSchema(_) = serializer {
+        subject: RegistrySubject,
+    ) -> Result<(), RowRejection> {
+        if let SchemaSerializer::JsonWithSchema(_) = serializer {
             out.push(b'}');
         }
 
@@ -129,25 +129,27 @@ impl Serializers {
         self.payload.clear();
         self.payload.extend_from_slice(&out[start..]);
         out.truncate(start);
-        let mut payload = Scanner(&self.payload);
+        let mut payload = JsonScanner(&self.payload);
 
         let converted = match serializer {
-            Serializer::Json | Serializer::JsonWithSchema(_) => {
+            SchemaSerializer::Json | SchemaSerializer::JsonWithSchema(_) => {
                 json::with_java_escapes(out, &self.payload);
                 Some(())
             }
-            Serializer::String(schema) => text::write(out, schema, &mut payload, Style::Java),
-            Serializer::Avro { schema, text, hash } => {
+            SchemaSerializer::String(schema) => {
+                text::write(out, schema, &mut payload, TextStyle::Java)
+            }
+            SchemaSerializer::Avro { schema, text, hash } => {
                 let request = || SchemaRequest { subject, schema: Arc::clone(text), hash: *hash };
                 let id = self
                     .ids
                     .get(&(subject, *hash))
-                    .ok_or_else(|| Rejection::Needs(Box::new(Need::Schema(request()))))?;
+                    .ok_or_else(|| RowRejection::Needs(Box::new(EncoderNeed::Schema(request()))))?;
                 out.push(0);
                 out.extend(id.to_be_bytes());
                 avro::write(out, schema, &mut payload)
             }
         };
-        converted.ok_or(Rejection::OutsideSchema)
+        converted.ok_or(RowRejection::OutsideSchema)
     }
 }

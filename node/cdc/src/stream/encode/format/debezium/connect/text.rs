@@ -1,14 +1,14 @@
 //! Converts a JSON payload to the text that Connect's StringConverter and header converter write.
 
-use super::scanner::{self, Scanner, Token};
-use super::{Schema, Type};
+use super::scanner::{self, JsonScanner, JsonToken};
+use super::{ConnectSchema, ConnectType};
 use crate::stream::encode::text::{civil_date, iso_date, iso_time, number};
 use crate::values::data_type::temporal::DAY_US;
 
 const DAY_MS: i64 = DAY_US / 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Style {
+pub(crate) enum TextStyle {
     /// Java's `toString`, as in `Struct{id=1,tags=[a, b]}`.
     Java,
     /// A header's whole value, in which a string has no quotes.
@@ -20,46 +20,51 @@ pub(crate) enum Style {
 /// Appends the next value of `json`. Returns `None` if it does not fit `schema`.
 pub(crate) fn write(
     out: &mut Vec<u8>,
-    schema: &Schema,
-    json: &mut Scanner<'_>,
-    style: Style,
+    schema: &ConnectSchema,
+    json: &mut JsonScanner<'_>,
+    style: TextStyle,
 ) -> Option<()> {
-    let inner = if style == Style::Java { style } else { Style::InHeader };
+    let inner = if style == TextStyle::Java { style } else { TextStyle::InHeader };
     let (comma, colon): (&[u8], u8) =
-        if style == Style::Java { (b", ", b'=') } else { (b",", b':') };
+        if style == TextStyle::Java { (b", ", b'=') } else { (b",", b':') };
 
     match (&schema.kind, json.next()?) {
-        (_, Token::Null) => out.extend_from_slice(b"null"),
-        (_, Token::Boolean(value)) => out.extend_from_slice(if value { b"true" } else { b"false" }),
-        (_, Token::Number(text)) if schema.is(Schema::DATE) => {
+        (_, JsonToken::Null) => out.extend_from_slice(b"null"),
+        (_, JsonToken::Boolean(value)) => {
+            out.extend_from_slice(if value { b"true" } else { b"false" })
+        }
+        (_, JsonToken::Number(text)) if schema.is(ConnectSchema::DATE) => {
             date(out, scanner::parse::<i64>(text)? * DAY_MS, style)
         }
-        (_, Token::Number(text)) if schema.is(Schema::TIME) || schema.is(Schema::TIMESTAMP) => {
+        (_, JsonToken::Number(text))
+            if schema.is(ConnectSchema::TIME) || schema.is(ConnectSchema::TIMESTAMP) =>
+        {
             date(out, scanner::parse(text)?, style)
         }
-        (_, Token::Number(text)) | (Type::Float | Type::Double, Token::String(text)) => {
+        (_, JsonToken::Number(text))
+        | (ConnectType::Float | ConnectType::Double, JsonToken::String(text)) => {
             out.extend_from_slice(text)
         }
-        (_, Token::String(text)) if schema.is(Schema::DECIMAL) => {
+        (_, JsonToken::String(text)) if schema.is(ConnectSchema::DECIMAL) => {
             decimal(out, text, schema.parameter("scale")?.parse().ok()?)?
         }
-        (_, Token::String(text)) => string(out, style, |out| scanner::unescape(out, text))?,
-        (Type::Array(items), Token::Array) => {
+        (_, JsonToken::String(text)) => string(out, style, |out| scanner::unescape(out, text))?,
+        (ConnectType::Array(items), JsonToken::Array) => {
             list(out, json, (b"[]", comma), |out, json| write(out, items, json, inner))?
         }
-        (Type::Map(parts), _) => list(out, json, (b"{}", comma), |out, json| {
-            let is_pair = json.accept(Token::Array);
+        (ConnectType::Map(parts), _) => list(out, json, (b"{}", comma), |out, json| {
+            let is_pair = json.accept(JsonToken::Array);
             write(out, &parts[0], json, inner)?;
             out.push(colon);
             write(out, &parts[1], json, inner)?;
-            (!is_pair || json.accept(Token::End)).then_some(())
+            (!is_pair || json.accept(JsonToken::End)).then_some(())
         })?,
-        (Type::Struct(fields), Token::Object) => {
-            out.extend_from_slice(if style == Style::Java { b"Struct{" } else { b"{" });
+        (ConnectType::Struct(fields), JsonToken::Object) => {
+            out.extend_from_slice(if style == TextStyle::Java { b"Struct{" } else { b"{" });
             let start = out.len();
             for (name, field) in fields {
                 json.next()?;
-                if style == Style::Java && json.accept(Token::Null) {
+                if style == TextStyle::Java && json.accept(JsonToken::Null) {
                     continue;
                 }
                 out.extend((out.len() > start).then_some(b','));
@@ -71,7 +76,7 @@ pub(crate) fn write(
                 write(out, field, json, inner)?;
             }
             out.push(b'}');
-            json.accept(Token::End).then_some(())?;
+            json.accept(JsonToken::End).then_some(())?;
         }
         _ => return None,
     }
@@ -80,12 +85,12 @@ pub(crate) fn write(
 
 fn string(
     out: &mut Vec<u8>,
-    style: Style,
+    style: TextStyle,
     write: impl FnOnce(&mut Vec<u8>) -> Option<()>,
 ) -> Option<()> {
     let start = out.len();
     write(out)?;
-    if style == Style::InHeader {
+    if style == TextStyle::InHeader {
         let text = out.split_off(start);
         out.push(b'"');
         for byte in text {
@@ -98,13 +103,13 @@ fn string(
 
 fn list(
     out: &mut Vec<u8>,
-    json: &mut Scanner<'_>,
+    json: &mut JsonScanner<'_>,
     (brackets, comma): (&[u8; 2], &[u8]),
-    item: impl Fn(&mut Vec<u8>, &mut Scanner<'_>) -> Option<()>,
+    item: impl Fn(&mut Vec<u8>, &mut JsonScanner<'_>) -> Option<()>,
 ) -> Option<()> {
     out.push(brackets[0]);
     let mut separator: &[u8] = b"";
-    while !json.accept(Token::End) {
+    while !json.accept(JsonToken::End) {
         out.extend_from_slice(std::mem::replace(&mut separator, comma));
         item(out, json)?;
     }
@@ -113,10 +118,10 @@ fn list(
 }
 
 /// Writes a `java.util.Date` for a JVM that runs in UTC.
-fn date(out: &mut Vec<u8>, unix_ms: i64, style: Style) {
+fn date(out: &mut Vec<u8>, unix_ms: i64, style: TextStyle) {
     let day = unix_ms.div_euclid(DAY_MS);
     let time_us = unix_ms.rem_euclid(DAY_MS) * 1_000;
-    if style == Style::Java {
+    if style == TextStyle::Java {
         let name = |names: &'static str, index: i64| {
             names.split(' ').nth(index.try_into().unwrap_or(0)).unwrap_or_default()
         };
