@@ -116,7 +116,7 @@ impl TopicSet {
             topics.into_iter().partition(|topic| NamePattern::is_topic_pattern(topic));
         Self {
             names,
-            patterns: patterns.iter().map(|topic| NamePattern::parse_topic(topic)).collect(),
+            patterns: patterns.iter().map(|text| NamePattern::parse_topic(text)).collect(),
         }
     }
 

@@ -69,14 +69,19 @@ impl<K: PartialEq, T: Clone> CredentialCache<K, T> {
         request: impl FnOnce() -> Result<ExpiringCredential<T>, Fault>,
     ) -> Result<ExpiringCredential<T>, Fault> {
         let entry = self.entry(key, now());
-        let valid =
-            || lock(&entry.state).clone()?.result.ok().filter(|token| token.expires_at > now());
+        let valid = || {
+            lock(&entry.state)
+                .clone()?
+                .result
+                .ok()
+                .filter(|credential| credential.expires_at > now())
+        };
         let _request = match (entry.request.try_lock(), valid()) {
             (Ok(guard), _) => guard,
             (Err(_), Some(credential)) => return Ok(credential),
             (Err(_), None) => lock(&entry.request),
         };
-        if let Some(state) = lock(&entry.state).clone().filter(|token| token.due_at > now()) {
+        if let Some(state) = lock(&entry.state).clone().filter(|state| state.due_at > now()) {
             return state.result;
         }
 

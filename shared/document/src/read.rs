@@ -162,7 +162,8 @@ fn section(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
             (true, false) => {
                 // Of a chain of unmet conditions, the last is the one to correct first.
                 let chain = std::iter::successors(Some(key), condition);
-                let unmet = chain.take_while(|name| !applies(name, schema, at.node)).last();
+                let unmet =
+                    chain.take_while(|condition| !applies(condition, schema, at.node)).last();
                 inapplicable(&at.key(name), &unmet.unwrap_or(key)[ONLY_WITH]);
             }
             (false, true) if required.contains(&name) && !misspelled.contains(name) => {

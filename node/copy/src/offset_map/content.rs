@@ -149,8 +149,10 @@ impl RecordAlignment {
             .iter()
             .rposition(|record| is_consumed.contains(record))
             .map_or(0, |index| index + 1);
-        let first_unread =
-            target.iter().position(|record| is_unread.contains(record)).unwrap_or(target.len());
+        let first_unread = target
+            .iter()
+            .position(|fingerprint| is_unread.contains(fingerprint))
+            .unwrap_or(target.len());
         Self { consumed, unread, target, after_consumed, first_unread }
     }
 }

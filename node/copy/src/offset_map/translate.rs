@@ -105,7 +105,7 @@ impl<'m, L: RangeLog> Translator<'m, L> {
         {
             Some(span) => self.refine(span, offset).map(|boundary| (boundary, boundary.offset))?,
             None if index == 0 && pass.first() == Some(&first) && self.map.has_unmapped_past => {
-                self.search(None, first, offset).map(|point| (point, point.offset))?
+                self.search(None, first, offset).map(|boundary| (boundary, boundary.offset))?
             }
             None => between_copies(pass, index.min(pass.len().saturating_sub(1))),
         };
@@ -173,7 +173,7 @@ impl<'m, L: RangeLog> Translator<'m, L> {
             usize::try_from(offset - span.start.source).ok()
         } else {
             complete(&mut self.source, span.source())?
-                .map(|all| all.partition_point(|point| point.offset < offset))
+                .map(|all| all.partition_point(|record| record.offset < offset))
         };
 
         let counted = match consumed {

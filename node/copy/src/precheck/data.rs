@@ -39,7 +39,7 @@ fn filter_non_empty<'a>(
         records: copy.offsets.iter().flatten().map(|ends| (ends.end - ends.low).max(0)).sum(),
         copy,
     });
-    non_empty.filter(|partition| partition.records > 0).collect()
+    non_empty.filter(|topic| topic.records > 0).collect()
 }
 
 /// Checks records that predate the task against `existingData`.
@@ -73,8 +73,7 @@ pub(super) fn existing(context: &CopyContext<'_>) -> PrecheckFinding {
     let found: Vec<String> = non_empty.iter().map(NonEmptyTopic::describe).collect();
     let found = listed(&found, ", ");
     let mut finding = policy(context, &non_empty, found);
-    let exclusions: Vec<_> =
-        non_empty.iter().filter_map(|partition| exclusion(&partition.topic)).collect();
+    let exclusions: Vec<_> = non_empty.iter().filter_map(|topic| exclusion(&topic.topic)).collect();
     if !exclusions.is_empty() {
         finding.remedy = combined(&exclusions);
         finding.setting = None;
@@ -136,14 +135,14 @@ fn rewrite(
     }
 
     let compacted: Vec<&NonEmptyTopic<'_>> =
-        non_empty.iter().filter(|partition| partition.is_compacted_only()).collect();
+        non_empty.iter().filter(|topic| topic.is_compacted_only()).collect();
     if !compacted.is_empty() {
-        let found: Vec<String> = compacted.iter().map(|partition| partition.describe()).collect();
+        let found: Vec<String> = compacted.iter().map(|topic| topic.describe()).collect();
         let brokers = context.task.target.brokers.join(",");
         let commands = compacted
             .iter()
             .take(MAX_LISTED)
-            .map(|partition| delete_topic_command(&brokers, &partition.topic));
+            .map(|topic| delete_topic_command(&brokers, &topic.topic));
         return PrecheckFinding::fail(
             listed(&found, ", "),
             "existingData: rewrite cannot delete records from topics that are only compacted \
@@ -154,7 +153,7 @@ fn rewrite(
         );
     }
 
-    let all: i64 = non_empty.iter().map(|partition| partition.records).sum();
+    let all: i64 = non_empty.iter().map(|topic| topic.records).sum();
     PrecheckFinding::warn(
         found,
         format!(

@@ -120,7 +120,7 @@ pub(super) fn partition_counts(context: &CopyContext<'_>) -> PrecheckFinding {
     }
 
     let filled = data::non_empty(context);
-    let holds = |name: &String| filled.iter().any(|partition| partition.topic == *name);
+    let holds = |name: &String| filled.iter().any(|topic| topic.topic == *name);
     let found: Vec<String> = too_few.iter().map(|(_, found)| found.clone()).collect();
     if too_few.iter().any(|(name, _)| holds(name)) {
         return PrecheckFinding::warn(

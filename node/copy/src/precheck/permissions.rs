@@ -200,7 +200,7 @@ fn missing_acls(context: &CopyContext<'_>) -> Vec<MissingAcl> {
     });
     let rewrites = context.task.existing_data == ExistingData::Rewrite;
     let emptied: Vec<String> =
-        data::with_preexisting_data(context).into_iter().map(|partition| partition.topic).collect();
+        data::with_preexisting_data(context).into_iter().map(|topic| topic.topic).collect();
     let emptied = |name: &String| rewrites && emptied.contains(name);
     let settings_denied = without_settings(
         context.pairs().map(|(copied, _, topic)| (copied.target.as_str(), Some(topic))),

@@ -170,7 +170,7 @@ impl NativeClient {
         // SAFETY: both accessors belong to this request.
         let groups =
             unsafe { event.items(result, sys::rd_kafka_DeleteConsumerGroupOffsets_result_groups) }?;
-        partition_results(groups, |group| group.error())
+        partition_results(groups, |partition| partition.error())
     }
 
     /// Returns a group's committed offsets. The client must have a `group.id`; otherwise librdkafka

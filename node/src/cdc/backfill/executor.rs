@@ -322,7 +322,7 @@ impl ComparisonSteps for BackfillExecutor<'_> {
         let other_topics = self.backfills.other_tasks.topics().await?;
         if other_topics
             .iter()
-            .all(|topic| ended.iter().any(|round| round.other_topics.contains(topic)))
+            .all(|topic| ended.iter().any(|comparison| comparison.other_topics.contains(topic)))
         {
             return Ok(outcomes);
         }

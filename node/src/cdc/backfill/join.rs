@@ -57,7 +57,7 @@ async fn poll(
     let status = &backfills.status;
     let pending = &link.view().tables.pending;
     let unchecked: Vec<_> =
-        tables.iter().filter(|(_, waiting)| waiting.is_none()).map(|(oid, _)| *oid).collect();
+        tables.iter().filter(|(_, check)| check.is_none()).map(|(oid, _)| *oid).collect();
     let open =
         if unchecked.is_empty() { Vec::new() } else { open_writers(sql, &unchecked).await? };
     for table in &unchecked {
@@ -75,8 +75,7 @@ async fn poll(
 
     let now = visibility(sql).await?;
     let mut joined = Vec::new();
-    for (table, check) in tables.iter().filter_map(|(oid, waiting)| Some((*oid, waiting.as_ref()?)))
-    {
+    for (table, check) in tables.iter().filter_map(|(oid, check)| Some((*oid, check.as_ref()?))) {
         match check.writers.iter().find(|writer| !now.sees(writer.xid)) {
             None => joined.push((table, check.has_rows)),
             Some(writer) if started.elapsed() >= WRITER_REPORT_TIMEOUT => {

@@ -50,7 +50,7 @@ impl TableVerification<'_> {
             |(window, tables): (_, &'a mut Vec<_>)| self.begin(window, tables, windows.len());
         let mut group: Vec<_> = windows.iter().zip(tables).map(begin).collect();
         Box::pin(self.scan_all(&mut group)).await?;
-        group.retain(|member| is_comparable(member.tables));
+        group.retain(|comparison| is_comparable(comparison.tables));
         if group.is_empty() {
             return Ok(());
         }

@@ -79,14 +79,16 @@ impl ClusterClient {
             return Ok(BTreeMap::new());
         }
         let names: Vec<_> =
-            known.iter().map(|request| (request.at.0.as_str(), request.at.1)).collect();
+            known.iter().map(|partition| (partition.at.0.as_str(), partition.at.1)).collect();
         let ends = self.topics.offsets(
             &names,
             OffsetSpec::Latest(IsolationLevel::Uncommitted),
             REQUEST_TIMEOUT,
         )?;
-        let ends =
-            known.iter().zip(ends).map(|(request, end)| Ok((&request.at, unless_refused(end)?)));
+        let ends = known
+            .iter()
+            .zip(ends)
+            .map(|(partition, end)| Ok((&partition.at, unless_refused(end)?)));
         let ends = ends.collect::<Result<BTreeMap<_, _>, Fault>>()?;
         let offsets = self.shares.partitions(group)?.into_iter().map(|partition| {
             let end = ends.get(&partition.at).copied().flatten();

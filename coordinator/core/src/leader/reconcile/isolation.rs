@@ -40,7 +40,7 @@ pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     let probed = &plan.observed.routes.probes;
     let mut routes = stalled_routes(plan);
     // An isolated node keeps probing after it has lost its shards, to show when it has recovered.
-    for (route, _) in probed.iter().filter(|(_, round)| round.isolated_nodes().next().is_some()) {
+    for (route, _) in probed.iter().filter(|(_, probes)| probes.isolated_nodes().next().is_some()) {
         routes.entry(*route).or_default();
     }
     let mut due = Vec::new();
@@ -49,15 +49,15 @@ pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
         if let Some(probes) = probes {
             move_shards(plan, probes, stalled);
         }
-        let is_confirmation = probes.is_some_and(|round| !unconfirmed(round, stalled).is_empty());
+        let is_confirmation = probes.is_some_and(|probes| !unconfirmed(probes, stalled).is_empty());
         let pause_ms = if is_confirmation { CONFIRMATION_PAUSE_MS } else { PAUSE_MS };
-        let due_ms = probes.map_or(0, |round| round.ended_ms.saturating_add(pause_ms));
+        let due_ms = probes.map_or(0, |probes| probes.ended_ms.saturating_add(pause_ms));
         if due_ms <= plan.now.mono_ms && !probes.is_some_and(RouteProbes::is_running) {
             due.push(((!is_confirmation, due_ms), *route, stalled));
         }
     }
     due.sort_by_key(|(priority, ..)| *priority);
-    let running = probed.values().filter(|round| round.is_running()).count();
+    let running = probed.values().filter(|probes| probes.is_running()).count();
     let rounds = due.into_iter().filter_map(|(_, route, stalled)| next_round(plan, route, stalled));
     let rounds: Vec<_> = rounds.take(MAX_RUNNING_ROUNDS.saturating_sub(running)).collect();
     rounds.into_iter().for_each(|round| plan.push(round));
@@ -67,7 +67,7 @@ pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
 fn stalled_routes<'r>(plan: &ReconcilePlan<'r>) -> BTreeMap<RouteId, Vec<Stalled<'r>>> {
     let mut routes = BTreeMap::<_, Vec<_>>::new();
     for (owner, stalls) in
-        plan.observed.routes.stalls.iter().filter(|(task, _)| can_probe(plan, task))
+        plan.observed.routes.stalls.iter().filter(|(node, _)| can_probe(plan, node))
     {
         for (id, since_ms) in stalls {
             if plan.now.mono_ms.saturating_sub(*since_ms) >= STALL_MS
@@ -128,12 +128,12 @@ fn next_round(
     stalled: &[Stalled<'_>],
 ) -> Option<LeaderAction> {
     let probes = plan.observed.routes.probes.get(&route);
-    let number = probes.map_or(0, |round| round.rounds) + 1;
-    let mut witnesses = probes.map(|round| unconfirmed(round, stalled)).unwrap_or_default();
+    let number = probes.map_or(0, |probes| probes.rounds) + 1;
+    let mut witnesses = probes.map(|probes| unconfirmed(probes, stalled)).unwrap_or_default();
     // The tasks of a route take turns in providing the spec for the probes, so that a task with
     // invalid credentials cannot block the others. A confirming round uses the same task as the
     // round that it confirms.
-    let previous = probes.and_then(|round| plan.state.task(&round.task));
+    let previous = probes.and_then(|probes| plan.state.task(&probes.task));
     let previous = previous.filter(|task| RouteId::of(task.spec()) == route);
     let next = || Some(stalled.get(number.checked_rem(stalled.len())?)?.task);
     let task = if witnesses.is_empty() { next().or(previous) } else { previous.or_else(next) }?;
@@ -142,7 +142,8 @@ fn next_round(
     let spare: Vec<_> = spare.map(|candidate| &candidate.node).filter(is_capable).collect();
     let mut suspects = owners(stalled);
     suspects.retain(|owner| spare.iter().any(|node| node != owner));
-    let has_connected = |owner: &&NodeName| probes.is_some_and(|round| round.has_connected(owner));
+    let has_connected =
+        |owner: &&NodeName| probes.is_some_and(|probes| probes.has_connected(owner));
     if witnesses.is_empty() && !suspects.iter().all(has_connected) {
         let others: Vec<_> = spare.into_iter().filter(|node| !suspects.contains(node)).collect();
         let first = (number * MAX_WITNESSES).checked_rem(others.len()).unwrap_or(0);

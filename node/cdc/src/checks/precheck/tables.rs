@@ -160,8 +160,7 @@ pub(super) fn logged(problems: &[TableProblem]) -> PrecheckFinding {
 
 /// Returns the table that `name` probably misspells, preferring one in the same schema.
 fn similar_table<'a>(name: &TableName, tables: &'a [TableName]) -> Option<&'a TableName> {
-    let nearest =
-        spelling::nearest(&name.table, tables.iter().map(|problem| problem.table.as_str()))?;
+    let nearest = spelling::nearest(&name.table, tables.iter().map(|name| name.table.as_str()))?;
     tables
         .iter()
         .filter(|other| other.table == nearest)

@@ -176,15 +176,12 @@ impl BucketFold {
             return state.add(event);
         }
         let tables = self.keyed.entry(key).or_default();
-        let at = tables
-            .iter()
-            .position(|state_of_table| state_of_table.table == index)
-            .unwrap_or_else(|| {
-                self.bucket_bytes += row_bytes + label.len() + size_of_texts(&locator);
-                tables.reserve_exact(1);
-                tables.push(Keyed { table: index, label, ..Keyed::default() });
-                tables.len() - 1
-            });
+        let at = tables.iter().position(|state| state.table == index).unwrap_or_else(|| {
+            self.bucket_bytes += row_bytes + label.len() + size_of_texts(&locator);
+            tables.reserve_exact(1);
+            tables.push(Keyed { table: index, label, ..Keyed::default() });
+            tables.len() - 1
+        });
         let state = &mut tables[at];
         if state.source.is_none() && !locator.is_empty() {
             state.locator = locator;
@@ -276,11 +273,9 @@ impl BucketFold {
             outcome.or_else(|| is_deleted_by_other.then_some((Mismatch::Unverified, None)));
 
         let is_partial = self.collected.restores_values
-            && state.latest().is_some_and(|version| version.lacks_value);
+            && state.latest().is_some_and(|latest| latest.lacks_value);
         let is_outdated = state.source.is_some()
-            && state
-                .latest()
-                .is_some_and(|version| version.row.is_some() && version.has_other_column);
+            && state.latest().is_some_and(|latest| latest.row.is_some() && latest.has_other_column);
         let changelog = tables[state.table].history.changelog.as_ref();
         let is_listed = state.source.is_some()
             && changelog.is_some_and(|changelog| changelog.listed.contains(&state.locator));
@@ -367,13 +362,11 @@ impl BucketFold {
 impl Keyed {
     /// Returns the index of a partition's state, which it adds if necessary.
     fn partition_index(&mut self, partition: u32) -> usize {
-        self.partitions.iter().position(|version| version.partition == partition).unwrap_or_else(
-            || {
-                self.partitions.reserve_exact(1);
-                self.partitions.push(KeyInPartition { partition, ..<_>::default() });
-                self.partitions.len() - 1
-            },
-        )
+        self.partitions.iter().position(|state| state.partition == partition).unwrap_or_else(|| {
+            self.partitions.reserve_exact(1);
+            self.partitions.push(KeyInPartition { partition, ..<_>::default() });
+            self.partitions.len() - 1
+        })
     }
 
     /// Applies a record. Returns the row that it deletes, if any.
@@ -427,10 +420,9 @@ impl Keyed {
     /// update that changes the key is written only to the new key's partition under `keyChange:
     /// keep`.
     fn moved_across(&self) -> impl Iterator<Item = (ChangePosition, &FoldedRow)> {
-        self.partitions.iter().filter(|version| version.row.is_none()).filter_map(|delete| {
-            let earlier =
-                self.partitions.iter().filter(|version| version.position < delete.position);
-            Some((delete.position, earlier.max_by_key(|version| version.version())?.row.as_ref()?))
+        self.partitions.iter().filter(|state| state.row.is_none()).filter_map(|delete| {
+            let earlier = self.partitions.iter().filter(|state| state.position < delete.position);
+            Some((delete.position, earlier.max_by_key(|state| state.version())?.row.as_ref()?))
         })
     }
 
@@ -474,17 +466,17 @@ impl Keyed {
     }
 
     fn latest(&self) -> Option<&KeyInPartition> {
-        self.partitions.iter().max_by_key(|version| version.version())
+        self.partitions.iter().max_by_key(|state| state.version())
     }
 
     /// Whether the table may have a row with this key.
     fn is_alive(&self, is_scanned: bool) -> bool {
-        let is_delivered = self.latest().is_some_and(|version| version.row.is_some());
+        let is_delivered = self.latest().is_some_and(|latest| latest.row.is_some());
         self.source.is_some() || (is_delivered && (self.is_in_window() || !is_scanned))
     }
 
     fn is_in_window(&self) -> bool {
-        self.partitions.iter().any(|version| version.at_window_start.is_some())
+        self.partitions.iter().any(|state| state.at_window_start.is_some())
     }
 
     /// Whether this table's last record is a delete that follows a row of `other`.
@@ -495,7 +487,7 @@ impl Keyed {
     }
 
     fn has_copies(&self) -> bool {
-        self.partitions.iter().filter(|version| version.row.is_some()).count() > 1
+        self.partitions.iter().filter(|state| state.row.is_some()).count() > 1
     }
 }
 

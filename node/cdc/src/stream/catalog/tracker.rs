@@ -75,7 +75,9 @@ impl CatalogTracker {
         // Look for copies before the entries are updated. Otherwise the tables of a first
         // observation would be taken for copies of each other.
         let mut found = NewDrift::new();
-        for (table, observed) in changed.iter().filter(|(_, table)| table.rule.task_hides_any()) {
+        for (table, observed) in
+            changed.iter().filter(|(_, observed)| observed.rule.task_hides_any())
+        {
             let copy = copies::find(tables, *table, observed);
             found.extend(copy.map(|message| (*table, drift(DriftCause::ColumnCopied, &message))));
         }

@@ -93,7 +93,7 @@ impl ReadAttempt {
     fn advance_horizon(&mut self) {
         let mut waiting = self.chunks.iter().map(|chunk| &chunk.visibility);
         if let Some(oldest) = waiting.next() {
-            let others = waiting.filter(|table| *table != oldest);
+            let others = waiting.filter(|visibility| *visibility != oldest);
             self.horizon = Some(others.fold(oldest.clone(), Visibility::intersection));
         }
         // Do not prune during an emission, whose patches refer to the tail by index.
