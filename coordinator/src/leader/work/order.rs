@@ -66,42 +66,45 @@ macro_rules! orders {
 }
 
 orders! {
-    pb::Precheck: Work::Precheck => Precheck(wire::PrecheckReport), needs |it| of_spec(&it.spec);
-    pb::RewindLog: Work::RewindLog => Rewind(pb::RewindDone), needs |it| of_spec(&it.spec);
-    pb::RewindCopy: Work::RewindCopy => Rewind(pb::RewindDone), needs |it| of_spec(&it.spec);
+    pb::Precheck: Work::Precheck => Precheck(wire::PrecheckReport),
+        needs |order| of_spec(&order.spec);
+    pb::RewindLog: Work::RewindLog => Rewind(pb::RewindDone), needs |order| of_spec(&order.spec);
+    pb::RewindCopy: Work::RewindCopy => Rewind(pb::RewindDone), needs |order| of_spec(&order.spec);
     pb::Recover: Work::Recover => Rewind(pb::RewindDone),
-        needs |it| of_spec(&it.spec).max(Some(Feature::RECOVERY));
+        needs |order| of_spec(&order.spec).max(Some(Feature::RECOVERY));
     pb::ReleaseSlot: Work::ReleaseSlot => CleanUp(pb::CleanUpDone),
-        needs |it| of_spec(&it.spec).max(Some(Feature::RECOVERY));
+        needs |order| of_spec(&order.spec).max(Some(Feature::RECOVERY));
     pb::CountBacklog: Work::CountBacklog => Backlog(Backlog),
-        needs |it| of_spec(&it.spec).max(Some(Feature::BACKLOG));
+        needs |order| of_spec(&order.spec).max(Some(Feature::BACKLOG));
     pb::ReadSourceEnd: Work::ReadSourceEnd => SourceEnd(SourceEnd),
-        needs |it| of_spec(&it.spec).max(Some(Feature::READ_SOURCE_END));
+        needs |order| of_spec(&order.spec).max(Some(Feature::READ_SOURCE_END));
     pb::Tail: Work::Tail => Tail(TailTaskResponse),
-        needs |it| of_spec(&it.spec).max(Some(Feature::TAIL));
+        needs |order| of_spec(&order.spec).max(Some(Feature::TAIL));
     pb::DefineConsumer: Work::DefineConsumer => Consumer(GetConsumerDefinitionsResponse),
-        needs |it| of_spec(&it.spec).max(Some(Feature::CONSUMER));
+        needs |order| of_spec(&order.spec).max(Some(Feature::CONSUMER));
     pb::Compare: Work::Compare => Compare(CompareTaskResponse),
-        needs |it| of_spec(&it.spec).max(Some(Feature::COMPARE));
+        needs |order| of_spec(&order.spec).max(Some(Feature::COMPARE));
     // This order needs no feature: it never contacts Kafka, and the WAL budget must hold while a
     // task waits for an upgraded node.
     pb::WeighWal: Work::WeighWal => WalWeighed(pb::WalWeighed), needs |_| None;
     pb::Verify: Work::Verify => Verify(VerifyTaskResponse),
-        needs |it| it.start.as_ref().and_then(of_verification).max(Some(Feature::VERIFY));
+        needs |order| order.start.as_ref().and_then(of_verification).max(Some(Feature::VERIFY));
     pb::Cutover: Work::Cutover => Cutover(pb::CutoverFacts),
-        needs |it| of_copy(&it.task).max(Some(Feature::OFFSET_MAPS));
+        needs |order| of_copy(&order.task).max(Some(Feature::OFFSET_MAPS));
     pb::Translate: Work::Translate => Translate(TranslateOffsetsResponse),
-        needs |it| of_copy(&it.task).max(Some(Feature::TRANSLATE));
-    pb::Failback: Work::Failback => Failback(pb::FailbackDone), needs |_| Some(Feature::OFFSET_MAPS);
-    pb::DrillOrder: Work::Drill => Drill(pb::DrillStepDone), needs |it| match it.step {
+        needs |order| of_copy(&order.task).max(Some(Feature::TRANSLATE));
+    pb::Failback: Work::Failback => Failback(pb::FailbackDone),
+        needs |_| Some(Feature::OFFSET_MAPS);
+    pb::DrillOrder: Work::Drill => Drill(pb::DrillStepDone), needs |order| match order.step {
         Some(Step::Isolate(_) | Step::EndIsolation(_)) => Some(Feature::ISOLATE_DRILL),
         _ => Some(Feature::DRILLS),
     };
-    TestConnection: |it| Work::Test(it.0) => Tested(ConnectionTest),
-        needs |it| of_connection(&it.0);
-    DiscoveryOrder: |it| Work::Discover(it.0) => Discovered(Discovery), needs |it| of_connection(&it.0);
-    DiscoverColumns: |it| Work::Discover(it.0) => Columns(pb::DiscoveredColumns),
-        needs |it| of_connection(&it.0);
+    TestConnection: |order| Work::Test(order.0) => Tested(ConnectionTest),
+        needs |order| of_connection(&order.0);
+    DiscoveryOrder: |order| Work::Discover(order.0) => Discovered(Discovery),
+        needs |order| of_connection(&order.0);
+    DiscoverColumns: |order| Work::Discover(order.0) => Columns(pb::DiscoveredColumns),
+        needs |order| of_connection(&order.0);
 }
 
 fn of_spec(spec: &Option<wire::TaskSpec>) -> Option<Feature> {
