@@ -66,6 +66,11 @@ enum LinkPurpose {
     Ends,
 }
 
+impl LinkPurpose {
+    const ALL: [Self; 3] =
+        [Self::Records(SessionKind::Main), Self::Records(SessionKind::Busy), Self::Ends];
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct LinkId {
     broker: i32,
@@ -79,6 +84,12 @@ struct Link {
     session: FetchSession,
     /// When the response to the request in flight is due.
     due: Option<Instant>,
+}
+
+impl Link {
+    fn is_late(&self) -> bool {
+        self.session.is_withheld || self.due.is_some_and(|due| due.elapsed() > FRESHNESS_TIMEOUT)
+    }
 }
 
 /// A blocking reader for partitions of one cluster.
@@ -192,13 +203,11 @@ impl BatchFetcher {
     /// lack of records means that there are none.
     #[must_use]
     pub fn is_responsive(&self) -> bool {
-        let is_late = |link: &Link| {
-            link.session.is_withheld
-                || link.due.is_some_and(|due| due.elapsed() > FRESHNESS_TIMEOUT)
-        };
+        let mut needed =
+            LinkPurpose::ALL.into_iter().flat_map(|purpose| self.needed_links(purpose));
         self.partitions.outages().next().is_none()
             && !self.partitions.has_outdated_end()
-            && !self.needed_links().iter().filter_map(|id| self.links.get(id)).any(is_late)
+            && !needed.any(|id| self.links.get(&id).is_some_and(Link::is_late))
     }
 
     /// Returns the high watermark of a slot's partition, from the latest response.
@@ -232,29 +241,21 @@ impl BatchFetcher {
             };
             self.requests.spawn_on(lookup, &self.io.handle);
         }
-        for broker in self.partitions.brokers() {
-            self.send_request(LinkId { broker, purpose: LinkPurpose::Records(SessionKind::Main) });
-        }
-        // Starting a fetch of the main session decides which partitions are busy.
-        for id in self.needed_links() {
-            self.send_request(id);
+        // Starting a fetch of the main session decides which partitions are busy, so it goes first.
+        for purpose in LinkPurpose::ALL {
+            for id in self.needed_links(purpose) {
+                self.send_request(id);
+            }
         }
     }
 
-    fn needed_links(&self) -> Vec<LinkId> {
-        let link = |purpose| move |broker| LinkId { broker, purpose };
-        let main = self
-            .partitions
-            .brokers()
-            .into_iter()
-            .map(link(LinkPurpose::Records(SessionKind::Main)));
-        let busy = self
-            .partitions
-            .busy_brokers()
-            .into_iter()
-            .map(link(LinkPurpose::Records(SessionKind::Busy)));
-        let ends = self.partitions.delegating_leaders().into_iter().map(link(LinkPurpose::Ends));
-        main.chain(busy).chain(ends).collect()
+    fn needed_links(&self, purpose: LinkPurpose) -> Vec<LinkId> {
+        let brokers = match purpose {
+            LinkPurpose::Records(SessionKind::Main) => self.partitions.brokers(),
+            LinkPurpose::Records(SessionKind::Busy) => self.partitions.busy_brokers(),
+            LinkPurpose::Ends => self.partitions.delegating_leaders(),
+        };
+        brokers.into_iter().map(|broker| LinkId { broker, purpose }).collect()
     }
 
     /// Sends the next request of a link, unless one is in flight.
@@ -292,7 +293,7 @@ impl BatchFetcher {
                 let limits = self.limits.of_session(session);
                 let wanted = self.partitions.start_fetch(id.broker, session);
                 (
-                    FetcherRequest::Fetch(link.session.request(wanted, &limits, rack)),
+                    FetcherRequest::Fetch(session, link.session.request(wanted, &limits, rack)),
                     now,
                     now + limits.wait,
                 )
@@ -339,7 +340,9 @@ impl BatchFetcher {
                         self.partitions.compare_ends(id.broker, &response, steps);
                         Ok(())
                     }
-                    FetcherResponse::Fetch(response) => self.read(id, response, late, steps),
+                    FetcherResponse::Fetch(session, response) => {
+                        self.read(id.broker, session, response, late, steps)
+                    }
                 }
             }
         }
@@ -347,15 +350,14 @@ impl BatchFetcher {
 
     fn read(
         &mut self,
-        id: LinkId,
+        broker: i32,
+        session: SessionKind,
         response: FetchResponse,
         late: Duration,
         steps: &mut FetchSteps,
     ) -> Result<(), Fault> {
+        let id = LinkId { broker, purpose: LinkPurpose::Records(session) };
         let link = self.links.entry(id).or_default();
-        let LinkPurpose::Records(session) = id.purpose else {
-            return Err(Fault::new(FaultKind::Internal, "fetch", "has the wrong connection"));
-        };
         match link.session.advance(&response) {
             Ok(true) => self.partitions.read(id.broker, session, response, steps),
             Ok(false) => Ok(()),

@@ -1,9 +1,12 @@
 //! Safe wrappers around librdkafka's C API. This is Tidewire's only `unsafe` code.
 //!
 //! The wrappers take and return owned or borrowed Rust values; no raw pointer leaves this module.
-//! `SAFETY:` comments rely on the contracts in `rdkafka.h` of librdkafka 2.12.
+//! Within it, a function that trusts a raw pointer is `unsafe`, and all others take the types in
+//! [`pointer`](mod@pointer). `SAFETY:` comments rely on the contracts in `rdkafka.h` of librdkafka
+//! 2.12. docs/adr/0071-wrap-librdkafka-directly.md lists what the `rdkafka` crate lacks.
 #![allow(unsafe_code)]
 
+mod accessors;
 mod acls;
 mod allocator;
 mod callbacks;
@@ -14,6 +17,7 @@ mod configs;
 mod connections;
 mod consumer;
 mod describe;
+mod error;
 mod groups;
 #[cfg(feature = "kerberos")]
 pub(crate) mod krb5;
@@ -24,6 +28,7 @@ mod manage;
 mod message;
 mod metadata;
 mod partitions;
+mod pointer;
 mod record;
 mod request;
 mod request_tracker;
@@ -40,6 +45,7 @@ pub(crate) use configs::AlteredTopics;
 pub use configs::{ConfigChanges, TopicConfig};
 pub(crate) use consumer::ConsumerQueue;
 pub(crate) use describe::{DescribedTopic, DescribedTopics};
+pub(crate) use error::{CallError, broker_error};
 pub(crate) use log_reader::LogReader;
 pub(crate) use login::ClientLogin;
 pub(crate) use manage::AdminMode;
@@ -51,10 +57,9 @@ pub(crate) use partitions::{EARLIEST, LATEST, PartitionList, PartitionListEntry}
 pub use record::{ProducerHeaders, ProducerRecord, Timestamp};
 pub use resolver::host_name;
 pub(crate) use topic::{NativeTopic, TopicOptions};
-pub(crate) use transaction::{CallError, queued_size};
+pub(crate) use transaction::queued_size;
 
-use std::ffi::{CStr, CString, c_char};
-use std::slice;
+use std::ffi::CString;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -78,56 +83,7 @@ fn millis(timeout: Duration) -> i32 {
     i32::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(i32::MAX)
 }
 
-/// Creates an error from a code, with the code's default message.
-fn code_error(code: impl Into<sys::RawCode>) -> KafkaError {
-    let code = code.into();
-    match code.known() {
-        Some(code) => KafkaError { code, text: code.to_string() },
-        None => KafkaError { code: Code::Unknown, text: format!("broker error code {}", code.0) },
-    }
-}
-
-/// Describes an error code of the protocol.
-pub(crate) fn broker_error(error_code: i16) -> KafkaError {
-    code_error(sys::RawCode(error_code.into()))
-}
-
-/// Borrows a librdkafka array. The slice must not outlive the array's owner.
-fn array<'a, T>(start: *const T, count: usize) -> &'a [T] {
-    if start.is_null() || count == 0 {
-        return &[];
-    }
-    // SAFETY: librdkafka provides the pointer and count, and all callers drop the slice before its
-    // owner.
-    unsafe { slice::from_raw_parts(start, count) }
-}
-
-/// Copies a C string. Returns an empty string for null.
-///
-/// # Safety
-///
-/// `text` must be null or point to a NUL-terminated string that outlives the call.
-unsafe fn text_of(text: *const c_char) -> String {
-    if text.is_null() {
-        return String::new();
-    }
-    // SAFETY: `text` is non-null, and the caller guarantees that it is valid.
-    unsafe { CStr::from_ptr(text) }.to_string_lossy().into_owned()
-}
-
 /// Locks a mutex even if it is poisoned, because a callback must not unwind into C.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Copies the string that `accessor` returns for `object`.
-///
-/// # Safety
-///
-/// `object` must be live, and `accessor` must return null or a NUL-terminated string.
-unsafe fn text_from<P>(accessor: unsafe extern "C" fn(P) -> *const c_char, object: P) -> String {
-    // SAFETY: guaranteed by the caller.
-    let text = unsafe { accessor(object) };
-    // SAFETY: the string lives as long as the object.
-    unsafe { text_of(text) }
 }

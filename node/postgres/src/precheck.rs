@@ -46,7 +46,7 @@ pub struct TaskObjects<'a> {
 ///
 /// # Errors
 /// Fails if no writable host accepts the connection, or if collection takes more than 10 s and
-/// a second for every 1,000 tables.
+/// a second for every 1,000 tables, up to 45 s.
 pub async fn precheck(
     source: &SourceConnector,
     objects: TaskObjects<'_>,

@@ -45,18 +45,15 @@ pub(crate) async fn monitor(task: &TaskSpec, telemetry: &ShardTelemetry, state: 
         let now = telemetry.status.report();
         let cut_over_ids = state.lock().cut_over_ids.clone();
         let has_unread = telemetry.status.has_unread_partitions() || !cut_over_ids.is_empty();
-        let may_miss_records = state.lock().trusts_followers && before.position == now.position;
-        let is_reader_stalled =
-            !telemetry.status.is_pipeline_caught_up() && is_shard_stalled(&before, &now);
-        let scope = if has_unread || may_miss_records || is_reader_stalled {
-            Some(PollScope::All)
-        } else if waiting.since_ms().is_some() || is_stalled(&before, &now) {
-            Some(PollScope::WithBacklog)
-        } else {
-            None
+        let trusts_idle_followers =
+            state.lock().trusts_followers && before.position == now.position;
+        let reader = ReaderState {
+            may_miss_records: has_unread || trusts_idle_followers,
+            is_caught_up: telemetry.status.is_pipeline_caught_up(),
+            has_waiting_records: waiting.since_ms().is_some(),
         };
 
-        if let Some(scope) = scope {
+        if let Some(scope) = poll_scope(reader, &before, &now) {
             let poll = poll(task, &mut client, now.partitions.clone(), scope, cut_over_ids);
             if let Some(poll) = reporter.run(poll).await {
                 report(&poll, &brokers, &mut waiting, telemetry, state);
@@ -69,20 +66,35 @@ pub(crate) async fn monitor(task: &TaskSpec, telemetry: &ShardTelemetry, state: 
     }
 }
 
-/// Returns whether the shard, or one of its partitions, had a backlog but committed nothing between
-/// two reports.
-fn is_stalled(before: &ShardReport, now: &ShardReport) -> bool {
-    let mut partitions = before.partitions.iter().zip(&now.partitions);
-    is_shard_stalled(before, now)
-        || partitions.any(|(old, new)| old.source > old.durable && old.durable == new.durable)
+/// What is known about the pipeline's reader, besides the shard's reports.
+#[derive(Clone, Copy, Default)]
+struct ReaderState {
+    /// It leaves out partitions, or relies on followers while nothing arrives.
+    may_miss_records: bool,
+    is_caught_up: bool,
+    /// The previous poll found records that wait.
+    has_waiting_records: bool,
 }
 
-fn is_shard_stalled(before: &ShardReport, now: &ShardReport) -> bool {
-    !now.caught_up && !now.partitions.is_empty() && before.position == now.position
+/// Returns which partitions to poll, if any. A shard or partition is stalled if it had a backlog
+/// but committed nothing between the two reports.
+fn poll_scope(reader: ReaderState, before: &ShardReport, now: &ShardReport) -> Option<PollScope> {
+    let is_shard_stalled =
+        !now.caught_up && !now.partitions.is_empty() && before.position == now.position;
+    if reader.may_miss_records || (is_shard_stalled && !reader.is_caught_up) {
+        return Some(PollScope::All);
+    }
+    let has_stalled_partition = before
+        .partitions
+        .iter()
+        .zip(&now.partitions)
+        .any(|(old, new)| old.source > old.durable && old.durable == new.durable);
+    (reader.has_waiting_records || is_shard_stalled || has_stalled_partition)
+        .then_some(PollScope::WithBacklog)
 }
 
 /// Which partitions a poll asks about.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PollScope {
     All,
     /// The reader keeps the end offsets current, so the other partitions have no waiting records.
@@ -229,6 +241,27 @@ mod tests {
 
     fn at(topic: &str, partition: u32, source: i64) -> PartitionProgress {
         PartitionProgress { topic: topic.to_owned(), partition, source, durable: 25 }
+    }
+
+    #[test]
+    fn all_partitions_are_polled_only_if_the_reader_may_not_see_their_ends() {
+        let report = |caught_up, source| ShardReport {
+            caught_up,
+            partitions: vec![at("orders", 0, source)],
+            ..ShardReport::default()
+        };
+        let idle = report(true, 25);
+        let stalled = report(false, 90);
+        let current = ReaderState { is_caught_up: true, ..ReaderState::default() };
+        let scope = |reader, report| poll_scope(reader, report, report);
+
+        assert_eq!(scope(current, &idle), None);
+        assert_eq!(scope(current, &stalled), Some(PollScope::WithBacklog));
+        assert_eq!(scope(ReaderState::default(), &stalled), Some(PollScope::All));
+        let waiting = ReaderState { has_waiting_records: true, ..current };
+        assert_eq!(scope(waiting, &idle), Some(PollScope::WithBacklog));
+        let partial = ReaderState { may_miss_records: true, ..current };
+        assert_eq!(scope(partial, &idle), Some(PollScope::All));
     }
 
     #[test]

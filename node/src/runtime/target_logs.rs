@@ -188,3 +188,14 @@ impl<'a> LogPoll<'a> {
         Ok(retention.collect())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_shards_poll_less_often_up_to_a_limit() {
+        let intervals = [0, 999, 1000, 5000, 50_000].map(poll_interval);
+        assert_eq!(intervals, [1, 1, 2, 10, 10].map(|count| TIMING.target_log_poll * count));
+    }
+}

@@ -8,17 +8,18 @@ use kafka_protocol::messages::{
 };
 use tidewire_shared::Fault;
 
+use super::activity::SessionKind;
 use super::session::VersionedFetch;
 use crate::connection::{BrokerConnection, RESPONSE_TIMEOUT};
 
 pub(super) enum FetcherRequest {
-    Fetch(VersionedFetch),
+    Fetch(SessionKind, VersionedFetch),
     Epochs(OffsetForLeaderEpochRequest),
     Ends(ListOffsetsRequest),
 }
 
 pub(super) enum FetcherResponse {
-    Fetch(FetchResponse),
+    Fetch(SessionKind, FetchResponse),
     Epochs(OffsetForLeaderEpochResponse),
     Ends(ListOffsetsResponse),
 }
@@ -37,10 +38,11 @@ impl FetcherRequest {
             Self::Ends(request) => {
                 connection.call(&request, &[5, 4]).await.map(FetcherResponse::Ends)
             }
-            Self::Fetch(VersionedFetch { request, versions }) => {
+            Self::Fetch(session, VersionedFetch { request, versions }) => {
                 let version = connection.version::<FetchRequest>(versions)?;
                 let limit = wait + RESPONSE_TIMEOUT;
-                connection.exchange(&request, version, limit).await.map(FetcherResponse::Fetch)
+                let response = connection.exchange(&request, version, limit).await?;
+                Ok(FetcherResponse::Fetch(session, response))
             }
         }
     }

@@ -11,9 +11,12 @@ use tidewire_copy::Acl;
 use tidewire_copy::cutover::AclResource;
 use tidewire_copy::facts::AclOperation;
 
+use super::accessors::{self, AclBindingRef};
 use super::client::NativeClient;
-use super::request::{OwnedPointer, RequestOptions, ResponseQueue, admin_request, error_of};
-use super::{c_string, sys, text_from};
+use super::error::error_of;
+use super::pointer::OwnedPointer;
+use super::request::NativeRequest;
+use super::{c_string, sys};
 use crate::fault::KafkaError;
 
 impl NativeClient {
@@ -48,58 +51,56 @@ impl NativeClient {
         };
         // SAFETY: the filter was just created and has no other owner.
         let filter = unsafe {
-            OwnedPointer::new(native, sys::rd_kafka_AclBinding_destroy, "an ACL filter")
+            OwnedPointer::or_invalid(native, sys::rd_kafka_AclBinding_destroy, "an ACL filter")
         }?;
 
         let describe = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBEACLS;
-        let options = RequestOptions::new(self, describe, timeout);
-        let queue = ResponseQueue::new(self);
+        let request = NativeRequest::new(self, describe, timeout);
         // SAFETY: all four pointers are valid, and the request copies its arguments.
-        unsafe { sys::rd_kafka_DescribeAcls(self.ptr(), filter.ptr(), options.ptr(), queue.ptr()) };
-        let event = queue.wait(self, timeout)?;
+        unsafe {
+            sys::rd_kafka_DescribeAcls(
+                self.ptr(),
+                filter.ptr(),
+                request.options_ptr(),
+                request.queue_ptr(),
+            );
+        };
+        let response = request.wait(timeout)?;
 
         let result = sys::rd_kafka_event_DescribeAcls_result;
         // SAFETY: both accessors belong to this request.
-        let acls = unsafe { event.items(result, sys::rd_kafka_DescribeAcls_result_acls) }?;
-        Ok(acls.iter().map(|acl| acl_from_native(*acl)).collect())
+        let acls = unsafe { response.items(result, sys::rd_kafka_DescribeAcls_result_acls) }?;
+        Ok(acls.into_iter().map(acl_from_native).collect())
     }
 
     /// Creates topic ACLs (Kafka 0.11 or later). Existing ACLs are unaffected.
     pub(crate) fn add_topic_acls(&self, acls: &[Acl], timeout: Duration) -> Result<(), KafkaError> {
         let acls = acls.iter().map(binding).collect::<Result<Vec<_>, _>>()?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_CREATEACLS;
-        // SAFETY: the function matches the operation, and the request copies its arguments.
-        let event =
-            unsafe { admin_request(self, operation, sys::rd_kafka_CreateAcls, &acls, timeout) }?;
+        let request = NativeRequest::new(self, operation, timeout);
+        // SAFETY: the function matches the operation.
+        unsafe { request.start(sys::rd_kafka_CreateAcls, &acls) };
+        let response = request.wait(timeout)?;
+
         let result = sys::rd_kafka_event_CreateAcls_result;
         // SAFETY: both accessors belong to this request.
-        let outcomes = unsafe { event.items(result, sys::rd_kafka_CreateAcls_result_acls) }?;
-        let first_error = outcomes.iter().find_map(|outcome| {
-            // SAFETY: the outcome lives as long as the event.
-            error_of(unsafe { sys::rd_kafka_acl_result_error(*outcome) })
-        });
+        let outcomes = unsafe { response.items(result, sys::rd_kafka_CreateAcls_result_acls) }?;
+        let first_error = outcomes
+            .into_iter()
+            .find_map(|outcome| error_of(accessors::rd_kafka_acl_result_error(outcome)?));
         first_error.map_or(Ok(()), Err)
     }
 }
 
-fn acl_from_native(acl: *const sys::rd_kafka_AclBinding_t) -> Acl {
-    // SAFETY: `acl` points to a valid binding.
-    let name = unsafe { text_from(sys::rd_kafka_AclBinding_name, acl) };
-    // SAFETY: as above.
-    let principal = unsafe { text_from(sys::rd_kafka_AclBinding_principal, acl) };
-    // SAFETY: as above.
-    let host = unsafe { text_from(sys::rd_kafka_AclBinding_host, acl) };
-    // SAFETY: as above.
-    let pattern = unsafe { sys::rd_kafka_AclBinding_resource_pattern_type(acl) };
-    // SAFETY: as above.
-    let permission = unsafe { sys::rd_kafka_AclBinding_permission_type(acl) };
+fn acl_from_native(acl: AclBindingRef<'_>) -> Acl {
+    let pattern = accessors::rd_kafka_AclBinding_resource_pattern_type(acl);
+    let permission = accessors::rd_kafka_AclBinding_permission_type(acl);
     Acl {
-        name,
-        principal,
-        host,
+        name: accessors::rd_kafka_AclBinding_name(acl).to_text(),
+        principal: accessors::rd_kafka_AclBinding_principal(acl).to_text(),
+        host: accessors::rd_kafka_AclBinding_host(acl).to_text(),
         prefixed: pattern == Pattern::RD_KAFKA_RESOURCE_PATTERN_PREFIXED as u32,
-        // SAFETY: as above.
-        operation: operation_of(unsafe { sys::rd_kafka_AclBinding_operation(acl) }),
+        operation: operation_of(accessors::rd_kafka_AclBinding_operation(acl)),
         allows: permission == Permission::RD_KAFKA_ACL_PERMISSION_TYPE_ALLOW as u32,
     }
 }
@@ -133,7 +134,7 @@ fn binding(acl: &Acl) -> Result<OwnedPointer<sys::rd_kafka_AclBinding_t>, KafkaE
         )
     };
     // SAFETY: the binding was just created and has no other owner.
-    unsafe { OwnedPointer::new(native, sys::rd_kafka_AclBinding_destroy, "an ACL binding") }
+    unsafe { OwnedPointer::or_invalid(native, sys::rd_kafka_AclBinding_destroy, "an ACL binding") }
 }
 
 const OPERATIONS: [(AclOperation, NativeOperation); 9] = [

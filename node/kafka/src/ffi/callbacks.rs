@@ -13,9 +13,10 @@ use tidewire_shared::FaultKind;
 use tidewire_shared::documents::spec::Compression;
 
 use super::connections::MetadataConnections;
+use super::pointer::text_of;
 use super::request_tracker::{self, RequestTracker};
 use super::transaction::FailedDelivery;
-use super::{ClientLogin, lock, sys, text_of};
+use super::{ClientLogin, lock, sys};
 use crate::Throttling;
 use crate::fault::{KafkaError, kind_of, with_tls_details};
 use crate::text::codecs::{FETCHED_LINE, parse_fetch_line};
@@ -88,13 +89,14 @@ impl CallbackState {
         let certificate = *lock(&self.certificate);
         let mut last_error = lock(&self.last_error);
         // `AllBrokersDown` is less specific than the error of an individual broker.
-        let keeps_previous = |at: Instant, previous: &KafkaError| {
-            error.code == Code::AllBrokersDown
-                || (is_auth_error(previous.code) && !self.responded_since(at))
-        };
         match last_error.as_mut() {
             // Keep the original cause, but record that the error persists.
-            Some((at, previous)) if keeps_previous(*at, previous) => *at = Instant::now(),
+            Some((at, previous))
+                if error.code == Code::AllBrokersDown
+                    || (is_auth_error(previous.code) && !self.responded_since(*at)) =>
+            {
+                *at = Instant::now();
+            }
             _ => *last_error = Some((Instant::now(), with_tls_details(error, certificate))),
         }
     }
@@ -104,7 +106,7 @@ impl CallbackState {
 ///
 /// # Safety
 ///
-/// `opaque` must be the pointer passed to `Conf::install`, and the handle must be live.
+/// `opaque` must be the pointer that `NativeConf::install` has set, and the handle must be live.
 pub(super) unsafe fn callback_state<'a>(opaque: *mut c_void) -> &'a CallbackState {
     // SAFETY: the client holds the `Arc` until after its handle is destroyed.
     unsafe { &*opaque.cast::<CallbackState>() }
@@ -244,7 +246,7 @@ pub(super) unsafe extern "C" fn on_log(
 ///
 /// # Safety
 ///
-/// `rk` must be null or a live handle whose opaque pointer was set by `Conf::install`.
+/// `rk` must be null or a live handle whose opaque pointer was set by `NativeConf::install`.
 unsafe fn handle_callback_state<'a>(rk: *const sys::rd_kafka_t) -> Option<&'a CallbackState> {
     if rk.is_null() {
         return None;

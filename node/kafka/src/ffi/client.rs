@@ -13,7 +13,9 @@ use tidewire_shared::documents::spec::Compression;
 
 use super::callbacks::{CallbackState, is_auth_error};
 use super::conf::{ClientKind, create_handle};
+use super::error::code_error;
 use super::metadata::MetadataScope;
+use super::pointer::OwnedPointer;
 use super::{ClientLogin, EARLIEST, LATEST, PartitionList, c_string, lock, millis, sys};
 use crate::config::{ClientProperties, KafkaSettings};
 use crate::fault::KafkaError;
@@ -55,7 +57,8 @@ impl NativeClient {
         let bootstrap = properties.get("bootstrap.servers").unwrap_or_default();
         let bootstrap_brokers = c_string(bootstrap)?;
         let state = Arc::new(CallbackState::new(bootstrap, login, throttling));
-        let native = create_handle(kind, properties, &state)?;
+        // SAFETY: the client keeps the state until after it has destroyed the handle.
+        let native = unsafe { create_handle(kind, properties, &state) }?;
         let detects_release =
             properties.get("debug").is_some_and(|contexts| contexts.contains("feature"));
         Ok(Self { native, bootstrap_brokers, detects_release, state })
@@ -63,6 +66,18 @@ impl NativeClient {
 
     pub(super) fn ptr(&self) -> *mut sys::rd_kafka_t {
         self.native.as_ptr()
+    }
+
+    /// Creates a queue for responses or messages.
+    ///
+    /// # Safety
+    ///
+    /// The queue must not outlive the client.
+    pub(super) unsafe fn new_queue(&self) -> OwnedPointer<sys::rd_kafka_queue_t> {
+        // SAFETY: the handle is live.
+        let queue = unsafe { sys::rd_kafka_queue_new(self.ptr()) };
+        // SAFETY: the queue is new, and the caller guarantees its lifetime.
+        unsafe { OwnedPointer::allocated(queue, sys::rd_kafka_queue_destroy) }
     }
 
     /// Serves delivery reports and errors, waiting at most `timeout` for the first.
@@ -236,7 +251,7 @@ impl NativeClient {
             };
         }
 
-        let error = super::code_error(code);
+        let error = code_error(code);
         if error.code != Code::UnknownPartition {
             return Err(error);
         }
@@ -261,7 +276,8 @@ impl Drop for NativeClient {
             | sys::RD_KAFKA_PURGE_F_NON_BLOCKING;
         // SAFETY: the handle is live. On a consumer, the call returns an error and has no effect.
         unsafe { sys::rd_kafka_purge(self.ptr(), all) };
-        // SAFETY: topics and readers borrow the client, so nothing refers to the handle any more.
+        // SAFETY: topics, queues and messages keep the client alive, so nothing refers to the
+        // handle any more.
         unsafe {
             sys::rd_kafka_destroy_flags(self.ptr(), sys::RD_KAFKA_DESTROY_F_NO_CONSUMER_CLOSE);
         };

@@ -8,10 +8,12 @@ use std::time::Duration;
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_copy::facts::{TopicSetting, TopicSettings};
 
+use super::accessors::{self, ConfigEntryRef, ConfigResourceRef};
 use super::client::NativeClient;
-use super::request::{OwnedPointer, admin_request};
-use super::transaction::check;
-use super::{array, c_string, code_error, sys, text_from, text_of};
+use super::error::{code_error, take_error};
+use super::pointer::OwnedPointer;
+use super::request::NativeRequest;
+use super::{c_string, sys};
 use crate::fault::KafkaError;
 
 /// A topic's configuration by key. Keys without a value are omitted.
@@ -58,15 +60,16 @@ impl NativeClient {
         timeout: Duration,
     ) -> Result<SettingsByTopic, KafkaError> {
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONFIGS;
-        // SAFETY: the function matches the operation, and the request copies its arguments.
-        let event = unsafe {
-            admin_request(self, operation, sys::rd_kafka_DescribeConfigs, resources, timeout)
-        }?;
+        let request = NativeRequest::new(self, operation, timeout);
+        // SAFETY: the function matches the operation.
+        unsafe { request.start(sys::rd_kafka_DescribeConfigs, resources) };
+        let response = request.wait(timeout)?;
+
         let result = sys::rd_kafka_event_DescribeConfigs_result;
         // SAFETY: both accessors belong to this request.
-        let responses =
-            unsafe { event.items(result, sys::rd_kafka_DescribeConfigs_result_resources) }?;
-        Ok(responses.iter().map(|response| settings_of(*response)).collect())
+        let described =
+            unsafe { response.items(result, sys::rd_kafka_DescribeConfigs_result_resources) }?;
+        Ok(described.into_iter().map(settings_of).collect())
     }
 
     /// Alters individual topic settings and leaves the others unchanged (Kafka 2.3 or later).
@@ -75,42 +78,22 @@ impl NativeClient {
         changes: &[(&str, &ConfigChanges)],
         timeout: Duration,
     ) -> Result<AlteredTopics, KafkaError> {
-        use sys::rd_kafka_AlterConfigOpType_t as Change;
-        let change = |(name, changes): &(&str, &ConfigChanges)| {
-            let resource = resource(name)?;
-            for (key, value) in *changes {
-                let change = match value {
-                    Some(_) => Change::RD_KAFKA_ALTER_CONFIG_OP_TYPE_SET,
-                    None => Change::RD_KAFKA_ALTER_CONFIG_OP_TYPE_DELETE,
-                };
-                let key = c_string(key)?;
-                let value = value.as_deref().map(c_string).transpose()?;
-                let value = value.as_ref().map_or(ptr::null(), |value| value.as_ptr());
-                // SAFETY: the resource is live; both strings are copied.
-                let error = unsafe {
-                    sys::rd_kafka_ConfigResource_add_incremental_config(
-                        resource.ptr(),
-                        key.as_ptr(),
-                        change,
-                        value,
-                    )
-                };
-                check(error).map_err(|failure| failure.error)?;
-            }
-            Ok(resource)
-        };
-        let resources = changes.iter().map(change).collect::<Result<Vec<_>, KafkaError>>()?;
-
+        let resources = changes
+            .iter()
+            .map(|(topic, changes)| resource_with_changes(topic, changes))
+            .collect::<Result<Vec<_>, _>>()?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_INCREMENTALALTERCONFIGS;
-        let function = sys::rd_kafka_IncrementalAlterConfigs;
-        // SAFETY: the function matches the operation, and the request copies its arguments.
-        let event = unsafe { admin_request(self, operation, function, &resources, timeout) }?;
+        let request = NativeRequest::new(self, operation, timeout);
+        // SAFETY: the function matches the operation.
+        unsafe { request.start(sys::rd_kafka_IncrementalAlterConfigs, &resources) };
+        let response = request.wait(timeout)?;
 
         let result = sys::rd_kafka_event_IncrementalAlterConfigs_result;
         // SAFETY: both accessors belong to this request.
-        let responses =
-            unsafe { event.items(result, sys::rd_kafka_IncrementalAlterConfigs_result_resources) }?;
-        Ok(responses.iter().map(|response| outcome_of(*response)).collect())
+        let altered = unsafe {
+            response.items(result, sys::rd_kafka_IncrementalAlterConfigs_result_resources)
+        }?;
+        Ok(altered.into_iter().map(outcome_of).collect())
     }
 
     /// Replaces all configuration overrides of the given topics (Kafka 0.11 or later).
@@ -119,96 +102,103 @@ impl NativeClient {
         configs: &[(&str, &TopicConfig)],
         timeout: Duration,
     ) -> Result<AlteredTopics, KafkaError> {
-        let to_resource = |(name, config): &(&str, &TopicConfig)| {
-            let resource = resource(name)?;
-            for (key, value) in *config {
-                let key = c_string(key)?;
-                let value = c_string(value)?;
-                // SAFETY: the resource is live; both strings are copied.
-                let code = unsafe {
-                    sys::rd_kafka_ConfigResource_set_config(
-                        resource.ptr(),
-                        key.as_ptr(),
-                        value.as_ptr(),
-                    )
-                };
-                if code != sys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR {
-                    return Err(code_error(code));
-                }
-            }
-            Ok(resource)
-        };
-        let resources = configs.iter().map(to_resource).collect::<Result<Vec<_>, KafkaError>>()?;
-
+        let resources = configs
+            .iter()
+            .map(|(topic, config)| resource_with_config(topic, config))
+            .collect::<Result<Vec<_>, _>>()?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ALTERCONFIGS;
-        // SAFETY: the function matches the operation, and the request copies its arguments.
-        let event = unsafe {
-            admin_request(self, operation, sys::rd_kafka_AlterConfigs, &resources, timeout)
-        }?;
+        let request = NativeRequest::new(self, operation, timeout);
+        // SAFETY: the function matches the operation.
+        unsafe { request.start(sys::rd_kafka_AlterConfigs, &resources) };
+        let response = request.wait(timeout)?;
 
         let result = sys::rd_kafka_event_AlterConfigs_result;
         // SAFETY: both accessors belong to this request.
-        let responses =
-            unsafe { event.items(result, sys::rd_kafka_AlterConfigs_result_resources) }?;
-        Ok(responses.iter().map(|response| outcome_of(*response)).collect())
+        let altered =
+            unsafe { response.items(result, sys::rd_kafka_AlterConfigs_result_resources) }?;
+        Ok(altered.into_iter().map(outcome_of).collect())
     }
 }
 
 /// Returns a resource's name and its error, if any.
-fn outcome_of(resource: *const sys::rd_kafka_ConfigResource_t) -> (String, Result<(), KafkaError>) {
-    // SAFETY: a live resource, here and below.
-    let name = unsafe { text_from(sys::rd_kafka_ConfigResource_name, resource) };
-    // SAFETY: as above.
-    let code = Code::from(unsafe { sys::rd_kafka_ConfigResource_error(resource) });
+fn outcome_of(resource: ConfigResourceRef<'_>) -> (String, Result<(), KafkaError>) {
+    let name = accessors::rd_kafka_ConfigResource_name(resource).to_text();
+    let code = Code::from(accessors::rd_kafka_ConfigResource_error(resource));
     if code == Code::NoError {
         return (name, Ok(()));
     }
-    // SAFETY: as above.
-    let text = unsafe { text_from(sys::rd_kafka_ConfigResource_error_string, resource) };
+    let text = accessors::rd_kafka_ConfigResource_error_string(resource).to_text();
     (name, Err(KafkaError { code, text }))
 }
 
-fn settings_of(
-    resource: *const sys::rd_kafka_ConfigResource_t,
-) -> (String, Result<TopicSettings, KafkaError>) {
+fn settings_of(resource: ConfigResourceRef<'_>) -> (String, Result<TopicSettings, KafkaError>) {
     let (name, outcome) = outcome_of(resource);
     if let Err(error) = outcome {
         return (name, Err(error));
     }
-    let mut count = 0;
-    // SAFETY: a live resource; the array lives as long as it.
-    let entries = unsafe { sys::rd_kafka_ConfigResource_configs(resource, &raw mut count) };
-    (name, Ok(array(entries, count).iter().filter_map(|entry| entry_of(*entry)).collect()))
+    // SAFETY: the accessor belongs to a resource.
+    let entries = unsafe { resource.list(sys::rd_kafka_ConfigResource_configs) };
+    (name, Ok(entries.into_iter().filter_map(entry_of).collect()))
 }
 
 /// Returns whether a setting is a topic-level override. Brokers before 1.1 report only whether it
 /// differs from the default.
-fn is_override(entry: *const sys::rd_kafka_ConfigEntry_t) -> bool {
+fn is_override(entry: ConfigEntryRef<'_>) -> bool {
     use sys::rd_kafka_ConfigSource_t as Source;
     const TOPIC: u32 = Source::RD_KAFKA_CONFIG_SOURCE_DYNAMIC_TOPIC_CONFIG as u32;
     const UNKNOWN: u32 = Source::RD_KAFKA_CONFIG_SOURCE_UNKNOWN_CONFIG as u32;
-    // SAFETY: a live entry, here and below.
-    match unsafe { sys::rd_kafka_ConfigEntry_source(entry) } {
+    match accessors::rd_kafka_ConfigEntry_source(entry) {
         TOPIC => true,
-        UNKNOWN => {
-            // SAFETY: as above.
-            unsafe { sys::rd_kafka_ConfigEntry_is_default(entry) == 0 }
-        }
+        UNKNOWN => accessors::rd_kafka_ConfigEntry_is_default(entry) == 0,
         _ => false,
     }
 }
 
-fn entry_of(entry: *const sys::rd_kafka_ConfigEntry_t) -> Option<(String, TopicSetting)> {
-    // SAFETY: a live entry, here and below.
-    let value = unsafe { sys::rd_kafka_ConfigEntry_value(entry) };
-    if value.is_null() {
-        return None;
-    }
-    // SAFETY: as above.
-    let key = unsafe { text_from(sys::rd_kafka_ConfigEntry_name, entry) };
-    // SAFETY: not null, and it lives as long as the entry.
-    let value = unsafe { text_of(value) };
+fn entry_of(entry: ConfigEntryRef<'_>) -> Option<(String, TopicSetting)> {
+    let value = accessors::rd_kafka_ConfigEntry_value(entry).to_option()?;
+    let key = accessors::rd_kafka_ConfigEntry_name(entry).to_text();
     Some((key, TopicSetting { value, is_override: is_override(entry) }))
+}
+
+fn resource_with_changes(topic: &str, changes: &ConfigChanges) -> Result<Resource, KafkaError> {
+    use sys::rd_kafka_AlterConfigOpType_t as Change;
+    let resource = resource(topic)?;
+    for (key, value) in changes {
+        let change = match value {
+            Some(_) => Change::RD_KAFKA_ALTER_CONFIG_OP_TYPE_SET,
+            None => Change::RD_KAFKA_ALTER_CONFIG_OP_TYPE_DELETE,
+        };
+        let key = c_string(key)?;
+        let value = value.as_deref().map(c_string).transpose()?;
+        // SAFETY: the resource is live; both strings are copied.
+        let error = unsafe {
+            sys::rd_kafka_ConfigResource_add_incremental_config(
+                resource.ptr(),
+                key.as_ptr(),
+                change,
+                value.as_ref().map_or(ptr::null(), |value| value.as_ptr()),
+            )
+        };
+        // SAFETY: the caller of that function owns its error.
+        unsafe { take_error(error) }.map_err(|failure| failure.error)?;
+    }
+    Ok(resource)
+}
+
+fn resource_with_config(topic: &str, config: &TopicConfig) -> Result<Resource, KafkaError> {
+    let resource = resource(topic)?;
+    for (key, value) in config {
+        let key = c_string(key)?;
+        let value = c_string(value)?;
+        // SAFETY: the resource is live; both strings are copied.
+        let code = unsafe {
+            sys::rd_kafka_ConfigResource_set_config(resource.ptr(), key.as_ptr(), value.as_ptr())
+        };
+        if code != sys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR {
+            return Err(code_error(code));
+        }
+    }
+    Ok(resource)
 }
 
 type Resource = OwnedPointer<sys::rd_kafka_ConfigResource_t>;
@@ -224,5 +214,5 @@ fn resource_of(kind: sys::rd_kafka_ResourceType_t, name: &str) -> Result<Resourc
     let native = unsafe { sys::rd_kafka_ConfigResource_new(kind, name.as_ptr()) };
     let failure = "invalid topic name";
     // SAFETY: the object was just created and has no other owner.
-    unsafe { OwnedPointer::new(native, sys::rd_kafka_ConfigResource_destroy, failure) }
+    unsafe { OwnedPointer::or_invalid(native, sys::rd_kafka_ConfigResource_destroy, failure) }
 }

@@ -4,19 +4,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rdkafka::types::RDKafkaErrorCode as Code;
+
 use super::client::NativeClient;
+use super::error::{last_error, take_error};
 use super::message::NativeMessage;
 use super::partitions::PartitionList;
-use super::request::ResponseQueue;
+use super::pointer::OwnedPointer;
 use super::topic::NativeTopic;
-use super::{c_string, code_error, millis, sys};
+use super::{c_string, millis, sys};
 use crate::fault::KafkaError;
 
 /// Receives the messages of all partitions, in order within each partition.
 #[derive(Debug)]
 pub(crate) struct ConsumerQueue {
     // Declared first so that the queue is dropped before its client.
-    queue: ResponseQueue,
+    queue: OwnedPointer<sys::rd_kafka_queue_t>,
     client: Arc<NativeClient>,
     /// Reusable buffer for the messages of one poll.
     buffer: Vec<*mut sys::rd_kafka_message_t>,
@@ -27,7 +30,9 @@ unsafe impl Send for ConsumerQueue {}
 
 impl ConsumerQueue {
     pub(crate) fn new(client: &Arc<NativeClient>) -> Self {
-        Self { queue: ResponseQueue::new(client), client: Arc::clone(client), buffer: Vec::new() }
+        // SAFETY: the queue is stored with its client, and dropped first.
+        let queue = unsafe { client.new_queue() };
+        Self { queue, client: Arc::clone(client), buffer: Vec::new() }
     }
 
     pub(crate) fn client(&self) -> &Arc<NativeClient> {
@@ -41,6 +46,10 @@ impl ConsumerQueue {
         partition: i32,
         offset: i64,
     ) -> Result<(), KafkaError> {
+        if !Arc::ptr_eq(&topic.client, &self.client) {
+            let text = "the topic belongs to another client".to_owned();
+            return Err(KafkaError { code: Code::InvalidArgument, text });
+        }
         // SAFETY: the topic and queue are live and belong to the same consumer.
         let outcome = unsafe {
             sys::rd_kafka_consume_start_queue(topic.ptr(), partition, offset, self.queue.ptr())
@@ -107,8 +116,8 @@ impl ConsumerQueue {
         // SAFETY: librdkafka initialized `count` elements.
         unsafe { self.buffer.set_len(count) };
         for native in self.buffer.drain(..) {
-            // SAFETY: the message was just dequeued and has no other owner.
-            if let Some(message) = unsafe { NativeMessage::own(native) } {
+            // SAFETY: the message was just dequeued from this client.
+            if let Some(message) = unsafe { NativeMessage::own(native, &self.client) } {
                 on_message(message);
             }
         }
@@ -121,13 +130,14 @@ impl NativeClient {
     /// truncation is reported on the queue.
     pub(crate) fn validate(
         &self,
-        positions: &PartitionList,
+        positions: &mut PartitionList,
         timeout: Duration,
     ) -> Result<(), KafkaError> {
-        // SAFETY: the handle and list are live; `check` takes ownership of any error.
+        // SAFETY: the handle and list are live, and nothing borrows the list's elements.
         let error =
             unsafe { sys::rd_kafka_seek_partitions(self.ptr(), positions.ptr(), millis(timeout)) };
-        super::transaction::check(error).map_err(|failure| failure.error)?;
+        // SAFETY: the caller of that function owns its error.
+        unsafe { take_error(error) }.map_err(|failure| failure.error)?;
         positions.iter().find_map(|position| position.error()).map_or(Ok(()), Err)
     }
 
@@ -150,9 +160,4 @@ impl NativeClient {
         let known = code == sys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR;
         (known && low >= 0 && end >= 0).then_some((low, end))
     }
-}
-
-fn last_error() -> KafkaError {
-    // SAFETY: no arguments; reads the calling thread's last error.
-    code_error(unsafe { sys::rd_kafka_last_error() })
 }

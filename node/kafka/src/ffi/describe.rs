@@ -9,11 +9,14 @@ use tidewire_copy::facts::AclOperation;
 use tidewire_delivery::facts::KafkaRelease;
 use tidewire_shared::TopicId;
 
+use super::accessors::{self, PartitionInfoRef, TopicDescriptionRef, UuidRef};
 use super::acls::operation_of;
 use super::client::NativeClient;
+use super::error::error_of;
 use super::metadata::MetadataScope;
-use super::request::{RequestOptions, ResponseQueue, error_of};
-use super::{array, c_string, sys, text_from};
+use super::pointer::{OwnedPointer, array};
+use super::request::NativeRequest;
+use super::{c_string, sys};
 use crate::fault::KafkaError;
 
 /// A topic as one broker describes it.
@@ -72,11 +75,12 @@ impl NativeClient {
         let existing: BTreeSet<&str> = listed.iter().map(|topic| topic.name.as_str()).collect();
         let (existing, absent): (Vec<&str>, Vec<&str>) =
             names.iter().partition(|name| existing.contains(**name));
-        let unknown = |name: &str| {
-            let text = "Broker: Unknown topic or partition".to_owned();
-            (name.to_owned(), Err(KafkaError { code: Code::UnknownTopicOrPartition, text }))
+        let unknown = KafkaError {
+            code: Code::UnknownTopicOrPartition,
+            text: "Broker: Unknown topic or partition".to_owned(),
         };
-        Ok((existing, absent.into_iter().map(unknown).collect()))
+        let absent = absent.into_iter().map(|name| (name.to_owned(), Err(unknown.clone())));
+        Ok((existing, absent.collect()))
     }
 
     fn describe_with_splitting(
@@ -103,117 +107,92 @@ impl NativeClient {
         names: &[&str],
         timeout: Duration,
     ) -> Result<DescribedTopics, KafkaError> {
-        let collection = Collection::new(names)?;
-        let options = RequestOptions::new(
-            self,
-            sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS,
-            timeout,
-        );
-        options.include_operations();
-        let queue = ResponseQueue::new(self);
+        let collection = topic_collection(names)?;
+        let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS;
+        let mut request = NativeRequest::new(self, operation, timeout);
+        request.include_operations()?;
         // SAFETY: all four pointers are valid, and the request copies its arguments.
         unsafe {
-            sys::rd_kafka_DescribeTopics(self.ptr(), collection.0, options.ptr(), queue.ptr());
+            sys::rd_kafka_DescribeTopics(
+                self.ptr(),
+                collection.ptr(),
+                request.options_ptr(),
+                request.queue_ptr(),
+            );
         };
-        let event = queue.wait(self, timeout)?;
+        let response = request.wait(timeout)?;
+
         let result = sys::rd_kafka_event_DescribeTopics_result;
         // SAFETY: both accessors belong to this request.
-        let topics = unsafe { event.items(result, sys::rd_kafka_DescribeTopics_result_topics) }?;
-        Ok(topics.iter().map(|topic| describe(*topic)).collect())
+        let topics = unsafe { response.items(result, sys::rd_kafka_DescribeTopics_result_topics) }?;
+        Ok(topics.into_iter().map(describe).collect())
     }
 }
 
-fn describe(
-    topic: *const sys::rd_kafka_TopicDescription_t,
-) -> (String, Result<DescribedTopic, KafkaError>) {
-    // SAFETY: a live description, here and below.
-    let name = unsafe { text_from(sys::rd_kafka_TopicDescription_name, topic) };
-    // SAFETY: as above.
-    let error = unsafe { sys::rd_kafka_TopicDescription_error(topic) };
-    if let Some(error) = error_of(error) {
+fn describe(topic: TopicDescriptionRef<'_>) -> (String, Result<DescribedTopic, KafkaError>) {
+    let name = accessors::rd_kafka_TopicDescription_name(topic).to_text();
+    if let Some(error) = accessors::rd_kafka_TopicDescription_error(topic).and_then(error_of) {
         return (name, Err(error));
     }
-    // SAFETY: as above.
-    let id = unsafe { sys::rd_kafka_TopicDescription_topic_id(topic) };
-    let mut count = 0;
-    // SAFETY: as above.
-    let partitions = unsafe { sys::rd_kafka_TopicDescription_partitions(topic, &raw mut count) };
-    let partitions = array(partitions, count);
+    // SAFETY: the accessor belongs to a description.
+    let partitions = unsafe { topic.list(sys::rd_kafka_TopicDescription_partitions) };
     let described = DescribedTopic {
         name: name.clone(),
-        id: uuid_bits(id),
+        id: accessors::rd_kafka_TopicDescription_topic_id(topic).map_or(TopicId::UNKNOWN, topic_id),
         partitions: partitions.len(),
-        replicas_of_first: partitions.first().map_or(0, |first| replicas(*first)),
-        leaderless: partitions.iter().filter_map(|partition| leaderless(*partition)).collect(),
-        min_in_sync: partitions.iter().map(|partition| in_sync(*partition)).min(),
+        replicas_of_first: partitions.first().copied().map_or(0, replicas),
+        leaderless: partitions.iter().copied().filter_map(leaderless).collect(),
+        min_in_sync: partitions.iter().copied().map(in_sync_replicas).min(),
         operations: operations(topic),
     };
     (name, Ok(described))
 }
 
-fn uuid_bits(id: *const sys::rd_kafka_Uuid_t) -> TopicId {
-    if id.is_null() {
-        return TopicId::UNKNOWN;
-    }
-    // SAFETY: not null, and it lives as long as the description.
-    let high = unsafe { sys::rd_kafka_Uuid_most_significant_bits(id) };
-    // SAFETY: as above.
-    let low = unsafe { sys::rd_kafka_Uuid_least_significant_bits(id) };
-    TopicId(high, low)
+fn topic_id(id: UuidRef<'_>) -> TopicId {
+    TopicId(
+        accessors::rd_kafka_Uuid_most_significant_bits(id),
+        accessors::rd_kafka_Uuid_least_significant_bits(id),
+    )
 }
 
-fn replicas(partition: *const sys::rd_kafka_TopicPartitionInfo_t) -> usize {
-    let mut count = 0;
-    // SAFETY: a live partition of a live description.
-    unsafe { sys::rd_kafka_TopicPartitionInfo_replicas(partition, &raw mut count) };
-    count
+fn replicas(partition: PartitionInfoRef<'_>) -> usize {
+    // SAFETY: the accessor belongs to a partition.
+    unsafe { partition.list(sys::rd_kafka_TopicPartitionInfo_replicas) }.len()
+}
+
+fn in_sync_replicas(partition: PartitionInfoRef<'_>) -> usize {
+    // SAFETY: the accessor belongs to a partition.
+    unsafe { partition.list(sys::rd_kafka_TopicPartitionInfo_isr) }.len()
 }
 
 /// The number of a partition that no broker leads.
-fn leaderless(partition: *const sys::rd_kafka_TopicPartitionInfo_t) -> Option<u32> {
-    // SAFETY: a live partition of a live description.
-    let leader = unsafe { sys::rd_kafka_TopicPartitionInfo_leader(partition) };
-    let has_leader = !leader.is_null()
-        // SAFETY: not null, and it lives as long as the description.
-        && unsafe { sys::rd_kafka_Node_id(leader) } >= 0;
-    // SAFETY: as above.
-    let number = unsafe { sys::rd_kafka_TopicPartitionInfo_partition(partition) };
+fn leaderless(partition: PartitionInfoRef<'_>) -> Option<u32> {
+    let has_leader = accessors::rd_kafka_TopicPartitionInfo_leader(partition)
+        .is_some_and(|leader| accessors::rd_kafka_Node_id(leader) >= 0);
+    let number = accessors::rd_kafka_TopicPartitionInfo_partition(partition);
     (!has_leader).then(|| u32::try_from(number).unwrap_or_default())
 }
 
-fn in_sync(partition: *const sys::rd_kafka_TopicPartitionInfo_t) -> usize {
+fn operations(topic: TopicDescriptionRef<'_>) -> Vec<AclOperation> {
     let mut count = 0;
-    // SAFETY: a live partition of a live description.
-    unsafe { sys::rd_kafka_TopicPartitionInfo_isr(partition, &raw mut count) };
-    count
+    // SAFETY: the description is valid.
+    let start = unsafe {
+        sys::rd_kafka_TopicDescription_authorized_operations(topic.ptr(), &raw mut count)
+    };
+    // SAFETY: the array lives as long as the description.
+    unsafe { array(start, count) }.iter().copied().map(operation_of).collect()
 }
 
-fn operations(topic: *const sys::rd_kafka_TopicDescription_t) -> Vec<AclOperation> {
-    let mut count = 0;
-    // SAFETY: a live description.
-    let list =
-        unsafe { sys::rd_kafka_TopicDescription_authorized_operations(topic, &raw mut count) };
-    array(list, count).iter().map(|operation| operation_of(*operation)).collect()
-}
-
-/// The topic names of a DescribeTopics request.
-struct Collection(*mut sys::rd_kafka_TopicCollection_t);
-
-impl Collection {
-    fn new(names: &[&str]) -> Result<Self, KafkaError> {
-        let names: Vec<CString> =
-            names.iter().map(|name| c_string(name)).collect::<Result<_, _>>()?;
-        let mut pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
-        // SAFETY: the names are copied, and the count matches the array.
-        Ok(Self(unsafe {
-            sys::rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), pointers.len())
-        }))
-    }
-}
-
-impl Drop for Collection {
-    fn drop(&mut self) {
-        // SAFETY: the pointer is owned here and is not used again.
-        unsafe { sys::rd_kafka_TopicCollection_destroy(self.0) };
-    }
+/// Returns the topic names of a DescribeTopics request.
+fn topic_collection(
+    names: &[&str],
+) -> Result<OwnedPointer<sys::rd_kafka_TopicCollection_t>, KafkaError> {
+    let names: Vec<CString> = names.iter().map(|name| c_string(name)).collect::<Result<_, _>>()?;
+    let mut pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
+    // SAFETY: the names are copied, and the count matches the array.
+    let native = unsafe {
+        sys::rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), pointers.len())
+    };
+    // SAFETY: the collection is new.
+    Ok(unsafe { OwnedPointer::allocated(native, sys::rd_kafka_TopicCollection_destroy) })
 }

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use tidewire_copy::GroupMembership;
 
+use super::accessors::{self, GroupListingRef, GroupResultRef};
 use super::client::NativeClient;
-use super::partitions::{PartitionList, PartitionListEntry, elements};
-use super::request::{
-    OwnedPointer, RequestOptions, ResponseQueue, admin_request_with_options, error_of, unexpected,
-};
-use super::{array, c_string, code_error, millis, sys, text_from, text_of};
+use super::error::{code_error, error_of};
+use super::partitions::{PartitionList, PartitionListEntry, entries};
+use super::pointer::{OwnedPointer, array, text_of};
+use super::request::{NativeRequest, unexpected_response};
+use super::{c_string, millis, sys};
 use crate::fault::KafkaError;
 
 /// The timeout that librdkafka gets for requests to a group coordinator. It is the longest that
@@ -37,50 +38,32 @@ impl NativeClient {
         timeout: Duration,
     ) -> Result<Vec<(String, GroupMembership)>, KafkaError> {
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPS;
-        let options = RequestOptions::new(self, operation, timeout);
-        let queue = ResponseQueue::new(self);
+        let request = NativeRequest::new(self, operation, timeout);
         // SAFETY: all three pointers are valid, and the request copies its arguments.
-        unsafe { sys::rd_kafka_ListConsumerGroups(self.ptr(), options.ptr(), queue.ptr()) };
-        let event = queue.wait(self, timeout)?;
-        // SAFETY: the accessor matches the event type.
-        let result = unsafe { event.result(sys::rd_kafka_event_ListConsumerGroups_result) }?;
+        unsafe {
+            sys::rd_kafka_ListConsumerGroups(
+                self.ptr(),
+                request.options_ptr(),
+                request.queue_ptr(),
+            );
+        };
+        let response = request.wait(timeout)?;
 
-        let mut count = 0;
-        // SAFETY: a live result; the array lives as long as the event.
+        let result = sys::rd_kafka_event_ListConsumerGroups_result;
+        // SAFETY: both accessors belong to this request.
         let errors =
-            unsafe { sys::rd_kafka_ListConsumerGroups_result_errors(result, &raw mut count) };
+            unsafe { response.items(result, sys::rd_kafka_ListConsumerGroups_result_errors) }?;
         // If one broker fails, the groups that it coordinates are missing from the list.
-        if let Some(error) = array(errors, count).iter().find_map(|error| error_of(*error)) {
+        if let Some(error) = errors.into_iter().find_map(error_of) {
             return Err(error);
         }
-
         // SAFETY: as above.
         let groups =
-            unsafe { sys::rd_kafka_ListConsumerGroups_result_valid(result, &raw mut count) };
-        let describe = |group: &*const sys::rd_kafka_ConsumerGroupListing_t| {
-            use sys::rd_kafka_consumer_group_state_t as State;
-            // SAFETY: a live listing.
-            let name = unsafe { text_from(sys::rd_kafka_ConsumerGroupListing_group_id, *group) };
-            // SAFETY: as above; librdkafka maps a state that it does not know to UNKNOWN.
-            let state = unsafe { sys::rd_kafka_ConsumerGroupListing_state(*group) };
-            // SAFETY: as above, and likewise for the type.
-            let kind = unsafe { sys::rd_kafka_ConsumerGroupListing_type(*group) };
-            // SAFETY: a live listing.
-            let is_simple =
-                unsafe { sys::rd_kafka_ConsumerGroupListing_is_simple_consumer_group(*group) } != 0;
-
-            let has_members = match state {
-                State::RD_KAFKA_CONSUMER_GROUP_STATE_EMPTY
-                | State::RD_KAFKA_CONSUMER_GROUP_STATE_DEAD => false,
-                // Either the broker is older than 2.6, or the state is Assigning or Reconciling.
-                State::RD_KAFKA_CONSUMER_GROUP_STATE_UNKNOWN => kind
-                    == sys::rd_kafka_consumer_group_type_t::RD_KAFKA_CONSUMER_GROUP_TYPE_CONSUMER,
-                _ => true,
-            };
-            let idle = if is_simple { GroupMembership::Never } else { GroupMembership::Empty };
-            (name, if has_members { GroupMembership::Active } else { idle })
-        };
-        Ok(array(groups, count).iter().map(describe).collect())
+            unsafe { response.items(result, sys::rd_kafka_ListConsumerGroups_result_valid) }?;
+        let groups = groups.into_iter().map(|group| {
+            (accessors::rd_kafka_ConsumerGroupListing_group_id(group).to_text(), membership(group))
+        });
+        Ok(groups.collect())
     }
 
     /// Lists the groups of all protocol types, each with its state in the classic protocol.
@@ -96,47 +79,13 @@ impl NativeClient {
         let code = unsafe {
             sys::rd_kafka_list_groups(self.ptr(), std::ptr::null(), &raw mut list, millis(timeout))
         };
-        // SAFETY: the list is null or live.
-        let (groups, count) = unsafe { list.as_ref() }
-            .map_or((std::ptr::null_mut(), 0), |list| (list.groups, list.group_cnt));
-
-        let read_group = |index| {
-            // The entry is not borrowed as a whole, because its error code can have any value.
-            let group = groups.wrapping_add(index);
-            // SAFETY: the index is within the list.
-            let state = unsafe { (*group).state };
-            // SAFETY: as above.
-            let name = unsafe { (*group).group };
-            // SAFETY: the strings live as long as the list.
-            let [state, name] = [state, name].map(|text| unsafe { text_of(text) });
-
-            // SAFETY: the index is within the list.
-            let members = unsafe { (*group).members };
-            // SAFETY: as above.
-            let member_count = unsafe { (*group).member_cnt };
-            let mut client_ids = Vec::new();
-            for member in array(members, usize::try_from(member_count).unwrap_or(0)) {
-                // SAFETY: the string is null, or lives as long as the list.
-                client_ids.push(unsafe { text_of(member.client_id) });
-            }
-
-            let error =
-                group.wrapping_byte_add(std::mem::offset_of!(sys::rd_kafka_group_info, err));
-            // SAFETY: the field is within the entry, and a `RawCode` has its layout.
-            match unsafe { error.cast::<sys::RawCode>().read() } {
-                sys::RawCode::NO_ERROR => (name, Ok(ClassicGroup { state, client_ids })),
-                code => (name, Err(code_error(code))),
-            }
-        };
-        let states = (0..usize::try_from(count).unwrap_or(0)).map(read_group).collect();
-
-        if !list.is_null() {
-            // SAFETY: the list is owned here and is not used again.
-            unsafe { sys::rd_kafka_group_list_destroy(list) };
-        }
+        // SAFETY: the caller of that function owns the list.
+        let list = unsafe { GroupList::own(list) };
 
         match code {
-            sys::RawCode::NO_ERROR if self.unanswered_group_requests() == unanswered => Ok(states),
+            sys::RawCode::NO_ERROR if self.unanswered_group_requests() == unanswered => {
+                Ok(list.states())
+            }
             sys::RawCode::NO_ERROR => {
                 Err(code_error(sys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR__TRANSPORT))
             }
@@ -159,18 +108,20 @@ impl NativeClient {
         };
         let destroy = sys::rd_kafka_DeleteConsumerGroupOffsets_destroy;
         // SAFETY: the object was just created and has no other owner.
-        let request = unsafe { OwnedPointer::new(native, destroy, "empty consumer group name") }?;
+        let offsets =
+            unsafe { OwnedPointer::or_invalid(native, destroy, "empty consumer group name") }?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DELETECONSUMERGROUPOFFSETS;
-        let delete = sys::rd_kafka_DeleteConsumerGroupOffsets;
-        let options = RequestOptions::new(self, operation, COORDINATOR_TIMEOUT);
-        // SAFETY: the function matches the operation, and the request copies its arguments.
-        let event =
-            unsafe { admin_request_with_options(self, &options, delete, &[request], timeout) }?;
+        let request = NativeRequest::new(self, operation, COORDINATOR_TIMEOUT);
+        // SAFETY: the function matches the operation.
+        unsafe { request.start(sys::rd_kafka_DeleteConsumerGroupOffsets, &[offsets]) };
+        let response = request.wait(timeout)?;
+
         let result = sys::rd_kafka_event_DeleteConsumerGroupOffsets_result;
         // SAFETY: both accessors belong to this request.
-        let groups =
-            unsafe { event.items(result, sys::rd_kafka_DeleteConsumerGroupOffsets_result_groups) }?;
-        partition_results(groups, |partition| partition.error())
+        let groups = unsafe {
+            response.items(result, sys::rd_kafka_DeleteConsumerGroupOffsets_result_groups)
+        }?;
+        partition_results(&groups, |partition| partition.error())
     }
 
     /// Returns a group's committed offsets. The client must have a `group.id`; otherwise librdkafka
@@ -189,18 +140,20 @@ impl NativeClient {
             unsafe { sys::rd_kafka_ListConsumerGroupOffsets_new(group.as_ptr(), partitions) };
         let destroy = sys::rd_kafka_ListConsumerGroupOffsets_destroy;
         // SAFETY: the object was just created and has no other owner.
-        let request = unsafe { OwnedPointer::new(native, destroy, "empty consumer group name") }?;
+        let offsets =
+            unsafe { OwnedPointer::or_invalid(native, destroy, "empty consumer group name") }?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPOFFSETS;
-        let list = sys::rd_kafka_ListConsumerGroupOffsets;
-        let options = RequestOptions::new(self, operation, COORDINATOR_TIMEOUT);
-        // SAFETY: the function matches the operation, and the request copies its arguments.
-        let event =
-            unsafe { admin_request_with_options(self, &options, list, &[request], timeout) }?;
+        let request = NativeRequest::new(self, operation, COORDINATOR_TIMEOUT);
+        // SAFETY: the function matches the operation.
+        unsafe { request.start(sys::rd_kafka_ListConsumerGroupOffsets, &[offsets]) };
+        let response = request.wait(timeout)?;
+
         let result = sys::rd_kafka_event_ListConsumerGroupOffsets_result;
         // SAFETY: both accessors belong to this request.
-        let groups =
-            unsafe { event.items(result, sys::rd_kafka_ListConsumerGroupOffsets_result_groups) }?;
-        partition_results(groups, convert)
+        let groups = unsafe {
+            response.items(result, sys::rd_kafka_ListConsumerGroupOffsets_result_groups)
+        }?;
+        partition_results(&groups, convert)
     }
 
     /// Alters a group's committed offsets and returns the result for each partition.
@@ -217,33 +170,100 @@ impl NativeClient {
             unsafe { sys::rd_kafka_AlterConsumerGroupOffsets_new(group.as_ptr(), offsets.ptr()) };
         let destroy = sys::rd_kafka_AlterConsumerGroupOffsets_destroy;
         // SAFETY: the object was just created and has no other owner.
-        let request = unsafe { OwnedPointer::new(native, destroy, "empty consumer group name") }?;
+        let offsets =
+            unsafe { OwnedPointer::or_invalid(native, destroy, "empty consumer group name") }?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ALTERCONSUMERGROUPOFFSETS;
-        let alter = sys::rd_kafka_AlterConsumerGroupOffsets;
-        let options = RequestOptions::new(self, operation, COORDINATOR_TIMEOUT);
-        // SAFETY: the function matches the operation, and the request copies its arguments.
-        let event =
-            unsafe { admin_request_with_options(self, &options, alter, &[request], timeout) }?;
+        let request = NativeRequest::new(self, operation, COORDINATOR_TIMEOUT);
+        // SAFETY: the function matches the operation.
+        unsafe { request.start(sys::rd_kafka_AlterConsumerGroupOffsets, &[offsets]) };
+        let response = request.wait(timeout)?;
+
         let result = sys::rd_kafka_event_AlterConsumerGroupOffsets_result;
         // SAFETY: both accessors belong to this request.
-        let groups =
-            unsafe { event.items(result, sys::rd_kafka_AlterConsumerGroupOffsets_result_groups) }?;
-        partition_results(groups, outcome)
+        let groups = unsafe {
+            response.items(result, sys::rd_kafka_AlterConsumerGroupOffsets_result_groups)
+        }?;
+        partition_results(&groups, outcome)
+    }
+}
+
+fn membership(group: GroupListingRef<'_>) -> GroupMembership {
+    use sys::rd_kafka_consumer_group_state_t as State;
+    let has_members = match accessors::rd_kafka_ConsumerGroupListing_state(group) {
+        State::RD_KAFKA_CONSUMER_GROUP_STATE_EMPTY | State::RD_KAFKA_CONSUMER_GROUP_STATE_DEAD => {
+            false
+        }
+        // Either the broker is older than 2.6, or the state is Assigning or Reconciling.
+        State::RD_KAFKA_CONSUMER_GROUP_STATE_UNKNOWN => {
+            accessors::rd_kafka_ConsumerGroupListing_type(group)
+                == sys::rd_kafka_consumer_group_type_t::RD_KAFKA_CONSUMER_GROUP_TYPE_CONSUMER
+        }
+        _ => true,
+    };
+    if has_members {
+        GroupMembership::Active
+    } else if accessors::rd_kafka_ConsumerGroupListing_is_simple_consumer_group(group) != 0 {
+        GroupMembership::Never
+    } else {
+        GroupMembership::Empty
     }
 }
 
 /// Maps the per-partition results of a response for a single group.
 fn partition_results<T>(
-    groups: &[*const sys::rd_kafka_group_result_t],
+    groups: &[GroupResultRef<'_>],
     read: impl Fn(PartitionListEntry<'_>) -> T,
 ) -> Result<Vec<T>, KafkaError> {
-    let Some(group) = groups.first() else { return Err(unexpected()) };
-    // SAFETY: the group lives as long as the event.
-    if let Some(error) = error_of(unsafe { sys::rd_kafka_group_result_error(*group) }) {
+    let group = *groups.first().ok_or_else(unexpected_response)?;
+    if let Some(error) = accessors::rd_kafka_group_result_error(group).and_then(error_of) {
         return Err(error);
     }
-    // SAFETY: as above.
-    let list = unsafe { sys::rd_kafka_group_result_partitions(*group) };
-    // SAFETY: as above; no reference to the list outlives this call.
-    Ok(unsafe { elements(list) }.map(read).collect())
+    let partitions = accessors::rd_kafka_group_result_partitions(group);
+    Ok(partitions.into_iter().flat_map(entries).map(read).collect())
+}
+
+/// Owns the result of `rd_kafka_list_groups`, which is null if that call has failed.
+struct GroupList(*const sys::rd_kafka_group_list);
+
+impl GroupList {
+    /// # Safety
+    ///
+    /// `list` must be null, or come from `rd_kafka_list_groups` and have no other owner.
+    unsafe fn own(list: *const sys::rd_kafka_group_list) -> Self {
+        Self(list)
+    }
+
+    fn states(&self) -> Vec<GroupState> {
+        // SAFETY: `self` owns the list.
+        let Some(list) = (unsafe { self.0.as_ref() }) else { return Vec::new() };
+        // SAFETY: the list owns its groups, and `RawGroupInfo` has their layout.
+        let groups = unsafe { array(list.groups.cast::<sys::RawGroupInfo>(), list.group_cnt) };
+
+        let mut states = Vec::new();
+        for group in groups {
+            // SAFETY: the list owns the strings of its groups.
+            let [name, state] = [group.group, group.state].map(|text| unsafe { text_of(text) });
+            let mut client_ids = Vec::new();
+            // SAFETY: the list owns the members of its groups.
+            for member in unsafe { array(group.members, group.member_cnt) } {
+                // SAFETY: the list owns the strings of the members.
+                client_ids.push(unsafe { text_of(member.client_id) });
+            }
+            let description = match group.err {
+                sys::RawCode::NO_ERROR => Ok(ClassicGroup { state, client_ids }),
+                code => Err(code_error(code)),
+            };
+            states.push((name, description));
+        }
+        states
+    }
+}
+
+impl Drop for GroupList {
+    fn drop(&mut self) {
+        if !self.0.is_null() {
+            // SAFETY: `self` owns the list, which is not used again.
+            unsafe { sys::rd_kafka_group_list_destroy(self.0) };
+        }
+    }
 }

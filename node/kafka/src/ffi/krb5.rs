@@ -5,7 +5,7 @@ use std::ffi::{CStr, c_char, c_void};
 use std::ptr::{null, null_mut};
 use std::time::{Duration, SystemTime};
 
-use super::text_of;
+use super::pointer::text_of;
 
 type Handle = *mut c_void;
 
@@ -72,12 +72,12 @@ unsafe extern "C" {
 }
 
 /// An error of the library. Its text names principals and realms, but no keys.
-pub(crate) struct Error {
+pub(crate) struct KerberosError {
     code: i32,
     pub(crate) text: String,
 }
 
-impl Error {
+impl KerberosError {
     pub(crate) fn is_unreachable(&self) -> bool {
         UNREACHABLE.contains(&self.code)
     }
@@ -86,7 +86,7 @@ impl Error {
 /// The libkrb5 handles of one ticket request, which are freed on drop. Each handle is null until it
 /// has been created.
 #[derive(Default)]
-struct Request {
+struct TicketRequest {
     context: Handle,
     principal: Handle,
     keytab: Handle,
@@ -99,32 +99,35 @@ pub(crate) fn get_ticket(
     principal: &CStr,
     keytab: &CStr,
     cache: &CStr,
-) -> Result<SystemTime, Error> {
-    let mut request = Request::default();
+) -> Result<SystemTime, KerberosError> {
+    let mut request = TicketRequest::default();
     // SAFETY: the pointer refers to a local.
-    check(null_mut(), unsafe { krb5_init_context(&raw mut request.context) })?;
+    let code = unsafe { krb5_init_context(&raw mut request.context) };
+    request.check(code)?;
     let context = request.context;
 
     // SAFETY: the context and the string are live, and the pointer refers to a local.
-    check(context, unsafe {
-        krb5_parse_name(context, principal.as_ptr(), &raw mut request.principal)
-    })?;
+    let code = unsafe { krb5_parse_name(context, principal.as_ptr(), &raw mut request.principal) };
+    request.check(code)?;
     // SAFETY: as above.
-    check(context, unsafe { krb5_kt_resolve(context, keytab.as_ptr(), &raw mut request.keytab) })?;
+    let code = unsafe { krb5_kt_resolve(context, keytab.as_ptr(), &raw mut request.keytab) };
+    request.check(code)?;
     // SAFETY: as above.
-    check(context, unsafe { krb5_cc_resolve(context, cache.as_ptr(), &raw mut request.cache) })?;
+    let code = unsafe { krb5_cc_resolve(context, cache.as_ptr(), &raw mut request.cache) };
+    request.check(code)?;
 
     // SAFETY: as above.
-    check(context, unsafe { krb5_get_init_creds_opt_alloc(context, &raw mut request.options) })?;
+    let code = unsafe { krb5_get_init_creds_opt_alloc(context, &raw mut request.options) };
+    request.check(code)?;
     // SAFETY: all handles are live.
-    check(context, unsafe {
-        krb5_get_init_creds_opt_set_out_ccache(context, request.options, request.cache)
-    })?;
+    let code =
+        unsafe { krb5_get_init_creds_opt_set_out_ccache(context, request.options, request.cache) };
+    request.check(code)?;
 
     // SAFETY: the struct has only integers and raw pointers.
     let mut credentials: Credentials = unsafe { std::mem::zeroed() };
     // SAFETY: all handles are live, and the struct has the layout of `krb5_creds`.
-    check(context, unsafe {
+    let code = unsafe {
         krb5_get_init_creds_keytab(
             context,
             &raw mut credentials,
@@ -134,7 +137,8 @@ pub(crate) fn get_ticket(
             null(),
             request.options,
         )
-    })?;
+    };
+    request.check(code)?;
 
     let [_, _, end, _] = credentials.times;
     // SAFETY: the successful call above has filled the struct.
@@ -150,20 +154,22 @@ pub(super) fn use_cache_on_this_thread(cache: &CStr) {
     unsafe { gss_krb5_ccache_name(&raw mut minor, cache.as_ptr(), null_mut()) };
 }
 
-fn check(context: Handle, code: i32) -> Result<(), Error> {
-    if code == 0 {
-        return Ok(());
+impl TicketRequest {
+    fn check(&self, code: i32) -> Result<(), KerberosError> {
+        if code == 0 {
+            return Ok(());
+        }
+        // SAFETY: the context is live or null, which these two calls accept.
+        let message = unsafe { krb5_get_error_message(self.context, code) };
+        // SAFETY: the message is a string until it is freed.
+        let text = unsafe { text_of(message) };
+        // SAFETY: the message is not used again.
+        unsafe { krb5_free_error_message(self.context, message) };
+        Err(KerberosError { code, text })
     }
-    // SAFETY: the context is live or null, which these two calls accept.
-    let message = unsafe { krb5_get_error_message(context, code) };
-    // SAFETY: the message is a string until it is freed.
-    let text = unsafe { text_of(message) };
-    // SAFETY: the message is not used again.
-    unsafe { krb5_free_error_message(context, message) };
-    Err(Error { code, text })
 }
 
-impl Drop for Request {
+impl Drop for TicketRequest {
     fn drop(&mut self) {
         if self.context.is_null() {
             return;

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::client::NativeClient;
+use super::error::last_error;
 use super::topic::NativeTopic;
-use super::{NativeMessage, code_error, millis, sys};
+use super::{NativeMessage, millis, sys};
 use crate::fault::KafkaError;
 
 /// Consumes one partition until dropped.
@@ -30,21 +31,16 @@ impl LogReader {
         let topic = NativeTopic::new(client, topic)?;
         // SAFETY: the topic is live and its handle a consumer.
         let outcome = unsafe { sys::rd_kafka_consume_start(topic.ptr(), partition, offset) };
-        if outcome == 0 {
-            return Ok(Self { topic, partition });
-        }
-        // SAFETY: no arguments; reads the calling thread's last error.
-        Err(code_error(unsafe { sys::rd_kafka_last_error() }))
+        if outcome == 0 { Ok(Self { topic, partition }) } else { Err(last_error()) }
     }
 
-    /// Returns the next message, or `None` if `timeout` expires. The message must not outlive the
-    /// client.
+    /// Returns the next message, or `None` if `timeout` expires.
     pub(crate) fn next(&self, timeout: Duration) -> Option<NativeMessage> {
         // SAFETY: the topic is live and was started.
         let message =
             unsafe { sys::rd_kafka_consume(self.topic.ptr(), self.partition, millis(timeout)) };
-        // SAFETY: the message is null or has no other owner.
-        unsafe { NativeMessage::own(message) }
+        // SAFETY: the message is null, or was just dequeued from this client.
+        unsafe { NativeMessage::own(message, &self.topic.client) }
     }
 }
 

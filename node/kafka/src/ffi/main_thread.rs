@@ -8,7 +8,7 @@ use std::ffi::c_void;
 use std::time::Duration;
 
 use super::client::NativeClient;
-use super::request::{RequestOptions, ResponseQueue};
+use super::request::NativeRequest;
 use super::sys;
 
 /// Runs `start` on the client's main thread, and returns when it has ended.
@@ -22,16 +22,21 @@ use super::sys;
 /// holds the lock of its own queue and no other, so `start` may begin an asynchronous request.
 pub(super) unsafe fn run(client: &NativeClient, mut start: &mut dyn FnMut()) {
     let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECLUSTER;
-    let expired = RequestOptions::new(client, operation, Duration::ZERO);
-    let queue = ResponseQueue::new(client);
+    let expired = NativeRequest::new(client, operation, Duration::ZERO);
     // SAFETY: the queue is live. It receives one event, and `start` outlives the wait for it.
     unsafe {
-        sys::rd_kafka_queue_cb_event_enable(queue.ptr(), Some(on_event), (&raw mut start).cast());
+        sys::rd_kafka_queue_cb_event_enable(
+            expired.queue_ptr(),
+            Some(on_event),
+            (&raw mut start).cast(),
+        );
     };
     // SAFETY: all three pointers are live.
-    unsafe { sys::rd_kafka_DescribeCluster(client.ptr(), expired.ptr(), queue.ptr()) };
+    unsafe {
+        sys::rd_kafka_DescribeCluster(client.ptr(), expired.options_ptr(), expired.queue_ptr())
+    };
     // The queue's lock keeps the event back until the callback has returned.
-    while queue.poll(Duration::MAX).is_none() {}
+    while expired.poll(Duration::MAX).is_none() {}
 }
 
 unsafe extern "C" fn on_event(_: *mut sys::rd_kafka_t, start: *mut c_void) {

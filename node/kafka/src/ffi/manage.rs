@@ -6,11 +6,14 @@ use std::time::Duration;
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_delivery::new_topic::NewTopicConfigs;
 
+use super::accessors::{self, TopicResultRef};
 use super::client::NativeClient;
 use super::configs::AlteredTopics;
-use super::partitions::{PartitionList, PartitionListEntry, elements};
-use super::request::{OwnedPointer, RequestOptions, ResponseQueue, admin_request_with_options};
-use super::{c_string, code_error, main_thread, sys, text_from};
+use super::error::code_error;
+use super::partitions::{PartitionList, PartitionListEntry, entries};
+use super::pointer::{BorrowedPointer, OwnedPointer};
+use super::request::NativeRequest;
+use super::{c_string, main_thread, sys};
 use crate::config::IsolationLevel;
 use crate::fault::KafkaError;
 
@@ -37,17 +40,17 @@ pub(crate) enum AdminMode {
 }
 
 impl AdminMode {
-    fn options(
+    fn request(
         self,
         client: &NativeClient,
         operation: sys::rd_kafka_admin_op_t,
         timeout: Duration,
-    ) -> RequestOptions {
-        let options = RequestOptions::new(client, operation, timeout);
+    ) -> NativeRequest<'_> {
+        let mut request = NativeRequest::new(client, operation, timeout);
         if self == Self::ValidateOnly {
-            options.set_validate_only();
+            request.set_validate_only();
         }
-        options
+        request
     }
 }
 
@@ -65,14 +68,15 @@ impl NativeClient {
     ) -> Result<AlteredTopics, KafkaError> {
         let plans = plans.iter().map(new_topic).collect::<Result<Vec<_>, _>>()?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_CREATETOPICS;
-        let options = mode.options(self, operation, timeout);
-        let create = sys::rd_kafka_CreateTopics;
-        // SAFETY: the function matches the operation, and the request copies its arguments.
-        let event = unsafe { admin_request_with_options(self, &options, create, &plans, timeout) }?;
+        let request = mode.request(self, operation, timeout);
+        // SAFETY: the function matches the operation.
+        unsafe { request.start(sys::rd_kafka_CreateTopics, &plans) };
+        let response = request.wait(timeout)?;
+
         let result = sys::rd_kafka_event_CreateTopics_result;
         // SAFETY: both accessors belong to this request.
-        let topics = unsafe { event.items(result, sys::rd_kafka_CreateTopics_result_topics) }?;
-        Ok(topics.iter().map(|topic| outcome(*topic)).collect())
+        let topics = unsafe { response.items(result, sys::rd_kafka_CreateTopics_result_topics) }?;
+        Ok(topics.into_iter().map(outcome).collect())
     }
 
     /// Increases partition counts to the given totals (Kafka 1.0 or later).
@@ -82,17 +86,21 @@ impl NativeClient {
         mode: AdminMode,
         timeout: Duration,
     ) -> Result<AlteredTopics, KafkaError> {
-        let totals = totals.iter().map(new_partitions).collect::<Result<Vec<_>, _>>()?;
+        let totals = totals
+            .iter()
+            .map(|(name, total)| new_partitions(name, *total))
+            .collect::<Result<Vec<_>, _>>()?;
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_CREATEPARTITIONS;
-        let options = mode.options(self, operation, timeout);
-        let create = sys::rd_kafka_CreatePartitions;
-        // SAFETY: the function matches the operation, and the request copies its arguments.
-        let event =
-            unsafe { admin_request_with_options(self, &options, create, &totals, timeout) }?;
+        let request = mode.request(self, operation, timeout);
+        // SAFETY: the function matches the operation.
+        unsafe { request.start(sys::rd_kafka_CreatePartitions, &totals) };
+        let response = request.wait(timeout)?;
+
         let result = sys::rd_kafka_event_CreatePartitions_result;
         // SAFETY: both accessors belong to this request.
-        let topics = unsafe { event.items(result, sys::rd_kafka_CreatePartitions_result_topics) }?;
-        Ok(topics.iter().map(|topic| outcome(*topic)).collect())
+        let topics =
+            unsafe { response.items(result, sys::rd_kafka_CreatePartitions_result_topics) }?;
+        Ok(topics.into_iter().map(outcome).collect())
     }
 
     /// Deletes the records below the given offsets and returns the new log start offsets (Kafka
@@ -106,29 +114,23 @@ impl NativeClient {
         let native = unsafe { sys::rd_kafka_DeleteRecords_new(below.ptr()) };
         let error_text = "an empty list of partitions";
         // SAFETY: the object was just created and has no other owner.
-        let request =
-            unsafe { OwnedPointer::new(native, sys::rd_kafka_DeleteRecords_destroy, error_text) }?;
+        let deletion = unsafe {
+            OwnedPointer::or_invalid(native, sys::rd_kafka_DeleteRecords_destroy, error_text)
+        }?;
 
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DELETERECORDS;
-        let options = RequestOptions::new(self, operation, timeout);
-        let queue = ResponseQueue::new(self);
-        let mut start = || {
-            let requests = &mut request.ptr();
-            // SAFETY: all four pointers are valid, and the request copies its arguments.
-            unsafe {
-                sys::rd_kafka_DeleteRecords(self.ptr(), requests, 1, options.ptr(), queue.ptr())
-            };
-        };
+        let request = NativeRequest::new(self, operation, timeout);
         // SAFETY: any thread may start a request, which does not wait.
-        unsafe { main_thread::run(self, &mut start) };
+        unsafe { main_thread::run(self, &mut || self.start_delete_records(&request, &deletion)) };
+        let response = request.wait(timeout)?;
 
-        let event = queue.wait(self, timeout)?;
-        // SAFETY: the accessor matches the event type.
-        let result = unsafe { event.result(sys::rd_kafka_event_DeleteRecords_result) }?;
-        // SAFETY: a live result; the list lives as long as the event.
-        let list = unsafe { sys::rd_kafka_DeleteRecords_result_offsets(result) };
-        // SAFETY: as above.
-        Ok(unsafe { elements(list) }.map(offset).collect())
+        // SAFETY: the accessor belongs to this request.
+        let result = unsafe { response.result(sys::rd_kafka_event_DeleteRecords_result) }?;
+        // SAFETY: the result is that of a DeleteRecords request.
+        let list = unsafe { sys::rd_kafka_DeleteRecords_result_offsets(result.ptr()) };
+        // SAFETY: the list lives as long as the response.
+        let list = unsafe { BorrowedPointer::new(list) };
+        Ok(list.into_iter().flat_map(entries).map(offset).collect())
     }
 
     /// Sends one ListOffsets request per leader. An offset of -2 requests the start, and -1 the
@@ -141,27 +143,48 @@ impl NativeClient {
         timeout: Duration,
     ) -> Result<Vec<Offset>, KafkaError> {
         let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTOFFSETS;
-        let options = RequestOptions::new(self, operation, timeout);
-        options.set_isolation(isolation);
-        let queue = ResponseQueue::new(self);
-        // SAFETY: all four pointers are valid, and the request copies its arguments.
-        let mut start = || unsafe {
-            sys::rd_kafka_ListOffsets(self.ptr(), requested.ptr(), options.ptr(), queue.ptr());
-        };
+        let mut request = NativeRequest::new(self, operation, timeout);
+        request.set_isolation(isolation)?;
         // SAFETY: any thread may start a request, which does not wait.
-        unsafe { main_thread::run(self, &mut start) };
-        let event = queue.wait(self, timeout)?;
+        unsafe { main_thread::run(self, &mut || self.start_list_offsets(&request, requested)) };
+        let response = request.wait(timeout)?;
+
         let result = sys::rd_kafka_event_ListOffsets_result;
         // SAFETY: both accessors belong to this request.
-        let infos = unsafe { event.items(result, sys::rd_kafka_ListOffsets_result_infos) }?;
-        let offset_of = |info: &*const sys::rd_kafka_ListOffsetsResultInfo_t| {
-            // SAFETY: the result is live and owns the partition.
-            let partition = unsafe { sys::rd_kafka_ListOffsetsResultInfo_topic_partition(*info) };
-            // SAFETY: as above.
-            unsafe { partition.cast::<sys::RawTopicPartition>().as_ref() }
-                .map(|partition| offset(PartitionListEntry::of(partition)))
+        let infos = unsafe { response.items(result, sys::rd_kafka_ListOffsets_result_infos) }?;
+        let partitions = infos
+            .into_iter()
+            .filter_map(|info| accessors::rd_kafka_ListOffsetsResultInfo_topic_partition(info));
+        Ok(partitions.map(PartitionListEntry::of).map(offset).collect())
+    }
+
+    fn start_list_offsets(&self, request: &NativeRequest<'_>, requested: &PartitionList) {
+        // SAFETY: all four pointers are valid, and the request copies its arguments.
+        unsafe {
+            sys::rd_kafka_ListOffsets(
+                self.ptr(),
+                requested.ptr(),
+                request.options_ptr(),
+                request.queue_ptr(),
+            );
         };
-        Ok(infos.iter().filter_map(offset_of).collect())
+    }
+
+    fn start_delete_records(
+        &self,
+        request: &NativeRequest<'_>,
+        deletion: &OwnedPointer<sys::rd_kafka_DeleteRecords_t>,
+    ) {
+        // SAFETY: all four pointers are valid, and the request copies its one deletion.
+        unsafe {
+            sys::rd_kafka_DeleteRecords(
+                self.ptr(),
+                &mut deletion.ptr(),
+                1,
+                request.options_ptr(),
+                request.queue_ptr(),
+            );
+        };
     }
 }
 
@@ -170,17 +193,14 @@ fn offset(element: PartitionListEntry<'_>) -> Offset {
     (element.topic(), element.partition(), outcome)
 }
 
-fn outcome(topic: *const sys::rd_kafka_topic_result_t) -> (String, Result<(), KafkaError>) {
-    // SAFETY: `topic` is a live result.
-    let name = unsafe { text_from(sys::rd_kafka_topic_result_name, topic) };
-    // SAFETY: as above.
-    let native = unsafe { sys::rd_kafka_topic_result_error(topic) };
+fn outcome(topic: TopicResultRef<'_>) -> (String, Result<(), KafkaError>) {
+    let name = accessors::rd_kafka_topic_result_name(topic).to_text();
+    let native = accessors::rd_kafka_topic_result_error(topic);
     let code = Code::from(native);
     if code == Code::NoError {
         return (name, Ok(()));
     }
-    // SAFETY: as above.
-    let text = unsafe { text_from(sys::rd_kafka_topic_result_error_string, topic) };
+    let text = accessors::rd_kafka_topic_result_error_string(topic).to_text();
     let error = if text.is_empty() { code_error(native) } else { KafkaError { code, text } };
     (name, Err(error))
 }
@@ -197,7 +217,8 @@ fn new_topic(plan: &NewTopic) -> Result<OwnedPointer<sys::rd_kafka_NewTopic_t>, 
     };
     let error_text = "invalid topic name, partition count or replication factor";
     // SAFETY: the object was just created and has no other owner.
-    let topic = unsafe { OwnedPointer::new(native, sys::rd_kafka_NewTopic_destroy, error_text) }?;
+    let topic =
+        unsafe { OwnedPointer::or_invalid(native, sys::rd_kafka_NewTopic_destroy, error_text) }?;
     for (key, value) in plan.configs.iter() {
         let key = c_string(key)?;
         let value = c_string(value)?;
@@ -212,16 +233,17 @@ fn new_topic(plan: &NewTopic) -> Result<OwnedPointer<sys::rd_kafka_NewTopic_t>, 
 }
 
 fn new_partitions(
-    (name, total): &(&str, u32),
+    name: &str,
+    total: u32,
 ) -> Result<OwnedPointer<sys::rd_kafka_NewPartitions_t>, KafkaError> {
     let name = c_string(name)?;
-    let total = usize::try_from(*total).map_err(|_| too_many("partitions"))?;
+    let total = usize::try_from(total).map_err(|_| too_many("partitions"))?;
     // SAFETY: the name is copied; no error text is written to a null buffer.
     let native =
         unsafe { sys::rd_kafka_NewPartitions_new(name.as_ptr(), total, ptr::null_mut(), 0) };
     let error_text = "invalid partition count";
     // SAFETY: the object was just created and has no other owner.
-    unsafe { OwnedPointer::new(native, sys::rd_kafka_NewPartitions_destroy, error_text) }
+    unsafe { OwnedPointer::or_invalid(native, sys::rd_kafka_NewPartitions_destroy, error_text) }
 }
 
 fn too_many(what: &str) -> KafkaError {

@@ -2,20 +2,26 @@
 
 use std::cell::Cell;
 use std::ffi::{c_char, c_void};
-use std::ptr::{self, NonNull};
+use std::ptr;
+use std::sync::Arc;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka_sys::{rd_kafka_resp_err_t as Resp, rd_kafka_timestamp_type_t as Kind};
 use tidewire_delivery::record_batch::{RecordHeader, RecordHeaders};
 
+use super::client::NativeClient;
+use super::error::code_error;
+use super::pointer::{BorrowedPointer, OwnedPointer};
 use super::record::Timestamp;
 use super::sys;
 use crate::fault::KafkaError;
 
-/// An owned librdkafka message, freed on drop. The client must outlive it.
+/// An owned librdkafka message, freed on drop.
 #[derive(Debug)]
 pub(crate) struct NativeMessage {
-    native: NonNull<sys::rd_kafka_message_t>,
+    // Declared first so that the message is dropped before its client.
+    native: OwnedPointer<sys::rd_kafka_message_t>,
+    _client: Arc<NativeClient>,
     /// Index of the message's partition, assigned by the owner of the queue.
     pub(crate) slot: u32,
     /// Whether references into the header list have been handed out.
@@ -31,15 +37,24 @@ impl NativeMessage {
     ///
     /// # Safety
     ///
-    /// `native` must be null, or come from a consumer queue and have no other owner.
-    pub(super) unsafe fn own(native: *mut sys::rd_kafka_message_t) -> Option<Self> {
-        let native = NonNull::new(native)?;
-        Some(Self { native, slot: 0, headers_borrowed: Cell::new(false) })
+    /// `native` must be null, or come from a queue of `client` and have no other owner.
+    pub(super) unsafe fn own(
+        native: *mut sys::rd_kafka_message_t,
+        client: &Arc<NativeClient>,
+    ) -> Option<Self> {
+        // SAFETY: guaranteed by the caller; the message keeps its client alive.
+        let native = unsafe { OwnedPointer::new(native, sys::rd_kafka_message_destroy) }?;
+        Some(Self {
+            native,
+            _client: Arc::clone(client),
+            slot: 0,
+            headers_borrowed: Cell::new(false),
+        })
     }
 
     fn raw(&self) -> &sys::RawMessage {
-        // SAFETY: `self` owns the message until it is dropped.
-        unsafe { self.native.cast().as_ref() }
+        // SAFETY: `self` owns the message, and `RawMessage` has its layout.
+        unsafe { &*self.native.ptr().cast() }
     }
 
     /// Returns the event or error code, or `None` for a record.
@@ -54,8 +69,7 @@ impl NativeMessage {
     pub(crate) fn error(&self, code: Code) -> KafkaError {
         let text = self.value().map(String::from_utf8_lossy).unwrap_or_default();
         let text = text.trim_end_matches('\0');
-        let text =
-            if text.is_empty() { super::code_error(self.raw().err).text } else { text.to_owned() };
+        let text = if text.is_empty() { code_error(self.raw().err).text } else { text.to_owned() };
         KafkaError { code, text }
     }
 
@@ -79,11 +93,13 @@ impl NativeMessage {
     }
 
     pub(crate) fn key(&self) -> Option<&[u8]> {
-        bytes(self.raw().key, self.raw().key_len)
+        // SAFETY: the key lives as long as the message.
+        unsafe { bytes(self.raw().key, self.raw().key_len) }
     }
 
     pub(crate) fn value(&self) -> Option<&[u8]> {
-        bytes(self.raw().payload, self.raw().len)
+        // SAFETY: the value lives as long as the message.
+        unsafe { bytes(self.raw().payload, self.raw().len) }
     }
 
     /// Returns the size of the key and value, or 0 for an event.
@@ -94,17 +110,35 @@ impl NativeMessage {
         }
     }
 
+    fn has_headers(&self) -> bool {
+        !self.headers_ptr().is_null()
+    }
+
+    /// Returns the header list, which from now on stays attached to the message.
+    fn borrow_headers(&self) -> Option<HeadersRef<'_>> {
+        self.headers_borrowed.set(true);
+        // SAFETY: the message owns the list, and the flag keeps `HeaderList::own` from taking it.
+        unsafe { BorrowedPointer::new(self.headers_ptr()) }
+    }
+
+    /// Parses the headers, unless that has happened. Returns null if there are none.
+    fn headers_ptr(&self) -> *const sys::rd_kafka_headers_t {
+        let mut list = ptr::null_mut();
+        // SAFETY: the message is live and keeps ownership of the list.
+        let code = unsafe { sys::rd_kafka_message_headers(self.native.ptr(), &raw mut list) };
+        if code == Resp::RD_KAFKA_RESP_ERR_NO_ERROR { list } else { ptr::null() }
+    }
+
     pub(crate) fn leader_epoch(&self) -> Option<i32> {
         // SAFETY: a live message of a consumer.
-        let epoch = unsafe { sys::rd_kafka_message_leader_epoch(self.native.as_ptr()) };
+        let epoch = unsafe { sys::rd_kafka_message_leader_epoch(self.native.ptr()) };
         (epoch >= 0).then_some(epoch)
     }
 
     pub(crate) fn timestamp(&self) -> Timestamp {
         let mut kind = Kind::RD_KAFKA_TIMESTAMP_NOT_AVAILABLE;
         // SAFETY: a live message of a consumer.
-        let millis =
-            unsafe { sys::rd_kafka_message_timestamp(self.native.as_ptr(), &raw mut kind) };
+        let millis = unsafe { sys::rd_kafka_message_timestamp(self.native.ptr(), &raw mut kind) };
         match kind {
             Kind::RD_KAFKA_TIMESTAMP_NOT_AVAILABLE => Timestamp::None,
             Kind::RD_KAFKA_TIMESTAMP_CREATE_TIME if millis == -1 => Timestamp::None,
@@ -114,21 +148,19 @@ impl NativeMessage {
     }
 }
 
-impl Drop for NativeMessage {
-    fn drop(&mut self) {
-        // SAFETY: the pointer is owned here and is not used again.
-        unsafe { sys::rd_kafka_message_destroy(self.native.as_ptr()) };
-    }
+/// Borrows a key or value. Returns `None` for null, which differs from an empty one.
+///
+/// # Safety
+///
+/// `start` must be null, or point to `length` bytes that stay valid and unchanged for `'a`.
+unsafe fn bytes<'a>(start: *const c_void, length: usize) -> Option<&'a [u8]> {
+    // SAFETY: guaranteed by the caller.
+    (!start.is_null()).then(|| unsafe { std::slice::from_raw_parts(start.cast::<u8>(), length) })
 }
 
-fn bytes<'a>(start: *mut c_void, length: usize) -> Option<&'a [u8]> {
-    if start.is_null() {
-        return None;
-    }
-    // SAFETY: librdkafka provides the pointer and length, and the memory lives as long as the
-    // message. Callers bound `'a` by their borrow of the message.
-    Some(unsafe { std::slice::from_raw_parts(start.cast::<u8>(), length) })
-}
+type HeadersRef<'a> = BorrowedPointer<'a, sys::rd_kafka_headers_t>;
+/// Headers that no message owns.
+pub(super) type OwnedHeaders = OwnedPointer<sys::rd_kafka_headers_t>;
 
 /// The unmodified headers of a consumed record, in order. They are parsed on first access.
 #[derive(Clone, Copy, Debug)]
@@ -152,61 +184,50 @@ impl<'a> HeaderList<'a> {
     /// Returns whether the record has no headers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.native().is_none() && self.encoded.iter().next().is_none()
+        !self.message.is_some_and(NativeMessage::has_headers)
+            && self.encoded.iter().next().is_none()
     }
 
     /// Iterates over header names and values. Names may repeat and values may be null. librdkafka
     /// truncates a name at its first NUL byte here, but [`crate::ProducerHeaders::Of`] forwards it
     /// in full.
     pub fn iter(&self) -> impl Iterator<Item = RecordHeader<'a>> + Clone + use<'a> {
-        self.message.inspect(|message| message.headers_borrowed.set(true));
-        let list = self.native();
+        let list = self.message.and_then(NativeMessage::borrow_headers);
         (0..).map_while(move |index| header(list?, index)).chain(self.encoded.iter())
-    }
-
-    fn native(&self) -> Option<NonNull<sys::rd_kafka_headers_t>> {
-        let mut list = ptr::null_mut();
-        // SAFETY: the message is live and keeps ownership of the list.
-        let code =
-            unsafe { sys::rd_kafka_message_headers(self.message?.native.as_ptr(), &raw mut list) };
-        if code == Resp::RD_KAFKA_RESP_ERR_NO_ERROR { NonNull::new(list) } else { None }
     }
 
     /// Returns a header list owned by the caller, or `None` if there are no headers. This can be
     /// called repeatedly because the message keeps the raw header bytes.
-    pub(super) fn own(&self) -> Result<Option<NonNull<sys::rd_kafka_headers_t>>, Code> {
+    pub(super) fn own(&self) -> Result<Option<OwnedHeaders>, Code> {
         let message = self.message.ok_or(Code::NotImplemented)?;
-        if message.headers_borrowed.get() {
-            // References into the message's own list may still exist, so copy it.
-            // SAFETY: the list is live, and the caller owns the copy.
-            let copy = |list: NonNull<_>| unsafe { sys::rd_kafka_headers_copy(list.as_ptr()) };
-            return Ok(self.native().map(copy).and_then(NonNull::new));
-        }
         let mut list = ptr::null_mut();
-        // SAFETY: the message is live and not shared between threads, and no references into its
-        // list exist. The caller takes ownership of the list.
-        let code =
-            unsafe { sys::rd_kafka_message_detach_headers(message.native.as_ptr(), &raw mut list) };
-        match code {
-            Resp::RD_KAFKA_RESP_ERR_NO_ERROR => Ok(NonNull::new(list)),
-            Resp::RD_KAFKA_RESP_ERR__NOENT => Ok(None),
-            code => Err(Code::from(code)),
+        if !message.headers_borrowed.get() {
+            // SAFETY: the message is live and not shared between threads, and no references into
+            // its list exist.
+            match unsafe {
+                sys::rd_kafka_message_detach_headers(message.native.ptr(), &raw mut list)
+            } {
+                Resp::RD_KAFKA_RESP_ERR_NO_ERROR => {}
+                Resp::RD_KAFKA_RESP_ERR__NOENT => return Ok(None),
+                code => return Err(Code::from(code)),
+            }
+        } else if let Some(borrowed) = message.borrow_headers() {
+            // SAFETY: the list is valid. References into it may still exist, so it is copied.
+            list = unsafe { sys::rd_kafka_headers_copy(borrowed.ptr()) };
         }
+        // SAFETY: a detached or copied list has no other owner.
+        Ok(unsafe { OwnedPointer::new(list, sys::rd_kafka_headers_destroy) })
     }
 }
 
-/// Returns one header of a borrowed list, which must stay attached to its message for `'a`.
-fn header<'a>(
-    list: NonNull<sys::rd_kafka_headers_t>,
-    index: usize,
-) -> Option<(&'a [u8], Option<&'a [u8]>)> {
+fn header(list: HeadersRef<'_>, index: usize) -> Option<RecordHeader<'_>> {
     let mut name: *const c_char = ptr::null();
     let mut value: *const c_void = ptr::null();
     let mut size = 0;
     // SAFETY: the list is live, and the three out-pointers refer to locals.
     let code = unsafe {
         sys::rd_kafka_header_get_all(
-            list.as_ptr(),
+            list.ptr(),
             index,
             &raw mut name,
             &raw mut value,
@@ -218,5 +239,6 @@ fn header<'a>(
     }
     // SAFETY: the name is NUL-terminated and lives as long as the list.
     let name = unsafe { std::ffi::CStr::from_ptr(name) }.to_bytes();
-    Some((name, bytes(value.cast_mut(), size)))
+    // SAFETY: the value lives as long as the list.
+    Some((name, unsafe { bytes(value, size) }))
 }

@@ -8,7 +8,9 @@ use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 use tidewire_delivery::facts::ClusterFacts;
 
 use super::client::NativeClient;
-use super::{array, code_error, millis, sys, text_of};
+use super::error::code_error;
+use super::pointer::{array, text_of};
+use super::{millis, sys};
 use crate::fault::KafkaError;
 
 /// Interval between checks for authentication errors while waiting for metadata.
@@ -36,16 +38,50 @@ pub(crate) enum MetadataScope {
 }
 
 /// An owned Metadata response.
-struct Metadata(NonNull<sys::rd_kafka_metadata>);
+struct NativeMetadata(NonNull<sys::rd_kafka_metadata>);
 
-impl Metadata {
-    fn get(&self) -> &sys::rd_kafka_metadata {
+impl NativeMetadata {
+    fn raw(&self) -> &sys::rd_kafka_metadata {
         // SAFETY: `self` owns the response until it is dropped.
         unsafe { self.0.as_ref() }
     }
+
+    fn brokers(&self) -> &[sys::rd_kafka_metadata_broker] {
+        // SAFETY: the response owns its brokers.
+        unsafe { array(self.raw().brokers, self.raw().broker_cnt) }
+    }
+
+    /// Returns each broker's advertised `host:port`.
+    fn addresses(&self) -> Vec<String> {
+        let addresses = self.brokers().iter().map(|broker| {
+            // SAFETY: the response owns the host.
+            let host = unsafe { text_of(broker.host) };
+            format!("{host}:{}", broker.port)
+        });
+        addresses.collect()
+    }
+
+    fn topics(&self) -> Vec<TopicMetadata> {
+        let start = self.raw().topics.cast::<sys::RawTopicMetadata>();
+        let mut topics = Vec::new();
+        // SAFETY: the response owns its topics, and `RawTopicMetadata` has their layout.
+        for topic in unsafe { array(start, self.raw().topic_cnt) } {
+            // SAFETY: the response owns the partitions.
+            let partitions = unsafe { array(topic.partitions, topic.partition_cnt) };
+            let replicas = partitions.first().map_or(0, |first| first.replica_cnt);
+            topics.push(TopicMetadata {
+                // SAFETY: the response owns the name.
+                name: unsafe { text_of(topic.topic) },
+                partitions: partitions.len(),
+                replicas_of_first: usize::try_from(replicas).unwrap_or(0),
+                error: (topic.err != sys::RawCode::NO_ERROR).then(|| Code::from(topic.err)),
+            });
+        }
+        topics
+    }
 }
 
-impl Drop for Metadata {
+impl Drop for NativeMetadata {
     fn drop(&mut self) {
         // SAFETY: `self` owns the response, which is not used again.
         unsafe { sys::rd_kafka_metadata_destroy(self.0.as_ptr()) };
@@ -59,10 +95,7 @@ impl NativeClient {
         scope: MetadataScope,
         timeout: Duration,
     ) -> Result<Vec<TopicMetadata>, KafkaError> {
-        let response = self.metadata(scope, timeout)?;
-        let metadata = response.get();
-        let count = usize::try_from(metadata.topic_cnt).unwrap_or(0);
-        Ok(array(metadata.topics.cast_const().cast(), count).iter().map(convert_topic).collect())
+        Ok(self.metadata(scope, timeout)?.topics())
     }
 
     /// Returns whether a broker reports an empty topic list. Returns `false` if the request fails.
@@ -76,21 +109,17 @@ impl NativeClient {
     /// This avoids DescribeCluster because librdkafka crashes on the response of a newly started
     /// broker that does not know the other brokers yet.
     pub(crate) fn cluster(&self, timeout: Duration) -> Result<ClusterFacts, KafkaError> {
-        let response = self.metadata(MetadataScope::Known, timeout)?;
-        let metadata = response.get();
-        let count = usize::try_from(metadata.broker_cnt).unwrap_or(0);
-        if count == 0 {
+        let addresses = self.metadata(MetadataScope::Known, timeout)?.addresses();
+        if addresses.is_empty() {
             return Err(code_error(Resp::RD_KAFKA_RESP_ERR_BROKER_NOT_AVAILABLE));
         }
-        let addresses = array(metadata.brokers.cast_const(), count).iter().map(address).collect();
         Ok(ClusterFacts { id: self.cluster_id(), addresses, link: None })
     }
 
     /// Returns the ID of one running broker.
     pub(crate) fn any_broker(&self, timeout: Duration) -> Option<i32> {
         let response = self.metadata(MetadataScope::Known, timeout).ok()?;
-        let count = usize::try_from(response.get().broker_cnt).ok()?;
-        Some(array(response.get().brokers.cast_const(), count).first()?.id)
+        Some(response.brokers().first()?.id)
     }
 
     /// Returns the cluster ID from the latest metadata, or `None` if the brokers have none.
@@ -110,7 +139,11 @@ impl NativeClient {
 
     /// Fetches metadata. Fails early on authentication errors, which librdkafka would retry until
     /// the timeout.
-    fn metadata(&self, scope: MetadataScope, timeout: Duration) -> Result<Metadata, KafkaError> {
+    fn metadata(
+        &self,
+        scope: MetadataScope,
+        timeout: Duration,
+    ) -> Result<NativeMetadata, KafkaError> {
         let deadline = Instant::now() + timeout;
         let mut attempt_timeout = AUTH_CHECK_INTERVAL;
         loop {
@@ -135,10 +168,10 @@ impl NativeClient {
         &self,
         scope: MetadataScope,
         timeout: Duration,
-    ) -> Result<Metadata, KafkaError> {
+    ) -> Result<NativeMetadata, KafkaError> {
         let all = i32::from(scope == MetadataScope::All);
         let mut response: *const sys::rd_kafka_metadata = ptr::null();
-        // SAFETY: the handle is live, and `Metadata` takes ownership of the response.
+        // SAFETY: the handle is live, and `NativeMetadata` takes ownership of the response.
         let code = unsafe {
             sys::rd_kafka_metadata(
                 self.ptr(),
@@ -149,30 +182,8 @@ impl NativeClient {
             )
         };
         match NonNull::new(response.cast_mut()) {
-            Some(response) if code == sys::RawCode::NO_ERROR => Ok(Metadata(response)),
+            Some(response) if code == sys::RawCode::NO_ERROR => Ok(NativeMetadata(response)),
             _ => Err(code_error(code)),
         }
-    }
-}
-
-fn address(broker: &sys::rd_kafka_metadata_broker) -> String {
-    // SAFETY: the host lives as long as the metadata.
-    let host = unsafe { text_of(broker.host) };
-    format!("{host}:{}", broker.port)
-}
-
-fn convert_topic(topic: &sys::RawTopicMetadata) -> TopicMetadata {
-    let partitions =
-        array(topic.partitions.cast_const(), usize::try_from(topic.partition_cnt).unwrap_or(0));
-    let replicas = partitions.first().map_or(0, |first| first.replica_cnt);
-    TopicMetadata {
-        // SAFETY: the name lives as long as the metadata.
-        name: unsafe { text_of(topic.topic) },
-        partitions: partitions.len(),
-        replicas_of_first: usize::try_from(replicas).unwrap_or(0),
-        error: match topic.err {
-            sys::RawCode::NO_ERROR => None,
-            code => Some(Code::from(code)),
-        },
     }
 }

@@ -1,8 +1,9 @@
 //! Wraps the topic-partition list used in librdkafka requests and responses.
 
-use std::ptr::NonNull;
-
-use super::{array, c_string, code_error, sys, text_of};
+use super::accessors::PartitionListRef;
+use super::error::code_error;
+use super::pointer::{BorrowedPointer, OwnedPointer, array, text_of};
+use super::{c_string, sys};
 use crate::fault::KafkaError;
 
 /// The timestamps that stand for the start and the end of a partition in a ListOffsets request.
@@ -11,18 +12,19 @@ pub(crate) const LATEST: i64 = -1;
 
 /// An owned topic-partition list.
 #[derive(Debug)]
-pub(crate) struct PartitionList(NonNull<sys::rd_kafka_topic_partition_list_t>);
+pub(crate) struct PartitionList(OwnedPointer<sys::rd_kafka_topic_partition_list_t>);
 
 impl PartitionList {
     pub(crate) fn with_capacity(count: usize) -> Self {
         let count = i32::try_from(count).unwrap_or(i32::MAX);
         // SAFETY: the call takes no pointers and aborts if allocation fails.
         let native = unsafe { sys::rd_kafka_topic_partition_list_new(count) };
-        Self(NonNull::new(native).unwrap_or_else(|| std::process::abort()))
+        // SAFETY: the list is new.
+        Self(unsafe { OwnedPointer::allocated(native, sys::rd_kafka_topic_partition_list_destroy) })
     }
 
     pub(super) fn ptr(&self) -> *mut sys::rd_kafka_topic_partition_list_t {
-        self.0.as_ptr()
+        self.0.ptr()
     }
 
     /// Adds a partition with an offset, and the leader epoch of the record before it.
@@ -80,32 +82,17 @@ impl PartitionList {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = PartitionListEntry<'_>> {
-        // SAFETY: the list is live as long as it is borrowed.
-        unsafe { elements(self.ptr()) }
+        entries(self.0.borrow())
     }
 }
 
-/// Iterates over a list's elements. A null list is empty.
-///
-/// # Safety
-///
-/// `list` must be null or valid for `'a`.
-pub(super) unsafe fn elements<'a>(
-    list: *const sys::rd_kafka_topic_partition_list_t,
-) -> impl Iterator<Item = PartitionListEntry<'a>> {
-    // SAFETY: guaranteed by the caller.
-    let list = unsafe { list.as_ref() };
-    let elements = list.map_or(&[][..], |list| {
-        array(list.elems.cast_const().cast(), usize::try_from(list.cnt).unwrap_or(0))
-    });
-    elements.iter().map(PartitionListEntry)
-}
-
-impl Drop for PartitionList {
-    fn drop(&mut self) {
-        // SAFETY: the pointer is owned here and is not used again.
-        unsafe { sys::rd_kafka_topic_partition_list_destroy(self.ptr()) };
-    }
+pub(super) fn entries(list: PartitionListRef<'_>) -> impl Iterator<Item = PartitionListEntry<'_>> {
+    // SAFETY: the list is valid.
+    let list = unsafe { &*list.ptr() };
+    // SAFETY: the elements live as long as the list, and `RawTopicPartition` has their layout.
+    unsafe { array(list.elems.cast::<sys::RawTopicPartition>(), list.cnt) }
+        .iter()
+        .map(PartitionListEntry)
 }
 
 /// One partition of a list.
@@ -113,9 +100,9 @@ impl Drop for PartitionList {
 pub(crate) struct PartitionListEntry<'a>(&'a sys::RawTopicPartition);
 
 impl<'a> PartitionListEntry<'a> {
-    /// Wraps a borrowed list element.
-    pub(super) fn of(native: &'a sys::RawTopicPartition) -> Self {
-        Self(native)
+    pub(super) fn of(element: BorrowedPointer<'a, sys::RawTopicPartition>) -> Self {
+        // SAFETY: the element is valid for `'a`.
+        Self(unsafe { &*element.ptr() })
     }
 
     pub(crate) fn topic(&self) -> String {
@@ -133,7 +120,8 @@ impl<'a> PartitionListEntry<'a> {
 
     /// Returns the metadata committed with the offset.
     pub(crate) fn metadata(&self) -> String {
-        let metadata = array(self.0.metadata.cast::<u8>().cast_const(), self.0.metadata_size);
+        // SAFETY: the metadata lives as long as its element.
+        let metadata = unsafe { array(self.0.metadata.cast::<u8>(), self.0.metadata_size) };
         String::from_utf8_lossy(metadata).into_owned()
     }
 

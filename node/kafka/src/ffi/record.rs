@@ -29,8 +29,7 @@ impl ProducerRecord<'_> {
     /// Returns the combined size of the key and value in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
-        let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-        length(self.key).saturating_add(length(self.value))
+        self.key.map_or(0, <[u8]>::len).saturating_add(self.value.map_or(0, <[u8]>::len))
     }
 }
 

@@ -16,7 +16,8 @@ use rdkafka_sys::rd_kafka_resp_err_t as Resp;
 use tidewire_delivery::isolation::NetworkIsolation;
 
 use super::callbacks::callback_state;
-use super::{lock, socket, sys, text_of};
+use super::pointer::text_of;
+use super::{lock, socket, sys};
 
 /// Kafka protocol API keys.
 pub(super) const METADATA: i16 = 3;
@@ -34,12 +35,12 @@ pub(super) struct RequestTracker {
     unanswered_group_requests: AtomicU64,
     /// The request state of each broker. The key is the broker's thread, because broker IDs are
     /// initially unknown and can change.
-    brokers: Mutex<HashMap<ThreadId, Broker>>,
+    brokers: Mutex<HashMap<ThreadId, BrokerRequests>>,
 }
 
 /// Request state of one broker.
 #[derive(Clone, Copy, Debug, Default)]
-struct Broker {
+struct BrokerRequests {
     /// Number of requests awaiting a response.
     in_flight: u32,
     /// When the oldest in-flight request was sent or the previous response arrived, whichever is
@@ -57,7 +58,7 @@ struct Broker {
     socket: Option<RawFd>,
 }
 
-impl Broker {
+impl BrokerRequests {
     fn waiting_since(&self) -> Option<Instant> {
         if self.in_flight > 0 { self.awaited_since } else { None }
     }
@@ -91,12 +92,12 @@ impl RequestTracker {
 
     /// Returns when the longest current wait for a response began.
     pub(super) fn waiting_since(&self) -> Option<Instant> {
-        self.brokers().values().filter_map(Broker::waiting_since).min()
+        self.brokers().values().filter_map(BrokerRequests::waiting_since).min()
     }
 
     /// Like [`Self::waiting_since`], but any part of a response restarts the wait.
     pub(super) fn silent_since(&self) -> Option<Instant> {
-        self.brokers().values().filter_map(Broker::silent_since).min()
+        self.brokers().values().filter_map(BrokerRequests::silent_since).min()
     }
 
     /// Returns the shortest response time of any broker.
@@ -109,7 +110,7 @@ impl RequestTracker {
         self.brokers().values().filter_map(|broker| broker.tcp_round_trip).min()
     }
 
-    fn brokers(&self) -> MutexGuard<'_, HashMap<ThreadId, Broker>> {
+    fn brokers(&self) -> MutexGuard<'_, HashMap<ThreadId, BrokerRequests>> {
         lock(&self.brokers)
     }
 

@@ -93,6 +93,17 @@ same_layout!(RawPartitionMetadata = rd_kafka_metadata_partition {
     isrs: *mut i32,
 });
 
+same_layout!(RawGroupInfo = rd_kafka_group_info {
+    broker: rd_kafka_metadata_broker,
+    group: *mut c_char,
+    err: RawCode,
+    state: *mut c_char,
+    protocol_type: *mut c_char,
+    protocol: *mut c_char,
+    members: *mut rd_kafka_group_member_info,
+    member_cnt: c_int,
+});
+
 type OnResponseReceived = unsafe extern "C" fn(
     rk: *mut rd_kafka_t,
     socket: c_int,
@@ -108,17 +119,10 @@ type OnResponseReceived = unsafe extern "C" fn(
 ) -> rd_kafka_resp_err_t;
 
 unsafe extern "C" {
-    pub(super) fn rd_kafka_last_error() -> RawCode;
     pub(super) fn rd_kafka_fatal_error(
         rk: *mut rd_kafka_t,
         text: *mut c_char,
         size: usize,
-    ) -> RawCode;
-    pub(super) fn rd_kafka_error_code(error: *const rd_kafka_error_t) -> RawCode;
-    pub(super) fn rd_kafka_event_error(event: *mut rd_kafka_event_t) -> RawCode;
-    pub(super) fn rd_kafka_topic_result_error(result: *const rd_kafka_topic_result_t) -> RawCode;
-    pub(super) fn rd_kafka_ConfigResource_error(
-        resource: *const rd_kafka_ConfigResource_t,
     ) -> RawCode;
     pub(super) fn rd_kafka_offsets_for_times(
         rk: *mut rd_kafka_t,
@@ -144,14 +148,8 @@ unsafe extern "C" {
         callback: Option<OnResponseReceived>,
         opaque: *mut c_void,
     ) -> rd_kafka_resp_err_t;
-    pub(super) fn rd_kafka_ConfigEntry_source(entry: *const rd_kafka_ConfigEntry_t) -> c_uint;
     pub(super) fn rd_kafka_TopicDescription_authorized_operations(
         topic: *const rd_kafka_TopicDescription_t,
         count: *mut usize,
     ) -> *const c_uint;
-    pub(super) fn rd_kafka_AclBinding_operation(acl: *const rd_kafka_AclBinding_t) -> c_uint;
-    pub(super) fn rd_kafka_AclBinding_permission_type(acl: *const rd_kafka_AclBinding_t) -> c_uint;
-    pub(super) fn rd_kafka_AclBinding_resource_pattern_type(
-        acl: *const rd_kafka_AclBinding_t,
-    ) -> c_uint;
 }

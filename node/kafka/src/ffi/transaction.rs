@@ -1,8 +1,7 @@
 //! Wraps librdkafka's produce and transaction calls.
 
-use std::ffi::{c_char, c_void};
+use std::ffi::c_void;
 use std::ops::Range;
-use std::ptr::NonNull;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,9 +11,12 @@ use rdkafka_sys::rd_kafka_vtype_t as Vtype;
 
 use super::callbacks::callback_state;
 use super::client::NativeClient;
-use super::record::{self, ProducerRecord};
+use super::error::{CallError, code_error, take_error};
+use super::message::OwnedHeaders;
+use super::pointer::{ErrorBuffer, OwnedPointer, text_of};
+use super::record::{ProducerHeaders, ProducerRecord};
 use super::topic::NativeTopic;
-use super::{lock, millis, sys, text_from, text_of};
+use super::{lock, millis, sys};
 use crate::fault::KafkaError;
 
 /// Opaque value that marks records whose offset is recorded on delivery. Never dereferenced.
@@ -63,57 +65,54 @@ impl FailedDelivery {
     }
 }
 
-/// The error of a transactional call, with librdkafka's classification.
-#[derive(Clone, Debug)]
-pub(crate) struct CallError {
-    pub(crate) error: KafkaError,
-    /// The call can be retried.
-    pub(crate) retriable: bool,
-    /// The transaction can only be aborted.
-    pub(crate) requires_abort: bool,
-}
-
 impl NativeClient {
     pub(crate) fn init_transactions(&self, timeout: Duration) -> Result<(), CallError> {
-        // SAFETY: the handle is live; `check` takes ownership of any error.
-        check(unsafe { sys::rd_kafka_init_transactions(self.ptr(), millis(timeout)) })
+        // SAFETY: the handle is live.
+        let error = unsafe { sys::rd_kafka_init_transactions(self.ptr(), millis(timeout)) };
+        // SAFETY: the caller of that function owns its error.
+        unsafe { take_error(error) }
     }
 
     pub(crate) fn begin_transaction(&self) -> Result<(), CallError> {
-        // SAFETY: as above.
-        check(unsafe { sys::rd_kafka_begin_transaction(self.ptr()) })
+        // SAFETY: the handle is live.
+        let error = unsafe { sys::rd_kafka_begin_transaction(self.ptr()) };
+        // SAFETY: the caller of that function owns its error.
+        unsafe { take_error(error) }
     }
 
     pub(crate) fn commit_transaction(&self, timeout: Duration) -> Result<(), CallError> {
-        // SAFETY: as above.
-        check(unsafe { sys::rd_kafka_commit_transaction(self.ptr(), millis(timeout)) })
+        // SAFETY: the handle is live.
+        let error = unsafe { sys::rd_kafka_commit_transaction(self.ptr(), millis(timeout)) };
+        // SAFETY: the caller of that function owns its error.
+        unsafe { take_error(error) }
     }
 
     pub(crate) fn abort_transaction(&self, timeout: Duration) -> Result<(), CallError> {
-        // SAFETY: as above.
-        check(unsafe { sys::rd_kafka_abort_transaction(self.ptr(), millis(timeout)) })
+        // SAFETY: the handle is live.
+        let error = unsafe { sys::rd_kafka_abort_transaction(self.ptr(), millis(timeout)) };
+        // SAFETY: the caller of that function owns its error.
+        unsafe { take_error(error) }
     }
 
     /// Returns the error that failed the open transaction, if any. This probes with
     /// `begin_transaction`: during a transaction or a pending commit, librdkafka rejects that call
     /// without side effects and returns the underlying error if there is one.
     pub(crate) fn failed_transaction(&self) -> Option<CallError> {
-        let is_expected = |code| matches!(code, Code::State | Code::Conflict);
-        self.begin_transaction().err().filter(|rejection| !is_expected(rejection.error.code))
+        self.begin_transaction()
+            .err()
+            .filter(|rejection| !matches!(rejection.error.code, Code::State | Code::Conflict))
     }
 
     /// Returns the client's fatal error, if any. Fencing is reported this way.
     pub(crate) fn fatal(&self) -> Option<KafkaError> {
-        let mut message = [0 as c_char; 512];
+        let mut message = ErrorBuffer::new();
         // SAFETY: the handle is live, and the length matches the buffer.
         let code =
-            unsafe { sys::rd_kafka_fatal_error(self.ptr(), message.as_mut_ptr(), message.len()) };
+            unsafe { sys::rd_kafka_fatal_error(self.ptr(), message.ptr(), ErrorBuffer::BYTES) };
         if code == sys::RawCode::NO_ERROR {
             return None;
         }
-        // SAFETY: librdkafka NUL-terminates the text within the buffer.
-        let text = unsafe { text_of(message.as_ptr()) };
-        Some(KafkaError { code: Code::from(code), text })
+        Some(KafkaError { code: Code::from(code), text: message.to_text() })
     }
 
     /// Offset of the last marked record that was delivered.
@@ -146,37 +145,39 @@ impl NativeTopic {
     ) -> Result<(), CallError> {
         let partition = i32::try_from(record.partition)
             .map_err(|_| invalid("partition number is out of range"))?;
-        let headers = Headers::new(record.headers)?;
+        let headers = native_headers(record.headers)?;
 
-        let mut arguments = Arguments::new();
-        arguments.push(Vtype::RD_KAFKA_VTYPE_RKT, |u| u.rkt = self.ptr());
-        arguments.push(Vtype::RD_KAFKA_VTYPE_PARTITION, |u| u.i32_ = partition);
-        arguments.push(Vtype::RD_KAFKA_VTYPE_MSGFLAGS, |u| u.i = sys::RD_KAFKA_MSG_F_COPY);
+        let mut arguments = ProduceArguments::new();
+        arguments.push(Vtype::RD_KAFKA_VTYPE_RKT, |slot| slot.rkt = self.ptr());
+        arguments.push(Vtype::RD_KAFKA_VTYPE_PARTITION, |slot| slot.i32_ = partition);
+        arguments.push(Vtype::RD_KAFKA_VTYPE_MSGFLAGS, |slot| slot.i = sys::RD_KAFKA_MSG_F_COPY);
         if let Some(value) = record.value {
-            arguments.push(Vtype::RD_KAFKA_VTYPE_VALUE, |u| u.mem = memory(value));
+            arguments.push(Vtype::RD_KAFKA_VTYPE_VALUE, |slot| slot.mem = memory(value));
         }
         if let Some(key) = record.key {
-            arguments.push(Vtype::RD_KAFKA_VTYPE_KEY, |u| u.mem = memory(key));
+            arguments.push(Vtype::RD_KAFKA_VTYPE_KEY, |slot| slot.mem = memory(key));
         }
         if let Some(headers) = &headers {
-            arguments.push(Vtype::RD_KAFKA_VTYPE_HEADERS, |u| u.headers = headers.0.as_ptr());
+            arguments.push(Vtype::RD_KAFKA_VTYPE_HEADERS, |slot| slot.headers = headers.ptr());
         }
         if let Some(timestamp) = record.timestamp {
-            arguments.push(Vtype::RD_KAFKA_VTYPE_TIMESTAMP, |u| u.i64_ = timestamp);
+            arguments.push(Vtype::RD_KAFKA_VTYPE_TIMESTAMP, |slot| slot.i64_ = timestamp);
         }
         if marked {
-            arguments.push(Vtype::RD_KAFKA_VTYPE_OPAQUE, |u| u.ptr = MARK);
+            arguments.push(Vtype::RD_KAFKA_VTYPE_OPAQUE, |slot| slot.ptr = MARK);
         } else if let Some(tag) = record.tag {
-            arguments.push(Vtype::RD_KAFKA_VTYPE_OPAQUE, |u| {
-                u.ptr = std::ptr::without_provenance_mut(FIRST_TAG + tag)
+            arguments.push(Vtype::RD_KAFKA_VTYPE_OPAQUE, |slot| {
+                slot.ptr = std::ptr::without_provenance_mut(FIRST_TAG + tag)
             });
         }
 
         // SAFETY: the first `count` arguments are set and their pointers are valid for the call.
         // With MSG_F_COPY, librdkafka retains only the headers.
-        let outcome = check(unsafe {
+        let error = unsafe {
             sys::rd_kafka_produceva(self.client.ptr(), arguments.items.as_ptr(), arguments.count)
-        });
+        };
+        // SAFETY: the caller of that function owns its error.
+        let outcome = unsafe { take_error(error) };
         if outcome.is_ok() {
             // The queued message owns its headers.
             std::mem::forget(headers);
@@ -188,12 +189,12 @@ impl NativeTopic {
 }
 
 /// The arguments of one `rd_kafka_produceva`.
-struct Arguments {
+struct ProduceArguments {
     items: [sys::rd_kafka_vu_t; 8],
     count: usize,
 }
 
-impl Arguments {
+impl ProduceArguments {
     fn new() -> Self {
         let empty = sys::rd_kafka_vu_t {
             vtype: Vtype::RD_KAFKA_VTYPE_END,
@@ -218,53 +219,38 @@ fn memory(bytes: &[u8]) -> sys::rd_kafka_vu_s__bindgen_ty_1__bindgen_ty_1 {
     }
 }
 
-/// Headers that no message owns yet.
-struct Headers(NonNull<sys::rd_kafka_headers_t>);
-
-impl Headers {
-    fn new(headers: record::ProducerHeaders<'_>) -> Result<Option<Self>, CallError> {
-        match headers {
-            record::ProducerHeaders::None | record::ProducerHeaders::Pairs([]) => Ok(None),
-            record::ProducerHeaders::Pairs(pairs) => Self::of_pairs(pairs).map(Some),
-            record::ProducerHeaders::Of(list) => {
-                let own = list.own().map_err(|_| invalid("cannot decode the record's headers"))?;
-                Ok(own.map(Self))
-            }
+fn native_headers(headers: ProducerHeaders<'_>) -> Result<Option<OwnedHeaders>, CallError> {
+    match headers {
+        ProducerHeaders::None | ProducerHeaders::Pairs([]) => Ok(None),
+        ProducerHeaders::Pairs(pairs) => headers_of_pairs(pairs).map(Some),
+        ProducerHeaders::Of(list) => {
+            list.own().map_err(|_| invalid("cannot decode the record's headers"))
         }
-    }
-
-    fn of_pairs(headers: &[(&str, Option<&[u8]>)]) -> Result<Self, CallError> {
-        // SAFETY: the call takes no pointers.
-        let native = unsafe { sys::rd_kafka_headers_new(headers.len()) };
-        let list =
-            Self(NonNull::new(native).ok_or_else(|| invalid("cannot allocate record headers"))?);
-        for (name, value) in headers {
-            let too_large = |_| invalid("record header is too large");
-            let name_size = isize::try_from(name.len()).map_err(too_large)?;
-            let value_size = isize::try_from(value.map_or(0, <[u8]>::len)).map_err(too_large)?;
-            // SAFETY: the list is live; the name and value are copied using their actual lengths.
-            let code = unsafe {
-                sys::rd_kafka_header_add(
-                    list.0.as_ptr(),
-                    name.as_ptr().cast(),
-                    name_size,
-                    value.map_or(std::ptr::null(), <[u8]>::as_ptr).cast(),
-                    value_size,
-                )
-            };
-            if code != Resp::RD_KAFKA_RESP_ERR_NO_ERROR {
-                return Err(invalid("invalid record header"));
-            }
-        }
-        Ok(list)
     }
 }
 
-impl Drop for Headers {
-    fn drop(&mut self) {
-        // SAFETY: no message owns the list; `produce` forgets it when one does.
-        unsafe { sys::rd_kafka_headers_destroy(self.0.as_ptr()) };
+fn headers_of_pairs(headers: &[(&str, Option<&[u8]>)]) -> Result<OwnedHeaders, CallError> {
+    // SAFETY: the call takes no pointers.
+    let list = unsafe { sys::rd_kafka_headers_new(headers.len()) };
+    // SAFETY: the list is new.
+    let list = unsafe { OwnedPointer::allocated(list, sys::rd_kafka_headers_destroy) };
+    for (name, value) in headers {
+        // SAFETY: the list is live; the name and value are copied using their actual lengths. No
+        // slice is longer than `isize::MAX`.
+        let code = unsafe {
+            sys::rd_kafka_header_add(
+                list.ptr(),
+                name.as_ptr().cast(),
+                name.len().cast_signed(),
+                value.map_or(std::ptr::null(), <[u8]>::as_ptr).cast(),
+                value.map_or(0, <[u8]>::len).cast_signed(),
+            )
+        };
+        if code != Resp::RD_KAFKA_RESP_ERR_NO_ERROR {
+            return Err(invalid("invalid record header"));
+        }
     }
+    Ok(list)
 }
 
 fn invalid(text: &str) -> CallError {
@@ -273,24 +259,6 @@ fn invalid(text: &str) -> CallError {
         retriable: false,
         requires_abort: false,
     }
-}
-
-/// Converts and frees an error object. Null means success.
-pub(super) fn check(error: *mut sys::rd_kafka_error_t) -> Result<(), CallError> {
-    if error.is_null() {
-        return Ok(());
-    }
-    // SAFETY: the error is live and owned by this function.
-    let code = Code::from(unsafe { sys::rd_kafka_error_code(error) });
-    // SAFETY: as above.
-    let text = unsafe { text_from(sys::rd_kafka_error_string, error) };
-    // SAFETY: as above.
-    let retriable = unsafe { sys::rd_kafka_error_is_retriable(error) } != 0;
-    // SAFETY: as above.
-    let requires_abort = unsafe { sys::rd_kafka_error_txn_requires_abort(error) } != 0;
-    // SAFETY: the pointer is owned here and is not used again.
-    unsafe { sys::rd_kafka_error_destroy(error) };
-    Err(CallError { error: KafkaError { code, text }, retriable, requires_abort })
 }
 
 /// Records the first failed delivery and the offsets of marked and tagged records. Called during
@@ -331,13 +299,15 @@ pub(super) unsafe extern "C" fn on_delivery(
             }
             return;
         }
-        code => super::code_error(code),
+        code => code_error(code),
     };
 
     let mut failed = lock(&state.failed);
     if failed.as_ref().is_none_or(|first| first.is_superseded_by(&error, size)) {
         // SAFETY: a delivery report always carries its topic.
-        let topic = unsafe { text_from(sys::rd_kafka_topic_name, message.rkt) };
+        let name = unsafe { sys::rd_kafka_topic_name(message.rkt) };
+        // SAFETY: the name lives as long as the topic.
+        let topic = unsafe { text_of(name) };
         let partition = u32::try_from(message.partition).unwrap_or(u32::MAX);
         *failed = Some(FailedDelivery { topic, partition, size, error });
     }

@@ -190,7 +190,7 @@ impl SourceConsumer {
         match (&self.error, messages.is_empty()) {
             (Some(fault), true) => Err(fault.clone()),
             (None, true) => Ok(None),
-            (_, false) => Ok(Some(FetchedRecords::new(messages, client))),
+            (_, false) => Ok(Some(FetchedRecords::new(messages))),
         }
     }
 
@@ -318,7 +318,7 @@ impl SourceConsumer {
         if !any {
             return Ok(());
         }
-        let result = self.queue.client().validate(&epochs, timeout);
+        let result = self.queue.client().validate(&mut epochs, timeout);
         result.map_err(|error| self.leaders().request_error(&error))
     }
 

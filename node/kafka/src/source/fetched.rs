@@ -1,9 +1,8 @@
 //! The result of one poll of the source consumer.
 
 use std::slice;
-use std::sync::Arc;
 
-use crate::ffi::{HeaderList, NativeClient, NativeMessage, Timestamp};
+use crate::ffi::{HeaderList, NativeMessage, Timestamp};
 
 /// Records and end-of-partition events in arrival order, which preserves the order within each
 /// partition.
@@ -12,10 +11,8 @@ use crate::ffi::{HeaderList, NativeClient, NativeMessage, Timestamp};
 /// consumer and be sent to another thread.
 #[derive(Debug)]
 pub struct FetchedRecords {
-    // Declared first so that the messages are dropped before their client.
     messages: Vec<NativeMessage>,
     bytes: usize,
-    _client: Arc<NativeClient>,
 }
 
 /// A record or an end-of-partition event.
@@ -79,9 +76,9 @@ pub struct SourceRecord<'a> {
 const RECORD_OVERHEAD_BYTES: u64 = 300;
 
 impl FetchedRecords {
-    pub(super) fn new(messages: Vec<NativeMessage>, client: Arc<NativeClient>) -> Self {
+    pub(super) fn new(messages: Vec<NativeMessage>) -> Self {
         let bytes = messages.iter().map(NativeMessage::size).sum();
-        Self { messages, bytes, _client: client }
+        Self { messages, bytes }
     }
 
     /// Returns the number of items.

@@ -115,7 +115,8 @@ impl CopyVerification<'_> {
         tally.note_sample(map.has_rewinds_or_skips());
         let InspectedTask { source, target, .. } = self.task;
         let mapped = self.maps.partitions.get_key_value(&partition.key());
-        let mapped = mapped.filter(|(key, _)| !self.may_delete_early(&key.0));
+        // After a cutover, applications may delete records before their retention has passed.
+        let mapped = mapped.filter(|((topic, _), _)| !self.cut_over_topics.contains(topic));
         let deletions = early_deletions(&source.topics, &target.topics, mapped.into_iter())?;
         let deletions = deletions.into_values().map(|deletion| PartitionEvidence {
             outcome: ComparisonOutcome::of_deletion(deletion.first, deletion.records),
@@ -175,18 +176,12 @@ impl CopyVerification<'_> {
         let mut outcome = self.compare_range(partition, range, &map.points, allowed)?;
 
         let size_limit = retention(partition.target, "retention.bytes");
-        if !self.may_delete_early(&partition.topic.source.name)
-            && size_limit.is_none_or(|limit| self.target.bytes < limit.unsigned_abs())
-        {
+        // After a cutover, applications such as Kafka Streams delete the records that they have
+        // read.
+        if !is_cut_over && size_limit.is_none_or(|limit| self.target.bytes < limit.unsigned_abs()) {
             outcome.refuse_early_deletions();
         }
         Ok(self.evidence(partition, logs, outcome))
-    }
-
-    /// Whether the copies of a source topic may be deleted before their retention has passed. After
-    /// a cutover, applications such as Kafka Streams delete the records that they have read.
-    fn may_delete_early(&self, topic: &String) -> bool {
-        self.cut_over_topics.contains(topic)
     }
 
     fn compare_range(
