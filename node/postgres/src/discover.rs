@@ -12,7 +12,7 @@ use tidewire_shared::documents::connection::{
 };
 use tokio::time::timeout;
 
-use crate::fault::connection_error;
+use crate::fault::no_response;
 use crate::privilege::probe_replication;
 use crate::row::RowAccess;
 use crate::session::{PostgresHost, ServerSession};
@@ -38,21 +38,18 @@ pub async fn try_hosts(source: &SourceConnector) -> Vec<HostTest> {
 async fn try_host(source: &SourceConnector, host: &PostgresHost) -> HostTest {
     let started = Instant::now();
     let attempt = async {
-        let open = |host, transport: Transport| async move {
-            let encrypted = transport.is_encrypted();
-            Ok((Sql::open(&source.login, host, transport).await?, encrypted))
-        };
-        let (sql, encrypted) = source.session(host, open).await?;
+        let (sql, encrypted) =
+            source.session(host, |host, transport| open_sql(source, host, transport)).await?;
         let version: String = sql.one("SHOW server_version", &[]).await?.value(0)?;
         Ok((sql.in_recovery(), version, encrypted))
     };
-    let timed_out =
-        || Err(connection_error(&host.to_string(), format!("no response within {HOST_TIMEOUT:?}")));
 
     // Obtain the token before the timeout starts, so that a slow token endpoint does not look like
     // a slow host.
     let tried = match source.login.password.get(host, &source.login.user).await {
-        Ok(_) => timeout(HOST_TIMEOUT, attempt).await.unwrap_or_else(|_| timed_out()),
+        Ok(_) => timeout(HOST_TIMEOUT, attempt)
+            .await
+            .unwrap_or_else(|_| Err(no_response(&host.to_string(), HOST_TIMEOUT))),
         Err(fault) => Err(fault),
     };
 
@@ -78,6 +75,16 @@ async fn try_host(source: &SourceConnector, host: &PostgresHost) -> HostTest {
     }
 }
 
+/// Opens a session over `transport`. Also returns whether it is encrypted.
+async fn open_sql(
+    source: &SourceConnector,
+    host: &PostgresHost,
+    transport: Transport,
+) -> Result<(Sql, bool), Fault> {
+    let encrypted = transport.is_encrypted();
+    Ok((Sql::open(&source.login, host, transport).await?, encrypted))
+}
+
 /// Checks the privileges and settings that tasks need, on the first writable host.
 ///
 /// # Errors
@@ -97,12 +104,6 @@ pub async fn privileges(source: &SourceConnector) -> Result<Vec<AccountPrivilege
     let role = row.text(3)?;
     let role = identifier(&role);
     let database = identifier(&database);
-
-    let privilege = |name: &str, granted, needed_by: &str, repair: &str| AccountPrivilege {
-        name: name.to_owned(),
-        granted,
-        remark: if granted { needed_by.to_owned() } else { format!("{needed_by}: {repair}") },
-    };
 
     let probe = probe_replication(source, &sql).await?;
     let grant_replication = grant_replication(&role, probe.rds);
@@ -132,6 +133,14 @@ pub async fn privileges(source: &SourceConnector) -> Result<Vec<AccountPrivilege
         privileges.push(privilege("replication connection", works, "every task", &repair));
     }
     Ok(privileges)
+}
+
+fn privilege(name: &str, granted: bool, needed_by: &str, repair: &str) -> AccountPrivilege {
+    AccountPrivilege {
+        name: name.to_owned(),
+        granted,
+        remark: if granted { needed_by.to_owned() } else { format!("{needed_by}: {repair}") },
+    }
 }
 
 /// Lists the server's databases and the tables of the configured database.
@@ -166,10 +175,11 @@ pub async fn columns(
         JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
         WHERE n.nspname::text = $1 AND c.relname::text = $2 ORDER BY a.attnum";
     let rows = source.connect().await?.all(statement, &[&schema, &table]).await?;
-    let column = |row: &tokio_postgres::Row| {
-        Ok(ColumnRow { name: row.value(0)?, data_type: row.value(1)?, key: row.value(2)? })
-    };
-    rows.iter().map(column).collect()
+    rows.iter().map(column_row).collect()
+}
+
+fn column_row(row: &tokio_postgres::Row) -> Result<ColumnRow, Fault> {
+    Ok(ColumnRow { name: row.value(0)?, data_type: row.value(1)?, key: row.value(2)? })
 }
 
 async fn databases(sql: &Sql) -> Result<Vec<DatabaseRow>, Fault> {
@@ -183,14 +193,15 @@ async fn databases(sql: &Sql) -> Result<Vec<DatabaseRow>, Fault> {
             &[&limit()],
         )
         .await?;
-    let database = |row: &tokio_postgres::Row| {
-        Ok(DatabaseRow {
-            name: row.value(0)?,
-            may_connect: row.value(1)?,
-            bytes: row.value::<Option<i64>>(2)?.map(count),
-        })
-    };
-    rows.iter().map(database).collect()
+    rows.iter().map(database_row).collect()
+}
+
+fn database_row(row: &tokio_postgres::Row) -> Result<DatabaseRow, Fault> {
+    Ok(DatabaseRow {
+        name: row.value(0)?,
+        may_connect: row.value(1)?,
+        bytes: row.value::<Option<i64>>(2)?.map(count),
+    })
 }
 
 /// Builds the table query. Partitions are omitted, and their sizes are added to their root's.

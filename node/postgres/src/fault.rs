@@ -7,6 +7,7 @@
 //! does so where one SQLSTATE has several causes. Other text falls back to the SQLSTATE's remedy.
 
 use std::io;
+use std::time::Duration;
 
 use postgres_protocol::message::backend::ErrorResponseBody;
 use rustls::AlertDescription;
@@ -251,6 +252,11 @@ pub(crate) fn io_error(error: &io::Error, host: &str) -> Fault {
 pub(crate) fn connection_error(host: &str, message: impl std::fmt::Display) -> Fault {
     Fault::new(FaultKind::SourceUnreachable, host, message)
         .remedy("check that the server is running and reachable from this node")
+}
+
+/// The error for a host that has not completed a connection within `limit`.
+pub(crate) fn no_response(host: &str, limit: Duration) -> Fault {
+    connection_error(host, format!("no response within {limit:?}"))
 }
 
 /// The error for a host in recovery. It is retried like a connection error because the host may be

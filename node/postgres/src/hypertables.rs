@@ -95,15 +95,16 @@ pub async fn list(sql: &Sql) -> Result<Vec<Hypertable>, Fault> {
            associated_table_prefix::text, \
            ARRAY(SELECT inhrelid FROM pg_inherits WHERE inhparent = root.oid) FROM {HYPERTABLES}"
     );
-    let hypertable = |row: &Row| {
-        Ok(Hypertable {
-            oid: row.table_oid(0)?,
-            name: row.table_name(1)?,
-            chunk_prefix: row.table_name(3)?,
-            chunks: row.value::<Vec<u32>>(5)?.into_iter().map(TableOid).collect(),
-        })
-    };
-    query(sql, &statement).await?.iter().map(hypertable).collect()
+    query(sql, &statement).await?.iter().map(parse_hypertable).collect()
+}
+
+fn parse_hypertable(row: &Row) -> Result<Hypertable, Fault> {
+    Ok(Hypertable {
+        oid: row.table_oid(0)?,
+        name: row.table_name(1)?,
+        chunk_prefix: row.table_name(3)?,
+        chunks: row.value::<Vec<u32>>(5)?.into_iter().map(TableOid).collect(),
+    })
 }
 
 /// Whether a table has a compressed chunk.

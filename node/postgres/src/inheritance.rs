@@ -37,19 +37,16 @@ pub async fn uncaptured_children(
          ORDER BY 1, 2, 3, 4"
     );
 
-    let child = |row: &Row| {
-        Ok(ChildTable {
-            name: row.table_name(0)?,
-            parent: row.table_name(2)?,
-            logged: row.value(4)?,
-        })
-    };
     let rows = sql.for_tables(&descendants, tables).await?;
-    let mut children = rows.iter().map(child).collect::<Result<Vec<_>, Fault>>()?;
+    let mut children = rows.iter().map(child_table).collect::<Result<Vec<_>, Fault>>()?;
 
     let selected: BTreeSet<_> = tables.iter().collect();
     children.retain(|child| !selected.contains(&child.name));
     Ok(children)
+}
+
+fn child_table(row: &Row) -> Result<ChildTable, Fault> {
+    Ok(ChildTable { name: row.table_name(0)?, parent: row.table_name(2)?, logged: row.value(4)? })
 }
 
 /// Returns the OIDs of the tables that a statement without `ONLY` may have added to `publication`

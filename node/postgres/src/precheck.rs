@@ -136,7 +136,7 @@ async fn collect_facts(
     let (slot, publication, slot_predates_publication, shifted_partitions) = Box::pin(try_join4(
         slot::fetch(sql, slot),
         publication::fetch(sql, publication),
-        slot_predates_publication(sql, (publication, slot)),
+        slot_predates_publication(sql, publication, slot),
         shifted_partitions(sql, tables),
     ))
     .await?;
@@ -168,7 +168,8 @@ async fn table_names(sql: &Sql) -> Result<Vec<TableName>, Fault> {
 /// the same value.
 async fn slot_predates_publication(
     sql: &Sql,
-    (publication, slot): (&str, &str),
+    publication: &str,
+    slot: &str,
 ) -> Result<bool, Fault> {
     const QUERY: &str = "SELECT FROM pg_publication p, pg_replication_slots s \
          WHERE p.pubname = $1::text::name AND s.slot_name = $2::text::name \

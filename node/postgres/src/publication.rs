@@ -97,12 +97,18 @@ pub async fn align(
 }
 
 fn statements(version_num: u32, steps: &[PublicationStep<'_>]) -> Result<String, Fault> {
-    let statement = |step: &PublicationStep<'_>| match step.alignment {
+    let statements = steps
+        .iter()
+        .map(|step| step_statement(version_num, step))
+        .collect::<Result<Vec<_>, _>>()?;
+    Ok(statements.join("; "))
+}
+
+fn step_statement(version_num: u32, step: &PublicationStep<'_>) -> Result<String, Fault> {
+    match step.alignment {
         Some(alignment) => align_statement(version_num, step, alignment),
         None => create_statement(version_num, step.name, step.plan),
-    };
-    let statements = steps.iter().map(statement).collect::<Result<Vec<_>, _>>()?;
-    Ok(statements.join("; "))
+    }
 }
 
 fn align_statement(

@@ -60,8 +60,9 @@ pub(crate) fn identifiers(names: &[impl AsRef<str>]) -> Result<String, Fault> {
 /// # Errors
 /// `Configuration` when the name breaks that rule.
 pub fn slot(name: &str) -> Result<String, Fault> {
-    let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
-    if (1..=63).contains(&name.len()) && name.bytes().all(inner) {
+    let has_valid_characters =
+        name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_');
+    if (1..=63).contains(&name.len()) && has_valid_characters {
         return identifier(name);
     }
     Err(Fault::new(FaultKind::Configuration, format!("slot {name}"), "its name is not valid")

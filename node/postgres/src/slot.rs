@@ -221,7 +221,7 @@ pub async fn create(
     keep_waiting: impl FnMut(&Fault) -> bool,
 ) -> Result<Lsn, Fault> {
     let client = source.replicate().await?;
-    create_with(source, client, name, NewSlot::Persistent { failover }, (wait, keep_waiting)).await
+    create_with(source, client, name, NewSlot::Persistent { failover }, wait, keep_waiting).await
 }
 
 /// Returns an LSN after the end of all currently open transactions, by creating a temporary slot.
@@ -235,7 +235,7 @@ pub async fn lsn_after_open_transactions(
 ) -> Result<Lsn, Fault> {
     let client = source.replicate().await?;
     let name = format!("tidewire_end_{}", client.pid());
-    create_with(source, client, &name, NewSlot::Temporary, (wait, |_: &Fault| false)).await
+    create_with(source, client, &name, NewSlot::Temporary, wait, |_| false).await
 }
 
 async fn create_with(
@@ -243,7 +243,8 @@ async fn create_with(
     mut client: ReplicationClient,
     name: &str,
     kind: NewSlot,
-    (wait, mut keep_waiting): (Duration, impl FnMut(&Fault) -> bool),
+    wait: Duration,
+    mut keep_waiting: impl FnMut(&Fault) -> bool,
 ) -> Result<Lsn, Fault> {
     let pid = client.pid();
     let started = Instant::now();

@@ -12,7 +12,7 @@ use tidewire_shared::{ByteSize, Fault, FaultKind};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::fault::{connection_error, standby};
+use crate::fault::{connection_error, no_response, standby};
 use crate::password::PasswordSource;
 use crate::session::{PostgresHost, ServerSession, SessionLogin};
 use crate::tls::TlsPolicy;
@@ -179,8 +179,9 @@ impl SourceConnector {
     /// # Errors
     /// As [`SourceConnector::connect`].
     pub async fn replicate(&self) -> Result<ReplicationClient, Fault> {
-        let open = |host, transport| ReplicationClient::open(&self.login, host, transport);
-        let mut client = self.first_usable(open).await?;
+        let mut client = self
+            .first_usable(|host, transport| ReplicationClient::open(&self.login, host, transport))
+            .await?;
         client.wire.row_limit = self.row_limit;
         Ok(client)
     }
@@ -219,8 +220,11 @@ impl SourceConnector {
 
     /// Opens an ordinary session on the first host that accepts writes.
     pub(crate) async fn open_wire(&self) -> Result<WireConnection, Fault> {
-        let open = |host, transport| WireConnection::open(&self.login, host, transport, false);
-        let mut wire = self.first_usable(open).await?;
+        let mut wire = self
+            .first_usable(|host, transport| {
+                WireConnection::open(&self.login, host, transport, false)
+            })
+            .await?;
         wire.row_limit = self.row_limit;
         Ok(wire)
     }
@@ -246,15 +250,10 @@ impl SourceConnector {
                 Ok(session)
             };
 
-            let timed_out = || {
-                connection_error(
-                    &host.to_string(),
-                    format!("no response within {CONNECT_TIMEOUT:?}"),
-                )
-            };
-            match timeout(CONNECT_TIMEOUT, attempt).await.unwrap_or_else(|_| Err(timed_out())) {
-                Ok(session) => return Ok(session),
-                Err(fault) => faults.push(fault),
+            match timeout(CONNECT_TIMEOUT, attempt).await {
+                Ok(Ok(session)) => return Ok(session),
+                Ok(Err(fault)) => faults.push(fault),
+                Err(_) => faults.push(no_response(&host.to_string(), CONNECT_TIMEOUT)),
             }
         }
         Err(combine_errors(faults))

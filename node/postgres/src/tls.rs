@@ -186,8 +186,8 @@ impl Verifier {
         server_name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let damaged = |_| Error::InvalidCertificate(CertificateError::BadEncoding);
-        let parsed = x509_cert::Certificate::from_der(certificate).map_err(damaged)?;
+        let parsed = x509_cert::Certificate::from_der(certificate)
+            .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
         let validity = parsed.tbs_certificate.validity;
         if now.as_secs() > validity.not_after.to_unix_duration().as_secs() {
             return Err(Error::InvalidCertificate(CertificateError::Expired));

@@ -65,12 +65,7 @@ impl Transport {
     pub(crate) fn is_private(&self) -> bool {
         match self {
             Self::Tls(_) => true,
-            Self::Plain(socket) => {
-                let local = |ip: IpAddr| ip.to_canonical().is_loopback();
-                #[cfg(test)]
-                let local = |ip| local(ip) && ip != tests::REMOTE;
-                socket.peer_addr().is_ok_and(|peer| local(peer.ip()))
-            }
+            Self::Plain(socket) => socket.peer_addr().is_ok_and(|peer| is_loopback(peer.ip())),
         }
     }
 
@@ -86,10 +81,22 @@ impl Transport {
     }
 }
 
+fn is_loopback(ip: IpAddr) -> bool {
+    #[cfg(test)]
+    if ip == tests::REMOTE {
+        return false;
+    }
+    ip.to_canonical().is_loopback()
+}
+
 /// Whether the peer has the same IP address as the local endpoint.
 pub(crate) fn is_on_this_machine(socket: &socket2::Socket) -> bool {
-    let ip = |address: io::Result<socket2::SockAddr>| Some(address.ok()?.as_socket()?.ip());
-    ip(socket.local_addr()).is_some_and(|local| Some(local) == ip(socket.peer_addr()))
+    ip_address(socket.local_addr())
+        .is_some_and(|local| Some(local) == ip_address(socket.peer_addr()))
+}
+
+fn ip_address(address: io::Result<socket2::SockAddr>) -> Option<IpAddr> {
+    Some(address.ok()?.as_socket()?.ip())
 }
 
 /// Fails while a drill isolates this process from the server.

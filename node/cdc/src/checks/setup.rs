@@ -124,13 +124,13 @@ impl DatabaseInventory {
             let problems = assessor.assess(rule, table);
             let is_published = is_closed
                 && problems.iter().all(|problem| problem.kind != TableProblemKind::NotPublished);
-            let leaves_out = |problem: &&TableProblem| match problem.kind {
+            let obstacle = problems.iter().find(|problem| match problem.kind {
                 TableProblemKind::NotLogged => true,
                 TableProblemKind::BreaksWrites => !is_published,
                 TableProblemKind::NotPublished => is_closed,
                 _ => false,
-            };
-            if let Some(obstacle) = problems.iter().find(leaves_out) {
+            });
+            if let Some(obstacle) = obstacle {
                 plan.left_out.push(obstacle.clone());
                 match SetupStatement::solving(table, &problems) {
                     Some(statement) => plan.optional.push(statement),

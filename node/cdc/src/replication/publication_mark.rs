@@ -85,7 +85,11 @@ impl MarkComparison<'_> {
             return None;
         }
         let altered_by = Some(now.xmin).filter(|xid| *xid != before.xmin && !self.is_own_xid(*xid));
-        let entries: Vec<_> = self.row_changes().into_iter().filter_map(summarize).collect();
+        let entries: Vec<_> = self
+            .row_changes()
+            .into_iter()
+            .filter_map(|(kind, change, rows)| summarize(kind, change, &rows))
+            .collect();
         let publication = self.publication.to_owned();
         (altered_by.is_some() || !entries.is_empty()).then_some(PublicationGap {
             publication,
@@ -105,6 +109,11 @@ impl MarkComparison<'_> {
         self.now.own_xids.contains(&xmin)
     }
 
+    /// Returns the name of a table if the task names it explicitly.
+    fn named_table(&self, oid: u32) -> Option<&str> {
+        self.now.tables.get(&oid).filter(|table| table.named).map(|table| table.name.as_str())
+    }
+
     fn row_changes(&self) -> Vec<RowChange<'_>> {
         let before = self.before;
         let now = &self.now.mark;
@@ -114,14 +123,14 @@ impl MarkComparison<'_> {
         let schemas = Rows { before: &before.schemas, now: &now.schemas };
         let foreign = |row: &CatalogRow| !self.is_own_xid(row.xmin);
         let memberships = Rows { before: &before.places, now: &now.places };
-        let is_named = |oid: &u32| self.now.tables.get(oid).filter(|table| table.named);
-        let named = |oid: &u32| is_named(oid).map(|table| table.name.as_str());
-        let exists = |oid: &u32| self.now.tables.contains_key(oid);
+        let recreated = tables.recreated(&foreign, &|oid| self.named_table(*oid), &|oid| {
+            self.now.tables.contains_key(oid)
+        });
         let mut changes = vec![
             (EntryKind::Table, EntryChange::Readded, tables.replaced(&foreign, &table)),
             (EntryKind::Schema, EntryChange::Readded, schemas.replaced(&foreign, &schema)),
             (EntryKind::Table, EntryChange::Moved, memberships.replaced(&foreign, &table)),
-            (EntryKind::Table, EntryChange::Recreated, tables.recreated(&foreign, &named, &exists)),
+            (EntryKind::Table, EntryChange::Recreated, recreated),
         ];
         // The entry that now covers a table may have been added after the old entry was removed.
         if let Some(newest) =
@@ -207,7 +216,7 @@ fn newest(transactions: impl Iterator<Item = Xid>) -> Option<Xid> {
 }
 
 /// Keeps the first names and the newest transaction. Returns `None` if no object is affected.
-fn summarize((kind, change, rows): RowChange<'_>) -> Option<ChangedEntries> {
+fn summarize(kind: EntryKind, change: EntryChange, rows: &[(&str, Xid)]) -> Option<ChangedEntries> {
     let xid = newest(rows.iter().map(|(_, xmin)| *xmin))?;
     let names: Vec<_> =
         rows.iter().take(MAX_NAMED_TABLES).map(|(name, _)| (*name).to_owned()).collect();

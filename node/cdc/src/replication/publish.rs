@@ -241,11 +241,7 @@ impl Pushdown<'_> {
                 !column.generated || (self.version_num >= 180_000 && !column.is_virtual)
             })
         });
-        let covers = || {
-            let identity = identity_columns(self.table);
-            identity.is_some_and(|names| names.iter().all(|name| wanted.contains(&name.as_str())))
-        };
-        let safe = listable && (!self.needs_identity || covers());
+        let safe = listable && (!self.needs_identity || covers_identity(&wanted, self.table));
         safe.then(|| wanted.into_iter().map(str::to_owned).collect())
     }
 
@@ -261,6 +257,12 @@ impl Pushdown<'_> {
         let identity = identity_columns(self.table).unwrap_or_default();
         columns.iter().all(|name| identity.iter().any(|column| column == name))
     }
+}
+
+/// Whether `columns` include the whole replica identity of `table`.
+fn covers_identity(columns: &[&str], table: &TableFacts) -> bool {
+    identity_columns(table)
+        .is_some_and(|names| names.iter().all(|name| columns.contains(&name.as_str())))
 }
 
 /// Returns a table's columns in the form needed to bind a row filter.
@@ -353,20 +355,15 @@ impl PublicationDiff {
         plan: &PublicationPlan,
         current: Option<&PublicationComment>,
     ) -> Self {
-        let is_dropped = |name: &&TableName| {
+        let dropped = self.drop.iter().filter(|name| {
             batch.tables.contains(batch.published.get(name).unwrap_or(&TableOid::INVALID))
-        };
+        });
         let added = self.add.iter().filter(|table| batch.tables.contains(&table.oid));
         let mut comment = next_comment(plan, current, batch.later_tables);
         if self.comment.ends_with(comment::REPAIRED_SUFFIX) {
             comment += comment::REPAIRED_SUFFIX;
         }
-        Self {
-            drop: self.drop.iter().filter(is_dropped).cloned().collect(),
-            add: added.cloned().collect(),
-            comment,
-            ..*self
-        }
+        Self { drop: dropped.cloned().collect(), add: added.cloned().collect(), comment, ..*self }
     }
 }
 
@@ -441,16 +438,8 @@ pub fn align(
         let mut with_oid = lines_by_oid.get(&table.oid).into_iter().flatten();
         let line = with_oid.find(|line| line.oid != TableOid::INVALID || line.name == name);
 
-        // The table previously published under this name, unless the task now selects it under
-        // another name.
-        let is_before = |line: &&RecordedTable<'_>| {
-            line.name == name
-                && !plan
-                    .tables
-                    .iter()
-                    .any(|other| other.oid == line.oid && other.oid != TableOid::INVALID)
-        };
-        let before = if table.named && !published { lines.iter().find(is_before) } else { None };
+        let before =
+            if table.named && !published { previous_table(plan, &lines, &name) } else { None };
 
         if let (false, Some(before)) = (published, before)
             && let Some(now) = actual.tables.iter().find(|published| published.oid == before.oid)
@@ -482,6 +471,18 @@ pub fn align(
 
     result.drop.extend(removed_tables(plan, actual, &lines));
     Ok(result)
+}
+
+/// Returns the table previously published under `name`, unless the task now selects it under
+/// another name.
+fn previous_table<'a>(
+    plan: &PublicationPlan,
+    lines: &'a [RecordedTable<'a>],
+    name: &str,
+) -> Option<&'a RecordedTable<'a>> {
+    lines.iter().filter(|line| line.name == name).find(|line| {
+        !plan.tables.iter().any(|other| other.oid == line.oid && other.oid != TableOid::INVALID)
+    })
 }
 
 /// Whether the publication's column list for a table still refers to a column that was renamed.

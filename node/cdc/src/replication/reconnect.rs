@@ -85,9 +85,9 @@ impl ResumeCheck<'_> {
         let checks = self.history().and_then(|from| {
             slot::verify(self.expected_slot, self.slot, from)?;
             slot::check_not_restored(self.position, self.server, self.slot)?;
-            let verify_publication =
-                |expected: &ExpectedPublication<'_>| expected.verify(Some(from));
-            self.publications.iter().try_for_each(verify_publication)?;
+            for expected in self.publications {
+                expected.verify(Some(from))?;
+            }
             self.check_decoding()?;
             let fingerprint = self.fingerprint.into();
             Ok(StreamParams { from, timeline: self.server.timeline, fingerprint })
@@ -277,24 +277,24 @@ impl PublicationPlan {
     /// Returns a table that is published with fewer rows or columns than planned, if any.
     #[must_use]
     pub fn narrowed_in(&self, actual: &[PublishedTable]) -> Option<&TableName> {
-        let published =
-            |table: &PublishTable| actual.iter().find(|published| published.name == table.name);
-        let hidden = |table: &&PublishTable| {
-            published(table).is_some_and(|actual| is_narrower(table, actual))
-        };
-        self.tables.iter().find(hidden).map(|table| &table.name)
+        let narrowed = self.tables.iter().find(|planned| {
+            let published = actual.iter().find(|published| published.name == planned.name);
+            published.is_some_and(|published| is_narrower(planned, published))
+        });
+        narrowed.map(|table| &table.name)
     }
 }
 
 /// Whether fewer rows or columns are published than planned. PostgreSQL normalizes row filters, so
 /// only their presence is compared. Changes to a filter during streaming are monitored separately.
 fn is_narrower(planned: &PublishTable, published: &PublishedTable) -> bool {
-    let omits_columns = |columns: &Vec<String>| match &planned.columns {
-        None => true,
-        Some(wanted) => wanted.iter().any(|column| !columns.contains(column)),
+    let omits_rows = published.row_filter.is_some() && planned.row_filter.is_none();
+    let omits_columns = match (&published.columns, &planned.columns) {
+        (None, _) => false,
+        (Some(_), None) => true,
+        (Some(columns), Some(wanted)) => wanted.iter().any(|column| !columns.contains(column)),
     };
-    (published.row_filter.is_some() && planned.row_filter.is_none())
-        || published.columns.as_ref().is_some_and(omits_columns)
+    omits_rows || omits_columns
 }
 
 const SERVER: &str = "source server";

@@ -151,12 +151,11 @@ impl RewindInput<'_> {
     /// startup repairs the tables.
     fn kept(&self) -> PgPosition {
         let before = &self.newest.position;
-        let with_gap = |tables: &TablePositions| {
-            Arc::new(TablePositions { gap: tables.gap.max(Some(self.gap)), ..tables.clone() })
-        };
         PgPosition {
             publications: Arc::clone(&self.publications),
-            tables: before.tables.as_deref().map(with_gap),
+            tables: before.tables.as_deref().map(|tables| {
+                Arc::new(TablePositions { gap: tables.gap.max(Some(self.gap)), ..tables.clone() })
+            }),
             ..before.clone()
         }
     }
@@ -258,14 +257,18 @@ impl RewindInput<'_> {
 
     /// Describes possible publication gaps since the position `before`.
     fn gaps(&self, before: &PgPosition) -> Vec<String> {
-        let gap = |(publication, now): &(String, PublicationSnapshot)| {
-            let gap = comparison(before, publication, now)?.gap()?;
-            Some(format!(
-                "publication {publication}: {gap}; changes that were not published in the \
-                 meantime will not be delivered"
-            ))
-        };
-        self.found.iter().filter_map(gap).collect()
+        let mut gaps = Vec::new();
+        for (publication, now) in self.found {
+            if let Some(compared) = comparison(before, publication, now)
+                && let Some(gap) = compared.gap()
+            {
+                gaps.push(format!(
+                    "publication {publication}: {gap}; changes that were not published in the \
+                     meantime will not be delivered"
+                ));
+            }
+        }
+        gaps
     }
 }
 
@@ -284,10 +287,12 @@ pub fn intact<'a>(
     before: &PgPosition,
     found: &'a [(String, PublicationSnapshot)],
 ) -> impl Iterator<Item = &'a str> {
-    let is_intact = |(name, now): &&(String, PublicationSnapshot)| {
-        comparison(before, name, now).is_some_and(|compared| compared.gap().is_none())
-    };
-    found.iter().filter(is_intact).map(|(name, _)| name.as_str())
+    found
+        .iter()
+        .filter(|(name, now)| {
+            comparison(before, name, now).is_some_and(|compared| compared.gap().is_none())
+        })
+        .map(|(name, _)| name.as_str())
 }
 
 fn describe_move(from: Lsn, to: Lsn) -> String {

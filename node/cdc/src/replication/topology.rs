@@ -60,13 +60,13 @@ impl Topology {
     /// has confirmed the most.
     #[must_use]
     pub fn slot_host(&self, read_from: ReadFrom) -> Option<&HostFacts> {
-        let can_decode = |host: &&HostFacts| {
+        let primary = Some(&self.primary).filter(|host| host.slot.is_some());
+        let decoding_standbys = self.standbys().filter(|host| {
             read_from == ReadFrom::Standby
                 && !host.has_diverged
                 && host.slot.as_ref().is_some_and(|slot| !slot.failover)
-        };
-        let primary = Some(&self.primary).filter(|host| host.slot.is_some());
-        let candidates = self.standbys().filter(can_decode).chain(primary);
+        });
+        let candidates = decoding_standbys.chain(primary);
         candidates.max_by_key(|host| host.slot.as_ref().and_then(|slot| slot.confirmed_flush))
     }
 
@@ -137,12 +137,12 @@ impl Topology {
         let Some(own) = self.primary.slot.as_ref().filter(|slot| !slot.failover) else {
             return false;
         };
-        let is_maintained = |copy: &SlotFacts| {
-            !copy.failover
-                && (copy.confirmed_flush > Some(timeline_start)
-                    || copy.confirmed_flush >= own.restart_lsn)
-        };
-        self.has_patroni() && self.standbys().flat_map(|host| &host.slot).any(is_maintained)
+        self.has_patroni()
+            && self.standbys().flat_map(|host| &host.slot).any(|copy| {
+                !copy.failover
+                    && (copy.confirmed_flush > Some(timeline_start)
+                        || copy.confirmed_flush >= own.restart_lsn)
+            })
     }
 }
 

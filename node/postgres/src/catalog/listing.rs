@@ -118,13 +118,14 @@ async fn with_persistence(sql: &Sql, persistence: &str) -> Result<Vec<ListedTabl
            AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' \
            AND c.relname <> 'dts_postgres_heartbeat' AND NOT {is_chunk}"
     );
-    let table = |row: &Row| {
-        Ok(ListedTable {
-            oid: row.table_oid(0)?,
-            name: row.table_name(1)?,
-            ancestors: row.value::<Vec<u32>>(3)?.into_iter().map(TableOid).collect(),
-            is_partitioned: row.value(4)?,
-        })
-    };
-    sql.all(&statement, &[]).await?.iter().map(table).collect()
+    sql.all(&statement, &[]).await?.iter().map(listed_table).collect()
+}
+
+fn listed_table(row: &Row) -> Result<ListedTable, Fault> {
+    Ok(ListedTable {
+        oid: row.table_oid(0)?,
+        name: row.table_name(1)?,
+        ancestors: row.value::<Vec<u32>>(3)?.into_iter().map(TableOid).collect(),
+        is_partitioned: row.value(4)?,
+    })
 }

@@ -234,15 +234,17 @@ pub async fn filtered_tables(
     );
 
     let rows = sql.all(&statement, &[&publications, &oid_array(tables)]).await?;
-    let entry = |row: &Row| {
-        let table = PublishedTable {
-            name: row.table_name(1)?,
-            oid: row.table_oid(3)?,
-            row_filter: row.value::<bool>(4)?.then(String::new),
-            columns: row.value(5)?,
-            generated: Vec::new(),
-        };
-        Ok((row.value(0)?, table))
+    rows.iter().map(filtered_table).collect()
+}
+
+/// Returns the publication's name and the table from a row of [`filtered_tables`].
+fn filtered_table(row: &Row) -> Result<(String, PublishedTable), Fault> {
+    let table = PublishedTable {
+        name: row.table_name(1)?,
+        oid: row.table_oid(3)?,
+        row_filter: row.value::<bool>(4)?.then(String::new),
+        columns: row.value(5)?,
+        generated: Vec::new(),
     };
-    rows.iter().map(entry).collect()
+    Ok((row.value(0)?, table))
 }

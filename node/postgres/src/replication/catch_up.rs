@@ -76,7 +76,19 @@ pub(super) struct ResumedStream {
     pub(super) next_attempt: Instant,
 }
 
+impl ResumedStream {
+    /// Schedules the next attempt for `pause` from now.
+    fn new(stream: StreamReader, pause: Duration) -> Self {
+        Self { stream, next_attempt: Instant::now() + pause }
+    }
+}
+
 impl CatchUpSettings {
+    /// Whether an attempt may start now, for a `backlog` of this many bytes.
+    pub(super) fn is_due(&self, backlog: u64) -> bool {
+        backlog >= self.limits.backlog && self.not_before <= Instant::now()
+    }
+
     /// Tries to read the backlog by SQL into `queue`, and returns the stream with which to
     /// continue. `stream` must be between two transactions.
     pub(super) async fn run(
@@ -84,19 +96,17 @@ impl CatchUpSettings {
         stream: StreamReader,
         queue: BacklogSender,
     ) -> Result<ResumedStream, Fault> {
-        let resumed =
-            |stream, pause| ResumedStream { stream, next_attempt: Instant::now() + pause };
         let subscription = Arc::clone(&stream.subscription);
         let position = stream.cursor.lsn;
         let copy = match self.prepare(&subscription, position, stream.pid).await {
             Ok(Ok(copy)) => copy,
             Ok(Err(reason)) => {
                 (self.observer)(CatchUpEvent::Declined(reason));
-                return Ok(resumed(stream, self.limits.retry_interval));
+                return Ok(ResumedStream::new(stream, self.limits.retry_interval));
             }
             Err(fault) => {
                 (self.observer)(CatchUpEvent::Refused(fault));
-                return Ok(resumed(stream, self.limits.suspension));
+                return Ok(ResumedStream::new(stream, self.limits.suspension));
             }
         };
 
@@ -117,10 +127,8 @@ impl CatchUpSettings {
         progress.set_reads_by_sql(false);
         (self.observer)(CatchUpEvent::Ended(stream.cursor.lsn, reason));
         let is_slow = reason == StreamReason::SlowPipeline;
-        Ok(resumed(
-            stream,
-            if is_slow { self.limits.suspension } else { self.limits.retry_interval },
-        ))
+        let pause = if is_slow { self.limits.suspension } else { self.limits.retry_interval };
+        Ok(ResumedStream::new(stream, pause))
     }
 
     /// Returns a copy of the slot at `position`, or the reason not to make one.

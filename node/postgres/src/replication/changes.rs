@@ -94,10 +94,8 @@ impl ChangeReader {
 
             let stream = self.stream.as_mut().ok_or_else(|| internal("has already failed"))?;
             let backlog = self.progress.source_end().0.saturating_sub(stream.cursor.lsn.0);
-            let is_due = |catch_up: &&CatchUpSettings| {
-                backlog >= catch_up.limits.backlog && catch_up.not_before <= Instant::now()
-            };
-            let Some(catch_up) = self.catch_up.as_ref().filter(is_due) else {
+            let Some(catch_up) = self.catch_up.as_ref().filter(|catch_up| catch_up.is_due(backlog))
+            else {
                 return stream.read(ScanLimit::EndOfInput).await;
             };
             if stream.cursor.is_in_transaction {

@@ -262,13 +262,15 @@ fn number<T: std::str::FromStr>(text: &str, object: &str) -> Result<T, Fault> {
 /// Parses a timeline history file. Each line has a timeline, its switch position and a reason; `#`
 /// begins a comment.
 fn parse_history(content: &str) -> Option<Vec<TimelineEnd>> {
-    let lines = content.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#'));
-    let end = |line: &str| {
-        let mut fields = line.split_whitespace();
-        let timeline = fields.next()?.parse().ok()?;
-        Some(TimelineEnd { timeline, switch_lsn: fields.next()?.parse().ok()? })
-    };
-    lines.map(end).collect()
+    let lines =
+        content.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.map(parse_history_line).collect()
+}
+
+fn parse_history_line(line: &str) -> Option<TimelineEnd> {
+    let mut fields = line.split_whitespace();
+    let timeline = fields.next()?.parse().ok()?;
+    Some(TimelineEnd { timeline, switch_lsn: fields.next()?.parse().ok()? })
 }
 
 #[cfg(test)]

@@ -46,9 +46,7 @@ pub(super) struct ReadHalf {
 
 impl ReadHalf {
     pub(super) fn new(socket: std::net::TcpStream, cipher: Option<Cipher>) -> Self {
-        let tls =
-            |cipher| Encrypted { cipher, records: Vec::with_capacity(TLS_READ_BYTES), consumed: 0 };
-        Self { socket: PacedSocket::new(socket), tls: cipher.map(tls) }
+        Self { socket: PacedSocket::new(socket), tls: cipher.map(Encrypted::new) }
     }
 
     /// Waits for at least one byte and appends available data to `buffer`, up to its capacity. The
@@ -71,6 +69,10 @@ struct Encrypted {
 }
 
 impl Encrypted {
+    fn new(cipher: Cipher) -> Self {
+        Self { cipher, records: Vec::with_capacity(TLS_READ_BYTES), consumed: 0 }
+    }
+
     async fn fill(&mut self, socket: &mut PacedSocket, buffer: &mut Vec<u8>) -> io::Result<()> {
         let before = buffer.len();
         loop {
@@ -155,8 +157,7 @@ impl PacedSocket {
                     let socket = self.socket.polled()?;
                     socket.readable().await?;
                     // Return `WouldBlock` inside `try_io`, so that tokio clears the readiness flag.
-                    let drain = || drain(&SockRef::from(socket), buffer);
-                    socket.try_io(Interest::READABLE, drain)
+                    socket.try_io(Interest::READABLE, || drain(&SockRef::from(socket), buffer))
                 }
             };
 

@@ -82,11 +82,11 @@ impl PublishedDefinition {
         for facts in catalog::tables_by_oid(sql, tables).await? {
             let Some(version) = versions.remove(&facts.oid) else { continue };
             let entry = entries.remove(&facts.oid).unwrap_or_default();
-            let is_published = |column: &&ColumnFacts| match &entry.columns {
+            let published = facts.columns.iter().filter(|column| match &entry.columns {
                 Some(list) => list.contains(&column.name),
                 None => !column.generated || (has_generated_columns && !column.is_virtual),
-            };
-            let columns = facts.columns.iter().filter(is_published).cloned().collect();
+            });
+            let columns = published.cloned().collect();
             let shape = Arc::new(TableShape { facts, columns });
             definitions.insert(version.oid, Self { version, shape, row_filter: entry.row_filter });
         }

@@ -49,7 +49,8 @@ impl KeyRange<'_> {
     pub(super) fn rows(
         &self,
         columns: &str,
-        (cursor, upper): (Option<&RowKey>, &RowKey),
+        cursor: Option<&RowKey>,
+        upper: &RowKey,
         limit: usize,
     ) -> String {
         let starts: Vec<String> = match cursor {
@@ -62,24 +63,27 @@ impl KeyRange<'_> {
         }
         let source = self.source;
         let order = self.order(false);
-        let query = |start: &String| {
-            format!("(SELECT {columns} {source} AND {start} AND {end} {order} LIMIT {limit})")
-        };
-        let queries: Vec<_> = starts.iter().map(query).collect();
+        let queries: Vec<_> = starts
+            .iter()
+            .map(|start| {
+                format!("(SELECT {columns} {source} AND {start} AND {end} {order} LIMIT {limit})")
+            })
+            .collect();
         format!("SELECT * FROM ({}) AS chunk LIMIT {limit}", queries.join(" UNION ALL "))
     }
 
-    /// Selects the keys that split the start of `range` into up to `count` parts of `rows` rows.
-    /// Each key is the last of its part.
+    /// Selects the keys that split the first rows after `cursor`, up to `upper`, into up to `count`
+    /// parts of `rows` rows. Each key is the last of its part.
     pub(super) fn split_keys(
         &self,
-        range: (Option<&RowKey>, &RowKey),
+        cursor: Option<&RowKey>,
+        upper: &RowKey,
         rows: usize,
         count: usize,
     ) -> String {
         let columns =
             self.key.iter().enumerate().map(|(at, key)| format!("{} AS key{at}", key.column));
-        let keys = self.rows(&columns.collect::<Vec<_>>().join(", "), range, rows * count);
+        let keys = self.rows(&columns.collect::<Vec<_>>().join(", "), cursor, upper, rows * count);
         format!(
             "SELECT * FROM (SELECT *, row_number() OVER () AS place FROM ({keys}) AS keys) AS numbered \
              WHERE place % {rows} = 0"
@@ -111,11 +115,13 @@ impl KeyRange<'_> {
 
     /// Selects the index of each of `keys` that is in `interval`, without reading the table.
     pub(super) fn indexes_within(&self, keys: &[&RowKey], interval: &KeyInterval) -> String {
-        let row = |(index, key): (usize, &&RowKey)| {
-            let values = (0..self.key.len()).map(|column| self.constant(key, column));
-            format!("({index}, {})", values.collect::<Vec<_>>().join(", "))
-        };
-        let rows = keys.iter().enumerate().map(row).collect::<Vec<_>>().join(", ");
+        let mut rows = Vec::new();
+        for (index, key) in keys.iter().enumerate() {
+            let values: Vec<_> =
+                (0..self.key.len()).map(|column| self.constant(key, column)).collect();
+            rows.push(format!("({index}, {})", values.join(", ")));
+        }
+        let rows = rows.join(", ");
 
         let key: Vec<_> = self
             .key
@@ -138,10 +144,10 @@ impl KeyRange<'_> {
 
     /// The condition that the row `i` has the same key as the row `t`.
     pub(super) fn same_key(&self) -> String {
-        let equal = |KeyColumn { operand, operators, .. }: &KeyColumn| {
+        let equalities = self.key.iter().map(|KeyColumn { operand, operators, .. }| {
             format!("{} {} {operand}", operand.replacen("t.", "i.", 1), operators[2])
-        };
-        self.key.iter().map(equal).collect::<Vec<_>>().join(" AND ")
+        });
+        equalities.collect::<Vec<_>>().join(" AND ")
     }
 
     /// Returns the conditions that together select the rows after `key`, one per key column, in
@@ -169,12 +175,12 @@ impl KeyRange<'_> {
     }
 
     fn order(&self, backward: bool) -> String {
-        let column = |key: &KeyColumn| {
+        let terms = self.key.iter().map(|key| {
             let operator = &key.operators[if backward { 3 } else { 0 }];
             let nulls = if key.nulls_first == backward { "LAST" } else { "FIRST" };
             format!("{} USING {operator} NULLS {nulls}", key.operand)
-        };
-        format!("ORDER BY {}", self.key.iter().map(column).collect::<Vec<_>>().join(", "))
+        });
+        format!("ORDER BY {}", terms.collect::<Vec<_>>().join(", "))
     }
 }
 
@@ -190,22 +196,25 @@ fn any(conditions: impl Iterator<Item = String>) -> String {
 /// Quotes a value. With `raw_text`, its bytes are escaped, because they need not be valid UTF-8.
 pub(super) fn literal(value: &[u8], raw_text: bool) -> String {
     let mut text = "E'".to_owned();
-    let escape = |text: &mut String, byte: u8| text.push_str(&format!("\\x{byte:02x}"));
     for chunk in value.utf8_chunks() {
         for character in chunk.valid().chars() {
             if matches!(character, '\'' | '\\') || (raw_text && !character.is_ascii()) {
                 for byte in character.encode_utf8(&mut [0; 4]).bytes() {
-                    escape(&mut text, byte);
+                    push_escaped(&mut text, byte);
                 }
             } else {
                 text.push(character);
             }
         }
         for byte in chunk.invalid() {
-            escape(&mut text, *byte);
+            push_escaped(&mut text, *byte);
         }
     }
     text + "'"
+}
+
+fn push_escaped(text: &mut String, byte: u8) {
+    text.push_str(&format!("\\x{byte:02x}"));
 }
 
 #[cfg(test)]

@@ -20,17 +20,18 @@ pub(super) async fn look_up(
     wire: &mut WireConnection,
     plan: &ScanPlan,
     KeyLookup { columns, keys }: KeyLookup<'_>,
-    (charset, bytes): (Option<&Charset>, usize),
+    charset: Option<&Charset>,
+    bytes: usize,
 ) -> Result<(LookupResult, bool), ChunkFailure> {
     let positions = positions(plan, columns)?;
-    let encode = |text: &String| {
-        charset
-            .and_then(|charset| charset.encode(text))
-            .map_or_else(|| text.clone().into_bytes(), Vec::from)
-    };
     let given: Vec<Vec<_>> = keys
         .iter()
-        .map(|key| key.values.iter().map(|value| value.as_ref().map(encode)).collect())
+        .map(|key| {
+            key.values
+                .iter()
+                .map(|text| text.as_deref().map(|text| encode(charset, text)))
+                .collect()
+        })
         .collect();
     let printed = print(wire, plan, columns, &given).await?;
 
@@ -93,11 +94,17 @@ pub(super) async fn look_up(
     Ok((LookupResult { chunk, consumed, doubtful }, is_cut))
 }
 
+/// Returns `text` in the server's `charset`, or as UTF-8 if it cannot be converted.
+fn encode(charset: Option<&Charset>, text: &str) -> Vec<u8> {
+    charset.and_then(|charset| charset.encode(text)).unwrap_or_else(|| text.as_bytes().to_vec())
+}
+
 /// Returns the index of each of `columns` in the table's rows.
 fn positions(plan: &ScanPlan, columns: &[String]) -> Result<Vec<usize>, Fault> {
-    let position =
-        |name: &String| plan.shape.columns.iter().position(|column| column.name == *name);
-    let positions: Option<Vec<_>> = columns.iter().map(position).collect();
+    let positions: Option<Vec<_>> = columns
+        .iter()
+        .map(|name| plan.shape.columns.iter().position(|column| column.name == *name))
+        .collect();
     let has_same_key = !plan.key.is_empty() && columns.starts_with(&plan.key_names);
     if has_same_key && let Some(positions) = positions {
         return Ok(positions);
@@ -120,13 +127,20 @@ async fn print(
         .iter()
         .map(|name| Ok(format!("(SELECT t.{} {} LIMIT 0)", quote::identifier(name)?, plan.source)));
     let mut list = vec![typed.collect::<Result<Vec<_>, Fault>>()?.join(", ")];
-    let value = |value: &Option<Vec<u8>>| {
-        value.as_ref().map_or_else(|| "NULL".to_owned(), |value| literal(value, wire.raw_text))
-    };
-    list.extend(rows.iter().map(|row| row.iter().map(value).collect::<Vec<_>>().join(", ")));
+    list.extend(rows.iter().map(|row| literal_list(row, wire.raw_text)));
     let query = format!("VALUES ({}) OFFSET 1", list.join("), ("));
     let printed = run(wire, plan, RowQuery::plain(&query, usize::MAX / 2)).await?.rows;
-    let row =
-        |row| (0..columns.len()).map(|column| printed.cursor(row, &[column])?.0.pop()).collect();
-    Ok((0..printed.len()).map(row).collect())
+    let printed_rows = (0..printed.len()).map(|row| {
+        (0..columns.len()).map(|column| printed.cursor(row, &[column])?.0.pop()).collect()
+    });
+    Ok(printed_rows.collect())
+}
+
+/// Returns the values of `row` as a list of SQL literals.
+fn literal_list(row: &[Option<Vec<u8>>], raw_text: bool) -> String {
+    let literals = row.iter().map(|field| match field {
+        Some(bytes) => literal(bytes, raw_text),
+        None => "NULL".to_owned(),
+    });
+    literals.collect::<Vec<_>>().join(", ")
 }

@@ -23,7 +23,7 @@ pub(super) struct PageRange {
 
 impl PageRange {
     /// Up to `count` pages after `cursor`. Returns `None` if a key is not a `ctid`.
-    pub(super) fn new((cursor, upper): (Option<&RowKey>, &RowKey), count: usize) -> Option<Self> {
+    pub(super) fn new(cursor: Option<&RowKey>, upper: &RowKey, count: usize) -> Option<Self> {
         let start = cursor.map_or(Some((0, 0)), parse)?;
         let (pages, _) = parse(upper)?;
         Some(Self { start, end: pages.min(start.0 + (count as u64).clamp(1, MAX_PAGES)) })

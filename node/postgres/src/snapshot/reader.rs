@@ -272,13 +272,12 @@ impl TableReader {
                     }
                     Request::Lookup(lookup) => {
                         let charset = self.connections.charset.as_ref();
-                        return look_up(&mut wire, &plan, lookup, (charset, limits.bytes)).await;
+                        return look_up(&mut wire, &plan, lookup, charset, limits.bytes).await;
                     }
                 };
                 Ok((LookupResult { chunk, consumed: 0, doubtful: 0 }, is_cut))
             };
 
-            let timed_out = || format!("reading rows took longer than {CHUNK_TIMEOUT:?}");
             let failure = match timeout(CHUNK_TIMEOUT, Box::pin(read)).await {
                 Ok(Ok((chunk, is_cut))) => {
                     if !is_cut {
@@ -293,7 +292,10 @@ impl TableReader {
                     continue;
                 }
                 Ok(Err(failure)) => failure,
-                Err(_) => connection_error(&wire.host, timed_out()).into(),
+                Err(_) => {
+                    let message = format!("reading rows took longer than {CHUNK_TIMEOUT:?}");
+                    connection_error(&wire.host, message).into()
+                }
             };
 
             // Closing the connection ends the transaction. A query on a renamed or dropped table

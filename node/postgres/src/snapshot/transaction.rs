@@ -223,15 +223,12 @@ impl QueryResponse {
             return Ok(None);
         };
 
-        let parse = || {
-            Some(Self {
-                visibility,
-                fence: parse_fence(column(1)?)?,
-                read_at_us: column(2)?.parse().ok()?,
-                ..Self::default()
-            })
+        let fence = column(1).and_then(parse_fence);
+        let read_at_us = column(2).and_then(|text| text.parse::<i64>().ok());
+        let Some((fence, read_at_us)) = fence.zip(read_at_us) else {
+            return Err(unreadable(&wire.host, "snapshot").into());
         };
-        Ok(Some(parse().ok_or_else(|| unreadable(&wire.host, "snapshot"))?))
+        Ok(Some(Self { visibility, fence, read_at_us, ..Self::default() }))
     }
 
     /// Adds a row, and returns the size in which it was sent. `ranges` is a buffer for the

@@ -24,18 +24,9 @@ pub(super) fn problems(
         problems.push(TableProblem::new(TableProblemKind::SchemaUsage, table, message, grant));
     }
 
-    // A column counts as needed if a regular expression of the rule cannot be evaluated for its
-    // name. The precheck and the decoder report that failure.
-    let listed = assessor.given_entry(table).and_then(|entry| entry.columns.as_ref());
-    let in_filter = filter_column_names(rule);
-    let is_needed = |column: &str| {
-        listed.is_none_or(|listed| listed.iter().any(|name| name == column))
-            && (rule.columns.selects(&table.name, column) != Ok(false)
-                || in_filter.iter().any(|name| name == column))
-    };
     if assessor.is_managed() && !table.owned && !assessor.published.contains_key(&table.name) {
         problems.push(not_owned(table, &role));
-    } else if let Some(grant) = select_grant(table, is_needed, &role) {
+    } else if let Some(grant) = grant_for_needed_columns(assessor, rule, table, &role) {
         problems.push(TableProblem::new(
             TableProblemKind::Select,
             table,
@@ -48,6 +39,29 @@ pub(super) fn problems(
         problems.extend(hidden_rows(table, assessor.role));
     }
     problems
+}
+
+/// Returns the [`select_grant`] for the columns that the task reads.
+fn grant_for_needed_columns(
+    assessor: &Assessor<'_>,
+    rule: &ObjectRule,
+    table: &TableFacts,
+    role: &str,
+) -> Option<String> {
+    let listed = assessor.given_entry(table).and_then(|entry| entry.columns.as_ref());
+    let in_filter = filter_column_names(rule);
+    select_grant(
+        table,
+        |column| {
+            let is_published = listed.is_none_or(|listed| listed.iter().any(|name| name == column));
+            // A column counts as needed if a regular expression of the rule cannot be evaluated
+            // for its name. The precheck and the decoder report that failure.
+            is_published
+                && (rule.columns.selects(&table.name, column) != Ok(false)
+                    || in_filter.iter().any(|name| name == column))
+        },
+        role,
+    )
 }
 
 fn not_owned(table: &TableFacts, role: &str) -> TableProblem {

@@ -73,11 +73,7 @@ impl<'a> Advice<'a> {
         }
     }
 
-    fn problem(
-        self,
-        table: &TableFacts,
-        (kind, message): (TableProblemKind, String),
-    ) -> TableProblem {
+    fn problem(self, table: &TableFacts, kind: TableProblemKind, message: String) -> TableProblem {
         let name = qualified(&table.name);
         let alter =
             |text: &str, action: &str| Remedy::run(text, format!("ALTER TABLE {name} {action};"));
@@ -170,7 +166,8 @@ pub(super) fn problems(
         ReplicaIdentity::Full => Advice::Full,
         _ => Advice::AttachedIndex,
     });
-    problems.extend(defects.into_iter().map(|defect| advice.problem(table, defect)));
+    problems
+        .extend(defects.into_iter().map(|(kind, message)| advice.problem(table, kind, message)));
 
     for partition in &table.doubtful_partitions {
         let mismatch = (partition.identity != table.identity).then(|| {
@@ -182,7 +179,10 @@ pub(super) fn problems(
         });
         let defects =
             defect(partition, &published, assessor.version_num).into_iter().chain(mismatch);
-        problems.extend(defects.map(|defect| advice.for_partitions().problem(partition, defect)));
+        problems.extend(
+            defects
+                .map(|(kind, message)| advice.for_partitions().problem(partition, kind, message)),
+        );
     }
     problems
 }
@@ -227,12 +227,9 @@ fn published_generated_columns(
     }
 
     let list = [rule.columns.include.clone(), filter_column_names(rule)].concat();
-    let is_listable = |name: &String| {
-        table.columns.iter().any(|column| column.name == *name && !column.is_virtual)
-    };
     let has_list = table.kind == RelationKind::Table
         && !rule.columns.include.is_empty()
-        && list.iter().all(is_listable)
+        && list.iter().all(|name| is_listable(table, name))
         && identity_columns(table)
             .is_some_and(|names| names.iter().all(|name| list.contains(name)));
     if has_list {
@@ -245,6 +242,11 @@ fn published_generated_columns(
     }
     let stored = table.columns.iter().filter(|column| column.generated && !column.is_virtual);
     stored.map(|column| column.name.clone()).collect()
+}
+
+/// Whether the column list of a publication can include the column `name`.
+fn is_listable(table: &TableFacts, name: &str) -> bool {
+    table.columns.iter().any(|column| column.name == name && !column.is_virtual)
 }
 
 /// Returns the rule's row filter, or `None` if the filter is absent or cannot be parsed. The
@@ -312,15 +314,18 @@ fn outside_identity(
         (TableProblemKind::Unfilterable, "its `where` condition", filtering),
         (TableProblemKind::IncompleteIdentity, "its record key or partition", locating),
     ];
-    let describe = |(kind, user, mut columns): (_, &str, Vec<String>)| {
+    let mut defects = Vec::new();
+    for (kind, user, mut columns) in needs {
         columns.retain(|name| !identity.contains(name));
         columns.sort_unstable();
         columns.dedup();
-        let message =
-            format!("has a replica identity without {}, which {user} needs", columns.join(", "));
-        (!columns.is_empty()).then_some((kind, message))
-    };
-    needs.into_iter().filter_map(describe).collect()
+        if !columns.is_empty() {
+            let missing = columns.join(", ");
+            let message = format!("has a replica identity without {missing}, which {user} needs");
+            defects.push((kind, message));
+        }
+    }
+    defects
 }
 
 fn has_column(table: &TableFacts, name: &str) -> bool {

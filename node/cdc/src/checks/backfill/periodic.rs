@@ -50,10 +50,11 @@ pub type TableFindings = BTreeMap<TableOid, TableFinding>;
 /// Whether a task has a backlog, or a snapshot or a repair that can run.
 #[must_use]
 pub fn is_busy(report: &ShardReport, tables: &[TableReport]) -> bool {
-    let is_read = |table: &TableReport| {
-        table.fault.is_none() && (table.snapshot.is_some() || table.is_being_repaired())
-    };
-    report.delay_ms >= BEHIND_THRESHOLD_MS || tables.iter().any(is_read)
+    report.delay_ms >= BEHIND_THRESHOLD_MS || tables.iter().any(has_runnable_snapshot_or_repair)
+}
+
+fn has_runnable_snapshot_or_repair(table: &TableReport) -> bool {
+    table.fault.is_none() && (table.snapshot.is_some() || table.is_being_repaired())
 }
 
 /// Chooses the next comparison from the stored state alone, so that a restart changes nothing.

@@ -88,9 +88,11 @@ impl Repairs {
             Ok(()) => session.steps.finish_comparison().await,
             Err(fault) => Err(fault),
         };
-        let failed =
-            |fault: Fault| tables.iter().map(|table| (*table, Err(fault.clone()))).collect();
-        for (table, outcome) in result.unwrap_or_else(failed) {
+        let outcomes = match result {
+            Ok(outcomes) => outcomes,
+            Err(fault) => tables.iter().map(|table| (*table, Err(fault.clone()))).collect(),
+        };
+        for (table, outcome) in outcomes {
             self.handle_outcome(session, mode, table, outcome).await;
 
             // A round reads the whole table, so the pause before the table's next automatic
@@ -173,9 +175,10 @@ impl Repairs {
             }
             _ => PartitionOffsets::new(),
         };
-        let describe =
-            |table: &TableOid| (*table, describe(&session.settings, &view, *table, &in_topic));
-        let tables = tables.iter().map(describe).collect();
+        let tables = tables
+            .iter()
+            .map(|table| (*table, describe(&session.settings, &view, *table, &in_topic)))
+            .collect();
         session
             .steps
             .start_comparison(ComparisonRequest { mode, tables, doubtful_tables, first_offsets })

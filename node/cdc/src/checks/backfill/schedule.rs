@@ -113,13 +113,19 @@ impl BackfillSchedule {
     ) -> Vec<TableOid> {
         let ready = self.snapshots(tables, now);
         let has_rows = |table: &TableOid| self.sizes.contains_key(table);
-        let is_untried = |table: &TableOid| {
-            !self.read_alone.contains(table)
-                && !self.had_error(*table)
-                && !tables.scans.contains_key(table)
-                && has_rows(table) == has_rows(&ready[0])
-        };
-        ready.iter().copied().take_while(is_untried).collect()
+        ready
+            .iter()
+            .copied()
+            .take_while(|table| {
+                self.is_untried(tables, *table) && has_rows(table) == has_rows(&ready[0])
+            })
+            .collect()
+    }
+
+    fn is_untried(&self, tables: &TablePositions, table: TableOid) -> bool {
+        !self.read_alone.contains(&table)
+            && !self.had_error(table)
+            && !tables.scans.contains_key(&table)
     }
 
     /// Returns the tables that can be read now, and have rows that were delivered without a TOAST
@@ -138,12 +144,15 @@ impl BackfillSchedule {
         let has_drift = |table: &TableOid| tables.drift(*table).any(DriftCause::starts_repair);
         self.is_within_limit.retain(|table, _| has_drift(table));
 
-        let needs_count = |table: &TableOid| {
-            !self.is_within_limit.contains_key(table)
-                && tables.repair_phase(*table) != RepairPhase::Running
-                && self.is_comparable(tables, *table, now)
-        };
-        tables.catalog.keys().copied().filter(has_drift).filter(needs_count).collect()
+        tables
+            .catalog
+            .keys()
+            .copied()
+            .filter(has_drift)
+            .filter(|table| !self.is_within_limit.contains_key(table))
+            .filter(|table| tables.repair_phase(*table) != RepairPhase::Running)
+            .filter(|table| self.is_comparable(tables, *table, now))
+            .collect()
     }
 
     pub(super) fn set_counted(&mut self, table: TableOid, is_within_limit: bool) {

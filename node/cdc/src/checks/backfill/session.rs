@@ -94,11 +94,14 @@ impl<'a, S: BackfillSteps> BackfillSession<'a, S> {
         let view = self.steps.view();
         let ready = self.schedule.snapshots(&view.tables, self.steps.now());
 
-        let hides_any = |table: &TableOid| self.rule(*table).is_some_and(TableRule::task_hides_any);
-        if view.observations == 0 && ready.iter().any(hides_any) {
+        if view.observations == 0 && ready.iter().any(|table| self.task_hides_columns(*table)) {
             return Vec::new();
         }
         ready
+    }
+
+    fn task_hides_columns(&self, table: TableOid) -> bool {
+        self.rule(table).is_some_and(TableRule::task_hides_any)
     }
 
     /// Returns up to `limit` tables that are due for a repair or a check.
@@ -233,13 +236,12 @@ impl<'a, S: BackfillSteps> BackfillSession<'a, S> {
             );
         }
 
-        let goes_first = |other: TableOid| {
+        let another_goes_first = others.into_iter().flatten().any(|other| {
             other != table
                 && (!self.schedule.had_error(other) || waited > WRITER_YIELD_TIMEOUT)
                 && self.steps.table(other).is_some()
-        };
-        others.into_iter().flatten().any(goes_first)
-            || (self.has_urgent_repair() && !tables.is_withheld(table))
+        });
+        another_goes_first || (self.has_urgent_repair() && !tables.is_withheld(table))
     }
 
     /// Waits for the rate limits, and returns the size of the next chunk.
@@ -255,11 +257,6 @@ impl<'a, S: BackfillSteps> BackfillSession<'a, S> {
     /// chunk is no larger than a Kafka transaction, whose size follows the target's speed. Under a
     /// rate limit, small chunks also keep the load even.
     pub(super) fn chunk_limits(&self) -> ChunkLimits {
-        let cap = |most: usize, limit: Option<u64>| {
-            limit
-                .and_then(|limit| usize::try_from(limit).ok())
-                .map_or(most, |limit| limit.min(most))
-        };
         let (rows, bytes) = self.throttle.batch_limits();
         let most = if self.settings.has_small_inputs { SMALL_CHUNK_BYTES } else { MAX_CHUNK_BYTES };
         let bytes = cap(cap(most, Some(self.steps.transaction_bytes())), bytes);
@@ -340,4 +337,9 @@ impl<'a, S: BackfillSteps> BackfillSession<'a, S> {
             .or("pause the table's bulk updates, truncates and schema changes"),
         ))
     }
+}
+
+/// Returns `most`, or `limit` if that is smaller.
+fn cap(most: usize, limit: Option<u64>) -> usize {
+    limit.and_then(|limit| usize::try_from(limit).ok()).map_or(most, |limit| limit.min(most))
 }

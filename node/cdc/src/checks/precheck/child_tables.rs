@@ -91,32 +91,33 @@ fn uncaptured(children: &[ChildTable]) -> PrecheckFinding {
         return PrecheckFinding::pass("no child table is left out");
     }
 
-    let describe = |child: &ChildTable| {
-        let name = qualified(&child.name);
-        let parent = qualified(&child.parent);
-        if child.is_chunk() {
-            (format!("{name} is a chunk of {parent}"), "set source.hypertables: true".into())
-        } else if child.logged {
-            (
-                format!("{name} inherits from {parent} and is not selected"),
-                format!(
-                    "add '{}' to objects[].tables, or to objects[].exclude to leave it out",
-                    name.replace('\'', "''")
-                )
-                .into(),
-            )
-        } else {
-            (
-                format!("{name}, a child of {parent}, is unlogged or foreign"),
-                format!("keep the rows of {name} in a logged table").into(),
-            )
-        }
-    };
-
-    let (found, remedies): (Vec<_>, Vec<Remedy>) = children.iter().map(describe).unzip();
+    let (found, remedies): (Vec<_>, Vec<Remedy>) = children.iter().map(describe_uncaptured).unzip();
     PrecheckFinding::warn(
         lines(&found),
         "changes to a child's rows are not delivered, even if the statement names the parent",
         combined(&remedies),
     )
+}
+
+/// Returns why the changes of `child` are not captured, and the remedy.
+fn describe_uncaptured(child: &ChildTable) -> (String, Remedy) {
+    let name = qualified(&child.name);
+    let parent = qualified(&child.parent);
+    if child.is_chunk() {
+        (format!("{name} is a chunk of {parent}"), "set source.hypertables: true".into())
+    } else if child.logged {
+        (
+            format!("{name} inherits from {parent} and is not selected"),
+            format!(
+                "add '{}' to objects[].tables, or to objects[].exclude to leave it out",
+                name.replace('\'', "''")
+            )
+            .into(),
+        )
+    } else {
+        (
+            format!("{name}, a child of {parent}, is unlogged or foreign"),
+            format!("keep the rows of {name} in a logged table").into(),
+        )
+    }
 }

@@ -159,12 +159,11 @@ pub(super) fn is_published(
     list: &[String],
     column: &ColumnFacts,
 ) -> bool {
-    let is_listed =
-        || facts.server.version_num >= 180_000 && !column.is_virtual && list.contains(&column.name);
+    let is_listable = facts.server.version_num >= 180_000 && !column.is_virtual;
     let is_managed = input.spec.source.publication == Managed::Managed;
     !column.generated
         || (!is_managed && tables::publishes(facts, table, &column.name))
-        || is_listed()
+        || (is_listable && list.contains(&column.name))
 }
 
 /// Returns the key columns whose output names differ from those in the task's current spec.

@@ -31,11 +31,15 @@ impl Successor for CdcSuccessor<'_> {
     /// and the same name or slot. A renamed task is recognised by its predecessor's slot. Auxiliary
     /// topics do not count, because unrelated tasks may share them.
     fn follows(&self, earlier: &Earlier) -> bool {
-        let is_auxiliary = |name: &str| self.spec.auxiliary_topics().any(|topic| topic == name);
-        let mut topics = self.target.existing_topics().filter(|topic| !is_auxiliary(&topic.name));
+        let mut topics =
+            self.target.existing_topics().filter(|topic| !self.is_auxiliary(&topic.name));
         earlier.position.system_id == self.source.server.system_id
             && (earlier.task_name == self.spec.name.as_str() || self.has_slot_of(&earlier.shard))
             && topics.any(|topic| earlier.wrote_to(&topic.name, topic.id))
+    }
+
+    fn is_auxiliary(&self, name: &str) -> bool {
+        self.spec.auxiliary_topics().any(|topic| topic == name)
     }
 
     fn check(&self, predecessors: &[Earlier]) -> CheckItem {
@@ -117,9 +121,8 @@ impl CdcSuccessor<'_> {
             }
         };
 
-        let is_used = |mark: &PublicationMark| !mark.tables.is_empty() || !mark.schemas.is_empty();
         let [changes, inserts] =
-            [0, 1].map(|index| position.publications.get(index).is_some_and(is_used));
+            [0, 1].map(|index| position.publications.get(index).is_some_and(publishes_anything));
         let inserts_publication = creator.inserts_publication_name();
         let publication = source.publication.name(if inserts && !changes {
             &inserts_publication
@@ -150,4 +153,8 @@ impl CdcSuccessor<'_> {
              because the task does not alter an existing publication",
         )
     }
+}
+
+fn publishes_anything(mark: &PublicationMark) -> bool {
+    !mark.tables.is_empty() || !mark.schemas.is_empty()
 }

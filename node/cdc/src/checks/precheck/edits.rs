@@ -7,7 +7,7 @@ use tidewire_shared::documents::spec::{Delivery, ObjectRule, OnDrift};
 use super::{SourceInput, tables};
 use crate::stream::catalog::has_other_effect;
 use crate::tables::table_rules::TaskTables;
-use crate::values::facts::{SourcePrecheck, TableFacts};
+use crate::values::facts::SourcePrecheck;
 use crate::values::identifier::qualified;
 
 pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<PrecheckFinding> {
@@ -20,12 +20,11 @@ pub(super) fn check(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<P
     };
     let (old, new) = resolve(&before.objects).zip(resolve(&input.spec.objects))?;
 
-    let is_edited = |table: &&TableFacts| {
+    let edited = tables::present(input, facts).map(|(table, _)| table).filter(|table| {
         old.rule(&table.name)
             .zip(new.rule(&table.name))
             .is_some_and(|(old, new)| has_other_effect(old, new, table))
-    };
-    let edited = tables::present(input, facts).map(|(table, _)| table).filter(is_edited);
+    });
     let edited: Vec<_> = edited.map(|table| qualified(&table.name)).collect();
     if edited.is_empty() {
         return None;

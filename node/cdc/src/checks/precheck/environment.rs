@@ -177,10 +177,7 @@ fn unpublished(
 ) -> Option<PrecheckFinding> {
     let table = qualified(named);
     let privileges = facts.environment.heartbeat;
-    let includes_table = |publication: &PublicationFacts| {
-        publication.all_tables || publication.tables.iter().any(|table| table.name == *named)
-    };
-    if facts.publication.as_ref().is_some_and(includes_table) {
+    if facts.publication.as_ref().is_some_and(|publication| includes_table(publication, named)) {
         return None;
     }
 
@@ -208,6 +205,10 @@ fn unpublished(
         }
     };
     Some(PrecheckFinding::fail(found, "heartbeats would be written but never replicated", remedy))
+}
+
+fn includes_table(publication: &PublicationFacts, name: &TableName) -> bool {
+    publication.all_tables || publication.tables.iter().any(|table| table.name == *name)
 }
 
 /// Warns about other tasks on the database, because each slot decodes all of its WAL.

@@ -1,7 +1,7 @@
 //! Validates column selection, renames and row filters against the source tables.
 
 use tidewire_shared::documents::spec::{
-    MatchError, NameRegex, ObjectRule, PostgresTask, try_filter, try_find,
+    MatchError, ObjectRule, PostgresTask, try_filter, try_find,
 };
 
 use super::columns::is_published;
@@ -105,12 +105,7 @@ fn filter_has_unknown_column(table: &TableFacts, rule: &ObjectRule) -> bool {
 fn unmatched_columns(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<String> {
     let mut problems = Vec::new();
     let present: Vec<_> = tables::present(input, facts).collect();
-    let names_columns = |rule: &&ObjectRule| {
-        !(rule.columns.exclude.is_empty()
-            && rule.rename.columns.is_empty()
-            && rule.masks.is_empty())
-    };
-    for rule in input.spec.objects.iter().filter(names_columns) {
+    for rule in input.spec.objects.iter().filter(|rule| names_columns(rule)) {
         let of_rule: Vec<_> = present
             .iter()
             .filter(|(_, of)| of.is_some_and(|of| std::ptr::eq(of, rule)))
@@ -126,6 +121,11 @@ fn unmatched_columns(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<Str
         }
     }
     problems
+}
+
+/// Whether `rule` excludes, renames or masks columns.
+fn names_columns(rule: &ObjectRule) -> bool {
+    !rule.columns.exclude.is_empty() || !rule.rename.columns.is_empty() || !rule.masks.is_empty()
 }
 
 /// Describes the column expressions that match no column in the tables of their rule.
@@ -150,14 +150,14 @@ pub(super) fn without_effect(input: &SourceInput<'_>, facts: &SourcePrecheck) ->
             ("columns.excludeMatching".to_owned(), &rule.columns.exclude_matching),
         ];
         for (key, expressions) in of_columns.into_iter().chain(of_masks) {
-            // `errors` reports an expression that fails.
-            let is_unused = |regex: &&NameRegex| {
-                let expression = std::slice::from_ref(*regex);
-                columns().all(|(table, column)| table.has_match(column, expression) == Ok(false))
-            };
-            for unused in expressions.iter().filter(is_unused) {
-                found
-                    .push(format!("objects[{index}].{key}: {} matches no column", unused.as_str()));
+            for regex in expressions {
+                let expression = std::slice::from_ref(regex);
+                // `errors` reports an expression that fails.
+                if columns().all(|(table, column)| table.has_match(column, expression) == Ok(false))
+                {
+                    let unused = regex.as_str();
+                    found.push(format!("objects[{index}].{key}: {unused} matches no column"));
+                }
             }
         }
     }

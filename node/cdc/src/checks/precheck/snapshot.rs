@@ -22,32 +22,29 @@ pub(super) fn check(
     if input.spec.snapshot.mode == SnapshotMode::Never {
         return PrecheckFinding::pass("snapshots are off");
     }
-    let snapshot_tables = || {
-        let tables = tables::present(input, facts);
-        tables
-            .filter(|(_, rule)| rule.is_none_or(|rule| rule.operations.insert))
-            .map(|(table, _)| table)
-    };
     let (found, remedies) = tables::of_kinds(problems, &[TableProblemKind::HiddenRows]);
     if !found.is_empty() {
         let message = "a snapshot must read every row, so these tables would wait";
         return PrecheckFinding::fail(lines(&found), message, combined(&remedies)).overridable();
     }
 
-    let is_keyless = |table: &&TableFacts| {
-        let is_stored = |name: &str| {
-            table.columns.iter().any(|column| column.name == name && !column.generated)
-        };
-        scan_key(table, is_stored).is_none()
-    };
-    let keyless = snapshot_tables()
-        .filter(is_keyless)
-        .map(|table| format!("{} has no key", qualified(&table.name)));
-    let keyless: Vec<_> = keyless.collect();
+    let keyless: Vec<_> = tables::present(input, facts)
+        .filter(|(_, rule)| rule.is_none_or(|rule| rule.operations.insert))
+        .filter(|(table, _)| !has_scan_key(table))
+        .map(|(table, _)| format!("{} has no key", qualified(&table.name)))
+        .collect();
     if keyless.is_empty() {
         return PrecheckFinding::pass("every table can be read in key order");
     }
     let remedy = "add a primary key or a unique index on NOT NULL columns, or avoid updates and \
         deletes during the snapshot";
     PrecheckFinding::warn(lines(&keyless), KEYLESS, remedy)
+}
+
+/// Whether `table` has a key without generated columns by which a snapshot can read it.
+fn has_scan_key(table: &TableFacts) -> bool {
+    let key = scan_key(table, |name| {
+        table.columns.iter().any(|column| column.name == name && !column.generated)
+    });
+    key.is_some()
 }

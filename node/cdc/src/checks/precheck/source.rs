@@ -4,7 +4,7 @@ use tidewire_delivery::precheck::PrecheckFinding;
 use tidewire_delivery::precheck::task_size;
 use tidewire_shared::documents::spec::{Managed, PostgresTask, ReadFrom, StartAt, WalBudget};
 use tidewire_shared::status::precheck::{CheckItem, CheckResult};
-use tidewire_shared::{ByteSize, Fault, Lsn, Remedy};
+use tidewire_shared::{ByteSize, Fault, Remedy};
 
 use super::environment::{self, MANAGED_SLOT_PREFIX};
 use super::{
@@ -445,9 +445,8 @@ fn drop_statement(slot: &SlotFacts) -> String {
 /// Fails if another task owns the slot or a session is streaming from it. A terminated task's slot
 /// is available.
 fn in_use(owners: &[SlotOwner], slot: &SlotFacts) -> Option<PrecheckFinding> {
-    let ours =
-        |owner: &&SlotOwner| owner.slot == slot.name && slot.name.starts_with(MANAGED_SLOT_PREFIX);
-    match owners.iter().find(ours) {
+    let is_managed = slot.name.starts_with(MANAGED_SLOT_PREFIX);
+    match owners.iter().find(|owner| is_managed && owner.slot == slot.name) {
         Some(SlotOwner { task, deleted: false, .. }) => Some(PrecheckFinding::fail(
             format!("slot {} of task {task}", slot.name),
             "this task would consume changes that the other task needs",
@@ -505,9 +504,10 @@ fn describe_slot(slot: &SlotFacts, facts: &SourcePrecheck) -> String {
         found.push(format!("wal_status {}", slot.wal_status));
     }
     if matches!(slot.wal_status.as_str(), UNRESERVED | "lost") {
-        let retained = |restart: Lsn| facts.server.flush_lsn.0.saturating_sub(restart.0);
-        let retained = slot.restart_lsn.map(|restart| ByteSize(retained(restart)).rounded());
-        found.extend(retained.map(|retained| format!("holds {retained} of WAL")));
+        if slot.restart_lsn.is_some() {
+            let retained = ByteSize(slot.retained_bytes(facts.server.flush_lsn)).rounded();
+            found.push(format!("holds {retained} of WAL"));
+        }
         let keep_size = facts.environment.wal_keep_bytes.map(ByteSize);
         found.extend(keep_size.map(|keep_size| format!("max_slot_wal_keep_size {keep_size}")));
     }

@@ -169,14 +169,6 @@ fn similar_table<'a>(name: &TableName, tables: &'a [TableName]) -> Option<&'a Ta
 
 /// Warns about include and exclude patterns that match no table, which usually indicates a typo.
 fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<PrecheckFinding>, MatchError> {
-    // An exclusion also has no effect if the rule's patterns never select the table.
-    let excludes_any = |rule: &ObjectRule, pattern: &TablePattern| {
-        try_any(input.listed, |table| {
-            Ok(try_any(&rule.patterns, |include| include.matches(&table.name))?
-                && pattern.matches(&table.name)?)
-        })
-    };
-
     let mut idle = Vec::new();
     let mut unused_excludes = Vec::new();
     for rule in &input.spec.objects {
@@ -186,7 +178,7 @@ fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<PrecheckFinding>
             }
         }
         for pattern in &rule.exclude {
-            if !excludes_any(rule, pattern)? {
+            if !excludes_any(input, rule, pattern)? {
                 unused_excludes.push(format!("`{pattern}`"));
             }
         }
@@ -207,6 +199,19 @@ fn unmatched_patterns(input: &SourceInput<'_>) -> Result<Option<PrecheckFinding>
     }
     Ok((!consequences.is_empty())
         .then(|| PrecheckFinding::warn(found.join("; "), consequences.join("; "), correct)))
+}
+
+/// Whether `pattern` excludes a table. An exclusion also has no effect if the rule's patterns never
+/// select the table.
+fn excludes_any(
+    input: &SourceInput<'_>,
+    rule: &ObjectRule,
+    pattern: &TablePattern,
+) -> Result<bool, MatchError> {
+    try_any(input.listed, |table| {
+        Ok(try_any(&rule.patterns, |include| include.matches(&table.name))?
+            && pattern.matches(&table.name)?)
+    })
 }
 
 /// Whether the task reads Debezium's publication, and that publication already includes `table`

@@ -269,9 +269,12 @@ fn read_access(spec: &PostgresTask, observed: &TargetPrecheck) -> PrecheckFindin
         || spec.source.unchanged_values == UnchangedValues::Fetch
         || spec.source.on_slot_loss == OnSlotLoss::Repair
         || spec.snapshot.verify_interval.is_some();
-    let is_read = |topic: &String| reads && spec.auxiliary_topics().all(|other| other != topic);
-    let (topics, remedies): (Vec<_>, Vec<_>) =
-        observed.unreadable.iter().filter(|(topic, _)| is_read(topic)).cloned().unzip();
+    let (topics, remedies): (Vec<_>, Vec<_>) = observed
+        .unreadable
+        .iter()
+        .filter(|(topic, _)| reads && spec.auxiliary_topics().all(|other| other != topic))
+        .cloned()
+        .unzip();
     if !topics.is_empty() {
         return PrecheckFinding::warn(
             format!("no Read ACL on {}", listed(&topics, ", ")),
@@ -347,17 +350,13 @@ fn keyless(input: &TargetInput<'_>, topic: &str) -> Option<Keyless> {
 
     let dead_letter =
         matches!(&spec.on_bad_record, BadRecord::DeadLetter(dead_letter) if dead_letter == topic);
-    let of_topic = |table: &&ResolvedTable| dead_letter || table.topic == topic;
-    let mut tables = input.tables.iter().filter(of_topic);
+    let mut tables = input.tables.iter().filter(|table| dead_letter || table.topic == topic);
     let facts = input.source.map_or(&[][..], |observed| &observed.tables);
-    let has_key = |table: &TableFacts| {
-        !key(table).is_empty() || debezium_key(spec, table).is_ok_and(|key| !key.is_empty())
-    };
 
     tables.find_map(|table| {
         let truncates = spec.objects.get(table.rule).is_some_and(|rule| rule.operations.truncate);
         let name = qualified(&table.name);
-        if facts.iter().any(|facts| facts.name == table.name && !has_key(facts)) {
+        if facts.iter().any(|facts| facts.name == table.name && !has_record_key(spec, facts)) {
             let reason = format!("{name} has no key");
             let remedy = "give the table a primary key";
             return Some(Keyless { reason, is_certain: !dead_letter, remedy });
@@ -369,6 +368,10 @@ fn keyless(input: &TargetInput<'_>, topic: &str) -> Option<Keyless> {
             remedy: "remove truncate from the table's operations",
         })
     })
+}
+
+fn has_record_key(spec: &PostgresTask, table: &TableFacts) -> bool {
+    !key(table).is_empty() || debezium_key(spec, table).is_ok_and(|key| !key.is_empty())
 }
 
 /// The default message size limit before Kafka 0.11, whose brokers do not report it.

@@ -95,7 +95,11 @@ enum Finding {
 }
 
 /// The partition and the key of a record.
-type CollectedAddress<'a> = (u32, Option<&'a [u8]>);
+#[derive(Clone, Copy)]
+struct CollectedAddress<'a> {
+    partition: u32,
+    key: Option<&'a [u8]>,
+}
 
 /// Turns the rows of a topic's tables, and then the topic's records, into entries.
 #[derive(Debug)]
@@ -290,7 +294,8 @@ impl EntryCollector {
         let rows: Vec<_> = records.zip(changes.changes()).collect();
         let entries = parallel::flat_map(&rows, self.threads, |((record, keyed), change), out| {
             let is_encoded = !record.dead_letter && !keyed.dead_letter;
-            let address = (keyed.partition.unsigned_abs(), addresses.key(keyed));
+            let partition = keyed.partition.unsigned_abs();
+            let address = CollectedAddress { partition, key: addresses.key(keyed) };
             let row = if is_encoded { self.reader.change(values.value(record)) } else { None };
             let entry = row.and_then(|row| self.entry(table, None, address, [&row.after; 2]));
             let text = |at: &usize| match changes.new_image(change).value(*at) {
@@ -482,8 +487,9 @@ impl EntryCollector {
             return Finding::UnreadableTombstone { partition };
         };
         let has_table = self.exclusive && self.tables.iter().any(|other| !other.key.is_empty());
-        let delete = || self.entry(0, Some(event), (partition, record.key), [&key; 2]);
-        Finding::Tombstone { partition, delete: has_table.then(delete).flatten() }
+        let address = CollectedAddress { partition, key: record.key };
+        let delete = if has_table { self.entry(0, Some(event), address, [&key; 2]) } else { None };
+        Finding::Tombstone { partition, delete }
     }
 
     /// Appends the findings for a change of the table at `index`. Returns `None` if the record does
@@ -497,7 +503,7 @@ impl EntryCollector {
         out: &mut Vec<Finding>,
     ) -> Option<()> {
         let with = |effect| Some(RecordEvent { effect, ..event });
-        let address = (event.partition, key);
+        let address = CollectedAddress { partition: event.partition, key };
         let old = || {
             let mut entry =
                 self.entry(index, with(RecordEffect::Delete), address, [before, after])?;
@@ -555,9 +561,10 @@ impl EntryCollector {
         &self,
         index: usize,
         event: Option<RecordEvent>,
-        (partition, record_key): CollectedAddress<'_>,
+        address: CollectedAddress<'_>,
         rows: [&DeliveredColumns<'_>; 2],
     ) -> Option<KeyEntry> {
+        let CollectedAddress { partition, key: record_key } = address;
         let table = &self.tables[index];
         let mut entry = KeyEntry::new(index, 0, event);
 
@@ -592,8 +599,8 @@ impl EntryCollector {
             writes_row && (key.is_some() || has_address)
         };
         if event.is_some() && is_located && !table.locating_columns.is_empty() {
-            let text = |name: &String| value(rows, name).flatten().map(str::to_owned);
-            entry.locator = table.locating_columns.iter().map(text).collect();
+            let locator = table.locating_columns.iter().map(|name| value(rows, name).flatten());
+            entry.locator = locator.map(|text| text.map(str::to_owned)).collect();
             entry.record_key = record_key.map(<[u8]>::to_vec);
         }
 

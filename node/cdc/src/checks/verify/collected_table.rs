@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use super::entry::RecordEvent;
 use super::history::TableHistory;
 use super::report::TableTally;
-use crate::stream::encode::reader::{ChangePosition, DeliveredColumns, ParsedChange};
+use crate::stream::encode::reader::{DeliveredColumns, ParsedChange};
 
 const CLOCK_SKEW_MS: i64 = 2_000;
 
@@ -56,13 +56,16 @@ impl CollectedTable {
 
     /// Whether a truncate follows `event`.
     pub(super) fn is_truncated(&self, event: RecordEvent) -> bool {
+        self.truncated_at.get(&event.partition).is_some_and(|at| event.offset < *at)
+            || self.precedes_last_truncate(event)
+    }
+
+    fn precedes_last_truncate(&self, event: RecordEvent) -> bool {
+        let Some((truncate_ms, truncate_lsn)) = self.last_truncate else { return false };
+        let Some((_, lsn)) = event.position else { return false };
         // Compare the timestamps too. If the task has moved to another server, a record that
         // follows the truncate can have a lower LSN than the truncate.
-        let precedes = |((timestamp, truncate), (_, lsn)): ((i64, u64), ChangePosition)| {
-            lsn < truncate && event.timestamp <= timestamp.saturating_add(CLOCK_SKEW_MS)
-        };
-        self.truncated_at.get(&event.partition).is_some_and(|at| event.offset < *at)
-            || self.last_truncate.zip(event.position).is_some_and(precedes)
+        lsn < truncate_lsn && event.timestamp <= truncate_ms.saturating_add(CLOCK_SKEW_MS)
     }
 }
 

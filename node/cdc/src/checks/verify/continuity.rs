@@ -21,13 +21,8 @@ impl Continuity {
         old: &[ValueHash],
         previous: Option<&[ValueHash]>,
     ) {
-        // Consumers read a column that was added after the previous record as NULL.
-        let differs =
-            |(old, new): (&ValueHash, &ValueHash)| *old != NOT_CARRIED && *old != NULL.max(*new);
         let last = match previous {
-            Some(row)
-                if event.effect == RecordEffect::Insert || old.iter().zip(row).any(differs) =>
-            {
+            Some(row) if event.effect == RecordEffect::Insert || contradicts(old, row) => {
                 &mut self.last_conflict_ms
             }
             None if event.effect == RecordEffect::Update || !old.is_empty() => {
@@ -37,4 +32,12 @@ impl Continuity {
         };
         *last = Some(event.timestamp).max(*last);
     }
+}
+
+/// Whether a value that the `old` row carries differs from the `previous` row.
+fn contradicts(old: &[ValueHash], previous: &[ValueHash]) -> bool {
+    // Consumers read a column that was added after the previous record as NULL.
+    old.iter()
+        .zip(previous)
+        .any(|(old, previous)| *old != NOT_CARRIED && *old != NULL.max(*previous))
 }

@@ -20,8 +20,9 @@ pub(super) fn flat_map<T: Sync, R: Send>(
     let mut parts = items.chunks(items.len().div_ceil(threads.max(1)).max(MIN_PART_ITEMS));
     let results = thread::scope(|scope| {
         let own = parts.next().unwrap_or_default();
-        let spawn = |part| (part, thread::Builder::new().spawn_scoped(scope, move || run(part)));
-        let spawned: Vec<_> = parts.map(spawn).collect();
+        let spawned: Vec<_> = parts
+            .map(|part| (part, thread::Builder::new().spawn_scoped(scope, move || run(part))))
+            .collect();
         let others = spawned.into_iter().map(|(part, thread)| match thread {
             Ok(thread) => thread.join().unwrap_or_else(|error| panic::resume_unwind(error)),
             Err(_) => run(part),

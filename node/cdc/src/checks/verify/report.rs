@@ -267,7 +267,22 @@ impl TableTally {
     #[must_use]
     pub fn verdict(&self) -> (TableVerdict, Vec<Caveat>) {
         let differences = self.missing + self.extra + self.different;
-        let applies = |caveat: &Caveat| match caveat {
+        let mut reasons: Vec<_> = self
+            .caveats
+            .iter()
+            .copied()
+            .filter(|caveat| self.weakens_verdict(*caveat, differences))
+            .collect();
+        if reasons.is_empty() && differences > 0 {
+            return (TableVerdict::Differs, reasons);
+        }
+        reasons.extend((self.unverified > 0).then_some(Caveat::Unverified));
+        (if reasons.is_empty() { TableVerdict::Match } else { TableVerdict::Inconclusive }, reasons)
+    }
+
+    /// Whether `caveat` makes a comparison that found this many `differences` inconclusive.
+    fn weakens_verdict(&self, caveat: Caveat, differences: u64) -> bool {
+        match caveat {
             Caveat::Unreadable | Caveat::KeyNotCarried | Caveat::Truncated => true,
             // Removing the oldest records cannot add a row or change a value.
             Caveat::Retention => {
@@ -278,13 +293,7 @@ impl TableTally {
             Caveat::EarlyDeletion | Caveat::HiddenKeyChanges => false,
             Caveat::ChildRows | Caveat::SharedKey => differences == 0,
             _ => differences > 0,
-        };
-        let mut reasons: Vec<_> = self.caveats.iter().copied().filter(applies).collect();
-        if reasons.is_empty() && differences > 0 {
-            return (TableVerdict::Differs, reasons);
         }
-        reasons.extend((self.unverified > 0).then_some(Caveat::Unverified));
-        (if reasons.is_empty() { TableVerdict::Match } else { TableVerdict::Inconclusive }, reasons)
     }
 }
 

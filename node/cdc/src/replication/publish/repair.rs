@@ -31,7 +31,6 @@ pub fn repair(
         ..PublicationDiff::default()
     };
 
-    let unfiltered = |table: &PublishTable| table.row_filter.is_none() && table.columns.is_none();
     for (table, oid) in absent(plan, &lines) {
         if let Some(now) = actual.tables.iter().find(|entry| entry.oid == oid) {
             return Err(renamed(&actual.name, &table.name, &now.name));
@@ -46,7 +45,9 @@ pub fn repair(
             // PostgreSQL normalizes row filters, so they cannot be compared with the plan. Filtered
             // tables are always re-added.
             Some(entry)
-                if unfiltered(table) && entry.row_filter.is_none() && entry.columns.is_none() =>
+                if is_unfiltered(table)
+                    && entry.row_filter.is_none()
+                    && entry.columns.is_none() =>
             {
                 continue;
             }
@@ -61,4 +62,8 @@ pub fn repair(
         result.comment += REPAIRED_SUFFIX;
     }
     Ok(result)
+}
+
+fn is_unfiltered(table: &PublishTable) -> bool {
+    table.row_filter.is_none() && table.columns.is_none()
 }

@@ -29,14 +29,6 @@ impl DecodingOptions {
     /// Computes the fingerprint with FNV-1a. The value is stable across machines and releases.
     #[must_use]
     pub fn fingerprint(&self) -> DecodingFingerprint {
-        let oid = |oid: Option<u32>| {
-            oid.map_or(0, |oid| {
-                let mut fnv = Fnv::default();
-                fnv.add(&oid.to_be_bytes());
-                // Zero is reserved for "no publication".
-                fnv.folded(16).max(1)
-            })
-        };
         let mut publication = Fnv::default();
         publication.add(&self.publication.unwrap_or(0).to_be_bytes());
         let mut options = Fnv::default();
@@ -45,8 +37,17 @@ impl DecodingOptions {
             options.add_text(name);
             options.add_text(value);
         }
-        let upper = (publication.folded(24) << 16) | oid(self.inserts);
+        let upper = (publication.folded(24) << 16) | self.inserts_hash();
         DecodingFingerprint((upper << 24) | options.folded(24))
+    }
+
+    /// Hashes the OID of the insert-only publication to 16 bits. Zero is reserved for "no
+    /// publication".
+    fn inserts_hash(&self) -> u64 {
+        let Some(oid) = self.inserts else { return 0 };
+        let mut fnv = Fnv::default();
+        fnv.add(&oid.to_be_bytes());
+        fnv.folded(16).max(1)
     }
 }
 
@@ -55,8 +56,13 @@ impl DecodingFingerprint {
     /// publication.
     #[must_use]
     pub fn same_publications(self, current: Self) -> bool {
-        let inserts = |fingerprint: Self| (fingerprint.0 >> 24) & 0xFFFF;
-        self.0 >> 40 == current.0 >> 40 && (inserts(self) == 0 || inserts(self) == inserts(current))
+        self.0 >> 40 == current.0 >> 40
+            && (self.inserts_hash() == 0 || self.inserts_hash() == current.inserts_hash())
+    }
+
+    /// Returns the bits that identify the insert-only publication.
+    fn inserts_hash(self) -> u64 {
+        (self.0 >> 24) & 0xFFFF
     }
 
     /// Whether a transaction would be decoded as before.

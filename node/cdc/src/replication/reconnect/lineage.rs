@@ -77,10 +77,10 @@ pub fn select_primary(
     position: Option<&PgPosition>,
     servers: &[(ServerFacts, Vec<TimelineEnd>)],
 ) -> Option<usize> {
-    let rank = |(index, (server, history)): &(usize, &(ServerFacts, Vec<TimelineEnd>))| {
+    let primary = servers.iter().enumerate().max_by_key(|(index, (server, history))| {
         let lineage = position.map(|position| ServerLineage::of(position, server, history));
         let related = !matches!(lineage, Some(ServerLineage::Unrelated | ServerLineage::Foreign));
         (related, server.timeline, Reverse(*index))
-    };
-    servers.iter().enumerate().max_by_key(rank).map(|(index, _)| index)
+    });
+    primary.map(|(index, _)| index)
 }

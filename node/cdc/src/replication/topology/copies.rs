@@ -79,26 +79,29 @@ impl CopyTracker {
         else {
             return Vec::new();
         };
-        let is_stale = |host: &HostFacts, copy: &SlotFacts| {
-            let is_older = copy.confirmed_flush < own.confirmed_flush;
-            if copy.active_pid.is_some() || (copy.synced && host.in_recovery) {
-                false
-            } else if home.in_recovery {
-                is_older
-            } else if copy.failover {
-                // An up-to-date slot is stale only if its host streams from the primary. A primary
-                // that restarts in recovery also has an unsynchronized failover slot, but follows
-                // no other server.
-                is_older || home.connected_standbys.contains(&Some(host.upstream_slot.clone()))
-            } else {
-                let blocks_synchronization = own.failover && host.syncs_slots;
-                is_older && (blocks_synchronization || self.motion(host) == CopyMotion::Abandoned)
-            }
-        };
         let others = topology
             .standbys()
             .chain([&topology.primary])
             .filter(|other| other.address != home.address);
-        others.filter(|host| host.slot.as_ref().is_some_and(|copy| is_stale(host, copy))).collect()
+        others.filter(|host| self.has_stale_copy(host, home, own)).collect()
+    }
+
+    /// Whether `host` has a stale copy of `own`, which is the task's slot on `home`.
+    fn has_stale_copy(&self, host: &HostFacts, home: &HostFacts, own: &SlotFacts) -> bool {
+        let Some(copy) = &host.slot else { return false };
+        let is_older = copy.confirmed_flush < own.confirmed_flush;
+        if copy.active_pid.is_some() || (copy.synced && host.in_recovery) {
+            false
+        } else if home.in_recovery {
+            is_older
+        } else if copy.failover {
+            // An up-to-date slot is stale only if its host streams from the primary. A primary
+            // that restarts in recovery also has an unsynchronized failover slot, but follows
+            // no other server.
+            is_older || home.connected_standbys.contains(&Some(host.upstream_slot.clone()))
+        } else {
+            let blocks_synchronization = own.failover && host.syncs_slots;
+            is_older && (blocks_synchronization || self.motion(host) == CopyMotion::Abandoned)
+        }
     }
 }

@@ -37,11 +37,11 @@ impl BacklogSender {
         // A closed channel needs no handling, because dropping the receiver's owner aborts this
         // task.
         drop(self.batches.send(RawBatch { bytes: frames.into() }).await);
-        let has_room = |taken: &u64| {
+        let room = self.taken.wait_for(|taken| {
             self.memory.resize(self.sent - taken);
             !self.memory.is_full()
-        };
-        drop(self.taken.wait_for(has_room).await);
+        });
+        drop(room.await);
     }
 
     /// Waits until the queue is empty.

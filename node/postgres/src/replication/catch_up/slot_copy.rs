@@ -125,10 +125,10 @@ impl SlotCopy {
         );
 
         let row = wire.command(object, &query).await?.pop().unwrap_or_default();
-        let dropped = || {
-            Fault::new(FaultKind::SourceState, format!("slot {real}"), "was dropped or invalidated")
+        let Some(real) = position(&row, 0)? else {
+            let slot = format!("slot {real}");
+            return Err(Fault::new(FaultKind::SourceState, slot, "was dropped or invalidated"));
         };
-        let real = position(&row, 0)?.ok_or_else(dropped)?;
         let source = SourceState {
             restart: real.restart,
             end: required(&row, 5)?,
@@ -198,14 +198,21 @@ impl SlotCopy {
         let upto = range.upto.to_string();
         let messages = range.messages.to_string();
         let arguments = [upto.as_bytes(), messages.as_bytes(), &self.publications];
-        let put = |text: &[u8], out: &mut BytesMut| {
-            out.put_slice(text);
-            Ok(IsNull::No)
-        };
         let invalid = || protocol_error(&self.object, "cannot encode the call for a range");
         frontend::parse("", &self.call, [], &mut request).map_err(|_| invalid())?;
-        frontend::bind(PORTAL, "", [], arguments, put, [BINARY], &mut request)
-            .map_err(|_| invalid())?;
+        frontend::bind(
+            PORTAL,
+            "",
+            [],
+            arguments,
+            |text: &[u8], out: &mut BytesMut| {
+                out.put_slice(text);
+                Ok(IsNull::No)
+            },
+            [BINARY],
+            &mut request,
+        )
+        .map_err(|_| invalid())?;
         self.execute(request, 1).await?;
         let first = self.next_row().await?;
         if first.is_some() {

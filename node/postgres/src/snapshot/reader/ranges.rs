@@ -47,7 +47,7 @@ impl Range {
         let text = &match self.pages {
             Some(pages) => pages.rows(&columns, &plan.source, rows, wire.server.version_num),
             None => {
-                plan.by_key(wire.raw_text).rows(&columns, (self.after.as_ref(), &self.last), rows)
+                plan.by_key(wire.raw_text).rows(&columns, self.after.as_ref(), &self.last, rows)
             }
         };
         let has_filter = plan.row_filter.is_some();
@@ -136,15 +136,15 @@ impl TableReader {
     fn page_ranges(&self, scan: &TableScan, count: usize, limits: ChunkLimits) -> Vec<Range> {
         let (rows, limits) = self.range_size(limits);
         let range_after = |after: Option<RowKey>| {
-            let bounds = (after.as_ref(), scan.range.upper.as_ref()?);
-            let pages = PageRange::new(bounds, rows / self.rows_per_page)?;
+            let upper = scan.range.upper.as_ref()?;
+            let pages = PageRange::new(after.as_ref(), upper, rows / self.rows_per_page)?;
             Some(Range { after, last: pages.end(), pages: Some(pages), limits, split_query: None })
         };
-        let next = |before: &Range| match Some(before.last.clone()) {
-            last if last == scan.range.upper => None,
-            last => range_after(last),
-        };
-        std::iter::successors(range_after(scan.cursor.clone()), next).take(count).collect()
+        let ranges = std::iter::successors(range_after(scan.cursor.clone()), |before| {
+            let is_last = scan.range.upper.as_ref() == Some(&before.last);
+            if is_last { None } else { range_after(Some(before.last.clone())) }
+        });
+        ranges.take(count).collect()
     }
 
     /// Returns the next ranges in key order. The last range also selects the end keys of the
@@ -160,7 +160,7 @@ impl TableReader {
         let count = self.connections.limit;
         let mut wire = self.connections.take().await?;
         let by_key = plan.by_key(wire.raw_text);
-        let split_query = |after: Option<&RowKey>| by_key.split_keys((after, upper), rows, count);
+        let split_query = |after: Option<&RowKey>| by_key.split_keys(after, upper, rows, count);
 
         let mut ends = std::mem::take(&mut self.split_keys);
         if ends.is_empty() {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use tidewire_shared::documents::spec::{PostgresTask, TableName};
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::positions::table_catalog::PartitionOffsets;
-use tidewire_shared::{DriftCause, Fault, FaultKind, Remedy, TableOid, TablePositions};
+use tidewire_shared::{DriftCause, Fault, FaultKind, Period, Remedy, TableOid, TablePositions};
 
 use crate::checks::verify::{Continuity, TableHistory};
 use crate::tables::table_state::{RowDifferences, TableFinding, VerdictDoubt};
@@ -113,16 +113,13 @@ impl<K> TableDifferences<K> {
         now_ms: i64,
     ) -> Option<i64> {
         let lag = task.target.create_topics.as_ref().and_then(|topics| topics.compact_after);
-        let may_be_compacted = |at_ms: i64| {
-            lag.is_some_and(|lag| u128::from(now_ms.abs_diff(at_ms)) >= lag.duration().as_millis())
-        };
 
         let Continuity { last_conflict_ms, last_orphan_ms } = self.continuity;
         let is_compacted = tables.catalog.get(&table).is_some_and(|entry| entry.is_topic_compacted);
         let has_all_records = !self.has_expired_records && (lag.is_some() || !is_compacted);
         let may_have_lacked_rows = self.may_have_lacked_rows(tables, table, has_all_records);
-        let orphan_ms =
-            last_orphan_ms.filter(|at_ms| may_have_lacked_rows && !may_be_compacted(*at_ms));
+        let orphan_ms = last_orphan_ms
+            .filter(|at_ms| may_have_lacked_rows && !may_be_compacted(lag, *at_ms, now_ms));
         last_conflict_ms.max(orphan_ms)
     }
 
@@ -171,4 +168,9 @@ impl<K> TableDifferences<K> {
         .then(Remedy::run("confirm the deletes", repair));
         Err(Fault::new(FaultKind::SourceState, format!("table {name}"), message).remedy(remedy))
     }
+}
+
+/// Whether a record from `at_ms` is at least as old as the compaction `lag`.
+fn may_be_compacted(lag: Option<Period>, at_ms: i64, now_ms: i64) -> bool {
+    lag.is_some_and(|lag| u128::from(now_ms.abs_diff(at_ms)) >= lag.duration().as_millis())
 }

@@ -85,12 +85,6 @@ impl LookupKey {
             Correction::Delete { .. } => {}
         }
 
-        let lossy = || {
-            (
-                "the format does not preserve the values of its key",
-                "delete them in the consumer".into(),
-            )
-        };
         let mut values = Vec::new();
         let mut has_earlier_type = false;
         for (value, at) in difference.locator.iter().zip(relation.locating_columns()) {
@@ -100,7 +94,9 @@ impl LookupKey {
                     has_earlier_type = true;
                     None
                 }
-                Some(text) => Some(source_text(format, column, text).ok_or_else(lossy)?),
+                Some(text) => {
+                    Some(source_text(format, column, text).ok_or_else(lossy_key_refusal)?)
+                }
                 None => None,
             });
         }
@@ -108,6 +104,11 @@ impl LookupKey {
         let delivered =
             if has_earlier_type { difference.into_old_row(relation) } else { difference.delivered };
         Ok(Self { values, delivered, is_extra: true })
+    }
+
+    /// Returns the size in bytes of the topic's row, or 0 without one.
+    pub(super) fn delivered_size(&self) -> usize {
+        self.delivered.as_ref().map_or(0, DeliveredRow::size)
     }
 
     /// Returns the key that a record has, given its values in the terms of the format. Returns
@@ -131,6 +132,11 @@ impl LookupKey {
     pub fn pass(&self) -> RepairPass {
         if self.is_extra { RepairPass::Extra } else { RepairPass::Different }
     }
+}
+
+/// Returns why a row whose key cannot be reconstructed has to stay, and the remedy.
+fn lossy_key_refusal() -> (&'static str, Remedy) {
+    ("the format does not preserve the values of its key", "delete them in the consumer".into())
 }
 
 /// Whether a delivered value is certainly invalid for the column's type. Only integers and UUIDs

@@ -9,7 +9,6 @@ use crate::checks::backfill::session::BackfillSession;
 use crate::checks::backfill::{BackfillSteps, POLL_INTERVAL, StatusUpdate, dropped};
 use crate::stream::snapshot::ChunkReply;
 use crate::stream::tracker::TrackerMessage;
-use crate::tables::changelog::DeliveredRow;
 use crate::tables::table_state::TableEvent;
 
 /// The number of keys that are read ahead from their store.
@@ -148,13 +147,12 @@ impl<'s, 'a, S: BackfillSteps> RepairPasses<'s, 'a, S> {
     /// Fills the buffer `keys` with the next keys of `pass`. Returns `false` if the buffer is
     /// empty.
     fn fill(&mut self, keys: &mut Vec<LookupKey>, pass: RepairPass) -> Result<bool, Fault> {
-        let size = |key: &LookupKey| key.delivered.as_ref().map_or(0, DeliveredRow::size);
-        let mut bytes: usize = keys.iter().map(size).sum();
+        let mut bytes: usize = keys.iter().map(LookupKey::delivered_size).sum();
         while keys.len() < BUFFERED_KEYS
             && bytes < BUFFERED_BYTES
             && let Some(key) = self.differences.keys.next_key(pass)?
         {
-            bytes += size(&key);
+            bytes += key.delivered_size();
             keys.push(key);
         }
         Ok(!keys.is_empty())
