@@ -55,17 +55,13 @@ impl ConsumingSystem {
     /// # Errors
     /// `Configuration` if no definition can read the task's records.
     pub fn check(self, task: &PostgresTask) -> Result<(), Fault> {
-        let refuse = |key: &str, message: &str, setting: &str| {
-            Err(Fault::new(FaultKind::Configuration, key, message)
-                .remedy(format!("deliver the tables with a task that has {setting}")))
-        };
         if task.format.kind != FormatKind::DebeziumJson {
             let message = "definitions exist only for debezium_json";
-            return refuse(
+            return Err(unreadable_records(
                 "format.type",
                 message,
                 "`format: {type: debezium_json, decimal: string}`",
-            );
+            ));
         }
         if self == Self::Connect {
             return Ok(());
@@ -75,15 +71,19 @@ impl ConsumingSystem {
         let [_, values] = options.encodings();
         if !matches!(values, Encoding::Json | Encoding::JsonWithSchema) {
             let message = "the SQL definitions read only JSON values";
-            return refuse("format.valueEncoding", message, "`format.valueEncoding: json`");
+            return Err(unreadable_records(
+                "format.valueEncoding",
+                message,
+                "`format.valueEncoding: json`",
+            ));
         }
         if options.flatten.is_some() {
             let message = "the SQL definitions need the envelope of each change";
-            return refuse("format.flatten", message, "no `format.flatten`");
+            return Err(unreadable_records("format.flatten", message, "no `format.flatten`"));
         }
         if task.key_change == KeyChange::Keep {
             let message = "with `keep`, a consumer would retain the old row after a key change";
-            return refuse("keyChange", message, "`keyChange: split`");
+            return Err(unreadable_records("keyChange", message, "`keyChange: split`"));
         }
         Ok(())
     }
@@ -107,6 +107,12 @@ impl ConsumingSystem {
             Self::Connect => Ok(connect::definition(table)),
         }
     }
+}
+
+/// The fault for a `key` whose value no definition can read. `setting` is what works instead.
+fn unreadable_records(key: &str, message: &str, setting: &str) -> Fault {
+    Fault::new(FaultKind::Configuration, key, message)
+        .remedy(format!("deliver the tables with a task that has {setting}"))
 }
 
 impl TableTopic<'_> {

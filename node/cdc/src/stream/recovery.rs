@@ -119,14 +119,17 @@ impl RecoverySituation<'_> {
     /// # Errors
     /// [`FaultKind::SourceState`], with the reason.
     pub fn check_automatic(&self) -> Result<(), Fault> {
-        let refusal = |reason| Err(Fault::new(FaultKind::SourceState, "source server", reason));
         let from = match self.lineage() {
             ServerLineage::Continuous { from }
                 if !self.is_other_database() && !self.is_restored() =>
             {
                 from
             }
-            _ => return refusal("does not continue the history of the task's database"),
+            _ => {
+                return Err(needs_confirmation(
+                    "does not continue the history of the task's database",
+                ));
+            }
         };
         let is_ahead = self.slot.is_some_and(|slot| slot.confirmed_flush > Some(from));
         let has_begun =
@@ -134,7 +137,7 @@ impl RecoverySituation<'_> {
         if is_lost(self.slot) || is_ahead || has_begun {
             Ok(())
         } else {
-            refusal("still has the task's slot")
+            Err(needs_confirmation("still has the task's slot"))
         }
     }
 
@@ -171,11 +174,10 @@ impl RecoverySituation<'_> {
             self.tables.iter().map(|table| table.facts.name.to_string()).collect();
         let entries = self.position.tables.iter().flat_map(|tables| tables.catalog.values());
         let names = entries.filter_map(|entry| Some(&entry.definition.as_ref()?.name));
-        let is_selected = |name: &str| {
-            TableName::displayed_as(name)
-                .any(|table| !matches!(rules.match_table(&table), Ok(TableMatch::Excluded)))
-        };
-        names.filter(|name| !present.contains(*name) && is_selected(name)).cloned().collect()
+        names
+            .filter(|name| !present.contains(*name) && may_be_selected(rules, name))
+            .cloned()
+            .collect()
     }
 
     fn lineage(&self) -> ServerLineage {
@@ -185,6 +187,16 @@ impl RecoverySituation<'_> {
     fn is_restored(&self) -> bool {
         regressed_restart_lsn(self.position, self.server, self.slot).is_some()
     }
+}
+
+fn needs_confirmation(reason: &str) -> Fault {
+    Fault::new(FaultKind::SourceState, "source server", reason)
+}
+
+/// Whether `rules` may select a table that is displayed as `name`.
+fn may_be_selected(rules: &TaskTables, name: &str) -> bool {
+    TableName::displayed_as(name)
+        .any(|table| !matches!(rules.match_table(&table), Ok(TableMatch::Excluded)))
 }
 
 /// Describes what the repairs of a task's recovery do, and what they do not restore.

@@ -48,9 +48,11 @@ fn has_own_key(task: &PostgresTask, table: &TableFacts) -> bool {
     let Some(key) = record_key(&table.unique_keys) else { return false };
     let options = &task.format.debezium;
     let is_debeziums = key.primary || table.debezium_key() == key.columns;
-    let is_listed = |name: &str| table.name.has_match(name, &options.key_columns) != Ok(false);
     (is_debeziums || options.debezium_version.is_none())
-        && !table.columns.iter().any(|column| is_listed(&column.name))
+        && table
+            .columns
+            .iter()
+            .all(|column| table.name.has_match(&column.name, &options.key_columns) == Ok(false))
 }
 
 /// The last record of a key in a topic.
@@ -94,14 +96,18 @@ impl WithheldKeys {
     /// Converts the keys from the server's encoding to UTF-8.
     #[must_use]
     pub fn convert(self, to_utf8: impl Fn(&[u8]) -> Vec<u8>) -> Self {
-        let convert = |key: &[u8]| split(key).map(&to_utf8).collect::<Vec<_>>().join(&0).into();
-        Self { keys: Arc::new(self.keys.iter().map(|key| convert(key)).collect()), ..self }
+        let keys = self.keys.iter().map(|key| {
+            let values: Vec<_> = split(key).map(&to_utf8).collect();
+            values.join(&0).into_boxed_slice()
+        });
+        Self { keys: Arc::new(keys.collect()), ..self }
     }
 
     /// Returns the values of each key.
     pub fn values(&self) -> impl Iterator<Item = Vec<Option<String>>> {
-        let text = |value| Some(String::from_utf8_lossy(value).into_owned());
-        self.keys.iter().map(move |key| split(key).map(text).collect())
+        self.keys.iter().map(|key| {
+            split(key).map(|bytes| Some(String::from_utf8_lossy(bytes).into_owned())).collect()
+        })
     }
 
     /// Whether `values` begin with one of the keys.

@@ -102,20 +102,21 @@ pub fn collisions(
         by_topic.entry(&table.topic).or_default().push(table);
     }
 
-    let claim = |table: &&ResolvedTable| {
-        TopicClaim::new(&rules[table.rule], database, &table.name, &table.topic)
-    };
-    let collides = |tables: &[&ResolvedTable]| {
-        let claims: BTreeSet<_> = tables.iter().map(claim).collect();
-        claims.iter().any(|one| claims.iter().any(|other| one.conflicts_with(*other)))
-    };
     by_topic
         .into_iter()
-        .filter(|(_, tables)| tables.len() > 1 && collides(tables))
+        .filter(|(_, tables)| tables.len() > 1 && has_conflicting_claims(rules, database, tables))
         .map(|(topic, tables)| {
             (topic.to_owned(), tables.into_iter().map(|table| table.name.clone()).collect())
         })
         .collect()
+}
+
+fn has_conflicting_claims(rules: &[ObjectRule], database: &str, tables: &[&ResolvedTable]) -> bool {
+    let claims: BTreeSet<_> = tables
+        .iter()
+        .map(|table| TopicClaim::new(&rules[table.rule], database, &table.name, &table.topic))
+        .collect();
+    claims.iter().any(|one| claims.iter().any(|other| one.conflicts_with(*other)))
 }
 
 /// Checks that a table's expanded topic name is valid and not reserved.

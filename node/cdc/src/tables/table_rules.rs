@@ -135,16 +135,20 @@ impl TableRule {
     /// Like [`Self::hides`], if the table were called `table`.
     #[must_use]
     pub fn hides_in(&self, table: &TableName, column: &str) -> bool {
-        let other = || match ObjectRule::find(&self.objects, table) {
+        self.includes_column(column) != Ok(true)
+            || hides(&self.columns, &self.masks, table, column)
+            || (*table != self.table && self.rule_of_name_hides(table, column))
+    }
+
+    /// Whether the document's rule for `table`, which may be another rule, hides `column`.
+    fn rule_of_name_hides(&self, table: &TableName, column: &str) -> bool {
+        match ObjectRule::find(&self.objects, table) {
             Ok(rule) => rule.is_some_and(|rule| {
                 rule.columns.selects(table, column) != Ok(true)
                     || hides(&rule.columns, &rule.masks, table, column)
             }),
             Err(_) => true,
-        };
-        self.includes_column(column) != Ok(true)
-            || hides(&self.columns, &self.masks, table, column)
-            || (*table != self.table && other())
+        }
     }
 
     /// Whether `column` is replicated or decides which rows are. A column for which an expression

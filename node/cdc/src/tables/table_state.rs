@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use tidewire_shared::positions::table_catalog::{PartitionOffsets, TableInTopic};
+use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{
     CatalogEntry, DriftCause, Gap, Lsn, PartialRows, RepairFailure, RepairPhase, Resolution,
@@ -310,12 +310,14 @@ impl TableStates {
     /// Edits a table's catalog entry, which is created if necessary. `change` must not modify the
     /// entry's warnings, its repair or `is_checked`.
     pub(crate) fn describe(&mut self, table: TableOid, change: impl FnOnce(&mut CatalogEntry)) {
-        let state =
-            |entry: &CatalogEntry| (entry.drift.clone(), entry.repair.clone(), entry.is_checked);
         self.edit(table, |entry| {
-            let before = state(entry);
+            let before = (entry.drift.clone(), entry.repair.clone(), entry.is_checked);
             change(entry);
-            debug_assert_eq!(state(entry), before, "only an event changes these");
+            debug_assert_eq!(
+                (entry.drift.clone(), entry.repair.clone(), entry.is_checked),
+                before,
+                "only an event changes these"
+            );
         });
     }
 
@@ -397,9 +399,10 @@ impl TableStates {
             .filter(|entry| entry.has_records && self.known.contains_key(&table));
         let Some(entry) = entry else { return };
         let Some(mut former) = entry.published_as.clone() else { return };
-        let is_same =
-            |earlier: &TableInTopic| earlier.table == former.table && earlier.topic == former.topic;
-        let earlier = self.former_tables.iter().position(is_same);
+        let earlier = self
+            .former_tables
+            .iter()
+            .position(|earlier| earlier.table == former.table && earlier.topic == former.topic);
         former.similar_columns = match (&entry.definition, earlier) {
             (Some(definition), _) => self.columns_like_hidden_ones(definition),
             (None, Some(index)) => self.former_tables[index].similar_columns.clone(),

@@ -162,8 +162,10 @@ impl ImageColumn {
 
     /// Creates a text value of `len` bytes at `offset` in the batch.
     pub(crate) fn text(offset: usize, len: usize) -> Result<Self, String> {
-        let number = |n: usize| u32::try_from(n).map_err(|_| "batch has too many bytes".to_owned());
-        Ok(Self { kind: ColumnKind::Text, offset: number(offset)?, len: number(len)? })
+        let (Ok(offset), Ok(len)) = (u32::try_from(offset), u32::try_from(len)) else {
+            return Err("batch has too many bytes".to_owned());
+        };
+        Ok(Self { kind: ColumnKind::Text, offset, len })
     }
 }
 

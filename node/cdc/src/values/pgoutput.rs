@@ -149,6 +149,15 @@ impl<'a> Truncate<'a> {
     }
 }
 
+/// What precedes the columns of a tuple.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TupleHeader {
+    /// The version of the row.
+    pub kind: TupleKind,
+    /// The number of columns.
+    pub width: usize,
+}
+
 /// Which version of a row a tuple contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TupleKind {
@@ -196,14 +205,14 @@ impl<'a> TupleCursor<'a> {
     /// # Errors
     /// Fails if no valid tuple header follows.
     #[inline]
-    pub fn header(&mut self) -> Result<(TupleKind, usize), MalformedMessage> {
+    pub fn header(&mut self) -> Result<TupleHeader, MalformedMessage> {
         let kind = match self.reader.u8()? {
             b'N' => TupleKind::New,
             b'K' => TupleKind::OldKey,
             b'O' => TupleKind::OldRow,
             _ => return Err("tuple has an unknown kind"),
         };
-        Ok((kind, self.reader.count16()?))
+        Ok(TupleHeader { kind, width: self.reader.count16()? })
     }
 
     /// Reads the next column. Call it once for each column in the tuple header's count.

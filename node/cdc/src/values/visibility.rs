@@ -31,7 +31,6 @@ impl Visibility {
             return None;
         }
 
-        let without_epoch = |id: u64| u32::try_from(id % (1 << 32)).ok().map(Xid);
         let mut running: Vec<Xid> = ids.into_iter().map(without_epoch).collect::<Option<_>>()?;
         let xmax = running.pop()?;
         running.sort_unstable();
@@ -83,6 +82,11 @@ impl Visibility {
     pub(crate) fn xmax(&self) -> Xid {
         self.xmax
     }
+}
+
+/// Returns the low 32 bits of a 64-bit transaction ID.
+fn without_epoch(id: u64) -> Option<Xid> {
+    u32::try_from(id % (1 << 32)).ok().map(Xid)
 }
 
 #[cfg(test)]

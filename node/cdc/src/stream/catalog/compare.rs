@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tidewire_shared::positions::table_catalog::{
     ColumnDefinition, HiddenColumn, LayoutColumn, TableDefinition,
 };
-use tidewire_shared::{CatalogEntry, Drift, DriftCause, TableOid, Xid};
+use tidewire_shared::{CatalogEntry, Drift, DriftCause};
 
 use super::ObservedTable;
 use crate::tables::relation::RelationPurpose;
@@ -37,12 +37,7 @@ impl ObservedTable {
 
         let has_lost_partition =
             entry.occupied.iter().any(|partition| !self.definition.files.contains_key(partition));
-        let was_away = |(partition, by): (&TableOid, &Xid)| {
-            self.definition.attached_by.get(partition).is_some_and(|now| now != by)
-                && (entry.occupied.contains(partition) || self.storage.occupied.contains(partition))
-        };
-        let has_returned =
-            entry.definition.iter().flat_map(|definition| &definition.attached_by).any(was_away);
+        let has_returned = self.has_reattached_partition(entry);
 
         let (attached, removed) = match self.kind {
             RelationKind::Hypertable => (
@@ -79,6 +74,15 @@ impl ObservedTable {
             .collect()
     }
 
+    /// Whether a partition with rows was detached and attached again since `entry` was written.
+    fn has_reattached_partition(&self, entry: &CatalogEntry) -> bool {
+        let Some(before) = &entry.definition else { return false };
+        before.attached_by.iter().any(|(partition, by)| {
+            self.definition.attached_by.get(partition).is_some_and(|now| now != by)
+                && (entry.occupied.contains(partition) || self.storage.occupied.contains(partition))
+        })
+    }
+
     /// Brings `entry` up to date. `hidden` is the result of [`Self::hidden_columns`].
     pub(crate) fn update(self, entry: &mut CatalogEntry, hidden: Vec<HiddenColumn>) {
         let before = entry.definition.take().unwrap_or_default();
@@ -93,13 +97,12 @@ impl ObservedTable {
             );
             former.drain(..former.len().saturating_sub(FORMER_PARTITIONS_MAX));
         }
-        let is_dropped = |old: &ColumnDefinition| {
-            old.is_delivered && self.definition.columns.iter().all(|column| column.name != old.name)
-        };
         if entry.has_records {
-            entry
-                .dropped_columns
-                .extend(before.columns.into_iter().filter(is_dropped).map(|column| column.name));
+            let dropped = before.columns.into_iter().filter(|old| {
+                old.is_delivered
+                    && self.definition.columns.iter().all(|column| column.name != old.name)
+            });
+            entry.dropped_columns.extend(dropped.map(|column| column.name));
         }
         entry.occupied.extend(
             self.storage.occupied.iter().filter(|partition| !before.files.contains_key(partition)),
@@ -121,28 +124,28 @@ impl ObservedTable {
         let before = &entry.definition.as_ref()?.files;
         // A relation's first `relfilenode` equals its OID, so the OID stands in for the earlier
         // file of a relation that `entry` does not know.
-        let has_new_file = |(relation, file): (&TableOid, &u32)| {
+        let has_new_file = self.definition.files.iter().any(|(relation, file)| {
             before.get(relation).unwrap_or(&relation.0) != file
                 && !self.storage.compressed.contains(relation)
-        };
+        });
         let message = if self.kind.has_partitions() {
             "a partition was truncated or rewritten"
         } else {
             "was truncated or rewritten"
         };
-        self.definition.files.iter().any(has_new_file).then_some(message)
+        has_new_file.then_some(message)
     }
 
     /// Returns a warning if TimescaleDB has compressed a chunk since `entry` was written.
     /// Compression truncates the chunk, so a newly compressed chunk has a new file.
     fn compression(&self, entry: &CatalogEntry) -> Option<String> {
-        let is_new = |chunk: &TableOid| {
+        let has_new_compressed_chunk = self.storage.compressed.iter().any(|chunk| {
             let before =
                 entry.definition.as_ref().and_then(|definition| definition.files.get(chunk));
             before != self.definition.files.get(chunk)
-        };
+        });
         let message = "has a compressed chunk, whose changes the stream does not carry reliably";
-        self.storage.compressed.iter().any(is_new).then(|| message.to_owned())
+        has_new_compressed_chunk.then(|| message.to_owned())
     }
 
     fn has_attached_rows(&self, entry: &CatalogEntry) -> bool {
@@ -219,14 +222,11 @@ impl ObservedTable {
     }
 
     fn money_mismatch(&self, entry: &CatalogEntry, delivered: u32) -> Option<String> {
-        let is_new = |scale: &u32| {
-            entry
-                .definition
-                .as_ref()
-                .is_none_or(|definition| definition.money_scale != Some(*scale))
-        };
-        let scale =
-            self.definition.money_scale.filter(|scale| *scale != delivered && is_new(scale))?;
+        let before = entry.definition.as_ref().and_then(|definition| definition.money_scale);
+        let scale = self
+            .definition
+            .money_scale
+            .filter(|scale| *scale != delivered && before != Some(*scale))?;
         Some(format!(
             "money has {scale} decimal places under the database's lc_monetary, but this task \
              delivers it with {delivered}, so its amounts are off by a power of ten"

@@ -25,10 +25,12 @@ pub(super) fn find(
     let catalog = &stored.catalog;
     let now = &observed.definition;
     let before = catalog.get(&table)?.definition.as_ref();
-    let is_new = |number| {
-        before.is_none_or(|definition| definition.columns.iter().all(|old| old.number != number))
-    };
-    let new = now.columns.iter().filter(|column| column.is_delivered && is_new(column.number));
+    let old_columns = before.map_or(&[][..], |definition| &definition.columns);
+    let new = now
+        .columns
+        .iter()
+        .filter(|column| column.is_delivered)
+        .filter(|column| old_columns.iter().all(|old| old.number != column.number));
 
     for (oid, entry) in catalog.iter().filter(|(_, entry)| !entry.hidden.is_empty()) {
         let Some(original) = &entry.definition else { continue };
@@ -102,10 +104,13 @@ fn can_hold(target: LogicalType, source: LogicalType) -> bool {
 }
 
 fn looks_like_copy(table: &TableDefinition, original: &TableDefinition) -> bool {
-    let has_column = |name: &String| table.columns.iter().any(|column| column.name == *name);
     TableName::displayed_as(&original.name).any(|name| has_word(&table.name, &name.table))
         || (original.columns.len() >= MIN_COMMON_COLUMNS
-            && original.columns.iter().all(|column| has_column(&column.name)))
+            && original.columns.iter().all(|column| has_column(table, &column.name)))
+}
+
+fn has_column(table: &TableDefinition, name: &str) -> bool {
+    table.columns.iter().any(|column| column.name == name)
 }
 
 /// Whether `name` contains `word` between characters that are no lowercase letters.

@@ -5,7 +5,7 @@
 //! has its own numbers, and the column names of its former table.
 
 use tidewire_shared::documents::spec::TableName;
-use tidewire_shared::positions::table_catalog::{ColumnDefinition, HiddenColumn, TableDefinition};
+use tidewire_shared::positions::table_catalog::{ColumnDefinition, HiddenColumn};
 use tidewire_shared::{Catalog, CatalogEntry, TableOid};
 
 use crate::tables::table_rules::TableRule;
@@ -42,10 +42,9 @@ impl<'a> HiddenColumns<'a> {
             merge(&mut earlier, parents.flat_map(|(_, entry)| inherited(entry, rule, columns)));
             if parent.is_some() && catalog.get(&oid).is_none_or(|entry| entry.definition.is_none())
             {
-                let has_parent = |definition: &TableDefinition| definition.parent == parent;
-                let sibling = catalog
-                    .values()
-                    .find(|entry| entry.definition.as_ref().is_some_and(has_parent));
+                let sibling = catalog.values().find(|entry| {
+                    entry.definition.as_ref().is_some_and(|definition| definition.parent == parent)
+                });
                 merge(
                     &mut earlier,
                     sibling.iter().flat_map(|entry| renamed_in(entry, rule, columns)),

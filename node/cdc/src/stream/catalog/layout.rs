@@ -9,17 +9,20 @@ use crate::tables::relation::{Relation, RelationColumn};
 use crate::values::data_type::built_in;
 
 pub(crate) fn layout_of(relation: &Relation, topic: &str) -> RecordLayout {
-    let column = |column: &RelationColumn| LayoutColumn {
-        name: column.out_name.clone(),
-        type_name: built_in::name_of(column.type_oid).unwrap_or_else(|| column.type_name.clone()),
-        type_modifier: column.detail.type_modifier,
-    };
     RecordLayout {
         schema: relation.out_name.schema.clone(),
         table: relation.out_name.table.clone(),
         destination: destination(topic, &relation.name),
-        columns: relation.columns.iter().map(column).collect(),
+        columns: relation.columns.iter().map(layout_column).collect(),
         key: relation.key.iter().map(|at| relation.columns[*at].out_name.clone()).collect(),
+    }
+}
+
+fn layout_column(column: &RelationColumn) -> LayoutColumn {
+    LayoutColumn {
+        name: column.out_name.clone(),
+        type_name: built_in::name_of(column.type_oid).unwrap_or_else(|| column.type_name.clone()),
+        type_modifier: column.detail.type_modifier,
     }
 }
 

@@ -147,10 +147,12 @@ impl<'a> RestrictionReview<'a> {
 
         // A detached partition replaces no table, even if the task has delivered it before it was
         // attached.
-        let is_former_root =
-            |root: &&&ListedTable| root.is_partitioned && former_names.contains(&&root.name);
         if !table.is_partitioned {
-            for root in self.tables.values().filter(is_former_root) {
+            let former_roots = self
+                .tables
+                .values()
+                .filter(|root| root.is_partitioned && former_names.contains(&&root.name));
+            for root in former_roots {
                 selected.check_name(self.rules, &root.name)?;
             }
         }

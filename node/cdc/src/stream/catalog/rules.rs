@@ -71,19 +71,19 @@ fn value_change(entry: &CatalogEntry, rule: &TableRule, now: RuleDigest) -> Opti
     let columns = entry.definition.as_ref().map_or(&[][..], |definition| &definition.columns);
     // Ignore newly selected columns, which the next observation of the catalog reports.
     let delivered = || columns.iter().filter(|column| column.is_delivered);
-    let has_changed =
-        |column: &&ColumnDefinition| column.treatment != Some(treatment(rule, &column.name));
-    if let Some(ColumnDefinition { name, .. }) = delivered().find(has_changed) {
+    let changed =
+        delivered().find(|column| column.treatment != Some(treatment(rule, &column.name)));
+    if let Some(ColumnDefinition { name, .. }) = changed {
         return Some(format!(
             "earlier records have column {name} as it was before the document changed"
         ));
     }
 
-    let is_observed =
-        |name: &String| delivered().any(|column| rule.out_column(&column.name) == *name);
     let mut in_records = entry.layout.iter().flat_map(|layout| &layout.columns);
-    let has_unobserved_column = in_records
-        .any(|column| !is_observed(&column.name) && !entry.dropped_columns.contains(&column.name));
+    let has_unobserved_column = in_records.any(|field| {
+        let is_observed = delivered().any(|column| rule.out_column(&column.name) == field.name);
+        !is_observed && !entry.dropped_columns.contains(&field.name)
+    });
     has_unobserved_column.then(|| {
         "earlier records may have columns as they were before the document changed".to_owned()
     })

@@ -24,14 +24,13 @@ pub(super) fn definition(rows: &ConsumerRows<'_>) -> String {
         "_offset".to_owned()
     };
 
-    let name = |field: &ConsumerField| identifier(&field.name);
     let columns = list(&rows.fields, ",\n  ", |field| {
-        format!("{} {}", name(field), nullable(&field.value, column_type))
+        format!("{} {}", column_name(field), nullable(&field.value, column_type))
     });
     let values = list(&rows.fields, ",\n  ", |field| {
         let parsed = nullable(&field.value, json_type);
         let value = format!("JSONExtract(_tw_row, {}, '{parsed}')", literal(&field.name));
-        format!("{} AS {}", convert(&field.value, &value), name(field))
+        format!("{} AS {}", convert(&field.value, &value), column_name(field))
     });
     let [view, records, versions, loader] = ["", "_records", "_versions", "_loader"]
         .map(|suffix| identifier(&format!("{}{suffix}", rows.name)));
@@ -63,32 +62,39 @@ CREATE VIEW {view} AS SELECT * EXCEPT (_tw_version, _tw_deleted) FROM {versions}
 ",
         notes = rows.notes(),
         settings = settings(rows).join(",\n  "),
-        key = list(&rows.key, ", ", name),
+        key = list(&rows.key, ", ", column_name),
     )
+}
+
+fn column_name(field: &ConsumerField) -> String {
+    identifier(&field.name)
 }
 
 fn settings(rows: &ConsumerRows<'_>) -> Vec<String> {
     let target = &rows.table.task.target;
-    let setting = |name: &str, value: &str| format!("kafka_{name} = {}", literal(value));
     // Tables that share a topic must not share a group. ClickHouse expands these two macros.
     let group = format!("clickhouse-{}-{{database}}-{{table}}", rows.table.task.name);
     let mut settings = vec![
-        setting("broker_list", &target.brokers.join(",")),
-        setting("topic_list", rows.table.topic),
-        setting("group_name", &group),
-        setting("format", "JSONAsString"),
+        kafka_setting("broker_list", &target.brokers.join(",")),
+        kafka_setting("topic_list", rows.table.topic),
+        kafka_setting("group_name", &group),
+        kafka_setting("format", "JSONAsString"),
     ];
     if target.security.protocol != SecurityProtocol::Plaintext {
-        settings.push(setting("security_protocol", target.security.protocol.into()));
+        settings.push(kafka_setting("security_protocol", target.security.protocol.into()));
     }
     if let Some(sasl) = &target.security.sasl {
-        settings.push(setting("sasl_mechanism", client::mechanism(sasl)));
+        settings.push(kafka_setting("sasl_mechanism", client::mechanism(sasl)));
     }
     if let Some(Sasl::Password(_)) = &target.security.sasl {
-        settings.push(setting("sasl_username", "<USER>"));
-        settings.push(setting("sasl_password", "<PASSWORD>"));
+        settings.push(kafka_setting("sasl_username", "<USER>"));
+        settings.push(kafka_setting("sasl_password", "<PASSWORD>"));
     }
     settings
+}
+
+fn kafka_setting(name: &str, value: &str) -> String {
+    format!("kafka_{name} = {}", literal(value))
 }
 
 /// Returns the type that `scalar` gives, made nullable. In ClickHouse an array cannot be NULL, but

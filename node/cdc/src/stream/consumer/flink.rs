@@ -45,12 +45,11 @@ pub(super) fn definition(rows: &ConsumerRows<'_>) -> Result<String, Fault> {
     let Source { note, columns, key, options, row } =
         if table.is_changelog { changelog(rows) } else { upserts(rows)? };
 
-    let option = |name: &str, value: &str| format!("'{name}' = '{}'", value.replace('\'', "''"));
     let mut options: Vec<_> =
-        options.into_iter().map(|(name, value)| option(name, value)).collect();
-    options.push(option("topic", table.topic));
+        options.into_iter().map(|(name, value)| table_option(name, value)).collect();
+    options.push(table_option("topic", table.topic));
     for (name, value) in client::java_properties(&table.task.target, SHADING) {
-        options.push(option(&format!("properties.{name}"), &value));
+        options.push(table_option(&format!("properties.{name}"), &value));
     }
 
     let path = row.map(|row| format!("{row}.")).unwrap_or_default();
@@ -77,6 +76,10 @@ FROM {records}{filter};
         view = identifier(&rows.name),
         filter = row.map(|row| format!(" WHERE {row} IS NOT NULL")).unwrap_or_default(),
     ))
+}
+
+fn table_option(name: &str, value: &str) -> String {
+    format!("'{name}' = '{}'", value.replace('\'', "''"))
 }
 
 fn changelog(rows: &ConsumerRows<'_>) -> Source {

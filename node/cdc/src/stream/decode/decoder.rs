@@ -254,10 +254,12 @@ impl ChangeDecoder {
 
     #[inline]
     fn holds(&self, batch: &ChangeBatch) -> bool {
-        let holdable = |open: &IncomingTransaction| {
-            open.in_one_batch && open.batch_index.is_some() && open.holdable()
-        };
-        self.options.hold && !batch.is_empty() && self.open.as_ref().is_some_and(holdable)
+        let Some(open) = &self.open else { return false };
+        self.options.hold
+            && !batch.is_empty()
+            && open.in_one_batch
+            && open.batch_index.is_some()
+            && open.holdable()
     }
 
     /// Makes batches smaller than the options allow, or restores their size.
@@ -314,7 +316,7 @@ impl ChangeDecoder {
                 let payload = converted.as_deref().unwrap_or(payload);
                 let message = pgoutput::parse(payload)
                     .map_err(|reason| DecodeError::malformed(self.current_lsn(), reason))?;
-                self.message(message, (start, payload), batch)
+                self.message(message, start, payload, batch)
             }
             ReplicationFrame::Keepalive { wal_end, reply_requested } => {
                 self.server_wal_end = self.server_wal_end.max(wal_end);
@@ -345,7 +347,8 @@ impl ChangeDecoder {
     fn message(
         &mut self,
         message: PgoutputMessage<'_>,
-        (start, payload): (Lsn, &[u8]),
+        start: Lsn,
+        payload: &[u8],
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
         let length = payload.len() as u64;
@@ -522,7 +525,7 @@ impl ChangeDecoder {
 
         let xid = self.open.as_ref().map_or(Xid::INVALID, |open| open.transaction.xid);
         let catalog = self.tracker.catalog();
-        if !self.relations.describe(message, &self.options, catalog, (at, xid), looked_up)? {
+        if !self.relations.describe(message, &self.options, catalog, at, xid, looked_up)? {
             let need = TableLookup {
                 oid: message.oid,
                 schema: message.schema.to_owned(),

@@ -100,14 +100,21 @@ impl IncludedTable {
         if let Some((_, successor)) = self.successor.take_if(|(from, _)| !xid.precedes(*from)) {
             *self = *successor;
         }
-        let is_keyed = |keyed: &Self| super::rows::has_default_identity(operation, rows, keyed);
-        if !self.default_identity.as_deref().is_some_and(is_keyed) {
+        let is_keyed = self
+            .default_identity
+            .as_deref()
+            .is_some_and(|keyed| super::rows::has_default_identity(operation, rows, keyed));
+        if !is_keyed {
             return self;
         }
         match self.default_identity {
             Some(ref mut keyed) => keyed,
             None => self,
         }
+    }
+
+    fn has_known_key(&self) -> bool {
+        self.relation.key_known && !self.relation.key.is_empty()
     }
 
     /// Describes a change of this table for a running snapshot.
@@ -263,7 +270,8 @@ impl Relations {
         message: &RelationMessage<'_>,
         options: &DecoderOptions,
         catalog: &Catalog,
-        (lsn, xid): (Lsn, Xid),
+        lsn: Lsn,
+        xid: Xid,
         looked_up: bool,
     ) -> Result<bool, DecodeError> {
         let name = message.table_name();
@@ -346,9 +354,8 @@ impl Relations {
         };
         if let Some(from) = evidence.next_change(xid) {
             // If the new key does not fit this message, the DDL is still ahead in the stream.
-            let fits =
-                |next: &IncludedTable| next.relation.key_known && !next.relation.key.is_empty();
-            included.successor = prepare(from).ok().filter(fits).map(|next| (from, Box::new(next)));
+            let next = prepare(from).ok().filter(IncludedTable::has_known_key);
+            included.successor = next.map(|next| (from, Box::new(next)));
         }
 
         if let Some(table) = facts {
@@ -400,7 +407,8 @@ impl Relations {
         facts: &TableFacts,
         tables: &TaskTables,
         catalog: &Catalog,
-        (lsn, xid): (Lsn, Xid),
+        lsn: Lsn,
+        xid: Xid,
     ) -> Result<Option<IncludedTable>, DecodeError> {
         let name = message.table_name();
         let Some(rule) = tables.rule(&name) else { return Ok(None) };
@@ -432,15 +440,8 @@ impl Relations {
                 let hidden = prepare::check_types(&relation, rule, hidden, policy.catalog)?;
                 let relation = Arc::new(relation);
                 let operations = rule.operations;
-                let is_rescaled = |at: &usize| {
-                    let column = &relation.columns[*at];
-                    let element = column
-                        .element_type()
-                        .map_or_else(|| column.logical_type(), |(element, _)| element);
-                    element == LogicalType::Money && column.detail.type_modifier >= 0
-                };
                 Ok(IncludedTable {
-                    money_columns: (0..relation.columns.len()).filter(is_rescaled).collect(),
+                    money_columns: rescaled_money_columns(&relation),
                     is_recorded: false,
                     hidden: Some(hidden.into()),
                     has_masks: relation.columns.iter().any(|column| column.detail.mask.is_some()),
@@ -509,6 +510,19 @@ impl Relations {
         self.last = Some((oid, at));
         self.tables.get_mut(at)
     }
+}
+
+/// Returns the indexes of the columns whose `money` values need another number of decimal places.
+fn rescaled_money_columns(relation: &Relation) -> Vec<usize> {
+    let mut indexes = Vec::new();
+    for (at, column) in relation.columns.iter().enumerate() {
+        let element =
+            column.element_type().map_or_else(|| column.logical_type(), |(element, _)| element);
+        if element == LogicalType::Money && column.detail.type_modifier >= 0 {
+            indexes.push(at);
+        }
+    }
+    indexes
 }
 
 /// Adapts the message of a partitioned table with REPLICA IDENTITY FULL to partitions that have the

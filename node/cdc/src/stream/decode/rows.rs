@@ -8,9 +8,10 @@ use super::selection::ColumnSelection;
 use crate::stream::batch::ChangeBatch;
 use crate::tables::relation::RelationColumn;
 use crate::values::change::{ChangeOperation, ColumnKind, ImageColumn, OldRow, RowDefect};
+use crate::values::data_type::binary::hex_digits;
 use crate::values::facts::ReplicaIdentity;
 use crate::values::oversized::omitted_bytes;
-use crate::values::pgoutput::{TupleColumn, TupleCursor, TupleKind};
+use crate::values::pgoutput::{TupleColumn, TupleCursor, TupleHeader, TupleKind};
 
 /// The locations in a batch of one row message's images.
 #[derive(Clone, Copy, Debug)]
@@ -176,8 +177,8 @@ pub(super) fn has_default_identity(
     let sent =
         keyed.selection.as_ref().map_or(&keyed.relation.columns, |selection| &selection.sent);
     match rows.header() {
-        Ok((TupleKind::New, _)) => operation == ChangeOperation::Update,
-        Ok((_, width)) => sent.iter().take(width).any(|column| {
+        Ok(TupleHeader { kind: TupleKind::New, .. }) => operation == ChangeOperation::Update,
+        Ok(header) => sent.iter().take(header.width).any(|column| {
             let not_null = column.in_identity || column.detail.not_null;
             matches!(rows.column(), Ok(TupleColumn::Null)) && not_null
         }),
@@ -197,31 +198,31 @@ fn copy_tuples(
 ) -> Result<ImageLocations, String> {
     let start = end_of(&batch.columns)?;
     let mut images = ImageLocations { old: start, new: start, ..ImageLocations::NONE };
-    let (mut kind, mut width) = rows.header()?;
+    let mut header = rows.header()?;
 
-    if kind != TupleKind::New {
+    if header.kind != TupleKind::New {
         if table.key_only {
-            kind = TupleKind::OldKey;
+            header.kind = TupleKind::OldKey;
         }
         if operation == ChangeOperation::Insert {
             return Err("insert has an old row".to_owned());
         }
-        images.old_row = match kind {
+        images.old_row = match header.kind {
             TupleKind::OldKey => OldRow::Identity,
             _ => OldRow::Full,
         };
-        copy_tuple(&mut rows, (kind, width), table, columns, charset, &mut images, batch)?;
+        copy_tuple(&mut rows, header, table, columns, charset, &mut images, batch)?;
         images.new = end_of(&batch.columns)?;
         if operation == ChangeOperation::Update {
-            (kind, width) = rows.header()?;
+            header = rows.header()?;
         }
     }
 
     match operation {
-        ChangeOperation::Insert | ChangeOperation::Update if kind == TupleKind::New => {
-            copy_tuple(&mut rows, (kind, width), table, columns, charset, &mut images, batch)?;
+        ChangeOperation::Insert | ChangeOperation::Update if header.kind == TupleKind::New => {
+            copy_tuple(&mut rows, header, table, columns, charset, &mut images, batch)?;
         }
-        ChangeOperation::Delete if kind != TupleKind::New => {}
+        ChangeOperation::Delete if header.kind != TupleKind::New => {}
         _ => return Err("row message has its tuples in the wrong order".to_owned()),
     }
     rows.end()?;
@@ -251,14 +252,14 @@ pub(super) fn end_of(columns: &[ImageColumn]) -> Result<u32, String> {
 /// is stored in the hexadecimal format of `bytea`.
 fn copy_tuple(
     rows: &mut TupleCursor<'_>,
-    (kind, width): (TupleKind, usize),
+    header: TupleHeader,
     table: &IncludedTable,
     columns: &[RelationColumn],
     charset: Option<&Charset>,
     images: &mut ImageLocations,
     batch: &mut ChangeBatch,
 ) -> Result<(), String> {
-    if width != columns.len() {
+    if header.width != columns.len() {
         return Err("row and Relation message have different column counts".to_owned());
     }
 
@@ -268,7 +269,7 @@ fn copy_tuple(
     let start = *rows;
     let mut is_utf8 = true;
     for described in columns {
-        let sent = kind != TupleKind::OldKey || described.in_identity;
+        let sent = header.kind != TupleKind::OldKey || described.in_identity;
         let column = match rows.column()? {
             TupleColumn::Text(text) => {
                 is_utf8 &= needs_no_conversion(text, charset);
@@ -369,12 +370,10 @@ pub(super) fn append_placeholder(
 
 #[cold]
 pub(super) fn append_hex(bytes: &[u8], arena: &mut Vec<u8>) -> Result<ImageColumn, String> {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let offset = arena.len();
     arena.extend_from_slice(b"\\x");
     for byte in bytes {
-        let digit = |nibble: u8| DIGITS.get(usize::from(nibble)).copied().unwrap_or(b'?');
-        arena.extend([digit(byte >> 4), digit(byte & 0xF)]);
+        arena.extend(hex_digits(*byte));
     }
     ImageColumn::text(offset, arena.len() - offset)
 }

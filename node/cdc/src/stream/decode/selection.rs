@@ -48,19 +48,16 @@ impl ColumnSelection {
             .map_err(|what| format!("the `where` condition {what}"))?;
 
         let names = condition.map(FilterCondition::columns).unwrap_or_default();
-        let is_in_filter =
-            |(_, column): &(usize, &RelationColumn)| names.contains(&column.name.as_str());
-        let filter_columns =
-            sent.iter().enumerate().filter(is_in_filter).map(|(at, _)| at).collect();
-        let is_outside_identity =
-            |name: &&str| sent.iter().any(|column| column.name == **name && !column.in_identity);
-        let outside_identity = names.iter().copied().find(is_outside_identity).map(str::to_owned);
+        let filter_columns = indexes_where(&sent, |column| names.contains(&column.name.as_str()));
+        let outside_identity = names
+            .iter()
+            .copied()
+            .find(|name| sent.iter().any(|column| column.name == *name && !column.in_identity))
+            .map(str::to_owned);
 
-        let is_selected =
-            |column: &RelationColumn| selected.iter().any(|other| other.name == column.name);
-        let indexes =
-            || sent.iter().enumerate().filter(|(_, column)| is_selected(column)).map(|(at, _)| at);
-        let selected = (selected.len() < sent.len()).then(|| indexes().collect());
+        let selected = (selected.len() < sent.len()).then(|| {
+            indexes_where(&sent, |column| selected.iter().any(|other| other.name == column.name))
+        });
 
         if selected.is_none() && filter.is_none() {
             return Ok(None);
@@ -157,4 +154,11 @@ impl ColumnSelection {
         }
         columns.truncate(at);
     }
+}
+
+fn indexes_where(
+    columns: &[RelationColumn],
+    is_wanted: impl Fn(&RelationColumn) -> bool,
+) -> Vec<usize> {
+    columns.iter().enumerate().filter(|(_, column)| is_wanted(column)).map(|(at, _)| at).collect()
 }

@@ -345,10 +345,11 @@ impl<F: RecordFormat> BatchEncoder<F> {
         let first = out.records.len();
         let counters = out.counters;
         self.writer.write(plan, &row, out)?;
-        let at = (transaction, change.lsn);
+        let lsn = change.lsn;
+        let records = out.records.len() - first;
         let seen = &mut self.state.seen;
         let is_delivered =
-            self.delivered.covers_change(seen, at, out.records.len() - first) || change.is_replayed;
+            self.delivered.covers_change(seen, transaction, lsn, records) || change.is_replayed;
 
         let subject = match change.operation {
             ChangeOperation::Truncate => RecordSubject::Table,
@@ -359,7 +360,8 @@ impl<F: RecordFormat> BatchEncoder<F> {
             }
             _ => RecordSubject::Key,
         };
-        self.delivered.remove(seen, WrittenRecords { at, subject, first, is_delivered }, out);
+        let written = WrittenRecords { transaction, lsn, subject, first, is_delivered };
+        self.delivered.remove(seen, written, out);
 
         if out.records.len() == first {
             out.counters = counters;
@@ -383,13 +385,12 @@ impl<F: RecordFormat> BatchEncoder<F> {
         if !self.delivered.reaches(lsn.min(transaction.final_lsn)) {
             return Ok(());
         }
-        let at = (transaction, lsn);
         let seen = &mut self.state.seen;
-        let is_delivered = self.delivered.covers_boundary(at);
+        let is_delivered = self.delivered.covers_boundary(transaction, lsn);
         let first = out.records.len() - 1;
         self.delivered.remove(
             seen,
-            WrittenRecords { at, subject: RecordSubject::Key, first, is_delivered },
+            WrittenRecords { transaction, lsn, subject: RecordSubject::Key, first, is_delivered },
             out,
         );
         Ok(())

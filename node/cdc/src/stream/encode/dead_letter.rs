@@ -96,7 +96,6 @@ impl DeadLetterWriter {
         let OutputRow { change, transaction, relation, .. } = rejected;
         let mut time = Vec::new();
         text::utc_time(&mut time, transaction.commit_time_us);
-        let number = |number: u64| number.to_string().into_bytes();
         [
             b"{\"task\":".as_slice(),
             &columns::quoted(&self.destination.task),
@@ -105,9 +104,9 @@ impl DeadLetterWriter {
             b",\"lsn\":",
             &columns::quoted(&transaction.final_lsn.to_string()),
             b",\"sequence\":",
-            &number(change.sequence),
+            change.sequence.to_string().as_bytes(),
             b",\"xid\":",
-            &number(transaction.xid.0.into()),
+            transaction.xid.0.to_string().as_bytes(),
             b",\"time\":\"",
             &time,
             b"\",\"operation\":",
@@ -150,14 +149,21 @@ fn parts(mut text: &[u8], size: usize) -> Vec<&[u8]> {
     let size = size.max(1 << 10);
     let mut parts = Vec::with_capacity(text.len() / size + 1);
     while text.len() > size {
-        let inside = |at: &usize| text.get(*at).is_some_and(|byte| byte & 0xC0 == 0x80);
-        let cut = (size.saturating_sub(3)..=size).rev().find(|at| !inside(at)).unwrap_or(size);
+        let cut = (size.saturating_sub(3)..=size)
+            .rev()
+            .find(|at| !is_inside_character(text, *at))
+            .unwrap_or(size);
         let (part, rest) = text.split_at(cut);
         parts.push(part);
         text = rest;
     }
     parts.push(text);
     parts
+}
+
+/// Whether the byte at `at` is a UTF-8 continuation byte.
+fn is_inside_character(text: &[u8], at: usize) -> bool {
+    text.get(at).is_some_and(|byte| byte & 0xC0 == 0x80)
 }
 
 #[cfg(test)]

@@ -28,7 +28,8 @@ pub(super) struct FilterProgress {
 /// The last records of a batch, which belong to one change or transaction boundary.
 #[derive(Clone, Copy)]
 pub(super) struct WrittenRecords<'a> {
-    pub(super) at: (&'a Transaction, Lsn),
+    pub(super) transaction: &'a Transaction,
+    pub(super) lsn: Lsn,
     pub(super) subject: RecordSubject,
     /// The index of the first of these records in the batch.
     pub(super) first: usize,
@@ -77,15 +78,16 @@ impl DeliveredFilter {
     pub(super) fn covers_change(
         &self,
         seen: &mut FilterProgress,
-        at: (&Transaction, Lsn),
+        transaction: &Transaction,
+        lsn: Lsn,
         records: usize,
     ) -> bool {
-        self.covers(seen, None, at, (records > 1).into())
+        self.covers(seen, None, transaction, lsn, (records > 1).into())
     }
 
     /// Whether the start or end of a transaction at `lsn` was delivered, because a later change
     /// was.
-    pub(super) fn covers_boundary(&self, (transaction, lsn): (&Transaction, Lsn)) -> bool {
+    pub(super) fn covers_boundary(&self, transaction: &Transaction, lsn: Lsn) -> bool {
         self.bounds.get(&None).is_some_and(|bound| {
             if bound.xid == Some(transaction.xid.0) {
                 Some(lsn) <= bound.lsn
@@ -102,15 +104,15 @@ impl DeliveredFilter {
         written: WrittenRecords<'_>,
         out: &mut EncodedBatch,
     ) {
-        let WrittenRecords { at, subject, first, is_delivered } = written;
+        let WrittenRecords { transaction, lsn, subject, first, is_delivered } = written;
         let mut removals = Vec::new();
         for record in &out.records[first..] {
-            let mut is_removed =
-                self.covers(seen, Some((record.topic, record.partition)), at, 0) || is_delivered;
+            let scope = Some((record.topic, record.partition));
+            let mut is_removed = self.covers(seen, scope, transaction, lsn, 0) || is_delivered;
             if let Some(found) = self.found.get(&record.topic) {
                 let progress = seen.topics.entry(record.topic).or_default();
                 let value = (!record.tombstone).then(|| out.value(record));
-                let candidate = CandidateRecord { lsn: at.1, subject, key: out.key(record), value };
+                let candidate = CandidateRecord { lsn, subject, key: out.key(record), value };
                 is_removed |= found.take(progress, &candidate);
                 if !is_removed {
                     found.note_written(progress, &candidate);
@@ -126,7 +128,8 @@ impl DeliveredFilter {
         &self,
         seen: &mut FilterProgress,
         scope: Scope,
-        (transaction, lsn): (&Transaction, Lsn),
+        transaction: &Transaction,
+        lsn: Lsn,
         margin: u64,
     ) -> bool {
         let Some(bound) = self.bounds.get(&scope) else { return false };

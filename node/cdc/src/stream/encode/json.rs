@@ -1,5 +1,7 @@
 //! Escapes JSON strings, scanning eight bytes at a time and copying unescaped runs in bulk.
 
+use crate::values::data_type::binary::hex_digits;
+
 const LOW_BITS: u64 = 0x0101_0101_0101_0101;
 const HIGH_BITS: u64 = 0x8080_8080_8080_8080;
 
@@ -38,9 +40,8 @@ fn escaped(out: &mut Vec<u8>, byte: u8) {
         0x08 => out.extend_from_slice(b"\\b"),
         0x0C => out.extend_from_slice(b"\\f"),
         _ => {
-            const HEX: &[u8; 16] = b"0123456789abcdef";
-            let digit = |nibble: u8| HEX[usize::from(nibble & 15)];
-            out.extend_from_slice(&[b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte)]);
+            let [high, low] = hex_digits(byte);
+            out.extend_from_slice(&[b'\\', b'u', b'0', b'0', high, low]);
         }
     }
 }
@@ -67,11 +68,16 @@ fn is_special(byte: u8) -> bool {
 /// caller uses no other.
 #[inline]
 fn special_bytes(word: u64) -> u64 {
-    let zero = |w: u64| w.wrapping_sub(LOW_BITS) & !w;
     let control = word.wrapping_sub(LOW_BITS * 0x20) & !word;
-    let quote = zero(word ^ (LOW_BITS * u64::from(b'"')));
-    let backslash = zero(word ^ (LOW_BITS * u64::from(b'\\')));
+    let quote = zero_bytes(word ^ (LOW_BITS * u64::from(b'"')));
+    let backslash = zero_bytes(word ^ (LOW_BITS * u64::from(b'\\')));
     (control | quote | backslash) & HIGH_BITS
+}
+
+/// Sets the high bit of the lowest zero byte. The other bits are not reliable.
+#[inline]
+fn zero_bytes(word: u64) -> u64 {
+    word.wrapping_sub(LOW_BITS) & !word
 }
 
 /// Writes `"name":`.

@@ -89,12 +89,16 @@ impl Partitioner {
         new: RowImage<'_>,
     ) -> Result<bool, MissingColumn> {
         if relation.is_rekeyed() {
+            if old_row == OldRow::Absent {
+                return Ok(false);
+            }
             // Like Debezium, this takes a column that a partial old row lacks for NULL.
-            let differs = |index: &usize| match (old.value(*index), new.value(*index)) {
-                (_, ColumnValue::Missing) | (ColumnValue::Missing, ColumnValue::Null) => false,
-                (old, new) => old != new,
-            };
-            return Ok(old_row != OldRow::Absent && self.columns(relation).any(differs));
+            let differs =
+                self.columns(relation).any(|index| match (old.value(*index), new.value(*index)) {
+                    (_, ColumnValue::Missing) | (ColumnValue::Missing, ColumnValue::Null) => false,
+                    (old, new) => old != new,
+                });
+            return Ok(differs);
         }
 
         for index in self.columns(relation) {

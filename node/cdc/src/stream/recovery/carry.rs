@@ -173,14 +173,16 @@ fn renumber_hidden(before: &CatalogEntry, table: &SourceTable) -> Vec<HiddenColu
 
 /// Returns the columns of `entry` that the document hides, each with its last known name.
 fn hidden_names(entry: &CatalogEntry, table: &SourceTable) -> Vec<(HiddenColumn, String)> {
-    let with_name = |hidden: HiddenColumn| {
+    let mut names = Vec::new();
+    for hidden in still_hidden(entry, &table.rule) {
         let mut defined = entry.definition.iter().flat_map(|definition| &definition.columns);
         let name = defined
             .find(|column| column.number == hidden.number)
-            .map_or(&hidden.name, |column| &column.name);
-        (hidden.clone(), name.clone())
-    };
-    still_hidden(entry, &table.rule).into_iter().map(with_name).collect()
+            .map_or(&hidden.name, |column| &column.name)
+            .clone();
+        names.push((hidden, name));
+    }
+    names
 }
 
 fn numbered_columns(table: &SourceTable) -> Vec<(u32, &str)> {

@@ -115,9 +115,12 @@ impl Chunk {
 
     /// The indexes of the range's key columns.
     pub(super) fn key_columns(&self) -> Vec<usize> {
-        let position =
-            |name: &String| self.shape.columns.iter().position(|column| column.name == *name);
-        self.range.key.iter().filter_map(position).collect()
+        let columns = &self.shape.columns;
+        self.range
+            .key
+            .iter()
+            .filter_map(|name| columns.iter().position(|column| column.name == *name))
+            .collect()
     }
 
     /// Returns the indexes of the columns by which a change finds its row. An empty list stands for
@@ -146,8 +149,10 @@ impl Chunk {
     pub fn spare(&mut self, rows: impl IntoIterator<Item = (usize, RecordAddress)>) -> bool {
         let columns = self.key_columns();
         let ChunkKind::Repair(keys) = &mut self.kind else { return false };
-        let keyed = |(row, address)| Some((self.rows.cursor(row, &columns)?, address));
-        let live: BTreeMap<_, _> = rows.into_iter().filter_map(keyed).collect();
+        let live: BTreeMap<_, _> = rows
+            .into_iter()
+            .filter_map(|(row, address)| Some((self.rows.cursor(row, &columns)?, address)))
+            .collect();
         let mut has_moved_row = false;
         for RepairKey { key, deletes, replaced } in keys {
             let Some(own) = live.get(key) else { continue };

@@ -147,9 +147,9 @@ impl ChunkMerger {
         let needed = change.positions(&scan.range.key).and_then(|key| {
             // After the scan, a row's values have been delivered unless its old key is still
             // listed.
-            let is_listed = || images.old_key(&key).is_some_and(|old| scan.reread.contains(&old));
-            let matters =
-                !scan.scanned || change.operation == ChangeOperation::Insert || is_listed();
+            let matters = !scan.scanned
+                || change.operation == ChangeOperation::Insert
+                || images.old_key(&key).is_some_and(|old| scan.reread.contains(&old));
             let to_reread = key_to_reread(change.operation, &images, &key)?;
             Some(if matters { to_reread } else { None })
         });

@@ -223,10 +223,11 @@ impl TableRoster<'_> {
     /// schemas.
     fn for_earlier_release(&self, position: &PgPosition) -> TablePositions {
         let marks = position.publications.as_slice();
-        let is_listed = |oid: TableOid| marks.iter().any(|mark| mark.tables.contains_key(&oid.0));
         let lists_all = marks.iter().all(|mark| mark.schemas.is_empty())
             && marks.iter().any(|mark| !mark.tables.is_empty());
-        let known = self.destinations(|table| !lists_all || is_listed(table.oid));
+        let known = self.destinations(|table| {
+            !lists_all || marks.iter().any(|mark| mark.tables.contains_key(&table.oid.0))
+        });
         TablePositions { known: Arc::new(known), ..TablePositions::default() }
     }
 

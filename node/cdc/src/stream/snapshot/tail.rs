@@ -32,8 +32,10 @@ pub(crate) struct StreamedChange<'a> {
 impl StreamedChange<'_> {
     /// Returns the indexes of these columns, if the change has them all.
     pub(super) fn positions(&self, names: &[String]) -> Option<Vec<usize>> {
-        let position = |name: &String| self.columns.iter().position(|column| column.name == *name);
-        names.iter().map(position).collect()
+        names
+            .iter()
+            .map(|name| self.columns.iter().position(|column| column.name == *name))
+            .collect()
     }
 
     /// Returns the values of the `key` columns before and after the change, if it has them. They

@@ -2,7 +2,7 @@
 
 use tidewire_shared::RowKey;
 
-use crate::values::pgoutput::{TupleColumn, TupleCursor, TupleKind};
+use crate::values::pgoutput::{TupleColumn, TupleCursor, TupleHeader, TupleKind};
 
 /// Stands for NULL in a [`RowKey`] that consists of the whole row, as for a table without a key.
 /// Text cannot contain a NUL byte.
@@ -23,7 +23,7 @@ impl<'a> RowImages<'a> {
         let mut rows = TupleCursor::new(tuples);
         let mut images = Self::default();
         while rows.end().is_err() {
-            let (kind, width) = rows.header().ok()?;
+            let TupleHeader { kind, width } = rows.header().ok()?;
             let columns = (0..width).map(|_| rows.column().ok()).collect::<Option<_>>()?;
             match kind {
                 TupleKind::New => images.new = columns,

@@ -21,11 +21,11 @@ fn last_event(batch: &ChangeBatch) -> Option<(TableOid, RowKey)> {
     let relation = batch
         .relation(change)
         .filter(|relation| matches!(relation.purpose, RelationPurpose::Outbox(_)))?;
-    let text = |at: &usize| match batch.new_image(change).value(*at) {
-        ColumnValue::Text(text) => Some(text.to_vec()),
-        ColumnValue::Null | ColumnValue::Missing => None,
-    };
-    let key: Vec<_> = relation.key.iter().map(text).collect::<Option<_>>()?;
+    let mut key = Vec::new();
+    for at in &relation.key {
+        let ColumnValue::Text(text) = batch.new_image(change).value(*at) else { return None };
+        key.push(text.to_vec());
+    }
     (!key.is_empty()).then_some((relation.oid, RowKey(key)))
 }
 
@@ -38,11 +38,14 @@ fn digest(key: &RowKey) -> u64 {
 /// Whether `key` is known to sort after `upper`. Only integer keys are compared here, because only
 /// the server can order other keys.
 fn is_beyond(key: &RowKey, upper: &RowKey) -> bool {
-    let number = |key: &RowKey| match &key.0[..] {
-        [text] => str::from_utf8(text).ok()?.parse::<i64>().ok(),
+    integer_key(key).zip(integer_key(upper)).is_some_and(|(key, upper)| key > upper)
+}
+
+fn integer_key(key: &RowKey) -> Option<i64> {
+    match &key.0[..] {
+        [text] => str::from_utf8(text).ok()?.parse().ok(),
         _ => None,
-    };
-    number(key).zip(number(upper)).is_some_and(|(key, upper)| key > upper)
+    }
 }
 
 impl TableTracker {

@@ -4,7 +4,7 @@
 //! has all its values. The reader looks those rows up, and they are merged into the stream like a
 //! repair's.
 
-use tidewire_shared::{DriftCause, PartialRows, RowKey, TableOid, TableScan};
+use tidewire_shared::{DriftCause, PartialRows, RowKey, TableOid};
 
 use super::TableTracker;
 use crate::stream::snapshot::{RowImages, StreamedChange};
@@ -18,9 +18,10 @@ impl TableTracker {
     /// Records that an insert was delivered without an unchanged TOAST value.
     pub(crate) fn note_missing_value(&mut self, table: TableOid) {
         // A snapshot reads such a row again until its scan has ended.
-        let can_reread = |scan: &TableScan| !scan.scanned && !scan.range.key.is_empty();
+        let scan = self.states.scans.get(&table);
+        let can_reread = scan.is_none_or(|scan| !scan.scanned && !scan.range.key.is_empty());
         let is_pending = self.states.pending.contains(&table);
-        if is_pending && self.states.scans.get(&table).is_none_or(can_reread) {
+        if is_pending && can_reread {
             return;
         }
 

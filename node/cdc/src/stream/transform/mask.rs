@@ -10,6 +10,7 @@ use crate::stream::batch::ChangeBatch;
 use crate::tables::relation::{ColumnMask, Relation, RelationColumn};
 use crate::values::change::{ColumnKind, ColumnValue, ImageColumn};
 use crate::values::data_type::LogicalType;
+use crate::values::data_type::binary::hex_digits;
 
 /// Whether `mask` would change the values of a column. Truncation ignores types without a length.
 fn applies(mask: &Mask, logical_type: LogicalType, modifier: i32) -> bool {
@@ -130,9 +131,8 @@ impl ColumnMask {
 }
 
 fn digest<D: Digest>(salt: &Secret, value: &[u8], out: &mut Vec<u8>) {
-    let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble & 15)];
     let digest = D::new().chain_update(salt.expose()).chain_update(value).finalize();
-    out.extend(digest.iter().flat_map(|byte| [digit(byte >> 4), digit(*byte)]));
+    out.extend(digest.iter().copied().flat_map(hex_digits));
 }
 
 /// Returns the first `length` bytes of a `bytea`, or the first `length` UTF-16 code units of text,

@@ -321,13 +321,10 @@ fn uuid(text: &str) -> Option<String> {
 
 /// Whether `text` is a valid `YYYY-MM-DD` date.
 fn date(text: &str) -> bool {
-    let digits = |part: &str, len: usize| {
-        (part.len() == len && part.bytes().all(|b| b.is_ascii_digit())).then(|| part.parse::<u32>())
-    };
     let parts: Vec<&str> = text.split('-').collect();
     let [year, month, day] = parts.as_slice() else { return false };
-    let (Some(Ok(year)), Some(Ok(month)), Some(Ok(day))) =
-        (digits(year, 4), digits(month, 2), digits(day, 2))
+    let (Some(year), Some(month), Some(day)) =
+        (parse_digits(year, 4), parse_digits(month, 2), parse_digits(day, 2))
     else {
         return false;
     };
@@ -348,26 +345,27 @@ fn timestamp(text: &str) -> Option<String> {
     let (day, time) = text.split_once([' ', 'T']).unwrap_or((text, "00:00:00"));
     let (clock, fraction) = time.split_once('.').unwrap_or((time, ""));
     let parts: Vec<&str> = clock.split(':').collect();
-    let below = |part: &str, limit: u32| {
-        part.len() == 2
-            && part.bytes().all(|b| b.is_ascii_digit())
-            && part.parse::<u32>().is_ok_and(|number| number < limit)
-    };
     let (hours, minutes, seconds) = match parts.as_slice() {
         [hours, minutes] if !time.contains('.') => (hours, minutes, &"00"),
         [hours, minutes, seconds] => (hours, minutes, seconds),
         _ => return None,
     };
     let valid = date(day)
-        && below(hours, 24)
-        && below(minutes, 60)
-        && below(seconds, 60)
+        && parse_digits(hours, 2).is_some_and(|hours| hours < 24)
+        && parse_digits(minutes, 2).is_some_and(|minutes| minutes < 60)
+        && parse_digits(seconds, 2).is_some_and(|seconds| seconds < 60)
         && fraction.len() <= 6
         && fraction.bytes().all(|b| b.is_ascii_digit())
         && !time.ends_with('.');
     let fraction = fraction.trim_end_matches('0');
     let dot = if fraction.is_empty() { "" } else { "." };
     valid.then(|| format!("{day} {hours}:{minutes}:{seconds}{dot}{fraction}"))
+}
+
+/// Parses a number of exactly `length` digits.
+fn parse_digits(text: &str, length: usize) -> Option<u32> {
+    let is_valid = text.len() == length && text.bytes().all(|byte| byte.is_ascii_digit());
+    if is_valid { text.parse().ok() } else { None }
 }
 
 impl BoundCondition {

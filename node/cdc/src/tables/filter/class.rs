@@ -97,14 +97,8 @@ fn floats(left: f64, right: f64) -> Ordering {
 
 /// Compares decimal numbers of any length; NaN is above infinity.
 fn exact(left: &str, right: &str) -> Option<Ordering> {
-    let rank = |text: &str| match text {
-        "-Infinity" => -1_i8,
-        "Infinity" => 1,
-        "NaN" => 2,
-        _ => 0,
-    };
-    let left_rank = rank(left);
-    let right_rank = rank(right);
+    let left_rank = special_value_rank(left);
+    let right_rank = special_value_rank(right);
     if left_rank != 0 || right_rank != 0 {
         return Some(left_rank.cmp(&right_rank));
     }
@@ -115,6 +109,16 @@ fn exact(left: &str, right: &str) -> Option<Ordering> {
         (true, true) => right.cmp(&left),
         (left, right) => right.cmp(&left),
     })
+}
+
+/// Orders the infinities and NaN around the finite numbers, whose rank is 0.
+fn special_value_rank(text: &str) -> i8 {
+    match text {
+        "-Infinity" => -1,
+        "Infinity" => 1,
+        "NaN" => 2,
+        _ => 0,
+    }
 }
 
 /// Returns whether a number is less than zero, which `-0` is not, and a sort key for its magnitude.

@@ -28,12 +28,14 @@ pub(crate) fn destination(topic: &str, table: &TableName) -> u32 {
 /// Returns the plain topic from which `topic` may have been derived, or else `topic`.
 #[must_use]
 pub fn without_suffix(topic: &str) -> &str {
-    let is_suffix =
-        |text: &str| text.len() == SUFFIX_DIGITS && u64::from_str_radix(text, 16).is_ok();
     match topic.rsplit_once('-') {
         Some((plain, suffix)) if is_suffix(suffix) => plain,
         _ => topic,
     }
+}
+
+fn is_suffix(text: &str) -> bool {
+    text.len() == SUFFIX_DIGITS && u64::from_str_radix(text, 16).is_ok()
 }
 
 /// Whether a task whose documented topics match `patterns` may write to `topic`.

@@ -1,4 +1,4 @@
-//! Parses booleans, bit strings and `bytea`.
+//! Parses booleans, bit strings and `bytea`, and writes hexadecimal digits.
 
 /// Parses `t` or `f`.
 #[inline]
@@ -49,6 +49,13 @@ pub(crate) fn bytea(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
         (high << 4) | (low & 15)
     }));
     (combined < 16 && rest.is_empty()).then_some(())
+}
+
+/// Returns the two lowercase hexadecimal digits of `byte`.
+#[inline]
+pub(crate) fn hex_digits(byte: u8) -> [u8; 2] {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 0xF)]]
 }
 
 /// The value of each hexadecimal digit; 255 for every other byte.

@@ -50,8 +50,8 @@ pub(crate) fn array(
                 after
             }
             _ => {
-                let is_end = |byte: &u8| *byte == delimiter || *byte == b'}';
-                let (plain, after) = rest.split_at(rest.iter().position(is_end)?);
+                let end = rest.iter().position(|byte| *byte == delimiter || *byte == b'}')?;
+                let (plain, after) = rest.split_at(end);
                 visit(if plain == b"NULL" {
                     ArrayToken::Null
                 } else {

@@ -10,9 +10,8 @@ const POLYGON: u32 = 3;
 
 /// Splits a geometric value into its numbers.
 pub(crate) fn numbers(text: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
-    let is_delimiter =
-        |byte: &u8| matches!(byte, b'(' | b')' | b'[' | b']' | b'{' | b'}' | b'<' | b'>' | b',');
-    text.split(is_delimiter).filter(|number| !number.is_empty())
+    text.split(|byte| matches!(byte, b'(' | b')' | b'[' | b']' | b'{' | b'}' | b'<' | b'>' | b','))
+        .filter(|number| !number.is_empty())
 }
 
 /// Converts the coordinates of a point.

@@ -92,9 +92,6 @@ impl<'a> Decimal<'a> {
     /// Parses the sign and the digits, and returns the remaining input.
     #[inline]
     fn mantissa(text: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        let split_digits = |text: &'a [u8]| {
-            text.split_at(text.iter().take_while(|byte| byte.is_ascii_digit()).count())
-        };
         let unsigned = text.strip_prefix(b"-");
         let (whole, rest) = split_digits(unsigned.unwrap_or(text));
         let (fraction, rest) = split_digits(rest.strip_prefix(b".").unwrap_or(rest));
@@ -146,6 +143,12 @@ impl<'a> Decimal<'a> {
     }
 }
 
+/// Splits `text` after its leading digits.
+#[inline]
+fn split_digits(text: &[u8]) -> (&[u8], &[u8]) {
+    text.split_at(text.iter().take_while(|byte| byte.is_ascii_digit()).count())
+}
+
 /// Computes `limbs * base + group`. `limbs` is a number in base 2³², the lowest limb first.
 fn push_group(limbs: &mut Vec<u32>, base: u64, group: u64) {
     let mut carry = group;
@@ -177,9 +180,9 @@ fn twos_complement(limbs: &[u32], negative: bool, bytes: &mut Vec<u8>) {
             carry = over;
         }
     }
-    let redundant = |pair: &[u8]| matches!(pair, [0, 0..=127] | [255, 128..=255]);
-    let extra = bytes.windows(2).take_while(|pair| redundant(pair)).count();
-    bytes.drain(..extra);
+    let redundant =
+        bytes.windows(2).take_while(|pair| matches!(pair, [0, 0..=127] | [255, 128..=255])).count();
+    bytes.drain(..redundant);
 }
 
 #[cfg(test)]

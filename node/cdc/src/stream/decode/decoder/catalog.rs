@@ -109,15 +109,16 @@ fn is_insert(batch: &ChangeBatch, splits_key_changes: bool) -> bool {
     else {
         return false;
     };
+    if change.operation == ChangeOperation::Insert {
+        return true;
+    }
+
     let old = batch.old_image(change);
     let new = batch.new_image(change);
-    let is_split = || {
-        let mut columns = relation.key.iter().chain(&relation.partition_columns);
-        splits_key_changes
-            && change.old_row != OldRow::Absent
-            && columns.any(|at| old.value(*at) != new.value(*at))
-    };
-    change.operation == ChangeOperation::Insert || is_split()
+    let mut columns = relation.key.iter().chain(&relation.partition_columns);
+    splits_key_changes
+        && change.old_row != OldRow::Absent
+        && columns.any(|at| old.value(*at) != new.value(*at))
 }
 
 impl ChangeDecoder {

@@ -100,15 +100,6 @@ fn copy(message: LogicalMessage<'_>, batch: &mut ChangeBatch) -> Result<ImageLoc
 }
 
 fn relation(topic: u16) -> Relation {
-    let column = |name: &str, type_oid| RelationColumn {
-        name: name.to_owned(),
-        out_name: name.to_owned(),
-        type_oid,
-        type_kind: 'b',
-        type_name: String::new(),
-        in_identity: true,
-        detail: ColumnDetail::default(),
-    };
     Relation {
         oid: TableOid::INVALID,
         name: TableName {
@@ -120,11 +111,23 @@ fn relation(topic: u16) -> Relation {
         topic,
         purpose: RelationPurpose::Messages,
         identity: ReplicaIdentity::Full,
-        columns: vec![column("prefix", TEXT), column("content", BYTEA)],
+        columns: vec![message_column("prefix", TEXT), message_column("content", BYTEA)],
         key: vec![0],
         debezium_key: None,
         key_known: true,
         partition_columns: vec![0],
         unique_keys: Vec::new(),
+    }
+}
+
+fn message_column(name: &str, type_oid: u32) -> RelationColumn {
+    RelationColumn {
+        name: name.to_owned(),
+        out_name: name.to_owned(),
+        type_oid,
+        type_kind: 'b',
+        type_name: String::new(),
+        in_identity: true,
+        detail: ColumnDetail::default(),
     }
 }

@@ -51,8 +51,8 @@ impl ChangeDecoder {
         // The records must sort before the snapshot's rows.
         open.lsn = Lsn(open.lsn.0.saturating_sub(1));
         open.transaction.final_lsn = open.lsn;
-        let (_, table) =
-            self.take_snapshot_table(Arc::clone(&chunk.shape), chunk.visibility.xmax())?;
+        let table =
+            self.take_snapshot_table(Arc::clone(&chunk.shape), chunk.visibility.xmax())?.included;
         self.examined_replacements.insert(oid);
 
         let Some(mut table) = table.filter(|table| self.may_remove_predecessor(table)) else {

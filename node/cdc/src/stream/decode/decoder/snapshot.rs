@@ -20,9 +20,13 @@ use crate::values::change::{
 };
 use crate::values::pgoutput::TupleCursor;
 
-/// The table that snapshot rows were last decoded for. The second part is `None` if the task
-/// excludes the table.
-pub(super) type SnapshotTable = (Arc<TableShape>, Option<IncludedTable>);
+/// The table that snapshot rows were last decoded for.
+#[derive(Debug)]
+pub(super) struct SnapshotTable {
+    shape: Arc<TableShape>,
+    /// `None` if the task excludes the table.
+    pub(super) included: Option<IncludedTable>,
+}
 
 /// What the records of a repair's chunk share.
 struct RepairContext {
@@ -93,7 +97,7 @@ impl ChangeDecoder {
         };
 
         if batch.changes.len() > first
-            && let Some(table) = table.1.as_mut()
+            && let Some(table) = table.included.as_mut()
         {
             let record =
                 ChangeLocation { xid: Xid(xid.0.wrapping_sub(1)), lsn: open.transaction.final_lsn };
@@ -111,7 +115,7 @@ impl ChangeDecoder {
         open: &mut IncomingTransaction,
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
-        let streamed = tracker.tables().streamed_events.get(&table.0.facts.oid).cloned();
+        let streamed = tracker.tables().streamed_events.get(&table.shape.facts.oid).cloned();
         tracker.emit(|tuple| {
             let count = batch.changes.len();
             self.snapshot_row(ChangeOperation::Insert, tuple, table, open, batch)?;
@@ -135,7 +139,7 @@ impl ChangeDecoder {
             neighbour_keys: std::mem::take(&mut tracker.neighbour_keys),
             has_unmasked_records: tracker
                 .catalog()
-                .get(&table.0.facts.oid)
+                .get(&table.shape.facts.oid)
                 .is_some_and(|entry| entry.has_unmasked_records),
             has_whole_old_rows: true,
         };
@@ -144,7 +148,7 @@ impl ChangeDecoder {
         tracker.neighbour_keys = repair.neighbour_keys;
         if !repair.has_whole_old_rows {
             let reason = "a repair has left masked columns out of its old rows";
-            tracker.apply(table.0.facts.oid, TableEvent::ChangelogBroken(reason));
+            tracker.apply(table.shape.facts.oid, TableEvent::ChangelogBroken(reason));
         }
         emitted
     }
@@ -182,9 +186,9 @@ impl ChangeDecoder {
         chunk: &Chunk,
     ) -> Result<(), DecodeError> {
         let shape = &chunk.shape;
-        let at = (chunk.fence, chunk.visibility.xmax());
+        let xid = chunk.visibility.xmax();
         Relations::default()
-            .describe_current(&shape.message(), &shape.facts, tables, catalog, at)
+            .describe_current(&shape.message(), &shape.facts, tables, catalog, chunk.fence, xid)
             .map(drop)
     }
 
@@ -208,7 +212,7 @@ impl ChangeDecoder {
         xid: Xid,
     ) -> Result<SnapshotTable, DecodeError> {
         if let Some(cached) =
-            self.snapshot_table.take().filter(|cached| Arc::ptr_eq(&cached.0, &shape))
+            self.snapshot_table.take().filter(|cached| Arc::ptr_eq(&cached.shape, &shape))
         {
             return Ok(cached);
         }
@@ -219,19 +223,19 @@ impl ChangeDecoder {
             message.name = &name.table;
         }
         if self.refuses_read_rows(&message, &shape.facts.name) {
-            return Ok((shape, None));
+            return Ok(SnapshotTable { shape, included: None });
         }
 
         let tables = &self.options.tables;
-        let at = (self.lsn, xid);
         let included = self.relations.describe_current(
             &message,
             &shape.facts,
             tables,
             self.tracker.catalog(),
-            at,
+            self.lsn,
+            xid,
         )?;
-        Ok((shape, included))
+        Ok(SnapshotTable { shape, included })
     }
 
     /// Appends one record of a repair to `batch`. Returns whether the record was appended.
@@ -254,7 +258,9 @@ impl ChangeDecoder {
         }
         let Some(mut change) = batch.changes.get(index).copied() else { return Ok(false) };
 
-        if let (Some(stale), (_, Some(IncludedTable { relation, .. }))) = (stale, &*table) {
+        if let Some(stale) = stale
+            && let Some(IncludedTable { relation, .. }) = &table.included
+        {
             if !stale.row.values.is_empty() {
                 repair.has_whole_old_rows &= set_old_row(
                     &mut change,
@@ -276,11 +282,11 @@ impl ChangeDecoder {
         &self,
         operation: ChangeOperation,
         tuple: &[u8],
-        (shape, table): &mut SnapshotTable,
+        table: &mut SnapshotTable,
         open: &mut IncomingTransaction,
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
-        let Some(table) = table else { return Ok(()) };
+        let SnapshotTable { shape, included: Some(table) } = table else { return Ok(()) };
         let charset = self.options.charset.as_ref();
         let copied = match operation {
             ChangeOperation::Delete => {
@@ -308,10 +314,11 @@ fn mark_places(table: TableOid, is_first: bool, after: &TablePositions, rows: &m
     }
     rows.iter_mut().for_each(|change| change.place = SnapshotPlace::Within);
     if is_first && let Some(first) = rows.first_mut() {
-        let has_read = |oid: &TableOid| {
-            *oid != table && !after.pending.contains(oid) && after.has_records(*oid)
-        };
-        first.place = if after.known.keys().any(has_read) {
+        let has_read_another_table = after
+            .known
+            .keys()
+            .any(|oid| *oid != table && !after.pending.contains(oid) && after.has_records(*oid));
+        first.place = if has_read_another_table {
             SnapshotPlace::FirstInDataCollection
         } else {
             SnapshotPlace::First

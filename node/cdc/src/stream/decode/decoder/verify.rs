@@ -10,7 +10,7 @@ impl ChangeDecoder {
     /// excludes it.
     #[must_use]
     pub fn chunk_relation(&self) -> Option<&Arc<Relation>> {
-        let (_, table) = self.snapshot_table.as_ref()?;
-        table.as_ref().map(|table| &table.relation)
+        let table = self.snapshot_table.as_ref()?.included.as_ref()?;
+        Some(&table.relation)
     }
 }

@@ -20,7 +20,9 @@ use crate::stream::snapshot::RowImages;
 use crate::tables::table_rules::{TableMatch, TaskTables};
 use crate::values::change::ChangeOperation;
 use crate::values::facts::Hypertable;
-use crate::values::pgoutput::{self, PgoutputMessage, RelationMessage, TupleColumn, TupleCursor};
+use crate::values::pgoutput::{
+    self, PgoutputMessage, RelationMessage, TupleColumn, TupleCursor, TupleHeader,
+};
 
 /// The table layouts, writes and commits in the stream received so far. An *offset* is the number
 /// of bytes before a frame.
@@ -100,10 +102,10 @@ impl StreamHistory {
     /// Whether the row of `change` still has the omitted values, after all changes received so far.
     pub(super) fn keeps_values(&self, change: &PartialChange) -> bool {
         let table = change.layout.table;
-        let is_set = |column: &usize| {
-            self.writes.occurs_after(self.hash(table, &change.key, *column), change.offset)
-        };
-        self.layout(table, change.offset).is_some() && !change.omitted.iter().any(is_set)
+        self.layout(table, change.offset).is_some()
+            && !change.omitted.iter().any(|column| {
+                self.writes.occurs_after(self.hash(table, &change.key, *column), change.offset)
+            })
     }
 
     /// Whether the commit of `xid` has been received, and follows `change`.
@@ -237,7 +239,7 @@ impl StreamHistory {
 }
 
 pub(super) fn has_unchanged_value(mut rows: TupleCursor<'_>) -> bool {
-    while let Ok((_, width)) = rows.header() {
+    while let Ok(TupleHeader { width, .. }) = rows.header() {
         if (0..width).any(|_| rows.column() == Ok(TupleColumn::Unchanged)) {
             return true;
         }

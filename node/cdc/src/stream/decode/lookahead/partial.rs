@@ -9,7 +9,7 @@ use tidewire_shared::{RowKey, Xid};
 use super::layout::RelationLayout;
 use crate::stream::decode::frames::{self, FrameParse, ReplicationFrame};
 use crate::stream::snapshot::{Chunk, RowImages, SentColumns, write_value};
-use crate::values::pgoutput::{self, PgoutputMessage, TupleColumn, TupleKind};
+use crate::values::pgoutput::{self, PgoutputMessage, TupleColumn, TupleHeader, TupleKind};
 
 /// A change whose new row lacks values that the task needs.
 pub(super) struct PartialChange {
@@ -52,11 +52,13 @@ impl PartialChange {
         let found = RowImages::parse(lookup.rows.tuple(row)?)?;
         // Treat NULL as not found. A TOAST value is never NULL, but a lookup returns NULL for a
         // column that the role may not read.
-        let value = |column: &usize| match found.new_value(sent.read_index(*column))? {
-            TupleColumn::Text(value) => Some(Bytes::copy_from_slice(value)),
-            _ => None,
-        };
-        self.omitted.iter().map(value).collect()
+        self.omitted
+            .iter()
+            .map(|column| match found.new_value(sent.read_index(*column))? {
+                TupleColumn::Text(value) => Some(Bytes::copy_from_slice(value)),
+                _ => None,
+            })
+            .collect()
     }
 
     /// Appends the frame, with the values if they were found.
@@ -84,7 +86,7 @@ impl PartialChange {
 
         let start = output.len();
         let mut copied = 0;
-        while let Ok((kind, width)) = rows.header() {
+        while let Ok(TupleHeader { kind, width }) = rows.header() {
             for index in 0..width {
                 let at = self.frame.len() - rows.remaining().len();
                 rows.column().ok()?;

@@ -11,7 +11,7 @@ use crate::stream::decode::DecodeError;
 use crate::stream::decode::error::{APPLY_WITH_OLD_COLUMNS, InapplicableRule};
 use crate::tables::relation::Relation;
 use crate::tables::table_rules::TableRule;
-use crate::values::facts::{ColumnFacts, TableFacts};
+use crate::values::facts::TableFacts;
 use crate::values::pgoutput::RelationMessage;
 
 /// A table as a Relation message or a snapshot describes it.
@@ -35,10 +35,10 @@ impl<'a> ExposureCheck<'a> {
             return Err(self.refusal(lsn, &rule.table.to_string(), &before, now));
         }
         let columns = facts.and_then(|table| {
-            let may_be_unsent = |column: &ColumnFacts| {
+            // These columns may be absent from the message.
+            ColumnAlignment::new(message, table).numbered(|column| {
                 column.generated || (table.has_column_list && rule.hides(&column.name))
-            };
-            ColumnAlignment::new(message, table).numbered(may_be_unsent)
+            })
         });
         let is_certain = columns.is_some();
         let definition = catalog.get(&message.oid).and_then(|entry| entry.definition.as_ref());
@@ -96,21 +96,20 @@ impl<'a> ExposureCheck<'a> {
             |name: &str| Some(definition.columns.iter().find(|column| column.name == name)?.number);
         let sent: Vec<_> =
             self.message.columns.iter().map(|column| (column.name, number(column.name))).collect();
-        let column = |(at, (name, number)): (usize, &(&'a str, Option<u32>))| {
-            let precedes =
-                |a: Option<u32>, b: Option<u32>| b.is_none_or(|b| a.is_some_and(|a| a < b));
-            let is_in_order = sent[..at].iter().all(|(_, earlier)| precedes(*earlier, *number))
-                && sent[at + 1..].iter().all(|(_, later)| precedes(*number, *later));
+        let mut columns = Vec::with_capacity(sent.len());
+        for (at, &(name, number)) in sent.iter().enumerate() {
+            let is_in_order = sent[..at].iter().all(|(_, earlier)| may_precede(*earlier, number))
+                && sent[at + 1..].iter().all(|(_, later)| may_precede(number, *later));
             let numbers = if is_in_order {
-                Vec::from_iter(*number)
+                Vec::from_iter(number)
             } else if self.rule.hides(name) {
                 Vec::new()
             } else {
                 definition.columns.iter().map(|known| known.number).collect()
             };
-            NumberedColumn { name, numbers }
-        };
-        sent.iter().enumerate().map(column).collect()
+            columns.push(NumberedColumn { name, numbers });
+        }
+        columns
     }
 
     /// Returns the error for the hidden column `before` of `table`, which would now be delivered as
@@ -127,6 +126,11 @@ impl<'a> ExposureCheck<'a> {
         let remedy = Remedy::run(keep_hidden, APPLY_WITH_OLD_COLUMNS).or(Remedy::apply(reveal));
         DecodeError::configuration(lsn, &name, reason).remedy(remedy)
     }
+}
+
+/// Whether two attribute numbers are in order. A new column has none, and follows the others.
+fn may_precede(earlier: Option<u32>, later: Option<u32>) -> bool {
+    later.is_none_or(|later| earlier.is_some_and(|earlier| earlier < later))
 }
 
 /// Fails if a `truncate` mask would leave the values of a column whole, because DDL has changed the
@@ -177,7 +181,6 @@ fn renamed_by_position<'a>(
     message: &RelationMessage<'a>,
     rule: &TableRule,
 ) -> Option<(String, &'a str)> {
-    let is_new = |name: &str| !sent.iter().any(|column| column == name);
     // A column is not exposed if a regular expression of the rule cannot be evaluated for its name,
     // because the table then delivers no rows.
     let is_exposed =
@@ -193,7 +196,10 @@ fn renamed_by_position<'a>(
         let existing = message
             .columns
             .get(from.map_or(0, |at| at + 1)..to.unwrap_or(message.columns.len()))?;
-        let now = existing.iter().find(|column| is_new(column.name) && is_exposed(column.name))?;
+        let now = existing.iter().find(|column| {
+            let is_new = !sent.iter().any(|sent_name| sent_name == column.name);
+            is_new && is_exposed(column.name)
+        })?;
         Some((missing.clone(), now.name))
     })
 }

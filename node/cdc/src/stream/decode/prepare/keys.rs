@@ -36,15 +36,12 @@ impl KeyEvidence<'_> {
     /// The keys for changes of transaction `xid`.
     pub(crate) fn keys(&self, xid: Xid) -> RelationKeys {
         let flagged = self.flagged();
-        let by_name = |name: &str| {
-            self.message.position(name).map_or(ColumnPosition::Ambiguous, ColumnPosition::At)
-        };
         let mut earlier = self
             .history
             .iter()
             .rev()
             .filter(|keys| self.table.is_none_or(|table| table.unique_keys != **keys))
-            .map(|keys| self.choose(keys, &flagged, xid, by_name))
+            .map(|keys| self.choose(keys, &flagged, xid, |name| self.position_by_name(name)))
             .filter(|keys| keys.record.is_some());
 
         let Some(table) = self.table else {
@@ -66,9 +63,11 @@ impl KeyEvidence<'_> {
                 if self.message.identity == ReplicaIdentity::Full
                     && alignment.has_dropped_column() =>
             {
-                let is_gone =
-                    |name: &String| table.columns.iter().all(|column| column.name != *name);
-                earlier.find(|keys| keys.record.iter().flatten().any(is_gone)).or_else(|| {
+                let dropped_key = earlier.find(|keys| {
+                    let mut names = keys.record.iter().flatten();
+                    names.any(|name| table.columns.iter().all(|column| column.name != *name))
+                });
+                dropped_key.or_else(|| {
                     (self.history_is_older || !table.lost_last_index).then_some(current)
                 })
             }
@@ -76,6 +75,10 @@ impl KeyEvidence<'_> {
             None => earlier.next(),
         };
         known.unwrap_or_else(|| self.guess())
+    }
+
+    fn position_by_name(&self, name: &str) -> ColumnPosition {
+        self.message.position(name).map_or(ColumnPosition::Ambiguous, ColumnPosition::At)
     }
 
     fn guess(&self) -> RelationKeys {
@@ -156,24 +159,28 @@ impl KeyEvidence<'_> {
     /// columns has changed since the message. `ALTER COLUMN TYPE` recreates the key's index, so the
     /// index looks newer than the message although the key already existed.
     fn was_retyped(&self, key: &UniqueKey) -> bool {
-        let retyped = |name: &String| {
-            let now = self.table?.columns.iter().find(|column| column.name == *name)?;
-            let then = self.message.columns.iter().find(|column| column.name == name)?;
+        let Some(table) = self.table else { return false };
+        let mut has_retyped_column = false;
+        for name in &key.columns {
+            let now = table.columns.iter().find(|column| column.name == *name);
+            let then = self.message.columns.iter().find(|column| column.name == name);
+            let (Some(now), Some(then)) = (now, then) else { return false };
             let modifier = now.base.domain_modifier.unwrap_or(then.type_modifier);
-            Some((then.type_oid, modifier) != (now.type_oid, now.type_modifier))
-        };
-        key.columns.iter().try_fold(false, |any, name| Some(retyped(name)? || any)) == Some(true)
+            has_retyped_column |= (then.type_oid, modifier) != (now.type_oid, now.type_modifier);
+        }
+        has_retyped_column
     }
 
     /// The message's names for those of `positions` that are known.
     fn names(&self, positions: &[ColumnPosition]) -> Vec<String> {
-        let name = |position: &ColumnPosition| match position {
-            ColumnPosition::At(at) => {
-                self.message.columns.get(*at).map(|column| column.name.to_owned())
-            }
-            ColumnPosition::Absent | ColumnPosition::Ambiguous => None,
-        };
-        positions.iter().filter_map(name).collect()
+        positions
+            .iter()
+            .filter_map(|position| match position {
+                ColumnPosition::At(at) => self.message.columns.get(*at),
+                ColumnPosition::Absent | ColumnPosition::Ambiguous => None,
+            })
+            .map(|column| column.name.to_owned())
+            .collect()
     }
 
     /// The columns of the replica identity index. FULL flags every column and names no index.

@@ -71,20 +71,22 @@ impl<F: RecordFormat> BatchEncoder<F> {
                 helper.encoder.state.last_version = self.state.last_version;
                 helper.encoder.writer.format.begin_batch(now_us);
                 // If no thread can be started, the part is encoded below.
-                let work = move || helper.encode(batch, part, ordinal);
-                drop(thread::Builder::new().spawn_scoped(scope, work));
+                let builder = thread::Builder::new();
+                drop(builder.spawn_scoped(scope, move || helper.encode(batch, part, ordinal)));
             }
             self.rows(batch, own, out)
         });
 
-        let join = |(helper, part): (&EncoderHelper<F>, &[SourceChange])| {
-            if helper.first_ordinal != Some(out.next_ordinal) {
-                return self.rows(batch, part, out);
+        let result = result.and_then(|()| {
+            for (helper, part) in helpers.iter().zip(parts) {
+                if helper.first_ordinal == Some(out.next_ordinal) {
+                    out.append(&helper.out);
+                } else {
+                    self.rows(batch, part, out)?;
+                }
             }
-            out.append(&helper.out);
             Ok(())
-        };
-        let result = result.and_then(|()| helpers.iter().zip(parts).try_for_each(join));
+        });
         self.helpers = helpers;
         result
     }

@@ -67,8 +67,10 @@ impl Region {
         match &chunk.kind {
             ChunkKind::Table => Self::All,
             ChunkKind::Bounds if has_final_range(chunk.checked_pages) => {
-                let beyond = |last| Self::Outside(KeyInterval { after: None, last });
-                chunk.range.upper.clone().map_or(Self::All, beyond)
+                match chunk.range.upper.clone() {
+                    Some(last) => Self::Outside(KeyInterval { after: None, last }),
+                    None => Self::All,
+                }
             }
             ChunkKind::Rows(_) if chunk.scanned => Self::unread(scan),
             ChunkKind::Rows(Some(cursor)) => {
@@ -135,8 +137,8 @@ impl ChunkMerger {
         let Some(scan) = states.scans.get(&change.table) else { return [true; 2] };
         let region = Region::unread(Some(scan));
         let keys = change.keys(&scan.range.key);
-        let is_unread = |key: RowKey| self.contains(&scan.range, &region, &key);
-        if let Some([Some(old), Some(new)]) = keys.map(|keys| keys.map(is_unread)) {
+        let unread = keys.map(|keys| keys.map(|key| self.contains(&scan.range, &region, &key)));
+        if let Some([Some(old), Some(new)]) = unread {
             return [old, new];
         }
         self.start_over(states, change.table, "a change does not contain its key");

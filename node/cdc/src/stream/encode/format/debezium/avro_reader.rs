@@ -45,14 +45,10 @@ fn layout(schema: &Json, namespace: &str, records: &mut Vec<String>) -> Option<J
             return branches.iter().map(|branch| layout(branch, namespace, records)).collect();
         }
         Json::String(name) => {
-            let is_named =
-                |record: &String| record == name || *record == format!("{namespace}.{name}");
-            return Some(
-                records
-                    .iter()
-                    .position(is_named)
-                    .map_or_else(|| json!(name), |index| json!(format!("r{index}"))),
-            );
+            let index = records
+                .iter()
+                .position(|record| record == name || *record == format!("{namespace}.{name}"));
+            return Some(index.map_or_else(|| json!(name), |index| json!(format!("r{index}"))));
         }
         _ => schema["type"].as_str()?,
     };
@@ -64,12 +60,11 @@ fn layout(schema: &Json, namespace: &str, records: &mut Vec<String>) -> Option<J
             let namespace = schema["namespace"].as_str().unwrap_or(namespace);
             let name = format!("r{}", records.len());
             records.push(format!("{namespace}.{}", schema["name"].as_str()?));
-            let field = |field: &Json| {
+            let mut fields = Vec::new();
+            for field in schema["fields"].as_array()? {
                 let field_type = layout(&field["type"], namespace, records)?;
-                Some(json!({"name": field["name"], "type": field_type}))
-            };
-            let fields =
-                schema["fields"].as_array()?.iter().map(field).collect::<Option<Json>>()?;
+                fields.push(json!({"name": field["name"], "type": field_type}));
+            }
             json!({"type": kind, "name": name, "fields": fields})
         }
         primitive => json!(primitive),
@@ -77,12 +72,6 @@ fn layout(schema: &Json, namespace: &str, records: &mut Vec<String>) -> Option<J
 }
 
 fn text(value: &Value) -> Option<String> {
-    let object = |members: Vec<(&String, &Value)>| {
-        let members = members
-            .into_iter()
-            .map(|(name, value)| Some(format!("{}:{}", json!(name), text(value)?)));
-        Some(format!("{{{}}}", members.collect::<Option<Vec<_>>>()?.join(",")))
-    };
     Some(match value {
         Value::Null => "null".to_owned(),
         Value::Boolean(value) => value.to_string(),
@@ -98,13 +87,16 @@ fn text(value: &Value) -> Option<String> {
         }
         Value::Map(entries) => {
             let sorted: std::collections::BTreeMap<_, _> = entries.iter().collect();
-            object(sorted.into_iter().collect())?
+            object_text(sorted.into_iter())?
         }
-        Value::Record(fields) => {
-            object(fields.iter().map(|(name, value)| (name, value)).collect())?
-        }
+        Value::Record(fields) => object_text(fields.iter().map(|(name, value)| (name, value)))?,
         _ => return None,
     })
+}
+
+fn object_text<'a>(members: impl Iterator<Item = (&'a String, &'a Value)>) -> Option<String> {
+    let members = members.map(|(name, value)| Some(format!("{}:{}", json!(name), text(value)?)));
+    Some(format!("{{{}}}", members.collect::<Option<Vec<_>>>()?.join(",")))
 }
 
 /// Converts an array item to JSON. An entry of a map whose keys are not strings is a record in

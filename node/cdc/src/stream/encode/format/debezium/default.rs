@@ -132,13 +132,14 @@ fn as_debezium_reads(
 /// Whether an expression starts with a function call, or is the current date or time.
 fn is_generated(expression: &str) -> bool {
     let call = expression.strip_prefix('(').unwrap_or(expression).split_once('(');
-    let is_name = |name: &str| {
-        !name.is_empty()
-            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.'))
-    };
-    call.is_some_and(|(name, _)| is_name(name))
+    call.is_some_and(|(name, _)| is_function_name(name))
         || ["CURRENT_TIMESTAMP", "CURRENT_TIME", "CURRENT_DATE", "LOCALTIME", "LOCALTIMESTAMP"]
             .contains(&expression)
+}
+
+fn is_function_name(name: &str) -> bool {
+    !name.is_empty()
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.'))
 }
 
 #[cfg(test)]

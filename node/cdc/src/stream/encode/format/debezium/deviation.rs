@@ -62,13 +62,16 @@ pub(super) fn replace(out: &mut Vec<u8>, json: &[u8], replacements: &[ValueRepla
 /// Returns the text of a geometric value with its numbers as Java prints them.
 pub(super) fn shape_text(text: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::new();
-    let is_punctuation = |byte: &u8| b"(){}[]<>,".contains(byte);
-    for piece in text.chunk_by(|a, b| is_punctuation(a) == is_punctuation(b)) {
-        if piece.first().is_some_and(is_punctuation) {
+    for piece in text.chunk_by(|a, b| is_punctuation(*a) == is_punctuation(*b)) {
+        if piece.first().copied().is_some_and(is_punctuation) {
             out.extend_from_slice(piece);
         } else {
             float(&mut out, piece)?;
         }
     }
     Some(out)
+}
+
+fn is_punctuation(byte: u8) -> bool {
+    b"(){}[]<>,".contains(&byte)
 }

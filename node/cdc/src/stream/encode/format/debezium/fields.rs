@@ -86,7 +86,6 @@ impl RowField {
 
 impl FieldType {
     fn of(kind: &DebeziumKind) -> Option<Self> {
-        let array = |element: &DebeziumKind| Some(Self::Array(Box::new(Self::of(element)?)));
         Some(match kind {
             DebeziumKind::Bool | DebeziumKind::Bit => Self::Bool,
             DebeziumKind::Integer(ConnectType::Int16) => Self::Int16,
@@ -111,12 +110,18 @@ impl FieldType {
             DebeziumKind::Timestamp(TemporalPrecision::Micros) => Self::Timestamp(TimeUnit::Micros),
             DebeziumKind::Timestamp(_) => Self::Timestamp(TimeUnit::Millis),
             DebeziumKind::ZonedTimestamp(_) => Self::Instant,
-            DebeziumKind::Array(element) => array(element)?,
-            DebeziumKind::Vector(number) => array(&DebeziumKind::Integer(number.clone()))?,
-            DebeziumKind::DenseVector(number) => array(&DebeziumKind::Float(number.clone()))?,
+            DebeziumKind::Array(element) => Self::array_of(element)?,
+            DebeziumKind::Vector(number) => Self::array_of(&DebeziumKind::Integer(number.clone()))?,
+            DebeziumKind::DenseVector(number) => {
+                Self::array_of(&DebeziumKind::Float(number.clone()))?
+            }
             DebeziumKind::Lost { like, .. } => Self::of(like)?,
             _ => Self::Text,
         })
+    }
+
+    fn array_of(element: &DebeziumKind) -> Option<Self> {
+        Some(Self::Array(Box::new(Self::of(element)?)))
     }
 
     /// Returns the type of a decimal that is written as a string. A number that an SQL decimal

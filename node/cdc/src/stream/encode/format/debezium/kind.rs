@@ -91,6 +91,13 @@ pub(super) enum TemporalPrecision {
     Iso,
 }
 
+impl TemporalPrecision {
+    /// The unit that Debezium's adaptive mode uses for a column with this type modifier.
+    fn adaptive(modifier: i32) -> Self {
+        if (0..=3).contains(&modifier) { Self::Millis } else { Self::Micros }
+    }
+}
+
 impl DebeziumKind {
     /// Returns the encoding of `column`, or `None` if it is omitted from records.
     pub(super) fn of(column: &RelationColumn, profile: &DebeziumProfile) -> Option<Self> {
@@ -206,13 +213,6 @@ impl DebeziumKind {
 
     fn scalar(logical_type: LogicalType, detail: &ColumnDetail, options: &DebeziumOptions) -> Self {
         let modifier = detail.type_modifier;
-        let adaptive = |precision: i32| {
-            if (0..=3).contains(&precision) {
-                TemporalPrecision::Millis
-            } else {
-                TemporalPrecision::Micros
-            }
-        };
         match logical_type {
             LogicalType::Bool => Self::Bool,
             LogicalType::Bytea => Self::Bytes(options.binary),
@@ -254,13 +254,15 @@ impl DebeziumKind {
             LogicalType::Time => Self::Time(match options.time {
                 TimeMode::Isostring => TemporalPrecision::Iso,
                 TimeMode::Connect => TemporalPrecision::Connect,
-                TimeMode::Adaptive => adaptive(modifier),
+                TimeMode::Adaptive => TemporalPrecision::adaptive(modifier),
                 TimeMode::AdaptiveTimeMicroseconds => TemporalPrecision::Micros,
             }),
             LogicalType::Timestamp => Self::Timestamp(match options.time {
                 TimeMode::Isostring => TemporalPrecision::Iso,
                 TimeMode::Connect => TemporalPrecision::Connect,
-                TimeMode::Adaptive | TimeMode::AdaptiveTimeMicroseconds => adaptive(modifier),
+                TimeMode::Adaptive | TimeMode::AdaptiveTimeMicroseconds => {
+                    TemporalPrecision::adaptive(modifier)
+                }
             }),
             LogicalType::TimestampTz => {
                 Self::ZonedTimestamp(usize::try_from(modifier).unwrap_or(6))

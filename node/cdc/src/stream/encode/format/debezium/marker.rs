@@ -17,39 +17,39 @@ pub(super) struct MarkerSerializers {
 
 impl MarkerSerializers {
     pub(super) fn new(profile: &DebeziumProfile) -> Self {
-        let named = |name: &str, fields: Vec<(&str, ConnectSchema)>| {
-            ConnectSchema::structure(fields)
-                .named(&format!("io.debezium.connector.common.{name}"))
-                .version(1)
-        };
         let [keys, values] = profile.encodings();
         let serializers = |key, value| {
             [SchemaSerializer::new(keys, || key), SchemaSerializer::new(values, || value)]
         };
-        let string = || ConnectType::String.required();
-        let number = || ConnectType::Int64.required();
-
-        let count =
-            ConnectSchema::structure([("data_collection", string()), ("event_count", number())])
-                .named("event.collection")
-                .version(1)
-                .optional_if(true);
+        let count = ConnectSchema::structure([
+            ("data_collection", ConnectType::String.required()),
+            ("event_count", ConnectType::Int64.required()),
+        ])
+        .named("event.collection")
+        .version(1)
+        .optional_if(true);
         let boundary = vec![
-            ("status", string()),
-            ("id", string()),
+            ("status", ConnectType::String.required()),
+            ("id", ConnectType::String.required()),
             ("event_count", ConnectType::Int64.optional()),
             ("data_collections", count.array().optional_if(true)),
-            ("ts_ms", number()),
+            ("ts_ms", ConnectType::Int64.required()),
         ];
 
         Self {
             heartbeat: serializers(
-                named("ServerNameKey", vec![("serverName", string())]),
-                named("Heartbeat", vec![("ts_ms", number())]),
+                common_schema(
+                    "ServerNameKey",
+                    vec![("serverName", ConnectType::String.required())],
+                ),
+                common_schema("Heartbeat", vec![("ts_ms", ConnectType::Int64.required())]),
             ),
             transaction: serializers(
-                named("TransactionMetadataKey", vec![("id", string())]),
-                named("TransactionMetadataValue", boundary),
+                common_schema(
+                    "TransactionMetadataKey",
+                    vec![("id", ConnectType::String.required())],
+                ),
+                common_schema("TransactionMetadataValue", boundary),
             ),
             server_name: profile.prefix().to_owned(),
         }
@@ -77,6 +77,13 @@ impl MarkerSerializers {
         }
         out.push(b'}');
     }
+}
+
+/// Returns a structure in the namespace that all Debezium connectors share.
+fn common_schema(name: &str, fields: Vec<(&str, ConnectSchema)>) -> ConnectSchema {
+    ConnectSchema::structure(fields)
+        .named(&format!("io.debezium.connector.common.{name}"))
+        .version(1)
 }
 
 pub(super) fn write_value(out: &mut Vec<u8>, marker: &MarkerRecord<'_>, now_ms: &[u8]) {

@@ -97,13 +97,10 @@ impl DebeziumProfile {
     }
 
     pub(super) fn field_name(&self, name: &str) -> String {
-        // Earlier releases take each byte of a name for a character, and extend its sign.
-        let misread =
-            |byte: u8| char::from_u32(u32::from(byte) | if byte.is_ascii() { 0 } else { 0xFF00 });
         let name: String = if self.has(DebeziumBehaviour::Utf8ColumnNames) {
             name.to_owned()
         } else {
-            name.bytes().filter_map(misread).collect()
+            name.bytes().filter_map(misread_as_char).collect()
         };
         self.adjust(&name, self.options.field_names, false)
     }
@@ -132,4 +129,9 @@ impl DebeziumProfile {
         }
         adjusted
     }
+}
+
+/// Earlier releases of Debezium take each byte of a name for a character, and extend its sign.
+fn misread_as_char(byte: u8) -> Option<char> {
+    char::from_u32(u32::from(byte) | if byte.is_ascii() { 0 } else { 0xFF00 })
 }

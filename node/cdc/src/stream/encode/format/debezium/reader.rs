@@ -12,7 +12,9 @@ use serde_json::json;
 use tidewire_shared::documents::spec::TableName;
 
 use crate::stream::encode::format::json_row::{self, JsonRow};
-use crate::stream::encode::format::reader::{self, DeliveredColumns, ParsedChange, RecordReader};
+use crate::stream::encode::format::reader::{
+    self, ChangePosition, DeliveredColumns, ParsedChange, RecordReader,
+};
 use crate::values::change::ChangeOperation;
 
 /// The forms in which a record marks an unchanged TOAST value, depending on the column type.
@@ -69,16 +71,10 @@ impl RecordReader for DebeziumReader {
         let mut outer: Envelope<'a> = json_row::parse(value)?;
         let envelope = outer.payload.take().map_or(outer, |payload| *payload);
         let Source { db, schema, table, sequence } = envelope.source?;
-        let position = || {
-            let (lsn, number): (Option<&str>, &str) =
-                serde_json::from_str(sequence.as_deref()?).ok()?;
-            Some((lsn.unwrap_or("0").parse().ok()?, number.parse().ok()?))
-        };
-
         Some(ParsedChange {
             table: [db, schema, table].join(".").into(),
             operation: reader::operation(envelope.op?, ["c", "r", "u", "d", "t"])?,
-            position: position(),
+            position: sequence.as_deref().and_then(parse_sequence),
             before: carried(envelope.before),
             after: carried(envelope.after),
         })
@@ -140,8 +136,17 @@ fn payload(json: &[u8]) -> Option<Option<JsonRow<'_>>> {
 }
 
 fn carried(image: Option<JsonRow<'_>>) -> DeliveredColumns<'_> {
-    let is_marker = |text: &str| UNAVAILABLE.iter().any(|marker| marker == text);
     let mut row = image.unwrap_or_default().0;
-    row.retain(|(_, value)| !value.as_deref().is_some_and(is_marker));
+    row.retain(|(_, value)| !value.as_deref().is_some_and(is_unavailable_marker));
     row
+}
+
+fn is_unavailable_marker(text: &str) -> bool {
+    UNAVAILABLE.iter().any(|marker| marker == text)
+}
+
+/// Parses `source.sequence`, which is a JSON array in a string.
+fn parse_sequence(sequence: &str) -> Option<ChangePosition> {
+    let (lsn, number): (Option<&str>, &str) = serde_json::from_str(sequence).ok()?;
+    Some((lsn.unwrap_or("0").parse().ok()?, number.parse().ok()?))
 }

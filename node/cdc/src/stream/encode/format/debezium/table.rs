@@ -47,9 +47,12 @@ impl DebeziumPlan {
         let columns: Vec<_> = (0..relation.columns.len())
             .filter_map(|index| DebeziumColumn::new(relation, index, profile))
             .collect();
-        let position = |index: &usize| columns.iter().position(|column| column.index == *index);
-        let key_columns: Vec<_> =
-            relation.key.iter().map(position).collect::<Option<_>>().unwrap_or_default();
+        let key_columns: Vec<_> = relation
+            .key
+            .iter()
+            .map(|index| columns.iter().position(|column| column.index == *index))
+            .collect::<Option<_>>()
+            .unwrap_or_default();
 
         let mut table = format!("{}.{}", profile.prefix(), relation.out_name);
         if profile.reproduces_debezium() {

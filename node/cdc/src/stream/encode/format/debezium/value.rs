@@ -137,7 +137,6 @@ impl DebeziumKind {
     /// Like [`Self::unavailable`], for a substitute that must fit `schema`. Returns `None` if none
     /// does.
     pub(super) fn typed_unavailable(&self, schema: &ConnectSchema) -> Option<Vec<u8>> {
-        let as_bytes = || Self::Bytes(BinaryMode::Bytes).unavailable();
         let (scalar, is_array) = match &schema.kind {
             ConnectType::Array(element) => (&**element, true),
             _ => (schema, false),
@@ -145,8 +144,8 @@ impl DebeziumKind {
         match (&scalar.kind, is_array) {
             (ConnectType::String, _) | (ConnectType::Map(_), false) => Some(self.unavailable()),
             (ConnectType::Bytes, _) if scalar.is(ConnectSchema::DECIMAL) => None,
-            (ConnectType::Bytes, false) => Some(as_bytes()),
-            (ConnectType::Bytes, true) => Some([b"[", &*as_bytes(), b"]"].concat()),
+            (ConnectType::Bytes, false) => Some(marker_as_bytes()),
+            (ConnectType::Bytes, true) => Some([b"[", &*marker_as_bytes(), b"]"].concat()),
             (
                 ConnectType::Int16
                 | ConnectType::Int32
@@ -287,11 +286,7 @@ fn money(
 fn bytes(out: &mut Vec<u8>, bytes: &[u8], mode: BinaryMode) {
     out.push(b'"');
     match mode {
-        BinaryMode::Hex => {
-            const HEX: &[u8; 16] = b"0123456789abcdef";
-            let digit = |nibble: u8| HEX[usize::from(nibble & 15)];
-            out.extend(bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(*byte)]));
-        }
+        BinaryMode::Hex => out.extend(bytes.iter().copied().flat_map(binary::hex_digits)),
         BinaryMode::Bytes | BinaryMode::Base64 => base64(out, bytes, &STANDARD),
         BinaryMode::Base64UrlSafe => base64(out, bytes, &URL_SAFE),
     }
@@ -444,4 +439,8 @@ fn marker_as_numbers() -> Vec<u8> {
     let mut out = Vec::new();
     json::list(&mut out, b"[]", UNAVAILABLE, |out, byte| texts::number(out, *byte));
     out
+}
+
+fn marker_as_bytes() -> Vec<u8> {
+    DebeziumKind::Bytes(BinaryMode::Bytes).unavailable()
 }

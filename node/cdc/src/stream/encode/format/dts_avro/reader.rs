@@ -108,11 +108,12 @@ fn column_text(column: &Value) -> Option<String> {
 
 /// Formats a date, a time or both.
 fn date_time(value: &Value) -> Option<String> {
-    let part = |name| match field(value, name)? {
+    let names = ["year", "month", "day", "hour", "minute", "second", "millis"];
+    let parts = names.map(|name| match field(value, name)? {
         Value::Int(number) => Some(*number),
         _ => None,
-    };
-    DtsDateTime(["year", "month", "day", "hour", "minute", "second", "millis"].map(part)).text()
+    });
+    DtsDateTime(parts).text()
 }
 
 fn text(record: &Value, name: &str) -> Option<String> {

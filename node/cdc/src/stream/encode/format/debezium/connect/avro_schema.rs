@@ -47,7 +47,7 @@ impl Records {
             ConnectType::Struct(fields) => {
                 let name =
                     schema.name.as_deref().unwrap_or("io.confluent.connect.avro.ConnectDefault");
-                return self.write_record(out, (name, namespace), fields, &properties);
+                return self.write_record(out, name, namespace, fields, &properties);
             }
             ConnectType::Array(_) | ConnectType::Map(_) => "",
         };
@@ -71,7 +71,8 @@ impl Records {
                     [("key".to_owned(), parts[0].clone()), ("value".to_owned(), parts[1].clone())];
                 self.write_record(
                     json::member(out, "items"),
-                    ("io.confluent.connect.avro.MapEntry", namespace),
+                    "io.confluent.connect.avro.MapEntry",
+                    namespace,
                     &fields,
                     b"",
                 );
@@ -85,17 +86,19 @@ impl Records {
     fn write_record(
         &mut self,
         out: &mut Vec<u8>,
-        (full_name, outer): (&str, &str),
+        full_name: &str,
+        outer_namespace: &str,
         fields: &[(String, ConnectSchema)],
         properties: &[u8],
     ) {
         let (namespace, name) = full_name.rsplit_once('.').unwrap_or(("", full_name));
         if !self.0.insert(full_name.to_owned()) {
-            return json::string(out, if namespace == outer { name } else { full_name }.as_bytes());
+            let reference = if namespace == outer_namespace { name } else { full_name };
+            return json::string(out, reference.as_bytes());
         }
         out.extend_from_slice(b"{\"type\":\"record\"");
         json::text_member(out, "name", Some(name));
-        json::text_member(out, "namespace", (namespace != outer).then_some(namespace));
+        json::text_member(out, "namespace", (namespace != outer_namespace).then_some(namespace));
         json::list(json::member(out, "fields"), b"[]", fields, |out, (name, field)| {
             out.extend_from_slice(b"{\"name\":");
             json::string(out, name.as_bytes());

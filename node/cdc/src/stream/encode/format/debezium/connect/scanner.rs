@@ -43,8 +43,10 @@ impl<'a> JsonScanner<'a> {
                 }
             }
             _ => {
-                let is_end = |byte: &u8| matches!(byte, b',' | b'}' | b']' | ..=b' ');
-                let length = rest.iter().position(is_end).unwrap_or(rest.len());
+                let length = rest
+                    .iter()
+                    .position(|byte| matches!(byte, b',' | b'}' | b']' | ..=b' '))
+                    .unwrap_or(rest.len());
                 (JsonToken::Number(&rest[..length]), length)
             }
         };
@@ -67,7 +69,6 @@ impl<'a> JsonScanner<'a> {
 /// Appends the text of a [`JsonToken::String`].
 #[inline]
 pub(super) fn unescape(out: &mut Vec<u8>, mut text: &[u8]) -> Option<()> {
-    let unit = |digits: &[u8]| u16::from_str_radix(str::from_utf8(digits.get(..4)?).ok()?, 16).ok();
     while let Some(at) = memchr::memchr(b'\\', text) {
         out.extend_from_slice(&text[..at]);
         let (escaped, rest) = text[at + 1..].split_first()?;
@@ -79,7 +80,7 @@ pub(super) fn unescape(out: &mut Vec<u8>, mut text: &[u8]) -> Option<()> {
             b'b' => '\x08',
             b'f' => '\x0c',
             b'u' => {
-                let units = [unit(rest), rest.get(6..).and_then(unit)];
+                let units = [utf16_unit(rest), rest.get(6..).and_then(utf16_unit)];
                 let character = char::decode_utf16(units.into_iter().flatten()).next()?.ok()?;
                 text = rest.get(character.len_utf16() * 6 - 2..)?;
                 character
@@ -90,6 +91,12 @@ pub(super) fn unescape(out: &mut Vec<u8>, mut text: &[u8]) -> Option<()> {
     }
     out.extend_from_slice(text);
     Some(())
+}
+
+/// Parses the four hexadecimal digits at the start of `digits`.
+#[inline]
+fn utf16_unit(digits: &[u8]) -> Option<u16> {
+    u16::from_str_radix(str::from_utf8(digits.get(..4)?).ok()?, 16).ok()
 }
 
 /// Appends the bytes of a [`JsonToken::String`] in Base64.

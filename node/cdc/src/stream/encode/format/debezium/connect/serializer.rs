@@ -117,12 +117,8 @@ impl SerializerState {
             out.push(b'}');
         }
 
-        let has_java_escapes = || {
-            self.java_keys
-                && subject.is_key
-                && (!out[start..].is_ascii() || memchr::memchr(b'\\', &out[start..]).is_some())
-        };
-        if serializer.writes_null() && !has_java_escapes() {
+        let is_java_key = self.java_keys && subject.is_key;
+        if serializer.writes_null() && !(is_java_key && may_need_java_escapes(&out[start..])) {
             return Ok(());
         }
 
@@ -140,11 +136,10 @@ impl SerializerState {
                 text::write(out, schema, &mut payload, TextStyle::Java)
             }
             SchemaSerializer::Avro { schema, text, hash } => {
-                let request = || SchemaRequest { subject, schema: Arc::clone(text), hash: *hash };
-                let id = self
-                    .ids
-                    .get(&(subject, *hash))
-                    .ok_or_else(|| RowRejection::Needs(Box::new(EncoderNeed::Schema(request()))))?;
+                let Some(id) = self.ids.get(&(subject, *hash)) else {
+                    let request = SchemaRequest { subject, schema: Arc::clone(text), hash: *hash };
+                    return Err(RowRejection::Needs(Box::new(EncoderNeed::Schema(request))));
+                };
                 out.push(0);
                 out.extend(id.to_be_bytes());
                 avro::write(out, schema, &mut payload)
@@ -152,4 +147,9 @@ impl SerializerState {
         };
         converted.ok_or(RowRejection::OutsideSchema)
     }
+}
+
+#[inline]
+fn may_need_java_escapes(payload: &[u8]) -> bool {
+    !payload.is_ascii() || memchr::memchr(b'\\', payload).is_some()
 }

@@ -50,9 +50,9 @@ pub(crate) fn write(
         }
         (_, JsonToken::String(text)) => string(out, style, |out| scanner::unescape(out, text))?,
         (ConnectType::Array(items), JsonToken::Array) => {
-            list(out, json, (b"[]", comma), |out, json| write(out, items, json, inner))?
+            list(out, json, *b"[]", comma, |out, json| write(out, items, json, inner))?
         }
-        (ConnectType::Map(parts), _) => list(out, json, (b"{}", comma), |out, json| {
+        (ConnectType::Map(parts), _) => list(out, json, *b"{}", comma, |out, json| {
             let is_pair = json.accept(JsonToken::Array);
             write(out, &parts[0], json, inner)?;
             out.push(colon);
@@ -104,14 +104,15 @@ fn string(
 fn list(
     out: &mut Vec<u8>,
     json: &mut JsonScanner<'_>,
-    (brackets, comma): (&[u8; 2], &[u8]),
-    item: impl Fn(&mut Vec<u8>, &mut JsonScanner<'_>) -> Option<()>,
+    brackets: [u8; 2],
+    comma: &[u8],
+    write_element: impl Fn(&mut Vec<u8>, &mut JsonScanner<'_>) -> Option<()>,
 ) -> Option<()> {
     out.push(brackets[0]);
     let mut separator: &[u8] = b"";
     while !json.accept(JsonToken::End) {
         out.extend_from_slice(std::mem::replace(&mut separator, comma));
-        item(out, json)?;
+        write_element(out, json)?;
     }
     out.push(brackets[1]);
     Some(())
@@ -122,12 +123,9 @@ fn date(out: &mut Vec<u8>, unix_ms: i64, style: TextStyle) {
     let day = unix_ms.div_euclid(DAY_MS);
     let time_us = unix_ms.rem_euclid(DAY_MS) * 1_000;
     if style == TextStyle::Java {
-        let name = |names: &'static str, index: i64| {
-            names.split(' ').nth(index.try_into().unwrap_or(0)).unwrap_or_default()
-        };
         let (year, month, of_month) = civil_date(day);
-        let weekday = name("Thu Fri Sat Sun Mon Tue Wed", day.rem_euclid(7));
-        let month = name("Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec", month - 1);
+        let weekday = nth_word("Thu Fri Sat Sun Mon Tue Wed", day.rem_euclid(7));
+        let month = nth_word("Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec", month - 1);
         out.extend(format!("{weekday} {month} {of_month:02} ").bytes());
         iso_time(out, time_us - time_us % 1_000_000, 0);
         out.extend_from_slice(b" UTC ");
@@ -143,6 +141,10 @@ fn date(out: &mut Vec<u8>, unix_ms: i64, style: TextStyle) {
     }
     iso_time(out, time_us, 3);
     out.push(b'Z');
+}
+
+fn nth_word(words: &str, index: i64) -> &str {
+    words.split(' ').nth(index.try_into().unwrap_or(0)).unwrap_or_default()
 }
 
 /// Writes a decimal as Java's `BigDecimal.toString` does. `text` has the bytes of the unscaled
