@@ -93,7 +93,9 @@ impl EndpointClusters {
     /// Returns the ID reported by more than half of the `configured` endpoints.
     #[must_use]
     pub fn majority(&self, configured: usize) -> Option<&ClusterId> {
-        let count = |id: &ClusterId| self.0.values().filter(|other| *other == id).count();
-        self.0.values().find(|id| count(id) * 2 > configured)
+        self.0.values().find(|id| {
+            let endpoints = self.0.values().filter(|other| other == id).count();
+            endpoints * 2 > configured
+        })
     }
 }

@@ -84,10 +84,13 @@ pub fn each<M, T>(field: &str, messages: Vec<M>) -> Result<Vec<T>, ConvertError>
 where
     T: TryFrom<M, Error = ConvertError>,
 {
-    let convert = |(index, message)| {
-        T::try_from(message).map_err(|error| error.within(&format!("{field}[{index}]")))
-    };
-    messages.into_iter().enumerate().map(convert).collect()
+    messages
+        .into_iter()
+        .enumerate()
+        .map(|(index, message)| {
+            T::try_from(message).map_err(|error| error.within(&format!("{field}[{index}]")))
+        })
+        .collect()
 }
 
 /// Parses a string field, such as a name, with `FromStr`.

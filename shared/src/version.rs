@@ -227,45 +227,50 @@ impl Connection {
 }
 
 fn uses_migration_keys(task: &PostgresTask) -> bool {
-    let in_rule = |rule: &ObjectRule| {
-        let columns = &rule.columns;
-        rule.patterns.iter().chain(&rule.exclude).any(|pattern| pattern.table.is_regex())
-            || rule.outbox.is_some()
-            || !(rule.masks.is_empty()
-                && rule.topic_rewrites.is_empty()
-                && columns.include_matching.is_empty()
-                && columns.exclude_matching.is_empty())
-    };
-    let in_creation = |creation: &CreateTopics| {
-        creation.partitions < 0 || creation.replication_factor < 0 || !creation.configs.is_empty()
-    };
     task.format.debezium != task.format.debezium.basic()
         || task.partitioned_tables != PartitionedTables::Auto
         || !task.already_delivered.is_empty()
-        || task.target.create_topics.as_ref().is_some_and(in_creation)
-        || task.objects.iter().any(in_rule)
+        || task.target.create_topics.as_ref().is_some_and(creation_uses_migration_keys)
+        || task.objects.iter().any(rule_uses_migration_keys)
+}
+
+fn creation_uses_migration_keys(creation: &CreateTopics) -> bool {
+    creation.partitions < 0 || creation.replication_factor < 0 || !creation.configs.is_empty()
+}
+
+fn rule_uses_migration_keys(rule: &ObjectRule) -> bool {
+    let columns = &rule.columns;
+    rule.patterns.iter().chain(&rule.exclude).any(|pattern| pattern.table.is_regex())
+        || rule.outbox.is_some()
+        || !(rule.masks.is_empty()
+            && rule.topic_rewrites.is_empty()
+            && columns.include_matching.is_empty()
+            && columns.exclude_matching.is_empty())
 }
 
 fn uses_switch_keys(task: &PostgresTask) -> bool {
-    let in_rule = |rule: &ObjectRule| {
-        rule.masks.iter().any(|mask| mask.keep_null)
-            || rule.outbox.as_ref().is_some_and(|outbox| outbox.binary_payload)
-    };
     task.already_delivered.iter().any(|delivered| delivered.from_offset.is_some())
         || !task.format.debezium.key_columns.is_empty()
-        || task.objects.iter().any(in_rule)
+        || task.objects.iter().any(rule_uses_switch_keys)
+}
+
+fn rule_uses_switch_keys(rule: &ObjectRule) -> bool {
+    rule.masks.iter().any(|mask| mask.keep_null)
+        || rule.outbox.as_ref().is_some_and(|outbox| outbox.binary_payload)
 }
 
 fn uses_init_keys(task: &PostgresTask) -> bool {
-    let in_creation =
-        |creation: &CreateTopics| creation.compact_after.is_some() || creation.raise_size_limit;
     !task.unpublishable_tables.is_default()
         || task.source.hypertables
-        || task.target.create_topics.as_ref().is_some_and(in_creation)
+        || task.target.create_topics.as_ref().is_some_and(creation_uses_init_keys)
         || task.snapshot.max_repair_rows.is_some()
         || !task.snapshot.method.is_default()
         || task.format.debezium.extension_types
         || !task.format.debezium.lsn.is_default()
+}
+
+fn creation_uses_init_keys(creation: &CreateTopics) -> bool {
+    creation.compact_after.is_some() || creation.raise_size_limit
 }
 
 fn of_kafka(security: &KafkaSecurity) -> Option<Feature> {

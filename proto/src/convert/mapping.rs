@@ -288,9 +288,12 @@ impl<W, T: Mapped<W>> Mapped<Vec<W>> for Vec<T> {
     }
 
     fn decode(wire: Vec<W>, decoder: &mut MessageDecoder) -> Option<Self> {
-        let decode = |(index, item)| decoder.field(format_args!("[{index}]"), item);
         // Collect first, so that an invalid element does not hide the errors of later ones.
-        let items: Vec<Option<T>> = wire.into_iter().enumerate().map(decode).collect();
+        let items: Vec<Option<T>> = wire
+            .into_iter()
+            .enumerate()
+            .map(|(index, element)| decoder.field(format_args!("[{index}]"), element))
+            .collect();
         items.into_iter().collect()
     }
 }

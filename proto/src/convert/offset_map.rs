@@ -29,8 +29,7 @@ impl TryFrom<pb::OffsetMap> for OffsetMap {
     type Error = ConvertError;
 
     fn try_from(map: pb::OffsetMap) -> Result<Self, Self::Error> {
-        let invalid = || ConvertError::new("points", "has an incomplete point or a negative value");
-        let (stored, []) = map.points.as_chunks::<7>() else { return Err(invalid()) };
+        let (stored, []) = map.points.as_chunks::<7>() else { return Err(invalid_points()) };
         let mut points = Vec::with_capacity(stored.len());
         let mut values = Values::default();
         for differences in stored {
@@ -38,7 +37,7 @@ impl TryFrom<pb::OffsetMap> for OffsetMap {
                 *value = value
                     .checked_add(*difference)
                     .filter(|value| *value >= 0)
-                    .ok_or_else(invalid)?;
+                    .ok_or_else(invalid_points)?;
             }
             let [pass, copied, target, source, skipped, foreign, bytes] = values;
             points.push(MapPoint { pass, copied, target, source, skipped, foreign, bytes });
@@ -46,4 +45,8 @@ impl TryFrom<pb::OffsetMap> for OffsetMap {
         let pb::OffsetMap { has_unmapped_past, has_pending_marker, returned_until, .. } = map;
         Ok(Self { points: Arc::new(points), has_unmapped_past, has_pending_marker, returned_until })
     }
+}
+
+fn invalid_points() -> ConvertError {
+    ConvertError::new("points", "has an incomplete point or a negative value")
 }

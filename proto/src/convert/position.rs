@@ -89,20 +89,23 @@ impl TryFrom<pb::PublicationMark> for PublicationMark {
     type Error = ConvertError;
 
     fn try_from(mark: pb::PublicationMark) -> Result<Self, Self::Error> {
-        let rows = |field, rows: Option<pb::CatalogRows>| {
-            let rows = rows.unwrap_or_default();
-            catalog_rows(&rows).ok_or_else(|| {
-                ConvertError::new(field, "has mismatched array lengths or out-of-range values")
-            })
-        };
         Ok(Self {
             oid: mark.oid,
             xmin: Xid(mark.xmin),
-            tables: rows("tables", mark.tables)?,
-            schemas: rows("schemas", mark.schemas)?,
-            places: rows("places", mark.places)?,
+            tables: catalog_field("tables", mark.tables)?,
+            schemas: catalog_field("schemas", mark.schemas)?,
+            places: catalog_field("places", mark.places)?,
         })
     }
+}
+
+fn catalog_field(
+    field: &str,
+    rows: Option<pb::CatalogRows>,
+) -> Result<BTreeMap<u32, CatalogRow>, ConvertError> {
+    catalog_rows(&rows.unwrap_or_default()).ok_or_else(|| {
+        ConvertError::new(field, "has mismatched array lengths or out-of-range values")
+    })
 }
 
 impl From<&BTreeMap<u32, CatalogRow>> for pb::CatalogRows {
@@ -132,14 +135,16 @@ fn catalog_rows(wire: &pb::CatalogRows) -> Option<BTreeMap<u32, CatalogRow>> {
     let fields = wire.holds.iter().zip(&wire.names).zip(&wire.oids).zip(&wire.xmins);
     let rows = fields.map(|(((object_oid, name), oid), xmin)| {
         previous_oid = previous_oid.checked_add(*object_oid)?;
-        let after =
-            |before: u32, encoded: i64| u32::try_from(i64::from(before).checked_add(encoded)?).ok();
-        let oid = after(before.oid, *oid)?;
-        let xmin = Xid(after(before.xmin.0, *xmin)?);
+        let oid = add_difference(before.oid, *oid)?;
+        let xmin = Xid(add_difference(before.xmin.0, *xmin)?);
         before = CatalogRow { name: *name, oid, xmin };
         Some((previous_oid, before))
     });
     rows.collect()
+}
+
+fn add_difference(before: u32, difference: i64) -> Option<u32> {
+    u32::try_from(i64::from(before).checked_add(difference)?).ok()
 }
 
 impl From<KafkaPosition> for pb::KafkaPosition {

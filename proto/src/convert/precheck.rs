@@ -43,7 +43,9 @@ impl From<ClusterIds> for pb::ClusterIds {
 impl From<pb::ClusterIds> for ClusterIds {
     fn from(ids: pb::ClusterIds) -> Self {
         // The IDs come from untrusted brokers, so discard oversized ones.
-        let sane = |id: &String| id.len() <= ID_MAX;
-        Self { source: ids.source.filter(sane), target: ids.target.filter(sane) }
+        Self {
+            source: ids.source.filter(|id| id.len() <= ID_MAX),
+            target: ids.target.filter(|id| id.len() <= ID_MAX),
+        }
     }
 }

@@ -45,8 +45,16 @@ impl From<&TablePositions> for pb::TablePositions {
                 .collect(),
             money_scale: tables.money_scale,
             gap: encode_gap(tables.gap).into(),
-            partial_rows: tables.partial_rows.iter().map(encode_partial_rows).collect(),
-            streamed_events: tables.streamed_events.iter().map(encode_events).collect(),
+            partial_rows: tables
+                .partial_rows
+                .iter()
+                .map(|(table, rows)| encode_partial_rows(*table, rows))
+                .collect(),
+            streamed_events: tables
+                .streamed_events
+                .iter()
+                .map(|(table, keys)| encode_events(*table, keys))
+                .collect(),
             former_tables: tables.former_tables.iter().cloned().map(Into::into).collect(),
             truncate_lsn: tables.truncate_deletes.final_lsn.0,
             truncate_deletes: tables.truncate_deletes.count,
@@ -170,22 +178,21 @@ fn decode_gap(number: i32) -> Option<Gap> {
     }
 }
 
-fn encode_partial_rows((table, rows): (&TableOid, &PartialRows)) -> pb::PartialRows {
+fn encode_partial_rows(table: TableOid, rows: &PartialRows) -> pb::PartialRows {
     let keys = rows.keys.iter().map(|key| pb::RowKey { values: key.0.clone() });
     pb::PartialRows { table: table.0, columns: rows.columns.clone(), keys: keys.collect() }
 }
 
 fn decode_partial_rows(rows: pb::PartialRows) -> (TableOid, PartialRows) {
-    let keys = rows.keys.into_iter().map(|key| RowKey(key.values));
+    let keys = rows.keys.into_iter().map(decode_row_key);
     (TableOid(rows.table), PartialRows { columns: rows.columns, keys: keys.collect() })
 }
 
-fn encode_events((table, keys): (&TableOid, &BTreeSet<u64>)) -> pb::StreamedEvents {
+fn encode_events(table: TableOid, keys: &BTreeSet<u64>) -> pb::StreamedEvents {
     pb::StreamedEvents { table: table.0, keys: keys.iter().copied().collect() }
 }
 
 fn encode_scan(table: TableOid, scan: TableScan) -> pb::Scan {
-    let key = |key: RowKey| pb::RowKey { values: key.0 };
     pb::Scan {
         table: table.0,
         relation: scan.range.relation.0,
@@ -193,17 +200,16 @@ fn encode_scan(table: TableOid, scan: TableScan) -> pb::Scan {
         file_of: scan.range.file_of.0,
         file: scan.range.file,
         key: scan.range.key,
-        upper: scan.range.upper.map(key),
-        cursor: scan.cursor.map(key),
+        upper: scan.range.upper.map(encode_row_key),
+        cursor: scan.cursor.map(encode_row_key),
         scanned: scan.scanned,
-        reread: scan.reread.into_iter().map(key).collect(),
+        reread: scan.reread.into_iter().map(encode_row_key).collect(),
         rows: scan.rows,
         checked_pages: scan.checked_pages,
     }
 }
 
 fn decode_scan(scan: pb::Scan) -> TableScan {
-    let key = |key: pb::RowKey| RowKey(key.values);
     TableScan {
         range: ScanRange {
             relation: TableOid(scan.relation),
@@ -211,12 +217,20 @@ fn decode_scan(scan: pb::Scan) -> TableScan {
             file_of: TableOid(scan.file_of),
             file: scan.file,
             key: scan.key,
-            upper: scan.upper.map(key),
+            upper: scan.upper.map(decode_row_key),
         },
-        cursor: scan.cursor.map(key),
+        cursor: scan.cursor.map(decode_row_key),
         scanned: scan.scanned,
-        reread: scan.reread.into_iter().map(key).collect(),
+        reread: scan.reread.into_iter().map(decode_row_key).collect(),
         rows: scan.rows,
         checked_pages: scan.checked_pages,
     }
+}
+
+fn encode_row_key(key: RowKey) -> pb::RowKey {
+    pb::RowKey { values: key.0 }
+}
+
+fn decode_row_key(key: pb::RowKey) -> RowKey {
+    RowKey(key.values)
 }

@@ -6,7 +6,7 @@ use tidewire_shared::documents::spec::RegexBudget;
 
 use crate::node::{DocumentNode, NodeData};
 use crate::path::join;
-use crate::problem::{DocumentProblem, DocumentProblems, MAX_PROBLEMS};
+use crate::problem::{DocumentProblem, DocumentProblems, MAX_PROBLEMS, TextPosition};
 
 /// The problems and warnings that have been found while reading a text.
 #[derive(Default)]
@@ -40,8 +40,12 @@ impl ParseReport {
     }
 }
 
-static ABSENT: DocumentNode =
-    DocumentNode { data: NodeData::Null, position: (0, 0), key_position: (0, 0), span: None };
+static ABSENT: DocumentNode = DocumentNode {
+    data: NodeData::Null,
+    position: TextPosition::NONE,
+    key_position: TextPosition::NONE,
+    span: None,
+};
 
 /// A value and its path. An absent value has the position of the section that lacks it.
 #[derive(Clone)]
@@ -49,7 +53,7 @@ pub(crate) struct DocumentCursor<'a> {
     pub(crate) node: &'a DocumentNode,
     pub(crate) path: String,
     pub(crate) report: &'a ParseReport,
-    pub(crate) position: (u64, u64),
+    pub(crate) position: TextPosition,
 }
 
 impl<'a> DocumentCursor<'a> {
@@ -58,7 +62,7 @@ impl<'a> DocumentCursor<'a> {
     }
 
     fn child(&self, path: String, node: Option<&'a DocumentNode>) -> Self {
-        let known = node.map(|node| node.position).filter(|(line, _)| *line > 0);
+        let known = node.map(|node| node.position).filter(|position| position.line > 0);
         let position = known.unwrap_or(self.position);
         Self { node: node.unwrap_or(&ABSENT), path, report: self.report, position }
     }
@@ -78,16 +82,18 @@ impl<'a> DocumentCursor<'a> {
 
     pub(crate) fn items(&self) -> impl Iterator<Item = Self> + use<'a> {
         let list = self.clone();
-        let item = move |(index, node)| list.child(format!("{}[{index}]", list.path), Some(node));
-        self.node.items().iter().enumerate().map(item)
+        self.node
+            .items()
+            .iter()
+            .enumerate()
+            .map(move |(index, node)| list.child(format!("{}[{index}]", list.path), Some(node)))
     }
 
     /// Iterates over a mapping. YAML reads the mistyped `{value:secret}` and `{value: sec,ret}` as
     /// keys, so a path includes only keys that look like names and have a value.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&'a str, Self)> {
         self.node.entries().iter().map(|(key, node)| {
-            let is_plain = |c: char| c.is_alphanumeric() || "._- ".contains(c);
-            let shown = key.len() < 256 && key.chars().all(is_plain) && !node.is_null();
+            let shown = looks_like_name(key) && !node.is_null();
             let path = if shown { join(&self.path, key) } else { self.path.clone() };
             (key.as_str(), self.child(path, Some(node)))
         })
@@ -139,6 +145,10 @@ impl<'a> DocumentCursor<'a> {
             warnings.push(format!("{}: {}", self.path, warning.as_ref()));
         }
     }
+}
+
+fn looks_like_name(key: &str) -> bool {
+    key.len() < 256 && key.chars().all(|c| c.is_alphanumeric() || "._- ".contains(c))
 }
 
 /// Recognizes mistakes that explain an invalid value better than the rule that it breaks.

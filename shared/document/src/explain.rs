@@ -70,7 +70,8 @@ impl ExplainedDocument {
     }
 
     fn named(
-        (kind, mut stored): (&DocumentKind, DocumentNode),
+        kind: &DocumentKind,
+        mut stored: DocumentNode,
         name: &str,
         display_name: &str,
     ) -> Self {
@@ -91,21 +92,21 @@ impl From<&TaskSpec> for ExplainedDocument {
 
 impl From<&Connection> for ExplainedDocument {
     fn from(connection: &Connection) -> Self {
-        let body = match &connection.endpoint {
+        let (kind, stored) = match &connection.endpoint {
             Endpoint::Postgres(to) => (&kind::POSTGRES, DocumentNode::of(to)),
             Endpoint::Kafka(to) => (&kind::KAFKA, DocumentNode::of(to)),
         };
-        Self::named(body, connection.name.as_str(), &connection.display_name)
+        Self::named(kind, stored, connection.name.as_str(), &connection.display_name)
     }
 }
 
 impl From<&Channel> for ExplainedDocument {
     fn from(channel: &Channel) -> Self {
-        let body = match &channel.way {
+        let (kind, stored) = match &channel.way {
             ChannelTransport::Webhook(hook) => (&kind::WEBHOOK, DocumentNode::of(hook)),
             ChannelTransport::Mail(mail) => (&kind::MAIL, DocumentNode::of(mail)),
         };
-        Self::named(body, channel.name.as_str(), &channel.display_name)
+        Self::named(kind, stored, channel.name.as_str(), &channel.display_name)
     }
 }
 

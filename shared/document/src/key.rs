@@ -55,16 +55,7 @@ impl KeySchema {
     /// Returns the keywords and single-key mappings that the key, or each of its entries, accepts.
     #[must_use]
     pub fn variants(&self) -> Vec<Variant> {
-        let variant = |leaf: &Value| {
-            let (name, has_value) =
-                match (leaf["const"].as_str(), &keys(leaf).collect::<Vec<_>>()[..]) {
-                    (Some(keyword), _) => (keyword, false),
-                    (None, [(key, _)]) => (*key, true),
-                    _ => return None,
-                };
-            Some(Variant { name: name.to_owned(), description: description(leaf), has_value })
-        };
-        self.contents().into_iter().filter_map(variant).collect()
+        self.contents().into_iter().filter_map(variant_of).collect()
     }
 
     /// Returns the sibling key on which this key depends, and the values with which it applies.
@@ -76,14 +67,27 @@ impl KeySchema {
 
     /// Returns the schemas of the value, or of its entries if it is a list.
     fn contents(&self) -> Vec<&Value> {
-        let mut contents = Vec::new();
+        let mut contents: Vec<&Value> = Vec::new();
         for leaf in leaves(&self.0) {
-            contents.extend(leaf.get("items").map_or_else(|| vec![leaf], leaves));
+            for schema in leaf.get("items").map_or_else(|| vec![leaf], leaves) {
+                // A key that takes one value or a list of them has each schema twice.
+                if !contents.contains(&schema) {
+                    contents.push(schema);
+                }
+            }
         }
-        // A key that takes one value or a list of them has each schema twice.
-        let is_first = |(index, leaf): &(usize, &Value)| !contents[..*index].contains(leaf);
-        contents.iter().copied().enumerate().filter(is_first).map(|(_, leaf)| leaf).collect()
+        contents
     }
+}
+
+/// Returns the keyword or single-key mapping that `leaf` describes, if it describes one.
+fn variant_of(leaf: &Value) -> Option<Variant> {
+    let (name, has_value) = match (leaf["const"].as_str(), &keys(leaf).collect::<Vec<_>>()[..]) {
+        (Some(keyword), _) => (keyword, false),
+        (None, [(key, _)]) => (*key, true),
+        _ => return None,
+    };
+    Some(Variant { name: name.to_owned(), description: description(leaf), has_value })
 }
 
 fn description(schema: &Value) -> String {

@@ -113,7 +113,7 @@ pub fn parse_all(text: &str) -> Result<Vec<ParsedDocument>, DocumentProblems> {
         let resource = read_document(&at, None)?;
         let noun = resource.noun();
         let name = resource.name();
-        let line = node.position.0;
+        let line = node.position.line;
         if let Some(earlier) = lines.insert((noun, name.to_owned()), line) {
             let problem = format!("{noun} {name} is already defined on line {earlier}");
             at.key("name").error(problem, "rename or remove one of them");

@@ -7,14 +7,16 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 use serde_saphyr::Spanned;
 
+use crate::problem::TextPosition;
+
 /// One value of a document.
 #[derive(Clone, Default)]
 pub(crate) struct DocumentNode {
     pub(crate) data: NodeData,
     /// Line and column, or zeros if the value does not come from text.
-    pub(crate) position: (u64, u64),
+    pub(crate) position: TextPosition,
     /// The position of the value's key, if it is in a mapping.
-    pub(crate) key_position: (u64, u64),
+    pub(crate) key_position: TextPosition,
     /// Offset and length in bytes of the text that defines the value, if there is one.
     pub(crate) span: Option<(u64, u64)>,
 }
@@ -123,19 +125,21 @@ impl fmt::Debug for DocumentNode {
 
 impl Serialize for DocumentNode {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // Partition numbers are written without quotes in YAML.
-        let key = |name: &str| match name.parse::<u32>() {
-            Ok(number) if number.to_string() == name => json!(number),
-            _ => json!(name),
-        };
         match &self.data {
             NodeData::Null => serializer.serialize_unit(),
             NodeData::Scalar(value) => value.serialize(serializer),
             NodeData::List(items) => serializer.collect_seq(items),
-            NodeData::Map(entries) => {
-                serializer.collect_map(entries.iter().map(|(k, v)| (key(k), v)))
-            }
+            NodeData::Map(entries) => serializer
+                .collect_map(entries.iter().map(|(name, node)| (serialized_key(name), node))),
         }
+    }
+}
+
+/// Turns a numeric key into a number, because partition numbers are written without quotes in YAML.
+fn serialized_key(name: &str) -> Value {
+    match name.parse::<u32>() {
+        Ok(number) if number.to_string() == name => json!(number),
+        _ => json!(name),
     }
 }
 
@@ -145,8 +149,8 @@ impl From<NodeData> for DocumentNode {
     }
 }
 
-fn position<T>(value: &Spanned<T>) -> (u64, u64) {
-    (value.referenced.line(), value.referenced.column())
+fn position<T>(value: &Spanned<T>) -> TextPosition {
+    TextPosition { line: value.referenced.line(), column: value.referenced.column() }
 }
 
 impl<'de> Deserialize<'de> for DocumentNode {

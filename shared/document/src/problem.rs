@@ -27,14 +27,13 @@ pub struct DocumentProblem {
 
 impl DocumentProblem {
     pub(crate) fn new(problem: impl AsRef<str>, remedy: impl AsRef<str>) -> Self {
-        let cut = |text: &str| text.chars().take(MAX_MESSAGE_CHARS).collect();
-        let problem = cut(problem.as_ref());
-        let remedy = cut(remedy.as_ref());
+        let problem = cut_message(problem.as_ref());
+        let remedy = cut_message(remedy.as_ref());
         Self { line: 0, column: 0, path: String::new(), problem, remedy }
     }
 
-    pub(crate) fn at(self, (line, column): (u64, u64)) -> Self {
-        Self { line, column, ..self }
+    pub(crate) fn at(self, position: TextPosition) -> Self {
+        Self { line: position.line, column: position.column, ..self }
     }
 
     /// Returns a problem if `text` contains a shell variable. The variable is named only if it is
@@ -66,6 +65,22 @@ impl DocumentProblem {
             (line, path) => format!("{line}:{}: {path}", self.column),
         }
     }
+}
+
+fn cut_message(text: &str) -> String {
+    text.chars().take(MAX_MESSAGE_CHARS).collect()
+}
+
+/// A line and a column in the text of a document, both counted from 1.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TextPosition {
+    pub(crate) line: u64,
+    pub(crate) column: u64,
+}
+
+impl TextPosition {
+    /// The position of a value that does not come from text.
+    pub(crate) const NONE: Self = Self { line: 0, column: 0 };
 }
 
 impl fmt::Display for DocumentProblem {

@@ -73,15 +73,18 @@ pub(crate) fn describe(json_type: &str) -> &'static str {
 /// Lists what a value may be, such as `now` and `{lsn: …}`.
 fn choices(schema: &Value) -> Vec<String> {
     let leaves = leaves(schema);
-    let choice = |leaf: &&Value| match (leaf["const"].as_str(), keys(leaf).next()) {
+    leaves.iter().map(|leaf| describe_choice(leaf, leaves.len() > 1)).collect()
+}
+
+fn describe_choice(leaf: &Value, has_alternatives: bool) -> String {
+    match (leaf["const"].as_str(), keys(leaf).next()) {
         (Some(keyword), _) => keyword.to_owned(),
-        (_, Some((key, _))) if leaves.len() > 1 => format!("{{{key}: …}}"),
+        (_, Some((key, _))) if has_alternatives => format!("{{{key}: …}}"),
         _ if leaf["type"] == "boolean" => "true or false".to_owned(),
         _ if leaf["type"] == json!(["object", "boolean"]) => "true, false or a mapping".to_owned(),
         _ if leaf["type"] == "integer" => "an integer".to_owned(),
         _ => describe(leaf["type"].as_str().unwrap_or_default()).to_owned(),
-    };
-    leaves.iter().map(choice).collect()
+    }
 }
 
 fn wrong_type(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
@@ -211,10 +214,7 @@ fn unknown_keys<'s>(at: &DocumentCursor<'_>, schema: &'s Value) -> HashSet<&'s s
     let mut misspelled = HashSet::new();
     let unknown = at.entries().filter(|(name, _)| !known.contains(name));
     for (name, value) in unknown.take_while(|_| !at.report.is_full()) {
-        let has_key =
-            |key| referenced(key).is_some_and(|of| of.schema["properties"][name].is_object());
-        let below: Vec<_> =
-            keys(schema).filter(|(_, key)| has_key(key)).map(|entry| entry.0).collect();
+        let below = sections_with_key(schema, name);
         let remedy = match below.first() {
             Some(first) => format!("it belongs under `{}`: `{first}.{name}`", below.join("` or `")),
             None => {
@@ -227,6 +227,16 @@ fn unknown_keys<'s>(at: &DocumentCursor<'_>, schema: &'s Value) -> HashSet<&'s s
         value.on_key().error("unknown key", remedy);
     }
     misspelled
+}
+
+/// Returns the keys of `schema` whose own mapping has the key `name`.
+fn sections_with_key<'s>(schema: &'s Value, name: &str) -> Vec<&'s str> {
+    keys(schema)
+        .filter(|(_, section)| {
+            referenced(section).is_some_and(|rules| rules.schema["properties"][name].is_object())
+        })
+        .map(|(key, _)| key)
+        .collect()
 }
 
 /// Reads a mapping whose keys the user chooses.

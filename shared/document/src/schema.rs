@@ -166,15 +166,16 @@ fn publish_keywords(schema: &mut Schema) {
     if words.is_empty() {
         return;
     }
-    let any_case = |c: char| {
-        if c.is_ascii_alphabetic() {
-            format!("[{}{}]", c.to_ascii_lowercase(), c.to_ascii_uppercase())
-        } else {
-            c.to_string()
-        }
-    };
-    let pattern: String = words.join("|").chars().map(any_case).collect();
+    let pattern: String = words.join("|").chars().map(pattern_for_any_case).collect();
     variants.push(json!({"type": "string", "pattern": format!("^({pattern})$")}));
     schema.remove("oneOf");
     schema.insert("anyOf".to_owned(), variants.into());
+}
+
+fn pattern_for_any_case(c: char) -> String {
+    if c.is_ascii_alphabetic() {
+        format!("[{}{}]", c.to_ascii_lowercase(), c.to_ascii_uppercase())
+    } else {
+        c.to_string()
+    }
 }

@@ -13,6 +13,7 @@ use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 use self::reader::{ReadStop, SettingsReader, scalar_text};
 use crate::cursor::{DocumentCursor, ParseReport};
 use crate::node::{DocumentNode, NodeData};
+use crate::problem::TextPosition;
 use crate::{DocumentProblem, DocumentProblems, yaml};
 
 /// The maximum number of YAML comments before which a missing space is inserted. The text is parsed
@@ -66,7 +67,7 @@ impl SettingsMapping {
         warn_of_joined_values(&root, &mut warnings);
         // Clear the root's position. A value that does not come from the text inherits the position
         // of its section, so its errors would otherwise point at the first line.
-        Ok(Self { root: DocumentNode { position: (0, 0), ..root }, text, warnings })
+        Ok(Self { root: DocumentNode { position: TextPosition::NONE, ..root }, text, warnings })
     }
 
     /// Returns whether a top-level key is present, with or without a value.
@@ -153,11 +154,16 @@ fn documents_with(
 
 /// Returns the offset of the problem, if a comment starts there without a space before it.
 fn joined_comment(text: &str, problem: &DocumentProblem) -> Option<usize> {
-    let index = |number: u64| usize::try_from(number.checked_sub(1)?).ok();
-    let start: usize = text.split_inclusive('\n').take(index(problem.line)?).map(str::len).sum();
-    let (offset, _) = text.get(start..)?.char_indices().nth(index(problem.column)?)?;
+    let start: usize =
+        text.split_inclusive('\n').take(zero_based(problem.line)?).map(str::len).sum();
+    let (offset, _) = text.get(start..)?.char_indices().nth(zero_based(problem.column)?)?;
     let (before, after) = text.split_at(start + offset);
     (after.starts_with('#') && !before.ends_with(char::is_whitespace)).then_some(before.len())
+}
+
+/// Converts the number of a line or column to an index.
+fn zero_based(number: u64) -> Option<usize> {
+    usize::try_from(number.checked_sub(1)?).ok()
 }
 
 /// Warns of each key that lacks the space after its colon. Between braces, YAML reads `lease:5s` as

@@ -5,6 +5,7 @@ use serde_saphyr::{Budget, Error, ExternalMessageSource, Options};
 
 use crate::DocumentProblem;
 use crate::node::DocumentNode;
+use crate::problem::TextPosition;
 
 /// The largest text that is parsed, in bytes.
 pub const MAX_BYTES: usize = 1 << 20;
@@ -52,7 +53,9 @@ pub(crate) fn options() -> Options {
 }
 
 fn syntax_problem(text: &str, error: &Error) -> DocumentProblem {
-    let position = error.location().map_or((0, 0), |at| (at.line(), at.column()));
+    let position = error
+        .location()
+        .map_or(TextPosition::NONE, |at| TextPosition { line: at.line(), column: at.column() });
     let message = error.to_string();
     // The parser flattens an error inside an alias to text, so its variant cannot be matched.
     if message.contains("budget breached") || has_too_many_brackets(error) {
@@ -74,10 +77,10 @@ fn syntax_problem(text: &str, error: &Error) -> DocumentProblem {
         "fix the YAML syntax: indent with spaces, and put a space after the colon in `key: value`"
     };
     // `[${BROKERS}]` is a syntax error because of its braces.
-    let line = (1..).zip(text.lines()).find(|(number, _)| *number == position.0);
+    let line = (1..).zip(text.lines()).find(|(number, _)| *number == position.line);
     let variable = line.and_then(|(_, line)| DocumentProblem::unexpanded_variable(line));
     let located = variable.map(|problem| problem.at(position));
-    let cause = located.or_else(|| pasted_markup(text, position.0));
+    let cause = located.or_else(|| pasted_markup(text, position.line));
     cause.unwrap_or_else(|| DocumentProblem::new(message, remedy).at(position))
 }
 
@@ -99,6 +102,6 @@ fn pasted_markup(text: &str, error_line: u64) -> Option<DocumentProblem> {
         } else {
             DocumentProblem::no_break_space(line)?
         };
-        Some(problem.at((number, 1)))
+        Some(problem.at(TextPosition { line: number, column: 1 }))
     })
 }

@@ -55,32 +55,18 @@ impl AllowList {
         let restricted = uses_tls || files.is_some() || variables.is_some();
         let files = files.unwrap_or_default();
         let variables = variables.unwrap_or_default();
-        let invalid = |key, message: String, remedy| {
-            Err(Fault::new(FaultKind::Configuration, key, message).remedy(remedy))
-        };
 
-        let is_invalid = |path: &&PathBuf| !is_plain(path) || path.to_string_lossy().contains('*');
-        if let Some(path) = files.iter().find(is_invalid) {
+        if let Some(path) = files.iter().find(|path| !is_valid_file_entry(path)) {
             let message =
                 format!("`{}` is not an absolute path without `..` and `*`", path.display());
-            return invalid(
-                "allowFiles",
-                message,
-                "name a file or directory, like /etc/tidewire/secrets",
-            );
+            return Err(Fault::new(FaultKind::Configuration, "allowFiles", message)
+                .remedy("name a file or directory, like /etc/tidewire/secrets"));
         }
 
-        let is_invalid = |name: &&String| {
-            name.is_empty()
-                || name.strip_suffix('*').unwrap_or(name).contains(['*', '=', '$', ' ', ','])
-        };
-        if let Some(name) = variables.iter().find(is_invalid) {
+        if let Some(name) = variables.iter().find(|name| !is_valid_variable_entry(name)) {
             let message = format!("`{name}` is not a variable name or prefix");
-            return invalid(
-                "allowEnv",
-                message,
-                "use a name like PGPASSWORD or a prefix like KAFKA_*",
-            );
+            return Err(Fault::new(FaultKind::Configuration, "allowEnv", message)
+                .remedy("use a name like PGPASSWORD or a prefix like KAFKA_*"));
         }
 
         let files = files.to_vec();
@@ -113,13 +99,11 @@ impl AllowList {
     }
 
     pub(crate) fn check_variable(&self, name: &str) -> Result<(), AllowListRefusal> {
-        let matches = |entry: &String| match entry.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => name == entry,
-        };
         if OWN_VARIABLES.contains(&name) {
             Err(AllowListRefusal::OwnCredential)
-        } else if self.restricted && !self.variables.iter().any(matches) {
+        } else if self.restricted
+            && !self.variables.iter().any(|entry| allows_variable(entry, name))
+        {
             Err(AllowListRefusal::NotListed)
         } else {
             Ok(())
@@ -129,10 +113,9 @@ impl AllowList {
     /// Returns the path to open for `path`.
     pub(crate) fn check_file(&self, path: &Path) -> Result<PathBuf, AllowListRefusal> {
         let path = if self.restricted { self.resolve_listed(path)? } else { path.to_owned() };
-        let inode = |metadata: &Metadata| (metadata.dev(), metadata.ino());
         let file = path.metadata()?;
         let mut own = self.own_files.iter().filter_map(|own| own.metadata().ok());
-        if own.any(|own| inode(&own) == inode(&file)) {
+        if own.any(|own| is_same_file(&own, &file)) {
             return Err(AllowListRefusal::OwnCredential);
         }
         Ok(path)
@@ -161,4 +144,25 @@ impl AllowList {
 
 fn is_plain(path: &Path) -> bool {
     path.is_absolute() && path.components().all(|part| part != Component::ParentDir)
+}
+
+fn is_valid_file_entry(path: &Path) -> bool {
+    is_plain(path) && !path.to_string_lossy().contains('*')
+}
+
+fn is_valid_variable_entry(entry: &str) -> bool {
+    let name = entry.strip_suffix('*').unwrap_or(entry);
+    !entry.is_empty() && !name.contains(['*', '=', '$', ' ', ','])
+}
+
+/// Whether `entry`, which is a name or a prefix followed by `*`, allows the variable `name`.
+fn allows_variable(entry: &str, name: &str) -> bool {
+    match entry.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == entry,
+    }
+}
+
+fn is_same_file(first: &Metadata, second: &Metadata) -> bool {
+    first.dev() == second.dev() && first.ino() == second.ino()
 }

@@ -78,8 +78,9 @@ impl SecretReader {
 /// # Errors
 /// If a list is already in effect.
 pub fn restrict_node(allowed: AllowList) -> Result<(), Fault> {
-    let already_set = |_| Fault::new(FaultKind::Internal, "allow list", "is already in effect");
-    NODE_ALLOW_LIST.set(allowed).map_err(already_set)
+    NODE_ALLOW_LIST
+        .set(allowed)
+        .map_err(|_| Fault::new(FaultKind::Internal, "allow list", "is already in effect"))
 }
 
 /// Resolves a secret on a node or in the CLI.
@@ -108,8 +109,7 @@ pub fn resolve_bytes(reference: &SecretRef) -> Result<Vec<u8>, Fault> {
 /// # Errors
 /// `NodeState` if the file is not allowed or not readable.
 pub fn check_keytab(path: &str) -> Result<PathBuf, Fault> {
-    let readable = |path: PathBuf| Ok(File::open(&path).map(|_| path)?);
-    node_allow_list().check_keytab(Path::new(path)).and_then(readable).map_err(|refusal| {
+    node_allow_list().check_keytab(Path::new(path)).and_then(check_readable).map_err(|refusal| {
         let fault = SecretReader::Node.file_fault(path, &refusal);
         match refusal {
             AllowListRefusal::NotListed => fault.remedy(
@@ -118,6 +118,11 @@ pub fn check_keytab(path: &str) -> Result<PathBuf, Fault> {
             _ => fault,
         }
     })
+}
+
+fn check_readable(path: PathBuf) -> Result<PathBuf, AllowListRefusal> {
+    File::open(&path)?;
+    Ok(path)
 }
 
 /// Checks that documents may log in with this machine's own cloud identity.

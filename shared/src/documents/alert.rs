@@ -1,6 +1,7 @@
 //! Alert rules: the conditions that trigger notifications about a task, and the channels to notify.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -38,7 +39,8 @@ impl AlertRule {
     /// Default for [`AlertRule::repeat`].
     pub const DEFAULT_REPEAT: Period = Period::from_mins(240);
     /// Inclusive bounds of a non-zero [`AlertRule::repeat`].
-    pub const REPEAT_BOUNDS: (Period, Period) = (Period::from_mins(5), Period::from_mins(7 * 1440));
+    pub const REPEAT_BOUNDS: RangeInclusive<Period> =
+        Period::from_mins(5)..=Period::from_mins(7 * 1440);
 
     fn default_repeat() -> Period {
         Self::DEFAULT_REPEAT
@@ -73,13 +75,13 @@ pub struct When {
     pub problem: bool,
     /// How long the conditions must hold continuously.
     #[serde(default, rename = "for")]
-    #[schemars(transform = between((Period(0), When::MAX_DURATION)))]
+    #[schemars(transform = between(Period(0)..=When::MAX_DURATION))]
     pub lasting: Period,
 }
 
 impl When {
     /// Inclusive bounds of [`When::delay_above`].
-    pub const DELAY_BOUNDS: (Period, Period) = (Period(100), Period::from_mins(7 * 1440));
+    pub const DELAY_BOUNDS: RangeInclusive<Period> = Period(100)..=Period::from_mins(7 * 1440);
     /// Maximum of [`When::lasting`].
     pub const MAX_DURATION: Period = Period::from_mins(1440);
 

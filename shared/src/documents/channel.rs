@@ -163,8 +163,8 @@ pub fn origin(url: &str) -> Option<&str> {
     let rest = url.strip_prefix(scheme)?;
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let (host, _) = rest.split_at_checked(end)?;
-    let plain = |c: char| c.is_ascii_graphic() && !matches!(c, '@' | '\\');
-    let valid_host = !host.is_empty() && !host.starts_with(':') && host.chars().all(plain);
+    let is_plain = host.chars().all(|c| c.is_ascii_graphic() && !matches!(c, '@' | '\\'));
+    let valid_host = !host.is_empty() && !host.starts_with(':') && is_plain;
     let valid_chars = !url.chars().any(|c| c.is_whitespace() || c.is_control());
     (valid_host && valid_chars)
         .then(|| url.split_at_checked(scheme.len() + end).map(|(origin, _)| origin))?

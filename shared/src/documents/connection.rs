@@ -210,9 +210,10 @@ impl KafkaEndpoint {
     /// on this side (source or target). Skips properties that apply only to the other side, but
     /// copies unknown properties, so that they are later rejected by name.
     fn fill_properties(&self, properties: &mut BTreeMap<String, String>, known: &[&str]) {
-        let applies = |name: &str| known.contains(&name) || !Self::may_set(name);
-        for (name, value) in self.properties.iter().filter(|(name, _)| applies(name)) {
-            properties.entry(name.clone()).or_insert_with(|| value.clone());
+        for (name, value) in &self.properties {
+            if known.contains(&name.as_str()) || !Self::may_set(name) {
+                properties.entry(name.clone()).or_insert_with(|| value.clone());
+            }
         }
     }
 }

@@ -6,6 +6,7 @@
 //! affects serde, so a stored spec stays readable when a rule becomes stricter.
 
 use std::borrow::Cow;
+use std::ops::RangeInclusive;
 
 use schemars::transform::Transform;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -36,12 +37,14 @@ fn annotate(keyword: &'static str, value: Value) -> impl Transform {
 }
 
 /// Limits a duration or size to inclusive bounds.
-pub(crate) fn between<T: Serialize>((min, max): (T, T)) -> impl Transform {
+pub(crate) fn between<T: Serialize>(bounds: RangeInclusive<T>) -> impl Transform {
+    let (min, max) = bounds.into_inner();
     annotate(RANGE, json!({"min": min, "max": max}))
 }
 
 /// Like [`between`], but also allows zero.
-pub(crate) fn zero_or_between<T: Serialize>((min, max): (T, T)) -> impl Transform {
+pub(crate) fn zero_or_between<T: Serialize>(bounds: RangeInclusive<T>) -> impl Transform {
+    let (min, max) = bounds.into_inner();
     annotate(RANGE, json!({"min": min, "max": max, "orZero": true}))
 }
 

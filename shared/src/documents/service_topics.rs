@@ -71,17 +71,21 @@ fn service_of(topic: &str) -> Option<&'static str> {
 pub fn find(topics: &[String]) -> BTreeMap<&str, &'static str> {
     let has_mirror = topics.iter().any(|topic| service_of(topic) == Some(MIRROR_MAKER));
     let workers: Vec<_> = topics.iter().filter_map(|topic| connect_prefix(topic)).collect();
-    let service = |topic: &str| {
+    let mut services = BTreeMap::new();
+    for topic in topics {
         let is_heartbeat = has_mirror && topic.rsplit('.').next() == Some("heartbeats");
-        match connect_prefix(topic) {
+        let service = match connect_prefix(topic) {
             Some(prefix) if workers.iter().filter(|worker| **worker == prefix).count() >= 3 => {
                 Some(CONNECT)
             }
             _ if is_heartbeat => Some(MIRROR_MAKER),
             _ => service_of(topic),
+        };
+        if let Some(service) = service {
+            services.insert(topic.as_str(), service);
         }
-    };
-    topics.iter().filter_map(|topic| Some((topic.as_str(), service(topic)?))).collect()
+    }
+    services
 }
 
 /// If `topic` is named like the config, offset or status topic of a Kafka Connect cluster, returns

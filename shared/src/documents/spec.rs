@@ -17,6 +17,8 @@ mod source;
 mod target;
 mod transform;
 
+use std::ops::RangeInclusive;
+
 pub use debezium::{
     AddedField, DebeziumVersion, Encoding, Flatten, FlattenedDelete, HeartbeatRecords,
     MessageRecords, NameAdjustment, SchemaRegistry, TransactionRecords,
@@ -283,9 +285,9 @@ pub struct Retry {
 
 impl Retry {
     /// Inclusive bounds of [`Retry::connection`].
-    pub const CONNECTION_BOUNDS: (Period, Period) = (Period::from_mins(10), DAY);
+    pub const CONNECTION_BOUNDS: RangeInclusive<Period> = Period::from_mins(10)..=DAY;
     /// Inclusive bounds of [`Retry::other`].
-    pub const OTHER_BOUNDS: (Period, Period) = (Period::from_mins(1), DAY);
+    pub const OTHER_BOUNDS: RangeInclusive<Period> = Period::from_mins(1)..=DAY;
 }
 
 const DAY: Period = Period::from_mins(1440);
@@ -302,7 +304,7 @@ impl Default for Retry {
 pub struct Limits {
     /// Largest record (key and value) that is written. A copy task ignores the default, and copies
     /// records of up to 256 MiB.
-    #[schemars(transform = between((ByteSize(1), Limits::MAX_RECORD_BYTES)))]
+    #[schemars(transform = between(ByteSize(1)..=Limits::MAX_RECORD_BYTES))]
     pub record_bytes: ByteSize,
     /// Maximum bytes of keys and values per second. Zero means unlimited.
     pub bytes_per_second: ByteSize,

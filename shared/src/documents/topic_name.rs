@@ -44,9 +44,9 @@ pub fn sanitize(name: &str) -> String {
 /// `avro_unicode`.
 #[must_use]
 pub fn escape(name: &str) -> String {
-    let spell =
-        |c: char| if c.is_ascii() { c.to_string() } else { format!("_u{:04x}", u32::from(c)) };
-    name.chars().map(spell).collect()
+    name.chars()
+        .map(|c| if c.is_ascii() { c.to_string() } else { format!("_u{:04x}", u32::from(c)) })
+        .collect()
 }
 
 /// Returns a topic's name as it appears in Kafka's metrics. Kafka refuses to create a topic whose

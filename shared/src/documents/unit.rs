@@ -23,9 +23,13 @@ pub struct InvalidQuantity {
 /// Parses an integer with one unit, as `Display` writes it. Unlike `bytesize` and `jiff`, this
 /// covers the whole range of `u64`.
 fn parse_exact(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let scaled =
-        |(unit, scale): &(&str, u64)| scale.checked_mul(text.strip_suffix(unit)?.parse().ok()?);
-    if text == "0" { Some(0) } else { units.iter().find_map(scaled) }
+    if text == "0" {
+        return Some(0);
+    }
+    units.iter().find_map(|(unit, scale)| {
+        let count: u64 = text.strip_suffix(unit)?.parse().ok()?;
+        scale.checked_mul(count)
+    })
 }
 
 fn parse_bytes(text: &str) -> Option<u64> {

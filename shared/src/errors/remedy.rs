@@ -180,8 +180,11 @@ impl Remedy {
             let targets = merged.iter_mut().flat_map(|step| &mut step.choices);
             let choices = remedy.steps().into_iter().flat_map(|step| step.choices);
             for (index, (target, choice)) in targets.zip(choices).enumerate() {
-                let is_new = |command: &String| seen.insert((index, command.clone()));
-                target.commands.extend(choice.commands.into_iter().filter(is_new));
+                for command in choice.commands {
+                    if seen.insert((index, command.clone())) {
+                        target.commands.push(command);
+                    }
+                }
             }
         }
         Self::from_steps(&merged)

@@ -31,16 +31,18 @@ impl FromStr for Lsn {
     type Err = InvalidLsn;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let half = |digits: &str| {
-            let plain = !digits.is_empty() && digits.len() <= 8;
-            (plain && digits.bytes().all(|b| b.is_ascii_hexdigit()))
-                .then(|| u64::from_str_radix(digits, 16).ok())
-                .flatten()
-        };
         text.split_once('/')
-            .and_then(|(high, low)| Some(Self((half(high)? << 32) | half(low)?)))
+            .and_then(|(high, low)| Some(Self((parse_half(high)? << 32) | parse_half(low)?)))
             .ok_or_else(|| InvalidLsn(text.to_owned()))
     }
+}
+
+/// Parses one to eight hexadecimal digits, without the sign that `from_str_radix` accepts.
+fn parse_half(digits: &str) -> Option<u64> {
+    if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_hexdigit()) {
+        return None;
+    }
+    u64::from_str_radix(digits, 16).ok()
 }
 
 #[cfg(test)]

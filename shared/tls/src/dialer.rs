@@ -89,8 +89,9 @@ impl Dialer {
         role: CertificateRole,
         name: &str,
     ) -> Result<Self, Fault> {
-        let load = |config| MemberCredentials::load_in(data_dir, config, role, name);
-        let credentials = config.map(load).transpose()?;
+        let credentials = config
+            .map(|config| MemberCredentials::load_in(data_dir, config, role, name))
+            .transpose()?;
         if let Some(warning) = insecure_warning(config.map(|config| config.mode)) {
             // One process can be both a coordinator and a node.
             static WARNED: Once = Once::new();
@@ -239,8 +240,9 @@ async fn connect(uri: Uri, tls: Option<ClientTls>, timeout: Duration) -> Result<
             Some(tls) => Either::Right(tls.connect(&uri, tcp).await?),
         }))
     };
-    let timed_out = |_| io::Error::from(ErrorKind::TimedOut);
-    tokio::time::timeout(timeout, handshakes).await.map_err(timed_out)?
+    tokio::time::timeout(timeout, handshakes)
+        .await
+        .map_err(|_| io::Error::from(ErrorKind::TimedOut))?
 }
 
 fn local_address(stream: &Stream) -> Option<SocketAddr> {

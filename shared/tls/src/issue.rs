@@ -97,22 +97,17 @@ impl CertificateAuthority {
     /// # Errors
     /// Fails if a file is unreadable, or the key belongs to no unexpired CA certificate.
     pub fn load(ca_file: &Path, key_file: &Path) -> Result<Self, Fault> {
-        let unusable = |file, reason: &dyn Display| {
-            invalid_file(file, reason)
-                .remedy("use the ca.crt and ca.key that `tidewire cluster init` created")
-        };
-        let key = std::fs::read_to_string(key_file).map_err(|error| unusable(key_file, &error))?;
+        let key = std::fs::read_to_string(key_file)
+            .map_err(|error| unusable_ca_file(key_file, &error))?;
         let key = KeyPair::from_pem(&key)
-            .map_err(|_| unusable(key_file, &"is not an unencrypted PKCS #8 key in PEM"))?;
-        let certs =
-            CertificateDer::pem_file_iter(ca_file).map_err(|error| unusable(ca_file, &error))?;
-        let is_match = |cert: X509Certificate<'_>| {
-            let public_key = &*cert.public_key().subject_public_key.data;
-            cert.is_ca() && cert.validity().is_valid() && public_key == key.der_bytes()
-        };
-        let cert = certs.map_while(Result::ok).find(|der| parse(der).is_ok_and(is_match));
+            .map_err(|_| unusable_ca_file(key_file, &"is not an unencrypted PKCS #8 key in PEM"))?;
+        let certs = CertificateDer::pem_file_iter(ca_file)
+            .map_err(|error| unusable_ca_file(ca_file, &error))?;
+        let cert = certs
+            .map_while(Result::ok)
+            .find(|der| parse(der).is_ok_and(|cert| is_valid_ca_of(&cert, &key)));
         let reason = format!("is not the key of a valid CA certificate in {}", ca_file.display());
-        Self::new(cert.ok_or_else(|| unusable(key_file, &reason))?, key)
+        Self::new(cert.ok_or_else(|| unusable_ca_file(key_file, &reason))?, key)
     }
 
     fn new(cert: CertificateDer<'static>, key: KeyPair) -> Result<Self, Fault> {
@@ -254,6 +249,17 @@ impl CertificateAuthority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params
     }
+}
+
+/// Whether `cert` is a currently valid CA certificate that belongs to `key`.
+fn is_valid_ca_of(cert: &X509Certificate<'_>, key: &KeyPair) -> bool {
+    let public_key = &*cert.public_key().subject_public_key.data;
+    cert.is_ca() && cert.validity().is_valid() && public_key == key.der_bytes()
+}
+
+fn unusable_ca_file(file: &Path, reason: &dyn Display) -> Fault {
+    invalid_file(file, reason)
+        .remedy("use the ca.crt and ca.key that `tidewire cluster init` created")
 }
 
 impl SigningRequest {

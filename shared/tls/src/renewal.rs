@@ -32,8 +32,7 @@ pub(crate) struct CertificateRenewal {
 impl CertificateRenewal {
     /// Reads the stored renewal. Without `data_dir`, uses the state directory that systemd names.
     pub(crate) fn read(data_dir: Option<&Path>, role: CertificateRole, name: &str) -> Self {
-        let of_service = || std::env::split_paths(&std::env::var_os("STATE_DIRECTORY")?).next();
-        let dir = data_dir.map(Path::to_owned).or_else(of_service);
+        let dir = data_dir.map(Path::to_owned).or_else(systemd_state_directory);
         let path = dir.map(|dir| dir.join(format!("renewed-{role}-{name}.crt")));
         let cert = path.as_ref().and_then(|path| PemFile::read(KIND, path).ok());
         Self { path, cert, is_stored: true }
@@ -76,6 +75,11 @@ impl CertificateRenewal {
         self.cert = Some(PemFile::new(KIND, text));
         self.is_stored = stored.is_ok();
     }
+}
+
+fn systemd_state_directory() -> Option<PathBuf> {
+    let directories = std::env::var_os("STATE_DIRECTORY")?;
+    std::env::split_paths(&directories).next()
 }
 
 fn heading(files: &CertificateFiles) -> String {

@@ -71,11 +71,11 @@ impl Resolver {
             let lookup = self.lookup;
             let name = name.to_owned();
             let resolving = host.clone();
-            let work = move || {
+            let spawned = std::thread::Builder::new().name("dns".to_owned()).spawn(move || {
                 let answer = lookup(&name);
                 resolving.send_modify(|host| host.record(answer));
-            };
-            if let Err(error) = std::thread::Builder::new().name("dns".to_owned()).spawn(work) {
+            });
+            if let Err(error) = spawned {
                 host.send_modify(|host| host.record(Err(error)));
             }
         }

@@ -16,8 +16,7 @@ pub fn system() -> Vec<CertificateDer<'static>> {
         tracing::warn!(%error, "cannot read the system's CA certificates");
     }
     // Some clients refuse all roots if one is unusable.
-    let is_usable = |der: &CertificateDer<'static>| RootCertStore::empty().add(der.clone()).is_ok();
-    store.certs.into_iter().filter(is_usable).collect()
+    store.certs.into_iter().filter(|der| RootCertStore::empty().add(der.clone()).is_ok()).collect()
 }
 
 /// Returns the CAs of [`system`] and Mozilla's, which are built in for hosts without a store.

@@ -144,7 +144,6 @@ pub(crate) fn explain(error: &Error) -> (String, &'static str) {
         return (format!("cannot be used: {error}"), REISSUE);
     };
 
-    let time = |at: &UnixTime| format_time(at.as_secs().cast_signed());
     match error {
         // A different CA with the same name causes a signature error.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => (
@@ -153,12 +152,13 @@ pub(crate) fn explain(error: &Error) -> (String, &'static str) {
              certificate file",
         ),
         CertificateError::ExpiredContext { not_after, .. } => (
-            format!("expired at {}", time(not_after)),
+            format!("expired at {}", format_unix_time(*not_after)),
             "renew the certificate, or correct this machine's clock",
         ),
-        CertificateError::NotValidYetContext { not_before, .. } => {
-            (format!("is not valid until {}", time(not_before)), "check this machine's clock")
-        }
+        CertificateError::NotValidYetContext { not_before, .. } => (
+            format!("is not valid until {}", format_unix_time(*not_before)),
+            "check this machine's clock",
+        ),
         CertificateError::NotValidForNameContext { expected, .. } => (
             format!("is not valid for the host {}", expected.to_str()),
             "connect by a name or address that the certificate lists, or reissue it with this one",
@@ -173,6 +173,10 @@ pub(crate) fn explain(error: &Error) -> (String, &'static str) {
         ),
         other => (format!("is invalid: {other}"), REISSUE),
     }
+}
+
+fn format_unix_time(time: UnixTime) -> String {
+    format_time(time.as_secs().cast_signed())
 }
 
 /// Formats a Unix time in seconds as RFC 3339.

@@ -167,16 +167,8 @@ async fn replication(
     publication: &str,
     is_dry_run: bool,
 ) -> Result<(SlotFacts, PublicationFacts), Fault> {
-    let missing = |object: String| {
-        Fault::new(
-            FaultKind::SourceState,
-            object,
-            "does not exist, so there is no position to take over",
-        )
-        .remedy(REMEDY)
-    };
-
-    let mut slot = slot::fetch(sql, name).await?.ok_or_else(|| missing(format!("slot {name}")))?;
+    let mut slot =
+        slot::fetch(sql, name).await?.ok_or_else(|| missing_object(format!("slot {name}")))?;
     if !is_dry_run && let Some(pid) = slot.active_pid {
         let evidence = format!("process {pid} of the database streams from slot {name}");
         let fault = crate::still_running("the connector", evidence);
@@ -207,7 +199,12 @@ async fn replication(
     }
 
     let facts = publication::fetch(sql, publication).await?;
-    Ok((slot, facts.ok_or_else(|| missing(format!("publication {publication}")))?))
+    Ok((slot, facts.ok_or_else(|| missing_object(format!("publication {publication}")))?))
+}
+
+fn missing_object(object: String) -> Fault {
+    let message = "does not exist, so there is no position to take over";
+    Fault::new(FaultKind::SourceState, object, message).remedy(REMEDY)
 }
 
 fn table_topics(
@@ -270,21 +267,13 @@ fn warn_about_repeats(
     task: &PostgresTask,
     report: &mut dyn TakeoverReport,
 ) {
-    let options = &task.format.debezium;
-    // Rows without a unique key are recognized by their values, which the task cannot read from its
-    // own Avro.
-    let is_avro = options.encodings()[1] == Encoding::Avro;
-    let is_unknown = |tail: &PartitionTail| {
-        let needs_values = tail.lacks_keys || !options.key_columns.is_empty();
-        tail.lacks_positions
-            || !tail.is_complete
-            || (is_avro && needs_values && tail.first_offset.is_some())
-    };
-    let unknown =
-        ends.iter().filter(|(_, tail)| is_unknown(tail)).map(|(log, _)| log.topic.as_str());
+    let unmatched = ends
+        .iter()
+        .filter(|(_, tail)| is_unmatchable(tail, task))
+        .map(|(log, _)| log.topic.as_str());
     let outboxes =
         task.objects.iter().filter(|rule| rule.outbox.is_some()).map(|rule| rule.topic.as_str());
-    let distinct: BTreeSet<_> = unknown.chain(outboxes).collect();
+    let distinct: BTreeSet<_> = unmatched.chain(outboxes).collect();
     let topics: Vec<_> = distinct.into_iter().collect();
     if !topics.is_empty() {
         report.warn(format!(
@@ -293,6 +282,18 @@ fn warn_about_repeats(
             topics.join(", ")
         ));
     }
+}
+
+/// Whether the last records of a partition cannot be matched with their changes.
+fn is_unmatchable(tail: &PartitionTail, task: &PostgresTask) -> bool {
+    let options = &task.format.debezium;
+    // Rows without a unique key are recognized by their values, which the task cannot read from its
+    // own Avro.
+    let is_avro = options.encodings()[1] == Encoding::Avro;
+    let needs_values = tail.lacks_keys || !options.key_columns.is_empty();
+    tail.lacks_positions
+        || !tail.is_complete
+        || (is_avro && needs_values && tail.first_offset.is_some())
 }
 
 fn stored_bound(Delivered { before, xid, lsn, count, .. }: &Delivered) -> Value {

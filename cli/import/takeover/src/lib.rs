@@ -61,9 +61,9 @@ pub async fn take_over(
     options: TakeoverOptions<'_>,
     report: &mut dyn TakeoverReport,
 ) -> Result<(), Fault> {
-    let invalid =
-        |problems| Fault::new(FaultKind::Configuration, "the imported document", problems);
-    let spec = task.document.spec(secrets).map_err(invalid)?;
+    let spec = task.document.spec(secrets).map_err(|problems| {
+        Fault::new(FaultKind::Configuration, "the imported document", problems)
+    })?;
 
     if spec.target().connection.is_some() {
         let message =

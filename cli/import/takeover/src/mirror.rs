@@ -122,6 +122,23 @@ impl Search {
         self.found_next.is_none() && self.remaining >= 0
     }
 
+    /// Returns the part of the source partition `log` in which to search for the last copies.
+    fn originals_to_read(&self, log: &PartitionRange) -> PartitionRange {
+        if self.copies.0.is_empty() {
+            log.from(i64::MAX)
+        } else {
+            log.from(self.stored_next.unwrap_or(0) - WINDOW_OFFSETS)
+        }
+    }
+
+    /// Returns the part of the target partition `log` that may have copies of `unconfirmed`.
+    fn copies_to_read(&self, log: &PartitionRange) -> PartitionRange {
+        let offsets =
+            self.found_next.zip(self.unconfirmed.front()).map(|(next, (first, _))| next - first);
+        // Each copy may be followed by a transaction marker.
+        log.from(offsets.map_or(i64::MAX, |offsets| log.offsets.end - 2 * offsets - WINDOW_OFFSETS))
+    }
+
     /// Looks for the unconfirmed originals, in order, among the target's last `copies`, and sets
     /// `gap`. With `may_start_later`, the originals before the first copied one do not count.
     fn confirm(&mut self, copies: &[Fingerprint], may_start_later: bool) {
@@ -179,14 +196,11 @@ pub(crate) fn take_over(
         search.remaining = copies[index].offsets.end;
         Ok(true)
     })?;
-    let unread = |(log, search): (&PartitionRange, &Search)| {
-        if search.copies.0.is_empty() {
-            log.from(i64::MAX)
-        } else {
-            log.from(search.stored_next.unwrap_or(0) - WINDOW_OFFSETS)
-        }
-    };
-    let ranges: Vec<_> = originals.iter().zip(&searches).map(unread).collect();
+    let ranges: Vec<_> = originals
+        .iter()
+        .zip(&searches)
+        .map(|(log, search)| search.originals_to_read(log))
+        .collect();
     source.read(&ranges, READ_TIMEOUT, |index, record| {
         Ok(searches[index].examine(record.offset, Fingerprint::of(record)))
     })?;
@@ -223,11 +237,13 @@ fn searches(originals: &[PartitionRange], offsets: &[(Value, Value)], alias: &st
             Some((partition, value["offset"].as_i64()? + 1))
         })
         .collect();
-    let search = |log: &PartitionRange| Search {
-        stored_next: stored.get(&(log.topic.as_str(), log.partition.into())).copied(),
-        ..Search::default()
-    };
-    originals.iter().map(search).collect()
+    originals
+        .iter()
+        .map(|log| Search {
+            stored_next: stored.get(&(log.topic.as_str(), log.partition.into())).copied(),
+            ..Search::default()
+        })
+        .collect()
 }
 
 /// Sets `first_while_running` of each search, by the time of the oldest known copy. MirrorMaker
@@ -260,13 +276,11 @@ fn find_gaps(
     searches: &mut [Search],
     is_latest: bool,
 ) -> Result<(), Fault> {
-    let unread = |(log, owner): (&PartitionRange, &usize)| {
-        let Search { found_next, unconfirmed, .. } = &searches[*owner];
-        let offsets = found_next.zip(unconfirmed.front()).map(|(next, (first, _))| next - first);
-        // Each copy may be followed by a transaction marker.
-        log.from(offsets.map_or(i64::MAX, |offsets| log.offsets.end - 2 * offsets - WINDOW_OFFSETS))
-    };
-    let ranges: Vec<_> = copies.iter().zip(owners).map(unread).collect();
+    let ranges: Vec<_> = copies
+        .iter()
+        .zip(owners)
+        .map(|(log, owner)| searches[*owner].copies_to_read(log))
+        .collect();
     let mut found = vec![Vec::new(); ranges.len()];
     target.read(&ranges, READ_TIMEOUT, |index, record| {
         found[index].push(Fingerprint::of(record));

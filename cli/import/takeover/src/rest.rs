@@ -69,11 +69,13 @@ impl ConnectApi {
         let path = "/connectors?expand=info";
         let all = self.required(path)?;
         let described = descriptions(&all).ok_or_else(|| self.unexpected(path))?.into_iter();
-        let is_wanted = |info: &&Value| match name {
-            Some(name) => info["name"] == name,
-            None => IMPORTED_CLASSES.contains(&class_name(&info["config"]["connector.class"])),
-        };
-        let selected: Vec<_> = described.clone().filter(is_wanted).collect();
+        let selected: Vec<_> = described
+            .clone()
+            .filter(|info| match name {
+                Some(name) => info["name"] == name,
+                None => IMPORTED_CLASSES.contains(&connector_class(info)),
+            })
+            .collect();
 
         if selected.is_empty() {
             let names: Vec<_> = described.filter_map(|info| info["name"].as_str()).collect();
@@ -93,11 +95,10 @@ impl ConnectApi {
         }
 
         let plugins = self.required("/connector-plugins")?;
-        let is_used = |plugin: &&Value| {
+        let used = plugins.as_array().into_iter().flatten().filter(|plugin| {
             let class = class_name(&plugin["class"]);
-            selected.iter().any(|info| class_name(&info["config"]["connector.class"]) == class)
-        };
-        let used = plugins.as_array().into_iter().flatten().filter(is_used);
+            selected.iter().any(|info| connector_class(info) == class)
+        });
         let mut versions: BTreeSet<_> =
             used.filter_map(|plugin| plugin["version"].as_str()).collect();
 
@@ -187,13 +188,20 @@ fn descriptions(response: &Value) -> Option<Vec<&Value>> {
 /// Returns the states of a connector and of its tasks. Returns `None` if a state is missing,
 /// because the connector would then seem to be stopped.
 fn states(status: &Value) -> Option<(Value, Vec<Value>)> {
-    let state = |member: &Value| member.get("state").filter(|state| state.is_string()).cloned();
-    let tasks: Option<_> = status["tasks"].as_array()?.iter().map(state).collect();
-    state(&status["connector"]).zip(tasks)
+    let tasks: Option<_> = status["tasks"].as_array()?.iter().map(state_of).collect();
+    state_of(&status["connector"]).zip(tasks)
+}
+
+fn state_of(member: &Value) -> Option<Value> {
+    member.get("state").filter(|state| state.is_string()).cloned()
 }
 
 fn path(connector: &str, resource: &str) -> String {
     format!("/connectors/{}/{resource}", utf8_percent_encode(connector, NON_ALPHANUMERIC))
+}
+
+fn connector_class(info: &Value) -> &str {
+    class_name(&info["config"]["connector.class"])
 }
 
 /// Returns the shortest alias of a connector's class.

@@ -140,15 +140,25 @@ fn activity_in_topic(
         Fault::new(FaultKind::Configuration, format!("status topic {topic}"), message)
             .remedy("check status.storage.topic and the user's ACLs, or stop the worker")
     })?;
-    let state = |status: &Vec<u8>| payload(status)["state"].take();
-    let connector = statuses.get(format!("status-connector-{name}").as_bytes()).map(state);
+    let connector = statuses
+        .get(format!("status-connector-{name}").as_bytes())
+        .map(|status| stored_state(status));
     let prefix = format!("status-task-{name}-");
-    let is_task = |key: &[u8]| {
-        key.strip_prefix(prefix.as_bytes())
-            .is_some_and(|number| number.iter().all(u8::is_ascii_digit))
-    };
-    let tasks = statuses.iter().filter(|(key, _)| is_task(key)).map(|(_, status)| state(status));
+    let tasks = statuses
+        .iter()
+        .filter(|(key, _)| is_task_key(key, &prefix))
+        .map(|(_, status)| stored_state(status));
     Ok(activity(name, &connector.unwrap_or_default(), &tasks.collect::<Vec<_>>()))
+}
+
+/// Returns the state in a record of the status topic.
+fn stored_state(status: &[u8]) -> Value {
+    payload(status)["state"].take()
+}
+
+/// Whether `key` consists of `prefix` and the number of a task.
+fn is_task_key(key: &[u8], prefix: &str) -> bool {
+    key.strip_prefix(prefix.as_bytes()).is_some_and(|number| number.iter().all(u8::is_ascii_digit))
 }
 
 /// Reads the latest value of each key in a topic. Returns `None` if the topic does not exist.

@@ -106,15 +106,8 @@ fn release(translation: &mut ConnectorTranslation<'_>) -> DebeziumRelease {
 fn source(translation: &mut ConnectorTranslation<'_>) {
     let hosts = translation.required("database.hostname");
     let port = translation.number::<u16>("database.port").unwrap_or(5432);
-    let with_port = |host: &str| {
-        let has_port = host.rsplit(']').next().is_some_and(|end| end.contains(':'));
-        if has_port { host.to_owned() } else { format!("{host}:{port}") }
-    };
-    translation.set(
-        "source.hosts",
-        hosts.split(',').map(str::trim).map(with_port).collect::<Vec<_>>(),
-        "database.hostname",
-    );
+    let addresses: Vec<_> = hosts.split(',').map(|host| with_port(host.trim(), port)).collect();
+    translation.set("source.hosts", addresses, "database.hostname");
 
     for (key, path) in [("database.dbname", "source.database"), ("database.user", "source.user")] {
         let text = translation.required(key);
@@ -149,6 +142,12 @@ fn source(translation: &mut ConnectorTranslation<'_>) {
     } else if key.is_some() {
         translation.warn("database.sslkey: tasks read keys as PEM or PKCS#12; convert a DER key with `openssl pkey -inform DER`");
     }
+}
+
+/// Appends `port` to a host that has none.
+fn with_port(host: &str, port: u16) -> String {
+    let has_port = host.rsplit(']').next().is_some_and(|end| end.contains(':'));
+    if has_port { host.to_owned() } else { format!("{host}:{port}") }
 }
 
 /// Translates the settings of the slot and the publication. A new task has its own slot, so that it

@@ -35,13 +35,8 @@ pub(crate) fn worker(document: &Value) -> Result<Option<ConnectorProperties>, Do
 
     // Compare the workers' settings without their own addresses, which differ even within one
     // group.
-    let shared = |settings: &ConnectorProperties| {
-        let is_address = |name: &str| {
-            ["rest.", "advertised.", "listeners"].iter().any(|prefix| name.starts_with(prefix))
-        };
-        settings.clone().into_iter().filter(|(name, _)| !is_address(name)).collect::<Vec<_>>()
-    };
-    if workers.windows(2).any(|pair| shared(&pair[0].1) != shared(&pair[1].1)) {
+    if workers.windows(2).any(|pair| without_addresses(&pair[0].1) != without_addresses(&pair[1].1))
+    {
         let names = workers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
         return Err(problem(
             "",
@@ -50,6 +45,13 @@ pub(crate) fn worker(document: &Value) -> Result<Option<ConnectorProperties>, Do
         ));
     }
     Ok(workers.pop().map(|(_, settings)| settings))
+}
+
+fn without_addresses(settings: &ConnectorProperties) -> ConnectorProperties {
+    let prefixes = ["rest.", "advertised.", "listeners"];
+    let mut shared = settings.clone();
+    shared.retain(|name, _| !prefixes.iter().any(|prefix| name.starts_with(prefix)));
+    shared
 }
 
 fn find_containers<'v>(key: &'v str, value: &'v Value, found: &mut Vec<(&'v str, &'v Value)>) {
@@ -67,23 +69,30 @@ fn find_containers<'v>(key: &'v str, value: &'v Value, found: &mut Vec<(&'v str,
 
 /// Returns a container's environment variables. A variable without a value becomes a reference.
 fn variables(container: &Value) -> ConnectorProperties {
-    let variable = |name: &str, value: Option<String>| {
-        // Compose writes `$` as `$$`.
-        let value = value.map_or_else(|| format!("${{{name}}}"), |value| value.replace("$$", "$"));
-        (name.to_owned(), value)
-    };
-    let entry = |entry: &Value| match entry.as_str().map(|text| (text, text.split_once('='))) {
-        Some((_, Some((name, value)))) => Some(variable(name, Some(value.to_owned()))),
-        Some((name, None)) => Some(variable(name, None)),
-        None => Some(variable(entry["name"].as_str()?, scalar(&entry["value"]))),
-    };
     match container.get("environment").unwrap_or_else(|| &container["env"]) {
         Value::Object(entries) => {
             entries.iter().map(|(name, value)| variable(name, scalar(value))).collect()
         }
-        Value::Array(entries) => entries.iter().filter_map(entry).collect(),
+        Value::Array(entries) => entries.iter().filter_map(listed_variable).collect(),
         _ => ConnectorProperties::new(),
     }
+}
+
+/// Reads `NAME=VALUE`, `NAME`, or a mapping with `name` and `value`.
+fn listed_variable(entry: &Value) -> Option<(String, String)> {
+    let Some(text) = entry.as_str() else {
+        return Some(variable(entry["name"].as_str()?, scalar(&entry["value"])));
+    };
+    Some(match text.split_once('=') {
+        Some((name, value)) => variable(name, Some(value.to_owned())),
+        None => variable(text, None),
+    })
+}
+
+fn variable(name: &str, value: Option<String>) -> (String, String) {
+    // Compose writes `$` as `$$`.
+    let value = value.map_or_else(|| format!("${{{name}}}"), |value| value.replace("$$", "$"));
+    (name.to_owned(), value)
 }
 
 /// Converts environment variables to properties as container images do: `CONNECT_GROUP_ID` becomes

@@ -98,11 +98,8 @@ fn collect(
 
         let files =
             value["data"].as_object().into_iter().flatten().filter_map(|(_, entry)| entry.as_str());
-        let is_connect = |text: &&str| {
-            ["connector.class", "bootstrap.servers"].iter().any(|key| text.contains(key))
-        };
         found.push(ImportedConfiguration::Other("ConfigMap".to_owned()));
-        for text in files.filter(is_connect) {
+        for text in files.filter(|text| has_connect_settings(text)) {
             found.extend(read_from(Origin::ConfigMap, text)?);
         }
     } else if let Some(resource) =
@@ -128,6 +125,10 @@ fn collect(
         described.into_iter().try_for_each(|entry| collect(entry, origin, found))?;
     }
     Ok(())
+}
+
+fn has_connect_settings(text: &str) -> bool {
+    ["connector.class", "bootstrap.servers"].iter().any(|key| text.contains(key))
 }
 
 /// Reads a connector as the REST API, MSK Connect or CloudFormation describes it.

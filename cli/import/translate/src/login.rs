@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use fancy_regex::Regex;
+use fancy_regex::{Captures, Regex};
 use serde_json::json;
 
 use crate::translation::ConnectorTranslation;
@@ -243,19 +243,15 @@ impl Module<'_, '_> {
 fn options(module: &str) -> BTreeMap<String, String> {
     let syntax = Regex::new(r#"([\w.]+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))"#)
         .expect("a valid expression");
-    let option = |groups: fancy_regex::Captures<'_, str>| {
-        let mut parts = groups.iter().skip(1).flatten().map(|group| group.as_str());
-        let name = parts.next()?;
-        let value = parts.next()?;
-        Some((
-            name.to_owned(),
-            value
-                .split(r"\\")
-                .map(|part| part.replace("\\\"", "\""))
-                .collect::<Vec<_>>()
-                .join(r"\"),
-        ))
-    };
     // The expression needs no backtracking, so no search fails.
-    syntax.captures_iter(module).flatten().filter_map(option).collect()
+    syntax.captures_iter(module).flatten().filter_map(|groups| captured_option(&groups)).collect()
+}
+
+/// Returns the name and the unescaped value of an option.
+fn captured_option(groups: &Captures<'_, str>) -> Option<(String, String)> {
+    let mut parts = groups.iter().skip(1).flatten().map(|group| group.as_str());
+    let name = parts.next()?;
+    let escaped = parts.next()?;
+    let pieces: Vec<_> = escaped.split(r"\\").map(|piece| piece.replace("\\\"", "\"")).collect();
+    Some((name.to_owned(), pieces.join(r"\")))
 }

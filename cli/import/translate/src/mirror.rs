@@ -53,11 +53,8 @@ pub(crate) fn flows(
 
     let pairs =
         aliases.iter().flat_map(|source| aliases.iter().map(move |target| (*source, *target)));
-    let is_enabled = |(source, target): &(&str, &str)| {
-        let value = all.get(&format!("{source}->{target}.enabled")).or_else(|| all.get("enabled"));
-        source != target && value.is_some_and(|flag| flag.trim().eq_ignore_ascii_case("true"))
-    };
-    let enabled: Vec<_> = pairs.filter(is_enabled).collect();
+    let enabled: Vec<_> =
+        pairs.filter(|(source, target)| is_flow_enabled(all, source, target)).collect();
     if enabled.is_empty() {
         import.refuse(problem(
             "clusters",
@@ -104,8 +101,8 @@ pub(crate) fn flows(
         }
 
         translation.raw("enabled");
-        let (name, state) = dedicated_state(all, deployment, (source, target));
-        flow(translation, Some(name), (source, target), state);
+        let (name, state) = dedicated_state(all, deployment, source, target);
+        flow(translation, Some(name), source, target, state);
     }
 
     for name in unused {
@@ -113,12 +110,19 @@ pub(crate) fn flows(
     }
 }
 
+fn is_flow_enabled(all: &ConnectorProperties, source: &str, target: &str) -> bool {
+    let flag = all.get(&format!("{source}->{target}.enabled")).or_else(|| all.get("enabled"));
+    source != target && flag.is_some_and(|flag| flag.trim().eq_ignore_ascii_case("true"))
+}
+
 /// Returns the prefix of the flow or cluster that a property belongs to, or `None` if it is shared.
 fn scope_of(name: &str, aliases: &[&str]) -> Option<String> {
     let cluster_of = |text: &str| {
-        let starts =
-            |alias: &&str| text.strip_prefix(*alias).is_some_and(|rest| rest.starts_with('.'));
-        aliases.iter().copied().filter(starts).max_by_key(|alias| alias.len())
+        aliases
+            .iter()
+            .copied()
+            .filter(|alias| text.strip_prefix(*alias).is_some_and(|rest| rest.starts_with('.')))
+            .max_by_key(|alias| alias.len())
     };
     let flows = aliases.iter().filter_map(|source| {
         let target = cluster_of(name.strip_prefix(source)?.strip_prefix("->")?)?;
@@ -133,7 +137,8 @@ fn scope_of(name: &str, aliases: &[&str]) -> Option<String> {
 fn dedicated_state(
     all: &ConnectorProperties,
     deployment: &Deployment,
-    (source, target): (&str, &str),
+    source: &str,
+    target: &str,
 ) -> (String, ConnectWorker) {
     // A worker has the settings of its target cluster. It takes only a few top-level settings,
     // which then have priority.
@@ -182,13 +187,14 @@ pub(crate) fn connector(
         translation.warn("header.converter: the task copies header values unchanged, where a connector without ByteArrayConverter writes them in Base64");
         translation.raw("header.converter");
     }
-    flow(translation, name, ("source", "target"), state);
+    flow(translation, name, "source", "target", state);
 }
 
 fn flow(
     mut translation: ConnectorTranslation<'_>,
     name: Option<String>,
-    (source, target): (&str, &str),
+    source: &str,
+    target: &str,
     state: ConnectWorker,
 ) {
     let [source, target] = [("source", source), ("target", target)].map(|(side, alias)| {
@@ -280,16 +286,18 @@ fn topics(translation: &mut ConnectorTranslation<'_>, source: &str, target: &str
         }
     };
 
-    let pattern = |entry: &String| literal(entry).unwrap_or_else(|| format!("/{entry}/"));
-    let mut selected: Vec<_> = list_or(translation, "topics", ".*").iter().map(pattern).collect();
+    let mut selected: Vec<_> =
+        list_or(translation, "topics", ".*").iter().map(|entry| topic_pattern(entry)).collect();
     selected.sort();
     selected.dedup();
     if selected.iter().any(|entry| entry.starts_with('/')) {
         translation.only_default("refresh.topics.enabled", "true", "list the topics by name");
     }
 
-    let mut exclude: Vec<_> =
-        list_or(translation, "topics.exclude", r".*\.replica").iter().map(pattern).collect();
+    let mut exclude: Vec<_> = list_or(translation, "topics.exclude", r".*\.replica")
+        .iter()
+        .map(|entry| topic_pattern(entry))
+        .collect();
     // Exclude the internal topics that MirrorMaker never copies, whatever its topic lists say.
     // Their names depend on the release of Kafka.
     let declared = translation.text("strimzi.version");
@@ -319,6 +327,11 @@ fn topics(translation: &mut ConnectorTranslation<'_>, source: &str, target: &str
     {
         translation.warn("tasks write no heartbeat or checkpoint topics; monitor them with `tidewire task get`, and move consumers with `syncGroups` instead of RemoteClusterUtils");
     }
+}
+
+/// Converts a regular expression to a topic name if possible, or else puts it between slashes.
+fn topic_pattern(expression: &str) -> String {
+    literal(expression).unwrap_or_else(|| format!("/{expression}/"))
 }
 
 /// Returns the name that an expression stands for, if it has no operator other than a dot.
@@ -356,12 +369,8 @@ fn groups(translation: &mut ConnectorTranslation<'_>) {
         ("groups", ".*", "match"),
     ] {
         let entries = list_or(translation, key, default);
-        let glob = |expression: &str| {
-            let parts = expression.split(".*").map(literal);
-            parts.collect::<Option<Vec<_>>>().map(|parts| parts.join("*"))
-        };
         let globs: Option<Vec<_>> =
-            entries.iter().flat_map(|entry| entry.split('|')).map(glob).collect();
+            entries.iter().flat_map(|entry| entry.split('|')).map(as_glob).collect();
         if globs.is_none() {
             translation.refuse(
                 key,
@@ -371,4 +380,10 @@ fn groups(translation: &mut ConnectorTranslation<'_>) {
         }
         translation.set(&format!("syncGroups.{field}"), globs, key);
     }
+}
+
+/// Converts a regular expression that consists only of names and `.*`.
+fn as_glob(expression: &str) -> Option<String> {
+    let parts: Vec<_> = expression.split(".*").map(literal).collect::<Option<_>>()?;
+    Some(parts.join("*"))
 }

@@ -36,8 +36,10 @@ pub(crate) fn unwrap(text: &str) -> Result<String, DocumentProblem> {
     let unwrapped = body.unwrap_or_else(|| text.to_owned());
     for (what, expression) in UNREADABLE {
         let expression = regex(expression);
-        let is_found = |line: &str| !is_comment(line) && expression.is_match(line).unwrap_or(true);
-        if let Some(index) = unwrapped.lines().position(is_found) {
+        let found = unwrapped
+            .lines()
+            .position(|line| !is_comment(line) && expression.is_match(line).unwrap_or(true));
+        if let Some(index) = found {
             return Err(DocumentProblem {
                 line: index as u64 + 1,
                 column: 1,

@@ -28,9 +28,10 @@ pub(crate) fn resource(kind: &str, resource: &Value) -> Option<ImportedConfigura
 }
 
 fn renamed(prefix: &str, from: &Value, names: &[(&str, &str)]) -> ConnectorProperties {
-    let property =
-        |(key, name): &(&str, &str)| Some((format!("{prefix}{name}"), scalar(&from[key])?));
-    names.iter().filter_map(property).collect()
+    names
+        .iter()
+        .filter_map(|(key, name)| Some((format!("{prefix}{name}"), scalar(&from[key])?)))
+        .collect()
 }
 
 /// Returns the settings of the workers and clients that connect to one cluster.

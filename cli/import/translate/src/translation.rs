@@ -206,15 +206,9 @@ impl<'a> ConnectorTranslation<'a> {
 
     /// Accepts a property only with the value `default`, which may be a class without its package.
     pub(crate) fn only_default(&mut self, key: &str, default: &str, alternative: &str) {
-        let is_default = |text: &str| {
-            let is_built_in =
-                ["org.apache.kafka.", "io.debezium."].iter().any(|prefix| text.starts_with(prefix));
-            text.eq_ignore_ascii_case(default)
-                || (is_built_in && text.ends_with(&format!(".{default}")))
-        };
         match self.raw(key).as_deref().map(str::trim) {
             None => {}
-            Some(text) if is_default(text) => self.note_unused(key, IS_DEFAULT),
+            Some(text) if is_default_value(text, default) => self.note_unused(key, IS_DEFAULT),
             Some(_) if default.is_empty() => self.refuse(key, "is not supported", alternative),
             Some(_) => self.refuse(key, format!("is supported only as `{default}`"), alternative),
         }
@@ -313,10 +307,7 @@ impl<'a> ConnectorTranslation<'a> {
         worker: ConnectWorker,
     ) {
         for (key, value) in std::mem::take(&mut self.unread) {
-            let matches = |glob: &str| glob_matches(glob, &key);
-            if let Some((reason, _)) =
-                inert.iter().find(|(_, globs)| globs.split_whitespace().any(matches))
-            {
+            if let Some(reason) = inert_reason(inert, &key) {
                 self.note_unused(&key, reason);
             } else if key.starts_with("column.") && key.contains("mask") {
                 let forms =
@@ -375,4 +366,19 @@ impl<'a> ConnectorTranslation<'a> {
             }
         }
     }
+}
+
+/// Whether `text` is `default`, or the class of that name in a package of Kafka or Debezium.
+fn is_default_value(text: &str, default: &str) -> bool {
+    let is_built_in =
+        ["org.apache.kafka.", "io.debezium."].iter().any(|prefix| text.starts_with(prefix));
+    text.eq_ignore_ascii_case(default) || (is_built_in && text.ends_with(&format!(".{default}")))
+}
+
+/// Returns why the property `key` has no effect, if it is one of `inert`.
+fn inert_reason(inert: &[InertProperties], key: &str) -> Option<&'static str> {
+    inert
+        .iter()
+        .find(|(_, globs)| globs.split_whitespace().any(|glob| glob_matches(glob, key)))
+        .map(|(reason, _)| *reason)
 }

@@ -16,10 +16,6 @@ pub(crate) fn read(text: &str) -> Result<ImportedConfiguration, DocumentProblem>
     let lines: Vec<_> = text.lines().map(|line| line.trim_start_matches("export ")).collect();
     let found = file::read(&lines.join("\n"))
         .map_err(|problem| DocumentProblem { path: "--worker".to_owned(), ..problem })?;
-    let is_worker = |configuration: &ImportedConfiguration| match configuration {
-        ImportedConfiguration::Worker(settings) => settings.contains_key("bootstrap.servers"),
-        _ => false,
-    };
     let mut workers: Vec<_> = found.into_iter().filter(is_worker).collect();
     if workers.len() > 1 {
         return Err(problem(
@@ -34,13 +30,19 @@ pub(crate) fn read(text: &str) -> Result<ImportedConfiguration, DocumentProblem>
     })
 }
 
+fn is_worker(configuration: &ImportedConfiguration) -> bool {
+    match configuration {
+        ImportedConfiguration::Worker(settings) => settings.contains_key("bootstrap.servers"),
+        _ => false,
+    }
+}
+
 /// Adds the worker's converters and producer settings to a connector's properties. Those of the
 /// producer start with `producer.` afterwards.
 pub(crate) fn inherit(
     translation: &mut ConnectorTranslation<'_>,
     worker: Option<&ConnectorProperties>,
 ) -> ConnectWorker {
-    let inherited = |name: &str| format!("the worker's {name}");
     for converter in CONVERTERS {
         if !translation.has(converter) {
             translation.ignore_all(
@@ -50,12 +52,12 @@ pub(crate) fn inherit(
             if worker.is_some_and(|settings| !settings.contains_key(converter))
                 && converter != "header.converter"
             {
-                translation.add(converter, &inherited(converter), JSON_CONVERTER);
+                translation.add(converter, &inherited_label(converter), JSON_CONVERTER);
             }
             for (name, value) in
                 worker.into_iter().flatten().filter(|(name, _)| name.starts_with(converter))
             {
-                translation.add(name, &inherited(name), value);
+                translation.add(name, &inherited_label(name), value);
             }
         }
     }
@@ -76,13 +78,15 @@ pub(crate) fn inherit(
             "group.id" => state.group = text(),
             "status.storage.topic" => state.status_topic = text(),
             "topic.creation.enable" => {
-                translation.add(&format!("worker.{name}"), &inherited(name), value)
+                translation.add(&format!("worker.{name}"), &inherited_label(name), value)
             }
-            _ if name.starts_with("producer.") => translation.add(name, &inherited(name), value),
+            _ if name.starts_with("producer.") => {
+                translation.add(name, &inherited_label(name), value)
+            }
             _ if client::is_connection_setting(name) => {
                 let key = format!("producer.{name}");
                 if worker.is_some_and(|settings| !settings.contains_key(&key)) {
-                    translation.add(&key, &inherited(name), value);
+                    translation.add(&key, &inherited_label(name), value);
                 }
             }
             _ if CONVERTERS.iter().any(|converter| name.starts_with(converter)) => {}
@@ -98,6 +102,11 @@ pub(crate) fn inherit(
     translation.rename("producer.override.", "producer.");
     state.offset_topics.extend(translation.text("offsets.storage.topic"));
     state
+}
+
+/// Returns how messages refer to a property that comes from the worker.
+fn inherited_label(name: &str) -> String {
+    format!("the worker's {name}")
 }
 
 /// Reports that the worker's settings decide `key`.

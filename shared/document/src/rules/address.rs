@@ -30,15 +30,16 @@ fn addresses(at: &DocumentCursor<'_>, port: u16, strip_scheme: fn(&str) -> &str)
     if at.node.is_empty() {
         at.error("is empty", "add at least one entry");
     }
-    let read = |entry: DocumentCursor<'_>| {
-        let parts = entry.text().split(',').map(|part| address(strip_scheme(part.trim()), port));
-        entry.ok(if at.report.from_spec {
+    let mut addresses = Vec::new();
+    for entry in entries(at) {
+        let parsed = if at.report.from_spec {
             address(entry.text(), port).map(|address| vec![address])
         } else {
-            parts.collect()
-        })
-    };
-    entries(at).filter_map(read).flatten().collect()
+            entry.text().split(',').map(|part| address(strip_scheme(part.trim()), port)).collect()
+        };
+        addresses.extend(entry.ok(parsed).unwrap_or_default());
+    }
+    addresses
 }
 
 fn address(text: &str, default_port: u16) -> Result<String, DocumentProblem> {
@@ -52,8 +53,8 @@ fn address(text: &str, default_port: u16) -> Result<String, DocumentProblem> {
         Some(bracket) if text.starts_with('[') => text.split_at(bracket + 1),
         _ => text.split_at(text.find(':').unwrap_or(text.len())),
     };
-    let is_invalid = |c: char| c.is_whitespace() || matches!(c, '/' | ',' | '?' | '{');
-    if host.is_empty() || host.contains(is_invalid) {
+    if host.is_empty() || host.contains(char::is_whitespace) || host.contains(['/', ',', '?', '{'])
+    {
         return Err(DocumentProblem::new("is not a valid address", "use HOST:PORT"));
     }
     if port.is_empty() {
@@ -145,18 +146,12 @@ fn url_keys(url: &str) -> Result<Vec<(&'static str, String)>, DocumentProblem> {
         return Err(DocumentProblem::new("is not a PostgreSQL URL", remedy));
     };
 
-    let unescaped = || {
-        let remedy = "write @ as %40, / as %2F, ? as %3F and % as %25 in names and passwords";
-        DocumentProblem::new("is not correctly percent-encoded", remedy)
-    };
-
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
     let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
-    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
-    if database.contains('@') || query.contains('@') || !url.split('%').skip(1).all(is_escape) {
-        return Err(unescaped());
+    if database.contains('@') || query.contains('@') || !has_valid_escapes(url) {
+        return Err(invalid_encoding());
     }
 
     let mut keys =
@@ -179,6 +174,23 @@ fn url_keys(url: &str) -> Result<Vec<(&'static str, String)>, DocumentProblem> {
         keys.push((key, value));
     }
 
-    let decode = |value| percent_decode_str(value).decode_utf8().map_err(|_| unescaped());
-    keys.into_iter().map(|(key, value)| Ok((key, decode(value)?.into_owned()))).collect()
+    keys.into_iter()
+        .map(|(key, encoded)| {
+            let decoded =
+                percent_decode_str(encoded).decode_utf8().map_err(|_| invalid_encoding())?;
+            Ok((key, decoded.into_owned()))
+        })
+        .collect()
+}
+
+/// Whether two hexadecimal digits follow each `%`.
+fn has_valid_escapes(url: &str) -> bool {
+    url.split('%')
+        .skip(1)
+        .all(|rest| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2)
+}
+
+fn invalid_encoding() -> DocumentProblem {
+    let remedy = "write @ as %40, / as %2F, ? as %3F and % as %25 in names and passwords";
+    DocumentProblem::new("is not correctly percent-encoded", remedy)
 }

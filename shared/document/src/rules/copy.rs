@@ -162,9 +162,9 @@ pub(crate) fn summarize_service_topics(rule: &mut DocumentNode) {
 }
 
 fn timestamp(text: &str) -> Result<i64, DocumentProblem> {
-    let invalid =
-        |_| DocumentProblem::new("is not a valid timestamp", "use the form 2026-01-01T00:00:00Z");
-    text.parse().map(jiff::Timestamp::as_millisecond).map_err(invalid)
+    text.parse().map(jiff::Timestamp::as_millisecond).map_err(|_| {
+        DocumentProblem::new("is not a valid timestamp", "use the form 2026-01-01T00:00:00Z")
+    })
 }
 
 fn offsets(at: &DocumentCursor<'_>, _: ByPartition<String>) -> Option<Vec<StartOffset>> {

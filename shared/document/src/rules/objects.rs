@@ -109,9 +109,11 @@ fn columns(at: &DocumentCursor<'_>, rule: &mut ObjectRule) {
     if !include.is_empty() && !rule.columns.include_matching.is_empty() {
         at.key("columns").error("has both include and includeMatching", "keep one of them");
     }
-    let is_excluded =
-        |name| exclude.contains(name) || !include.is_empty() && !include.contains(name);
-    if let Some(name) = rule.partition_by.iter().find(|name| is_excluded(*name)) {
+    let excluded = rule
+        .partition_by
+        .iter()
+        .find(|name| exclude.contains(*name) || !include.is_empty() && !include.contains(*name));
+    if let Some(name) = excluded {
         let remedy = "include it, or partition by another column";
         at.key("partitionBy").error(format!("column {name} is excluded by `columns`"), remedy);
     }

@@ -182,12 +182,14 @@ fn bare<'t>(
     let end = text.find('.').unwrap_or(text.len());
     let (name, after) = text.split_at_checked(end).unwrap_or((text, ""));
     let is_wildcard = |c: char| wildcards == Wildcards::Allowed && matches!(c, '*' | '?');
-    let starts = |c: char| c.is_alphabetic() || c == '_' || is_wildcard(c);
-    let continues = |c: char| c.is_alphanumeric() || c == '_' || c == '$' || is_wildcard(c);
+    let has_valid_start =
+        name.starts_with(|c: char| c.is_alphabetic() || c == '_' || is_wildcard(c));
+    let has_valid_characters =
+        name.chars().all(|c| c.is_alphanumeric() || c == '_' || c == '$' || is_wildcard(c));
 
     match name.chars().next() {
         None => invalid("has an empty part", "use SCHEMA.TABLE"),
-        Some(first) if starts(first) && name.chars().all(continues) => {
+        Some(_) if has_valid_start && has_valid_characters => {
             let folded = name.to_ascii_lowercase();
             let is_glob = name.contains(is_wildcard);
             let form = if is_glob { NamePattern::Glob } else { NamePattern::Exact };

@@ -14,16 +14,18 @@ use crate::registry::RuleRegistry;
 const TABLE_VARIABLES: [&str; 4] = ["database", "schema", "table", "route"];
 
 pub(super) fn register(types: &mut RuleRegistry) {
-    let write = |pattern: NamePattern| pattern.to_string();
     types.of::<Topic>().syntax(|text| target(text, text));
     types.of::<TableTopic>().expand(unquoted).syntax(|text| template(text, &TABLE_VARIABLES));
     types.of::<TopicRename>().expand(unquoted).syntax(|text| template(text, &["topic"]));
-    types.of::<NamePattern>().parse(|text| Ok(NamePattern::name_or_glob(text))).write(write);
+    types
+        .of::<NamePattern>()
+        .parse(|text| Ok(NamePattern::name_or_glob(text)))
+        .write(|pattern: NamePattern| pattern.to_string());
     types
         .of::<TopicPattern>()
         .parse(topic_pattern)
         .read(|at, pattern: NamePattern| check_pattern(at, &pattern).map(|()| pattern))
-        .write(write);
+        .write(|pattern: NamePattern| pattern.to_string());
     types.of::<TopicRewrite>().check(rewrite);
 }
 

@@ -93,6 +93,14 @@ impl<'a> SettingsReader<'a> {
         if let NodeData::Scalar(value) = &self.at.node.data { Some(value) } else { None }
     }
 
+    fn quoted_bool(&self) -> Option<bool> {
+        self.text()?.trim().to_ascii_lowercase().parse().ok()
+    }
+
+    fn quoted_u64(&self) -> Option<u64> {
+        self.text()?.trim().parse().ok()
+    }
+
     /// Returns the error for a value of the wrong type. The error omits the value, which may be a
     /// token.
     fn expected(&self, expected: &str) -> ReadStop {
@@ -136,14 +144,12 @@ impl<'de> Deserializer<'de> for SettingsReader<'_> {
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadStop> {
-        let quoted = || self.text()?.trim().to_ascii_lowercase().parse().ok();
-        let value = self.scalar().and_then(Value::as_bool).or_else(quoted);
+        let value = self.scalar().and_then(Value::as_bool).or_else(|| self.quoted_bool());
         visitor.visit_bool(value.ok_or_else(|| self.expected("true or false"))?)
     }
 
     fn deserialize_u64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadStop> {
-        let quoted = || self.text()?.trim().parse().ok();
-        let value = self.scalar().and_then(Value::as_u64).or_else(quoted);
+        let value = self.scalar().and_then(Value::as_u64).or_else(|| self.quoted_u64());
         visitor.visit_u64(value.ok_or_else(|| self.expected("an integer without a sign"))?)
     }
 

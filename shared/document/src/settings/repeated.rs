@@ -41,7 +41,7 @@ pub(super) fn remove(
             && !earlier.is_null()
             && json!(earlier) != json!(value)
         {
-            let (line, _) = earlier.key_position;
+            let line = earlier.key_position.line;
             let problem = format!(
                 "repeats the key on line {line} with another value, which affects the security setting `{setting}`"
             );

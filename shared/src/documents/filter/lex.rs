@@ -82,10 +82,13 @@ fn first_word(text: &str) -> &str {
 }
 
 fn word(text: &str) -> (FilterToken, &str) {
-    let continues_word = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
     let end = text.find(|c: char| !continues_word(c)).unwrap_or(text.len());
     let (word, after) = text.split_at(end);
     (FilterToken::Word(word.to_ascii_lowercase()), after)
+}
+
+fn continues_word(c: char) -> bool {
+    c.is_alphanumeric() || c == '_' || c == '$'
 }
 
 fn symbol(text: &str) -> Result<(FilterToken, &str), String> {

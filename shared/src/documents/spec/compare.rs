@@ -143,10 +143,14 @@ fn any_pair<T>(left: &[T], right: &[T], test: fn(&T, &T) -> bool) -> bool {
 }
 
 fn shares_table(rule: &ObjectRule, other: &ObjectRule) -> bool {
-    let is_selected = |table| ObjectRule::index_of(std::slice::from_ref(other), table) != Ok(None);
     (&rule.topic, &rule.topic_rewrites) == (&other.topic, &other.topic_rewrites)
-        && (rule.tables.iter().any(is_selected)
+        && (rule.tables.iter().any(|table| may_select(other, table))
             || rule.patterns.iter().any(|pattern| other.patterns.contains(pattern)))
+}
+
+/// Whether `rule` selects `table`, or matching fails.
+fn may_select(rule: &ObjectRule, table: &TableName) -> bool {
+    ObjectRule::index_of(std::slice::from_ref(rule), table) != Ok(None)
 }
 
 fn shares_topic(rule: &TopicRule, other: &TopicRule) -> bool {

@@ -230,7 +230,7 @@ pub struct HeartbeatRecords {
     #[schemars(with = "Topic")]
     pub topic: String,
     /// Time between records.
-    #[schemars(transform = between((Period(10), Period::from_mins(1440))))]
+    #[schemars(transform = between(Period(10)..=Period::from_mins(1440)))]
     pub interval: Period,
 }
 

@@ -66,7 +66,7 @@ pub struct KafkaTask {
     #[serde(default = "KafkaTask::default_verify_interval")]
     #[serde(skip_serializing_if = "KafkaTask::is_default_verify_interval")]
     #[schemars(!skip_serializing_if)]
-    #[schemars(transform = zero_or_between((Period::from_secs(1), Period::from_mins(525_600))))]
+    #[schemars(transform = zero_or_between(Period::from_secs(1)..=Period::from_mins(525_600)))]
     #[schemars(transform = or_none())]
     pub verify_interval: Period,
     /// Number of shards, which limits how many nodes can share the task.

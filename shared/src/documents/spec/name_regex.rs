@@ -238,9 +238,12 @@ fn example(syntax: &Hir) -> Option<String> {
                 Class::Bytes(class) => class.clone(),
                 Class::Unicode(class) => class.to_byte_class()?,
             };
-            let is_in_class =
-                |byte: &u8| ranges.iter().any(|range| (range.start()..=range.end()).contains(byte));
-            NAME_CHARACTERS.bytes().find(is_in_class).map(|byte| char::from(byte).to_string())
+            NAME_CHARACTERS
+                .bytes()
+                .find(|byte| {
+                    ranges.iter().any(|range| (range.start()..=range.end()).contains(byte))
+                })
+                .map(|byte| char::from(byte).to_string())
         }
         HirKind::Repetition(repetition) => {
             Some(example(&repetition.sub)?.repeat(usize::try_from(repetition.min.max(1)).ok()?))

@@ -198,9 +198,11 @@ impl fmt::Display for TableName {
 /// unchanged.
 #[must_use]
 pub fn quote_identifier(name: &str) -> String {
-    let first = name.bytes().next().is_some_and(|b| b.is_ascii_lowercase() || b == b'_');
-    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_' || b == b'$';
-    if first && name.bytes().all(plain) {
+    let has_plain_start = name.bytes().next().is_some_and(|b| b.is_ascii_lowercase() || b == b'_');
+    let is_plain = name
+        .bytes()
+        .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_' || b == b'$');
+    if has_plain_start && is_plain {
         return name.to_owned();
     }
     format!("\"{}\"", name.replace('"', "\"\""))

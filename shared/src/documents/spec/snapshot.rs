@@ -42,7 +42,7 @@ pub struct Snapshot {
     /// How often each table is compared with its topic, beginning after its first snapshot. `none`
     /// turns these comparisons off. Requires `exactly_once`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(transform = between((Period::from_secs(1), Period::from_mins(525_600))))]
+    #[schemars(transform = between(Period::from_secs(1)..=Period::from_mins(525_600)))]
     #[schemars(transform = or_none())]
     pub verify_interval: Option<Period>,
 }

@@ -218,7 +218,7 @@ pub struct Heartbeat {
     /// How heartbeats are written.
     pub mode: HeartbeatMode,
     /// Time between heartbeats.
-    #[schemars(transform = between((Period::from_secs(1), Period::from_mins(60))))]
+    #[schemars(transform = between(Period::from_secs(1)..=Period::from_mins(60)))]
     pub interval: Period,
     /// The heartbeat table; `tidewire.dts_postgres_heartbeat` when absent.
     #[schemars(transform = only_with("mode", [HeartbeatMode::Table]))]
@@ -236,11 +236,13 @@ impl Heartbeat {
     /// Cloud DTS's table name in the `tidewire` schema.
     #[must_use]
     pub fn target_table(&self) -> Option<TableName> {
-        let default = || TableName {
+        if self.mode != HeartbeatMode::Table {
+            return None;
+        }
+        Some(self.table.clone().unwrap_or_else(|| TableName {
             schema: "tidewire".to_owned(),
             table: "dts_postgres_heartbeat".to_owned(),
-        };
-        (self.mode == HeartbeatMode::Table).then(|| self.table.clone().unwrap_or_else(default))
+        }))
     }
 }
 

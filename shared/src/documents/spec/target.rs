@@ -229,7 +229,7 @@ pub struct CreateTopics {
     /// The age at which the records in the new topic of a keyed table are compacted. Such a topic
     /// keeps each row's last record. With `none`, topics have `cleanup.policy=delete`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(transform = between((Period::from_secs(1), Period::from_mins(525_600))))]
+    #[schemars(transform = between(Period::from_secs(1)..=Period::from_mins(525_600)))]
     #[schemars(transform = or_none())]
     pub compact_after: Option<Period>,
     /// Whether the task raises `max.message.bytes` of its topics to fit `limits.recordBytes`. Where

@@ -174,10 +174,13 @@ fn with_shared_commands(
     tables: &[&TableReport],
     describe: impl Fn(&TableReport, &str) -> Option<Problem>,
 ) -> Option<Problem> {
-    let describe_some = |some: &[&TableReport]| {
-        describe(some.first()?, &table_flags(some.iter().map(|table| table.name.as_str())))
-    };
-    let mut parts: Vec<_> = tables.chunks(TABLES_PER_COMMAND).filter_map(describe_some).collect();
+    let mut parts: Vec<_> = tables
+        .chunks(TABLES_PER_COMMAND)
+        .filter_map(|chunk| {
+            let flags = table_flags(chunk.iter().map(|table| table.name.as_str()));
+            describe(chunk.first()?, &flags)
+        })
+        .collect();
     if tables.len() == 1 {
         return parts.pop();
     }
@@ -214,8 +217,6 @@ impl Wording {
 /// a whole word.
 fn without_name(text: &str, problem: &Problem, noun: &str) -> String {
     let [name] = problem.names.as_slice() else { return text.to_owned() };
-    let is_part_of_name =
-        |character: char| character.is_alphanumeric() || "_.-".contains(character);
 
     let mut replaced = String::new();
     let mut parts = text.split(name.as_str()).peekable();
@@ -232,6 +233,10 @@ fn without_name(text: &str, problem: &Problem, noun: &str) -> String {
         }
     }
     replaced
+}
+
+fn is_part_of_name(character: char) -> bool {
+    character.is_alphanumeric() || "_.-".contains(character)
 }
 
 fn merge_equal(mut problems: Vec<Problem>, noun: &str) -> Vec<Problem> {
@@ -257,9 +262,11 @@ fn merge(wording: Wording, mut group: Vec<Problem>, noun: &str) -> Option<Proble
         format!("{}, for {each}", wording.object)
     };
 
-    let reworded =
-        |problem: &Problem| problem.remedy.reworded(|text| without_name(text, problem, noun));
-    let remedy = Remedy::merge(&group.iter().map(reworded).collect::<Vec<_>>());
+    let reworded: Vec<_> = group
+        .iter()
+        .map(|problem| problem.remedy.reworded(|text| without_name(text, problem, noun)))
+        .collect();
+    let remedy = Remedy::merge(&reworded);
     let names = group.iter().flat_map(|problem| problem.names.clone()).collect();
     Some(Problem { object, names, message: wording.message, remedy, ..group.pop()? })
 }

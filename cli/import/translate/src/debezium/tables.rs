@@ -117,12 +117,13 @@ fn columns(translation: &mut ConnectorTranslation<'_>, fields: &FieldTransforms)
 /// Turns table names into case-insensitive patterns, because in Debezium a name ignores case, and
 /// its table need not exist.
 fn as_patterns(tables: &[TableName]) -> Vec<String> {
-    let pattern = |names: &[TableName]| {
-        let names: Vec<_> =
-            names.iter().map(|name| format!(r"{}\.{}", name.schema, name.table)).collect();
-        format!("/(?i){}/", names.join("|"))
-    };
-    tables.chunks(tables.len().div_ceil(PATTERNS_MAX).max(1)).map(pattern).collect()
+    tables.chunks(tables.len().div_ceil(PATTERNS_MAX).max(1)).map(pattern_for_any).collect()
+}
+
+fn pattern_for_any(tables: &[TableName]) -> String {
+    let names: Vec<_> =
+        tables.iter().map(|name| format!(r"{}\.{}", name.schema, name.table)).collect();
+    format!("/(?i){}/", names.join("|"))
 }
 
 /// Returns the tables to which the outbox router applies, and the others.
@@ -181,11 +182,10 @@ fn select(translation: &mut ConnectorTranslation<'_>) -> Selection {
     let mut excluded = other_tables;
     excluded.extend(other_schemas.iter().map(|schema| format!(r"(?:{schema})\..*")));
     if tables.is_empty() {
-        let all_of = |schema: &String| format!(r"/(?i)(?:{schema})\..*/");
         selection.patterns = if schemas.is_empty() {
             vec!["*.*".to_owned()]
         } else {
-            schemas.iter().map(all_of).collect()
+            schemas.iter().map(|schema| format!(r"/(?i)(?:{schema})\..*/")).collect()
         };
     } else if !schemas.is_empty() {
         excluded.push(format!(r"(?!(?:{})\.).*", schemas.join("|")));
