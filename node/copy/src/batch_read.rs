@@ -45,35 +45,42 @@ pub type FetchSteps = Vec<(usize, FetchStep)>;
 /// Returns the steps for a partition's data, and advances `position` past them. If a batch cannot
 /// be read, the steps end before that batch.
 pub fn read_steps(
-    mut data: Bytes,
-    mut filter: CommittedFilter,
+    data: Bytes,
+    filter: CommittedFilter,
     position: &mut PartitionPosition,
 ) -> (Vec<FetchStep>, Result<(), BatchError>) {
     let mut steps = Vec::new();
     let mut skipped = None;
-
-    let mut read_all = || {
-        while let Some(batch) = RecordBatch::take(&mut data)? {
-            let is_visible = filter.is_visible(&batch)?;
-            let offsets = batch.offsets().start.max(position.next)..batch.offsets().end;
-            if !offsets.is_empty() {
-                *position =
-                    PartitionPosition { next: offsets.end, leader_epoch: batch.leader_epoch() };
-                skipped = (!is_visible).then_some(*position);
-                if is_visible {
-                    steps.push(FetchStep::Records(BatchPart { batch, offsets, is_alone: false }));
-                }
-            }
-        }
-        Ok(())
-    };
-    let outcome = read_all();
+    let outcome = read_batches(data, filter, position, &mut steps, &mut skipped);
 
     if let [FetchStep::Records(only)] = steps.as_mut_slice() {
         only.is_alone = true;
     }
     steps.extend(skipped.map(FetchStep::Skip));
     (steps, outcome)
+}
+
+/// Adds a step for each visible batch past `position`, and advances `position`. `skipped` is left
+/// at the end of the last batch if that batch is not visible.
+fn read_batches(
+    mut data: Bytes,
+    mut filter: CommittedFilter,
+    position: &mut PartitionPosition,
+    steps: &mut Vec<FetchStep>,
+    skipped: &mut Option<PartitionPosition>,
+) -> Result<(), BatchError> {
+    while let Some(batch) = RecordBatch::take(&mut data)? {
+        let is_visible = filter.is_visible(&batch)?;
+        let offsets = batch.offsets().start.max(position.next)..batch.offsets().end;
+        if !offsets.is_empty() {
+            *position = PartitionPosition { next: offsets.end, leader_epoch: batch.leader_epoch() };
+            *skipped = (!is_visible).then_some(*position);
+            if is_visible {
+                steps.push(FetchStep::Records(BatchPart { batch, offsets, is_alone: false }));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Copies the batches out of a response that consists mostly of other data, such as aborted

@@ -88,11 +88,10 @@ impl BlockedTopics {
     fn insert(&mut self, new: TopicProblem) {
         let topic = new.topic.as_str();
         let partition = new.partition;
-        let covers = |problem: &TopicProblem| {
-            problem.topic == topic
-                && problem.partition.is_none_or(|blocked| Some(blocked) == partition)
-        };
-        if self.active.len() == BLOCKS_MAX || self.active.iter().any(covers) {
+        let is_covered = self.active.iter().any(|block| {
+            block.topic == topic && block.partition.is_none_or(|blocked| Some(blocked) == partition)
+        });
+        if self.active.len() == BLOCKS_MAX || is_covered {
             return;
         }
         let is_replaced = |problem: &TopicProblem| {

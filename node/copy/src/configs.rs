@@ -37,9 +37,8 @@ pub fn new_topic_configs(
     configs.extend(synced_configs(overrides, &sync));
 
     // The document's maximum lag takes precedence over a higher minimum of the source.
-    let number = |value: &String| value.parse::<i64>().ok();
-    if let Some(maximum) = task.new_topics.configs.get(MAX_COMPACTION_LAG).and_then(number)
-        && configs.get(MIN_COMPACTION_LAG).and_then(number) > Some(maximum)
+    if let Some(maximum) = numeric_config(&task.new_topics.configs, MAX_COMPACTION_LAG)
+        && numeric_config(&configs, MIN_COMPACTION_LAG) > Some(maximum)
     {
         configs.insert(MIN_COMPACTION_LAG.to_owned(), maximum.to_string());
     }
@@ -152,20 +151,25 @@ pub fn config_changes(
     before: Option<&BTreeMap<String, String>>,
     present: &BTreeMap<String, String>,
 ) -> BTreeMap<String, Option<String>> {
-    let lowers_limit = |name: &String, value: &String| {
-        let number = |text: &String| text.parse::<i64>().ok();
-        [MAX_BYTES, AFTER, BEFORE].contains(&name.as_str())
-            && present.get(name).and_then(number) > number(value)
-    };
-    let updates = wanted
-        .iter()
-        .filter(|(name, value)| present.get(*name) != Some(value) && !lowers_limit(name, value));
+    let updates = wanted.iter().filter(|(name, value)| {
+        present.get(*name) != Some(value) && !lowers_limit(present, name, value)
+    });
     let updates = updates.map(|(name, value)| (name.clone(), Some(value.clone())));
-    let is_stale = |name: &String, value: &String| {
-        !wanted.contains_key(name) && present.get(name) == Some(value)
-    };
-    let removals = before.into_iter().flatten().filter(|(name, value)| is_stale(name, value));
+    let removals = before
+        .into_iter()
+        .flatten()
+        .filter(|(name, value)| !wanted.contains_key(*name) && present.get(*name) == Some(*value));
     updates.chain(removals.map(|(name, _)| (name.clone(), None))).collect()
+}
+
+/// Whether setting `name` to `value` would lower a limit on the size or timestamp of records.
+fn lowers_limit(present: &BTreeMap<String, String>, name: &str, value: &str) -> bool {
+    [MAX_BYTES, AFTER, BEFORE].contains(&name)
+        && numeric_config(present, name) > value.parse::<i64>().ok()
+}
+
+fn numeric_config(configs: &BTreeMap<String, String>, name: &str) -> Option<i64> {
+    configs.get(name)?.parse().ok()
 }
 
 /// Whether an override with this name is copied to the target topic.

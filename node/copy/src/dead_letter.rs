@@ -31,23 +31,34 @@ impl RejectedRecord<'_> {
     #[must_use]
     pub fn dead_letters(&self, task: &str, reason: &str) -> Vec<(String, String)> {
         let Self { topic, partition, offset, timestamp, .. } = *self;
-        let base64 = |bytes: Option<&[u8]>| bytes.map(|bytes| BASE64_STANDARD.encode(bytes));
-        let header = |(name, value): &(&[u8], Option<&[u8]>)| json!({"name": base64(Some(name)), "value": base64(*value)});
-        let headers: Vec<_> = self.headers.iter().map(header).collect();
-        let record =
-            json!({"key": base64(self.key), "value": base64(self.value), "headers": headers})
-                .to_string();
+        let record = self.to_json();
         // The text is ASCII, so it can be split anywhere.
         let chunks = record.as_bytes().chunks(PART_BYTES);
         let parts = chunks.len();
-        let letter = |(part, chunk): (usize, &[u8])| {
-            let value = json!({
+        let mut letters = Vec::with_capacity(parts);
+        for (part, chunk) in (1_usize..).zip(chunks) {
+            let letter = json!({
                 "task": task, "topic": topic, "partition": partition, "offset": offset,
                 "timestamp": timestamp, "reason": reason, "part": part, "parts": parts,
                 "record": String::from_utf8_lossy(chunk),
             });
-            (format!("{topic}/{partition}/{offset}/{part}"), value.to_string())
-        };
-        (1..).zip(chunks).map(letter).collect()
+            letters.push((format!("{topic}/{partition}/{offset}/{part}"), letter.to_string()));
+        }
+        letters
     }
+
+    /// Returns the key, the value and the headers as JSON, with all bytes in Base64.
+    fn to_json(&self) -> String {
+        let headers: Vec<_> = self
+            .headers
+            .iter()
+            .map(|&(name, value)| json!({"name": to_base64(Some(name)), "value": to_base64(value)}))
+            .collect();
+        json!({"key": to_base64(self.key), "value": to_base64(self.value), "headers": headers})
+            .to_string()
+    }
+}
+
+fn to_base64(bytes: Option<&[u8]>) -> Option<String> {
+    bytes.map(|bytes| BASE64_STANDARD.encode(bytes))
 }

@@ -200,13 +200,12 @@ impl GroupPartition {
         else {
             return false;
         };
-        let is_start = |translated: TranslatedOffset| {
-            translated.is_exact
-                && Some(translated.source_offset) == source
-                && Some(translated.target_offset.max(translation.offset)) <= target
-        };
-        let has_continued =
-            !self.history.is_of_other_task && self.history.written.is_some_and(is_start);
+        let has_continued = !self.history.is_of_other_task
+            && self.history.written.is_some_and(|written| {
+                written.is_exact
+                    && Some(written.source_offset) == source
+                    && Some(written.target_offset.max(translation.offset)) <= target
+            });
         let is_exceeded = self.target.as_ref().is_some_and(OffsetCommit::is_exceeded);
         (Some(translation.offset) == target && !is_exceeded)
             || (has_continued && on_target == GroupMembership::Active)
@@ -255,8 +254,6 @@ impl GroupPartition {
     #[must_use]
     pub fn state(&self, is_synchronized: bool) -> Option<OffsetState> {
         let precision = self.translation.map(|translation| translation.precision);
-        let is_written =
-            || self.wanted().is_some_and(|(wanted, _)| self.own_commit() == Some(wanted));
         Some(match &self.source {
             None => {
                 return (is_synchronized && self.is_orphaned())
@@ -269,11 +266,18 @@ impl GroupPartition {
             {
                 OffsetState::Untranslatable
             }
-            Some(_) if precision == Some(TranslationPrecision::Exact) && is_written() => {
+            Some(_)
+                if precision == Some(TranslationPrecision::Exact) && self.is_wanted_written() =>
+            {
                 OffsetState::Translated
             }
             Some(_) => OffsetState::Outdated,
         })
+    }
+
+    /// Whether the task's own commit on the target is at the wanted offset.
+    fn is_wanted_written(&self) -> bool {
+        self.wanted().is_some_and(|(wanted, _)| self.own_commit() == Some(wanted))
     }
 }
 

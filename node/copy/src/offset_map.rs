@@ -68,6 +68,15 @@ impl MapSpan {
         self.skipped() == 0 && self.foreign() == 0 && !self.is_rewound()
     }
 
+    /// Whether no count is negative, and the counted records fit in the span's offsets.
+    fn is_possible(self) -> bool {
+        let source = self.source();
+        let target = self.target();
+        self.copied().min(self.skipped()).min(self.foreign()) >= 0
+            && target.end - target.start >= self.copied() + self.foreign()
+            && (self.is_rewound() || source.end - source.start >= self.copied() + self.skipped())
+    }
+
     /// Whether every offset of both logs has a copied record.
     pub(super) fn is_dense(self) -> bool {
         self.fills(self.source()) && self.fills(self.target())
@@ -124,14 +133,7 @@ pub fn add_details(map: &mut OffsetMap, earlier: &OffsetMap) {
     let mut points: Vec<_> = map.points.iter().chain(details).copied().collect();
     points.sort_unstable();
     points.dedup();
-    let is_possible = |span: MapSpan| {
-        let source = span.source();
-        let target = span.target();
-        span.copied().min(span.skipped()).min(span.foreign()) >= 0
-            && target.end - target.start >= span.copied() + span.foreign()
-            && (span.is_rewound() || source.end - source.start >= span.copied() + span.skipped())
-    };
-    if MapSpan::all(&points).all(is_possible) {
+    if MapSpan::all(&points).all(MapSpan::is_possible) {
         map.points = Arc::new(points);
     }
 }

@@ -59,14 +59,18 @@ struct Sample {
     bytes: u64,
 }
 
+impl Sample {
+    /// Whether a batch has the sample's codec, and a stored size within a factor of four.
+    fn is_similar(&self, codec: Codec, stored: u64) -> bool {
+        self.codec == codec && (self.stored / 4..self.stored * 4).contains(&stored)
+    }
+}
+
 impl SizeEstimate {
     /// Estimates the size of a batch's keys and values. Returns `None` if the batch should be
     /// measured, for example because a batch of another size may compress differently.
     fn estimate(&self, codec: Codec, stored: u64) -> Option<u64> {
-        let is_similar = |sample: &Sample| {
-            sample.codec == codec && (sample.stored / 4..sample.stored * 4).contains(&stored)
-        };
-        let sample = self.latest.filter(is_similar)?;
+        let sample = self.latest.filter(|sample| sample.is_similar(codec, stored))?;
         let is_due =
             codec == Codec::None || self.measured < EXACT_BYTES + self.passed / SAMPLE_RATIO;
         (!is_due).then(|| stored * sample.bytes / sample.stored)

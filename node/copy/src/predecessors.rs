@@ -111,12 +111,12 @@ impl PredecessorPositions {
     /// write to.
     #[must_use]
     pub fn pins(&self, layout: &CopyLayout) -> Vec<TopicPin> {
-        let is_others = |copied: &&CopiedTopic| {
-            !(0..copied.source.partitions)
-                .any(|partition| layout.owns(&copied.source.name, partition))
-        };
-        let others: BTreeSet<&str> =
-            layout.topics().iter().filter(is_others).map(|topic| topic.target.as_str()).collect();
+        let others: BTreeSet<&str> = layout
+            .topics()
+            .iter()
+            .filter(|copied| !owns_any_partition(layout, copied))
+            .map(|topic| topic.target.as_str())
+            .collect();
         let pins = self.records().flat_map(|record| &record.topics);
         pins.filter(|pin| !others.contains(pin.name.as_str())).cloned().collect()
     }
@@ -148,6 +148,10 @@ impl PredecessorPositions {
             })
             .collect()
     }
+}
+
+fn owns_any_partition(layout: &CopyLayout, copied: &CopiedTopic) -> bool {
+    (0..copied.source.partitions).any(|partition| layout.owns(&copied.source.name, partition))
 }
 
 #[cfg(test)]

@@ -37,6 +37,20 @@ struct Slot {
     durable: Option<i64>,
 }
 
+impl Slot {
+    fn new(start: &SourcePartition, layout: &CopyLayout, claimed: &KafkaPosition) -> Self {
+        let copied = layout.find(&start.topic);
+        Self {
+            topic: start.topic.clone(),
+            id: copied.map_or(TopicId::UNKNOWN, |copied| copied.source.id),
+            target: copied.map(|copied| copied.target.clone()).unwrap_or_default(),
+            partition: start.partition,
+            at: PartitionPosition { next: start.offset, leader_epoch: start.leader_epoch },
+            durable: claimed.of(&start.topic, start.partition).map(|at| at.next),
+        }
+    }
+}
+
 impl CopyProgress {
     /// Resumes from a claim. Slot numbers are indexes into `starts`.
     #[must_use]
@@ -45,18 +59,6 @@ impl CopyProgress {
         layout: &CopyLayout,
         starts: &[SourcePartition],
     ) -> Self {
-        let slot = |start: &SourcePartition| {
-            let copied = layout.find(&start.topic);
-            Slot {
-                topic: start.topic.clone(),
-                id: copied.map_or(TopicId::UNKNOWN, |copied| copied.source.id),
-                target: copied.map(|copied| copied.target.clone()).unwrap_or_default(),
-                partition: start.partition,
-                at: PartitionPosition { next: start.offset, leader_epoch: start.leader_epoch },
-                durable: claim.position.of(&start.topic, start.partition).map(|at| at.next),
-            }
-        };
-
         let mut durable = claim.position.clone();
         // Pending deletions complete before copying starts.
         durable.clearing.retain(|clearing| layout.defers(clearing));
@@ -77,7 +79,7 @@ impl CopyProgress {
                 ..*claim
             },
             is_sealed: false,
-            slots: starts.iter().map(slot).collect(),
+            slots: starts.iter().map(|start| Slot::new(start, layout, &claim.position)).collect(),
             changed_slots: (0..starts.len()).collect(),
             dirty: cleared || unrecorded,
         }

@@ -74,18 +74,22 @@ pub(super) fn shortfalls(
     let both_compact =
         compacts(&source_policy.value) && (compacts(&target_policy.value) || follows_policy);
 
-    let shortfall = |&Limit { name, kafka_default, cleanup }: &Limit| {
-        let needed = match cleanup {
-            Cleanup::Compact if !both_compact => return None,
-            Cleanup::Delete if !target_policy.value.contains("delete") => return None,
-            Cleanup::Delete if !source_policy.value.contains("delete") => -1,
-            _ => source.get(name)?.value.parse().ok()?,
+    let mut shortfalls = Vec::new();
+    for Limit { name, kafka_default, cleanup } in LIMITS {
+        let needed: Option<i64> = match cleanup {
+            Cleanup::Compact if !both_compact => None,
+            Cleanup::Delete if !target_policy.value.contains("delete") => None,
+            Cleanup::Delete if !source_policy.value.contains("delete") => Some(-1),
+            _ => source.get(name).and_then(|setting| setting.value.parse().ok()),
         };
+        let Some(needed) = needed else { continue };
         let present = capacity(target, name).unwrap_or(kafka_default);
         let is_short = present < if needed < 0 { i64::MAX } else { needed };
-        is_short.then_some(RetentionShortfall { name, present, needed })
-    };
-    LIMITS.iter().filter_map(shortfall).collect()
+        if is_short {
+            shortfalls.push(RetentionShortfall { name, present, needed });
+        }
+    }
+    shortfalls
 }
 
 #[cfg(test)]

@@ -57,20 +57,20 @@ pub fn moves(
     rules: &[TopicRule],
 ) -> Result<Vec<Vec<PartitionMove>>, Fault> {
     for target in targets {
-        let has_match = |position: &&KafkaPosition| {
-            partitions(position)
-                .any(|(topic, partition)| target_matches(target, topic, partition, rules))
-        };
-        if !positions.iter().any(has_match) {
+        let has_match = positions
+            .iter()
+            .flat_map(|position| partitions(position))
+            .any(|(topic, partition)| target_matches(target, topic, partition, rules));
+        if !has_match {
             return Err(not_copied(target));
         }
     }
-    let of = |position: &&KafkaPosition| {
+    let moves_by_position = positions.iter().map(|position| {
         partitions(position)
             .filter_map(|(topic, partition)| move_for(targets, topic, partition, rules))
             .collect()
-    };
-    Ok(positions.iter().map(of).collect())
+    });
+    Ok(moves_by_position.collect())
 }
 
 fn partitions(position: &KafkaPosition) -> impl Iterator<Item = (&str, u32)> {
@@ -107,14 +107,13 @@ fn move_for(
 ) -> Option<PartitionMove> {
     let matching =
         || targets.iter().filter(|target| target_matches(target, topic, partition, rules));
-    let specificity =
-        |target: &&CopyRewindTarget| (target.partition.is_some(), target.topic.is_some());
-    let target = matching().max_by_key(specificity)?;
+    let most_specific =
+        matching().max_by_key(|target| (target.partition.is_some(), target.topic.is_some()))?;
     let whole_topic = matching().any(|target| target.partition.is_none());
     Some(PartitionMove {
         topic: topic.to_owned(),
         partition,
-        at: target.at,
+        at: most_specific.at,
         whole_topic,
         found: None,
     })
@@ -155,13 +154,13 @@ pub fn rewound(
         .remedy("restore the positions topic")
     })?;
 
-    let is_moved = |(topic, partition): (&str, u32)| {
+    let moves_all = partitions(&newest.position).all(|(topic, partition)| {
         !may_select(rules, topic)
             || moves
                 .iter()
                 .any(|requested| requested.topic == topic && requested.partition == partition)
-    };
-    if !partitions(&newest.position).all(is_moved) {
+    });
+    if !moves_all {
         check_same_cluster(newest.position.cluster.as_ref(), cluster)?;
     }
 

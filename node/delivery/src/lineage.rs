@@ -132,14 +132,10 @@ impl LineageCheck<'_> {
     /// but its replacement leaves position records.
     fn check_successors(&self, own: &[&PriorRecord], all: &[PriorRecord]) -> Result<(), Fault> {
         let topics: BTreeSet<&String> = own.iter().flat_map(|record| &record.topics).collect();
-        let started_later = |record: &&PriorRecord| {
-            record.lineage.task_created_at_ms > self.backup_at_ms
-                || self.unstarted_tasks.contains(&record.shard.task)
-        };
         let successors: BTreeSet<&str> = all
             .iter()
             .filter(|record| record.shard.task != self.shard.task)
-            .filter(started_later)
+            .filter(|record| self.started_after_backup(record))
             .filter(|record| record.topics.iter().any(|topic| topics.contains(topic)))
             .map(|record| record.task_name.as_str())
             .collect();
@@ -148,6 +144,11 @@ impl LineageCheck<'_> {
         }
         let names = successors.into_iter().map(str::to_owned).collect();
         self.unless_acknowledged(self.lineage.restored_at_ms, RestoreConflict::Successors(names))
+    }
+
+    fn started_after_backup(&self, record: &PriorRecord) -> bool {
+        record.lineage.task_created_at_ms > self.backup_at_ms
+            || self.unstarted_tasks.contains(&record.shard.task)
     }
 
     fn fault(&self, message: &str, remedy: impl Into<Remedy>) -> Fault {

@@ -77,12 +77,12 @@ impl LogEnds {
 
     /// Adopts a result of [`Self::stored`], unless this owner already watches the topic.
     pub fn restore(&mut self, name: &str, id: TopicId, stored: StoredEnds) {
-        let end = |(partition, acknowledged)| {
+        let ends = stored.offsets.into_iter().map(|(partition, acknowledged)| {
             (partition, Box::new(End { acknowledged, ..End::default() }))
-        };
+        });
         self.topics.entry(name.to_owned()).or_insert_with(|| Topic {
             id,
-            partitions: stored.offsets.into_iter().map(end).collect(),
+            partitions: ends.collect(),
             truncations: stored.is_truncated.into(),
             reported: 0,
         });

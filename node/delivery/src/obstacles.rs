@@ -87,8 +87,10 @@ impl Obstacles {
     /// Returns the obstacle to report.
     #[must_use]
     pub fn current(&self, now_ms: i64) -> Option<Fault> {
-        let stall = || self.is_stalled(now_ms).then(|| self.stall(now_ms));
-        self.named.values().next().cloned().or_else(stall)
+        match self.named.values().next() {
+            Some(fault) => Some(fault.clone()),
+            None => self.is_stalled(now_ms).then(|| self.stall(now_ms)),
+        }
     }
 
     fn stall(&self, now_ms: i64) -> Fault {

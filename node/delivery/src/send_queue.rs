@@ -76,6 +76,12 @@ struct Window<B> {
     is_listed: bool,
 }
 
+impl<B> Window<B> {
+    fn empty() -> Self {
+        Self { batches: VecDeque::new(), sent: 0, refused: 0, leader: None, is_listed: false }
+    }
+}
+
 /// The unacknowledged batches of a transactional producer.
 #[derive(Clone, Debug, Hash)]
 pub struct SendQueue<B> {
@@ -101,14 +107,7 @@ impl<B: SealedBatch> SendQueue<B> {
     /// Appends a batch to its partition.
     pub fn push(&mut self, to: ProducerPartition, batch: B) {
         self.records += batch.count();
-        let empty = || Window {
-            batches: VecDeque::new(),
-            sent: 0,
-            refused: 0,
-            leader: None,
-            is_listed: false,
-        };
-        self.windows.entry(to).or_insert_with(empty).batches.push_back(batch);
+        self.windows.entry(to).or_insert_with(Window::empty).batches.push_back(batch);
         self.update(to);
     }
 

@@ -37,6 +37,17 @@ pub struct ShardRecord {
     pub is_related: bool,
 }
 
+impl ShardRecord {
+    fn hint(&self, topic_id: TopicId) -> PositionHint {
+        PositionHint {
+            topic_id,
+            partition: self.partition,
+            offset: 0,
+            serial: self.serial.min(2).saturating_sub(1),
+        }
+    }
+}
+
 /// Returns the task that wrote the latest related record, unless it has another name, was deleted,
 /// last ran on another node than `node`, or was being resharded. `topic_id` and `partitions`
 /// describe the positions topic.
@@ -51,11 +62,11 @@ pub fn predecessor(
         .iter()
         .filter(|record| record.is_related)
         .max_by_key(|record| record.written_at_ms)?;
-    let is_own = |record: &&ShardRecord| {
-        record.cluster == latest.cluster && record.shard.task == latest.shard.task
-    };
-    let mut own: BTreeMap<_, _> =
-        records.iter().filter(is_own).map(|record| (record.shard.index, record)).collect();
+    let mut own: BTreeMap<_, _> = records
+        .iter()
+        .filter(|record| record.cluster == latest.cluster && record.shard.task == latest.shard.task)
+        .map(|record| (record.shard.index, record))
+        .collect();
     if !latest.has_same_name || own.values().any(|record| record.is_deleted) {
         return None;
     }
@@ -72,19 +83,13 @@ pub fn predecessor(
     // position depends on the records of the retired shards.
     let has_inherited = own.is_empty() || current.values().all(|record| record.serial > 1);
 
-    let hint = |record: &ShardRecord| PositionHint {
-        topic_id,
-        partition: record.partition,
-        offset: 0,
-        serial: record.serial.min(2).saturating_sub(1),
-    };
     (is_whole && has_inherited).then_some(Predecessor {
         cluster: latest.cluster.clone(),
         task: latest.shard.task.clone(),
         created_at_ms: latest.lineage.task_created_at_ms,
         revision: current.values().map(|record| record.lineage.revision).max()?,
         output_digest: latest.output_digest,
-        shards: current.iter().map(|(index, record)| (*index, hint(record))).collect(),
+        shards: current.iter().map(|(index, record)| (*index, record.hint(topic_id))).collect(),
         retired: own.iter().map(|(index, record)| (*index, record.partition)).collect(),
         partitions,
     })

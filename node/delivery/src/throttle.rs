@@ -37,9 +37,8 @@ impl ShardThrottle {
     /// start full at time 0.
     #[must_use]
     pub fn new(limits: &Limits, shards: u32) -> Self {
-        let bucket = |per_second: u64| (per_second > 0).then(|| Bucket::full(per_second));
-        let bytes = bucket(limits.bytes_per_second.0);
-        let rows = bucket(limits.rows_per_second);
+        let bytes = Bucket::full(limits.bytes_per_second.0);
+        let rows = Bucket::full(limits.rows_per_second);
         Self { bytes, rows, shards: u64::from(shards.max(1)) }
     }
 
@@ -69,8 +68,13 @@ impl ShardThrottle {
 }
 
 impl Bucket {
-    fn full(per_second: u64) -> Self {
-        Self { per_second, tokens: nanos(per_second), updated_at: Duration::ZERO }
+    /// Returns a full bucket, or `None` for a rate of 0, which means no limit.
+    fn full(per_second: u64) -> Option<Self> {
+        (per_second > 0).then(|| Self {
+            per_second,
+            tokens: nanos(per_second),
+            updated_at: Duration::ZERO,
+        })
     }
 
     fn tokens(&self, now: Duration) -> i128 {

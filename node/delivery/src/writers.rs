@@ -27,13 +27,12 @@ impl SourceIdentity {
     /// can change.
     #[must_use]
     pub fn differs_from(&self, other: &Self) -> bool {
-        let differ = |a: &str, b: &str| !a.is_empty() && !b.is_empty() && a != b;
         match (self, other) {
             (
                 Self::Postgres { system_id, database, .. },
                 Self::Postgres { system_id: other_id, database: other_database, .. },
-            ) => system_id != other_id || differ(database, other_database),
-            (Self::Kafka(own), Self::Kafka(other)) => differ(own, other),
+            ) => system_id != other_id || known_and_different(database, other_database),
+            (Self::Kafka(own), Self::Kafka(other)) => known_and_different(own, other),
             _ => true,
         }
     }
@@ -48,6 +47,11 @@ impl SourceIdentity {
         (!hosts.is_empty() && !others.is_empty())
             .then(|| hosts.iter().any(|host| others.contains(host)))
     }
+}
+
+/// Whether two names differ. An empty name is unknown.
+fn known_and_different(own: &str, other: &str) -> bool {
+    !own.is_empty() && !other.is_empty() && own != other
 }
 
 impl fmt::Display for SourceIdentity {
@@ -145,9 +149,9 @@ impl WritingShards {
     /// Divides `all` into the shards of `task` and the others.
     #[must_use]
     pub fn new(all: Vec<WritingShard>, cluster: &ClusterId, task: &TaskId) -> Self {
-        let is_own =
-            |writer: &WritingShard| writer.cluster == *cluster && writer.shard.task == *task;
-        let (own, others) = all.into_iter().partition(is_own);
+        let (own, others) = all
+            .into_iter()
+            .partition(|writer| writer.cluster == *cluster && writer.shard.task == *task);
         Self { cluster: cluster.clone(), own, others }
     }
 
@@ -161,14 +165,18 @@ impl WritingShards {
     /// is ignored if the task already shares a topic with it, other than an `auxiliary` topic.
     #[must_use]
     pub fn owner_of(&self, topic: &str, id: TopicId, auxiliary: &[&str]) -> Option<&WritingShard> {
-        let is_partner = |other: &WritingShard| {
-            let mut own = self.own.iter().flat_map(|writer| &writer.topics);
-            own.any(|(name, topic)| {
-                !auxiliary.contains(&name.as_str()) && other.has_topic(name, topic.id)
-            })
-        };
         self.others.iter().find(|writer| {
-            self.is_owner(writer) && writer.has_topic(topic, id) && !is_partner(writer)
+            self.is_owner(writer)
+                && writer.has_topic(topic, id)
+                && !self.shares_topic_with(writer, auxiliary)
+        })
+    }
+
+    /// Whether `other` has pinned one of the task's topics, other than an `auxiliary` topic.
+    fn shares_topic_with(&self, other: &WritingShard, auxiliary: &[&str]) -> bool {
+        let mut own = self.own.iter().flat_map(|writer| &writer.topics);
+        own.any(|(name, topic)| {
+            !auxiliary.contains(&name.as_str()) && other.has_topic(name, topic.id)
         })
     }
 
@@ -184,19 +192,13 @@ impl WritingShards {
         };
         let first = if adopts_earlier { BTreeMap::new() } else { pinned.first_offsets.clone() };
         let is_bounded = !adopts_earlier && pinned.first_offsets_at_ms > 0;
-        let is_mixed_in = |other: &WritingShard| {
+        let mut other_writers =
+            self.others.iter().filter(|other| other.has_topic(topic, pinned.id));
+        let is_mixed_in = other_writers.any(|other| {
             other.written_at_ms > own.created_at_ms.max(pinned.first_offsets_at_ms)
                 || (!is_bounded && other.source != own.source)
-        };
-        if self
-            .others
-            .iter()
-            .any(|writer| writer.has_topic(topic, pinned.id) && is_mixed_in(writer))
-        {
-            ForeignRecords::Anywhere
-        } else {
-            ForeignRecords::Before(first)
-        }
+        });
+        if is_mixed_in { ForeignRecords::Anywhere } else { ForeignRecords::Before(first) }
     }
 }
 

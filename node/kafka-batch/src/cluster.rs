@@ -72,16 +72,22 @@ impl ClusterMetadata {
         name: &TopicName,
         partition: i32,
     ) -> Result<PartitionLeader, KafkaError> {
-        let error = |code: Code| KafkaError::from_code(code as i16);
-        let topic = self.topics.get(name).ok_or_else(|| error(Code::UnknownTopicOrPartition))?;
+        let topic =
+            self.topics.get(name).ok_or_else(|| kafka_error(Code::UnknownTopicOrPartition))?;
         KafkaError::check(topic.error_code)?;
-        let leader =
-            topic.leaders.get(&partition).ok_or_else(|| error(Code::UnknownTopicOrPartition))?;
+        let leader = topic
+            .leaders
+            .get(&partition)
+            .ok_or_else(|| kafka_error(Code::UnknownTopicOrPartition))?;
         self.brokers
             .contains_key(&leader.broker)
             .then_some(*leader)
-            .ok_or_else(|| error(Code::LeaderNotAvailable))
+            .ok_or_else(|| kafka_error(Code::LeaderNotAvailable))
     }
+}
+
+fn kafka_error(code: Code) -> KafkaError {
+    KafkaError::from_code(code as i16)
 }
 
 /// Sends the requests that any broker can answer.
@@ -98,18 +104,19 @@ pub(crate) struct AnyBrokerClient {
 impl AnyBrokerClient {
     pub(crate) fn new(connector: &Arc<BrokerConnector>) -> Result<Self, Fault> {
         let settings = &connector.settings;
-        let parse = |text| {
-            let unsupported = || {
-                connector.fallback.unsupported(
-                    settings.side().key("brokers"),
-                    format_args!("has the address {text}"),
-                )
+        let mut bootstrap = Vec::new();
+        for text in settings.brokers().split(',') {
+            let Some(address) = BrokerAddress::parse(text) else {
+                let key = settings.side().key("brokers");
+                return Err(connector
+                    .fallback
+                    .unsupported(key, format_args!("has the address {text}")));
             };
-            BrokerAddress::parse(text).ok_or_else(unsupported)
-        };
+            bootstrap.push(address);
+        }
         Ok(Self {
             connector: Arc::clone(connector),
-            bootstrap: settings.brokers().split(',').map(parse).collect::<Result<_, _>>()?,
+            bootstrap,
             advertised: Vec::new(),
             connection: None,
             connected_at: Instant::now(),

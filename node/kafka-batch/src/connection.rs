@@ -87,12 +87,13 @@ impl BrokerConnector {
         if let Some(Sasl::Kerberos(_)) = settings.sasl() {
             return Err(fallback.unsupported(key("security"), "uses GSSAPI"));
         }
-        let unusable = || fallback.unsupported(key("security"), "has a kind of certificate or key");
+        let tls = settings.tls().map(|tls_settings| {
+            tls::config(&tls_settings).ok_or_else(|| {
+                fallback.unsupported(key("security"), "has a kind of certificate or key")
+            })
+        });
         Ok(Arc::new(Self {
-            tls: settings
-                .tls()
-                .map(|tls_settings| tls::config(&tls_settings).ok_or_else(unusable))
-                .transpose()?,
+            tls: tls.transpose()?,
             client_id: settings
                 .property::<String>("client.id")
                 .map_or_else(|| "tidewire".into(), Into::into),

@@ -328,14 +328,8 @@ impl TransactionalClient for BatchProducer {
     fn abort(&mut self, timeout: Duration) -> EndReport {
         let started = Instant::now();
         self.shared.fail(self.lifecycle.misuse("was aborted"));
-        // Under transactions v1, abort only when no batch is in flight. A batch that arrives after
-        // the abort marker would block the partition's consumers indefinitely. Without an abort,
-        // the next InitProducerId or the transaction's timeout fences that batch.
-        let is_safe = |state: &ProducerState| {
-            state.session.is_v2 || state.unanswered.values().all(|count| *count == 0)
-        };
         let report = match self.lifecycle.expect(ProducerPhase::InTransaction) {
-            Ok(()) if self.shared.wait(timeout, is_safe) => {
+            Ok(()) if self.shared.wait(timeout, ProducerState::can_abort) => {
                 self.end(EndKind::Abort, timeout.saturating_sub(started.elapsed()))
             }
             Ok(()) => not_ended(self.shared.timed_out("batches are still in flight".to_owned())),

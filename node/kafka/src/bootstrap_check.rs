@@ -24,15 +24,19 @@ pub(crate) fn check_same_cluster(
         return Ok(());
     }
     let mismatch = std::thread::scope(|scope| {
-        let query = |broker| (broker, scope.spawn(move || cluster_id(settings, broker, timeout)));
-        let queries: Vec<_> = bootstrap.into_iter().map(query).collect();
+        let queries: Vec<_> = bootstrap
+            .into_iter()
+            .map(|broker| (broker, scope.spawn(move || cluster_id(settings, broker, timeout))))
+            .collect();
         let mut ids =
             queries.into_iter().filter_map(|(broker, id)| Some((broker, id.join().ok()??)));
         let (first, id) = ids.next()?;
         ids.find(|(_, other)| *other != id).map(|(broker, _)| (broker, first))
     });
-    let key = || settings.side().key("brokers");
-    mismatch.map_or(Ok(()), |(broker, first)| Err(fault(key(), broker, first)))
+    match mismatch {
+        Some((broker, first)) => Err(fault(settings.side().key("brokers"), broker, first)),
+        None => Ok(()),
+    }
 }
 
 fn is_advertised(cluster: &ClusterFacts, broker: &str) -> bool {

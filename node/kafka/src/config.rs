@@ -323,10 +323,10 @@ fn validate_record_bytes(record_bytes: ByteSize) -> Result<u64, Fault> {
 }
 
 fn broker_list(brokers: &[String], side: ClusterSide) -> Result<String, Fault> {
-    let usable = |broker: &String| {
+    let all_usable = brokers.iter().all(|broker| {
         !broker.is_empty() && !broker.contains(|c: char| c == ',' || c.is_whitespace() || c == '\0')
-    };
-    if brokers.is_empty() || !brokers.iter().all(usable) {
+    });
+    if brokers.is_empty() || !all_usable {
         return Err(Fault::new(
             FaultKind::Configuration,
             side.key("brokers"),

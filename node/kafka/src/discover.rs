@@ -48,24 +48,22 @@ pub fn try_brokers(endpoint: &KafkaEndpoint) -> Vec<HostTest> {
             })
             .collect();
 
-        let joined = probes.into_iter().zip(&endpoint.brokers);
         let mut first = None;
-        let mut check_cluster_id = |broker: &str, (took_ms, id): (u64, Option<String>)| {
-            let (first, first_id) = first.get_or_insert_with(|| (broker.to_owned(), id.clone()));
-            if *first_id == id {
-                Ok(took_ms)
-            } else {
-                Err(bootstrap_check::fault("brokers", broker, first))
-            }
-        };
-
-        joined
-            .filter_map(|(result, broker)| {
-                let took =
-                    result.join().ok()?.and_then(|reported| check_cluster_id(broker, reported));
-                Some(host_test(broker, endpoint, took))
-            })
-            .collect()
+        let mut tests = Vec::new();
+        for (probe, broker) in probes.into_iter().zip(&endpoint.brokers) {
+            let Ok(reported) = probe.join() else { continue };
+            let took = reported.and_then(|(took_ms, id)| {
+                let (first_broker, first_id) =
+                    first.get_or_insert_with(|| (broker.clone(), id.clone()));
+                if *first_id == id {
+                    Ok(took_ms)
+                } else {
+                    Err(bootstrap_check::fault("brokers", broker, first_broker))
+                }
+            });
+            tests.push(host_test(broker, endpoint, took));
+        }
+        tests
     })
 }
 

@@ -52,7 +52,6 @@ fn remaining(deadline: Instant) -> Duration {
 }
 
 fn inspect_until(settings: &KafkaSettings, names: &[&str], deadline: Instant) -> TargetPrecheck {
-    let remaining = || remaining(deadline);
     let topics = match KafkaAdmin::new(settings) {
         Ok(topics) => topics,
         Err(fault) => return unavailable(names, &fault),
@@ -61,7 +60,7 @@ fn inspect_until(settings: &KafkaSettings, names: &[&str], deadline: Instant) ->
         Ok(cluster) => cluster,
         Err(fault) => return unavailable(names, &fault),
     };
-    let inspected = topics.inspect(names, remaining());
+    let inspected = topics.inspect(names, remaining(deadline));
     TargetPrecheck {
         brokers: Ok(u32::try_from(cluster.addresses.len()).unwrap_or(u32::MAX)),
         cluster,
@@ -126,7 +125,18 @@ fn writable(
         Ok(inspected) => inspected,
         Err(fault) => return error_per_topic(names, fault),
     };
-    let check = |name: &str, result: &Result<Option<TopicDetails>, Fault>| match result {
+    inspected
+        .iter()
+        .map(|(name, result)| (name.clone(), check_writable(settings, name, result)))
+        .collect()
+}
+
+fn check_writable(
+    settings: &KafkaSettings,
+    name: &str,
+    inspected: &Result<Option<TopicDetails>, Fault>,
+) -> Result<(), Fault> {
+    match inspected {
         Ok(Some(topic)) => check_write_acl(settings, &topic.described),
         Ok(None) => {
             let fault =
@@ -134,8 +144,7 @@ fn writable(
             Err(fault.remedy("create the topic"))
         }
         Err(fault) => Err(fault.clone()),
-    };
-    inspected.iter().map(|(name, result)| (name.clone(), check(name, result))).collect()
+    }
 }
 
 fn unreadable(

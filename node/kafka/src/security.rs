@@ -139,14 +139,17 @@ fn add_password(
 
 /// Checks that `text` contains a PEM block of type `kind`.
 fn pem(text: Secret, side: ClusterSide, field: &str, kind: &str) -> Result<Secret, Fault> {
-    let is_begin_line = |line: &str| line.starts_with("-----BEGIN ") && line.ends_with("-----");
     let has_block =
-        text.expose().lines().any(|line| is_begin_line(line.trim_end()) && line.contains(kind));
+        text.expose().lines().any(|line| is_pem_begin_line(line.trim_end()) && line.contains(kind));
     if has_block {
         Ok(text)
     } else {
         Err(incomplete_secret(side, field, format_args!("does not contain a PEM-encoded {kind}")))
     }
+}
+
+fn is_pem_begin_line(line: &str) -> bool {
+    line.starts_with("-----BEGIN ") && line.ends_with("-----")
 }
 
 /// Returns a retryable error, because the secret file may be in the middle of a rotation.

@@ -56,13 +56,13 @@ impl TopicIdentityChecker {
         timeout: Duration,
     ) -> Result<bool, Fault> {
         let names: Vec<&str> = pins.iter().map(|pin| pin.name.as_str()).collect();
-        let fewer =
-            |pin: &IdentifiedTopic, current: &IdentifiedTopic| current.partitions < pin.partitions;
         let results = self.topics.retry_if_stale(
             || self.topics.identify(&names, timeout),
             |results| {
                 pins.iter().zip(results).any(|(pin, (_, result))| match result {
-                    Ok(current) => current.as_ref().is_none_or(|current| fewer(pin, current)),
+                    Ok(current) => {
+                        current.as_ref().is_none_or(|current| current.partitions < pin.partitions)
+                    }
                     Err(_) => false,
                 })
             },
@@ -125,8 +125,7 @@ fn compare(
 ) -> Result<bool, Fault> {
     let current =
         current.ok_or_else(|| policy.deleted_error(&pin.name, Some(pin.partitions), brokers))?;
-    let id_and_partitions = |topic: &IdentifiedTopic| (topic.id, topic.partitions);
-    match TopicDifference::between(id_and_partitions(pin), id_and_partitions(current)) {
+    match TopicDifference::between((pin.id, pin.partitions), (current.id, current.partitions)) {
         None => Ok(false),
         Some(difference) if difference.is_accepted(policy) => Ok(true),
         Some(difference) => Err(difference.fault(&pin.name, policy, brokers)),

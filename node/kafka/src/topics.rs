@@ -84,6 +84,20 @@ pub(crate) struct TopicDetails {
 }
 
 impl TopicDetails {
+    /// Takes the topic's configuration out of `configs`. Returns `None` if the topic was deleted
+    /// between the two requests.
+    fn with_config_from(
+        topic: DescribedTopic,
+        configs: &mut BTreeMap<String, Result<Option<TopicConfig>, Fault>>,
+    ) -> Option<Self> {
+        let configured = match configs.remove(&topic.name) {
+            Some(Ok(Some(config))) => Ok((facts(&topic, &config), config)),
+            None | Some(Ok(None)) => return None,
+            Some(Err(fault)) => Err(fault),
+        };
+        Some(Self { described: topic, configured })
+    }
+
     pub(crate) fn facts(self) -> Result<TopicFacts, Fault> {
         self.configured.map(|(facts, _)| facts)
     }
@@ -374,19 +388,10 @@ impl KafkaAdmin {
             .collect();
         let configs = self.selected_configs(&present, &FACT_KEYS, timeout)?;
         let mut configs: BTreeMap<String, _> = configs.into_iter().collect();
-        let mut with_config = |topic: DescribedTopic| {
-            let configured = match configs.remove(&topic.name) {
-                Some(Ok(Some(config))) => Ok((facts(&topic, &config), config)),
-                // The topic was deleted between the two requests.
-                None | Some(Ok(None)) => return None,
-                Some(Err(fault)) => Err(fault),
-            };
-            Some(TopicDetails { described: topic, configured })
-        };
-        Ok(described
-            .into_iter()
-            .map(|(name, result)| (name, result.map(|topic| topic.and_then(&mut with_config))))
-            .collect())
+        let details = described.into_iter().map(|(name, result)| {
+            (name, result.map(|topic| TopicDetails::with_config_from(topic?, &mut configs)))
+        });
+        Ok(details.collect())
     }
 
     pub(crate) fn descriptions(

@@ -99,10 +99,6 @@ impl Signer<'_> {
 
     /// Returns the query parameters that sign a GET request for `url`, each after an `&`.
     fn signature(&self, service: &str, url: &str) -> Result<String, Fault> {
-        let invalid = || {
-            Fault::new(FaultKind::Configuration, "awsIam", "cannot sign a token")
-                .remedy("check the region and the host names")
-        };
         let mut settings = SigningSettings::default();
         settings.signature_location = SignatureLocation::QueryParams;
         settings.expires_in = Some(LIFETIME);
@@ -114,17 +110,22 @@ impl Signer<'_> {
             .time(self.time)
             .settings(settings)
             .build()
-            .map_err(|_| invalid())?;
+            .map_err(|_| signing_fault())?;
         let request = SignableRequest::new("GET", url, std::iter::empty(), SignableBody::empty())
-            .map_err(|_| invalid())?;
+            .map_err(|_| signing_fault())?;
         let (instructions, _) =
-            sign(request, &parameters.into()).map_err(|_| invalid())?.into_parts();
+            sign(request, &parameters.into()).map_err(|_| signing_fault())?.into_parts();
         Ok(instructions
             .params()
             .iter()
             .map(|(name, value)| format!("&{name}={}", escaped(value)))
             .collect())
     }
+}
+
+fn signing_fault() -> Fault {
+    Fault::new(FaultKind::Configuration, "awsIam", "cannot sign a token")
+        .remedy("check the region and the host names")
 }
 
 #[cfg(test)]

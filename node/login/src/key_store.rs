@@ -86,16 +86,10 @@ impl<'a> JavaKeyStore<'a> {
 
     /// Returns the store's only private key.
     pub(crate) fn identity(self, password: &str) -> Result<Identity, KeyStoreProblem> {
-        let only = |all: Vec<Identity>| {
-            <[_; 1]>::try_from(all)
-                .map(|[identity]| identity)
-                .map_err(|all| KeyStoreProblem::Keys(all.len()))
-        };
-
         match self {
             Self::Jks(bytes) => {
-                let Identity { key, chain } =
-                    only(jks_entries(bytes).map_err(|_| KeyStoreProblem::Unreadable)?.encrypted)?;
+                let entries = jks_entries(bytes).map_err(|_| KeyStoreProblem::Unreadable)?;
+                let Identity { key, chain } = only_identity(entries.encrypted)?;
                 // Catch the panic of the `jks` crate, which indexes past the end of a truncated
                 // key.
                 let key = std::panic::catch_unwind(|| {
@@ -116,9 +110,16 @@ impl<'a> JavaKeyStore<'a> {
                     }),
                     _ => None,
                 });
-                only(identities.collect())
+                only_identity(identities.collect())
             }
         }
+    }
+}
+
+fn only_identity(identities: Vec<Identity>) -> Result<Identity, KeyStoreProblem> {
+    match <[_; 1]>::try_from(identities) {
+        Ok([identity]) => Ok(identity),
+        Err(identities) => Err(KeyStoreProblem::Keys(identities.len())),
     }
 }
 

@@ -134,13 +134,9 @@ fn checked(
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err("is empty, or has characters that tokens cannot have");
     }
-    let claimed = || {
-        let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-        SystemTime::UNIX_EPOCH
-            .checked_add(seconds(&serde_json::from_slice::<Value>(&claims).ok()?["exp"])?)
-    };
     let now = SystemTime::now();
-    let expires_at = stated.into_iter().chain(claimed()).min().unwrap_or(now + fallback);
+    let expires_at =
+        stated.into_iter().chain(claimed_expiry(token)).min().unwrap_or(now + fallback);
     if expires_at <= now {
         return Err("has expired");
     }
@@ -148,6 +144,13 @@ fn checked(
         value: Secret::new(token.to_owned()),
         expires_at: expires_at.min(now + LIFETIME_MAX),
     })
+}
+
+/// Returns the time in the `exp` claim, if the token is a JWT that has one.
+fn claimed_expiry(token: &str) -> Option<SystemTime> {
+    let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    let claims: Value = serde_json::from_slice(&payload).ok()?;
+    SystemTime::UNIX_EPOCH.checked_add(seconds(&claims["exp"])?)
 }
 
 /// Parses a number of seconds. Some endpoints send numbers as strings.

@@ -32,14 +32,20 @@ fn collect(schema: &mut Value, fields: &mut BTreeMap<(String, String), Value>) {
         Value::Object(keys) => {
             keys.values_mut().for_each(|value| collect(value, fields));
             if let Some(Value::Array(own)) = keys.remove("fields") {
-                let name = |field: &Value| field["name"].as_str().unwrap_or_default().to_owned();
-                let record = name(schema);
-                fields.extend(own.into_iter().map(|field| ((record.clone(), name(&field)), field)));
+                let record = name_of(schema);
+                fields.extend(
+                    own.into_iter().map(|field| ((record.clone(), name_of(&field)), field)),
+                );
                 *schema = record.into();
             }
         }
         _ => {}
     }
+}
+
+/// Returns the name of a record or a field.
+fn name_of(definition: &Value) -> String {
+    definition["name"].as_str().unwrap_or_default().to_owned()
 }
 
 #[cfg(test)]

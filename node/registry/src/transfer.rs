@@ -138,11 +138,11 @@ impl Registries {
         self.target.check()?;
         let mut reports = Vec::new();
         for topic in topics {
-            let progress = || progress(format!("comparing the schemas of {}", topic.source));
+            let activity = format!("comparing the schemas of {}", topic.source);
             let select: Selection<'_> = &|collector| {
                 collector.add_topic(topic, &subjects, action != MissingSchemaAction::Compare)
             };
-            match self.examine_selection(select, action, &progress) {
+            match self.examine_selection(select, action, &|| progress(activity.clone())) {
                 Err(fault) if fault.retry_class() != RetryClass::Permanent => return Err(fault),
                 report => reports.push(report),
             }
@@ -165,8 +165,8 @@ impl Registries {
         subjects.retain(|subject| is_shared(subject, topics));
         let select: Selection<'_> =
             &|collector| subjects.iter().try_for_each(|name| collector.add_subject(name, name));
-        let progress = || progress("comparing the schemas of shared subjects".to_owned());
-        self.examine_selection(select, action, &progress)
+        let activity = "comparing the schemas of shared subjects";
+        self.examine_selection(select, action, &|| progress(activity.to_owned()))
     }
 
     /// Returns the subjects that are named after other topics than the `examined` ones. `topics`
@@ -201,13 +201,14 @@ impl Registries {
         progress: TransferProgress<'_>,
     ) -> Result<Option<&'s str>, Fault> {
         for subject in subjects {
-            let progress = || progress(format!("comparing the schemas of {subject}"));
+            let activity = format!("comparing the schemas of {subject}");
             let select: Selection<'_> = &|collector| collector.add_subject(subject, subject);
 
             // Keep these subjects out of `confirmed`. They are not the task's, and `make_writable`
             // changes the mode of confirmed subjects.
             let confirmed = std::mem::take(&mut self.confirmed);
-            let report = self.examine_once(select, MissingSchemaAction::Compare, &progress);
+            let report = self
+                .examine_once(select, MissingSchemaAction::Compare, &|| progress(activity.clone()));
             self.confirmed = confirmed;
 
             let SchemaReport { missing, different, .. } = report?;
@@ -289,10 +290,10 @@ impl Registries {
         // Do not report a GUID as missing if an equal schema is due to be copied under its ID.
         let mut report = state.report;
         for entry in entries.iter().filter(|entry| entry.id().is_none()) {
-            let is_same = |other: &NeededSchema| {
+            let has_pending_equal = entries.iter().any(|other| {
                 report.pending.contains(&other.name) && other.schema.equals(&entry.schema)
-            };
-            if entries.iter().any(is_same) {
+            });
+            if has_pending_equal {
                 report.missing.remove(&entry.name);
             }
         }

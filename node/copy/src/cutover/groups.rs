@@ -116,10 +116,13 @@ impl GroupChecks<'_> {
     }
 
     fn orphaned(&self, group: &ConsumerGroup) -> Option<CutoverFinding> {
-        let is_orphaned = |(at, offsets): &(&PartitionKey, &GroupPartition)| {
-            group.is_synchronized && offsets.is_orphaned() && !self.cut_over.contains(&at.0)
-        };
-        let offsets: Offsets<'_> = group.partitions.iter().filter(is_orphaned).collect();
+        let offsets: Offsets<'_> = group
+            .partitions
+            .iter()
+            .filter(|((topic, _), partition)| {
+                group.is_synchronized && partition.is_orphaned() && !self.cut_over.contains(topic)
+            })
+            .collect();
         let (partitions, (at, _)) = select(&offsets, |_| true).zip(offsets.first())?;
         let message = format!(
             "no longer has offsets on the source in {partitions}, but still has their translations on the target"
@@ -171,13 +174,11 @@ impl GroupChecks<'_> {
     }
 
     fn skipped(&self, group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
-        let was_reset = |offsets: &GroupPartition| {
-            offsets.has_moved()
-                && offsets.target.as_ref().map(|commit| commit.offset)
-                    <= offsets.losses.first_skipped
-        };
-        let offsets: Offsets<'_> =
-            offsets.iter().filter(|(_, partition)| !was_reset(partition)).copied().collect();
+        let offsets: Offsets<'_> = offsets
+            .iter()
+            .filter(|(_, partition)| !was_reset_to_skipped(partition))
+            .copied()
+            .collect();
         let (count, partitions) = total(&offsets, |partition| partition.losses.skipped)?;
         let resets = offsets.iter().filter_map(|((topic, partition), offsets)| {
             let action =
@@ -227,6 +228,12 @@ impl GroupChecks<'_> {
             "kafka-{kind}-groups.sh --bootstrap-server {brokers} --group {group} {action} --topic {copy}"
         )
     }
+}
+
+/// Whether the group has moved to an offset from which it reads the records that it would skip.
+fn was_reset_to_skipped(partition: &GroupPartition) -> bool {
+    partition.has_moved()
+        && partition.target.as_ref().map(|commit| commit.offset) <= partition.losses.first_skipped
 }
 
 /// Returns a warning about the records that a share group may receive again after it moves to the
@@ -284,14 +291,9 @@ pub fn unsupported_client(group: &ConsumerGroup, client_ids: &[String]) -> Optio
 }
 
 fn missed(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
-    let lost = |offsets: &GroupPartition| {
-        let GroupLosses { mut uncopied, deleted, .. } = offsets.losses;
-        // A group that has moved may have read the copies before they were deleted.
-        uncopied += if offsets.has_moved() { RecordCount::default() } else { deleted };
-        uncopied
-    };
-    let (count, partitions) = total(offsets, lost)?;
-    let (at, first) = offsets.iter().find(|(_, partition)| lost(partition).records > 0)?;
+    let (count, partitions) = total(offsets, missed_records)?;
+    let (at, first) =
+        offsets.iter().find(|(_, partition)| missed_records(partition).records > 0)?;
     let message = format!(
         "would miss {count} in {partitions}, which it has not read and the target does not have"
     );
@@ -309,6 +311,13 @@ fn missed(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding
         records: Some(count.records),
         ..finding("missed", group, message, remedy)
     })
+}
+
+fn missed_records(partition: &GroupPartition) -> RecordCount {
+    let GroupLosses { mut uncopied, deleted, .. } = partition.losses;
+    // A group that has moved may have read the copies before they were deleted.
+    uncopied += if partition.has_moved() { RecordCount::default() } else { deleted };
+    uncopied
 }
 
 fn inexact(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
@@ -336,14 +345,9 @@ fn not_synchronized(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<Cuto
 
 /// Reports a group that has committed on the source since its topics were cut over.
 fn late_commit(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
-    let is_late = |offsets: &GroupPartition| match offsets.last_translation() {
-        Some(last) => {
-            offsets.source.as_ref().is_some_and(|source| source.offset != last.source_offset)
-        }
-        None => offsets.target.is_none(),
-    };
-    let partitions = select(offsets, |partition| group.is_synchronized && is_late(partition))?;
-    let (at, _) = offsets.iter().find(|(_, partition)| is_late(partition))?;
+    let partitions =
+        select(offsets, |partition| group.is_synchronized && has_late_commit(partition))?;
+    let (at, _) = offsets.iter().find(|(_, partition)| has_late_commit(partition))?;
     let message = format!(
         "has committed on the source in {partitions} since its offsets were last translated"
     );
@@ -354,6 +358,15 @@ fn late_commit(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFi
         ))
         .then("cut over again");
     Some(finding("late_commit", group, message, remedy))
+}
+
+fn has_late_commit(partition: &GroupPartition) -> bool {
+    match partition.last_translation() {
+        Some(last) => {
+            partition.source.as_ref().is_some_and(|source| source.offset != last.source_offset)
+        }
+        None => partition.target.is_none(),
+    }
 }
 
 /// Formats the partitions whose offsets satisfy `has` as a list for a message. Returns `None` if

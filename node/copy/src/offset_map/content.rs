@@ -133,17 +133,10 @@ impl RecordAlignment {
     fn new(source: &[LogRecord], target: &[LogRecord], offset: i64) -> Self {
         let keeps_timestamps =
             !source.iter().chain(target).any(|record| record.is_restamped || record.timestamp == 0);
-        let fingerprints =
-            |records: &[LogRecord]| -> Vec<_> {
-                let all = records.iter().map(|record| record.fingerprint);
-                all.map(|fingerprint| {
-                    if keeps_timestamps { fingerprint } else { fingerprint.without_timestamp() }
-                })
-                .collect()
-            };
         let (consumed, unread) =
             source.split_at(source.partition_point(|record| record.offset < offset));
-        let [consumed, unread, target] = [consumed, unread, target].map(fingerprints);
+        let [consumed, unread, target] =
+            [consumed, unread, target].map(|records| fingerprints(records, keeps_timestamps));
         let [is_consumed, is_unread] = [&consumed, &unread].map(HashSet::<_>::from_iter);
         let after_consumed = target
             .iter()
@@ -154,6 +147,15 @@ impl RecordAlignment {
             .position(|fingerprint| is_unread.contains(fingerprint))
             .unwrap_or(target.len());
         Self { consumed, unread, target, after_consumed, first_unread }
+    }
+}
+
+fn fingerprints(records: &[LogRecord], keeps_timestamps: bool) -> Vec<RecordFingerprint> {
+    let fingerprints = records.iter().map(|record| record.fingerprint);
+    if keeps_timestamps {
+        fingerprints.collect()
+    } else {
+        fingerprints.map(RecordFingerprint::without_timestamp).collect()
     }
 }
 

@@ -9,7 +9,7 @@ use tidewire_shared::Fault;
 
 use super::translate::{READ_LIMIT, available, read};
 use super::{MapSpan, OffsetTranslation, RangeLog, TranslationPrecision, Translator};
-use crate::LogRecord;
+use crate::{LogRecord, RecordFingerprint};
 
 /// The most records that are read to count a range. For a longer range, the number of offsets
 /// serves as an upper bound.
@@ -97,15 +97,8 @@ impl<L: RangeLog> Translator<'_, L> {
 
         let is_comparable = losses.is_empty() && !is_compacted && self.source.offsets().is_some();
         if is_comparable && translation.precision == TranslationPrecision::Exact {
-            let next = |log: &mut L, offsets| {
-                Ok::<_, Fault>(
-                    read(log, offsets, 1)?
-                        .first()
-                        .map(|record| record.fingerprint.without_timestamp()),
-                )
-            };
-            let original = next(&mut self.source, readable..last.source)?;
-            if original != next(&mut self.target, next_copy..last.target)? {
+            let original = first_fingerprint(&mut self.source, readable..last.source)?;
+            if original != first_fingerprint(&mut self.target, next_copy..last.target)? {
                 translation.precision = TranslationPrecision::Inexact;
             }
         }
@@ -190,18 +183,11 @@ impl<L: RangeLog> Translator<'_, L> {
             return Ok((RecordCount::up_to(offsets.end - offsets.start), records[0].offset));
         }
         if !self.map.has_pending_marker && !records.is_empty() {
-            let identity = |record: &LogRecord| {
-                if record.is_restamped {
-                    record.fingerprint.without_timestamp()
-                } else {
-                    record.fingerprint
-                }
-            };
             let copies: HashSet<_> = read(&mut self.target, offsets.end..end, records.len())?
                 .iter()
-                .map(identity)
+                .map(comparable_fingerprint)
                 .collect();
-            records.retain(|record| !copies.contains(&identity(record)));
+            records.retain(|record| !copies.contains(&comparable_fingerprint(record)));
         }
         Ok((
             RecordCount { records: records.len() as u64, is_bound: false },
@@ -299,6 +285,20 @@ impl<L: RangeLog> Translator<'_, L> {
         }
         Ok(())
     }
+}
+
+/// Returns the fingerprint of the first record in `offsets`, without its timestamp.
+fn first_fingerprint(
+    log: &mut impl RangeLog,
+    offsets: Range<i64>,
+) -> Result<Option<RecordFingerprint>, Fault> {
+    let records = read(log, offsets, 1)?;
+    Ok(records.first().map(|record| record.fingerprint.without_timestamp()))
+}
+
+/// Returns a record's fingerprint, without the timestamp if a broker has replaced it.
+fn comparable_fingerprint(record: &LogRecord) -> RecordFingerprint {
+    if record.is_restamped { record.fingerprint.without_timestamp() } else { record.fingerprint }
 }
 
 fn count(log: &mut impl RangeLog, offsets: Range<i64>) -> Result<RecordCount, Fault> {

@@ -55,12 +55,13 @@ pub fn append(map: &mut OffsetMap, later: &[MapPoint], detail: MapDetail) {
     let points = Arc::make_mut(&mut map.points);
     points.extend_from_slice(later);
     merge(points, 2, is_implied);
-    let is_bounded = |span: MapSpan| {
-        span.copied() <= SPAN_RECORDS && span.end.bytes - span.start.bytes <= SPAN_BYTES
-    };
     merge_by_age(points, detail.wanted, |span| span.is_plain() && is_bounded(span));
     merge_by_age(points, detail.limit, MapSpan::is_plain);
     merge_by_age(points, detail.limit, |_| true);
+}
+
+fn is_bounded(span: MapSpan) -> bool {
+    span.copied() <= SPAN_RECORDS && span.end.bytes - span.start.bytes <= SPAN_BYTES
 }
 
 /// Removes the details of records that the target has deleted, given its log start offset.

@@ -1,6 +1,6 @@
 //! Checks that source topic ACLs can be copied to the target topics.
 
-use tidewire_shared::{Fault, Remedy, counted};
+use tidewire_shared::{Remedy, counted};
 
 use super::permissions::AclCommand;
 use super::{CopyContext, PrecheckFinding, listed};
@@ -11,18 +11,14 @@ use crate::missing_acls;
 /// task out.
 pub(super) fn check(context: &CopyContext<'_>, facts: &AclFacts) -> PrecheckFinding {
     const CONSEQUENCE: &str = "no ACLs will be copied to the target";
-    let warning = |fault: &Fault| {
-        PrecheckFinding::warn(
-            format!("{}: {}", fault.object, fault.message),
-            CONSEQUENCE,
-            &fault.remedy,
-        )
-        .fixed_by("syncAcls", false)
-    };
 
     let (at_source, at_target) = match (&facts.source, &facts.target) {
         (Ok(source), Ok(target)) => (source, target),
-        (Err(fault), _) | (_, Err(fault)) => return warning(fault),
+        (Err(fault), _) | (_, Err(fault)) => {
+            let found = format!("{}: {}", fault.object, fault.message);
+            return PrecheckFinding::warn(found, CONSEQUENCE, &fault.remedy)
+                .fixed_by("syncAcls", false);
+        }
     };
     if at_source.is_empty() {
         return PrecheckFinding::warn(

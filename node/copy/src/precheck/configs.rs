@@ -52,15 +52,6 @@ pub fn setting_warnings(
     target: Result<TopicSettings, Fault>,
 ) -> Vec<TopicProblem> {
     let [original, copy] = [source, target].map(CopyTopicFacts::with_settings);
-    let warning = |SettingProblem { what, remedy, .. }| {
-        let fault = Fault::new(
-            FaultKind::TargetState,
-            format!("copy of topic {}", copied.source.name),
-            what,
-        )
-        .remedy(remedy);
-        TopicProblem { topic: copied.source.name.clone(), partition: None, blocked: false, fault }
-    };
 
     let mut problems = record_problems(task, &copied.target, Some(&original), &copy);
     if let Some(target_partitions) =
@@ -75,7 +66,13 @@ pub fn setting_warnings(
             "recreate the target topic with as many partitions as its source, and rewind the topic",
         ));
     }
-    problems.into_iter().map(warning).collect()
+    problems.into_iter().map(|problem| topic_warning(&copied.source.name, problem)).collect()
+}
+
+fn topic_warning(source_topic: &str, problem: SettingProblem) -> TopicProblem {
+    let object = format!("copy of topic {source_topic}");
+    let fault = Fault::new(FaultKind::TargetState, object, problem.what).remedy(problem.remedy);
+    TopicProblem { topic: source_topic.to_owned(), partition: None, blocked: false, fault }
 }
 
 /// Differences between source and target that no setting can prevent.
@@ -135,16 +132,20 @@ fn check_existing(
             alter(context.task, name, &format!("min.insync.replicas={}", copy.replicas)),
         ));
     }
-    let unclean = |topic: &CopyTopicFacts| {
-        topic.setting(UNCLEAN).is_some_and(|setting| setting.value == "true")
-    };
-    if unclean(copy) && copy.replicas > 1 && !original.is_some_and(unclean) {
+    if allows_unclean_election(copy)
+        && copy.replicas > 1
+        && !original.is_some_and(allows_unclean_election)
+    {
         problems.push(SettingProblem::warn(
             format!("{name} allows an out-of-sync replica to become leader ({UNCLEAN})"),
             alter(context.task, name, &format!("{UNCLEAN}=false")),
         ));
     }
     problems
+}
+
+fn allows_unclean_election(topic: &CopyTopicFacts) -> bool {
+    topic.setting(UNCLEAN).is_some_and(|setting| setting.value == "true")
 }
 
 /// Reports settings under which the target topic would reject, alter or remove records.
@@ -155,10 +156,7 @@ fn record_problems(
     copy: &CopyTopicFacts,
 ) -> Vec<SettingProblem> {
     let mut problems = Vec::new();
-    if copy
-        .setting("message.timestamp.type")
-        .is_some_and(|setting| setting.value == "LogAppendTime")
-    {
+    if uses_log_append_time(copy) {
         problems.push(SettingProblem::warn(
             format!(
                 "{name} has message.timestamp.type LogAppendTime: record timestamps are \
@@ -283,18 +281,16 @@ fn timestamp_problems(
     original: &CopyTopicFacts,
     copy: &CopyTopicFacts,
 ) -> Vec<SettingProblem> {
-    if copy
-        .setting("message.timestamp.type")
-        .is_some_and(|setting| setting.value == "LogAppendTime")
-    {
+    if uses_log_append_time(copy) {
         return Vec::new();
     }
 
     // The task raises these limits itself when a record needs it.
-    let is_relaxable = |setting| {
-        may_relax(setting, &task.effective_sync()) && copy.allows(AclOperation::AlterConfigs)
+    let limit = |setting| {
+        let is_relaxable =
+            may_relax(setting, &task.effective_sync()) && copy.allows(AclOperation::AlterConfigs);
+        if is_relaxable { None } else { timestamp_limit(copy, setting) }
     };
-    let limit = |setting| if is_relaxable(setting) { None } else { timestamp_limit(copy, setting) };
     let mut problems = Vec::new();
 
     let ahead = timestamp_limit(original, AFTER);
@@ -329,6 +325,10 @@ fn timestamp_problems(
     }
 
     problems
+}
+
+fn uses_log_append_time(topic: &CopyTopicFacts) -> bool {
+    topic.setting("message.timestamp.type").is_some_and(|setting| setting.value == "LogAppendTime")
 }
 
 /// Returns the timestamp limit, if any. Before Kafka 3.6, one setting covers both past and future.
@@ -387,11 +387,10 @@ fn check_planned(
     }
 
     // Overrides take precedence over the target brokers' defaults, and those over Kafka's.
-    let setting = |value: String| TopicSetting { value, is_override: false };
     let mut predicted =
-        TopicSettings::from([(RETENTION.to_owned(), setting(DEFAULT_RETENTION_MS.to_owned()))]);
+        TopicSettings::from([(RETENTION.to_owned(), predicted_setting(DEFAULT_RETENTION_MS))]);
     predicted.extend(defaults.clone());
-    predicted.extend(given.iter().map(|(name, value)| (name.clone(), setting(value.clone()))));
+    predicted.extend(given.iter().map(|(name, value)| (name.clone(), predicted_setting(value))));
     let predicted = CopyTopicFacts::with_settings(Ok(predicted));
 
     problems.extend(record_problems(task, name, Some(original), &predicted).into_iter().map(
@@ -403,6 +402,10 @@ fn check_planned(
     ));
     problems.extend(longer_retention(task, name, original, &predicted));
     problems
+}
+
+fn predicted_setting(value: &str) -> TopicSetting {
+    TopicSetting { value: value.to_owned(), is_override: false }
 }
 
 /// Adapts the remedy for an existing topic to one that will be created.

@@ -18,9 +18,11 @@ pub(super) fn check(context: &CopyContext<'_>, facts: &GroupSyncFacts) -> Preche
     };
 
     let sync = &context.task.sync_groups;
-    let absent =
-        |pattern: &&NamePattern| !known.iter().any(|group| pattern.matches(group) == Ok(true));
-    let absent: Vec<&NamePattern> = sync.groups.iter().filter(absent).collect();
+    let absent: Vec<&NamePattern> = sync
+        .groups
+        .iter()
+        .filter(|pattern| !known.iter().any(|group| pattern.matches(group) == Ok(true)))
+        .collect();
     if !absent.is_empty() {
         let names: Vec<String> = absent.iter().map(ToString::to_string).collect();
         let exact = absent.iter().filter(|pattern| matches!(pattern, NamePattern::Exact(_)));

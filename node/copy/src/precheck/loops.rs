@@ -95,8 +95,9 @@ fn loops(context: &CopyContext<'_>, edges: &[Edge<'_>]) -> Loops {
 fn future_topics(context: &CopyContext<'_>, edges: &[Edge<'_>]) -> BTreeMap<String, String> {
     let rules = edges.iter().flat_map(|edge| edge.rules);
     let names = rules.flat_map(TopicRule::examples);
-    let there = |name: &String| context.copies.iter().any(|copied| copied.source.name == *name);
-    let selected = names.filter(|name| !there(name)).filter_map(|name| {
+    let absent =
+        names.filter(|name| !context.copies.iter().any(|copied| copied.source.name == *name));
+    let selected = absent.filter_map(|name| {
         let copy = target_of(&context.task.topics, &name).ok()??;
         Some((name, copy))
     });
@@ -116,8 +117,6 @@ enum MatchBy {
 /// be compared.
 fn same_topics(context: &CopyContext<'_>) -> Option<bool> {
     let listed = context.facts.listed.as_deref().unwrap_or_default();
-    let at_source =
-        |name: &str| listed.iter().find(|topic| topic.name == name).map(|topic| topic.id);
     let positions = context.facts.positions_topic.as_ref().ok().and_then(Option::as_ref);
     let positions = positions.map(|topic| (topic.name.as_str(), Some(topic.id)));
     let copies = context.copies.iter().filter_map(|copied| {
@@ -125,10 +124,13 @@ fn same_topics(context: &CopyContext<'_>) -> Option<bool> {
         Some((copied.target.as_str(), topic_facts.as_ref().map(|copy| copy.id)))
     });
     let asked = context.facts.same_name_topics.iter().map(|(name, id)| (name.as_str(), *id));
-    copies.chain(positions).chain(asked).find_map(|(name, here)| match (at_source(name)?, here) {
-        (there, None) => (there.is_known()).then_some(false),
-        (TopicId::UNKNOWN, _) | (_, Some(TopicId::UNKNOWN)) => None,
-        (there, Some(here)) => Some(there == here),
+    copies.chain(positions).chain(asked).find_map(|(name, at_target)| {
+        let at_source = listed.iter().find(|topic| topic.name == name)?.id;
+        match (at_source, at_target) {
+            (at_source, None) => at_source.is_known().then_some(false),
+            (TopicId::UNKNOWN, _) | (_, Some(TopicId::UNKNOWN)) => None,
+            (at_source, Some(at_target)) => Some(at_source == at_target),
+        }
     })
 }
 

@@ -76,8 +76,9 @@ fn no_topics_selected(context: &CopyContext<'_>, requested: &[String]) -> Preche
 
 /// Returns a hint if a pattern resembles a regular expression.
 fn regex_hint(patterns: &[String]) -> &'static str {
-    let is_regex = |name: &String| name.contains(".*") && !name.starts_with('/');
-    if patterns.iter().any(is_regex) {
+    let has_regex =
+        patterns.iter().any(|pattern| pattern.contains(".*") && !pattern.starts_with('/'));
+    if has_regex {
         " (patterns are globs: write *, not .*, or put a regular expression between slashes)"
     } else {
         ""
@@ -90,12 +91,11 @@ fn count_of(names: &[String], one: &str, many: &str) -> String {
 
 /// Reports invalid or reserved target names.
 fn illegal(copies: &[CopiedTopic]) -> Option<PrecheckFinding> {
-    let description =
-        |copied: &CopiedTopic, why| format!("{} to {} ({why})", copied.source.name, copied.target);
     let problems: Vec<String> = copies
         .iter()
         .filter_map(|copied| {
-            Some(description(copied, topic_name::check_target(&copied.target).err()?))
+            let why = topic_name::check_target(&copied.target).err()?;
+            Some(format!("{} to {} ({why})", copied.source.name, copied.target))
         })
         .collect();
     (!problems.is_empty()).then(|| {
@@ -137,22 +137,25 @@ fn name_collisions(copies: &[CopiedTopic]) -> Option<PrecheckFinding> {
 
 /// Reports previously copied topics whose target name has changed.
 fn changed_targets(context: &CopyContext<'_>) -> Option<PrecheckFinding> {
-    let before = |copied: &CopiedTopic| {
-        let before = context.previous_targets.ok()??.get(&copied.source.name)?.as_ref()?;
-        let from_begin = format!("{}=earliest", copied.source.name);
-        let description =
-            format!("{} to {before} so far, now to {}", copied.source.name, copied.target);
-        (*before != copied.target).then_some((description, from_begin))
-    };
-    let (description, from_begin): (Vec<_>, Vec<_>) =
-        context.copies.iter().filter_map(before).unzip();
-    (!description.is_empty()).then(|| {
+    let previous_targets = context.previous_targets.ok()??;
+    let mut changes = Vec::new();
+    let mut from_begin = Vec::new();
+    for copied in &context.copies {
+        let source = &copied.source.name;
+        if let Some(Some(before)) = previous_targets.get(source)
+            && *before != copied.target
+        {
+            changes.push(format!("{source} to {before} so far, now to {}", copied.target));
+            from_begin.push(format!("{source}=earliest"));
+        }
+    }
+    (!changes.is_empty()).then(|| {
         let commands = [
             format!("tidewire task rewind <task> --to {} --yes", from_begin.join(",")),
             "tidewire task resume <task>".to_owned(),
         ];
         PrecheckFinding::fail(
-            format!("copied {}", listed(&description, "; ")),
+            format!("copied {}", listed(&changes, "; ")),
             "the new target topics would be missing the records already copied, so the task \
              would stop",
             Remedy::from("restore the previous target names")

@@ -11,12 +11,16 @@ pub(super) struct DeniedTopics {
 }
 
 pub(super) fn denied_topics(context: &CopyContext<'_>) -> DeniedTopics {
-    let denied = |results: &[(String, Result<(), Fault>)]| {
-        let denied = results.iter().filter(|(_, result)| result.as_ref().is_err_and(is_denied));
-        denied.map(|(name, _)| name.clone()).collect()
-    };
     let facts = context.facts;
-    DeniedTopics { create: denied(&facts.creatable), add_partitions: denied(&facts.expandable) }
+    DeniedTopics {
+        create: denied_names(&facts.creatable),
+        add_partitions: denied_names(&facts.expandable),
+    }
+}
+
+fn denied_names(results: &[(String, Result<(), Fault>)]) -> Vec<String> {
+    let denied = results.iter().filter(|(_, result)| result.as_ref().is_err_and(is_denied));
+    denied.map(|(name, _)| name.clone()).collect()
 }
 
 fn is_denied(fault: &Fault) -> bool {
@@ -120,9 +124,10 @@ pub(super) fn partition_counts(context: &CopyContext<'_>) -> PrecheckFinding {
     }
 
     let filled = data::non_empty(context);
-    let holds = |name: &String| filled.iter().any(|topic| topic.topic == *name);
+    let expands_filled_topic =
+        too_few.iter().any(|(name, _)| filled.iter().any(|topic| topic.topic == *name));
     let found: Vec<String> = too_few.iter().map(|(_, found)| found.clone()).collect();
-    if too_few.iter().any(|(name, _)| holds(name)) {
+    if expands_filled_topic {
         return PrecheckFinding::warn(
             lines(&found),
             "partitions will be added to match the source, so the keys of existing records may \

@@ -128,6 +128,12 @@ struct MissingAcl {
     purpose: &'static str,
 }
 
+impl MissingAcl {
+    fn new(operation_name: &'static str, purpose: &'static str, topics: Vec<String>) -> Self {
+        Self { operation_name, topics, purpose }
+    }
+}
+
 /// Checks the ACLs that the task needs to create, write to, expand and empty its target topics.
 pub(super) fn target(context: &CopyContext<'_>) -> PrecheckFinding {
     let command = AclCommand::for_target(context.task);
@@ -201,24 +207,19 @@ fn missing_acls(context: &CopyContext<'_>) -> Vec<MissingAcl> {
     let rewrites = context.task.existing_data == ExistingData::Rewrite;
     let emptied: Vec<String> =
         data::with_preexisting_data(context).into_iter().map(|topic| topic.topic).collect();
-    let emptied = |name: &String| rewrites && emptied.contains(name);
+    let delete_denied =
+        without(AclOperation::Delete).filter(|name| rewrites && emptied.contains(name));
     let settings_denied = without_settings(
         context.pairs().map(|(copied, _, topic)| (copied.target.as_str(), Some(topic))),
     );
     let refused = partitions::denied_topics(context);
 
-    let missing_acl =
-        |operation_name, purpose, topics| MissingAcl { operation_name, topics, purpose };
     vec![
-        missing_acl("Describe", "read metadata", hidden.cloned().collect()),
-        missing_acl("Create", "create the topic", refused.create),
-        missing_acl("Write", "produce records", without(AclOperation::Write).collect()),
-        missing_acl("DescribeConfigs", "read settings", settings_denied),
-        missing_acl("Alter", "add partitions", refused.add_partitions),
-        missing_acl(
-            "Delete",
-            "delete records",
-            without(AclOperation::Delete).filter(emptied).collect(),
-        ),
+        MissingAcl::new("Describe", "read metadata", hidden.cloned().collect()),
+        MissingAcl::new("Create", "create the topic", refused.create),
+        MissingAcl::new("Write", "produce records", without(AclOperation::Write).collect()),
+        MissingAcl::new("DescribeConfigs", "read settings", settings_denied),
+        MissingAcl::new("Alter", "add partitions", refused.add_partitions),
+        MissingAcl::new("Delete", "delete records", delete_denied.collect()),
     ]
 }

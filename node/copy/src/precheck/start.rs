@@ -101,12 +101,11 @@ fn offsets(
         );
     }
 
-    let named = |(topic, partition): &(&str, u32)| {
-        starts.iter().any(|start| start.topic == *topic && start.partition == *partition)
-    };
     let unnamed: Vec<String> = ranges
         .keys()
-        .filter(|key| !named(key))
+        .filter(|(topic, partition)| {
+            !starts.iter().any(|start| start.topic == *topic && start.partition == *partition)
+        })
         .map(|(topic, partition)| format!("{topic}/{partition}"))
         .collect();
     if !unnamed.is_empty() {

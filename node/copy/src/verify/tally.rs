@@ -139,10 +139,9 @@ impl PartitionTally {
         // Compaction of the target explains a missing record only if the source is compacted too.
         // In an uncompacted source, a later record does not replace an earlier one.
         allowed.target_is_compacted &= allowed.source_is_compacted;
-        let side = |other_is_compacted| Side { other_is_compacted, ..Side::default() };
         Self {
-            source: side(allowed.target_is_compacted),
-            target: side(allowed.source_is_compacted),
+            source: Side { other_is_compacted: allowed.target_is_compacted, ..Side::default() },
+            target: Side { other_is_compacted: allowed.source_is_compacted, ..Side::default() },
             allowed,
             is_last_gap: false,
             first_match: None,

@@ -35,12 +35,11 @@ pub fn writers<'a>(
 ) -> Vec<String> {
     // Clusters match if they share an ID or a configured or advertised broker address.
     let names: BTreeSet<String> = names.map(|name| name.to_ascii_lowercase()).collect();
-    let same = |other: &&OtherTask| {
+    let topics: BTreeSet<&str> = topics.collect();
+    let same_cluster = other_tasks.iter().filter(|other| {
         let mut aliases = other.brokers.iter().chain(&other.clusters.target);
         aliases.any(|name| names.contains(&name.to_ascii_lowercase()))
-    };
-    let topics: BTreeSet<&str> = topics.collect();
-    let same_cluster = other_tasks.iter().filter(same);
+    });
     let shared = same_cluster.map(|other| (other, shared_topics(&topics, other)));
     shared
         .filter(|(_, shared)| !shared.is_empty())

@@ -215,15 +215,19 @@ pub fn accepted_changes(
     policy: PinPolicy,
 ) -> Vec<String> {
     let pins: BTreeMap<_, _> = pins.iter().map(|pin| (&pin.name, pin)).collect();
-    let line = |(name, topic): &(String, Option<TopicFacts>)| {
-        let topic = topic.as_ref()?;
-        let pin = pins.get(name)?;
-        let difference = pin.difference((topic.id, topic.partitions))?;
-        difference
-            .is_accepted(policy)
-            .then(|| format!("topic {name} {difference}; delivery continues to the changed topic"))
-    };
-    observed.iter().filter_map(line).collect()
+    let mut changes = Vec::new();
+    for (name, topic) in observed {
+        if let Some(topic) = topic
+            && let Some(pin) = pins.get(name)
+            && let Some(difference) = pin.difference((topic.id, topic.partitions))
+            && difference.is_accepted(policy)
+        {
+            changes.push(format!(
+                "topic {name} {difference}; delivery continues to the changed topic"
+            ));
+        }
+    }
+    changes
 }
 
 /// Checks a shard's new pins against the pins of its predecessors. Also adds the predecessors' pins

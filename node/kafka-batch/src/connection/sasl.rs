@@ -65,10 +65,10 @@ impl<'a> SaslCredential<'a> {
             }
             Self::Token { source, token } => bearer(connection, source, &token).await?,
         };
-        let rejected = || {
+        let accepted = accepted.ok_or_else(|| {
             connection.peer().fault(Code::SaslAuthenticationFailed, "SASL authentication failed")
-        };
-        let millis = u64::try_from(accepted.ok_or_else(rejected)?.session_lifetime_ms).unwrap_or(0);
+        })?;
+        let millis = u64::try_from(accepted.session_lifetime_ms).unwrap_or(0);
         Ok((millis > 0).then(|| Duration::from_millis(millis)))
     }
 }

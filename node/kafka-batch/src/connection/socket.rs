@@ -71,10 +71,10 @@ pub(super) async fn connect(
 
 async fn resolve(address: &BrokerAddress, settings: &KafkaSettings) -> io::Result<Vec<SocketAddr>> {
     let family = settings.property::<String>("broker.address.family");
-    let is_allowed =
-        |ip: &SocketAddr| family.as_deref() != Some(if ip.is_ipv4() { "v6" } else { "v4" });
-    let resolved = lookup_host((address.host.as_str(), address.port)).await?.filter(is_allowed);
-    let resolved: Vec<_> = resolved.collect();
+    let resolved: Vec<_> = lookup_host((address.host.as_str(), address.port))
+        .await?
+        .filter(|ip| family.as_deref() != Some(if ip.is_ipv4() { "v6" } else { "v4" }))
+        .collect();
     if resolved.is_empty() {
         return Err(io::Error::other("has no address of the family in broker.address.family"));
     }
@@ -88,10 +88,14 @@ pub(super) async fn canonical_names(
 ) -> io::Result<Vec<BrokerAddress>> {
     let look_up = async {
         let resolved = resolve(address, settings).await?;
-        let named = |ip: SocketAddr| Ok(BrokerAddress { host: host_name(ip)?, port: ip.port() });
-        spawn_blocking(move || resolved.into_iter().map(named).collect::<io::Result<_>>()).await?
+        spawn_blocking(move || resolved.into_iter().map(reverse_lookup).collect::<io::Result<_>>())
+            .await?
     };
     within_setup_timeout(settings, look_up).await
+}
+
+fn reverse_lookup(ip: SocketAddr) -> io::Result<BrokerAddress> {
+    Ok(BrokerAddress { host: host_name(ip)?, port: ip.port() })
 }
 
 async fn within_setup_timeout<T>(
@@ -99,8 +103,9 @@ async fn within_setup_timeout<T>(
     step: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
     let limit = settings.duration("socket.connection.setup.timeout.ms");
-    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "connection setup timed out");
-    timeout(limit.unwrap_or(RESPONSE_TIMEOUT), step).await.map_err(timed_out)?
+    timeout(limit.unwrap_or(RESPONSE_TIMEOUT), step)
+        .await
+        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection setup timed out"))?
 }
 
 /// Tries all IP addresses of the host, as `client.dns.lookup: use_all_dns_ips` demands.

@@ -128,8 +128,6 @@ impl BatchAccumulator {
 }
 
 fn push(builder: &mut BatchBuilder, record: &ProducerRecord<'_>) -> bool {
-    let now_ms =
-        || i64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(i64::MAX);
     let timestamp = record.timestamp.unwrap_or_else(now_ms);
     let key = record.key;
     let value = record.value;
@@ -143,4 +141,8 @@ fn push(builder: &mut BatchBuilder, record: &ProducerRecord<'_>) -> bool {
         ),
         ProducerHeaders::Of(list) => builder.push(timestamp, key, value, list.iter()),
     }
+}
+
+fn now_ms() -> i64 {
+    i64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(i64::MAX)
 }

@@ -98,9 +98,8 @@ impl CompressionQueue {
         &mut self,
         result: Option<Result<ClosedBatch, BatchError>>,
     ) -> Result<ClosedBatch, Fault> {
-        let failed = |cause: String| Fault::new(FaultKind::Internal, "a record batch", cause);
-        let result = result.ok_or_else(|| failed("was not compressed".to_owned()))?;
-        let batch = result.map_err(|error| failed(error.to_string()))?;
+        let result = result.ok_or_else(|| compression_fault("was not compressed"))?;
+        let batch = result.map_err(|error| compression_fault(&error.to_string()))?;
         self.jobs.pop_front();
         Ok(batch)
     }
@@ -112,6 +111,10 @@ impl CompressionQueue {
     pub(super) fn records(&self) -> u32 {
         self.jobs.iter().map(|job| job.records).sum()
     }
+}
+
+fn compression_fault(cause: &str) -> Fault {
+    Fault::new(FaultKind::Internal, "a record batch", cause)
 }
 
 #[cfg(test)]

@@ -109,12 +109,8 @@ impl<'a> Link<'a> {
         mut requests: RequestSender,
         in_flight: mpsc::Sender<Batches>,
     ) -> Result<(), Fault> {
-        let can_send = |state: &ProducerState| {
-            state.queue.has_request(self.broker)
-                && state.unanswered.get(&self.broker).is_none_or(|count| *count < self.window)
-        };
         while let Ok(place) = in_flight.reserve().await {
-            self.shared.next_work(|state| can_send(state).then_some(())).await;
+            self.shared.next_work(|state| self.can_send(state).then_some(())).await;
             let throttled_until = *self.throttled_until.borrow();
             if throttled_until > Instant::now() {
                 pause_until(throttled_until).await;
@@ -131,6 +127,12 @@ impl<'a> Link<'a> {
             requests.send(&request, self.version).await?;
         }
         Ok(())
+    }
+
+    /// Whether a request for the broker is ready, and the window has room for it.
+    fn can_send(&self, state: &ProducerState) -> bool {
+        state.queue.has_request(self.broker)
+            && state.unanswered.get(&self.broker).is_none_or(|count| *count < self.window)
     }
 
     fn take_request(&self, state: &mut ProducerState) -> (ProduceRequest, Batches) {
@@ -214,14 +216,14 @@ impl<'a> Link<'a> {
             } else {
                 (Default::default(), name, to.partition)
             };
-            let omitted = || {
-                Fault::new(
+            let Some(answer) = answers.remove(&key) else {
+                return Err(Fault::new(
                     FaultKind::TargetBusy,
                     format!("target broker {}", self.address),
                     "omitted a partition from its response",
-                )
+                ));
             };
-            self.shared.answer(state, *to, batch, answers.remove(&key).ok_or_else(omitted)?)?;
+            self.shared.answer(state, *to, batch, answer)?;
         }
         Ok(())
     }

@@ -68,6 +68,13 @@ impl ProducerState {
         self.topics.push(topic_name(name));
     }
 
+    /// Under transactions v1, an abort is safe only when no batch is in flight. A batch that
+    /// arrives after the abort marker would block the partition's consumers indefinitely. Without an
+    /// abort, the next `InitProducerId` or the transaction's timeout fences that batch.
+    pub(super) fn can_abort(&self) -> bool {
+        self.session.is_v2 || self.unanswered.values().all(|count| *count == 0)
+    }
+
     /// Prepares for the next transaction.
     pub(super) fn reset(&mut self, session: ProducerSession) {
         self.queue.end_transaction();

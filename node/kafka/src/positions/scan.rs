@@ -113,8 +113,10 @@ impl PositionsTopic {
                 readers.into_iter().map(thread::ScopedJoinHandle::join).collect()
             });
             for result in results {
-                let panicked = |_| Fault::new(FaultKind::Internal, "position scan", "panicked");
-                scanned.extend(result.map_err(panicked)??);
+                let Ok(positions) = result else {
+                    return Err(Fault::new(FaultKind::Internal, "position scan", "panicked"));
+                };
+                scanned.extend(positions?);
             }
         }
         Ok(scanned)

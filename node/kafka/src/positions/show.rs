@@ -77,11 +77,11 @@ pub fn show(
         })?;
     }
 
-    let wanted = |position: &ShownPosition| match (task_name, &position.record) {
+    let wanted = shown.into_values().filter(|position| match (task_name, &position.record) {
         (Some(name), Ok(record)) => record.task_name == name,
         _ => true,
-    };
-    let joined = shown.into_values().filter(wanted).map(|position| {
+    });
+    let joined = wanted.map(|position| {
         let parts = parts.remove(&position.key).unwrap_or_default();
         let record = position.record.and_then(|record| {
             if !parts.belong_to(&record) {

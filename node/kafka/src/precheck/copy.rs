@@ -49,7 +49,7 @@ pub fn inspect(
     let creates_topics = copies.iter().any(|copied| topics.is_missing(&copied.target));
     let defaults =
         if creates_topics { target.defaults(&copies, deadline) } else { TopicSettings::new() };
-    target.validate_changes(&copies, &topics, (&source.facts, &defaults), task, deadline);
+    target.validate_changes(&copies, &topics, &source.facts, &defaults, task, deadline);
 
     let same_name_topics = target.same_name_topics(&copies, &source.facts, deadline);
     let acls =
@@ -115,11 +115,12 @@ impl Source {
         let listed =
             topics.list(remaining(deadline)).and_then(|listed| listed.with_all_of(&task.topics));
         let names = topics_to_inspect(task, listed.as_deref().unwrap_or_default());
-        let at = match task.start {
+        let timestamp_ms = match task.start {
             KafkaStart::Timestamp(ms) => Some(ms),
             KafkaStart::Earliest | KafkaStart::Latest | KafkaStart::Offsets(_) => None,
         };
-        let facts = inspect_topics(&topics, &names, (IsolationLevel::Committed, at), deadline);
+        let facts =
+            inspect_topics(&topics, &names, IsolationLevel::Committed, timestamp_ms, deadline);
         let acls = if task.sync_acls { topics.acls(remaining(deadline)) } else { Ok(Vec::new()) };
         let groups = if task.sync_groups.is_off() {
             Ok(Vec::new())
@@ -137,10 +138,12 @@ fn topics_to_inspect(task: &KafkaTask, listed: &[SourceTopic]) -> BTreeSet<Strin
     let mut names: BTreeSet<String> =
         selected.into_iter().map(|copied| copied.source.name).collect();
     let named = task.topics.iter().flat_map(|rule| {
-        let excluded =
-            |name: &str| rule.exclude.iter().any(|exclusion| exclusion.matches(name) == Ok(true));
         rule.topics.iter().filter_map(move |pattern| match pattern {
-            NamePattern::Exact(name) => (!excluded(name)).then_some(name),
+            NamePattern::Exact(name) => {
+                let is_excluded =
+                    rule.exclude.iter().any(|exclusion| exclusion.matches(name) == Ok(true));
+                (!is_excluded).then_some(name)
+            }
             NamePattern::Glob(_) | NamePattern::Regex(_) => None,
         })
     });
@@ -197,7 +200,7 @@ impl Target {
         match &self.client {
             None => unknown(),
             Some(topics) => {
-                inspect_topics(topics, &names, (IsolationLevel::Uncommitted, None), deadline)
+                inspect_topics(topics, &names, IsolationLevel::Uncommitted, None, deadline)
             }
         }
     }
@@ -242,11 +245,10 @@ impl Target {
         source: &EndpointFacts,
         deadline: Instant,
     ) -> Vec<(String, Option<TopicId>)> {
-        let id = |cluster: &Result<ClusterFacts, Fault>| cluster.as_ref().ok()?.id.clone();
-        let (Some(topics), Some(found)) = (&self.client, id(&source.cluster)) else {
+        let (Some(topics), Some(found)) = (&self.client, cluster_id(&source.cluster)) else {
             return Vec::new();
         };
-        if id(&self.cluster) != Some(found) {
+        if cluster_id(&self.cluster) != Some(found) {
             return Vec::new();
         }
         let names = copies.iter().take(SAMPLE_SIZE).map(|copied| copied.source.name.as_str());
@@ -262,7 +264,8 @@ impl Target {
         &mut self,
         copies: &[CopiedTopic],
         inspected: &EndpointFacts,
-        (source, defaults): (&EndpointFacts, &TopicSettings),
+        source: &EndpointFacts,
+        defaults: &TopicSettings,
         task: &KafkaTask,
         deadline: Instant,
     ) {
@@ -272,9 +275,7 @@ impl Target {
         let plans: Vec<NewTopic> = copies
             .iter()
             .filter(|copied| inspected.is_missing(&copied.target))
-            .map(|copied| {
-                plan(copied, source.topic(&copied.source.name), (brokers, defaults), task)
-            })
+            .map(|copied| plan(copied, source.topic(&copied.source.name), brokers, defaults, task))
             .collect();
         let names = plans.iter().map(|plan| plan.name.clone());
         self.creatable = match topics.validate_create(&plans, remaining(deadline)) {
@@ -303,11 +304,16 @@ impl Target {
     }
 }
 
+fn cluster_id(cluster: &Result<ClusterFacts, Fault>) -> Option<&str> {
+    cluster.as_ref().ok()?.id.as_deref()
+}
+
 /// Returns the target topic that the task would create at startup.
 fn plan(
     copied: &CopiedTopic,
     original: Option<&CopyTopicFacts>,
-    (brokers, defaults): (u32, &TopicSettings),
+    brokers: u32,
+    defaults: &TopicSettings,
     task: &KafkaTask,
 ) -> NewTopic {
     let settings = original.and_then(|original| original.settings.as_ref().ok());
@@ -328,7 +334,8 @@ fn unknown() -> EndpointFacts {
 fn inspect_topics(
     topics: &KafkaAdmin,
     names: &BTreeSet<String>,
-    (isolation, at): (IsolationLevel, Option<i64>),
+    isolation: IsolationLevel,
+    timestamp_ms: Option<i64>,
     deadline: Instant,
 ) -> EndpointFacts {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -339,20 +346,18 @@ fn inspect_topics(
     let (described, settings) = match inspected {
         Ok(inspected) => inspected,
         Err(fault) => {
-            let unavailable = |name: &&str| ((*name).to_owned(), Err(fault.clone()));
-            return EndpointFacts { topics: names.iter().map(unavailable).collect(), ..unknown() };
+            let unavailable = names.iter().map(|&name| (name.to_owned(), Err(fault.clone())));
+            return EndpointFacts { topics: unavailable.collect(), ..unknown() };
         }
     };
 
     // Empty settings identify brokers without DescribeConfigs; newer brokers return settings or an
     // unknown-topic error.
-    let has_no_settings = |result: &Result<Option<TopicSettings>, Fault>| {
-        result.as_ref().is_ok_and(|found| found.as_ref().is_some_and(TopicSettings::is_empty))
-    };
-    let configs_unsupported = settings.iter().any(|(_, result)| has_no_settings(result));
+    let configs_unsupported =
+        settings.iter().any(|(_, result)| matches!(result, Ok(Some(found)) if found.is_empty()));
     let release = topics.release().or_else(|| configs_unsupported.then_some(KafkaRelease::V0_10));
 
-    let mut ends = partition_offsets(topics, &described, (isolation, at), deadline);
+    let mut ends = partition_offsets(topics, &described, isolation, timestamp_ms, deadline);
     let mut settings: BTreeMap<String, _> = settings.into_iter().collect();
     let inspected = described.into_iter().map(|(name, result)| {
         let inspected = result.map(|topic| {
@@ -375,7 +380,8 @@ struct ListedOffsets {
 fn partition_offsets(
     topics: &KafkaAdmin,
     described: &TopicResults<DescribedTopic>,
-    (isolation, at): (IsolationLevel, Option<i64>),
+    isolation: IsolationLevel,
+    timestamp_ms: Option<i64>,
     deadline: Instant,
 ) -> ListedOffsets {
     let found = described.iter().filter_map(|(_, result)| result.as_ref().ok()?.as_ref());
@@ -394,7 +400,7 @@ fn partition_offsets(
     });
     let mut ends: Vec<_> = facts.collect();
 
-    let at_timestamp = at.map(|ms| {
+    let at_timestamp = timestamp_ms.map(|ms| {
         let times: Vec<_> = partitions.iter().map(|&(topic, number)| (topic, number, ms)).collect();
         let results = topics.offsets_for_times(&times, remaining(deadline));
         let results = per_partition(results, times.len()).into_iter().zip(&mut ends);

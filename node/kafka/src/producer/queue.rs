@@ -165,7 +165,8 @@ pub fn check_record_size(
         return Ok(());
     }
     Err(too_large(
-        (topic, record.partition),
+        topic,
+        record.partition,
         record.size(),
         &format!("limits.recordBytes is {limit}"),
     ))
@@ -179,9 +180,9 @@ pub fn rejected_record(topic: &str, partition: u32, size: usize, error: &KafkaEr
         // The limit applies to whole batches. Blame the record if it has at least half the default
         // limit's size, and otherwise blame its batch.
         return if size >= DEFAULT_LIMIT_BYTES / 2 {
-            too_large((topic, partition), size, BOUND)
+            too_large(topic, partition, size, BOUND)
         } else {
-            batch_too_large((topic, partition), size, BOUND)
+            batch_too_large(topic, partition, size, BOUND)
         };
     }
     let object = format!("topic {topic}, partition {partition}");
@@ -196,7 +197,7 @@ pub fn rejected_record(topic: &str, partition: u32, size: usize, error: &KafkaEr
     error.fault(object)
 }
 
-fn batch_too_large((topic, partition): (&str, u32), size: usize, bound: &str) -> Fault {
+fn batch_too_large(topic: &str, partition: u32, size: usize, bound: &str) -> Fault {
     let message = format!("a batch whose largest record has {size} bytes is too large: {bound}");
     Fault::new(FaultKind::Encode, format!("topic {topic}, partition {partition}"), message).remedy(
         format!(
@@ -206,7 +207,7 @@ fn batch_too_large((topic, partition): (&str, u32), size: usize, bound: &str) ->
     )
 }
 
-fn too_large((topic, partition): (&str, u32), size: usize, bound: &str) -> Fault {
+fn too_large(topic: &str, partition: u32, size: usize, bound: &str) -> Fault {
     Fault::new(
         FaultKind::Encode,
         format!("topic {topic}, partition {partition}"),

@@ -186,14 +186,14 @@ impl TransactionalClient for TransactionalProducer {
         let outcome = match self.queue.client.connect(timeout.min(CALL_TIMEOUT)) {
             Ok(()) => {
                 let remaining = deadline.saturating_duration_since(Instant::now());
-                let attempt = |client: &NativeClient, timeout| {
+                let initialized = self.retry_call(remaining, |client, timeout| {
                     let outcome = client.init_transactions(timeout);
                     outcome.map_err(|error| CallError {
                         retriable: error.retriable && is_wanted(),
                         ..error
                     })
-                };
-                self.retry_call(remaining, attempt).map_err(|error| self.fault(&error))
+                });
+                initialized.map_err(|error| self.fault(&error))
             }
             Err(auth_error) => Err(auth_error.fault(self.object())),
         };

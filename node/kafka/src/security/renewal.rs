@@ -58,23 +58,28 @@ pub(crate) fn log_in(
 /// session, and the next client reports the cause.
 fn repeat(
     client: &Arc<NativeClient>,
-    mut renew: impl FnMut(&Weak<NativeClient>) -> Result<(), Fault> + Send + 'static,
+    renew: impl FnMut(&Weak<NativeClient>) -> Result<(), Fault> + Send + 'static,
 ) -> Result<Arc<NativeClient>, Fault> {
     let weak = Arc::downgrade(client);
-    let run = move || {
-        loop {
-            std::thread::sleep(INTERVAL);
-            if weak.strong_count() == 0 {
-                return;
-            }
-            // The panic hook has logged a panic, and the next renewal may succeed.
-            if let Ok(Err(fault)) = catch_unwind(AssertUnwindSafe(|| renew(&weak))) {
-                tracing::debug!("no valid credential for Kafka: {fault}");
-            }
-        }
-    };
-    match std::thread::Builder::new().name("renew-login".to_owned()).spawn(run) {
+    let thread = std::thread::Builder::new().name("renew-login".to_owned());
+    match thread.spawn(move || renew_until_dropped(&weak, renew)) {
         Ok(_) => Ok(Arc::clone(client)),
         Err(error) => Err(Fault::new(FaultKind::Internal, "thread renew-login", error)),
+    }
+}
+
+fn renew_until_dropped(
+    client: &Weak<NativeClient>,
+    mut renew: impl FnMut(&Weak<NativeClient>) -> Result<(), Fault>,
+) {
+    loop {
+        std::thread::sleep(INTERVAL);
+        if client.strong_count() == 0 {
+            return;
+        }
+        // The panic hook has logged a panic, and the next renewal may succeed.
+        if let Ok(Err(fault)) = catch_unwind(AssertUnwindSafe(|| renew(client))) {
+            tracing::debug!("no valid credential for Kafka: {fault}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! OAUTHBEARER, which also carries the tokens of AWS_MSK_IAM.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
 
 use tidewire_login::{LoginToken, aws, oauth};
 use tidewire_shared::documents::spec::TokenSource;
@@ -24,10 +25,11 @@ pub fn obtain_token(source: &TokenSource, side: ClusterSide) -> Result<LoginToke
 /// Whether `token` should replace `current`. An endpoint may return the same opaque token with a
 /// later expiry, which counts as newer once the current expiry is near.
 pub(super) fn is_newer(token: &LoginToken, current: &LoginToken) -> bool {
-    let left = |token: &LoginToken| {
-        token.expires_at.duration_since(std::time::SystemTime::now()).unwrap_or_default()
-    };
-    token.value != current.value || left(token) / 3 > left(current) / 2
+    token.value != current.value || time_left(token) / 3 > time_left(current) / 2
+}
+
+fn time_left(token: &LoginToken) -> Duration {
+    token.expires_at.duration_since(SystemTime::now()).unwrap_or_default()
 }
 
 pub(super) fn install(

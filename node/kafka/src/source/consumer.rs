@@ -334,8 +334,15 @@ impl SourceConsumer {
         let error = message.error(code);
         match self.slots.name(message.slot as usize) {
             Some((topic, partition)) => {
-                let at = (topic, partition, message.offset());
-                fetch_error::diagnose(self.queue.client(), self.side(), at, &error)
+                let client = self.queue.client();
+                fetch_error::diagnose(
+                    client,
+                    self.side(),
+                    topic,
+                    partition,
+                    message.offset(),
+                    &error,
+                )
             }
             None => error.fault_at(self.side(), self.cluster()),
         }

@@ -19,7 +19,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) fn diagnose(
     client: &NativeClient,
     side: ClusterSide,
-    (topic, partition, offset): (&str, i32, i64),
+    topic: &str,
+    partition: i32,
+    offset: i64,
     error: &KafkaError,
 ) -> Fault {
     match error.code {
@@ -44,14 +46,12 @@ pub(crate) fn diagnose(
 /// Distinguishes truncation from an out-of-range offset by the message text, because librdkafka
 /// uses one code for both.
 fn offset_error(offset: i64, watermarks: Option<(i64, i64)>, error: &KafkaError) -> KafkaError {
-    let describe_range =
-        |(low, end): (i64, i64)| format!("the partition holds offsets {low} to {end}");
     if error.code == Code::LogTruncation || is_truncation(&error.text) {
         let text = match watermarks {
-            Some(watermarks) => {
+            Some((low, end)) => {
                 format!(
                     "log truncation removed records that were already read; {}",
-                    describe_range(watermarks)
+                    describe_range(low, end)
                 )
             }
             None => "log truncation removed records that were already read".to_owned(),
@@ -59,15 +59,19 @@ fn offset_error(offset: i64, watermarks: Option<(i64, i64)>, error: &KafkaError)
         return KafkaError { code: Code::LogTruncation, text };
     }
     let text = match watermarks {
-        Some(watermarks @ (low, _)) if offset >= 0 && offset < low => {
-            format!("offset {offset} has been deleted: {}", describe_range(watermarks))
+        Some((low, end)) if offset >= 0 && offset < low => {
+            format!("offset {offset} has been deleted: {}", describe_range(low, end))
         }
-        Some(watermarks) if offset >= 0 => {
-            format!("offset {offset} is out of range: {}", describe_range(watermarks))
+        Some((low, end)) if offset >= 0 => {
+            format!("offset {offset} is out of range: {}", describe_range(low, end))
         }
         _ => error.text.clone(),
     };
     KafkaError { code: Code::OffsetOutOfRange, text }
+}
+
+fn describe_range(low: i64, end: i64) -> String {
+    format!("the partition holds offsets {low} to {end}")
 }
 
 /// Checks whether a topic reported as unknown was really deleted, and returns the matching error.
@@ -92,9 +96,10 @@ pub(super) fn missing_topic_error(
 
 /// Returns whether the brokers report the topic as missing. Returns `false` if the request failed.
 fn is_absent(results: &Result<DescribedTopics, KafkaError>) -> bool {
-    let absent = |error: &KafkaError| error.code == Code::UnknownTopicOrPartition;
     let Ok(results) = results else { return false };
-    results.iter().any(|(_, result)| result.as_ref().is_err_and(absent))
+    results.iter().any(|(_, result)| {
+        result.as_ref().is_err_and(|error| error.code == Code::UnknownTopicOrPartition)
+    })
 }
 
 #[cfg(test)]

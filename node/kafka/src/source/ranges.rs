@@ -50,12 +50,10 @@ impl KafkaAdmin {
         let ends =
             self.all_offsets(&partitions, OffsetSpec::Latest(IsolationLevel::Uncommitted))?;
         let offsets = starts.into_iter().zip(ends).map(|(start, end)| start..end);
-        let range = |((topic, partition), offsets): ((&str, u32), _)| PartitionRange {
-            topic: topic.to_owned(),
-            partition,
-            offsets,
-        };
-        Ok(partitions.into_iter().zip(offsets).map(range).collect())
+        let ranges = partitions.into_iter().zip(offsets).map(|((topic, partition), offsets)| {
+            PartitionRange { topic: topic.to_owned(), partition, offsets }
+        });
+        Ok(ranges.collect())
     }
 
     /// Passes the committed records of each range, with its index, to `wants_more` until that
@@ -71,10 +69,12 @@ impl KafkaAdmin {
     ) -> Result<(), Fault> {
         let ranges: Vec<_> =
             ranges.iter().enumerate().filter(|(_, range)| !range.offsets.is_empty()).collect();
-        let start = |(_, range): &(usize, &PartitionRange)| {
-            SourcePartition::new(&range.topic, range.partition, range.offsets.start)
-        };
-        let from: Vec<_> = ranges.iter().map(start).collect();
+        let from: Vec<_> = ranges
+            .iter()
+            .map(|(_, range)| {
+                SourcePartition::new(&range.topic, range.partition, range.offsets.start)
+            })
+            .collect();
 
         let mut failure = None;
         let finished = scan(self.settings(), &from, timeout, &|| false, |slot, item| {

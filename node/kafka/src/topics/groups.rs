@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use rdkafka::types::RDKafkaErrorCode as Code;
+use tidewire_copy::facts::AclOperation;
 use tidewire_copy::{GroupMembership, PartitionKey};
 use tidewire_shared::{Fault, FaultKind};
 
@@ -84,7 +85,8 @@ impl KafkaAdmin {
         let Some((_, described)) = states.into_iter().find(|(name, _)| name == group) else {
             return Ok(false);
         };
-        let described = described.map_err(|error| self.group_fault(group, "Describe", &error))?;
+        let described =
+            described.map_err(|error| self.group_fault(group, AclOperation::Describe, &error))?;
         Ok(!matches!(described.state.as_str(), "Empty" | "Dead"))
     }
 
@@ -101,8 +103,8 @@ impl KafkaAdmin {
         let groups = self.client.group_states(timeout).map_err(|error| self.fault(&error))?;
         let mut client_ids = BTreeMap::new();
         for (name, described) in groups.into_iter().filter(|(name, _)| is_wanted(name)) {
-            let described =
-                described.map_err(|error| self.group_fault(&name, "Describe", &error))?;
+            let described = described
+                .map_err(|error| self.group_fault(&name, AclOperation::Describe, &error))?;
             client_ids.insert(name, described.client_ids);
         }
         Ok(client_ids)
@@ -143,23 +145,8 @@ impl KafkaAdmin {
         partitions: Option<&PartitionList>,
         timeout: Duration,
     ) -> Result<Vec<GroupOffset>, Fault> {
-        let convert = |element: PartitionListEntry<'_>| {
-            if let Some(error) = element.error() {
-                return Err(error);
-            }
-            if element.offset() < 0 {
-                return Ok(None);
-            }
-            let partition = u32::try_from(element.partition()).ok();
-            Ok(partition.map(|partition| GroupOffset {
-                topic: element.topic(),
-                partition,
-                offset: element.offset(),
-                metadata: element.metadata(),
-            }))
-        };
-        self.ask_coordinator(group, "Describe", timeout, |client, timeout| {
-            let offsets = client.group_offsets(group, partitions, timeout, convert)?;
+        self.ask_coordinator(group, AclOperation::Describe, timeout, |client, timeout| {
+            let offsets = client.group_offsets(group, partitions, timeout, committed_offset)?;
             offsets.into_iter().filter_map(Result::transpose).collect()
         })
     }
@@ -176,7 +163,7 @@ impl KafkaAdmin {
     fn ask_coordinator<T>(
         &self,
         group: &str,
-        operation: &str,
+        operation: AclOperation,
         timeout: Duration,
         request: impl Fn(&NativeClient, Duration) -> Result<T, KafkaError>,
     ) -> Result<T, Fault> {
@@ -217,7 +204,7 @@ impl KafkaAdmin {
         offsets: &[GroupOffset],
         timeout: Duration,
     ) -> Result<(), Fault> {
-        self.change_offsets(group, offsets, "Read", timeout, |client, list, timeout| {
+        self.change_offsets(group, offsets, AclOperation::Read, timeout, |client, list, timeout| {
             client.alter_group_offsets(group, list, timeout, |partition| partition.error())
         })
     }
@@ -234,9 +221,13 @@ impl KafkaAdmin {
         offsets: &[GroupOffset],
         timeout: Duration,
     ) -> Result<(), Fault> {
-        self.change_offsets(group, offsets, "Delete", timeout, |client, list, timeout| {
-            client.delete_group_offsets(group, list, timeout)
-        })
+        self.change_offsets(
+            group,
+            offsets,
+            AclOperation::Delete,
+            timeout,
+            |client, list, timeout| client.delete_group_offsets(group, list, timeout),
+        )
     }
 
     /// Sends a request that can fail for each partition, and returns the first error.
@@ -244,7 +235,7 @@ impl KafkaAdmin {
         &self,
         group: &str,
         offsets: &[GroupOffset],
-        operation: &str,
+        operation: AclOperation,
         timeout: Duration,
         request: impl Fn(
             &NativeClient,
@@ -277,15 +268,17 @@ impl KafkaAdmin {
             .remedy(settings.grant_on(&["Read"], AclTarget::Topic, topics))
     }
 
-    fn group_fault(&self, group: &str, operation: &str, error: &KafkaError) -> Fault {
+    fn group_fault(&self, group: &str, operation: AclOperation, error: &KafkaError) -> Fault {
         let side = self.settings.side();
         let object = format!("consumer group {group}");
         match error.code {
             // Offsets are also written to the target, which needs Read. Read implies Describe.
             Code::GroupAuthorizationFailed => {
-                let is_written = side == ClusterSide::Target && operation == "Describe";
-                let needed = if is_written { "Read" } else { operation };
-                Fault { object, ..self.settings.lacks_rights(&[needed], AclTarget::Group, group) }
+                let is_written = side == ClusterSide::Target && operation == AclOperation::Describe;
+                let needed = if is_written { AclOperation::Read } else { operation };
+                let denial =
+                    self.settings.lacks_rights(&[needed.as_str()], AclTarget::Group, group);
+                Fault { object, ..denial }
             }
             Code::TopicAuthorizationFailed => self.topic_denial(group, &["TOPIC"]),
             // A non-member can commit offsets only for an empty group.
@@ -303,6 +296,23 @@ impl KafkaAdmin {
             _ => error.fault_at(side, object),
         }
     }
+}
+
+/// Returns the offset of one partition in a response, or `None` if the group has committed none.
+fn committed_offset(entry: PartitionListEntry<'_>) -> Result<Option<GroupOffset>, KafkaError> {
+    if let Some(error) = entry.error() {
+        return Err(error);
+    }
+    if entry.offset() < 0 {
+        return Ok(None);
+    }
+    let partition = u32::try_from(entry.partition()).ok();
+    Ok(partition.map(|partition| GroupOffset {
+        topic: entry.topic(),
+        partition,
+        offset: entry.offset(),
+        metadata: entry.metadata(),
+    }))
 }
 
 fn partition_list(group: &str, offsets: &[GroupOffset]) -> Result<PartitionList, Fault> {

@@ -269,11 +269,7 @@ impl KafkaAdmin {
         wanted: impl Fn(&str, &TopicSetting) -> bool,
         timeout: Duration,
     ) -> Result<TopicResults<TopicConfig>, Fault> {
-        let config = |settings: TopicSettings| -> TopicConfig {
-            let wanted = settings.into_iter().filter(|(name, setting)| wanted(name, setting));
-            wanted.map(|(name, setting)| (name, setting.value)).collect()
-        };
-        self.map_settings(names, config, timeout)
+        self.map_settings(names, |settings| wanted_values(settings, &wanted), timeout)
     }
 
     /// Returns all settings of each topic, and whether each is a topic-level override.
@@ -336,4 +332,15 @@ impl KafkaAdmin {
         }
         Ok(results)
     }
+}
+
+fn wanted_values(
+    settings: TopicSettings,
+    is_wanted: impl Fn(&str, &TopicSetting) -> bool,
+) -> TopicConfig {
+    settings
+        .into_iter()
+        .filter(|(name, setting)| is_wanted(name, setting))
+        .map(|(name, setting)| (name, setting.value))
+        .collect()
 }

@@ -48,12 +48,7 @@ impl KafkaAdmin {
         offset: i64,
         error: &crate::KafkaError,
     ) -> Fault {
-        crate::source::diagnose(
-            &self.client,
-            self.settings.side(),
-            (topic, partition, offset),
-            error,
-        )
+        crate::source::diagnose(&self.client, self.settings.side(), topic, partition, offset, error)
     }
 
     /// Makes offset lookups wait for a partition's leader until their timeout. By default, a lookup
@@ -169,11 +164,11 @@ impl KafkaAdmin {
     ) -> Result<Vec<Result<i64, Fault>>, Fault> {
         loop {
             let offsets = self.list_offsets_once(partitions, isolation, timeout);
-            let is_transient = |fault: &Fault| fault.retry_class() != RetryClass::Permanent;
             let should_retry = match &offsets {
-                Ok(offsets) => {
-                    offsets.iter().any(|offset| offset.as_ref().err().is_some_and(is_transient))
-                }
+                Ok(offsets) => offsets
+                    .iter()
+                    .filter_map(|offset| offset.as_ref().err())
+                    .any(|fault| fault.retry_class() != RetryClass::Permanent),
                 // Retry missing leaders, which return quickly, but not connection failures.
                 Err(fault) => fault.retry_class() == RetryClass::Other,
             };

@@ -51,13 +51,16 @@ pub(super) fn renew_early(settings: &AwsIam) {
 }
 
 fn access_key(settings: &AwsIam) -> Result<Option<Credentials>, Fault> {
-    let read = |setting: &Option<SecretRef>| {
-        setting.as_ref().map(|secret| Ok(resolve(secret)?.expose().trim().to_owned())).transpose()
-    };
-    let session: Result<_, Fault> = read(&settings.session_token);
-    let key = read(&settings.access_key_id)?.zip(read(&settings.secret_access_key)?);
+    let session = resolve_trimmed(settings.session_token.as_ref());
+    let id = resolve_trimmed(settings.access_key_id.as_ref())?;
+    let secret = resolve_trimmed(settings.secret_access_key.as_ref())?;
     let session = session?;
-    Ok(key.map(|(id, secret)| Credentials::new(id, secret, session, None, "document")))
+    Ok(id.zip(secret).map(|(id, secret)| Credentials::new(id, secret, session, None, "document")))
+}
+
+fn resolve_trimmed(setting: Option<&SecretRef>) -> Result<Option<String>, Fault> {
+    let Some(secret) = setting else { return Ok(None) };
+    Ok(Some(resolve(secret)?.expose().trim().to_owned()))
 }
 
 async fn load(
@@ -91,17 +94,20 @@ async fn load(
 fn block_on(
     load: impl Future<Output = Result<Credentials, CredentialsError>> + Send,
 ) -> Result<Credentials, CredentialsError> {
-    let run = || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(CredentialsError::unhandled)?;
-        let result = runtime.block_on(async { tokio::time::timeout(TIMEOUT, load).await });
-        runtime.shutdown_background();
-        result.unwrap_or_else(|_| Err(CredentialsError::provider_timed_out(TIMEOUT)))
-    };
-    std::thread::scope(|scope| scope.spawn(run).join())
+    std::thread::scope(|scope| scope.spawn(|| run_on_new_runtime(load)).join())
         .unwrap_or_else(|_| Err(CredentialsError::unhandled("the provider panicked")))
+}
+
+fn run_on_new_runtime(
+    load: impl Future<Output = Result<Credentials, CredentialsError>>,
+) -> Result<Credentials, CredentialsError> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(CredentialsError::unhandled)?;
+    let result = runtime.block_on(async { tokio::time::timeout(TIMEOUT, load).await });
+    runtime.shutdown_background();
+    result.unwrap_or_else(|_| Err(CredentialsError::provider_timed_out(TIMEOUT)))
 }
 
 /// Converts a provider's error. Of an STS error, only the code is reported, because the message can

@@ -32,10 +32,15 @@ impl DeliveredChange {
         header: impl Fn(&str) -> Option<&'r [u8]>,
         timestamp_ms: i64,
     ) -> Self {
-        let identity = || Some((parse(header("tw.lsn")?)?, parse(header("tw.seq")?)?));
         let ordinal = value.and_then(|value| reader_for(format).ordinal(value));
-        Self { ordinal, identity: identity(), timestamp_ms }
+        Self { ordinal, identity: change_identity(header), timestamp_ms }
     }
+}
+
+fn change_identity<'r>(header: impl Fn(&str) -> Option<&'r [u8]>) -> Option<(Lsn, u64)> {
+    let lsn = parse(header("tw.lsn")?)?;
+    let sequence = parse(header("tw.seq")?)?;
+    Some((lsn, sequence))
 }
 
 fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {

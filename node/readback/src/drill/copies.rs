@@ -33,10 +33,10 @@ pub fn compare_copy(
     let intact = RecordTally { expected: required.len() as u64, ..RecordTally::default() };
     let reach = required.end.saturating_sub(target.len())..required.start + target.len();
     let candidates = source.get(reach.start..reach.end.min(source.len()));
-    let contains_target = |candidates: &[DrillFingerprint]| {
+    let contains_target = candidates.is_some_and(|candidates| {
         memchr::memmem::find(candidates.as_flattened(), target.as_flattened()).is_some()
-    };
-    if candidates.is_some_and(contains_target) {
+    });
+    if contains_target {
         return intact;
     }
     let missing = unmatched(source.get_mut(required).unwrap_or_default(), &mut target);
@@ -50,9 +50,12 @@ fn unmatched(records: &mut [DrillFingerprint], others: &mut [DrillFingerprint]) 
     records.sort_unstable();
     others.sort_unstable();
     let mut others = others.iter().peekable();
-    let is_unmatched = |record: &&DrillFingerprint| {
-        while others.next_if(|other| other < record).is_some() {}
-        others.next_if_eq(record).is_none()
-    };
-    records.iter().filter(is_unmatched).count() as u64
+    let mut count = 0;
+    for record in records.iter() {
+        while others.next_if(|other| *other < record).is_some() {}
+        if others.next_if_eq(&record).is_none() {
+            count += 1;
+        }
+    }
+    count
 }
