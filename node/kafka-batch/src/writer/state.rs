@@ -69,8 +69,8 @@ impl ProducerState {
     }
 
     /// Under transactions v1, an abort is safe only when no batch is in flight. A batch that
-    /// arrives after the abort marker would block the partition's consumers indefinitely. Without an
-    /// abort, the next `InitProducerId` or the transaction's timeout fences that batch.
+    /// arrives after the abort marker would block the partition's consumers indefinitely. Without
+    /// an abort, the next `InitProducerId` or the transaction's timeout fences that batch.
     pub(super) fn can_abort(&self) -> bool {
         self.session.is_v2 || self.unanswered.values().all(|count| *count == 0)
     }
