@@ -213,32 +213,36 @@ impl CoordinatorConfig {
     /// # Errors
     /// Returns the first invalid setting, with a remedy.
     pub fn validate(&self) -> Result<(), Fault> {
-        let bad = |setting: &str, message: String, remedy: &str| {
-            Err(Fault::new(FaultKind::Configuration, setting, message).remedy(remedy))
-        };
-
         if let Err(error) = self.name.parse::<NodeName>() {
-            return bad("name", error.to_string(), "choose a name like c1");
+            return Err(invalid_setting("name", &error.to_string(), "choose a name like c1"));
         }
 
         let modes = [self.bootstrap, !self.join.is_empty(), !self.peers.is_empty()];
         if modes.into_iter().filter(|given| *given).count() > 1 {
-            return bad(
+            return Err(invalid_setting(
                 "bootstrap, join, peers",
-                "these settings are mutually exclusive".to_owned(),
+                "these settings are mutually exclusive",
                 "set only one of them",
-            );
+            ));
         }
         if !self.peers.is_empty() && !self.peers.contains_key(&self.name) {
             let message = format!("does not include this coordinator, {}", self.name);
-            return bad("peers", message, "list all coordinators, including this one");
+            return Err(invalid_setting(
+                "peers",
+                &message,
+                "list all coordinators, including this one",
+            ));
         }
 
         let addresses = self.join.iter().chain(self.peers.values()).chain(self.advertise.iter());
         for address in addresses.chain([&self.listen]) {
             if !is_host_and_port(address) {
                 let message = format!("`{address}` is not a valid address");
-                return bad("address", message, "use host:port, such as 127.0.0.1:7400");
+                return Err(invalid_setting(
+                    "address",
+                    &message,
+                    "use host:port, such as 127.0.0.1:7400",
+                ));
             }
         }
 
@@ -247,21 +251,25 @@ impl CoordinatorConfig {
             || timing.election_min <= timing.raft_heartbeat
             || timing.election_max <= timing.election_min
         {
-            return bad(
+            return Err(invalid_setting(
                 "timing",
-                "must satisfy 0 < raftHeartbeat < electionMin < electionMax".to_owned(),
+                "must satisfy 0 < raftHeartbeat < electionMin < electionMax",
                 "correct these settings, or omit them to use 250ms, 1s and 2s",
-            );
+            ));
         }
         if timing.heartbeat.0 == 0 || timing.lease <= timing.heartbeat {
-            return bad(
+            return Err(invalid_setting(
                 "timing",
-                "must satisfy 0 < heartbeat < lease".to_owned(),
+                "must satisfy 0 < heartbeat < lease",
                 "correct these settings, or omit them to use 500ms and 4500ms",
-            );
+            ));
         }
         Ok(())
     }
+}
+
+fn invalid_setting(setting: &str, message: &str, remedy: &str) -> Fault {
+    Fault::new(FaultKind::Configuration, setting, message).remedy(remedy)
 }
 
 fn is_host_and_port(address: &str) -> bool {

@@ -53,14 +53,13 @@ pub(crate) fn readiness(state: &StartupState) -> Result<String, String> {
 /// Returns a summary if every task that should run is healthy, and otherwise a line for each
 /// problem. The endpoint has no login, so the lines name only tasks and their states.
 pub(crate) fn task_health(state: &StartupState) -> Result<String, String> {
-    let unknown = || "unknown: this coordinator is not the leader".to_owned();
     let leader = match state {
         StartupState::Member(member) if member.is_leader() => member,
-        _ => return Err(unknown()),
+        _ => return Err(unknown_health()),
     };
     let state = leader.handle().state();
     let term = leader.lock();
-    let observed = &term.as_ref().ok_or_else(unknown)?.observed;
+    let observed = &term.as_ref().ok_or_else(unknown_health)?.observed;
 
     let mut healthy = 0;
     let mut problems = Vec::new();
@@ -84,6 +83,10 @@ pub(crate) fn task_health(state: &StartupState) -> Result<String, String> {
         return Err(problems.join("\n"));
     }
     Ok(format!("ok: {healthy} healthy, {} not meant to run", state.tasks().count() - healthy))
+}
+
+fn unknown_health() -> String {
+    "unknown: this coordinator is not the leader".to_owned()
 }
 
 /// Keeps the gRPC health service up to date until dropped. `NodeService` is serving only on the

@@ -116,10 +116,10 @@ impl Vault {
             tracing::warn!(%fault, "could not reread the key file; using the keys in memory");
             self.keys().listed.clone()
         });
-        let is_used = |key: &&SealKey| {
+        let used = listed.iter().find(|key| {
             state.secrets().any(|(name, stored)| open_with(key, name, stored.document()).is_some())
-        };
-        listed.iter().find(is_used).or_else(|| listed.first()).cloned()
+        });
+        used.or_else(|| listed.first()).cloned()
     }
 
     /// Locks out other writers of secrets, so that no secret is sealed with the old key during a

@@ -60,8 +60,12 @@ impl DeliveryError {
         for secret in secrets.sensitive_strings() {
             self.why = self.why.replace(secret, "***");
         }
-        let sanitize = |content: char| if content.is_control() { ' ' } else { content };
-        self.why = self.why.chars().map(sanitize).take(MAX_REASON_CHARS).collect();
+        self.why = self
+            .why
+            .chars()
+            .map(|c| if c.is_control() { ' ' } else { c })
+            .take(MAX_REASON_CHARS)
+            .collect();
         self
     }
 }

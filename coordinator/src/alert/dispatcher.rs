@@ -173,18 +173,25 @@ impl LeaderHandle {
         pacer: &WebhookPacer,
     ) -> (u32, Result<(), DeliveryError>) {
         let age = Duration::from_millis(post.at_ms.abs_diff(clock::wall_ms()));
-        let attempt = || async move {
-            // Each attempt uses the channel's current settings.
-            let state = self.handle().state();
-            match state.alerts().channel(name).map(|channel| Arc::clone(channel.document())) {
-                None => Err(DeliveryError::permanent("the channel was deleted")),
-                Some(channel) if merged && !merges(&channel) => {
-                    Err(DeliveryError::permanent("the channel no longer accepts merged messages"))
-                }
-                Some(channel) => self.send_once(&channel, post, pacer).await,
+        with_retries(age, || self.attempt_alert(name, post, merged, pacer)).await
+    }
+
+    /// Makes one attempt to send an alert, with the channel's current settings.
+    async fn attempt_alert(
+        &self,
+        name: &ChannelName,
+        post: &Notification,
+        merged: bool,
+        pacer: &WebhookPacer,
+    ) -> Result<(), DeliveryError> {
+        let state = self.handle().state();
+        match state.alerts().channel(name).map(|channel| Arc::clone(channel.document())) {
+            None => Err(DeliveryError::permanent("the channel was deleted")),
+            Some(channel) if merged && !merges(&channel) => {
+                Err(DeliveryError::permanent("the channel no longer accepts merged messages"))
             }
-        };
-        with_retries(age, attempt).await
+            Some(channel) => self.send_once(&channel, post, pacer).await,
+        }
     }
 }
 

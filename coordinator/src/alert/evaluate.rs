@@ -47,6 +47,6 @@ impl LeaderHandle {
         term.record_problems(&state, now);
 
         let clear_ms = self.timing().alert_clear_ms;
-        term.alerts.evaluate(&state, (&term.observed, &term.idle_wal), now, clear_ms)
+        term.alerts.evaluate(&state, &term.observed, &term.idle_wal, now, clear_ms)
     }
 }

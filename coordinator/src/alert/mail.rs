@@ -53,7 +53,6 @@ fn encryption(
     if security == MailSecurity::None {
         return Ok(Tls::None);
     }
-    let invalid_ca = |_: Error| DeliveryError::permanent("`ca` contains no valid PEM certificate");
     let mut parameters = TlsParameters::builder(host.to_owned());
     parameters = match ca {
         None => {
@@ -73,6 +72,10 @@ fn encryption(
         MailSecurity::StartTls => Tls::Required(parameters),
         MailSecurity::Tls | MailSecurity::None => Tls::Wrapper(parameters),
     })
+}
+
+fn invalid_ca(_: Error) -> DeliveryError {
+    DeliveryError::permanent("`ca` contains no valid PEM certificate")
 }
 
 fn build_email(to: &Mail, notification: &Notification) -> Result<Message, DeliveryError> {

@@ -208,8 +208,10 @@ fn task_status_lines(status: &TaskObservation, problems: &[Problem]) -> Vec<Stri
 /// Formats one line per problem, omitting `error`, which the text already shows. Only the task's
 /// most harmful problem is followed by its remedy.
 fn problem_lines(problems: &[Problem], error: Option<&Fault>) -> Vec<String> {
-    let is_shown = |problem: &Problem| error.is_some_and(|error| describes(problem, error));
-    let others: Vec<_> = problems.iter().filter(|problem| !is_shown(problem)).collect();
+    let others: Vec<_> = problems
+        .iter()
+        .filter(|problem| !error.is_some_and(|error| describes(problem, error)))
+        .collect();
 
     let mut lines = Vec::new();
     for problem in others.iter().take(MAX_TEXT_PROBLEMS) {

@@ -35,8 +35,9 @@ pub(super) async fn send_to_channel(
             ChannelTransport::Mail(to) => mail::send(to, &secrets, &content).await,
         }
     };
-    let timed_out =
-        || DeliveryError::transient(format!("no response within {} s", ATTEMPT_TIMEOUT.as_secs()));
-    let result = timeout(ATTEMPT_TIMEOUT, sent).await.unwrap_or_else(|_| Err(timed_out()));
+    let result = timeout(ATTEMPT_TIMEOUT, sent).await.unwrap_or_else(|_| {
+        let reason = format!("no response within {} s", ATTEMPT_TIMEOUT.as_secs());
+        Err(DeliveryError::transient(reason))
+    });
     result.map_err(|error| error.redact(&secrets))
 }

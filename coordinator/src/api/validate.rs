@@ -143,10 +143,13 @@ pub(crate) async fn in_background<T: Send + 'static>(
 }
 
 fn wire_problems(problems: &[tidewire_document::DocumentProblem]) -> Vec<pb::Problem> {
-    let convert = |tidewire_document::DocumentProblem { line, column, path, problem, remedy }| {
-        pb::Problem { path, message: problem, remedy, line, column }
-    };
-    problems.iter().cloned().map(convert).collect()
+    problems.iter().cloned().map(wire_problem).collect()
+}
+
+fn wire_problem(problem: tidewire_document::DocumentProblem) -> pb::Problem {
+    let tidewire_document::DocumentProblem { line, column, path, problem: message, remedy } =
+        problem;
+    pb::Problem { path, message, remedy, line, column }
 }
 
 /// Adds default ports, unless the list repeats the stored one. Release 0.1.0 stored addresses

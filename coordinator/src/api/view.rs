@@ -82,19 +82,22 @@ pub(crate) fn task_with_tables(state: &ClusterState, stored: &Task, term: &Leade
         view.topic_verdicts
             .insert(topic.clone(), TopicVerdict { remedy, ..verdict.clone() }.into());
     }
-    let table = |table: &TableReport| {
-        let fault = table.fault.clone().map(|fault| fault.of_task(stored.name()));
-        TableReport { fault, ..table.clone() }.into()
-    };
     for ((id, shard), view) in stored.shards().zip(&mut view.shards) {
         let observed = term.observed.owner_report(&id, shard);
         if let Some((report, observed)) = view.report.as_mut().zip(observed) {
-            report.tables = observed.tables.iter().map(table).collect();
+            report.tables =
+                observed.tables.iter().map(|table| table_of_task(table, stored).into()).collect();
             report.topic_problems =
                 observed.topic_problems.iter().cloned().map(Into::into).collect();
         }
     }
     view
+}
+
+/// Returns the report with the task's name filled into its error.
+fn table_of_task(table: &TableReport, task: &Task) -> TableReport {
+    let fault = table.fault.clone().map(|fault| fault.of_task(task.name()));
+    TableReport { fault, ..table.clone() }
 }
 
 /// Returns the API view of a task and its shards. Its size does not depend on the number of tables.
@@ -233,12 +236,14 @@ pub(crate) fn nodes(
 ) -> Vec<pb::Node> {
     let assigned = state.loads();
     let empty = observed.empty_shards(state);
-    let view = |member: &RegisteredNode| {
-        let [tasks, empty_shards] =
-            [&assigned, &empty].map(|of| of.get(member.name()).copied().unwrap_or(0));
-        pb::Node { tasks, empty_shards, ..node(state, observed, member, now_ms) }
-    };
-    state.nodes().map(view).collect()
+    state
+        .nodes()
+        .map(|member| pb::Node {
+            tasks: assigned.get(member.name()).copied().unwrap_or(0),
+            empty_shards: empty.get(member.name()).copied().unwrap_or(0),
+            ..node(state, observed, member, now_ms)
+        })
+        .collect()
 }
 
 fn node(
@@ -268,19 +273,20 @@ fn node(
 
 /// Returns a task's alert rules with their current states.
 pub(crate) fn task_alerts(state: &ClusterState, task: &Task, term: &LeaderTerm) -> Vec<Alert> {
-    let view = |rule: &AlertRule| {
-        let alert_state = state.alerts().alert_state(task.id(), &rule.name);
-        let progress = term.alerts.phase(state, task.id(), &rule.name);
-        Alert {
-            task: task.name().to_string(),
-            rule: Some(rule.clone().into()),
-            condition: rule.when.to_string(),
-            state: progress.as_str().to_owned(),
-            since_ms: alert_state.and_then(|alert_state| alert_state.since_ms()).unwrap_or(0),
-            held_back: alert_state.map_or(0, |alert_state| alert_state.suppressed()),
-        }
-    };
-    task.spec().alerts().iter().map(view).collect()
+    task.spec().alerts().iter().map(|rule| task_alert(state, task, term, rule)).collect()
+}
+
+fn task_alert(state: &ClusterState, task: &Task, term: &LeaderTerm, rule: &AlertRule) -> Alert {
+    let alert_state = state.alerts().alert_state(task.id(), &rule.name);
+    let progress = term.alerts.phase(state, task.id(), &rule.name);
+    Alert {
+        task: task.name().to_string(),
+        rule: Some(rule.clone().into()),
+        condition: rule.when.to_string(),
+        state: progress.as_str().to_owned(),
+        since_ms: alert_state.and_then(|alert_state| alert_state.since_ms()).unwrap_or(0),
+        held_back: alert_state.map_or(0, |alert_state| alert_state.suppressed()),
+    }
 }
 
 /// Returns `unchanged`, `created` or `changed` for an applied document. `revision` is the

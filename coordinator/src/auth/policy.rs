@@ -64,12 +64,15 @@ const POLICY: &[(Requirement, &str, &[&str])] = &[
 /// Returns the client methods that a token with `role` may call. `None` stands for an anonymous
 /// caller on a coordinator that does not require tokens.
 pub(crate) fn permitted_methods(role: Option<TokenRole>) -> impl Iterator<Item = &'static str> {
-    let permits = move |required: Requirement| match role {
+    let rows = POLICY.iter().filter(move |(required, ..)| is_permitted(role, *required));
+    rows.flat_map(|(.., methods)| methods.iter().copied())
+}
+
+fn is_permitted(role: Option<TokenRole>, required: Requirement) -> bool {
+    match role {
         Some(role) => required.accepts_token(role),
         None => required.accepts_token(TokenRole::Admin) && !required.holds_in_every_mode(),
-    };
-    let rows = POLICY.iter().filter(move |(required, ..)| permits(*required));
-    rows.flat_map(|(.., methods)| methods.iter().copied())
+    }
 }
 
 /// What a caller must present.

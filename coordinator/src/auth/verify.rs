@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidewire_coordinator_core::ClusterState;
 use tidewire_coordinator_core::state::token::TokenHash;
 use tidewire_proto::cluster_id::request_for;
 use tidewire_proto::token::v1::LookupTokenRequest;
@@ -78,9 +77,9 @@ impl TokenVerifier {
 
     /// Returns once the local state has the token, or the leader has confirmed that there is none.
     async fn catch_up(&self, raft: &RaftHandle, hash: &TokenHash) -> Result<(), Status> {
-        let retry = |message| error::unavailable("coordinator", message, "retry the request");
         let permit = self.lookups.try_acquire();
-        let _permit = permit.map_err(|_| retry("is verifying too many unknown tokens"))?;
+        let _permit =
+            permit.map_err(|_| temporarily_unavailable("is verifying too many unknown tokens"))?;
         let query = LookupTokenRequest { hash: hash.to_string() };
         let request = request_for(Some(&raft.identity().cluster), query);
         let Ok(answer) = timeout(LOOKUP_TIMEOUT, self.lookup.lookup_token(request)).await else {
@@ -90,10 +89,10 @@ impl TokenVerifier {
             return Ok(());
         }
         let mut states = raft.watch_state();
-        let has_token = |state: &ClusterState| state.tokens().get(hash).is_some();
-        match timeout(LOOKUP_TIMEOUT, states.wait_for(|state| has_token(state))).await {
+        let token_applied = states.wait_for(|state| state.tokens().get(hash).is_some());
+        match timeout(LOOKUP_TIMEOUT, token_applied).await {
             Ok(Ok(_)) => Ok(()),
-            _ => Err(retry("has not caught up with the leader")),
+            _ => Err(temporarily_unavailable("has not caught up with the leader")),
         }
     }
 
@@ -125,4 +124,8 @@ impl TokenVerifier {
     fn failed_logins(&self) -> MutexGuard<'_, FailedLogins> {
         self.failed_logins.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn temporarily_unavailable(message: &str) -> Status {
+    error::unavailable("coordinator", message, "retry the request")
 }

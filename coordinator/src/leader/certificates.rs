@@ -160,8 +160,11 @@ impl LeaderHandle {
         if let Some(credentials) = dialer.credentials()
             && dialer.uses_tls()
         {
-            let report = |expiry| self.report_own(&authority, credentials.certificate(), expiry);
-            credentials.keep_renewed(report).await;
+            credentials
+                .keep_renewed(|expiry| {
+                    self.report_own(&authority, credentials.certificate(), expiry)
+                })
+                .await;
         }
     }
 
@@ -242,14 +245,13 @@ pub(crate) fn warnings(reports: &BTreeMap<MemberName, Report>, now: SystemTime) 
         note(("CA certificate", remedy), member, expiry.ca, EXPIRY_WARNING);
     }
 
-    let describe = |((kind, remedy), (at, members)): ((&str, &str), (i64, Vec<String>))| {
-        format!(
-            "{}: the {kind} is valid only until {}; {remedy}",
-            members.join(", "),
-            timestamp(at)
-        )
-    };
-    expiring.into_iter().map(describe).collect()
+    let mut warnings = Vec::new();
+    for ((kind, remedy), (earliest, members)) in expiring {
+        let members = members.join(", ");
+        let expiry = timestamp(earliest);
+        warnings.push(format!("{members}: the {kind} is valid only until {expiry}; {remedy}"));
+    }
+    warnings
 }
 
 #[cfg(test)]

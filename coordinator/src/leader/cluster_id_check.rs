@@ -7,13 +7,14 @@
 use tidewire_coordinator_core::Task;
 use tidewire_shared::TaskSpec;
 use tidewire_shared::documents::spec::Delivery;
-use tidewire_shared::status::precheck::{CheckItem, CheckResult, ClusterIds, PrecheckReport};
+use tidewire_shared::status::precheck::{CheckResult, ClusterIds, PrecheckReport};
 
 /// Fails the source or target connection item if the `observed` cluster ID differs from the
 /// `recorded` one that the task has run with.
 pub(super) fn check(
     report: &mut PrecheckReport,
-    (task, spec): (&Task, &TaskSpec),
+    task: &Task,
+    spec: &TaskSpec,
     recorded: &ClusterIds,
     observed: &ClusterIds,
 ) {
@@ -21,17 +22,12 @@ pub(super) fn check(
         return;
     }
 
-    let differs = |recorded: &Option<String>, observed: &Option<String>| {
-        recorded
-            .as_ref()
-            .zip(observed.as_ref())
-            .is_some_and(|(recorded, observed)| recorded != observed)
-    };
-    let source_changed = differs(&recorded.source, &observed.source);
+    let source_changed = ids_differ(recorded.source.as_deref(), observed.source.as_deref());
     // Only an at-least-once task needs the target check. An exactly-once task stores its positions
     // in the target, so its node notices that another cluster does not have them.
     let at_least_once = spec.delivery() == Delivery::AtLeastOnce;
-    let target_changed = at_least_once && differs(&recorded.target, &observed.target);
+    let target_changed =
+        at_least_once && ids_differ(recorded.target.as_deref(), observed.target.as_deref());
 
     let checks = [
         (
@@ -48,8 +44,11 @@ pub(super) fn check(
         ),
     ];
     for (_, name, key, consequence) in checks.into_iter().filter(|(changed, ..)| *changed) {
-        let passed = |item: &&mut CheckItem| item.name == name && item.result != CheckResult::Fail;
-        if let Some(item) = report.items.iter_mut().find(passed) {
+        let passed = report
+            .items
+            .iter_mut()
+            .find(|item| item.name == name && item.result != CheckResult::Fail);
+        if let Some(item) = passed {
             item.result = CheckResult::Fail;
             item.found = format!("{key} points to a different cluster than the task used before");
             consequence.clone_into(&mut item.message);
@@ -57,4 +56,9 @@ pub(super) fn check(
                 format!("correct {key}, or delete and recreate the task to start over").into();
         }
     }
+}
+
+/// Returns whether both cluster IDs are known, and differ.
+fn ids_differ(recorded: Option<&str>, observed: Option<&str>) -> bool {
+    recorded.zip(observed).is_some_and(|(recorded, observed)| recorded != observed)
 }

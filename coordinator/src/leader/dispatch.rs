@@ -22,9 +22,6 @@ use crate::vault::Vault;
 /// Time allowed for a new session to open its work stream.
 const WORK_STREAM_GRACE_MS: u64 = 2_000;
 
-/// The state and vault needed to resolve a spec and its secrets for a node.
-type SpecContext<'s> = (&'s ClusterState, &'s Vault);
-
 /// Executes all actions that do not need the Raft log, and returns the commands to propose.
 ///
 /// An action that cannot be sent is not marked as executed, so the next round repeats it. If a spec
@@ -32,7 +29,8 @@ type SpecContext<'s> = (&'s ClusterState, &'s Vault);
 /// may be running, and a later leader may have the key.
 pub(super) fn dispatch(
     term: &mut LeaderTerm,
-    context: SpecContext<'_>,
+    state: &ClusterState,
+    vault: &Vault,
     actions: Vec<LeaderAction>,
     may_propose: bool,
     now_ms: u64,
@@ -46,7 +44,7 @@ pub(super) fn dispatch(
                 }
                 may_propose
             }
-            LeaderAction::Send(node, directive) => match message(context, directive) {
+            LeaderAction::Send(node, directive) => match message(state, vault, directive) {
                 Ok(message) => {
                     if let Directive::Assign { shard, .. } = directive {
                         term.withheld.remove(shard);
@@ -56,11 +54,11 @@ pub(super) fn dispatch(
                 Err(fault) => withhold(term, directive, fault),
             },
             LeaderAction::Order { kind, task, node, .. } => {
-                send_step(term, context, task, *kind, node, now_ms)
+                send_step(term, state, vault, task, *kind, node, now_ms)
             }
             // A probe that could not be sent counts as executed, and is treated as unanswered.
             LeaderAction::Probe { round, task, nodes } => {
-                send_probes(term, context, *round, task, nodes);
+                send_probes(term, state, vault, *round, task, nodes);
                 true
             }
         };
@@ -94,7 +92,7 @@ fn withhold(term: &mut LeaderTerm, directive: &Directive, fault: Fault) -> bool 
     matches!(directive, Directive::Assign { .. })
 }
 
-fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Message, Fault> {
+fn message(state: &ClusterState, vault: &Vault, directive: &Directive) -> Result<Message, Fault> {
     Ok(match directive {
         Directive::Assign {
             shard,
@@ -167,7 +165,8 @@ fn message((state, vault): SpecContext<'_>, directive: &Directive) -> Result<Mes
 
 fn send_probes(
     term: &mut LeaderTerm,
-    (state, vault): SpecContext<'_>,
+    state: &ClusterState,
+    vault: &Vault,
     round: RoundId,
     task: &TaskId,
     nodes: &BTreeSet<NodeName>,
@@ -183,7 +182,8 @@ fn send_probes(
 
 fn send_step(
     term: &mut LeaderTerm,
-    (state, vault): SpecContext<'_>,
+    state: &ClusterState,
+    vault: &Vault,
     task: &TaskId,
     kind: WorkKind,
     node: &NodeName,

@@ -175,8 +175,10 @@ impl LeaderHandle {
             shards: target,
         });
         self.complete_step(id, &plan.observer, WAIT_TIMEOUT, || watch.clone()).await?;
-        let begin = || Step::Begin(self.reported_positions(&plan));
-        self.complete_step(id, &plan.observer, WAIT_TIMEOUT, begin).await?;
+        self.complete_step(id, &plan.observer, WAIT_TIMEOUT, || {
+            Step::Begin(self.reported_positions(&plan))
+        })
+        .await?;
 
         let current =
             self.plan_drill(self.count_coordinators().await, plan.fault, &plan.task).await?;
@@ -256,18 +258,20 @@ impl LeaderHandle {
 
     async fn await_delivery(&self, drill: &Drill) -> Result<(TakeoverTimes, String), DrillError> {
         let mut recovery = RecoveryTracker::default();
-        let delivers = |view: LeaderView<'_>, term: &LeaderTerm| {
+        self.poll(&drill.plan, |view, term| {
             recovery.observe(drill, view, |node, id| {
                 term.report(node, id).is_some_and(|report| report.caught_up)
             })
-        };
-        self.poll(&drill.plan, delivers).await
+        })
+        .await
     }
 
     async fn verify_target(&self, drill: &mut Drill) -> Result<(), DrillError> {
-        let verify = || Step::Verify(self.reported_positions(&drill.plan));
-        let done =
-            self.complete_step(drill.id, &drill.plan.observer, VERIFY_TIMEOUT, verify).await?;
+        let done = self
+            .complete_step(drill.id, &drill.plan.observer, VERIFY_TIMEOUT, || {
+                Step::Verify(self.reported_positions(&drill.plan))
+            })
+            .await?;
         drill.conclude(&done.findings.into_iter().map(findings).collect::<Vec<_>>());
         drill.finish(clock::wall_ms());
         self.store(drill).await.map_err(|_| DrillError::NotLeader)
@@ -277,15 +281,7 @@ impl LeaderHandle {
     /// checkpoint.
     fn reported_positions(&self, plan: &DrillPlan) -> pb::ReportedPositions {
         let records = self.view(|view, _| {
-            let latest = |id: ShardId| {
-                let reported = view.streaming(&id).map(|(_, report)| &report.record);
-                let stored =
-                    view.state.shard(&id)?.checkpoint().map(|checkpoint| &checkpoint.record);
-                let record =
-                    reported.into_iter().chain(stored).find(|record| !record.is_empty())?;
-                Some((id.index, record.clone()))
-            };
-            plan.shard_ids().filter_map(latest).collect()
+            plan.shard_ids().filter_map(|id| Some((id.index, latest_record(view, &id)?))).collect()
         });
         pb::ReportedPositions { records: records.unwrap_or_default() }
     }
@@ -352,8 +348,9 @@ impl LeaderHandle {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let late = || format!("node {node} did not complete its part within {limit:?}");
-        timeout(limit, attempts).await.map_err(|_| DrillError::Failed(late()))?
+        timeout(limit, attempts).await.map_err(|_| {
+            DrillError::Failed(format!("node {node} did not complete its part within {limit:?}"))
+        })?
     }
 
     async fn send_step(
@@ -365,6 +362,12 @@ impl LeaderHandle {
         let order = pb::DrillOrder { drill_id: id.to_string(), step: Some(step) };
         self.run_order_on(node, order).await
     }
+}
+
+fn latest_record(view: LeaderView<'_>, id: &ShardId) -> Option<Vec<u8>> {
+    let reported = view.streaming(id).map(|(_, report)| &report.record);
+    let stored = view.state.shard(id)?.checkpoint().map(|checkpoint| &checkpoint.record);
+    reported.into_iter().chain(stored).find(|record| !record.is_empty()).cloned()
 }
 
 /// Returns the victim and the step that collects its measurements after a freeze or an isolation.
@@ -385,18 +388,19 @@ fn task_stopped() -> DrillError {
 /// Returns where the observer finds each measured shard's position. Fails if an `at_least_once`
 /// shard has no checkpoint yet.
 fn watched_shards(plan: &DrillPlan, view: LeaderView<'_>) -> Result<Vec<pb::WatchedShard>, String> {
-    let locate = |id: ShardId| {
-        let shard = view.state.shard(&id)?;
-        let checkpoint = shard.checkpoint();
-        (checkpoint.is_some() || plan.delivery == Delivery::ExactlyOnce).then(|| pb::WatchedShard {
-            shard: id.index,
-            ordinal: shard.ordinal(),
-            hint: checkpoint.map(|checkpoint| wire_hint(checkpoint.hint)),
-            record: checkpoint.map_or_else(Vec::new, |checkpoint| checkpoint.record.clone()),
-        })
-    };
-    let shards: Option<_> = plan.shard_ids().map(locate).collect();
+    let shards: Option<_> = plan.shard_ids().map(|id| watched_shard(plan, view, &id)).collect();
     shards.ok_or_else(|| "a shard has no checkpoint".to_owned())
+}
+
+fn watched_shard(plan: &DrillPlan, view: LeaderView<'_>, id: &ShardId) -> Option<pb::WatchedShard> {
+    let shard = view.state.shard(id)?;
+    let checkpoint = shard.checkpoint();
+    (checkpoint.is_some() || plan.delivery == Delivery::ExactlyOnce).then(|| pb::WatchedShard {
+        shard: id.index,
+        ordinal: shard.ordinal(),
+        hint: checkpoint.map(|checkpoint| wire_hint(checkpoint.hint)),
+        record: checkpoint.map_or_else(Vec::new, |checkpoint| checkpoint.record.clone()),
+    })
 }
 
 fn findings(found: pb::ShardFindings) -> ShardFindings {

@@ -88,10 +88,8 @@ impl LeaderHandle {
 /// reverse task runs and synchronizes consumer groups in the opposite direction.
 fn opposite_tasks(state: &ClusterState) -> Vec<(&Task, &Task)> {
     let copies = || state.tasks().filter(|task| task.spec().as_copy().is_some());
-    let syncs_groups =
-        |task: &&Task| task.spec().as_copy().is_some_and(|copy| !copy.sync_groups.is_off());
     let mut pairs = Vec::new();
-    for reverse in copies().filter(|task| task.may_run()).filter(syncs_groups) {
+    for reverse in copies().filter(|task| task.may_run() && syncs_groups(task)) {
         let forward = copies().filter(|task| task.has_run() && task.desired() != Desired::Deleted);
         pairs.extend(
             forward
@@ -100,6 +98,10 @@ fn opposite_tasks(state: &ClusterState) -> Vec<(&Task, &Task)> {
         );
     }
     pairs
+}
+
+fn syncs_groups(task: &Task) -> bool {
+    task.spec().as_copy().is_some_and(|copy| !copy.sync_groups.is_off())
 }
 
 /// Returns whether two copy tasks run in opposite directions. Compares cluster IDs if they
@@ -118,10 +120,13 @@ pub(crate) fn are_opposite(state: &ClusterState, forward: &Task, reverse: &Task)
     let other = state.resolve(reverse.spec()).ok()?;
     let one = one.as_copy()?;
     let other = other.as_copy()?;
-    let overlap = |a: &[String], b: &[String]| a.iter().any(|broker| b.contains(broker));
     Some(
-        !overlap(&one.source.brokers, &one.target.brokers)
-            && overlap(&one.source.brokers, &other.target.brokers)
-            && overlap(&one.target.brokers, &other.source.brokers),
+        !share_broker(&one.source.brokers, &one.target.brokers)
+            && share_broker(&one.source.brokers, &other.target.brokers)
+            && share_broker(&one.target.brokers, &other.source.brokers),
     )
+}
+
+fn share_broker(one: &[String], other: &[String]) -> bool {
+    one.iter().any(|broker| other.contains(broker))
 }

@@ -33,9 +33,11 @@ fn retains_wal(state: &ClusterState, task: &Task) -> bool {
 impl LeaderTerm {
     /// Whether the task may retain WAL that no node is currently measuring.
     pub(crate) fn wal_is_stale(&self, state: &ClusterState, task: &Task, now_ms: u64) -> bool {
-        let is_recent = |at_ms: &u64| now_ms.saturating_sub(*at_ms) < MEASUREMENT_TIMEOUT_MS;
-        let polled = self.observed.has_live_node(now_ms)
-            && self.idle_wal_at_ms.get(task.id()).is_some_and(is_recent);
+        let is_recent = self
+            .idle_wal_at_ms
+            .get(task.id())
+            .is_some_and(|at_ms| now_ms.saturating_sub(*at_ms) < MEASUREMENT_TIMEOUT_MS);
+        let polled = self.observed.has_live_node(now_ms) && is_recent;
         retains_wal(state, task) && !polled && !self.observed.is_streaming(task, now_ms)
     }
 }
@@ -50,11 +52,14 @@ impl LeaderHandle {
                 continue;
             }
             let state = self.handle.state();
-            let needs_poll = |task: &&Task| retains_wal(&state, task) && !self.is_streaming(task);
-            let idle: Vec<&Task> = state.tasks().filter(needs_poll).collect();
+            let idle: Vec<&Task> = state
+                .tasks()
+                .filter(|task| retains_wal(&state, task) && !self.is_streaming(task))
+                .collect();
             self.prune_idle_wal(&idle);
-            let measure = |task| self.measure_idle_wal(&state, task);
-            stream::iter(idle).for_each_concurrent(CONCURRENT_POLLS, measure).await;
+            stream::iter(idle)
+                .for_each_concurrent(CONCURRENT_POLLS, |task| self.measure_idle_wal(&state, task))
+                .await;
         }
     }
 

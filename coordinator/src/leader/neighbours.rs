@@ -254,10 +254,9 @@ fn selecting(
     topics: impl IntoIterator<Item = String>,
     exclude: impl IntoIterator<Item = String>,
 ) -> TopicRule {
-    let pattern = |text: String| NamePattern::parse_topic(&text);
     TopicRule {
-        topics: topics.into_iter().map(pattern).collect(),
-        exclude: exclude.into_iter().map(pattern).collect(),
+        topics: topics.into_iter().map(|text| NamePattern::parse_topic(&text)).collect(),
+        exclude: exclude.into_iter().map(|text| NamePattern::parse_topic(&text)).collect(),
         rename: TopicRule::SAME_NAME.to_owned(),
     }
 }
@@ -323,8 +322,9 @@ fn rule_topics(rule: &ObjectRule, database: &str) -> Result<Vec<String>, MatchEr
 
 /// Replaces illegal characters as topic templates do, but keeps wildcards.
 fn sanitize(name: &str) -> String {
-    let keep = |c: char| topic_name::is_legal(c) || matches!(c, '*' | '?');
-    name.chars().map(|c| if keep(c) { c } else { '_' }).collect()
+    name.chars()
+        .map(|c| if topic_name::is_legal(c) || matches!(c, '*' | '?') { c } else { '_' })
+        .collect()
 }
 
 #[cfg(test)]

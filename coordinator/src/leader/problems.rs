@@ -10,25 +10,27 @@ use super::LeaderTerm;
 impl LeaderTerm {
     /// Returns why a task has failed, or what keeps one of its shards from delivering.
     pub(crate) fn error(&self, state: &ClusterState, task: &Task, now_ms: u64) -> Option<Fault> {
-        let withheld = || {
-            task.shards()
-                .filter(|(id, shard)| {
-                    task.may_run() && self.observed.owner_report(id, shard).is_none()
-                })
-                .find_map(|(id, _)| self.withheld.get(&id).cloned())
-        };
-        // Show a lost slot only for a paused task. A running task detects the loss itself, and may
-        // be waiting for a standby that has the slot.
-        let lost_slot = || match task.desired() {
-            Desired::Paused => self.lost.get(task.id()).cloned(),
-            _ => None,
-        };
-
         task.explained_fault()
             .or_else(|| self.observed.awaited_upgrade(state, task, now_ms))
-            .or_else(withheld)
+            .or_else(|| self.withheld_spec_fault(task))
             .or_else(|| self.observed.shard_fault(task, now_ms))
-            .or_else(lost_slot)
+            .or_else(|| self.lost_slot_fault(task))
+    }
+
+    /// Returns why the spec of a shard that should run cannot be sent to its node.
+    fn withheld_spec_fault(&self, task: &Task) -> Option<Fault> {
+        task.shards()
+            .filter(|(id, shard)| task.may_run() && self.observed.owner_report(id, shard).is_none())
+            .find_map(|(id, _)| self.withheld.get(&id).cloned())
+    }
+
+    /// Reports a lost slot only for a paused task. A running task detects the loss itself, and may
+    /// be waiting for a standby that has the slot.
+    fn lost_slot_fault(&self, task: &Task) -> Option<Fault> {
+        match task.desired() {
+            Desired::Paused => self.lost.get(task.id()).cloned(),
+            _ => None,
+        }
     }
 
     /// Returns what is wrong with a task, the most harmful first.

@@ -97,7 +97,7 @@ impl LeaderHandle {
             return Vec::new();
         }
         let actions = reconcile(&state, &term.observed, now);
-        dispatch(term, (&state, &self.vault), actions, may_propose, now.mono_ms)
+        dispatch(term, &state, &self.vault, actions, may_propose, now.mono_ms)
     }
 
     /// Proposes the commands of a round concurrently, except that checkpoints are applied first:

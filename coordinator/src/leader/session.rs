@@ -269,16 +269,21 @@ fn stored_checkpoints(
     key: &SessionKey,
     reports: &BTreeMap<ShardId, ShardObservation>,
 ) -> Vec<Kept> {
-    let stored = |(id, report): (&ShardId, &ShardObservation)| {
-        if report.record.is_empty() || !state.owns(&key.node, key.instance, id, report.epoch) {
-            return None;
-        }
-        let serial = state.shard(id)?.checkpoint()?.hint.serial;
-        let task_id = id.task.to_string();
-        let epoch = report.epoch.0;
-        Some(Kept { task_id, shard: id.index, epoch, serial })
-    };
-    reports.iter().filter_map(stored).collect()
+    reports
+        .iter()
+        .filter(|(id, report)| {
+            !report.record.is_empty() && state.owns(&key.node, key.instance, id, report.epoch)
+        })
+        .filter_map(|(id, report)| {
+            let serial = state.shard(id)?.checkpoint()?.hint.serial;
+            Some(Kept {
+                task_id: id.task.to_string(),
+                shard: id.index,
+                epoch: report.epoch.0,
+                serial,
+            })
+        })
+        .collect()
 }
 
 /// Returns whether the set of shards, an epoch or a phase has changed.

@@ -20,7 +20,7 @@ pub(super) fn collect(
     now: LeaderTime,
 ) {
     let name = task.name().as_str();
-    let facts = facts(task, (&term.observed, &term.idle_wal), now);
+    let facts = facts(task, &term.observed, &term.idle_wal, now);
     scrape.add(leader::TASK_PHASE, [name, facts.phase.as_str()], true);
     scrape.add(leader::TASK_HEALTH, [name, facts.health.as_str()], true);
     collect_problems(scrape, name, &term.problems(state, task, now.mono_ms));
@@ -100,8 +100,8 @@ fn collect_tables(scrape: &mut Scrape, task: &str, tables: &[TableReport]) {
     // Export each table name only once. Two tables can have the same `schema.table` text if their
     // names contain dots, and Prometheus rejects a repeated series.
     let mut names = BTreeSet::new();
-    let is_notable = |table: &&TableReport| table.snapshot.is_some() || !table.drift.is_empty();
-    for table in tables.iter().filter(is_notable).filter(|table| names.insert(&table.name)) {
+    let notable = tables.iter().filter(|table| table.snapshot.is_some() || !table.drift.is_empty());
+    for table in notable.filter(|table| names.insert(&table.name)) {
         for drift in &table.drift {
             scrape.add(leader::TABLE_DRIFT, [task, &table.name, drift.cause.as_str()], true);
         }

@@ -75,8 +75,12 @@ impl RaftHandle {
     /// majority.
     fn leads_minority(&self) -> bool {
         let leads = is_leader(&self.raft.metrics().borrow());
-        let follows = |voter| self.is_recent(self.contacts.acked_ms(voter));
-        leads && !self.has_live_leader() && self.membership().voter_ids().any(follows)
+        leads
+            && !self.has_live_leader()
+            && self
+                .membership()
+                .voter_ids()
+                .any(|voter| self.is_recent(self.contacts.acked_ms(voter)))
     }
 
     async fn step_down(&self) {

@@ -254,16 +254,20 @@ impl RaftHandle {
         if !is_leader(&metrics) {
             return None;
         }
-        let acked = |id: &MemberId| {
-            if *id == metrics.id { Some(clock::mono_ms()) } else { self.contacts.acked_ms(*id) }
-        };
-        let majority = |voters: &BTreeSet<MemberId>| {
-            let mut times: Vec<Option<u64>> = voters.iter().map(acked).collect();
-            times.sort_unstable_by(|a, b| b.cmp(a));
-            times.get(voters.len() / 2).copied().flatten()
-        };
         let configs = metrics.membership_config.membership().get_joint_config();
-        configs.iter().map(majority).min().flatten()
+        configs.iter().map(|voters| self.majority_acked_ms(metrics.id, voters)).min().flatten()
+    }
+
+    /// Returns the send time of the latest message that a majority of `voters` acknowledged.
+    fn majority_acked_ms(&self, own_id: MemberId, voters: &BTreeSet<MemberId>) -> Option<u64> {
+        let mut times = Vec::with_capacity(voters.len());
+        for &id in voters {
+            let acked_ms =
+                if id == own_id { Some(clock::mono_ms()) } else { self.contacts.acked_ms(id) };
+            times.push(acked_ms);
+        }
+        times.sort_unstable_by(|a, b| b.cmp(a));
+        times.get(voters.len() / 2).copied().flatten()
     }
 
     /// The leader, if it is live. Raft names the last leader until an election starts.
@@ -278,16 +282,11 @@ impl RaftHandle {
         let metrics = metrics.borrow();
         // During joint consensus, a member counts as a voter only if it is in both configurations.
         let groups = metrics.membership_config.membership().get_joint_config();
-        let votes = |id: &MemberId| groups.iter().all(|voters| voters.contains(id));
 
         let leader = leader_of(&metrics);
         let leader_id = leader.as_ref().map(|(id, _)| *id);
         let last = metrics.last_log_index.unwrap_or(0);
         let before_term = self.term_start.load(Ordering::Relaxed).saturating_sub(1);
-        let matched = |id: &MemberId| {
-            let replication = metrics.replication.as_ref()?;
-            Some(replication.get(id)?.as_ref().map_or(before_term, |log_id| log_id.index))
-        };
 
         let members = metrics.membership_config.nodes().map(|(id, member)| MemberStatus {
             id: *id,
@@ -295,14 +294,15 @@ impl RaftHandle {
             address: member.address.clone(),
             role: if leader_id == Some(*id) {
                 MemberRole::Leader
-            } else if votes(id) {
+            } else if groups.iter().all(|voters| voters.contains(id)) {
                 MemberRole::Follower
             } else {
                 MemberRole::Learner
             },
             healthy: *id == metrics.id
                 || self.contacts.age(*id).is_some_and(|age| age < self.contact_timeout()),
-            lag: matched(id).map_or(0, |index| last.saturating_sub(index)),
+            lag: matched_index(&metrics, *id, before_term)
+                .map_or(0, |index| last.saturating_sub(index)),
             supported_version: None,
             tls_mode: None,
             release: String::new(),
@@ -341,8 +341,10 @@ impl RaftHandle {
     }
 
     pub(super) fn is_recent(&self, at_ms: Option<u64>) -> bool {
-        let age = |at_ms| Duration::from_millis(clock::mono_ms().saturating_sub(at_ms));
-        at_ms.is_some_and(|at_ms| age(at_ms) < self.contact_timeout())
+        at_ms.is_some_and(|at_ms| {
+            let age = Duration::from_millis(clock::mono_ms().saturating_sub(at_ms));
+            age < self.contact_timeout()
+        })
     }
 
     /// Returns how long a member may be silent before it counts as unreachable. A slow disk extends
@@ -409,6 +411,13 @@ impl RaftHandle {
             tracing::warn!("timed out closing the Raft files; no data is lost");
         }
     }
+}
+
+/// Returns the index of the last entry that a member is known to have, or `before_term` if it has
+/// not acknowledged any yet. Known to the leader only.
+fn matched_index(metrics: &RaftMetrics, id: MemberId, before_term: u64) -> Option<u64> {
+    let matched = metrics.replication.as_ref()?.get(&id)?;
+    Some(matched.as_ref().map_or(before_term, |log_id| log_id.index))
 }
 
 pub(super) fn is_leader(metrics: &RaftMetrics) -> bool {

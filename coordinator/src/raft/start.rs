@@ -12,7 +12,7 @@ use tidewire_shared::{Fault, FaultKind};
 use tidewire_tls::Dialer;
 
 use super::channels::PeerChannels;
-use super::disk::damaged;
+use super::disk::{DiskError, damaged};
 use super::handle::RaftHandle;
 use super::identity::CoordinatorIdentity;
 use super::log_store::LogStore;
@@ -87,9 +87,8 @@ impl RaftStores {
         &mut self,
         identity: CoordinatorIdentity,
     ) -> Result<(), Fault> {
-        let failed = |error| Fault::new(FaultKind::Internal, "data directory", error);
-        self.snapshots.set_identity(&identity).await.map_err(failed)?;
-        self.log.set_identity(&identity).await.map_err(failed)?;
+        self.snapshots.set_identity(&identity).await.map_err(data_directory_fault)?;
+        self.log.set_identity(&identity).await.map_err(data_directory_fault)?;
         self.identity = Some(identity);
         Ok(())
     }
@@ -164,6 +163,10 @@ impl RaftStores {
             health_timeout: timing.election_max.duration(),
         })
     }
+}
+
+fn data_directory_fault(error: DiskError) -> Fault {
+    Fault::new(FaultKind::Internal, "data directory", error)
 }
 
 /// Makes a former leader win a new election before it leads again.

@@ -1,5 +1,6 @@
 //! Applies commands that create, update and delete alert channels.
 
+use tidewire_shared::documents::channel::ChannelTransport;
 use tidewire_shared::documents::connection::REDACTED;
 use tidewire_shared::{Channel, ChannelName, SecretRef};
 
@@ -52,7 +53,8 @@ fn with_restored_secrets(
     let hidden =
         matches!(channel.secrets_mut(), [Some(SecretRef::Value(url)), ..] if url == REDACTED);
     let same = current.as_ref().is_some_and(|document| document.destination() == receiver);
-    let same_receiver = same || (hidden && channel.kind() == "webhook");
+    let is_webhook = matches!(channel.way, ChannelTransport::Webhook(_));
+    let same_receiver = same || (hidden && is_webhook);
     let new_receiver = (!same_receiver).then_some(receiver);
     let stored = current.as_mut().map(Channel::secrets_mut);
     restore_secrets(

@@ -7,6 +7,7 @@ use tidewire_shared::{SecretName, TaskId};
 use crate::state::cluster::ClusterState;
 use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 use crate::state::registered::RegisteredResource;
+use crate::state::task::Task;
 use crate::state::task::shard::SpecRevisions;
 use crate::state::vault::{Resealed, Sealed};
 
@@ -47,11 +48,15 @@ pub(super) fn reseal(state: &mut ClusterState, secrets: &[Resealed]) -> CommandO
 
 /// Returns the tasks that reference the secret, directly or through a connection.
 fn tasks_using_secret(state: &ClusterState, name: &SecretName) -> Vec<TaskId> {
-    let uses_secret = |spec| {
-        let resolved = state.resolve(spec);
-        resolved.is_ok_and(|spec| spec.stored_secrets().any(|used| used == name))
-    };
-    state.tasks().filter(|task| uses_secret(task.spec())).map(|task| task.id().clone()).collect()
+    state
+        .tasks()
+        .filter(|task| uses_secret(state, task, name))
+        .map(|task| task.id().clone())
+        .collect()
+}
+
+fn uses_secret(state: &ClusterState, task: &Task, name: &SecretName) -> bool {
+    state.resolve(task.spec()).is_ok_and(|spec| spec.stored_secrets().any(|used| used == name))
 }
 
 pub(super) fn delete(state: &mut ClusterState, name: &SecretName) -> ApplyResult {

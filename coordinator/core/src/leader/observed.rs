@@ -29,7 +29,7 @@ use crate::state::cluster::ClusterState;
 use crate::state::command::{CommandKind, RaftCommand};
 use crate::state::node::RegisteredNode;
 use crate::state::task::lifecycle::is_missing_resource;
-use crate::state::task::shard::{Shard, ShardOwner, SpecRevisions};
+use crate::state::task::shard::{Shard, SpecRevisions};
 use crate::state::task::{PrecheckState, Task};
 
 /// An owner's confirmation that it has stopped a shard.
@@ -157,16 +157,7 @@ impl ObservedCluster {
         self.released
             .retain(|id, release| state.shard(id).is_some_and(|shard| release.is_pending(shard)));
 
-        self.prepared.retain(|id, (node, _)| {
-            let is_draining = |owner: &ShardOwner| {
-                state.node(&owner.node).is_some_and(RegisteredNode::is_draining)
-            };
-            state.task(&id.task).is_some_and(Task::may_run)
-                && state.shard(id).is_some_and(|shard| {
-                    let moves = shard.move_target() == Some(node);
-                    !shard.is_on(node) && (moves || shard.assignment().is_none_or(is_draining))
-                })
-        });
+        self.prepared.retain(|id, (node, _)| may_take_over(state, id, node));
 
         self.work.retain(|(id, kind), _| {
             let task = state.task(id);
@@ -292,13 +283,9 @@ impl ObservedCluster {
             .clock
             .record_heartbeat(shards.values().any(ShardObservation::has_wrong_clock), now_ms);
         self.routes.record_reports(node, session.shards.as_ref(), &shards, now_ms);
-        let misses_resource = |report: &ShardObservation| {
-            report.phase == ObservedShardPhase::Failed
-                && report.fault.as_ref().is_some_and(is_missing_resource)
-        };
         let affected_tasks: Vec<_> = shards
             .iter()
-            .filter(|(_, report)| misses_resource(report))
+            .filter(|(_, report)| report.misses_resource())
             .map(|(id, _)| id.task.clone())
             .collect();
         session.shards = Some(shards);
@@ -434,8 +421,9 @@ impl ObservedCluster {
     /// Returns whether a node is known to support `feature`. Always `true` if `feature` is `None`.
     #[must_use]
     pub fn supports(&self, node: &NodeName, feature: Option<Feature>) -> bool {
-        let supported = || self.session(node).map(|session| session.supported_version);
-        feature.is_none_or(|feature| supported() >= Some(feature.version))
+        feature.is_none_or(|feature| {
+            self.session(node).is_some_and(|session| session.supported_version >= feature.version)
+        })
     }
 
     /// Records a node's answer to a probe. An answer after the end of its round is ignored.
@@ -452,4 +440,16 @@ impl ObservedCluster {
     fn session_of(&mut self, node: &NodeName, instance: u64) -> Option<&mut NodeSession> {
         self.sessions.get_mut(node).filter(|session| session.instance == instance)
     }
+}
+
+/// Returns whether a node that has prepared for a shard may still become its owner.
+fn may_take_over(state: &ClusterState, id: &ShardId, node: &NodeName) -> bool {
+    let Some(shard) = state.shard(id) else { return false };
+    let moves_to_node = shard.move_target() == Some(node);
+    let needs_owner = shard
+        .assignment()
+        .is_none_or(|owner| state.node(&owner.node).is_some_and(RegisteredNode::is_draining));
+    state.task(&id.task).is_some_and(Task::may_run)
+        && !shard.is_on(node)
+        && (moves_to_node || needs_owner)
 }

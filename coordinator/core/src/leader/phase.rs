@@ -6,7 +6,6 @@ use super::observed::ObservedCluster;
 use super::session::{ObservedShardPhase, ShardObservation};
 use crate::state::task::Task;
 use crate::state::task::lifecycle::{is_crash, is_missing_resource, settled_phase};
-use crate::state::task::shard::Shard;
 
 /// Returns the phase shown to users, which combines the replicated state with the latest node
 /// reports.
@@ -39,28 +38,28 @@ pub fn phase_of(task: &Task, observed: &ObservedCluster) -> Phase {
 
 /// Returns whether an owner still has an earlier revision or resharding is pending.
 fn is_rolling_out(task: &Task) -> bool {
-    let assigned_revision = |shard: &Shard| shard.assignment().map(|owner| owner.given.task);
-    task.needs_reshard()
-        || task.shards().any(|(_, shard)| {
-            assigned_revision(shard).is_some_and(|revision| revision != task.revision())
-        })
+    let mut owners = task.shards().filter_map(|(_, shard)| shard.assignment());
+    task.needs_reshard() || owners.any(|owner| owner.given.task != task.revision())
 }
 
 /// Returns the worst phase among the task's shards.
 fn running_phase(task: &Task, observed: &ObservedCluster) -> Phase {
-    let severity = |phase: &Phase| match phase {
-        Phase::Retrying => 2,
-        Phase::Initializing => 1,
-        _ => 0,
-    };
     task.shards()
         .map(|(id, shard)| match observed.owner_report(&id, shard) {
             _ if observed.is_stranded(&id) => Phase::Retrying,
             None => Phase::Initializing,
             Some(report) => reported_phase(report),
         })
-        .max_by_key(severity)
+        .max_by_key(|phase| severity(*phase))
         .unwrap_or(Phase::Initializing)
+}
+
+fn severity(phase: Phase) -> u8 {
+    match phase {
+        Phase::Retrying => 2,
+        Phase::Initializing => 1,
+        _ => 0,
+    }
 }
 
 /// Maps a shard report to a task phase. A crash or a missing resource shows as `Retrying`, because

@@ -191,25 +191,27 @@ impl TaskEvidence<'_> {
     fn file_difference(&self) -> Option<Problem> {
         let files = self.observed.files();
         let status = files.status(self.task)?;
-        let difference = || {
-            let message = "manages this task, and differs from its current revision";
-            Fault::new(FaultKind::Configuration, &status.declared.location, message)
-                .remedy("send SIGHUP to `tidewire run` to apply the file, or copy the task's changes into it")
+        let fault = match files.fault(self.task) {
+            Some(fault) => fault,
+            None if status.differs => {
+                let message = "manages this task, and differs from its current revision";
+                let remedy = "send SIGHUP to `tidewire run` to apply the file, or copy the task's \
+                              changes into it";
+                Fault::new(FaultKind::Configuration, &status.declared.location, message)
+                    .remedy(remedy)
+            }
+            None => return None,
         };
-
-        let fault = files.fault(self.task).or_else(|| status.differs.then(difference))?;
         let kind = if status.is_held { ProblemKind::Blocked } else { ProblemKind::NotApplied };
         Some(Problem::new(kind, fault).caused_by("file_differs"))
     }
 
     /// Describes the shard with the longest delay that no error explains.
     fn delay(&self) -> Option<Problem> {
-        let is_unexplained = |report: &&ShardObservation| {
-            let has_blocked_topic = report.topic_problems.iter().any(|problem| problem.blocked);
-            report.fault.is_none() && (report.diagnosis.delay_cause.is_some() || !has_blocked_topic)
-        };
-        let slowest =
-            self.streaming_reports().filter(is_unexplained).max_by_key(|report| report.delay_ms)?;
+        let slowest = self
+            .streaming_reports()
+            .filter(|report| is_delay_unexplained(report))
+            .max_by_key(|report| report.delay_ms)?;
 
         (slowest.delay_ms >= BEHIND_THRESHOLD_MS).then(|| {
             let cause = slowest.diagnosis.delay_cause.unwrap_or_default();
@@ -298,6 +300,11 @@ impl TaskEvidence<'_> {
         let fault = Fault::new(FaultKind::TargetState, "the target", message).remedy(remedy);
         Some(Problem::new(ProblemKind::TopicDiffers, fault).caused_by("records_rejected"))
     }
+}
+
+fn is_delay_unexplained(report: &ShardObservation) -> bool {
+    let has_blocked_topic = report.topic_problems.iter().any(|problem| problem.blocked);
+    report.fault.is_none() && (report.diagnosis.delay_cause.is_some() || !has_blocked_topic)
 }
 
 /// Whether `bottleneck` is a quota that can cause this kind of error. A stalled stream has the kind

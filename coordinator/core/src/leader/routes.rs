@@ -157,10 +157,10 @@ impl RouteProbes {
             self.previous.clear();
         }
         self.isolated.retain(|_, node| since(node.failed_ms) < ISOLATION_HOLD_MS);
-        let has_ended = |round: &mut RunningRound| {
+        let ended = self.running.take_if(|round| {
             round.pending.is_empty() || since(round.started_ms) >= ROUND_TIMEOUT_MS
-        };
-        if let Some(round) = self.running.take_if(has_ended) {
+        });
+        if let Some(round) = ended {
             self.end_round(round.results, now_ms);
         }
     }
@@ -200,11 +200,12 @@ impl ProbedRoutes {
         now_ms: u64,
     ) {
         let known = self.stalls.remove(node).unwrap_or_default();
-        let stall = |(id, report): (&ShardId, &ShardObservation)| {
-            let since_ms = || known.get(id).copied().unwrap_or(now_ms);
-            is_stalled(before?.get(id)?, report).then(|| (id.clone(), since_ms()))
-        };
-        let stalls = reports.iter().filter_map(stall).collect();
+        let stalled = reports.iter().filter(|&(id, report)| {
+            let previous = before.and_then(|before| before.get(id));
+            previous.is_some_and(|previous| is_stalled(previous, report))
+        });
+        let stalls =
+            stalled.map(|(id, _)| (id.clone(), known.get(id).copied().unwrap_or(now_ms))).collect();
         self.stalls.insert(node.clone(), stalls);
     }
 

@@ -7,6 +7,7 @@ use tidewire_shared::{
 };
 
 use super::node_clock::NodeClock;
+use crate::state::task::lifecycle::is_missing_resource;
 use crate::state::task::shard::StoredPositionHint;
 
 /// The location that a node reports for itself. Only for display.
@@ -102,6 +103,12 @@ impl ShardObservation {
     /// Whether the shard cannot write because of its node's clock.
     pub(crate) fn has_wrong_clock(&self) -> bool {
         self.fault.as_ref().is_some_and(Fault::is_wrong_clock)
+    }
+
+    /// Whether the shard has failed because its node lacks a resource.
+    pub(crate) fn misses_resource(&self) -> bool {
+        self.phase == ObservedShardPhase::Failed
+            && self.fault.as_ref().is_some_and(is_missing_resource)
     }
 }
 

@@ -67,15 +67,17 @@ impl ObservedCluster {
     /// its owner reports an obstacle, or the task's file could not be applied.
     #[must_use]
     pub fn shard_fault(&self, task: &Task, now_ms: u64) -> Option<Fault> {
-        let reported = || {
-            let reports = task.shards().filter_map(|(id, shard)| self.owner_report(&id, shard));
-            let faults = reports.filter_map(|report| Some((report.phase, shown_fault(report)?)));
-            let (_, fault) =
-                faults.min_by_key(|(phase, _)| *phase == ObservedShardPhase::Synchronizing)?;
-            Some(fault.clone())
-        };
         let outage = task.shards().find_map(|(id, shard)| self.outage(&id, shard, now_ms));
-        outage.or_else(reported).or_else(|| self.files().fault(task))
+        outage.or_else(|| self.reported_fault(task)).or_else(|| self.files().fault(task))
+    }
+
+    /// Returns an error that an owner reports, preferring a shard that is not synchronizing.
+    fn reported_fault(&self, task: &Task) -> Option<Fault> {
+        let reports = task.shards().filter_map(|(id, shard)| self.owner_report(&id, shard));
+        let faults = reports.filter_map(|report| Some((report.phase, shown_fault(report)?)));
+        let (_, fault) =
+            faults.min_by_key(|(phase, _)| *phase == ObservedShardPhase::Synchronizing)?;
+        Some(fault.clone())
     }
 
     /// Returns the most serious error of any table or topic.
@@ -112,8 +114,12 @@ impl ObservedCluster {
             self.tables(task, now_ms).iter().filter(|table| table.state != TableState::LeftOut);
         let faults = tables.filter_map(|table| {
             let lacks_changes = table.drift.iter().any(|warning| warning.cause.degrades_task());
-            let warning = || if lacks_changes { table.warning(task.name().as_str()) } else { None };
-            Some((table, table.fault.clone().or_else(warning)?))
+            let fault = match &table.fault {
+                Some(fault) => fault.clone(),
+                None if lacks_changes => table.warning(task.name().as_str())?,
+                None => return None,
+            };
+            Some((table, fault))
         });
         let (table, fault) =
             faults.clone().min_by_key(|(table, fault)| !counts_as_failure(table, fault))?;

@@ -41,10 +41,10 @@ impl ObservedCluster {
     pub fn awaited_upgrade(&self, state: &ClusterState, task: &Task, now_ms: u64) -> Option<Fault> {
         let specs = due_work(task).map(|(_, spec)| spec).chain(task.may_run().then(|| task.spec()));
         let feature = specs.filter_map(|spec| state.newest_feature(spec)).max()?;
-        let is_capable = |node| {
+        let has_capable_node = self.sessions.keys().any(|node| {
             self.liveness(node, now_ms) == NodeLiveness::Live && self.supports(node, Some(feature))
-        };
-        (self.has_live_node(now_ms) && !self.sessions.keys().any(is_capable)).then(|| {
+        });
+        (self.has_live_node(now_ms) && !has_capable_node).then(|| {
             let message = format!("is waiting for a node that supports {feature}");
             Fault::new(FaultKind::NodeState, format!("task {}", task.name()), message).remedy(
                 format!(

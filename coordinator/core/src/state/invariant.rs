@@ -29,7 +29,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewire_shared::{Desired, Epoch};
+use tidewire_shared::{Desired, Epoch, NodeName};
 
 use super::audit::MAX_AUDIT_ENTRIES;
 use super::cluster::ClusterState;
@@ -155,7 +155,7 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<InvariantV
     for (id, _, old) in before.shards() {
         if let Some(new) = after.shard(&id) {
             check_shard(&mut found, &id.to_string(), old, new);
-            check_owner(&mut found, &id.to_string(), (old, new), after);
+            check_owner(&mut found, &id.to_string(), old, new, after);
         }
     }
     for old in before.tasks() {
@@ -187,26 +187,28 @@ fn check_numbers(found: &mut Violations, task: &Task) {
     found.require(consecutive && above && allocated, "INV-18", || {
         format!("task {}: {numbers:?} after {highest:?}", task.name())
     });
-    let known =
-        |before: &Generation| before.shards.keys().all(|index| task.retired.contains_key(index));
-    found.require(task.predecessors.iter().all(known), "INV-19", || {
+    let known = task
+        .predecessors
+        .iter()
+        .flat_map(|generation| generation.shards.keys())
+        .all(|number| task.retired.contains_key(number));
+    found.require(known, "INV-19", || {
         format!("task {} has predecessors that are not among its retired shards", task.name())
     });
 }
 
 fn check_generations(found: &mut Violations, old: &Task, new: &Task) {
-    let ran = old.shards.iter().filter(|(_, shard)| shard.epoch() > Epoch::default());
-    let known = |number: &u32| new.shards.contains_key(number) || new.retired.contains_key(number);
+    let mut ran = old.shards.iter().filter(|(_, shard)| shard.epoch() > Epoch::default());
+    let known =
+        ran.all(|(number, _)| new.shards.contains_key(number) || new.retired.contains_key(number));
     let kept = old.retired.keys().all(|number| new.retired.contains_key(number));
-    found.require(kept && ran.map(|(number, _)| number).all(known), "INV-19", || {
-        format!("task {} lost track of a shard", new.name())
-    });
+    found.require(kept && known, "INV-19", || format!("task {} lost track of a shard", new.name()));
     let settled = new.shards.values().all(|shard| shard.checkpoint().is_some());
     let kept = settled
         || old.predecessors.iter().all(|predecessor| new.predecessors.contains(predecessor));
     let same = old.first_shard() == new.first_shard() || !old.generation_has_run();
-    let replaced = || Generation::retire(old.shards.clone());
-    let taken_over = same || new.predecessors.first() == Some(&replaced());
+    let taken_over =
+        same || new.predecessors.first() == Some(&Generation::retire(old.shards.clone()));
     let pruned = !settled || new.predecessors.is_empty();
     found.require(kept && taken_over && pruned, "INV-20", || {
         format!("task {}: unexpected predecessors {:?}", new.name(), new.predecessors)
@@ -225,27 +227,24 @@ fn termination_rank(task: &Task) -> u8 {
 fn check_shard(found: &mut Violations, id: &str, old: &Shard, new: &Shard) {
     let epochs = (old.epoch(), new.epoch());
     found.require(epochs.0 <= epochs.1, "INV-11", || format!("shard {id}: {epochs:?}"));
-    let owner = |shard: &Shard| {
-        shard.assignment().map(|assignment| (assignment.node.clone(), assignment.instance))
-    };
-    let same_owner = owner(new).is_none() || owner(new) == owner(old);
+    let same_owner = owner_process(new).is_none() || owner_process(new) == owner_process(old);
     found.require(same_owner || epochs.0 < epochs.1, "INV-12", || format!("shard {id}"));
-    let serial = |shard: &Shard| shard.checkpoint().map_or(0, |checkpoint| checkpoint.hint.serial);
-    let serials = (serial(old), serial(new));
+    let serials = (checkpoint_serial(old), checkpoint_serial(new));
     found.require(serials.0 <= serials.1, "INV-13", || format!("shard {id}: {serials:?}"));
     found.require(old.ordinal() == new.ordinal(), "INV-14", || format!("shard {id}"));
 }
 
-fn check_owner(
-    found: &mut Violations,
-    id: &str,
-    (old, new): (&Shard, &Shard),
-    after: &ClusterState,
-) {
+fn owner_process(shard: &Shard) -> Option<(&NodeName, u64)> {
+    shard.assignment().map(|owner| (&owner.node, owner.instance))
+}
+
+fn checkpoint_serial(shard: &Shard) -> u64 {
+    shard.checkpoint().map_or(0, |checkpoint| checkpoint.hint.serial)
+}
+
+fn check_owner(found: &mut Violations, id: &str, old: &Shard, new: &Shard, after: &ClusterState) {
     let Some(owner) = new.assignment() else { return };
-    let same_owner = old
-        .assignment()
-        .is_some_and(|before| (&before.node, before.instance) == (&owner.node, owner.instance));
+    let same_owner = owner_process(old) == owner_process(new);
     let eligible = after
         .node(&owner.node)
         .is_some_and(|node| node.instance() == owner.instance && !node.is_draining());

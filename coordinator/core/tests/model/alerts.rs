@@ -92,7 +92,7 @@ impl Fixture {
     fn evaluate(&mut self) {
         let Cluster { state, observed, now, .. } = &self.cluster;
         let transitions =
-            self.evaluator.evaluate(state, (observed, &BTreeMap::new()), *now, CLEAR_MS);
+            self.evaluator.evaluate(state, observed, &BTreeMap::new(), *now, CLEAR_MS);
         if !transitions.is_empty() {
             self.cluster.propose(CommandKind::MoveAlerts { moves: transitions });
         }
@@ -637,7 +637,7 @@ fn problem_keeps_its_age_across_a_failover_and_admits_when_it_may_be_older() {
 fn assert_stranded(fixture: &Fixture, delay_seconds: u64) {
     let Cluster { state, observed, now, .. } = &fixture.cluster;
     let task = state.task(&sample::task(0)).expect("the task");
-    let facts = facts(task, (observed, &BTreeMap::new()), *now);
+    let facts = facts(task, observed, &BTreeMap::new(), *now);
     assert_eq!(facts.phase, Phase::Retrying);
     assert_eq!(facts.fault.map(|fault| fault.kind), Some(FaultKind::NodeState));
     let delay_ms = facts.delay_ms.expect("a delay");

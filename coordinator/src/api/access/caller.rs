@@ -29,10 +29,15 @@ impl CallerService for CallerApi {
             methods: permitted_methods(Some(bearer.token.role)).map(str::to_owned).collect(),
         };
         // Answer on the leader, because only the leader knows that the token has not been revoked.
-        let handle = |_, _| async { Ok(caller) };
-        at_leader(&self.0, CallEffect::Read, request, handle, |channel, request| async move {
-            CallerServiceClient::new(channel).get_caller(request).await
-        })
+        at_leader(
+            &self.0,
+            CallEffect::Read,
+            request,
+            |_, _| async { Ok(caller) },
+            |channel, request| async move {
+                CallerServiceClient::new(channel).get_caller(request).await
+            },
+        )
         .await
     }
 }

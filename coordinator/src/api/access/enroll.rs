@@ -44,12 +44,11 @@ impl EnrollmentService for EnrollApi {
         &self,
         request: Request<pb::CreateJoinTokenRequest>,
     ) -> Result<Response<pb::CreateJoinTokenResponse>, Status> {
-        let handle = |leader, request| self.create_token(leader, request);
         at_leader(
             &self.context,
             CallEffect::Write,
             request,
-            handle,
+            |leader, request| self.create_token(leader, request),
             |channel, request| async move {
                 EnrollmentServiceClient::new(channel).create_join_token(request).await
             },
@@ -65,12 +64,11 @@ impl EnrollmentService for EnrollApi {
         // plaintext.
         credentials(&self.context.leader()?)?;
         let caller = Caller::of(&request);
-        let handle = |leader, request| self.sign(leader, caller, request);
         at_leader(
             &self.context,
             CallEffect::Write,
             request,
-            handle,
+            |leader, request| self.sign(leader, caller, request),
             |channel, request| async move {
                 EnrollmentServiceClient::new(channel).enroll(request).await
             },

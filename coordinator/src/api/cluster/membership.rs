@@ -144,10 +144,11 @@ pub(crate) fn change_failed(error: ChangeError) -> Status {
 
 fn can_be_advertised(address: &str) -> bool {
     let wildcard = address.parse::<SocketAddr>().is_ok_and(|socket| socket.ip().is_unspecified());
-    let complete =
-        |authority: Authority| !authority.host().is_empty() && authority.port_u16() > Some(0);
+    let complete = address
+        .parse::<Authority>()
+        .is_ok_and(|authority| !authority.host().is_empty() && authority.port_u16() > Some(0));
     let plain = address.len() <= ADDRESS_BYTES_MAX && !address.contains('@');
-    plain && !wildcard && address.parse().is_ok_and(complete)
+    plain && !wildcard && complete
 }
 
 #[cfg(test)]

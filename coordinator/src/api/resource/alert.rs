@@ -66,10 +66,9 @@ pub(crate) async fn list(
     let mut alerts: Vec<wire::Alert> = with_term(&leader, |term| {
         state.tasks().flat_map(|task| task_alerts(&state, task, term)).collect()
     })?;
-    let name = |alert: &wire::Alert| {
+    alerts.sort_by_cached_key(|alert| {
         (alert.task.clone(), alert.rule.as_ref().map(|rule| rule.name.clone()))
-    };
-    alerts.sort_by_cached_key(name);
+    });
     Ok(pb::ListAlertsResponse { channels, alerts })
 }
 

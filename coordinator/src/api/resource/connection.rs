@@ -110,9 +110,11 @@ pub(crate) async fn discover_columns(
         let remedy = "name a PostgreSQL connection";
         return Err(error::invalid(&object, "a Kafka connection has no tables", remedy));
     }
-    let order = |work| DiscoverColumns(ConnectionWork { table: Some(table), ..work });
-    let columns = run_on_node(&leader, connection, order).await?.columns;
-    Ok(pb::DiscoverColumnsResponse { columns })
+    let discovered = run_on_node(&leader, connection, |work| {
+        DiscoverColumns(ConnectionWork { table: Some(table), ..work })
+    })
+    .await?;
+    Ok(pb::DiscoverColumnsResponse { columns: discovered.columns })
 }
 
 /// Returns a registered connection. A `database` that is not empty replaces the connection's

@@ -101,16 +101,19 @@ fn plan(
     documents: Vec<ParsedDocument>,
     needs_trial: bool,
 ) -> Result<Vec<Step>, Status> {
-    let step = |document: ParsedDocument| {
+    let mut steps = Vec::new();
+    for document in documents {
         let object = format!("{} {}", document.resource.noun(), document.resource.name());
         // A retry derives the same IDs, and so skips the documents that are already applied.
         let digest = Sha256::digest(format!("{batch_id} {object}"));
         let request_id = request_id(BASE64_STANDARD.encode(digest))?;
         let kind = match document.resource.clone() {
-            DocumentResource::Connection(it) => {
-                CommandKind::ApplyConnection { connection: Arc::new(it) }
+            DocumentResource::Connection(connection) => {
+                CommandKind::ApplyConnection { connection: Arc::new(connection) }
             }
-            DocumentResource::Channel(it) => CommandKind::ApplyChannel { channel: Arc::new(it) },
+            DocumentResource::Channel(channel) => {
+                CommandKind::ApplyChannel { channel: Arc::new(channel) }
+            }
             DocumentResource::Task(spec) => control::apply_command(&state, spec)?,
         };
         if needs_trial {
@@ -120,9 +123,9 @@ fn plan(
             let trial = tidewire_coordinator_core::apply(&mut state, &command);
             trial.map_err(|rejection| error::rejected(&rejection))?;
         }
-        Ok(Step { document, object, request_id, kind })
-    };
-    documents.into_iter().map(step).collect()
+        steps.push(Step { document, object, request_id, kind });
+    }
+    Ok(steps)
 }
 
 /// Returns the API view of an applied object, or `None` if the object no longer exists.

@@ -48,9 +48,10 @@ pub(crate) async fn step(
         let problems = term.observed.topic_problems(task, clock::mono_ms()).cloned();
         (term.observed.follows_topic_holds(task), problems.collect::<Vec<_>>())
     })?;
-    let is_selected = |topic: &String| request.topics.is_empty() || request.topics.contains(topic);
-    let stopped =
-        holds.iter().filter(|(topic, hold)| **hold == TopicHold::CuttingOver && is_selected(topic));
+    let stopped = holds.iter().filter(|(topic, hold)| {
+        let is_selected = request.topics.is_empty() || request.topics.contains(topic);
+        **hold == TopicHold::CuttingOver && is_selected
+    });
     let mut translated = Vec::new();
     if has_restarted && !request.dry_run {
         translated.extend(stopped.map(|(topic, _)| topic.clone()));
@@ -59,8 +60,9 @@ pub(crate) async fn step(
         .await
         .map_err(|error| work_failed(&object, error))?;
     let differences = state.verdicts(&id).into_iter().flat_map(CopyVerdicts::differences);
-    let is_copied = |topic: &String| holds.get(topic) != Some(&TopicHold::CutOver);
-    add_differences(&mut facts, differences.filter(|(topic, _)| is_copied(topic)));
+    let in_copied_topics =
+        differences.filter(|(topic, _)| holds.get(topic.as_str()) != Some(&TopicHold::CutOver));
+    add_differences(&mut facts, in_copied_topics);
     prepare_findings(&mut facts.findings, &request, task.name());
     let spec = state.resolve(task.spec()).map_err(|rejection| error::rejected(&rejection))?;
     let situation = CutoverSituation {

@@ -21,14 +21,10 @@ pub(super) fn check_resume(
     }
     let Some(ours) = task.spec().as_copy() else { return Ok(()) };
 
-    // A task stops at a topic for which one of its expressions fails, so no loop passes through
-    // that topic.
-    let copy_of = |rules: &[TopicRule], topic: &str| target_of(rules, topic).ok()?;
-    let is_live =
-        |other: &&Task| !matches!(other.desired(), Desired::Terminated | Desired::Deleted);
-    for other in
-        state.tasks().filter(is_live).filter(|other| are_opposite(state, task, other) == Some(true))
-    {
+    let live_tasks = state
+        .tasks()
+        .filter(|other| !matches!(other.desired(), Desired::Terminated | Desired::Deleted));
+    for other in live_tasks.filter(|other| are_opposite(state, task, other) == Some(true)) {
         let Some(theirs) = other.spec().as_copy() else { continue };
         let topics =
             released.iter().cloned().chain(ours.topics.iter().flat_map(TopicRule::examples));
@@ -54,4 +50,10 @@ pub(super) fn check_resume(
         }
     }
     Ok(())
+}
+
+/// Returns the target topic that `rules` copy `topic` to. A task stops at a topic for which one of
+/// its expressions fails, so no loop passes through that topic.
+fn copy_of(rules: &[TopicRule], topic: &str) -> Option<String> {
+    target_of(rules, topic).ok()?
 }

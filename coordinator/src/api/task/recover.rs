@@ -95,15 +95,15 @@ async fn reposition(
     mode: Mode,
 ) -> Result<Option<Recovery>, Status> {
     let stopped = StoppedTask::new(leader, task, object, "recover")?;
-    let order = |dry_run| Recover {
-        spec: Some(stopped.spec.clone()),
-        task_id: task.id().to_string(),
-        shard: stopped.only_shard(),
-        dry_run,
-        is_automatic: mode == Mode::Automatic,
-    };
     let run = async |dry_run| {
-        leader.run_order(order(dry_run)).await.map_err(|error| work_failed(object, error))
+        let order = Recover {
+            spec: Some(stopped.spec.clone()),
+            task_id: task.id().to_string(),
+            shard: stopped.only_shard(),
+            dry_run,
+            is_automatic: mode == Mode::Automatic,
+        };
+        leader.run_order(order).await.map_err(|error| work_failed(object, error))
     };
 
     // Start an automatic recovery with a dry run, which does not fence the task's Kafka producer.
@@ -126,11 +126,13 @@ async fn reposition(
 
 /// Recovers the tasks that have `onSlotLoss: repair`, until the coordinator stops.
 pub(crate) async fn recover_lost_slots(leader: LeaderHandle) {
-    let due_tasks = || {
-        let state = leader.handle().state();
-        state.tasks().filter(|task| is_due(&leader, task)).map(|task| task.id().clone()).collect()
-    };
-    run_concurrently(due_tasks, |id| recover_with_retries(&leader, id)).await;
+    run_concurrently(|| tasks_due_for_recovery(&leader), |id| recover_with_retries(&leader, id))
+        .await;
+}
+
+fn tasks_due_for_recovery(leader: &LeaderHandle) -> Vec<TaskId> {
+    let state = leader.handle().state();
+    state.tasks().filter(|task| is_due(leader, task)).map(|task| task.id().clone()).collect()
 }
 
 fn is_due(leader: &LeaderHandle, task: &Task) -> bool {

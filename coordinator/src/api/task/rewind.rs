@@ -65,18 +65,19 @@ async fn rewind_between_pause_and_resume(
         propose(&leader, request_id(String::new())?, kind, &object).await
     };
     let name = request.name.clone();
-    let left_paused = |_| {
-        let remedy = Remedy::run("check its positions", format!("tidewire positions show {name}"))
-            .then(Remedy::run("resume the task", format!("tidewire task resume {name}")));
-        error::refused(&object, "was paused for the rewind, and may still be paused", remedy)
-    };
     set(TaskAction::Pause).await?;
     let rewound = rewind_stopped(leader.clone(), request).await;
-    set(TaskAction::Resume).await.map_err(left_paused)?;
+    set(TaskAction::Resume).await.map_err(|_| left_paused(&object, &name))?;
     Ok(pb::RewindTaskResponse {
         moved: rewound?.moved,
         task: Some(view_task(&leader, &id, &object)?),
     })
+}
+
+fn left_paused(object: &str, name: &str) -> Status {
+    let remedy = Remedy::run("check its positions", format!("tidewire positions show {name}"))
+        .then(Remedy::run("resume the task", format!("tidewire task resume {name}")));
+    error::refused(object, "was paused for the rewind, and may still be paused", remedy)
 }
 
 async fn rewind_stopped(
@@ -185,10 +186,9 @@ fn rewind_failed(error: WorkError, task: &TaskName) -> Status {
 /// failed as soon as one shard fails, while others may still be running.
 pub(super) async fn wait_until_stopped(leader: &LeaderHandle, id: &TaskId) -> Arc<ClusterState> {
     let mut states = leader.handle().watch_state();
-    let is_settled = |state: &Arc<ClusterState>| {
-        state.task(id).is_none_or(|task| !should_stop(task) || !is_owned(task))
-    };
-    match timeout(STOP_TIMEOUT, states.wait_for(is_settled)).await {
+    let settled = states
+        .wait_for(|state| state.task(id).is_none_or(|task| !should_stop(task) || !is_owned(task)));
+    match timeout(STOP_TIMEOUT, settled).await {
         Ok(Ok(state)) => Arc::clone(&state),
         Ok(Err(_)) | Err(_) => leader.handle().state(),
     }
@@ -315,20 +315,8 @@ impl<'a> StoppedTask<'a> {
             return Ok(());
         }
 
-        let report = |rewound: &Rewound| {
-            let id = self.shards.iter().find(|id| id.index == rewound.shard)?;
-            let (_, shard) = self.task.shards().find(|(other, _)| other == id)?;
-            let hint =
-                StoredPositionHint { serial: rewound.serial, ..StoredPositionHint::default() };
-            let checkpoint = Checkpoint {
-                lsn: Lsn(rewound.lsn),
-                hint,
-                at_ms: clock::wall_ms(),
-                record: rewound.record.clone(),
-            };
-            Some(CheckpointReport { shard: id.clone(), epoch: shard.epoch(), checkpoint })
-        };
-        let reports: Vec<_> = positions.iter().filter_map(report).collect();
+        let reports: Vec<_> =
+            positions.iter().filter_map(|rewound| self.checkpoint_report(rewound)).collect();
 
         let kind = CommandKind::Checkpoints { reports };
         let command = RaftCommand::internal(clock::wall_ms(), kind);
@@ -346,5 +334,18 @@ impl<'a> StoppedTask<'a> {
             Err(ProposeError::Unknown) => Err(unknown_outcome(self.task.name())),
             Err(error) => Err(error::propose_failed(self.leader.handle(), object, error).await),
         }
+    }
+
+    fn checkpoint_report(&self, rewound: &Rewound) -> Option<CheckpointReport> {
+        let id = self.shards.iter().find(|id| id.index == rewound.shard)?;
+        let (_, shard) = self.task.shards().find(|(other, _)| other == id)?;
+        let hint = StoredPositionHint { serial: rewound.serial, ..StoredPositionHint::default() };
+        let checkpoint = Checkpoint {
+            lsn: Lsn(rewound.lsn),
+            hint,
+            at_ms: clock::wall_ms(),
+            record: rewound.record.clone(),
+        };
+        Some(CheckpointReport { shard: id.clone(), epoch: shard.epoch(), checkpoint })
     }
 }

@@ -139,9 +139,12 @@ impl LeaderTerm {
     /// Prefers nodes that are not isolated.
     fn worker(&self, tried: &BTreeSet<NodeName>, feature: Option<Feature>) -> Option<NodeName> {
         let now_ms = clock::mono_ms();
-        let is_live = |node: &NodeName| self.observed.liveness(node, now_ms) == NodeLiveness::Live;
-        let capable = self.workers.keys().filter(|node| self.observed.supports(node, feature));
-        let available = capable.filter(|node| is_live(node) && !tried.contains(*node));
-        available.min_by_key(|node| self.observed.is_isolated(node)).cloned()
+        self.workers
+            .keys()
+            .filter(|node| self.observed.supports(node, feature))
+            .filter(|node| self.observed.liveness(node, now_ms) == NodeLiveness::Live)
+            .filter(|node| !tried.contains(*node))
+            .min_by_key(|node| self.observed.is_isolated(node))
+            .cloned()
     }
 }

@@ -38,19 +38,23 @@ pub(crate) fn copy_shards(task: &Task) -> Vec<ShardAtRest> {
     if task.spec().as_copy().is_none() {
         return Vec::new();
     }
-    let to_wire = |number: u32, ordinal, checkpoint: Option<&Checkpoint>| ShardAtRest {
+    let before = task.predecessors().iter().flat_map(|generation| {
+        (generation.first()..)
+            .zip(generation.shards())
+            .map(|(number, shard)| shard_at_rest(number, shard.ordinal, shard.checkpoint.as_ref()))
+    });
+    let shards = task
+        .shards()
+        .map(|(id, shard)| shard_at_rest(id.index, shard.ordinal(), shard.checkpoint()));
+    shards.chain(before).collect()
+}
+
+fn shard_at_rest(number: u32, ordinal: u64, checkpoint: Option<&Checkpoint>) -> ShardAtRest {
+    ShardAtRest {
         shard: number,
         ordinal,
         epoch: 0,
         hint: checkpoint.map(|checkpoint| wire_hint(checkpoint.hint)),
         record: checkpoint.map_or_else(Vec::new, |checkpoint| checkpoint.record.clone()),
-    };
-    let before = task.predecessors().iter().flat_map(|generation| {
-        (generation.first()..)
-            .zip(generation.shards())
-            .map(|(number, shard)| to_wire(number, shard.ordinal, shard.checkpoint.as_ref()))
-    });
-    let shards =
-        task.shards().map(|(id, shard)| to_wire(id.index, shard.ordinal(), shard.checkpoint()));
-    shards.chain(before).collect()
+    }
 }

@@ -85,7 +85,7 @@ impl LeaderHandle {
         let state = self.handle.state();
         let recorded = state.task(id).zip(state.clusters_of(id)).zip(clusters);
         if let Some(((task, recorded), reported)) = recorded {
-            cluster_id_check::check(report, (task, spec), recorded, reported);
+            cluster_id_check::check(report, task, spec, recorded, reported);
         }
     }
 
@@ -107,9 +107,9 @@ impl LeaderHandle {
             }
             None => report,
         };
-        let update =
-            clusters.filter(|reported| report.passed() && state.clusters_of(id) != Some(reported));
-        let record = |clusters| CommandKind::RecordClusters { task: id.clone(), clusters };
-        (report, update.map(record))
+        let record_command = clusters
+            .filter(|reported| report.passed() && state.clusters_of(id) != Some(reported))
+            .map(|clusters| CommandKind::RecordClusters { task: id.clone(), clusters });
+        (report, record_command)
     }
 }

@@ -113,9 +113,8 @@ impl LeaderHandle {
     /// Returns whether the task is one of several copy tasks.
     fn has_other_copy_tasks(&self, id: &TaskId) -> bool {
         let state = self.handle.state();
-        let is_copy = |task: &&Task| matches!(task.spec().as_ref(), TaskSpec::KafkaToKafka(_));
-        state.task(id).as_ref().is_some_and(is_copy)
-            && state.tasks().filter(is_copy).nth(1).is_some()
+        state.task(id).is_some_and(is_copy_task)
+            && state.tasks().filter(|task| is_copy_task(task)).nth(1).is_some()
     }
 
     /// Handles the result of a repeated cleanup, and returns the remaining objects if they have
@@ -146,4 +145,8 @@ impl LeaderHandle {
             term.observed.work_done(task, kind);
         }
     }
+}
+
+fn is_copy_task(task: &Task) -> bool {
+    matches!(task.spec().as_ref(), TaskSpec::KafkaToKafka(_))
 }

@@ -21,7 +21,7 @@ use tidewire_shared::{Remedy, version};
 
 use super::{ChangeError, MembershipPermit, refused};
 use crate::raft::handle::{MemberStatus, RaftHandle};
-use crate::raft::types::{LogId, MemberId, RaftMetrics, Vote};
+use crate::raft::types::{LogId, MemberId, Vote};
 
 /// How long proposals are held back for the successor to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -127,9 +127,12 @@ impl MembershipPermit<'_> {
         handle.in_time(handle.end_term(term, false)).await?;
         join_all(others.iter().map(|voter| handle.send_end_term(voter, term, false))).await;
         handle.send_end_term(successor, term, true).await;
-        let elected =
-            |metrics: &RaftMetrics| metrics.current_term > term && metrics.current_leader.is_some();
-        handle.in_time(handle.raft.wait(None).metrics(elected, "election")).await?;
+        let waiter = handle.raft.wait(None);
+        let elected = waiter.metrics(
+            |metrics| metrics.current_term > term && metrics.current_leader.is_some(),
+            "election",
+        );
+        handle.in_time(elected).await?;
         handle.status().leader.ok_or(ChangeError::NotLeader(None))
     }
 }

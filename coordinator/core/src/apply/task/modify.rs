@@ -154,12 +154,13 @@ fn early_outcome(
 
 /// Returns whether the specs differ only in alert rules, which nodes do not use.
 fn differs_only_in_alerts(old: &TaskSpec, new: &TaskSpec) -> bool {
-    let without_alerts = |spec: &TaskSpec| {
-        let mut without_alerts = spec.clone();
-        without_alerts.alerts_mut().clear();
-        without_alerts
-    };
     without_alerts(old) == without_alerts(new)
+}
+
+fn without_alerts(spec: &TaskSpec) -> TaskSpec {
+    let mut spec = spec.clone();
+    spec.alerts_mut().clear();
+    spec
 }
 
 /// Promotes a draft to the task's spec without restarting its shards.

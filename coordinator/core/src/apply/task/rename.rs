@@ -60,9 +60,11 @@ fn check(task: &Task) -> Result<(), CommandRejection> {
     }
     let has_name_in_schemas = task.spec.as_postgres().is_some_and(|spec| {
         let options = &spec.format.debezium;
-        let has_schema =
-            |encoding: &Encoding| matches!(encoding, Encoding::JsonWithSchema | Encoding::Avro);
-        options.topic_prefix.is_none() && options.encodings().iter().any(has_schema)
+        let has_schema = options
+            .encodings()
+            .iter()
+            .any(|encoding| matches!(encoding, Encoding::JsonWithSchema | Encoding::Avro));
+        options.topic_prefix.is_none() && has_schema
     });
     if has_name_in_schemas && task.has_run() {
         let message = "cannot rename: the schemas of its keys and values are named after the task";

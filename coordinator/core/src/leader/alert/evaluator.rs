@@ -40,9 +40,12 @@ impl From<AlertFacts> for TaskObservation {
 
 /// Truncates an error for the long-lived message history. The task keeps the full text.
 fn truncated(fault: Fault) -> Fault {
-    let truncate = |text: String| text.chars().take(TEXT_MAX).collect::<String>();
     let Fault { kind, object, message, remedy, .. } = fault;
-    Fault::new(kind, truncate(object), truncate(message)).remedy(shortened(remedy))
+    Fault::new(kind, truncated_text(&object), truncated_text(&message)).remedy(shortened(remedy))
+}
+
+fn truncated_text(text: &str) -> String {
+    text.chars().take(TEXT_MAX).collect()
 }
 
 /// Reduces a long remedy to its prose, because part of a command could be mistaken for all of it.
@@ -50,13 +53,14 @@ fn shortened(remedy: Remedy) -> Remedy {
     if remedy.text().chars().count() <= REMEDY_MAX {
         return remedy;
     }
-    let describe = |step: RemedyStep| {
-        let choices: Vec<_> = step.choices.into_iter().map(|choice| choice.text).collect();
-        choices.join(", or ")
-    };
-    let prose = remedy.steps().into_iter().map(describe).collect::<Vec<_>>().join("; then ");
+    let prose = remedy.steps().into_iter().map(step_prose).collect::<Vec<_>>().join("; then ");
     let start: String = prose.chars().take(REMEDY_MAX).collect();
     format!("{start}… (the task's status has the whole remedy)").into()
+}
+
+fn step_prose(step: RemedyStep) -> String {
+    let choices: Vec<_> = step.choices.into_iter().map(|choice| choice.text).collect();
+    choices.join(", or ")
 }
 
 /// The phase of an alert.
@@ -104,12 +108,13 @@ impl AlertEvaluator {
     /// Evaluates every alert of every task. Call this about once a second.
     ///
     /// A firing alert resolves once its condition has been false for the rule's duration, and at
-    /// least for `clear_ms`, so that a flapping condition produces one alert. `observations` holds
-    /// the node reports and the retained WAL bytes of tasks that are not streaming.
+    /// least for `clear_ms`, so that a flapping condition produces one alert. `idle_wal` holds
+    /// the retained WAL bytes of tasks that are not streaming.
     pub fn evaluate(
         &mut self,
         state: &ClusterState,
-        observations: (&ObservedCluster, &BTreeMap<TaskId, u64>),
+        observed: &ObservedCluster,
+        idle_wal: &BTreeMap<TaskId, u64>,
         now: LeaderTime,
         clear_ms: u64,
     ) -> Vec<AlertTransition> {
@@ -121,7 +126,7 @@ impl AlertEvaluator {
 
         let mut transitions = self.orphans(state);
         for task in state.tasks().filter(|task| !task.spec().alerts().is_empty()) {
-            let facts = facts(task, observations, now);
+            let facts = facts(task, observed, idle_wal, now);
             for rule in task.spec().alerts() {
                 let alert_state = state.alerts().alert_state(task.id(), &rule.name);
                 let is_due = |repeat| {
@@ -231,20 +236,24 @@ impl AlertEvaluator {
 
     /// Returns resolutions for firing alerts whose rule or task was deleted.
     fn orphans(&mut self, state: &ClusterState) -> Vec<AlertTransition> {
-        let orphan = |(task, alert): (&TaskId, &AlertName)| {
+        let mut resolutions = Vec::new();
+        for (task, alert) in state.alerts().firing() {
             if state.alert_rule(task, alert).is_some() {
-                return None;
+                continue;
             }
             let reason = if state.task(task).is_some() {
                 ResolveReason::RuleGone
             } else {
                 ResolveReason::TaskGone
             };
-            let task = task.clone();
-            let alert = alert.clone();
-            Some(AlertTransition { task, alert, step: TransitionKind::Ends(reason), seen: None })
-        };
-        state.alerts().firing().filter_map(orphan).collect()
+            resolutions.push(AlertTransition {
+                task: task.clone(),
+                alert: alert.clone(),
+                step: TransitionKind::Ends(reason),
+                seen: None,
+            });
+        }
+        resolutions
     }
 }
 

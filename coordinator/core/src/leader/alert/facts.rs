@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use tidewire_shared::documents::alert::When;
-use tidewire_shared::status::precheck::{CheckItem, CheckResult};
+use tidewire_shared::status::precheck::CheckResult;
 use tidewire_shared::{Fault, FaultKind, Health, Phase, ProblemKind, TaskId};
 
 use crate::leader::delay::DelayBasis;
@@ -69,7 +69,8 @@ pub fn wal_bytes(
 /// Collects the current facts about a task.
 pub fn facts(
     task: &Task,
-    (observed, idle_wal): (&ObservedCluster, &BTreeMap<TaskId, u64>),
+    observed: &ObservedCluster,
+    idle_wal: &BTreeMap<TaskId, u64>,
     now: LeaderTime,
 ) -> AlertFacts {
     let delay = observed.delay(task, now);
@@ -98,13 +99,13 @@ pub fn facts(
 
 /// Summarizes a failed precheck as an error.
 fn precheck_error(task: &Task) -> Option<Fault> {
-    let failed = |item: &&CheckItem| item.result == CheckResult::Fail;
-    let items = || task.precheck().into_iter().flat_map(|report| &report.items).filter(failed);
     if settled_phase(task) != Phase::PrecheckFailed {
         return None;
     }
-    let first = items().next()?;
-    let names: Vec<&str> = items().map(|item| item.name.as_str()).collect();
+    let checks = &task.precheck()?.items;
+    let failed: Vec<_> = checks.iter().filter(|check| check.result == CheckResult::Fail).collect();
+    let first = failed.first()?;
+    let names: Vec<&str> = failed.iter().map(|check| check.name.as_str()).collect();
     let message = format!("failed checks: {}", names.join(", "));
     Some(Fault::new(FaultKind::Configuration, "precheck", message).remedy(first.remedy.clone()))
 }

@@ -97,9 +97,10 @@ fn main_owner<'a>(
     task: &Task,
 ) -> Result<&'a RegisteredNode, CommandRejection> {
     let streams = task.may_run() && view.observed.is_streaming(task, view.now.mono_ms);
-    let owned =
-        |node: &RegisteredNode| task.shards().filter(|(_, shard)| shard.is_on(node.name())).count();
-    let owner = view.state.nodes().min_by_key(|node| Reverse(owned(node)));
+    let owner = view.state.nodes().min_by_key(|node| {
+        let owned_shards = task.shards().filter(|(_, shard)| shard.is_on(node.name())).count();
+        Reverse(owned_shards)
+    });
     if task.may_run()
         && let Some(obstacle) = view.observed.shard_fault(task, view.now.mono_ms)
     {

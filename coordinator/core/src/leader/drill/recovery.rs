@@ -9,9 +9,7 @@ use tidewire_shared::{NodeName, ShardId};
 
 use super::view::LeaderView;
 use crate::leader::routes::is_unreachable;
-use crate::leader::session::ShardObservation;
 use crate::state::drill::{Drill, DrillPlan, DrillVictim, TakeoverTimes};
-use crate::state::task::Task;
 use crate::state::task::shard::Shard;
 
 /// Follows the shards from the fault until they deliver again.
@@ -61,20 +59,25 @@ impl RecoveryTracker {
             return Err(format!("shard {shard} is behind its source and commits nothing"));
         }
 
-        // Skip the other tasks that an operator has paused or deleted during the drill.
-        let is_wanted = |task: &Task| task.may_run() || task.failure().is_some();
-        let others = plan.other_shards.iter();
-        for id in others.filter(|id| view.state.task(&id.task).is_some_and(is_wanted)) {
-            let is_connected =
-                |shard: &ShardObservation| !shard.fault.as_ref().is_some_and(is_unreachable);
-            let streaming = view.streaming(id).filter(|(_, report)| is_connected(report));
-            streaming.ok_or_else(|| view.not_streaming(id))?;
+        for id in &plan.other_shards {
+            // Skip the other tasks that an operator has paused or deleted during the drill.
+            let is_wanted = view
+                .state
+                .task(&id.task)
+                .is_some_and(|task| task.may_run() || task.failure().is_some());
+            if is_wanted && !is_streaming_and_connected(view, id) {
+                return Err(view.not_streaming(id));
+            }
         }
 
         let owners = owners.into_iter().collect::<Vec<_>>().join(", ");
         let detail = format!("reported as streaming on {owners} {streaming_ms} ms after the fault");
         Ok((TakeoverTimes { replaced_ms, streaming_ms, restarted }, detail))
     }
+}
+
+fn is_streaming_and_connected(view: LeaderView<'_>, id: &ShardId) -> bool {
+    view.streaming(id).is_some_and(|(_, report)| !report.fault.as_ref().is_some_and(is_unreachable))
 }
 
 fn is_replaced(plan: &DrillPlan, view: LeaderView<'_>) -> bool {

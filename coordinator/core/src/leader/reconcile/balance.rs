@@ -25,47 +25,49 @@ const MIN_IMBALANCE: u32 = 2;
 
 pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     let highest = plan.candidates().iter().map(|candidate| candidate.load).max().unwrap_or(0);
-    // Until the upgrade is finalized, shards without partitions also count against a node's
-    // capacity, and a move to a full node is refused.
-    let has_capacity = |candidate: &CandidateNode| {
-        candidate.load < candidate.capacity
-            && (plan.state.allows(Feature::EMPTY_SHARDS)
-                || plan.load_of(&candidate.node) < candidate.capacity)
-    };
     let is_underloaded = |candidate: &CandidateNode| {
-        has_capacity(candidate) && candidate.load.saturating_add(MIN_IMBALANCE) <= highest
+        has_capacity(plan, candidate) && candidate.load.saturating_add(MIN_IMBALANCE) <= highest
     };
     if !plan.candidates().iter().any(is_underloaded) || !is_stable(plan) {
         return;
     }
 
-    let since = |at_ms: u64| plan.now.mono_ms.saturating_sub(at_ms);
-    let session_of = |candidate: &CandidateNode| plan.observed.session(&candidate.node);
-    let is_new = |candidate: &CandidateNode| {
-        session_of(candidate).is_none_or(|session| since(session.opened_ms) < STABLE_INTERVAL_MS)
-    };
-    let is_flapping = |candidate: &CandidateNode| {
-        is_new(candidate)
-            && session_of(candidate)
-                .is_some_and(|session| since(session.flapping_since_ms) >= FLAPPING_TIMEOUT_MS)
-    };
-
     let mut destinations: Vec<&CandidateNode> = plan
         .candidates()
         .iter()
-        .filter(|candidate| is_underloaded(candidate) && !is_flapping(candidate))
+        .filter(|candidate| is_underloaded(candidate) && !is_flapping(plan, candidate))
         .collect();
     destinations.sort_by_cached_key(|candidate| {
-        (candidate.load, is_new(candidate), candidate.node.clone())
+        (candidate.load, is_new(plan, candidate), candidate.node.clone())
     });
 
     // Wait for a less loaded new node to become eligible. Otherwise a shard could move twice.
-    let mut ready = destinations.into_iter().take_while(|candidate| !is_new(candidate));
+    let mut ready = destinations.into_iter().take_while(|candidate| !is_new(plan, candidate));
     let movable = movable_shards(plan);
     let moved = ready.find_map(|to| Some((shard_to_move(plan, &movable, to)?, to.node.clone())));
     if let Some((shard, node)) = moved {
         plan.propose(CommandKind::MoveShard { shard, node });
     }
+}
+
+fn has_capacity(plan: &ReconcilePlan<'_>, candidate: &CandidateNode) -> bool {
+    // Until the upgrade is finalized, shards without partitions also count against a node's
+    // capacity, and a move to a full node is refused.
+    candidate.load < candidate.capacity
+        && (plan.state.allows(Feature::EMPTY_SHARDS)
+            || plan.load_of(&candidate.node) < candidate.capacity)
+}
+
+fn is_new(plan: &ReconcilePlan<'_>, candidate: &CandidateNode) -> bool {
+    plan.observed.session(&candidate.node).is_none_or(|session| {
+        plan.now.mono_ms.saturating_sub(session.opened_ms) < STABLE_INTERVAL_MS
+    })
+}
+
+fn is_flapping(plan: &ReconcilePlan<'_>, candidate: &CandidateNode) -> bool {
+    let Some(session) = plan.observed.session(&candidate.node) else { return false };
+    let flapping_ms = plan.now.mono_ms.saturating_sub(session.flapping_since_ms);
+    is_new(plan, candidate) && flapping_ms >= FLAPPING_TIMEOUT_MS
 }
 
 /// A shard that may be moved, with the load of its owner.

@@ -103,8 +103,11 @@ fn unconfirmed<'p>(probes: &'p RouteProbes, stalled: &[Stalled<'_>]) -> BTreeSet
 /// Requests a move for each shard whose owner is proven to be isolated.
 fn move_shards(plan: &mut ReconcilePlan<'_>, probes: &RouteProbes, stalled: &[Stalled<'_>]) {
     for Stalled { id, task, shard, owner } in stalled {
-        let is_moving = || shard.move_target().is_some_and(|to| plan.accepts(to, task.spec()));
-        if probes.obstacle_of(owner).is_none() || is_moving() {
+        if probes.obstacle_of(owner).is_none() {
+            continue;
+        }
+        let is_moving = shard.move_target().is_some_and(|to| plan.accepts(to, task.spec()));
+        if is_moving {
             continue;
         }
         let witnesses = probes.confirmed_witnesses(owner).into_iter();
@@ -142,9 +145,9 @@ fn next_round(
     let spare: Vec<_> = spare.map(|candidate| &candidate.node).filter(is_capable).collect();
     let mut suspects = owners(stalled);
     suspects.retain(|owner| spare.iter().any(|node| node != owner));
-    let has_connected =
-        |owner: &&NodeName| probes.is_some_and(|probes| probes.has_connected(owner));
-    if witnesses.is_empty() && !suspects.iter().all(has_connected) {
+    let all_connected =
+        suspects.iter().all(|owner| probes.is_some_and(|probes| probes.has_connected(owner)));
+    if witnesses.is_empty() && !all_connected {
         let others: Vec<_> = spare.into_iter().filter(|node| !suspects.contains(node)).collect();
         let first = (number * MAX_WITNESSES).checked_rem(others.len()).unwrap_or(0);
         witnesses.extend(others.into_iter().cycle().skip(first).take(MAX_WITNESSES));

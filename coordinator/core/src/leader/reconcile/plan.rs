@@ -170,10 +170,11 @@ impl<'r> ReconcilePlan<'r> {
             busy = self.observed.busy_nodes(self.state, id, self.now.mono_ms);
             busy.extend(self.assigned.values());
         }
-        let can_start = |candidate: &&CandidateNode| {
-            self.observed.supports(&candidate.node, feature) && !busy.contains(&candidate.node)
+        let capable = || {
+            self.candidates.iter().filter(|candidate| {
+                self.observed.supports(&candidate.node, feature) && !busy.contains(&candidate.node)
+            })
         };
-        let capable = || self.candidates.iter().filter(can_start);
         let avoided = &self.avoided(id, shard);
         let prepared = self.observed.prepared.get(id).map(|(node, _)| node);
         let prepared = prepared.filter(|node| !avoided.contains(*node));
@@ -186,19 +187,17 @@ impl<'r> ReconcilePlan<'r> {
         }
 
         let placement = &self.placement(task, id);
-        let fallback = || {
-            let failed_on = self.failed_on(id, shard);
-            let anywhere = BTreeSet::new();
-            let least_bad = || {
-                choose(capable(), placement, &failed_on)
-                    .or_else(|| choose(capable(), placement, &anywhere))
-            };
-            (!self.has_untried_node(spec, avoided)).then(least_bad).flatten()
-        };
         // Accept a node with a wrong clock rather than wait for a full node, because this task's
         // target may accept that clock.
-        let with_any_clock = || choose(capable(), placement, &self.unsuitable(id, shard));
-        choose(capable(), placement, avoided).or_else(with_any_clock).or_else(fallback).cloned()
+        let suitable = choose(capable(), placement, avoided)
+            .or_else(|| choose(capable(), placement, &self.unsuitable(id, shard)));
+        if suitable.is_some() || self.has_untried_node(spec, avoided) {
+            return suitable.cloned();
+        }
+
+        choose(capable(), placement, &self.failed_on(id, shard))
+            .or_else(|| choose(capable(), placement, &BTreeSet::new()))
+            .cloned()
     }
 
     /// Returns the scheduler's input for a shard: whether the shard is empty, and the nodes on

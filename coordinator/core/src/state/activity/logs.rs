@@ -127,17 +127,24 @@ impl StoredLogs {
 
     /// Returns the oldest lines that `stored` is missing, as many as fit into one update.
     pub(super) fn next_update(&self, stored: &Self) -> Vec<Entry> {
-        let is_missing = |(sequence, _): &&Entry| *sequence > stored.last_sequence;
-        let missing =
-            self.tasks.values().flat_map(|log| log.lines.iter().rev().take_while(is_missing));
-        let mut missing: Vec<_> = missing.collect();
+        let mut missing: Vec<&Entry> = Vec::new();
+        for log in self.tasks.values() {
+            let newest_first = log.lines.iter().rev();
+            missing
+                .extend(newest_first.take_while(|(sequence, _)| *sequence > stored.last_sequence));
+        }
         missing.sort_unstable_by_key(|(sequence, _)| *sequence);
+
+        let mut update = Vec::new();
         let mut bytes = 0;
-        let fits = |(_, line): &&Entry| {
+        for (sequence, line) in missing {
             bytes += line.size();
-            bytes <= UPDATE_BYTES_MAX
-        };
-        missing.into_iter().take_while(fits).cloned().collect()
+            if bytes > UPDATE_BYTES_MAX {
+                break;
+            }
+            update.push((*sequence, Arc::clone(line)));
+        }
+        update
     }
 }
 

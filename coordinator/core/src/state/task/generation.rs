@@ -35,13 +35,10 @@ pub struct StoredRetiredShard {
 impl Generation {
     /// Builds a retired generation from released shards.
     pub(crate) fn retire(shards: BTreeMap<u32, Shard>) -> Self {
-        let retired = |shard: Shard| StoredRetiredShard {
-            ordinal: shard.ordinal,
-            checkpoint: shard.checkpoint,
-        };
-        Self {
-            shards: shards.into_iter().map(|(number, shard)| (number, retired(shard))).collect(),
-        }
+        let retired = shards.into_iter().map(|(number, shard)| {
+            (number, StoredRetiredShard { ordinal: shard.ordinal, checkpoint: shard.checkpoint })
+        });
+        Self { shards: retired.collect() }
     }
 
     /// Returns the number of the first shard.

@@ -15,9 +15,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use tidewire_coordinator_core::TopicHolds;
-use tidewire_proto::cutover::v1::{
-    CutOverTaskRequest, Group, GroupOffset, GroupState, Partition, Stage,
-};
+use tidewire_proto::cutover::v1::{CutOverTaskRequest, Group, GroupState, Partition, Stage};
 use tidewire_proto::node::v1::CutoverFacts;
 use tidewire_shared::{Fault, TopicHold, TopicProblem, counted};
 
@@ -44,18 +42,21 @@ pub(super) struct CutoverStep {
     pub(super) change: Option<(BTreeSet<String>, Option<TopicHold>)>,
 }
 
+impl CutoverStep {
+    fn in_progress(
+        activity: String,
+        change: Option<(BTreeSet<String>, Option<TopicHold>)>,
+    ) -> Self {
+        Self { stage: Stage::InProgress, activity, change, ..Self::default() }
+    }
+}
+
 impl CutoverSituation<'_> {
     pub(super) fn step(&self) -> CutoverStep {
         let is_forced = self.request.force;
         let topics = self.topics(|_| true);
         let change = |topics: BTreeSet<String>, hold| {
             (!topics.is_empty() && !self.request.dry_run).then_some((topics, hold))
-        };
-        let waiting = |activity, change| CutoverStep {
-            stage: Stage::InProgress,
-            activity,
-            change,
-            ..CutoverStep::default()
         };
 
         if topics.is_empty() {
@@ -81,10 +82,13 @@ impl CutoverSituation<'_> {
 
         let backlog: i64 = self.remaining().map(lag).sum();
         if !is_forced && backlog > 0 {
-            return waiting(format!("copying the last {}", counted(backlog, "offset")), release);
+            return CutoverStep::in_progress(
+                format!("copying the last {}", counted(backlog, "offset")),
+                release,
+            );
         }
         if !is_forced && let Some(group) = self.consuming_groups().next() {
-            return waiting(
+            return CutoverStep::in_progress(
                 format!(
                     "waiting for consumer group {} to finish or stop on the source",
                     group.name
@@ -95,13 +99,13 @@ impl CutoverSituation<'_> {
 
         if !topics.iter().all(|topic| self.translated.contains(topic)) {
             let running = self.topics(|at| !is_stopped(at));
-            return waiting(
+            return CutoverStep::in_progress(
                 "stopping the topics".to_owned(),
                 change(running, Some(TopicHold::CuttingOver)),
             );
         }
         if !is_forced && let Some(group) = self.groups(GroupState::Outdated).next() {
-            return waiting(
+            return CutoverStep::in_progress(
                 format!("translating the offsets of consumer group {}", group.name),
                 None,
             );
@@ -136,9 +140,12 @@ impl CutoverSituation<'_> {
 
     /// Returns the groups that have an offset in this state in a topic that is not cut over yet.
     fn groups(&self, state: GroupState) -> impl Iterator<Item = &Group> {
-        let is_in_state =
-            move |offset: &GroupOffset| offset.state() == state && !self.is_cut_over(&offset.topic);
-        self.facts.groups.iter().filter(move |group| group.offsets.iter().any(is_in_state))
+        self.facts.groups.iter().filter(move |group| {
+            group
+                .offsets
+                .iter()
+                .any(|offset| offset.state() == state && !self.is_cut_over(&offset.topic))
+        })
     }
 
     /// Returns the groups whose offsets are translated, and may still change on the source.

@@ -41,8 +41,7 @@ pub fn difference(old: &TaskSpec, new: &TaskSpec) -> Vec<KeyDifference> {
 pub(super) fn full_difference(old: &TaskSpec, new: &TaskSpec) -> Vec<KeyDifference> {
     let mut diff = Diff::default();
     if old.kind() != new.kind() {
-        let kind = |spec: &TaskSpec| Some(spec.kind().to_owned());
-        diff.push("kind", kind(old), kind(new));
+        diff.push("kind", Some(old.kind().to_owned()), Some(new.kind().to_owned()));
     }
     diff.walk("", &tree(old), &tree(new));
     diff.changes
@@ -198,12 +197,7 @@ fn format_value(path: &str, value: &Value) -> Option<String> {
 
 fn format_fields(path: &str, fields: &Map<String, Value>) -> String {
     if is_variant(path, fields) {
-        let form = |(form, value): (&String, &Value)| match form.as_str() {
-            "value" => "***".to_owned(),
-            "exact" | "glob" => format_value(path, value).unwrap_or_default(),
-            form => format!("{form} {}", format_value(path, value).unwrap_or_default()),
-        };
-        return fields.iter().map(form).collect();
+        return fields.iter().map(|(form, value)| format_variant(path, form, value)).collect();
     }
     if let (2, Some(schema), Some(table)) =
         (fields.len(), fields.get("schema"), fields.get("table"))
@@ -222,6 +216,14 @@ fn format_fields(path: &str, fields: &Map<String, Value>) -> String {
     rendered.collect::<Vec<_>>().join("; ")
 }
 
+fn format_variant(path: &str, form: &str, value: &Value) -> String {
+    match form {
+        "value" => "***".to_owned(),
+        "exact" | "glob" => format_value(path, value).unwrap_or_default(),
+        form => format!("{form} {}", format_value(path, value).unwrap_or_default()),
+    }
+}
+
 /// Maps the path of a spec field to its key in the task document.
 fn document_path(path: &str) -> String {
     match path {
@@ -230,13 +232,17 @@ fn document_path(path: &str) -> String {
         "source.slotFailover" => "source.slot.failover".to_owned(),
         "syncGroups.groups" => "syncGroups.match".to_owned(),
         _ => {
-            let token = || {
-                path.strip_prefix("source.passwordToken").map(|key| format!("source.password{key}"))
-            };
-            let option = path.strip_prefix("format.debezium.").map(|key| format!("format.{key}"));
-            let filter = || path.strip_suffix(".filter").map(|rule| format!("{rule}.where"));
-            let names = || path.strip_suffix("].topics").map(|rule| format!("{rule}].match"));
-            option.or_else(token).or_else(filter).or_else(names).unwrap_or_else(|| path.to_owned())
+            if let Some(key) = path.strip_prefix("format.debezium.") {
+                format!("format.{key}")
+            } else if let Some(key) = path.strip_prefix("source.passwordToken") {
+                format!("source.password{key}")
+            } else if let Some(rule) = path.strip_suffix(".filter") {
+                format!("{rule}.where")
+            } else if let Some(rule) = path.strip_suffix("].topics") {
+                format!("{rule}].match")
+            } else {
+                path.to_owned()
+            }
         }
     }
 }

@@ -183,9 +183,8 @@ fn changes_table_partitioning(old: &PostgresTask, new: &PostgresTask, table: &Ta
 }
 
 fn shares_tables(before: &ObjectRule, after: &ObjectRule) -> bool {
-    let named = |table: &TableName| after.tables.contains(table);
-    let same_pattern = |pattern: &TablePattern| after.patterns.contains(pattern);
-    before.tables.iter().any(named) || before.patterns.iter().any(same_pattern)
+    before.tables.iter().any(|table| after.tables.contains(table))
+        || before.patterns.iter().any(|pattern| after.patterns.contains(pattern))
 }
 
 /// Returns a CDC spec with one table.

@@ -41,40 +41,10 @@ impl CutoverSituation<'_> {
 
     /// Returns the first obstacle of each topic.
     fn topic_obstacles(&self) -> Vec<Fault> {
-        let obstacle = |at: &Partition| {
-            let blocked =
-                self.problems.iter().find(|problem| problem.blocked && problem.topic == at.topic);
-            let (message, remedy) = if let Some(problem) = blocked {
-                return Some(problem.fault.clone());
-            } else if at.has_producer {
-                (
-                    "is still being written to, or has an open transaction",
-                    "stop its producers".into(),
-                )
-            } else if at.end_offset.is_none() || at.end_offset < at.copied_offset {
-                (
-                    "was deleted, recreated or truncated after it was copied",
-                    "exclude it from the task, or add --force".into(),
-                )
-            } else if lag(at) == 0 {
-                return None;
-            } else if self.holds.get(&at.topic) == Some(&TopicHold::Paused) {
-                ("is paused and not completely copied", resume_topic("resume the topic", &at.topic))
-            } else if !self.is_running {
-                (
-                    "is not completely copied, and the task is not running",
-                    Remedy::run("resume the task", "tidewire task resume <task>"),
-                )
-            } else {
-                return None;
-            };
-            Some(topic_fault(&at.topic, message).remedy(remedy))
-        };
-
         let mut named = BTreeSet::new();
         let mut obstacles = Vec::new();
         for partition in self.remaining() {
-            if let Some(fault) = obstacle(partition)
+            if let Some(fault) = self.partition_obstacle(partition)
                 && named.insert(&partition.topic)
             {
                 obstacles.push(fault);
@@ -83,14 +53,44 @@ impl CutoverSituation<'_> {
         obstacles
     }
 
-    fn group_obstacles(&self) -> Vec<Fault> {
-        let fault = |group: &Group, message: &str, remedy: Remedy| {
-            Fault::new(FaultKind::TargetState, format!("consumer group {}", group.name), message)
-                .remedy(remedy)
+    fn partition_obstacle(&self, partition: &Partition) -> Option<Fault> {
+        let blocked = self
+            .problems
+            .iter()
+            .find(|problem| problem.blocked && problem.topic == partition.topic);
+        if let Some(problem) = blocked {
+            return Some(problem.fault.clone());
+        }
+
+        let (message, remedy) = if partition.has_producer {
+            ("is still being written to, or has an open transaction", "stop its producers".into())
+        } else if partition.end_offset.is_none() || partition.end_offset < partition.copied_offset {
+            (
+                "was deleted, recreated or truncated after it was copied",
+                "exclude it from the task, or add --force".into(),
+            )
+        } else if lag(partition) == 0 {
+            return None;
+        } else if self.holds.get(&partition.topic) == Some(&TopicHold::Paused) {
+            (
+                "is paused and not completely copied",
+                resume_topic("resume the topic", &partition.topic),
+            )
+        } else if !self.is_running {
+            (
+                "is not completely copied, and the task is not running",
+                Remedy::run("resume the task", "tidewire task resume <task>"),
+            )
+        } else {
+            return None;
         };
+        Some(topic_fault(&partition.topic, message).remedy(remedy))
+    }
+
+    fn group_obstacles(&self) -> Vec<Fault> {
         let active = self.groups(GroupState::Outdated).filter(|group| group.is_active_on_target);
         let active = active.map(|group| {
-            fault(
+            group_fault(
                 group,
                 "has members on the target, so its offsets cannot be written",
                 STOP_ON_TARGET.into(),
@@ -98,7 +98,7 @@ impl CutoverSituation<'_> {
         });
         let in_both = self.groups(GroupState::Moved).filter(|group| group.is_consuming);
         let in_both = in_both.map(|group| {
-            fault(
+            group_fault(
                 group,
                 "consumes from the source, but has committed offsets on the target",
                 self.delete_on_target(group),
@@ -119,15 +119,13 @@ impl CutoverSituation<'_> {
 
     /// Returns the step that deletes the offsets that a group has committed on the target.
     fn delete_on_target(&self, group: &Group) -> Remedy {
-        let is_moved = |at: &&Partition| {
-            group
-                .offsets
-                .iter()
-                .any(|offset| offset.topic == at.topic && offset.state() == GroupState::Moved)
-        };
-        let partitions = self.facts.partitions.iter().filter(is_moved);
+        let moved = self.facts.partitions.iter().filter(|partition| {
+            group.offsets.iter().any(|offset| {
+                offset.topic == partition.topic && offset.state() == GroupState::Moved
+            })
+        });
         let topics: BTreeSet<_> =
-            partitions.map(|at| format!("--topic {}", at.target_topic)).collect();
+            moved.map(|partition| format!("--topic {}", partition.target_topic)).collect();
         let command = format!(
             "kafka-{}-groups.sh --bootstrap-server {} --delete-offsets --group {} {}",
             if group.is_share { "share" } else { "consumer" },
@@ -141,14 +139,8 @@ impl CutoverSituation<'_> {
     /// Returns an error for each topic whose source has grown since it was cut over.
     pub(super) fn late_records(&self) -> Vec<Fault> {
         let behind = self.facts.partitions.iter().filter(|at| lag(at) > 0);
-        let fault = |topic: &String| {
-            topic_fault(topic, "has records that its cutover did not copy").remedy(
-                Remedy::from("stop its producers")
-                    .then(resume_topic("to copy the records, resume the topic", topic))
-                    .then("resume the task if it is paused, and cut over again"),
-            )
-        };
-        behind.map(|at| &at.topic).collect::<BTreeSet<_>>().into_iter().map(fault).collect()
+        let topics: BTreeSet<_> = behind.map(|partition| partition.topic.as_str()).collect();
+        topics.into_iter().map(late_records_fault).collect()
     }
 
     /// Returns what clients may lose or read twice.
@@ -170,9 +162,9 @@ impl CutoverSituation<'_> {
             )
         }));
 
-        let is_selected = |topic: &String| partitions.iter().any(|at| at.topic == *topic);
-        let problems =
-            self.problems.iter().filter(|problem| !problem.blocked && is_selected(&problem.topic));
+        let problems = self.problems.iter().filter(|problem| {
+            !problem.blocked && partitions.iter().any(|partition| partition.topic == problem.topic)
+        });
         let problems = problems.map(|problem| problem.fault.to_string());
         warnings
             .extend(problems.chain(self.facts.warnings.iter().cloned()).collect::<BTreeSet<_>>());
@@ -191,10 +183,9 @@ impl CutoverSituation<'_> {
         if self.remaining().next().is_none() {
             return warnings;
         }
-        let is_unused = |name: &&String| {
+        let unused = self.request.accept.iter().filter(|name| {
             !self.facts.findings.iter().any(|finding| glob_matches(name, &finding.name))
-        };
-        let unused = self.request.accept.iter().filter(is_unused);
+        });
         warnings.extend(unused.map(|name| {
             format!(
                 "--accept {} matches no finding; their names have the form KIND:GROUP",
@@ -232,6 +223,19 @@ impl CutoverSituation<'_> {
 
         warnings
     }
+}
+
+fn late_records_fault(topic: &str) -> Fault {
+    topic_fault(topic, "has records that its cutover did not copy").remedy(
+        Remedy::from("stop its producers")
+            .then(resume_topic("to copy the records, resume the topic", topic))
+            .then("resume the task if it is paused, and cut over again"),
+    )
+}
+
+fn group_fault(group: &Group, message: &str, remedy: Remedy) -> Fault {
+    Fault::new(FaultKind::TargetState, format!("consumer group {}", group.name), message)
+        .remedy(remedy)
 }
 
 /// Adds the `differences` of the inspected topics to `facts`. Extra records are only a warning,
@@ -285,8 +289,10 @@ pub(in crate::api::task::cutover) fn explain(
 }
 
 fn parsed(fault: Option<&wire::Fault>) -> Option<Fault> {
-    let unreadable = |error| Fault::new(FaultKind::Internal, "the node's error", error);
-    fault.map(|fault| Fault::try_from(fault.clone()).unwrap_or_else(unreadable))
+    fault.map(|fault| {
+        Fault::try_from(fault.clone())
+            .unwrap_or_else(|error| Fault::new(FaultKind::Internal, "the node's error", error))
+    })
 }
 
 fn resume_topic(text: &str, topic: &str) -> Remedy {

@@ -1,5 +1,5 @@
 use TopicHold::{CutOver, CuttingOver, Paused};
-use tidewire_proto::cutover::v1::Finding;
+use tidewire_proto::cutover::v1::{Finding, GroupOffset};
 use tidewire_shared::FaultKind;
 
 use super::*;
