@@ -62,9 +62,10 @@ impl Agent {
         self,
         supervisor: MemberSupervisor,
     ) -> Result<JoinHandle<Option<Fault>>, Fault> {
-        let internal = |error| Fault::new(FaultKind::Internal, "node agent", error);
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(internal)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(start_fault)?;
         let work = async move {
             self.start_tasks(&supervisor);
             supervisor.run("agent", Box::pin(self.run())).await?.err()
@@ -72,7 +73,7 @@ impl Agent {
         std::thread::Builder::new()
             .name("agent".to_owned())
             .spawn(move || runtime.block_on(work))
-            .map_err(internal)
+            .map_err(start_fault)
     }
 
     fn start_tasks(&self, supervisor: &MemberSupervisor) {
@@ -139,6 +140,10 @@ impl Agent {
         *next = (*next + 1) % all.len().max(1);
         all.get(*next).cloned().unwrap_or_default()
     }
+}
+
+fn start_fault(error: std::io::Error) -> Fault {
+    Fault::new(FaultKind::Internal, "node agent", error)
 }
 
 /// The least time between the starts of two attempts to find the leader. A node that loses its

@@ -104,24 +104,26 @@ impl LeaderClient {
         &self,
         request: ConfirmOwnershipRequest,
     ) -> Result<ConfirmOwnershipResponse, Fault> {
-        let unreachable = |reason: String| {
-            Fault::new(FaultKind::Coordination, "coordinators", reason).remedy(Remedy::run(
-                "check that a majority of the coordinators is running",
-                "tidewire cluster status",
-            ))
-        };
         let call = async {
             let channel = self.channel().await?;
             Some(node_client(channel).confirm_ownership(request).await)
         };
         match tokio::time::timeout(CONFIRM_TIMEOUT, call).await {
             Ok(Some(Ok(response))) => Ok(response.into_inner()),
-            Ok(Some(Err(status))) => Err(unreachable(format!(
+            Ok(Some(Err(status))) => Err(unconfirmed(&format!(
                 "the leader did not confirm the assignment: {}",
                 status.message()
             ))),
-            Ok(None) => Err(unreachable("the node is stopping".to_owned())),
-            Err(_) => Err(unreachable("no leader responded within 3 s".to_owned())),
+            Ok(None) => Err(unconfirmed("the node is stopping")),
+            Err(_) => Err(unconfirmed("no leader responded within 3 s")),
         }
     }
+}
+
+/// Returns the error for an epoch that no leader has confirmed.
+fn unconfirmed(reason: &str) -> Fault {
+    Fault::new(FaultKind::Coordination, "coordinators", reason).remedy(Remedy::run(
+        "check that a majority of the coordinators is running",
+        "tidewire cluster status",
+    ))
 }

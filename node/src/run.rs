@@ -11,7 +11,7 @@ use tidewire_secret::{AllowList, restrict_node};
 use tidewire_shared::{Fault, FaultKind};
 use tidewire_supervisor::MemberSupervisor;
 use tidewire_tls::{CertificateRole, Dialer};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -174,11 +174,8 @@ async fn drain_on_signal(
     ended: &CancellationToken,
     shutdown: BoxFuture<'_, ()>,
 ) -> Result<(), Fault> {
-    let listen = |kind| {
-        signal(kind).map_err(|error| Fault::new(FaultKind::Internal, "signal handler", error))
-    };
-    let mut terminate = listen(SignalKind::terminate())?;
-    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen_for(SignalKind::terminate())?;
+    let mut interrupt = listen_for(SignalKind::interrupt())?;
 
     tokio::select! {
         // A signal that also caused `shutdown` must not count as the second one.
@@ -210,4 +207,8 @@ async fn drain_on_signal(
 
     ended.cancel();
     Ok(())
+}
+
+fn listen_for(kind: SignalKind) -> Result<Signal, Fault> {
+    signal(kind).map_err(|error| Fault::new(FaultKind::Internal, "signal handler", error))
 }

@@ -32,8 +32,6 @@ pub(crate) enum ShardCommand {
 impl ShardCommand {
     /// Parses an assignment.
     pub(crate) fn assign(assign: pb::Assign) -> Result<Self, Fault> {
-        let bad = |error: &dyn std::fmt::Display| unreadable("assignment", error);
-        let missing = || unreadable("assignment", &"the task is missing");
         let shard = shard_id(&assign.task_id, assign.shard)?;
         let unstarted = assign.unstarted_task_ids.iter().map(|id| id.parse::<TaskId>());
         let acknowledged = if assign.stores_acknowledgements {
@@ -51,12 +49,16 @@ impl ShardCommand {
             rank: rank(shard.index, assign.first_shard, assign.shard_count)?,
             shard,
             epoch: Epoch(assign.epoch),
-            spec: assign.spec.ok_or_else(missing)?.try_into().map_err(|error| bad(&error))?,
+            spec: assign
+                .spec
+                .ok_or_else(|| unreadable_assignment("the task is missing"))?
+                .try_into()
+                .map_err(unreadable_assignment)?,
             ordinal: assign.ordinal,
             record: assign.record,
             lineage: assign.lineage,
             backup_at_ms: assign.backup_at_ms,
-            unstarted_tasks: unstarted.collect::<Result<_, _>>().map_err(|error| bad(&error))?,
+            unstarted_tasks: unstarted.collect::<Result<_, _>>().map_err(unreadable_assignment)?,
             acknowledged,
             stores_acknowledgements: assign.stores_acknowledgements,
             may_read_by_sql: assign.may_read_by_sql,
@@ -66,10 +68,10 @@ impl ShardCommand {
             paused_topics: assign.paused_topics,
             cut_over_topics: assign.cut_over_topics,
             snapshot_requests: each("snapshot_requests", assign.snapshot_requests)
-                .map_err(|error| bad(&error))?,
+                .map_err(unreadable_assignment)?,
             repair_requests: each("repair_requests", assign.repair_requests)
-                .map_err(|error| bad(&error))?,
-            hint: assign.hint.map(TryInto::try_into).transpose().map_err(|error| bad(&error))?,
+                .map_err(unreadable_assignment)?,
+            hint: assign.hint.map(TryInto::try_into).transpose().map_err(unreadable_assignment)?,
         })))
     }
 
@@ -90,6 +92,10 @@ impl ShardCommand {
             reason: prepare.reason,
         })
     }
+}
+
+fn unreadable_assignment(problem: impl std::fmt::Display) -> Fault {
+    unreadable("assignment", &problem)
 }
 
 /// The current reports of all shards on this node.

@@ -74,9 +74,6 @@ impl Timing {
         let is_short = fault_point::is_enabled("short_intervals");
         let polling =
             |seconds| if is_short { SHORT_INTERVAL } else { Duration::from_secs(seconds) };
-        let timer = |name, seconds| {
-            fault_point::timer(name).unwrap_or_else(|| Duration::from_secs(seconds))
-        };
         Self {
             objects_poll: polling(10),
             single_host_inspection: polling(60),
@@ -100,4 +97,9 @@ impl Timing {
             commit_timeout: timer("commit_timeout", 25),
         }
     }
+}
+
+/// Returns `seconds`, unless a test has set the timer `name`.
+fn timer(name: &'static str, seconds: u64) -> Duration {
+    fault_point::timer(name).unwrap_or_else(|| Duration::from_secs(seconds))
 }

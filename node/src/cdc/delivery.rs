@@ -137,8 +137,6 @@ impl PostgresWriter {
         headers: &mut Vec<(&'b str, Option<&'b [u8]>)>,
         writer: &mut TransactionWriter,
     ) -> Result<(), Fault> {
-        let invalid_index =
-            || Fault::new(FaultKind::Internal, "record", "has no topic or no value");
         let topic = usize::from(record.topic);
         let value = batch.buf.get(record.value.clone()).ok_or_else(invalid_index)?;
         let key = record.key.clone().and_then(|range| batch.buf.get(range));
@@ -288,6 +286,11 @@ impl PostgresWriter {
             report.source_lsn = newest;
         });
     }
+}
+
+/// Returns the error for an encoded record that refers to something outside its batch or topic.
+fn invalid_index() -> Fault {
+    Fault::new(FaultKind::Internal, "record", "has no topic or no value")
 }
 
 impl RouteWriter for PostgresWriter {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use tidewire_cdc::checks::topic_settings::TableKeys;
 use tidewire_cdc::replication::publish::{
-    self, PublicationDiff, PublicationPlan, PublicationPlans, PublishTable, publishes_generated,
+    self, PublicationDiff, PublicationPlan, PublicationPlans, publishes_generated,
 };
 use tidewire_cdc::stream::snapshot::{TaskTable, UnpublishedTable};
 use tidewire_cdc::tables::changelog;
@@ -123,12 +123,10 @@ impl SourceObjects {
         .excluding(excluded_partitions);
         self.tables.remove(|name| self.deferred.has_name(name));
 
-        let is_matched = |table: &&ListedTable| {
-            self.tables.rule(&table.name).is_some() && !self.tables.names_explicitly(&table.name)
-        };
         self.matched = listed
             .iter()
-            .filter(is_matched)
+            .filter(|table| self.tables.rule(&table.name).is_some())
+            .filter(|table| !self.tables.names_explicitly(&table.name))
             .map(|table| (table.name.clone(), table.clone()))
             .collect();
 
@@ -174,16 +172,14 @@ impl SourceObjects {
         let now: Vec<_> =
             std::iter::once(now.changes).chain(now.inserts).flat_map(|plan| plan.tables).collect();
         let before = self.publications.planned();
-        let exists = |table: &&PublishTable| {
-            facts.iter().any(|facts_of_table| facts_of_table.name == table.name)
-        };
-        let other = before.filter(exists).filter(|table| {
+        let existing = before.filter(|table| facts.iter().any(|found| found.name == table.name));
+        let stale = existing.filter(|table| {
             now.iter().any(|current| {
                 current.name == table.name
                     && publish::filter_hash(current) != publish::filter_hash(table)
             })
         });
-        Ok(other.map(|table| table.name.to_string()).collect())
+        Ok(stale.map(|table| table.name.to_string()).collect())
     }
 
     /// Creates the managed publications if they do not exist. Called only at the first start.
@@ -339,10 +335,10 @@ impl SourceObjects {
                 let inherited = |table: &TableName| {
                     current.as_ref().is_some_and(|current| current.inherited.contains(table))
                 };
-                let is_new = |(table, _): &&(TableName, Fault)| {
-                    inherited(table) || !change.dropped().contains(table)
-                };
-                let new: Vec<_> = unsafe_tables.iter().filter(is_new).collect();
+                let new: Vec<_> = unsafe_tables
+                    .iter()
+                    .filter(|(table, _)| inherited(table) || !change.dropped().contains(table))
+                    .collect();
                 // A table must not leave the other publication unless it can join this one.
                 if let Some((_, fault)) = new
                     .iter()

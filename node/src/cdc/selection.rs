@@ -96,16 +96,14 @@ impl TableSelection {
         }
 
         let heartbeat = self.task.source.heartbeat.target_table();
-        let is_named =
-            |table: &ListedTable| self.rules.iter().any(|rule| rule.tables.contains(&table.name));
         let selects_leaves = self.task.selects_leaves(publishes_roots(sql.version_num()));
-        let needs_name = |table: &ListedTable| {
-            (selects_leaves && table.is_partitioned)
-                || (follows_debezium && table.name.table == "spatial_ref_sys")
-        };
         listed.retain(|table| !excluded_partitions.contains(&table.name) && !waits(table));
         listed.retain(|table| heartbeat.as_ref() != Some(&table.name));
-        listed.retain(|table| !needs_name(table) || is_named(table));
+        listed.retain(|table| {
+            let needs_name = (selects_leaves && table.is_partitioned)
+                || (follows_debezium && table.name.table == "spatial_ref_sys");
+            !needs_name || self.rules.iter().any(|rule| rule.tables.contains(&table.name))
+        });
 
         let leaves_out = self.task.unpublishable_tables == UnpublishableTables::LeaveOut;
         let mut left_out = Vec::new();

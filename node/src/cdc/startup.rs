@@ -164,11 +164,10 @@ impl RouteStartup for PostgresStartup<'_> {
         .await?;
         // Stop requiring the streamed topics that are pinned and not missing. A pinned topic is
         // used anyway if it exists, and may be deleted once no table needs it.
-        let is_pinned = |topic: &String| self.target.pins.iter().any(|pin| pin.name == *topic);
-        self.state
-            .lock()
-            .streamed_topics
-            .retain(|topic, _| !is_pinned(topic) || missing.contains_key(topic));
+        self.state.lock().streamed_topics.retain(|topic, _| {
+            let is_pinned = self.target.pins.iter().any(|pin| pin.name == *topic);
+            !is_pinned || missing.contains_key(topic)
+        });
         self.source.set_missing_topics(missing);
         if described.iter().flat_map(|(_, facts)| facts).any(TopicFacts::is_on_legacy_brokers) {
             self.target.idempotence = Idempotence::Off;

@@ -32,13 +32,13 @@ pub(crate) async fn are_related(
     if tables.iter().any(|table| table.has_topic()) {
         topics.retain(|topic| tables.iter().any(|table| table.topic == *topic));
     }
-    let is_related = |record: &PositionRecord| {
+    let related = records.iter().map(|record| {
         source_of(record).is_some_and(|stored| !stored.differs_from(&source))
             && record.topics.iter().any(|pin| {
                 topics.contains(&pin.name) || topics.contains(objects::without_suffix(&pin.name))
             })
-    };
-    Ok(records.iter().map(is_related).collect())
+    });
+    Ok(related.collect())
 }
 
 fn slot_of(task: &PostgresTask, earlier: &Predecessor) -> String {

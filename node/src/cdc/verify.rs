@@ -155,14 +155,15 @@ impl TableVerification<'_> {
         }
         let oids: Vec<_> = topics.values().flatten().map(|table| table.oid).collect();
         let rows = estimate_rows(self.source.reconnect(&mut self.sql).await?, &oids).await?;
-        let size = |window: ComparisonWindow| {
-            let rows: u64 =
-                topics[&window.topic].iter().filter_map(|table| rows.get(&table.oid)).sum();
-            (window.topic, rows + window.offsets)
-        };
+        let mut sizes = HashMap::new();
         // Ignore an error here. A topic that is missing or denied fails when it is compared, so the
         // results of the topics before it are still reported.
-        Ok(target.open(&names).into_iter().flatten().map(size).collect())
+        for window in target.open(&names).into_iter().flatten() {
+            let topic_rows: u64 =
+                topics[&window.topic].iter().filter_map(|table| rows.get(&table.oid)).sum();
+            sizes.insert(window.topic, topic_rows + window.offsets);
+        }
+        Ok(sizes)
     }
 
     /// Compares some topics together, and publishes the result of each table.

@@ -15,7 +15,7 @@ use tidewire_cdc::checks::precheck::{
 use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::replication::publish::has_replica_identity;
 use tidewire_cdc::tables::objects::{self, ListedTable, ResolvedTable, TopicNames};
-use tidewire_cdc::values::facts::{SlotOwner, SourcePrecheck, TableFacts};
+use tidewire_cdc::values::facts::{SlotOwner, SourcePrecheck};
 use tidewire_delivery::facts::{KafkaRelease, OtherTask, TargetPrecheck};
 use tidewire_delivery::precheck::owners::PlannedOutput;
 use tidewire_delivery::writers::SourceIdentity;
@@ -261,12 +261,13 @@ fn omit_irrelevant_tables(
                 .iter()
                 .any(|old| (&old.patterns, &old.topic) == (&rule.patterns, &rule.topic))
         });
-        let waits = |facts: &TableFacts| {
-            missing.contains(&table.topic)
-                || (spec.source.publication != Managed::Managed && !has_replica_identity(facts))
-        };
-        rule.tables.contains(&table.name)
-            || facts.get(&table.name).is_some_and(|table_facts| !(is_running && waits(table_facts)))
+        if rule.tables.contains(&table.name) {
+            return true;
+        }
+        let Some(table_facts) = facts.get(&table.name) else { return false };
+        let waits = missing.contains(&table.topic)
+            || (spec.source.publication != Managed::Managed && !has_replica_identity(table_facts));
+        !(is_running && waits)
     });
 }
 

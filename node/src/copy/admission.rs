@@ -128,8 +128,7 @@ impl RecordAdmission {
         codec: Option<Compression>,
         now_ms: i64,
     ) -> Result<RecordDecision, Fault> {
-        let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len) as u64;
-        let mut bytes = length(record.key) + length(record.value);
+        let mut bytes = nullable_len(record.key) + nullable_len(record.value);
         let reject = |reason: &str, fix: &str| {
             let fix = Remedy::from(fix).or("set onBadRecord to skip or to {deadLetterTopic: NAME}");
             Ok(RecordDecision::Reject(bad_record(slot, record.offset, reason).remedy(fix)))
@@ -163,7 +162,7 @@ impl RecordAdmission {
             bytes += record
                 .headers
                 .iter()
-                .map(|(name, value)| length(Some(name)) + length(value) + 10)
+                .map(|(name, value)| name.len() as u64 + nullable_len(value) + 10)
                 .sum::<u64>();
         }
         let shape = RecordShape {
@@ -305,6 +304,10 @@ impl RecordAdmission {
             "does not show its changed configuration yet",
         ))
     }
+}
+
+fn nullable_len(bytes: Option<&[u8]>) -> u64 {
+    bytes.map_or(0, <[u8]>::len) as u64
 }
 
 fn unknown_codec(slot: &PartitionSlot, offset: i64) -> Fault {

@@ -27,7 +27,8 @@ impl BadRecords {
     /// Applies the policy to a bad record. Returns whether its partition may continue after it.
     pub(super) fn handle(
         &mut self,
-        (slot, record): (&PartitionSlot, &SourceRecord<'_>),
+        slot: &PartitionSlot,
+        record: &SourceRecord<'_>,
         fault: &Fault,
         writer: &mut TransactionWriter,
         counters: &mut Counters,

@@ -1,7 +1,7 @@
 //! Removes the records of a deleted copy task that belong to none of its shards, unless a later
 //! copy needs them.
 
-use tidewire_copy::{CommitHistory, PartitionKey};
+use tidewire_copy::CommitHistory;
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::{ClusterId, Fault, TaskId, TopicId};
 
@@ -33,11 +33,12 @@ fn erase_histories(log: &mut CommitLog, target: &ClusterClient) -> Result<(), Fa
         if has_own {
             log.refresh()?;
         }
-        let is_needed = |at: &PartitionKey, history: CommitHistory| {
+        let obsolete = log.of(&name).filter(|&(at, history)| {
             let explains = offsets.get(at).is_some_and(|commit| history.explains(commit.offset));
-            !topics.lacks(&at.0, TopicId::UNKNOWN) && (history.is_of_other_task || explains)
-        };
-        let obsolete = log.of(&name).filter(|(at, history)| !is_needed(at, *history));
+            let is_needed =
+                !topics.lacks(&at.0, TopicId::UNKNOWN) && (history.is_of_other_task || explains);
+            !is_needed
+        });
         let obsolete: Vec<_> = obsolete.map(|(at, _)| at.clone()).collect();
         let removals = obsolete.iter().map(|at| (name.as_str(), at, CommitHistory::default()));
         log.record(&removals.collect::<Vec<_>>())?;

@@ -35,12 +35,14 @@ impl TopicCodecs {
         names: Vec<String>,
         sampled: &SampledCodecs,
     ) -> Self {
-        let codec = |name: &String| match (setting, sampled.get(name)) {
-            (Compression::Keep, Some(Ok(codec))) => Some(*codec),
-            (Compression::Keep, _) => None,
-            (named, _) => Some(named),
-        };
-        let codecs: Vec<_> = names.iter().map(codec).collect();
+        let codecs: Vec<_> = names
+            .iter()
+            .map(|name| match (setting, sampled.get(name)) {
+                (Compression::Keep, Some(Ok(codec))) => Some(*codec),
+                (Compression::Keep, _) => None,
+                (named, _) => Some(named),
+            })
+            .collect();
         let pending = names.into_iter().enumerate().filter(|(index, _)| codecs[*index].is_none());
         Self { source, pending: pending.collect(), codecs, failed: Vec::new() }
     }

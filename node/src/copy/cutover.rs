@@ -116,7 +116,8 @@ fn add_ends(
     for (at, (end, is_open)) in after {
         let is_recreated = (layout.find(&at.0).zip(copied.get(&at.0)))
             .is_some_and(|(now, known)| known.id.differs_from(now.source.id));
-        let partition = partitions.entry(at.clone()).or_insert(partition(task, copied, at)?);
+        let partition =
+            partitions.entry(at.clone()).or_insert(partition(task, copied, &at.0, at.1)?);
         partition.end_offset = if is_recreated { None } else { Some(*end) };
         partition.has_producer = *is_open || before.get(at).is_some_and(|before| before.0 != *end);
     }
@@ -207,19 +208,20 @@ fn copied_partitions(
     });
     let keys = selected
         .flat_map(|(topic, known)| known.partitions.keys().map(|number| (topic.clone(), *number)));
-    keys.map(|at| Ok((at.clone(), partition(task, copied, &at)?))).collect()
+    keys.map(|at| Ok((at.clone(), partition(task, copied, &at.0, at.1)?))).collect()
 }
 
 fn partition(
     task: &InspectedTask,
     copied: &TopicPositions,
-    (topic, number): &(String, u32),
+    topic: &str,
+    number: u32,
 ) -> Result<Partition, Fault> {
     Ok(Partition {
-        topic: topic.clone(),
-        partition: *number,
+        topic: topic.to_owned(),
+        partition: number,
         target_topic: target_of(&task.spec.topics, topic)?.unwrap_or_default(),
-        copied_offset: copied_offset(copied, topic, *number),
+        copied_offset: copied_offset(copied, topic, number),
         ..Partition::default()
     })
 }

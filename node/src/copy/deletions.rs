@@ -56,7 +56,7 @@ pub(super) fn early_deletions<'m>(
     for ((at, mapped), start) in trimmed {
         let retention_ms = retention[&mapped.target_topic];
         if retention_ms > CLOCK_SKEW_MS
-            && let Some(young) = first_retained(source, at, retention_ms - CLOCK_SKEW_MS)?
+            && let Some(young) = first_retained(source, &at.0, at.1, retention_ms - CLOCK_SKEW_MS)?
             && let records @ 1.. = deleted_copies(&mapped.map, young, start)
         {
             let first =
@@ -70,13 +70,14 @@ pub(super) fn early_deletions<'m>(
 /// Returns the first source offset whose record is younger than `age_ms`.
 fn first_retained(
     source: &KafkaAdmin,
-    (topic, partition): &PartitionKey,
+    topic: &str,
+    partition: u32,
     age_ms: i64,
 ) -> Result<Option<i64>, Fault> {
     let since_ms = now_ms().saturating_sub(age_ms);
     if since_ms <= 0 {
-        return Ok(source.all_offsets(&[(topic, *partition)], OffsetSpec::Earliest)?.pop());
+        return Ok(source.all_offsets(&[(topic, partition)], OffsetSpec::Earliest)?.pop());
     }
-    let found = source.offsets_for_times(&[(topic, *partition, since_ms)], REQUEST_TIMEOUT)?.pop();
+    let found = source.offsets_for_times(&[(topic, partition, since_ms)], REQUEST_TIMEOUT)?.pop();
     Ok(found.transpose()?.flatten())
 }

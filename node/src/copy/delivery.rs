@@ -143,12 +143,12 @@ impl CopyWriter {
             return;
         }
         self.watched_ms = now;
-        let unread = |number: usize| {
+        let is_due = self.checks.tombstones.observe(now, |number| {
             let slot = &self.slots[number];
             let next = self.progress.next(number).unwrap_or_default();
             next..if slot.at_end { next } else { slot.end }
-        };
-        if self.checks.tombstones.observe(now, unread) {
+        });
+        if is_due {
             self.progress.mark_dirty();
             self.report_tombstones();
         }

@@ -196,12 +196,12 @@ fn report(
     // A blocked partition is already reported with its own error.
     let blocks: BTreeSet<_> =
         state.blocks.reported().map(|block| (&block.topic, block.partition)).collect();
-    let is_blocked = |PartitionProgress { topic, partition, .. }: &PartitionProgress| {
-        blocks.contains(&(topic, None)) || blocks.contains(&(topic, Some(*partition)))
-    };
 
     let answers = poll.partitions.iter().zip(&poll.stable);
-    let ends = answers.filter(|(progress, _)| !is_blocked(progress)).filter_map(|(at, stable)| {
+    let unblocked = answers.filter(|(at, _)| {
+        !blocks.contains(&(&at.topic, None)) && !blocks.contains(&(&at.topic, Some(at.partition)))
+    });
+    let ends = unblocked.filter_map(|(at, stable)| {
         Some(PartitionEnds {
             brokers,
             topic: &at.topic,

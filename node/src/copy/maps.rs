@@ -59,23 +59,28 @@ pub(super) struct ResumedPartition {
     pub(super) stored: Option<OffsetMap>,
 }
 
+impl ResumedPartition {
+    /// Returns whether mapping has to start at the end of the target partition.
+    fn needs_end(&self) -> bool {
+        !is_current(self.stored.as_ref(), self.next)
+    }
+}
+
 /// Returns the offset map of each partition. Continues its stored map if that map is current, and
 /// otherwise starts mapping at the end of the target partition.
 pub(super) fn open_maps(
     target: &KafkaAdmin,
     partitions: Vec<ResumedPartition>,
 ) -> Result<PartitionMaps, Fault> {
-    let needs_end =
-        |partition: &ResumedPartition| !is_current(partition.stored.as_ref(), partition.next);
     let names: Vec<_> = partitions
         .iter()
-        .filter(|partition| needs_end(partition))
+        .filter(|partition| partition.needs_end())
         .map(|partition| (partition.target_topic.as_str(), partition.at.1))
         .collect();
     let mut ends =
         target.all_offsets(&names, OffsetSpec::Latest(IsolationLevel::Uncommitted))?.into_iter();
     let maps = partitions.into_iter().map(|partition| {
-        let end = needs_end(&partition).then(|| ends.next()).flatten().unwrap_or(0);
+        let end = partition.needs_end().then(|| ends.next()).flatten().unwrap_or(0);
         (
             partition.at,
             MappedPartition {
@@ -177,11 +182,9 @@ impl MapStore {
         source_cluster: Option<&String>,
         topics: &TopicPairs,
     ) -> Result<(), Fault> {
-        let pin = |(name, TopicId(id_high, id_low)): TopicIdentity| {
-            Some(pb::TopicPin { name, id_high, id_low, ..Default::default() })
-        };
         let records = maps.iter().filter_map(|(at, partition)| {
-            let [source, target] = topics.get(&at.0)?.clone().map(pin);
+            let [source, target] =
+                topics.get(&at.0)?.each_ref().map(|topic| Some(topic_pin(topic)));
             let map = Some((&partition.map).into());
             let source_cluster = source_cluster.cloned().unwrap_or_default();
             Some((at, pb::MapRecord { map, source_cluster, source, target }))
@@ -207,16 +210,19 @@ impl MapStore {
         )?;
         let current =
             CurrentTopics::read(target, copies.values().flatten().map(|topic| &*topic.name))?;
-        let is_gone =
-            |pin: &pb::TopicPin| current.lacks(&pin.name, TopicId(pin.id_high, pin.id_low));
-        copies.retain(|key, copy| key.starts_with(DETAILS) || copy.as_ref().is_some_and(is_gone));
+        copies.retain(|key, copy| {
+            key.starts_with(DETAILS)
+                || copy
+                    .as_ref()
+                    .is_some_and(|pin| current.lacks(&pin.name, TopicId(pin.id_high, pin.id_low)))
+        });
         positions.maps().write(copies.into_keys().map(|key| (key, None)))
     }
 
     fn read(&self, accept: impl FnMut(&str, Option<pb::PositionRecord>)) -> Result<(), Fault> {
         let prefixes = [DETAILS, CUTOVER].map(|kind| format!("{kind}{}/", self.task));
-        let is_own = |key: &str| prefixes.iter().any(|prefix| key.starts_with(prefix));
-        self.positions.as_ref().map_or(Ok(()), |positions| positions.maps().read(is_own, accept))
+        let Some(positions) = &self.positions else { return Ok(()) };
+        positions.maps().read(|key| prefixes.iter().any(|prefix| key.starts_with(prefix)), accept)
     }
 
     fn write<'m>(
@@ -232,6 +238,11 @@ impl MapStore {
     }
 }
 
+fn topic_pin(topic: &TopicIdentity) -> pb::TopicPin {
+    let (name, TopicId(id_high, id_low)) = topic.clone();
+    pb::TopicPin { name, id_high, id_low, ..Default::default() }
+}
+
 /// Returns the inverted maps of the partitions that were cut over from a task's target to its
 /// source, by source partition. Fails with `SourceDenied` if the user may not read the source's
 /// positions topic.
@@ -245,29 +256,13 @@ pub(super) fn returned_maps(
         return Ok(BTreeMap::new());
     };
 
-    let is_same = |pin: &pb::TopicPin, (name, id): &TopicIdentity| {
-        pin.name == *name && !TopicId(pin.id_high, pin.id_low).differs_from(*id)
-    };
-    let returning = |key: &str, record: pb::MapRecord| {
-        let original = record.source?;
-        let copy = record.target?;
-        let [ours, our_target] = topics.get(&copy.name)?;
-        let is_same_cluster = match TopicId(original.id_high, original.id_low) {
-            TopicId::UNKNOWN => target_cluster == Some(&record.source_cluster),
-            _ => our_target.1.is_known(),
-        };
-        let map = record.map?;
-        if !is_same_cluster || !is_same(&copy, ours) || !is_same(&original, our_target) {
-            return None;
-        }
-        Some(((copy.name, partition_of(key)?.1), map))
-    };
-
     let mut stored = BTreeMap::new();
     let read = positions.maps().read(
         |key| key.starts_with(CUTOVER),
         |key, record| {
-            stored.insert(key.to_owned(), record.and_then(|record| returning(key, record.map?)));
+            let map =
+                record.and_then(|record| returning_map(key, record.map?, target_cluster, topics));
+            stored.insert(key.to_owned(), map);
         },
     );
     read.map_err(of_source)?;
@@ -287,6 +282,33 @@ pub(super) fn returned_maps(
     // If topics have moved several times, the last move counts.
     maps.sort_by_key(|(_, map)| map.returned_until);
     Ok(maps.into_iter().collect())
+}
+
+/// Returns the partition and the map of a cutover record, if the task copies that partition back to
+/// the topic that it came from.
+fn returning_map(
+    key: &str,
+    record: pb::MapRecord,
+    target_cluster: Option<&String>,
+    topics: &TopicPairs,
+) -> Option<(PartitionKey, pb::OffsetMap)> {
+    let original = record.source?;
+    let copy = record.target?;
+    let [ours, our_target] = topics.get(&copy.name)?;
+    let is_same_cluster = match TopicId(original.id_high, original.id_low) {
+        TopicId::UNKNOWN => target_cluster == Some(&record.source_cluster),
+        _ => our_target.1.is_known(),
+    };
+    let map = record.map?;
+    if !is_same_cluster || !is_same_topic(&copy, ours) || !is_same_topic(&original, our_target) {
+        return None;
+    }
+    Some(((copy.name, partition_of(key)?.1), map))
+}
+
+fn is_same_topic(pin: &pb::TopicPin, topic: &TopicIdentity) -> bool {
+    let (name, id) = topic;
+    pin.name == *name && !TopicId(pin.id_high, pin.id_low).differs_from(*id)
 }
 
 /// Rewrites an error from the source cluster's positions topic so that it names the source. The

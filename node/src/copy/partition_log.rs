@@ -102,10 +102,11 @@ impl PartitionLog<'_, '_> {
 
     fn summarize(&mut self, record: &SourceRecord<'_>) -> LogRecord {
         let SourceRecord { offset, timestamp, key, value, .. } = *record;
-        let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-        let mut bytes = length(key) + length(value) + RECORD_OVERHEAD_BYTES;
-        let headers =
-            record.headers.iter().inspect(|(name, value)| bytes += name.len() + length(*value));
+        let mut bytes = nullable_len(key) + nullable_len(value) + RECORD_OVERHEAD_BYTES;
+        let headers = record
+            .headers
+            .iter()
+            .inspect(|(name, value)| bytes += name.len() + nullable_len(*value));
         let fingerprint = RecordFingerprint::new(timestamp.millis(), key, value, headers);
         self.cluster.bytes += bytes as u64;
 
@@ -132,6 +133,10 @@ impl PartitionLog<'_, '_> {
         Fault::new(FaultKind::SourceBusy, format!("topic {topic}, partition {partition}"), message)
             .remedy("check that the partition has a leader, then try again")
     }
+}
+
+fn nullable_len(bytes: Option<&[u8]>) -> usize {
+    bytes.map_or(0, <[u8]>::len)
 }
 
 impl CommittedLog for PartitionLog<'_, '_> {

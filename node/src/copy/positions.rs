@@ -32,11 +32,19 @@ pub(super) async fn final_positions(
 ) -> Result<Vec<LastPosition>, Fault> {
     match delivery {
         Delivery::ExactlyOnce => fence_and_read(target, shards, cluster).await,
-        Delivery::AtLeastOnce => {
-            let key = |retired: &RetiredShard| retired.shard.position_key(cluster);
-            shards.iter().map(|retired| decode_position(&retired.record, &key(retired))).collect()
-        }
+        Delivery::AtLeastOnce => decode_positions(shards, cluster),
     }
+}
+
+/// Decodes the position records that the coordinators have stored for at_least_once shards.
+fn decode_positions(
+    shards: &[RetiredShard],
+    cluster: &ClusterId,
+) -> Result<Vec<LastPosition>, Fault> {
+    shards
+        .iter()
+        .map(|retired| decode_position(&retired.record, &retired.shard.position_key(cluster)))
+        .collect()
 }
 
 async fn fence_and_read(
@@ -65,16 +73,11 @@ pub(super) fn latest_positions(
     shards: Vec<pb::ShardAtRest>,
     cluster: &ClusterId,
 ) -> Result<Vec<KafkaPosition>, Fault> {
-    let shard = |shard: pb::ShardAtRest| {
-        Ok(RetiredShard {
-            shard: ShardId { index: shard.shard, ..first.clone() },
-            ordinal: shard.ordinal,
-            hint: shard.hint.map(TryInto::try_into).transpose()?,
-            record: shard.record,
-        })
-    };
-    let shards =
-        shards.into_iter().map(shard).collect::<Result<Vec<_>, ConvertError>>().map_err(invalid)?;
+    let shards = shards
+        .into_iter()
+        .map(|shard| retired_shard(first, shard))
+        .collect::<Result<Vec<_>, ConvertError>>()
+        .map_err(invalid)?;
     let settings = KafkaSettings::new(&task.target, task.limits.record_bytes)?;
     let entries = match task.delivery {
         Delivery::ExactlyOnce => match PositionsTopic::existing(&settings, REQUEST_TIMEOUT)? {
@@ -83,12 +86,18 @@ pub(super) fn latest_positions(
             }
             None => Vec::new(),
         },
-        Delivery::AtLeastOnce => shards
-            .iter()
-            .map(|retired| decode_position(&retired.record, &retired.shard.position_key(cluster)))
-            .collect::<Result<_, _>>()?,
+        Delivery::AtLeastOnce => decode_positions(&shards, cluster)?,
     };
     Ok(entries.into_iter().flatten().map(|entry| entry.position).collect())
+}
+
+fn retired_shard(first: &ShardId, shard: pb::ShardAtRest) -> Result<RetiredShard, ConvertError> {
+    Ok(RetiredShard {
+        shard: ShardId { index: shard.shard, ..first.clone() },
+        ordinal: shard.ordinal,
+        hint: shard.hint.map(TryInto::try_into).transpose()?,
+        record: shard.record,
+    })
 }
 
 /// Runs `read` for each shard with bounded concurrency.
@@ -134,6 +143,5 @@ fn read_latest(
 }
 
 fn join<T>(thread: ScopedJoinHandle<'_, Result<T, Fault>>) -> Result<T, Fault> {
-    let panicked = |_| Fault::new(FaultKind::Internal, "kafka call", "panicked");
-    thread.join().map_err(panicked)?
+    thread.join().map_err(|_| Fault::new(FaultKind::Internal, "kafka call", "panicked"))?
 }

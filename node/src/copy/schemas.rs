@@ -90,13 +90,8 @@ pub(super) fn sample(
         return Ok(Vec::new());
     }
 
-    let empty = |topic: &CopiedTopic| SampledTopic {
-        source: topic.source.name.clone(),
-        target: topic.target.clone(),
-        ..SampledTopic::default()
-    };
     let mut sampled: BTreeMap<_, _> =
-        topics.iter().map(|topic| (&*topic.source.name, empty(topic))).collect();
+        topics.iter().map(|topic| (&*topic.source.name, empty_sample(topic))).collect();
 
     let mut all = source.ranges(|topic| sampled.contains_key(topic))?;
     all.retain(|range| !range.offsets.is_empty());
@@ -120,6 +115,14 @@ pub(super) fn sample(
         })?;
     }
     Ok(sampled.into_values().collect())
+}
+
+fn empty_sample(topic: &CopiedTopic) -> SampledTopic {
+    SampledTopic {
+        source: topic.source.name.clone(),
+        target: topic.target.clone(),
+        ..SampledTopic::default()
+    }
 }
 
 /// Copies new schemas while a task runs.

@@ -204,8 +204,8 @@ impl<'a> KafkaStartup<'a> {
         } else {
             let topics = self.clients().await?.target;
             let layout = self.layout.clone();
-            let of_new = move |source: &str, _| new.contains(source);
-            blocking(move || target_partitions(&topics, &layout, of_new)).await?
+            blocking(move || target_partitions(&topics, &layout, |source, _| new.contains(source)))
+                .await?
         };
         let added = NewPartitions {
             layout: &self.layout,
@@ -271,8 +271,10 @@ impl<'a> KafkaStartup<'a> {
                 KafkaStart::Timestamp(ms) => offsets_for_timestamp(&clients.source, &layout, ms)?,
                 KafkaStart::Earliest | KafkaStart::Latest | KafkaStart::Offsets(_) => Vec::new(),
             };
-            let uncovered = |source: &str, number| !known.covers(source, number);
-            Ok((at_timestamp, target_partitions(&clients.target, &layout, uncovered)?))
+            let uncovered = target_partitions(&clients.target, &layout, |source, number| {
+                !known.covers(source, number)
+            })?;
+            Ok((at_timestamp, uncovered))
         })
         .await?;
 

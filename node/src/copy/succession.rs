@@ -23,16 +23,17 @@ pub(crate) async fn are_related(
         Ok(source.topics.cluster_id().unwrap_or_default())
     });
     let cluster = cluster.await?;
-    let is_related = |record: &PositionRecord| {
-        let position = record.kafka.iter().filter(|position| position.cluster == cluster);
-        for topic in position.flat_map(|position| &position.topics) {
-            if target_of(&task.topics, &topic.name)?.as_ref() == Some(&topic.target) {
-                return Ok(true);
-            }
+    records.iter().map(|record| is_related(task, &cluster, record)).collect()
+}
+
+fn is_related(task: &KafkaTask, cluster: &str, record: &PositionRecord) -> Result<bool, Fault> {
+    let position = record.kafka.iter().filter(|position| position.cluster == cluster);
+    for topic in position.flat_map(|position| &position.topics) {
+        if target_of(&task.topics, &topic.name)?.as_ref() == Some(&topic.target) {
+            return Ok(true);
         }
-        Ok(false)
-    };
-    records.iter().map(is_related).collect()
+    }
+    Ok(false)
 }
 
 /// Whether a topic of the predecessor was cut over.

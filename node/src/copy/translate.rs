@@ -38,8 +38,10 @@ pub(crate) fn run(
     let mut lookups = BTreeMap::new();
     for requested in &request.offsets {
         if let Some((at, partition)) = maps.get_key_value(&key(requested)) {
-            let new = || OffsetLookup::new(at.clone(), &partition.target_topic, &partition.map);
-            lookups.entry(at).or_insert_with(new).offsets.insert(requested.offset);
+            let lookup = lookups.entry(at).or_insert_with(|| {
+                OffsetLookup::new(at.clone(), &partition.target_topic, &partition.map)
+            });
+            lookup.offsets.insert(requested.offset);
         }
     }
     let mut lookups: Vec<_> = lookups.into_values().collect();
@@ -108,14 +110,8 @@ fn refuse_other_logs(
     reverse: bool,
     lookups: &mut [OffsetLookup<'_, Assessment>],
 ) -> Result<(), Fault> {
-    let names = |lookup: &OffsetLookup<'_, Assessment>| {
-        if reverse {
-            (lookup.to_topic.to_owned(), lookup.from.0.clone())
-        } else {
-            (lookup.from.0.clone(), lookup.to_topic.to_owned())
-        }
-    };
-    let names: Vec<_> = lookups.iter().map(names).collect();
+    let names: Vec<_> =
+        lookups.iter().map(|lookup| source_and_target_topics(lookup, reverse)).collect();
     let topics = names.iter().map(|(topic, _)| topic.as_str());
     let current = source.map(|source| CurrentTopics::read(&source.topics, topics)).transpose()?;
 
@@ -134,6 +130,17 @@ fn refuse_other_logs(
         }
     }
     Ok(())
+}
+
+fn source_and_target_topics(
+    lookup: &OffsetLookup<'_, Assessment>,
+    reverse: bool,
+) -> (String, String) {
+    if reverse {
+        (lookup.to_topic.to_owned(), lookup.from.0.clone())
+    } else {
+        (lookup.from.0.clone(), lookup.to_topic.to_owned())
+    }
 }
 
 /// Returns the cluster, or `None` if it cannot be reached. The offset maps suffice for a source

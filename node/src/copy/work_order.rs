@@ -1,7 +1,7 @@
 //! Precheck and rewind work orders for copy tasks.
 
 use tidewire_copy::precheck::{CopyInput, CopySuccessor, PreviousTargets, check_copy};
-use tidewire_copy::{CopiedTopic, selected_topics};
+use tidewire_copy::selected_topics;
 use tidewire_delivery::facts::{KafkaRelease, OtherTask};
 use tidewire_delivery::precheck::earlier_position::unreadable;
 use tidewire_delivery::precheck::owners::PlannedOutput;
@@ -48,8 +48,12 @@ pub(crate) async fn previous_targets(
         let topics = positions.into_iter().flat_map(|position| position.topics);
         Ok(topics.map(|(topic, known)| (topic, known.target)).collect())
     });
-    let late = |_| Fault::new(FaultKind::TargetBusy, "stored positions", "were not read in time");
-    tokio::time::timeout(CONNECT_TIMEOUT, previous).await.map_err(late)?.map(Some)
+    match tokio::time::timeout(CONNECT_TIMEOUT, previous).await {
+        Ok(previous) => previous.map(Some),
+        Err(_) => {
+            Err(Fault::new(FaultKind::TargetBusy, "stored positions", "were not read in time"))
+        }
+    }
 }
 
 /// Finds the cut-over topics of other tasks whose records this task would copy back to where they
@@ -149,7 +153,7 @@ pub(crate) async fn rewind(
     let shards = shards.map_err(invalid)?;
     let targets = targets.map_err(invalid)?;
     let done =
-        startup::rewind::rewind(task, (&shards, &predecessors), &targets, cluster, node).await?;
+        startup::rewind::rewind(task, &shards, &predecessors, &targets, cluster, node).await?;
     if let Some(first_assignment) = shards.first() {
         log_rewind(log, first_assignment, &done.moved);
     }
@@ -168,9 +172,10 @@ fn search<'a>(
         copies
             .retain(|topic| previous.get(&topic.source.name) != Some(&Some(topic.target.clone())));
     }
-    let existing =
-        |topic: &CopiedTopic| Some((topic.target.clone(), facts.target.topic(&topic.target)?.id));
-    let topics: Vec<_> = copies.iter().filter_map(existing).collect();
+    let topics: Vec<_> = copies
+        .iter()
+        .filter_map(|topic| Some((topic.target.clone(), facts.target.topic(&topic.target)?.id)))
+        .collect();
 
     let is_new = input.positions_in.is_none();
     let has_positions = matches!(facts.positions_topic, Ok(Some(_)));

@@ -75,12 +75,15 @@ fn serve(mut watch: DrillWatch, mut queue: mpsc::Receiver<Call>) {
         }
         match queue.try_recv() {
             Ok((ObserverRequest::Begin(reported), reply)) => {
-                let done = |begun: bool| DrillStepDone { pending: !begun, ..Default::default() };
-                drop(reply.send(watch.begin(&reported).map(done)));
+                let outcome = watch
+                    .begin(&reported)
+                    .map(|begun| DrillStepDone { pending: !begun, ..Default::default() });
+                drop(reply.send(outcome));
             }
             Ok((ObserverRequest::Verify(reported), reply)) => {
-                let done = |findings| DrillStepDone { findings, ..Default::default() };
-                let outcome = watch.verify(&reported).map(done);
+                let outcome = watch
+                    .verify(&reported)
+                    .map(|findings| DrillStepDone { findings, ..Default::default() });
                 drop(reply.send(outcome.clone()));
                 break outcome;
             }

@@ -181,12 +181,11 @@ impl DrillWatch {
         self.adopt(reported)?;
         let now_ms = mono_ms();
         let since_ms = now_ms.saturating_sub(BASELINE_INTERVAL_MS);
-        let is_current = |shard: &WatchedShard| {
+        let are_current = self.shards.iter().all(|shard| {
             shard.chain.last.written_at_ms >= self.started.wall_ms
                 || shard.pauses.is_quiet_since(since_ms)
-        };
-        if since_ms.cast_signed() < self.started.monotonic_ms || !self.shards.iter().all(is_current)
-        {
+        });
+        if since_ms.cast_signed() < self.started.monotonic_ms || !are_current {
             return Ok(false);
         }
         for shard in &mut self.shards {
@@ -399,14 +398,22 @@ fn change_of(
     format: FormatKind,
     topic: &str,
 ) -> Result<DeliveredChange, Fault> {
-    let header = |name: &str| record.headers.iter().find(|(key, _)| *key == name.as_bytes())?.1;
-    let change = DeliveredChange::read(format, record.value, header, record.timestamp.millis());
+    let change = DeliveredChange::read(
+        format,
+        record.value,
+        |name| header_value(record, name),
+        record.timestamp.millis(),
+    );
     if change.ordinal.is_none() && !matches!(record.timestamp, Timestamp::Create(_)) {
         let reason = "has records with neither an ID nor the writer's timestamp";
         return Err(unverifiable(&format!("topic {topic}"), reason)
             .remedy("set message.timestamp.type=CreateTime on the topic, or drill another task"));
     }
     Ok(change)
+}
+
+fn header_value<'r>(record: &'r SourceRecord<'_>, name: &str) -> Option<&'r [u8]> {
+    record.headers.iter().find(|(key, _)| *key == name.as_bytes())?.1
 }
 
 fn fingerprint_of(record: &SourceRecord<'_>) -> DrillFingerprint {

@@ -82,16 +82,17 @@ pub(crate) fn generations(
 }
 
 fn generation(successor: &ShardId, generation: pb::Generation) -> Result<Vec<RetiredShard>, Fault> {
-    let retired = |(index, retired): (u32, pb::RetiredShard)| {
+    let mut shards = Vec::with_capacity(generation.shards.len());
+    for (index, retired) in (generation.first..).zip(generation.shards) {
         let hint = retired.hint.map(TryInto::try_into).transpose();
-        Ok(RetiredShard {
+        shards.push(RetiredShard {
             shard: ShardId { index, ..successor.clone() },
             ordinal: retired.ordinal,
             hint: hint.map_err(|error| unreadable("assignment", &error))?,
             record: retired.record,
-        })
-    };
-    (generation.first..).zip(generation.shards).map(retired).collect()
+        });
+    }
+    Ok(shards)
 }
 
 pub(crate) fn shard_id(task: &str, index: u32) -> Result<ShardId, Fault> {

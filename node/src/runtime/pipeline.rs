@@ -84,8 +84,9 @@ impl Pipeline {
         let running = self.begin_part(name, &self.writer);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let thread = runtime.and_then(|runtime| {
-            let run = move || runtime.block_on(running.run(async { actor().await }));
-            std::thread::Builder::new().name(name.to_owned()).spawn(run)
+            std::thread::Builder::new()
+                .name(name.to_owned())
+                .spawn(move || runtime.block_on(running.run(async { actor().await })))
         });
         if let Err(error) = thread {
             tracing::error!(%error, "could not start the thread {name}");

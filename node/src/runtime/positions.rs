@@ -89,12 +89,13 @@ impl StoredPosition for KafkaPosition {
 /// Attaches an at_least_once position to the next heartbeat, for the coordinators to store.
 pub(crate) fn report<P: StoredPosition>(
     entry: &PositionEntry<P>,
-    (task, node): (&TaskName, &NodeName),
+    task: &TaskName,
+    node: &NodeName,
     telemetry: &ShardTelemetry,
 ) -> PositionHint {
     let hint =
         PositionHint { topic_id: TopicId::UNKNOWN, partition: 0, offset: 0, serial: entry.serial };
-    let record = standalone_record(entry, (task, node), telemetry.status.as_of());
+    let record = standalone_record(entry, task, node, telemetry.status.as_of());
     let problem = unstored_restrictions_problem(record.unstored_restrictions);
     telemetry.set_problems("unstored_restrictions", problem);
     telemetry.status.update(|report| {
@@ -114,10 +115,11 @@ pub(crate) struct StandaloneRecord {
 /// Encodes the position record of an at_least_once task.
 pub(crate) fn standalone_record<P: StoredPosition>(
     entry: &PositionEntry<P>,
-    names: (&TaskName, &NodeName),
+    task: &TaskName,
+    node: &NodeName,
     as_of: Option<i64>,
 ) -> StandaloneRecord {
-    let mut record = header(entry, names, as_of);
+    let mut record = header(entry, task, node, as_of);
     record.topics = entry.topics.iter().map(pin).collect();
     entry.position.put(&mut record);
     let unstored_restrictions = tables_of(&mut record)
@@ -134,7 +136,8 @@ pub(crate) fn tables_of(record: &mut pb::PositionRecord) -> Option<&mut pb::Tabl
 /// which the target is complete.
 fn header<P>(
     entry: &PositionEntry<P>,
-    (task, node): (&TaskName, &NodeName),
+    task: &TaskName,
+    node: &NodeName,
     as_of: Option<i64>,
 ) -> pb::PositionRecord {
     pb::PositionRecord {

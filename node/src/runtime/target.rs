@@ -288,7 +288,7 @@ impl TargetSide {
         telemetry: &ShardTelemetry,
     ) -> EndVerdict {
         telemetry.status.set_resumed_as_of(self.as_of);
-        report_position(claim, (&self.task, &self.node), telemetry);
+        report_position(claim, &self.task, &self.node, telemetry);
         let mut since = Instant::now();
         while telemetry.status.persisted_serial() < claim.serial {
             tokio::time::sleep(CLAIM_POLL_INTERVAL).await;
@@ -330,7 +330,7 @@ impl TargetSide {
             Delivery::ExactlyOnce => self.commit_rewind(rewound).await.map(|()| None),
             Delivery::AtLeastOnce => {
                 let serial = rewound.serial;
-                let record = standalone_record(&rewound, (&self.task, &self.node), None).bytes;
+                let record = standalone_record(&rewound, &self.task, &self.node, None).bytes;
                 Ok(Some(Rewound { shard: shard.index, serial, record, lsn: 0 }))
             }
         }
@@ -392,7 +392,9 @@ impl TargetSide {
         serial: u64,
         topics: &[SinkTopic],
         delivery: Delivery,
-        (telemetry, lease, kill): (&ShardTelemetry, Lease, &KillSwitch),
+        telemetry: &ShardTelemetry,
+        lease: Lease,
+        kill: &KillSwitch,
     ) -> Result<Sink, Fault> {
         telemetry.status.set_resumed_as_of(self.as_of);
         match delivery {
@@ -430,15 +432,15 @@ impl TargetSide {
     ) -> TargetMonitor {
         let written: BTreeSet<&str> = written.iter().map(|topic| topic.name.as_str()).collect();
         let pins = claim.topics.iter().filter(|pin| written.contains(pin.name.as_str()));
-        let identity = |pin: &TopicPin| IdentifiedTopic {
+        let identities = pins.map(|pin| IdentifiedTopic {
             name: pin.name.clone(),
             id: pin.id,
             partitions: pin.partitions,
             fully_replicated: true,
-        };
+        });
         TargetMonitor {
             identity: client,
-            pins: pins.map(identity).collect(),
+            pins: identities.collect(),
             policy,
             log_ends: self
                 .log_ends

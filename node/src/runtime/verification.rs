@@ -116,12 +116,12 @@ pub(crate) fn spawn_runtime(
     finish: impl FnOnce(Result<(), Fault>) + Send + 'static,
 ) -> Result<(), Fault> {
     let span = tracing::Span::current();
-    let run = move || {
+    let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         let _entered = span.enter();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         finish(runtime.map_err(internal).and_then(|runtime| runtime.block_on(work())));
-    };
-    std::thread::Builder::new().name(name.to_owned()).spawn(run).map(drop).map_err(internal)
+    });
+    thread.map(drop).map_err(internal)
 }
 
 /// Answers the leader's poll or cancellation.

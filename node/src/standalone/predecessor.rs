@@ -85,9 +85,10 @@ async fn search(spec: &TaskSpec, node: &NodeName) -> Result<Option<FoundTask>, F
         return Ok(None);
     }
 
-    let is_its =
-        |shard: &ShardRecord| shard.cluster == earlier.cluster && shard.shard.task == earlier.task;
-    let last = shards.iter().zip(records).find(|(shard, _)| is_its(shard));
+    let last = shards
+        .iter()
+        .zip(records)
+        .find(|(shard, _)| shard.cluster == earlier.cluster && shard.shard.task == earlier.task);
     Ok(last.map(|(_, record)| FoundTask { spec: spec.clone(), earlier, record }))
 }
 

@@ -43,12 +43,13 @@ static READERS: ReaderLimit = ReaderLimit {
 };
 
 pub(super) async fn run(order: Compare) -> Result<pb::CompareTaskResponse, Fault> {
-    let compare = move || {
-        let spec = parse(order.spec)?;
-        let rules = parse_rules(order.topics)?;
-        Comparison::new(&spec, &rules)?.run(order.period_ms)
-    };
-    READERS.run(compare).await
+    READERS
+        .run(move || {
+            let spec = parse(order.spec)?;
+            let rules = parse_rules(order.topics)?;
+            Comparison::new(&spec, &rules)?.run(order.period_ms)
+        })
+        .await
 }
 
 struct Comparison<'a> {

@@ -50,8 +50,10 @@ pub(super) async fn run(order: ProbeRoute) -> Result<RouteProbed, Fault> {
 
 async fn postgres(spec: &PostgresSource) -> Result<(), Fault> {
     let source = SourceConnector::new(spec, APPLICATION_NAME)?;
-    let no_response = |_| no_response(FaultKind::SourceUnreachable, &spec.hosts.join(","));
-    timeout(LOGIN_TIMEOUT, source.writable()).await.map_err(no_response)?.map(drop)
+    timeout(LOGIN_TIMEOUT, source.writable())
+        .await
+        .map_err(|_| no_response(FaultKind::SourceUnreachable, &spec.hosts.join(",")))?
+        .map(drop)
 }
 
 /// Returns the advertised brokers that accept no connection.

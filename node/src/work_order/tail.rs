@@ -99,16 +99,19 @@ fn select_partitions<'t>(
         .filter(|topic| filter.is_empty() || glob_matches(filter, &topic.name))
         .flat_map(|topic| (0..topic.partitions).map(|partition| (topic.name.as_str(), partition)))
         .collect();
-    let refuse = |reason: String| Fault::new(FaultKind::Configuration, "target topics", reason);
     match (partitions.len(), topics.first()) {
-        (0, Some(example)) => Err(refuse(format!("none matches {filter:?}"))
+        (0, Some(example)) => Err(bad_selection(&format!("none matches {filter:?}"))
             .remedy(format!("select one of the task's topics, such as {}", example.name))),
         (0..=PARTITIONS_MAX, _) => Ok(partitions),
         (count, _) => {
-            Err(refuse(format!("{count} partitions exceed the limit of {PARTITIONS_MAX}"))
+            Err(bad_selection(&format!("{count} partitions exceed the limit of {PARTITIONS_MAX}"))
                 .remedy("select fewer topics with --topic, or with the filter of the console"))
         }
     }
+}
+
+fn bad_selection(reason: &str) -> Fault {
+    Fault::new(FaultKind::Configuration, "target topics", reason)
 }
 
 /// Replaces a binary value with its row change. Other values, such as dead letters, stay raw.

@@ -297,13 +297,7 @@ impl TableCommit<'_> {
 
         let [earlier, repair] = [started, now]
             .map(|positions| positions.catalog.get(oid).and_then(|entry| entry.repair.as_ref()));
-        // A new warning marks a failed repair as outdated. That change alone is not a new
-        // result of the repair.
-        let is_new = |now: &Repair| {
-            earlier
-                .is_none_or(|before| *before != Repair { outdated: before.outdated, ..now.clone() })
-        };
-        match repair.filter(|repair| !repair.running && is_new(repair)) {
+        match repair.filter(|repair| !repair.running && is_new_result(repair, earlier)) {
             Some(Repair { failure: Some(RepairFailure { message, remedy }), .. }) => {
                 log.notice(format!("the repair of table {name} failed: {message}; {remedy}"));
             }
@@ -313,4 +307,11 @@ impl TableCommit<'_> {
             None => {}
         }
     }
+}
+
+/// Returns whether `repair` has another result than `earlier`. A new warning marks a failed repair
+/// as outdated, but that change alone is not a new result.
+fn is_new_result(repair: &Repair, earlier: Option<&Repair>) -> bool {
+    earlier
+        .is_none_or(|earlier| *earlier != Repair { outdated: earlier.outdated, ..repair.clone() })
 }

@@ -199,11 +199,13 @@ impl SourceMonitor {
         };
         // Reuse the slot's state from the previous poll if possible. The slot changes only when the
         // WAL grows, or when the server learns of a new position.
-        let is_current = |known: &SlotFacts| {
-            decodable == tracker.decodable && known.confirmed_flush >= Some(self.feedback.flushed())
-        };
         let slot = match &tracker.slot {
-            Some(known) if is_current(known) => Some(known.clone()),
+            Some(known)
+                if decodable == tracker.decodable
+                    && known.confirmed_flush >= Some(self.feedback.flushed()) =>
+            {
+                Some(known.clone())
+            }
             _ => slot::fetch_without_holder(sql, &self.slot).await?,
         };
         tracker.decodable = decodable;

@@ -171,9 +171,11 @@ impl SourceMonitor {
         appeared.extend(returned.map(ToString::to_string));
         // Startup knows a table only by its new name, so deliver its pending changes first.
         let flushed = self.feedback.flushed();
-        let is_delivered =
-            |table: &String| flushed >= *tracker.renamed.entry(table.clone()).or_insert(end);
-        let renamed: Vec<String> = departed.renamed.into_iter().filter(is_delivered).collect();
+        let renamed: Vec<String> = departed
+            .renamed
+            .into_iter()
+            .filter(|table| flushed >= *tracker.renamed.entry(table.clone()).or_insert(end))
+            .collect();
         let reshaped = self.objects.tables_with_stale_filters(sql).await?;
         let publishable = self.recheck_deferred(sql, tracker, &departed.dropped).await?;
         self.tables.remove(|table| departed.dropped.contains(&table.name));

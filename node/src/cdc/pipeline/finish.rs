@@ -5,7 +5,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use tidewire_cdc::values::facts::SlotFacts;
 use tidewire_postgres::{Feedback, SourceConnector, Sql, server, slot};
 use tidewire_shared::{Fault, Lsn};
 use tokio_util::sync::CancellationToken;
@@ -83,9 +82,10 @@ impl PipelineFinish {
     }
 
     async fn wait_until_confirmed(&self, sql: &Sql, lsn: Lsn) -> Result<(), Fault> {
-        let is_behind =
-            |slot: SlotFacts| slot.active_pid.is_some() && slot.confirmed_flush < Some(lsn);
-        while slot::fetch(sql, &self.slot).await?.is_some_and(is_behind) {
+        while let Some(slot) = slot::fetch(sql, &self.slot).await?
+            && slot.active_pid.is_some()
+            && slot.confirmed_flush < Some(lsn)
+        {
             self.feedback.prepare_to_close();
             tokio::time::sleep(POLL_INTERVAL).await;
         }

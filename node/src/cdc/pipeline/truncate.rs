@@ -104,7 +104,8 @@ impl TruncateHandler {
         let ends = timeout(OFFSETS_TIMEOUT, blocking(move || reader.end_offsets(&wanted))).await;
         let ends = ends.ok().and_then(Result::ok).unwrap_or_default();
 
-        let outcome = |TruncatedTable { relation, .. }| {
+        let mut outcomes = Vec::with_capacity(tables.len());
+        for TruncatedTable { relation, .. } in tables {
             let end = ends.get(&relation.topic).cloned();
             let outcome = match &found {
                 Ok(rows) => {
@@ -120,8 +121,8 @@ impl TruncateHandler {
                     TruncateOutcome { end, problem: Some(why.clone()), is_only_expiry: false }
                 }
             };
-            (relation.oid, outcome)
-        };
-        tables.into_iter().map(outcome).collect()
+            outcomes.push((relation.oid, outcome));
+        }
+        outcomes
     }
 }

@@ -5,10 +5,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use tidewire_cdc::tables::objects::ListedTable;
 use tidewire_postgres::{Sql, catalog};
 use tidewire_shared::Fault;
-use tidewire_shared::documents::spec::TableName;
 
 use super::SourceObjects;
 use super::set::by_oid;
@@ -39,11 +37,10 @@ impl SourceObjects {
         // A FOR ALL TABLES publication can lack a listed table only because of concurrent DDL.
         // Forget such a table even if that DDL has been undone since.
         let has_all = self.publications.observed().any(|observed| observed.all_tables);
-        let is_gone = |_: &TableName, table: &mut ListedTable| {
-            !published.contains_key(&table.oid) && (has_all || now.get(&table.oid) != Some(table))
-        };
-        let gone: BTreeSet<_> =
-            self.matched.extract_if(.., is_gone).map(|(name, _)| name).collect();
+        let gone = self.matched.extract_if(.., |_, table| {
+            !published.contains_key(&table.oid) && (has_all || now.get(&table.oid) != Some(&*table))
+        });
+        let gone: BTreeSet<_> = gone.map(|(name, _)| name).collect();
         self.tables.remove(|name| gone.contains(name));
         for publication in &mut self.publications.list {
             publication.plan.tables.retain(|table| !gone.contains(&table.name));

@@ -46,14 +46,16 @@ fn with_faults<'a>(
     faults: impl IntoIterator<Item = &'a (TableName, Fault)>,
 ) -> Vec<(PublishTable, Fault)> {
     let faults: Vec<_> = faults.into_iter().collect();
-    let with_fault = |table: &PublishTable| {
-        let (_, fault) = faults.iter().find(|(name, _)| *name == table.name)?;
-        Some((table.clone(), fault.clone()))
-    };
-    tables.iter().filter_map(with_fault).collect()
+    let mut failed = Vec::new();
+    for table in tables {
+        if let Some((_, fault)) = faults.iter().find(|(name, _)| *name == table.name) {
+            failed.push((table.clone(), fault.clone()));
+        }
+    }
+    failed
 }
 
-fn unpublished((table, fault): &(PublishTable, Fault)) -> UnpublishedTable {
+fn unpublished(table: &PublishTable, fault: &Fault) -> UnpublishedTable {
     UnpublishedTable { oid: table.oid, name: table.name.clone(), fault: fault.clone() }
 }
 
@@ -72,7 +74,7 @@ impl DeferredTables {
 impl SourceObjects {
     /// Returns the tables that could not be published at startup.
     pub(crate) fn deferred(&self) -> Vec<UnpublishedTable> {
-        self.deferred.tables.iter().map(unpublished).collect()
+        self.deferred.tables.iter().map(|(table, fault)| unpublished(table, fault)).collect()
     }
 
     /// Returns the published tables that wait for their topics.
@@ -101,7 +103,7 @@ impl SourceObjects {
     ) -> Result<Vec<UnpublishedTable>, Fault> {
         let tables: Vec<_> = self.deferred.tables.iter().map(|(table, _)| table.clone()).collect();
         let found = self.blocked_tables(sql, &tables, &[DENIED, UNSAFE].concat()).await?;
-        Ok(found.iter().map(unpublished).collect())
+        Ok(found.iter().map(|(table, fault)| unpublished(table, fault)).collect())
     }
 
     /// Returns the pattern-matched tables that a startup would defer.
@@ -160,10 +162,11 @@ impl SourceObjects {
     /// The existing tables that are planned for a managed publication but not in one.
     fn unpublished_tables(&self) -> Vec<PublishTable> {
         let published = self.publications.published();
-        let planned = self.publications.planned();
-        let is_new = |table: &&PublishTable| {
-            table.oid != TableOid::INVALID && !published.contains_key(&table.oid)
-        };
-        planned.filter(|table| self.publications.managed && is_new(table)).cloned().collect()
+        self.publications
+            .planned()
+            .filter(|table| self.publications.managed && table.oid != TableOid::INVALID)
+            .filter(|table| !published.contains_key(&table.oid))
+            .cloned()
+            .collect()
     }
 }

@@ -19,10 +19,10 @@ impl SourceObjects {
         stored: &TablePositions,
     ) -> Result<TableListing, Fault> {
         let published = self.publications.published();
-        let waits = |table: &ListedTable| {
+        let survey = self.selection.survey(sql, |table| {
             self.deferred.contains(table) && !published.contains_key(&table.oid)
-        };
-        let mut listing = self.selection.survey(sql, waits).await?;
+        });
+        let mut listing = survey.await?;
         self.selection.review_restrictions(sql, stored, &mut listing).await?;
         Ok(listing)
     }
@@ -55,8 +55,9 @@ impl SourceObjects {
         }
         let now =
             objects::resolve(&self.selection.rules, &self.selection.task.source.database, listed)?;
-        let is_new = |name| self.tables.rule(name).is_none() && !self.deferred.has_name(name);
-        let new = now.iter().filter(|table| is_new(&table.name));
+        let new = now.iter().filter(|table| {
+            self.tables.rule(&table.name).is_none() && !self.deferred.has_name(&table.name)
+        });
         let returned =
             self.absent_tables().filter(|name| listed.iter().any(|now| now.name == **name));
         let mut tables: Vec<_> = new.map(|table| table.name.to_string()).collect();
@@ -77,10 +78,11 @@ impl SourceObjects {
             .filter(|(oid, (name, _))| published.get(oid) == Some(name));
         let mut left_out: BTreeSet<_> = listing.left_out.iter().map(|table| &table.name).collect();
         left_out.extend(restricted.map(|(_, (name, _))| name));
-        let is_leaving = |name: &&TableName| {
-            left_out.contains(*name) || listing.excluded_partitions.contains(name)
-        };
-        self.tables.names().filter(is_leaving).map(ToString::to_string).collect()
+        self.tables
+            .names()
+            .filter(|name| left_out.contains(*name) || listing.excluded_partitions.contains(name))
+            .map(ToString::to_string)
+            .collect()
     }
 
     /// Returns pattern-matched tables whose OID differs from that of the published table with the
@@ -89,12 +91,12 @@ impl SourceObjects {
         let published = self.publications.published();
         let names: BTreeSet<&TableName> =
             published.values().filter(|name| self.tables.rule(name).is_some()).collect();
-        let is_recreated = |now: &ListedTable| {
+        let recreated = listed.iter().filter(|now| {
             names.contains(&now.name)
                 // A publication of the user also has tables that the task has not selected.
                 && published.get(&now.oid).is_none_or(|former| self.tables.rule(former).is_none())
                 && !self.tables.names_explicitly(&now.name)
-        };
-        listed.iter().filter(|now| is_recreated(now)).map(|now| now.name.to_string()).collect()
+        });
+        recreated.map(|now| now.name.to_string()).collect()
     }
 }

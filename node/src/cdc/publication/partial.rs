@@ -2,7 +2,7 @@
 //! externally.
 
 use tidewire_cdc::replication::reconnect::ExpectedPublication;
-use tidewire_cdc::values::facts::{PublicationFacts, PublishedTable};
+use tidewire_cdc::values::facts::PublicationFacts;
 use tidewire_postgres::{Sql, publication};
 use tidewire_shared::{Fault, FaultKind, Remedy, TableOid};
 
@@ -62,13 +62,13 @@ impl Publications {
             Some(current) if !self.managed => current.tables.as_slice(),
             _ => &[],
         };
-        let is_partial =
-            |table: &&PublishedTable| table.columns.is_some() || table.row_filter.is_some();
         let task_tables = tables
             .iter()
             .filter(|published| self.planned().any(|table| table.name == published.name));
-        let names: Vec<_> =
-            task_tables.filter(is_partial).map(|table| table.name.to_string()).collect();
+        let names: Vec<_> = task_tables
+            .filter(|table| table.columns.is_some() || table.row_filter.is_some())
+            .map(|table| table.name.to_string())
+            .collect();
         if names.is_empty() {
             return fault;
         }

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use tidewire_cdc::replication::publication_mark::MarkComparison;
-use tidewire_cdc::replication::publish::{PublicationPlan, PublishTable};
+use tidewire_cdc::replication::publish::PublicationPlan;
 use tidewire_cdc::tables::table_rules::TaskTables;
-use tidewire_cdc::values::facts::{PublicationFacts, PublishedTable};
+use tidewire_cdc::values::facts::PublicationFacts;
 use tidewire_postgres::{Sql, catalog, publication, publication_mark};
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Fault, Lsn, TableOid};
@@ -107,9 +107,9 @@ impl Publications {
         let planned = |entry: &TableName| plan.tables.iter().find(|table| table.name == *entry);
         // An unmanaged publication has no record of dropped tables, so a missing named table would
         // fail the next startup.
-        let may_leave = |table: &PublishTable| self.managed || !table.named;
         let unpublished = before.tables.iter().filter(|entry| {
-            !current.contains_key(&entry.oid) && planned(&entry.name).is_some_and(may_leave)
+            !current.contains_key(&entry.oid)
+                && planned(&entry.name).is_some_and(|table| self.managed || !table.named)
         });
         let unpublished: Vec<_> = unpublished.collect();
         if unpublished.is_empty() {
@@ -120,15 +120,15 @@ impl Publications {
         let mut dropped_oids = missing_oids(sql, &oids).await?;
         let existing = catalog::list(sql).await?;
         // A matched table that has become unlogged leaves the task like a dropped one.
-        let is_unlogged = |entry: &&&PublishedTable| {
+        let unlogged = unpublished.iter().filter(|entry| {
             !tables.names_explicitly(&entry.name)
                 && existing.iter().all(|table| table.oid != entry.oid)
-        };
-        dropped_oids.extend(unpublished.iter().filter(is_unlogged).map(|entry| entry.oid));
+        });
+        dropped_oids.extend(unlogged.map(|entry| entry.oid));
 
-        let is_recreated = |entry: &TableName| existing.iter().any(|table| table.name == *entry);
         for entry in unpublished {
-            if planned(&entry.name).is_some_and(|table| table.named) && is_recreated(&entry.name) {
+            let is_named = planned(&entry.name).is_some_and(|table| table.named);
+            if is_named && existing.iter().any(|table| table.name == entry.name) {
                 dropped_oids.retain(|oid| *oid != entry.oid);
             }
         }

@@ -51,15 +51,15 @@ pub(super) struct Publication {
 impl Publications {
     pub(super) fn new(selection: &TableSelection) -> Self {
         let plan = PublicationPlans::existing(&TaskTables::default()).changes;
-        let unread = |name: &String| Publication {
+        let unread = selection.publications.iter().map(|name| Publication {
             name: name.clone(),
             plan: plan.clone(),
             observed: None,
             mark: None,
-        };
+        });
         Self {
             managed: selection.is_managed(),
-            list: selection.publications.iter().map(unread).collect(),
+            list: unread.collect(),
             stored: None,
             acknowledged: Vec::new(),
             may_publish_generated: false,

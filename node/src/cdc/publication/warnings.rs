@@ -38,11 +38,12 @@ impl SourceObjects {
         let names: Vec<_> = self.tables.names().cloned().collect();
         let mut children = inheritance::uncaptured_children(sql, &names).await?;
         // A new child that matches a pattern is about to be published.
-        let joins = |name: &TableName| {
-            self.publications.managed
-                && matches!(ObjectRule::index_of(&self.selection.rules, name), Ok(Some(_)))
-        };
-        children.retain(|child| !(child.logged && joins(&child.name)));
+        children.retain(|child| {
+            let is_joining = child.logged
+                && self.publications.managed
+                && matches!(ObjectRule::index_of(&self.selection.rules, &child.name), Ok(Some(_)));
+            !is_joining
+        });
         Ok(children)
     }
 }

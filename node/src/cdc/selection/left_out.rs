@@ -79,17 +79,18 @@ async fn unlogged_tables(
         unlogged.into_iter().partition(|table| table.ancestors.is_empty());
     partitions.retain(|partition| partition.ancestors.iter().any(|oid| selected.contains(oid)));
 
-    let left_out = |table: &ListedTable| {
-        let fault =
-            TableProblem::fault(&[assess::unlogged(&table.name)], &[TableProblemKind::NotLogged])?;
-        Some(unpublished(table, fault))
-    };
     Ok(selection
         .matched_by_patterns(&tables)?
         .into_iter()
         .chain(&partitions)
-        .filter_map(left_out)
+        .filter_map(unpublished_as_unlogged)
         .collect())
+}
+
+fn unpublished_as_unlogged(table: &ListedTable) -> Option<UnpublishedTable> {
+    let fault =
+        TableProblem::fault(&[assess::unlogged(&table.name)], &[TableProblemKind::NotLogged])?;
+    Some(unpublished(table, fault))
 }
 
 /// Returns the published tables that may have lost their replica identity. A locked table is not

@@ -75,9 +75,8 @@ impl CdcPipelineBuilder<'_> {
 
         self.check_header_support(&target)?;
         let topics = self.sink_topics();
-        let sink = target
-            .sink(start.claim.serial, &topics, task.delivery, (telemetry, lease, kill))
-            .await?;
+        let sink =
+            target.sink(start.claim.serial, &topics, task.delivery, telemetry, lease, kill).await?;
 
         let (table_positions, tables) = self.table_state(&stream, &target);
         let progress =
@@ -375,14 +374,9 @@ impl CdcPipelineBuilder<'_> {
             Some((messages.clone(), self.topic_index(&messages.topic)?.try_into().ok()?))
         });
 
-        let size = |max: usize, requested: Option<u64>| {
-            requested
-                .and_then(|requested| usize::try_from(requested).ok())
-                .map_or(max, |w| max.min(w))
-        };
         let (rows, bytes) = ShardThrottle::new(&self.task.limits, 1).batch_limits();
-        options.batch_changes = size(options.batch_changes, rows);
-        options.batch_bytes = size(options.batch_bytes, bytes);
+        options.batch_changes = cap_batch_size(options.batch_changes, rows);
+        options.batch_bytes = cap_batch_size(options.batch_bytes, bytes);
         options
     }
 
@@ -405,8 +399,12 @@ impl CdcPipelineBuilder<'_> {
         let task = self.task;
         let pins: BTreeMap<_, _> =
             self.start.claim.topics.iter().map(|pin| (&pin.name, pin.partitions)).collect();
-        let partitions = |name| pins.get(name).copied().ok_or_else(step_out_of_order);
-        let limits = |name| self.topic_limits.get(name).copied().ok_or_else(step_out_of_order);
+        let topics = self.tables.topics();
+        let partitions =
+            topics.iter().map(|name| pins.get(name).copied().ok_or_else(step_out_of_order));
+        let topic_limits = topics
+            .iter()
+            .map(|name| self.topic_limits.get(name).copied().ok_or_else(step_out_of_order));
         let mut format = task.format.clone();
         format.debezium.topic_prefix.get_or_insert_with(|| task.name.to_string());
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -418,13 +416,13 @@ impl CdcPipelineBuilder<'_> {
             partition: task.partition,
             key_change: task.key_change,
             snapshot_marker: task.snapshot.marker,
-            partitions: self.tables.topics().iter().map(partitions).collect::<Result<_, _>>()?,
+            partitions: partitions.collect::<Result<_, _>>()?,
             record_bytes: task.limits.record_bytes.0,
             next_ordinal: self.start.claim.position.next_ordinal,
             dead_letters: self.dead_letters(),
             context: EncodeContext {
                 tables: self.tables.clone(),
-                topic_limits: self.tables.topics().iter().map(limits).collect::<Result<_, _>>()?,
+                topic_limits: topic_limits.collect::<Result<_, _>>()?,
                 // Ignore `alreadyDelivered` after a rewind: the user expects the changes again, and
                 // LSNs may repeat.
                 already_delivered: if self.start.claim.position.incarnation == 0 {
@@ -481,4 +479,9 @@ impl CdcPipelineBuilder<'_> {
         heartbeats.is_failing = self.context.telemetry.jobs.is_failing(HeartbeatWriter::JOB);
         Some(HeartbeatWriter { heartbeats, finishing })
     }
+}
+
+/// Lowers the batch size `max` to `limit`, if there is one.
+fn cap_batch_size(max: usize, limit: Option<u64>) -> usize {
+    limit.and_then(|limit| usize::try_from(limit).ok()).map_or(max, |limit| max.min(limit))
 }

@@ -58,7 +58,6 @@ pub(super) async fn resolve(
     owner_check: Option<OwnerCheck>,
 ) -> Result<ResolvedTopics, Fault> {
     let mut missing = BTreeMap::new();
-    let absent = |fault| MissingTopic { fault, exists: false };
     for topic in task.auxiliary_topics() {
         tables.add_topic(topic)?;
     }
@@ -66,7 +65,7 @@ pub(super) async fn resolve(
         match topic_name::check_target(topic) {
             Ok(()) => tables.add_topic(topic)?,
             Err(_) => {
-                missing.insert(topic.clone(), absent(not_found(task, topic)));
+                missing.insert(topic.clone(), absent_topic(not_found(task, topic)));
             }
         }
     }
@@ -75,12 +74,13 @@ pub(super) async fn resolve(
     let named = tables.iter().filter(|(name, _)| tables.names_explicitly(name));
     let required: BTreeSet<_> =
         named.map(|(_, rule)| tables.topic_of(rule)).chain(task.auxiliary_topics()).collect();
-    let is_optional =
-        |name: &str| stored.is_some() && !pins.contains_key(name) && !required.contains(name);
+    let optional = tables.topics().iter().filter(|name| {
+        stored.is_some() && !pins.contains_key(name.as_str()) && !required.contains(name.as_str())
+    });
     let request = TopicRequest {
         task: task.clone(),
         needed: tables.topics().to_vec(),
-        optional: tables.topics().iter().filter(|name| is_optional(name)).cloned().collect(),
+        optional: optional.cloned().collect(),
         compactable: compactable.clone(),
         pins: target.pins.clone(),
         owner_check,
@@ -107,24 +107,19 @@ pub(super) async fn resolve(
 
     let mut described = Vec::new();
     for (name, response) in responses {
-        let matches_pin = |topic: &TopicFacts| {
-            let difference = pins
-                .get(name.as_str())
-                .and_then(|pin| pin.difference((topic.id, topic.partitions)));
-            difference.is_none_or(|difference| difference.is_accepted(policy(task)))
-        };
+        let pin = pins.get(name.as_str()).copied();
         match response {
             _ if missing.contains_key(&name) => {}
             Ok(None) if optional.contains(&name) => {
-                missing.insert(name.clone(), absent(not_found(task, &name)));
+                missing.insert(name.clone(), absent_topic(not_found(task, &name)));
             }
             Err(fault) if optional.contains(&name) && is_permanent(&fault) => {
-                missing.insert(name, absent(fault));
+                missing.insert(name, absent_topic(fault));
             }
             response if needed.contains(&name) => described.push((name, response?)),
             // No table is routed to this topic now, but the WAL may still hold changes of one that
             // was.
-            Ok(Some(facts)) if matches_pin(&facts) => {
+            Ok(Some(facts)) if matches_pin(task, &facts, pin) => {
                 tables.add_topic(&name)?;
                 described.push((name, Some(facts)));
             }
@@ -134,6 +129,16 @@ pub(super) async fn resolve(
 
     tables.remove_topics(missing.keys().cloned().collect());
     Ok(ResolvedTopics { described, missing })
+}
+
+fn absent_topic(fault: Fault) -> MissingTopic {
+    MissingTopic { fault, exists: false }
+}
+
+/// Returns whether the task accepts each difference between a topic and its pin, if it has one.
+fn matches_pin(task: &PostgresTask, topic: &TopicFacts, pin: Option<&TopicPin>) -> bool {
+    let difference = pin.and_then(|pin| pin.difference((topic.id, topic.partitions)));
+    difference.is_none_or(|difference| difference.is_accepted(policy(task)))
 }
 
 /// Returns the names of the tables that have no key. A table that already waits for its topic does
@@ -155,30 +160,20 @@ fn lost_topics(
     pins: &BTreeMap<&str, &TopicPin>,
     responses: &[TopicResponse],
 ) -> BTreeMap<String, MissingTopic> {
-    let can_repair = task.delivery == Delivery::ExactlyOnce && !task.atomic;
     let mut table_counts = BTreeMap::<u16, usize>::new();
     tables.iter().for_each(|(_, rule)| *table_counts.entry(rule.topic).or_default() += 1);
-    let is_repairable = |rule: &TableRule| {
-        let Operations { insert, update, delete, .. } = rule.operations;
-        (can_repair && insert && update && delete)
-            && !keyless.contains(&rule.table.to_string())
-            && format_obstacle(&task.format, rule, table_counts[&rule.topic] == 1).is_none()
-    };
-
-    let unrepairable = tables.iter().filter(|(_, rule)| !is_repairable(rule));
+    let unrepairable = tables
+        .iter()
+        .filter(|(_, rule)| !is_repairable(task, rule, keyless, table_counts[&rule.topic] == 1));
     let mut required: BTreeSet<_> = unrepairable.map(|(_, rule)| tables.topic_of(rule)).collect();
     required.extend(task.auxiliary_topics().chain(demand.routed.iter().map(String::as_str)));
 
     let mut lost = BTreeMap::new();
     for (name, response) in responses.iter().filter(|(name, _)| !required.contains(name.as_str())) {
         let (Some(pin), Ok(topic)) = (pins.get(name.as_str()), response) else { continue };
-        let is_replaced = |topic: &TopicFacts| {
-            pin.difference((topic.id, topic.partitions)).is_some_and(|difference| {
-                !matches!(difference, TopicDifference::Grew { .. })
-                    && !difference.is_accepted(policy(task))
-            })
-        };
-        if topic.as_ref().is_none_or(is_replaced) && tables.topics().contains(name) {
+        if topic.as_ref().is_none_or(|topic| is_replaced(task, topic, pin))
+            && tables.topics().contains(name)
+        {
             lost.insert(
                 name.clone(),
                 deleted(task, pin, topic.is_some(), compactable.contains(name)),
@@ -186,11 +181,33 @@ fn lost_topics(
         }
     }
 
-    let is_lost = |(_, rule): (_, &TableRule)| lost.contains_key(tables.topic_of(rule));
-    if tables.iter().next().is_some() && tables.iter().all(is_lost) {
+    let are_all_lost = tables.iter().all(|(_, rule)| lost.contains_key(tables.topic_of(rule)));
+    if tables.iter().next().is_some() && are_all_lost {
         lost.clear();
     }
     lost
+}
+
+/// Returns whether a repair can deliver the table of `rule` again. `is_alone` says whether it is
+/// the only table of its topic.
+fn is_repairable(
+    task: &PostgresTask,
+    rule: &TableRule,
+    keyless: &BTreeSet<&String>,
+    is_alone: bool,
+) -> bool {
+    let can_repair = task.delivery == Delivery::ExactlyOnce && !task.atomic;
+    let Operations { insert, update, delete, .. } = rule.operations;
+    (can_repair && insert && update && delete)
+        && !keyless.contains(&rule.table.to_string())
+        && format_obstacle(&task.format, rule, is_alone).is_none()
+}
+
+/// Returns whether a topic is no longer the pinned one, and the task does not accept that.
+fn is_replaced(task: &PostgresTask, topic: &TopicFacts, pin: &TopicPin) -> bool {
+    pin.difference((topic.id, topic.partitions)).is_some_and(|difference| {
+        !matches!(difference, TopicDifference::Grew { .. }) && !difference.is_accepted(policy(task))
+    })
 }
 
 fn deleted(
@@ -275,11 +292,15 @@ impl TopicRequest {
 
         let create = |names: &[&str], wanted: &[&str]| {
             let create_for = |limits: &Limits| {
-                let configs = |name: &str| {
-                    new_topic_configs(&self.task, limits, self.compactable.contains(name))
-                };
                 let progress = &|created, total| self.progress.show_created_topics(created, total);
-                topics.describe_or_create(names, wanted, form, &configs, progress, REQUEST_TIMEOUT)
+                topics.describe_or_create(
+                    names,
+                    wanted,
+                    form,
+                    &|name| new_topic_configs(&self.task, limits, self.compactable.contains(name)),
+                    progress,
+                    REQUEST_TIMEOUT,
+                )
             };
             match create_for(&self.task.limits) {
                 // Retry with the default size limit, because the brokers may have refused the

@@ -42,8 +42,10 @@ impl<'a> DeleteCheck<'a> {
             Some(writers) => writers,
             None => self.writers.insert(writers::read(self.target, cluster, &shard.task)?),
         };
-        let find = || writers.foreign_records(topic, self.task.replaces_debezium());
-        let foreign = self.foreign.entry(topic.to_owned()).or_insert_with(find);
+        let foreign = self
+            .foreign
+            .entry(topic.to_owned())
+            .or_insert_with(|| writers.foreign_records(topic, self.task.replaces_debezium()));
         if foreign.contains(partition, offset) {
             *correction = Correction::Keep(match foreign {
                 ForeignRecords::Before(_) => Caveat::EarlierRow,

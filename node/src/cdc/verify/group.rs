@@ -46,9 +46,11 @@ impl TableVerification<'_> {
         tables: impl IntoIterator<Item = &'a mut Vec<VerifiedTable>>,
         accept: Accept<'_>,
     ) -> Result<(), Fault> {
-        let begin =
-            |(window, tables): (_, &'a mut Vec<_>)| self.begin(window, tables, windows.len());
-        let mut group: Vec<_> = windows.iter().zip(tables).map(begin).collect();
+        let mut group: Vec<_> = windows
+            .iter()
+            .zip(tables)
+            .map(|(window, tables)| self.begin(window, tables, windows.len()))
+            .collect();
         Box::pin(self.scan_all(&mut group)).await?;
         group.retain(|comparison| is_comparable(comparison.tables));
         if group.is_empty() {
@@ -57,8 +59,9 @@ impl TableVerification<'_> {
 
         self.wait_for_delivery().await?;
         let topics = group.iter_mut().map(|comparison| &mut comparison.topic).collect();
-        let progress = |activity| self.verification.progress(activity);
-        TopicComparison::read_all(topics, target, self.task, self.keys.get_mut(), &progress)?;
+        TopicComparison::read_all(topics, target, self.task, self.keys.get_mut(), &|activity| {
+            self.verification.progress(activity)
+        })?;
         group.into_iter().try_for_each(|comparison| self.fold(comparison, target, accept))
     }
 
@@ -212,11 +215,11 @@ impl TableVerification<'_> {
             table.caveats.extend(is_unordered.then_some(Caveat::PartialOrder));
         }
 
-        let mut accept = |difference: DifferingKey| {
-            let table = tables.iter().find(|compared| compared.index == Some(difference.table));
-            table.map_or(Ok(()), |table| accept(table, difference))
-        };
-        let tallies = topic.fold(&|activity| self.verification.progress(activity), &mut accept)?;
+        let tallies =
+            topic.fold(&|activity| self.verification.progress(activity), &mut |difference| {
+                let table = tables.iter().find(|compared| compared.index == Some(difference.table));
+                table.map_or(Ok(()), |table| accept(table, difference))
+            })?;
         for table in tables {
             table.tally = table.index.and_then(|index| tallies.get(index)).cloned();
         }

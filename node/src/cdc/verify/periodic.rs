@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use tidewire_cdc::checks::backfill::periodic::{MAX_RECORDS, MAX_ROWS, TableFindings};
-use tidewire_cdc::checks::verify::{Caveat, DifferingKey, TableEvidence};
+use tidewire_cdc::checks::verify::{Caveat, TableEvidence};
 use tidewire_cdc::stream::snapshot::ChunkLimits;
 use tidewire_cdc::tables::table_state::TableFinding;
 use tidewire_postgres::snapshot::estimate_rows;
@@ -198,19 +198,16 @@ impl<'a> ScheduledRun<'a> {
                     .verdict(table.oid)
                     .is_some_and(|verdict| verdict.kind == VerdictKind::Sampled)
             });
-            let has_many_offsets = || {
-                self.target
-                    .open(&[topic])
-                    .iter()
-                    .flatten()
-                    .any(|window| window.offsets > max_records())
-            };
             is_comparable(tables)
                 && (rows.clone().max() > Some(MAX_ROWS)
                     || rows.sum::<u64>() > MAX_RECORDS
-                    || (was_sampled && has_many_offsets()))
+                    || (was_sampled && self.has_many_offsets(topic)))
         });
         Ok(large.collect())
+    }
+
+    fn has_many_offsets(&self, topic: &str) -> bool {
+        self.target.open(&[topic]).iter().flatten().any(|window| window.offsets > max_records())
     }
 
     pub(super) async fn estimate_rows(
@@ -241,15 +238,15 @@ impl<'a> ScheduledRun<'a> {
             }
 
             let rules = self.input.objects.tables();
-            let mut accept =
-                |table: &VerifiedTable, mut difference: DifferingKey| -> Result<(), Fault> {
+            let tables = group.values_mut().filter(|tables| is_comparable(tables));
+            self.run
+                .compare(&self.target, &windows, tables, &mut |table, mut difference| {
                     let topic = rules.rule(&table.name).map(|rule| rules.topic_of(rule));
                     self.deletes.apply(topic.ok_or_else(ended)?, &mut difference.correction)?;
                     evidence.entry(table.oid).or_default().add(&difference);
                     Ok(())
-                };
-            let tables = group.values_mut().filter(|tables| is_comparable(tables));
-            self.run.compare(&self.target, &windows, tables, &mut accept).await?;
+                })
+                .await?;
         }
 
         let findings = group.values().flatten().map(|table| {

@@ -285,12 +285,10 @@ async fn compare(
     verification: &VerificationState,
     input: RepairInput,
 ) -> Result<RepairOutcomes, Fault> {
-    let RepairInput { task, target, .. } = &input;
     let ComparisonRequest { tables: requested, first_offsets, .. } = &input.request;
     let mode = input.request.mode;
-    let rules = input.objects.tables();
     let mut run = input.run(verification);
-    let cluster = TargetCluster::new(target)?;
+    let cluster = TargetCluster::new(&input.target)?;
     let mut outcomes = Vec::new();
     for (topic, mut tables) in run.select()? {
         if let Some(obstacles) = tables
@@ -317,46 +315,71 @@ async fn compare(
         {
             return Err(too_large(format!("topic {topic}"), MAX_RECORDS, "offsets"));
         }
-        let mut collected = BTreeMap::<TableOid, Collected>::new();
-        let mut deletes = DeleteCheck::new(task, &input.owner, target);
-        let only_values = |table| requested.get(&table).is_some_and(|request| request.only_values);
-        let mut accept = |table: &VerifiedTable, mut difference: DifferingKey| {
-            // If the table's rule omits deletes, the topic is meant to keep rows that the table no
-            // longer has.
-            let is_meant = difference.correction.is_for_extra_row()
-                && rules.rule(&table.name).is_some_and(|rule| !rule.operations.delete);
-            let is_ignored =
-                difference.correction != Correction::Overwrite && only_values(table.oid);
-            // After the table's rule has changed, an extra row is not ignored, because it may have
-            // values that the rule now hides.
-            if (is_meant && !table.history.has_new_rule)
-                || is_ignored
-                || !requested.contains_key(&table.oid)
-            {
-                return Ok(());
-            }
-            if is_meant {
-                difference.correction = Correction::Keep(Caveat::OperationsFiltered);
-            } else if table.caveats.contains(&Caveat::SharedTopic)
-                && matches!(difference.correction, Correction::Delete { .. })
-            {
-                difference.correction = Correction::Keep(Caveat::SharedTopic);
-            } else if mode == ComparisonMode::Repair {
-                deletes.apply(&topic, &mut difference.correction)?;
-            }
-            collected.entry(table.oid).or_default().add(task, table, difference)
-        };
-        run.compare(&cluster, &windows, [&mut tables], &mut accept).await?;
+        let mut collector = RepairCollector::new(&input, &topic);
+        run.compare(&cluster, &windows, [&mut tables], &mut |table, difference| {
+            collector.add(table, difference)
+        })
+        .await?;
         for table in tables {
             let oid = table.oid;
-            let differences = collected.remove(&oid).unwrap_or_default().finish(task, table);
-            let only_values = only_values(oid);
-            outcomes.push((
-                oid,
-                differences.map(|differences| TableDifferences { only_values, ..differences }),
-            ));
+            outcomes.push((oid, collector.finish(table)));
         }
     }
     outcomes.retain(|(oid, _)| requested.contains_key(oid));
     Ok(outcomes)
+}
+
+/// Collects the differences that a repair needs in the tables of one topic.
+struct RepairCollector<'a> {
+    input: &'a RepairInput,
+    topic: &'a str,
+    deletes: DeleteCheck<'a>,
+    collected: BTreeMap<TableOid, Collected>,
+}
+
+impl<'a> RepairCollector<'a> {
+    fn new(input: &'a RepairInput, topic: &'a str) -> Self {
+        let deletes = DeleteCheck::new(&input.task, &input.owner, &input.target);
+        Self { input, topic, deletes, collected: BTreeMap::new() }
+    }
+
+    fn add(&mut self, table: &VerifiedTable, mut difference: DifferingKey) -> Result<(), Fault> {
+        let RepairInput { task, objects, request, .. } = self.input;
+        // If the table's rule omits deletes, the topic is meant to keep rows that the table no
+        // longer has.
+        let is_meant = difference.correction.is_for_extra_row()
+            && objects.tables().rule(&table.name).is_some_and(|rule| !rule.operations.delete);
+        let is_ignored =
+            difference.correction != Correction::Overwrite && self.restores_only_values(table.oid);
+        // After the table's rule has changed, an extra row is not ignored, because it may have
+        // values that the rule now hides.
+        if (is_meant && !table.history.has_new_rule)
+            || is_ignored
+            || !request.tables.contains_key(&table.oid)
+        {
+            return Ok(());
+        }
+
+        if is_meant {
+            difference.correction = Correction::Keep(Caveat::OperationsFiltered);
+        } else if table.caveats.contains(&Caveat::SharedTopic)
+            && matches!(difference.correction, Correction::Delete { .. })
+        {
+            difference.correction = Correction::Keep(Caveat::SharedTopic);
+        } else if request.mode == ComparisonMode::Repair {
+            self.deletes.apply(self.topic, &mut difference.correction)?;
+        }
+        self.collected.entry(table.oid).or_default().add(task, table, difference)
+    }
+
+    fn finish(&mut self, table: VerifiedTable) -> Result<TableDifferences<KeyFile>, Fault> {
+        let only_values = self.restores_only_values(table.oid);
+        let collected = self.collected.remove(&table.oid).unwrap_or_default();
+        let differences = collected.finish(&self.input.task, table)?;
+        Ok(TableDifferences { only_values, ..differences })
+    }
+
+    fn restores_only_values(&self, table: TableOid) -> bool {
+        self.input.request.tables.get(&table).is_some_and(|compared| compared.only_values)
+    }
 }

@@ -87,14 +87,7 @@ impl TableVerification<'_> {
             let previous = order.replace((scanned, (hash, file)));
             let restarted = previous
                 .is_some_and(|previous| previous.0 == scanned && previous.1 != (hash, file));
-            let types = |relation: &Relation| {
-                relation
-                    .columns
-                    .iter()
-                    .map(|column| (column.name.clone(), column.type_oid))
-                    .collect::<Vec<_>>()
-            };
-            if restarted || first.key != relation.key || types(first) != types(relation) {
+            if restarted || first.key != relation.key || !has_same_columns(first, relation) {
                 return Err(altered());
             }
 
@@ -144,4 +137,10 @@ impl TableVerification<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns whether the columns of two relations have the same names, types and order.
+fn has_same_columns(one: &Relation, other: &Relation) -> bool {
+    let columns = one.columns.iter().map(|column| (&column.name, column.type_oid));
+    columns.eq(other.columns.iter().map(|column| (&column.name, column.type_oid)))
 }

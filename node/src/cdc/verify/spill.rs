@@ -32,9 +32,11 @@ impl EntrySpill {
     /// Creates one of `spills` spills that are used at the same time. They divide `BUCKETS` among
     /// them, which limits the total number of files.
     pub(super) fn one_of(spills: usize) -> Self {
-        let bucket =
-            |_| BufWriter::with_capacity(BUFFER_BYTES, tempfile::spooled_tempfile(IN_MEMORY_BYTES));
-        Self { buckets: (0..BUCKETS.div_ceil(spills)).map(bucket).collect(), depth: 0 }
+        let buckets = (0..BUCKETS.div_ceil(spills))
+            .map(|_| tempfile::spooled_tempfile(IN_MEMORY_BYTES))
+            .map(|file| BufWriter::with_capacity(BUFFER_BYTES, file))
+            .collect();
+        Self { buckets, depth: 0 }
     }
 
     pub(super) fn push(&mut self, entry: &KeyEntry) -> Result<(), Fault> {

@@ -151,11 +151,13 @@ impl<'a> TargetCluster<'a> {
     /// Starts a window at the current end of each topic. The last stable offset can be much
     /// earlier, and a window from there would accept states that the topic has already lost.
     pub(super) fn open(&self, topics: &[&str]) -> Result<Vec<ComparisonWindow>, Fault> {
-        let empty = |topic: &&str| ComparisonWindow {
-            topic: (*topic).to_owned(),
-            ..ComparisonWindow::default()
-        };
-        let mut windows: Vec<_> = topics.iter().map(empty).collect();
+        let mut windows: Vec<_> = topics
+            .iter()
+            .map(|&topic| ComparisonWindow {
+                topic: topic.to_owned(),
+                ..ComparisonWindow::default()
+            })
+            .collect();
         for Log { topic, offsets, .. } in self.logs(topics)? {
             windows[topic].starts.push(offsets.end);
             windows[topic].log_starts.push(offsets.start);
@@ -190,13 +192,10 @@ impl<'a> TargetCluster<'a> {
             });
         reader.assign(&from.collect::<Vec<_>>(), ends)?;
 
-        let remaining = |reader: &RangeReader| -> i64 {
-            reader.unread().map(|range| range.end - range.start).sum()
-        };
-        let total = remaining(&reader);
+        let total = unread_offsets(&reader);
         let mut advanced_at = Instant::now();
         self.last_read.take();
-        while let before @ 1.. = remaining(&reader) {
+        while let before @ 1.. = unread_offsets(&reader) {
             let percent = (total - before) * 100 / total;
             let topic = reader.first_unread_slot().map_or("", |slot| topics[logs[slot].topic]);
             let report = || progress(format!("reading topic {topic}: {percent}%"));
@@ -230,7 +229,7 @@ impl<'a> TargetCluster<'a> {
                 }
             }
 
-            if remaining(&reader) < before {
+            if unread_offsets(&reader) < before {
                 advanced_at = Instant::now();
             } else if advanced_at.elapsed() > STALL_TIMEOUT {
                 return Err(reader
@@ -274,6 +273,10 @@ impl<'a> TargetCluster<'a> {
         let logs = partitions.into_iter().zip(offsets);
         Ok(logs.map(|((topic, partition), offsets)| Log { topic, partition, offsets }).collect())
     }
+}
+
+fn unread_offsets(reader: &RangeReader) -> i64 {
+    reader.unread().map(|range| range.end - range.start).sum()
 }
 
 /// Replaces the remedy of a denial, because the usual remedy names the rights that writing needs.

@@ -102,10 +102,14 @@ impl TopicComparison {
         accept: &mut dyn FnMut(DifferingKey) -> Result<(), Fault>,
     ) -> Result<Vec<TableTally>, Fault> {
         let mut fold = BucketFold::new(self.collector);
-        let report =
-            |percent| progress(format!("comparing topic {}: {percent}%", self.window.topic));
+        let topic = &self.window.topic;
         loop {
-            self.spill.pass(&mut fold, FOLD_BYTES_MAX, &report, accept)?;
+            self.spill.pass(
+                &mut fold,
+                FOLD_BYTES_MAX,
+                &|percent| progress(format!("comparing topic {topic}: {percent}%")),
+                accept,
+            )?;
             if let Some(tallies) = fold.finish_pass() {
                 return Ok(tallies);
             }

@@ -81,10 +81,11 @@ impl TruncateReader {
         let target = TargetCluster::new(&self.target)?;
         let topics: Vec<_> = by_topic.keys().copied().collect();
         for group in topics.chunks(GROUP_TOPICS_MAX) {
-            let begin = |window: ComparisonWindow| {
-                self.begin(&by_topic[&*window.topic], window, state, group.len())
-            };
-            let mut comparisons: Vec<_> = target.open(group)?.into_iter().map(begin).collect();
+            let mut comparisons: Vec<_> = target
+                .open(group)?
+                .into_iter()
+                .map(|window| self.begin(&by_topic[&*window.topic], window, state, group.len()))
+                .collect();
             TopicComparison::read_all(
                 comparisons.iter_mut().collect(),
                 &target,
@@ -123,10 +124,13 @@ impl TruncateReader {
         state: &TablePositions,
         group_size: usize,
     ) -> TopicComparison {
-        let has_topic = |name| {
-            self.rules.rule(name).is_some_and(|rule| self.rules.topic_of(rule) == window.topic)
-        };
-        let published = self.names.iter().filter(|(_, name)| has_topic(name)).map(|(oid, _)| *oid);
+        let published = self
+            .names
+            .iter()
+            .filter(|(_, name)| {
+                self.rules.rule(name).is_some_and(|rule| self.rules.topic_of(rule) == window.topic)
+            })
+            .map(|(oid, _)| *oid);
         let in_topic: BTreeSet<_> =
             published.chain(tables.iter().map(|table| table.relation.oid)).collect();
 

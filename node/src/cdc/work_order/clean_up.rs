@@ -180,8 +180,9 @@ impl Cleaner {
             let is_synchronizing = host.in_recovery && host.syncs_slots;
             if host.slot.as_ref().is_some_and(|slot| !(slot.synced && is_synchronizing)) {
                 let (_, sql) = hosts.take(host).await?;
-                let on_host = |fault| Fault { object: format!("host {}", host.address), ..fault };
-                let dropped = drop_now(&sql, name, &self.owner).await.map_err(on_host);
+                let dropped = drop_now(&sql, name, &self.owner)
+                    .await
+                    .map_err(|fault| Fault { object: format!("host {}", host.address), ..fault });
                 result = result.and(dropped);
             }
         }

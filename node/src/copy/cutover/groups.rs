@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tidewire_copy::cutover::{CutoverFinding, GroupChecks, share_warning, unsupported_client};
-use tidewire_copy::{ConsumerGroup, GroupMembership, GroupPartition, OffsetState, PartitionKey};
+use tidewire_copy::{ConsumerGroup, GroupMembership, OffsetState, PartitionKey};
 use tidewire_proto::cutover::v1::{self as pb, GroupState};
 use tidewire_proto::node::v1::CutoverFacts;
 use tidewire_shared::documents::spec::Delivery;
@@ -110,15 +110,7 @@ impl GroupInspection<'_> {
         let ends =
             facts.partitions.iter().map(|at| ((at.topic.clone(), at.partition), at.end_offset));
         let ends: BTreeMap<_, _> = ends.filter(|(at, _)| !self.cut_over.contains(&at.0)).collect();
-        // Allow a lag of one offset, because a consumer that has read everything may stay before
-        // the last transaction marker.
-        let is_behind = |(at, offsets): (&PartitionKey, &GroupPartition)| {
-            offsets
-                .source
-                .as_ref()
-                .is_some_and(|commit| Some(commit.offset + 1) < ends.get(at).copied().flatten())
-        };
-        let behind = groups.iter().filter(|group| group.partitions.iter().any(is_behind));
+        let behind = groups.iter().filter(|group| is_behind(group, &ends));
         let has_unread: BTreeSet<_> = behind.map(|group| group.name.as_str()).collect();
         facts.groups = groups
             .iter()
@@ -152,11 +144,12 @@ impl GroupInspection<'_> {
     /// Checks the client IDs of the moving groups' members in both clusters.
     fn unsupported_clients(&self, groups: &[ConsumerGroup]) -> Result<Vec<CutoverFinding>, Fault> {
         let InspectedTask { spec, source, target, .. } = self.task;
-        let is_moving = |group: &&ConsumerGroup| {
-            !group.is_share && group.partitions.keys().any(|at| !self.cut_over.contains(&at.0))
-        };
-        let moving: BTreeMap<_, _> =
-            groups.iter().filter(is_moving).map(|group| (&*group.name, group)).collect();
+        let moving: BTreeMap<_, _> = groups
+            .iter()
+            .filter(|group| !group.is_share)
+            .filter(|group| group.partitions.keys().any(|at| !self.cut_over.contains(&at.0)))
+            .map(|group| (&*group.name, group))
+            .collect();
         if spec.delivery != Delivery::ExactlyOnce || moving.is_empty() {
             return Ok(Vec::new());
         }
@@ -242,4 +235,14 @@ impl GroupInspection<'_> {
             is_active_on_target: group.on_target == GroupMembership::Active,
         })
     }
+}
+
+/// Returns whether a group has unread records before the end offset of a source partition.
+fn is_behind(group: &ConsumerGroup, ends: &BTreeMap<PartitionKey, Option<i64>>) -> bool {
+    group.partitions.iter().any(|(at, offsets)| {
+        let end = ends.get(at).copied().flatten();
+        // Allow a lag of one offset, because a consumer that has read everything may stay before
+        // the last transaction marker.
+        offsets.source.as_ref().is_some_and(|commit| Some(commit.offset + 1) < end)
+    })
 }

@@ -160,7 +160,8 @@ impl CopyWriter {
         }
         if let RecordDecision::Reject(fault) = decision {
             if self.checks.bad_records.handle(
-                (slot, record),
+                slot,
+                record,
                 &fault,
                 writer,
                 &mut self.pending.counters,

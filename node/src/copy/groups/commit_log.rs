@@ -80,7 +80,8 @@ impl CommitLog {
         Ok(changed)
     }
 
-    pub(super) fn get(&self, group: &str, (topic, number): &PartitionKey) -> CommitHistory {
+    pub(super) fn get(&self, group: &str, at: &PartitionKey) -> CommitHistory {
+        let (topic, number) = at;
         let found = self.histories.get(group).zip(index_of(&self.partitions, (topic, *number)));
         found.map(|(histories, index)| histories.get(index)).unwrap_or_default()
     }

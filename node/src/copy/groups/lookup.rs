@@ -93,15 +93,7 @@ impl TranslationClusters<'_> {
         translate: impl Fn(&mut Translator<'_, ClusterLog<'_>>, &PartitionKey, i64) -> Result<T, Fault>
         + Sync,
     ) {
-        let cancelled = || {
-            Fault::new(
-                FaultKind::TargetBusy,
-                "consumer groups",
-                "could not all be translated in time",
-            )
-        };
-        let progress =
-            |_| if is_cancelled() { Err(cancelled().remedy("try again")) } else { Ok(()) };
+        let progress = |_| if is_cancelled() { Err(out_of_time()) } else { Ok(()) };
 
         in_parallel(lookups, THREADS, |lookups| {
             let mut logs = (
@@ -126,6 +118,11 @@ impl TranslationClusters<'_> {
             }
         });
     }
+}
+
+fn out_of_time() -> Fault {
+    Fault::new(FaultKind::TargetBusy, "consumer groups", "could not all be translated in time")
+        .remedy("try again")
 }
 
 /// Reads records from the currently selected partition of a cluster. Connects only when it has to

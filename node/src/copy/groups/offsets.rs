@@ -94,12 +94,12 @@ impl GroupOffsets {
         self.log.refresh()?;
         let earlier = self.log.groups().filter(|name| self.sync.selects(name));
         let names: BTreeSet<_> = listed.members.keys().chain(earlier).collect();
-        let group = |name: &String| ConsumerGroup {
+        let groups = names.into_iter().map(|name| ConsumerGroup {
             is_synchronized: self.sync.selects(name),
             on_source: listed.members.get(name).copied().unwrap_or_default(),
             ..listed.group(name)
-        };
-        Ok(names.into_iter().map(group).collect())
+        });
+        Ok(groups.collect())
     }
 
     pub(super) fn read_sources(&self, source: &ClusterClient, groups: &mut [ConsumerGroup]) {
@@ -109,13 +109,12 @@ impl GroupOffsets {
     /// Returns whether the group needs no update: the task has committed an exact translation of
     /// each source offset that was read, and has no history in any other partition.
     pub(super) fn is_current(&self, group: &ConsumerGroup) -> bool {
-        let is_current = |(at, offsets): (&PartitionKey, &GroupPartition)| {
-            let history = self.log.get(&group.name, &self.targets[at]);
-            offsets.source.as_ref().is_some_and(|source| history.is_current(source.offset))
-        };
         group.fault.is_none()
             && group.partitions.len() == self.log.count(&group.name)
-            && group.partitions.iter().all(is_current)
+            && group.partitions.iter().all(|(at, offsets)| {
+                let history = self.log.get(&group.name, &self.targets[at]);
+                offsets.source.as_ref().is_some_and(|source| history.is_current(source.offset))
+            })
     }
 
     /// Completes groups whose source offsets have been read. Adds their offsets and membership on
@@ -339,11 +338,9 @@ impl GroupOffsets {
     /// Makes the changes, except to offsets that another client has changed since they were read.
     fn apply(&self, Update { group, changes }: &mut Update<'_>) -> Result<(), Fault> {
         let now = self.fetch(&self.target, &self.sources, group)?;
-        let progress =
-            |commit: &OffsetCommit| (commit.offset, commit.is_exceeded(), commit.metadata.clone());
         changes.retain(|(at, _)| {
-            now.get(&self.targets[at]).map(progress)
-                == group.partitions[at].target.as_ref().map(progress)
+            now.get(&self.targets[at]).map(commit_state)
+                == group.partitions[at].target.as_ref().map(commit_state)
         });
 
         let mut commits = Vec::new();
@@ -389,6 +386,11 @@ impl GroupOffsets {
     }
 }
 
+/// Returns the parts of a commit that show whether another client has changed it.
+fn commit_state(commit: &OffsetCommit) -> (i64, bool, &str) {
+    (commit.offset, commit.is_exceeded(), &commit.metadata)
+}
+
 /// Runs `work` for all groups without an error, and stores its errors in them. After a timeout, the
 /// further groups of a thread get the same error without a request.
 fn for_each(
@@ -422,12 +424,13 @@ pub(in crate::copy) fn read_all(
             .collect();
         Ok(())
     });
-    let offsets = |group: ConsumerGroup| {
-        group
-            .partitions
-            .into_iter()
-            .filter_map(|(at, offsets)| Some((at, offsets.source?.offset)))
-            .collect()
-    };
-    groups.into_iter().map(|group| (group.name.clone(), offsets(group))).collect()
+    groups.into_iter().map(|group| (group.name.clone(), source_offsets(group))).collect()
+}
+
+fn source_offsets(group: ConsumerGroup) -> BTreeMap<PartitionKey, i64> {
+    group
+        .partitions
+        .into_iter()
+        .filter_map(|(at, offsets)| Some((at, offsets.source?.offset)))
+        .collect()
 }

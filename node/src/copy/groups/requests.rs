@@ -127,15 +127,16 @@ impl ClusterClient {
 }
 
 fn by_partition(offsets: Vec<GroupOffset>) -> BTreeMap<PartitionKey, OffsetCommit> {
-    let entry = |GroupOffset { topic, partition, offset, metadata }| {
-        ((topic, partition), OffsetCommit { offset, metadata, acknowledged: None })
-    };
-    offsets.into_iter().map(entry).collect()
+    offsets
+        .into_iter()
+        .map(|GroupOffset { topic, partition, offset, metadata }| {
+            ((topic, partition), OffsetCommit { offset, metadata, acknowledged: None })
+        })
+        .collect()
 }
 
-pub(super) fn group_offset(
-    (topic, partition): &PartitionKey,
-    OffsetCommit { offset, metadata, .. }: OffsetCommit,
-) -> GroupOffset {
+pub(super) fn group_offset(at: &PartitionKey, commit: OffsetCommit) -> GroupOffset {
+    let (topic, partition) = at;
+    let OffsetCommit { offset, metadata, .. } = commit;
     GroupOffset { topic: topic.clone(), partition: *partition, offset, metadata }
 }

@@ -84,7 +84,7 @@ impl CopyPipelineBuilder<'_> {
         }
         let serial = self.start.claim.serial;
         let sink = target
-            .sink(serial, &topics, self.task.delivery, (self.telemetry, lease.clone(), &kill))
+            .sink(serial, &topics, self.task.delivery, self.telemetry, lease.clone(), &kill)
             .await?;
 
         let slots = self.slots(&topics, &maps)?;
@@ -440,13 +440,17 @@ fn configs(
 /// Caps the batch size at one second of the task's rate limits, because the throttle cannot split a
 /// batch.
 fn cap_to_rate_limits(limits: SourceLimits, allowed: &Limits) -> SourceLimits {
-    let cap = |limit: usize, allowed: u64| match usize::try_from(allowed) {
-        Ok(allowed) if allowed > 0 => limit.min(allowed),
-        _ => limit,
-    };
     SourceLimits {
-        batch_records: cap(limits.batch_records, allowed.rows_per_second),
-        batch_bytes: cap(limits.batch_bytes, allowed.bytes_per_second.0),
+        batch_records: cap_to_rate(limits.batch_records, allowed.rows_per_second),
+        batch_bytes: cap_to_rate(limits.batch_bytes, allowed.bytes_per_second.0),
         ..limits
+    }
+}
+
+/// Caps `limit` at `per_second`. A rate of zero is unlimited.
+fn cap_to_rate(limit: usize, per_second: u64) -> usize {
+    match usize::try_from(per_second) {
+        Ok(per_second) if per_second > 0 => limit.min(per_second),
+        _ => limit,
     }
 }

@@ -18,17 +18,10 @@ impl KafkaStartup<'_> {
         &mut self,
         mut position: KafkaPosition,
     ) -> Result<KafkaPosition, Fault> {
-        let is_new = |position: &KafkaPosition, topic: &str, partition: u32| {
-            position
-                .topics
-                .get(topic)
-                .and_then(|known| known.maps.get(&partition))
-                .is_some_and(|map| map.points.is_empty())
-        };
         let has_new = self
             .layout
             .partitions()
-            .any(|at| is_new(&position, &at.copied.source.name, at.partition));
+            .any(|at| is_new_partition(&position, &at.copied.source.name, at.partition));
         if !has_new || self.task.existing_data != ExistingData::Append {
             return Ok(position);
         }
@@ -59,7 +52,7 @@ impl KafkaStartup<'_> {
             maps => maps?,
         };
 
-        maps.retain(|(topic, partition), _| is_new(&position, topic, *partition));
+        maps.retain(|(topic, partition), _| is_new_partition(&position, topic, *partition));
         if maps.is_empty() {
             return Ok(position);
         }
@@ -85,4 +78,13 @@ impl KafkaStartup<'_> {
         blocking(move || MapStore::open(&task, &cluster, &id)?.save(maps.iter())).await?;
         Ok(position)
     }
+}
+
+/// Returns whether a partition has an offset map without any points yet.
+fn is_new_partition(position: &KafkaPosition, topic: &str, partition: u32) -> bool {
+    position
+        .topics
+        .get(topic)
+        .and_then(|known| known.maps.get(&partition))
+        .is_some_and(|map| map.points.is_empty())
 }

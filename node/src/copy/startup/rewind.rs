@@ -40,7 +40,8 @@ struct StoppedShard<'a> {
 /// error.
 pub(crate) async fn rewind(
     task: &KafkaTask,
-    (shards, predecessors): (&[ShardAssignment], &[Vec<RetiredShard>]),
+    shards: &[ShardAssignment],
+    predecessors: &[Vec<RetiredShard>],
     targets: &[CopyRewindTarget],
     cluster: &ClusterId,
     node: &NodeName,
@@ -63,7 +64,7 @@ pub(crate) async fn rewind(
             Some(latest) => stopped.push(StoppedShard { shard, epoch, target, latest }),
             // If a target names one of this shard's partitions, that partition is rejected
             // individually.
-            None if targets.iter().all(|item| item.partition.is_some()) => {}
+            None if targets.iter().all(|target| target.partition.is_some()) => {}
             None => return Err(not_started(task, shard)),
         }
     }

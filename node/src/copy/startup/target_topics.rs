@@ -45,9 +45,10 @@ impl TargetPreparation<'_> {
         let described = self.target.retry_if_stale(
             || self.describe(topics),
             |described| {
-                described
-                    .iter()
-                    .any(|response| self.was_deleted(response) || self.has_shrunk(response))
+                described.iter().any(|(name, facts)| match facts {
+                    Some(facts) => self.has_shrunk(name, facts),
+                    None => self.was_deleted(name),
+                })
             },
         )?;
 
@@ -65,11 +66,11 @@ impl TargetPreparation<'_> {
         loop {
             let described = self.describe(topics)?;
             let pending =
-                topics.iter().zip(&described).find(|(topic, described)| match &described.1 {
+                topics.iter().zip(&described).find(|(topic, (name, facts))| match facts {
                     Some(facts) => {
-                        facts.partitions < topic.source.partitions && !self.has_shrunk(described)
+                        facts.partitions < topic.source.partitions && !self.has_shrunk(name, facts)
                     }
-                    None => !self.was_deleted(described),
+                    None => !self.was_deleted(name),
                 });
             match pending {
                 None => return Ok((described, log_lines)),
@@ -121,17 +122,16 @@ impl TargetPreparation<'_> {
         responses.into_iter().map(|(name, response)| Ok((name, response?))).collect()
     }
 
-    /// Returns whether a target topic that the shard has written to is missing.
-    fn was_deleted(&self, (name, facts): &(String, Option<TopicFacts>)) -> bool {
-        facts.is_none() && self.pinned.contains_key(name.as_str())
+    /// Returns whether a missing target topic is one that the shard has written to.
+    fn was_deleted(&self, missing_topic: &str) -> bool {
+        self.pinned.contains_key(missing_topic)
     }
 
     /// Returns whether a target topic has fewer partitions than when it was pinned, which means
     /// that it was recreated. Adding partitions would hide this on brokers without topic IDs
     /// (before 2.8).
-    fn has_shrunk(&self, (name, facts): &(String, Option<TopicFacts>)) -> bool {
-        let pinned = self.pinned.get(name.as_str());
-        facts.as_ref().zip(pinned).is_some_and(|(facts, pinned)| facts.partitions < *pinned)
+    fn has_shrunk(&self, name: &str, facts: &TopicFacts) -> bool {
+        self.pinned.get(name).is_some_and(|pinned| facts.partitions < *pinned)
     }
 
     /// Creates the missing topics. Tolerates another shard of the task creating them concurrently.
@@ -144,7 +144,7 @@ impl TargetPreparation<'_> {
         let missing = topics
             .iter()
             .zip(described)
-            .filter(|(_, response)| response.1.is_none() && !self.was_deleted(response));
+            .filter(|(_, (name, facts))| facts.is_none() && !self.was_deleted(name));
         let missing: Vec<&CopiedTopic> = missing.map(|(topic, _)| *topic).collect();
         if missing.is_empty() {
             return Ok(false);
@@ -176,13 +176,7 @@ impl TargetPreparation<'_> {
         for ((name, created), (wanted, plan)) in
             outcomes.into_iter().zip(wanted.into_iter().zip(plans))
         {
-            // Report a configuration error as a denial of this one topic, so that the other topics
-            // can continue.
-            let refused = |fault: Fault| match fault.kind {
-                FaultKind::Configuration => Fault { kind: FaultKind::TargetDenied, ..fault },
-                _ => fault,
-            };
-            if created.map_err(refused)? {
+            if created.map_err(as_topic_denial)? {
                 let omitted: Vec<_> = wanted
                     .configs
                     .keys()
@@ -235,12 +229,10 @@ impl TargetPreparation<'_> {
         let undersized: Vec<(&str, u32)> = topics
             .iter()
             .zip(described)
-            .filter(|(topic, described)| {
-                let undersized = described
-                    .1
-                    .as_ref()
-                    .is_some_and(|facts| facts.partitions < topic.source.partitions);
-                undersized && !self.has_shrunk(described)
+            .filter(|(topic, (name, facts))| {
+                facts.as_ref().is_some_and(|facts| {
+                    facts.partitions < topic.source.partitions && !self.has_shrunk(name, facts)
+                })
             })
             .map(|(topic, _)| (topic.target.as_str(), topic.source.partitions))
             .collect();
@@ -265,6 +257,14 @@ impl TargetPreparation<'_> {
             }
         }
         Ok(true)
+    }
+}
+
+/// Reports a configuration error as a denial of one topic, so that the other topics can continue.
+fn as_topic_denial(fault: Fault) -> Fault {
+    match fault.kind {
+        FaultKind::Configuration => Fault { kind: FaultKind::TargetDenied, ..fault },
+        _ => fault,
     }
 }
 

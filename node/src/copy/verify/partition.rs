@@ -50,9 +50,8 @@ impl CopyVerification<'_> {
     pub(super) fn logs(&self, partition: &ComparedPartition<'_>) -> Result<Logs, Fault> {
         let InspectedTask { source, target, .. } = self.task;
         let ComparedPartition { topic, number, .. } = *partition;
-        let is_recreated = || self.copied[&topic.source.name].id.differs_from(topic.source.id);
         let copied = match copied_offset(&self.copied, &topic.source.name, number) {
-            Some(offset) if !is_recreated() => offset,
+            Some(offset) if !self.is_recreated(topic) => offset,
             _ => {
                 let fault =
                     Fault::new(FaultKind::SourceState, "the partition", "has not been copied");
@@ -75,6 +74,11 @@ impl CopyVerification<'_> {
             copied,
             is_held_back,
         })
+    }
+
+    /// Returns whether a source topic, which must have been copied, was recreated since then.
+    fn is_recreated(&self, topic: &CopiedTopic) -> bool {
+        self.copied[&topic.source.name].id.differs_from(topic.source.id)
     }
 
     /// Compares a small partition whole, and samples of a large one. A difference counts only if a

@@ -44,22 +44,23 @@ impl ReadTopics {
             return Ok(Vec::new());
         };
 
-        let progress = |activity| verification.progress(activity);
         // If the task copies schemas, plan that copy, which shows why missing schemas are not being
         // copied.
         let action =
             if settings.sync { MissingSchemaAction::Plan } else { MissingSchemaAction::Compare };
         let check = Registries::new(settings).and_then(|mut registries| {
-            SchemaCheck::run(&mut registries, self.topics, action, &progress)
+            SchemaCheck::run(&mut registries, self.topics, action, &|activity| {
+                verification.progress(activity)
+            })
         });
         verification.check()?;
         let check = match check {
             Ok(check) => check,
             Err(fault) => {
-                let failed = |topic: &CopiedTopic| {
-                    unknown(subject(&topic.source.name, &topic.target), &fault)
-                };
-                return Ok(topics.iter().map(failed).collect());
+                let failed = topics
+                    .iter()
+                    .map(|topic| unknown(subject(&topic.source.name, &topic.target), &fault));
+                return Ok(failed.collect());
             }
         };
         verification.warn(check.warnings);

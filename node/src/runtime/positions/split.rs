@@ -1,7 +1,7 @@
 //! Divides a large position into a small record and its parts
 //! (docs/adr/0070-store-large-positions-in-parts.md).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidewire_kafka::positions::{PartKind, PositionParts};
@@ -87,11 +87,8 @@ impl PositionSplitter {
             parts.set_all(PartKind::TablePage, pages);
         }
 
-        let origins_of = |position: &PgPosition| {
-            position.tables.as_ref().map(|tables| Arc::clone(&tables.topic_origins))
-        };
-        let origins = origins_of(position);
-        if previous.is_none_or(|previous| origins_of(&previous) != origins) {
+        let origins = topic_origins(position);
+        if previous.is_none_or(|previous| topic_origins(&previous) != origins) {
             let origins = origins.iter().flat_map(|origins| origins.iter());
             parts.set_all(
                 PartKind::TopicOrigin,
@@ -120,6 +117,10 @@ impl PositionSplitter {
             parts.set_all(PartKind::SourceTopic, all);
         }
     }
+}
+
+fn topic_origins(position: &PgPosition) -> Option<&Arc<BTreeMap<String, u64>>> {
+    position.tables.as_ref().map(|tables| &tables.topic_origins)
 }
 
 fn table_part(page: pb::PgPosition) -> pb::PositionRecord {

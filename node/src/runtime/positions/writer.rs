@@ -118,7 +118,7 @@ impl PositionWriter {
         let mut record = pb::PositionRecord {
             lineage: self.lineage,
             source: self.provenance.source.clone(),
-            ..header(entry, (&self.task, &self.node), as_of)
+            ..header(entry, &self.task, &self.node, as_of)
         };
         let position = entry.position.by_route();
         let is_split = !self.details.parts.is_empty()

@@ -55,7 +55,7 @@ impl LeasedSink {
     ) -> Result<PositionHint, Fault> {
         self.wait_for_delivery()?;
         fault_point::reach("after_flush");
-        Ok(report(entry, (&self.task, &self.node), &self.telemetry))
+        Ok(report(entry, &self.task, &self.node, &self.telemetry))
     }
 
     pub(super) fn abandon(&mut self) {

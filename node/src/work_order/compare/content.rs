@@ -46,12 +46,12 @@ impl<'a> ContentReader<'a> {
         record: &SourceRecord<'_>,
         envelopes: &mut EnvelopeReader,
     ) -> Result<(RecordContent, RecordProvenance), Fault> {
-        let header = |(name, value): (&[u8], Option<&[u8]>)| {
+        let headers = record.headers.iter().map(|(name, value)| {
             (String::from_utf8_lossy(name).into_owned(), value.map(<[u8]>::to_vec))
-        };
+        });
         let mut content = RecordContent {
             key: record.key.map(<[u8]>::to_vec),
-            headers: record.headers.iter().map(header).collect(),
+            headers: headers.collect(),
             bytes: record.value.map(<[u8]>::to_vec),
             json: Value::Null,
             has_column_names: false,
@@ -75,11 +75,10 @@ impl<'a> ContentReader<'a> {
         let flatten = task.format.debezium.flatten.as_deref();
         let (fields, headers) =
             flatten.map_or((&[][..], &[][..]), |flatten| (&flatten.fields, &flatten.headers));
-        let is_of_run = |added: &&AddedField| RUN_FIELDS.contains(&added.from.as_str());
         let pointers = match provenance {
             RecordProvenance::Unknown => fields
                 .iter()
-                .filter(is_of_run)
+                .filter(|field| is_run_field(field))
                 .map(|field| format!("/{}", field.name))
                 .collect::<Vec<_>>(),
             _ => RUN_FIELDS.map(|path| format!("/{}", path.replace('.', "/"))).into(),
@@ -90,7 +89,7 @@ impl<'a> ContentReader<'a> {
 
         for (name, value) in &mut content.headers {
             if name == RUN_HEADER
-                || headers.iter().filter(is_of_run).any(|header| header.name == *name)
+                || headers.iter().any(|header| is_run_field(header) && header.name == *name)
             {
                 *value = None;
             }
@@ -100,6 +99,10 @@ impl<'a> ContentReader<'a> {
             || task.objects.iter().all(|rule| rule.outbox.is_none());
         Ok((content, provenance))
     }
+}
+
+fn is_run_field(added: &AddedField) -> bool {
+    RUN_FIELDS.contains(&added.from.as_str())
 }
 
 impl RecordContent {

@@ -80,12 +80,8 @@ impl<'a> PageReader<'a> {
         let mut is_on_time = true;
 
         while is_on_time && self.limit > 0 && unread.iter().any(|range| !range.is_empty()) {
-            let split_off = |range: &mut Range<i64>| {
-                let end = range.end;
-                range.end = range.start.max(end.saturating_sub(step));
-                range.end..end
-            };
-            let mut ranges: Vec<_> = unread.iter_mut().map(split_off).collect();
+            let mut ranges: Vec<_> =
+                unread.iter_mut().map(|range| split_off_end(range, step)).collect();
             is_on_time = self.read(&mut ranges, |entry| {
                 // Skipping records before an evicted one keeps the page free of gaps.
                 if entry.offset >= unread[entry.partition].start {
@@ -168,12 +164,14 @@ impl<'a> PageReader<'a> {
     ) -> Result<bool, Fault> {
         let indexes: Vec<_> =
             (0..ranges.len()).filter(|index| !ranges[*index].is_empty()).collect();
-        let start_of = |&index: &usize| {
-            let (topic, partition) = self.partitions[index];
-            let offset = ranges[index].start;
-            SourcePartition { topic: topic.to_owned(), partition, offset, leader_epoch: None }
-        };
-        let from: Vec<_> = indexes.iter().map(start_of).collect();
+        let from: Vec<_> = indexes
+            .iter()
+            .map(|&index| {
+                let (topic, partition) = self.partitions[index];
+                let offset = ranges[index].start;
+                SourcePartition { topic: topic.to_owned(), partition, offset, leader_epoch: None }
+            })
+            .collect();
 
         let timeout = self.deadline.saturating_duration_since(Instant::now());
         let finished = scan(self.settings, &from, timeout, &|| false, |slot, item| {
@@ -228,6 +226,13 @@ impl<'a> PageReader<'a> {
         }
         MergeEntry { partition: index, offset, timestamp, bytes: record.encoded_len(), record }
     }
+}
+
+/// Removes up to `count` offsets from the end of `range`, and returns them.
+fn split_off_end(range: &mut Range<i64>, count: i64) -> Range<i64> {
+    let end = range.end;
+    range.end = range.start.max(end.saturating_sub(count));
+    range.end..end
 }
 
 fn unfinished_search() -> String {

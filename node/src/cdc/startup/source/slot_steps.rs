@@ -79,17 +79,16 @@ impl SourceSide {
             .remedy("create the slot, or set source.slot.mode: managed"));
         }
 
-        let on_blocked = |fault: &Fault| {
-            telemetry.set_startup_blocked_by(fault);
-            true
-        };
         let server = SlotServer::for_new_slot(&self.source, primary, name).await?;
         let created = server.create_slot(
             primary,
             name,
             self.spec.slot_failover,
             SLOT_WAIT_REPORT_INTERVAL,
-            on_blocked,
+            |blocker| {
+                telemetry.set_startup_blocked_by(blocker);
+                true
+            },
         );
         Ok(SlotOrigin::Created { consistent_point: created.await? })
     }
