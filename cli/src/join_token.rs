@@ -21,16 +21,17 @@ pub(crate) fn encode(ca_fingerprint: &[u8], secret: &str) -> String {
 }
 
 pub(crate) fn decode(token: &TokenText) -> Result<JoinToken, CommandError> {
-    let decoded = || {
-        let (fingerprint, secret) = token.expose().strip_prefix(PREFIX)?.split_once('.')?;
-        let ca_fingerprint = URL_SAFE_NO_PAD.decode(fingerprint).ok()?.try_into().ok()?;
-        Some(JoinToken { ca_fingerprint, secret: secret.to_owned().into() })
-    };
-    decoded().ok_or_else(|| {
+    parse(token.expose()).ok_or_else(|| {
         CommandError::invalid(
             "join token",
             format_args!("is incomplete or does not start with {PREFIX}"),
         )
         .remedy("use the whole line that `tidewire cluster join-token` prints")
     })
+}
+
+fn parse(text: &str) -> Option<JoinToken> {
+    let (fingerprint, secret) = text.strip_prefix(PREFIX)?.split_once('.')?;
+    let ca_fingerprint = URL_SAFE_NO_PAD.decode(fingerprint).ok()?.try_into().ok()?;
+    Some(JoinToken { ca_fingerprint, secret: secret.to_owned().into() })
 }

@@ -9,16 +9,19 @@ use tidewire_client::CommandError;
 
 /// Spawns a thread that exits this process when stdin closes.
 pub(crate) fn exit_with_parent() -> Result<(), CommandError> {
-    let watch = || {
-        let mut byte = [0];
-        while matches!(std::io::stdin().read(&mut byte), Ok(1..)) {}
-        tracing::warn!("parent process has exited; shutting down");
-        std::process::exit(1);
-    };
-    std::thread::Builder::new().name("parent-watchdog".to_owned()).spawn(watch).map(drop).map_err(
-        |error| {
+    std::thread::Builder::new()
+        .name("parent-watchdog".to_owned())
+        .spawn(exit_at_end_of_stdin)
+        .map(drop)
+        .map_err(|error| {
             CommandError::failed("parent watchdog thread", error)
                 .remedy("raise the limit on threads")
-        },
-    )
+        })
+}
+
+fn exit_at_end_of_stdin() {
+    let mut byte = [0];
+    while matches!(std::io::stdin().read(&mut byte), Ok(1..)) {}
+    tracing::warn!("parent process has exited; shutting down");
+    std::process::exit(1);
 }

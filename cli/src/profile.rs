@@ -30,12 +30,9 @@ impl Profiles {
     }
 
     pub(crate) fn save(&self) -> Result<(), CommandError> {
-        let failed = |reason: String| {
-            CommandError::failed("profile file", reason)
-                .remedy("set TIDEWIRE_PROFILES_FILE to its path")
-        };
-        let path = path().ok_or_else(|| failed("this user has no home directory".to_owned()))?;
-        let text = serde_saphyr::to_string(self).map_err(|error| failed(error.to_string()))?;
+        let path = path().ok_or_else(|| save_failure("this user has no home directory"))?;
+        let text =
+            serde_saphyr::to_string(self).map_err(|error| save_failure(&error.to_string()))?;
         private_file::replace(&path, text)
     }
 
@@ -47,6 +44,10 @@ impl Profiles {
             )
         })
     }
+}
+
+fn save_failure(reason: &str) -> CommandError {
+    CommandError::failed("profile file", reason).remedy("set TIDEWIRE_PROFILES_FILE to its path")
 }
 
 /// Combines the flags with the environment and a profile.
@@ -88,8 +89,11 @@ pub(crate) fn parse<T: DeserializeOwned>(file: &Path) -> Result<T, CommandError>
 }
 
 fn path() -> Option<PathBuf> {
-    let from_env = |name| variable(name).map(PathBuf::from);
     let config =
-        from_env("XDG_CONFIG_HOME").or_else(|| Some(std::env::home_dir()?.join(".config")));
-    from_env("TIDEWIRE_PROFILES_FILE").or_else(|| Some(config?.join("tidewire/profiles.yaml")))
+        path_variable("XDG_CONFIG_HOME").or_else(|| Some(std::env::home_dir()?.join(".config")));
+    path_variable("TIDEWIRE_PROFILES_FILE").or_else(|| Some(config?.join("tidewire/profiles.yaml")))
+}
+
+fn path_variable(name: &str) -> Option<PathBuf> {
+    variable(name).map(PathBuf::from)
 }

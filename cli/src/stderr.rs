@@ -28,8 +28,9 @@ static QUEUE: OnceLock<Queue> = OnceLock::new();
 
 /// Makes [`write()`] and the messages of panics use a thread from now on.
 pub(crate) fn write_in_background() -> io::Result<()> {
-    let report = |messages| tracing::warn!(messages, "log messages could not be written");
-    let queue = Queue::start(io::stderr(), report)?;
+    let queue = Queue::start(io::stderr(), |messages| {
+        tracing::warn!(messages, "log messages could not be written");
+    })?;
     QUEUE.get_or_init(|| queue);
     std::panic::set_hook(Box::new(|panic| write(&describe(panic))));
     Ok(())

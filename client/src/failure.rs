@@ -32,6 +32,36 @@ pub enum ExitStatus {
     Removed = 8,
 }
 
+/// The error codes that a client acts on. [`CommandError::code`] can also hold others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
+#[strum(serialize_all = "snake_case")]
+pub enum AdminErrorCode {
+    /// The request is invalid.
+    Invalid,
+    /// The object does not exist.
+    NotFound,
+    /// The name is taken.
+    AlreadyExists,
+    /// The current state does not allow the request.
+    Refused,
+    /// A precheck has failed.
+    PrecheckFailed,
+    /// The coordinator cannot serve the request now, and the request had no effect.
+    Unavailable,
+    /// A system that the request depends on did not answer.
+    Unreachable,
+    /// The request may or may not have taken effect.
+    UnknownOutcome,
+    /// The coordinator has reached its connection limit.
+    TooManyConnections,
+    /// The coordinator's release does not have the method.
+    Unimplemented,
+    /// The token is missing or invalid.
+    Unauthenticated,
+    /// The caller has sent too many invalid tokens.
+    TooManyFailedLogins,
+}
+
 /// The error that ends a command or a request to the console.
 #[derive(Clone, Debug, Serialize)]
 pub struct CommandError {
@@ -115,17 +145,21 @@ impl CommandError {
 
     /// Combines `failures` into one error, or returns `None` if there are none.
     pub fn all(failures: impl IntoIterator<Item = Self>) -> Option<Self> {
-        let flatten = |failure: Self| {
-            if failure.details.problems.is_empty() {
-                vec![failure]
-            } else {
-                failure.details.problems
-            }
-        };
-        let problems: Vec<_> = failures.into_iter().flat_map(flatten).collect();
+        let problems: Vec<_> = failures.into_iter().flat_map(Self::into_problems).collect();
         let mut first = problems.first()?.clone();
         first.details.problems = problems;
         Some(first)
+    }
+
+    /// Returns the errors that this one combines, or else this one alone.
+    fn into_problems(self) -> Vec<Self> {
+        if self.details.problems.is_empty() { vec![self] } else { self.details.problems }
+    }
+
+    /// Whether the error has the given code.
+    #[must_use]
+    pub fn has_code(&self, code: AdminErrorCode) -> bool {
+        self.code.parse::<AdminErrorCode>() == Ok(code)
     }
 
     /// Sets the remedy.
@@ -144,14 +178,17 @@ impl CommandError {
         let Some(detail) = detail_of(status) else {
             return Self::new(exit, code, object, status.message()).remedy(remedy);
         };
-        let exit = match detail.code.as_str() {
-            "invalid" => ExitStatus::Usage,
-            "not_found" => ExitStatus::NotFound,
-            "already_exists" | "refused" => ExitStatus::Refused,
-            "precheck_failed" => ExitStatus::PrecheckFailed,
-            "unavailable" | "unreachable" | "unknown_outcome" | "too_many_connections" => {
-                ExitStatus::Unreachable
-            }
+        let exit = match detail.code.parse::<AdminErrorCode>() {
+            Ok(AdminErrorCode::Invalid) => ExitStatus::Usage,
+            Ok(AdminErrorCode::NotFound) => ExitStatus::NotFound,
+            Ok(AdminErrorCode::AlreadyExists | AdminErrorCode::Refused) => ExitStatus::Refused,
+            Ok(AdminErrorCode::PrecheckFailed) => ExitStatus::PrecheckFailed,
+            Ok(
+                AdminErrorCode::Unavailable
+                | AdminErrorCode::Unreachable
+                | AdminErrorCode::UnknownOutcome
+                | AdminErrorCode::TooManyConnections,
+            ) => ExitStatus::Unreachable,
             _ => exit,
         };
         let object = if detail.object.is_empty() { object } else { &detail.object };

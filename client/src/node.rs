@@ -2,10 +2,12 @@
 
 use tidewire_proto::admin::v1 as pb;
 
+use crate::status::{ParsedNode, ReportedNodeState};
+
 /// Whether the leader receives no heartbeats from the node.
 #[must_use]
 pub fn is_absent(node: &pb::Node) -> bool {
-    matches!(node.state.as_str(), "gone" | "silent")
+    matches!(node.state(), Some(ReportedNodeState::Gone | ReportedNodeState::Silent))
 }
 
 /// Whether a difference from the leader's clock is more than the usual delay of a heartbeat.

@@ -13,17 +13,18 @@ const FORM: &str = "use the form TOPIC:PARTITION:OFFSET, such as orders:0:1200, 
 /// If there is none, or one has another form.
 pub fn parse(text: &str) -> Result<Vec<PartitionOffset>, CommandError> {
     let words = text.split(|c: char| c.is_whitespace() || c == ',').filter(|word| !word.is_empty());
-    let offsets = words.map(|word| {
-        let invalid =
-            || CommandError::invalid(format!("{:.300}", format!("{word:?}")), "is not an offset");
-        parse_one(word).ok_or_else(|| invalid().remedy(FORM))
-    });
+    let offsets = words.map(|word| parse_one(word).ok_or_else(|| not_an_offset(word)));
     let offsets: Vec<_> = offsets.collect::<Result<_, _>>()?;
     if offsets.is_empty() {
         Err(CommandError::invalid("offsets", "are missing").remedy(FORM))
     } else {
         Ok(offsets)
     }
+}
+
+fn not_an_offset(word: &str) -> CommandError {
+    let quoted = format!("{word:?}");
+    CommandError::invalid(format!("{quoted:.300}"), "is not an offset").remedy(FORM)
 }
 
 fn parse_one(word: &str) -> Option<PartitionOffset> {

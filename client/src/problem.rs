@@ -5,6 +5,7 @@ use tidewire_proto::convert::{ConvertError, each, optional};
 use tidewire_shared::status::problem::{table_problems, topic_problems};
 use tidewire_shared::{Fault, Period, Phase, Problem, ProblemKind, TaskSpec};
 
+use crate::status::ParsedTask;
 use crate::task;
 
 /// The problems in a task's status.
@@ -39,7 +40,7 @@ impl TaskProblems {
 /// Derives the problems from the errors, the warnings and the retained WAL in a task's status. A
 /// leader before 0.6.0 sends those, but no list of problems.
 fn from_earlier_release(task: &pb::Task) -> Result<Vec<Problem>, ConvertError> {
-    let has_failed = task.phase == Phase::Failed.as_str();
+    let has_failed = task.is(Phase::Failed);
     let kind = if has_failed { ProblemKind::Failed } else { ProblemKind::Blocked };
     let error: Option<Fault> = optional("task.error", task.error.clone())?;
     let mut problems: Vec<_> = error.into_iter().map(|error| Problem::new(kind, error)).collect();

@@ -26,14 +26,23 @@ pub fn search(key: &str, start: &str) -> Result<Option<Search>, CommandError> {
 }
 
 fn parse_start(text: &str) -> Option<(Option<u32>, Start)> {
-    let offset = |text: &str| text.parse().ok().filter(|offset| *offset >= 0).map(Start::Offset);
     if let Some((partition, at)) = text.split_once('@') {
-        return Some((Some(partition.parse().ok()?), offset(at)?));
+        return Some((Some(partition.parse().ok()?), parse_offset(at)?));
     }
-    let in_utc = || TimeZone::UTC.to_timestamp(text.parse().ok()?).ok();
-    let time =
-        || text.parse().ok().or_else(in_utc).map(|time| Start::TimestampMs(time.as_millisecond()));
-    Some((None, offset(text).or_else(time)?))
+    Some((None, parse_offset(text).or_else(|| parse_time(text))?))
+}
+
+fn parse_offset(text: &str) -> Option<Start> {
+    text.parse().ok().filter(|offset| *offset >= 0).map(Start::Offset)
+}
+
+/// Parses a time, which is in UTC unless it has an offset.
+fn parse_time(text: &str) -> Option<Start> {
+    let time = match text.parse::<jiff::Timestamp>() {
+        Ok(time) => time,
+        Err(_) => TimeZone::UTC.to_timestamp(text.parse().ok()?).ok()?,
+    };
+    Some(Start::TimestampMs(time.as_millisecond()))
 }
 
 /// Returns text as it is, and binary data as `base64:…`.

@@ -1,8 +1,28 @@
 //! Texts and summaries of verifications, comparisons and cutovers.
 
-use tidewire_proto::compare::v1::Location;
+use tidewire_proto::compare::v1::{CompareTaskResponse, Location};
 use tidewire_proto::cutover::v1::{CutOverTaskResponse, Group, GroupState, Partition};
 use tidewire_proto::verify::v1::RecordDifference;
+
+/// The result of comparing a rehearsal with production.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
+#[strum(serialize_all = "snake_case")]
+pub enum RehearsalResult {
+    /// The compared records are equal.
+    Match,
+    /// Some records differ.
+    Differs,
+    /// Neither could be shown. Also stands for a result of a later release.
+    Inconclusive,
+}
+
+impl RehearsalResult {
+    /// Reads the result of a comparison.
+    #[must_use]
+    pub fn of(comparison: &CompareTaskResponse) -> Self {
+        comparison.result.parse().unwrap_or(Self::Inconclusive)
+    }
+}
 
 /// Formats a location as `TOPIC/PARTITION@OFFSET`, or as `TOPIC` if it refers to a whole topic.
 #[must_use]
@@ -47,18 +67,23 @@ impl CutoverTopic<'_> {
     /// Returns the copied offset of each partition, such as `0=120 1=98`.
     #[must_use]
     pub fn copied_offsets(&self) -> String {
-        let offset = |at: &Partition| format!("{}={}", at.partition, at.copied_offset.unwrap_or(0));
-        self.partitions.iter().map(offset).collect::<Vec<_>>().join(" ")
+        self.partitions
+            .iter()
+            .map(|at| format!("{}={}", at.partition, at.copied_offset.unwrap_or(0)))
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     /// Returns the number of source offsets that are not copied, if the source reported its ends.
     #[must_use]
     pub fn lag(&self) -> Option<u64> {
-        let lag = |at: &Partition| {
-            Some(u64::try_from(at.end_offset? - at.copied_offset.unwrap_or(0)).unwrap_or(0))
-        };
-        self.partitions.iter().map(lag).sum()
+        self.partitions.iter().map(partition_lag).sum()
     }
+}
+
+fn partition_lag(partition: &Partition) -> Option<u64> {
+    let lag = partition.end_offset? - partition.copied_offset.unwrap_or(0);
+    Some(u64::try_from(lag).unwrap_or(0))
 }
 
 /// Groups the partitions of a cutover by topic.

@@ -10,12 +10,13 @@ use tidewire_shared::{
     ByteSize, Counters, Phase, SourceFailover, TableReport, TopicProblem, TopicVerdict,
 };
 
+use crate::status::{ParsedTask, ReportedTaskKind};
 use crate::{Admin, AdminClient};
 
 /// Returns whether the task copies Kafka topics.
 #[must_use]
 pub fn is_copy(task: &pb::Task) -> bool {
-    task.kind == "kafka_to_kafka"
+    task.kind() == Some(ReportedTaskKind::KafkaToKafka)
 }
 
 /// Returns the reports of the shards that have one.
@@ -46,7 +47,7 @@ pub fn reads_by_sql(shard: &pb::Shard) -> bool {
 /// that.
 #[must_use]
 pub fn source_failover(task: &pb::Task) -> Option<SourceFailover> {
-    if task.phase != Phase::Synchronizing.as_str() || task.wal_stale {
+    if !task.is(Phase::Synchronizing) || task.wal_stale {
         return None;
     }
     reports(task).find_map(|report| report.source_failover.clone())?.try_into().ok()
@@ -85,9 +86,12 @@ pub async fn undelivered_changes(client: &AdminClient, name: &str) -> Option<Str
 
 /// Returns a task's totals. A leader of release 0.1.0 has only the counters of the current owners.
 pub fn totals(task: &pb::Task) -> Counters {
-    let owners = || reports(task).filter_map(|report| report.counters).collect();
+    let parts = match task.totals {
+        Some(totals) => vec![totals],
+        None => reports(task).filter_map(|report| report.counters).collect(),
+    };
     let mut sum = Counters::default();
-    for part in task.totals.map_or_else(owners, |totals| vec![totals]) {
+    for part in parts {
         sum += part.try_into().unwrap_or_default();
     }
     sum
@@ -95,11 +99,12 @@ pub fn totals(task: &pb::Task) -> Counters {
 
 /// Whether all data that the source had at the last poll is durable at the target.
 pub fn caught_up(task: &pb::Task) -> bool {
-    let caught_up =
-        |shard: &pb::Shard| shard.report.as_ref().is_some_and(|report| report.caught_up);
-    task.phase == Phase::Synchronizing.as_str()
+    task.is(Phase::Synchronizing)
         && !task.shards.is_empty()
-        && task.shards.iter().all(caught_up)
+        && task
+            .shards
+            .iter()
+            .all(|shard| shard.report.as_ref().is_some_and(|report| report.caught_up))
 }
 
 /// Returns the tables in a task's shard reports, sorted by name.

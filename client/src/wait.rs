@@ -15,6 +15,7 @@ use tonic::Status;
 
 use self::catch_up::CatchUpWait;
 use crate::CommandError;
+use crate::status::ParsedTask;
 use crate::task::{reports, startup_step};
 
 /// The time between two readings of the task's status.
@@ -58,18 +59,23 @@ impl FromStr for WaitCondition {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let letters = |name: &str| name.replace(['-', '_', ' '], "").to_ascii_lowercase();
         let mut all = vec![Self::CaughtUp, Self::SnapshotsDone, Self::RequestsApplied];
         all.extend(Phase::ALL.map(Self::Phase));
 
-        all.iter().copied().find(|variant| letters(variant.as_str()) == letters(text)).ok_or_else(
-            || {
+        all.iter()
+            .copied()
+            .find(|variant| normalized(variant.as_str()) == normalized(text))
+            .ok_or_else(|| {
                 let names =
                     all.iter().map(|variant| variant.as_str()).collect::<Vec<_>>().join(", ");
                 format!("`{text}` is not one of {names}")
-            },
-        )
+            })
     }
+}
+
+/// Returns the name of a condition in lower case and without separators.
+fn normalized(name: &str) -> String {
+    name.replace(['-', '_', ' '], "").to_ascii_lowercase()
 }
 
 /// One wait. For each status of the task, call [`Self::update`], [`Self::check`] and then
@@ -90,7 +96,7 @@ impl TaskWait {
     /// Returns whether the task meets the condition, or what is missing.
     pub fn update(&mut self, task: &pb::Task) -> pb::WaitTaskResponse {
         let done = match self.condition {
-            WaitCondition::Phase(phase) => task.phase == phase.as_str(),
+            WaitCondition::Phase(phase) => task.is(phase),
             WaitCondition::CaughtUp => self.catch_up.is_reached(task) && snapshots_done(task, true),
             WaitCondition::SnapshotsDone => snapshots_done(task, false),
             WaitCondition::RequestsApplied => {
@@ -130,7 +136,7 @@ impl TaskWait {
                 ("is Terminated, which is final".to_owned(), "create a new task".into())
             }
             Ok(Phase::NotStarted) if awaits_data => inactive("start", "started"),
-            Ok(Phase::Paused) if awaits_data && task.desired == Desired::Paused.as_str() => {
+            Ok(Phase::Paused) if awaits_data && task.desired() == Some(Desired::Paused) => {
                 inactive("resume", "resumed")
             }
             _ => {
@@ -157,14 +163,17 @@ impl TaskWait {
     }
 
     fn is_catching_up(&self, task: &pb::Task) -> bool {
-        self.condition == WaitCondition::CaughtUp && task.phase == Phase::Synchronizing.as_str()
+        self.condition == WaitCondition::CaughtUp && task.is(Phase::Synchronizing)
     }
 
     fn pending(&self, task: &pb::Task) -> String {
         let blocked =
             reports(task).flat_map(|report| &report.topic_problems).find(|problem| problem.blocked);
-        let paused =
-            task.held_topics.iter().filter(|hold| hold.1 != TopicHold::CutOver.as_str()).min();
+        let paused = task
+            .held_topics
+            .keys()
+            .filter(|topic| task.hold(topic) != Some(TopicHold::CutOver))
+            .min();
 
         if let Some(fault) = &task.error {
             format!("{}: {} {}", fault.kind, fault.object, fault.message)
@@ -176,7 +185,7 @@ impl TaskWait {
             snapshots
         } else if let Some(problem) = blocked {
             format!("topic {} is blocked", problem.topic)
-        } else if let Some((topic, _)) = paused {
+        } else if let Some(topic) = paused {
             format!("topic {topic} is paused")
         } else if self.is_catching_up(task) {
             self.catch_up.pending()
@@ -189,7 +198,7 @@ impl TaskWait {
 /// Whether the task runs, has seen its latest snapshot request, and has no snapshot left. Tables
 /// that wait to be published count only if `with_unpublished` is set.
 fn snapshots_done(task: &pb::Task, with_unpublished: bool) -> bool {
-    task.phase == Phase::Synchronizing.as_str()
+    task.is(Phase::Synchronizing)
         && task.shards.iter().all(|shard| {
             shard.report.as_ref().is_some_and(|report| {
                 report.snapshot_request >= task.snapshot_request

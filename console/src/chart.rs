@@ -44,10 +44,7 @@ impl Chart {
     fn segments(&self) -> Vec<Vec<(f64, f64)>> {
         let visible: Vec<_> = self.points.iter().filter(|(x, _)| *x >= -self.minutes).collect();
         let runs = visible.chunk_by(|a, b| a.1.and(b.1).is_some() && b.0 - a.0 <= GAP_MINUTES);
-        let known = |run: &[&(f64, Option<f64>)]| {
-            run.iter().map(|(x, y)| Some((x.min(0.0), (*y)?))).collect::<Option<_>>()
-        };
-        runs.filter_map(known).collect()
+        runs.filter_map(known_points).collect()
     }
 
     fn unit(&self, value: f64) -> (&'static str, f64) {
@@ -106,6 +103,11 @@ impl Chart {
         area.present()?;
         Ok(hovers.into_values().collect())
     }
+}
+
+/// Returns the points of a run, or `None` if a value is unknown.
+fn known_points(run: &[&(f64, Option<f64>)]) -> Option<Vec<(f64, f64)>> {
+    run.iter().map(|(x, y)| Some((x.min(0.0), (*y)?))).collect()
 }
 
 impl fmt::Display for Chart {

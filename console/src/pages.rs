@@ -18,7 +18,7 @@ pub(crate) mod wizard;
 
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::IntoResponse;
-use tidewire_client::CommandError;
+use tidewire_client::{AdminErrorCode, CommandError};
 use tidewire_shared::TaskName;
 
 pub(crate) use self::task::ConsoleVerification;
@@ -41,7 +41,7 @@ fn download(document: &EditableDocument) -> PageResult {
 /// Turns the absence of an object into `None`.
 fn found<T>(result: Result<T, CommandError>) -> Result<Option<T>, CommandError> {
     match result {
-        Err(failure) if failure.code == "not_found" => Ok(None),
+        Err(failure) if failure.has_code(AdminErrorCode::NotFound) => Ok(None),
         result => result.map(Some),
     }
 }

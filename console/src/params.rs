@@ -43,10 +43,10 @@ impl Params {
     /// Returns only the parameters whose names start with `old`, with that prefix replaced by
     /// `new`.
     pub(crate) fn renamed(&self, old: &str, new: &str) -> Self {
-        let rename = |(name, value): &(String, String)| {
+        let renamed = self.0.iter().filter_map(|(name, value)| {
             Some((format!("{new}{}", name.strip_prefix(old)?), value.clone()))
-        };
-        Self(self.0.iter().filter_map(rename).collect())
+        });
+        Self(renamed.collect())
     }
 
     /// Returns a query string in which `name` has only `value`.

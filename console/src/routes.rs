@@ -12,7 +12,7 @@ use axum::http::Method;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{self, MethodFilter, MethodRouter};
-use tidewire_client::{Callers, CommandError};
+use tidewire_client::{AdminErrorCode, Callers, CommandError};
 use tidewire_proto::caller::v1::{Caller, GetCallerRequest};
 
 use crate::context::{App, PageResult, RequestContext};
@@ -28,7 +28,8 @@ const BODY_BYTES_MAX: usize = 2 << 20;
 const PUBLIC_BODY_BYTES_MAX: usize = 16 << 10;
 const FIELDS_MAX: usize = 20_000;
 /// The error codes for a missing, invalid or revoked token.
-const REFUSED_TOKEN: [&str; 2] = ["unauthenticated", "too_many_failed_logins"];
+const REFUSED_TOKEN: [AdminErrorCode; 2] =
+    [AdminErrorCode::Unauthenticated, AdminErrorCode::TooManyFailedLogins];
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const ASSETS: [(&str, &str, &str); 4] = [
     ("/assets/console.css", "text/css; charset=utf-8", include_str!("../assets/console.css")),
@@ -164,7 +165,9 @@ async fn serve(app: Arc<App>, request: Request, handler: Handler) -> Response {
     if !is_public {
         match identify(&cx).await {
             Ok(caller) => cx.caller = caller,
-            Err(failure) if REFUSED_TOKEN.contains(&&*failure.code) => return to_sign_in(&cx),
+            Err(failure) if REFUSED_TOKEN.iter().any(|code| failure.has_code(*code)) => {
+                return to_sign_in(&cx);
+            }
             Err(failure) => return cx.render_error(&failure),
         }
     }

@@ -28,15 +28,15 @@ pub(crate) struct TaskSample {
 
 impl TaskSample {
     pub(crate) fn of_minute(minute: &Indicators, is_copy: bool) -> Self {
+        let is_synchronizing = minute.phase.parse::<Phase>() == Ok(Phase::Synchronizing);
         // The cluster records 0 for a value that it has not measured.
-        let known =
-            |value| (value > 0 || minute.phase == Phase::Synchronizing.as_str()).then_some(value);
+        let known = |value| (value > 0 || is_synchronizing).then_some(value);
         Self {
             at_ms: minute.at_ms,
             delay_ms: known(minute.delay_ms),
             records_per_second: known(minute.records_per_second),
             backlog: if is_copy {
-                (minute.phase == Phase::Synchronizing.as_str()).then_some(minute.lag)
+                is_synchronizing.then_some(minute.lag)
             } else {
                 Some(minute.wal_retained_bytes).filter(|bytes| *bytes > 0)
             },

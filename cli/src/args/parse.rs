@@ -36,10 +36,7 @@ pub(crate) fn parse(words: &[OsString]) -> Result<Args, Error> {
 
     // Treat `node SUBCOMMAND` as `nodes SUBCOMMAND`. A clap alias cannot do this, because `node` is
     // the command that runs a server.
-    let manages_nodes = |pair: &[OsString]| {
-        pair[0] == "node" && pair[1].to_str().is_some_and(NodesCommand::has_subcommand)
-    };
-    if let Some(index) = words.windows(2).position(manages_nodes) {
+    if let Some(index) = words.windows(2).position(is_node_with_subcommand) {
         return parse_with(index, "nodes");
     }
 
@@ -47,15 +44,20 @@ pub(crate) fn parse(words: &[OsString]) -> Result<Args, Error> {
         && WRITE_VERBS.contains(&verb.as_str())
         && let Some(index) = words.iter().position(|word| word == verb.as_str())
     {
-        let exists = |verb: &&str| {
+        let existing_verb = ["apply", "set"].into_iter().find(|verb| {
             !parse_with(index, verb)
                 .is_err_and(|error| error.kind() == ErrorKind::InvalidSubcommand)
-        };
-        if let Some(verb) = ["apply", "set"].into_iter().find(exists) {
+        });
+        if let Some(verb) = existing_verb {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(verb.to_owned()));
         }
     }
     Err(error)
+}
+
+/// Whether two words are `node` and a subcommand of `nodes`.
+fn is_node_with_subcommand(pair: &[OsString]) -> bool {
+    pair[0] == "node" && pair[1].to_str().is_some_and(NodesCommand::has_subcommand)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ pub(super) use self::documents::{DocumentEntry, check_references, load};
 use super::task::change;
 use super::{alert, confirm, connection, for_each, task};
 use crate::args::apply::{ApplyArgs, DeleteDocumentsArgs, TaskOptions, WaiveArgs};
-use crate::output::apply::{AppliedView, applied_table};
+use crate::output::apply::applied_table;
 use crate::output::{OutputFormat, print};
 
 pub(super) async fn run(
@@ -51,11 +51,8 @@ pub(super) async fn run(
         }
     };
 
-    let view = |entry: DocumentEntry| AppliedView {
-        phase: entry.task.map(|task| task.phase),
-        ..entry.view
-    };
-    let views: Vec<_> = entries.into_iter().map(view).chain(undeclared).collect();
+    let views: Vec<_> =
+        entries.into_iter().map(DocumentEntry::into_view).chain(undeclared).collect();
     // The table is omitted if the only document has failed its precheck, because the outcome
     // `created` would contradict the error.
     if !change::is_rejected(&result)

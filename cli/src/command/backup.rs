@@ -74,10 +74,13 @@ async fn backup(
 /// Whether `path` is a file that is unreadable or is not a backup. A mistyped path must not
 /// overwrite other files, such as the key.
 fn holds_other_data(path: &Path) -> bool {
+    if !path.is_file() {
+        return false;
+    }
     let mut start = Vec::new();
-    let read_start = |file: File| file.take(BACKUP_MAGIC.len() as u64).read_to_end(&mut start);
-    path.is_file()
-        && (File::open(path).and_then(read_start).is_err() || !BACKUP_MAGIC.starts_with(&start))
+    let read = File::open(path)
+        .and_then(|file| file.take(BACKUP_MAGIC.len() as u64).read_to_end(&mut start));
+    read.is_err() || !BACKUP_MAGIC.starts_with(&start)
 }
 
 /// The keys of a coordinator's configuration that locate its certificate.

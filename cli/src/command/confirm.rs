@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, IsTerminal, Write};
 
+use tidewire_client::status::ParsedTask;
 use tidewire_client::{AdminClient, CommandError};
 use tidewire_shared::{Desired, TaskName};
 
@@ -17,7 +18,7 @@ pub(super) async fn deletion(client: &AdminClient, name: &TaskName) -> Result<()
         return Ok(());
     }
     let task = wait::get(client, name).await?;
-    if task.desired != Desired::Running.as_str() {
+    if task.desired() != Some(Desired::Running) {
         return Ok(());
     }
     let question = format!(

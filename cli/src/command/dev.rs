@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use tidewire_client::status::{ParsedMember, ParsedNode};
 use tidewire_client::{CommandError, ExitStatus};
 use tidewire_console::Console;
 use tidewire_shared::status::drill::KILLED_EXIT_STATUS;
@@ -97,12 +98,12 @@ async fn bind_console(plan: &DevPlan, port: Option<u16>) -> Result<Console, Comm
     let ca = credentials.map(|credentials| credentials.ca.clone());
     let target =
         ClusterTarget { endpoints: plan.endpoints.clone(), ca, ..ClusterTarget::default() };
-    let tls = || {
-        credentials
-            .map(|credentials| credentials.for_console(&plan.dir.join("tls/console")))
-            .transpose()
-    };
-    console::bind_local(port.map(|port| format!("127.0.0.1:{port}")), &target, tls).await
+    let listen = port.map(|port| format!("127.0.0.1:{port}"));
+    let tls_dir = plan.dir.join("tls/console");
+    console::bind_local(listen, &target, || {
+        credentials.map(|credentials| credentials.for_console(&tls_dir)).transpose()
+    })
+    .await
 }
 
 /// Reports the children that exited since the last poll, and restarts those that a drill killed.
@@ -173,14 +174,14 @@ async fn not_ready_reason(plan: &DevPlan) -> Result<Option<String>, CommandError
         }
         // A failover test may kill any coordinator next, and learners do not count towards the
         // quorum.
-        let voters = status.members.iter().filter(|member| member.role != "learner").count();
+        let voters = status.members.iter().filter(|member| member.is_voter()).count();
         if voters < plan.coordinators.len() {
             return Ok(Some(format!(
                 "only {voters} of {} coordinators are voters",
                 plan.coordinators.len()
             )));
         }
-        let ready = status.nodes.iter().filter(|node| node.state == "ready").count();
+        let ready = status.nodes.iter().filter(|node| node.is_ready()).count();
         if ready < plan.nodes.len() {
             return Ok(Some(format!("{ready} of {} nodes registered", plan.nodes.len())));
         }
@@ -207,12 +208,6 @@ fn announce(
             credentials,
         });
     }
-    let list = |of: &[DevProcess]| {
-        let line = |child: &DevProcess| {
-            format!("{} (pid {})  {}/metrics", child.name, child.pid, child.http)
-        };
-        of.iter().map(line).collect::<Vec<_>>().join("\n                ")
-    };
     let exports = credentials.map(|DevCredentials { ca, token_file, .. }| {
         let ca = ca.display();
         let token = token_file.display();
@@ -228,12 +223,21 @@ fn announce(
   export TIDEWIRE_ENDPOINT={}
 {}
 Ctrl-C stops it",
-        list(coordinators),
-        list(nodes),
+        process_list(coordinators),
+        process_list(nodes),
         plan.dir.display(),
         plan.endpoints.join(","),
         exports.unwrap_or_default(),
     ))
+}
+
+/// Returns a line for each process, indented to the second column of the announcement.
+fn process_list(children: &[DevProcess]) -> String {
+    children
+        .iter()
+        .map(|child| format!("{} (pid {})  {}/metrics", child.name, child.pid, child.http))
+        .collect::<Vec<_>>()
+        .join("\n                ")
 }
 
 /// Stops the nodes first, so that they can commit or hand over their shards, then the coordinators.

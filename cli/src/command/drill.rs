@@ -41,12 +41,11 @@ pub(super) async fn run(
 }
 
 async fn start(client: &AdminClient, args: RunDrillArgs) -> Result<DrillView, CommandError> {
-    let millis = |limit: Period| u64::try_from(limit.duration().as_millis()).unwrap_or(u64::MAX);
     let mut request = pb::RunDrillRequest {
         request_id: request_id(),
         fault: args.fault.to_string(),
         task: args.task.map(|name| name.to_string()).unwrap_or_default(),
-        max_interruption_ms: args.max_interruption.map(millis),
+        max_interruption_ms: args.max_interruption.map(saturating_millis),
         dry_run: false,
     };
     if !args.yes {
@@ -61,6 +60,10 @@ async fn start(client: &AdminClient, args: RunDrillArgs) -> Result<DrillView, Co
         request.task = task;
     }
     Ok(client.call("drill", request, Drills::run_drill).await?.into())
+}
+
+fn saturating_millis(period: Period) -> u64 {
+    u64::try_from(period.duration().as_millis()).unwrap_or(u64::MAX)
 }
 
 async fn get(client: &AdminClient, id: &str) -> Result<DrillView, CommandError> {

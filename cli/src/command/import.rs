@@ -85,17 +85,20 @@ fn translate(args: &ImportArgs, api: Option<&ConnectApi>) -> Result<Import, Comm
 }
 
 pub(super) fn resolve(reference: &VariableReference<'_>) -> Option<String> {
-    let text = |path: &str| read_text(Path::new(path)).ok();
     match reference {
         VariableReference::Variable(name) => std::env::var(name).ok(),
         VariableReference::File(path) => {
-            text(path).map(|content| content.trim_end_matches(['\r', '\n']).to_owned())
+            file_content(path).map(|content| content.trim_end_matches(['\r', '\n']).to_owned())
         }
         VariableReference::Property { path, name } => {
-            VariableReference::property(&text(path)?, name)
+            VariableReference::property(&file_content(path)?, name)
         }
         VariableReference::External => None,
     }
+}
+
+fn file_content(path: &str) -> Option<String> {
+    read_text(Path::new(path)).ok()
 }
 
 /// Fails if a secret that the import would store is in use.

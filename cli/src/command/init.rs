@@ -194,7 +194,6 @@ async fn postgres(
     prefix: &str,
     format: OutputFormat,
 ) -> Result<(EditableDocument, SetupScript), CommandError> {
-    let trimmed = |names: &[String]| names.iter().map(|name| name.trim().to_owned()).collect();
     let requested = DocumentObjects {
         tables: trimmed(&args.tables),
         exclude: trimmed(&args.exclude),
@@ -243,6 +242,10 @@ async fn postgres(
         },
     };
     Ok((document, script))
+}
+
+fn trimmed(names: &[String]) -> Vec<String> {
+    names.iter().map(|name| name.trim().to_owned()).collect()
 }
 
 fn describe(selection: &SelectedTables<'_>, format: OutputFormat) {

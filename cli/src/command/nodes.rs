@@ -15,31 +15,40 @@ pub(super) async fn run(
     command: NodesCommand,
     format: OutputFormat,
 ) -> Result<(), CommandError> {
-    let object = |name: &NodeName| format!("node {name}");
-    let request =
-        |name: &NodeName| pb::NodeRequest { request_id: request_id(), name: name.to_string() };
     match command {
         NodesCommand::List => list(client, format).await,
         NodesCommand::Drain { names } => {
             for_each(&names, format, async |name| {
-                show(client.call(&object(name), request(name), Admin::drain_node).await?, format)
+                let response =
+                    client.call(&object_name(name), node_request(name), Admin::drain_node).await?;
+                show(response, format)
             })
             .await
         }
         NodesCommand::Resume { names } => {
             for_each(&names, format, async |name| {
-                show(client.call(&object(name), request(name), Admin::resume_node).await?, format)
+                let response =
+                    client.call(&object_name(name), node_request(name), Admin::resume_node).await?;
+                show(response, format)
             })
             .await
         }
         NodesCommand::Remove { names } => {
             for_each(&names, format, async |name| {
-                client.call(&object(name), request(name), Admin::remove_node).await?;
+                client.call(&object_name(name), node_request(name), Admin::remove_node).await?;
                 print(format, &json!({"name": name}), |_| format!("node {name} removed"))
             })
             .await
         }
     }
+}
+
+fn object_name(name: &NodeName) -> String {
+    format!("node {name}")
+}
+
+fn node_request(name: &NodeName) -> pb::NodeRequest {
+    pb::NodeRequest { request_id: request_id(), name: name.to_string() }
 }
 
 async fn list(client: &AdminClient, format: OutputFormat) -> Result<(), CommandError> {

@@ -113,9 +113,10 @@ pub(super) async fn run(
         TaskCommand::List { leftovers } => list(client, leftovers, format).await,
         TaskCommand::Wait { names, goal } => {
             let goal = goal.or(Phase::Synchronizing);
-            let wait =
-                async |name: &_| show(wait::until(client, name, goal, format).await?, format);
-            for_each(&names, format, wait).await
+            for_each(&names, format, async |name| {
+                show(wait::until(client, name, goal, format).await?, format)
+            })
+            .await
         }
         TaskCommand::Explain { file, short } => explain(&file, short, format),
     }

@@ -1,7 +1,7 @@
 //! Implements `tidewire token`.
 
 use serde_json::json;
-use tidewire_client::{AdminClient, CommandError, Tokens, request_id};
+use tidewire_client::{AdminClient, AdminErrorCode, CommandError, Tokens, request_id};
 use tidewire_coordinator::{generate_token, hash_token};
 use tidewire_proto::token::v1 as pb;
 use tidewire_shared::{Remedy, TokenName};
@@ -35,7 +35,7 @@ async fn create(
 ) -> Result<(), CommandError> {
     let object = format!("token {}", request.name);
     let response = match client.call_once(&object, request, Tokens::create_token).await {
-        Err(failure) if failure.code == "unknown_outcome" => {
+        Err(failure) if failure.has_code(AdminErrorCode::UnknownOutcome) => {
             let remedy = Remedy::run("check whether the token exists", "tidewire token list")
                 .then("revoke it if it does, and create it again");
             return Err(failure.remedy(remedy));

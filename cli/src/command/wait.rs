@@ -7,9 +7,10 @@ mod progress;
 use std::time::{Duration, Instant};
 
 use tidewire_client::node::is_absent;
+use tidewire_client::status::ParsedTask;
 use tidewire_client::task::tables;
 use tidewire_client::wait::{POLL_INTERVAL, TaskWait, WaitCondition};
-use tidewire_client::{Admin, AdminClient, CommandError, ErrorCause, ExitStatus};
+use tidewire_client::{Admin, AdminClient, AdminErrorCode, CommandError, ErrorCause, ExitStatus};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::optional;
 use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport};
@@ -47,7 +48,7 @@ pub(super) async fn until(
     let last =
         match client.follow(&format!("task {name}"), request, Admin::wait_task, &mut observe).await
         {
-            Err(failure) if failure.code == "unimplemented" => {
+            Err(failure) if failure.has_code(AdminErrorCode::Unimplemented) => {
                 Box::pin(polling::until(client, name, condition, observe)).await?
             }
             last => last?,
@@ -111,11 +112,11 @@ pub(super) async fn prechecked(
     let client = &client.with_default_timeout(WAIT_TIMEOUT);
     let deadline = client.deadline().min(Instant::now() + PRECHECK_TIMEOUT);
     warn_if_no_node(client, format).await;
-    while task.phase == Phase::Prechecking.as_str() && Instant::now() < deadline {
+    while task.is(Phase::Prechecking) && Instant::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
         task = get(client, name).await?;
     }
-    if task.phase != Phase::PrecheckFailed.as_str() {
+    if !task.is(Phase::PrecheckFailed) {
         print_warnings(&task, format)?;
         return Ok(task);
     }
@@ -211,16 +212,16 @@ pub(super) fn check_active(task: &pb::Task) -> Result<(), CommandError> {
 /// Returns an error if the task has failed, failed its precheck or been terminated.
 fn terminal_failure(task: &pb::Task) -> Result<Option<CommandError>, CommandError> {
     let object = format!("task {}", task.name);
-    if task.phase == Phase::PrecheckFailed.as_str() {
+    if task.is(Phase::PrecheckFailed) {
         let report = optional("precheck", task.precheck.clone())?;
         let report = report.unwrap_or(PrecheckReport { at_ms: 0, items: Vec::new() });
         return Ok(Some(precheck_failed(&object, &report)));
     }
-    if task.phase == Phase::Failed.as_str() {
+    if task.is(Phase::Failed) {
         let fault: Option<Fault> = optional("error", task.error.clone())?;
         return Ok(Some(failed(&object, fault)));
     }
-    let terminated = task.phase == Phase::Terminated.as_str();
+    let terminated = task.is(Phase::Terminated);
     Ok(terminated.then(|| {
         CommandError::failed(object, "is Terminated, which is final")
             .remedy("recreate the task under another name, or delete it first")

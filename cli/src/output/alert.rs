@@ -1,6 +1,7 @@
 //! JSON and table output for channels, alerts and notification history.
 
 use serde::Serialize;
+use tidewire_client::status::ParsedAlert;
 use tidewire_document::ExplainedChannel;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1 as wire;
@@ -69,6 +70,8 @@ pub(crate) struct AlertView {
     alert: String,
     condition: String,
     state: String,
+    #[serde(skip)]
+    is_firing: bool,
     since: Option<String>,
     held_back: u32,
     to: Vec<String>,
@@ -79,12 +82,14 @@ impl TryFrom<wire::Alert> for AlertView {
     type Error = ConvertError;
 
     fn try_from(alert: wire::Alert) -> Result<Self, ConvertError> {
+        let is_firing = alert.is_firing();
         let rule: AlertRule = required("rule", alert.rule)?;
         Ok(Self {
             task: alert.task,
             alert: rule.name.into(),
             condition: alert.condition,
             state: alert.state,
+            is_firing,
             since: time(alert.since_ms),
             held_back: alert.held_back,
             to: rule.to.into_iter().map(Into::into).collect(),
@@ -119,7 +124,7 @@ pub(crate) fn alerts_table(view: &AlertsView, wide: bool) -> String {
         .column("TASK", |alert| &alert.task)
         .column("ALERT", |alert| &alert.alert)
         .column("CONDITION", |alert| &alert.condition)
-        .column("STATE", |alert| if alert.state == "firing" { "FIRING" } else { &alert.state })
+        .column("STATE", |alert| if alert.is_firing { "FIRING" } else { &alert.state })
         .column("SINCE", |alert| alert.since.as_deref().unwrap_or_default())
         .column("TO", |alert| alert.to.join(","))
         .column_if(wide, "SUPPRESSED", |alert| &alert.held_back)

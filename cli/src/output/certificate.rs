@@ -23,6 +23,19 @@ struct CertificateView {
     shared: bool,
 }
 
+impl From<pb::Certificate> for CertificateView {
+    fn from(certificate: pb::Certificate) -> Self {
+        Self {
+            role: certificate.role,
+            name: certificate.name,
+            expires_at: time(certificate.expires_at_ms),
+            ca_expires_at: time(certificate.ca_expires_at_ms),
+            renewal: certificate.renewal,
+            shared: certificate.shared,
+        }
+    }
+}
+
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct RevocationView {
@@ -32,25 +45,22 @@ struct RevocationView {
     by: String,
 }
 
-impl From<pb::ListCertificatesResponse> for CertificatesView {
-    fn from(response: pb::ListCertificatesResponse) -> Self {
-        let certificate = |certificate: pb::Certificate| CertificateView {
-            role: certificate.role,
-            name: certificate.name,
-            expires_at: time(certificate.expires_at_ms),
-            ca_expires_at: time(certificate.ca_expires_at_ms),
-            renewal: certificate.renewal,
-            shared: certificate.shared,
-        };
-        let revocation = |revocation: pb::Revocation| RevocationView {
+impl From<pb::Revocation> for RevocationView {
+    fn from(revocation: pb::Revocation) -> Self {
+        Self {
             role: revocation.role,
             name: revocation.name,
             revoked_at: time(revocation.revoked_at_ms),
             by: revocation.by,
-        };
+        }
+    }
+}
+
+impl From<pb::ListCertificatesResponse> for CertificatesView {
+    fn from(response: pb::ListCertificatesResponse) -> Self {
         Self {
-            certificates: response.certificates.into_iter().map(certificate).collect(),
-            revocations: response.revocations.into_iter().map(revocation).collect(),
+            certificates: response.certificates.into_iter().map(CertificateView::from).collect(),
+            revocations: response.revocations.into_iter().map(RevocationView::from).collect(),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tidewire_client::node::is_notable_clock_offset;
+use tidewire_client::status::ReportedMemberRole;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_tls::{ClusterTlsMode, insecure_warning};
 
@@ -41,9 +42,23 @@ pub(crate) struct MemberView {
     tls_mode: Option<String>,
 }
 
+impl From<pb::Member> for MemberView {
+    fn from(member: pb::Member) -> Self {
+        Self {
+            id: member.id,
+            address: member.address,
+            role: member.role,
+            healthy: member.healthy,
+            lag: member.lag,
+            supported_version: member.supported_version,
+            tls_mode: member.tls_mode,
+        }
+    }
+}
+
 impl MemberView {
     pub(crate) fn is_voter(&self) -> bool {
-        self.role != "learner"
+        self.role.parse::<ReportedMemberRole>() != Ok(ReportedMemberRole::Learner)
     }
 
     /// Returns `None` unless the coordinator is known to have TLS configured.
@@ -97,16 +112,7 @@ impl From<pb::Node> for NodeView {
 
 impl From<pb::ClusterStatusResponse> for ClusterView {
     fn from(status: pb::ClusterStatusResponse) -> Self {
-        let member = |member: pb::Member| MemberView {
-            id: member.id,
-            address: member.address,
-            role: member.role,
-            healthy: member.healthy,
-            lag: member.lag,
-            supported_version: member.supported_version,
-            tls_mode: member.tls_mode,
-        };
-        let mut members: Vec<_> = status.members.into_iter().map(member).collect();
+        let mut members: Vec<_> = status.members.into_iter().map(MemberView::from).collect();
         members.sort_by(|one, other| one.id.cmp(&other.id));
         Self {
             cluster_id: status.cluster_id,

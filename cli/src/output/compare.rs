@@ -13,7 +13,7 @@ use super::table::TextTable;
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RehearsalComparisonView {
     task: String,
-    pub(crate) result: String,
+    result: String,
     period_ms: u64,
     common: u64,
     equal: u64,
@@ -31,15 +31,20 @@ struct DifferenceView {
     detail: String,
 }
 
-impl RehearsalComparisonView {
-    pub(crate) fn new(task: &str, response: pb::CompareTaskResponse) -> Self {
-        let pb::CompareTaskResponse { result, period_ms, common, equal, uncompared, .. } = response;
-        let difference = |difference: pb::Difference| DifferenceView {
+impl From<pb::Difference> for DifferenceView {
+    fn from(difference: pb::Difference) -> Self {
+        Self {
             kind: difference.kind,
             production: difference.production.as_ref().map(describe_location),
             rehearsal: difference.rehearsal.as_ref().map(describe_location),
             detail: difference.detail,
-        };
+        }
+    }
+}
+
+impl RehearsalComparisonView {
+    pub(crate) fn new(task: &str, response: pb::CompareTaskResponse) -> Self {
+        let pb::CompareTaskResponse { result, period_ms, common, equal, uncompared, .. } = response;
         Self {
             task: task.to_owned(),
             result,
@@ -48,7 +53,7 @@ impl RehearsalComparisonView {
             equal,
             uncompared,
             counts: response.counts.into_iter().collect(),
-            differences: response.differences.into_iter().map(difference).collect(),
+            differences: response.differences.into_iter().map(DifferenceView::from).collect(),
             reasons: response.reasons,
         }
     }

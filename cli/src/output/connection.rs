@@ -92,9 +92,6 @@ impl From<ConnectionTest> for TestView {
 }
 
 pub(crate) fn test_table(view: &TestView) -> String {
-    let if_reached = |host: &HostTest, text: &str| {
-        if host.verdict == Verdict::Failed { String::new() } else { text.to_owned() }
-    };
     let mut text = TextTable::of(&view.hosts)
         .column("HOST", |host| &host.address)
         .column("RESULT", |host| match host.verdict {
@@ -130,6 +127,11 @@ pub(crate) fn test_table(view: &TestView) -> String {
         missing => format!(" (missing privileges: {missing})"),
     };
     format!("{text}\ntest {}{caveat}, run on {}", view.result, view.node)
+}
+
+/// Returns `text`, or nothing for a host that failed the test.
+fn if_reached(host: &HostTest, text: &str) -> String {
+    if host.verdict == Verdict::Failed { String::new() } else { text.to_owned() }
 }
 
 /// JSON view of discovered databases and tables, or topics.

@@ -36,11 +36,33 @@ struct PartitionView<'a> {
     end_offset: Option<i64>,
 }
 
+impl<'a> From<&'a pb::Partition> for PartitionView<'a> {
+    fn from(partition: &'a pb::Partition) -> Self {
+        Self {
+            topic: &partition.topic,
+            partition: partition.partition,
+            target_topic: &partition.target_topic,
+            copied_offset: partition.copied_offset,
+            end_offset: partition.end_offset,
+        }
+    }
+}
+
 #[derive(Serialize)]
 struct GroupView<'a> {
     name: &'a str,
     state: &'static str,
     offsets: Vec<OffsetView<'a>>,
+}
+
+impl<'a> From<&'a pb::Group> for GroupView<'a> {
+    fn from(group: &'a pb::Group) -> Self {
+        Self {
+            name: &group.name,
+            state: describe_group(group).0,
+            offsets: group.offsets.iter().map(OffsetView::from).collect(),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -50,6 +72,17 @@ struct OffsetView<'a> {
     partition: u32,
     source_offset: Option<i64>,
     target_offset: Option<i64>,
+}
+
+impl<'a> From<&'a pb::GroupOffset> for OffsetView<'a> {
+    fn from(offset: &'a pb::GroupOffset) -> Self {
+        Self {
+            topic: &offset.topic,
+            partition: offset.partition,
+            source_offset: offset.source_offset,
+            target_offset: offset.target_offset,
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -62,41 +95,22 @@ struct FindingView<'a> {
     accepted: bool,
 }
 
+impl<'a> FindingView<'a> {
+    /// Returns `None` for a finding without a fault.
+    fn new(finding: &'a pb::Finding) -> Option<Self> {
+        let fault = finding.fault.as_ref()?;
+        Some(Self {
+            name: &finding.name,
+            message: format!("{} {}", fault.object, fault.message),
+            remedy: &fault.remedy,
+            records: finding.records,
+            accepted: finding.is_accepted,
+        })
+    }
+}
+
 impl<'a> CutoverView<'a> {
     pub(crate) fn new(task: &'a str, response: &'a pb::CutOverTaskResponse) -> Self {
-        let partition = |partition: &'a pb::Partition| PartitionView {
-            topic: &partition.topic,
-            partition: partition.partition,
-            target_topic: &partition.target_topic,
-            copied_offset: partition.copied_offset,
-            end_offset: partition.end_offset,
-        };
-
-        let offset = |offset: &'a pb::GroupOffset| OffsetView {
-            topic: &offset.topic,
-            partition: offset.partition,
-            source_offset: offset.source_offset,
-            target_offset: offset.target_offset,
-        };
-        let group = |group: &'a pb::Group| GroupView {
-            name: &group.name,
-            state: describe_group(group).0,
-            offsets: group.offsets.iter().map(offset).collect(),
-        };
-
-        let finding = |finding: &'a pb::Finding| {
-            let fault = finding.fault.as_ref()?;
-            let message = format!("{} {}", fault.object, fault.message);
-            let remedy = &fault.remedy;
-            Some(FindingView {
-                name: &finding.name,
-                message,
-                remedy,
-                records: finding.records,
-                accepted: finding.is_accepted,
-            })
-        };
-
         Self {
             task,
             result: match response.stage() {
@@ -105,9 +119,9 @@ impl<'a> CutoverView<'a> {
                 Stage::Blocked | Stage::InProgress | Stage::Unspecified => "blocked",
             },
             target_brokers: &response.target_brokers,
-            partitions: response.partitions.iter().map(partition).collect(),
-            groups: response.groups.iter().map(group).collect(),
-            findings: response.findings.iter().filter_map(finding).collect(),
+            partitions: response.partitions.iter().map(PartitionView::from).collect(),
+            groups: response.groups.iter().map(GroupView::from).collect(),
+            findings: response.findings.iter().filter_map(FindingView::new).collect(),
             uncopied_topics: response
                 .uncopied_topics
                 .as_ref()

@@ -35,10 +35,14 @@ struct CheckView {
     detail: String,
 }
 
+impl From<pb::DrillCheck> for CheckView {
+    fn from(check: pb::DrillCheck) -> Self {
+        Self { name: check.name, passed: check.passed, detail: check.detail }
+    }
+}
+
 impl From<pb::Drill> for DrillView {
     fn from(drill: pb::Drill) -> Self {
-        let non_empty = |text: String| (!text.is_empty()).then_some(text);
-        let check = |pb::DrillCheck { name, passed, detail }| CheckView { name, passed, detail };
         Self {
             id: drill.id,
             result: non_empty(drill.result),
@@ -51,13 +55,17 @@ impl From<pb::Drill> for DrillView {
             max_interruption_ms: drill.max_interruption_ms,
             measured_from: non_empty(drill.measured_from),
             records: drill.records,
-            checks: drill.checks.into_iter().map(check).collect(),
+            checks: drill.checks.into_iter().map(CheckView::from).collect(),
             by: drill.by,
             started_at: time(drill.started_at_ms),
             injected_at: time(drill.injected_at_ms),
             finished_at: time(drill.finished_at_ms),
         }
     }
+}
+
+fn non_empty(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
 }
 
 impl DrillView {

@@ -71,8 +71,9 @@ impl ChangeView {
             (None, Some(new)) => format!("+ {}: {new}", self.path),
             (Some(old), None) => format!("- {}: {old}", self.path),
             (old, new) => {
-                let shown = |side: &Option<String>| side.clone().unwrap_or_default();
-                format!("~ {}: {} → {}", self.path, shown(old), shown(new))
+                let old = old.as_deref().unwrap_or_default();
+                let new = new.as_deref().unwrap_or_default();
+                format!("~ {}: {old} → {new}", self.path)
             }
         }
     }

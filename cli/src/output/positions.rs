@@ -93,11 +93,11 @@ impl From<PositionRecord> for RecordView {
 }
 
 fn by_topic(position: KafkaPosition) -> BTreeMap<String, BTreeMap<u32, i64>> {
-    let partitions = |topic: TopicPosition| {
-        let next = topic.partitions.into_iter().map(|at| (at.partition, at.next)).collect();
-        (topic.name, next)
-    };
-    position.topics.into_iter().map(partitions).collect()
+    position.topics.into_iter().map(|topic| (topic.name.clone(), next_offsets(&topic))).collect()
+}
+
+fn next_offsets(topic: &TopicPosition) -> BTreeMap<u32, i64> {
+    topic.partitions.iter().map(|position| (position.partition, position.next)).collect()
 }
 
 impl From<PgPosition> for PgView {

@@ -17,7 +17,6 @@ pub(crate) struct ProfileView<'a> {
 }
 
 pub(crate) fn profile_table(profiles: &[ProfileView<'_>], wide: bool) -> String {
-    let yes_no = |yes| if yes { "yes" } else { "no" };
     TextTable::of(profiles)
         .column("NAME", |profile| profile.name)
         .column("CURRENT", |profile| yes_no(profile.current))
@@ -25,4 +24,8 @@ pub(crate) fn profile_table(profiles: &[ProfileView<'_>], wide: bool) -> String 
         .column("ENDPOINTS", |profile| profile.endpoints.join(","))
         .column_if(wide, "CA", |profile| or_dash(profile.ca.map(Path::display)))
         .render_or("no profiles; create one with `tidewire profile set`")
+}
+
+fn yes_no(yes: bool) -> &'static str {
+    if yes { "yes" } else { "no" }
 }

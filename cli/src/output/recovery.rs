@@ -29,19 +29,34 @@ struct SourceTableView {
     obstacle: Option<String>,
 }
 
+impl From<RecoveredTable> for SourceTableView {
+    fn from(table: RecoveredTable) -> Self {
+        Self {
+            table: table.name,
+            rows: table.rows,
+            estimated: table.is_estimate,
+            obstacle: Some(table.obstacle).filter(|obstacle| !obstacle.is_empty()),
+        }
+    }
+}
+
+impl SourceTableView {
+    fn describe_rows(&self) -> String {
+        match (self.rows, self.estimated) {
+            (Some(rows), true) => format!("about {rows}"),
+            (Some(rows), false) => rows.to_string(),
+            (None, _) => "unknown".to_owned(),
+        }
+    }
+}
+
 impl RecoveryView {
     pub(crate) fn new(task: &str, recovery: Recovery) -> Self {
-        let view = |RecoveredTable { name, obstacle, rows, is_estimate }| SourceTableView {
-            table: name,
-            rows,
-            estimated: is_estimate,
-            obstacle: Some(obstacle).filter(|obstacle| !obstacle.is_empty()),
-        };
         Self {
             repairs: RepairView::new(task, &[]),
             effects: recovery.effects,
             other_database: recovery.is_other_database,
-            source_tables: recovery.tables.into_iter().map(view).collect(),
+            source_tables: recovery.tables.into_iter().map(SourceTableView::from).collect(),
             task: task.to_owned(),
         }
     }
@@ -57,14 +72,9 @@ impl RecoveryView {
     /// Describes what the recovery is going to do.
     pub(crate) fn plan(&self) -> String {
         let effects: String = self.effects.iter().map(|effect| format!("- {effect}\n")).collect();
-        let rows = |table: &SourceTableView| match (table.rows, table.estimated) {
-            (Some(rows), true) => format!("about {rows}"),
-            (Some(rows), false) => rows.to_string(),
-            (None, _) => "unknown".to_owned(),
-        };
         let tables = TextTable::of(&self.source_tables)
             .column("TABLE", |table| &table.table)
-            .column_if(self.other_database, "ROWS", rows)
+            .column_if(self.other_database, "ROWS", SourceTableView::describe_rows)
             .column("REPAIR", |table| {
                 table.obstacle.as_ref().map_or_else(|| "yes".to_owned(), |why| format!("no: {why}"))
             })

@@ -23,26 +23,29 @@ pub(crate) struct TableView {
     warning: Option<String>,
 }
 
+impl TableView {
+    fn new(task: &str, table: &TableReport) -> Self {
+        let Repair { written, deleted, failure, .. } = table.repair.clone().unwrap_or_else(|| {
+            let message = "the repair was cancelled, or the table is new".to_owned();
+            let failure = Some(RepairFailure { message, remedy: "repair again".into() });
+            Repair { failure, ..Repair::default() }
+        });
+        let warning = if failure.is_none() { table.warning(task) } else { None };
+        Self {
+            table: table.name.clone(),
+            result: if failure.is_none() { "repaired" } else { "failed" },
+            written,
+            deleted,
+            reason: failure,
+            warning: warning.map(|warning| format!("{}; {}", warning.message, warning.remedy)),
+        }
+    }
+}
+
 impl RepairView {
     pub(crate) fn new(task: &str, tables: &[TableReport]) -> Self {
-        let view = |table: &TableReport| {
-            let Repair { written, deleted, failure, .. } =
-                table.repair.clone().unwrap_or_else(|| {
-                    let message = "the repair was cancelled, or the table is new".to_owned();
-                    let failure = Some(RepairFailure { message, remedy: "repair again".into() });
-                    Repair { failure, ..Repair::default() }
-                });
-            let warning = if failure.is_none() { table.warning(task) } else { None };
-            TableView {
-                table: table.name.clone(),
-                result: if failure.is_none() { "repaired" } else { "failed" },
-                written,
-                deleted,
-                reason: failure,
-                warning: warning.map(|warning| format!("{}; {}", warning.message, warning.remedy)),
-            }
-        };
-        Self { task: task.to_owned(), tables: tables.iter().map(view).collect() }
+        let tables = tables.iter().map(|table| TableView::new(task, table)).collect();
+        Self { task: task.to_owned(), tables }
     }
 
     /// The number of tables that were not repaired.

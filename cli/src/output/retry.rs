@@ -35,10 +35,9 @@ impl RetryView {
 
     /// Renders the retry window. The error is among the task's problems.
     pub(super) fn line(&self, shard: &str) -> String {
-        let at = |time: &Option<String>| time.clone().unwrap_or_else(|| "-".to_owned());
-        let since = at(&self.since);
-        let until = at(&self.until);
-        let next = at(&self.next_attempt);
+        let since = self.since.as_deref().unwrap_or("-");
+        let until = self.until.as_deref().unwrap_or("-");
+        let next = self.next_attempt.as_deref().unwrap_or("-");
         format!("retrying: shard {shard} since {since}, next attempt {next}, fails at {until}")
     }
 }

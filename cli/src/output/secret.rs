@@ -33,20 +33,22 @@ impl From<pb::StoredSecret> for SecretView {
 }
 
 pub(crate) fn secret_list(views: &[SecretView]) -> String {
-    let used_by = |secret: &SecretView| {
-        let users = [
-            ("task", &secret.tasks),
-            ("connection", &secret.connections),
-            ("channel", &secret.channels),
-        ];
-        let users = users
-            .into_iter()
-            .flat_map(|(what, names)| names.iter().map(move |name| format!("{what} {name}")));
-        users.collect::<Vec<_>>().join(", ")
-    };
     TextTable::of(views)
         .column("SECRET", |secret| &secret.name)
         .column("SINCE", |secret| secret.updated_at.as_deref().unwrap_or_default())
-        .column("USED BY", used_by)
+        .column("USED BY", describe_users)
         .render_or("no secrets")
+}
+
+fn describe_users(secret: &SecretView) -> String {
+    let users = [
+        ("task", &secret.tasks),
+        ("connection", &secret.connections),
+        ("channel", &secret.channels),
+    ];
+    users
+        .into_iter()
+        .flat_map(|(kind, names)| names.iter().map(move |name| format!("{kind} {name}")))
+        .collect::<Vec<_>>()
+        .join(", ")
 }

@@ -43,25 +43,22 @@ fn record_text(record: &Record, wide: bool) -> String {
 }
 
 fn change_text(change: &RowChange) -> String {
-    // Joined by hand because a JSON map would sort the columns by name.
-    let row_text = |row: &Vec<ColumnValue>| {
-        let columns =
-            row.iter().map(|column| format!("{}:{}", json!(column.name), json!(column.value)));
-        format!("{{{}}}", columns.collect::<Vec<_>>().join(","))
-    };
     let rows = [&change.before, &change.after].into_iter().filter(|row| !row.is_empty());
-    let contents: Vec<_> = rows.map(row_text).chain(change.statement.clone()).collect();
+    let contents: Vec<_> = rows.map(|row| row_text(row)).chain(change.statement.clone()).collect();
     format!("{} {} {}", change.operation, change.table, contents.join(" -> "))
+}
+
+fn row_text(row: &[ColumnValue]) -> String {
+    // Joined by hand because a JSON map would sort the columns by name.
+    let columns =
+        row.iter().map(|column| format!("{}:{}", json!(column.name), json!(column.value)));
+    format!("{{{}}}", columns.collect::<Vec<_>>().join(","))
 }
 
 fn record_json(record: &Record) -> Json {
     let headers = record.headers.iter().map(
         |header| json!({"name": header.name, "value": header.value.as_deref().map(bytes_json)}),
     );
-    let row_json = |row: &[ColumnValue]| {
-        let columns = row.iter().map(|column| (column.name.clone(), json!(column.value)));
-        (!row.is_empty()).then(|| columns.collect::<Map<_, _>>())
-    };
 
     let value = record.value.as_ref().map(|value| match value {
         Value::Raw(bytes) => bytes_json(bytes),
@@ -85,6 +82,11 @@ fn record_json(record: &Record) -> Json {
         "headers": headers.collect::<Json>(),
         "value": value,
     })
+}
+
+fn row_json(row: &[ColumnValue]) -> Option<Map<String, Json>> {
+    let columns = row.iter().map(|column| (column.name.clone(), json!(column.value)));
+    (!row.is_empty()).then(|| columns.collect())
 }
 
 fn timestamp(record: &Record) -> Option<String> {

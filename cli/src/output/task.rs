@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 use tidewire_client::problem::TaskProblems;
+use tidewire_client::status::{ParsedTask, ReportedTaskKind};
 use tidewire_client::task::{
     caught_up, delay_ms, reports, source_failover, totals, wal_retained_bytes,
 };
@@ -291,7 +292,7 @@ impl ShardView {
             node: (!shard.node.is_empty()).then(|| shard.node.clone()),
             epoch: shard.epoch,
             phase: report.map(|report| phase(report.phase())),
-            position: ShardPositionView::new(&task.kind, shard),
+            position: ShardPositionView::new(task.kind(), shard),
             delay_ms: report.map(|report| report.delay_ms),
             records: counters.records,
             bytes: counters.bytes,
@@ -379,7 +380,7 @@ pub(crate) fn task_table(task: &TaskView, wide: bool) -> String {
         text.push_str("\ncatch-up: reading the backlog by SQL from a temporary copy of the slot");
     }
     if let Some(failover) = &task.source_failover
-        && task.phase == Phase::Synchronizing.as_str()
+        && task.is(Phase::Synchronizing)
     {
         text.push_str(&format!("\n\n{}", failover_lines(failover, task.problem_count.is_some())));
     }
@@ -395,7 +396,7 @@ pub(crate) fn task_table(task: &TaskView, wide: bool) -> String {
 
     // The failed items are among the problems, unless a leader before 0.6.0 answered.
     let refused = task.modification.as_ref().and_then(|modification| modification.refused.as_ref());
-    let has_failed = refused.is_some() || task.phase == Phase::PrecheckFailed.as_str();
+    let has_failed = refused.is_some() || task.is(Phase::PrecheckFailed);
     if (wide || (has_failed && task.problem_count.is_none()))
         && let Some(precheck) = refused.or(task.precheck.as_ref())
     {
@@ -469,7 +470,11 @@ impl TaskView {
     }
 
     fn is_copy(&self) -> bool {
-        self.kind == "kafka_to_kafka"
+        self.kind.parse::<ReportedTaskKind>() == Ok(ReportedTaskKind::KafkaToKafka)
+    }
+
+    fn is(&self, phase: Phase) -> bool {
+        self.phase.parse::<Phase>() == Ok(phase)
     }
 
     /// Returns the durable LSN of a CDC task, or the total lag of a copy task.

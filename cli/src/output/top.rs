@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 
 use clap::ValueEnum;
 use serde::Serialize;
+use tidewire_client::node::is_absent;
 use tidewire_client::problem::TaskProblems;
+use tidewire_client::status::ParsedNode;
 use tidewire_client::task::{delay_ms, is_copy, totals, wal_retained_bytes};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::ConvertError;
@@ -66,10 +68,29 @@ struct TaskRow {
 struct NodeRow {
     name: String,
     state: String,
+    #[serde(skip)]
+    is_ready: bool,
     shards: u32,
     empty_shards: u32,
     capacity: u32,
     records_per_second: Option<f64>,
+}
+
+impl NodeRow {
+    fn new(node: &pb::Node, tasks: &[pb::Task]) -> Self {
+        let shards =
+            tasks.iter().flat_map(|task| &task.shards).filter(|shard| shard.node == node.name);
+        let rate = rate(shards.flat_map(|shard| &shard.report)).unwrap_or_default();
+        Self {
+            name: node.name.clone(),
+            state: node.state.clone(),
+            is_ready: node.is_ready(),
+            shards: node.tasks,
+            empty_shards: node.empty_shards,
+            capacity: node.capacity,
+            records_per_second: (!is_absent(node)).then_some(rate),
+        }
+    }
 }
 
 impl TaskRow {
@@ -100,15 +121,22 @@ impl TaskRow {
     }
 
     fn compare(&self, other: &Self, sort: TopOrder) -> Ordering {
-        let urgency = |task: &Self| (task.error.is_some(), task.delay_ms);
-        let rate = |task: &Self| task.records_per_second.unwrap_or_default();
         let order = match sort {
-            TopOrder::Delay => urgency(other).cmp(&urgency(self)),
-            TopOrder::Rate => rate(other).total_cmp(&rate(self)),
+            TopOrder::Delay => other.urgency().cmp(&self.urgency()),
+            TopOrder::Rate => other.rate_or_zero().total_cmp(&self.rate_or_zero()),
             TopOrder::Wal => other.wal_retained_bytes.cmp(&self.wal_retained_bytes),
             TopOrder::Name => Ordering::Equal,
         };
         order.then_with(|| self.name.cmp(&other.name))
+    }
+
+    /// Returns a sort key that is highest for tasks with an error, and then for the longest delay.
+    fn urgency(&self) -> (bool, Option<u64>) {
+        (self.error.is_some(), self.delay_ms)
+    }
+
+    fn rate_or_zero(&self) -> f64 {
+        self.records_per_second.unwrap_or_default()
     }
 }
 
@@ -123,28 +151,19 @@ impl TopView {
         tasks: &[pb::Task],
         sort: TopOrder,
     ) -> Result<Self, ConvertError> {
-        let is_live = |node: &&pb::Node| !matches!(node.state.as_str(), "silent" | "gone");
-        let live_nodes =
-            cluster.nodes.iter().filter(is_live).map(|node| node.name.as_str()).collect();
+        let live_nodes = cluster
+            .nodes
+            .iter()
+            .filter(|node| !is_absent(node))
+            .map(|node| node.name.as_str())
+            .collect();
         let rows = tasks.iter().map(|task| TaskRow::new(task, &live_nodes));
         let mut rows = rows.collect::<Result<Vec<_>, _>>()?;
         rows.sort_by(|a, b| a.compare(b, sort));
 
-        let node_row = |node: &pb::Node| {
-            let shards =
-                tasks.iter().flat_map(|task| &task.shards).filter(|shard| shard.node == node.name);
-            let rate = rate(shards.flat_map(|shard| &shard.report)).unwrap_or_default();
-            NodeRow {
-                name: node.name.clone(),
-                state: node.state.clone(),
-                shards: node.tasks,
-                empty_shards: node.empty_shards,
-                capacity: node.capacity,
-                records_per_second: is_live(&node).then_some(rate),
-            }
-        };
-        let mut nodes: Vec<_> = cluster.nodes.iter().map(node_row).collect();
-        nodes.sort_by_key(|node| node.state == "ready");
+        let mut nodes: Vec<_> =
+            cluster.nodes.iter().map(|node| NodeRow::new(node, tasks)).collect();
+        nodes.sort_by_key(|node| node.is_ready);
 
         Ok(Self {
             at: time(at_ms),
@@ -172,7 +191,7 @@ impl TopView {
             self.leader,
             self.healthy_coordinators,
             self.coordinators,
-            self.nodes.iter().filter(|node| node.state == "ready").count(),
+            self.nodes.iter().filter(|node| node.is_ready).count(),
             self.nodes.len(),
             self.tasks.len(),
             problems.clone().count(),
@@ -232,8 +251,11 @@ pub(super) fn frame(text: &str, width: usize, height: usize) -> String {
     const HOME: &str = "\x1b[H";
     const ERASE_LINE_END: &str = "\x1b[K";
     const ERASE_SCREEN_END: &str = "\x1b[J";
-    let cut = |line: &str| escape_line(line).chars().take(width.saturating_sub(1)).collect();
-    let lines: Vec<String> = text.lines().take(height).map(cut).collect();
+    let lines: Vec<String> = text
+        .lines()
+        .take(height)
+        .map(|line| escape_line(line).chars().take(width.saturating_sub(1)).collect())
+        .collect();
     format!("{HOME}{}{ERASE_SCREEN_END}", lines.join(&format!("{ERASE_LINE_END}\n")))
 }
 

@@ -20,6 +20,17 @@ struct TranslationView<'a> {
     reason: Option<&'a str>,
 }
 
+impl<'a> From<&'a OffsetTranslation> for TranslationView<'a> {
+    fn from(translation: &'a OffsetTranslation) -> Self {
+        Self {
+            from: translation.from.as_ref().map(OffsetView::from),
+            to: translation.to.as_ref().map(OffsetView::from),
+            result: offsets::result(translation),
+            reason: (!translation.is_exact).then_some(&translation.reason),
+        }
+    }
+}
+
 #[derive(Serialize)]
 struct OffsetView<'a> {
     topic: &'a str,
@@ -27,29 +38,22 @@ struct OffsetView<'a> {
     offset: i64,
 }
 
+impl<'a> From<&'a PartitionOffset> for OffsetView<'a> {
+    fn from(position: &'a PartitionOffset) -> Self {
+        Self { topic: &position.topic, partition: position.partition, offset: position.offset }
+    }
+}
+
 impl<'a> TranslationsView<'a> {
     pub(crate) fn new(task: &'a str, translations: &'a [OffsetTranslation]) -> Self {
-        let offset = |position: &'a PartitionOffset| OffsetView {
-            topic: &position.topic,
-            partition: position.partition,
-            offset: position.offset,
-        };
-        let view = |translation: &'a OffsetTranslation| TranslationView {
-            from: translation.from.as_ref().map(offset),
-            to: translation.to.as_ref().map(offset),
-            result: offsets::result(translation),
-            reason: (!translation.is_exact).then_some(&translation.reason),
-        };
-        Self { task, translations: translations.iter().map(view).collect() }
+        Self { task, translations: translations.iter().map(TranslationView::from).collect() }
     }
 }
 
 pub(crate) fn translations_table(translations: &[OffsetTranslation]) -> String {
-    let describe =
-        |offset: Option<&PartitionOffset>| offset.map_or_else(|| "-".to_owned(), offsets::describe);
     TextTable::of(translations)
-        .column("FROM", |translation| describe(translation.from.as_ref()))
-        .column("TO", |translation| describe(translation.to.as_ref()))
+        .column("FROM", |translation| offset_or_dash(translation.from.as_ref()))
+        .column("TO", |translation| offset_or_dash(translation.to.as_ref()))
         .column("RESULT", offsets::result)
         .column_if(
             translations.iter().any(|translation| !translation.is_exact),
@@ -57,4 +61,8 @@ pub(crate) fn translations_table(translations: &[OffsetTranslation]) -> String {
             |translation| &translation.reason,
         )
         .render()
+}
+
+fn offset_or_dash(offset: Option<&PartitionOffset>) -> String {
+    offset.map_or_else(|| "-".to_owned(), offsets::describe)
 }

@@ -58,6 +58,12 @@ struct KeyView {
     key: String,
 }
 
+impl From<pb::MismatchedKey> for KeyView {
+    fn from(mismatch: pb::MismatchedKey) -> Self {
+        Self { kind: mismatch.kind, key: mismatch.key }
+    }
+}
+
 #[derive(Serialize)]
 struct ReasonView {
     message: String,
@@ -94,7 +100,6 @@ impl ReasonView {
 
 impl From<pb::Comparison> for TableView {
     fn from(comparison: pb::Comparison) -> Self {
-        let key = |pb::MismatchedKey { kind, key }| KeyView { kind, key };
         Self {
             result: comparison.verdict().into(),
             table: comparison.source,
@@ -106,7 +111,7 @@ impl From<pb::Comparison> for TableView {
             unverified: comparison.unverified,
             stray_records: comparison.stray_records,
             columns: comparison.columns,
-            keys: comparison.keys.into_iter().map(key).collect(),
+            keys: comparison.keys.into_iter().map(KeyView::from).collect(),
             reasons: comparison.reasons.into_iter().map(Into::into).collect(),
         }
     }

@@ -16,21 +16,27 @@ pub(crate) struct VersionView {
     version: Option<String>,
 }
 
+impl VersionView {
+    fn new(role: &'static str, name: Option<String>, version: String) -> Self {
+        Self { role, name, version: (!version.is_empty()).then_some(version) }
+    }
+}
+
 pub(crate) fn versions(status: pb::ClusterStatusResponse) -> Vec<VersionView> {
-    let view = |role, name, version: String| VersionView {
-        role,
-        name,
-        version: (!version.is_empty()).then_some(version),
-    };
-    let mut views = vec![view("client", None, RELEASE.to_owned())];
+    let mut views = vec![VersionView::new("client", None, RELEASE.to_owned())];
     views.extend(
         status
             .members
             .into_iter()
-            .map(|member| view("coordinator", Some(member.id), member.version)),
+            .map(|member| VersionView::new("coordinator", Some(member.id), member.version)),
     );
     views[1..].sort_by(|one, other| one.name.cmp(&other.name));
-    views.extend(status.nodes.into_iter().map(|node| view("node", Some(node.name), node.version)));
+    views.extend(
+        status
+            .nodes
+            .into_iter()
+            .map(|node| VersionView::new("node", Some(node.name), node.version)),
+    );
     views
 }
 

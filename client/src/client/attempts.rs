@@ -12,10 +12,7 @@ use tonic::{Code, Request, Status};
 
 use super::probe::Routing;
 use super::{AdminClient, CallKind, RETRY_INTERVAL};
-use crate::{CommandError, ExitStatus};
-
-/// The error code of a coordinator that has reached its connection limit.
-const AT_CAPACITY: &str = "too_many_connections";
+use crate::{AdminErrorCode, CommandError, ExitStatus};
 
 /// The attempts of one call.
 pub(super) struct CallAttempts<'a> {
@@ -151,7 +148,12 @@ fn is_timeout(status: &Status) -> bool {
 pub(super) fn is_retryable(status: &Status) -> bool {
     match detail_of(status) {
         Some(detail) => {
-            matches!(detail.code.as_str(), "unavailable" | "unknown_outcome" | AT_CAPACITY)
+            matches!(
+                detail.code.parse::<AdminErrorCode>(),
+                Ok(AdminErrorCode::Unavailable
+                    | AdminErrorCode::UnknownOutcome
+                    | AdminErrorCode::TooManyConnections)
+            )
         }
         None => matches!(
             effective_code(status),
@@ -163,7 +165,10 @@ pub(super) fn is_retryable(status: &Status) -> bool {
 /// Whether a failed call certainly changed nothing.
 fn had_no_effect(status: &Status) -> bool {
     match detail_of(status) {
-        Some(detail) => matches!(detail.code.as_str(), "unavailable" | AT_CAPACITY),
+        Some(detail) => matches!(
+            detail.code.parse::<AdminErrorCode>(),
+            Ok(AdminErrorCode::Unavailable | AdminErrorCode::TooManyConnections)
+        ),
         None => never_connected(status),
     }
 }
@@ -179,5 +184,7 @@ fn mark_unknown_outcome(status: Status) -> Status {
 /// Whether the TLS handshake failed, or the coordinator has no capacity for the connection.
 fn rejected_connection(status: &Status) -> bool {
     handshake_fault(status).is_some()
-        || detail_of(status).is_some_and(|detail| detail.code == AT_CAPACITY)
+        || detail_of(status).is_some_and(|detail| {
+            detail.code.parse::<AdminErrorCode>() == Ok(AdminErrorCode::TooManyConnections)
+        })
 }

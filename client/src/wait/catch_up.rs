@@ -12,6 +12,7 @@ use tidewire_proto::task::v1::{ShardReport, TableState};
 use tidewire_shared::{Phase, TopicHold};
 use tonic::{Code, Status};
 
+use crate::status::ParsedTask;
 use crate::task::{caught_up, reports};
 
 /// The pause before reading the end of the source again. Each attempt opens a connection to the
@@ -42,6 +43,12 @@ enum Target {
     },
 }
 
+impl Target {
+    fn unavailable(error: &str) -> Self {
+        Self::Unavailable { error: error.to_owned(), retry_at: Instant::now() + RETRY_INTERVAL }
+    }
+}
+
 impl CatchUpWait {
     /// Whether `task` has reached the target.
     pub(super) fn is_reached(&mut self, task: &pb::Task) -> bool {
@@ -70,21 +77,19 @@ impl CatchUpWait {
     /// Takes the end of the source as the position to reach. `task` is the status from before `end`
     /// was read.
     pub(super) fn set_end(&mut self, task: &pb::Task, end: Result<SourceEnd, Status>) {
-        let unavailable = |error: &str| Target::Unavailable {
-            error: error.to_owned(),
-            retry_at: Instant::now() + RETRY_INTERVAL,
-        };
         self.target = Some(match end {
-            Ok(end) if is_past(task, &end) => unavailable("it ends before the task's position"),
+            Ok(end) if is_past(task, &end) => {
+                Target::unavailable("it ends before the task's position")
+            }
             // The end is read again, because the table may be dropped before it is discovered.
             Ok(end) if has_undiscovered_table(task, &end) => {
-                unavailable("it has a table that the task has not discovered yet")
+                Target::unavailable("it has a table that the task has not discovered yet")
             }
             Ok(end) => Target::End(end),
             Err(status) if status.code() == Code::Unimplemented => {
                 Target::Unsupported { since: Instant::now() }
             }
-            Err(status) => unavailable(status.message()),
+            Err(status) => Target::unavailable(status.message()),
         });
     }
 
@@ -99,12 +104,11 @@ impl CatchUpWait {
     /// that.
     pub(super) fn held_back_topic(&self, task: &pb::Task) -> Option<&str> {
         let end = self.end()?;
-        let is_held = |topic| {
-            task.held_topics.get(topic).is_some_and(|hold| hold == TopicHold::CutOver.as_str())
-        };
         let mut partitions = end.partitions.iter().zip(lags(task, end));
-        let (partition, _) = partitions.find(|(end, lag)| *lag > 0 && is_held(&end.topic))?;
-        (task.phase == Phase::Synchronizing.as_str()).then_some(partition.topic.as_str())
+        let (partition, _) = partitions.find(|(partition, lag)| {
+            *lag > 0 && task.hold(&partition.topic) == Some(TopicHold::CutOver)
+        })?;
+        task.is(Phase::Synchronizing).then_some(partition.topic.as_str())
     }
 
     /// Describes why the target is not reached.
@@ -133,14 +137,17 @@ fn lags(task: &pb::Task, end: &SourceEnd) -> Vec<i64> {
 }
 
 fn has_reached(task: &pb::Task, end: &SourceEnd) -> bool {
-    // WAL without changes for the task advances `durable_lsn` only every few seconds. A shard that
-    // is caught up has nothing left to deliver before `source_lsn`.
-    let covers_wal = |report: &ShardReport| {
-        report.durable_lsn >= end.lsn || (report.caught_up && report.source_lsn >= end.lsn)
-    };
     let is_blocked =
         reports(task).flat_map(|report| &report.topic_problems).any(|problem| problem.blocked);
-    !is_blocked && reports(task).any(covers_wal) && lags(task, end).iter().all(|lag| *lag <= 0)
+    !is_blocked
+        && reports(task).any(|report| covers_wal(report, end))
+        && lags(task, end).iter().all(|lag| *lag <= 0)
+}
+
+fn covers_wal(report: &ShardReport, end: &SourceEnd) -> bool {
+    // WAL without changes for the task advances `durable_lsn` only every few seconds. A shard that
+    // is caught up has nothing left to deliver before `source_lsn`.
+    report.durable_lsn >= end.lsn || (report.caught_up && report.source_lsn >= end.lsn)
 }
 
 /// Whether a report taken before `end` was read is already past it. The source was then recreated

@@ -151,15 +151,23 @@ impl FieldInput {
 }
 
 fn text_of(value: &Value) -> String {
-    let line = |(name, value): (&String, &Value)| match value.as_object() {
-        Some(inner) => inner.iter().map(|(key, value)| format!("{name}/{key}={value}")).collect(),
-        None => vec![format!("{name}={}", text_of(value))],
-    };
     match value {
         Value::String(text) => text.clone(),
         Value::Array(entries) => entries.iter().map(text_of).collect::<Vec<_>>().join(", "),
-        Value::Object(keys) => keys.iter().flat_map(line).collect::<Vec<_>>().join("\n"),
+        Value::Object(keys) => keys
+            .iter()
+            .flat_map(|(name, value)| assignment_lines(name, value))
+            .collect::<Vec<_>>()
+            .join("\n"),
         other => other.to_string(),
+    }
+}
+
+/// Returns `name=value`, or a line `name/key=value` for each key of an object.
+fn assignment_lines(name: &str, value: &Value) -> Vec<String> {
+    match value.as_object() {
+        Some(inner) => inner.iter().map(|(key, value)| format!("{name}/{key}={value}")).collect(),
+        None => vec![format!("{name}={}", text_of(value))],
     }
 }
 
@@ -168,7 +176,7 @@ fn text_of(value: &Value) -> String {
 fn entries(text: &str) -> Vec<&str> {
     let mut is_quoted = false;
     let mut depth = 0_usize;
-    let is_separator = |c| {
+    let entries = text.split(|c: char| {
         is_quoted ^= c == '"';
         match c {
             '{' | '[' | '(' if !is_quoted => depth += 1,
@@ -176,8 +184,8 @@ fn entries(text: &str) -> Vec<&str> {
             _ => {}
         }
         !is_quoted && depth == 0 && matches!(c, ',' | '，' | '\n')
-    };
-    text.split(is_separator).map(str::trim).filter(|entry| !entry.is_empty()).collect()
+    });
+    entries.map(str::trim).filter(|entry| !entry.is_empty()).collect()
 }
 
 fn pairs(text: &str) -> Option<Vec<(&str, &str)>> {

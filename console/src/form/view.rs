@@ -205,10 +205,10 @@ fn options(field: &FormField, key: Option<&KeySchema>, chosen: &[String]) -> Vec
             objects.iter().map(|(name, label)| option(name, label, "", "")).collect()
         }
         FormControl::Secret | FormControl::Pem => {
-            let source = |[value, label, description]: [&str; 3]| {
+            let sources = SECRET_SOURCES.map(|[value, label, description]| {
                 let is_hidden = [NEW_SECRET, INLINE].contains(&value);
                 option(value, label, description, if is_hidden { "password" } else { "text" })
-            };
+            });
             let none = (!field.required).then(|| option(NO_SECRET, "None", "", ""));
             let variants = key.map(KeySchema::variants).unwrap_or_default();
             let tokens = TOKEN_SOURCES
@@ -222,11 +222,11 @@ fn options(field: &FormField, key: Option<&KeySchema>, chosen: &[String]) -> Vec
                         "",
                     ))
                 });
-            SECRET_SOURCES.map(source).into_iter().chain(tokens).chain(none).collect()
+            sources.into_iter().chain(tokens).chain(none).collect()
         }
         _ => {
             let variants = key.map(KeySchema::variants).unwrap_or_default();
-            let variant = |variant: &tidewire_document::Variant| {
+            let options = variants.iter().map(|variant| {
                 let syntax = SYNTAX.iter().find(|(name, _)| *name == variant.name);
                 let description = syntax.map_or(&*variant.description, |(_, syntax)| syntax);
                 option(
@@ -235,8 +235,8 @@ fn options(field: &FormField, key: Option<&KeySchema>, chosen: &[String]) -> Vec
                     description,
                     if variant.has_value { "text" } else { "" },
                 )
-            };
-            variants.iter().map(variant).collect()
+            });
+            options.collect()
         }
     }
 }

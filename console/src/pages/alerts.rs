@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use askama::Template;
 use serde_json::json;
+use tidewire_client::status::{ParsedAlert, ReportedAlertState};
 use tidewire_client::{Admin, CommandError, request_id};
 use tidewire_document::DocumentResource;
 use tidewire_proto::admin::v1 as pb;
@@ -38,7 +39,8 @@ struct Rules<'a> {
 
 /// Puts firing alerts first, and then pending ones.
 fn rank(alert: &Alert) -> (bool, bool) {
-    (alert.state != "firing", alert.state != "pending")
+    let state = alert.state();
+    (state != Some(ReportedAlertState::Firing), state != Some(ReportedAlertState::Pending))
 }
 
 pub(crate) async fn rules(cx: Arc<RequestContext>) -> PageResult {

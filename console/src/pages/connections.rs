@@ -24,17 +24,22 @@ pub(super) struct RegisteredConnection {
     updated_at_ms: i64,
 }
 
+impl TryFrom<pb::RegisteredConnection> for RegisteredConnection {
+    type Error = CommandError;
+
+    fn try_from(registered: pb::RegisteredConnection) -> Result<Self, Self::Error> {
+        Ok(Self {
+            connection: required("connection", registered.connection)?,
+            tasks: registered.tasks,
+            updated_at_ms: registered.updated_at_ms,
+        })
+    }
+}
+
 pub(super) async fn fetch(cx: &RequestContext) -> Result<Vec<RegisteredConnection>, CommandError> {
     let request = pb::ListConnectionsRequest {};
     let listed = cx.reader().call("connections", request, Admin::list_connections).await?;
-    let convert = |pb::RegisteredConnection { connection, tasks, updated_at_ms, .. }| {
-        Ok(RegisteredConnection {
-            connection: required("connection", connection)?,
-            tasks,
-            updated_at_ms,
-        })
-    };
-    listed.connections.into_iter().map(convert).collect()
+    listed.connections.into_iter().map(RegisteredConnection::try_from).collect()
 }
 
 /// The result of a connection test.

@@ -120,7 +120,8 @@ fn timeline(drill: &pb::Drill) -> Vec<Event> {
         ("Target verified and report written".to_owned(), drill.finished_at_ms, has_finished),
     ];
     let mut is_waiting = !has_finished;
-    let event = |(title, at_ms, has_happened)| {
+    let mut timeline = Vec::new();
+    for (title, at_ms, has_happened) in events {
         let state = if has_happened {
             "done"
         } else if std::mem::take(&mut is_waiting) {
@@ -128,7 +129,7 @@ fn timeline(drill: &pb::Drill) -> Vec<Event> {
         } else {
             "ahead"
         };
-        Event { title, at_ms, state }
-    };
-    events.map(event).into()
+        timeline.push(Event { title, at_ms, state });
+    }
+    timeline
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use askama::Template;
 use axum::http::header::SET_COOKIE;
 use axum::response::{IntoResponse, Redirect};
-use tidewire_client::{AdminClient, CALL_TIMEOUT, Callers, CommandError};
+use tidewire_client::{AdminClient, AdminErrorCode, CALL_TIMEOUT, Callers, CommandError};
 use tidewire_proto::caller::v1::GetCallerRequest;
 
 use crate::context::{PageResult, RequestContext};
@@ -51,7 +51,7 @@ async fn authenticate(cx: &RequestContext) -> Result<AdminClient, CommandError> 
     let client = anonymous.with_token(cx.params.get("token"))?.with_timeout(CALL_TIMEOUT);
     match client.call("cluster", GetCallerRequest {}, Callers::get_caller).await {
         Ok(_) => Ok(client),
-        Err(failure) if failure.code == "unauthenticated" => {
+        Err(failure) if failure.has_code(AdminErrorCode::Unauthenticated) => {
             Err(failure.remedy("paste the whole token, or ask an administrator for a new one"))
         }
         Err(failure) => Err(failure),

@@ -22,7 +22,7 @@ use tidewire_import::REHEARSAL_SUFFIX;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
 use tidewire_proto::convert::optional;
-use tidewire_shared::{Phase, Remedy};
+use tidewire_shared::Remedy;
 
 pub(crate) use self::activity::{history, logs, shards};
 pub(crate) use self::compare::compare;
@@ -94,7 +94,7 @@ impl<'a> TaskHeader<'a> {
     /// Whether the user may have the running task catch up and release its slot.
     fn offers_catch_up_and_release(&self) -> bool {
         self.cx.may("CatchUpAndReleaseSlot")
-            && self.task.phase == Phase::Synchronizing.as_str()
+            && self.task.is_synchronizing()
             && self.task.spec().is_ok_and(|spec| spec.has_managed_slot())
     }
 

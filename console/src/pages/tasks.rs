@@ -46,19 +46,11 @@ pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
     let pb::ListTasksResponse { tasks, leftovers, file_problems } = fetch(&cx).await?;
     let tasks = tasks.into_iter().map(ReportedTask::new).collect::<Result<Vec<_>, _>>()?;
     let total = tasks.len();
-    let synchronizing = tasks.iter().filter(|task| task.is(Phase::Synchronizing)).count();
+    let synchronizing = tasks.iter().filter(|task| task.is_synchronizing()).count();
     let needing_attention = tasks.iter().filter(|task| task.needs_attention()).count();
     let records_per_second = tasks.iter().filter_map(ReportedTask::records_per_second).sum();
 
-    let search = SearchWords::new(cx.params.get("search"));
-    let passes = |filter, value: &str| ["", value].contains(&cx.params.get(filter));
-    let is_selected = |task: &ReportedTask| {
-        search.matches(&[&task.name, &task.display_name, &task.nodes().join(" ")])
-            && passes("phase", &task.phase)
-            && passes("health", &task.health)
-            && passes("kind", &task.kind)
-    };
-    let mut selected: Vec<_> = tasks.into_iter().filter(is_selected).collect();
+    let mut selected = select(&cx, tasks);
     // The sort is stable, and the API lists tasks by name.
     selected.sort_by_key(ReportedTask::rank);
     let headings = SortableColumns::new(&cx.uri, &mut selected)
@@ -91,4 +83,17 @@ pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
         drafts: wizard::unfinished(&cx),
     };
     cx.render("Tasks", &page)
+}
+
+/// Returns the tasks that match the request's search words and filters.
+fn select(cx: &RequestContext, mut tasks: Vec<ReportedTask>) -> Vec<ReportedTask> {
+    let search = SearchWords::new(cx.params.get("search"));
+    let passes = |filter, value: &str| ["", value].contains(&cx.params.get(filter));
+    tasks.retain(|task| {
+        search.matches(&[&task.name, &task.display_name, &task.nodes().join(" ")])
+            && passes("phase", &task.phase)
+            && passes("health", &task.health)
+            && passes("kind", &task.kind)
+    });
+    tasks
 }

@@ -97,17 +97,19 @@ fn find(cx: &RequestContext) -> Result<Arc<Mutex<WizardDraft>>, CommandError> {
 
 /// Returns the ID and the title of each draft that has been edited.
 pub(super) fn unfinished(cx: &RequestContext) -> Vec<(String, String)> {
-    let entry = |(id, draft): (String, Arc<Mutex<WizardDraft>>)| {
-        // Use a generic title instead of waiting for the lock, which is held throughout a draft's
-        // precheck.
-        let Ok(draft) = draft.try_lock() else { return Some((id, "Draft".to_owned())) };
-        let title = match draft.document.text("name") {
-            name if name.is_empty() || draft.base.is_some() => draft.title(),
-            name => format!("New task {name}"),
-        };
-        (draft.document != draft.original).then_some((id, title))
+    let drafts = cx.session.drafts.list();
+    drafts.into_iter().filter_map(|(id, draft)| Some((id, title_if_changed(&draft)?))).collect()
+}
+
+fn title_if_changed(draft: &Mutex<WizardDraft>) -> Option<String> {
+    // Use a generic title instead of waiting for the lock, which is held throughout a draft's
+    // precheck.
+    let Ok(draft) = draft.try_lock() else { return Some("Draft".to_owned()) };
+    let title = match draft.document.text("name") {
+        name if name.is_empty() || draft.base.is_some() => draft.title(),
+        name => format!("New task {name}"),
     };
-    cx.session.drafts.list().into_iter().filter_map(entry).collect()
+    (draft.document != draft.original).then_some(title)
 }
 
 pub(crate) async fn discard(cx: Arc<RequestContext>) -> PageResult {

@@ -26,6 +26,11 @@ impl DocumentEntry {
     pub(crate) fn spec(&self) -> Option<&TaskSpec> {
         if let DocumentResource::Task(spec) = &self.resource { Some(spec) } else { None }
     }
+
+    /// Returns the view, with the latest phase of an applied task.
+    pub(super) fn into_view(self) -> AppliedView {
+        AppliedView { phase: self.task.map(|task| task.phase), ..self.view }
+    }
 }
 
 /// Returns the documents in dependency order, or the problems of all files.

@@ -52,7 +52,6 @@ fn check_not_renamed(
     tasks: &[pb::Task],
     entries: &[DocumentEntry],
 ) -> Result<(), CommandError> {
-    let has_run = |task: &pb::Task| task.shards.iter().any(|shard| shard.epoch > 0);
     if !has_run(task) {
         return Ok(());
     }
@@ -70,6 +69,10 @@ fn check_not_renamed(
     let delete = Remedy::run("start over", format!("tidewire task delete {}", task.name));
     Err(CommandError::refused(format!("task {}", task.name), reason)
         .remedy(Remedy::rename(&task.name, name).or(delete)))
+}
+
+fn has_run(task: &pb::Task) -> bool {
+    task.shards.iter().any(|shard| shard.epoch > 0)
 }
 
 /// Fails if `directory` has a visible subdirectory that is not among the `given` paths.

@@ -62,13 +62,19 @@ impl DevCredentials {
         let issued = self.authority.issue(&PeerIdentity::new(role, name), &[], MEMBER_VALIDITY)?;
         cert_dir::store_member(dir, &self.authority.cert_pem(), &issued)?;
         let tls = cert_dir::tls_config(dir);
-        let flag = |name: &str, path: PathBuf| [name.to_owned(), path.display().to_string()];
-        let mut flags =
-            vec![flag("--ca", tls.ca), flag("--cert", tls.cert), flag("--key", tls.key)];
+        let mut flags = vec![
+            path_flag("--ca", &tls.ca),
+            path_flag("--cert", &tls.cert),
+            path_flag("--key", &tls.key),
+        ];
         if role == CertificateRole::Coordinator {
-            flags.push(flag("--ca-key-file", self.ca.with_file_name(CA_KEY)));
+            flags.push(path_flag("--ca-key-file", &self.ca.with_file_name(CA_KEY)));
             flags.push(["--admin-token-hash".into(), hash_token(self.token.expose()).to_string()]);
         }
         Ok(flags.concat())
     }
+}
+
+fn path_flag(name: &str, path: &Path) -> [String; 2] {
+    [name.to_owned(), path.display().to_string()]
 }

@@ -116,7 +116,8 @@ struct Ports(Vec<TcpListener>);
 impl Ports {
     /// Returns `count` addresses with consecutive ports from `first`, or any ports if `first` is 0.
     fn reserve(&mut self, flag: &str, first: u16, count: u16) -> Result<Vec<String>, CommandError> {
-        let bind = |offset| {
+        let mut addresses = Vec::new();
+        for offset in 0..count {
             let port = if first == 0 { 0 } else { first.saturating_add(offset) };
             let unavailable = |error| {
                 CommandError::failed(format!("port {port}"), error).remedy(
@@ -129,9 +130,9 @@ impl Ports {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(unavailable)?;
             let address = listener.local_addr().map_err(unavailable)?;
             self.0.push(listener);
-            Ok(address.to_string())
-        };
-        (0..count).map(bind).collect()
+            addresses.push(address.to_string());
+        }
+        Ok(addresses)
     }
 }
 

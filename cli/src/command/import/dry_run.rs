@@ -25,6 +25,12 @@ struct Checked {
     precheck: PrecheckView,
 }
 
+impl Checked {
+    fn render(&self, wide: bool) -> String {
+        format!("task {}\n{}", self.task, precheck_table(&self.precheck, wide))
+    }
+}
+
 /// Prechecks the imported tasks and prints the reports. `stores_secrets` is whether the takeover
 /// will store the secrets whose values the import has.
 pub(super) async fn check(
@@ -63,10 +69,7 @@ pub(super) async fn check(
     }
 
     print(format, &checked, |wide| {
-        let table = |checked: &Checked| {
-            format!("task {}\n{}", checked.task, precheck_table(&checked.precheck, wide))
-        };
-        checked.iter().map(table).collect::<Vec<_>>().join("\n\n")
+        checked.iter().map(|checked| checked.render(wide)).collect::<Vec<_>>().join("\n\n")
     })?;
     CommandError::all(failures).map_or(Ok(()), Err)
 }

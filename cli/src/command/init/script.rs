@@ -43,16 +43,9 @@ impl SetupScript {
         }
 
         let [account, others @ ..] = ITEMS;
-        let is_in_script = |remedy: &Remedy| {
-            let commands = remedy.all_commands();
-            !commands.is_empty()
-                && commands.iter().all(|sql| {
-                    self.required.iter().any(|statement| printable_sql(&statement.sql) == *sql)
-                })
-        };
         report.items.retain(|item| {
             item.name == account
-                || !(others.contains(&item.name.as_str()) || is_in_script(&item.remedy))
+                || !(others.contains(&item.name.as_str()) || self.covers(&item.remedy))
         });
 
         let Some(item) = report.items.iter_mut().find(|item| item.name == account) else { return };
@@ -60,6 +53,15 @@ impl SetupScript {
         item.found = "missing privileges or publication entries".into();
         item.message = "the role cannot replicate every selected table".into();
         item.remedy = Remedy::from(RUN).commands(self.lines()).or(self.alternative);
+    }
+
+    /// Whether the remedy has commands, and all of them are required statements of this script.
+    fn covers(&self, remedy: &Remedy) -> bool {
+        let commands = remedy.all_commands();
+        !commands.is_empty()
+            && commands.iter().all(|sql| {
+                self.required.iter().any(|statement| printable_sql(&statement.sql) == *sql)
+            })
     }
 
     /// Returns the lines of the script. The optional statements are commented out, so that the

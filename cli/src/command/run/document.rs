@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use tidewire_client::status::ParsedTask;
 use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::admin::v1::precheck_task_request::Subject;
@@ -49,7 +50,7 @@ impl RunDocument {
     /// Returns the task of this document, unless it is being deleted.
     pub(super) fn task<'t>(&self, tasks: &'t [pb::Task]) -> Option<&'t pb::Task> {
         let name = self.entry.spec()?.name().as_str();
-        tasks.iter().find(|task| task.name == name && task.desired != Desired::Deleted.as_str())
+        tasks.iter().find(|task| task.name == name && task.desired() != Some(Desired::Deleted))
     }
 
     pub(super) fn failure(&self) -> Option<&CommandError> {
@@ -84,13 +85,9 @@ impl RunDocument {
             return false;
         }
         self.seen = task.map(identity);
-        // The document is applied again if the task is held, because a held task would deliver
-        // nothing until the next reload.
-        let may_stay =
-            |task: &pb::Task| task.file.as_ref().is_none_or(|file| file.differs && !file.is_held);
         self.state = match task {
             None => State::Deleted,
-            Some(task) if may_stay(task) && self.failure().is_none() => State::Changed,
+            Some(task) if may_stay_changed(task) && self.failure().is_none() => State::Changed,
             Some(_) => State::Due,
         };
         true
@@ -167,6 +164,12 @@ impl RunDocument {
     }
 }
 
+/// Whether a task may keep a change that its document does not have. The document is applied again
+/// if the task is held, because a held task would deliver nothing until the next reload.
+fn may_stay_changed(task: &pb::Task) -> bool {
+    task.file.as_ref().is_none_or(|file| file.differs && !file.is_held)
+}
+
 fn identity(task: &pb::Task) -> (String, u64) {
     (task.id.clone(), task.revision)
 }
@@ -174,7 +177,7 @@ fn identity(task: &pb::Task) -> (String, u64) {
 /// Whether the task or its new revision is being prechecked. The task accepts no other document
 /// meanwhile.
 fn is_prechecking(task: &pb::Task) -> bool {
-    task.phase == Phase::Prechecking.as_str()
+    task.is(Phase::Prechecking)
         || task.modification.as_ref().is_some_and(|modification| modification.refused.is_none())
 }
 

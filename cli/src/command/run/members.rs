@@ -3,7 +3,7 @@
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::net::{TcpListener, ToSocketAddrs};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use tidewire_client::CommandError;
@@ -102,14 +102,18 @@ impl RunMembers {
 
     fn is_in_use(&self) -> bool {
         let CoordinatorConfig { listen, http_listen, .. } = &self.coordinator;
-        let is_bound = |address: &String| {
-            TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
-        };
-        let is_locked =
-            |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
-        http_listen.iter().chain([listen]).any(is_bound)
-            || self.coordinator.data_files().iter().flat_map(File::open).any(is_locked)
+        http_listen.iter().chain([listen]).any(|address| is_bound(address))
+            || self.coordinator.data_files().iter().any(|path| is_locked(path))
     }
+}
+
+fn is_bound(address: &str) -> bool {
+    TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+}
+
+fn is_locked(path: &Path) -> bool {
+    File::open(path)
+        .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 /// Adds the flags that apply to both members to `own`.

@@ -20,6 +20,16 @@ const WAIT_INTERVAL: Duration = Duration::from_secs(1);
 /// restores their references. Omits a task that needs a stored secret, which a new cluster does not
 /// have.
 pub(super) fn specs(entries: &[DocumentEntry]) -> Vec<TaskSpec> {
+    entries
+        .iter()
+        .filter_map(DocumentEntry::spec)
+        .filter_map(|spec| standalone_spec(spec, entries))
+        .collect()
+}
+
+/// Fills the connections of `entries` into a spec. Returns `None` if the spec still needs a
+/// connection or a secret from the cluster.
+fn standalone_spec(spec: &TaskSpec, entries: &[DocumentEntry]) -> Option<TaskSpec> {
     let endpoint = |name: Option<&ConnectionName>| {
         entries.iter().find_map(|entry| match &entry.resource {
             DocumentResource::Connection(connection) if Some(&connection.name) == name => {
@@ -29,33 +39,28 @@ pub(super) fn specs(entries: &[DocumentEntry]) -> Vec<TaskSpec> {
         })
     };
 
-    let standalone = |entry: &DocumentEntry| {
-        let spec = entry.spec()?;
-        let mut filled = spec.clone();
-        match (&mut filled, endpoint(spec.source_connection())) {
-            (TaskSpec::PostgresToKafka(task), Some(Endpoint::Postgres(from))) => {
-                from.fill(&mut task.source);
-            }
-            (TaskSpec::KafkaToKafka(task), Some(Endpoint::Kafka(from))) => {
-                from.fill_source(&mut task.source);
-            }
-            _ => {}
+    let mut filled = spec.clone();
+    match (&mut filled, endpoint(spec.source_connection())) {
+        (TaskSpec::PostgresToKafka(task), Some(Endpoint::Postgres(from))) => {
+            from.fill(&mut task.source);
         }
-        if let Some(Endpoint::Kafka(to)) = endpoint(spec.target().connection.as_ref()) {
-            to.fill(filled.target_mut());
+        (TaskSpec::KafkaToKafka(task), Some(Endpoint::Kafka(from))) => {
+            from.fill_source(&mut task.source);
         }
+        _ => {}
+    }
+    if let Some(Endpoint::Kafka(to)) = endpoint(spec.target().connection.as_ref()) {
+        to.fill(filled.target_mut());
+    }
 
-        match &mut filled {
-            TaskSpec::PostgresToKafka(task) => task.alerts.clear(),
-            TaskSpec::KafkaToKafka(task) => task.alerts.clear(),
-        }
-        let is_whole = filled.source_connection().is_none()
-            && filled.target().connection.is_none()
-            && filled.stored_secrets().next().is_none();
-        is_whole.then_some(filled)
-    };
-
-    entries.iter().filter_map(standalone).collect()
+    match &mut filled {
+        TaskSpec::PostgresToKafka(task) => task.alerts.clear(),
+        TaskSpec::KafkaToKafka(task) => task.alerts.clear(),
+    }
+    let is_whole = filled.source_connection().is_none()
+        && filled.target().connection.is_none()
+        && filled.stored_secrets().next().is_none();
+    is_whole.then_some(filled)
 }
 
 /// The search for the position records of each task.

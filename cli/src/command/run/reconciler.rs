@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use tidewire_client::node::is_absent;
+use tidewire_client::status::ParsedTask;
 use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
@@ -182,10 +183,6 @@ impl<'a> Reconciler<'a> {
         if let Err(failure) = self.declaration.answer(self.read_at_ms).await {
             return output::error(self.format, &failure);
         }
-        let is_stopping = |task: &pb::Task| {
-            task.file.as_ref().is_some_and(|file| file.is_held)
-                && task.shards.iter().any(|shard| !shard.node.is_empty())
-        };
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         while !self.has_node().await || self.list().await.tasks.iter().any(is_stopping) {
             if Instant::now() > deadline {
@@ -201,11 +198,10 @@ impl<'a> Reconciler<'a> {
     }
 
     async fn has_node(&self) -> bool {
-        let is_connected = |node: &pb::Node| {
-            node.name == self.node.as_str() && node.last_heartbeat_ms.is_some() && !is_absent(node)
-        };
         let listed = self.client.call("nodes", pb::ListNodesRequest {}, Admin::list_nodes).await;
-        listed.is_ok_and(|listed| listed.nodes.iter().any(is_connected))
+        listed.is_ok_and(|listed| {
+            listed.nodes.iter().any(|node| node.name == self.node.as_str() && is_connected(node))
+        })
     }
 
     /// Lists the tasks, retrying until the cluster answers.
@@ -253,11 +249,11 @@ impl<'a> Reconciler<'a> {
     /// Reads the files again, and returns the document that equals the task's current spec. Such a
     /// document exists if a user has edited the file and applied it without a reload.
     fn saved_document(&self, task: &pb::Task) -> Option<DocumentEntry> {
-        let is_current = |entry: &DocumentEntry| {
-            entry.spec().map(|spec| spec.clone().redacted().into()) == task.spec
-        };
         // Ignore an invalid file here, because the next reload reports it.
-        load(self.args, self.format).ok()?.into_iter().find(is_current)
+        let entries = load(self.args, self.format).ok()?;
+        entries
+            .into_iter()
+            .find(|entry| entry.spec().map(|spec| spec.clone().redacted().into()) == task.spec)
     }
 
     /// Prints the errors. Returns the last one instead if the process has nothing to do, because no
@@ -284,10 +280,7 @@ impl<'a> Reconciler<'a> {
         let pb::Task { name, phase, .. } = task;
         let mut specs = self.documents.iter().filter_map(|document| document.entry.spec());
         if specs.any(|spec| spec.name().as_str() == name) {
-            if [Desired::Paused, Desired::Terminated]
-                .iter()
-                .any(|desired| desired.as_str() == task.desired)
-            {
+            if matches!(task.desired(), Some(Desired::Paused | Desired::Terminated)) {
                 tracing::warn!("task {name} stays {phase}; see `tidewire task get {name}`");
             }
             return;
@@ -303,4 +296,14 @@ impl<'a> Reconciler<'a> {
         };
         tracing::warn!("task {name} is {phase}, although no document declares it; {remedy}");
     }
+}
+
+/// Whether the task is held, but a shard of it is still on a node.
+fn is_stopping(task: &pb::Task) -> bool {
+    task.file.as_ref().is_some_and(|file| file.is_held)
+        && task.shards.iter().any(|shard| !shard.node.is_empty())
+}
+
+fn is_connected(node: &pb::Node) -> bool {
+    node.last_heartbeat_ms.is_some() && !is_absent(node)
 }

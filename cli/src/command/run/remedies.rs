@@ -16,29 +16,10 @@ pub(super) fn of_node(mut fault: Fault) -> CommandError {
 
 /// Replaces each flag that `tidewire run` lacks with the key of a configuration file.
 pub(super) fn with_own_flags(failure: CommandError) -> CommandError {
-    let [own, coordinator, node] =
-        [flags::<RunArgs>(), flags::<CoordinatorArgs>(), flags::<NodeArgs>()];
-    let setting = |flag: String| {
-        let file = match (coordinator.contains(&flag), node.contains(&flag)) {
-            (true, true) => "--coordinator-config or --node-config",
-            (true, false) => "--coordinator-config",
-            (false, true) => "--node-config",
-            (false, false) => return None,
-        };
-        match flag.as_str() {
-            _ if own.contains(&flag) => None,
-            "config" => Some(file.to_owned()),
-            "ca" | "cert" | "key" => Some(format!("`tls.{flag}` (in {file})")),
-            _ => Some(format!("`{}` (in {file})", flag.to_lower_camel_case())),
-        }
-    };
-
-    let replace = |word: &str| {
-        let flag = word.trim_end_matches([',', ';', ':']);
-        match flag.strip_prefix("--").map(str::to_owned).and_then(setting) {
-            Some(setting) => word.replace(flag, &setting),
-            None => word.to_owned(),
-        }
+    let known = KnownFlags {
+        own: flags::<RunArgs>(),
+        coordinator: flags::<CoordinatorArgs>(),
+        node: flags::<NodeArgs>(),
     };
 
     let commands = failure.remedy.all_commands();
@@ -46,10 +27,46 @@ pub(super) fn with_own_flags(failure: CommandError) -> CommandError {
         if commands.iter().any(|command| command == line.trim_start()) {
             return line.to_owned();
         }
-        line.split(' ').map(replace).collect::<Vec<_>>().join(" ")
+        line.split(' ').map(|word| known.replace_flag(word)).collect::<Vec<_>>().join(" ")
     });
     let remedy = Remedy::from_text(lines.collect::<Vec<_>>().join("\n"));
     failure.remedy(remedy)
+}
+
+/// The long flags of `tidewire run` and of the two servers, without their dashes.
+struct KnownFlags {
+    own: Vec<String>,
+    coordinator: Vec<String>,
+    node: Vec<String>,
+}
+
+impl KnownFlags {
+    /// Replaces a word that is a flag of a server with the setting that stands for it.
+    fn replace_flag(&self, word: &str) -> String {
+        let flag = word.trim_end_matches([',', ';', ':']);
+        match flag.strip_prefix("--").and_then(|name| self.setting(name)) {
+            Some(setting) => word.replace(flag, &setting),
+            None => word.to_owned(),
+        }
+    }
+
+    /// Says where to set a flag that only a server has.
+    fn setting(&self, flag: &str) -> Option<String> {
+        let [is_own, of_coordinator, of_node] = [&self.own, &self.coordinator, &self.node]
+            .map(|flags| flags.iter().any(|known| known == flag));
+        let file = match (of_coordinator, of_node) {
+            (true, true) => "--coordinator-config or --node-config",
+            (true, false) => "--coordinator-config",
+            (false, true) => "--node-config",
+            (false, false) => return None,
+        };
+        match flag {
+            _ if is_own => None,
+            "config" => Some(file.to_owned()),
+            "ca" | "cert" | "key" => Some(format!("`tls.{flag}` (in {file})")),
+            _ => Some(format!("`{}` (in {file})", flag.to_lower_camel_case())),
+        }
+    }
 }
 
 fn flags<A: Args>() -> Vec<String> {

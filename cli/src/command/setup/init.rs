@@ -48,6 +48,18 @@ struct Member<'a> {
     coordinators: &'a [CoordinatorAddress],
 }
 
+impl Member<'_> {
+    /// Returns the indented line with the command that starts the member.
+    fn start_command(&self) -> String {
+        let flags = match (self.name, self.coordinators) {
+            (Some(_), _) => "",
+            (None, []) => " --name NAME",
+            (None, _) => " --name NAME --advertise HOST:PORT --data-dir DIR",
+        };
+        format!("     tidewire {} --config {}{flags}\n", self.role, self.config.display())
+    }
+}
+
 pub(super) fn run(args: &InitClusterArgs, format: OutputFormat) -> Result<(), CommandError> {
     let mut layout = Layout::new(args);
     layout.validate(args)?;
@@ -169,14 +181,6 @@ impl<'a> Layout<'a> {
     }
 
     fn next_steps(&self) -> String {
-        let start = |member: &Member<'_>| {
-            let flags = match (member.name, member.coordinators) {
-                (Some(_), _) => "",
-                (None, []) => " --name NAME",
-                (None, _) => " --name NAME --advertise HOST:PORT --data-dir DIR",
-            };
-            format!("     tidewire {} --config {}{flags}\n", member.role, member.config.display())
-        };
         format!(
             "created the credentials and configuration in {}
 
@@ -187,7 +191,7 @@ impl<'a> Layout<'a> {
 3. Back up {} and keep it private: it holds the CA key, the admin token, and the
    key that seals stored secrets.",
             self.dir.display(),
-            self.members.iter().map(start).collect::<String>(),
+            self.members.iter().map(Member::start_command).collect::<String>(),
             self.profile.display(),
             self.dir.join(ADMIN_DIR).display(),
         )

@@ -1,5 +1,6 @@
 //! Implements `task start`, `pause`, `resume` and `terminate`.
 
+use tidewire_client::status::ParsedTask;
 use tidewire_client::{Admin, AdminClient, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, required};
@@ -46,19 +47,20 @@ async fn request(
     action: &RequestedAction,
     format: OutputFormat,
 ) -> Result<(pb::Task, Phase), CommandError> {
-    let task = |response: pb::TaskResponse| response.task.unwrap_or_default();
     Ok(match action {
         RequestedAction::Start(waive) => {
             (change::start(client, name, waive.clone(), format).await?, Phase::Synchronizing)
         }
         RequestedAction::Pause { topics } if topics.is_empty() => {
-            (task(change::request(client, name, Admin::pause_task).await?), Phase::Paused)
+            let response = change::request(client, name, Admin::pause_task).await?;
+            (response.task.unwrap_or_default(), Phase::Paused)
         }
         RequestedAction::ReleaseSlot { yes } => {
             (recover::release_slot(client, name, *yes, format).await?, Phase::Paused)
         }
         RequestedAction::Resume { topics } if topics.is_empty() => {
-            (task(change::request(client, name, Admin::resume_task).await?), Phase::Synchronizing)
+            let response = change::request(client, name, Admin::resume_task).await?;
+            (response.task.unwrap_or_default(), Phase::Synchronizing)
         }
         RequestedAction::Pause { topics } => {
             hold_topics(client, name, topics, Admin::pause_topics, format).await?
@@ -70,7 +72,8 @@ async fn request(
             if !yes {
                 confirm::termination(client, name).await?;
             }
-            let task = task(change::request(client, name, Admin::terminate_task).await?);
+            let response = change::request(client, name, Admin::terminate_task).await?;
+            let task = response.task.unwrap_or_default();
             progress(format, &describe_leftovers(&task)?);
             (task, Phase::Terminated)
         }
@@ -94,14 +97,14 @@ async fn hold_topics(
         topics: topics.to_vec(),
     };
     let task = client.call(&object_name(name), request, send).await?.task.unwrap_or_default();
-    if task.desired == Desired::Running.as_str() {
+    if task.desired() == Some(Desired::Running) {
         return Ok((task, Phase::Synchronizing));
     }
     progress(
         format,
         &format!("the task is {}, so it copies no topic until it runs again", task.phase),
     );
-    let phase = task.phase.parse().unwrap_or(Phase::Paused);
+    let phase = task.phase().unwrap_or(Phase::Paused);
     Ok((task, phase))
 }
 

@@ -1,5 +1,6 @@
 //! Applies and starts tasks, for both `tidewire task` and `tidewire apply`.
 
+use tidewire_client::status::ParsedTask;
 use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Desired, Phase, TaskName, TaskSpec};
@@ -82,7 +83,7 @@ pub(crate) async fn start_if_requested(
 ) -> Result<pb::Task, CommandError> {
     if options.start {
         use Phase::{Failed, NotStarted, Paused, PrecheckFailed, Ready, Terminated};
-        task = match Phase::ALL.into_iter().find(|phase| phase.as_str() == task.phase) {
+        task = match task.phase() {
             // Send the start request even for a terminated task, because the coordinator's refusal
             // lists the allowed actions.
             Some(NotStarted | PrecheckFailed | Ready | Failed | Terminated) => {
@@ -117,7 +118,7 @@ pub(crate) async fn wait_if_requested(
     format: OutputFormat,
 ) -> Result<pb::Task, CommandError> {
     match options.wait {
-        Some(goal) if task.desired == Desired::Running.as_str() => {
+        Some(goal) if task.desired() == Some(Desired::Running) => {
             wait::until(client, name, goal.or(Phase::Synchronizing), format).await
         }
         _ => Ok(task),
@@ -126,14 +127,12 @@ pub(crate) async fn wait_if_requested(
 
 /// Whether the task has never passed the precheck of a start.
 pub(crate) fn is_unstarted(task: &pb::Task) -> bool {
-    [Phase::NotStarted, Phase::PrecheckFailed, Phase::Ready]
-        .iter()
-        .any(|phase| phase.as_str() == task.phase)
+    matches!(task.phase(), Some(Phase::NotStarted | Phase::PrecheckFailed | Phase::Ready))
 }
 
 /// Whether the task has failed. Applying a corrected document does not restart it.
 pub(super) fn needs_resume(task: &pb::Task) -> bool {
-    task.desired == Desired::Running.as_str() && task.phase == Phase::Failed.as_str()
+    task.desired() == Some(Desired::Running) && task.is(Phase::Failed)
 }
 
 /// Whether a precheck has failed.

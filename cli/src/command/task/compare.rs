@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tidewire_client::report::RehearsalResult;
 use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus};
 use tidewire_proto::compare::v1::CompareTaskRequest;
 use tidewire_shared::{Period, Remedy, TaskName};
@@ -33,16 +34,23 @@ pub(super) async fn run(
         _ => failure,
     })?;
 
+    let result = RehearsalResult::of(&response);
     let view = RehearsalComparisonView::new(name.as_str(), response);
     print(format, &view, |_| view.report())?;
-    match view.result.as_str() {
-        "match" => Ok(()),
-        "differs" => Err(CommandError::new(ExitStatus::Failed, "differs", object, "differs from production")
-            .remedy("read those records, and correct the document or tell their consumers before the takeover")),
-        _ => Err(CommandError::new(ExitStatus::Refused, "inconclusive", object, view.reasons.join("; "))
-            .remedy(
-                Remedy::run("check the task", format!("tidewire task get {name}"))
-                    .then("compare again when both tools have delivered new changes"),
-            )),
+    match result {
+        RehearsalResult::Match => Ok(()),
+        RehearsalResult::Differs => {
+            let remedy = "read those records, and correct the document or tell their consumers \
+                          before the takeover";
+            Err(CommandError::new(ExitStatus::Failed, "differs", object, "differs from production")
+                .remedy(remedy))
+        }
+        RehearsalResult::Inconclusive => {
+            let reasons = view.reasons.join("; ");
+            let remedy = Remedy::run("check the task", format!("tidewire task get {name}"))
+                .then("compare again when both tools have delivered new changes");
+            Err(CommandError::new(ExitStatus::Refused, "inconclusive", object, reasons)
+                .remedy(remedy))
+        }
     }
 }

@@ -1,8 +1,9 @@
 //! Implements `tidewire task recover` and `tidewire task pause --release-slot`.
 
+use tidewire_client::status::ParsedTask;
 use tidewire_client::task::undelivered_changes;
 use tidewire_client::wait::WaitCondition;
-use tidewire_client::{Admin, AdminClient, CALL_TIMEOUT, CommandError, request_id};
+use tidewire_client::{Admin, AdminClient, AdminErrorCode, CALL_TIMEOUT, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::required;
 use tidewire_shared::{Phase, Remedy, TaskName, TaskSpec};
@@ -73,7 +74,7 @@ pub(super) async fn release_slot(
     let object = object_name(name);
     let client = &client.with_default_timeout(wait::WAIT_TIMEOUT);
     let task = wait::get(client, name).await?;
-    let is_stopped = matches!(task.phase.parse(), Ok(Phase::Paused | Phase::Failed));
+    let is_stopped = matches!(task.phase(), Some(Phase::Paused | Phase::Failed));
     let spec: TaskSpec = required("spec", task.spec)?;
     if !spec.has_managed_slot() {
         return Err(CommandError::refused(object, "has no managed replication slot")
@@ -113,7 +114,7 @@ async fn catch_up_and_release(
         .await
     {
         // Coordinators before 0.5.0 leave the steps to the client.
-        Err(failure) if failure.code == "unimplemented" => {
+        Err(failure) if failure.has_code(AdminErrorCode::Unimplemented) => {
             wait::until(client, name, WaitCondition::CaughtUp, format).await?;
             change::request(client, name, Admin::pause_task).await?;
             wait::until(client, name, WaitCondition::Phase(Phase::Paused), format).await?;

@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressFinish};
+use tidewire_client::status::ParsedTask;
 use tidewire_client::task::{is_copy, reports, tables};
 use tidewire_client::wait::WaitCondition;
 use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus, request_id};
@@ -102,7 +103,7 @@ pub(super) async fn follow(
         let mut tables = tables(&task)?;
         tables.retain(|table| table.published && (oids.is_empty() || oids.contains(&table.oid)));
 
-        let is_applied = task.phase == Phase::Synchronizing.as_str()
+        let is_applied = task.is(Phase::Synchronizing)
             && reports(&task).any(|report| report.snapshot_request >= task.snapshot_request);
         let running: Vec<_> = tables.iter().filter(|table| table.is_being_repaired()).collect();
         let line = match running.iter().min_by_key(|table| table.repair_activity.is_empty()) {

@@ -1,6 +1,7 @@
 //! Implements `tidewire task rewind`.
 
-use tidewire_client::{Admin, AdminClient, CommandError, request_id};
+use tidewire_client::status::ParsedTask;
+use tidewire_client::{Admin, AdminClient, AdminErrorCode, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Desired, Phase, Remedy, RewindTarget};
 
@@ -39,25 +40,26 @@ pub(super) async fn run(client: &AdminClient, args: RewindArgs) -> Result<pb::Ta
     }
 
     let response = client.call_once(&object, request, Admin::rewind_task);
-    let response = response.await.map_err(|failure| match failure.code.as_str() {
-        "unknown_outcome" => failure.remedy(
-            Remedy::run(
+    let response = match response.await {
+        Err(failure) if failure.has_code(AdminErrorCode::UnknownOutcome) => {
+            let remedy = Remedy::run(
                 "check the positions, which may have changed",
                 format!("tidewire positions show {name}"),
             )
-            .then("rewind again if they are wrong"),
-        ),
-        _ => failure,
-    })?;
+            .then("rewind again if they are wrong");
+            return Err(failure.remedy(remedy));
+        }
+        response => response?,
+    };
     response.moved.iter().for_each(|moved| note(moved));
 
     let task = response.task.unwrap_or_default();
-    if task.desired == Desired::Running.as_str()
+    if task.desired() == Some(Desired::Running)
         && !task.actions.iter().any(|action| action == "start")
     {
         return Ok(task);
     }
-    let verb = if task.phase == Phase::PrecheckFailed.as_str() { "start" } else { "resume" };
+    let verb = if task.is(Phase::PrecheckFailed) { "start" } else { "resume" };
     note(&format!("to {verb} the task, run `tidewire task {verb} {name}`"));
     Ok(task)
 }

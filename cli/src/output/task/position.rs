@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use tidewire_client::status::ReportedTaskKind;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::task::v1 as wire;
 use tidewire_shared::Lsn;
@@ -37,18 +38,17 @@ pub(super) struct PartitionView {
 }
 
 impl ShardPositionView {
-    pub(super) fn new(kind: &str, shard: &pb::Shard) -> Self {
+    pub(super) fn new(kind: Option<ReportedTaskKind>, shard: &pb::Shard) -> Self {
         let report = shard.report.as_ref();
-        if kind == "kafka_to_kafka" {
+        if kind == Some(ReportedTaskKind::KafkaToKafka) {
             let partitions = report.map(|report| report.partitions.as_slice()).unwrap_or_default();
             return Self::Topics { partitions: by_topic(partitions) };
         }
-        let lsn = |lsn: u64| (lsn != 0).then(|| Lsn(lsn).to_string());
-        let reported = |of: fn(&wire::ShardReport) -> u64| report.map(of).and_then(lsn);
+        let reported = |of: fn(&wire::ShardReport) -> u64| report.map(of).and_then(known_lsn);
         Self::Log(LogView {
             source: reported(|report| report.source_lsn),
             durable: reported(|report| report.durable_lsn),
-            committed: lsn(shard.committed_lsn),
+            committed: known_lsn(shard.committed_lsn),
             confirmed: reported(|report| report.confirmed_lsn),
         })
     }
@@ -78,6 +78,11 @@ impl ShardPositionView {
             }
         }
     }
+}
+
+/// Formats an LSN, unless it is 0, which the API sends for an unknown position.
+fn known_lsn(lsn: u64) -> Option<String> {
+    (lsn != 0).then(|| Lsn(lsn).to_string())
 }
 
 fn by_topic(

@@ -1,6 +1,6 @@
 //! JSON and text output for the tables of a CDC task.
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Drift, Fault, SnapshotProgress, TableReport, TableState};
@@ -24,7 +24,8 @@ pub(super) struct TableStatusView {
     updates: Option<u64>,
     deletes: Option<u64>,
     last_change_at: Option<String>,
-    state: &'static str,
+    #[serde(serialize_with = "serialize_name")]
+    state: TableState,
     /// Why the table cannot be published or read right now.
     error: Option<Fault>,
     /// Set if the table has `drift`, or the target is missing rows and no snapshot is pending.
@@ -38,6 +39,15 @@ pub(super) struct TableStatusView {
     comparison: Option<ComparisonView>,
     /// Null if the table is not published.
     pub(super) verdict: Option<VerdictView>,
+}
+
+/// Serializes an enum by its name in the API, which differs from its stored form.
+fn serialize_name<T, S>(variant: &T, serializer: S) -> Result<S::Ok, S::Error>
+where
+    T: Copy + Into<&'static str>,
+    S: Serializer,
+{
+    serializer.serialize_str((*variant).into())
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -115,7 +125,7 @@ impl TableStatusView {
             updates: counts.map(|counts| counts.updates),
             deletes: counts.map(|counts| counts.deletes),
             last_change_at: counts.and_then(|counts| time(counts.last_change_ms)),
-            state: state.as_str(),
+            state,
             error: fault,
             warning,
             snapshot: snapshot.map(Into::into),
@@ -167,10 +177,7 @@ pub(crate) fn activity_table(task: &TaskView) -> Option<String> {
 /// list of problems.
 pub(super) fn paragraphs(tables: &[TableStatusView], task: &str) -> Vec<String> {
     let mut paragraphs = Vec::new();
-    if tables
-        .iter()
-        .any(|table| table.state != TableState::Streaming.as_str() || table.snapshot.is_some())
-    {
+    if tables.iter().any(|table| table.state != TableState::Streaming || table.snapshot.is_some()) {
         let lines = std::iter::once(count_states(tables)).chain(progress_table(tables, task));
         paragraphs.push(lines.collect::<Vec<_>>().join("\n"));
     }
@@ -188,31 +195,31 @@ pub(super) fn paragraphs(tables: &[TableStatusView], task: &str) -> Vec<String> 
 
 /// Counts the tables, such as `tables: 1 waiting, 7 streaming`.
 fn count_states(tables: &[TableStatusView]) -> String {
-    let count = |state: TableState| {
-        let count = tables.iter().filter(|table| table.state == state.as_str()).count();
-        (count > 0).then(|| format!("{count} {}", state.as_str().replace('_', " ")))
-    };
-    format!(
-        "tables: {}",
-        TableState::ALL.into_iter().filter_map(count).collect::<Vec<_>>().join(", ")
-    )
+    let mut counts = Vec::new();
+    for state in TableState::ALL {
+        let count = tables.iter().filter(|table| table.state == state).count();
+        if count > 0 {
+            counts.push(format!("{count} {}", state.as_str().replace('_', " ")));
+        }
+    }
+    format!("tables: {}", counts.join(", "))
 }
 
 /// Renders the tables that are waiting or have a snapshot, if there are any.
 fn progress_table(tables: &[TableStatusView], task: &str) -> Option<String> {
-    let is_pending = |table: &&TableStatusView| {
-        table.state == TableState::Waiting.as_str() || table.snapshot.is_some()
-    };
-    let mut pending: Vec<_> = tables.iter().filter(is_pending).collect();
+    let mut pending: Vec<_> = tables
+        .iter()
+        .filter(|table| table.state == TableState::Waiting || table.snapshot.is_some())
+        .collect();
     if pending.is_empty() {
         return None;
     }
 
-    pending.sort_by_key(|table| table.state != TableState::Snapshotting.as_str());
+    pending.sort_by_key(|table| table.state != TableState::Snapshotting);
     let (shown, omitted) = pending.split_at(SHOWN_MAX.min(pending.len()));
     let mut text = TextTable::of(shown)
         .column("TABLE", |table| &table.name)
-        .column("STATE", |table| table.state)
+        .column("STATE", |table| table.state.as_str())
         .column("ROWS", |table| or_dash(table.snapshot.map(|snapshot| snapshot.rows)))
         .column("DONE", |table| {
             or_dash(table.snapshot.and_then(|snapshot| Some(format!("{}%", snapshot.percent?))))

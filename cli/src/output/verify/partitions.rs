@@ -22,6 +22,24 @@ pub(super) struct PartitionVerdictView {
     reasons: Vec<ReasonView>,
 }
 
+impl From<pb::Comparison> for PartitionVerdictView {
+    fn from(comparison: pb::Comparison) -> Self {
+        Self {
+            result: comparison.verdict().into(),
+            partition: comparison.partition(),
+            topic: comparison.source,
+            target_topic: comparison.topic,
+            records: comparison.rows,
+            missing: comparison.missing,
+            extra: comparison.extra,
+            different: comparison.different,
+            unverified: comparison.unverified,
+            first_difference: comparison.first_difference.map(DifferenceView::from),
+            reasons: comparison.reasons.into_iter().map(Into::into).collect(),
+        }
+    }
+}
+
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct DifferenceView {
@@ -30,29 +48,21 @@ struct DifferenceView {
     message: String,
 }
 
+impl From<pb::RecordDifference> for DifferenceView {
+    fn from(difference: pb::RecordDifference) -> Self {
+        Self {
+            source_offset: difference.source_offset,
+            target_offset: difference.target_offset,
+            message: describe_difference(&difference),
+        }
+    }
+}
+
 /// Converts comparisons, and sorts them by topic and partition.
 pub(super) fn sorted(mut comparisons: Vec<pb::Comparison>) -> Vec<PartitionVerdictView> {
     comparisons
         .sort_by(|one, other| (&one.source, one.partition).cmp(&(&other.source, other.partition)));
-    let difference = |difference: pb::RecordDifference| DifferenceView {
-        source_offset: difference.source_offset,
-        target_offset: difference.target_offset,
-        message: describe_difference(&difference),
-    };
-    let view = |comparison: pb::Comparison| PartitionVerdictView {
-        result: comparison.verdict().into(),
-        partition: comparison.partition(),
-        topic: comparison.source,
-        target_topic: comparison.topic,
-        records: comparison.rows,
-        missing: comparison.missing,
-        extra: comparison.extra,
-        different: comparison.different,
-        unverified: comparison.unverified,
-        first_difference: comparison.first_difference.map(difference),
-        reasons: comparison.reasons.into_iter().map(Into::into).collect(),
-    };
-    comparisons.into_iter().map(view).collect()
+    comparisons.into_iter().map(PartitionVerdictView::from).collect()
 }
 
 pub(super) fn report(partitions: &[PartitionVerdictView], wide: bool) -> String {

@@ -92,9 +92,9 @@ async fn log_lines(page: &TaskHeader<'_>) -> Result<Vec<pb::TaskLogLine>, Comman
     let mut stream = page.cx.reader().stream(&object, request, Admin::task_logs).await?;
     let mut lines = Vec::new();
     loop {
-        let timed_out = |_| Err(tonic::Status::deadline_exceeded("the log did not arrive in time"));
-        let line =
-            tokio::time::timeout(LOG_TIMEOUT, stream.message()).await.unwrap_or_else(timed_out);
+        let line = tokio::time::timeout(LOG_TIMEOUT, stream.message()).await.unwrap_or_else(|_| {
+            Err(tonic::Status::deadline_exceeded("the log did not arrive in time"))
+        });
         match line.map_err(|status| CommandError::from_status(&status, &object))? {
             Some(line) => lines.push(line),
             None => break,

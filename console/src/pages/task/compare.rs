@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::report::describe_location;
+use tidewire_client::report::{RehearsalResult, describe_location};
 use tidewire_client::{Admin, CommandError};
 use tidewire_proto::compare::v1::{CompareTaskRequest, CompareTaskResponse};
 
@@ -18,6 +18,14 @@ struct Compare<'a> {
     page: &'a TaskHeader<'a>,
     comparison: Option<CompareTaskResponse>,
     failure: Option<CommandError>,
+}
+
+fn conclusion(comparison: &CompareTaskResponse) -> &'static str {
+    match RehearsalResult::of(comparison) {
+        RehearsalResult::Match => "The rehearsal matches production.",
+        RehearsalResult::Differs => "The rehearsal differs from production.",
+        RehearsalResult::Inconclusive => "The comparison is inconclusive.",
+    }
 }
 
 pub(crate) async fn compare(cx: Arc<RequestContext>) -> PageResult {

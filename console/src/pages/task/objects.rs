@@ -41,12 +41,10 @@ pub(super) fn rank(table: &TableReport) -> Option<u8> {
 /// Sorts the rows of `task/table_rows.html`. By default, tables that are simply streaming come
 /// last.
 pub(super) fn sort_tables(cx: &RequestContext, tables: &mut [TableReport]) -> Headings {
-    let by_state = |table: &TableReport| rank(table).unwrap_or(u8::MAX);
-
-    tables.sort_by_key(by_state);
+    tables.sort_by_key(rank_or_last);
     SortableColumns::new(&cx.uri, tables)
         .text("Table and topic", |table| &table.name)
-        .ranked("State", by_state)
+        .ranked("State", rank_or_last)
         .number("Inserts", |table| table.activity.map(|counts| counts.inserts))
         .number("Updates", |table| table.activity.map(|counts| counts.updates))
         .number("Deletes", |table| table.activity.map(|counts| counts.deletes))
@@ -54,6 +52,10 @@ pub(super) fn sort_tables(cx: &RequestContext, tables: &mut [TableReport]) -> He
         .text("Verdict", |table| table.verdict.as_ref().map_or("", |verdict| verdict.kind.as_str()))
         .unseen("Actions")
         .headings()
+}
+
+fn rank_or_last(table: &TableReport) -> u8 {
+    rank(table).unwrap_or(u8::MAX)
 }
 
 pub(crate) async fn tables(cx: Arc<RequestContext>) -> PageResult {

@@ -75,10 +75,11 @@ pub(crate) async fn overview(cx: Arc<RequestContext>) -> PageResult {
         .filter(|minutes| WINDOWS.contains(minutes))
         .unwrap_or(WINDOWS[0]);
     let chart = |value: fn(&TaskSample) -> Option<u64>, units| {
-        let point = |sample: &TaskSample| {
-            ((sample.at_ms - now.at_ms) as f64 / 6e4, value(sample).map(|y| y as f64))
-        };
-        Chart { points: samples.iter().map(point).collect(), minutes: minutes as f64, units }
+        let points = samples.iter().map(|sample| {
+            let minutes_from_now = (sample.at_ms - now.at_ms) as f64 / 6e4;
+            (minutes_from_now, value(sample).map(|y| y as f64))
+        });
+        Chart { points: points.collect(), minutes: minutes as f64, units }
     };
     let rate = chart(|sample| sample.records_per_second, chart::COUNT);
     let charts = [

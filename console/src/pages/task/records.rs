@@ -54,7 +54,13 @@ struct Column<'a> {
     sides: [Option<&'a ColumnValue>; 2],
 }
 
-impl Column<'_> {
+impl<'a> Column<'a> {
+    fn new(change: &'a RowChange, name: &'a str) -> Self {
+        let sides = [&change.before, &change.after]
+            .map(|row| row.iter().find(|column| column.name == name));
+        Self { name, sides }
+    }
+
     fn has_changed(&self) -> bool {
         matches!(self.sides, [Some(before), Some(after)] if before != after)
     }
@@ -70,12 +76,7 @@ impl Column<'_> {
 fn columns(change: &RowChange) -> Vec<Column<'_>> {
     let mut seen = BTreeSet::new();
     let names = change.after.iter().chain(&change.before).map(|column| column.name.as_str());
-    let column = |name| {
-        let sides = [&change.before, &change.after]
-            .map(|row| row.iter().find(|column| column.name == name));
-        Column { name, sides }
-    };
-    names.filter(|name| seen.insert(*name)).map(column).collect()
+    names.filter(|name| seen.insert(*name)).map(|name| Column::new(change, name)).collect()
 }
 
 fn change(record: &Record) -> Option<&RowChange> {
@@ -128,9 +129,18 @@ fn printable(bytes: &[u8]) -> String {
 /// write.
 fn is_table(name: &str, typed: &str) -> bool {
     let [name, typed] = [name, typed].map(|identifier| format!(".{}", identifier.replace('"', "")));
-    let is_canal_name =
-        |table| name.matches('.').count() == 2 && name.ends_with(&format!(".{table}"));
-    name.ends_with(&typed) || typed.strip_prefix(".public.").is_some_and(is_canal_name)
+    name.ends_with(&typed)
+        || typed.strip_prefix(".public.").is_some_and(|table| is_canal_name(&name, table))
+}
+
+/// Whether `name`, which has a leading dot, has the form `.DATABASE.table` that Canal uses.
+fn is_canal_name(name: &str, table: &str) -> bool {
+    name.matches('.').count() == 2 && name.ends_with(&format!(".{table}"))
+}
+
+/// Whether `name` is the table's name, in which the schema `public` is optional.
+fn is_named(report: &TableReport, name: &str) -> bool {
+    report.name == name || report.name.strip_prefix("public.") == Some(name)
 }
 
 fn topic_pattern(table: &TableReport) -> String {
@@ -144,10 +154,10 @@ pub(crate) async fn records(cx: Arc<RequestContext>) -> PageResult {
 
     let table = cx.params.get("table");
     let topic = cx.params.get("topic");
-    let is_named = |report: &&TableReport| {
-        report.name == table || report.name.strip_prefix("public.") == Some(table)
-    };
-    let known = tables.iter().find(is_named).filter(|report| topic.is_empty() && report.published);
+    let known = tables
+        .iter()
+        .find(|report| is_named(report, table))
+        .filter(|report| topic.is_empty() && report.published);
     let has_own_topic = known.is_some_and(|known| {
         tables.iter().filter(|report| report.topic == known.topic).count() == 1
     });

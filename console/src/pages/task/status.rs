@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidewire_client::problem::TaskProblems;
+use tidewire_client::status::{ParsedAlert, ParsedTask};
 use tidewire_client::task::{self, reports};
 use tidewire_client::{Admin, CommandError};
 use tidewire_proto::admin::v1 as pb;
+use tidewire_proto::alert::v1::Alert;
 use tidewire_proto::convert::required;
 use tidewire_proto::task::v1::task_spec::Kind;
 use tidewire_shared::{Counters, Health, Phase, Problem, ProblemKind, TaskSpec, TopicHold};
@@ -53,8 +55,12 @@ impl ReportedTask {
         if self.display_name.trim().is_empty() { &self.name } else { &self.display_name }
     }
 
-    pub(crate) fn is(&self, phase: Phase) -> bool {
-        self.phase == phase.as_str()
+    pub(crate) fn is_synchronizing(&self) -> bool {
+        self.is(Phase::Synchronizing)
+    }
+
+    pub(crate) fn has_failed_precheck(&self) -> bool {
+        self.is(Phase::PrecheckFailed)
     }
 
     pub(crate) fn is_copy(&self) -> bool {
@@ -80,14 +86,18 @@ impl ReportedTask {
         self.problems.others()
     }
 
+    pub(crate) fn firing_alerts(&self) -> impl Iterator<Item = &Alert> {
+        self.alerts.iter().filter(|alert| alert.is_firing())
+    }
+
     pub(crate) fn has_firing_alert(&self) -> bool {
-        self.alerts.iter().any(|alert| alert.state == "firing")
+        self.alerts.iter().any(Alert::is_firing)
     }
 
     pub(crate) fn needs_attention(&self) -> bool {
         // A leader before 0.6.0 does not report the cause of every bad state.
         let has_unlisted_problem = self.problems.count.is_none()
-            && (matches!(self.health.parse(), Ok(Health::Failed | Health::Degraded))
+            && (matches!(self.health(), Some(Health::Failed | Health::Degraded))
                 || self.is_silent());
         !self.problems().is_empty() || has_unlisted_problem || self.has_firing_alert()
     }
@@ -101,7 +111,7 @@ impl ReportedTask {
 
     /// Returns the health with the number of problems, such as `Healthy, 2 problems`.
     pub(crate) fn headline(&self) -> String {
-        let is_unknown = self.health == Health::Unknown.as_str();
+        let is_unknown = self.health() == Some(Health::Unknown);
         let health = if is_unknown { "Health unknown".to_owned() } else { self.health.label() };
         if self.problems().is_empty() {
             return health;
@@ -122,9 +132,11 @@ impl ReportedTask {
     }
 
     pub(crate) fn cut_over_topics(&self) -> BTreeSet<String> {
-        let topics =
-            self.held_topics.iter().filter(|(_, hold)| *hold == TopicHold::CutOver.as_str());
-        topics.map(|(topic, _)| topic.clone()).collect()
+        self.held_topics
+            .keys()
+            .filter(|topic| self.hold(topic) == Some(TopicHold::CutOver))
+            .cloned()
+            .collect()
     }
 
     /// Whether every topic that the task selects is known to be cut over. A paused task reports no
@@ -154,12 +166,12 @@ impl ReportedTask {
 
     /// Whether the task was synchronizing at its last report, but that report is outdated.
     pub(crate) fn is_silent(&self) -> bool {
-        self.is(Phase::Synchronizing) && !self.is_reporting()
+        self.is_synchronizing() && !self.is_reporting()
     }
 
     /// Whether the shard reports are current. Those of a stopped task or a silent node are not.
     fn is_reporting(&self) -> bool {
-        self.is(Phase::Synchronizing) && self.health != Health::Unknown.as_str()
+        self.is_synchronizing() && self.health() != Some(Health::Unknown)
     }
 
     pub(crate) fn delay(&self) -> Option<u64> {
@@ -172,9 +184,10 @@ impl ReportedTask {
 
     #[allow(clippy::cast_possible_truncation, reason = "the cast saturates")]
     pub(crate) fn records_per_second(&self) -> Option<u64> {
-        let rate =
-            || reports(self).map(|report| report.records_per_second).sum::<f64>().round() as u64;
-        self.is_reporting().then(rate)
+        self.is_reporting().then(|| {
+            let rate: f64 = reports(self).map(|report| report.records_per_second).sum();
+            rate.round() as u64
+        })
     }
 
     /// Returns the retained WAL in bytes, or the lag of a copy in offsets.

@@ -82,13 +82,13 @@ fn rows(document: &EditableDocument, rule: usize, mut found: Vec<ColumnRow>) -> 
             found.push(ColumnRow { name: name.clone(), ..ColumnRow::default() });
         }
     }
-    let row = |source: ColumnRow| ColumnOption {
+    let options = found.into_iter().map(|source| ColumnOption {
         is_replicated: (include.is_empty() || include.contains(&source.name))
             && !exclude.contains(&source.name),
         alias: aliases.get(&source.name).and_then(Value::as_str).unwrap_or_default().to_owned(),
         source,
-    };
-    found.into_iter().map(row).collect()
+    });
+    options.collect()
 }
 
 /// Writes the submitted table into a rule, as an `include` list if `includes` is set.

@@ -37,20 +37,9 @@ impl RulePatterns {
         list: &str,
         rules: impl Iterator<Item = (usize, Value)>,
     ) -> Self {
-        let parse = |(index, rule)| {
-            let mut task = EditableDocument::new(draft.kind());
-            task.set("apiVersion", draft.text("apiVersion"));
-            for path in ["name", "source.connection", "target.connection"] {
-                task.set(path, "any");
-            }
-            task.set(list, json!([rule]));
-            if let Ok(DocumentResource::Task(spec)) = task.parse() {
-                Some((index, spec))
-            } else {
-                None
-            }
-        };
-        Self(rules.filter_map(parse).collect())
+        let tasks =
+            rules.filter_map(|(index, rule)| Some((index, task_with_rule(draft, list, &rule)?)));
+        Self(tasks.collect())
     }
 
     pub(super) fn coverage(&self, name: &str) -> PatternCoverage {
@@ -67,6 +56,17 @@ impl RulePatterns {
         }
         coverage
     }
+}
+
+/// Parses a task of the draft's kind whose `list` has only `rule`.
+fn task_with_rule(draft: &EditableDocument, list: &str, rule: &Value) -> Option<TaskSpec> {
+    let mut task = EditableDocument::new(draft.kind());
+    task.set("apiVersion", draft.text("apiVersion"));
+    for path in ["name", "source.connection", "target.connection"] {
+        task.set(path, "any");
+    }
+    task.set(list, json!([rule]));
+    if let Ok(DocumentResource::Task(spec)) = task.parse() { Some(spec) } else { None }
 }
 
 /// Returns whether the task's only rule selects a name, or `None` if no pattern matches it.

@@ -154,21 +154,30 @@ fn remove_empty_masks(document: &mut EditableDocument, rule: usize) {
     for mask in masks.iter_mut().filter_map(Value::as_object_mut) {
         mask.retain(|key, value| key != "hash" || !value["salt"].is_null());
     }
-    let is_set = |value: &Value| !value.is_null() && value != "";
     let keys = ["columns", "matching", "replace", "truncate", "hash"];
     masks.retain(|mask| keys.iter().any(|key| is_set(&mask[key])));
     if masks.is_empty() { document.remove(&path) } else { document.set(&path, masks) }
+}
+
+fn is_set(setting: &Value) -> bool {
+    !setting.is_null() && setting != ""
 }
 
 /// Whether `group` is a mask whose submitted fields are empty, and which did not exist when the
 /// page was rendered. Applying the group could erase a mask that another browser tab has added
 /// since.
 fn is_unseen_mask(group: &FieldGroup, params: &Params) -> bool {
-    let mask =
-        |field: &FormField| field.path.split_once(".masks[")?.1.split_once(']')?.0.parse().ok();
     let shown = params.number("masks").unwrap_or_default();
-    let is_unseen = |field| mask(field).is_some_and(|index: usize| index >= shown);
-    group.fields.iter().all(|field| is_unseen(field) && params.get(&field.path).is_empty())
+    group.fields.iter().all(|field| {
+        mask_index(field).is_some_and(|index| index >= shown) && params.get(&field.path).is_empty()
+    })
+}
+
+/// Returns the index of the mask that a field belongs to.
+fn mask_index(field: &FormField) -> Option<usize> {
+    let (_, rest) = field.path.split_once(".masks[")?;
+    let (index, _) = rest.split_once(']')?;
+    index.parse().ok()
 }
 
 /// Returns the rule in the path, if there is one, and its entries.
@@ -219,20 +228,20 @@ pub(super) async fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageRe
         FormView::new(groups, document, &cx.params, &problems)
     };
 
-    let rule = |(index, entries)| {
+    let mut rules = Vec::new();
+    for (index, entries) in selection.entries(document).into_iter().enumerate() {
         let field = topic_field(draft, index);
         let topic = document.text(&field.path);
         let is_known = target.as_ref().is_some_and(|discovery| !discovery.truncated)
             && !topic.is_empty()
             && !topic.contains('{');
-        Rule {
+        rules.push(Rule {
             entries,
             settings: selection.settings(document, index),
             is_topic_missing: is_known && existing.clone().all(|existing| existing.name != topic),
             form: form(vec![group("", [field])], &selection.path(index)),
-        }
-    };
-    let rules = selection.entries(document).into_iter().enumerate().map(rule).collect();
+        });
+    }
 
     wizard.render(&Overview {
         wizard,

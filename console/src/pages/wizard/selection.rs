@@ -52,12 +52,12 @@ impl SelectionKeys {
     pub(super) fn settings(self, document: &EditableDocument, rule: usize) -> Vec<String> {
         let path = self.path(rule);
         let keys = document.get(&path).and_then(Value::as_object).into_iter().flatten();
-        let is_set = |(key, value): &(&String, &Value)| {
-            let default = || document.default(&format!("{path}.{key}"));
-            ![self.entries, self.topic, "all"].contains(&key.as_str())
-                && default().as_ref() != Some(value)
-        };
-        keys.filter(is_set).map(|(key, _)| key.clone()).collect()
+        keys.filter(|(key, _)| ![self.entries, self.topic, "all"].contains(&key.as_str()))
+            .filter(|(key, value)| {
+                document.default(&format!("{path}.{key}")).as_ref() != Some(*value)
+            })
+            .map(|(key, _)| key.clone())
+            .collect()
     }
 
     pub(super) fn patterns(self, document: &EditableDocument) -> RulePatterns {
@@ -116,16 +116,20 @@ impl SelectionKeys {
     /// or a topic that were meant only for its present entries.
     fn append(self, document: &mut EditableDocument, entries: Vec<String>) {
         let count = document.list(self.rules).len();
-        let is_general = |rule: &usize| {
-            let topic = document.text(&format!("{}.{}", self.path(*rule), self.topic));
-            (topic.is_empty() || topic.contains("{table}") || topic.contains("{topic}"))
-                && document.get(&format!("{}.all", self.path(*rule))).is_none()
-                && self.settings(document, *rule).is_empty()
-        };
-        let rule = count.checked_sub(1).filter(is_general).unwrap_or(count);
+        let rule =
+            count.checked_sub(1).filter(|last| self.is_general(document, *last)).unwrap_or(count);
         if !entries.is_empty() {
             document.extend(&format!("{}.{}", self.path(rule), self.entries), entries);
         }
+    }
+
+    /// Whether a rule suits any further entry, because it has no fixed topic and no settings.
+    fn is_general(self, document: &EditableDocument, rule: usize) -> bool {
+        let path = self.path(rule);
+        let topic = document.text(&format!("{path}.{}", self.topic));
+        (topic.is_empty() || topic.contains("{table}") || topic.contains("{topic}"))
+            && document.get(&format!("{path}.all")).is_none()
+            && self.settings(document, rule).is_empty()
     }
 
     /// Selects a name that a rule excludes, with the settings of that rule.
