@@ -20,7 +20,7 @@ jobs:
       - name: Install the rare tools
         run: |
           sudo apt-get update
-          sudo apt-get install --yes bubblewrap dpkg-dev iproute2 nftables umoci
+          sudo apt-get install --yes bubblewrap dpkg-dev iproute2 nftables umoci valgrind
           conda create --yes --prefix /var/tmp/tools --override-channels --channel conda-forge \
             docker-compose etcd kubernetes-client kubernetes-helm kubernetes-server micromamba
       # The image's tests run it in a user namespace.

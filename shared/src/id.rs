@@ -189,6 +189,21 @@ impl fmt::Display for ShardId {
     }
 }
 
+/// A shard's place among the current shards of its task. It determines which partitions the shard
+/// copies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShardRank {
+    /// The shard's number, counted from 0.
+    pub number: u32,
+    /// How many shards the task has.
+    pub count: u32,
+}
+
+impl ShardRank {
+    /// The rank of a shard that does all the work of its task.
+    pub const ONLY: Self = Self { number: 0, count: 1 };
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -22,8 +22,8 @@ pub use errors::fault::{Fault, FaultKind, RetryClass};
 pub use errors::plural::counted;
 pub use errors::remedy::Remedy;
 pub use id::{
-    AlertName, ChannelName, ClusterId, ConnectionName, NodeName, SecretName, ShardId, TaskId,
-    TaskName, TokenName,
+    AlertName, ChannelName, ClusterId, ConnectionName, NodeName, SecretName, ShardId, ShardRank,
+    TaskId, TaskName, TokenName,
 };
 pub use positions::epoch::Epoch;
 pub use positions::lsn::Lsn;

@@ -119,6 +119,7 @@ pub(crate) const NEEDS: &[Need] = &[
     Need::with_all("npm and pip", &[&[program("npm", "npm"), program("pip3", "python3-pip")]]),
     Need::with_all("pip", &[&[program("pip3", "python3-pip")]]),
     Need::with_all("root", &[NAMESPACES]),
+    Need::with_all("Valgrind", &[&[program("valgrind", "valgrind")]]),
     Need::with_all(PREVIOUS_RELEASE, &[]),
 ];
 

@@ -210,6 +210,8 @@ fn subject<'a>(fault: &'a Fault, layout: &'a CopyLayout) -> Option<(&'a str, Opt
 
 #[cfg(test)]
 mod tests {
+    use tidewire_shared::ShardRank;
+
     use FaultKind::{Configuration, Encode, SourceBusy, SourceHistory, TargetDenied, TargetState};
     use tidewire_shared::documents::spec::TopicRule;
     use tidewire_shared::{TopicId, TopicPosition};
@@ -225,7 +227,7 @@ mod tests {
             replicas: 1,
         };
         let rule = TopicRule { rename: "dr.{topic}".to_owned(), ..TopicRule::default() };
-        CopyLayout::new(&[rule], &["a", "b"].map(topic), (0, 1)).expect("a layout")
+        CopyLayout::new(&[rule], &["a", "b"].map(topic), ShardRank::ONLY).expect("a layout")
     }
 
     fn confine(blocks: &mut BlockedTopics, kind: FaultKind, object: &str) -> bool {

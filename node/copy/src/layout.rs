@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::documents::spec::{MatchError, TopicRule, target_of};
-use tidewire_shared::{Clearing, Fault, FaultKind, Remedy, TopicId};
+use tidewire_shared::{Clearing, Fault, FaultKind, Remedy, ShardRank, TopicId};
 
 /// Metadata of a source topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,8 +46,7 @@ pub struct CopyLayout {
     topics: Vec<CopiedTopic>,
     /// Indexes into `topics`, by target name.
     by_target: BTreeMap<String, usize>,
-    shard: u32,
-    shards: u32,
+    rank: ShardRank,
     /// Source cluster ID, if the brokers report one.
     cluster: Option<String>,
     /// Blocked partitions by source topic. `None` stands for all of them.
@@ -55,7 +54,7 @@ pub struct CopyLayout {
 }
 
 impl CopyLayout {
-    /// Applies `rules` to the listed source topics, for shard number `shard` of `shards`.
+    /// Applies `rules` to the listed source topics, for one shard.
     ///
     /// # Errors
     /// [`FaultKind::Configuration`] if two source topics map to the same target topic, which would
@@ -63,7 +62,7 @@ impl CopyLayout {
     pub fn new(
         rules: &[TopicRule],
         listed: &[SourceTopic],
-        (shard, shards): (u32, u32),
+        rank: ShardRank,
     ) -> Result<Self, Fault> {
         let mut topics = selected_topics(rules, listed)?;
         topics.sort_by(|a, b| a.source.name.cmp(&b.source.name));
@@ -89,8 +88,7 @@ impl CopyLayout {
             rules: rules.to_vec(),
             topics,
             by_target,
-            shard,
-            shards,
+            rank,
             cluster: None,
             blocked: BTreeMap::new(),
         })
@@ -133,7 +131,7 @@ impl CopyLayout {
     /// # Errors
     /// See [`CopyLayout::new`].
     pub fn refreshed(&self, listed: &[SourceTopic]) -> Result<Self, Fault> {
-        let result = Self::new(&self.rules, listed, (self.shard, self.shards))?;
+        let result = Self::new(&self.rules, listed, self.rank)?;
         Ok(Self { cluster: self.cluster.clone(), blocked: self.blocked.clone(), ..result })
     }
 
@@ -155,19 +153,19 @@ impl CopyLayout {
     #[must_use]
     pub fn empty_shards(&self) -> Vec<u32> {
         let active = self.active();
-        (0..self.shards).filter(|shard| !active.contains(shard)).collect()
+        (0..self.rank.count).filter(|shard| !active.contains(shard)).collect()
     }
 
     /// Like [`Self::empty_shards`], without this shard.
     #[must_use]
     pub fn other_empty_shards(&self) -> Vec<u32> {
-        self.empty_shards().into_iter().filter(|shard| *shard != self.shard).collect()
+        self.empty_shards().into_iter().filter(|shard| *shard != self.rank.number).collect()
     }
 
     /// Whether this shard has nothing to do.
     #[must_use]
     pub fn is_shard_empty(&self) -> bool {
-        !self.active().contains(&self.shard)
+        !self.active().contains(&self.rank.number)
     }
 
     /// Returns the shards that have a partition. If none has, shard 0 performs the task-wide work.
@@ -175,8 +173,8 @@ impl CopyLayout {
         let mut active = BTreeSet::new();
         for topic in self.topics.iter().map(|copied| &copied.source) {
             // Assignment is round-robin, so one round finds all of a topic's shards.
-            let round = 0..topic.partitions.min(self.shards);
-            active.extend(round.map(|partition| shard_of(&topic.name, partition, self.shards)));
+            let round = 0..topic.partitions.min(self.rank.count);
+            active.extend(round.map(|partition| shard_of(&topic.name, partition, self.rank.count)));
         }
         if active.is_empty() { BTreeSet::from([0]) } else { active }
     }
@@ -259,13 +257,13 @@ impl CopyLayout {
     /// Whether this is the first shard that is not empty, which performs task-wide work.
     #[must_use]
     pub fn is_first(&self) -> bool {
-        self.active().first() == Some(&self.shard)
+        self.active().first() == Some(&self.rank.number)
     }
 
     /// Whether the partition is assigned to this shard.
     #[must_use]
     pub fn owns(&self, topic: &str, partition: u32) -> bool {
-        shard_of(topic, partition, self.shards) == self.shard
+        shard_of(topic, partition, self.rank.count) == self.rank.number
     }
 
     /// Whether the partition is assigned to this shard and not blocked.

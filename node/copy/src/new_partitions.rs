@@ -69,6 +69,8 @@ impl NewPartitions<'_> {
 
 #[cfg(test)]
 mod tests {
+    use tidewire_shared::ShardRank;
+
     use tidewire_shared::documents::spec::TopicRule;
     use tidewire_shared::{FaultKind, TopicId};
 
@@ -84,7 +86,7 @@ mod tests {
         };
         let listed: Vec<SourceTopic> = topics.iter().map(topic).collect();
         let rule = TopicRule { rename: "dr.{topic}".to_owned(), ..TopicRule::default() };
-        CopyLayout::new(&[rule], &listed, (0, 1)).expect("a layout")
+        CopyLayout::new(&[rule], &listed, ShardRank::ONLY).expect("a layout")
     }
 
     const FACTS: PartitionFacts = PartitionFacts { low: 10, end: 50, high: 50 };

@@ -142,7 +142,8 @@ pub fn rewound(
     newest: &PositionEntry<KafkaPosition>,
     epoch: Epoch,
     moves: &[PartitionMove],
-    (rules, cluster): (&[TopicRule], Option<&String>),
+    rules: &[TopicRule],
+    cluster: Option<&String>,
 ) -> Result<(PositionEntry<KafkaPosition>, Vec<String>), Fault> {
     newest.check_rewindable(epoch)?;
     let serial = newest.serial.checked_add(1).ok_or_else(|| {
@@ -358,7 +359,7 @@ mod tests {
     ) -> Result<(i64, String), Fault> {
         let requested = PartitionMove { topic: "a".into(), partition: 0, at, whole_topic, found };
         let newest = entry(position(&[("a", &[(0, 50), (1, 60)])]));
-        let (moved, summary) = rewound(&newest, Epoch(3), &[requested], (&[], None))?;
+        let (moved, summary) = rewound(&newest, Epoch(3), &[requested], &[], None)?;
         assert_eq!((moved.serial, moved.claim), (8, true));
         assert_eq!(
             moved.position.of("a", 1).map(|it| it.next),
@@ -414,7 +415,7 @@ mod tests {
             let at = RewindOffset::Earliest;
             let requested =
                 PartitionMove { topic: "a".into(), partition: 3, at, whole_topic, found };
-            rewound(&newest, Epoch(3), &[requested], (&rules, None)).expect("moved").0
+            rewound(&newest, Epoch(3), &[requested], &rules, None).expect("moved").0
         };
         let gone = moved(true, None);
         assert_eq!(
@@ -440,7 +441,7 @@ mod tests {
 
     #[test]
     fn newer_owner_fences_the_rewind() {
-        let fault = rewound(&entry(position(&[])), Epoch(2), &[], (&[], None)).expect_err("fenced");
+        let fault = rewound(&entry(position(&[])), Epoch(2), &[], &[], None).expect_err("fenced");
         assert_eq!(fault.kind, FaultKind::Fenced);
     }
 }

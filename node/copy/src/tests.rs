@@ -2,7 +2,7 @@ use tidewire_delivery::startup::{PositionEntry, SourcePartition, SourceVerdict};
 use tidewire_shared::documents::spec::{
     ExistingData, KafkaStart, NamePattern, StartOffset, TopicRule,
 };
-use tidewire_shared::{Clearing, Epoch, FaultKind, KafkaPosition, TopicId};
+use tidewire_shared::{Clearing, Epoch, FaultKind, KafkaPosition, ShardRank, TopicId};
 
 use super::*;
 
@@ -23,7 +23,7 @@ fn rule(names: &[&str], rename: &str) -> TopicRule {
 }
 
 fn all(topics: &[SourceTopic]) -> CopyLayout {
-    CopyLayout::new(&[rule(&[], "dr.{topic}")], topics, (0, 1)).expect("a layout")
+    CopyLayout::new(&[rule(&[], "dr.{topic}")], topics, ShardRank::ONLY).expect("a layout")
 }
 
 fn no_predecessors() -> &'static PredecessorPositions {
@@ -56,7 +56,8 @@ fn next(position: &KafkaPosition, topic: &str, partition: u32) -> i64 {
 #[test]
 fn exact_name_takes_precedence_over_pattern() {
     let rules = [rule(&["or*"], "first.{topic}"), rule(&["orders"], "second")];
-    let layout = CopyLayout::new(&rules, &[topic("orders", 1), topic("organs", 1)], (0, 1));
+    let layout =
+        CopyLayout::new(&rules, &[topic("orders", 1), topic("organs", 1)], ShardRank::ONLY);
     let layout = layout.expect("a layout");
     let names: Vec<_> = layout.topics().iter().map(|it| it.target.as_str()).collect();
     assert_eq!(names, ["second", "first.organs"]);
@@ -64,7 +65,8 @@ fn exact_name_takes_precedence_over_pattern() {
 
 #[test]
 fn colliding_target_names_are_rejected() {
-    let result = CopyLayout::new(&[rule(&[], "all")], &[topic("a", 1), topic("b", 1)], (0, 1));
+    let result =
+        CopyLayout::new(&[rule(&[], "all")], &[topic("a", 1), topic("b", 1)], ShardRank::ONLY);
     let fault = result.expect_err("targets collide");
     assert_eq!((fault.kind, fault.object.as_str()), (FaultKind::Configuration, "topics a and b"));
 }
@@ -73,7 +75,11 @@ fn colliding_target_names_are_rejected() {
 fn every_partition_has_one_shard_and_growth_moves_none() {
     let rules = [rule(&[], "{topic}")];
     let of = |partitions, shard| {
-        let layout = CopyLayout::new(&rules, &[topic("orders", partitions)], (shard, 6));
+        let layout = CopyLayout::new(
+            &rules,
+            &[topic("orders", partitions)],
+            ShardRank { number: shard, count: 6 },
+        );
         layout.expect("a layout").partitions().map(|it| it.partition).collect::<Vec<_>>()
     };
     let mut assigned: Vec<u32> = (0..6).flat_map(|shard| of(64, shard)).collect();
@@ -88,7 +94,9 @@ fn every_partition_has_one_shard_and_growth_moves_none() {
 #[test]
 fn shards_without_partitions_are_not_active() {
     let working = |topics: &[SourceTopic]| {
-        CopyLayout::new(&[rule(&[], "{topic}")], topics, (4, 6)).expect("a layout").active_shards()
+        CopyLayout::new(&[rule(&[], "{topic}")], topics, ShardRank { number: 4, count: 6 })
+            .expect("a layout")
+            .active_shards()
     };
     assert_eq!(working(&[]), 1);
     assert_eq!(working(&[topic("orders", 1)]), 1);
@@ -249,7 +257,7 @@ fn offsets_are_not_reused_in_another_cluster() {
         "the shard has offsets from the old cluster"
     );
     let excluded =
-        CopyLayout::new(&[rule(&["clicks"], "dr.{topic}")], &[topic("orders", 1)], (0, 1));
+        CopyLayout::new(&[rule(&["clicks"], "dr.{topic}")], &[topic("orders", 1)], ShardRank::ONLY);
     let excluded = excluded.expect("a layout").with_cluster(Some("east".to_owned()));
     let now = adopt_cluster(&excluded, &position).expect("no offsets for selected topics");
     assert_eq!((now.cluster.as_deref(), now.topics.len()), (Some("east"), 0));
@@ -259,7 +267,7 @@ fn offsets_are_not_reused_in_another_cluster() {
 fn changed_target_name_stops_the_copy() {
     let listed = [topic("orders", 1)];
     let renamed =
-        |rename| CopyLayout::new(&[rule(&[], rename)], &listed, (0, 1)).expect("a layout");
+        |rename| CopyLayout::new(&[rule(&[], rename)], &listed, ShardRank::ONLY).expect("a layout");
     let mut position = copied(20);
     let SourceVerdict::Stop(fault) = verify_source(&renamed("far.{topic}"), &position, &[FACTS])
     else {
@@ -296,7 +304,7 @@ fn deleted_topic_stops_the_copy_unless_excluded() {
     let position = copied(20);
     let others = [topic("clicks", 1)];
     let outcome = |rule: TopicRule| {
-        let layout = CopyLayout::new(&[rule], &others, (0, 1)).expect("a layout");
+        let layout = CopyLayout::new(&[rule], &others, ShardRank::ONLY).expect("a layout");
         let unlisted: Vec<_> =
             unlisted(&layout, &position).map(|(name, id)| (name.to_owned(), id)).collect();
         (unlisted, verify_source(&layout, &position, &[FACTS]))
@@ -347,7 +355,8 @@ fn offset_past_last_stable_offset_is_not_truncation() {
 
 #[test]
 fn only_current_target_topics_are_cleared() {
-    let layout = |rule| CopyLayout::new(&[rule], &[topic("orders", 2)], (0, 1)).expect("a layout");
+    let layout =
+        |rule| CopyLayout::new(&[rule], &[topic("orders", 2)], ShardRank::ONLY).expect("a layout");
     let clearing = Clearing { topic: "dr.orders".to_owned(), partition: 1, before: 9 };
     assert!(layout(rule(&[], "dr.{topic}")).clears(&clearing));
     assert!(!layout(rule(&[], "elsewhere.{topic}")).clears(&clearing));
@@ -420,7 +429,8 @@ fn exclusion_that_cannot_be_evaluated_copies_nothing() {
     let name = "customer_payment_methods.card_number";
     let exclude = vec![NamePattern::parse_topic(r"/(?:[\w.]+_?)*ssn(?!_hash)|.*card_number/")];
     let layout =
-        CopyLayout::new(&[TopicRule { exclude, ..rule(&[], "{topic}") }], &[], (0, 1)).unwrap();
+        CopyLayout::new(&[TopicRule { exclude, ..rule(&[], "{topic}") }], &[], ShardRank::ONLY)
+            .unwrap();
     assert_eq!(layout.refreshed(&[topic(name, 1)]).unwrap_err().kind, FaultKind::Configuration);
     assert!(layout.selects(name), "its offsets are kept");
 }

@@ -46,6 +46,7 @@ pub use configs::{ConfigChanges, TopicConfig};
 pub(crate) use consumer::ConsumerQueue;
 pub(crate) use describe::{DescribedTopic, DescribedTopics};
 pub(crate) use error::{CallError, broker_error};
+pub(crate) use groups::ClassicGroupState;
 pub(crate) use log_reader::LogReader;
 pub(crate) use login::ClientLogin;
 pub(crate) use manage::AdminMode;

@@ -86,7 +86,7 @@ async fn add_other_hosts(
         let account = account(&sql).await?;
         facts.slot.clone_from(&host.slot);
         facts.slot_predates_publication =
-            slot_predates_publication(&sql, (publication, slot)).await?;
+            slot_predates_publication(&sql, publication, slot).await?;
         facts.slots = account.slots;
         facts.wal_senders = account.wal_senders;
     }

@@ -184,7 +184,7 @@ fn facts(row: &Row) -> Result<SlotFacts, Fault> {
         two_phase: row.value(4)?,
         restart_lsn: lsn(5)?,
         confirmed_flush: lsn(6)?,
-        wal_status: row.text(7)?,
+        wal_status: row.text(7)?.as_str().into(),
         invalidation: row.value(8)?,
         active_pid: row.value(9)?,
         active_application: row.value(10)?,

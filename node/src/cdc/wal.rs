@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::replication::topology::CopyTracker;
-use tidewire_cdc::values::facts::{SlotFacts, Topology};
+use tidewire_cdc::values::facts::{SlotFacts, Topology, WalStatus};
 use tidewire_cdc::values::remedy::recover_remedy;
 use tidewire_postgres::hosts::HostConnections;
 use tidewire_postgres::{SourceConnector, Sql, slot};
@@ -70,7 +70,7 @@ pub(crate) fn log_state_change(
 
 /// Returns a problem if the slot retains more than `max_slot_wal_keep_size`.
 pub(crate) fn invalidation_problem(slot: &SlotFacts) -> Option<Problem> {
-    if slot.wal_status != "unreserved" {
+    if slot.wal_status != WalStatus::Unreserved {
         return None;
     }
 
@@ -170,7 +170,7 @@ mod tests {
             two_phase: false,
             restart_lsn: restart.map(Lsn),
             confirmed_flush: None,
-            wal_status: String::new(),
+            wal_status: WalStatus::Unreported,
             invalidation: None,
             active_pid: None,
             active_application: None,
@@ -220,7 +220,7 @@ mod tests {
     fn warns_when_slot_exceeds_max_slot_wal_keep_size() {
         let mut slot = slot(Some(1));
         assert_eq!(invalidation_problem(&slot), None);
-        slot.wal_status = "unreserved".to_owned();
+        slot.wal_status = WalStatus::Unreserved;
         let problem = invalidation_problem(&slot).expect("a problem");
         assert_eq!(problem.kind, ProblemKind::WalRetained);
         assert_eq!(problem.object, "slot tidewire_x");

@@ -237,6 +237,8 @@ pub(crate) fn merge_end_offsets(
 
 #[cfg(test)]
 mod tests {
+    use tidewire_shared::{Epoch, ShardId};
+
     use super::*;
 
     fn at(topic: &str, partition: u32, source: i64) -> PartitionProgress {
@@ -245,10 +247,11 @@ mod tests {
 
     #[test]
     fn all_partitions_are_polled_only_if_the_reader_may_not_see_their_ends() {
+        let shard = ShardId { task: "k3v9".parse().expect("a task's id"), index: 0 };
         let report = |caught_up, source| ShardReport {
             caught_up,
             partitions: vec![at("orders", 0, source)],
-            ..ShardReport::default()
+            ..ShardReport::initial(shard.clone(), Epoch(1))
         };
         let idle = report(true, 25);
         let stalled = report(false, 90);

@@ -9,7 +9,9 @@ use tidewire_kafka::KafkaSettings;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::documents::spec::KafkaTask;
 use tidewire_shared::documents::spelling;
-use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, ShardId, TaskSpec, TopicPosition};
+use tidewire_shared::{
+    ClusterId, Fault, FaultKind, Remedy, ShardId, ShardRank, TaskSpec, TopicPosition,
+};
 
 use super::clients::{ClusterClient, source_settings};
 use super::maps::{MapStore, PartitionMaps, ResumedPartition, TaskMaps, open_maps};
@@ -118,7 +120,7 @@ impl InspectedTask {
         let mut listed: Vec<SourceTopic> =
             self.source.topics.list(REQUEST_TIMEOUT)?.with_all_of(&self.spec.topics)?;
         listed.retain(|topic| selection.includes(&topic.name));
-        CopyLayout::new(&self.spec.topics, &listed, (0, 1))
+        CopyLayout::new(&self.spec.topics, &listed, ShardRank::ONLY)
     }
 }
 

@@ -25,7 +25,8 @@ use tidewire_shared::documents::spec::{
     BadCopyRecord, ExistingData, KafkaStart, KafkaTask, TopicRule,
 };
 use tidewire_shared::{
-    Clearing, ClusterId, Fault, FaultKind, KafkaPosition, NodeName, TaskId, TopicId, counted,
+    Clearing, ClusterId, Fault, FaultKind, KafkaPosition, NodeName, ShardRank, TaskId, TopicId,
+    counted,
 };
 
 use super::admission::producer_capacity;
@@ -47,7 +48,7 @@ use crate::runtime::writers::OwnerCheck;
 /// The source and target state of a copy shard during startup.
 pub(crate) struct KafkaStartup<'a> {
     task: &'a KafkaTask,
-    shard: (u32, u32),
+    rank: ShardRank,
     /// Shards that this one replaces.
     predecessors: &'a [Vec<RetiredShard>],
     /// The final positions of `predecessors`, cached after the first read.
@@ -78,7 +79,7 @@ impl<'a> KafkaStartup<'a> {
     ) -> Result<Self, Fault> {
         Ok(Self {
             task,
-            shard: assignment.rank,
+            rank: assignment.rank,
             predecessors: &assignment.predecessors,
             inherited: None,
             cluster: cluster.clone(),
@@ -293,11 +294,10 @@ impl<'a> KafkaStartup<'a> {
         }
 
         let partitions: usize = position.topics.values().map(|topic| topic.partitions.len()).sum();
-        let (_, shards) = self.shard;
         self.log_lines.push(format!(
             "inherited the offsets of {}, because the task has {} now",
             counted(partitions, "partition"),
-            counted(shards, "shard")
+            counted(self.rank.count, "shard")
         ));
         check_same_targets(&self.layout, &position)?;
         let position = self.with_new_partitions(position).await?;
@@ -311,12 +311,12 @@ impl<'a> KafkaStartup<'a> {
 fn layout(
     rules: &[TopicRule],
     source: &KafkaAdmin,
-    shard: (u32, u32),
+    rank: ShardRank,
     needs_all: bool,
 ) -> Result<CopyLayout, Fault> {
     let listing = source.list(REQUEST_TIMEOUT)?;
     let listed = if needs_all { listing.with_all_of(rules)? } else { listing.described() };
-    let layout = CopyLayout::new(rules, &listed, shard)?;
+    let layout = CopyLayout::new(rules, &listed, rank)?;
     Ok(layout.with_cluster(source.cluster_id()))
 }
 
@@ -388,7 +388,7 @@ impl RouteStartup for KafkaStartup<'_> {
         known: Option<KafkaPosition>,
     ) -> Result<StartupFact<KafkaPosition>, Fault> {
         let clients = self.clients().await?;
-        let shard = self.shard;
+        let rank = self.rank;
         let task = self.task.clone();
         let state = self.state.clone();
         let inherited = match known {
@@ -402,7 +402,7 @@ impl RouteStartup for KafkaStartup<'_> {
         let progress = self.target.progress.clone();
 
         let (layout, described, log_lines) = blocking(move || {
-            let mut layout = layout(&task.topics, &clients.source, shard, position.is_none())?;
+            let mut layout = layout(&task.topics, &clients.source, rank, position.is_none())?;
             if inherited.as_ref().is_none_or(|inherited| !inherited.is_empty()) {
                 layout = without_blocks(layout, &state, &clients.target)?;
             }

@@ -15,7 +15,7 @@ use tidewire_shared::documents::spec::{
 };
 use tidewire_shared::status::precheck::{CheckItem, ClusterIds};
 use tidewire_shared::{
-    ClusterId, CopyRewindTarget, Fault, FaultKind, NodeName, ShardId, TaskSpec, TopicId,
+    ClusterId, CopyRewindTarget, Fault, FaultKind, NodeName, ShardId, ShardRank, TaskSpec, TopicId,
 };
 
 use super::clients::{ClusterClient, source_settings, unless_refused};
@@ -142,7 +142,7 @@ pub(crate) async fn rewind(
     let count = u32::try_from(order.shards.len()).unwrap_or(u32::MAX);
     let shards = order.shards.into_iter().zip(0..).map(|(shard, number)| {
         Ok(ShardAssignment {
-            rank: (number, count),
+            rank: ShardRank { number, count },
             may_split_positions: order.may_split_positions,
             ..stopped_assignment(&spec, &first, shard)?
         })

@@ -4,7 +4,7 @@ use tidewire_proto::node::v1 as pb;
 use tidewire_proto::position::v1::Lineage;
 use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{
-    Acknowledgement, Epoch, Fault, FaultKind, ShardId, SnapshotRequest, TaskId, TaskSpec,
+    Acknowledgement, Epoch, Fault, FaultKind, ShardId, ShardRank, SnapshotRequest, TaskId, TaskSpec,
 };
 
 /// A shard as assigned to this node.
@@ -19,9 +19,7 @@ pub(crate) struct ShardAssignment {
     pub(crate) hint: Option<PositionHint>,
     /// The latest position record of an at_least_once task, or empty if there is none.
     pub(crate) record: Vec<u8>,
-    /// The shard's index among the task's current shards, and their count. Determines which
-    /// partitions it copies.
-    pub(crate) rank: (u32, u32),
+    pub(crate) rank: ShardRank,
     /// Earlier generations of shards, newest first. The shard inherits their positions until it has
     /// its own.
     pub(crate) predecessors: Vec<Vec<RetiredShard>>,
@@ -64,13 +62,14 @@ pub(crate) struct RetiredShard {
     pub(crate) record: Vec<u8>,
 }
 
-/// Returns `(index - first, count)`, or an error if `index` is not one of the `count` shards
+/// Returns the rank of shard `index`, or an error if `index` is not one of the `count` shards
 /// starting at `first`.
-pub(crate) fn rank(index: u32, first: u32, count: u32) -> Result<(u32, u32), Fault> {
-    let rank = index.checked_sub(first).filter(|rank| *rank < count);
-    let rank = rank
+pub(crate) fn rank(index: u32, first: u32, count: u32) -> Result<ShardRank, Fault> {
+    let number = index
+        .checked_sub(first)
+        .filter(|number| *number < count)
         .ok_or_else(|| unreadable("assignment", &"the shard index is out of range for its task"))?;
-    Ok((rank, count))
+    Ok(ShardRank { number, count })
 }
 
 /// Parses a shard's predecessors, grouped by generation.
@@ -111,8 +110,8 @@ mod tests {
 
     #[test]
     fn rank_is_relative_to_current_generation() {
-        assert_eq!(rank(6, 6, 9).expect("the first"), (0, 9));
-        assert_eq!(rank(14, 6, 9).expect("the last"), (8, 9));
+        assert_eq!(rank(6, 6, 9).expect("the first"), ShardRank { number: 0, count: 9 });
+        assert_eq!(rank(14, 6, 9).expect("the last"), ShardRank { number: 8, count: 9 });
         for (index, first, count) in [(5, 6, 9), (15, 6, 9), (0, 0, 0)] {
             let fault = rank(index, first, count).expect_err("out of range");
             assert!(fault.remedy.text().contains("same release"), "{fault}");

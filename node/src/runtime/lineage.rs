@@ -8,7 +8,7 @@ use tidewire_delivery::lineage::{ClusterLineage, LineageCheck, PriorRecord};
 use tidewire_kafka::positions::ScannedPosition;
 use tidewire_kafka::{IsolationLevel, PositionsTopic};
 use tidewire_proto::position::v1 as pb;
-use tidewire_shared::{ClusterId, Fault};
+use tidewire_shared::{ClusterId, Fault, ShardRank};
 use tokio::sync::Mutex;
 
 use super::assignment::ShardAssignment;
@@ -52,8 +52,8 @@ impl LineageChecker {
         let lineage = from_wire(assignment.lineage);
         let positions = target.positions.as_ref().ok_or_else(step_out_of_order)?;
         let shard = &assignment.shard;
-        let (rank, count) = assignment.rank;
-        let first = shard.index - rank;
+        let ShardRank { number, count } = assignment.rank;
+        let first = shard.index - number;
         let retired = assignment.predecessors.iter();
         let ranges = retired
             .clone()

@@ -3,7 +3,7 @@
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::documents::spec::TopicRule;
-use tidewire_shared::{Epoch, Fault, FaultKind, ShardId, TaskId, TaskSpec};
+use tidewire_shared::{Epoch, Fault, FaultKind, ShardId, ShardRank, TaskId, TaskSpec};
 
 use super::assignment::ShardAssignment;
 use crate::task_log::TaskLog;
@@ -18,7 +18,7 @@ pub(crate) fn stopped_assignment(
         shard: ShardId { index: shard.shard, ..first.clone() },
         epoch: Epoch(shard.epoch),
         spec: spec.clone(),
-        rank: (0, 1),
+        rank: ShardRank::ONLY,
         predecessors: Vec::new(),
         acknowledged: Vec::new(),
         stores_acknowledgements: false,

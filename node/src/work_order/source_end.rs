@@ -12,7 +12,7 @@ use tidewire_postgres::server;
 use tidewire_proto::node::v1::ReadSourceEnd;
 use tidewire_proto::position::v1::{PartitionEnd, SourceEnd};
 use tidewire_shared::documents::spec::{KafkaTask, PostgresTask, SnapshotMode};
-use tidewire_shared::{ClusterId, Fault, ShardId, TaskSpec};
+use tidewire_shared::{ClusterId, Fault, ShardId, ShardRank, TaskSpec};
 
 use crate::cdc::selection::TableSelection;
 use crate::cdc::startup::primary::Primary;
@@ -57,7 +57,7 @@ fn partition_ends(task: &KafkaTask) -> Result<Vec<PartitionEnd>, Fault> {
     let topics = KafkaAdmin::new(&source_settings(task)?)?;
     let listed = topics.list_basic(REQUEST_TIMEOUT)?.with_all_of(&task.topics)?;
     // A layout of one shard has every partition of the task.
-    let layout = CopyLayout::new(&task.topics, &listed, (0, 1))?;
+    let layout = CopyLayout::new(&task.topics, &listed, ShardRank::ONLY)?;
     let partitions: Vec<_> = layout
         .partitions()
         .map(|partition| (partition.copied.source.name.as_str(), partition.partition))

@@ -4,12 +4,14 @@
 mod hosts;
 mod pg_class;
 mod table;
+mod wal_status;
 
 pub use hosts::{HostFacts, Topology};
 pub use pg_class::{RelationKind, ReplicaIdentity};
 pub use table::*;
 use tidewire_shared::documents::spec::TableName;
 use tidewire_shared::{Lsn, TableOid};
+pub use wal_status::WalStatus;
 
 /// The state of a PostgreSQL server, as reported on one connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,8 +70,8 @@ pub struct SlotFacts {
     pub restart_lsn: Option<Lsn>,
     /// The LSN up to which the consumer has confirmed changes.
     pub confirmed_flush: Option<Lsn>,
-    /// `reserved`, `extended`, `unreserved`, `lost`; empty before version 13.
-    pub wal_status: String,
+    /// Whether the server keeps the WAL that the slot needs.
+    pub wal_status: WalStatus,
     /// Why the slot was invalidated. Version 16 reports only conflicts; 17+ reports the reason.
     pub invalidation: Option<String>,
     /// PID of the backend that is streaming from the slot.

@@ -1,6 +1,6 @@
 //! Models a PostgreSQL cluster that can fail over once, with its WAL and one replication slot.
 
-use tidewire_cdc::values::facts::{ServerFacts, SlotFacts, TimelineEnd};
+use tidewire_cdc::values::facts::{ServerFacts, SlotFacts, TimelineEnd, WalStatus};
 use tidewire_shared::Lsn;
 
 /// A committed transaction.
@@ -130,7 +130,7 @@ impl Source {
             two_phase: false,
             restart_lsn: None,
             confirmed_flush: Some(slot.confirmed),
-            wal_status: String::new(),
+            wal_status: WalStatus::Unreported,
             invalidation: None,
             active_pid: slot.session.map(|_| 1),
             active_application: slot.session.map(|(_, epoch)| application(epoch)),

@@ -87,7 +87,7 @@ pub(super) fn partition_counts(context: &CopyContext<'_>) -> PrecheckFinding {
         .filter_map(|(_, _, copy)| {
             let needed = copy.number("min.insync.replicas").unwrap_or(1);
             let needed = u32::try_from(needed).unwrap_or(1);
-            topics::blocked_reason(&copy.health, (needed, copy.replicas))
+            topics::blocked_reason(&copy.health, needed, copy.replicas)
         })
         .collect();
     if !problems.is_empty() {

@@ -5,7 +5,7 @@ use proptest::option;
 use proptest::prelude::*;
 use tidewire_delivery::startup::SourceVerdict;
 use tidewire_shared::documents::spec::{ExistingData, KafkaStart, NamePattern, TopicRule};
-use tidewire_shared::{Epoch, PartitionPosition, TopicId, TopicPosition};
+use tidewire_shared::{Epoch, PartitionPosition, ShardRank, TopicId, TopicPosition};
 
 use super::*;
 use crate::{CopyProgress, FirstStart, PartitionFacts, SourceTopic, verify_source};
@@ -51,7 +51,8 @@ fn layout(generation: &Generation, partitions: u32, shard: u32) -> CopyLayout {
         rename: "dr.{topic}".to_owned(),
     };
     let topics: Vec<_> = NAMES.iter().map(topic).collect();
-    CopyLayout::new(&[rule], &topics, (shard, generation.count)).expect("a layout")
+    CopyLayout::new(&[rule], &topics, ShardRank { number: shard, count: generation.count })
+        .expect("a layout")
 }
 
 /// Expected offsets, independent of sharding.
@@ -165,7 +166,7 @@ fn one_shard() -> CopyLayout {
     let topic =
         SourceTopic { name: "orders".to_owned(), id: TopicId(1, 2), partitions: 2, replicas: 1 };
     let rule = TopicRule { rename: "dr.{topic}".to_owned(), ..TopicRule::default() };
-    CopyLayout::new(&[rule], &[topic], (0, 1)).expect("a layout")
+    CopyLayout::new(&[rule], &[topic], ShardRank::ONLY).expect("a layout")
 }
 
 /// The records of two shards of which each has one partition of `orders`, by partition.
@@ -233,7 +234,8 @@ fn pending_deletions_follow_their_partition() {
     let rule = TopicRule { rename: "dr.{topic}".to_owned(), ..TopicRule::default() };
     let topics = [one_shard().topics()[0].source.clone()];
     let of = |shard| {
-        CopyLayout::new(std::slice::from_ref(&rule), &topics, (shard, 4)).expect("a layout")
+        CopyLayout::new(std::slice::from_ref(&rule), &topics, ShardRank { number: shard, count: 4 })
+            .expect("a layout")
     };
     let mut all = Vec::new();
     for shard in 0..4 {
@@ -258,7 +260,12 @@ fn pins_of_other_shards_topics_are_not_inherited() {
     let topics = [layout.topics()[0].source.clone()];
     let none = (0..9)
         .map(|shard| {
-            CopyLayout::new(std::slice::from_ref(&rule), &topics, (shard, 9)).expect("a layout")
+            CopyLayout::new(
+                std::slice::from_ref(&rule),
+                &topics,
+                ShardRank { number: shard, count: 9 },
+            )
+            .expect("a layout")
         })
         .find(|layout| layout.partitions().count() == 0)
         .expect("a shard without partitions");

@@ -65,7 +65,7 @@ fn shared_topics(ours: &BTreeSet<&str>, other_task: &OtherTask) -> Vec<String> {
 
 /// Explains why writes to a topic would block, given its `min.insync.replicas` and replication
 /// factor.
-pub fn blocked_reason(health: &PartitionHealth, (needed, replicas): (u32, u32)) -> Option<String> {
+pub fn blocked_reason(health: &PartitionHealth, needed: u32, replicas: u32) -> Option<String> {
     let PartitionHealth { topic, leaderless, least_in_sync } = health;
     if !leaderless.is_empty() {
         let which: Vec<_> = leaderless.iter().map(ToString::to_string).collect();

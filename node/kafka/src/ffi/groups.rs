@@ -26,9 +26,32 @@ type GroupState = (String, Result<ClassicGroup, KafkaError>);
 
 /// A group as the classic protocol describes it.
 pub(crate) struct ClassicGroup {
-    pub(crate) state: String,
+    pub(crate) state: ClassicGroupState,
     /// The `client.id` of each member.
     pub(crate) client_ids: Vec<String>,
+}
+
+/// The state of a group in a DescribeGroups response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClassicGroupState {
+    /// The response has no state.
+    Unreported,
+    /// The group does not exist, or does not use the classic protocol.
+    Dead,
+    Empty,
+    /// The group is stable or rebalancing.
+    Active,
+}
+
+impl From<&str> for ClassicGroupState {
+    fn from(text: &str) -> Self {
+        match text {
+            "" => Self::Unreported,
+            "Dead" => Self::Dead,
+            "Empty" => Self::Empty,
+            _ => Self::Active,
+        }
+    }
 }
 
 impl NativeClient {
@@ -250,7 +273,9 @@ impl GroupList {
                 client_ids.push(unsafe { text_of(member.client_id) });
             }
             let description = match group.err {
-                sys::RawCode::NO_ERROR => Ok(ClassicGroup { state, client_ids }),
+                sys::RawCode::NO_ERROR => {
+                    Ok(ClassicGroup { state: state.as_str().into(), client_ids })
+                }
                 code => Err(code_error(code)),
             };
             states.push((name, description));

@@ -12,6 +12,7 @@ use tidewire_shared::{Fault, FaultKind};
 use super::KafkaAdmin;
 use crate::config::AclTarget;
 use crate::fault::KafkaError;
+use crate::ffi::ClassicGroupState;
 use crate::ffi::{ClientKind, NativeClient, PartitionList, PartitionListEntry};
 use crate::side::ClusterSide;
 
@@ -68,7 +69,10 @@ impl KafkaAdmin {
         // The classic protocol cannot describe groups of newer protocols, or groups on which the
         // user lacks Describe.
         let others = states.into_iter().filter(|(_, group)| {
-            matches!(group.as_ref().map(|group| group.state.as_str()), Ok("Dead" | "") | Err(_))
+            matches!(
+                group.as_ref().map(|group| group.state),
+                Ok(ClassicGroupState::Dead | ClassicGroupState::Unreported) | Err(_)
+            )
         });
         let others = others.map(|(name, _)| (name, GroupMembership::Unknown));
         Ok(others.chain(self.group_membership(timeout)?).collect())
@@ -87,7 +91,7 @@ impl KafkaAdmin {
         };
         let described =
             described.map_err(|error| self.group_fault(group, AclOperation::Describe, &error))?;
-        Ok(!matches!(described.state.as_str(), "Empty" | "Dead"))
+        Ok(!matches!(described.state, ClassicGroupState::Empty | ClassicGroupState::Dead))
     }
 
     /// Returns the `client.id` of each member of those classic groups that `is_wanted` selects.

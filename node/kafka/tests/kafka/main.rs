@@ -15,6 +15,7 @@ mod followers;
 mod groups;
 mod late_requests;
 mod manage;
+mod memory_check;
 mod msk_logins;
 mod old_brokers;
 mod old_source;

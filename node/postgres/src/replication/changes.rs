@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use tidewire_shared::{Fault, FaultKind};
-use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::catch_up::{BacklogReceiver, CatchUpSettings, ResumedStream, queue};

@@ -4,6 +4,7 @@
 use tidewire_cdc::replication::reconnect::{ExpectedSlot, confirmed_lsn};
 use tidewire_cdc::replication::topology::CopyTracker;
 use tidewire_cdc::values::facts::HostFacts;
+use tidewire_cdc::values::facts::WalStatus;
 use tidewire_postgres::hosts::HostConnections;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::{ClusterId, Fault, Lsn, NodeName};
@@ -39,8 +40,9 @@ pub(crate) async fn measure(
     };
     let host = topology.slot_host(spec.source.read_from).unwrap_or(&topology.primary);
     let facts = &host.slot;
-    let is_lost =
-        facts.as_ref().is_none_or(|slot| slot.wal_status == "lost" || slot.invalidation.is_some());
+    let is_lost = facts
+        .as_ref()
+        .is_none_or(|slot| slot.wal_status == WalStatus::Lost || slot.invalidation.is_some());
     if order.durable_lsn > 0 && is_lost {
         let expected = ExpectedSlot::new(&name, &spec.source);
         let lost = confirmed_lsn(expected, facts.as_ref(), Some(Lsn(order.durable_lsn))).err();

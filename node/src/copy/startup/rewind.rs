@@ -83,7 +83,7 @@ pub(crate) async fn rewind(
         }
         let moved = async {
             let (mut entry, log_lines) =
-                rewound(&latest, epoch, &requested, (&task.topics, source.as_ref()))?;
+                rewound(&latest, epoch, &requested, &task.topics, source.as_ref())?;
             forget_deleted_targets(&target.settings, &latest.topics, &mut entry).await?;
             done.kept.extend(target.store_rewind(entry, task.delivery, shard).await?);
             Ok::<_, Fault>(log_lines)
@@ -152,8 +152,8 @@ impl KafkaStartup<'_> {
         }
         let source = self.clients().await?.source;
         let rules = self.task.topics.clone();
-        let shard = self.shard;
-        self.layout = blocking(move || layout(&rules, &source, shard, true)).await?;
+        let rank = self.rank;
+        self.layout = blocking(move || layout(&rules, &source, rank, true)).await?;
         let StartupFact::StartInherited(position, pins) = self.initial_position().await? else {
             return Ok(None);
         };

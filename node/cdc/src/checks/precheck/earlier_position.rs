@@ -38,10 +38,6 @@ impl Successor for CdcSuccessor<'_> {
             && topics.any(|topic| earlier.wrote_to(&topic.name, topic.id))
     }
 
-    fn is_auxiliary(&self, name: &str) -> bool {
-        self.spec.auxiliary_topics().any(|topic| topic == name)
-    }
-
     fn check(&self, predecessors: &[Earlier]) -> CheckItem {
         let latest = predecessors.iter().max_by_key(|earlier| earlier.written_at_ms);
         let Some(latest) = latest.filter(|latest| latest.orphaned) else {
@@ -77,6 +73,10 @@ impl Successor for CdcSuccessor<'_> {
 }
 
 impl CdcSuccessor<'_> {
+    fn is_auxiliary(&self, name: &str) -> bool {
+        self.spec.auxiliary_topics().any(|topic| topic == name)
+    }
+
     fn has_slot_of(&self, shard: &ShardId) -> bool {
         let name = shard.slot_name();
         self.source.environment.other_slots.contains(&name)

@@ -210,8 +210,9 @@ fn selection_errors(
             continue;
         };
         let delivered = delivered_column(column, spec.format.oracle_types);
-        let data_type = (delivered.logical_type(), delivered.detail.type_modifier);
-        let refusal = mask_refusal(mask, data_type, locating.contains(name));
+        let modifier = delivered.detail.type_modifier;
+        let refusal =
+            mask_refusal(mask, delivered.logical_type(), modifier, locating.contains(name));
         problems.extend(refusal.map(|reason| format!("{quoted}: {} {reason}", identifier(name))));
     }
 

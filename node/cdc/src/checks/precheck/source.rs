@@ -16,7 +16,7 @@ use crate::replication::topology::allows_logical_slots;
 use crate::tables::objects::{ListedTable, ResolvedTable};
 use crate::values::facts::{
     Capacity, POLARDB_RESERVED_SENDERS, POLARDB_RESERVED_SLOTS, SlotFacts, SlotOwner,
-    SourcePrecheck,
+    SourcePrecheck, WalStatus,
 };
 use crate::values::identifier::identifier;
 use crate::values::remedy::terminate_remedy;
@@ -362,7 +362,7 @@ fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
     };
 
     match finding.result {
-        CheckResult::Pass if slot.wal_status == UNRESERVED => PrecheckFinding::warn(
+        CheckResult::Pass if slot.wal_status == WalStatus::Unreserved => PrecheckFinding::warn(
             describe_slot(slot, facts),
             "the next checkpoint removes WAL that the slot needs; unless the task reads it \
              first, the task cannot resume",
@@ -430,7 +430,7 @@ const USE_ANOTHER_SLOT: &str = "use a different slot, or set source.slot: {mode:
 /// Whether a slot that this task cannot use is still valid, and so may serve another consumer.
 fn may_serve_another_consumer(input: &SourceInput<'_>, slot: &SlotFacts) -> bool {
     matches!(input.spec.source.slot, Managed::Existing(_))
-        && slot.wal_status != "lost"
+        && slot.wal_status != WalStatus::Lost
         && slot.invalidation.is_none()
 }
 
@@ -493,17 +493,14 @@ fn start_position(start: StartAt, slot: &SlotFacts, facts: &SourcePrecheck) -> P
     }
 }
 
-/// The `wal_status` of a slot that exceeds its retention limit and is about to lose WAL.
-const UNRESERVED: &str = "unreserved";
-
 /// Describes the slot, including retained WAL and the limit if the limit is exceeded.
 fn describe_slot(slot: &SlotFacts, facts: &SourcePrecheck) -> String {
     let plugin = if slot.plugin.is_empty() { "physical" } else { slot.plugin.as_str() };
     let mut found = vec![format!("{plugin} slot {}", slot.name)];
-    if !slot.wal_status.is_empty() {
+    if slot.wal_status != WalStatus::Unreported {
         found.push(format!("wal_status {}", slot.wal_status));
     }
-    if matches!(slot.wal_status.as_str(), UNRESERVED | "lost") {
+    if matches!(slot.wal_status, WalStatus::Unreserved | WalStatus::Lost) {
         if slot.restart_lsn.is_some() {
             let retained = ByteSize(slot.retained_bytes(facts.server.flush_lsn)).rounded();
             found.push(format!("holds {retained} of WAL"));
@@ -530,7 +527,7 @@ pub fn unusable_slot(slot: &SlotFacts, database: &str) -> Option<String> {
         )
     } else if let Some(reason) = &slot.invalidation {
         Some(format!("the server invalidated the slot: {reason}"))
-    } else if slot.wal_status == "lost" {
+    } else if slot.wal_status == WalStatus::Lost {
         Some("the server removed WAL that the slot needs".into())
     } else {
         None

@@ -73,8 +73,9 @@ pub(super) fn partitions(spec: &PostgresTask, facts: &TargetPrecheck) -> Prechec
     for topic in facts.existing_topics() {
         counts.push(format!("{} {}", topic.name, topic.partitions));
         let health = facts.health.iter().find(|health| health.topic == topic.name);
-        let least = (topic.min_insync_replicas, topic.replication_factor);
-        problems.extend(health.and_then(|health| blocked_reason(health, least)));
+        problems.extend(health.and_then(|health| {
+            blocked_reason(health, topic.min_insync_replicas, topic.replication_factor)
+        }));
     }
     if !problems.is_empty() {
         return unwritable(&problems, &spec.target.brokers);

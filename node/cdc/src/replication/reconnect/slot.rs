@@ -8,7 +8,7 @@ use tidewire_shared::{
 };
 
 use super::{DecodingFingerprint, ExpectedSlot};
-use crate::values::facts::{ServerFacts, SlotFacts};
+use crate::values::facts::{ServerFacts, SlotFacts, WalStatus};
 use crate::values::remedy::{recover_remedy, rewind_remedy};
 
 /// Checks that the slot is usable and has not advanced past `from`.
@@ -100,7 +100,7 @@ pub fn confirmed_lsn(
 pub fn is_lost(slot: Option<&SlotFacts>) -> bool {
     slot.is_none_or(|slot| {
         slot.temporary
-            || slot.wal_status == "lost"
+            || slot.wal_status == WalStatus::Lost
             || slot.invalidation.is_some()
             || slot.confirmed_flush.is_none()
     })
@@ -173,7 +173,7 @@ fn check_usable(expected: ExpectedSlot<'_>, slot: &SlotFacts) -> Result<Lsn, Slo
             "has two_phase enabled, so it decodes prepared transactions before they are committed";
         return Err(SlotProblem::foreign(text));
     }
-    if slot.wal_status == "lost" || slot.invalidation.is_some() {
+    if slot.wal_status == WalStatus::Lost || slot.invalidation.is_some() {
         let reason = slot.invalidation.as_deref().unwrap_or("the required WAL was removed");
         return Err(SlotProblem::lost(format!("was invalidated by the server: {reason}")));
     }

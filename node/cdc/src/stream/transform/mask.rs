@@ -25,7 +25,8 @@ fn applies(mask: &Mask, logical_type: LogicalType, modifier: i32) -> bool {
 /// the key or replica identity, or decides the partition.
 pub(crate) fn refusal(
     mask: &Mask,
-    (logical_type, modifier): (LogicalType, i32),
+    logical_type: LogicalType,
+    modifier: i32,
     locates_rows: bool,
 ) -> Option<&'static str> {
     if !applies(mask, logical_type, modifier) {
@@ -47,7 +48,7 @@ pub(crate) fn bind(
 ) -> Result<Option<Arc<ColumnMask>>, String> {
     let logical_type = column.logical_type();
     let modifier = column.detail.type_modifier;
-    if let Some(reason) = refusal(mask, (logical_type, modifier), locates_rows) {
+    if let Some(reason) = refusal(mask, logical_type, modifier, locates_rows) {
         return Err(format!("column {} {reason}", column.name));
     }
 
