@@ -8,6 +8,7 @@ pub mod errors;
 pub mod id;
 pub mod positions;
 pub mod status;
+mod time;
 pub mod version;
 
 pub use documents::alert::AlertRule;
@@ -56,3 +57,4 @@ pub use status::table_report::{
 };
 pub use status::topic_hold::TopicHold;
 pub use status::verdict::{TopicVerdict, VerdictKind};
+pub use time::{MonotonicTime, WallTime, whole_millis};

@@ -3,6 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
+use tidewire_shared::{MonotonicTime, WallTime};
 
 /// On Linux, `CLOCK_BOOTTIME` includes time spent suspended; `CLOCK_MONOTONIC` does not.
 #[cfg(target_os = "linux")]
@@ -10,20 +11,17 @@ const MONOTONIC: ClockId = ClockId::Boottime;
 #[cfg(not(target_os = "linux"))]
 const MONOTONIC: ClockId = ClockId::Monotonic;
 
-/// Returns monotonic time in milliseconds, including time spent suspended.
+/// Reads the monotonic clock, which includes time spent suspended.
 #[must_use]
-pub fn mono_ms() -> u64 {
+pub fn monotonic_now() -> MonotonicTime {
     let time = clock_gettime(MONOTONIC);
-    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
-    let nanos = u64::try_from(time.tv_nsec).unwrap_or(0);
-    seconds * 1_000 + nanos / 1_000_000
+    MonotonicTime::from_millis(time.tv_sec * 1_000 + time.tv_nsec / 1_000_000)
 }
 
-/// Returns milliseconds since the Unix epoch. Intended for timestamps; use [`mono_ms`] for leases
-/// and deadlines.
+/// Reads the wall clock. Intended for timestamps; use [`monotonic_now`] for leases and deadlines.
 #[must_use]
-pub fn wall_ms() -> i64 {
-    wall_us() / 1_000
+pub fn wall_now() -> WallTime {
+    WallTime::from_millis(wall_us() / 1_000)
 }
 
 /// Returns microseconds since the Unix epoch.
@@ -39,9 +37,9 @@ mod tests {
 
     #[test]
     fn the_clocks_move_forward() {
-        let before = mono_ms();
+        let before = monotonic_now();
         std::thread::sleep(std::time::Duration::from_millis(5));
-        assert!(mono_ms() >= before + 5);
-        assert!(wall_ms() > 1_700_000_000_000);
+        assert!(monotonic_now().since(before).as_millis() >= 5);
+        assert!(wall_now().as_millis() > 1_700_000_000_000);
     }
 }

@@ -149,6 +149,12 @@ impl Period {
     }
 }
 
+impl From<Duration> for Period {
+    fn from(duration: Duration) -> Self {
+        Self(crate::whole_millis(duration))
+    }
+}
+
 impl ByteSize {
     /// Rounds down to whole MiB for display. Sizes below 1 MiB are unchanged.
     #[must_use]
