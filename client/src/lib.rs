@@ -6,6 +6,7 @@
 //! verifications and cutovers.
 
 mod client;
+mod clock;
 mod failure;
 pub mod node;
 pub mod offsets;
@@ -19,6 +20,7 @@ pub mod task;
 pub mod wait;
 
 pub use client::{AdminClient, CALL_TIMEOUT, request_id};
+pub use clock::wall_now;
 pub use failure::{AdminErrorCode, CommandError, ErrorCause, ErrorDetails, ExitStatus};
 pub use secret::secret_users;
 pub use service::{Admin, Callers, Drills, Enrollment, GrpcClient, Membership, Recovery, Tokens};

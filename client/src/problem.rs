@@ -3,7 +3,7 @@
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, each, optional};
 use tidewire_shared::status::problem::{table_problems, topic_problems};
-use tidewire_shared::{Fault, Period, Phase, Problem, ProblemKind, TaskSpec};
+use tidewire_shared::{Fault, Period, Phase, Problem, ProblemKind, TaskSpec, WallTime};
 
 use crate::status::ParsedTask;
 use crate::task;
@@ -58,8 +58,8 @@ fn from_earlier_release(task: &pb::Task) -> Result<Vec<Problem>, ConvertError> {
 
 /// Says how long a problem has lasted, such as `for 2m36s` or `for at least 1h5m`.
 #[must_use]
-pub fn age(problem: &Problem, now_ms: i64) -> Option<String> {
-    let age_ms = u64::try_from(now_ms - problem.since_ms?).unwrap_or(0);
+pub fn age(problem: &Problem, now: WallTime) -> Option<String> {
+    let age = now.since(WallTime::from_millis(problem.since_ms?));
     let bound = if problem.may_be_older { "at least " } else { "" };
-    Some(format!("for {bound}{}", Period(age_ms).rounded()))
+    Some(format!("for {bound}{}", Period::from(age).rounded()))
 }

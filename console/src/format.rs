@@ -1,10 +1,13 @@
 //! Formats values for display. Templates call these as methods, such as `task.phase.badge()`.
 
+use std::time::Duration;
+
 use askama::Template;
 use askama::filters::HtmlSafe;
 use bytesize::ByteSize;
 use heck::ToSnakeCase;
 use jiff::{SignedDuration, Timestamp};
+use tidewire_shared::{WallTime, whole_millis};
 
 /// Shown in place of a value that is unknown or does not apply.
 const ABSENT: &str = "—";
@@ -104,7 +107,13 @@ impl FormatNumber for Option<u64> {
     }
 }
 
-/// Formats Unix milliseconds.
+impl FormatNumber for Option<Duration> {
+    fn number(&self) -> Option<u64> {
+        self.map(whole_millis)
+    }
+}
+
+/// Formats a wall-clock time, or the Unix milliseconds of an API message.
 pub(crate) trait FormatTime {
     fn time(&self) -> Time;
 }
@@ -115,6 +124,12 @@ impl FormatTime for i64 {
             return Time { at: None };
         }
         Time { at: Timestamp::from_millisecond(*self).ok() }
+    }
+}
+
+impl FormatTime for WallTime {
+    fn time(&self) -> Time {
+        self.as_millis().time()
     }
 }
 
@@ -204,7 +219,7 @@ mod tests {
         assert_eq!(labels, ["Precheck failed", "All to partition 0", "SCRAM-SHA-256"]);
         let durations = [999_u64, 1_250, 3_725_000].map(|ms| ms.duration());
         assert_eq!(durations, ["999 ms", "1.2 s", "1h 2m"]);
-        assert_eq!([Some(1_234_567), None].map(|it| it.grouped()), ["1,234,567", "—"]);
+        assert_eq!([Some(1_234_567_u64), None].map(|it| it.grouped()), ["1,234,567", "—"]);
     }
 
     #[test]

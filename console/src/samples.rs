@@ -3,24 +3,25 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use tidewire_proto::admin::v1::Indicators;
-use tidewire_shared::Phase;
+use tidewire_shared::{Phase, WallTime};
 
 use crate::lru::Lru;
 
 const TASKS_MAX: usize = 100;
-/// The most samples that are kept for a task. With [`SAMPLE_INTERVAL_MS`], they fill the longest
+/// The most samples that are kept for a task. With [`SAMPLE_INTERVAL`], they fill the longest
 /// chart.
 const SAMPLES_MAX: usize = 2_400;
-const SAMPLE_INTERVAL_MS: i64 = 1_500;
-const MINUTE_MS: i64 = 60_000;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(1_500);
+const MINUTE: Duration = Duration::from_mins(1);
 
 /// A task's state at one time. An absent value is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct TaskSample {
-    pub(crate) at_ms: i64,
-    pub(crate) delay_ms: Option<u64>,
+    pub(crate) at: WallTime,
+    pub(crate) delay: Option<Duration>,
     pub(crate) records_per_second: Option<u64>,
     /// Retained WAL in bytes, or the lag of a copy in offsets.
     pub(crate) backlog: Option<u64>,
@@ -32,8 +33,8 @@ impl TaskSample {
         // The cluster records 0 for a value that it has not measured.
         let known = |value| (value > 0 || is_synchronizing).then_some(value);
         Self {
-            at_ms: minute.at_ms,
-            delay_ms: known(minute.delay_ms),
+            at: WallTime::from_millis(minute.at_ms),
+            delay: known(minute.delay_ms).map(Duration::from_millis),
             records_per_second: known(minute.records_per_second),
             backlog: if is_copy {
                 is_synchronizing.then_some(minute.lag)
@@ -60,7 +61,7 @@ impl TaskSamples {
         let samples = self.0.get(task).unwrap_or_default();
         self.0.insert(task, Arc::clone(&samples));
         let mut samples = samples.lock().unwrap_or_else(PoisonError::into_inner);
-        if samples.back().is_none_or(|last| current.at_ms - last.at_ms >= SAMPLE_INTERVAL_MS) {
+        if samples.back().is_none_or(|last| current.at.since(last.at) >= SAMPLE_INTERVAL) {
             samples.push_back(current);
         }
         if samples.len() > SAMPLES_MAX {
@@ -70,16 +71,14 @@ impl TaskSamples {
         // has the minute's largest delay, which would look like a second peak after samples that
         // show the delay falling.
         minutes.retain_mut(|minute| {
-            let start_ms = minute.at_ms - MINUTE_MS;
-            if let Some(first) =
-                samples.get(samples.partition_point(|sample| sample.at_ms < start_ms))
-            {
-                minute.at_ms = minute.at_ms.min(first.at_ms - SAMPLE_INTERVAL_MS);
+            let start = minute.at - MINUTE;
+            if let Some(first) = samples.get(samples.partition_point(|sample| sample.at < start)) {
+                minute.at = minute.at.min(first.at - SAMPLE_INTERVAL);
             }
-            minute.at_ms - start_ms > MINUTE_MS / 10
+            minute.at.since(start) > MINUTE / 10
         });
         minutes.extend(samples.iter());
-        minutes.sort_by_key(|sample| sample.at_ms);
+        minutes.sort_by_key(|sample| sample.at);
         minutes
     }
 }
@@ -88,9 +87,16 @@ impl TaskSamples {
 mod tests {
     use super::*;
 
+    fn at(millis: i64) -> TaskSample {
+        TaskSample { at: WallTime::from_millis(millis), ..TaskSample::default() }
+    }
+
+    fn delayed(seconds: i64, delay_seconds: u64) -> TaskSample {
+        TaskSample { delay: Some(Duration::from_secs(delay_seconds)), ..at(seconds * 1_000) }
+    }
+
     #[test]
     fn minutes_fill_only_the_time_without_samples() {
-        let at = |at_ms| TaskSample { at_ms, ..TaskSample::default() };
         let samples = TaskSamples::default();
         samples.record("t", at(119_000), Vec::new());
         samples.record("t", at(119_100), Vec::new());
@@ -100,18 +106,14 @@ mod tests {
 
     #[test]
     fn one_outage_is_one_peak() {
-        let at = |seconds: i64, delay| TaskSample {
-            at_ms: seconds * 1_000,
-            delay_ms: Some(delay),
-            ..TaskSample::default()
-        };
         let samples = TaskSamples::default();
-        samples.record("t", at(122, 122), Vec::new());
-        samples.record("t", at(140, 0), Vec::new());
-        let all = samples.record("t", at(200, 0), vec![at(60, 60), at(120, 120), at(180, 130)]);
+        samples.record("t", delayed(122, 122), Vec::new());
+        samples.record("t", delayed(140, 0), Vec::new());
+        let minutes = vec![delayed(60, 60), delayed(120, 120), delayed(180, 130)];
+        let all = samples.record("t", delayed(200, 0), minutes);
         assert_eq!(
-            all.iter().filter_map(|it| it.delay_ms).collect::<Vec<_>>(),
-            [60, 120, 122, 0, 0]
+            all.iter().filter_map(|it| it.delay).collect::<Vec<_>>(),
+            [60, 120, 122, 0, 0].map(Duration::from_secs)
         );
     }
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_client::{AdminClient, CommandError, Drills, ExitStatus, request_id};
 use tidewire_proto::drill::v1 as pb;
-use tidewire_shared::{Period, Remedy};
+use tidewire_shared::Remedy;
 
 use super::confirm;
 use crate::args::drill::{DrillCommand, RunDrillArgs};
@@ -45,7 +45,7 @@ async fn start(client: &AdminClient, args: RunDrillArgs) -> Result<DrillView, Co
         request_id: request_id(),
         fault: args.fault.to_string(),
         task: args.task.map(|name| name.to_string()).unwrap_or_default(),
-        max_interruption_ms: args.max_interruption.map(saturating_millis),
+        max_interruption_ms: args.max_interruption.map(|period| period.0),
         dry_run: false,
     };
     if !args.yes {
@@ -60,10 +60,6 @@ async fn start(client: &AdminClient, args: RunDrillArgs) -> Result<DrillView, Co
         request.task = task;
     }
     Ok(client.call("drill", request, Drills::run_drill).await?.into())
-}
-
-fn saturating_millis(period: Period) -> u64 {
-    u64::try_from(period.duration().as_millis()).unwrap_or(u64::MAX)
 }
 
 async fn get(client: &AdminClient, id: &str) -> Result<DrillView, CommandError> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use console::Term;
-use tidewire_client::{AdminClient, CommandError, ExitStatus};
+use tidewire_client::{AdminClient, CommandError, ExitStatus, wall_now};
 
 use crate::args::top::TopArgs;
 use crate::output::top::{TopOrder, TopView};
@@ -55,5 +55,5 @@ async fn refresh(client: &AdminClient, args: &TopArgs, first: TopView) -> Result
 async fn sample(client: &AdminClient, sort: TopOrder) -> Result<TopView, CommandError> {
     let cluster = super::cluster::status(client).await?;
     let tasks = super::task::all(client).await?.tasks;
-    Ok(TopView::new(jiff::Timestamp::now().as_millisecond(), cluster, &tasks, sort)?)
+    Ok(TopView::new(wall_now(), cluster, &tasks, sort)?)
 }

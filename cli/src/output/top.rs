@@ -12,6 +12,7 @@ use tidewire_client::task::{delay_ms, is_copy, totals, wal_retained_bytes};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::ConvertError;
 use tidewire_proto::task::v1::ShardReport;
+use tidewire_shared::WallTime;
 
 use super::task::problems::headline;
 use super::{TextTable, duration, or_dash, size, time};
@@ -146,7 +147,7 @@ fn rate<'a>(reports: impl Iterator<Item = &'a ShardReport>) -> Option<f64> {
 
 impl TopView {
     pub(crate) fn new(
-        at_ms: i64,
+        at: WallTime,
         cluster: pb::ClusterStatusResponse,
         tasks: &[pb::Task],
         sort: TopOrder,
@@ -166,7 +167,7 @@ impl TopView {
         nodes.sort_by_key(|node| node.is_ready);
 
         Ok(Self {
-            at: time(at_ms),
+            at: time(at.as_millis()),
             leader: cluster.leader,
             coordinators: cluster.members.len(),
             healthy_coordinators: cluster.members.iter().filter(|member| member.healthy).count(),
@@ -279,8 +280,8 @@ mod tests {
             ..pb::Node::default()
         };
         let nodes = [("n1", "ready"), ("n2", "gone")].map(node).into();
-        TopView::new(1, pb::ClusterStatusResponse { nodes, ..Default::default() }, tasks, sort)
-            .unwrap()
+        let cluster = pb::ClusterStatusResponse { nodes, ..Default::default() };
+        TopView::new(WallTime::from_millis(1), cluster, tasks, sort).unwrap()
     }
 
     #[test]

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus};
 use tidewire_proto::admin::v1::DeclareFilesRequest;
+use tidewire_shared::WallTime;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The leader's answer to the request with this `read_at_ms`.
-type Answer = Option<(i64, Result<(), CommandError>)>;
+/// The leader's answer to the request whose files were read at this time.
+type Answer = Option<(WallTime, Result<(), CommandError>)>;
 
 /// A handle to the background task that sends the `DeclareFiles` requests. With a single sender, an
 /// older request never overtakes a newer one.
@@ -32,11 +33,11 @@ impl Declaration {
         self.request.send_replace(Some(request));
     }
 
-    /// Waits until the leader has accepted or refused the files that were read at `read_at_ms`.
-    pub(super) async fn answer(&mut self, read_at_ms: i64) -> Result<(), CommandError> {
+    /// Waits until the leader has accepted or refused the files that were read at `read_at`.
+    pub(super) async fn answer(&mut self, read_at: WallTime) -> Result<(), CommandError> {
         loop {
-            if let Some((at_ms, result)) = self.answer.borrow_and_update().clone()
-                && at_ms == read_at_ms
+            if let Some((answered_read_at, result)) = self.answer.borrow_and_update().clone()
+                && answered_read_at == read_at
             {
                 return result;
             }
@@ -57,10 +58,10 @@ async fn repeat(
 ) {
     while !matches!(timeout(REPEAT_INTERVAL, requests.changed()).await, Ok(Err(_))) {
         let Some(request) = requests.borrow_and_update().clone() else { continue };
-        let read_at_ms = request.read_at_ms;
+        let read_at = WallTime::from_millis(request.read_at_ms);
         match client.call("files", request, Admin::declare_files).await {
             Err(failure) if failure.exit == ExitStatus::Unreachable => {}
-            result => drop(answers.send_replace(Some((read_at_ms, result.map(drop))))),
+            result => drop(answers.send_replace(Some((read_at, result.map(drop))))),
         }
     }
 }

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use tidewire_client::node::is_absent;
 use tidewire_client::status::ParsedTask;
-use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus};
+use tidewire_client::{Admin, AdminClient, CommandError, ExitStatus, wall_now};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::parsed;
-use tidewire_shared::{ClusterId, Desired, Fault, NodeName, Remedy};
+use tidewire_shared::{ClusterId, Desired, Fault, NodeName, Remedy, WallTime};
 use tokio::signal::unix::Signal;
 use tokio::time::sleep;
 
@@ -36,7 +36,8 @@ pub(super) struct Reconciler<'a> {
     cluster: ClusterId,
     node: NodeName,
     documents: Vec<RunDocument>,
-    read_at_ms: i64,
+    /// When the files were read. It increases with every reload, even if the clock is set back.
+    read_at: WallTime,
     /// Why the last reload has changed nothing.
     invalid_file: Option<Fault>,
     declaration: Declaration,
@@ -64,7 +65,7 @@ impl<'a> Reconciler<'a> {
             cluster: parsed("cluster_id", &cluster.cluster_id)?,
             node,
             documents: Vec::new(),
-            read_at_ms: 0,
+            read_at: WallTime::default(),
             invalid_file: None,
             declaration: Declaration::new(client.clone()),
             heartbeats: ProcessHeartbeats::default(),
@@ -73,7 +74,7 @@ impl<'a> Reconciler<'a> {
         };
         this.adopt(entries);
 
-        let answer = this.declaration.answer(this.read_at_ms).await;
+        let answer = this.declaration.answer(this.read_at).await;
         // A refused declaration is fatal only with a single coordinator. During an upgrade of a
         // larger cluster, the leader may run a release without that RPC.
         if cluster.members.len() == 1 {
@@ -125,7 +126,7 @@ impl<'a> Reconciler<'a> {
         self.heartbeats.add(&specs, &self.cluster, &self.node);
         self.slots.restart(specs);
         self.documents = entries.into_iter().map(RunDocument::new).collect();
-        self.read_at_ms = jiff::Timestamp::now().as_millisecond().max(self.read_at_ms + 1);
+        self.read_at = wall_now().max(self.read_at + Duration::from_millis(1));
         self.invalid_file = None;
         self.declare();
     }
@@ -148,7 +149,7 @@ impl<'a> Reconciler<'a> {
         self.declaration.set(pb::DeclareFilesRequest {
             tasks,
             problems,
-            read_at_ms: self.read_at_ms,
+            read_at_ms: self.read_at.as_millis(),
         });
     }
 
@@ -180,7 +181,7 @@ impl<'a> Reconciler<'a> {
 
     /// Waits until the node can run prechecks, and no task delivers what the documents hide.
     async fn settle(&mut self) {
-        if let Err(failure) = self.declaration.answer(self.read_at_ms).await {
+        if let Err(failure) = self.declaration.answer(self.read_at).await {
             return output::error(self.format, &failure);
         }
         let deadline = Instant::now() + SETTLE_TIMEOUT;

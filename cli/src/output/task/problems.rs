@@ -2,7 +2,8 @@
 
 use serde::{Serialize, Serializer};
 use tidewire_client::problem::{TaskProblems, age};
-use tidewire_shared::{Problem, Remedy};
+use tidewire_client::wall_now;
+use tidewire_shared::{Problem, Remedy, WallTime};
 
 use crate::output::{time, why_and_do};
 use crate::terminal::escape_line;
@@ -68,9 +69,9 @@ pub(crate) fn headline(problems: &TaskProblems) -> Option<String> {
 
 /// Returns a paragraph for each problem.
 pub(super) fn paragraphs(problems: &[Problem], task: &str, wide: bool) -> Vec<String> {
-    let now_ms = jiff::Timestamp::now().as_millisecond();
+    let now = wall_now();
     let render = |limit| -> Vec<_> {
-        problems.iter().take(limit).map(|problem| paragraph(problem, limit, now_ms)).collect()
+        problems.iter().take(limit).map(|problem| paragraph(problem, limit, now)).collect()
     };
     let all = render(usize::MAX);
     let mut shown = render(SHOWN_MAX);
@@ -82,8 +83,8 @@ pub(super) fn paragraphs(problems: &[Problem], task: &str, wide: bool) -> Vec<St
     shown
 }
 
-fn paragraph(problem: &Problem, limit: usize, now_ms: i64) -> String {
-    let age = age(problem, now_ms).map_or_else(String::new, |age| format!(" ({age})"));
+fn paragraph(problem: &Problem, limit: usize, now: WallTime) -> String {
+    let age = age(problem, now).map_or_else(String::new, |age| format!(" ({age})"));
     let mut lines =
         vec![format!("{}{age}: {}", problem.kind.label(), escape_line(&problem.object))];
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use askama::Template;
-use tidewire_client::Admin;
 use tidewire_client::task::tables;
-use tidewire_shared::{Counters, Problem, TableReport};
+use tidewire_client::{Admin, wall_now};
+use tidewire_shared::{Counters, Problem, TableReport, WallTime, whole_millis};
 
 use super::TaskHeader;
 use crate::chart::{self, Chart};
@@ -38,7 +38,7 @@ const SETTINGS: [(&str, &str); 6] = [
 struct Overview<'a> {
     page: &'a TaskHeader<'a>,
     problems: Paged<&'a Problem>,
-    now_ms: i64,
+    now: WallTime,
     minutes: usize,
     /// Title, current value and chart.
     charts: [(&'static str, String, Chart); 3],
@@ -52,7 +52,7 @@ struct Overview<'a> {
 
 impl Overview<'_> {
     fn age(&self, problem: &Problem) -> Option<String> {
-        tidewire_client::problem::age(problem, self.now_ms)
+        tidewire_client::problem::age(problem, self.now)
     }
 }
 
@@ -63,8 +63,8 @@ pub(crate) async fn overview(cx: Arc<RequestContext>) -> PageResult {
     let history =
         history.minutes.iter().map(|minute| TaskSample::of_minute(minute, task.is_copy()));
     let now = TaskSample {
-        at_ms: jiff::Timestamp::now().as_millisecond(),
-        delay_ms: task.delay(),
+        at: wall_now(),
+        delay: task.delay(),
         records_per_second: task.records_per_second(),
         backlog: task.backlog(),
     };
@@ -76,14 +76,15 @@ pub(crate) async fn overview(cx: Arc<RequestContext>) -> PageResult {
         .unwrap_or(WINDOWS[0]);
     let chart = |value: fn(&TaskSample) -> Option<u64>, units| {
         let points = samples.iter().map(|sample| {
-            let minutes_from_now = (sample.at_ms - now.at_ms) as f64 / 6e4;
+            let minutes_from_now = (sample.at.as_millis() - now.at.as_millis()) as f64 / 6e4;
             (minutes_from_now, value(sample).map(|y| y as f64))
         });
         Chart { points: points.collect(), minutes: minutes as f64, units }
     };
+    let delay = chart(|sample| sample.delay.map(whole_millis), chart::MILLISECONDS);
     let rate = chart(|sample| sample.records_per_second, chart::COUNT);
     let charts = [
-        ("Delay", now.delay_ms.duration(), chart(|sample| sample.delay_ms, chart::MILLISECONDS)),
+        ("Delay", now.delay.duration(), delay),
         ("Records per second", now.records_per_second.grouped(), rate),
         if task.is_copy() {
             ("Lag in offsets", now.backlog.grouped(), chart(|sample| sample.backlog, chart::COUNT))
@@ -104,7 +105,7 @@ pub(crate) async fn overview(cx: Arc<RequestContext>) -> PageResult {
     page.render(&Overview {
         page,
         problems,
-        now_ms: now.at_ms,
+        now: now.at,
         minutes,
         charts,
         counters,

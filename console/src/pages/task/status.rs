@@ -174,8 +174,8 @@ impl ReportedTask {
         self.is_synchronizing() && self.health() != Some(Health::Unknown)
     }
 
-    pub(crate) fn delay(&self) -> Option<u64> {
-        task::delay_ms(self)
+    pub(crate) fn delay(&self) -> Option<Duration> {
+        task::delay_ms(self).map(Duration::from_millis)
     }
 
     pub(crate) fn is_caught_up(&self) -> bool {

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::report::describe_difference;
-use tidewire_client::{Admin, CommandError};
+use tidewire_client::{Admin, CommandError, wall_now};
 use tidewire_proto::verify::v1::{Comparison, Verdict, VerifyTaskRequest, VerifyTaskResponse};
+use tidewire_shared::WallTime;
 use tokio::sync::watch;
 use tonic::Streaming;
 
@@ -23,7 +24,7 @@ pub(crate) struct ConsoleVerification(watch::Receiver<Progress>);
 
 #[derive(Clone, Default)]
 struct Progress {
-    started_at_ms: i64,
+    started_at: WallTime,
     /// The latest update, with the comparisons of all updates.
     all: VerifyTaskResponse,
     failure: Option<CommandError>,
@@ -111,8 +112,8 @@ async fn start(page: &TaskHeader<'_>) -> Result<ConsoleVerification, CommandErro
         show_keys: params.has("keys"),
     };
     let updates = page.cx.worker().stream(&object, request, Admin::verify_task).await?;
-    let started_at_ms = jiff::Timestamp::now().as_millisecond();
-    let (sender, receiver) = watch::channel(Progress { started_at_ms, ..Progress::default() });
+    let started_at = wall_now();
+    let (sender, receiver) = watch::channel(Progress { started_at, ..Progress::default() });
     tokio::spawn(async move {
         tokio::select! {
             () = sender.closed() => {}
