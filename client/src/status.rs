@@ -4,8 +4,10 @@
 //! here return `None` for it, and the message keeps the text for display.
 
 use tidewire_proto::admin::v1 as pb;
-use tidewire_proto::alert::v1::Alert;
-use tidewire_shared::{Desired, Health, Phase, TopicHold};
+use tidewire_proto::alert::v1::{Alert, Push};
+use tidewire_proto::connection::v1::TableRow;
+use tidewire_proto::drill::v1::Drill;
+use tidewire_shared::{Desired, Health, Phase, Problem, TopicHold};
 
 /// What a task reads and writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
@@ -57,6 +59,132 @@ pub enum ReportedMemberRole {
     Learner,
 }
 
+/// Something that a user can do with a task.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr, strum::Display,
+)]
+#[strum(serialize_all = "snake_case")]
+pub enum ReportedTaskAction {
+    /// Runs the precheck and starts the task.
+    Start,
+    /// Continues a paused or failed task.
+    Resume,
+    /// Stops the task and keeps its position.
+    Pause,
+    /// Applies a new revision.
+    Modify,
+    /// Delivers the existing rows of tables.
+    Snapshot,
+    /// Compares the target with the source.
+    Verify,
+    /// Moves the task to another position.
+    Rewind,
+    /// Continues from a new slot, and repairs the tables.
+    Recover,
+    /// Drops the replication slot.
+    Release,
+    /// Finishes copying topics, so that their clients can move to the target.
+    Cutover,
+    /// Gives the task another name.
+    Rename,
+    /// Stops the task permanently.
+    Terminate,
+    /// Deletes the task, with the objects that it manages.
+    Delete,
+}
+
+impl ReportedTaskAction {
+    /// Returns the name used in the API and in the console's URLs.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        self.into()
+    }
+}
+
+/// The causes of a task's problems that a client treats specially. There are many others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
+#[strum(serialize_all = "snake_case")]
+pub enum ReportedProblemCause {
+    /// The target of a copy task has rejected records.
+    RecordsRejected,
+    /// A comparison has shown that a topic differs from its source.
+    Differs,
+    /// A topic could not be compared with its source.
+    Unknown,
+}
+
+/// The result of sending a notification to one channel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
+#[strum(serialize_all = "snake_case")]
+pub enum ReportedPushResult {
+    /// An attempt is still to come.
+    Waiting,
+    /// The channel has accepted the notification.
+    Delivered,
+    /// No further attempt is made.
+    Failed,
+}
+
+/// The stage of a failover drill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
+#[strum(serialize_all = "snake_case")]
+pub enum ReportedDrillStage {
+    /// The fault is not injected yet.
+    Preparing,
+    /// The fault is injected, and the task has yet to recover.
+    Recovering,
+    /// The task has recovered, and its target is being checked.
+    Verifying,
+    /// The drill has a result.
+    Finished,
+}
+
+/// The result of a finished drill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
+#[strum(serialize_all = "snake_case")]
+pub enum ReportedDrillResult {
+    /// Every check has passed.
+    Passed,
+    /// A check has failed or is missing.
+    Failed,
+}
+
+/// What one check of a drill is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
+#[strum(serialize_all = "snake_case")]
+pub enum ReportedDrillCheck {
+    /// The fault has taken effect.
+    Fault,
+    /// The task delivers again.
+    Recovery,
+    /// The interruption was within the limit.
+    Interruption,
+    /// Each position record continues its predecessor.
+    Positions,
+    /// No record was lost or duplicated.
+    Records,
+    /// Present only if an error ended the drill early.
+    Completion,
+}
+
+/// The kind of a table that a connection has discovered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
+#[strum(serialize_all = "snake_case")]
+pub enum ReportedTableKind {
+    /// An ordinary table.
+    Table,
+    /// The root of a partitioned table.
+    Partitioned,
+    /// A table whose changes are not written to the WAL.
+    Unlogged,
+}
+
+/// Parses the state of a held topic.
+#[must_use]
+pub fn parse_hold(name: &str) -> Option<TopicHold> {
+    TopicHold::ALL.into_iter().find(|hold| hold.as_str() == name)
+}
+
 /// The text fields of a task's status, as enums.
 pub trait ParsedTask {
     /// Returns what the task reads and writes.
@@ -73,6 +201,9 @@ pub trait ParsedTask {
 
     /// Returns why a topic is not being copied, if it is held.
     fn hold(&self, topic: &str) -> Option<TopicHold>;
+
+    /// Whether the task's kind and state allow `action`.
+    fn allows(&self, action: ReportedTaskAction) -> bool;
 
     /// Whether the task is in `phase`.
     fn is(&self, phase: Phase) -> bool {
@@ -101,8 +232,11 @@ impl ParsedTask for pb::Task {
     }
 
     fn hold(&self, topic: &str) -> Option<TopicHold> {
-        let name = self.held_topics.get(topic)?;
-        TopicHold::ALL.into_iter().find(|hold| hold.as_str() == name.as_str())
+        parse_hold(self.held_topics.get(topic)?)
+    }
+
+    fn allows(&self, action: ReportedTaskAction) -> bool {
+        self.actions.iter().any(|name| name.parse::<ReportedTaskAction>() == Ok(action))
     }
 }
 
@@ -164,5 +298,100 @@ pub trait ParsedMember {
 impl ParsedMember for pb::Member {
     fn role(&self) -> Option<ReportedMemberRole> {
         self.role.parse().ok()
+    }
+}
+
+/// The cause of a task's problem, as an enum.
+pub trait ParsedProblem {
+    /// Returns the problem's cause, if it is one that a client treats specially.
+    fn cause(&self) -> Option<ReportedProblemCause>;
+
+    /// Whether the problem is that the target has rejected records.
+    fn is_of_rejected_records(&self) -> bool {
+        self.cause() == Some(ReportedProblemCause::RecordsRejected)
+    }
+
+    /// Whether the problem is the verdict of comparing a topic with its source.
+    fn is_of_verdict(&self) -> bool {
+        matches!(self.cause(), Some(ReportedProblemCause::Differs | ReportedProblemCause::Unknown))
+    }
+}
+
+impl ParsedProblem for Problem {
+    fn cause(&self) -> Option<ReportedProblemCause> {
+        self.cause.parse().ok()
+    }
+}
+
+/// The result of sending a notification, as an enum.
+pub trait ParsedPush {
+    /// Returns the result on this channel.
+    fn result(&self) -> Option<ReportedPushResult>;
+
+    /// Whether the channel has accepted the notification.
+    fn is_delivered(&self) -> bool {
+        self.result() == Some(ReportedPushResult::Delivered)
+    }
+}
+
+impl ParsedPush for Push {
+    fn result(&self) -> Option<ReportedPushResult> {
+        self.result.parse().ok()
+    }
+}
+
+/// The text fields of a drill's report, as enums.
+pub trait ParsedDrill {
+    /// Returns the drill's stage.
+    fn stage(&self) -> Option<ReportedDrillStage>;
+
+    /// Returns the drill's result, once it has finished.
+    fn result(&self) -> Option<ReportedDrillResult>;
+
+    /// Whether `check` has been made and has passed.
+    fn has_passed_check(&self, check: ReportedDrillCheck) -> bool;
+
+    /// Whether the drill has finished and passed.
+    fn has_passed(&self) -> bool {
+        self.result() == Some(ReportedDrillResult::Passed)
+    }
+
+    /// Whether the task has recovered from the fault.
+    fn has_recovered(&self) -> bool {
+        self.stage() == Some(ReportedDrillStage::Verifying)
+            || self.has_passed_check(ReportedDrillCheck::Recovery)
+    }
+}
+
+impl ParsedDrill for Drill {
+    fn stage(&self) -> Option<ReportedDrillStage> {
+        self.stage.parse().ok()
+    }
+
+    fn result(&self) -> Option<ReportedDrillResult> {
+        self.result.parse().ok()
+    }
+
+    fn has_passed_check(&self, check: ReportedDrillCheck) -> bool {
+        self.checks
+            .iter()
+            .any(|made| made.passed && made.name.parse::<ReportedDrillCheck>() == Ok(check))
+    }
+}
+
+/// The kind of a discovered table, as an enum.
+pub trait ParsedTable {
+    /// Returns the table's kind.
+    fn kind(&self) -> Option<ReportedTableKind>;
+
+    /// Whether the table's changes are not written to the WAL.
+    fn is_unlogged(&self) -> bool {
+        self.kind() == Some(ReportedTableKind::Unlogged)
+    }
+}
+
+impl ParsedTable for TableRow {
+    fn kind(&self) -> Option<ReportedTableKind> {
+        self.kind.parse().ok()
     }
 }

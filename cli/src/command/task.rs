@@ -364,7 +364,8 @@ fn show_without_error(mut task: pb::Task, format: OutputFormat) -> Result<(), Co
         task.error = None;
 
         let count = task.problems.len();
-        task.problems.retain(|problem| problem.kind != ProblemKind::Failed.as_str());
+        task.problems
+            .retain(|problem| problem.kind.parse::<ProblemKind>() != Ok(ProblemKind::Failed));
         if task.problems.len() < count {
             task.problem_count = u32::try_from(task.problems.len()).ok();
         }

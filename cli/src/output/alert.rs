@@ -1,7 +1,7 @@
 //! JSON and table output for channels, alerts and notification history.
 
 use serde::Serialize;
-use tidewire_client::status::ParsedAlert;
+use tidewire_client::status::{ParsedAlert, ParsedPush};
 use tidewire_document::ExplainedChannel;
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::alert::v1 as wire;
@@ -164,6 +164,8 @@ struct ErrorView {
 pub(crate) struct PushView {
     channel: String,
     result: String,
+    #[serde(skip)]
+    is_delivered: bool,
     at: Option<String>,
     attempts: u32,
     pub(crate) why: Option<String>,
@@ -171,9 +173,11 @@ pub(crate) struct PushView {
 
 impl From<wire::Push> for PushView {
     fn from(push: wire::Push) -> Self {
+        let is_delivered = push.is_delivered();
         Self {
             channel: push.channel,
             result: push.result,
+            is_delivered,
             at: time(push.at_ms),
             attempts: push.attempts,
             why: (!push.why.is_empty()).then_some(push.why),
@@ -183,7 +187,7 @@ impl From<wire::Push> for PushView {
 
 impl PushView {
     pub(crate) fn is_delivered(&self) -> bool {
-        self.result == "delivered"
+        self.is_delivered
     }
 
     /// Returns a line such as `channel ops: delivered`.

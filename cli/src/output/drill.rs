@@ -1,6 +1,7 @@
 //! Drill reports, as JSON and as text.
 
 use serde::Serialize;
+use tidewire_client::status::ParsedDrill;
 use tidewire_proto::drill::v1 as pb;
 
 use super::{TextTable, duration, or_dash, time};
@@ -12,6 +13,8 @@ pub(crate) struct DrillView {
     pub(crate) id: String,
     /// `passed` or `failed`, or `None` while the drill runs.
     pub(crate) result: Option<String>,
+    #[serde(skip)]
+    has_passed: bool,
     stage: String,
     fault: String,
     victim: String,
@@ -43,9 +46,11 @@ impl From<pb::DrillCheck> for CheckView {
 
 impl From<pb::Drill> for DrillView {
     fn from(drill: pb::Drill) -> Self {
+        let has_passed = drill.has_passed();
         Self {
             id: drill.id,
             result: non_empty(drill.result),
+            has_passed,
             stage: drill.stage,
             fault: drill.fault,
             victim: drill.victim,
@@ -93,7 +98,7 @@ impl DrillView {
         let failed = self.checks.iter().filter(|check| !check.passed);
         let reasons: Vec<_> =
             failed.map(|check| format!("{}: {}", check.name, check.detail)).collect();
-        (self.status() != "passed").then(|| reasons.join("; "))
+        (!self.has_passed).then(|| reasons.join("; "))
     }
 }
 

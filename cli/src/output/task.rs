@@ -113,6 +113,8 @@ struct ShardView {
     node: Option<String>,
     epoch: u64,
     phase: Option<&'static str>,
+    #[serde(skip)]
+    is_synchronizing: bool,
     position: ShardPositionView,
     delay_ms: Option<u64>,
     records: u64,
@@ -286,12 +288,14 @@ impl From<Counters> for CountersView {
 impl ShardView {
     fn new(task: &pb::Task, shard: &pb::Shard) -> Result<Self, ConvertError> {
         let report = shard.report.as_ref();
+        let shard_phase = report.map(wire::ShardReport::phase);
         let counters = shard.totals.or_else(|| report?.counters).unwrap_or_default();
         Ok(Self {
             id: format!("{}/{}", task.name, shard.index),
             node: (!shard.node.is_empty()).then(|| shard.node.clone()),
             epoch: shard.epoch,
-            phase: report.map(|report| phase(report.phase())),
+            phase: shard_phase.map(phase),
+            is_synchronizing: shard_phase == Some(wire::ShardPhase::Synchronizing),
             position: ShardPositionView::new(task.kind(), shard),
             delay_ms: report.map(|report| report.delay_ms),
             records: counters.records,
@@ -307,7 +311,7 @@ impl ShardView {
 
     /// Whether the node has reported the shard's partitions. A streaming shard may have none.
     fn has_reported_partitions(&self) -> bool {
-        self.phase == Some("Synchronizing") || self.position.partitions() > 0
+        self.is_synchronizing || self.position.partitions() > 0
     }
 }
 
@@ -346,7 +350,8 @@ fn task_rows(
             )
         })
         .column("HEALTH", |task| {
-            or_dash(Some(&task.health).filter(|health| *health != Health::Unknown.as_str()))
+            let is_unknown = task.health.parse::<Health>() == Ok(Health::Unknown);
+            or_dash((!is_unknown).then_some(&task.health))
         })
         .column_if(wide, "ID", |task| &task.id)
         .column_if(wide, "DESIRED", |task| &task.desired)

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use askama::Template;
+use tidewire_client::status::ParsedDrill;
 use tidewire_client::{CommandError, Drills, request_id};
 use tidewire_proto::drill::v1 as pb;
 use tidewire_shared::Period;
@@ -105,8 +106,6 @@ pub(crate) async fn report(cx: Arc<RequestContext>) -> PageResult {
 }
 
 fn timeline(drill: &pb::Drill) -> Vec<Event> {
-    let has_recovered = drill.stage == "verifying"
-        || drill.checks.iter().any(|check| check.name == "recovery" && check.passed);
     let has_finished = !drill.result.is_empty();
     let recovered = match drill.interruption_ms {
         Some(ms) => format!("Delivery resumed after an interruption of {}", ms.duration()),
@@ -116,7 +115,7 @@ fn timeline(drill: &pb::Drill) -> Vec<Event> {
     let events = [
         ("Drill started".to_owned(), drill.started_at_ms, true),
         (injected, drill.injected_at_ms, drill.injected_at_ms != 0),
-        (recovered, 0, has_recovered),
+        (recovered, 0, drill.has_recovered()),
         ("Target verified and report written".to_owned(), drill.finished_at_ms, has_finished),
     ];
     let mut is_waiting = !has_finished;

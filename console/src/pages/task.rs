@@ -17,6 +17,7 @@ mod verify;
 use std::sync::Arc;
 
 use askama::Template;
+use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::{Admin, CommandError};
 use tidewire_import::REHEARSAL_SUFFIX;
 use tidewire_proto::admin::v1 as pb;
@@ -40,22 +41,45 @@ use crate::context::{PageResult, RequestContext, redirect};
 use crate::document::EditableDocument;
 use crate::format::{FormatText, FormatTime};
 
-/// The RPC behind each action of a task.
-const ACTIONS: [(&str, &str); 13] = [
-    ("start", "StartTask"),
-    ("resume", "ResumeTask"),
-    ("pause", "PauseTask"),
-    ("modify", "ApplyTask"),
-    ("snapshot", "SnapshotTask"),
-    ("verify", "VerifyTask"),
-    ("rewind", "RewindTask"),
-    ("recover", "RecoverTask"),
-    ("release", "ReleaseSlot"),
-    ("cutover", "CutOverTask"),
-    ("rename", "RenameTask"),
-    ("terminate", "TerminateTask"),
-    ("delete", "DeleteTask"),
+/// The actions in the More menu, each with the hint that is shown while it is not offered.
+const MENU: [(ReportedTaskAction, &str); 9] = [
+    (ReportedTaskAction::Snapshot, "Needs a running exactly-once task"),
+    (ReportedTaskAction::Verify, "Needs a synchronizing task"),
+    (ReportedTaskAction::Rewind, "Pause the task first"),
+    (ReportedTaskAction::Recover, "Pause the task first"),
+    (ReportedTaskAction::Release, ""),
+    (ReportedTaskAction::Cutover, ""),
+    (ReportedTaskAction::Rename, ""),
+    (ReportedTaskAction::Terminate, ""),
+    (ReportedTaskAction::Delete, ""),
 ];
+
+/// An action in the More menu.
+struct TaskMenuEntry {
+    action: ReportedTaskAction,
+    is_offered: bool,
+    /// What the action needs, or an empty string if the menu hides it while it is not offered.
+    hint: &'static str,
+}
+
+/// Returns the RPC behind an action.
+fn rpc_method(action: ReportedTaskAction) -> &'static str {
+    match action {
+        ReportedTaskAction::Start => "StartTask",
+        ReportedTaskAction::Resume => "ResumeTask",
+        ReportedTaskAction::Pause => "PauseTask",
+        ReportedTaskAction::Modify => "ApplyTask",
+        ReportedTaskAction::Snapshot => "SnapshotTask",
+        ReportedTaskAction::Verify => "VerifyTask",
+        ReportedTaskAction::Rewind => "RewindTask",
+        ReportedTaskAction::Recover => "RecoverTask",
+        ReportedTaskAction::Release => "ReleaseSlot",
+        ReportedTaskAction::Cutover => "CutOverTask",
+        ReportedTaskAction::Rename => "RenameTask",
+        ReportedTaskAction::Terminate => "TerminateTask",
+        ReportedTaskAction::Delete => "DeleteTask",
+    }
+}
 
 /// Returns the key of the confirmation for an applied task, which may still be waiting for its
 /// precheck.
@@ -82,13 +106,17 @@ impl<'a> TaskHeader<'a> {
     }
 
     /// Whether the user's role permits an action.
-    fn may(&self, action: &str) -> bool {
-        ACTIONS.iter().any(|(name, method)| *name == action && self.cx.may(method))
+    fn may(&self, action: ReportedTaskAction) -> bool {
+        self.cx.may(rpc_method(action))
     }
 
     /// Whether the user's role and the task's state both allow an action.
-    fn offers(&self, action: &str) -> bool {
+    fn offers(&self, action: ReportedTaskAction) -> bool {
         self.may(action) && self.task.allows(action)
+    }
+
+    fn menu(&self) -> [TaskMenuEntry; MENU.len()] {
+        MENU.map(|(action, hint)| TaskMenuEntry { action, is_offered: self.offers(action), hint })
     }
 
     /// Whether the user may have the running task catch up and release its slot.
@@ -101,7 +129,8 @@ impl<'a> TaskHeader<'a> {
     /// Whether a recovery is the remedy for the task's error.
     fn needs_recovery(&self) -> bool {
         let remedy = self.task.error.as_ref().map(|error| Remedy::from_text(&error.remedy));
-        self.offers("recover") && remedy.is_some_and(|remedy| remedy.ends_with_recovery())
+        self.offers(ReportedTaskAction::Recover)
+            && remedy.is_some_and(|remedy| remedy.ends_with_recovery())
     }
 
     /// Returns the path suffix and the label of each tab.

@@ -21,7 +21,7 @@ use tidewire_document::DocumentProblem;
 use tokio::sync::Mutex;
 
 pub(crate) use self::draft::WizardDraft;
-use self::draft::WizardStep;
+use self::draft::{TaskSide, WizardStep};
 use super::task::ReportedTask;
 use crate::context::{PageResult, RequestContext, redirect};
 use crate::document::EditableDocument;
@@ -168,9 +168,8 @@ pub(super) fn return_path(cx: &RequestContext) -> Option<String> {
 
 /// Selects a connection that was created from the wizard.
 pub(super) async fn adopt_connection(cx: &RequestContext, name: &str) {
-    let side = cx.params.get("side");
     if let Some(draft) = cx.session.drafts.get(cx.params.get("draft"))
-        && connections::SIDES.contains(&side)
+        && let Some(side) = TaskSide::named(cx.params.get("side"))
     {
         draft.lock().await.document.set(&format!("{side}.connection"), name);
     }

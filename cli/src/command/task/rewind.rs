@@ -1,6 +1,6 @@
 //! Implements `tidewire task rewind`.
 
-use tidewire_client::status::ParsedTask;
+use tidewire_client::status::{ParsedTask, ReportedTaskAction};
 use tidewire_client::{Admin, AdminClient, AdminErrorCode, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_shared::{Desired, Phase, Remedy, RewindTarget};
@@ -54,9 +54,7 @@ pub(super) async fn run(client: &AdminClient, args: RewindArgs) -> Result<pb::Ta
     response.moved.iter().for_each(|moved| note(moved));
 
     let task = response.task.unwrap_or_default();
-    if task.desired() == Some(Desired::Running)
-        && !task.actions.iter().any(|action| action == "start")
-    {
+    if task.desired() == Some(Desired::Running) && !task.allows(ReportedTaskAction::Start) {
         return Ok(task);
     }
     let verb = if task.is(Phase::PrecheckFailed) { "start" } else { "resume" };

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use askama::Template;
+use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::task::undelivered_changes;
 use tidewire_client::{Admin, CommandError, request_id};
 use tidewire_proto::admin::v1 as pb;

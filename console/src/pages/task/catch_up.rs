@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use askama::Template;
+use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::{Admin, request_id};
 use tidewire_proto::admin::v1 as pb;
 

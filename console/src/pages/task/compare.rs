@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::report::{RehearsalResult, describe_location};
+use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::{Admin, CommandError};
 use tidewire_proto::compare::v1::{CompareTaskRequest, CompareTaskResponse};
 

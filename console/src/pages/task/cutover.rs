@@ -5,6 +5,7 @@ use std::sync::Arc;
 use askama::Template;
 use tidewire_client::Admin;
 use tidewire_client::report::{CutoverTopic, cutover_topics, describe_group};
+use tidewire_client::status::ReportedTaskAction;
 use tidewire_proto::cutover::v1::{CutOverTaskRequest, CutOverTaskResponse, Stage};
 
 use super::TaskHeader;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use askama::Template;
+use tidewire_client::status::ReportedTaskAction;
 use tidewire_proto::task::v1::PartitionProgress;
 use tidewire_shared::{TableReport, TableState, TopicVerdict};
 

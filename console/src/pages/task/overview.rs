@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use askama::Template;
+use tidewire_client::status::{ParsedProblem, ReportedTaskAction};
 use tidewire_client::task::tables;
 use tidewire_client::{Admin, wall_now};
 use tidewire_shared::{Counters, Problem, TableReport, WallTime, whole_millis};

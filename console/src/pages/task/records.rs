@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::record::bytes_text;
+use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::{Admin, CommandError};
 use tidewire_proto::tail::v1::record::Value;
 use tidewire_proto::tail::v1::{ColumnValue, Record, RowChange, TailTaskRequest};

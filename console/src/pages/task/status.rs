@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidewire_client::problem::TaskProblems;
-use tidewire_client::status::{ParsedAlert, ParsedTask};
+use tidewire_client::status::{ParsedAlert, ParsedTask, ReportedTaskAction};
 use tidewire_client::task::{self, reports};
 use tidewire_client::{Admin, CommandError};
 use tidewire_proto::admin::v1 as pb;
@@ -70,9 +70,9 @@ impl ReportedTask {
         )
     }
 
-    /// Whether the task's state allows an action, such as `pause`.
-    pub(crate) fn allows(&self, action: &str) -> bool {
-        self.actions.iter().any(|allowed| allowed == action)
+    /// Whether the task's state allows an action.
+    pub(crate) fn allows(&self, action: ReportedTaskAction) -> bool {
+        self.reported.allows(action)
     }
 
     /// Returns the problems, the most harmful first. A task in a list of tasks has only its first
@@ -131,12 +131,12 @@ impl ReportedTask {
         }
     }
 
+    pub(crate) fn is_topic_cut_over(&self, topic: &str) -> bool {
+        self.hold(topic) == Some(TopicHold::CutOver)
+    }
+
     pub(crate) fn cut_over_topics(&self) -> BTreeSet<String> {
-        self.held_topics
-            .keys()
-            .filter(|topic| self.hold(topic) == Some(TopicHold::CutOver))
-            .cloned()
-            .collect()
+        self.held_topics.keys().filter(|topic| self.is_topic_cut_over(topic)).cloned().collect()
     }
 
     /// Whether every topic that the task selects is known to be cut over. A paused task reports no

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use askama::Template;
 use tidewire_client::report::describe_difference;
+use tidewire_client::status::ReportedTaskAction;
 use tidewire_client::{Admin, CommandError, wall_now};
 use tidewire_proto::verify::v1::{Comparison, Verdict, VerifyTaskRequest, VerifyTaskResponse};
 use tidewire_shared::WallTime;
@@ -49,23 +50,35 @@ struct Verify<'a> {
     page: &'a TaskHeader<'a>,
     progress: Option<Progress>,
     /// The worst verdict of all tables.
-    verdict: &'static str,
+    verdict: ComparisonVerdict,
     comparisons: Paged<Comparison>,
     headings: Headings,
 }
 
-impl Verify<'_> {
-    fn result(comparison: &Comparison) -> &'static str {
-        verdict(comparison).1
-    }
+/// The verdict on a table or a partition, from the worst to the best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ComparisonVerdict {
+    Differs,
+    /// Also stands for a verdict of a later release.
+    Inconclusive,
+    Match,
 }
 
-/// Returns a verdict's rank, worst first, and its name.
-fn verdict(comparison: &Comparison) -> (u8, &'static str) {
-    match comparison.verdict() {
-        Verdict::Differs => (0, "differs"),
-        Verdict::Inconclusive | Verdict::Unspecified => (1, "inconclusive"),
-        Verdict::Match => (2, "match"),
+impl ComparisonVerdict {
+    fn of(comparison: &Comparison) -> Self {
+        match comparison.verdict() {
+            Verdict::Differs => Self::Differs,
+            Verdict::Inconclusive | Verdict::Unspecified => Self::Inconclusive,
+            Verdict::Match => Self::Match,
+        }
+    }
+
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Differs => "differs",
+            Self::Inconclusive => "inconclusive",
+            Self::Match => "match",
+        }
     }
 }
 
@@ -84,13 +97,13 @@ pub(crate) async fn verify(cx: Arc<RequestContext>) -> PageResult {
     let comparisons =
         progress.as_mut().map(|progress| std::mem::take(&mut progress.all.comparisons));
     let mut comparisons = comparisons.unwrap_or_default();
-    comparisons.sort_by_key(verdict);
-    let worst = comparisons.first().map_or("inconclusive", |comparison| verdict(comparison).1);
+    comparisons.sort_by_key(ComparisonVerdict::of);
+    let worst = comparisons.first().map_or(ComparisonVerdict::Inconclusive, ComparisonVerdict::of);
 
     let is_copy = page.task.is_copy();
     let headings = SortableColumns::new(&cx.uri, &mut comparisons)
         .text(if is_copy { "Partition" } else { "Table" }, |row| &row.source)
-        .ranked("Result", verdict)
+        .ranked("Result", ComparisonVerdict::of)
         .number(if is_copy { "Records" } else { "Rows" }, |row| row.rows)
         .number("Missing", |row| row.missing)
         .number("Extra", |row| row.extra)

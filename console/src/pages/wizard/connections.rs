@@ -9,15 +9,13 @@ use tidewire_proto::admin::v1::test_connection_request::Subject;
 use tidewire_shared::TaskName;
 use tidewire_shared::documents::connection::Endpoint;
 
-use super::{WizardDraft, WizardFrame, WizardStep};
+use super::{TaskSide, WizardDraft, WizardFrame, WizardStep};
 use crate::context::{PageResult, RequestContext};
 use crate::form::{self, FieldGroup, FormControl, FormView, field, group};
 use crate::format::FormatText;
 use crate::pages::connections::{self, RegisteredConnection, TestResult};
 use crate::pages::found;
 use crate::pages::task::ReportedTask;
-
-pub(super) const SIDES: [&str; 2] = ["source", "target"];
 
 #[derive(Template)]
 #[template(path = "wizard/connections.html")]
@@ -36,9 +34,32 @@ struct Side {
     form: Option<FormView>,
 }
 
-/// Returns the kind of connection on one side.
-fn kind(draft: &WizardDraft, side: &str) -> &'static str {
-    if side == "source" && !draft.is_copy() { "postgres" } else { "kafka" }
+/// The kind of server that a connection points to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ConnectionKind {
+    Postgres,
+    Kafka,
+}
+
+impl ConnectionKind {
+    fn of(endpoint: &Endpoint) -> Self {
+        match endpoint {
+            Endpoint::Postgres(_) => Self::Postgres,
+            Endpoint::Kafka(_) => Self::Kafka,
+        }
+    }
+
+    /// Returns the kind of connection that a draft needs on one side.
+    fn needed(draft: &WizardDraft, side: TaskSide) -> Self {
+        if side == TaskSide::Source && !draft.is_copy() { Self::Postgres } else { Self::Kafka }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Postgres => "postgres",
+            Self::Kafka => "kafka",
+        }
+    }
 }
 
 fn name_fields(draft: &WizardDraft) -> Vec<FieldGroup> {
@@ -51,26 +72,29 @@ fn name_fields(draft: &WizardDraft) -> Vec<FieldGroup> {
 
 fn side_fields(
     draft: &WizardDraft,
-    side: &str,
+    side: TaskSide,
     registered: &[RegisteredConnection],
 ) -> Option<Vec<FieldGroup>> {
     let path = format!("{side}.connection");
-    let kind = kind(draft, side);
+    let kind = ConnectionKind::needed(draft, side);
     draft.document.get(&path)?;
     let usable = registered
         .iter()
         .map(|entry| &entry.connection)
-        .filter(|connection| connection.kind() == kind);
+        .filter(|connection| ConnectionKind::of(&connection.endpoint) == kind);
     let choices = usable.map(|connection| {
         (
             connection.name.to_string(),
             format!("{} ({})", connection.name, connection.addresses().join(", ")),
         )
     });
-    let label = if side == "source" { "Source connection" } else { "Target connection" };
+    let label = match side {
+        TaskSide::Source => "Source connection",
+        TaskSide::Target => "Target connection",
+    };
     let connection = field(path, label, FormControl::OneOf(choices.collect())).required();
-    let database =
-        (kind == "postgres").then(|| field("source.database", "Database", FormControl::Text));
+    let database = (kind == ConnectionKind::Postgres)
+        .then(|| field("source.database", "Database", FormControl::Text));
     Some(form::lock(vec![group("", [connection].into_iter().chain(database))], &draft.immutable))
 }
 
@@ -79,16 +103,16 @@ pub(super) async fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageRe
     let node_addresses = node_addresses(cx).await?;
     let tests = std::mem::take(&mut draft.tests);
     let wizard = &WizardFrame::new(cx, draft, WizardStep::Connections);
-    let form = |groups, side: Option<&str>| {
+    let form = |groups, side: Option<TaskSide>| {
         let mut problems = wizard.problems.clone();
         problems.retain(|problem| {
-            SIDES.into_iter().find(|side| problem.path.starts_with(side)) == side
+            TaskSide::ALL.into_iter().find(|side| problem.path.starts_with(side.name())) == side
         });
         FormView::new(groups, &draft.document, &cx.params, &problems)
     };
-    let sides = SIDES.map(|name| {
-        let form = side_fields(draft, name, &registered).map(|groups| form(groups, Some(name)));
-        Side { name, kind: kind(draft, name), form }
+    let sides = TaskSide::ALL.map(|side| {
+        let form = side_fields(draft, side, &registered).map(|groups| form(groups, Some(side)));
+        Side { name: side.name(), kind: ConnectionKind::needed(draft, side).name(), form }
     });
     let names = form(name_fields(draft), None);
     wizard.render(&View { wizard, names, sides, tests, node_addresses })
@@ -105,21 +129,22 @@ pub(super) async fn submit(
     cx: &RequestContext,
     draft: &mut WizardDraft,
 ) -> Result<Option<String>, CommandError> {
-    let sides = SIDES.into_iter().filter_map(|side| side_fields(draft, side, &[])).flatten();
+    let sides =
+        TaskSide::ALL.into_iter().filter_map(|side| side_fields(draft, side, &[])).flatten();
     let groups: Vec<_> = name_fields(draft).into_iter().chain(sides).collect();
     form::apply(&groups, &mut draft.document, &cx.params);
     // Discard the cached lists of tables and topics, because the user may have repaired a
     // connection, or created a table or topic.
     draft.forget_discoveries();
 
-    if let Some(side) = SIDES.into_iter().find(|side| *side == cx.params.get("create")) {
-        let kind = kind(draft, side);
+    if let Some(side) = TaskSide::named(cx.params.get("create")) {
+        let kind = ConnectionKind::needed(draft, side).name();
         let id = cx.name();
         return Ok(Some(format!("/new-connection/{kind}_connection?draft={id}&side={side}")));
     }
 
     if cx.params.has("test") {
-        for side in SIDES {
+        for side in TaskSide::ALL {
             let name = draft.document.text(&format!("{side}.connection")).to_owned();
             if name.is_empty() {
                 draft.validated.insert(WizardStep::Connections);

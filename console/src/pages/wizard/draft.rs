@@ -1,6 +1,7 @@
 //! The state of a wizard, and its steps.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 
 use tidewire_client::{Admin, CommandError};
@@ -16,6 +17,35 @@ use crate::context::RequestContext;
 use crate::document::{EditableDocument, digest, problem};
 use crate::format::FormatText;
 use crate::pages::connections::TestResult;
+
+/// The source or the target of a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum TaskSide {
+    Source,
+    Target,
+}
+
+impl TaskSide {
+    pub(super) const ALL: [Self; 2] = [Self::Source, Self::Target];
+
+    /// Returns the side's key in a document, which is also its name in forms and URLs.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Source => "source",
+            Self::Target => "target",
+        }
+    }
+
+    pub(super) fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|side| side.name() == name)
+    }
+}
+
+impl fmt::Display for TaskSide {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
 
 /// A page of the wizard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,7 +140,7 @@ pub(crate) struct WizardDraft {
     pub(super) precheck: Option<(EditableDocument, Result<PrecheckReport, CommandError>)>,
     /// The results of discovering the source and the target, by side. Failures are kept too, so
     /// that an unreachable server does not delay every request.
-    discoveries: BTreeMap<&'static str, (pb::DiscoverConnectionRequest, Discovered)>,
+    discoveries: BTreeMap<TaskSide, (pb::DiscoverConnectionRequest, Discovered)>,
 }
 
 type Discovered = Result<Arc<Discovery>, CommandError>;
@@ -180,8 +210,8 @@ impl WizardDraft {
         problems
     }
 
-    /// Lists what the `source` or `target` connection can see, or returns the earlier result.
-    pub(super) async fn discover(&mut self, cx: &RequestContext, side: &'static str) -> Discovered {
+    /// Lists what the connection of one side can see, or returns the earlier result.
+    pub(super) async fn discover(&mut self, cx: &RequestContext, side: TaskSide) -> Discovered {
         let [name, database] = ["connection", "database"]
             .map(|key| self.document.text(&format!("{side}.{key}")).to_owned());
         if name.is_empty() {
@@ -192,7 +222,7 @@ impl WizardDraft {
             .remedy("add names or patterns below, or choose a connection in the first step"));
         }
         let request = pb::DiscoverConnectionRequest { name, database };
-        if let Some((_, found)) = self.discoveries.get(side).filter(|(old, _)| *old == request) {
+        if let Some((_, found)) = self.discoveries.get(&side).filter(|(old, _)| *old == request) {
             return found.clone();
         }
         let object = format!("connection {}", request.name);

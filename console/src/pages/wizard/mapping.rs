@@ -8,7 +8,7 @@ use tidewire_shared::documents::key_path::is_within;
 
 use super::columns::{self, ColumnOption};
 use super::selection::{SelectionKeys, is_pattern};
-use super::{WizardDraft, WizardFrame, WizardStep};
+use super::{TaskSide, WizardDraft, WizardFrame, WizardStep};
 use crate::context::{PageResult, RequestContext};
 use crate::document::{EditableDocument, check_digest};
 use crate::form::{self, FieldGroup, FormControl, FormField, FormView, field, group};
@@ -200,7 +200,7 @@ pub(super) fn is_on_page(cx: &RequestContext, problem: &DocumentProblem) -> bool
 
 pub(super) async fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageResult {
     // The target's topics are only suggestions, and the precheck reports an unreachable target.
-    let target = draft.discover(cx, "target").await.ok();
+    let target = draft.discover(cx, TaskSide::Target).await.ok();
     let existing =
         target.iter().flat_map(|discovery| &discovery.topics).filter(|topic| !topic.internal);
     let topics = existing.clone().map(|topic| &*topic.name).take(SUGGESTIONS_MAX).collect();

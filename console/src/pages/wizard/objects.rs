@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use askama::Template;
 use tidewire_client::CommandError;
+use tidewire_client::status::ParsedTable;
 use tidewire_document::quote_identifier;
 use tidewire_proto::connection::v1::{Discovery, TableRow, TopicRow};
 use tidewire_shared::counted;
 
 use super::coverage::{PatternCoverage, RulePatterns};
 use super::selection::{ALL_TOPICS, SelectionKeys, is_pattern};
-use super::{WizardDraft, WizardFrame, WizardStep, mapping};
+use super::{TaskSide, WizardDraft, WizardFrame, WizardStep, mapping};
 use crate::context::{PageResult, RequestContext};
 use crate::format::{FormatNumber, FormatText};
 use crate::paging::{Paged, SearchWords};
@@ -44,7 +45,7 @@ impl From<&TableRow> for Object {
         let warnings = [
             (!table.may_select, "No SELECT privilege"),
             (!table.keyed, "No replica identity"),
-            (table.kind == "unlogged", "Unlogged"),
+            (table.is_unlogged(), "Unlogged"),
         ];
         Self {
             entry: format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name)),
@@ -70,7 +71,7 @@ fn matching(found: &Discovery, search: &str) -> Vec<Object> {
 }
 
 pub(super) async fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageResult {
-    let found = draft.discover(cx, "source").await;
+    let found = draft.discover(cx, TaskSide::Source).await;
     let wizard = &WizardFrame::new(cx, draft, WizardStep::Objects);
     let mut selected = SelectionKeys::of(&draft.document).entries(&draft.document).concat();
     let entries = selected.iter().copied().collect();
@@ -106,7 +107,7 @@ pub(super) async fn submit(cx: &RequestContext, draft: &mut WizardDraft) -> Opti
         added.push(params.get("pattern").to_owned());
     }
     if params.has("add-matches")
-        && let Ok(found) = draft.discover(cx, "source").await
+        && let Ok(found) = draft.discover(cx, TaskSide::Source).await
     {
         let patterns = selection.patterns(&draft.document);
         let names = matching(&found, &draft.search).into_iter().map(|object| object.entry);
@@ -136,7 +137,7 @@ async fn add_all_topics(cx: &RequestContext, draft: &mut WizardDraft) {
     }
 
     // The page shows why a source cannot be listed.
-    let found = draft.discover(cx, "source").await;
+    let found = draft.discover(cx, TaskSide::Source).await;
     let topics = found.iter().flat_map(|found| &found.topics).map(|topic| topic.name.clone());
     draft.document.add_all_topics(&topics.collect::<Vec<_>>());
 }
