@@ -1,9 +1,9 @@
 //! Reads the clocks for the coordinator's core.
 
 use tidewire_coordinator_core::LeaderTime;
-pub(crate) use tidewire_metrics::clock::{mono_ms, wall_ms};
+pub(crate) use tidewire_metrics::clock::{monotonic_now, wall_now};
 
 /// Reads both clocks.
 pub(crate) fn now() -> LeaderTime {
-    LeaderTime { mono_ms: mono_ms(), wall_ms: wall_ms() }
+    LeaderTime { monotonic: monotonic_now(), wall: wall_now() }
 }

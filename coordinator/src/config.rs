@@ -134,17 +134,17 @@ impl Default for TimingConfig {
             election_min: Period(1_000),
             election_max: Period(2_000),
             propose_timeout: Period(5_000),
-            heartbeat: Period(core.heartbeat_ms),
-            gone_after_close: Period(core.gone_after_close_ms),
-            gone_after_silence: Period(core.gone_after_silence_ms),
-            leader_grace: Period(core.leader_grace_ms),
-            lease: Period(core.lease_ms),
-            quorum: Period(core.quorum_ms),
-            prepare: Period(core.prepare_ms),
-            work: Period(core.work_ms),
-            forget: Period(core.forget_ms),
-            fold: Period(core.checkpoint_ms),
-            alert_clear: Period(core.alert_clear_ms),
+            heartbeat: Period::from(core.heartbeat),
+            gone_after_close: Period::from(core.gone_after_close),
+            gone_after_silence: Period::from(core.gone_after_silence),
+            leader_grace: Period::from(core.leader_grace),
+            lease: Period::from(core.lease),
+            quorum: Period::from(core.quorum),
+            prepare: Period::from(core.prepare),
+            work: Period::from(core.work),
+            forget: Period::from(core.forget),
+            fold: Period::from(core.checkpoint),
+            alert_clear: Period::from(core.alert_clear),
         }
     }
 }
@@ -153,18 +153,18 @@ impl TimingConfig {
     /// Converts the settings to the core's [`LeaderTiming`].
     pub(crate) fn timing(&self) -> LeaderTiming {
         LeaderTiming {
-            heartbeat_ms: self.heartbeat.0,
-            gone_after_close_ms: self.gone_after_close.0,
-            gone_after_silence_ms: self.gone_after_silence.0,
-            leader_grace_ms: self.leader_grace.0,
-            lease_ms: self.lease.0,
-            quorum_ms: self.quorum.0,
-            prepare_ms: self.prepare.0,
-            work_ms: self.work.0,
-            forget_ms: self.forget.0,
-            checkpoint_ms: self.fold.0,
-            alert_clear_ms: self.alert_clear.0,
-            reassign_ms: self.reassign_ms(),
+            heartbeat: self.heartbeat.duration(),
+            gone_after_close: self.gone_after_close.duration(),
+            gone_after_silence: self.gone_after_silence.duration(),
+            leader_grace: self.leader_grace.duration(),
+            lease: self.lease.duration(),
+            quorum: self.quorum.duration(),
+            prepare: self.prepare.duration(),
+            work: self.work.duration(),
+            forget: self.forget.duration(),
+            checkpoint: self.fold.duration(),
+            alert_clear: self.alert_clear.duration(),
+            reassign: self.reassign_delay(),
             ..LeaderTiming::default()
         }
     }
@@ -172,11 +172,11 @@ impl TimingConfig {
     /// Returns how long the leader waits before it reassigns the `at_least_once` shard of a silent
     /// owner. A deposed leader can renew that owner's lease for up to `quorum`, so the wait grows
     /// with both `lease` and `quorum`.
-    fn reassign_ms(&self) -> u64 {
+    fn reassign_delay(&self) -> Duration {
         let default = LeaderTiming::default();
-        let longest_lease_ms = self.lease.0.saturating_add(self.quorum.0);
-        let increase_ms = longest_lease_ms.saturating_sub(default.lease_ms + default.quorum_ms);
-        default.reassign_ms.saturating_add(increase_ms)
+        let longest_lease = self.lease.duration().saturating_add(self.quorum.duration());
+        let increase = longest_lease.saturating_sub(default.lease + default.quorum);
+        default.reassign.saturating_add(increase)
     }
 }
 
@@ -311,10 +311,10 @@ mod tests {
 
     #[test]
     fn shard_is_not_reassigned_before_a_longer_lease_has_expired() {
-        assert_eq!(TimingConfig::default().timing().reassign_ms, 7_000);
+        assert_eq!(TimingConfig::default().timing().reassign, Duration::from_secs(7));
         let longer =
             TimingConfig { lease: Period(30_000), quorum: Period(5_000), ..Default::default() };
-        assert!(longer.timing().reassign_ms > 35_000);
+        assert!(longer.timing().reassign > Duration::from_secs(35));
     }
 
     #[test]

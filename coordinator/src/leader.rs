@@ -37,7 +37,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_coordinator_core::{LeaderTiming, may_renew};
-use tidewire_shared::NodeName;
+use tidewire_shared::{MonotonicTime, NodeName};
 use tokio::sync::Notify;
 
 pub(crate) use audit::DocumentAccess;
@@ -59,7 +59,7 @@ use crate::vault::Vault;
 #[derive(Clone, Debug)]
 pub(crate) struct LeaderHandle {
     handle: RaftHandle,
-    timing: LeaderTiming,
+    timing: Arc<LeaderTiming>,
     vault: Vault,
     term: Arc<Mutex<Option<LeaderTerm>>>,
     files: Arc<files::LatestFiles>,
@@ -75,7 +75,7 @@ pub(crate) struct LeaderHandle {
     /// Number of calls with an invalid token that this coordinator has refused.
     pub(crate) failed_logins: Arc<AtomicU64>,
     /// When a node last called this coordinator, on the monotonic clock.
-    node_contact_ms: Arc<AtomicU64>,
+    node_contact_at: Arc<Mutex<MonotonicTime>>,
     /// Whether a drill may kill this process.
     allow_drills: bool,
 }
@@ -86,7 +86,7 @@ impl LeaderHandle {
     pub(crate) fn new(handle: RaftHandle, timing: LeaderTiming, vault: Vault) -> Self {
         Self {
             handle,
-            timing,
+            timing: Arc::new(timing),
             vault,
             term: Arc::default(),
             files: Arc::default(),
@@ -96,7 +96,7 @@ impl LeaderHandle {
             caller: Arc::default(),
             recent_accesses: Arc::default(),
             failed_logins: Arc::default(),
-            node_contact_ms: Arc::default(),
+            node_contact_at: Arc::default(),
             allow_drills: false,
         }
     }
@@ -115,7 +115,7 @@ impl LeaderHandle {
     pub(crate) fn has_open_session(&self, node: &NodeName) -> bool {
         let term = self.lock();
         let session = term.as_ref().and_then(|term| term.observed.session(node));
-        session.is_some_and(|session| session.closed_ms.is_none())
+        session.is_some_and(|session| session.closed_at.is_none())
     }
 
     /// Returns the Raft handle.
@@ -148,7 +148,8 @@ impl LeaderHandle {
 
     /// Returns the Raft term if this coordinator leads and a quorum has recently acknowledged it.
     pub(crate) fn quorum_term(&self) -> Option<u64> {
-        let has_quorum = may_renew(self.handle.quorum_acked_ms(), &self.timing, clock::mono_ms());
+        let has_quorum =
+            may_renew(self.handle.quorum_acked_at(), &self.timing, clock::monotonic_now());
         if has_quorum { self.handle.leader_term() } else { None }
     }
 

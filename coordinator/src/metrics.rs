@@ -105,7 +105,7 @@ fn collect_raft(scrape: &mut Scrape, handle: &RaftHandle) {
 fn collect_counts(scrape: &mut Scrape, state: &ClusterState, term: &LeaderTerm, now: LeaderTime) {
     use NodeState::{Drained, Draining, Gone, Ready, Silent};
     let nodes: Vec<_> =
-        state.nodes().map(|node| node_state(state, &term.observed, node, now.mono_ms)).collect();
+        state.nodes().map(|node| node_state(state, &term.observed, node, now.monotonic)).collect();
     for wanted in [Ready, Silent, Draining, Drained, Gone] {
         scrape.add(
             leader::NODES,

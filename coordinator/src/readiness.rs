@@ -64,7 +64,7 @@ pub(crate) fn task_health(state: &StartupState) -> Result<String, String> {
     let mut healthy = 0;
     let mut problems = Vec::new();
     for task in state.tasks() {
-        match observed.task_health(task, clock::mono_ms()) {
+        match observed.task_health(task, clock::monotonic_now()) {
             Health::Healthy => healthy += 1,
             Health::Unknown if task.desired() != Desired::Running => {}
             health => {

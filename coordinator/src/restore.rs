@@ -17,7 +17,7 @@ use tidewire_coordinator_core::{ClusterState, CommandKind, RaftCommand, apply};
 use tidewire_proto::transport::MESSAGE_BYTES_MAX;
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{
-    ClusterId, Fault, FaultKind, NodeName, Predecessor, Remedy, Secret, TaskSpec,
+    ClusterId, Fault, FaultKind, NodeName, Predecessor, Remedy, Secret, TaskSpec, WallTime,
 };
 
 use crate::raft::CoordinatorIdentity;
@@ -48,8 +48,8 @@ pub struct RestoreTarget {
 pub struct RestoreReport {
     /// The cluster ID, which is unchanged.
     pub cluster_id: ClusterId,
-    /// The time of the last change that was restored, in Unix milliseconds.
-    pub state_at_ms: i64,
+    /// The time of the last change that was restored.
+    pub state_at: WallTime,
     /// Number of restored tasks.
     pub tasks: usize,
     /// Tasks that were held back.
@@ -98,13 +98,13 @@ pub async fn restore(
     if replaces_tokens && let Some(hash) = target.admin_token_hash.as_ref() {
         state.block_token_import(hash);
     }
-    let notices = state.restore(clock::wall_ms(), options);
+    let notices = state.restore(clock::wall_now(), options);
     let admin_token = replaces_tokens.then(|| add_admin_token(&mut state)).transpose()?;
 
     write_directory(directory, target.name.as_str(), &cluster, &state).await?;
     Ok(RestoreReport {
         cluster_id: cluster,
-        state_at_ms: state.restored().unwrap_or_default().backup_at_ms,
+        state_at: WallTime::from_millis(state.restored().unwrap_or_default().backup_at_ms),
         tasks: state.tasks().count(),
         notices,
         unreadable_secrets: unreadable_secrets(&state, &keys),
@@ -135,7 +135,7 @@ pub(crate) async fn succeed(
             ));
         }
     }
-    let state = ClusterState::succeeding(tasks, clock::wall_ms()).map_err(|rejection| {
+    let state = ClusterState::succeeding(tasks, clock::wall_now()).map_err(|rejection| {
         Fault::new(FaultKind::Configuration, rejection.object, rejection.message)
             .remedy(rejection.advice)
     })?;
@@ -209,7 +209,7 @@ async fn read_directory(source: &Path, staging: &Path) -> Result<ClusterState, F
 fn add_admin_token(state: &mut ClusterState) -> Result<Secret, Fault> {
     let token = generate_token();
     let kind = CommandKind::Token { command: TokenCommand::Import { hash: hash_token(&token) } };
-    apply(state, &RaftCommand::internal(clock::wall_ms(), kind))
+    apply(state, &RaftCommand::internal(clock::wall_now(), kind))
         .map_err(|rejection| Fault::new(FaultKind::Internal, "admin token", rejection))?;
     Ok(Secret::new(token))
 }

@@ -20,6 +20,8 @@ pub mod restore;
 mod succession;
 pub(crate) mod task;
 
+use tidewire_shared::WallTime;
+
 use self::task::{
     assignment, checkpoint, indicators, leftovers, lifecycle, modify, rename, reshard,
     snapshot_request, topic_holds,
@@ -55,6 +57,7 @@ pub fn apply(state: &mut ClusterState, command: &RaftCommand) -> ApplyResult {
 #[expect(clippy::too_many_lines, reason = "a plain dispatch with one arm per command")]
 fn dispatch(state: &mut ClusterState, command: &RaftCommand) -> ApplyResult {
     let at_ms = command.at_ms;
+    let now = WallTime::from_millis(at_ms);
     match &command.kind {
         CommandKind::Bootstrap { cluster } => cluster::bootstrap(state, cluster),
         CommandKind::RaiseClusterVersion { version } => cluster::raise_version(state, *version),
@@ -100,7 +103,7 @@ fn dispatch(state: &mut ClusterState, command: &RaftCommand) -> ApplyResult {
         CommandKind::DeleteConnection { name } => connection::delete(state, name),
         CommandKind::ApplyChannel { channel } => channel::apply(state, channel, at_ms),
         CommandKind::DeleteChannel { name } => channel::delete(state, name),
-        CommandKind::MoveAlerts { moves } => Ok(alert::apply_transitions(state, moves, at_ms)),
+        CommandKind::MoveAlerts { moves } => Ok(alert::apply_transitions(state, moves, now)),
         CommandKind::RecordPush { message, channel, push } => {
             Ok(alert::record_push(state, *message, channel, push))
         }
@@ -132,7 +135,7 @@ fn dispatch(state: &mut ClusterState, command: &RaftCommand) -> ApplyResult {
         CommandKind::RecordActivity { update } => Ok(activity::record(state, update)),
         CommandKind::Reshard { task } => reshard::reshard(state, task, at_ms),
         CommandKind::SetSecret { name, sealed } => vault::set(state, name, sealed, at_ms),
-        CommandKind::Token { command } => token::apply(&mut state.tokens, command, at_ms),
+        CommandKind::Token { command } => token::apply(&mut state.tokens, command, now),
         CommandKind::ResealSecrets { secrets } => Ok(vault::reseal(state, secrets)),
         CommandKind::RecordDrill { drill } => drill::record(state, drill),
         CommandKind::RequestSnapshot { task, tables, cancel } => {

@@ -87,7 +87,7 @@ impl LeaderHandle {
                 (0, result.clone())
             };
 
-            let at_ms = clock::wall_ms();
+            let at_ms = clock::wall_now().as_millis();
             let attempts = attempts + extra_attempts;
             let push = match result {
                 Ok(()) => PushStatus::Delivered { at_ms, attempts },
@@ -106,7 +106,7 @@ impl LeaderHandle {
     fn render(&self, message: &AlertMessage) -> Notification {
         let state = self.handle().state();
         let problems = match (state.task(&message.task_id), self.lock().as_ref()) {
-            (Some(task), Some(term)) => term.problems(&state, task, clock::mono_ms()),
+            (Some(task), Some(term)) => term.problems(&state, task, clock::monotonic_now()),
             _ => Vec::new(),
         };
         Notification::from_message(message, &problems, &self.handle().identity().cluster)
@@ -128,7 +128,7 @@ impl LeaderHandle {
         }
         let kind = CommandKind::RecordPush { message: message.id, channel, push };
         while self.is_leader() {
-            let command = RaftCommand::internal(clock::wall_ms(), kind.clone());
+            let command = RaftCommand::internal(clock::wall_now(), kind.clone());
             match self.handle().propose(command).await {
                 Ok(_) => return,
                 Err(error) => tracing::warn!(%error, "could not record the alert delivery status"),
@@ -172,7 +172,7 @@ impl LeaderHandle {
         merged: bool,
         pacer: &WebhookPacer,
     ) -> (u32, Result<(), DeliveryError>) {
-        let age = Duration::from_millis(post.at_ms.abs_diff(clock::wall_ms()));
+        let age = post.at.abs_diff(clock::wall_now());
         with_retries(age, || self.attempt_alert(name, post, merged, pacer)).await
     }
 

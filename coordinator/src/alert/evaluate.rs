@@ -25,7 +25,7 @@ impl LeaderHandle {
             // Await the proposal so that the next evaluation sees its effect. Transitions that are
             // not committed are detected again.
             if let Err(error) =
-                self.handle().propose(RaftCommand::internal(clock::wall_ms(), kind)).await
+                self.handle().propose(RaftCommand::internal(clock::wall_now(), kind)).await
             {
                 tracing::warn!(%error, "could not record alert transitions");
             }
@@ -38,7 +38,7 @@ impl LeaderHandle {
         }
         let now = clock::now();
         // Without a quorum nothing can be committed, and another leader may be active.
-        if !may_renew(self.handle().quorum_acked_ms(), self.timing(), now.mono_ms) {
+        if !may_renew(self.handle().quorum_acked_at(), self.timing(), now.monotonic) {
             return Vec::new();
         }
         let state = self.handle().state();
@@ -46,7 +46,7 @@ impl LeaderHandle {
         let Some(term) = term.as_mut() else { return Vec::new() };
         term.record_problems(&state, now);
 
-        let clear_ms = self.timing().alert_clear_ms;
-        term.alerts.evaluate(&state, &term.observed, &term.idle_wal, now, clear_ms)
+        let clear_after = self.timing().alert_clear;
+        term.alerts.evaluate(&state, &term.observed, &term.idle_wal, now, clear_after)
     }
 }

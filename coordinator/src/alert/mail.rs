@@ -7,7 +7,7 @@ use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, CertificateStore, Tls, TlsParameters};
 use lettre::{AsyncSmtpTransport, AsyncTransport, Message, Tokio1Executor};
 use tidewire_shared::documents::channel::{Mail, MailSecurity};
-use tidewire_shared::{HostPort, Secret};
+use tidewire_shared::{HostPort, Secret, WallTime};
 
 use super::attempt::{ATTEMPT_TIMEOUT, ChannelSecrets, DeliveryError};
 use super::{Notification, ehlo};
@@ -86,7 +86,7 @@ fn build_email(to: &Mail, notification: &Notification) -> Result<Message, Delive
         .from(from)
         .subject(notification.subject.clone())
         .message_id(Some(id))
-        .date(date(notification.at_ms))
+        .date(date(notification.at))
         .header(MIME_VERSION_1_0)
         .header(ContentType::TEXT_PLAIN);
     for recipient in &to.to {
@@ -101,9 +101,8 @@ fn build_email(to: &Mail, notification: &Notification) -> Result<Message, Delive
     Ok(mail)
 }
 
-fn date(at_ms: i64) -> std::time::SystemTime {
-    let since = std::time::Duration::from_millis(u64::try_from(at_ms).unwrap_or(0));
-    std::time::SystemTime::UNIX_EPOCH + since
+fn date(at: WallTime) -> std::time::SystemTime {
+    std::time::SystemTime::UNIX_EPOCH + at.since(WallTime::from_millis(0))
 }
 
 fn mailbox(key: &str, text: &str) -> Result<Mailbox, DeliveryError> {

@@ -6,7 +6,9 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tidewire_coordinator_core::state::alert::{ResolveReason, TaskObservation};
 use tidewire_coordinator_core::{AlertMessage, MessageKind};
-use tidewire_shared::{ByteSize, ChannelName, ClusterId, Fault, Period, Problem, Remedy, counted};
+use tidewire_shared::{
+    ByteSize, ChannelName, ClusterId, Fault, Period, Problem, Remedy, WallTime, counted,
+};
 
 use super::quorum::QuorumLoss;
 
@@ -31,8 +33,8 @@ pub(crate) struct Notification {
     pub(super) text: String,
     /// The full message as the documented JSON payload.
     pub(super) fields: Value,
-    /// Creation time in milliseconds since the Unix epoch.
-    pub(super) at_ms: i64,
+    /// Creation time.
+    pub(super) at: WallTime,
 }
 
 impl Notification {
@@ -43,11 +45,11 @@ impl Notification {
         cluster: &ClusterId,
     ) -> Self {
         let subject = subject(message);
-        let mut lines = vec![subject.clone(), format!("since: {}", time(message.since_ms))];
+        let mut lines = vec![subject.clone(), format!("since: {}", time(message.since()))];
         if let MessageKind::Resolved(_) = message.kind {
             lines.push(format!(
                 "until: {}, after {}",
-                time(message.at_ms),
+                time(message.at()),
                 firing_duration(message)
             ));
         }
@@ -77,8 +79,8 @@ impl Notification {
             "taskId": message.task_id.as_str(),
             "alert": message.alert.as_str(),
             "condition": message.condition,
-            "at": time(message.at_ms),
-            "since": time(message.since_ms),
+            "at": time(message.at()),
+            "since": time(message.since()),
             "ending": ending_label(message.kind),
             "phase": status.map(|status| status.phase.as_str()),
             "delayMs": status.and_then(|status| status.delay_ms),
@@ -88,18 +90,18 @@ impl Notification {
             "heldBack": message.held_back,
             "text": text,
         });
-        Self { id, subject, text, fields, at_ms: message.at_ms }
+        Self { id, subject, text, fields, at: message.at() }
     }
 
     /// Builds the notification that a coordinator has no leader, or has one again since
-    /// `resolved_ms`.
+    /// `resolved_at`.
     pub(super) fn for_quorum_loss(
         loss: &QuorumLoss,
         cluster: &ClusterId,
-        resolved_ms: Option<i64>,
+        resolved_at: Option<WallTime>,
     ) -> Self {
-        let QuorumLoss { coordinator, since_ms, fault } = loss;
-        let (kind, label, fault) = match resolved_ms {
+        let QuorumLoss { coordinator, since, fault } = loss;
+        let (kind, label, fault) = match resolved_at {
             None => (MessageKind::Fired, "FIRED", Some(fault)),
             Some(_) => (MessageKind::Resolved(ResolveReason::Over), "RESOLVED", None),
         };
@@ -107,7 +109,7 @@ impl Notification {
         // The keyword filters of chat services look for `task` or `alert`.
         let subject = format!("[{label}] alert for all tasks: no_quorum ({condition})");
 
-        let mut lines = vec![subject.clone(), format!("since: {}", time(*since_ms))];
+        let mut lines = vec![subject.clone(), format!("since: {}", time(*since))];
         if let Some(fault) = fault {
             lines.push(format!("error: {}", truncate_line(&fault.message)));
             lines.extend(remedy_lines(&fault.remedy));
@@ -115,33 +117,37 @@ impl Notification {
         lines.push(format!("cluster: {cluster}"));
         let text = lines.join("\n");
 
-        let at_ms = resolved_ms.unwrap_or(*since_ms);
-        let id = format!("{cluster}-{coordinator}-{at_ms}");
+        let at = resolved_at.unwrap_or(*since);
+        let id = format!("{cluster}-{coordinator}-{}", at.as_millis());
         let fields = json!({
             "version": 1, "id": id, "kind": kind.as_str(), "cluster": cluster.as_str(),
             "task": null, "taskId": null, "alert": "no_quorum", "condition": condition,
-            "at": time(at_ms), "since": time(*since_ms), "ending": ending_label(kind),
+            "at": time(at), "since": time(*since), "ending": ending_label(kind),
             "phase": null, "delayMs": null, "walRetainedBytes": null,
             "error": fault.map(error), "problems": [], "heldBack": 0, "text": text,
         });
-        Self { id, subject, text, fields, at_ms }
+        Self { id, subject, text, fields, at }
     }
 
     /// Builds the notification that tests a channel.
-    pub(crate) fn for_channel_test(channel: &ChannelName, cluster: &ClusterId, at_ms: i64) -> Self {
+    pub(crate) fn for_channel_test(
+        channel: &ChannelName,
+        cluster: &ClusterId,
+        at: WallTime,
+    ) -> Self {
         let subject = format!("[TEST] channel {channel} (tidewire)");
         let text = format!(
             "{subject}\nthis is a test message; no alert has fired\ncluster: {cluster}, {}",
-            time(at_ms)
+            time(at)
         );
-        let id = format!("{cluster}-test-{at_ms}");
+        let id = format!("{cluster}-test-{}", at.as_millis());
         let fields = json!({
             "version": 1, "id": id, "kind": "test", "cluster": cluster.as_str(),
             "task": null, "taskId": null, "alert": null, "condition": null,
-            "at": time(at_ms), "since": null, "ending": null, "phase": null, "delayMs": null,
+            "at": time(at), "since": null, "ending": null, "phase": null, "delayMs": null,
             "walRetainedBytes": null, "error": null, "problems": [], "heldBack": 0, "text": text,
         });
-        Self { id, subject, text, fields, at_ms }
+        Self { id, subject, text, fields, at }
     }
 }
 
@@ -163,7 +169,7 @@ pub(crate) fn subject(message: &AlertMessage) -> String {
 
 /// How long the alert fired, in whole seconds: `1h 2m 5s`.
 fn firing_duration(message: &AlertMessage) -> String {
-    let seconds = message.at_ms.saturating_sub(message.since_ms).max(0) / 1_000;
+    let seconds = message.at().since(message.since()).as_secs();
     let parts = [(seconds / 3_600, 'h'), (seconds / 60 % 60, 'm'), (seconds % 60, 's')];
     let components =
         parts.iter().filter(|(count, _)| *count > 0).map(|(count, unit)| format!("{count}{unit}"));
@@ -234,7 +240,7 @@ fn problem(problem: &Problem) -> Value {
         "names": problem.names.iter().take(MAX_JSON_PROBLEMS).collect::<Vec<_>>(),
         "message": truncate_line(&problem.message),
         "remedy": printable(&problem.remedy.abridged(MAX_COMMANDS).to_string()),
-        "since": problem.since_ms.map(time),
+        "since": problem.since_ms.map(WallTime::from_millis).map(time),
     })
 }
 
@@ -271,8 +277,9 @@ fn truncate_line(text: &str) -> String {
 }
 
 /// RFC 3339 in UTC, with milliseconds.
-fn time(ms: i64) -> String {
-    Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |at| format!("{at:.3}"))
+fn time(at: WallTime) -> String {
+    let millis = at.as_millis();
+    Timestamp::from_millisecond(millis).map_or_else(|_| millis.to_string(), |at| format!("{at:.3}"))
 }
 
 #[cfg(test)]
@@ -384,7 +391,7 @@ pub(super) mod tests {
         let channel_test = Notification::for_channel_test(
             &"ops".parse().expect("a name"),
             &"c1".parse().expect("id"),
-            5,
+            WallTime::from_millis(5),
         );
         for (item, kind) in [(&item, "fired"), (&channel_test, "test")] {
             let fields = item.fields.as_object().expect("fields");

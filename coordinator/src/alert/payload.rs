@@ -1,6 +1,7 @@
 //! Request and response formats of the supported webhook services.
 
 use serde_json::{Value, json};
+use tidewire_shared::WallTime;
 use tidewire_shared::documents::channel::Shape;
 
 use super::attempt::DeliveryError;
@@ -17,14 +18,13 @@ pub(super) struct HttpPost {
     pub(super) body: String,
 }
 
-/// Builds the request in the receiver's format. If `sign` is set, signs it with the timestamp
-/// `at_ms`.
+/// Builds the request in the receiver's format. If `sign` is set, signs it with the time `now`.
 pub(super) fn post(
     shape: Shape,
     url: &str,
     sign: Option<&str>,
     notification: &Notification,
-    at_ms: i64,
+    now: WallTime,
 ) -> HttpPost {
     let mut post = HttpPost { url: url.to_owned(), headers: Vec::new(), body: String::new() };
     let text = &truncate(&notification.text);
@@ -34,9 +34,10 @@ pub(super) fn post(
         Shape::DingTalk | Shape::WeCom => {
             json!({ "msgtype": "text", "text": { "content": text } })
         }
-        Shape::Feishu => feishu(text, sign, at_ms),
+        Shape::Feishu => feishu(text, sign, now),
     };
     post.body = body.to_string();
+    let at_ms = now.as_millis();
 
     match (shape, sign) {
         (Shape::Plain, Some(secret)) => {
@@ -59,12 +60,12 @@ fn escape_for_slack(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-fn feishu(text: &str, sign: Option<&str>, at_ms: i64) -> Value {
+fn feishu(text: &str, sign: Option<&str>, now: WallTime) -> Value {
     // Feishu would interpret a tag in the text as a user mention.
     let text = text.replace('<', "‹").replace('>', "›");
     let mut body = json!({ "msg_type": "text", "content": { "text": text } });
     if let (Some(secret), Some(fields)) = (sign, body.as_object_mut()) {
-        let at_s = at_ms / 1_000;
+        let at_s = now.as_millis() / 1_000;
         fields.insert("timestamp".to_owned(), at_s.to_string().into());
         fields.insert("sign".to_owned(), sign::feishu(at_s, secret).into());
     }
@@ -148,11 +149,11 @@ mod tests {
     use super::super::notification::tests::notification;
     use super::*;
 
-    const AT_MS: i64 = 1_577_262_236_757;
+    const NOW: WallTime = WallTime::from_millis(1_577_262_236_757);
 
     fn posted(shape: Shape, sign: Option<&str>) -> (HttpPost, Value) {
         let post =
-            post(shape, "https://host/robot/send?access_token=t", sign, &notification(), AT_MS);
+            post(shape, "https://host/robot/send?access_token=t", sign, &notification(), NOW);
         let body = serde_json::from_str(&post.body).expect("JSON");
         (post, body)
     }
@@ -190,7 +191,7 @@ mod tests {
     #[test]
     fn wecom_text_is_truncated() {
         let long = Notification { text: "π".repeat(3_000), ..notification() };
-        let post = post(Shape::WeCom, "https://host/x", None, &long, AT_MS);
+        let post = post(Shape::WeCom, "https://host/x", None, &long, NOW);
         let body: Value = serde_json::from_str(&post.body).expect("JSON");
         assert_eq!(body["msgtype"], "text");
         assert_eq!(body["text"]["content"].as_str().map(str::len), Some(2_000));
@@ -202,9 +203,11 @@ mod tests {
     fn plain_json_is_signed_in_headers() {
         let (post, body) = posted(Shape::Plain, Some("key"));
         assert_eq!(body, notification().fields);
-        let signature = format!("sha256={}", sign::plain(AT_MS, "key", &post.body));
-        let expected =
-            [("tidewire-timestamp", AT_MS.to_string()), ("tidewire-signature", signature)];
+        let signature = format!("sha256={}", sign::plain(NOW.as_millis(), "key", &post.body));
+        let expected = [
+            ("tidewire-timestamp", NOW.as_millis().to_string()),
+            ("tidewire-signature", signature),
+        ];
         assert_eq!(post.headers, expected);
         assert_eq!(posted(Shape::Plain, None).0.headers, []);
     }

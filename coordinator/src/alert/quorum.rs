@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use tidewire_shared::{Fault, FaultKind, Remedy};
+use tidewire_shared::{Fault, FaultKind, Remedy, WallTime};
 use tokio::time::{sleep, timeout};
 
 use super::Notification;
@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A period in which one coordinator has no leader.
 pub(super) struct QuorumLoss {
     pub(super) coordinator: String,
-    pub(super) since_ms: i64,
+    pub(super) since: WallTime,
     pub(super) fault: Fault,
 }
 
@@ -29,7 +29,7 @@ impl LeaderHandle {
     /// Sends the alert about a lost quorum, and its resolution, until the coordinator stops.
     pub(crate) async fn alert_on_quorum_loss(self, election_timeout: Duration) {
         let cluster = &self.handle().identity().cluster;
-        let clear_time = Duration::from_millis(self.timing().alert_clear_ms);
+        let clear_time = self.timing().alert_clear;
         let pacer = WebhookPacer::default();
         loop {
             self.wait_until_steady(false, election_timeout * ELECTION_TIMEOUTS).await;
@@ -37,7 +37,7 @@ impl LeaderHandle {
             self.send_to_all(&Notification::for_quorum_loss(&loss, cluster, None), &pacer).await;
 
             self.wait_until_steady(true, clear_time).await;
-            let resolved = Notification::for_quorum_loss(&loss, cluster, Some(clock::wall_ms()));
+            let resolved = Notification::for_quorum_loss(&loss, cluster, Some(clock::wall_now()));
             self.send_to_all(&resolved, &pacer).await;
         }
     }
@@ -66,7 +66,7 @@ impl LeaderHandle {
         );
         QuorumLoss {
             coordinator: self.handle().identity().name.clone(),
-            since_ms: clock::wall_ms(),
+            since: clock::wall_now(),
             fault: Fault::new(FaultKind::Coordination, "cluster", reachability).remedy(remedy),
         }
     }

@@ -27,7 +27,7 @@ pub(super) async fn post(
         return Err(DeliveryError::permanent("`url` must be a URL such as https://host/path"));
     };
     let sign = secrets.sign.as_ref().map(Secret::expose);
-    let post = payload::post(shape, url, sign, &notification, clock::wall_ms());
+    let post = payload::post(shape, url, sign, &notification, clock::wall_now());
     let agent = agent(secrets.ca.as_ref())?;
     let posted = tokio::task::spawn_blocking(move || send_request(&agent, &post));
     let response = posted.await.map_err(|_| DeliveryError::transient("the request was aborted"))?;

@@ -65,7 +65,7 @@ pub(crate) async fn propose(
     let _permit = reserved
         .map_err(|refusal| error::invalid(object, &refusal.to_string(), refusal.remedy()))?;
     let command =
-        RaftCommand::requested(clock::wall_ms(), request_id, kind).requested_by(leader.caller());
+        RaftCommand::requested(clock::wall_now(), request_id, kind).requested_by(leader.caller());
     match leader.handle().propose(command).await {
         Ok(outcome) => Ok(outcome),
         Err(error) => Err(error::propose_failed(leader.handle(), object, error).await),

@@ -1,6 +1,7 @@
 //! Builds the API views of tasks and nodes from the replicated state and the latest node reports.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use tidewire_coordinator_core::{
     ClusterState, CommandOutcome, CopyVerdicts, DelayBasis, Leftovers, ObservedCluster,
@@ -12,7 +13,10 @@ use tidewire_proto::alert::v1::Alert;
 use tidewire_proto::position::v1::SourceEnd;
 use tidewire_proto::task::v1::{ShardPhase, ShardReport};
 use tidewire_shared::version::Feature;
-use tidewire_shared::{AlertRule, Phase, ShardId, TableReport, TaskId, TopicHold, TopicVerdict};
+use tidewire_shared::{
+    AlertRule, MonotonicTime, Phase, ShardId, TableReport, TaskId, TopicHold, TopicVerdict,
+    whole_millis,
+};
 
 use super::task::rewindable;
 use crate::clock;
@@ -20,33 +24,39 @@ use crate::leader::LeaderTerm;
 
 /// A report is stale after its node has been silent for this long. Nodes normally send a heartbeat
 /// every 500 ms.
-const STALE_REPORT_MS: u64 = 1_000;
+const STALE_REPORT_AGE: Duration = Duration::from_secs(1);
 
 /// Adds the node's silence to the delay of a stale report and clears `caught_up` and its rate.
-fn adjust_for_silence(mut report: ShardReport, silent_ms: u64) -> ShardReport {
-    if silent_ms > STALE_REPORT_MS {
+fn adjust_for_silence(mut report: ShardReport, silence: Duration) -> ShardReport {
+    if silence > STALE_REPORT_AGE {
         report.caught_up = false;
         report.records_per_second = 0.0;
-        report.delay_ms = report.delay_ms.saturating_add(silent_ms);
+        report.delay_ms = report.delay_ms.saturating_add(whole_millis(silence));
     }
     report
 }
 
 /// Returns a shard with its owner's last report, corrected for the time since that report.
-fn shard(task: &Task, id: &ShardId, shard: &Shard, term: &LeaderTerm, now_ms: u64) -> pb::Shard {
+fn shard(
+    task: &Task,
+    id: &ShardId,
+    shard: &Shard,
+    term: &LeaderTerm,
+    now: MonotonicTime,
+) -> pb::Shard {
     let node = shard.assignment().map(|owner| &owner.node);
     let session = node.and_then(|node| term.observed.session(node));
-    let silent_ms = session.map_or(0, |session| now_ms.saturating_sub(session.last_heartbeat_ms));
+    let silence = session.map_or(Duration::ZERO, |session| now.since(session.last_heartbeat_at));
     let mut report = node
         .and_then(|node| term.report(node, id))
         .filter(|report| report.epoch == shard.epoch().0)
-        .map(|report| adjust_for_silence(report.clone(), silent_ms));
+        .map(|report| adjust_for_silence(report.clone(), silence));
 
     if let Some(report) = report.as_mut()
         && term.observed.is_stranded(id)
     {
         report.set_phase(ShardPhase::Retrying);
-        report.fault = term.observed.outage(id, shard, now_ms).map(Into::into);
+        report.fault = term.observed.outage(id, shard, now).map(Into::into);
         // Clear the retry schedule, which ended when the node was lost.
         report.retrying_since_ms = 0;
         report.retry_until_ms = 0;
@@ -114,13 +124,13 @@ pub(crate) fn task(state: &ClusterState, task: &Task, term: &LeaderTerm) -> pb::
 fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> pb::Task {
     let now = clock::now();
     let mut shards: Vec<_> =
-        task.shards().map(|(id, stored)| shard(task, &id, stored, term, now.mono_ms)).collect();
+        task.shards().map(|(id, stored)| shard(task, &id, stored, term, now.monotonic)).collect();
     let snapshot_request = state.last_snapshot_request(task.name());
     for report in shards.iter_mut().flat_map(|shard| &mut shard.report) {
         report.caught_up &= report.snapshot_request >= snapshot_request;
     }
 
-    let problems = term.problems(state, task, now.mono_ms);
+    let problems = term.problems(state, task, now.monotonic);
     let phase = phase_of(task, &term.observed);
     let totals = term.activity.task_totals(task.id());
     let delay = term.observed.delay(task, now).filter(|delay| delay.basis != DelayBasis::Unknown);
@@ -130,13 +140,13 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> p
         id: task.id().to_string(),
         kind: task.spec().kind().to_owned(),
         phase: phase.to_string(),
-        health: term.observed.task_health(task, now.mono_ms).to_string(),
+        health: term.observed.task_health(task, now.monotonic).to_string(),
         snapshot_request,
         desired: task.desired().as_str().to_owned(),
         revision: task.revision(),
         created_at_ms: task.created_at_ms(),
         updated_at_ms: task.updated_at_ms(),
-        error: term.error(state, task, now.mono_ms).map(Into::into),
+        error: term.error(state, task, now.monotonic).map(Into::into),
         problem_count: u32::try_from(problems.len()).ok(),
         problems: problems.into_iter().map(Into::into).collect(),
         precheck: task.precheck().cloned().map(Into::into),
@@ -148,13 +158,13 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> p
             refused: draft.refused.clone().map(Into::into),
         }),
         idle_wal_bytes: term.idle_wal.get(task.id()).copied().unwrap_or_default(),
-        wal_stale: term.wal_is_stale(state, task, now.mono_ms),
-        delay_ms: delay.map(|delay| delay.ms),
-        lag: term.lag(task, now.mono_ms),
+        wal_stale: term.wal_is_stale(state, task, now.monotonic),
+        delay_ms: delay.map(|delay| whole_millis(delay.duration)),
+        lag: term.lag(task, now.monotonic),
         totals: Some(totals.counters.into()),
         failovers: Some(totals.failovers),
         actions: actions(state, task, term, phase),
-        table_warnings: TableSummary::of(task, term.observed.tables(task, now.mono_ms))
+        table_warnings: TableSummary::of(task, term.observed.tables(task, now.monotonic))
             .as_ref()
             .or_else(|| state.table_summary(task.id()))
             .map(|summary| summary.warnings),
@@ -232,7 +242,7 @@ pub(crate) fn leftovers(id: &TaskId, left: &Leftovers) -> pb::Leftovers {
 pub(crate) fn nodes(
     state: &ClusterState,
     observed: &ObservedCluster,
-    now_ms: u64,
+    now: MonotonicTime,
 ) -> Vec<pb::Node> {
     let assigned = state.loads();
     let empty = observed.empty_shards(state);
@@ -241,7 +251,7 @@ pub(crate) fn nodes(
         .map(|member| pb::Node {
             tasks: assigned.get(member.name()).copied().unwrap_or(0),
             empty_shards: empty.get(member.name()).copied().unwrap_or(0),
-            ..node(state, observed, member, now_ms)
+            ..node(state, observed, member, now)
         })
         .collect()
 }
@@ -250,17 +260,17 @@ fn node(
     state: &ClusterState,
     observed: &ObservedCluster,
     node: &RegisteredNode,
-    now_ms: u64,
+    now: MonotonicTime,
 ) -> pb::Node {
-    let last_seen_ms = observed.session(node.name()).map(|session| session.last_heartbeat_ms);
+    let last_seen_at = observed.session(node.name()).map(|session| session.last_heartbeat_at);
     let location =
         observed.session(node.name()).map(|session| session.location.clone()).unwrap_or_default();
     pb::Node {
         name: node.name().to_string(),
         address: node.host().to_owned(),
-        state: node_state(state, observed, node, now_ms).as_str().to_owned(),
+        state: node_state(state, observed, node, now).as_str().to_owned(),
         capacity: node.capacity(),
-        last_heartbeat_ms: last_seen_ms.map(|last_seen_ms| now_ms.saturating_sub(last_seen_ms)),
+        last_heartbeat_ms: last_seen_at.map(|at| whole_millis(now.since(at))),
         version: node.version().to_owned(),
         supported_version: observed.session(node.name()).map(|session| session.supported_version),
         pid: node.pid(),

@@ -111,7 +111,7 @@ impl Bearer {
     ) -> Option<Self> {
         let token = match state.tokens().get(hash) {
             Some(token) => token.clone(),
-            None if is_configured => state.tokens().pending_import(hash, clock::wall_ms())?,
+            None if is_configured => state.tokens().pending_import(hash, clock::wall_now())?,
             None => return None,
         };
         Some(Self { hash: hash.clone(), token, is_configured })
@@ -119,7 +119,7 @@ impl Bearer {
 
     /// Fails if the token has expired or been revoked.
     pub(crate) fn check(&self, state: &ClusterState) -> Result<(), Status> {
-        let message = if self.token.is_expired(clock::wall_ms()) {
+        let message = if self.token.is_expired(clock::wall_now()) {
             "has expired"
         } else if Self::find(state, &self.hash, self.is_configured).is_none() {
             "has been revoked"

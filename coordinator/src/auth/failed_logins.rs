@@ -5,25 +5,28 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
+
+use tidewire_shared::MonotonicTime;
 
 /// Failures allowed per address in one window.
 pub(super) const FAILURES_MAX: u32 = 20;
 /// Length of a window. It opens with a failure, and all counts are dropped when it ends.
-const WINDOW_MS: u64 = 60_000;
+const WINDOW: Duration = Duration::from_mins(1);
 /// Addresses tracked in one window. Any further address counts as over the limit.
 const ADDRESSES_MAX: usize = 1_024;
 
 /// The failures in the current window.
 #[derive(Debug, Default)]
 pub(super) struct FailedLogins {
-    window_end_ms: u64,
+    window_end: MonotonicTime,
     counts: HashMap<IpAddr, u32>,
 }
 
 impl FailedLogins {
     /// Returns whether the address has used up its failures.
-    pub(super) fn is_limited(&self, address: IpAddr, now_ms: u64) -> bool {
-        now_ms < self.window_end_ms
+    pub(super) fn is_limited(&self, address: IpAddr, now: MonotonicTime) -> bool {
+        now < self.window_end
             && match self.counts.get(&network(address)) {
                 Some(count) => *count >= FAILURES_MAX,
                 None => self.counts.len() >= ADDRESSES_MAX,
@@ -31,13 +34,13 @@ impl FailedLogins {
     }
 
     /// Counts a failure. Returns its number in this window, or `None` if it is over the limit.
-    pub(super) fn record(&mut self, address: IpAddr, now_ms: u64) -> Option<u32> {
-        if self.is_limited(address, now_ms) {
+    pub(super) fn record(&mut self, address: IpAddr, now: MonotonicTime) -> Option<u32> {
+        if self.is_limited(address, now) {
             return None;
         }
-        if now_ms >= self.window_end_ms {
+        if now >= self.window_end {
             self.counts.clear();
-            self.window_end_ms = now_ms + WINDOW_MS;
+            self.window_end = now + WINDOW;
         }
         let count = self.counts.entry(network(address)).or_default();
         *count += 1;
@@ -57,6 +60,8 @@ fn network(address: IpAddr) -> IpAddr {
 mod tests {
     use super::*;
 
+    const START: MonotonicTime = MonotonicTime::from_millis(0);
+
     #[test]
     fn limit_covers_one_network_for_one_window() {
         for addresses in [
@@ -66,18 +71,19 @@ mod tests {
             let [failing, same, other] = addresses.map(|it| it.parse().expect("address"));
             let mut logins = FailedLogins::default();
             for number in 1..=FAILURES_MAX {
-                assert_eq!(logins.record(failing, 0), Some(number));
+                assert_eq!(logins.record(failing, START), Some(number));
             }
-            assert_eq!(logins.record(same, WINDOW_MS - 1), None);
-            assert!(!logins.is_limited(other, WINDOW_MS - 1));
-            assert_eq!(logins.record(failing, WINDOW_MS), Some(1));
+            let last_moment = START + WINDOW - Duration::from_millis(1);
+            assert_eq!(logins.record(same, last_moment), None);
+            assert!(!logins.is_limited(other, last_moment));
+            assert_eq!(logins.record(failing, START + WINDOW), Some(1));
         }
     }
 
     #[test]
     fn memory_is_bounded() {
         let mut logins = FailedLogins::default();
-        let counted = (0..10_000_u32).filter_map(|n| logins.record(n.to_be_bytes().into(), 0));
+        let counted = (0..10_000_u32).filter_map(|n| logins.record(n.to_be_bytes().into(), START));
         assert_eq!(counted.count(), ADDRESSES_MAX);
         assert_eq!(logins.counts.len(), ADDRESSES_MAX);
     }

@@ -24,7 +24,7 @@ pub(crate) async fn import_initial_token(raft: RaftHandle, hash: Option<TokenHas
             return;
         }
     }
-    if is_enforced(&raft) && raft.state().tokens().admins(clock::wall_ms()).next().is_none() {
+    if is_enforced(&raft) && raft.state().tokens().admins(clock::wall_now()).next().is_none() {
         tracing::warn!(
             "the cluster has no valid admin token; run `tidewire token generate` and restart the \
              coordinators with its hash as adminTokenHash"
@@ -35,14 +35,14 @@ pub(crate) async fn import_initial_token(raft: RaftHandle, hash: Option<TokenHas
 /// Returns whether nothing is left to import.
 async fn try_import(raft: &RaftHandle, hash: Option<&TokenHash>) -> bool {
     let state = raft.state();
-    let now_ms = clock::wall_ms();
+    let now = clock::wall_now();
     let Some(hash) = hash else { return true };
-    let Some(token) = state.tokens().pending_import(hash, now_ms) else { return true };
+    let Some(token) = state.tokens().pending_import(hash, now) else { return true };
     let kind = CommandKind::Token { command: TokenCommand::Import { hash: hash.clone() } };
     if state.check_version(&kind).is_err() {
         return false;
     }
-    if let Err(error) = raft.propose(RaftCommand::internal(now_ms, kind)).await {
+    if let Err(error) = raft.propose(RaftCommand::internal(now, kind)).await {
         tracing::debug!(%error, "could not import the configured admin token; retrying");
         tokio::time::sleep(RETRY_INTERVAL).await;
         return false;

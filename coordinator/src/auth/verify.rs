@@ -63,7 +63,7 @@ impl TokenVerifier {
         let raft = leader.handle();
         let is_configured = self.admin_token_hash.as_ref() == Some(&hash);
         let find = || Bearer::find(&raft.state(), &hash, is_configured);
-        if find().is_none() && !self.failed_logins().is_limited(client, clock::mono_ms()) {
+        if find().is_none() && !self.failed_logins().is_limited(client, clock::monotonic_now()) {
             Box::pin(self.catch_up(raft, &hash)).await?;
         }
         let Some(bearer) = find() else {
@@ -112,7 +112,7 @@ impl TokenVerifier {
         if let Ok(member) = self.context.leader() {
             member.failed_logins.fetch_add(1, Ordering::Relaxed);
         }
-        let number = self.failed_logins().record(client, clock::mono_ms());
+        let number = self.failed_logins().record(client, clock::monotonic_now());
         match number {
             Some(1) => tracing::warn!(%client, reason = refusal.message(), "login failed"),
             Some(FAILURES_MAX) => tracing::warn!(%client, "reached the limit of failed logins"),

@@ -41,7 +41,7 @@ impl LeaderHandle {
         let author = "leader".parse().expect("the name is valid");
         let line = pb::LogLine {
             serial: 1,
-            at_ms: clock::wall_ms(),
+            at_ms: clock::wall_now().as_millis(),
             task_id: id.task.to_string(),
             shard: id.index,
             epoch: shard.epoch().0,
@@ -62,7 +62,7 @@ impl LeaderHandle {
             let update = self.next_update(&mut cursor);
             let update = update.map(|update| CommandKind::RecordActivity { update });
             for kind in update.into_iter().chain(self.changed_tables()) {
-                let command = RaftCommand::internal(clock::wall_ms(), kind);
+                let command = RaftCommand::internal(clock::wall_now(), kind);
                 if let Err(error) = self.handle.propose(command).await {
                     tracing::debug!(%error, "could not replicate the activity of tasks");
                     break;
@@ -75,14 +75,14 @@ impl LeaderHandle {
     /// summary, up to [`SUMMARIES_MAX`] commands.
     fn changed_tables(&self) -> Vec<CommandKind> {
         let state = self.handle.state();
-        let now_ms = clock::now().mono_ms;
+        let now = clock::monotonic_now();
         let term = self.lock();
         if state.cluster_version() < Feature::TABLE_SUMMARIES.version {
             return Vec::new();
         }
         let Some(term) = term.as_ref() else { return Vec::new() };
         let changed = state.tasks().filter_map(|task| {
-            let summary = TableSummary::of(task, term.observed.tables(task, now_ms))?;
+            let summary = TableSummary::of(task, term.observed.tables(task, now))?;
             (state.table_summary(task.id()) != Some(&summary)).then(|| CommandKind::RecordTables {
                 task: task.id().clone(),
                 summary: summary.into(),

@@ -6,12 +6,13 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use sha2::{Digest, Sha256};
 use tidewire_coordinator_core::{AuditEntry, ClusterState, CommandKind, RaftCommand};
 use tidewire_proto::node::v1::work_order::Work;
-use tidewire_shared::{Channel, Connection, SecretRef, TaskSpec};
+use tidewire_shared::{Channel, Connection, MonotonicTime, SecretRef, TaskSpec, WallTime};
 
 use super::{LeaderHandle, WorkError};
 use crate::clock;
@@ -19,9 +20,9 @@ use crate::raft::ProposeError;
 
 /// A repeated access gets a new entry after this time. `task tail` repeats its call several times
 /// a second, and must not push other entries out.
-const ENTRY_INTERVAL_MS: u64 = 3_600_000;
+const ENTRY_INTERVAL: Duration = Duration::from_hours(1);
 /// A repeated access gets a new line in the coordinator's log after this time.
-const LOG_INTERVAL_MS: u64 = 60_000;
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 /// Maximum number of accesses to remember. A forgotten access only causes a repeated audit entry.
 const RECENT_MAX: usize = 4_096;
 /// Maximum length of a replicated action, in characters. An action lists hosts, which the caller
@@ -140,30 +141,43 @@ fn references<'d>(fields: impl IntoIterator<Item = Option<&'d mut SecretRef>>) -
 }
 
 /// When each access was last recorded, keyed by a digest of its caller, object and action.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct RecentAccesses {
-    entries: Throttle<ENTRY_INTERVAL_MS>,
-    log_lines: Throttle<LOG_INTERVAL_MS>,
+    entries: Throttle,
+    log_lines: Throttle,
 }
 
-#[derive(Debug, Default)]
-struct Throttle<const INTERVAL_MS: u64>(Mutex<HashMap<String, u64>>);
+impl Default for RecentAccesses {
+    fn default() -> Self {
+        Self { entries: Throttle::new(ENTRY_INTERVAL), log_lines: Throttle::new(LOG_INTERVAL) }
+    }
+}
 
-impl<const INTERVAL_MS: u64> Throttle<INTERVAL_MS> {
-    fn is_due(&self, key: &str, now_ms: u64) -> bool {
-        self.times().get(key).is_none_or(|last_ms| now_ms >= last_ms + INTERVAL_MS)
+#[derive(Debug)]
+struct Throttle {
+    interval: Duration,
+    times: Mutex<HashMap<String, MonotonicTime>>,
+}
+
+impl Throttle {
+    fn new(interval: Duration) -> Self {
+        Self { interval, times: Mutex::default() }
     }
 
-    fn record(&self, key: &str, now_ms: u64) {
+    fn is_due(&self, key: &str, now: MonotonicTime) -> bool {
+        self.times().get(key).is_none_or(|last| now >= *last + self.interval)
+    }
+
+    fn record(&self, key: &str, now: MonotonicTime) {
         let mut times = self.times();
         if times.len() >= RECENT_MAX {
             times.clear();
         }
-        times.insert(key.to_owned(), now_ms);
+        times.insert(key.to_owned(), now);
     }
 
-    fn times(&self) -> MutexGuard<'_, HashMap<String, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn times(&self) -> MutexGuard<'_, HashMap<String, MonotonicTime>> {
+        self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -191,14 +205,14 @@ impl LeaderHandle {
         let action = access.action();
         let key = BASE64_STANDARD.encode(Sha256::digest(format!("{by}\n{object}\n{action}")));
         let RecentAccesses { entries, log_lines } = self.recent_accesses.as_ref();
-        let now_ms = clock::mono_ms();
-        if log_lines.is_due(&key, now_ms) {
+        let now = clock::monotonic_now();
+        if log_lines.is_due(&key, now) {
             tracing::info!(by, object, action, "access");
-            log_lines.record(&key, now_ms);
+            log_lines.record(&key, now);
         }
         let key = if access.verb == READ_SOURCE_END { by.to_owned() } else { key };
-        if entries.is_due(&key, now_ms) && self.record_action(object, &action).await? {
-            entries.record(&key, now_ms);
+        if entries.is_due(&key, now) && self.record_action(object, &action).await? {
+            entries.record(&key, now);
         }
         Ok(())
     }
@@ -223,22 +237,22 @@ impl LeaderHandle {
         if self.handle.state().check_version(&kind).is_err() {
             return Ok(false);
         }
-        let command = RaftCommand::internal(clock::wall_ms(), kind).requested_by(self.caller());
+        let command = RaftCommand::internal(clock::wall_now(), kind).requested_by(self.caller());
         self.handle.propose(command).await.map(|_| true)
     }
 
     /// Copies every new audit entry to this coordinator's log, where it outlives the audit log's
     /// limit. Followers do so too, because a leader may fail between committing and logging.
     pub(crate) async fn log_audit_entries(self) {
-        let started_ms = clock::wall_ms();
+        let started_at = clock::wall_now();
         let mut states = self.handle.watch_state();
         let mut last = None;
         loop {
             let state = Arc::clone(&states.borrow_and_update());
             // Skip entries from before this process started, which come from replaying the Raft
             // log.
-            for entry in
-                entries_after(&state, last.as_ref()).filter(|entry| entry.at_ms >= started_ms)
+            for entry in entries_after(&state, last.as_ref())
+                .filter(|entry| WallTime::from_millis(entry.at_ms) >= started_at)
             {
                 let AuditEntry { object, action, refused, .. } = entry;
                 let by = if entry.by.is_empty() { "cluster" } else { &entry.by };
@@ -266,13 +280,17 @@ fn entries_after<'s>(
 mod tests {
     use super::*;
 
+    fn at(millis: i64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
+    }
+
     #[test]
     fn repeat_is_due_after_its_interval_and_memory_is_bounded() {
-        let throttle = Throttle::<100>::default();
-        throttle.record("tail", 5);
-        assert!(!throttle.is_due("tail", 104) && throttle.is_due("tail", 105));
-        assert!(throttle.is_due("verify", 6));
-        (0..5_000).for_each(|number| throttle.record(&number.to_string(), 6));
+        let throttle = Throttle::new(Duration::from_millis(100));
+        throttle.record("tail", at(5));
+        assert!(!throttle.is_due("tail", at(104)) && throttle.is_due("tail", at(105)));
+        assert!(throttle.is_due("verify", at(6)));
+        (0..5_000).for_each(|number| throttle.record(&number.to_string(), at(6)));
         assert!(throttle.times().len() <= RECENT_MAX);
     }
 }

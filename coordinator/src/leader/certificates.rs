@@ -195,7 +195,7 @@ async fn audit_renewal(raft: &RaftHandle, member: &MemberName) -> Result<(), Sta
     let object = member.to_string();
     let action = "renew certificate".to_owned();
     let kind = CommandKind::RecordAction { object, action, refused: None };
-    match raft.propose(RaftCommand::internal(clock::wall_ms(), kind)).await {
+    match raft.propose(RaftCommand::internal(clock::wall_now(), kind)).await {
         // Cluster version 1 rejects the audit entry. Renew anyway, so that the certificate does not
         // expire.
         Ok(_) | Err(ProposeError::Rejected(_)) => Ok(()),

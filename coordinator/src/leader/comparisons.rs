@@ -13,7 +13,7 @@ use tidewire_coordinator_core::{
 use tidewire_proto::verify::v1::{ComparedTopic, VerifyTaskRequest};
 use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
 use tidewire_shared::version::Feature;
-use tidewire_shared::{Epoch, Remedy, TaskId, TopicVerdict, VerdictKind};
+use tidewire_shared::{Epoch, Remedy, TaskId, TopicVerdict, VerdictKind, WallTime};
 use tidewire_supervisor::fault_point;
 use tokio::time::{Instant, sleep};
 
@@ -79,11 +79,9 @@ impl LeaderHandle {
         self.remove_verdicts(id, departed.cloned().collect()).await;
 
         let first_retry = fault_point::timer("comparison_retry").unwrap_or(FIRST_RETRY);
-        let intervals = ComparisonIntervals {
-            regular_ms: spec.verify_interval.0,
-            first_retry_ms: u64::try_from(first_retry.as_millis()).unwrap_or(u64::MAX),
-        };
-        let due = schedule.due(&topics.comparable, verdicts, intervals, clock::wall_ms());
+        let intervals =
+            ComparisonIntervals { regular: spec.verify_interval.duration(), first_retry };
+        let due = schedule.due(&topics.comparable, verdicts, intervals, clock::wall_now());
         (spec.has_schedule() && !due.is_empty()).then_some(due)
     }
 
@@ -97,12 +95,12 @@ impl LeaderHandle {
     ) -> Option<ReportedTopics> {
         let term = self.lock();
         let term = term.as_ref()?;
-        let now_ms = clock::mono_ms();
-        if !task.may_run() || !term.observed.is_streaming(task, now_ms) {
+        let now = clock::monotonic_now();
+        if !task.may_run() || !term.observed.is_streaming(task, now) {
             return None;
         }
 
-        let blocks = term.observed.topic_problems(task, now_ms).filter(|problem| problem.blocked);
+        let blocks = term.observed.topic_problems(task, now).filter(|problem| problem.blocked);
         let mut idle: BTreeSet<_> = blocks.map(|problem| problem.topic.clone()).collect();
         idle.extend(state.topic_holds(task.name()).keys().cloned());
         let mut all = idle.clone();
@@ -127,19 +125,21 @@ impl LeaderHandle {
         topics: Vec<String>,
         schedule: &mut ComparisonSchedule,
     ) {
-        let began_at_ms = clock::wall_ms();
+        let began_at = clock::wall_now();
         let mut compared = Vec::new();
         let error = self.run_comparison(id, &topics, &mut compared).await.err();
 
-        let now_ms = clock::wall_ms();
+        let now = clock::wall_now();
         let retry = Remedy::run("try again", "tidewire task verify <task>");
         let (reason, remedy) = match error {
             Some(WorkError::Failed(fault)) => (fault.to_string(), fault.remedy),
             Some(error) => (error.to_string(), retry),
             None => ("the source no longer lists it".to_owned(), retry),
         };
-        let unknown =
-            TopicVerdict { remedy, ..TopicVerdict::new(VerdictKind::Unknown, now_ms, reason) };
+        let unknown = TopicVerdict {
+            remedy,
+            ..TopicVerdict::new(VerdictKind::Unknown, now.as_millis(), reason)
+        };
         let finished: BTreeSet<_> = compared.iter().map(|topic| topic.topic.clone()).collect();
         let unfinished = topics.into_iter().filter(|topic| !finished.contains(topic));
         compared.extend(unfinished.map(|topic| ComparedTopic {
@@ -151,12 +151,12 @@ impl LeaderHandle {
 
         compared.retain(|ComparedTopic { topic, is_transient, .. }| {
             if *is_transient {
-                return schedule.fail(topic, now_ms);
+                return schedule.fail(topic, now);
             }
             schedule.succeed(topic);
             true
         });
-        self.record_verdicts(id, began_at_ms, compared).await;
+        self.record_verdicts(id, began_at, compared).await;
     }
 
     /// Has a node compare `topics`, and adds each result to `compared`.
@@ -180,17 +180,17 @@ impl LeaderHandle {
         }
     }
 
-    /// Stores the verdicts of a comparison of a copy that began at `began_at_ms`.
+    /// Stores the verdicts of a comparison of a copy that began at `began_at`.
     pub(super) async fn record_verdicts(
         &self,
         task: &TaskId,
-        began_at_ms: i64,
+        began_at: WallTime,
         topics: Vec<ComparedTopic>,
     ) {
-        let now_ms = clock::wall_ms();
+        let now = clock::wall_now();
         let results = topics.into_iter().filter_map(|compared| {
             let verdict =
-                TopicVerdict { at_ms: Some(now_ms), ..compared.verdict?.try_into().ok()? };
+                TopicVerdict { at_ms: Some(now.as_millis()), ..compared.verdict?.try_into().ok()? };
             let ComparedTopic { topic, differences, has_losses, .. } = compared;
             Some((topic, TopicResult { verdict, differences, has_losses }))
         });
@@ -198,7 +198,7 @@ impl LeaderHandle {
             let results = results.iter().cloned().collect();
             self.edit_verdicts(CommandKind::RecordVerdicts {
                 task: task.clone(),
-                began_at_ms,
+                began_at_ms: began_at.as_millis(),
                 results,
             })
             .await;
@@ -217,7 +217,7 @@ impl LeaderHandle {
     async fn edit_verdicts(&self, kind: CommandKind) {
         if self.handle.state().allows(Feature::COPY_VERDICTS)
             && let Err(error) =
-                self.handle.propose(RaftCommand::internal(clock::wall_ms(), kind)).await
+                self.handle.propose(RaftCommand::internal(clock::wall_now(), kind)).await
         {
             tracing::warn!(%error, "could not store the verdicts of a copy");
         }

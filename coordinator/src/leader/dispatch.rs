@@ -2,6 +2,7 @@
 //! streams.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use tidewire_coordinator_core::leader::routes::RoundId;
 use tidewire_coordinator_core::{ClusterState, Directive, LeaderAction, RaftCommand, WorkKind};
@@ -11,7 +12,9 @@ use tidewire_proto::node::v1::{Assign, Dismissed, Prepare, ProbeRoute, Revoke, T
 use tidewire_proto::position::v1::Lineage;
 use tidewire_shared::status::precheck::CheckItem;
 use tidewire_shared::version::Feature;
-use tidewire_shared::{Acknowledgement, Fault, FaultKind, NodeName, SnapshotRequest, TaskId};
+use tidewire_shared::{
+    Acknowledgement, Fault, FaultKind, MonotonicTime, NodeName, SnapshotRequest, TaskId,
+};
 
 use super::observation::{wire_generation, wire_hint};
 use super::term::{LeaderTerm, WorkPurpose};
@@ -20,7 +23,7 @@ use crate::restore::output_digest;
 use crate::vault::Vault;
 
 /// Time allowed for a new session to open its work stream.
-const WORK_STREAM_GRACE_MS: u64 = 2_000;
+const WORK_STREAM_GRACE: Duration = Duration::from_secs(2);
 
 /// Executes all actions that do not need the Raft log, and returns the commands to propose.
 ///
@@ -33,7 +36,7 @@ pub(super) fn dispatch(
     vault: &Vault,
     actions: Vec<LeaderAction>,
     may_propose: bool,
-    now_ms: u64,
+    now: MonotonicTime,
 ) -> Vec<RaftCommand> {
     let mut commands = Vec::new();
     for action in actions {
@@ -54,7 +57,7 @@ pub(super) fn dispatch(
                 Err(fault) => withhold(term, directive, fault),
             },
             LeaderAction::Order { kind, task, node, .. } => {
-                send_step(term, state, vault, task, *kind, node, now_ms)
+                send_step(term, state, vault, task, *kind, node, now)
             }
             // A probe that could not be sent counts as executed, and is treated as unanswered.
             LeaderAction::Probe { round, task, nodes } => {
@@ -65,7 +68,7 @@ pub(super) fn dispatch(
 
         if executed {
             tracing::debug!(%action, "action executed");
-            term.observed.record_action(&action, now_ms);
+            term.observed.record_action(&action, now);
         }
     }
     commands
@@ -187,26 +190,26 @@ fn send_step(
     task: &TaskId,
     kind: WorkKind,
     node: &NodeName,
-    now_ms: u64,
+    now: MonotonicTime,
 ) -> bool {
     let (work, purpose) = match step_order(state, vault, task, kind) {
         Some(Ok(order)) => order,
         Some(Err(fault)) => {
-            term.observed.work_failed(task, kind, fault, now_ms);
+            term.observed.work_failed(task, kind, fault, now);
             return false;
         }
         None => return false,
     };
     let sent = term.send_order(node, work, purpose);
-    let opened_ms = term.observed.session(node).map_or(now_ms, |session| session.opened_ms);
-    if !sent && now_ms.saturating_sub(opened_ms) > WORK_STREAM_GRACE_MS {
+    let opened_at = term.observed.session(node).map_or(now, |session| session.opened_at);
+    if !sent && now.since(opened_at) > WORK_STREAM_GRACE {
         let fault = Fault::new(
             FaultKind::Coordination,
             format!("node {node}"),
             "cannot accept work orders: its work stream is closed or full",
         )
         .remedy("check the node's log");
-        term.observed.work_failed(task, kind, fault, now_ms);
+        term.observed.work_failed(task, kind, fault, now);
     }
     sent
 }

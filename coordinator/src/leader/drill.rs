@@ -15,7 +15,7 @@ use tidewire_proto::node::v1::drill_order::Step;
 use tidewire_proto::node::v1::{self as pb, NoArguments};
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::drill::{DrillFault, KILLED_EXIT_STATUS, RecordTally, ShardFindings};
-use tidewire_shared::{NodeName, Remedy, ShardId, TaskId};
+use tidewire_shared::{NodeName, Remedy, ShardId, TaskId, WallTime, whole_millis};
 use tokio::time::{sleep, timeout};
 
 use super::{LeaderHandle, LeaderTerm, WorkError, wire_hint};
@@ -26,14 +26,14 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time from the start of a drill to its first stage. An older drill, such as one restored
 /// from a backup, injects no fault.
-const START_TIMEOUT_MS: u64 = 10_000;
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a node's reply to a step that involves no other server.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for each wait on the shards, the victim or the observer.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(150);
 /// A victim ends its isolation after this time, even if no leader tells it to.
-const MAX_ISOLATION_MS: u64 = 60_000;
+const MAX_ISOLATION: Duration = Duration::from_mins(1);
 /// How long the target is read after the recovery, to catch late writes of the victim.
 const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -143,7 +143,7 @@ impl LeaderHandle {
                 _ => "the target was not verified",
             };
             drill.check("completion", Err(format!("{context}: {error}{remedy}")));
-            drill.finish(clock::wall_ms());
+            drill.finish(clock::wall_now());
             self.store(&drill).await.map_err(|_| DrillError::NotLeader)?;
         }
 
@@ -164,7 +164,7 @@ impl LeaderHandle {
     async fn prepare_and_inject(&self, drill: &mut Drill) -> Result<(), DrillError> {
         let id = drill.id;
         let plan = drill.plan.clone();
-        if clock::wall_ms().abs_diff(drill.started_at_ms) > START_TIMEOUT_MS {
+        if clock::wall_now().abs_diff(WallTime::from_millis(drill.started_at_ms)) > START_TIMEOUT {
             return Err(DrillError::Failed("the drill was interrupted".to_owned()));
         }
         let target = self.poll(&plan, |view, _| watched_shards(&plan, view)).await?;
@@ -193,7 +193,7 @@ impl LeaderHandle {
         }
         drill.plan.other_shards = current.other_shards;
         drill.stage = DrillStage::Recovering;
-        drill.report.injected_at_ms = Some(clock::wall_ms());
+        drill.report.injected_at_ms = Some(clock::wall_now().as_millis());
         let stored = self.store(drill).await;
         // The next leader takes the stored `Recovering` stage as proof that this process has
         // exited. The process therefore exits whenever that stage may have committed.
@@ -221,15 +221,21 @@ impl LeaderHandle {
         plan: &'p DrillPlan,
         dry_run: bool,
     ) -> Result<Option<(&'p NodeName, Step)>, DrillError> {
-        let fault = |duration_ms, addresses| pb::InjectFault { dry_run, duration_ms, addresses };
+        let fault = |duration, addresses| pb::InjectFault {
+            dry_run,
+            duration_ms: whole_millis(duration),
+            addresses,
+        };
         let step = match plan.fault {
-            DrillFault::KillNode => Step::Kill(fault(0, Vec::new())),
-            DrillFault::FreezeNode => Step::Freeze(fault(plan.freeze_ms(&self.timing), Vec::new())),
+            DrillFault::KillNode => Step::Kill(fault(Duration::ZERO, Vec::new())),
+            DrillFault::FreezeNode => {
+                Step::Freeze(fault(plan.freeze_duration(&self.timing), Vec::new()))
+            }
             DrillFault::IsolateNode => {
                 let state = self.handle.state();
                 let spec =
                     state.resolve(state.task(&plan.task).ok_or_else(task_stopped)?.spec())?;
-                Step::Isolate(fault(MAX_ISOLATION_MS, addresses(&spec).concat()))
+                Step::Isolate(fault(MAX_ISOLATION, addresses(&spec).concat()))
             }
             DrillFault::DrainNode | DrillFault::KillLeader => return Ok(None),
         };
@@ -242,7 +248,7 @@ impl LeaderHandle {
         if let Some((victim, step)) = closing_step(&drill.plan) {
             let pb::DrillStepDone { frozen_ms, cut_connections, .. } =
                 self.complete_step(drill.id, victim, WAIT_TIMEOUT, || step.clone()).await?;
-            report = VictimReport { frozen_ms, cut_connections };
+            report = VictimReport { frozen_for: Duration::from_millis(frozen_ms), cut_connections };
         }
         sleep(SETTLE_INTERVAL).await;
         let plan = &drill.plan;
@@ -273,7 +279,7 @@ impl LeaderHandle {
             })
             .await?;
         drill.conclude(&done.findings.into_iter().map(findings).collect::<Vec<_>>());
-        drill.finish(clock::wall_ms());
+        drill.finish(clock::wall_now());
         self.store(drill).await.map_err(|_| DrillError::NotLeader)
     }
 
@@ -288,7 +294,7 @@ impl LeaderHandle {
 
     async fn store(&self, drill: &Drill) -> Result<(), ProposeError> {
         let kind = CommandKind::RecordDrill { drill: Arc::new(drill.clone()) };
-        self.handle.propose(RaftCommand::internal(clock::wall_ms(), kind)).await.map(drop)
+        self.handle.propose(RaftCommand::internal(clock::wall_now(), kind)).await.map(drop)
     }
 
     fn view<T>(

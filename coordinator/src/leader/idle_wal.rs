@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use tidewire_coordinator_core::{ClusterState, CommandKind, RaftCommand, Task};
 use tidewire_proto::node::v1::WeighWal;
-use tidewire_shared::{Fault, TaskId};
+use tidewire_shared::{Fault, MonotonicTime, TaskId};
 use tokio::time::timeout;
 
 use super::{LeaderHandle, LeaderTerm};
@@ -24,7 +24,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// of other tasks stale.
 const CONCURRENT_POLLS: usize = 4;
 /// A measurement is stale after about three missed rounds.
-const MEASUREMENT_TIMEOUT_MS: u64 = 15_000;
+const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 fn retains_wal(state: &ClusterState, task: &Task) -> bool {
     task.may_hold_wal() && !state.is_slot_taken_over(task)
@@ -32,13 +32,18 @@ fn retains_wal(state: &ClusterState, task: &Task) -> bool {
 
 impl LeaderTerm {
     /// Whether the task may retain WAL that no node is currently measuring.
-    pub(crate) fn wal_is_stale(&self, state: &ClusterState, task: &Task, now_ms: u64) -> bool {
+    pub(crate) fn wal_is_stale(
+        &self,
+        state: &ClusterState,
+        task: &Task,
+        now: MonotonicTime,
+    ) -> bool {
         let is_recent = self
-            .idle_wal_at_ms
+            .idle_wal_measured_at
             .get(task.id())
-            .is_some_and(|at_ms| now_ms.saturating_sub(*at_ms) < MEASUREMENT_TIMEOUT_MS);
-        let polled = self.observed.has_live_node(now_ms) && is_recent;
-        retains_wal(state, task) && !polled && !self.observed.is_streaming(task, now_ms)
+            .is_some_and(|at| now.since(*at) < MEASUREMENT_TIMEOUT);
+        let polled = self.observed.has_live_node(now) && is_recent;
+        retains_wal(state, task) && !polled && !self.observed.is_streaming(task, now)
     }
 }
 
@@ -100,14 +105,16 @@ impl LeaderHandle {
     }
 
     fn is_streaming(&self, task: &Task) -> bool {
-        self.lock().as_ref().is_some_and(|term| term.observed.is_streaming(task, clock::mono_ms()))
+        self.lock()
+            .as_ref()
+            .is_some_and(|term| term.observed.is_streaming(task, clock::monotonic_now()))
     }
 
     fn record_idle_wal(&self, task: &TaskId, bytes: u64) {
         if let Some(term) = self.lock().as_mut() {
             term.idle_wal.insert(task.clone(), bytes);
             term.idle_wal_errors.remove(task);
-            term.idle_wal_at_ms.insert(task.clone(), clock::mono_ms());
+            term.idle_wal_measured_at.insert(task.clone(), clock::monotonic_now());
         }
     }
 
@@ -126,7 +133,7 @@ impl LeaderHandle {
         if let Some(term) = self.lock().as_mut() {
             let is_idle = |id: &TaskId| idle.iter().any(|task| task.id() == id);
             term.idle_wal.retain(|id, _| is_idle(id));
-            term.idle_wal_at_ms.retain(|id, _| is_idle(id));
+            term.idle_wal_measured_at.retain(|id, _| is_idle(id));
             term.idle_wal_errors.retain(|id, _| is_idle(id));
             term.lost.retain(|id, _| is_idle(id));
         }
@@ -136,7 +143,8 @@ impl LeaderHandle {
         let (Some((shard, _)), Ok(node)) = (task.shards().next(), node.parse()) else { return };
         tracing::error!(task = %task.name(), %fault, "the slot was dropped at walBudget.limit");
         let kind = CommandKind::SlotDropped { shard, node, fault };
-        if let Err(error) = self.handle.propose(RaftCommand::internal(clock::wall_ms(), kind)).await
+        if let Err(error) =
+            self.handle.propose(RaftCommand::internal(clock::wall_now(), kind)).await
         {
             // The task's next start detects and reports the missing slot.
             tracing::warn!(%error, "could not record the dropped slot in the Raft log");

@@ -10,7 +10,7 @@ use tidewire_coordinator_core::{
     ClusterState, CommandKind, Indicators, LeaderTime, RaftCommand, Task, phase_of,
 };
 use tidewire_proto::task::v1::ShardReport;
-use tidewire_shared::{Counters, TaskId};
+use tidewire_shared::{Counters, MonotonicTime, TaskId, whole_millis};
 
 use super::observation::offset_lag;
 use super::{LeaderHandle, LeaderTerm};
@@ -19,13 +19,13 @@ use crate::clock;
 /// Interval between samples of the delay.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between Raft log entries.
-const MINUTE_MS: u64 = 60_000;
+const MINUTE: Duration = Duration::from_mins(1);
 
 /// Accumulates the current minute.
 #[derive(Debug)]
 struct Minute {
     term: u64,
-    since_ms: u64,
+    since: MonotonicTime,
     tasks: BTreeMap<TaskId, TaskMinute>,
 }
 
@@ -33,7 +33,7 @@ struct Minute {
 struct TaskMinute {
     /// The task's totals at the start of the minute.
     baseline: Counters,
-    longest_delay_ms: u64,
+    longest_delay: Duration,
 }
 
 impl LeaderHandle {
@@ -46,7 +46,7 @@ impl LeaderHandle {
             let Some(minutes) = self.sample_indicators(&mut minute) else { continue };
             let kind = CommandKind::RecordIndicators { minutes };
             if let Err(error) =
-                self.handle().propose(RaftCommand::internal(clock::wall_ms(), kind)).await
+                self.handle().propose(RaftCommand::internal(clock::wall_now(), kind)).await
             {
                 tracing::debug!(%error, "could not record indicators for the last minute");
             }
@@ -66,7 +66,7 @@ impl LeaderHandle {
         minute.take_if(|minute| minute.term != term.number);
         let running = minute.get_or_insert_with(|| Minute::start(&state, term, now));
         running.sample_delays(&state, term, now);
-        if now.mono_ms.saturating_sub(running.since_ms) < MINUTE_MS {
+        if now.monotonic.since(running.since) < MINUTE {
             return None;
         }
         let ran = state.tasks().filter(|task| task.started_before());
@@ -89,16 +89,16 @@ impl Minute {
     fn start(state: &ClusterState, term: &LeaderTerm, now: LeaderTime) -> Self {
         let tasks = state.tasks().map(|task| {
             let baseline = term.activity.task_totals(task.id()).counters;
-            (task.id().clone(), TaskMinute { baseline, longest_delay_ms: 0 })
+            (task.id().clone(), TaskMinute { baseline, longest_delay: Duration::ZERO })
         });
-        Self { term: term.number, since_ms: now.mono_ms, tasks: tasks.collect() }
+        Self { term: term.number, since: now.monotonic, tasks: tasks.collect() }
     }
 
     fn sample_delays(&mut self, state: &ClusterState, term: &LeaderTerm, now: LeaderTime) {
         for task in state.tasks() {
             if let Some(delay) = term.observed.delay(task, now) {
                 let minute = self.tasks.entry(task.id().clone()).or_default();
-                minute.longest_delay_ms = minute.longest_delay_ms.max(delay.ms);
+                minute.longest_delay = minute.longest_delay.max(delay.duration);
             }
         }
     }
@@ -112,18 +112,17 @@ impl Minute {
     ) -> Indicators {
         let minute = self.tasks.get(task.id()).copied().unwrap_or_default();
         let totals = term.activity.task_totals(task.id()).counters;
-        let elapsed_ms = now.mono_ms.saturating_sub(self.since_ms).max(1);
-        let per_second =
-            |end: u64, start| end.saturating_sub(start).saturating_mul(1_000) / elapsed_ms;
+        let millis = whole_millis(now.monotonic.since(self.since)).max(1);
+        let per_second = |end: u64, start| end.saturating_sub(start).saturating_mul(1_000) / millis;
         Indicators {
-            at_ms: now.wall_ms,
+            at_ms: now.wall.as_millis(),
             phase: phase_of(task, &term.observed),
-            delay_ms: minute.longest_delay_ms,
+            delay_ms: whole_millis(minute.longest_delay),
             records_per_second: per_second(totals.records, minute.baseline.records),
             bytes_per_second: per_second(totals.bytes, minute.baseline.bytes),
             lag: reports(task, term).map(offset_lag).sum(),
             wal_retained_bytes: match wal_bytes(task, &term.observed, &term.idle_wal) {
-                Some(bytes) if !term.wal_is_stale(state, task, now.mono_ms) => bytes,
+                Some(bytes) if !term.wal_is_stale(state, task, now.monotonic) => bytes,
                 _ => 0,
             },
         }

@@ -331,6 +331,7 @@ fn sanitize(name: &str) -> String {
 mod tests {
     use tidewire_coordinator_core::{CommandKind, RaftCommand, apply};
     use tidewire_document::Document;
+    use tidewire_shared::WallTime;
     use tidewire_shared::documents::spec::TableName;
 
     use super::*;
@@ -346,7 +347,8 @@ mod tests {
             Arc::new(Document::parse(&yaml).unwrap().spec)
         };
         let mut state = ClusterState::default();
-        let mut commit = |kind| apply(&mut state, &RaftCommand::internal(0, kind)).unwrap();
+        let mut commit =
+            |kind| apply(&mut state, &RaftCommand::internal(WallTime::default(), kind)).unwrap();
         commit(CommandKind::Bootstrap { cluster: "c1".parse().unwrap() });
         for (name, tables) in [("a", "public.a"), ("b", "sales.b"), ("c", "archive.*")] {
             let spec = spec(name, tables, "{schema}.{table}");

@@ -3,7 +3,7 @@
 //! Only the leader serves sessions, so such a cluster could replace no node. Nodes that find no
 //! leader keep calling all coordinators, which tells each coordinator whether nodes can reach it.
 
-use std::sync::atomic::Ordering;
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use super::LeaderHandle;
@@ -11,7 +11,7 @@ use crate::clock;
 
 /// For how long after a node's call this coordinator counts as reachable by nodes. A node that
 /// looks for the leader calls a follower within this time.
-const CONTACT_MS: u64 = 5_000;
+const CONTACT_PERIOD: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a failed leadership transfer. Each attempt holds proposals back and adds an
 /// audit entry.
@@ -20,13 +20,14 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 impl LeaderHandle {
     /// Records a heartbeat, or an attempt to open a session.
     pub(crate) fn record_node_contact(&self) {
-        self.node_contact_ms.store(clock::mono_ms(), Ordering::Relaxed);
+        *self.node_contact_at.lock().unwrap_or_else(PoisonError::into_inner) =
+            clock::monotonic_now();
     }
 
     /// Whether any node has called this coordinator recently.
     pub(crate) fn is_reached_by_nodes(&self) -> bool {
-        let age_ms = clock::mono_ms().saturating_sub(self.node_contact_ms.load(Ordering::Relaxed));
-        age_ms < self.contact_ms()
+        let contact_at = *self.node_contact_at.lock().unwrap_or_else(PoisonError::into_inner);
+        clock::monotonic_now().since(contact_at) < self.contact_period()
     }
 
     /// Transfers the leadership whenever the nodes reach a follower but not this leader. Runs until
@@ -40,7 +41,7 @@ impl LeaderHandle {
 
             // Wait and check again, because a node that a follower has just redirected may be about
             // to connect.
-            tokio::time::sleep(Duration::from_millis(self.contact_ms())).await;
+            tokio::time::sleep(self.contact_period()).await;
             let Some(follower) = self.better_leader().await else { continue };
 
             tracing::warn!(follower, "the nodes reach only followers; transferring the leadership");
@@ -62,7 +63,7 @@ impl LeaderHandle {
         self.handle.follower_reached_by_nodes().await
     }
 
-    fn contact_ms(&self) -> u64 {
-        CONTACT_MS.max(3 * self.timing.heartbeat_ms)
+    fn contact_period(&self) -> Duration {
+        CONTACT_PERIOD.max(3 * self.timing.heartbeat)
     }
 }

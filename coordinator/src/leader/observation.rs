@@ -1,5 +1,7 @@
 //! Converts shard reports to the core's observations, and positions to wire types.
 
+use std::time::Duration;
+
 use tidewire_coordinator_core as core;
 use tidewire_proto::node::v1::{Generation, RetiredShard};
 use tidewire_proto::position::v1::PositionHint as WireHint;
@@ -29,7 +31,7 @@ pub(super) fn observation(report: ShardReport) -> core::ShardObservation {
         },
         fault: report.fault,
         has_progressed: report.caught_up || report.counters.records > 0,
-        delay_ms: report.delay_ms,
+        delay: Duration::from_millis(report.delay_ms),
         wal_bytes: report.wal_retained_bytes,
         durable_lsn,
         hint,

@@ -3,17 +3,22 @@
 use tidewire_coordinator_core::leader::alert::wal_bytes;
 use tidewire_coordinator_core::leader::problems::TaskEvidence;
 use tidewire_coordinator_core::{ClusterState, LeaderTime, Task};
-use tidewire_shared::{Desired, Fault, Problem};
+use tidewire_shared::{Desired, Fault, MonotonicTime, Problem};
 
 use super::LeaderTerm;
 
 impl LeaderTerm {
     /// Returns why a task has failed, or what keeps one of its shards from delivering.
-    pub(crate) fn error(&self, state: &ClusterState, task: &Task, now_ms: u64) -> Option<Fault> {
+    pub(crate) fn error(
+        &self,
+        state: &ClusterState,
+        task: &Task,
+        now: MonotonicTime,
+    ) -> Option<Fault> {
         task.explained_fault()
-            .or_else(|| self.observed.awaited_upgrade(state, task, now_ms))
+            .or_else(|| self.observed.awaited_upgrade(state, task, now))
             .or_else(|| self.withheld_spec_fault(task))
-            .or_else(|| self.observed.shard_fault(task, now_ms))
+            .or_else(|| self.observed.shard_fault(task, now))
             .or_else(|| self.lost_slot_fault(task))
     }
 
@@ -34,16 +39,21 @@ impl LeaderTerm {
     }
 
     /// Returns what is wrong with a task, the most harmful first.
-    pub(crate) fn problems(&self, state: &ClusterState, task: &Task, now_ms: u64) -> Vec<Problem> {
+    pub(crate) fn problems(
+        &self,
+        state: &ClusterState,
+        task: &Task,
+        now: MonotonicTime,
+    ) -> Vec<Problem> {
         let wal_error = self.idle_wal_errors.get(task.id()).map(String::as_str);
         let evidence = TaskEvidence {
             state,
             task,
             observed: &self.observed,
-            error: self.error(state, task, now_ms),
+            error: self.error(state, task, now),
             wal_bytes: wal_bytes(task, &self.observed, &self.idle_wal),
-            wal_error: if self.wal_is_stale(state, task, now_ms) { wal_error } else { None },
-            now_ms,
+            wal_error: if self.wal_is_stale(state, task, now) { wal_error } else { None },
+            now,
         };
 
         let mut problems = evidence.problems();
@@ -53,11 +63,11 @@ impl LeaderTerm {
 
     /// Notes which problems each task has now.
     pub(crate) fn record_problems(&mut self, state: &ClusterState, now: LeaderTime) {
-        self.observed.problems.begin_round(state, now.wall_ms);
+        self.observed.problems.begin_round(state, now.wall);
         for task in state.tasks() {
-            let problems = self.problems(state, task, now.mono_ms);
-            let is_streaming = task.may_run() && self.observed.is_streaming(task, now.mono_ms);
-            self.observed.problems.record(task, &problems, is_streaming, now.wall_ms);
+            let problems = self.problems(state, task, now.monotonic);
+            let is_streaming = task.may_run() && self.observed.is_streaming(task, now.monotonic);
+            self.observed.problems.record(task, &problems, is_streaming, now.wall);
         }
     }
 }

@@ -62,7 +62,7 @@ impl LeaderHandle {
 
     fn round(&self, may_propose: bool) -> Vec<RaftCommand> {
         let leading = self.handle.leader_term();
-        let acked_ms = self.handle.quorum_acked_ms();
+        let acked_at = self.handle.quorum_acked_at();
         let now = clock::now();
         let mut guard = self.lock();
         // Read the state under the lock so that it includes the registration of every open session.
@@ -79,25 +79,25 @@ impl LeaderHandle {
             self.inherit_files(guard.insert(LeaderTerm::new(
                 number,
                 &state,
-                self.timing,
-                now.mono_ms,
+                *self.timing,
+                now.monotonic,
             )));
         }
         let Some(term) = guard.as_mut() else { return Vec::new() };
 
-        self.expire_files(term, now.mono_ms);
-        term.close_unknown(&state, now.mono_ms);
-        term.observed.tick(&state, now.mono_ms);
+        self.expire_files(term, now.monotonic);
+        term.close_unknown(&state, now.monotonic);
+        term.observed.tick(&state, now.monotonic);
         term.reports.retain(|node, _| state.node(node).is_some());
         term.withheld.retain(|shard, _| state.shard(shard).is_some());
 
         // Without a quorum, another leader may be active and this state may be stale.
-        if !may_renew(acked_ms, &self.timing, now.mono_ms) {
-            term.observed.restart_grace_period(now.mono_ms);
+        if !may_renew(acked_at, &self.timing, now.monotonic) {
+            term.observed.restart_grace_period(now.monotonic);
             return Vec::new();
         }
         let actions = reconcile(&state, &term.observed, now);
-        dispatch(term, &state, &self.vault, actions, may_propose, now.mono_ms)
+        dispatch(term, &state, &self.vault, actions, may_propose, now.monotonic)
     }
 
     /// Proposes the commands of a round concurrently, except that checkpoints are applied first:

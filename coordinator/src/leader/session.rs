@@ -11,7 +11,7 @@ use tidewire_proto::convert::{ConvertError, optional, parsed};
 use tidewire_proto::node::v1::to_node::Message;
 use tidewire_proto::node::v1::{Heartbeat, Kept, Lease, Registered, Released, ToNode};
 use tidewire_proto::task::v1::ShardReport as WireReport;
-use tidewire_shared::{Epoch, NodeName, ShardId, ShardReport};
+use tidewire_shared::{Epoch, NodeName, ShardId, ShardReport, whole_millis};
 use tokio::sync::mpsc;
 
 use super::LeaderHandle;
@@ -76,7 +76,7 @@ impl LeaderHandle {
         let instance = node.instance;
         self.check_admission(&name, instance)?;
 
-        let command = RaftCommand::internal(clock::wall_ms(), CommandKind::RegisterNode { node });
+        let command = RaftCommand::internal(clock::wall_now(), CommandKind::RegisterNode { node });
         match self.handle.propose(command).await {
             Ok(_) => {}
             Err(ProposeError::NotLeader(_)) => return Err(OpenError::NotLeader),
@@ -87,8 +87,8 @@ impl LeaderHandle {
         let cluster = self.handle.identity().cluster.to_string();
         let registered = Registered {
             cluster_id: cluster,
-            heartbeat_interval_ms: self.timing.heartbeat_ms,
-            lease_ms: self.timing.lease_ms,
+            heartbeat_interval_ms: whole_millis(self.timing.heartbeat),
+            lease_ms: whole_millis(self.timing.lease),
             accepts_table_changes: true,
         };
         let (sender, inbox) = mpsc::channel(OUTBOX_MAX);
@@ -100,7 +100,12 @@ impl LeaderHandle {
         let mut term = self.lock();
         let term = term.as_mut().ok_or(OpenError::NotLeader)?;
         let serial = term.next_serial();
-        term.observed.session_opened(name.clone(), instance, supported_version, clock::mono_ms());
+        term.observed.session_opened(
+            name.clone(),
+            instance,
+            supported_version,
+            clock::monotonic_now(),
+        );
         term.observed.set_location(&name, location);
         term.sessions.insert(name.clone(), NodeOutbox { serial, instance, sender });
 
@@ -112,7 +117,7 @@ impl LeaderHandle {
     fn check_admission(&self, name: &NodeName, instance: u64) -> Result<(), OpenError> {
         let term = self.lock();
         let term = term.as_ref().ok_or(OpenError::NotLeader)?;
-        admit(&term.observed, name, instance, clock::mono_ms())
+        admit(&term.observed, name, instance, clock::monotonic_now())
             .map_err(|rejection| OpenError::Refused(Box::new(rejection)))
     }
 
@@ -122,7 +127,7 @@ impl LeaderHandle {
         let Some(term) = term.as_mut() else { return };
         if term.sessions.get(&key.node).is_some_and(|outbox| outbox.serial == key.serial) {
             term.sessions.remove(&key.node);
-            term.observed.session_closed(&key.node, key.instance, cause, clock::mono_ms());
+            term.observed.session_closed(&key.node, key.instance, cause, clock::monotonic_now());
             tracing::info!(node = %key.node, ?cause, "session closed");
             self.wake();
         }
@@ -166,9 +171,9 @@ impl LeaderHandle {
             observations.insert(report.shard.clone(), observation(report));
         }
 
-        let wall_ms = clock::wall_ms();
-        let acked_ms = self.handle.quorum_acked_ms();
-        let now_ms = clock::mono_ms();
+        let received_at = clock::wall_now();
+        let acked_at = self.handle.quorum_acked_at();
+        let now = clock::monotonic_now();
         let mut term = self.lock();
         let Some(term) = term.as_mut() else { return Ok(false) };
         let Some(outbox) =
@@ -188,12 +193,12 @@ impl LeaderHandle {
         }
         let state = self.handle.state();
 
-        if may_renew(acked_ms, &self.timing, now_ms) {
+        if may_renew(acked_at, &self.timing, now) {
             let stored = stored_checkpoints(&state, key, &observations);
             let lease = Message::Lease(Lease {
                 sequence: heartbeat.sequence,
                 kept: stored,
-                sent_at_ms: Some(wall_ms),
+                sent_at_ms: Some(received_at.as_millis()),
             });
             // If the node's queue is full, its lease is not renewed.
             drop(outbox.sender.try_send(Ok(ToNode { message: Some(lease) })));
@@ -203,9 +208,10 @@ impl LeaderHandle {
             session.shards.as_ref().is_none_or(|previous| shards_changed(previous, &observations))
         });
         if let Some(sent_at_ms) = heartbeat.sent_at_ms {
-            term.observed.set_clock_offset(&key.node, sent_at_ms.saturating_sub(wall_ms));
+            term.observed
+                .set_clock_offset(&key.node, sent_at_ms.saturating_sub(received_at.as_millis()));
         }
-        term.observed.heartbeat(&key.node, key.instance, observations, now_ms);
+        term.observed.heartbeat(&key.node, key.instance, observations, now);
         term.reports.insert(key.node.clone(), reports);
         for (shard, reading) in readings {
             term.activity.record_reading(&state, &shard, reading);
@@ -255,7 +261,7 @@ impl LeaderHandle {
     /// Drains a node that is shutting down.
     pub(crate) async fn leaving(&self, key: &SessionKey) {
         let kind = CommandKind::DrainNode { node: key.node.clone(), cause: DrainCause::Leaving };
-        let drained = self.handle.propose(RaftCommand::internal(clock::wall_ms(), kind)).await;
+        let drained = self.handle.propose(RaftCommand::internal(clock::wall_now(), kind)).await;
         if let Err(error) = drained {
             tracing::warn!(node = %key.node, %error, "could not drain a node that is shutting down; the node must retry");
         }

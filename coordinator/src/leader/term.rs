@@ -11,7 +11,7 @@ use tidewire_coordinator_core::{
 use tidewire_proto::node::v1::work_done::Outcome;
 use tidewire_proto::node::v1::{ToNode, WorkOrder};
 use tidewire_proto::task::v1::ShardReport;
-use tidewire_shared::{Fault, NodeName, ShardId, SourceFailover, Survival, TaskId};
+use tidewire_shared::{Fault, MonotonicTime, NodeName, ShardId, SourceFailover, Survival, TaskId};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::observation::lag;
@@ -37,7 +37,7 @@ pub(crate) struct LeaderTerm {
     /// Last measured WAL retention, in bytes, of each task that is not streaming.
     pub(crate) idle_wal: BTreeMap<TaskId, u64>,
     /// When each value of `idle_wal` was measured, on the monotonic clock.
-    pub(super) idle_wal_at_ms: BTreeMap<TaskId, u64>,
+    pub(super) idle_wal_measured_at: BTreeMap<TaskId, MonotonicTime>,
     /// Why the last measurement of a task's retained WAL has failed.
     pub(super) idle_wal_errors: BTreeMap<TaskId, String>,
     /// Errors of the tasks that are not streaming and whose slot a WAL measurement has found to be
@@ -90,18 +90,18 @@ impl LeaderTerm {
         number: u64,
         state: &ClusterState,
         timing: LeaderTiming,
-        now_ms: u64,
+        now: MonotonicTime,
     ) -> Self {
         Self {
             number,
-            observed: ObservedCluster::new(timing, now_ms),
+            observed: ObservedCluster::new(timing, now),
             sessions: BTreeMap::new(),
             workers: BTreeMap::new(),
             orders: BTreeMap::new(),
             reports: BTreeMap::new(),
             withheld: BTreeMap::new(),
             idle_wal: BTreeMap::new(),
-            idle_wal_at_ms: BTreeMap::new(),
+            idle_wal_measured_at: BTreeMap::new(),
             idle_wal_errors: BTreeMap::new(),
             lost: BTreeMap::new(),
             alerts: AlertEvaluator::default(),
@@ -118,13 +118,13 @@ impl LeaderTerm {
 
     /// Closes the sessions of nodes that were removed while registering and would therefore never
     /// be assigned shards. These nodes reconnect and register again.
-    pub(super) fn close_unknown(&mut self, state: &ClusterState, now_ms: u64) {
+    pub(super) fn close_unknown(&mut self, state: &ClusterState, now: MonotonicTime) {
         let observed = &mut self.observed;
         self.sessions.retain(|node, outbox| {
             let is_known = state.node(node).is_some();
             if !is_known {
                 tracing::info!(%node, "node was removed and must register again");
-                observed.session_closed(node, outbox.instance, CloseCause::Other, now_ms);
+                observed.session_closed(node, outbox.instance, CloseCause::Other, now);
             }
             is_known
         });
@@ -137,24 +137,28 @@ impl LeaderTerm {
 
     /// Returns a task's lag in WAL bytes or source offsets, if live owners report it for every
     /// shard.
-    pub(crate) fn lag(&self, task: &Task, now_ms: u64) -> Option<u64> {
-        self.live_reports(task, now_ms)
+    pub(crate) fn lag(&self, task: &Task, now: MonotonicTime) -> Option<u64> {
+        self.live_reports(task, now)
             .try_fold(0_u64, |sum, report| Some(sum.saturating_add(lag(report?)?)))
     }
 
     /// Returns whether a PostgreSQL task would survive a failover of its source.
-    pub(crate) fn survival(&self, task: &Task, now_ms: u64) -> Survival {
+    pub(crate) fn survival(&self, task: &Task, now: MonotonicTime) -> Survival {
         let reported =
-            self.live_reports(task, now_ms).find_map(|report| report?.source_failover.clone());
+            self.live_reports(task, now).find_map(|report| report?.source_failover.clone());
         let failover = reported.and_then(|failover| SourceFailover::try_from(failover).ok());
         failover.map_or(Survival::Unknown, |failover| failover.survives)
     }
 
     /// Returns the report of each shard, if its current owner is live and has sent one.
-    fn live_reports(&self, task: &Task, now_ms: u64) -> impl Iterator<Item = Option<&ShardReport>> {
+    fn live_reports(
+        &self,
+        task: &Task,
+        now: MonotonicTime,
+    ) -> impl Iterator<Item = Option<&ShardReport>> {
         task.shards().map(move |(id, shard)| {
             let node = &shard.assignment()?.node;
-            let is_live = self.observed.liveness(node, now_ms) == NodeLiveness::Live;
+            let is_live = self.observed.liveness(node, now) == NodeLiveness::Live;
             self.report(node, &id).filter(|report| is_live && report.epoch == shard.epoch().0)
         })
     }
@@ -163,11 +167,16 @@ impl LeaderTerm {
 #[cfg(test)]
 mod tests {
     use tidewire_coordinator_core::{CommandKind, NodeRegistration, RaftCommand, apply};
+    use tidewire_shared::WallTime;
 
     use super::*;
 
+    fn at(millis: i64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
+    }
+
     fn term(number: u64) -> LeaderTerm {
-        LeaderTerm::new(number, &ClusterState::default(), LeaderTiming::default(), 0)
+        LeaderTerm::new(number, &ClusterState::default(), LeaderTiming::default(), at(0))
     }
 
     #[test]
@@ -191,18 +200,18 @@ mod tests {
             pid: 1,
         };
         for kind in [CommandKind::Bootstrap { cluster }, CommandKind::RegisterNode { node }] {
-            apply(&mut state, &RaftCommand::internal(0, kind)).expect("applied");
+            apply(&mut state, &RaftCommand::internal(WallTime::default(), kind)).expect("applied");
         }
         let mut term = term(1);
         let inboxes = names.clone().map(|name| {
             let (sender, inbox) = mpsc::channel(1);
-            term.observed.session_opened(name.clone(), 1, 1, 0);
+            term.observed.session_opened(name.clone(), 1, 1, at(0));
             term.sessions.insert(name, NodeOutbox { serial: 1, instance: 1, sender });
             inbox
         });
-        term.close_unknown(&state, 5);
+        term.close_unknown(&state, at(5));
         assert_eq!(inboxes.map(|inbox| inbox.is_closed()), [false, true]);
-        let closed = names.map(|name| term.observed.session(&name).and_then(|it| it.closed_ms));
-        assert_eq!(closed, [None, Some(5)]);
+        let closed = names.map(|name| term.observed.session(&name).and_then(|it| it.closed_at));
+        assert_eq!(closed, [None, Some(at(5))]);
     }
 }

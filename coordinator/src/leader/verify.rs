@@ -8,7 +8,9 @@ use tidewire_proto::node::v1::{Verify, VerifyStart};
 use tidewire_proto::task::v1::ShardReport;
 use tidewire_proto::verify::v1::{VerifyTaskRequest, VerifyTaskResponse};
 use tidewire_shared::status::precheck::CheckItem;
-use tidewire_shared::{Fault, FaultKind, NodeName, Phase, Remedy, TableReport, TaskId, TopicHold};
+use tidewire_shared::{
+    Fault, FaultKind, NodeName, Phase, Remedy, TableReport, TaskId, TopicHold, WallTime,
+};
 
 use super::neighbours::other_topics;
 use super::work::copy_shards;
@@ -26,7 +28,7 @@ pub(crate) struct RemoteVerification {
     node: NodeName,
     task: TaskId,
     revision: u64,
-    began_at_ms: i64,
+    began_at: WallTime,
 }
 
 impl RemoteVerification {
@@ -56,7 +58,7 @@ impl RemoteVerification {
         }
         let term = leader.lock();
         let term = term.as_ref().ok_or(WorkError::NotLeader)?;
-        Ok(term.observed.tables(task, clock::mono_ms()).to_vec())
+        Ok(term.observed.tables(task, clock::monotonic_now()).to_vec())
     }
 
     /// Starts to verify a task. `tables` are the reported tables of a CDC task, and empty for a
@@ -110,19 +112,12 @@ impl RemoteVerification {
             cut_over_topics: cut_over.map(|(topic, _)| topic.clone()).collect(),
             ..start
         };
-        let began_at_ms = clock::wall_ms();
+        let began_at = clock::wall_now();
         let id = rand::random();
         let order = Verify { id, start: Some(start), ..Verify::default() };
         let started = in_time(Box::pin(send_start(&leader, task, order))).await?;
         let node = started.node.parse().map_err(|_| WorkError::ResponseLost)?;
-        Ok(Self {
-            leader,
-            id,
-            node,
-            task: task.id().clone(),
-            revision: task.revision(),
-            began_at_ms,
-        })
+        Ok(Self { leader, id, node, task: task.id().clone(), revision: task.revision(), began_at })
     }
 
     /// Returns the node's progress, and the comparisons that finished since the last call.
@@ -147,7 +142,7 @@ impl RemoteVerification {
     /// Stores the verdicts on the copied topics in an update, except those that may soon be known.
     pub(crate) async fn record(&self, update: &VerifyTaskResponse) {
         let topics = update.topics.iter().filter(|topic| !topic.is_transient).cloned().collect();
-        self.leader.record_verdicts(&self.task, self.began_at_ms, topics).await;
+        self.leader.record_verdicts(&self.task, self.began_at, topics).await;
     }
 
     /// Stops the verification without waiting for the node to notice that the polls have ended.

@@ -23,7 +23,7 @@ pub(super) fn collect(
     let facts = facts(task, &term.observed, &term.idle_wal, now);
     scrape.add(leader::TASK_PHASE, [name, facts.phase.as_str()], true);
     scrape.add(leader::TASK_HEALTH, [name, facts.health.as_str()], true);
-    collect_problems(scrape, name, &term.problems(state, task, now.mono_ms));
+    collect_problems(scrape, name, &term.problems(state, task, now.monotonic));
     let file = term.observed.files().status(task);
     scrape.add(leader::TASK_FILE_DIFFERS, [name], file.map(|file| file.differs));
 
@@ -34,29 +34,29 @@ pub(super) fn collect(
     }
 
     let delay = term.observed.delay(task, now).filter(|delay| delay.basis != DelayBasis::Unknown);
-    scrape.add(leader::TASK_DELAY, [name], delay.map(|delay| Duration::from_millis(delay.ms)));
+    scrape.add(leader::TASK_DELAY, [name], delay.map(|delay| delay.duration));
     let source = task.spec().as_postgres().map(|spec| &spec.source);
     let lag = if source.is_some() { leader::TASK_LAG_BYTES } else { leader::TASK_LAG_OFFSETS };
-    scrape.add(lag, [name], term.lag(task, now.mono_ms));
+    scrape.add(lag, [name], term.lag(task, now.monotonic));
 
     if let Some(source) = source
         && task.may_hold_wal()
         && !state.is_slot_taken_over(task)
     {
-        if !term.wal_is_stale(state, task, now.mono_ms) {
+        if !term.wal_is_stale(state, task, now.monotonic) {
             scrape.add(leader::TASK_WAL_RETAINED, [name], facts.wal_bytes);
         }
         scrape.add(leader::TASK_WAL_BUDGET, [name, "warn"], source.wal_budget.warn.0);
         scrape.add(leader::TASK_WAL_BUDGET, [name, "limit"], source.wal_budget.limit.0);
-        let survives = term.survival(task, now.mono_ms).to_string();
+        let survives = term.survival(task, now.monotonic).to_string();
         scrape.add(leader::TASK_SOURCE_FAILOVER, [name, &survives], true);
     }
 
-    let is_streaming = task.may_run() && term.observed.is_streaming(task, now.mono_ms);
+    let is_streaming = task.may_run() && term.observed.is_streaming(task, now.monotonic);
     if is_streaming || object_fault.is_some() {
         match source {
-            Some(_) => collect_tables(scrape, name, term.observed.tables(task, now.mono_ms)),
-            None => collect_topics(scrape, name, term.observed.topic_problems(task, now.mono_ms)),
+            Some(_) => collect_tables(scrape, name, term.observed.tables(task, now.monotonic)),
+            None => collect_topics(scrape, name, term.observed.topic_problems(task, now.monotonic)),
         }
     }
     if source.is_none() {
@@ -77,7 +77,7 @@ pub(super) fn collect(
 fn awaits_first_heartbeat(task: &Task, term: &LeaderTerm, now: LeaderTime) -> bool {
     task.shards().filter_map(|(_, shard)| shard.assignment()).any(|owner| {
         term.observed.session(&owner.node).is_none_or(|session| session.shards.is_none())
-            && term.observed.liveness(&owner.node, now.mono_ms) != NodeLiveness::Gone
+            && term.observed.liveness(&owner.node, now.monotonic) != NodeLiveness::Gone
     })
 }
 

@@ -162,6 +162,7 @@ fn checksum(version: u16, length: u32, body: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     use tidewire_coordinator_core::{RaftCommand, apply};
+    use tidewire_shared::WallTime;
 
     use super::*;
 
@@ -199,7 +200,7 @@ mod tests {
             (CommandKind::RaiseClusterVersion { version: 6 }, 12),
             (CommandKind::RaiseClusterVersion { version: 7 }, 13),
         ] {
-            apply(&mut state, &RaftCommand::internal(0, kind)).expect("done");
+            apply(&mut state, &RaftCommand::internal(WallTime::default(), kind)).expect("done");
             let bytes = encode_state(&state).expect("encode");
             assert_eq!(read_envelope(&bytes).expect("an envelope").0, format);
             assert_eq!(decode_state(&bytes).expect("decode"), state);

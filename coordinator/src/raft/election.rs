@@ -80,7 +80,7 @@ impl RaftHandle {
             && self
                 .membership()
                 .voter_ids()
-                .any(|voter| self.is_recent(self.contacts.acked_ms(voter)))
+                .any(|voter| self.is_recent(self.contacts.acked_at(voter)))
     }
 
     async fn step_down(&self) {

@@ -13,7 +13,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, VoteRequest, VoteResponse,
 };
 use tidewire_coordinator_core::{ClusterState, CommandOutcome, CommandRejection, RaftCommand};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, MonotonicTime};
 use tidewire_tls::Dialer;
 use tokio::sync::{Mutex, RwLock, watch};
 
@@ -105,7 +105,7 @@ pub(crate) struct RaftHandle {
     pub(super) term_start: Arc<AtomicU64>,
     pub(super) contacts: PeerContacts,
     /// When this process last accepted an `AppendEntries` request, on the monotonic clock.
-    pub(super) followed_ms: watch::Sender<Option<u64>>,
+    pub(super) followed_at: watch::Sender<Option<MonotonicTime>>,
     pub(super) dialer: Dialer,
     pub(super) channels: PeerChannels,
     /// Held for the duration of a membership change or leadership transfer.
@@ -248,23 +248,30 @@ impl RaftHandle {
     ///
     /// The time comes from the responses and uses the clock that includes suspended time, so a
     /// leader that was frozen immediately sees that its quorum is stale.
-    pub(crate) fn quorum_acked_ms(&self) -> Option<u64> {
+    pub(crate) fn quorum_acked_at(&self) -> Option<MonotonicTime> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         if !is_leader(&metrics) {
             return None;
         }
         let configs = metrics.membership_config.membership().get_joint_config();
-        configs.iter().map(|voters| self.majority_acked_ms(metrics.id, voters)).min().flatten()
+        configs.iter().map(|voters| self.majority_acked_at(metrics.id, voters)).min().flatten()
     }
 
     /// Returns the send time of the latest message that a majority of `voters` acknowledged.
-    fn majority_acked_ms(&self, own_id: MemberId, voters: &BTreeSet<MemberId>) -> Option<u64> {
+    fn majority_acked_at(
+        &self,
+        own_id: MemberId,
+        voters: &BTreeSet<MemberId>,
+    ) -> Option<MonotonicTime> {
         let mut times = Vec::with_capacity(voters.len());
         for &id in voters {
-            let acked_ms =
-                if id == own_id { Some(clock::mono_ms()) } else { self.contacts.acked_ms(id) };
-            times.push(acked_ms);
+            let acked_at = if id == own_id {
+                Some(clock::monotonic_now())
+            } else {
+                self.contacts.acked_at(id)
+            };
+            times.push(acked_at);
         }
         times.sort_unstable_by(|a, b| b.cmp(a));
         times.get(voters.len() / 2).copied().flatten()
@@ -324,7 +331,7 @@ impl RaftHandle {
         use AppendEntriesResponse::{PartialSuccess, Success};
         let response = self.raft.append_entries(message).await?;
         if matches!(response, Success | PartialSuccess(_)) {
-            self.followed_ms.send_replace(Some(clock::mono_ms()));
+            self.followed_at.send_replace(Some(clock::monotonic_now()));
         }
         Ok(response)
     }
@@ -332,19 +339,16 @@ impl RaftHandle {
     /// Whether a leader has replicated to this process recently. After a restart, Raft names the
     /// leader from the stored vote even if that leader is gone.
     pub(crate) fn is_replicated_to(&self) -> bool {
-        self.is_recent(*self.followed_ms.borrow())
+        self.is_recent(*self.followed_at.borrow())
     }
 
     /// Whether this coordinator has recently heard from a leader, or leads a quorum itself.
     pub(crate) fn has_live_leader(&self) -> bool {
-        self.is_replicated_to() || self.is_recent(self.quorum_acked_ms())
+        self.is_replicated_to() || self.is_recent(self.quorum_acked_at())
     }
 
-    pub(super) fn is_recent(&self, at_ms: Option<u64>) -> bool {
-        at_ms.is_some_and(|at_ms| {
-            let age = Duration::from_millis(clock::mono_ms().saturating_sub(at_ms));
-            age < self.contact_timeout()
-        })
+    pub(super) fn is_recent(&self, at: Option<MonotonicTime>) -> bool {
+        at.is_some_and(|at| clock::monotonic_now().since(at) < self.contact_timeout())
     }
 
     /// Returns how long a member may be silent before it counts as unreachable. A slow disk extends

@@ -216,7 +216,7 @@ impl MembershipPermit<'_> {
         let object = format!("coordinator {name}");
         tracing::info!(by = self.by, refused, "{object}: {action}");
         let kind = CommandKind::RecordAction { object, action: action.to_owned(), refused };
-        let command = RaftCommand { request_id, ..RaftCommand::internal(clock::wall_ms(), kind) };
+        let command = RaftCommand { request_id, ..RaftCommand::internal(clock::wall_now(), kind) };
         match self.handle.propose(command.requested_by(self.by)).await {
             // Cluster version 1 rejects the entry. The change must still be possible, because a
             // dead member prevents finalizing the upgrade.

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tidewire_proto::raft::v1::Envelope;
 use tidewire_proto::raft::v1::raft_service_client::RaftServiceClient;
 use tidewire_proto::transport::raft_client;
-use tidewire_shared::{ClusterId, Fault};
+use tidewire_shared::{ClusterId, Fault, MonotonicTime};
 use tidewire_tls::{Dialer, dns_problem};
 use tonic::Code;
 use tonic::transport::Channel;
@@ -55,9 +55,9 @@ pub(crate) struct PeerContacts(Arc<Mutex<BTreeMap<MemberId, PeerContact>>>);
 #[derive(Clone, Copy, Debug, Default)]
 struct PeerContact {
     /// When the latest response arrived.
-    responded_ms: Option<u64>,
+    responded_at: Option<MonotonicTime>,
     /// Send time of the latest request for which the peer accepted this coordinator as leader.
-    acked_ms: Option<u64>,
+    acked_at: Option<MonotonicTime>,
     outage: PeerOutage,
 }
 
@@ -79,7 +79,7 @@ impl PeerContacts {
         RaftMember { name, address }: &RaftMember,
     ) {
         let recovered = self.update(peer, |contact| {
-            contact.responded_ms = Some(clock::mono_ms());
+            contact.responded_at = Some(clock::monotonic_now());
             contact.outage.end()
         });
         if recovered {
@@ -90,7 +90,7 @@ impl PeerContacts {
     /// Records a failed request, and logs the outage if a report is due.
     pub(super) fn record_failure(&self, peer: MemberId, member: &RaftMember, error: &str) {
         if let Some(failed_requests) =
-            self.update(peer, |contact| contact.outage.fail(clock::mono_ms()))
+            self.update(peer, |contact| contact.outage.fail(clock::monotonic_now()))
         {
             let RaftMember { name, address } = member;
             let error = dns_problem(address).unwrap_or_else(|| error.to_owned());
@@ -100,14 +100,14 @@ impl PeerContacts {
 
     /// Returns the time since the peer's last response, or `None` if it has never responded.
     pub(crate) fn age(&self, peer: MemberId) -> Option<Duration> {
-        let responded_ms = self.get(peer).responded_ms?;
-        Some(Duration::from_millis(clock::mono_ms().saturating_sub(responded_ms)))
+        let responded_at = self.get(peer).responded_at?;
+        Some(clock::monotonic_now().since(responded_at))
     }
 
     /// Returns the send time of the latest request for which the peer accepted this coordinator as
     /// leader.
-    pub(crate) fn acked_ms(&self, peer: MemberId) -> Option<u64> {
-        self.get(peer).acked_ms
+    pub(crate) fn acked_at(&self, peer: MemberId) -> Option<MonotonicTime> {
+        self.get(peer).acked_at
     }
 }
 
@@ -171,13 +171,13 @@ impl PeerConnection {
         request: AppendEntriesRequest<TypeConfig>,
         timeout: Duration,
     ) -> AppendResult {
-        let sent_ms = Some(clock::mono_ms());
+        let sent_at = Some(clock::monotonic_now());
         let format = codec::format_of_entries(&request.entries);
         let response = self.call(RPCTypes::AppendEntries, format, request, timeout).await?;
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             self.network
                 .contacts
-                .update(self.target, |contact| contact.acked_ms = contact.acked_ms.max(sent_ms));
+                .update(self.target, |contact| contact.acked_at = contact.acked_at.max(sent_at));
         }
         Ok(response)
     }

@@ -1,7 +1,11 @@
 //! Decides when failed requests to a peer are logged: at most once a minute, even if the peer
 //! flaps.
 
-const REPORT_INTERVAL_MS: u64 = 60_000;
+use std::time::Duration;
+
+use tidewire_shared::MonotonicTime;
+
+const REPORT_INTERVAL: Duration = Duration::from_mins(1);
 /// Number of consecutive failures from which an outage is logged. Fewer are normal under load.
 const FAILURES_MIN: u64 = 3;
 
@@ -10,18 +14,18 @@ const FAILURES_MIN: u64 = 3;
 pub(super) struct PeerOutage {
     failures: u64,
     reported: bool,
-    next_report_ms: u64,
+    next_report_at: MonotonicTime,
 }
 
 impl PeerOutage {
     /// Counts a failure. Returns the number of consecutive failures if a warning is due.
-    pub(super) fn fail(&mut self, now_ms: u64) -> Option<u64> {
+    pub(super) fn fail(&mut self, now: MonotonicTime) -> Option<u64> {
         self.failures += 1;
-        if self.failures < FAILURES_MIN || now_ms < self.next_report_ms {
+        if self.failures < FAILURES_MIN || now < self.next_report_at {
             return None;
         }
         self.reported = true;
-        self.next_report_ms = now_ms + REPORT_INTERVAL_MS;
+        self.next_report_at = now + REPORT_INTERVAL;
         Some(self.failures)
     }
 
@@ -36,13 +40,17 @@ impl PeerOutage {
 mod tests {
     use super::*;
 
+    fn at(second: i64) -> MonotonicTime {
+        MonotonicTime::from_millis(second * 1_000)
+    }
+
     #[test]
     fn outage_is_reported_once_a_minute_and_its_end_once() {
         let mut outage = PeerOutage::default();
-        let reports: Vec<_> = (0..130).filter_map(|second| outage.fail(second * 1_000)).collect();
+        let reports: Vec<_> = (0..130).filter_map(|second| outage.fail(at(second))).collect();
         assert_eq!(reports, [3, 63, 123]);
         assert!(outage.end());
-        assert!((130..140).all(|second| outage.fail(second * 1_000).is_none()), "flapping");
+        assert!((130..140).all(|second| outage.fail(at(second)).is_none()), "flapping");
         assert!(!outage.end());
     }
 }

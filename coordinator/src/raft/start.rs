@@ -4,11 +4,12 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::storage::RaftLogStorage;
 use openraft::{SnapshotPolicy, StorageHelper};
 use tidewire_coordinator_core::ClusterState;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, whole_millis};
 use tidewire_tls::Dialer;
 
 use super::channels::PeerChannels;
@@ -34,7 +35,7 @@ const ENTRIES_KEPT: u64 = 1_000;
 /// Size of a snapshot chunk.
 const CHUNK_BYTES: u64 = 1 << 20;
 /// Timeout for sending one snapshot chunk.
-const CHUNK_TIMEOUT_MS: u64 = 10_000;
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A coordinator's persistent storage.
 #[derive(Debug)]
@@ -150,7 +151,7 @@ impl RaftStores {
             state,
             term_start,
             contacts,
-            followed_ms: tokio::sync::watch::Sender::default(),
+            followed_at: tokio::sync::watch::Sender::default(),
             dialer: dialer.clone(),
             channels: PeerChannels::default(),
             changes: Arc::default(),
@@ -188,7 +189,7 @@ fn settings(timing: &TimingConfig) -> Result<openraft::Config, Fault> {
         heartbeat_interval: timing.raft_heartbeat.0,
         election_timeout_min: timing.election_min.0,
         election_timeout_max: timing.election_max.0,
-        install_snapshot_timeout: CHUNK_TIMEOUT_MS,
+        install_snapshot_timeout: whole_millis(CHUNK_TIMEOUT),
         snapshot_max_chunk_size: CHUNK_BYTES,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(ENTRIES_PER_SNAPSHOT),
         max_in_snapshot_log_to_keep: ENTRIES_KEPT,

@@ -15,7 +15,7 @@ use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload, RaftLogReader};
 use tempfile::TempDir;
 use tidewire_coordinator_core::{ClusterState, CommandKind, RaftCommand};
-use tidewire_shared::Period;
+use tidewire_shared::{Period, WallTime};
 use tidewire_tls::Dialer;
 
 use super::codec;
@@ -71,13 +71,14 @@ async fn start_leader(directory: &Path) -> RaftHandle {
     let leader = start(directory, 1).await.expect("start");
     leader.raft.wait(None).current_leader(1, "election").await.expect("election");
     let bootstrap = CommandKind::Bootstrap { cluster: leader.identity().cluster.clone() };
-    leader.propose(RaftCommand::internal(0, bootstrap)).await.expect("bootstrap");
+    leader.propose(RaftCommand::internal(WallTime::default(), bootstrap)).await.expect("bootstrap");
     leader
 }
 
 fn entry(index: u64) -> RaftEntry {
     let cluster = "c1".parse().expect("cluster id");
-    let command = RaftCommand::internal(7, CommandKind::Bootstrap { cluster });
+    let command =
+        RaftCommand::internal(WallTime::from_millis(7), CommandKind::Bootstrap { cluster });
     RaftEntry {
         log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
         payload: EntryPayload::Normal(Proposal::Command(Box::new(command))),

@@ -1,5 +1,7 @@
 //! Calls every RPC in the descriptors with every kind of credential, at the leader and a follower.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use http_body_util::Full;
@@ -15,6 +17,7 @@ use tidewire_proto::membership::v1::membership_service_client::MembershipService
 use tidewire_proto::node::v1::{ConfirmOwnershipRequest, FromNode, Register, WorkDone, from_node};
 use tidewire_proto::raft::v1::{Envelope, JoinRequest};
 use tidewire_proto::transport::{node_client, raft_client, revocation_fault};
+use tidewire_shared::whole_millis;
 use tidewire_tls::{CertificateRole, ClusterTlsMode};
 use tonic::body::Body;
 use tonic::transport::Channel;
@@ -30,7 +33,7 @@ const UNDECODABLE: &[u8] = &[0, 0, 0, 0, 1, 0xff];
 /// A gRPC frame with an empty message.
 const EMPTY: &[u8] = &[0; 5];
 
-const HOUR_MS: u64 = 3_600_000;
+const HOUR: Duration = Duration::from_hours(1);
 
 const NODE: &str = "node certificate";
 const COORDINATOR: &str = "coordinator certificate";
@@ -112,8 +115,11 @@ fn member_channel(cluster: &SecureGroup, at: &str, role: CertificateRole, name: 
     cluster.group.member_dialer(role, name).channel(&cluster.group.address(at)).expect("a channel")
 }
 
-async fn join_token(cluster: &SecureGroup, role: &str, ttl_ms: u64) -> CreateJoinTokenResponse {
-    let request = with_token(&cluster.admin, CreateJoinTokenRequest { role: role.into(), ttl_ms });
+async fn join_token(cluster: &SecureGroup, role: &str, ttl: Duration) -> CreateJoinTokenResponse {
+    let request = with_token(
+        &cluster.admin,
+        CreateJoinTokenRequest { role: role.into(), ttl_ms: whole_millis(ttl) },
+    );
     let mut client = EnrollmentServiceClient::new(cluster.group.channel("c1"));
     client.create_join_token(request).await.expect(role).into_inner()
 }
@@ -124,12 +130,13 @@ async fn credentials(cluster: &SecureGroup, at: &str) -> Vec<Credential> {
     tokens.push(("expired", cluster.create("expired", "admin", "1ms").await));
     tokens.push(("revoked", cluster.create("revoked", "admin", "").await));
     cluster.revoke("revoked").await;
-    tokens.push(("expired join", join_token(cluster, "node", 1).await.secret));
-    let revoked = join_token(cluster, "node", HOUR_MS).await;
+    tokens
+        .push(("expired join", join_token(cluster, "node", Duration::from_millis(1)).await.secret));
+    let revoked = join_token(cluster, "node", HOUR).await;
     cluster.revoke(&revoked.name).await;
     tokens.push(("revoked join", revoked.secret));
     for role in ["node", "coordinator"] {
-        tokens.push((role, join_token(cluster, role, HOUR_MS).await.secret));
+        tokens.push((role, join_token(cluster, role, HOUR).await.secret));
     }
     for role in ["viewer", "operator", "admin"] {
         tokens.push((role, cluster.create(&format!("{role}-{at}"), role, "").await));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_shared::{AlertName, ChannelName, TaskId, TaskName};
+use tidewire_shared::{AlertName, ChannelName, TaskId, TaskName, WallTime};
 
 use crate::state::alert::{
     AT_ONCE, AlertMessage, AlertTransition, DueMessage, PushStatus, TaskObservation, TransitionKind,
@@ -15,31 +15,31 @@ use crate::state::outcome::CommandOutcome;
 pub(super) fn apply_transitions(
     state: &mut ClusterState,
     transitions: &[AlertTransition],
-    at_ms: i64,
+    now: WallTime,
 ) -> CommandOutcome {
     for transition in transitions {
         match transition.step {
             TransitionKind::Begins | TransitionKind::GoesOn | TransitionKind::Worsens => {
-                fire_or_repeat(state, transition, at_ms)
+                fire_or_repeat(state, transition, now)
             }
-            TransitionKind::Ends(_) => resolve(state, transition, at_ms),
+            TransitionKind::Ends(_) => resolve(state, transition, now),
         }
     }
-    prune(state, at_ms);
+    prune(state, now);
     CommandOutcome::Done
 }
 
 /// Discards the state of alerts that are not firing and have either no recent activity or no rule.
-fn prune(state: &mut ClusterState, at_ms: i64) {
+fn prune(state: &mut ClusterState, now: WallTime) {
     let alert_states = std::mem::take(&mut state.alerts.standings);
     let kept = alert_states.into_iter().filter(|((task, alert), alert_state)| {
-        let relevant = !alert_state.is_quiet(at_ms) && state.alert_rule(task, alert).is_some();
+        let relevant = !alert_state.is_quiet(now) && state.alert_rule(task, alert).is_some();
         alert_state.open.is_some() || relevant
     });
     state.alerts.standings = kept.collect();
 }
 
-fn fire_or_repeat(state: &mut ClusterState, transition: &AlertTransition, at_ms: i64) {
+fn fire_or_repeat(state: &mut ClusterState, transition: &AlertTransition, now: WallTime) {
     let Some(rule) = state.alert_rule(&transition.task, &transition.alert) else { return };
     let Some(task) = state.task(&transition.task).map(|task| task.name().clone()) else { return };
     let repeat = rule.repeat;
@@ -56,29 +56,29 @@ fn fire_or_repeat(state: &mut ClusterState, transition: &AlertTransition, at_ms:
         }
     };
     let notice = match transition.step {
-        TransitionKind::Begins => alert_state.fire(&task, condition.clone(), at_ms),
-        TransitionKind::GoesOn | TransitionKind::Ends(_) => alert_state.notify(repeat, at_ms),
-        TransitionKind::Worsens => alert_state.notify(AT_ONCE, at_ms),
+        TransitionKind::Begins => alert_state.fire(&task, condition.clone(), now),
+        TransitionKind::GoesOn | TransitionKind::Ends(_) => alert_state.notify(repeat, now),
+        TransitionKind::Worsens => alert_state.notify(AT_ONCE, now),
     };
     let (Some(notice), Some(open)) = (notice, alert_state.open.as_mut()) else { return };
     open.heard.extend(to.iter().cloned());
     let since_ms = open.since_ms;
     let envelope = Envelope { task, condition, since_ms, to };
-    enqueue(state, transition, envelope, notice, at_ms);
+    enqueue(state, transition, envelope, notice, now);
 }
 
-fn resolve(state: &mut ClusterState, transition: &AlertTransition, at_ms: i64) {
+fn resolve(state: &mut ClusterState, transition: &AlertTransition, now: WallTime) {
     let TransitionKind::Ends(reason) = transition.step else { return };
     let key = (transition.task.clone(), transition.alert.clone());
     let Some(alert_state) = state.alerts.standings.get_mut(&key) else { return };
-    let Some((open, notice)) = alert_state.resolve(reason, at_ms) else { return };
+    let Some((open, notice)) = alert_state.resolve(reason, now) else { return };
     let envelope = Envelope {
         task: open.task,
         condition: open.condition,
         since_ms: open.since_ms,
         to: open.heard,
     };
-    enqueue(state, transition, envelope, notice, at_ms);
+    enqueue(state, transition, envelope, notice, now);
 }
 
 /// The subject and recipients of a message.
@@ -94,7 +94,7 @@ fn enqueue(
     transition: &AlertTransition,
     envelope: Envelope,
     notice: DueMessage,
-    at_ms: i64,
+    now: WallTime,
 ) {
     state.alerts.made = state.alerts.made.saturating_add(1);
     let task_id: TaskId = transition.task.clone();
@@ -103,7 +103,7 @@ fn enqueue(
     let message = AlertMessage {
         id: state.alerts.made,
         kind: notice.kind,
-        at_ms,
+        at_ms: now.as_millis(),
         since_ms: envelope.since_ms,
         task: envelope.task,
         task_id,
@@ -113,7 +113,7 @@ fn enqueue(
         held_back: notice.held_back,
         pushes: envelope.to.into_iter().map(|channel| (channel, PushStatus::Waiting)).collect(),
     };
-    state.alerts.enqueue(message, at_ms);
+    state.alerts.enqueue(message, now);
 }
 
 /// Records the delivery result of a message on one channel.

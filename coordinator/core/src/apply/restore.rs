@@ -8,7 +8,7 @@ use std::mem;
 
 use serde::Serialize;
 use tidewire_shared::documents::spec::Delivery;
-use tidewire_shared::{Desired, Epoch, Fault, FaultKind, Remedy, TaskName, version};
+use tidewire_shared::{Desired, Epoch, Fault, FaultKind, Remedy, TaskName, WallTime, version};
 
 use crate::state::audit::{AuditEntry, MAX_AUDIT_ENTRIES};
 use crate::state::cluster::{ClusterState, Restored};
@@ -38,9 +38,9 @@ pub struct RestoreNotice {
 
 impl ClusterState {
     /// Prepares this state to start a restored cluster. Returns the tasks that were held back.
-    pub fn restore(&mut self, now_ms: i64, options: RestoreOptions) -> Vec<RestoreNotice> {
+    pub fn restore(&mut self, now: WallTime, options: RestoreOptions) -> Vec<RestoreNotice> {
         let backup_at_ms = self.last_change_ms();
-        let at_ms = now_ms.max(backup_at_ms.saturating_add(1));
+        let at_ms = now.as_millis().max(backup_at_ms.saturating_add(1));
         let restored = Restored { at_ms, backup_at_ms };
         self.restored = Some(restored);
         self.cluster_version = self.cluster_version.max(version::Feature::RESTORE.version);

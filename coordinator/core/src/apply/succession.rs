@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidewire_shared::{Lsn, Predecessor, TaskSpec, version};
+use tidewire_shared::{Lsn, Predecessor, TaskSpec, WallTime, version};
 
 use super::restore::RestoreOptions;
 use super::task::lifecycle::create;
@@ -29,7 +29,7 @@ impl ClusterState {
     /// If the predecessors belong to different clusters, or a spec cannot be stored.
     pub fn succeeding(
         tasks: &[(TaskSpec, Predecessor)],
-        now_ms: i64,
+        now: WallTime,
     ) -> Result<Self, CommandRejection> {
         let mut state = Self { cluster_version: version::NEWEST, ..Self::default() };
         for (spec, earlier) in tasks {
@@ -47,11 +47,11 @@ impl ClusterState {
             create(&mut state, &earlier.task, &Arc::new(spec.clone()), origin)?;
         }
         // The tasks are still stopped, so the restore holds none of them.
-        state.restore(now_ms, RestoreOptions::default());
+        state.restore(now, RestoreOptions::default());
         let mut ordinals = BTreeSet::new();
         for (_, earlier) in tasks {
             if let Some(task) = state.tasks.get_mut(&earlier.task) {
-                succeed(task, earlier, &mut ordinals, now_ms);
+                succeed(task, earlier, &mut ordinals, now);
             }
         }
         Ok(state)
@@ -60,7 +60,7 @@ impl ClusterState {
 
 /// Gives `task` the shards, checkpoints and revision of its predecessor. `ordinals` holds the
 /// ordinals in use, and receives those of the new shards.
-fn succeed(task: &mut Task, earlier: &Predecessor, ordinals: &mut BTreeSet<u64>, now_ms: i64) {
+fn succeed(task: &mut Task, earlier: &Predecessor, ordinals: &mut BTreeSet<u64>, now: WallTime) {
     let epoch = task.shards.values().map(|shard| shard.epoch).max().unwrap_or_default();
     task.shards.clear();
     for (number, hint) in &earlier.shards {
@@ -76,7 +76,8 @@ fn succeed(task: &mut Task, earlier: &Predecessor, ordinals: &mut BTreeSet<u64>,
             offset: hint.offset,
             serial: hint.serial,
         };
-        let checkpoint = Checkpoint { lsn: Lsn::ZERO, hint, at_ms: now_ms, record: Vec::new() };
+        let checkpoint =
+            Checkpoint { lsn: Lsn::ZERO, hint, at_ms: now.as_millis(), record: Vec::new() };
         shard.checkpoint = (hint.serial > 0).then_some(checkpoint);
         shard.epoch = epoch;
         task.shards.insert(*number, shard);
@@ -86,7 +87,7 @@ fn succeed(task: &mut Task, earlier: &Predecessor, ordinals: &mut BTreeSet<u64>,
     task.revision = earlier.revision;
     task.newest_revision = earlier.revision;
     task.revisions = Ring::default();
-    let first = first_revision(RequestOrigin { by: "", at_ms: now_ms });
+    let first = first_revision(RequestOrigin { by: "", at_ms: now.as_millis() });
     push_revision(&mut task.revisions, Revision { number: earlier.revision, ..first });
 }
 
@@ -123,7 +124,7 @@ mod tests {
     #[test]
     fn shards_keep_their_numbers_and_partitions_under_later_epochs() {
         let tasks = [copy("aaaa", "lost", &[(6, 2), (7, 3)]), copy("bbbb", "lost", &[(0, 3)])];
-        let state = ClusterState::succeeding(&tasks, 5_000).unwrap();
+        let state = ClusterState::succeeding(&tasks, WallTime::from_millis(5_000)).unwrap();
         let shards = state.shards().map(|(id, _, shard)| (id.index, shard.ordinal()));
         assert_eq!(shards.collect::<Vec<_>>(), [(6, 2), (7, 3), (0, 67)]);
         assert!(state.shards().all(|(_, _, shard)| shard.epoch().0 >= 5_000));
@@ -134,6 +135,9 @@ mod tests {
     #[test]
     fn tasks_of_two_clusters_are_refused() {
         let tasks = [copy("aaaa", "lost", &[(0, 0)]), copy("bbbb", "other", &[(0, 0)])];
-        assert_eq!(ClusterState::succeeding(&tasks, 5_000).unwrap_err().object, "task bbbb");
+        assert_eq!(
+            ClusterState::succeeding(&tasks, WallTime::from_millis(5_000)).unwrap_err().object,
+            "task bbbb"
+        );
     }
 }

@@ -1,18 +1,19 @@
 //! Chooses the topics of a copy that are compared next.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tidewire_shared::status::verdict::MAX_FAILED_COMPARISONS;
-use tidewire_shared::{Epoch, ShardId};
+use tidewire_shared::{Epoch, ShardId, WallTime};
 
 use crate::state::verdicts::CopyVerdicts;
 
 /// The most topics in one comparison. A suspected topic waits for the running comparison.
 const MAX_TOPICS: usize = 20;
 /// By how much the wait of a topic grows with each comparison that fails.
-const BACKOFF_FACTOR: u64 = 4;
+const BACKOFF_FACTOR: u32 = 4;
 
-/// The schedule of one copy under one leader. Times are in Unix milliseconds.
+/// The schedule of one copy under one leader.
 #[derive(Debug, Default)]
 pub struct ComparisonSchedule {
     /// The latest count of suspicions that each shard's owner has reported for each topic.
@@ -25,16 +26,16 @@ pub struct ComparisonSchedule {
 #[derive(Clone, Copy, Debug, Default)]
 struct Failures {
     count: u32,
-    last_at_ms: i64,
+    last_at: WallTime,
 }
 
 /// How long the topics of a copy wait for their comparisons.
 #[derive(Clone, Copy, Debug)]
 pub struct ComparisonIntervals {
     /// The value of `verifyInterval`.
-    pub regular_ms: u64,
+    pub regular: Duration,
     /// The wait after the first comparison that fails.
-    pub first_retry_ms: u64,
+    pub first_retry: Duration,
 }
 
 impl ComparisonSchedule {
@@ -60,22 +61,22 @@ impl ComparisonSchedule {
         topics: &BTreeSet<String>,
         verdicts: Option<&CopyVerdicts>,
         intervals: ComparisonIntervals,
-        now_ms: i64,
+        now: WallTime,
     ) -> Vec<String> {
         let mut due = Vec::new();
         for topic in topics {
-            let compared_at_ms = verdicts.and_then(|verdicts| verdicts.compared_at_ms(topic));
+            let compared_at = verdicts.and_then(|verdicts| verdicts.compared_at(topic));
             // A time in the future counts by its distance, so a wrong clock at most doubles a wait.
             let is_due = match self.failures.get(topic) {
-                Some(Failures { count, last_at_ms }) => {
+                Some(Failures { count, last_at }) => {
                     let factor = BACKOFF_FACTOR.saturating_pow(count - 1);
-                    let wait_ms = intervals.first_retry_ms.saturating_mul(factor);
-                    now_ms.abs_diff(*last_at_ms) >= wait_ms.min(intervals.regular_ms)
+                    let wait = intervals.first_retry.saturating_mul(factor);
+                    now.abs_diff(*last_at) >= wait.min(intervals.regular)
                 }
                 None if self.is_suspected(topic) => true,
-                None => compared_at_ms.is_none_or(|at| now_ms.abs_diff(at) >= intervals.regular_ms),
+                None => compared_at.is_none_or(|at| now.abs_diff(at) >= intervals.regular),
             };
-            due.extend(is_due.then_some((compared_at_ms, topic)));
+            due.extend(is_due.then_some((compared_at, topic)));
         }
 
         if due.iter().any(|(_, topic)| self.is_suspected(topic)) {
@@ -93,9 +94,9 @@ impl ComparisonSchedule {
 
     /// Notes that the comparison of a topic has failed. Returns whether that has happened too often
     /// for the topic to keep its verdict.
-    pub fn fail(&mut self, topic: &str, now_ms: i64) -> bool {
+    pub fn fail(&mut self, topic: &str, now: WallTime) -> bool {
         let failures = self.failures.entry(topic.to_owned()).or_default();
-        *failures = Failures { count: failures.count.saturating_add(1), last_at_ms: now_ms };
+        *failures = Failures { count: failures.count.saturating_add(1), last_at: now };
         failures.count >= MAX_FAILED_COMPARISONS
     }
 }
@@ -105,14 +106,17 @@ mod tests {
     use super::*;
     use crate::TopicResult;
 
-    const INTERVALS: ComparisonIntervals =
-        ComparisonIntervals { regular_ms: 1_000, first_retry_ms: 10 };
+    const INTERVALS: ComparisonIntervals = ComparisonIntervals {
+        regular: Duration::from_secs(1),
+        first_retry: Duration::from_millis(10),
+    };
 
     /// Returns the due topics, of which only `a` has been compared, at time 100.
-    fn due(schedule: &ComparisonSchedule, now_ms: i64) -> Vec<String> {
+    fn due(schedule: &ComparisonSchedule, millis: i64) -> Vec<String> {
+        let now = WallTime::from_millis(millis);
         let mut verdicts = CopyVerdicts::default();
         verdicts.record(&[("a".to_owned(), TopicResult::default())].into(), 100, 100);
-        schedule.due(&["a", "b"].map(String::from).into(), Some(&verdicts), INTERVALS, now_ms)
+        schedule.due(&["a", "b"].map(String::from).into(), Some(&verdicts), INTERVALS, now)
     }
 
     #[test]
@@ -135,9 +139,9 @@ mod tests {
     fn failures_back_off_and_the_third_is_reported() {
         let mut schedule = ComparisonSchedule::default();
         let mut failures = Vec::new();
-        for now_ms in 100..200 {
-            if due(&schedule, now_ms) == ["b"] {
-                failures.push((now_ms, schedule.fail("b", now_ms)));
+        for millis in 100..200 {
+            if due(&schedule, millis) == ["b"] {
+                failures.push((millis, schedule.fail("b", WallTime::from_millis(millis))));
             }
         }
         assert_eq!(failures, [(100, false), (110, false), (150, true)]);

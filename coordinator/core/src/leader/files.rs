@@ -6,15 +6,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use tidewire_shared::{Desired, Fault, FaultKind, Remedy, RetryClass, TaskId, TaskName, TaskSpec};
+use tidewire_shared::{
+    Desired, Fault, FaultKind, Remedy, RetryClass, TaskId, TaskName, TaskSpec, WallTime,
+};
 
 use crate::state::cluster::ClusterState;
 use crate::state::task::Task;
 use crate::state::task::lifecycle::is_crash;
 
 /// How long a task stays failed after an outage has outlasted its retries.
-const OUTAGE_RETRY_MS: i64 = 60_000;
+const OUTAGE_RETRY_DELAY: Duration = Duration::from_mins(1);
 
 /// The document of a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,8 +46,8 @@ pub struct FileStatus {
 pub struct DeclaredFiles {
     tasks: BTreeMap<TaskName, Arc<DeclaredTask>>,
     problems: Vec<Fault>,
-    /// When the files were read, in Unix milliseconds.
-    read_at_ms: i64,
+    /// When the files were read.
+    read_at: WallTime,
     /// Caches each task's last comparison with the revision that was compared, because comparing is
     /// too slow to repeat in every reconciliation round.
     compared: BTreeMap<TaskId, (u64, Option<FileStatus>)>,
@@ -61,10 +64,10 @@ impl FileStatus {
 impl DeclaredFiles {
     /// Creates a declaration of `tasks`. `problems` are the errors that concern no single task.
     #[must_use]
-    pub fn new(tasks: Vec<DeclaredTask>, problems: Vec<Fault>, read_at_ms: i64) -> Self {
+    pub fn new(tasks: Vec<DeclaredTask>, problems: Vec<Fault>, read_at: WallTime) -> Self {
         let tasks =
             tasks.into_iter().map(|task| (task.spec.name().clone(), Arc::new(task))).collect();
-        Self { tasks, problems, read_at_ms, compared: BTreeMap::new() }
+        Self { tasks, problems, read_at, compared: BTreeMap::new() }
     }
 
     /// Compares the tasks that have a new revision.
@@ -142,7 +145,7 @@ impl DeclaredFiles {
     }
 
     /// Whether to start a failed task again, because its cause may be gone.
-    pub(crate) fn retries(&self, task: &Task, now_ms: i64) -> bool {
+    pub(crate) fn retries(&self, task: &Task, now: WallTime) -> bool {
         let Some(failure) = task.failure() else { return false };
         let equals_file = self.status(task).is_some_and(|status| !status.differs);
         if !equals_file || task.desired() != Desired::Running || failure.is_restore_hold() {
@@ -151,7 +154,7 @@ impl DeclaredFiles {
         let mut revisions = task.revisions();
         let is_modified = revisions
             .any(|revision| revision.number == task.revision() && revision.at_ms > failure.at_ms);
-        let is_reloaded = (failure.at_ms..now_ms).contains(&self.read_at_ms);
+        let is_reloaded = (failure.at()..now).contains(&self.read_at);
         let is_outage =
             failure.fault.retry_class() != RetryClass::Permanent && !is_crash(&failure.fault);
         match failure.fault.kind {
@@ -161,7 +164,7 @@ impl DeclaredFiles {
             // Never retry: a restored source server looks continuous once its WAL has passed the
             // task's position.
             FaultKind::SourceHistory => false,
-            _ if is_outage && now_ms - failure.at_ms >= OUTAGE_RETRY_MS => true,
+            _ if is_outage && now.since(failure.at()) >= OUTAGE_RETRY_DELAY => true,
             _ => is_modified || is_reloaded,
         }
     }

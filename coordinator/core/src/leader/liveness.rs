@@ -5,6 +5,8 @@
 //! leader gives every node 3 s to reconnect. A false positive causes a short interruption but no
 //! data loss, because the old owner is fenced in Kafka.
 
+use tidewire_shared::MonotonicTime;
+
 use super::session::NodeSession;
 use super::timing::LeaderTiming;
 
@@ -19,33 +21,32 @@ pub enum NodeLiveness {
     Gone,
 }
 
-/// Computes a node's liveness at `now_ms` from its session.
+/// Computes a node's liveness at `now` from its session.
 #[must_use]
 pub fn node_liveness(
     session: Option<&NodeSession>,
-    grace_from_ms: u64,
+    grace_from: MonotonicTime,
     timing: &LeaderTiming,
-    now_ms: u64,
+    now: MonotonicTime,
 ) -> NodeLiveness {
-    let since = |then: u64| now_ms.saturating_sub(then);
-    let grace = since(grace_from_ms) < timing.leader_grace_ms;
+    let grace = now.since(grace_from) < timing.leader_grace;
     let Some(session) = session else {
         return if grace { NodeLiveness::Silent } else { NodeLiveness::Gone };
     };
-    if let Some(closed_ms) = session.closed_ms {
+    if let Some(closed_at) = session.closed_at {
         // A live node closes its connection too if the leader has not been answering.
-        let wait_ms = if session.has_exited && !grace {
-            timing.gone_after_exit_ms()
+        let wait = if session.has_exited && !grace {
+            timing.gone_after_exit()
         } else {
-            timing.gone_after_close_ms
+            timing.gone_after_close
         };
-        let gone = since(closed_ms) >= wait_ms;
+        let gone = now.since(closed_at) >= wait;
         return if gone { NodeLiveness::Gone } else { NodeLiveness::Silent };
     }
-    let silence = since(session.last_heartbeat_ms);
-    if silence >= timing.gone_after_silence_ms && !grace {
+    let silence = now.since(session.last_heartbeat_at);
+    if silence >= timing.gone_after_silence && !grace {
         NodeLiveness::Gone
-    } else if silence >= timing.heartbeat_ms.saturating_mul(3) {
+    } else if silence >= timing.heartbeat.saturating_mul(3) {
         NodeLiveness::Silent
     } else {
         NodeLiveness::Live
@@ -61,47 +62,55 @@ pub fn node_liveness(
 pub fn lease_expired(
     session: Option<&NodeSession>,
     instance: u64,
-    grace_from_ms: u64,
+    grace_from: MonotonicTime,
     timing: &LeaderTiming,
-    now_ms: u64,
+    now: MonotonicTime,
 ) -> bool {
-    let last_heartbeat_ms = match session {
-        Some(session) if session.instance == instance => session.last_heartbeat_ms,
-        Some(session) => session.opened_ms,
-        None => grace_from_ms,
+    let last_heartbeat_at = match session {
+        Some(session) if session.instance == instance => session.last_heartbeat_at,
+        Some(session) => session.opened_at,
+        None => grace_from,
     };
-    now_ms.saturating_sub(last_heartbeat_ms) >= timing.reassign_ms
+    now.since(last_heartbeat_at) >= timing.reassign
 }
 
 /// Returns whether the leader may renew leases, which requires recent contact with a quorum.
 ///
-/// `quorum_acked_ms` is the send time of the latest message acknowledged by a quorum.
+/// `quorum_acked_at` is the send time of the latest message acknowledged by a quorum.
 #[must_use]
-pub fn may_renew(quorum_acked_ms: Option<u64>, timing: &LeaderTiming, now_ms: u64) -> bool {
-    quorum_acked_ms.is_some_and(|acked| now_ms.saturating_sub(acked) < timing.quorum_ms)
+pub fn may_renew(
+    quorum_acked_at: Option<MonotonicTime>,
+    timing: &LeaderTiming,
+    now: MonotonicTime,
+) -> bool {
+    quorum_acked_at.is_some_and(|acked| now.since(acked) < timing.quorum)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn session(last_heartbeat_ms: u64, closed_ms: Option<u64>) -> NodeSession {
+    fn at(millis: i64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
+    }
+
+    fn session(last_heartbeat: i64, closed: Option<i64>) -> NodeSession {
         NodeSession {
             instance: 1,
             supported_version: 1,
             location: Default::default(),
             clock: Default::default(),
-            opened_ms: 0,
-            flapping_since_ms: 0,
-            closed_ms,
+            opened_at: at(0),
+            flapping_since: at(0),
+            closed_at: closed.map(at),
             has_exited: false,
-            last_heartbeat_ms,
+            last_heartbeat_at: at(last_heartbeat),
             shards: None,
         }
     }
 
-    fn liveness_at(session: Option<&NodeSession>, now_ms: u64) -> NodeLiveness {
-        node_liveness(session, 0, &LeaderTiming::default(), now_ms)
+    fn liveness_at(session: Option<&NodeSession>, millis: i64) -> NodeLiveness {
+        node_liveness(session, at(0), &LeaderTiming::default(), at(millis))
     }
 
     #[test]
@@ -117,7 +126,8 @@ mod tests {
         assert_eq!(liveness_at(Some(&exited), 10_249), NodeLiveness::Silent);
         assert_eq!(liveness_at(Some(&exited), 10_250), NodeLiveness::Gone);
 
-        let after_stall = node_liveness(Some(&exited), 10_000, &LeaderTiming::default(), 10_999);
+        let after_stall =
+            node_liveness(Some(&exited), at(10_000), &LeaderTiming::default(), at(10_999));
         assert_eq!(after_stall, NodeLiveness::Silent);
     }
 
@@ -144,13 +154,13 @@ mod tests {
     #[test]
     fn unfenced_owner_keeps_shard_until_lease_expires() {
         let timing = LeaderTiming::default();
-        let expired = |session: Option<&NodeSession>, instance, now_ms| {
-            lease_expired(session, instance, 1_000, &timing, now_ms)
+        let expired = |session: Option<&NodeSession>, instance, millis| {
+            lease_expired(session, instance, at(1_000), &timing, at(millis))
         };
         let closed = session(10_000, Some(10_000));
         assert!(!expired(Some(&closed), 1, 16_999) && expired(Some(&closed), 1, 17_000));
         // Another process took the name, so the lease is counted from the start of its session.
-        let other = NodeSession { opened_ms: 12_000, ..session(30_000, None) };
+        let other = NodeSession { opened_at: at(12_000), ..session(30_000, None) };
         assert!(!expired(Some(&other), 2, 18_999) && expired(Some(&other), 2, 19_000));
         // A new leader has no session for the node yet.
         assert!(!expired(None, 1, 7_999) && expired(None, 1, 8_000));
@@ -159,8 +169,8 @@ mod tests {
     #[test]
     fn lease_renewal_requires_quorum() {
         let timing = LeaderTiming::default();
-        assert!(may_renew(Some(10_000), &timing, 11_999));
-        assert!(!may_renew(Some(10_000), &timing, 12_000));
-        assert!(!may_renew(None, &timing, 0));
+        assert!(may_renew(Some(at(10_000)), &timing, at(11_999)));
+        assert!(!may_renew(Some(at(10_000)), &timing, at(12_000)));
+        assert!(!may_renew(None, &timing, at(0)));
     }
 }

@@ -1,6 +1,6 @@
 //! Decides whether a node may register, and which status listings show for it.
 
-use tidewire_shared::NodeName;
+use tidewire_shared::{MonotonicTime, NodeName};
 
 use super::liveness::NodeLiveness;
 use super::observed::ObservedCluster;
@@ -17,12 +17,12 @@ pub fn admit(
     observed: &ObservedCluster,
     name: &NodeName,
     instance: u64,
-    now_ms: u64,
+    now: MonotonicTime,
 ) -> Result<(), CommandRejection> {
     let name_in_use = observed.session(name).is_some_and(|session| {
         session.instance != instance
-            && session.closed_ms.is_none()
-            && observed.liveness(name, now_ms) != NodeLiveness::Gone
+            && session.closed_at.is_none()
+            && observed.liveness(name, now) != NodeLiveness::Gone
     });
     if name_in_use {
         let message = "another process is running under this name; stop it or choose another name";
@@ -70,9 +70,9 @@ pub fn node_state(
     state: &ClusterState,
     observed: &ObservedCluster,
     node: &RegisteredNode,
-    now_ms: u64,
+    now: MonotonicTime,
 ) -> NodeState {
-    match (observed.liveness(node.name(), now_ms), node.drain()) {
+    match (observed.liveness(node.name(), now), node.drain()) {
         (NodeLiveness::Gone, _) => NodeState::Gone,
         (NodeLiveness::Silent, _) => NodeState::Silent,
         (NodeLiveness::Live, None) => NodeState::Ready,

@@ -1,8 +1,8 @@
 //! The leader's in-memory view of the nodes: sessions, latest shard reports and recently executed
 //! actions.
 //!
-//! A new leader starts with an empty view and rebuilds it from heartbeats. All times are
-//! milliseconds on a monotonic clock that includes suspended time.
+//! A new leader starts with an empty view and rebuilds it from heartbeats. All times are on a
+//! monotonic clock that includes suspended time.
 
 mod health;
 mod load;
@@ -12,7 +12,7 @@ mod unavailable;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidewire_shared::version::Feature;
-use tidewire_shared::{Epoch, Fault, NodeName, ShardId, TaskId};
+use tidewire_shared::{Epoch, Fault, MonotonicTime, NodeName, ShardId, TaskId};
 
 use self::suspects::OwnerHistory;
 use self::unavailable::UnavailableNode;
@@ -24,7 +24,7 @@ use super::node_clock::NodeClock;
 use super::problems::ProblemHistory;
 use super::routes::{ProbeResult, ProbedRoutes, RoundId};
 use super::session::{CloseCause, NodeLocation, NodeSession, ObservedShardPhase, ShardObservation};
-use super::timing::{LeaderTiming, STABLE_INTERVAL_MS};
+use super::timing::{LeaderTiming, STABLE_INTERVAL};
 use crate::state::cluster::ClusterState;
 use crate::state::command::{CommandKind, RaftCommand};
 use crate::state::node::RegisteredNode;
@@ -50,10 +50,10 @@ impl Release {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WorkAttempts {
     /// The node, instance ID and start time of the attempt in progress.
-    pub(crate) running: Option<(NodeName, u64, u64)>,
+    pub(crate) running: Option<(NodeName, u64, MonotonicTime)>,
     /// Number of failed attempts.
     pub(crate) failures: u32,
-    pub(crate) failed_ms: u64,
+    pub(crate) failed_at: MonotonicTime,
     pub(crate) failed_on: BTreeSet<NodeName>,
     /// The nodes that failed because they are missing a required resource.
     pub(crate) missing_resource: BTreeSet<NodeName>,
@@ -64,15 +64,15 @@ pub(crate) struct WorkAttempts {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObservedCluster {
     pub(crate) timing: LeaderTiming,
-    pub(crate) grace_from_ms: u64,
-    pub(crate) ticked_ms: u64,
-    pub(crate) checkpointed_ms: u64,
+    pub(crate) grace_from: MonotonicTime,
+    pub(crate) ticked_at: MonotonicTime,
+    pub(crate) checkpointed_at: MonotonicTime,
     pub(crate) sessions: BTreeMap<NodeName, NodeSession>,
     pub(crate) health: BTreeMap<ShardId, ShardHealth>,
     owner_histories: BTreeMap<ShardId, OwnerHistory>,
     unavailable_nodes: Vec<UnavailableNode>,
     released: BTreeMap<ShardId, Release>,
-    pub(crate) prepared: BTreeMap<ShardId, (NodeName, u64)>,
+    pub(crate) prepared: BTreeMap<ShardId, (NodeName, MonotonicTime)>,
     pub(crate) work: BTreeMap<(TaskId, WorkKind), WorkAttempts>,
     /// Nodes that are missing a resource required by a task, with the instance ID of the reporting
     /// process.
@@ -82,18 +82,18 @@ pub struct ObservedCluster {
     /// Since when each problem has lasted.
     pub problems: ProblemHistory,
     /// Execution times of recent actions, keyed by destination node (if any) and description.
-    pub(crate) recent_actions: BTreeMap<(Option<NodeName>, String), u64>,
+    pub(crate) recent_actions: BTreeMap<(Option<NodeName>, String), MonotonicTime>,
 }
 
 impl ObservedCluster {
     /// Creates the empty view of a newly elected leader.
     #[must_use]
-    pub fn new(timing: LeaderTiming, now_ms: u64) -> Self {
+    pub fn new(timing: LeaderTiming, now: MonotonicTime) -> Self {
         Self {
             timing,
-            grace_from_ms: now_ms,
-            ticked_ms: now_ms,
-            checkpointed_ms: now_ms,
+            grace_from: now,
+            ticked_at: now,
+            checkpointed_at: now,
             sessions: BTreeMap::new(),
             health: BTreeMap::new(),
             owner_histories: BTreeMap::new(),
@@ -134,26 +134,26 @@ impl ObservedCluster {
     /// Gives the nodes without a session the time to reconnect, as a new leader does. Call this for
     /// each round without a quorum, because nodes then close their sessions and cannot register
     /// again.
-    pub fn restart_grace_period(&mut self, now_ms: u64) {
-        self.grace_from_ms = now_ms;
-        self.sessions.retain(|_, session| session.closed_ms.is_none());
+    pub fn restart_grace_period(&mut self, now: MonotonicTime) {
+        self.grace_from = now;
+        self.sessions.retain(|_, session| session.closed_at.is_none());
     }
 
     /// Must be called before each reconciliation round. Restarts the grace period if the leader was
     /// stalled, and drops entries that the replicated state has made obsolete.
-    pub fn tick(&mut self, state: &ClusterState, now_ms: u64) {
-        if now_ms.saturating_sub(self.ticked_ms) > self.timing.frozen_tick_ms {
-            self.grace_from_ms = now_ms;
+    pub fn tick(&mut self, state: &ClusterState, now: MonotonicTime) {
+        if now.since(self.ticked_at) > self.timing.frozen_tick {
+            self.grace_from = now;
         }
-        self.ticked_ms = now_ms;
+        self.ticked_at = now;
 
         self.files.compare(state);
-        self.update_health(state, now_ms);
-        self.update_unavailable_nodes(state, now_ms);
-        self.update_suspects(state, now_ms);
+        self.update_health(state, now);
+        self.update_unavailable_nodes(state, now);
+        self.update_suspects(state, now);
 
-        let longest_ms = self.timing.revoke_repeat_ms.max(self.timing.repeat_ms);
-        self.recent_actions.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < longest_ms);
+        let longest = self.timing.revoke_repeat.max(self.timing.repeat);
+        self.recent_actions.retain(|_, at| now.since(*at) < longest);
         self.released
             .retain(|id, release| state.shard(id).is_some_and(|shard| release.is_pending(shard)));
 
@@ -180,9 +180,9 @@ impl ObservedCluster {
         });
 
         self.sessions
-            .retain(|node, session| session.closed_ms.is_none() || state.node(node).is_some());
+            .retain(|node, session| session.closed_at.is_none() || state.node(node).is_some());
         self.routes.stalls.retain(|node, _| self.sessions.contains_key(node));
-        self.routes.tick(now_ms);
+        self.routes.tick(now);
     }
 
     /// Records a new session. Call this after `RegisterNode` has been applied.
@@ -191,23 +191,23 @@ impl ObservedCluster {
         node: NodeName,
         instance: u64,
         supported_version: u32,
-        now_ms: u64,
+        now: MonotonicTime,
     ) {
-        let flapping_since_ms = self
+        let flapping_since = self
             .sessions
             .get(&node)
-            .filter(|last| now_ms.saturating_sub(last.opened_ms) < STABLE_INTERVAL_MS)
-            .map_or(now_ms, |last| last.flapping_since_ms);
+            .filter(|last| now.since(last.opened_at) < STABLE_INTERVAL)
+            .map_or(now, |last| last.flapping_since);
         let session = NodeSession {
             instance,
             supported_version,
             location: NodeLocation::default(),
             clock: NodeClock::default(),
-            opened_ms: now_ms,
-            flapping_since_ms,
-            closed_ms: None,
+            opened_at: now,
+            flapping_since,
+            closed_at: None,
             has_exited: false,
-            last_heartbeat_ms: now_ms,
+            last_heartbeat_at: now,
             shards: None,
         };
         // Directives sent on the previous stream may have been lost, so allow resending them.
@@ -236,12 +236,12 @@ impl ObservedCluster {
         node: &NodeName,
         instance: u64,
         cause: CloseCause,
-        now_ms: u64,
+        now: MonotonicTime,
     ) {
         if let Some(session) = self.session_of(node, instance)
-            && session.closed_ms.is_none()
+            && session.closed_at.is_none()
         {
-            session.closed_ms = Some(now_ms);
+            session.closed_at = Some(now);
             session.has_exited = cause == CloseCause::DirectConnectionLost;
         }
     }
@@ -274,15 +274,13 @@ impl ObservedCluster {
         node: &NodeName,
         instance: u64,
         shards: BTreeMap<ShardId, ShardObservation>,
-        now_ms: u64,
+        now: MonotonicTime,
     ) {
         let session = self.sessions.get_mut(node).filter(|session| session.instance == instance);
         let Some(session) = session else { return };
-        session.last_heartbeat_ms = now_ms;
-        session
-            .clock
-            .record_heartbeat(shards.values().any(ShardObservation::has_wrong_clock), now_ms);
-        self.routes.record_reports(node, session.shards.as_ref(), &shards, now_ms);
+        session.last_heartbeat_at = now;
+        session.clock.record_heartbeat(shards.values().any(ShardObservation::has_wrong_clock), now);
+        self.routes.record_reports(node, session.shards.as_ref(), &shards, now);
         let affected_tasks: Vec<_> = shards
             .iter()
             .filter(|(_, report)| report.misses_resource())
@@ -326,7 +324,7 @@ impl ObservedCluster {
     }
 
     /// Records that a work order failed. It is retried, on another node if possible.
-    pub fn work_failed(&mut self, task: &TaskId, kind: WorkKind, fault: Fault, now_ms: u64) {
+    pub fn work_failed(&mut self, task: &TaskId, kind: WorkKind, fault: Fault, now: MonotonicTime) {
         let attempts = self.work.entry((task.clone(), kind)).or_default();
         if let Some((node, _, _)) = attempts.running.take() {
             if is_missing_resource(&fault) {
@@ -335,45 +333,45 @@ impl ObservedCluster {
             attempts.failed_on.insert(node);
         }
         attempts.failures = attempts.failures.saturating_add(1);
-        attempts.failed_ms = now_ms;
+        attempts.failed_at = now;
         attempts.fault = Some(fault);
     }
 
     /// Records an executed action. Call this for every action, so that the next round does not
     /// repeat it.
-    pub fn record_action(&mut self, action: &LeaderAction, now_ms: u64) {
+    pub fn record_action(&mut self, action: &LeaderAction, now: MonotonicTime) {
         match action {
             LeaderAction::Propose(RaftCommand {
                 kind: CommandKind::Checkpoints { .. }, ..
             }) => {
-                self.checkpointed_ms = now_ms;
+                self.checkpointed_at = now;
             }
             LeaderAction::Send(node, Directive::Prepare { shard, .. }) => {
-                self.prepared.insert(shard.clone(), (node.clone(), now_ms));
+                self.prepared.insert(shard.clone(), (node.clone(), now));
             }
             LeaderAction::Order { kind, task, node, instance, .. } => {
                 let attempts = self.work.entry((task.clone(), *kind)).or_default();
-                attempts.running = Some((node.clone(), *instance, now_ms));
+                attempts.running = Some((node.clone(), *instance, now));
             }
             LeaderAction::Probe { round, task, nodes } => {
-                self.routes.start_round(*round, task, nodes, now_ms);
+                self.routes.start_round(*round, task, nodes, now);
             }
             LeaderAction::Propose(_) | LeaderAction::Send(..) => {}
         }
-        self.recent_actions.insert(action.key(), now_ms);
+        self.recent_actions.insert(action.key(), now);
     }
 
     /// Returns whether the same action was executed too recently for its effect to be visible.
-    pub(crate) fn was_recently_executed(&self, action: &LeaderAction, now_ms: u64) -> bool {
-        let hold_ms = match action {
-            LeaderAction::Send(_, Directive::Revoke { .. }) => self.timing.revoke_repeat_ms,
+    pub(crate) fn was_recently_executed(&self, action: &LeaderAction, now: MonotonicTime) -> bool {
+        let hold = match action {
+            LeaderAction::Send(_, Directive::Revoke { .. }) => self.timing.revoke_repeat,
             LeaderAction::Propose(_)
             | LeaderAction::Send(..)
             | LeaderAction::Order { .. }
-            | LeaderAction::Probe { .. } => self.timing.repeat_ms,
+            | LeaderAction::Probe { .. } => self.timing.repeat,
         };
-        let executed_ms = self.recent_actions.get(&action.key());
-        executed_ms.is_some_and(|at_ms| now_ms.saturating_sub(*at_ms) < hold_ms)
+        let executed_at = self.recent_actions.get(&action.key());
+        executed_at.is_some_and(|at| now.since(*at) < hold)
     }
 
     /// Returns a node's session.
@@ -384,15 +382,15 @@ impl ObservedCluster {
 
     /// Returns a node's liveness.
     #[must_use]
-    pub fn liveness(&self, node: &NodeName, now_ms: u64) -> NodeLiveness {
-        node_liveness(self.sessions.get(node), self.grace_from_ms, &self.timing, now_ms)
+    pub fn liveness(&self, node: &NodeName, now: MonotonicTime) -> NodeLiveness {
+        node_liveness(self.sessions.get(node), self.grace_from, &self.timing, now)
     }
 
     /// Returns whether a process's lease has certainly expired.
     #[must_use]
-    pub fn lease_expired(&self, node: &NodeName, instance: u64, now_ms: u64) -> bool {
+    pub fn lease_expired(&self, node: &NodeName, instance: u64, now: MonotonicTime) -> bool {
         let session = self.sessions.get(node);
-        lease_expired(session, instance, self.grace_from_ms, &self.timing, now_ms)
+        lease_expired(session, instance, self.grace_from, &self.timing, now)
     }
 
     /// Returns the owner's latest report about a shard under its current epoch.

@@ -5,13 +5,15 @@ mod history;
 mod login;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidewire_shared::documents::spec::{BadCopyRecord, KafkaTask, PostgresTask};
 use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
 use tidewire_shared::status::precheck::{CheckItem, PrecheckReport};
 use tidewire_shared::status::problem::{table_problems, topic_problems, verdict_problems};
 use tidewire_shared::{
-    Bottleneck, Desired, Fault, FaultKind, Phase, Problem, ProblemKind, Remedy, Survival, TaskSpec,
+    Bottleneck, Desired, Fault, FaultKind, MonotonicTime, Phase, Problem, ProblemKind, Remedy,
+    Survival, TaskSpec,
 };
 
 pub use self::history::ProblemHistory;
@@ -39,7 +41,7 @@ pub struct TaskEvidence<'a> {
     /// Why the retained WAL cannot be measured now.
     pub wal_error: Option<&'a str>,
     /// The leader's monotonic time.
-    pub now_ms: u64,
+    pub now: MonotonicTime,
 }
 
 impl TaskEvidence<'_> {
@@ -47,7 +49,7 @@ impl TaskEvidence<'_> {
     /// start time.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
-        let Self { task, observed, now_ms, .. } = *self;
+        let Self { task, observed, now, .. } = *self;
         let mut problems = self.errors();
         problems.extend(self.failed_checks());
         problems.extend(self.file_difference());
@@ -62,7 +64,7 @@ impl TaskEvidence<'_> {
         match task.spec().as_ref() {
             TaskSpec::PostgresToKafka(spec) => {
                 let stored = self.state.table_summary(task.id()).map(|summary| summary.warnings);
-                problems.extend(table_problems(spec, observed.tables(task, now_ms), stored));
+                problems.extend(table_problems(spec, observed.tables(task, now), stored));
 
                 let is_held_back = problems.iter().any(|problem| {
                     matches!(
@@ -75,7 +77,7 @@ impl TaskEvidence<'_> {
                 problems.extend(self.failover_risks());
             }
             TaskSpec::KafkaToKafka(spec) => {
-                problems.extend(topic_problems(observed.topic_problems(task, now_ms)));
+                problems.extend(topic_problems(observed.topic_problems(task, now)));
                 problems.extend(self.uncopied_records(spec));
                 let verdicts = self.state.verdicts(task.id()).into_iter();
                 problems.extend(verdict_problems(verdicts.flat_map(CopyVerdicts::iter)));
@@ -94,7 +96,7 @@ impl TaskEvidence<'_> {
         self.task
             .shards()
             .filter(|(_, shard)| {
-                self.task.may_run() && self.observed.has_live_owner(shard, self.now_ms)
+                self.task.may_run() && self.observed.has_live_owner(shard, self.now)
             })
             .filter_map(|(id, shard)| self.observed.owner_report(&id, shard))
     }
@@ -211,11 +213,11 @@ impl TaskEvidence<'_> {
         let slowest = self
             .streaming_reports()
             .filter(|report| is_delay_unexplained(report))
-            .max_by_key(|report| report.delay_ms)?;
+            .max_by_key(|report| report.delay)?;
 
-        (slowest.delay_ms >= BEHIND_THRESHOLD_MS).then(|| {
+        (slowest.delay >= Duration::from_millis(BEHIND_THRESHOLD_MS)).then(|| {
             let cause = slowest.diagnosis.delay_cause.unwrap_or_default();
-            behind::problem(&self.resolved_spec(), slowest.delay_ms, cause)
+            behind::problem(&self.resolved_spec(), slowest.delay, cause)
         })
     }
 

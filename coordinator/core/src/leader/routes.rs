@@ -7,21 +7,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
 
-use tidewire_shared::{Fault, FaultKind, NodeName, ShardId, TaskId, TaskSpec};
+use tidewire_shared::{Fault, FaultKind, MonotonicTime, NodeName, ShardId, TaskId, TaskSpec};
 
 use super::session::{ObservedShardPhase, ShardObservation};
 use crate::state::query::connection::connection_names;
 
 /// A round ends after this time even if a node has not answered. Nodes time out sooner.
-const ROUND_TIMEOUT_MS: u64 = 7_000;
+const ROUND_TIMEOUT: Duration = Duration::from_secs(7);
 /// Time after which a probe's result no longer counts as evidence.
-const RESULT_LIFETIME_MS: u64 = 15_000;
+const RESULT_LIFETIME: Duration = Duration::from_secs(15);
 /// A node is avoided for this long after its last failed probe, in case its route is flapping.
-const ISOLATION_HOLD_MS: u64 = 60_000;
+const ISOLATION_HOLD: Duration = Duration::from_mins(1);
 /// How long a route's probe state is kept after its last round. The time of that round decides the
 /// order in which routes are probed.
-const ROUTE_LIFETIME_MS: u64 = 600_000;
+const ROUTE_LIFETIME: Duration = Duration::from_mins(10);
 
 /// Identifies the pair of a source and a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,7 +89,7 @@ fn witnesses<'r>(round: &'r Results, node: &NodeName) -> BTreeSet<&'r NodeName> 
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct RunningRound {
-    started_ms: u64,
+    started_at: MonotonicTime,
     pending: BTreeSet<NodeName>,
     results: Results,
 }
@@ -100,7 +101,7 @@ struct IsolatedNode {
     witness: ProbeResult,
     obstacle: String,
     /// The end of the last round in which the node failed.
-    failed_ms: u64,
+    failed_at: MonotonicTime,
 }
 
 /// The probes of one route.
@@ -111,7 +112,7 @@ pub(crate) struct RouteProbes {
     /// Number of rounds started.
     pub(crate) rounds: usize,
     /// When the last round ended.
-    pub(crate) ended_ms: u64,
+    pub(crate) ended_at: MonotonicTime,
     running: Option<RunningRound>,
     latest: Results,
     previous: Results,
@@ -146,28 +147,27 @@ impl RouteProbes {
     /// Describes what an isolated node still failed to reach in the last round.
     pub(crate) fn obstacle_of(&self, node: &NodeName) -> Option<&str> {
         let isolated =
-            self.isolated.get(node).filter(|isolation| isolation.failed_ms == self.ended_ms)?;
+            self.isolated.get(node).filter(|isolation| isolation.failed_at == self.ended_at)?;
         Some(&isolated.obstacle)
     }
 
-    fn tick(&mut self, now_ms: u64) {
-        let since = |at_ms: u64| now_ms.saturating_sub(at_ms);
-        if since(self.ended_ms) >= RESULT_LIFETIME_MS {
+    fn tick(&mut self, now: MonotonicTime) {
+        if now.since(self.ended_at) >= RESULT_LIFETIME {
             self.latest.clear();
             self.previous.clear();
         }
-        self.isolated.retain(|_, node| since(node.failed_ms) < ISOLATION_HOLD_MS);
+        self.isolated.retain(|_, node| now.since(node.failed_at) < ISOLATION_HOLD);
         let ended = self.running.take_if(|round| {
-            round.pending.is_empty() || since(round.started_ms) >= ROUND_TIMEOUT_MS
+            round.pending.is_empty() || now.since(round.started_at) >= ROUND_TIMEOUT
         });
         if let Some(round) = ended {
-            self.end_round(round.results, now_ms);
+            self.end_round(round.results, now);
         }
     }
 
-    fn end_round(&mut self, results: Results, now_ms: u64) {
+    fn end_round(&mut self, results: Results, now: MonotonicTime) {
         self.previous = std::mem::replace(&mut self.latest, results);
-        self.ended_ms = now_ms;
+        self.ended_at = now;
         for (node, result) in &self.latest {
             let confirmed = self.confirmed_witnesses(node).pop_first();
             let earlier = self.isolated.get(node).map(|isolation| &isolation.witness);
@@ -175,7 +175,7 @@ impl RouteProbes {
             if let Some(witness) = witness
                 && let Some(obstacle) = obstacle(result, &witness)
             {
-                let isolated = IsolatedNode { witness, obstacle, failed_ms: now_ms };
+                let isolated = IsolatedNode { witness, obstacle, failed_at: now };
                 self.isolated.insert(node.clone(), isolated);
             }
         }
@@ -186,7 +186,7 @@ impl RouteProbes {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ProbedRoutes {
     /// Since when each node has reported each of these shards as stalled.
-    pub(crate) stalls: BTreeMap<NodeName, BTreeMap<ShardId, u64>>,
+    pub(crate) stalls: BTreeMap<NodeName, BTreeMap<ShardId, MonotonicTime>>,
     pub(crate) probes: BTreeMap<RouteId, RouteProbes>,
 }
 
@@ -197,7 +197,7 @@ impl ProbedRoutes {
         node: &NodeName,
         before: Option<&BTreeMap<ShardId, ShardObservation>>,
         reports: &BTreeMap<ShardId, ShardObservation>,
-        now_ms: u64,
+        now: MonotonicTime,
     ) {
         let known = self.stalls.remove(node).unwrap_or_default();
         let stalled = reports.iter().filter(|&(id, report)| {
@@ -205,7 +205,7 @@ impl ProbedRoutes {
             previous.is_some_and(|previous| is_stalled(previous, report))
         });
         let stalls =
-            stalled.map(|(id, _)| (id.clone(), known.get(id).copied().unwrap_or(now_ms))).collect();
+            stalled.map(|(id, _)| (id.clone(), known.get(id).copied().unwrap_or(now))).collect();
         self.stalls.insert(node.clone(), stalls);
     }
 
@@ -214,12 +214,12 @@ impl ProbedRoutes {
         round: RoundId,
         task: &TaskId,
         nodes: &BTreeSet<NodeName>,
-        now_ms: u64,
+        now: MonotonicTime,
     ) {
         let probes = self.probes.entry(round.route).or_insert_with(|| RouteProbes {
             task: task.clone(),
             rounds: 0,
-            ended_ms: now_ms,
+            ended_at: now,
             running: None,
             latest: Results::new(),
             previous: Results::new(),
@@ -229,14 +229,14 @@ impl ProbedRoutes {
         probes.rounds = round.number;
         let pending = nodes.clone();
         let results = Results::new();
-        probes.running = Some(RunningRound { started_ms: now_ms, pending, results });
+        probes.running = Some(RunningRound { started_at: now, pending, results });
     }
 
     /// Ends the rounds that are complete or overdue, and forgets old results.
-    pub(super) fn tick(&mut self, now_ms: u64) {
+    pub(super) fn tick(&mut self, now: MonotonicTime) {
         self.probes.retain(|_, probes| {
-            probes.tick(now_ms);
-            probes.is_running() || now_ms.saturating_sub(probes.ended_ms) < ROUTE_LIFETIME_MS
+            probes.tick(now);
+            probes.is_running() || now.since(probes.ended_at) < ROUTE_LIFETIME
         });
     }
 
@@ -267,7 +267,7 @@ fn is_stalled(before: &ShardObservation, report: &ShardObservation) -> bool {
         _ if report.epoch != before.epoch => false,
         (ObservedShardPhase::Failed, _) => false,
         (_, Some(fault)) if is_unreachable(fault) => return true,
-        (ObservedShardPhase::Synchronizing, _) => report.delay_ms > 0,
+        (ObservedShardPhase::Synchronizing, _) => !report.delay.is_zero(),
         // A timeout has one of these kinds.
         (_, Some(fault)) => matches!(fault.kind, FaultKind::SourceBusy | FaultKind::TargetBusy),
         (_, None) => true,

@@ -7,7 +7,7 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeSet;
 
-use tidewire_shared::{NodeName, ShardId};
+use tidewire_shared::{MonotonicTime, NodeName, ShardId};
 
 use super::liveness::NodeLiveness;
 use super::observed::ObservedCluster;
@@ -46,13 +46,13 @@ impl CandidateNode {
 pub fn candidates(
     state: &ClusterState,
     observed: &ObservedCluster,
-    now_ms: u64,
+    now: MonotonicTime,
 ) -> Vec<CandidateNode> {
     let loads = observed.loads(state);
     state
         .nodes()
         .filter(|node| !node.is_draining())
-        .filter(|node| observed.liveness(node.name(), now_ms) == NodeLiveness::Live)
+        .filter(|node| observed.liveness(node.name(), now) == NodeLiveness::Live)
         .filter(|node| {
             observed.session(node.name()).is_some_and(|session| session.instance == node.instance())
         })

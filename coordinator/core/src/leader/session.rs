@@ -1,9 +1,11 @@
 //! A node's session with the leader, and the shard reports that arrive over it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tidewire_shared::{
-    DelayCause, Epoch, Fault, Lsn, Problem, ShardId, SourceFailover, TableReport, TopicProblem,
+    DelayCause, Epoch, Fault, Lsn, MonotonicTime, Problem, ShardId, SourceFailover, TableReport,
+    TopicProblem,
 };
 
 use super::node_clock::NodeClock;
@@ -31,16 +33,16 @@ pub struct NodeSession {
     /// The node's wall clock.
     pub clock: NodeClock,
     /// When the session opened.
-    pub opened_ms: u64,
-    /// Start of the node's current run of short-lived sessions. Equals `opened_ms` if the previous
+    pub opened_at: MonotonicTime,
+    /// Start of the node's current run of short-lived sessions. Equals `opened_at` if the previous
     /// session was stable.
-    pub flapping_since_ms: u64,
+    pub flapping_since: MonotonicTime,
     /// When the session closed.
-    pub closed_ms: Option<u64>,
+    pub closed_at: Option<MonotonicTime>,
     /// Whether the way in which it closed shows that the node's process has exited.
     pub has_exited: bool,
     /// When the last heartbeat arrived, or when the session opened if none has.
-    pub last_heartbeat_ms: u64,
+    pub last_heartbeat_at: MonotonicTime,
     /// The shard reports in the latest heartbeat. `None` before the first heartbeat.
     pub shards: Option<BTreeMap<ShardId, ShardObservation>>,
 }
@@ -65,8 +67,8 @@ pub struct ShardObservation {
     pub fault: Option<Fault>,
     /// Whether the shard is caught up, or has delivered records under this epoch.
     pub has_progressed: bool,
-    /// Delay of the last durable record in milliseconds, or 0 when caught up.
-    pub delay_ms: u64,
+    /// Delay of the last durable record, or zero when caught up.
+    pub delay: Duration,
     /// Bytes of WAL retained by the slot, as last measured while streaming.
     pub wal_bytes: u64,
     /// The shard's progress, as defined by [`Checkpoint::lsn`](crate::Checkpoint::lsn).

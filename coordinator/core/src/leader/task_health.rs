@@ -6,7 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use tidewire_shared::{Fault, FaultKind, Health, Phase, TableReport, TableState, TopicProblem};
+use tidewire_shared::{
+    Fault, FaultKind, Health, MonotonicTime, Phase, TableReport, TableState, TopicProblem,
+};
 
 use super::observed::ObservedCluster;
 use super::phase::{phase_of, shown_fault};
@@ -26,14 +28,14 @@ pub struct ObjectFault {
 impl ObservedCluster {
     /// Returns the tables in the current report of a running task's live owner.
     #[must_use]
-    pub fn tables(&self, task: &Task, now_ms: u64) -> &[TableReport] {
+    pub fn tables(&self, task: &Task, now: MonotonicTime) -> &[TableReport] {
         if !task.may_run() {
             return &[];
         }
         // Only CDC tasks have tables, and they have one shard.
         let shard = task.shards().next();
         let report = shard
-            .filter(|(_, shard)| self.has_live_owner(shard, now_ms))
+            .filter(|(_, shard)| self.has_live_owner(shard, now))
             .and_then(|(id, shard)| self.owner_report(&id, shard));
         report.map_or(&[], |report| report.tables.as_slice())
     }
@@ -42,23 +44,23 @@ impl ObservedCluster {
     pub fn topic_problems<'a>(
         &'a self,
         task: &'a Task,
-        now_ms: u64,
+        now: MonotonicTime,
     ) -> impl Iterator<Item = &'a TopicProblem> {
         task.shards()
-            .filter(move |(_, shard)| task.may_run() && self.has_live_owner(shard, now_ms))
+            .filter(move |(_, shard)| task.may_run() && self.has_live_owner(shard, now))
             .filter_map(|(id, shard)| self.owner_report(&id, shard))
             .flat_map(|report| &report.topic_problems)
     }
 
     /// Returns the health of a task.
     #[must_use]
-    pub fn task_health(&self, task: &Task, now_ms: u64) -> Health {
+    pub fn task_health(&self, task: &Task, now: MonotonicTime) -> Health {
         match phase_of(task, self) {
             Phase::Failed | Phase::PrecheckFailed => Health::Failed,
             _ if !task.may_run() => Health::Unknown,
-            _ if self.shard_fault(task, now_ms).is_some() => Health::Degraded,
-            _ if self.object_fault(task, now_ms).is_some() => Health::Degraded,
-            Phase::Synchronizing if self.is_streaming(task, now_ms) => Health::Healthy,
+            _ if self.shard_fault(task, now).is_some() => Health::Degraded,
+            _ if self.object_fault(task, now).is_some() => Health::Degraded,
+            Phase::Synchronizing if self.is_streaming(task, now) => Health::Healthy,
             _ => Health::Unknown,
         }
     }
@@ -66,8 +68,8 @@ impl ObservedCluster {
     /// Returns the most serious obstacle of any shard: the shard has no node, the shard retries,
     /// its owner reports an obstacle, or the task's file could not be applied.
     #[must_use]
-    pub fn shard_fault(&self, task: &Task, now_ms: u64) -> Option<Fault> {
-        let outage = task.shards().find_map(|(id, shard)| self.outage(&id, shard, now_ms));
+    pub fn shard_fault(&self, task: &Task, now: MonotonicTime) -> Option<Fault> {
+        let outage = task.shards().find_map(|(id, shard)| self.outage(&id, shard, now));
         outage.or_else(|| self.reported_fault(task)).or_else(|| self.files().fault(task))
     }
 
@@ -82,15 +84,15 @@ impl ObservedCluster {
 
     /// Returns the most serious error of any table or topic.
     #[must_use]
-    pub fn object_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
-        self.table_fault(task, now_ms).or_else(|| self.topic_fault(task, now_ms))
+    pub fn object_fault(&self, task: &Task, now: MonotonicTime) -> Option<ObjectFault> {
+        self.table_fault(task, now).or_else(|| self.topic_fault(task, now))
     }
 
     /// Returns the warning of the first table that has one. If several tables have warnings, the
     /// message says how many.
     #[must_use]
-    pub fn table_warning(&self, task: &Task, now_ms: u64) -> Option<Fault> {
-        let mut tables = self.tables(task, now_ms).iter().filter(|table| !table.drift.is_empty());
+    pub fn table_warning(&self, task: &Task, now: MonotonicTime) -> Option<Fault> {
+        let mut tables = self.tables(task, now).iter().filter(|table| !table.drift.is_empty());
         let mut warning = tables.next()?.warning(task.name().as_str())?;
         if let others @ 1.. = tables.count() {
             warning.message = format!("{} ({} tables have warnings)", warning.message, others + 1);
@@ -98,9 +100,9 @@ impl ObservedCluster {
         Some(warning)
     }
 
-    fn topic_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
+    fn topic_fault(&self, task: &Task, now: MonotonicTime) -> Option<ObjectFault> {
         let blocked: Vec<_> =
-            self.topic_problems(task, now_ms).filter(|problem| problem.blocked).collect();
+            self.topic_problems(task, now).filter(|problem| problem.blocked).collect();
         let mut fault = blocked.first()?.fault.clone();
         let count = blocked.iter().map(|problem| &problem.topic).collect::<BTreeSet<_>>().len();
         if count > 1 {
@@ -109,9 +111,9 @@ impl ObservedCluster {
         Some(ObjectFault { fault, counts_as_failure: true })
     }
 
-    fn table_fault(&self, task: &Task, now_ms: u64) -> Option<ObjectFault> {
+    fn table_fault(&self, task: &Task, now: MonotonicTime) -> Option<ObjectFault> {
         let tables =
-            self.tables(task, now_ms).iter().filter(|table| table.state != TableState::LeftOut);
+            self.tables(task, now).iter().filter(|table| table.state != TableState::LeftOut);
         let faults = tables.filter_map(|table| {
             let lacks_changes = table.drift.iter().any(|warning| warning.cause.degrades_task());
             let fault = match &table.fault {

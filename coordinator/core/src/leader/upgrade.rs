@@ -2,7 +2,7 @@
 //!
 //! The version that a node reports with its session decides which shards and work orders it gets.
 
-use tidewire_shared::{Fault, FaultKind, NodeName};
+use tidewire_shared::{Fault, FaultKind, MonotonicTime, NodeName};
 
 use super::liveness::NodeLiveness;
 use super::observed::ObservedCluster;
@@ -38,13 +38,18 @@ impl ObservedCluster {
     /// Explains why a task waits, if nodes are connected but all are too old to run it or its next
     /// work order.
     #[must_use]
-    pub fn awaited_upgrade(&self, state: &ClusterState, task: &Task, now_ms: u64) -> Option<Fault> {
+    pub fn awaited_upgrade(
+        &self,
+        state: &ClusterState,
+        task: &Task,
+        now: MonotonicTime,
+    ) -> Option<Fault> {
         let specs = due_work(task).map(|(_, spec)| spec).chain(task.may_run().then(|| task.spec()));
         let feature = specs.filter_map(|spec| state.newest_feature(spec)).max()?;
         let has_capable_node = self.sessions.keys().any(|node| {
-            self.liveness(node, now_ms) == NodeLiveness::Live && self.supports(node, Some(feature))
+            self.liveness(node, now) == NodeLiveness::Live && self.supports(node, Some(feature))
         });
-        (self.has_live_node(now_ms) && !has_capable_node).then(|| {
+        (self.has_live_node(now) && !has_capable_node).then(|| {
             let message = format!("is waiting for a node that supports {feature}");
             Fault::new(FaultKind::NodeState, format!("task {}", task.name()), message).remedy(
                 format!(

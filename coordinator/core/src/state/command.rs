@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tidewire_shared::status::precheck::{ClusterIds, PrecheckReport};
 use tidewire_shared::{
     Acknowledgement, Channel, ChannelName, ClusterId, Connection, ConnectionName, Epoch, Fault,
-    Lsn, NodeName, SecretName, ShardId, TaskId, TaskName, TaskSpec, TopicHold,
+    Lsn, NodeName, SecretName, ShardId, TaskId, TaskName, TaskSpec, TopicHold, WallTime,
 };
 
 use super::activity::ActivityUpdate;
@@ -44,14 +44,14 @@ pub struct RaftCommand {
 impl RaftCommand {
     /// Creates a command that originates in the cluster.
     #[must_use]
-    pub fn internal(at_ms: i64, kind: CommandKind) -> Self {
-        Self { at_ms, request_id: None, by: String::new(), kind }
+    pub fn internal(now: WallTime, kind: CommandKind) -> Self {
+        Self { at_ms: now.as_millis(), request_id: None, by: String::new(), kind }
     }
 
     /// Creates a command for a client request.
     #[must_use]
-    pub fn requested(at_ms: i64, request_id: RequestId, kind: CommandKind) -> Self {
-        Self { at_ms, request_id: Some(request_id), by: String::new(), kind }
+    pub fn requested(now: WallTime, request_id: RequestId, kind: CommandKind) -> Self {
+        Self { at_ms: now.as_millis(), request_id: Some(request_id), by: String::new(), kind }
     }
 
     /// Sets the requester's name.

@@ -16,7 +16,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidewire_shared::status::precheck::{PrecheckReport, Waivers};
-use tidewire_shared::{Desired, Epoch, Fault, NodeName, ShardId, TaskId, TaskName, TaskSpec};
+use tidewire_shared::{
+    Desired, Epoch, Fault, NodeName, ShardId, TaskId, TaskName, TaskSpec, WallTime,
+};
 
 use self::generation::Generation;
 use self::history::TaskHistoryEntry;
@@ -237,6 +239,11 @@ impl TaskFailure {
     /// The node name recorded in a failure that a restore has set, because no real node is
     /// involved.
     pub(crate) const RESTORE_NODE: &str = "restore";
+
+    /// Returns the time of the failure.
+    pub(crate) fn at(&self) -> WallTime {
+        WallTime::from_millis(self.at_ms)
+    }
 
     /// Whether a restore from a backup recorded this failure. Nodes cannot detect the cause of such
     /// a failure, so it would not recur once cleared.

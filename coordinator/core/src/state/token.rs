@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidewire_shared::{NodeName, TokenName};
+use tidewire_shared::{NodeName, TokenName, WallTime};
 
 use super::collections::Ring;
 
@@ -135,10 +135,10 @@ pub struct StoredToken {
 }
 
 impl StoredToken {
-    /// Returns whether the token has expired at `now_ms`.
+    /// Returns whether the token has expired at `now`.
     #[must_use]
-    pub fn is_expired(&self, now_ms: i64) -> bool {
-        self.expires_at_ms.is_some_and(|expiry| expiry <= now_ms)
+    pub fn is_expired(&self, now: WallTime) -> bool {
+        self.expires_at_ms.is_some_and(|expiry| WallTime::from_millis(expiry) <= now)
     }
 }
 
@@ -169,15 +169,15 @@ impl Tokens {
         self.by_hash.values()
     }
 
-    /// Returns the admin tokens that are valid at `now_ms`.
-    pub fn admins(&self, now_ms: i64) -> impl Iterator<Item = &StoredToken> {
-        self.iter().filter(move |token| token.role == TokenRole::Admin && !token.is_expired(now_ms))
+    /// Returns the admin tokens that are valid at `now`.
+    pub fn admins(&self, now: WallTime) -> impl Iterator<Item = &StoredToken> {
+        self.iter().filter(move |token| token.role == TokenRole::Admin && !token.is_expired(now))
     }
 
     /// Returns the admin token that a hash from a coordinator's configuration stands for, or `None`
     /// if the hash has been imported before.
     #[must_use]
-    pub fn pending_import(&self, hash: &TokenHash, now_ms: i64) -> Option<StoredToken> {
+    pub fn pending_import(&self, hash: &TokenHash, now: WallTime) -> Option<StoredToken> {
         if self.imported.iter().any(|imported| imported == hash) {
             return None;
         }
@@ -186,7 +186,7 @@ impl Tokens {
         Some(StoredToken {
             name: names.find(|name| self.named(name).is_none())?,
             role: TokenRole::Admin,
-            created_at_ms: now_ms,
+            created_at_ms: now.as_millis(),
             created_by: String::new(),
             expires_at_ms: None,
         })

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use tidewire_shared::{TopicVerdict, VerdictKind};
+use tidewire_shared::{TopicVerdict, VerdictKind, WallTime};
 
 /// The result of comparing one copied topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,34 +49,34 @@ impl CopyVerdicts {
         })
     }
 
-    /// Returns when a topic was last compared, in Unix milliseconds.
+    /// Returns when a topic was last compared.
     #[must_use]
-    pub fn compared_at_ms(&self, topic: &str) -> Option<i64> {
-        self.topics.get(topic).map(|topic| topic.compared_at_ms)
+    pub fn compared_at(&self, topic: &str) -> Option<WallTime> {
+        self.topics.get(topic).map(|topic| WallTime::from_millis(topic.compared_at_ms))
     }
 
-    /// Stores the results of a comparison that ran from `began_at_ms` to `now_ms`.
+    /// Stores the results of a comparison that ran from `began_at_ms` to `at_ms`.
     pub(crate) fn record(
         &mut self,
         results: &BTreeMap<String, TopicResult>,
         began_at_ms: i64,
-        now_ms: i64,
+        at_ms: i64,
     ) {
-        if (began_at_ms..=now_ms).contains(&self.removed_at_ms) {
+        if (began_at_ms..=at_ms).contains(&self.removed_at_ms) {
             return;
         }
         for (name, result) in results {
             let topic = self.topics.entry(name.clone()).or_default();
-            topic.compared_at_ms = now_ms;
+            topic.compared_at_ms = at_ms;
             if result.verdict.replaces(&topic.result.verdict) {
                 topic.replace(result.clone());
             }
         }
     }
 
-    pub(crate) fn remove(&mut self, topics: &BTreeSet<String>, now_ms: i64) {
+    pub(crate) fn remove(&mut self, topics: &BTreeSet<String>, at_ms: i64) {
         self.topics.retain(|name, _| !topics.contains(name));
-        self.removed_at_ms = now_ms;
+        self.removed_at_ms = at_ms;
     }
 
     /// Accepts the verdicts that are problems, on the topics with these `names` or else on all.

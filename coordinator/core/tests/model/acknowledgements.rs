@@ -1,6 +1,7 @@
 //! Tests what resuming a failed task acknowledges, before and after the upgrade is finalized.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidewire_coordinator_core::state::stored::StateV8;
 use tidewire_coordinator_core::{ClusterState, CommandKind, TaskAction};
@@ -97,23 +98,23 @@ fn task_recovers_by_itself_three_times_a_day_and_acknowledges_nothing() {
     cluster.propose(CommandKind::RaiseClusterVersion { version: Feature::RECOVERY.version });
     cluster.create_with(0, Arc::new(spec.into()));
     request(&mut cluster, TaskAction::Start);
-    let awaits = |cluster: &Cluster, after_ms: i64| {
+    let awaits = |cluster: &Cluster, seconds: u64| {
         cluster
             .state
             .task(&cluster.task(0))
             .unwrap()
-            .awaits_recovery(cluster.now.wall_ms + after_ms)
+            .awaits_recovery(cluster.now.wall + Duration::from_secs(seconds))
     };
     fail(&mut cluster, Fault { kind: FaultKind::SourceHistory, ..fault("was restored") });
-    assert!(!awaits(&cluster, 5_000));
+    assert!(!awaits(&cluster, 5));
     cluster.propose(CommandKind::ClearFault { task: cluster.task(0) });
     for _ in 0..3 {
         fail(&mut cluster, fault("is lost").acknowledged_by(gap(1)));
-        assert_eq!([awaits(&cluster, 0), awaits(&cluster, 5_000)], [false, true]);
+        assert_eq!([awaits(&cluster, 0), awaits(&cluster, 5)], [false, true]);
         cluster.propose(CommandKind::RecordMove { task: cluster.task(0), moved: Vec::new() });
         cluster.propose(CommandKind::ClearFault { task: cluster.task(0) });
     }
     fail(&mut cluster, fault("is lost"));
-    assert_eq!([awaits(&cluster, 5_000), awaits(&cluster, 25 * 3_600_000)], [false, true]);
+    assert_eq!([awaits(&cluster, 5), awaits(&cluster, 25 * 3_600)], [false, true]);
     assert_eq!(acknowledged(&cluster), []);
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::{Just, ProptestConfig, Strategy, prop_assert, prop_oneof, proptest};
@@ -20,14 +21,14 @@ use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::{
     AlertName, AlertRule, Channel, Fault, FaultKind, Health, NodeName, Period, Phase, Problem,
-    ProblemKind, SecretRef, TaskSpec,
+    ProblemKind, SecretRef, TaskSpec, WallTime,
 };
 
 use crate::sample;
 use crate::simulation::Cluster;
 
 /// Minimum time before a firing alert resolves.
-const CLEAR_MS: u64 = 20_000;
+const CLEAR_AFTER: Duration = Duration::from_secs(20);
 
 /// A simulated cluster and its leader's alert evaluator.
 struct Fixture {
@@ -77,7 +78,7 @@ impl Fixture {
     }
 
     fn submit(&mut self, kind: CommandKind) -> Result<CommandOutcome, CommandRejection> {
-        let command = RaftCommand::internal(self.cluster.now.wall_ms, kind);
+        let command = RaftCommand::internal(self.cluster.now.wall, kind);
         apply(&mut self.cluster.state, &command)
     }
 
@@ -92,7 +93,7 @@ impl Fixture {
     fn evaluate(&mut self) {
         let Cluster { state, observed, now, .. } = &self.cluster;
         let transitions =
-            self.evaluator.evaluate(state, observed, &BTreeMap::new(), *now, CLEAR_MS);
+            self.evaluator.evaluate(state, observed, &BTreeMap::new(), *now, CLEAR_AFTER);
         if !transitions.is_empty() {
             self.cluster.propose(CommandKind::MoveAlerts { moves: transitions });
         }
@@ -129,10 +130,10 @@ impl Fixture {
             (id, report)
         });
         for _ in 0..seconds * 2 {
-            now.mono_ms += 500;
+            now.monotonic += Duration::from_millis(500);
             let shards = report.clone().into_iter().collect();
-            observed.heartbeat(&owner, processes[&owner].instance, shards, now.mono_ms);
-            observed.tick(state, now.mono_ms);
+            observed.heartbeat(&owner, processes[&owner].instance, shards, now.monotonic);
+            observed.tick(state, now.monotonic);
         }
         self.evaluate();
     }
@@ -160,7 +161,7 @@ impl Fixture {
 #[test]
 fn sustained_delay_fires_once_and_resolves_once() {
     let mut fixture = Fixture::running(rule(Some(30), &[], 60, 0));
-    fixture.cluster.delay_ms = 31_000;
+    fixture.cluster.delay = Duration::from_secs(31);
     fixture.run_seconds(55);
     assert_eq!((fixture.kinds(), fixture.alert_phase()), (vec![], AlertPhase::Pending));
     fixture.run_seconds(300);
@@ -168,7 +169,7 @@ fn sustained_delay_fires_once_and_resolves_once() {
     let fired = fixture.messages().remove(0);
     assert_eq!(fired.seen.as_ref().and_then(|observation| observation.delay_ms), Some(31_000));
     assert_eq!(fired.condition, "delay above 30s for 1m");
-    fixture.cluster.delay_ms = 0;
+    fixture.cluster.delay = Duration::ZERO;
     fixture.run_seconds(55);
     assert_eq!(
         fixture.kinds(),
@@ -261,9 +262,9 @@ fn every_obstacle_fires_a_degraded_rule_with_its_cause_but_no_failed_rule() {
 fn intermittent_delay_does_not_fire() {
     let mut fixture = Fixture::running(rule(Some(30), &[], 60, 0));
     for _ in 0..20 {
-        fixture.cluster.delay_ms = 45_000;
+        fixture.cluster.delay = Duration::from_secs(45);
         fixture.run_seconds(40);
-        fixture.cluster.delay_ms = 1_000;
+        fixture.cluster.delay = Duration::from_secs(1);
         fixture.run_seconds(3);
     }
     assert_eq!(fixture.kinds(), [] as [&str; 0]);
@@ -294,7 +295,7 @@ fn new_leader_resolves_alert_without_refiring() {
 #[test]
 fn new_leader_without_reports_keeps_alert_state() {
     let mut fixture = Fixture::running(rule(Some(30), &[Phase::Synchronizing], 0, 0));
-    fixture.cluster.delay_ms = 60_000;
+    fixture.cluster.delay = Duration::from_mins(1);
     fixture.run_seconds(5);
     assert_eq!(fixture.kinds(), ["fired"]);
     // The nodes never reach the new leader, which declares them gone only after its grace period.
@@ -385,7 +386,7 @@ fn both_conditions_must_hold() {
     fixture.fail();
     fixture.run_seconds(90);
     assert_eq!(fixture.kinds(), [] as [&str; 0], "lagging, but in another phase");
-    fixture.cluster.delay_ms = 40_000;
+    fixture.cluster.delay = Duration::from_secs(40);
     fixture.resume();
     fixture.run_seconds(10);
     assert_eq!(fixture.kinds(), ["fired"]);
@@ -419,7 +420,7 @@ fn alert_only_change_does_not_restart_shards() {
     let other = spec_with(vec![rule(Some(5), &[], 0, 0)]);
     let modify = CommandKind::ModifyTask { task: sample::task(0), spec: other };
     fixture.submit(modify).expect("modified");
-    fixture.cluster.delay_ms = 6_000;
+    fixture.cluster.delay = Duration::from_secs(6);
     fixture.run_seconds(10);
     assert_eq!(fixture.kinds(), ["fired"]);
     let shard = fixture.cluster.state.shard(&sample::shard(0)).expect("the shard");
@@ -515,7 +516,7 @@ fn redacted_channel_secret_is_restored_only_for_same_receiver() {
 /// A random event that affects the task or the leader.
 #[derive(Clone, Copy, Debug)]
 enum Incident {
-    Delay(u64),
+    Delay(Duration),
     Fail,
     Resume,
     NewLeader,
@@ -530,7 +531,7 @@ proptest! {
 #[ignore = "long"]
     fn fired_and_resolved_messages_alternate(
         incidents in vec((prop_oneof![
-            3 => (0..60_u64).prop_map(|s| Incident::Delay(s * 1_000)),
+            3 => (0..60_u64).prop_map(|s| Incident::Delay(Duration::from_secs(s))),
             2 => Just(Incident::Fail),
             3 => Just(Incident::Resume),
             1 => Just(Incident::NewLeader),
@@ -541,7 +542,7 @@ proptest! {
         let mut fixture = Fixture::running(rule(Some(30), &[], lasting, 0));
         for (incident, seconds) in incidents {
             match incident {
-                Incident::Delay(ms) => fixture.cluster.delay_ms = ms,
+                Incident::Delay(delay) => fixture.cluster.delay = delay,
                 Incident::Fail if fixture.cluster.state.shard(&sample::shard(0))
                     .is_some_and(|shard| shard.assignment().is_some()) => fixture.fail(),
                 Incident::Fail => {}
@@ -562,8 +563,8 @@ proptest! {
         for (at, message) in messages.iter().enumerate() {
             let begins = message.kind == MessageKind::Fired;
             prop_assert!(begins == (at % 2 == 0), "{:?}", fixture.kinds());
-            let hour = |other: &&Arc<AlertMessage>| other.at_ms.abs_diff(message.at_ms) < 3_600_000
-                && other.at_ms >= message.at_ms;
+            let hour = |other: &&Arc<AlertMessage>| other.at() >= message.at()
+                && other.at().since(message.at()) < Duration::from_hours(1);
             prop_assert!(messages.iter().filter(hour).count() <= MESSAGES_PER_HOUR);
         }
     }
@@ -579,12 +580,7 @@ fn lasting_problem_does_not_hide_a_more_harmful_one() {
         let problems: Vec<_> =
             kinds.iter().map(|kind| Problem::new(*kind, fault.clone())).collect();
         let Cluster { state, observed, now, .. } = &mut fixture.cluster;
-        observed.problems.record(
-            state.task(&sample::task(0)).unwrap(),
-            &problems,
-            true,
-            now.wall_ms,
-        );
+        observed.problems.record(state.task(&sample::task(0)).unwrap(), &problems, true, now.wall);
         fixture.run_seconds(seconds);
         fixture.kinds().join(" ")
     };
@@ -605,9 +601,9 @@ fn lasting_problem_does_not_hide_a_more_harmful_one() {
 fn problem_keeps_its_age_across_a_failover_and_admits_when_it_may_be_older() {
     let fixture = Fixture::running(rule(Some(5), &[], 0, 0));
     let task = fixture.cluster.state.task(&sample::task(0)).unwrap();
-    let elected_ms = task.created_at_ms() + 1;
+    let elected_at = WallTime::from_millis(task.created_at_ms() + 1);
     let mut history = ProblemHistory::default();
-    history.begin_round(&fixture.cluster.state, elected_ms);
+    history.begin_round(&fixture.cluster.state, elected_at);
 
     let mut see = |tables: &[&str], is_streaming, ms| {
         let problem = |table: &&str| Problem {
@@ -618,11 +614,11 @@ fn problem_keeps_its_age_across_a_failover_and_admits_when_it_may_be_older() {
             )
         };
         let mut problems: Vec<_> = tables.iter().map(problem).collect();
-        history.record(task, &problems, is_streaming, elected_ms + ms);
+        history.record(task, &problems, is_streaming, elected_at + Duration::from_millis(ms));
         history.add_times(task.id(), &mut problems);
         problems
             .iter()
-            .map(|it| (it.since_ms.unwrap() - elected_ms, it.may_be_older))
+            .map(|it| (it.since_ms.unwrap() - elected_at.as_millis(), it.may_be_older))
             .collect::<Vec<_>>()
     };
 
@@ -640,8 +636,11 @@ fn assert_stranded(fixture: &Fixture, delay_seconds: u64) {
     let facts = facts(task, observed, &BTreeMap::new(), *now);
     assert_eq!(facts.phase, Phase::Retrying);
     assert_eq!(facts.fault.map(|fault| fault.kind), Some(FaultKind::NodeState));
-    let delay_ms = facts.delay_ms.expect("a delay");
-    assert!(delay_ms.abs_diff(delay_seconds * 1_000) < 5_000, "{delay_ms} ms");
+    let delay = facts.delay.expect("a delay");
+    assert!(
+        delay.abs_diff(Duration::from_secs(delay_seconds)) < Duration::from_secs(5),
+        "{delay:?}"
+    );
     assert_eq!(state.alerts().firing().count(), 1);
 }
 
@@ -674,7 +673,7 @@ fn new_leader_takes_the_delay_of_an_idle_task_from_its_indicators() {
     fixture.cluster.stalled = true;
     fixture.run_seconds(300);
     let minute = tidewire_coordinator_core::Indicators {
-        at_ms: fixture.cluster.now.wall_ms,
+        at_ms: fixture.cluster.now.wall.as_millis(),
         phase: Phase::Synchronizing,
         delay_ms: 40_000,
         records_per_second: 0,

@@ -43,8 +43,9 @@ fn node_is_full_only_of_shards_with_partitions() {
     for task in 0..10 {
         cluster.start_with(task, sample::copy(&format!("t{task}"), 6));
     }
-    let all_stream =
-        |it: &Cluster| it.state.tasks().all(|task| it.observed.is_streaming(task, it.now.mono_ms));
+    let all_stream = |it: &Cluster| {
+        it.state.tasks().all(|task| it.observed.is_streaming(task, it.now.monotonic))
+    };
     cluster.until("ten tasks stream", all_stream);
 
     cluster.kill(&sample::node(0));

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use tidewire_coordinator_core::{CommandKind, Shard, TaskAction};
-use tidewire_shared::ShardId;
+use tidewire_shared::{ShardId, whole_millis};
 
 use crate::sample;
 use crate::simulation::Cluster;
@@ -78,7 +78,7 @@ fn failover_stores_the_last_reported_position() {
 fn first_positions_are_stored_without_those_of_all_other_shards() {
     let mut cluster = running(sample::spec("task-0"));
     let first = ShardId { task: cluster.task(0), index: 0 };
-    let began_ms = cluster.now.mono_ms;
+    let began_at = cluster.now.monotonic;
     let mut stored = BTreeSet::new();
     for number in 1..40 {
         cluster.create(number);
@@ -90,7 +90,8 @@ fn first_positions_are_stored_without_those_of_all_other_shards() {
         let task = id.task.clone();
         cluster.propose(CommandKind::SetDesired { task, action: TaskAction::Pause });
     }
-    let intervals = (cluster.now.mono_ms - began_ms) / cluster.observed.timing().checkpoint_ms;
+    let intervals = whole_millis(cluster.now.monotonic.since(began_at))
+        / whole_millis(cluster.observed.timing().checkpoint);
     assert!(intervals >= 2, "the test is too short");
     assert!((intervals..=intervals + 2).contains(&(stored.len() as u64)), "{stored:?}");
 }

@@ -16,7 +16,7 @@ use tidewire_coordinator_core::{
     StoredPositionHint, Task, TaskAction, apply, check, check_step,
 };
 use tidewire_shared::status::precheck::{CheckItem, CheckResult, ClusterIds, PrecheckReport};
-use tidewire_shared::{Epoch, Fault, FaultKind, Lsn, ShardId, TaskSpec};
+use tidewire_shared::{Epoch, Fault, FaultKind, Lsn, ShardId, TaskSpec, WallTime};
 
 use crate::sample;
 
@@ -401,7 +401,7 @@ fn run(
 
 fn bootstrap() -> RaftCommand {
     let cluster = "c1".parse().expect("a cluster id");
-    RaftCommand::internal(0, CommandKind::Bootstrap { cluster })
+    RaftCommand::internal(WallTime::default(), CommandKind::Bootstrap { cluster })
 }
 
 /// Passes the state through the newest format.

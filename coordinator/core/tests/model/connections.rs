@@ -2,6 +2,7 @@
 //! rejections.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidewire_coordinator_core::{
     CommandKind, CommandOutcome, CommandRejection, RaftCommand, RejectionCode, TaskAction, apply,
@@ -11,7 +12,7 @@ use tidewire_shared::documents::connection::{Endpoint, KafkaEndpoint, PostgresEn
 use tidewire_shared::documents::spec::{
     Flavor, KafkaSecurity, KafkaTarget, OAuth, PostgresSource, PostgresTask, Tls, TokenSource,
 };
-use tidewire_shared::{Connection, Epoch, Phase, SecretRef, TaskSpec};
+use tidewire_shared::{Connection, Epoch, Phase, SecretRef, TaskSpec, WallTime};
 
 use crate::sample;
 use crate::simulation::Cluster;
@@ -57,7 +58,7 @@ fn spec() -> Arc<TaskSpec> {
 }
 
 fn submit(cluster: &mut Cluster, kind: CommandKind) -> Result<CommandOutcome, CommandRejection> {
-    apply(&mut cluster.state, &RaftCommand::internal(0, kind))
+    apply(&mut cluster.state, &RaftCommand::internal(WallTime::default(), kind))
 }
 
 fn register(
@@ -117,10 +118,10 @@ fn connection_change_reassigns_to_same_owner() {
     let owner = |it: &Cluster| it.state.shard(&shard).and_then(|it| it.assignment()).cloned();
     let before = owner(&cluster).expect("an owner");
     assert_eq!(register(&mut cluster, shop_db("new")), Ok(CommandOutcome::Done));
-    let took_ms = cluster.until("the new epoch runs", |it| {
+    let took = cluster.until("the new epoch runs", |it| {
         it.processes[&before.node].shards.get(&shard).is_some_and(|(epoch, _)| *epoch == Epoch(2))
     });
-    assert!(took_ms <= 500, "{took_ms} ms");
+    assert!(took <= Duration::from_millis(500), "{took:?}");
     let after = owner(&cluster).expect("an owner");
     assert_eq!((after.node, after.instance), (before.node, before.instance));
     assert_eq!(after.given.source, 2);

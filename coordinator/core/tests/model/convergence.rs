@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, proptest};
@@ -138,7 +139,7 @@ impl Cluster {
                 self.propose(CommandKind::RaiseEpoch { shard, above: Epoch(epoch.0 + 3) });
             }
             Incident::LeaderChanges => self.change_leader(),
-            Incident::LeaderFrozen => self.advance(5_000),
+            Incident::LeaderFrozen => self.advance(Duration::from_secs(5)),
         }
     }
 
@@ -183,7 +184,7 @@ impl Cluster {
                 continue;
             }
             let owner = shard.assignment().expect("an owner");
-            let liveness = self.observed.liveness(&owner.node, self.now.mono_ms);
+            let liveness = self.observed.liveness(&owner.node, self.now.monotonic);
             assert_eq!(liveness, NodeLiveness::Live, "{id} is on {}", owner.node);
             assert_eq!(running.get(&id), Some(&(owner.node.clone(), shard.epoch())), "{id}");
             assert_eq!(phase_of(task, &self.observed), Phase::Synchronizing, "{id}");

@@ -9,7 +9,7 @@ use tidewire_coordinator_core::state::drill::{Drill, DrillReport, DrillStage, Ta
 use tidewire_coordinator_core::{CommandKind, DrainCause, TaskAction};
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::drill::{DrillFault, RecordTally, ShardFindings};
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, WallTime};
 
 use crate::isolation::{reachable, unreachable};
 use crate::sample;
@@ -26,7 +26,7 @@ fn streaming(shards: u32) -> Cluster {
     let task = cluster.task(0);
     cluster.propose(CommandKind::SetDesired { task: task.clone(), action: TaskAction::Start });
     cluster.until("it streams", |it| {
-        it.state.task(&task).is_some_and(|task| it.observed.is_streaming(task, it.now.mono_ms))
+        it.state.task(&task).is_some_and(|task| it.observed.is_streaming(task, it.now.monotonic))
     });
     cluster
 }
@@ -48,7 +48,7 @@ fn planned(
         by: String::new(),
         plan: drill::plan(view(cluster), coordinators, fault, task).map_err(|it| it.message)?,
         max_interruption_ms: 5_000,
-        started_at_ms: cluster.now.wall_ms,
+        started_at_ms: cluster.now.wall.as_millis(),
         stage: DrillStage::Preparing,
         report: DrillReport::default(),
     })
@@ -183,7 +183,7 @@ fn verdict_follows_the_findings_and_the_delivery_guarantee() {
         let mut drill = recovered.clone();
         drill.plan.delivery = delivery;
         drill.conclude(&[found]);
-        drill.finish(0);
+        drill.finish(WallTime::default());
         drill.report.interruption.filter(|_| drill.result() == Some("passed")).map(|it| it.ms)
     };
     let exact = |change| passes(Delivery::ExactlyOnce, change);

@@ -51,7 +51,7 @@ fn only_the_cause_is_quarantined_although_its_neighbours_start_slowly() {
         assert!((6..=9).contains(&kills), "{kills} deaths of {nodes} nodes");
         for task in cluster.state.tasks() {
             let expected = if *task.id() == cause { Health::Failed } else { Health::Healthy };
-            assert_eq!(cluster.observed.task_health(task, cluster.now.mono_ms), expected);
+            assert_eq!(cluster.observed.task_health(task, cluster.now.monotonic), expected);
         }
     }
 }

@@ -23,7 +23,7 @@ fn running() -> Cluster {
 
 fn read_file(cluster: &mut Cluster, spec: Arc<TaskSpec>) {
     let task = DeclaredTask { spec, location: "tasks.yaml:1".to_owned(), error: None };
-    cluster.observed.declare(DeclaredFiles::new(vec![task], Vec::new(), cluster.now.wall_ms));
+    cluster.observed.declare(DeclaredFiles::new(vec![task], Vec::new(), cluster.now.wall));
     cluster.steps(50);
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidewire_coordinator_core::CommandKind;
 use tidewire_coordinator_core::leader::routes::ProbeResult;
@@ -61,8 +62,8 @@ fn shard_leaves_an_isolated_owner_in_either_delivery_mode() {
     for delivery in [Delivery::ExactlyOnce, Delivery::AtLeastOnce] {
         let mut cluster = on_first_node(2, [sample::copy_with_delivery("copy", 1, delivery)]);
         set_route(&mut cluster, 0, unreachable());
-        let elapsed_ms = cluster.until("it moves", |it| streams_on(it, 1));
-        assert!(elapsed_ms < 15_000, "{delivery:?}: {elapsed_ms}");
+        let elapsed = cluster.until("it moves", |it| streams_on(it, 1));
+        assert!(elapsed < Duration::from_secs(15), "{delivery:?}: {elapsed:?}");
         assert_eq!(cluster.owners.len(), 2);
     }
 }
@@ -117,7 +118,7 @@ fn shard_moves_for_single_brokers_only_if_the_other_node_reaches_strictly_more()
 #[test]
 fn stall_with_another_cause_is_probed_by_the_owner_alone_and_healthy_shards_not_at_all() {
     let mut cluster = one_task(3);
-    cluster.delay_ms = 60_000;
+    cluster.delay = Duration::from_mins(1);
     cluster.steps(300);
     assert_eq!(rounds(&cluster), [""; 0], "the shard is behind, but commits");
     cluster.stalled = true;
@@ -140,8 +141,8 @@ fn tasks_of_one_route_share_their_probes_and_return_only_after_the_node_has_reco
     cluster.with(0, |process| process.work_error = Some(FaultKind::SourceUnreachable));
     cluster.create(8);
     start(&mut cluster, 8);
-    let elapsed_ms = cluster.until("it is assigned", |it| owner(it, 8).is_some());
-    assert!(elapsed_ms < 1_000 && owner(&cluster, 8) == Some(sample::node(1)));
+    let elapsed = cluster.until("it is assigned", |it| owner(it, 8).is_some());
+    assert!(elapsed < Duration::from_secs(1) && owner(&cluster, 8) == Some(sample::node(1)));
 
     set_route(&mut cluster, 0, reachable());
     cluster.steps(400);
@@ -158,7 +159,7 @@ fn recovered_node_takes_over_when_its_successor_is_isolated() {
     for (from, to) in [(0, 1), (1, 0)] {
         set_route(&mut cluster, from, unreachable());
         set_route(&mut cluster, to, reachable());
-        assert!(cluster.until("it moves", |it| streams_on(it, to)) < 25_000);
+        assert!(cluster.until("it moves", |it| streams_on(it, to)) < Duration::from_secs(25));
     }
 }
 
@@ -169,7 +170,7 @@ fn new_leader_completes_the_failover_at_any_step() {
         set_route(&mut cluster, 0, unreachable());
         cluster.steps(steps);
         cluster.change_leader();
-        assert!(cluster.until("it moves", |it| streams_on(it, 1)) < 15_000);
+        assert!(cluster.until("it moves", |it| streams_on(it, 1)) < Duration::from_secs(15));
         assert_eq!(cluster.owners.len(), 2);
     }
 }
@@ -220,8 +221,8 @@ fn task_with_a_wrong_password_does_not_keep_others_on_the_isolated_owner() {
     let mut cluster = on_first_node(2, ["orders", "broken"].map(sample::spec));
     cluster.rejected_logins.insert(cluster.task(1));
     set_route(&mut cluster, 0, unreachable());
-    let elapsed_ms = cluster.until("it moves", |it| streams_on(it, 1));
-    assert!(elapsed_ms < 30_000, "{elapsed_ms}");
+    let elapsed = cluster.until("it moves", |it| streams_on(it, 1));
+    assert!(elapsed < Duration::from_secs(30), "{elapsed:?}");
 }
 
 #[test]

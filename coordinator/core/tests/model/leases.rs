@@ -1,6 +1,8 @@
 //! Tests that the owner of an at_least_once shard, which Kafka does not fence, keeps the shard
 //! until it confirms the release or its lease has expired.
 
+use std::time::Duration;
+
 use tidewire_coordinator_core::{CommandKind, TaskAction};
 use tidewire_shared::ShardId;
 use tidewire_shared::documents::spec::Delivery;
@@ -21,8 +23,8 @@ fn started() -> (Cluster, ShardId) {
     (cluster, shard)
 }
 
-/// Pauses the task and returns the milliseconds until its shard is released.
-fn pause_until_released(cluster: &mut Cluster, shard: &ShardId) -> u64 {
+/// Pauses the task and returns the time until its shard is released.
+fn pause_until_released(cluster: &mut Cluster, shard: &ShardId) -> Duration {
     let pause = CommandKind::SetDesired { task: shard.task.clone(), action: TaskAction::Pause };
     cluster.propose(pause);
     let free = |it: &Cluster| it.state.shard(shard).is_some_and(|it| it.assignment().is_none());
@@ -32,8 +34,8 @@ fn pause_until_released(cluster: &mut Cluster, shard: &ShardId) -> u64 {
 #[test]
 fn reachable_owner_releases_immediately_on_pause() {
     let (mut cluster, shard) = started();
-    let took_ms = pause_until_released(&mut cluster, &shard);
-    assert!(took_ms <= 500, "{took_ms} ms");
+    let took = pause_until_released(&mut cluster, &shard);
+    assert!(took <= Duration::from_millis(500), "{took:?}");
 }
 
 #[test]
@@ -41,8 +43,8 @@ fn replacement_process_cannot_release_for_owner() {
     let (mut cluster, shard) = started();
     cluster.steps(40);
     cluster.replace(&sample::node(0));
-    let took_ms = pause_until_released(&mut cluster, &shard);
-    assert!(took_ms >= 6_500, "{took_ms} ms");
+    let took = pause_until_released(&mut cluster, &shard);
+    assert!(took >= Duration::from_millis(6_500), "{took:?}");
 }
 
 #[test]
@@ -52,6 +54,6 @@ fn heartbeat_before_assignment_is_not_a_release() {
     let session = cluster.observed.session(&sample::node(0)).expect("a session");
     let reported = session.shards.as_ref().is_some_and(|shards| shards.contains_key(&shard));
     assert!(!reported, "the node reported the shard before it froze");
-    let took_ms = pause_until_released(&mut cluster, &shard);
-    assert!(took_ms >= 6_500, "{took_ms} ms");
+    let took = pause_until_released(&mut cluster, &shard);
+    assert!(took >= Duration::from_millis(6_500), "{took:?}");
 }

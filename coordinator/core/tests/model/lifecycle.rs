@@ -1,6 +1,7 @@
 //! Tests spec changes, shard moves and cleanup of leftovers over a task's lifecycle.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidewire_coordinator_core::{
     ClusterState, CommandKind, CommandOutcome, DrainCause, RaftCommand, RejectionCode,
@@ -10,7 +11,7 @@ use tidewire_shared::documents::spec::{
     Managed, PartitionPolicy, PostgresTask, SaslMechanism, SecurityProtocol,
 };
 use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport};
-use tidewire_shared::{Desired, Epoch, FaultKind, Phase, SecretRef, ShardId, TaskSpec};
+use tidewire_shared::{Desired, Epoch, FaultKind, Phase, SecretRef, ShardId, TaskSpec, WallTime};
 
 use crate::sample;
 use crate::simulation::Cluster;
@@ -34,7 +35,7 @@ type CommandResult = Result<CommandOutcome, (RejectionCode, String, String)>;
 
 impl Cluster {
     fn command(&mut self, kind: CommandKind) -> CommandResult {
-        let command = RaftCommand::internal(self.now.wall_ms, kind).requested_by("ann@laptop");
+        let command = RaftCommand::internal(self.now.wall, kind).requested_by("ann@laptop");
         let outcome = apply(&mut self.state, &command);
         outcome.map_err(|it| (it.code, it.message.clone(), it.remedy().text().to_owned()))
     }
@@ -387,8 +388,8 @@ fn new_node_receives_shards_once_stable() {
     cluster.join(sample::node(1));
     cluster.steps(250);
     assert_eq!(cluster.state.load_of(&sample::node(1)), 0, "a new node must be stable first");
-    let took_ms = cluster.until("balanced", |it| it.state.load_of(&sample::node(1)) == 2);
-    assert!(took_ms < 20_000, "{took_ms} ms");
+    let took = cluster.until("balanced", |it| it.state.load_of(&sample::node(1)) == 2);
+    assert!(took < Duration::from_secs(20), "{took:?}");
     cluster.actions.clear();
     cluster.steps(600);
     let moved = cluster.actions.iter().any(|(_, act)| act.contains("move"));
@@ -466,10 +467,10 @@ fn newest_task_is_responsible_for_reused_slot() {
     // The slot was created either by the first task or by an operator.
     for first in [Managed::Managed, Managed::Existing(slot.clone())] {
         let mut state = ClusterState::default();
-        let mut at_ms = 0;
+        let mut now = WallTime::default();
         let mut command = |kind| {
-            at_ms += 1;
-            apply(&mut state, &RaftCommand::internal(at_ms, kind)).expect("taken");
+            now += Duration::from_millis(1);
+            apply(&mut state, &RaftCommand::internal(now, kind)).expect("taken");
             state.tasks().map(|task| state.is_slot_taken_over(task)).collect::<Vec<_>>()
         };
         command(CommandKind::Bootstrap { cluster: "c1".parse().expect("an identity") });
@@ -495,7 +496,10 @@ fn slot_of_the_same_name_on_another_server_is_not_taken_over() {
     let name = sample::shard(0).slot_name();
     let is_taken_over = |first: Managed| {
         let mut state = ClusterState::default();
-        let mut command = |kind| apply(&mut state, &RaftCommand::internal(1, kind)).expect("taken");
+        let mut command = |kind| {
+            apply(&mut state, &RaftCommand::internal(WallTime::from_millis(1), kind))
+                .expect("taken")
+        };
         command(CommandKind::Bootstrap { cluster: "c1".parse().expect("an identity") });
         for (number, slot) in (0..).zip([first, Managed::Existing(name.clone())]) {
             let mut spec = sample::postgres(&sample::spec(&format!("task-{number}")));

@@ -1,13 +1,14 @@
 //! Tests resharding, which creates a new generation once all old shards are released.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use tidewire_coordinator_core::{
     CommandKind, CommandOutcome, Directive, RaftCommand, RejectionCode, Task, TaskAction, apply,
     phase_of,
 };
 use tidewire_shared::documents::spec::Delivery;
-use tidewire_shared::{NodeName, Phase, ShardId};
+use tidewire_shared::{NodeName, Phase, ShardId, WallTime};
 
 use crate::sample;
 use crate::simulation::Cluster;
@@ -33,7 +34,7 @@ impl Cluster {
     }
 
     fn try_apply(&mut self, kind: CommandKind) -> Result<CommandOutcome, (RejectionCode, String)> {
-        let outcome = apply(&mut self.state, &RaftCommand::internal(0, kind));
+        let outcome = apply(&mut self.state, &RaftCommand::internal(WallTime::default(), kind));
         outcome.map_err(|it| (it.code, it.remedy().text().to_owned()))
     }
 
@@ -136,7 +137,7 @@ fn paused_task_can_be_resharded_repeatedly() {
 
 #[test]
 fn resharding_waits_until_frozen_owner_is_lost() {
-    for (delivery, least_ms, most_ms) in
+    for (delivery, least, most) in
         [(Delivery::ExactlyOnce, 2_500, 5_000), (Delivery::AtLeastOnce, 6_500, 9_000)]
     {
         let mut cluster = running(2, 2, delivery);
@@ -148,8 +149,9 @@ fn resharding_waits_until_frozen_owner_is_lost() {
         };
         frozen(&mut cluster, true);
         cluster.set_shards(3).expect("a draft");
-        let took_ms = cluster.until("resharded", |it| it.numbers().len() == 3);
-        assert!((least_ms..=most_ms).contains(&took_ms), "{delivery:?}: {took_ms} ms");
+        let took = cluster.until("resharded", |it| it.numbers().len() == 3);
+        let expected = Duration::from_millis(least)..=Duration::from_millis(most);
+        assert!(expected.contains(&took), "{delivery:?}: {took:?}");
         cluster.until("three run", Cluster::all_run);
         frozen(&mut cluster, false);
         cluster.until("the old one stops", |it| {

@@ -33,7 +33,7 @@ fn request(cluster: &mut Cluster, number: u64, action: TaskAction) {
 /// Returns the names of the tasks that were held.
 fn restore(cluster: &mut Cluster, backup: &ClusterState, options: RestoreOptions) -> Vec<String> {
     cluster.state = backup.clone();
-    let notices = cluster.state.restore(cluster.now.wall_ms, options);
+    let notices = cluster.state.restore(cluster.now.wall, options);
     assert_eq!(check(&cluster.state), []);
     cluster.change_leader();
     cluster.steps(100);

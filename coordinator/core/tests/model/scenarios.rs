@@ -1,11 +1,13 @@
 //! Tests how, and how quickly, a single task recovers from a single failure.
 
+use std::time::Duration;
+
 use tidewire_coordinator_core::{
     CommandKind, CommandOutcome, Directive, DrainCause, NodeState, RaftCommand, RejectionCode,
     TaskAction, admit, apply, node_state, phase_of,
 };
 use tidewire_shared::documents::spec::{AtLimit, Managed, WalBudget};
-use tidewire_shared::{ByteSize, Epoch, FaultKind, NodeName, Phase, ShardId};
+use tidewire_shared::{ByteSize, Epoch, FaultKind, NodeName, Phase, ShardId, WallTime};
 
 use crate::sample;
 use crate::simulation::Cluster;
@@ -30,7 +32,7 @@ impl Cluster {
 
     fn rejection_of(&mut self, action: TaskAction) -> Option<(RejectionCode, String)> {
         let kind = CommandKind::SetDesired { task: self.task(0), action };
-        let outcome = apply(&mut self.state, &RaftCommand::internal(0, kind));
+        let outcome = apply(&mut self.state, &RaftCommand::internal(WallTime::default(), kind));
         outcome.err().map(|rejection| (rejection.code, rejection.remedy().text().to_owned()))
     }
 
@@ -82,8 +84,8 @@ fn killed_owner_is_replaced_after_one_second() {
     let mut cluster = running(3);
     let owner = cluster.owner().expect("an owner");
     cluster.kill(&owner);
-    let took_ms = cluster.until("a new owner", |it| it.runs_elsewhere(&owner));
-    assert!((1_000..=1_300).contains(&took_ms), "{took_ms} ms");
+    let took = cluster.until("a new owner", |it| it.runs_elsewhere(&owner));
+    assert!((Duration::from_secs(1)..=Duration::from_millis(1_300)).contains(&took), "{took:?}");
     assert_eq!(cluster.epoch(), Epoch(2));
 }
 
@@ -92,8 +94,11 @@ fn frozen_owner_is_replaced_and_revoked_on_thaw() {
     let mut cluster = running(3);
     let (owner, number) = (cluster.owner().expect("an owner"), cluster.owner_number());
     cluster.with(number, |process| process.frozen = true);
-    let took_ms = cluster.until("a new owner", |it| it.runs_elsewhere(&owner));
-    assert!((2_500..=3_300).contains(&took_ms), "{took_ms} ms");
+    let took = cluster.until("a new owner", |it| it.runs_elsewhere(&owner));
+    assert!(
+        (Duration::from_millis(2_500)..=Duration::from_millis(3_300)).contains(&took),
+        "{took:?}"
+    );
     cluster.with(number, |process| process.frozen = false);
     let shard = cluster.shard_id();
     cluster.until("the old one stops", |it| it.processes[&owner].shards.is_empty());
@@ -107,8 +112,8 @@ fn restarted_process_gets_new_epoch_immediately() {
     let owner = cluster.owner().expect("an owner");
     cluster.kill(&owner);
     cluster.join(owner.clone());
-    let took_ms = cluster.until("it runs again", |it| it.runs_at(&owner));
-    assert!(took_ms <= 300, "{took_ms} ms");
+    let took = cluster.until("it runs again", |it| it.runs_at(&owner));
+    assert!(took <= Duration::from_millis(300), "{took:?}");
     assert_eq!(cluster.epoch(), Epoch(2));
 }
 
@@ -116,11 +121,11 @@ fn restarted_process_gets_new_epoch_immediately() {
 fn duplicate_node_name_is_rejected() {
     let cluster = running(1);
     let name = cluster.owner().expect("an owner");
-    let now_ms = cluster.now.mono_ms;
-    let refusal = admit(&cluster.observed, &name, 99, now_ms).expect_err("refused");
+    let now = cluster.now.monotonic;
+    let refusal = admit(&cluster.observed, &name, 99, now).expect_err("refused");
     assert_eq!(refusal.code, RejectionCode::AlreadyExists);
     let present = cluster.processes[&name].instance;
-    assert_eq!(admit(&cluster.observed, &name, present, now_ms), Ok(()));
+    assert_eq!(admit(&cluster.observed, &name, present, now), Ok(()));
 }
 
 #[test]
@@ -128,15 +133,15 @@ fn leaving_node_hands_over_and_is_dismissed() {
     let mut cluster = running(2);
     let (owner, number) = (cluster.owner().expect("an owner"), cluster.owner_number());
     cluster.with(number, |process| process.leaving = true);
-    let took_ms = cluster.until("a new owner", |it| it.runs_elsewhere(&owner));
-    assert!(took_ms <= 800, "{took_ms} ms");
+    let took = cluster.until("a new owner", |it| it.runs_elsewhere(&owner));
+    assert!(took <= Duration::from_millis(800), "{took:?}");
     let next = cluster.owner().expect("an owner");
     let when =
-        |what: String| cluster.actions.iter().find(|(_, act)| *act == what).map(|(ms, _)| *ms);
+        |what: String| cluster.actions.iter().find(|(_, act)| *act == what).map(|(at, _)| *at);
     let shard = cluster.shard_id();
     let prepared = when(format!("send to {next}: prepare {shard}")).expect("prepared");
     let stopped = when(format!("send to {owner}: stop {shard} under e1")).expect("stopped");
-    assert!(prepared + 300 <= stopped, "{prepared} then {stopped}");
+    assert!(prepared + Duration::from_millis(300) <= stopped, "{prepared:?} then {stopped:?}");
     cluster.until("dismissed", |it| !it.processes.contains_key(&owner));
 }
 
@@ -150,7 +155,7 @@ fn last_node_keeps_shards_on_drain_but_not_on_shutdown() {
     assert!(cluster.runs_at(&owner));
     let status = |it: &Cluster| {
         let node = it.state.node(&owner).expect("the node");
-        node_state(&it.state, &it.observed, node, it.now.mono_ms)
+        node_state(&it.state, &it.observed, node, it.now.monotonic)
     };
     assert_eq!(status(&cluster), NodeState::Draining);
     cluster.with(0, |process| process.leaving = true);
@@ -168,7 +173,7 @@ fn leader_change_or_stall_moves_no_shards() {
     cluster.change_leader();
     cluster.steps(50);
     let number = cluster.owner_number();
-    cluster.advance(10_000);
+    cluster.advance(Duration::from_secs(10));
     // After the leader's stall, the queued heartbeats do not all arrive at once.
     cluster.with(number, |process| process.frozen = true);
     cluster.steps(10);
@@ -185,9 +190,9 @@ fn owner_that_reconnects_last_after_a_lost_quorum_keeps_its_shard() {
         cluster.disconnect(&sample::node(node));
     }
     for _ in 0..150 {
-        cluster.advance(100);
-        cluster.observed.tick(&cluster.state, cluster.now.mono_ms);
-        cluster.observed.restart_grace_period(cluster.now.mono_ms);
+        cluster.advance(Duration::from_millis(100));
+        cluster.observed.tick(&cluster.state, cluster.now.monotonic);
+        cluster.observed.restart_grace_period(cluster.now.monotonic);
     }
 
     let number = cluster.owner_number();
@@ -208,7 +213,7 @@ fn error_of_a_lost_owner_names_the_drained_node() {
     cluster.steps(20);
 
     let task = cluster.state.task(&cluster.task(0)).expect("the task");
-    let fault = cluster.observed.shard_fault(task, cluster.now.mono_ms).expect("an error");
+    let fault = cluster.observed.shard_fault(task, cluster.now.monotonic).expect("an error");
     assert!(fault.message.ends_with(&format!("; node {other} is drained")), "{fault}");
     assert!(fault.remedy.text().contains(&format!("tidewire nodes resume {other}")), "{fault:?}");
 }
@@ -219,8 +224,8 @@ fn node_lost_with_leader_is_replaced_after_grace_period() {
     let owner = cluster.owner().expect("an owner");
     cluster.kill(&owner);
     cluster.change_leader();
-    let took_ms = cluster.until("a new owner", |it| it.runs_elsewhere(&owner));
-    assert!((3_000..=3_400).contains(&took_ms), "{took_ms} ms");
+    let took = cluster.until("a new owner", |it| it.runs_elsewhere(&owner));
+    assert!((Duration::from_secs(3)..=Duration::from_millis(3_400)).contains(&took), "{took:?}");
 }
 
 #[test]
@@ -330,8 +335,8 @@ fn pause_can_be_cancelled_until_shard_is_released() {
     cluster.steps(20);
     assert_eq!((cluster.phase(), cluster.epoch()), (Phase::Synchronizing, Epoch(1)));
     cluster.propose_action(TaskAction::Pause);
-    let took_ms = cluster.until("paused", |it| it.phase() == Phase::Paused);
-    assert!(took_ms <= 500, "{took_ms} ms");
+    let took = cluster.until("paused", |it| it.phase() == Phase::Paused);
+    assert!(took <= Duration::from_millis(500), "{took:?}");
     cluster.propose_action(TaskAction::Resume);
     cluster.until("running", |it| it.phase() == Phase::Synchronizing);
     assert_eq!(cluster.epoch(), Epoch(2));
@@ -349,7 +354,7 @@ fn deletion_cleans_up_and_frees_name_and_ordinal() {
     let shard = cluster.state.shard(&cluster.shard_id()).expect("the shard");
     assert_eq!((shard.ordinal(), shard.epoch()), (0, Epoch(0)));
     let reused = CommandKind::CreateTask { task: id, spec: sample::spec("another") };
-    let outcome = apply(&mut cluster.state, &RaftCommand::internal(0, reused));
+    let outcome = apply(&mut cluster.state, &RaftCommand::internal(WallTime::default(), reused));
     assert_eq!(outcome.map_err(|refused| refused.code), Err(RejectionCode::AlreadyExists));
 }
 
@@ -389,7 +394,7 @@ fn higher_claim_in_target_raises_epoch() {
     cluster.propose(CommandKind::RaiseEpoch { shard: shard.clone(), above: Epoch(8) });
     assert_eq!(cluster.epoch(), Epoch(8), "the shard's own claim does not raise the epoch");
     let absurd = CommandKind::RaiseEpoch { shard, above: Epoch(u64::MAX) };
-    let outcome = apply(&mut cluster.state, &RaftCommand::internal(0, absurd));
+    let outcome = apply(&mut cluster.state, &RaftCommand::internal(WallTime::default(), absurd));
     assert_eq!(outcome.map_err(|refused| refused.code), Err(RejectionCode::Invalid));
 }
 
@@ -399,7 +404,7 @@ fn creating_identical_task_returns_exists() {
     let mut create = |name: &str, spec| {
         let task = name.parse().expect("an id");
         let kind = CommandKind::CreateTask { task, spec };
-        apply(&mut cluster.state, &RaftCommand::internal(0, kind))
+        apply(&mut cluster.state, &RaftCommand::internal(WallTime::default(), kind))
     };
     let same = create("fresh", sample::spec("task-0"));
     assert!(matches!(same, Ok(CommandOutcome::Exists(_))), "{same:?}");
@@ -452,11 +457,11 @@ fn leaving_node_is_dismissed_with_a_shard_that_it_lost_before_reporting_it() {
     cluster.with(0, |process| process.frozen = true);
     cluster.join(sample::node(1));
     cluster.until("a takeover", |it| it.runs_elsewhere(&first));
-    cluster.until("a round of heartbeats", |it| it.now.mono_ms.is_multiple_of(500));
+    cluster.until("a round of heartbeats", |it| it.uptime().as_millis().is_multiple_of(500));
     let epoch = cluster.epoch();
 
     // After a stall, the leader no longer counts the silent node as gone.
-    cluster.advance(5_000);
+    cluster.advance(Duration::from_secs(5));
     cluster.with(0, |process| (process.frozen, process.leaving) = (false, true));
     cluster.step();
     let process = &cluster.processes[&first];

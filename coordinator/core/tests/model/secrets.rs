@@ -8,13 +8,13 @@ use tidewire_coordinator_core::{
 };
 use tidewire_shared::documents::connection::{Endpoint, PostgresEndpoint};
 use tidewire_shared::documents::spec::{Flavor, PostgresSource, Tls};
-use tidewire_shared::{Connection, Epoch, Phase, SecretRef, TaskSpec};
+use tidewire_shared::{Connection, Epoch, Phase, SecretRef, TaskSpec, WallTime};
 
 use crate::sample;
 use crate::simulation::Cluster;
 
 fn submit(cluster: &mut Cluster, kind: CommandKind) -> Result<CommandOutcome, CommandRejection> {
-    apply(&mut cluster.state, &RaftCommand::internal(0, kind))
+    apply(&mut cluster.state, &RaftCommand::internal(WallTime::default(), kind))
 }
 
 fn set(cluster: &mut Cluster, name: &str, text: &str) -> Result<CommandOutcome, CommandRejection> {

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidewire_coordinator_core::leader::routes::{ProbeResult, RoundId};
 use tidewire_coordinator_core::{
@@ -16,14 +17,15 @@ use tidewire_coordinator_core::{
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::precheck::PrecheckReport;
 use tidewire_shared::{
-    Epoch, Fault, FaultKind, Lsn, NodeName, ShardId, TableReport, TaskId, TaskSpec, version,
+    Epoch, Fault, FaultKind, Lsn, MonotonicTime, NodeName, ShardId, TableReport, TaskId, TaskSpec,
+    WallTime, version, whole_millis,
 };
 
 use crate::sample;
 
-const STEP_MS: u64 = 100;
+const STEP: Duration = Duration::from_millis(100);
 /// How long a node takes to notice that a probe's packets are dropped.
-const PROBE_TIMEOUT_MS: u64 = 4_000;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A model of a node process.
 pub(crate) struct Process {
@@ -33,7 +35,7 @@ pub(crate) struct Process {
     pub(crate) connected: bool,
     pub(crate) leaving: bool,
     /// Time of the last heartbeat, from which the lease is counted.
-    last_heartbeat_ms: u64,
+    last_heartbeat_at: MonotonicTime,
     /// Whether the node is missing a secret that every task needs.
     pub(crate) missing_secret: bool,
     /// The running shards, each with its epoch and injected error.
@@ -46,7 +48,7 @@ pub(crate) struct Process {
     /// What a probe finds. If anything is unreachable, the node's shards hang without an error.
     pub(crate) route: ProbeResult,
     /// The probes in progress, each with the time and the content of its answer.
-    pub(crate) probes: Vec<(RoundId, u64, ProbeResult)>,
+    pub(crate) probes: Vec<(RoundId, MonotonicTime, ProbeResult)>,
 }
 
 impl Process {
@@ -72,7 +74,7 @@ pub(crate) struct Cluster {
     /// If set, no shard makes progress.
     pub(crate) stalled: bool,
     /// The delay that every shard reports.
-    pub(crate) delay_ms: u64,
+    pub(crate) delay: Duration,
     /// The tables that every shard reports.
     pub(crate) tables: Vec<TableReport>,
     /// The tasks whose login is rejected in a probe.
@@ -84,7 +86,7 @@ pub(crate) struct Cluster {
     /// Changes every report of a heartbeat.
     pub(crate) amend_report: Box<AmendReport>,
     /// The time and description of every action that the leader executed.
-    pub(crate) actions: Vec<(u64, String)>,
+    pub(crate) actions: Vec<(MonotonicTime, String)>,
     /// The owner of every epoch issued so far.
     pub(crate) owners: BTreeMap<(ShardId, Epoch), (NodeName, u64)>,
 }
@@ -93,8 +95,11 @@ impl Cluster {
     pub(crate) fn new() -> Self {
         let mut cluster = Self {
             state: ClusterState::default(),
-            observed: ObservedCluster::new(LeaderTiming::default(), 0),
-            now: LeaderTime { mono_ms: 0, wall_ms: 1_000_000 },
+            observed: ObservedCluster::new(LeaderTiming::default(), MonotonicTime::default()),
+            now: LeaderTime {
+                monotonic: MonotonicTime::default(),
+                wall: WallTime::from_millis(1_000_000),
+            },
             processes: BTreeMap::new(),
             partitioned: Vec::new(),
             instances: 0,
@@ -102,7 +107,7 @@ impl Cluster {
             serial: 0,
             crashing: false,
             stalled: false,
-            delay_ms: 0,
+            delay: Duration::ZERO,
             tables: Vec::new(),
             rejected_logins: BTreeSet::new(),
             obstacles: BTreeMap::new(),
@@ -116,7 +121,7 @@ impl Cluster {
     }
 
     pub(crate) fn propose(&mut self, kind: CommandKind) {
-        self.apply(&RaftCommand::internal(self.now.wall_ms, kind));
+        self.apply(&RaftCommand::internal(self.now.wall, kind));
     }
 
     fn apply(&mut self, command: &RaftCommand) {
@@ -155,7 +160,7 @@ impl Cluster {
     }
 
     fn lease_expired(&self, process: &Process) -> bool {
-        self.now.mono_ms - process.last_heartbeat_ms >= self.observed.timing().lease_ms
+        self.now.monotonic.since(process.last_heartbeat_at) >= self.observed.timing().lease
     }
 
     /// Returns the ID of the latest task created with this number.
@@ -164,14 +169,17 @@ impl Cluster {
         sample::task(number * 1_000 + incarnation)
     }
 
-    /// Steps until `holds` returns true. Returns the simulated time in milliseconds.
-    pub(crate) fn until(&mut self, what: &str, mut holds: impl FnMut(&Self) -> bool) -> u64 {
-        let start_ms = self.now.mono_ms;
+    /// Steps until `holds` returns true. Returns the simulated time.
+    pub(crate) fn until(&mut self, what: &str, mut holds: impl FnMut(&Self) -> bool) -> Duration {
+        let start = self.now.monotonic;
         while !holds(self) {
-            assert!(self.now.mono_ms - start_ms < 60_000, "still waiting: {what}");
+            assert!(
+                self.now.monotonic.since(start) < Duration::from_mins(1),
+                "still waiting: {what}"
+            );
             self.step();
         }
-        self.now.mono_ms - start_ms
+        self.now.monotonic.since(start)
     }
 
     pub(crate) fn steps(&mut self, count: u32) {
@@ -197,7 +205,7 @@ impl Cluster {
             frozen: false,
             connected: false,
             leaving: false,
-            last_heartbeat_ms: 0,
+            last_heartbeat_at: MonotonicTime::default(),
             missing_secret: false,
             shards: BTreeMap::new(),
             inbox: Vec::new(),
@@ -230,7 +238,7 @@ impl Cluster {
                 name,
                 process.instance,
                 CloseCause::Other,
-                self.now.mono_ms,
+                self.now.monotonic,
             );
         }
     }
@@ -273,26 +281,31 @@ impl Cluster {
             process.work.clear();
             process.probes.clear();
         }
-        self.observed = ObservedCluster::new(LeaderTiming::default(), self.now.mono_ms);
+        self.observed = ObservedCluster::new(LeaderTiming::default(), self.now.monotonic);
     }
 
-    pub(crate) fn advance(&mut self, ms: u64) {
-        self.now.mono_ms += ms;
-        self.now.wall_ms += i64::try_from(ms).expect("a short time");
+    pub(crate) fn advance(&mut self, duration: Duration) {
+        self.now.monotonic += duration;
+        self.now.wall += duration;
+    }
+
+    /// Returns the simulated time since the cluster was created.
+    pub(crate) fn uptime(&self) -> Duration {
+        self.now.monotonic.since(MonotonicTime::default())
     }
 
     /// Runs one round: the nodes act, then the leader reconciles.
     pub(crate) fn step(&mut self) {
-        self.advance(STEP_MS);
+        self.advance(STEP);
         let names: Vec<NodeName> = self.processes.keys().cloned().collect();
-        let round = self.now.mono_ms / STEP_MS;
+        let round = whole_millis(self.uptime()) / whole_millis(STEP);
         for name in names {
             self.step_node(&name, round);
         }
-        self.observed.tick(&self.state, self.now.mono_ms);
+        self.observed.tick(&self.state, self.now.monotonic);
         for action in reconcile(&self.state, &self.observed, self.now) {
-            self.observed.record_action(&action, self.now.mono_ms);
-            self.actions.push((self.now.mono_ms, action.to_string()));
+            self.observed.record_action(&action, self.now.monotonic);
+            self.actions.push((self.now.monotonic, action.to_string()));
             self.execute(action);
         }
     }
@@ -323,19 +336,20 @@ impl Cluster {
                     let process = self.processes.get_mut(&node).expect("the node exists");
                     let required = version::Feature::ISOLATION_FAILOVER.version;
                     assert!(required <= process.supported_version, "{node} is too old to probe");
-                    let wait_ms = if process.is_cut_off() { PROBE_TIMEOUT_MS } else { 0 };
+                    let wait = if process.is_cut_off() { PROBE_TIMEOUT } else { Duration::ZERO };
                     let mut result = process.route.clone();
                     if result.is_ok() && self.rejected_logins.contains(&task) {
                         result = Err(Fault::new(FaultKind::SourceLogin, "db", "wrong password"));
                     }
-                    process.probes.push((round, self.now.mono_ms + wait_ms, result));
+                    process.probes.push((round, self.now.monotonic + wait, result));
                 }
             }
         }
     }
 
     fn step_node(&mut self, name: &NodeName, round: u64) {
-        let now_ms = self.now.mono_ms;
+        let now = self.now.monotonic;
+        let uptime = self.uptime();
         let Some(process) = self.processes.get(name) else { return };
         if process.frozen {
             return;
@@ -358,15 +372,15 @@ impl Cluster {
         if round.is_multiple_of(5)
             && let Some(process) = self.processes.get_mut(name)
         {
-            process.last_heartbeat_ms = now_ms;
+            process.last_heartbeat_at = now;
             let shards = process
                 .shards
                 .iter()
                 .map(|(id, (epoch, fault))| {
                     let report = if process.is_cut_off() {
-                        report(*epoch, *fault, 0, now_ms)
+                        report(*epoch, *fault, 0, uptime)
                     } else {
-                        report(*epoch, *fault, self.serial, self.delay_ms)
+                        report(*epoch, *fault, self.serial, self.delay)
                     };
                     let fault = report.fault.map(|it| self.failure.clone().unwrap_or(it));
                     let fault = fault.or_else(|| self.obstacles.get(&id.task).cloned());
@@ -376,7 +390,7 @@ impl Cluster {
                     (id.clone(), report)
                 })
                 .collect();
-            self.observed.heartbeat(name, instance, shards, now_ms);
+            self.observed.heartbeat(name, instance, shards, now);
         }
     }
 
@@ -391,7 +405,7 @@ impl Cluster {
     }
 
     fn connect(&mut self, name: &NodeName, instance: u64) {
-        if admit(&self.observed, name, instance, self.now.mono_ms).is_err() {
+        if admit(&self.observed, name, instance, self.now.monotonic).is_err() {
             return;
         }
         self.propose(CommandKind::RegisterNode {
@@ -409,15 +423,15 @@ impl Cluster {
             name.clone(),
             instance,
             process.supported_version,
-            self.now.mono_ms,
+            self.now.monotonic,
         );
-        (process.connected, process.last_heartbeat_ms) = (true, self.now.mono_ms);
+        (process.connected, process.last_heartbeat_at) = (true, self.now.monotonic);
     }
 
     fn process_inbox(&mut self, name: &NodeName) {
         let Some(process) = self.processes.get_mut(name) else { return };
-        let now_ms = self.now.mono_ms;
-        for (round, _, result) in process.probes.extract_if(.., |(_, at_ms, _)| *at_ms <= now_ms) {
+        let now = self.now.monotonic;
+        for (round, _, result) in process.probes.extract_if(.., |(_, at, _)| *at <= now) {
             self.observed.probe_done(round, name.clone(), result);
         }
         let work = std::mem::take(&mut process.work);
@@ -437,7 +451,8 @@ impl Cluster {
                 Directive::Revoke { shard, epoch } => {
                     if process.shards.get(&shard).is_none_or(|(running, _)| *running <= epoch) {
                         let stopped = process.shards.remove(&shard).filter(|it| it.0 == epoch);
-                        let last = stopped.map(|(_, fault)| report(epoch, fault, self.serial, 0));
+                        let last = stopped
+                            .map(|(_, fault)| report(epoch, fault, self.serial, Duration::ZERO));
                         self.observed.shard_released(shard, epoch, last);
                     }
                 }
@@ -455,7 +470,7 @@ impl Cluster {
         for (task, kind) in work {
             if let Some(work_error) = work_error {
                 let fault = Fault::new(work_error, "source", "has no connection left");
-                self.observed.work_failed(&task, kind, fault, self.now.mono_ms);
+                self.observed.work_failed(&task, kind, fault, self.now.monotonic);
                 continue;
             }
             self.observed.work_done(&task, kind);
@@ -466,13 +481,13 @@ impl Cluster {
                 WorkKind::Revision => CommandKind::RecordRevision {
                     task,
                     revision,
-                    report: PrecheckReport { at_ms: self.now.wall_ms, items: Vec::new() },
+                    report: PrecheckReport { at_ms: self.now.wall.as_millis(), items: Vec::new() },
                 },
                 WorkKind::Sweep => CommandKind::RecordLeftovers { task, left: Vec::new() },
                 WorkKind::Precheck => CommandKind::RecordPrecheck {
                     task,
                     revision: current,
-                    report: PrecheckReport { at_ms: self.now.wall_ms, items: Vec::new() },
+                    report: PrecheckReport { at_ms: self.now.wall.as_millis(), items: Vec::new() },
                 },
                 WorkKind::CleanUp => CommandKind::RemoveTask { task, left: Vec::new() },
             });
@@ -485,7 +500,12 @@ fn is_leased(state: &ClusterState, id: &ShardId) -> bool {
     task.is_some_and(|task| task.spec().delivery() == Delivery::AtLeastOnce)
 }
 
-fn report(epoch: Epoch, fault: Option<FaultKind>, serial: u64, delay_ms: u64) -> ShardObservation {
+fn report(
+    epoch: Epoch,
+    fault: Option<FaultKind>,
+    serial: u64,
+    delay: Duration,
+) -> ShardObservation {
     let phase = if fault.is_some() {
         ObservedShardPhase::Failed
     } else {
@@ -496,7 +516,7 @@ fn report(epoch: Epoch, fault: Option<FaultKind>, serial: u64, delay_ms: u64) ->
         phase,
         fault: fault.map(|kind| Fault::new(kind, "shard", "was told to fail")),
         has_progressed: true,
-        delay_ms,
+        delay,
         wal_bytes: 0,
         durable_lsn: Lsn(serial),
         hint: StoredPositionHint { serial, ..StoredPositionHint::default() },

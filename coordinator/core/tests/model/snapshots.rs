@@ -7,7 +7,7 @@ use tidewire_coordinator_core::{
     changed_immutable_key, difference,
 };
 use tidewire_shared::documents::spec::{Delivery, PostgresTask, SnapshotMode};
-use tidewire_shared::{FaultKind, Health, Phase, TaskName, TaskSpec, version};
+use tidewire_shared::{FaultKind, Health, Phase, TaskName, TaskSpec, WallTime, version};
 
 use crate::missing_secret::{owner, phase, start};
 use crate::sample;
@@ -36,7 +36,7 @@ fn request(
     oids: &[u32],
     cancel: bool,
 ) -> Result<CommandOutcome, CommandRejection> {
-    let command = RaftCommand::internal(cluster.now.wall_ms, command(cluster, oids, cancel));
+    let command = RaftCommand::internal(cluster.now.wall, command(cluster, oids, cancel));
     apply(&mut cluster.state, &command)
 }
 
@@ -51,7 +51,7 @@ fn act(cluster: &mut Cluster, action: TaskAction) {
 
 fn health(cluster: &Cluster) -> Health {
     let task = cluster.state.task(&cluster.task(0)).expect("the task");
-    cluster.observed.task_health(task, cluster.now.mono_ms)
+    cluster.observed.task_health(task, cluster.now.monotonic)
 }
 
 #[test]
@@ -95,8 +95,8 @@ fn later_requests_supersede_earlier_ones() {
 #[test]
 fn request_ids_follow_the_time_and_never_fall() {
     let mut cluster = running(sample::spec("task-0"));
-    let ids = [5_000, 5_000, 10, -1, 9_000].map(|wall_ms| {
-        cluster.now.wall_ms = wall_ms;
+    let ids = [5_000, 5_000, 10, -1, 9_000].map(|millis| {
+        cluster.now.wall = WallTime::from_millis(millis);
         request(&mut cluster, &[], false).expect("accepted");
         cluster.state.last_snapshot_request(&name())
     });

@@ -18,7 +18,7 @@ fn hold(
 ) -> Result<CommandOutcome, CommandRejection> {
     let topics = topics.iter().map(|topic| (*topic).to_owned()).collect();
     let kind = CommandKind::HoldTopics { task: cluster.task(0), topics, hold, notes: Vec::new() };
-    apply(&mut cluster.state, &RaftCommand::internal(cluster.now.wall_ms, kind))
+    apply(&mut cluster.state, &RaftCommand::internal(cluster.now.wall, kind))
 }
 
 fn is_followed(cluster: &Cluster) -> bool {

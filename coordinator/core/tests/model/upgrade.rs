@@ -37,7 +37,10 @@ fn apply_connection(gated: bool) -> CommandKind {
 
 fn waiting_reason(cluster: &Cluster) -> Option<String> {
     let task = cluster.state.task(&cluster.task(0)).expect("the task");
-    cluster.observed.awaited_upgrade(&cluster.state, task, cluster.now.mono_ms).map(|it| it.message)
+    cluster
+        .observed
+        .awaited_upgrade(&cluster.state, task, cluster.now.monotonic)
+        .map(|it| it.message)
 }
 
 fn assert_waits(cluster: &mut Cluster, expected: Phase) {

@@ -4,6 +4,7 @@ use std::mem::discriminant;
 
 use tidewire_coordinator_core::state::revocation::MemberName;
 use tidewire_proto::membership::v1 as pb;
+use tidewire_shared::WallTime;
 use tidewire_tls::CertificateRole;
 use tonic::Status;
 
@@ -55,7 +56,10 @@ pub(crate) fn member_role(text: &str) -> Result<CertificateRole, Status> {
 
 /// Returns the issue time up to which a member's certificates must be revoked. Fails if a
 /// revocation would have no effect.
-pub(crate) fn newest_issue_ms(leader: &LeaderHandle, member: &MemberName) -> Result<i64, Status> {
+pub(crate) fn newest_issue_time(
+    leader: &LeaderHandle,
+    member: &MemberName,
+) -> Result<WallTime, Status> {
     let raft = leader.handle();
     let own = if is_enforced(raft) { raft.dialer().credentials() } else { None };
     let Some(own) = own else {
@@ -85,5 +89,7 @@ pub(crate) fn newest_issue_ms(leader: &LeaderHandle, member: &MemberName) -> Res
     }
     // Use the certificate's issue time if it is in the future, because the issuer's clock may have
     // been ahead of this coordinator's.
-    Ok(clock::wall_ms().max(reported.map_or(0, |certificate| certificate.first_issued_ms)))
+    let first_issued_at =
+        reported.map(|certificate| WallTime::from_millis(certificate.first_issued_ms));
+    Ok(clock::wall_now().max(first_issued_at.unwrap_or_default()))
 }

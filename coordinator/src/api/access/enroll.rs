@@ -203,7 +203,8 @@ async fn is_running(
 ) -> Result<bool, Status> {
     let raft = leader.handle();
     if role == CertificateRole::Node {
-        let liveness = with_term(leader, |term| term.observed.liveness(name, clock::mono_ms()))?;
+        let liveness =
+            with_term(leader, |term| term.observed.liveness(name, clock::monotonic_now()))?;
         return Ok(raft.state().node(name).is_some() && liveness != NodeLiveness::Gone);
     }
     match raft.status().members.into_iter().find(|member| member.name == name.as_str()) {

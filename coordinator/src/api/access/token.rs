@@ -84,13 +84,13 @@ pub(crate) async fn issue(
         None => parsed("name", &format!("join-{:08x}", rand::random::<u32>()))?,
     };
     let object = format!("token {name}");
-    let now_ms = clock::wall_ms();
+    let now = clock::wall_now();
     let token = StoredToken {
         name,
         role,
-        created_at_ms: now_ms,
+        created_at_ms: now.as_millis(),
         created_by: leader.caller().to_owned(),
-        expires_at_ms: ttl.map(|ttl| now_ms.saturating_add_unsigned(ttl.0)),
+        expires_at_ms: ttl.map(|ttl| (now + ttl.duration()).as_millis()),
     };
 
     let secret = generate_token();
@@ -157,6 +157,6 @@ fn view(token: &StoredToken) -> pb::Token {
         created_at_ms: token.created_at_ms,
         created_by: token.created_by.clone(),
         expires_at_ms: token.expires_at_ms,
-        expired: token.is_expired(clock::wall_ms()),
+        expired: token.is_expired(clock::wall_now()),
     }
 }

@@ -80,7 +80,7 @@ async fn revoke(
         member_name(certificate::member_role(&request.role)?, parsed("name", &request.name)?);
     let object = member.to_string();
     let state = leader.handle().state();
-    let issued_until_ms = certificate::newest_issue_ms(&leader, &member)?;
+    let issued_until_ms = certificate::newest_issue_time(&leader, &member)?.as_millis();
     let kind = CommandKind::RevokeMember { member: member.clone(), issued_until_ms };
     state.check_version(&kind).map_err(|rejection| error::rejected(&rejection))?;
     // Hold the membership lock until the revocation is committed, so that the coordinator cannot

@@ -68,7 +68,7 @@ async fn take_backup(
 
     let state = leader.handle().state();
     let cluster = leader.handle().identity().cluster.clone();
-    let taken_at_ms = clock::wall_ms();
+    let taken_at_ms = clock::wall_now().as_millis();
     let encoded = tokio::task::spawn_blocking(move || {
         Ok(pb::BackupResponse {
             file: backup::encode(&state, taken_at_ms, &key).map_err(Status::internal)?,
@@ -91,7 +91,7 @@ async fn take_backup(
 async fn record_backup(raft: &RaftHandle, taken_at_ms: i64) {
     let kind = CommandKind::RecordBackup { taken_at_ms };
     if raft.state().check_version(&kind).is_ok()
-        && let Err(error) = raft.propose(RaftCommand::internal(clock::wall_ms(), kind)).await
+        && let Err(error) = raft.propose(RaftCommand::internal(clock::wall_now(), kind)).await
     {
         tracing::warn!(%error, "could not record the time of a backup");
     }

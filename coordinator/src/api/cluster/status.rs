@@ -125,5 +125,5 @@ pub(crate) async fn remove_node(
 }
 
 fn view_nodes(leader: &LeaderHandle, state: &ClusterState) -> Result<Vec<pb::Node>, Status> {
-    with_term(leader, |term| view::nodes(state, &term.observed, clock::mono_ms()))
+    with_term(leader, |term| view::nodes(state, &term.observed, clock::monotonic_now()))
 }

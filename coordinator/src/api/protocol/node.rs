@@ -282,7 +282,7 @@ impl OwnershipQuery {
     /// issued, as happens after restoring a backup.
     async fn raise_epoch(&self, leader: &LeaderHandle, object: &str) -> Result<Epoch, Status> {
         let kind = CommandKind::RaiseEpoch { shard: self.shard.clone(), above: self.seen_epoch };
-        match leader.handle().propose(RaftCommand::internal(clock::wall_ms(), kind)).await {
+        match leader.handle().propose(RaftCommand::internal(clock::wall_now(), kind)).await {
             Ok(CommandOutcome::Epoch(epoch)) => Ok(epoch),
             Ok(_) => Err(Status::internal("RaiseEpoch did not return an epoch")),
             Err(ProposeError::Rejected(rejection)) => Err(error::rejected(&rejection)),

@@ -115,14 +115,14 @@ pub(crate) async fn test(
     let notification = Notification::for_channel_test(
         &channel.name,
         &leader.handle().identity().cluster,
-        clock::wall_ms(),
+        clock::wall_now(),
     );
     state
         .check_secrets_exist(channel.stored_secrets())
         .map_err(|rejection| error::rejected(&rejection))?;
     let result = leader.test_channel(&channel, &notification).await;
 
-    let at_ms = clock::wall_ms();
+    let at_ms = clock::wall_now().as_millis();
     let attempts = 1;
     let push = match result {
         Ok(()) => PushStatus::Delivered { at_ms, attempts },

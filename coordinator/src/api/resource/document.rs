@@ -119,7 +119,7 @@ fn plan(
         if needs_trial {
             state.check_version(&kind).map_err(|rejection| error::rejected(&rejection))?;
             let command =
-                RaftCommand::requested(clock::wall_ms(), request_id.clone(), kind.clone());
+                RaftCommand::requested(clock::wall_now(), request_id.clone(), kind.clone());
             let trial = tidewire_coordinator_core::apply(&mut state, &command);
             trial.map_err(|rejection| error::rejected(&rejection))?;
         }

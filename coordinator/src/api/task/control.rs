@@ -146,7 +146,7 @@ pub(crate) async fn delete(
             let left = state.removed(&task).map(|removed| removed.left.clone());
             return Ok(pb::DeleteTaskResponse { left: left.unwrap_or_default() });
         }
-        let timeout = std::time::Duration::from_millis(leader.timing().work_ms);
+        let timeout = leader.timing().work;
         match tokio::time::timeout(timeout, states.changed()).await {
             Ok(Ok(())) if leader.is_leader() => {}
             Ok(_) | Err(_) => return Err(error::unknown_outcome(&object)),

@@ -45,7 +45,7 @@ pub(crate) async fn step(
     }
     let holds = state.topic_holds(task.name());
     let (has_restarted, problems) = with_term(&leader, |term| {
-        let problems = term.observed.topic_problems(task, clock::mono_ms()).cloned();
+        let problems = term.observed.topic_problems(task, clock::monotonic_now()).cloned();
         (term.observed.follows_topic_holds(task), problems.collect::<Vec<_>>())
     })?;
     let stopped = holds.iter().filter(|(topic, hold)| {

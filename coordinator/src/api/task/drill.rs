@@ -7,8 +7,8 @@ use tidewire_coordinator_core::{ClusterState, CommandKind, RequestId};
 use tidewire_proto::drill::v1 as pb;
 use tidewire_proto::drill::v1::drill_service_client::DrillServiceClient;
 use tidewire_proto::drill::v1::drill_service_server::DrillService;
-use tidewire_shared::Remedy;
 use tidewire_shared::status::drill::DrillFault;
+use tidewire_shared::{Remedy, whole_millis};
 use tonic::Status;
 
 use crate::api::context::{find_task, propose, request_id};
@@ -38,14 +38,14 @@ async fn run(leader: LeaderHandle, request: pb::RunDrillRequest) -> Result<pb::D
     }
     let id = state.next_drill_id().map_err(|rejection| error::rejected(&rejection))?;
     let plan = first_possible_plan(&leader, &state, fault, &request.task).await?;
-    let default_limit_ms = plan.default_max_interruption_ms(leader.timing());
+    let default_limit_ms = whole_millis(plan.default_max_interruption(leader.timing()));
     let drill = Arc::new(Drill {
         id,
         request_id: request_id.clone(),
         by: leader.caller().to_owned(),
         plan,
         max_interruption_ms: request.max_interruption_ms.unwrap_or(default_limit_ms),
-        started_at_ms: clock::wall_ms(),
+        started_at_ms: clock::wall_now().as_millis(),
         stage: DrillStage::Preparing,
         report: DrillReport::default(),
     });

@@ -6,6 +6,7 @@ use tidewire_coordinator_core::ClusterState;
 use tidewire_coordinator_core::leader::files::{DeclaredFiles, DeclaredTask};
 use tidewire_proto::admin::v1 as pb;
 use tidewire_proto::convert::{ConvertError, each, optional, required};
+use tidewire_shared::WallTime;
 use tonic::Status;
 
 use super::control::keep_earlier_replication_default;
@@ -21,7 +22,7 @@ pub(crate) async fn declare(
     leader.declare(DeclaredFiles::new(
         tasks,
         each("problems", request.problems)?,
-        request.read_at_ms,
+        WallTime::from_millis(request.read_at_ms),
     ));
     Ok(pb::DeclareFilesResponse {})
 }

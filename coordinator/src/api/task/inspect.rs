@@ -55,7 +55,7 @@ pub(crate) async fn precheck(
             let stored_report = report.clone();
             let record = CommandKind::RecordPrecheck { task: id, revision, report: stored_report };
             for kind in cluster_update.into_iter().chain([record]) {
-                let command = RaftCommand::internal(clock::wall_ms(), kind);
+                let command = RaftCommand::internal(clock::wall_now(), kind);
                 if let Err(error) = leader.handle().propose(command).await {
                     return Err(error::propose_failed(leader.handle(), &object, error).await);
                 }

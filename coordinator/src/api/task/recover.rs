@@ -136,7 +136,7 @@ fn tasks_due_for_recovery(leader: &LeaderHandle) -> Vec<TaskId> {
 }
 
 fn is_due(leader: &LeaderHandle, task: &Task) -> bool {
-    leader.is_leader() && task.awaits_recovery(clock::wall_ms())
+    leader.is_leader() && task.awaits_recovery(clock::wall_now())
 }
 
 /// Keeps one recovery running for each due task. No recovery waits for another, because creating a

@@ -119,7 +119,7 @@ async fn rewind_stopped(
                 return Err(record_partial(&leader, kind, fault, task.name()).await);
             }
 
-            let command = RaftCommand::requested(clock::wall_ms(), request_id, kind);
+            let command = RaftCommand::requested(clock::wall_now(), request_id, kind);
             let recorded = leader.handle().propose(command.requested_by(leader.caller())).await;
             recorded.map_err(|error| record_failed(error, task.name()))?;
         }
@@ -151,7 +151,7 @@ async fn record_partial(
     fault: Fault,
     task: &TaskName,
 ) -> Status {
-    let command = RaftCommand::internal(clock::wall_ms(), kind).requested_by(leader.caller());
+    let command = RaftCommand::internal(clock::wall_now(), kind).requested_by(leader.caller());
     match leader.handle().propose(command).await {
         Ok(_) => rewind_failed(fault.into(), task),
         Err(error) => record_failed(error, task),
@@ -319,7 +319,7 @@ impl<'a> StoppedTask<'a> {
             positions.iter().filter_map(|rewound| self.checkpoint_report(rewound)).collect();
 
         let kind = CommandKind::Checkpoints { reports };
-        let command = RaftCommand::internal(clock::wall_ms(), kind);
+        let command = RaftCommand::internal(clock::wall_now(), kind);
         match self.leader.handle().propose(command).await {
             Ok(CommandOutcome::Checkpointed { stale: 0, .. }) => Ok(()),
             Ok(_) => {
@@ -343,7 +343,7 @@ impl<'a> StoppedTask<'a> {
         let checkpoint = Checkpoint {
             lsn: Lsn(rewound.lsn),
             hint,
-            at_ms: clock::wall_ms(),
+            at_ms: clock::wall_now().as_millis(),
             record: rewound.record.clone(),
         };
         Some(CheckpointReport { shard: id.clone(), epoch: shard.epoch(), checkpoint })

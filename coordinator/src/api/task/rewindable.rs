@@ -21,8 +21,10 @@ pub(crate) fn idle_topics(
     }
     let held =
         state.topic_holds(task.name()).iter().filter(|(_, hold)| **hold == TopicHold::Paused);
-    let blocked =
-        term.observed.topic_problems(task, clock::mono_ms()).filter(|problem| problem.blocked);
+    let blocked = term
+        .observed
+        .topic_problems(task, clock::monotonic_now())
+        .filter(|problem| problem.blocked);
     let topics = held.map(|(topic, _)| topic).chain(blocked.map(|problem| &problem.topic));
     topics.cloned().collect()
 }

@@ -107,7 +107,7 @@ fn copy_dismissal(
 
     let verdicts = state.verdicts(&id);
     for topic in &topics {
-        if verdicts.and_then(|verdicts| verdicts.compared_at_ms(topic)).is_none() {
+        if verdicts.and_then(|verdicts| verdicts.compared_at(topic)).is_none() {
             let describe = format!("tidewire task describe {}", task.name());
             let remedy = Remedy::run("list the source topics that have one", describe);
             return Err(error::refused(&format!("topic {topic}"), "has no verdict", remedy));
@@ -178,9 +178,9 @@ pub(super) fn reported_tables(
     observed: &ObservedCluster,
     task: &Task,
 ) -> Result<Vec<TableReport>, Status> {
-    let now_ms = clock::mono_ms();
-    let tables = observed.tables(task, now_ms);
-    if !tables.is_empty() || observed.is_streaming(task, now_ms) {
+    let now = clock::monotonic_now();
+    let tables = observed.tables(task, now);
+    if !tables.is_empty() || observed.is_streaming(task, now) {
         return Ok(tables.to_vec());
     }
     let name = task.name();

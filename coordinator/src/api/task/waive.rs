@@ -46,7 +46,7 @@ impl RequestedWaivers {
 
     /// Merges these waivers with existing ones for display in a report, without storing them.
     pub(super) fn merged_with(&self, mut waivers: Waivers, by: &str) -> Waivers {
-        let at_ms = clock::wall_ms();
+        let at_ms = clock::wall_now().as_millis();
         let mut add = |item: &String, kind| {
             waivers.add(item, Waiver { kind, by: by.to_owned(), at_ms });
         };
@@ -89,7 +89,7 @@ impl RequestedWaivers {
             return Ok(());
         }
         let kind = self.command(task.clone());
-        let command = RaftCommand::internal(clock::wall_ms(), kind).requested_by(leader.caller());
+        let command = RaftCommand::internal(clock::wall_now(), kind).requested_by(leader.caller());
         match leader.handle().propose(command).await {
             Ok(_) => Ok(()),
             Err(error) => Err(error::propose_failed(leader.handle(), object, error).await),

@@ -138,11 +138,11 @@ impl LeaderTerm {
     /// Returns a live node that has a work stream, supports `feature` and is not in `tried`.
     /// Prefers nodes that are not isolated.
     fn worker(&self, tried: &BTreeSet<NodeName>, feature: Option<Feature>) -> Option<NodeName> {
-        let now_ms = clock::mono_ms();
+        let now = clock::monotonic_now();
         self.workers
             .keys()
             .filter(|node| self.observed.supports(node, feature))
-            .filter(|node| self.observed.liveness(node, now_ms) == NodeLiveness::Live)
+            .filter(|node| self.observed.liveness(node, now) == NodeLiveness::Live)
             .filter(|node| !tried.contains(*node))
             .min_by_key(|node| self.observed.is_isolated(node))
             .cloned()

@@ -42,7 +42,7 @@ impl LeaderHandle {
         };
 
         for command in self.handle_result(order.purpose, outcome)? {
-            let command = RaftCommand::internal(clock::wall_ms(), command);
+            let command = RaftCommand::internal(clock::wall_now(), command);
             // If the proposal fails, the next round reissues the work order.
             if let Err(error) = self.handle.propose(command).await {
                 tracing::warn!(%error, "could not record the result of a work order; the order will be reissued");
@@ -127,7 +127,7 @@ impl LeaderHandle {
         if let Some(term) = self.lock().as_mut() {
             let reason = format!("could not drop all leftover objects: {}", left.join("; "));
             let fault = Fault::new(FaultKind::SourceState, format!("task {task}"), reason);
-            term.observed.work_failed(task, WorkKind::Sweep, fault, clock::mono_ms());
+            term.observed.work_failed(task, WorkKind::Sweep, fault, clock::monotonic_now());
         }
         let recorded = self.handle.state();
         let update = recorded.leftovers_of(task).is_some_and(|recorded| recorded.left != left);

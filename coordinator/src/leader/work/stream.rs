@@ -95,7 +95,7 @@ impl LeaderTerm {
     pub(super) fn fail_order(&mut self, purpose: WorkPurpose, fault: Fault) {
         match purpose {
             WorkPurpose::Step(task, kind) | WorkPurpose::Precheck(task, kind, _) => {
-                self.observed.work_failed(&task, kind, fault, clock::mono_ms());
+                self.observed.work_failed(&task, kind, fault, clock::monotonic_now());
             }
             WorkPurpose::Probe(round, node) => self.observed.probe_done(round, node, Err(fault)),
             // The caller may have stopped waiting.

@@ -38,7 +38,7 @@ impl RaftHandle {
             }
             match self.make_pending_changes(&address).await {
                 Ok(()) | Err(ChangeError::NotLeader(_)) => _ = outage.end(),
-                Err(error) if outage.fail(clock::mono_ms()).is_some() => {
+                Err(error) if outage.fail(clock::monotonic_now()).is_some() => {
                     tracing::warn!(%error, "membership change failed; will retry");
                 }
                 Err(_) => {}
@@ -47,7 +47,7 @@ impl RaftHandle {
     }
 
     async fn bootstrap(&self, version: u32) -> Result<CommandOutcome, ProposeError> {
-        let propose = |kind| self.propose(RaftCommand::internal(clock::wall_ms(), kind));
+        let propose = |kind| self.propose(RaftCommand::internal(clock::wall_now(), kind));
         if version > version::OLDEST {
             propose(CommandKind::RaiseClusterVersion { version }).await?;
         }

@@ -101,12 +101,14 @@ impl RaftHandle {
                     return fault(FaultKind::Configuration, detail.message)
                         .remedy(Remedy::from_text(detail.remedy));
                 }
-                Err(status) if moved && outage.fail(clock::mono_ms()).is_some() => tracing::warn!(
-                    address,
-                    error = status.message(),
-                    "the new address is not registered yet; check --advertise, and that the other \
-                     coordinators are upgraded and have a leader"
-                ),
+                Err(status) if moved && outage.fail(clock::monotonic_now()).is_some() => {
+                    tracing::warn!(
+                        address,
+                        error = status.message(),
+                        "the new address is not registered yet; check --advertise, and that the \
+                         other coordinators are upgraded and have a leader"
+                    )
+                }
                 Ok(_) | Err(_) => {}
             }
         }

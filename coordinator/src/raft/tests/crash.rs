@@ -10,6 +10,7 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, EntryPayload};
 use tempfile::TempDir;
 use tidewire_coordinator_core::{ClusterState, CommandKind, RaftCommand, apply};
+use tidewire_shared::WallTime;
 
 use super::{append, entry, indexes, start};
 use crate::raft::codec;
@@ -24,8 +25,14 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 fn snapshot(index: u32) -> StoredSnapshot {
     let mut state = ClusterState::default();
     let cluster = "c1".parse().expect("cluster ID");
-    apply(&mut state, &RaftCommand::internal(index.into(), CommandKind::Bootstrap { cluster }))
-        .expect("applied");
+    apply(
+        &mut state,
+        &RaftCommand::internal(
+            WallTime::from_millis(index.into()),
+            CommandKind::Bootstrap { cluster },
+        ),
+    )
+    .expect("applied");
     let last_log_id = Some(entry(index.into()).log_id);
     let meta = SnapshotMeta { last_log_id, ..SnapshotMeta::default() };
     StoredSnapshot { meta, bytes: codec::encode_state(&state).expect("encode") }

@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use tidewire_coordinator_core::{CommandKind, NodeRegistration, RaftCommand};
 use tidewire_proto::raft::v1::raft_service_server::{RaftService, RaftServiceServer};
 use tidewire_proto::raft::v1::{Envelope, JoinRequest, JoinResponse};
+use tidewire_shared::WallTime;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
@@ -147,7 +148,8 @@ impl Pair {
             host: "x".repeat(bytes),
             pid: 1,
         };
-        let command = RaftCommand::internal(0, CommandKind::RegisterNode { node });
+        let command =
+            RaftCommand::internal(WallTime::default(), CommandKind::RegisterNode { node });
         self.leader.propose(command).await.expect("commit");
     }
 
@@ -200,7 +202,7 @@ async fn heartbeats_continue_while_a_large_entry_is_in_transit() {
         let mut acknowledgements = std::collections::BTreeSet::new();
         while sent() < 3 * MB {
             if sent() > MB / 4 {
-                acknowledgements.insert(pair.leader.quorum_acked_ms());
+                acknowledgements.insert(pair.leader.quorum_acked_at());
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

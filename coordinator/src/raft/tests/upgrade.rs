@@ -6,6 +6,7 @@ use openraft::EntryPayload;
 use openraft::storage::RaftLogStorageExt;
 use tempfile::TempDir;
 use tidewire_coordinator_core::{ClusterState, CommandKind, RaftCommand, apply};
+use tidewire_shared::WallTime;
 use tidewire_shared::version::{NEWEST, OLDEST};
 use tokio::net::TcpListener;
 use tonic::service::Routes;
@@ -20,7 +21,7 @@ use crate::raft::types::{Proposal, RaftEntry, SnapshotMeta};
 use crate::raft::{RaftMember, codec};
 
 fn raise(version: u32) -> RaftCommand {
-    RaftCommand::internal(0, CommandKind::RaiseClusterVersion { version })
+    RaftCommand::internal(WallTime::default(), CommandKind::RaiseClusterVersion { version })
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,7 +31,8 @@ async fn gated_command_is_proposed_only_after_the_version_rises() {
     let json = r#"{"name": "bus", "endpoint": {"kafka": {"brokers": ["k:1"],
         "security": {"protocol": "ssl", "skipHostnameVerification": true}}}}"#;
     let connection = serde_json::from_str(json).expect("a connection");
-    let gated = RaftCommand::internal(0, CommandKind::ApplyConnection { connection });
+    let gated =
+        RaftCommand::internal(WallTime::default(), CommandKind::ApplyConnection { connection });
     let refused = leader.propose(gated.clone()).await.expect_err("version 1").to_string();
     assert!(refused.contains("skipHostnameVerification requires cluster version 2"), "{refused}");
     leader.propose(raise(leader.upgrade_target().await.expect("ready"))).await.expect("raise");

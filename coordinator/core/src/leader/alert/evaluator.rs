@@ -1,9 +1,12 @@
 //! Tracks on the leader how long each alert condition has held, and proposes alert transitions.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tidewire_shared::errors::remedy::RemedyStep;
-use tidewire_shared::{AlertName, AlertRule, Fault, Phase, Remedy, TaskId};
+use tidewire_shared::{
+    AlertName, AlertRule, Fault, MonotonicTime, Phase, Remedy, TaskId, whole_millis,
+};
 
 use super::escalation::Escalation;
 use super::facts::{AlertFacts, evaluate, facts};
@@ -16,7 +19,7 @@ use crate::state::cluster::ClusterState;
 
 /// The longest gap between evaluations that counts as observed time. A longer gap means that the
 /// leader was stalled.
-const MAX_EVALUATION_GAP_MS: u64 = 5_000;
+const MAX_EVALUATION_GAP: Duration = Duration::from_secs(5);
 
 /// Maximum number of characters kept from each field of an error.
 const TEXT_MAX: usize = 1_000;
@@ -25,7 +28,7 @@ const REMEDY_MAX: usize = 700;
 
 impl From<AlertFacts> for TaskObservation {
     fn from(facts: AlertFacts) -> Self {
-        let AlertFacts { phase, delay_ms, wal_bytes, fault, object_fault, warning, .. } = facts;
+        let AlertFacts { phase, delay, wal_bytes, fault, object_fault, warning, .. } = facts;
         let fault = match object_fault {
             // An alert on the phase `Failed` fires for this table's error, so its message shows
             // that error.
@@ -34,7 +37,7 @@ impl From<AlertFacts> for TaskObservation {
             }
             object => fault.or_else(|| object.map(|object| object.fault)).or(warning),
         };
-        Self { phase, delay_ms, wal_bytes, fault: fault.map(truncated) }
+        Self { phase, delay_ms: delay.map(whole_millis), wal_bytes, fault: fault.map(truncated) }
     }
 }
 
@@ -89,7 +92,7 @@ impl AlertPhase {
 /// The leader's in-memory timers for alert conditions. Empty at the start of a term.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AlertEvaluator {
-    evaluated_ms: Option<u64>,
+    evaluated_at: Option<MonotonicTime>,
     /// How long each condition has continuously disagreed with the alert's firing state.
     timers: BTreeMap<(TaskId, AlertName), TransitionTimer>,
     /// For each firing alert with a `problem` condition, tracks whether the task's problems have
@@ -101,14 +104,14 @@ pub struct AlertEvaluator {
 struct TransitionTimer {
     /// Whether the alert was firing when the timer started.
     firing: bool,
-    ms: u64,
+    age: Duration,
 }
 
 impl AlertEvaluator {
     /// Evaluates every alert of every task. Call this about once a second.
     ///
     /// A firing alert resolves once its condition has been false for the rule's duration, and at
-    /// least for `clear_ms`, so that a flapping condition produces one alert. `idle_wal` holds
+    /// least for `clear_after`, so that a flapping condition produces one alert. `idle_wal` holds
     /// the retained WAL bytes of tasks that are not streaming.
     pub fn evaluate(
         &mut self,
@@ -116,11 +119,11 @@ impl AlertEvaluator {
         observed: &ObservedCluster,
         idle_wal: &BTreeMap<TaskId, u64>,
         now: LeaderTime,
-        clear_ms: u64,
+        clear_after: Duration,
     ) -> Vec<AlertTransition> {
-        let elapsed_ms = self.evaluated_ms.map_or(0, |then| now.mono_ms.saturating_sub(then));
-        self.evaluated_ms = Some(now.mono_ms);
-        let elapsed_ms = if elapsed_ms > MAX_EVALUATION_GAP_MS { 0 } else { elapsed_ms };
+        let elapsed = self.evaluated_at.map_or(Duration::ZERO, |then| now.monotonic.since(then));
+        self.evaluated_at = Some(now.monotonic);
+        let elapsed = if elapsed > MAX_EVALUATION_GAP { Duration::ZERO } else { elapsed };
         self.timers.retain(|(task, alert), _| state.alert_rule(task, alert).is_some());
         self.escalations.retain(|(task, alert), _| is_firing(state, task, alert));
 
@@ -130,23 +133,25 @@ impl AlertEvaluator {
             for rule in task.spec().alerts() {
                 let alert_state = state.alerts().alert_state(task.id(), &rule.name);
                 let is_due = |repeat| {
-                    alert_state.is_some_and(|alert_state| alert_state.is_due(repeat, now.wall_ms))
+                    alert_state.is_some_and(|alert_state| alert_state.is_due(repeat, now.wall))
                 };
                 let firing = is_firing(state, task.id(), &rule.name);
-                let clear_ms = rule.when.lasting.0.max(clear_ms);
+                let clear_after = rule.when.lasting.duration().max(clear_after);
                 let has_worsened =
-                    self.update_escalation(task.id(), rule, &facts, elapsed_ms, clear_ms);
-                let timer_ms = self.update_timer(
+                    self.update_escalation(task.id(), rule, &facts, elapsed, clear_after);
+                let timer = self.update_timer(
                     task.id(),
                     rule,
                     firing,
                     evaluate(&rule.when, &facts),
-                    elapsed_ms,
+                    elapsed,
                 );
 
-                let step = match timer_ms {
-                    Some(ms) if !firing && ms >= rule.when.lasting.0 => TransitionKind::Begins,
-                    Some(ms) if firing && ms >= clear_ms => {
+                let step = match timer {
+                    Some(age) if !firing && age >= rule.when.lasting.duration() => {
+                        TransitionKind::Begins
+                    }
+                    Some(age) if firing && age >= clear_after => {
                         TransitionKind::Ends(ResolveReason::Over)
                     }
                     _ if is_due(rule.repeat) => TransitionKind::GoesOn,
@@ -193,8 +198,8 @@ impl AlertEvaluator {
         rule: &AlertRule,
         firing: bool,
         holds: Option<bool>,
-        elapsed_ms: u64,
-    ) -> Option<u64> {
+        elapsed: Duration,
+    ) -> Option<Duration> {
         let key = (task.clone(), rule.name.clone());
         match holds {
             // The condition is unknown, so leave the timer unchanged.
@@ -205,9 +210,10 @@ impl AlertEvaluator {
             }
             Some(_) => {
                 let previous = self.timers.get(&key).filter(|timer| timer.firing == firing);
-                let ms = previous.map_or(0, |timer| timer.ms.saturating_add(elapsed_ms));
-                self.timers.insert(key, TransitionTimer { firing, ms });
-                Some(ms)
+                let age =
+                    previous.map_or(Duration::ZERO, |timer| timer.age.saturating_add(elapsed));
+                self.timers.insert(key, TransitionTimer { firing, age });
+                Some(age)
             }
         }
     }
@@ -220,8 +226,8 @@ impl AlertEvaluator {
         task: &TaskId,
         rule: &AlertRule,
         facts: &AlertFacts,
-        elapsed_ms: u64,
-        clear_ms: u64,
+        elapsed: Duration,
+        clear_after: Duration,
     ) -> bool {
         let Some(worst) = facts.worst_problem else { return false };
         if !rule.when.problem || facts.awaits_report {
@@ -230,8 +236,8 @@ impl AlertEvaluator {
 
         let key = (task.clone(), rule.name.clone());
         let escalation = self.escalations.entry(key).or_insert_with(|| Escalation::new(worst));
-        escalation.observe(worst, elapsed_ms, clear_ms);
-        escalation.has_worsened(rule.when.lasting.0)
+        escalation.observe(worst, elapsed, clear_after);
+        escalation.has_worsened(rule.when.lasting.duration())
     }
 
     /// Returns resolutions for firing alerts whose rule or task was deleted.

@@ -4,6 +4,7 @@
 //! alert keeps its state while its condition is unknown.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tidewire_shared::documents::alert::When;
 use tidewire_shared::status::precheck::CheckResult;
@@ -30,10 +31,9 @@ pub struct AlertFacts {
     /// Whether the task should run but has no current report. The missing report may show an
     /// obstacle.
     pub awaits_report: bool,
-    /// Lower bound on the replication delay in milliseconds. `None` if the task is not expected to
-    /// keep up.
-    pub delay_ms: Option<u64>,
-    /// Whether `delay_ms` is exact and not only a lower bound.
+    /// Lower bound on the replication delay. `None` if the task is not expected to keep up.
+    pub delay: Option<Duration>,
+    /// Whether `delay` is exact and not only a lower bound.
     pub delay_is_exact: bool,
     /// Bytes of WAL retained at the source. `None` if not measured yet or if the source is not
     /// PostgreSQL.
@@ -74,22 +74,22 @@ pub fn facts(
     now: LeaderTime,
 ) -> AlertFacts {
     let delay = observed.delay(task, now);
-    let health = observed.task_health(task, now.mono_ms);
+    let health = observed.task_health(task, now.monotonic);
     AlertFacts {
         phase: phase_of(task, observed),
         phase_is_known: phase_is_known(task, observed),
         health,
         awaits_report: health == Health::Unknown && task.may_run(),
-        delay_ms: delay.map(|delay| delay.ms),
+        delay: delay.map(|delay| delay.duration),
         delay_is_exact: delay.is_none_or(|delay| delay.basis == DelayBasis::Measured),
         wal_bytes: wal_bytes(task, observed, idle_wal),
         fault: task
             .explained_fault()
-            .or_else(|| observed.shard_fault(task, now.mono_ms))
+            .or_else(|| observed.shard_fault(task, now.monotonic))
             .or_else(|| precheck_error(task)),
-        object_fault: observed.object_fault(task, now.mono_ms),
-        warning: observed.table_warning(task, now.mono_ms),
-        reports_tables: task.may_run() && observed.is_streaming(task, now.mono_ms),
+        object_fault: observed.object_fault(task, now.monotonic),
+        warning: observed.table_warning(task, now.monotonic),
+        reports_tables: task.may_run() && observed.is_streaming(task, now.monotonic),
         worst_problem: observed
             .problems
             .worst(task.id())
@@ -143,9 +143,9 @@ pub fn evaluate(when: &When, facts: &AlertFacts) -> Option<bool> {
         values if facts.awaits_report && values.contains(&Health::Degraded) => None,
         _ => facts.phase_is_known.then_some(false),
     };
-    let lagging = when.delay_above.map_or(Some(true), |above| match facts.delay_ms {
+    let lagging = when.delay_above.map_or(Some(true), |above| match facts.delay {
         None => Some(false),
-        Some(delay_ms) if delay_ms > above.0 => Some(true),
+        Some(delay) if delay > above.duration() => Some(true),
         Some(_) => facts.delay_is_exact.then_some(false),
     });
     let wal_exceeded = match (when.wal_above, facts.wal_bytes) {
@@ -195,7 +195,7 @@ mod tests {
             phase_is_known,
             health: Health::Unknown,
             awaits_report: false,
-            delay_ms,
+            delay: delay_ms.map(Duration::from_millis),
             delay_is_exact,
             wal_bytes: None,
             fault: None,

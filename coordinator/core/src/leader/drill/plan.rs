@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::drill::DrillFault;
@@ -18,12 +19,12 @@ use crate::state::outcome::{CommandRejection, RejectionCode};
 use crate::state::task::Task;
 
 /// The interruption that a takeover may cause by default.
-const DEFAULT_INTERRUPTION_MS: u64 = 5_000;
+const DEFAULT_INTERRUPTION: Duration = Duration::from_secs(5);
 /// The interruption that a takeover may cause by default if the cluster first has to prove that the
 /// owner is isolated.
-const ISOLATION_INTERRUPTION_MS: u64 = 30_000;
+const ISOLATION_INTERRUPTION: Duration = Duration::from_secs(30);
 /// How long a node stays frozen after its shards may be reassigned.
-const FREEZE_MARGIN_MS: u64 = 4_000;
+const FREEZE_MARGIN: Duration = Duration::from_secs(4);
 
 /// The voters of the Raft group, including the leader.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +49,7 @@ pub fn plan(
     let LeaderView { state, observed, now, .. } = view;
     let owner = main_owner(view, task)?;
 
-    let mut survivors = candidates(state, observed, now.mono_ms);
+    let mut survivors = candidates(state, observed, now.monotonic);
     let victim = if fault == DrillFault::KillLeader {
         check_quorum(coordinators)?;
         DrillVictim::Leader(view.leader.to_owned(), view.instance)
@@ -96,13 +97,13 @@ fn main_owner<'a>(
     view: LeaderView<'a>,
     task: &Task,
 ) -> Result<&'a RegisteredNode, CommandRejection> {
-    let streams = task.may_run() && view.observed.is_streaming(task, view.now.mono_ms);
+    let streams = task.may_run() && view.observed.is_streaming(task, view.now.monotonic);
     let owner = view.state.nodes().min_by_key(|node| {
         let owned_shards = task.shards().filter(|(_, shard)| shard.is_on(node.name())).count();
         Reverse(owned_shards)
     });
     if task.may_run()
-        && let Some(obstacle) = view.observed.shard_fault(task, view.now.mono_ms)
+        && let Some(obstacle) = view.observed.shard_fault(task, view.now.monotonic)
     {
         let message = format!("is degraded, so a drill could not measure it: {obstacle}");
         let remedy = obstacle.of_task(task.name()).remedy;
@@ -204,24 +205,24 @@ fn observer(
 impl DrillPlan {
     /// Returns the longest interruption with which the drill passes, if the caller sets no limit.
     #[must_use]
-    pub fn default_max_interruption_ms(&self, timing: &LeaderTiming) -> u64 {
+    pub fn default_max_interruption(&self, timing: &LeaderTiming) -> Duration {
         match self.fault {
-            DrillFault::IsolateNode => ISOLATION_INTERRUPTION_MS,
-            _ => DEFAULT_INTERRUPTION_MS + self.lease_wait_ms(timing),
+            DrillFault::IsolateNode => ISOLATION_INTERRUPTION,
+            _ => DEFAULT_INTERRUPTION + self.lease_wait(timing),
         }
     }
 
     /// Returns how long to freeze the victim so that its shards have been reassigned when it wakes
     /// up.
     #[must_use]
-    pub fn freeze_ms(&self, timing: &LeaderTiming) -> u64 {
-        timing.gone_after_silence_ms.max(self.lease_wait_ms(timing)) + FREEZE_MARGIN_MS
+    pub fn freeze_duration(&self, timing: &LeaderTiming) -> Duration {
+        timing.gone_after_silence.max(self.lease_wait(timing)) + FREEZE_MARGIN
     }
 
-    fn lease_wait_ms(&self, timing: &LeaderTiming) -> u64 {
+    fn lease_wait(&self, timing: &LeaderTiming) -> Duration {
         match self.delivery {
-            Delivery::ExactlyOnce => 0,
-            Delivery::AtLeastOnce => timing.reassign_ms,
+            Delivery::ExactlyOnce => Duration::ZERO,
+            Delivery::AtLeastOnce => timing.reassign,
         }
     }
 }

@@ -3,9 +3,10 @@
 //! An `Err` in this module describes what has not happened yet. The leader polls until a timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tidewire_shared::status::drill::DrillFault;
-use tidewire_shared::{NodeName, ShardId};
+use tidewire_shared::{NodeName, ShardId, WallTime, whole_millis};
 
 use super::view::LeaderView;
 use crate::leader::routes::is_unreachable;
@@ -15,8 +16,8 @@ use crate::state::task::shard::Shard;
 /// Follows the shards from the fault until they deliver again.
 #[derive(Debug, Default)]
 pub struct RecoveryTracker {
-    replaced_ms: Option<u64>,
-    streaming_ms: Option<u64>,
+    replaced_after: Option<Duration>,
+    streaming_after: Option<Duration>,
     /// Each shard's position serial when it was first seen streaming.
     serials: BTreeMap<u32, u64>,
 }
@@ -35,11 +36,11 @@ impl RecoveryTracker {
     ) -> Result<(TakeoverTimes, String), String> {
         let plan = &drill.plan;
         let injected_at_ms = drill.report.injected_at_ms.unwrap_or(drill.started_at_ms);
-        let elapsed_ms = u64::try_from(view.now.wall_ms - injected_at_ms).unwrap_or(0);
+        let elapsed = view.now.wall.since(WallTime::from_millis(injected_at_ms));
         if !is_replaced(plan, view) {
             return Err(format!("{} was not replaced", plan.victim.name()));
         }
-        let replaced_ms = *self.replaced_ms.get_or_insert(elapsed_ms);
+        let replaced_ms = whole_millis(*self.replaced_after.get_or_insert(elapsed));
 
         let mut owners = BTreeSet::new();
         let mut restarted = false;
@@ -54,7 +55,7 @@ impl RecoveryTracker {
             owners.insert(owner.as_str());
         }
 
-        let streaming_ms = *self.streaming_ms.get_or_insert(elapsed_ms);
+        let streaming_ms = whole_millis(*self.streaming_after.get_or_insert(elapsed));
         if let Some(shard) = stalled {
             return Err(format!("shard {shard} is behind its source and commits nothing"));
         }
@@ -95,7 +96,7 @@ fn is_replaced(plan: &DrillPlan, view: LeaderView<'_>) -> bool {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct VictimReport {
     /// How long the victim was frozen.
-    pub frozen_ms: u64,
+    pub frozen_for: Duration,
     /// Number of connections that its isolation broke or refused.
     pub cut_connections: u64,
 }
@@ -107,7 +108,7 @@ pub struct VictimReport {
 pub fn fault_evidence(
     plan: &DrillPlan,
     view: LeaderView<'_>,
-    VictimReport { frozen_ms, cut_connections }: VictimReport,
+    VictimReport { frozen_for, cut_connections }: VictimReport,
 ) -> Result<String, String> {
     let name = plan.victim.name();
     let DrillVictim::Node(node, instance) = &plan.victim else {
@@ -133,16 +134,17 @@ pub fn fault_evidence(
             Err(format!("{name} still owns shards"))
         }
         DrillFault::DrainNode => Ok(format!("{name} handed over all of its shards")),
-        DrillFault::FreezeNode if frozen_ms < view.observed.timing().gone_after_silence_ms => {
-            Err(format!("{name} stopped for only {frozen_ms} ms"))
+        DrillFault::FreezeNode if frozen_for < view.observed.timing().gone_after_silence => {
+            Err(format!("{name} stopped for only {} ms", frozen_for.as_millis()))
         }
         DrillFault::IsolateNode if cut_connections == 0 => Err(format!("{name} cut no connection")),
         DrillFault::FreezeNode | DrillFault::IsolateNode if runs_old_epoch => {
             Err(format!("{name} still runs a shard that it no longer owns"))
         }
-        DrillFault::FreezeNode => {
-            Ok(format!("{name} stopped for {frozen_ms} ms, woke up and gave up its former shards"))
-        }
+        DrillFault::FreezeNode => Ok(format!(
+            "{name} stopped for {} ms, woke up and gave up its former shards",
+            frozen_for.as_millis()
+        )),
         DrillFault::IsolateNode => Ok(format!(
             "{name} cut {cut_connections} connections to the source and target, kept running and \
              gave up its former shards"
@@ -150,7 +152,7 @@ pub fn fault_evidence(
         _ if session.instance != *instance => {
             Ok(format!("{name} exited and has registered again as a new process"))
         }
-        _ if session.closed_ms.is_some() => {
+        _ if session.closed_at.is_some() => {
             Ok(format!("{name} dropped its connections and has not been restarted yet"))
         }
         _ => Err(format!("{name} is still connected")),

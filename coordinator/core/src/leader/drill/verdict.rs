@@ -1,7 +1,10 @@
 //! Turns a drill's observations into checks and a result.
 
+use std::time::Duration;
+
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::status::drill::{DrillFault, RecordTally, ShardFindings};
+use tidewire_shared::{WallTime, whole_millis};
 
 use crate::state::drill::{DeliveryInterruption, Drill, DrillCheck, DrillStage};
 
@@ -10,7 +13,7 @@ const REQUIRED_CHECKS: [&str; 4] = ["recovery", "fault", "interruption", "record
 /// Limits the stored length of an error, in characters.
 const DETAIL_MAX: usize = 1_000;
 /// The time allowed for the fault order to reach the victim.
-const INJECTION_DELAY_MS: u64 = 500;
+const INJECTION_DELAY: Duration = Duration::from_millis(500);
 
 impl Drill {
     /// Returns `passed` or `failed` once the drill has finished.
@@ -34,9 +37,9 @@ impl Drill {
     }
 
     /// Ends the drill with the checks made so far.
-    pub fn finish(&mut self, at_ms: i64) {
+    pub fn finish(&mut self, now: WallTime) {
         self.stage = DrillStage::Finished;
-        self.report.finished_at_ms = Some(at_ms);
+        self.report.finished_at_ms = Some(now.as_millis());
         self.plan.other_shards.clear();
     }
 
@@ -69,7 +72,7 @@ impl Drill {
         // A dead owner writes nothing, so a shorter pause means that the observer was lagging.
         let shortest_ms = match self.plan.fault {
             DrillFault::KillNode | DrillFault::FreezeNode | DrillFault::IsolateNode => {
-                takeover.replaced_ms.saturating_sub(INJECTION_DELAY_MS)
+                takeover.replaced_ms.saturating_sub(whole_millis(INJECTION_DELAY))
             }
             DrillFault::DrainNode | DrillFault::KillLeader => 0,
         };

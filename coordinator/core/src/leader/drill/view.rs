@@ -32,7 +32,7 @@ impl<'a> LeaderView<'a> {
         let shard = self.state.shard(id)?;
         let owner = &shard.assignment()?.node;
         let report = self.observed.owner_report(id, shard)?;
-        let is_live = self.observed.liveness(owner, self.now.mono_ms) == NodeLiveness::Live;
+        let is_live = self.observed.liveness(owner, self.now.monotonic) == NodeLiveness::Live;
         (is_live && report.phase == ObservedShardPhase::Synchronizing).then_some((owner, report))
     }
 

@@ -5,7 +5,9 @@
 //! than a failover takes. Task status, indicators and alerts all read these values, so that they
 //! agree.
 
-use tidewire_shared::{Desired, Fault, FaultKind, Phase, Remedy, ShardId};
+use std::time::Duration;
+
+use tidewire_shared::{Desired, Fault, FaultKind, MonotonicTime, Phase, Remedy, ShardId, WallTime};
 
 use super::ObservedCluster;
 use crate::leader::delay::{Delay, DelayBasis, ShardHealth};
@@ -17,34 +19,33 @@ use crate::state::task::shard::Shard;
 use crate::state::task::{PrecheckState, Task};
 
 impl ObservedCluster {
-    pub(crate) fn update_health(&mut self, state: &ClusterState, now_ms: u64) {
+    pub(crate) fn update_health(&mut self, state: &ClusterState, now: MonotonicTime) {
         let shards = state.shards().filter(|(_, task, _)| should_replicate(task));
         let updated = shards.map(|(id, task, shard)| {
-            let mut health = self.health_of(&id, shard, now_ms);
+            let mut health = self.health_of(&id, shard, now);
             let should_run = self.should_run(task);
-            let unowned = should_run && !self.has_live_owner(shard, now_ms);
-            health.unowned_since_ms = unowned.then(|| health.unowned_since_ms.unwrap_or(now_ms));
+            let unowned = should_run && !self.has_live_owner(shard, now);
+            health.unowned_since = unowned.then(|| health.unowned_since.unwrap_or(now));
             let unreported = should_run && !unowned && self.owner_report(&id, shard).is_none();
-            health.unreported_since_ms =
-                unreported.then(|| health.unreported_since_ms.unwrap_or(now_ms));
+            health.unreported_since = unreported.then(|| health.unreported_since.unwrap_or(now));
             (id, health)
         });
         self.health = updated.collect();
     }
 
     /// Returns the health of a shard, including a report that arrived since the last round.
-    fn health_of(&self, id: &ShardId, shard: &Shard, now_ms: u64) -> ShardHealth {
-        let mut health = self.health.get(id).copied().unwrap_or_else(|| ShardHealth::new(now_ms));
+    fn health_of(&self, id: &ShardId, shard: &Shard, now: MonotonicTime) -> ShardHealth {
+        let mut health = self.health.get(id).copied().unwrap_or_else(|| ShardHealth::new(now));
         let session = shard.assignment().and_then(|owner| self.session(&owner.node));
         if let Some((report, session)) = self.owner_report(id, shard).zip(session) {
-            health.record(report, session.last_heartbeat_ms);
+            health.record(report, session.last_heartbeat_at);
         }
         health
     }
 
-    pub(crate) fn has_live_owner(&self, shard: &Shard, now_ms: u64) -> bool {
+    pub(crate) fn has_live_owner(&self, shard: &Shard, now: MonotonicTime) -> bool {
         shard.assignment().is_some_and(|owner| {
-            self.liveness(&owner.node, now_ms) == NodeLiveness::Live
+            self.liveness(&owner.node, now) == NodeLiveness::Live
                 && self
                     .session(&owner.node)
                     .is_some_and(|session| session.instance == owner.instance)
@@ -53,35 +54,34 @@ impl ObservedCluster {
 
     /// Whether any node is sending heartbeats.
     #[must_use]
-    pub fn has_live_node(&self, now_ms: u64) -> bool {
-        self.sessions.keys().any(|node| self.liveness(node, now_ms) == NodeLiveness::Live)
+    pub fn has_live_node(&self, now: MonotonicTime) -> bool {
+        self.sessions.keys().any(|node| self.liveness(node, now) == NodeLiveness::Live)
     }
 
     /// Whether the shard should run but has had no live owner for longer than a failover takes.
     #[must_use]
     pub fn is_stranded(&self, id: &ShardId) -> bool {
-        self.outlasts_failover(self.health.get(id).and_then(|health| health.unowned_since_ms))
+        self.outlasts_failover(self.health.get(id).and_then(|health| health.unowned_since))
     }
 
-    fn outlasts_failover(&self, since_ms: Option<u64>) -> bool {
-        let timeout_ms =
-            self.timing.gone_after_silence_ms.saturating_add(self.timing.gone_after_close_ms);
-        since_ms.is_some_and(|since_ms| self.ticked_ms.saturating_sub(since_ms) >= timeout_ms)
+    fn outlasts_failover(&self, since: Option<MonotonicTime>) -> bool {
+        let timeout = self.timing.gone_after_silence.saturating_add(self.timing.gone_after_close);
+        since.is_some_and(|since| self.ticked_at.since(since) >= timeout)
     }
 
     /// Whether live owners report every shard of the task as streaming.
     #[must_use]
-    pub fn is_streaming(&self, task: &Task, now_ms: u64) -> bool {
-        task.shards().all(|(id, shard)| self.streaming_report(&id, shard, now_ms).is_some())
+    pub fn is_streaming(&self, task: &Task, now: MonotonicTime) -> bool {
+        task.shards().all(|(id, shard)| self.streaming_report(&id, shard, now).is_some())
     }
 
     fn streaming_report(
         &self,
         id: &ShardId,
         shard: &Shard,
-        now_ms: u64,
+        now: MonotonicTime,
     ) -> Option<&ShardObservation> {
-        if !self.has_live_owner(shard, now_ms) {
+        if !self.has_live_owner(shard, now) {
             return None;
         }
         let report = self.owner_report(id, shard)?;
@@ -91,36 +91,34 @@ impl ObservedCluster {
     /// Explains why no node runs the shard: its owners keep dying, its owner is gone or does not
     /// start it, or it is stranded.
     #[must_use]
-    pub fn outage(&self, id: &ShardId, shard: &Shard, now_ms: u64) -> Option<Fault> {
+    pub fn outage(&self, id: &ShardId, shard: &Shard, now: MonotonicTime) -> Option<Fault> {
         if let Some(fault) = self.suspicion(id)
-            && self.has_live_node(now_ms)
+            && self.has_live_node(now)
         {
             return Some(fault);
         }
 
         let owner = shard.assignment().map(|owner| &owner.node);
-        if let Some(node) = owner.filter(|node| self.liveness(node, now_ms) == NodeLiveness::Gone) {
-            let message = match self
-                .session(node)
-                .map(|session| now_ms.saturating_sub(session.last_heartbeat_ms))
-            {
-                Some(silent_ms) => format!("has sent no heartbeat for {}s", silent_ms / 1_000),
-                None => "has sent no heartbeat to the current leader".to_owned(),
-            };
+        if let Some(node) = owner.filter(|node| self.liveness(node, now) == NodeLiveness::Gone) {
+            let message =
+                match self.session(node).map(|session| now.since(session.last_heartbeat_at)) {
+                    Some(silence) => format!("has sent no heartbeat for {}s", silence.as_secs()),
+                    None => "has sent no heartbeat to the current leader".to_owned(),
+                };
             let fault = Fault::new(FaultKind::NodeState, format!("node {node}"), message);
             let remedy = format!("restart node {node}, or start another node with free capacity");
             return Some(self.explain_unavailable_nodes(fault.remedy(remedy)));
         }
-        let unreported_since_ms = self.health.get(id).and_then(|health| health.unreported_since_ms);
+        let unreported_since = self.health.get(id).and_then(|health| health.unreported_since);
         if let Some(node) = owner
-            && self.outlasts_failover(unreported_since_ms)
+            && self.outlasts_failover(unreported_since)
         {
             let message = format!("has not started shard {}", id.index);
             let fault = Fault::new(FaultKind::NodeState, format!("node {node}"), message);
             return Some(fault.remedy("check the logs of that node and of the leader"));
         }
         self.is_stranded(id).then(|| {
-            let message = if self.has_live_node(now_ms) {
+            let message = if self.has_live_node(now) {
                 "is waiting for a node that can run it"
             } else {
                 "cannot run because no node is connected"
@@ -138,25 +136,24 @@ impl ObservedCluster {
         if !should_replicate(task) {
             return None;
         }
-        task.shards()
-            .map(|(id, shard)| self.shard_delay(task, &id, shard, now))
-            .reduce(|a, b| Delay { ms: a.ms.max(b.ms), basis: a.basis.min(b.basis) })
+        task.shards().map(|(id, shard)| self.shard_delay(task, &id, shard, now)).reduce(|a, b| {
+            Delay { duration: a.duration.max(b.duration), basis: a.basis.min(b.basis) }
+        })
     }
 
     fn shard_delay(&self, task: &Task, id: &ShardId, shard: &Shard, now: LeaderTime) -> Delay {
-        if let Some(report) = self.streaming_report(id, shard, now.mono_ms) {
-            return Delay { ms: report.delay_ms, basis: DelayBasis::Measured };
+        if let Some(report) = self.streaming_report(id, shard, now.monotonic) {
+            return Delay { duration: report.delay, basis: DelayBasis::Measured };
         }
-        let health = self.health_of(id, shard, now.mono_ms);
-        let ms = health.delay_at(now.mono_ms);
-        if health.delay_ms.is_some() {
-            Delay { ms, basis: DelayBasis::Estimated }
+        let health = self.health_of(id, shard, now.monotonic);
+        let duration = health.delay_at(now.monotonic);
+        if health.delay.is_some() {
+            Delay { duration, basis: DelayBasis::Estimated }
         } else if self.is_stranded(id) || task.failure().is_some() || self.files.holds(task) {
-            let stored_ms = now.wall_ms.saturating_sub(replicated_until_ms(task, shard));
-            let ms = ms.max(u64::try_from(stored_ms).unwrap_or(0));
-            Delay { ms, basis: DelayBasis::Estimated }
+            let duration = duration.max(now.wall.since(replicated_until(task, shard)));
+            Delay { duration, basis: DelayBasis::Estimated }
         } else {
-            Delay { ms, basis: DelayBasis::Unknown }
+            Delay { duration, basis: DelayBasis::Unknown }
         }
     }
 }
@@ -171,22 +168,19 @@ fn should_replicate(task: &Task) -> bool {
 ///
 /// A checkpoint alone is not enough: an idle copy writes none, and one written during a backlog is
 /// newer than its data. The last indicators cover both cases, to within their one-minute interval.
-fn replicated_until_ms(task: &Task, shard: &Shard) -> i64 {
-    let checkpoint_ms = shard.checkpoint().map(|checkpoint| checkpoint.at_ms);
+fn replicated_until(task: &Task, shard: &Shard) -> WallTime {
+    let checkpoint_at =
+        shard.checkpoint().map(|checkpoint| WallTime::from_millis(checkpoint.at_ms));
     let minute = task
         .indicators()
         .rev()
         .find(|indicator| indicator.phase == Phase::Synchronizing || indicator.delay_ms > 0);
-    match (minute, checkpoint_ms) {
+    match (minute, checkpoint_at) {
         // The shard recovered after the outage that this minute recorded.
-        (Some(minute), Some(at_ms))
-            if at_ms > minute.at_ms && minute.phase != Phase::Synchronizing =>
-        {
-            at_ms
+        (Some(minute), Some(at)) if at > minute.at() && minute.phase != Phase::Synchronizing => at,
+        (Some(minute), at) => {
+            minute.at().max(at.unwrap_or_default()) - Duration::from_millis(minute.delay_ms)
         }
-        (Some(minute), at_ms) => {
-            minute.at_ms.max(at_ms.unwrap_or(0)).saturating_sub_unsigned(minute.delay_ms)
-        }
-        (None, at_ms) => at_ms.unwrap_or_else(|| task.updated_at_ms()),
+        (None, at) => at.unwrap_or_else(|| WallTime::from_millis(task.updated_at_ms())),
     }
 }

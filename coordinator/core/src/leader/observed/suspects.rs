@@ -8,8 +8,9 @@
 //! against a suspect only if no other shard has started on its node recently.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use tidewire_shared::{Epoch, Fault, FaultKind, NodeName, Remedy, ShardId};
+use tidewire_shared::{Epoch, Fault, FaultKind, MonotonicTime, NodeName, Remedy, ShardId};
 
 use super::ObservedCluster;
 use crate::leader::liveness::NodeLiveness;
@@ -23,9 +24,9 @@ const DEATHS_TO_START_ALONE: usize = 2;
 /// the node. Fewer deaths can have other causes, such as a host that restarts repeatedly.
 const DEATHS_TO_FAIL: u32 = 5;
 /// For how long after its assignment a shard counts as recently started.
-const START_MS: u64 = 20_000;
+const START_PERIOD: Duration = Duration::from_secs(20);
 /// A shard that has run on one owner for this long is no longer a suspect, even without progress.
-const CLEAR_MS: u64 = 300_000;
+const CLEAR_AFTER: Duration = Duration::from_mins(5);
 
 /// What is known about a shard's owners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,13 +37,13 @@ pub(super) struct OwnerHistory {
     sole_deaths: u32,
     epoch: Option<Epoch>,
     /// When the leader first saw the shard's current epoch.
-    since_ms: u64,
+    since: MonotonicTime,
     status: Status,
 }
 
 impl OwnerHistory {
-    fn is_recent(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.since_ms) < START_MS
+    fn is_recent(&self, now: MonotonicTime) -> bool {
+        now.since(self.since) < START_PERIOD
     }
 }
 
@@ -61,7 +62,7 @@ enum Status {
 }
 
 impl ObservedCluster {
-    pub(super) fn update_suspects(&mut self, state: &ClusterState, now_ms: u64) {
+    pub(super) fn update_suspects(&mut self, state: &ClusterState, now: MonotonicTime) {
         let mut histories = std::mem::take(&mut self.owner_histories);
         histories.retain(|id, _| {
             state.shard(id).is_some()
@@ -72,8 +73,8 @@ impl ObservedCluster {
         for (id, _, shard) in state.shards().filter(|(_, task, _)| self.should_run(task)) {
             let Some(owner) = shard.assignment() else { continue };
             let history = histories.entry(id.clone()).or_default();
-            self.follow_owner(history, &id, shard, now_ms);
-            if history.status == Status::Starting && self.has_died(state, owner, now_ms) {
+            self.follow_owner(history, &id, shard, now);
+            if history.status == Status::Starting && self.has_died(state, owner, now) {
                 history.status = Status::Counted;
                 history.deaths.push(owner.node.clone());
                 suspects_by_node.entry(&owner.node).or_default().push(id);
@@ -84,8 +85,7 @@ impl ObservedCluster {
 
         for (node, suspects) in suspects_by_node {
             if let [only] = &suspects[..]
-                && !(self.is_last_attempt(only)
-                    && self.busy_nodes(state, only, now_ms).contains(node))
+                && !(self.is_last_attempt(only) && self.busy_nodes(state, only, now).contains(node))
                 && let Some(history) = self.owner_histories.get_mut(only)
             {
                 history.sole_deaths += 1;
@@ -93,10 +93,16 @@ impl ObservedCluster {
         }
     }
 
-    fn follow_owner(&self, history: &mut OwnerHistory, id: &ShardId, shard: &Shard, now_ms: u64) {
+    fn follow_owner(
+        &self,
+        history: &mut OwnerHistory,
+        id: &ShardId,
+        shard: &Shard,
+        now: MonotonicTime,
+    ) {
         if history.epoch != Some(shard.epoch()) {
             history.epoch = Some(shard.epoch());
-            history.since_ms = now_ms;
+            history.since = now;
             history.status = Status::Starting;
         }
         if history.status == Status::Cleared {
@@ -104,8 +110,7 @@ impl ObservedCluster {
         }
         let Some(report) = self.owner_report(id, shard) else { return };
 
-        let has_lasted = now_ms.saturating_sub(history.since_ms) >= CLEAR_MS
-            && self.has_live_owner(shard, now_ms);
+        let has_lasted = now.since(history.since) >= CLEAR_AFTER && self.has_live_owner(shard, now);
         if report.has_progressed || has_lasted {
             history.status = Status::Cleared;
             history.deaths.clear();
@@ -117,11 +122,11 @@ impl ObservedCluster {
     }
 
     /// Whether the owner's process has ended without notice. Silence alone may be a network fault.
-    fn has_died(&self, state: &ClusterState, owner: &ShardOwner, now_ms: u64) -> bool {
+    fn has_died(&self, state: &ClusterState, owner: &ShardOwner, now: MonotonicTime) -> bool {
         let Some(node) = state.node(&owner.node) else { return false };
         let has_closed =
-            self.session(&owner.node).is_some_and(|session| session.closed_ms.is_some())
-                && self.liveness(&owner.node, now_ms) == NodeLiveness::Gone;
+            self.session(&owner.node).is_some_and(|session| session.closed_at.is_some())
+                && self.liveness(&owner.node, now) == NodeLiveness::Gone;
         node.instance() != owner.instance || (has_closed && !node.is_draining())
     }
 
@@ -144,7 +149,7 @@ impl ObservedCluster {
         &self,
         state: &'s ClusterState,
         suspect: &ShardId,
-        now_ms: u64,
+        now: MonotonicTime,
     ) -> BTreeSet<&'s NodeName> {
         let is_last_attempt = self.is_last_attempt(suspect);
         let others = self.owner_histories.iter().filter(|(id, history)| {
@@ -153,16 +158,16 @@ impl ObservedCluster {
                 Status::Cleared | Status::Waiting => is_last_attempt,
                 Status::Counted => false,
             };
-            *id != suspect && may_be_cause && history.is_recent(now_ms)
+            *id != suspect && may_be_cause && history.is_recent(now)
         });
         others.filter_map(|(id, _)| Some(&state.shard(id)?.assignment()?.node)).collect()
     }
 
     /// Whether a shard was assigned recently and has made no progress yet.
-    pub(crate) fn has_starting_shard(&self, now_ms: u64) -> bool {
+    pub(crate) fn has_starting_shard(&self, now: MonotonicTime) -> bool {
         self.owner_histories
             .values()
-            .any(|history| history.status == Status::Starting && history.is_recent(now_ms))
+            .any(|history| history.status == Status::Starting && history.is_recent(now))
     }
 
     /// Returns the error of a shard whose owners keep dying, unless it reports an error itself.

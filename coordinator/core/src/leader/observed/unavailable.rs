@@ -1,6 +1,6 @@
 //! Explains why live nodes do not take a shard that has no owner.
 
-use tidewire_shared::{Fault, NodeName, Remedy, counted};
+use tidewire_shared::{Fault, MonotonicTime, NodeName, Remedy, counted};
 
 use super::ObservedCluster;
 use crate::leader::liveness::NodeLiveness;
@@ -26,9 +26,9 @@ enum Unavailability {
 
 impl ObservedCluster {
     /// Notes the live nodes that accept no shard, while a shard lacks an owner.
-    pub(super) fn update_unavailable_nodes(&mut self, state: &ClusterState, now_ms: u64) {
+    pub(super) fn update_unavailable_nodes(&mut self, state: &ClusterState, now: MonotonicTime) {
         self.unavailable_nodes.clear();
-        if self.health.values().all(|health| health.unowned_since_ms.is_none()) {
+        if self.health.values().all(|health| health.unowned_since.is_none()) {
             return;
         }
 
@@ -36,7 +36,7 @@ impl ObservedCluster {
         for node in state.nodes() {
             let load = loads.get(node.name()).copied().unwrap_or(0);
             let reason = match node.drain() {
-                _ if self.liveness(node.name(), now_ms) != NodeLiveness::Live => continue,
+                _ if self.liveness(node.name(), now) != NodeLiveness::Live => continue,
                 Some(DrainCause::Asked) => Unavailability::Drained,
                 Some(DrainCause::Leaving) => Unavailability::Stopping,
                 None if load >= node.capacity() => {

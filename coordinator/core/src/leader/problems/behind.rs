@@ -1,14 +1,16 @@
 //! Describes why a task is behind, and how to make it faster.
 
+use std::time::Duration;
+
 use tidewire_shared::documents::spec::KafkaSecurity;
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{
     Bottleneck, DelayCause, Fault, FaultKind, Period, Problem, ProblemKind, Remedy, TaskSpec,
 };
 
-pub(super) fn problem(spec: &TaskSpec, delay_ms: u64, cause: DelayCause) -> Problem {
+pub(super) fn problem(spec: &TaskSpec, delay: Duration, cause: DelayCause) -> Problem {
     let DelayCause { bottleneck, percent, is_growing, remaining_ms } = cause;
-    let delay = Period(delay_ms).rounded();
+    let delay = Period::from(delay).rounded();
     let outlook = match remaining_ms {
         Some(ms) => format!("should catch up in {}", Period(ms.max(1_000)).rounded()),
         None if is_growing => "is falling further behind".to_owned(),

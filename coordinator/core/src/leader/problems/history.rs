@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::{Problem, ProblemKind, TaskId};
+use tidewire_shared::{Problem, ProblemKind, TaskId, WallTime};
 
 use crate::state::cluster::ClusterState;
 use crate::state::task::Task;
@@ -11,7 +11,7 @@ use crate::state::task::Task;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProblemHistory {
     /// The wall-clock time of the first evaluation.
-    started_ms: Option<i64>,
+    started_at: Option<WallTime>,
     tasks: BTreeMap<TaskId, TaskHistory>,
 }
 
@@ -39,28 +39,29 @@ struct Key {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct FirstSeen {
-    at_ms: i64,
+    at: WallTime,
     may_be_older: bool,
 }
 
 impl ProblemHistory {
     /// Begins an evaluation, and forgets deleted tasks.
-    pub fn begin_round(&mut self, state: &ClusterState, wall_ms: i64) {
-        self.started_ms.get_or_insert(wall_ms);
+    pub fn begin_round(&mut self, state: &ClusterState, now: WallTime) {
+        self.started_at.get_or_insert(now);
         self.tasks.retain(|id, _| state.task(id).is_some());
     }
 
     /// Records a task's current problems. Only a streaming task reports all problems of its tables
     /// and topics.
-    pub fn record(&mut self, task: &Task, problems: &[Problem], is_streaming: bool, wall_ms: i64) {
+    pub fn record(&mut self, task: &Task, problems: &[Problem], is_streaming: bool, now: WallTime) {
         let history = self.tasks.entry(task.id().clone()).or_default();
-        history.was_known |=
-            self.started_ms.is_some_and(|started_ms| task.created_at_ms() >= started_ms);
-        let now = FirstSeen { at_ms: wall_ms, may_be_older: !history.was_known };
+        history.was_known |= self
+            .started_at
+            .is_some_and(|started_at| WallTime::from_millis(task.created_at_ms()) >= started_at);
+        let seen_now = FirstSeen { at: now, may_be_older: !history.was_known };
 
         let earlier = std::mem::take(&mut history.first_seen);
         for key in problems.iter().flat_map(keys) {
-            let first_seen = earlier.get(&key).copied().unwrap_or(now);
+            let first_seen = earlier.get(&key).copied().unwrap_or(seen_now);
             history.first_seen.insert(key, first_seen);
         }
         if !is_streaming {
@@ -76,8 +77,8 @@ impl ProblemHistory {
         let Some(history) = self.tasks.get(task) else { return };
         for problem in problems.iter_mut().filter(|problem| problem.since_ms.is_none()) {
             let first_seen = keys(problem).filter_map(|key| history.first_seen.get(&key)).min();
-            if let Some(FirstSeen { at_ms, may_be_older }) = first_seen {
-                problem.since_ms = Some(*at_ms);
+            if let Some(FirstSeen { at, may_be_older }) = first_seen {
+                problem.since_ms = Some(at.as_millis());
                 problem.may_be_older = *may_be_older;
             }
         }

@@ -5,20 +5,21 @@
 //! flapping node receives no shards and delays rebalancing only for a limited time.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use tidewire_shared::version::Feature;
-use tidewire_shared::{NodeName, ShardId};
+use tidewire_shared::{NodeName, ShardId, WallTime};
 
 use super::plan::ReconcilePlan;
 use crate::leader::schedule::CandidateNode;
 use crate::leader::session::ObservedShardPhase;
-use crate::leader::timing::STABLE_INTERVAL_MS;
+use crate::leader::timing::STABLE_INTERVAL;
 use crate::state::command::CommandKind;
 use crate::state::task::Task;
 use crate::state::task::shard::Shard;
 
 /// How long a flapping node may delay rebalancing among the other nodes.
-const FLAPPING_TIMEOUT_MS: u64 = 300_000;
+const FLAPPING_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Minimum load difference, in shards, that justifies a move.
 const MIN_IMBALANCE: u32 = 2;
@@ -59,15 +60,15 @@ fn has_capacity(plan: &ReconcilePlan<'_>, candidate: &CandidateNode) -> bool {
 }
 
 fn is_new(plan: &ReconcilePlan<'_>, candidate: &CandidateNode) -> bool {
-    plan.observed.session(&candidate.node).is_none_or(|session| {
-        plan.now.mono_ms.saturating_sub(session.opened_ms) < STABLE_INTERVAL_MS
-    })
+    plan.observed
+        .session(&candidate.node)
+        .is_none_or(|session| plan.now.monotonic.since(session.opened_at) < STABLE_INTERVAL)
 }
 
 fn is_flapping(plan: &ReconcilePlan<'_>, candidate: &CandidateNode) -> bool {
     let Some(session) = plan.observed.session(&candidate.node) else { return false };
-    let flapping_ms = plan.now.mono_ms.saturating_sub(session.flapping_since_ms);
-    is_new(plan, candidate) && flapping_ms >= FLAPPING_TIMEOUT_MS
+    let flapping_for = plan.now.monotonic.since(session.flapping_since);
+    is_new(plan, candidate) && flapping_for >= FLAPPING_TIMEOUT
 }
 
 /// A shard that may be moved, with the load of its owner.
@@ -129,7 +130,7 @@ fn shard_to_move(
 fn is_stable(plan: &ReconcilePlan<'_>) -> bool {
     // Wait for starting shards, because a shard without partitions counts as load until it has
     // started.
-    if plan.observed.has_starting_shard(plan.now.mono_ms) {
+    if plan.observed.has_starting_shard(plan.now.monotonic) {
         return false;
     }
     plan.state.shards().all(|(id, task, shard)| match shard.assignment() {
@@ -148,7 +149,7 @@ fn may_move(plan: &ReconcilePlan<'_>, id: &ShardId, shard: &Shard) -> bool {
         .observed
         .owner_report(id, shard)
         .is_some_and(|report| report.phase == ObservedShardPhase::Synchronizing);
-    let since_ms = shard.assignment().map_or(plan.now.wall_ms, |owner| owner.since_ms);
-    let age_ms = u64::try_from(plan.now.wall_ms.saturating_sub(since_ms)).unwrap_or(0);
-    streams && age_ms >= STABLE_INTERVAL_MS
+    let assigned_at =
+        shard.assignment().map_or(plan.now.wall, |owner| WallTime::from_millis(owner.since_ms));
+    streams && plan.now.wall.since(assigned_at) >= STABLE_INTERVAL
 }

@@ -11,8 +11,8 @@
 //! * A command is about to end a shard's epoch, after which the state machine would reject the
 //!   owner's last position. An at_least_once shard would then repeat records.
 
-use tidewire_shared::ShardId;
 use tidewire_shared::documents::spec::Delivery;
+use tidewire_shared::{MonotonicTime, ShardId};
 
 use super::plan::ReconcilePlan;
 use crate::apply::task::checkpoint::advances_checkpoint;
@@ -22,13 +22,13 @@ use crate::state::task::shard::{Checkpoint, Shard};
 pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     let timing = plan.observed.timing();
     let stopping = plan.stopping_shards();
-    let mut period_ms = timing.checkpoint_ms;
+    let mut period = timing.checkpoint;
     let mut reports = Vec::new();
     let mut can_wait = Vec::new();
     for (id, task, shard) in plan.state.shards() {
         let Some(report) = report_of(plan, &id, shard) else { continue };
         if task.spec().delivery() == Delivery::AtLeastOnce {
-            period_ms = timing.at_least_once_checkpoint_ms;
+            period = timing.at_least_once_checkpoint;
         }
         let is_urgent = stopping.contains(&id)
             || shard.checkpoint().is_none()
@@ -37,8 +37,10 @@ pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     }
     // The first batch of each interval has all shards, so that urgent batches do not postpone the
     // other shards.
-    let interval_of = |ms: u64| ms / period_ms.max(1);
-    if interval_of(plan.now.mono_ms) > interval_of(plan.observed.checkpointed_ms) {
+    let interval_of = |time: MonotonicTime| {
+        time.since(MonotonicTime::default()).as_millis() / period.as_millis().max(1)
+    };
+    if interval_of(plan.now.monotonic) > interval_of(plan.observed.checkpointed_at) {
         reports.append(&mut can_wait);
     }
     if reports.iter().any(|report| stopping.contains(&report.shard)) {
@@ -55,7 +57,7 @@ fn report_of(plan: &ReconcilePlan<'_>, id: &ShardId, shard: &Shard) -> Option<Ch
     let checkpoint = Checkpoint {
         lsn: observation.durable_lsn,
         hint: observation.hint,
-        at_ms: plan.now.wall_ms,
+        at_ms: plan.now.wall.as_millis(),
         record: observation.record.clone(),
     };
     let report = CheckpointReport { shard: id.clone(), epoch: observation.epoch, checkpoint };

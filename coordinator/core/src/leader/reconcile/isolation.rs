@@ -4,6 +4,7 @@
 //! that has connected. If no node connects, the shard stays and its retry limit keeps running.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tidewire_shared::version::Feature;
 use tidewire_shared::{NodeName, ShardId};
@@ -18,11 +19,11 @@ use crate::state::task::Task;
 use crate::state::task::shard::Shard;
 
 /// How long a shard must be stalled before its route is probed.
-const STALL_MS: u64 = 2_000;
+const STALL_THRESHOLD: Duration = Duration::from_secs(2);
 /// The pause between two rounds of probes of a route.
-const PAUSE_MS: u64 = 5_000;
+const PAUSE: Duration = Duration::from_secs(5);
 /// The pause before the round that confirms an isolation.
-const CONFIRMATION_PAUSE_MS: u64 = 1_000;
+const CONFIRMATION_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of nodes that probe in a round in addition to the suspected ones.
 const MAX_WITNESSES: usize = 3;
 /// Maximum number of routes that are probed at once, and therefore of probes per node.
@@ -50,10 +51,10 @@ pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
             move_shards(plan, probes, stalled);
         }
         let is_confirmation = probes.is_some_and(|probes| !unconfirmed(probes, stalled).is_empty());
-        let pause_ms = if is_confirmation { CONFIRMATION_PAUSE_MS } else { PAUSE_MS };
-        let due_ms = probes.map_or(0, |probes| probes.ended_ms.saturating_add(pause_ms));
-        if due_ms <= plan.now.mono_ms && !probes.is_some_and(RouteProbes::is_running) {
-            due.push(((!is_confirmation, due_ms), *route, stalled));
+        let pause = if is_confirmation { CONFIRMATION_PAUSE } else { PAUSE };
+        let due_at = probes.map(|probes| probes.ended_at + pause).unwrap_or_default();
+        if due_at <= plan.now.monotonic && !probes.is_some_and(RouteProbes::is_running) {
+            due.push(((!is_confirmation, due_at), *route, stalled));
         }
     }
     due.sort_by_key(|(priority, ..)| *priority);
@@ -69,8 +70,8 @@ fn stalled_routes<'r>(plan: &ReconcilePlan<'r>) -> BTreeMap<RouteId, Vec<Stalled
     for (owner, stalls) in
         plan.observed.routes.stalls.iter().filter(|(node, _)| can_probe(plan, node))
     {
-        for (id, since_ms) in stalls {
-            if plan.now.mono_ms.saturating_sub(*since_ms) >= STALL_MS
+        for (id, since) in stalls {
+            if plan.now.monotonic.since(*since) >= STALL_THRESHOLD
                 && let Some((task, shard)) = plan.state.task(&id.task).zip(plan.state.shard(id))
                 && task.may_run()
                 && shard.is_on(owner)

@@ -83,12 +83,12 @@ fn dismiss(plan: &mut ReconcilePlan<'_>, node: &RegisteredNode) {
 
 fn forget(plan: &mut ReconcilePlan<'_>, node: &RegisteredNode) {
     let observed = plan.observed;
-    let last_heartbeat_ms = observed
+    let last_heartbeat_at = observed
         .session(node.name())
-        .map_or(observed.grace_from_ms, |session| session.last_heartbeat_ms);
-    let silent_ms = plan.now.mono_ms.saturating_sub(last_heartbeat_ms.max(observed.grace_from_ms));
+        .map_or(observed.grace_from, |session| session.last_heartbeat_at);
+    let silence = plan.now.monotonic.since(last_heartbeat_at.max(observed.grace_from));
     if plan.liveness(node.name()) == NodeLiveness::Gone
-        && silent_ms >= observed.timing().forget_ms
+        && silence >= observed.timing().forget
         && plan.load_of(node.name()) == 0
     {
         plan.propose(CommandKind::ForgetNode { node: node.name().clone() });

@@ -40,12 +40,12 @@ impl<'r> ReconcilePlan<'r> {
         now: LeaderTime,
     ) -> Self {
         let wrong_clocks =
-            observed.sessions.iter().filter(|(_, session)| session.clock.is_wrong(now.mono_ms));
+            observed.sessions.iter().filter(|(_, session)| session.clock.is_wrong(now.monotonic));
         let mut plan = Self {
             state,
             observed,
             now,
-            candidates: candidates(state, observed, now.mono_ms),
+            candidates: candidates(state, observed, now.monotonic),
             loads: OnceCell::new(),
             wrong_clocks: wrong_clocks.map(|(node, _)| node.clone()).collect(),
             assigned: BTreeMap::new(),
@@ -65,19 +65,18 @@ impl<'r> ReconcilePlan<'r> {
 
     /// Adds an action unless an identical one was executed recently.
     pub(super) fn push(&mut self, action: LeaderAction) {
-        if !self.observed.was_recently_executed(&action, self.now.mono_ms) {
+        if !self.observed.was_recently_executed(&action, self.now.monotonic) {
             self.actions.push(action);
         }
     }
 
     pub(super) fn propose(&mut self, kind: CommandKind) {
-        self.push(LeaderAction::Propose(RaftCommand::internal(self.now.wall_ms, kind)));
+        self.push(LeaderAction::Propose(RaftCommand::internal(self.now.wall, kind)));
     }
 
     /// Proposes a command ahead of this round's other actions, even if it was proposed recently.
     pub(super) fn propose_first(&mut self, kind: CommandKind) {
-        self.actions
-            .insert(0, LeaderAction::Propose(RaftCommand::internal(self.now.wall_ms, kind)));
+        self.actions.insert(0, LeaderAction::Propose(RaftCommand::internal(self.now.wall, kind)));
     }
 
     /// Returns the shards that this round reassigns, releases or records as failed.
@@ -108,11 +107,11 @@ impl<'r> ReconcilePlan<'r> {
             && self
                 .observed
                 .session(node)
-                .is_some_and(|session| session.instance == instance && session.closed_ms.is_none())
+                .is_some_and(|session| session.instance == instance && session.closed_at.is_none())
     }
 
     pub(super) fn liveness(&self, node: &NodeName) -> NodeLiveness {
-        self.observed.liveness(node, self.now.mono_ms)
+        self.observed.liveness(node, self.now.monotonic)
     }
 
     /// Assigns a shard to the best node under the next epoch. Returns `false` if no node is
@@ -167,7 +166,7 @@ impl<'r> ReconcilePlan<'r> {
         let feature = self.state.newest_feature(spec);
         let mut busy = BTreeSet::new();
         if self.observed.must_start_alone(id) {
-            busy = self.observed.busy_nodes(self.state, id, self.now.mono_ms);
+            busy = self.observed.busy_nodes(self.state, id, self.now.monotonic);
             busy.extend(self.assigned.values());
         }
         let capable = || {
@@ -288,7 +287,7 @@ impl<'r> ReconcilePlan<'r> {
         let fenced = task.spec().delivery() == Delivery::ExactlyOnce;
         self.is_gone(owner)
             && (fenced
-                || self.observed.lease_expired(&owner.node, owner.instance, self.now.mono_ms))
+                || self.observed.lease_expired(&owner.node, owner.instance, self.now.monotonic))
     }
 
     fn is_gone(&self, owner: &ShardOwner) -> bool {

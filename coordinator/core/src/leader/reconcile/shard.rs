@@ -34,7 +34,7 @@ pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
         reshard(plan, task);
         // `ClearFault` restarts the task. Unlike a resume, it does not acknowledge a gap on the
         // user's behalf.
-        if plan.observed.files().retries(task, plan.now.wall_ms) {
+        if plan.observed.files().retries(task, plan.now.wall) {
             plan.propose(CommandKind::ClearFault { task: task.id().clone() });
         }
     }
@@ -268,9 +268,9 @@ impl OwnedShard<'_> {
             {
                 plan.assign(&self.id, self.shard);
             }
-            Some((node, since_ms)) if *node == next.node => {
-                let prepared_for = plan.now.mono_ms.saturating_sub(*since_ms);
-                if prepared_for >= plan.observed.timing().prepare_ms {
+            Some((node, since)) if *node == next.node => {
+                let prepared_for = plan.now.monotonic.since(*since);
+                if prepared_for >= plan.observed.timing().prepare {
                     self.revoke(plan);
                 }
             }

@@ -6,6 +6,7 @@
 //! backoff.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidewire_shared::status::precheck::{CheckItem, CheckResult, PrecheckReport};
 use tidewire_shared::{Desired, Fault, TaskSpec};
@@ -21,11 +22,14 @@ use crate::state::task::{PrecheckState, Task};
 /// Number of attempts after which the error becomes the result.
 const MAX_ATTEMPTS: u32 = 3;
 
-/// Delay between attempts, in milliseconds.
-const RETRY_INTERVAL_MS: u64 = 2_000;
+/// Delay between attempts.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Initial and maximum backoff between sweeps of leftovers, in milliseconds.
-const SWEEP_BACKOFF_MS: (u64, u64) = (5_000, 600_000);
+/// Initial backoff between sweeps of leftovers.
+const FIRST_SWEEP_BACKOFF: Duration = Duration::from_secs(5);
+
+/// Maximum backoff between sweeps of leftovers.
+const MAX_SWEEP_BACKOFF: Duration = Duration::from_mins(10);
 
 pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     for task in plan.tasks() {
@@ -59,11 +63,11 @@ fn sweep(plan: &mut ReconcilePlan<'_>) {
     for (id, leftovers) in plan.state.leftovers() {
         let attempts =
             plan.observed.work.get(&(id.clone(), WorkKind::Sweep)).unwrap_or(&no_attempts);
-        let (first_ms, longest_ms) = SWEEP_BACKOFF_MS;
-        let backoff_ms = first_ms.saturating_mul(1 << attempts.failures.min(16)).min(longest_ms);
-        let since_ms = attempts.failed_ms.max(plan.observed.grace_from_ms);
-        if is_in_progress(plan, attempts) || plan.now.mono_ms.saturating_sub(since_ms) < backoff_ms
-        {
+        let backoff = FIRST_SWEEP_BACKOFF
+            .saturating_mul(1 << attempts.failures.min(16))
+            .min(MAX_SWEEP_BACKOFF);
+        let since = attempts.failed_at.max(plan.observed.grace_from);
+        if is_in_progress(plan, attempts) || plan.now.monotonic.since(since) < backoff {
             continue;
         }
         let turn = usize::try_from(attempts.failures).unwrap_or(usize::MAX);
@@ -95,9 +99,7 @@ fn order(plan: &mut ReconcilePlan<'_>, task: &Task, kind: WorkKind, spec: &TaskS
         if gives_up {
             return give_up(plan, task, kind, fault);
         }
-        if !missing_resource
-            && plan.now.mono_ms.saturating_sub(attempts.failed_ms) < RETRY_INTERVAL_MS
-        {
+        if !missing_resource && plan.now.monotonic.since(attempts.failed_at) < RETRY_INTERVAL {
             return;
         }
     }
@@ -109,10 +111,10 @@ fn order(plan: &mut ReconcilePlan<'_>, task: &Task, kind: WorkKind, spec: &TaskS
 }
 
 fn is_in_progress(plan: &ReconcilePlan<'_>, attempts: &WorkAttempts) -> bool {
-    attempts.running.as_ref().is_some_and(|(node, instance, since_ms)| {
+    attempts.running.as_ref().is_some_and(|(node, instance, since)| {
         plan.liveness(node) != NodeLiveness::Gone
             && plan.observed.session(node).is_some_and(|session| session.instance == *instance)
-            && plan.now.mono_ms.saturating_sub(*since_ms) < plan.observed.timing().work_ms
+            && plan.now.monotonic.since(*since) < plan.observed.timing().work
     })
 }
 
@@ -147,7 +149,7 @@ fn failure_report(plan: &ReconcilePlan<'_>, fault: &Fault) -> PrecheckReport {
         setting: None,
         waiver: None,
     };
-    PrecheckReport { at_ms: plan.now.wall_ms, items: vec![item] }
+    PrecheckReport { at_ms: plan.now.wall.as_millis(), items: vec![item] }
 }
 
 fn describe_leftover(fault: &Fault) -> String {

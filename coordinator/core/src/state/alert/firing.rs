@@ -2,9 +2,10 @@
 //! "resolved" message.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidewire_shared::{ChannelName, Period, TaskName};
+use tidewire_shared::{ChannelName, Period, TaskName, WallTime};
 
 use super::message::{MessageKind, ResolveReason};
 
@@ -16,7 +17,7 @@ pub const MESSAGES_PER_HOUR: usize = 10;
 /// delays it.
 pub const AT_ONCE: Period = Period(1);
 
-const HOUR_MS: u64 = 3_600_000;
+const HOUR: Duration = Duration::from_hours(1);
 
 /// The replicated state of one alert. The default is not firing, with no recent messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,8 +63,8 @@ impl AlertState {
     }
 
     /// Returns whether this state holds nothing relevant and can be discarded.
-    pub(crate) fn is_quiet(&self, now_ms: i64) -> bool {
-        self.open.is_none() && self.held_back == 0 && self.sent_in_last_hour(now_ms) == 0
+    pub(crate) fn is_quiet(&self, now: WallTime) -> bool {
+        self.open.is_none() && self.held_back == 0 && self.sent_in_last_hour(now) == 0
     }
 
     /// Marks the alert as firing. Returns a message if the rate limit allows one.
@@ -71,36 +72,37 @@ impl AlertState {
         &mut self,
         task: &TaskName,
         condition: String,
-        at_ms: i64,
+        now: WallTime,
     ) -> Option<DueMessage> {
         if self.open.is_some() {
             return None;
         }
         let task = task.clone();
         let heard = BTreeSet::new();
-        self.open = Some(FiringAlert { since_ms: at_ms, task, condition, told_ms: None, heard });
-        self.notify(Period::default(), at_ms)
+        self.open =
+            Some(FiringAlert { since_ms: now.as_millis(), task, condition, told_ms: None, heard });
+        self.notify(Period::default(), now)
     }
 
     /// Returns whether `Self::notify` would return a message.
     #[must_use]
-    pub fn is_due(&self, repeat: Period, now_ms: i64) -> bool {
+    pub fn is_due(&self, repeat: Period, now: WallTime) -> bool {
         let Some(open) = &self.open else { return false };
-        let wanted = open
-            .told_ms
-            .is_none_or(|notified_ms| repeat.0 > 0 && notified_ms.abs_diff(now_ms) >= repeat.0);
+        let wanted = open.told_ms.is_none_or(|told_ms| {
+            repeat.0 > 0 && WallTime::from_millis(told_ms).abs_diff(now) >= repeat.duration()
+        });
         // Count this message and reserve one for the resolution.
-        wanted && self.sent_in_last_hour(now_ms) + 2 <= MESSAGES_PER_HOUR
+        wanted && self.sent_in_last_hour(now) + 2 <= MESSAGES_PER_HOUR
     }
 
     /// Returns the message due for a firing alert: the suppressed first message or a repeat.
-    pub(crate) fn notify(&mut self, repeat: Period, at_ms: i64) -> Option<DueMessage> {
-        if !self.is_due(repeat, at_ms) {
+    pub(crate) fn notify(&mut self, repeat: Period, now: WallTime) -> Option<DueMessage> {
+        if !self.is_due(repeat, now) {
             return None;
         }
-        let notified_ms = self.open.as_mut()?.told_ms.replace(at_ms);
-        self.record_sent(at_ms);
-        let kind = if notified_ms.is_none() { MessageKind::Fired } else { MessageKind::Repeated };
+        let is_first = self.open.as_mut()?.told_ms.replace(now.as_millis()).is_none();
+        self.record_sent(now);
+        let kind = if is_first { MessageKind::Fired } else { MessageKind::Repeated };
         Some(DueMessage { kind, held_back: std::mem::take(&mut self.held_back) })
     }
 
@@ -108,27 +110,30 @@ impl AlertState {
     pub(crate) fn resolve(
         &mut self,
         reason: ResolveReason,
-        at_ms: i64,
+        now: WallTime,
     ) -> Option<(FiringAlert, DueMessage)> {
         let open = self.open.take()?;
         if open.told_ms.is_none() {
             self.held_back = self.held_back.saturating_add(1);
             return None;
         }
-        self.record_sent(at_ms);
+        self.record_sent(now);
         let suppressed = std::mem::take(&mut self.held_back);
         Some((open, DueMessage { kind: MessageKind::Resolved(reason), held_back: suppressed }))
     }
 
-    fn record_sent(&mut self, at_ms: i64) {
-        self.sent_ms.retain(|sent_ms| sent_ms.abs_diff(at_ms) < HOUR_MS);
-        self.sent_ms.push(at_ms);
+    fn record_sent(&mut self, now: WallTime) {
+        self.sent_ms.retain(|sent_ms| WallTime::from_millis(*sent_ms).abs_diff(now) < HOUR);
+        self.sent_ms.push(now.as_millis());
     }
 
-    /// Counts the messages within an hour of `now_ms` in either direction, to limit the effect of
+    /// Counts the messages within an hour of `now` in either direction, to limit the effect of
     /// clock jumps.
-    fn sent_in_last_hour(&self, now_ms: i64) -> usize {
-        self.sent_ms.iter().filter(|sent_ms| sent_ms.abs_diff(now_ms) < HOUR_MS).count()
+    fn sent_in_last_hour(&self, now: WallTime) -> usize {
+        self.sent_ms
+            .iter()
+            .filter(|sent_ms| WallTime::from_millis(**sent_ms).abs_diff(now) < HOUR)
+            .count()
     }
 }
 
@@ -139,12 +144,16 @@ mod tests {
 
     use super::*;
 
+    fn at(millis: i64) -> WallTime {
+        WallTime::from_millis(millis)
+    }
+
     fn name() -> TaskName {
         "orders".parse().expect("valid name")
     }
 
-    fn fire(alert_state: &mut AlertState, at_ms: i64) -> Option<DueMessage> {
-        alert_state.fire(&name(), "phase Failed".to_owned(), at_ms)
+    fn fire(alert_state: &mut AlertState, now: WallTime) -> Option<DueMessage> {
+        alert_state.fire(&name(), "phase Failed".to_owned(), now)
     }
 
     #[test]
@@ -153,9 +162,9 @@ mod tests {
         let mut notified = Vec::new();
         // Once a minute for two hours.
         for minute in 0..120_i64 {
-            let at_ms = minute * 60_000;
-            notified.extend(fire(&mut alert_state, at_ms));
-            let resolved = alert_state.resolve(ResolveReason::Over, at_ms + 30_000);
+            let now = at(minute * 60_000);
+            notified.extend(fire(&mut alert_state, now));
+            let resolved = alert_state.resolve(ResolveReason::Over, now + Duration::from_secs(30));
             notified.extend(resolved.map(|(_, notice)| notice));
         }
         let fired = notified.iter().filter(|notice| notice.kind == MessageKind::Fired).count();
@@ -175,17 +184,17 @@ mod tests {
     #[test]
     fn suppressed_alert_is_sent_once_rate_limit_allows() {
         let mut alert_state = AlertState::default();
-        for at in 0..5 {
-            assert!(fire(&mut alert_state, at * 1_000).is_some());
-            assert!(alert_state.resolve(ResolveReason::Over, at * 1_000 + 500).is_some());
+        for second in 0..5 {
+            assert!(fire(&mut alert_state, at(second * 1_000)).is_some());
+            assert!(alert_state.resolve(ResolveReason::Over, at(second * 1_000 + 500)).is_some());
         }
-        assert_eq!(fire(&mut alert_state, 10_000), None, "five pairs are ten messages");
-        assert!(!alert_state.is_due(Period::default(), 3_599_000));
+        assert_eq!(fire(&mut alert_state, at(10_000)), None, "five pairs are ten messages");
+        assert!(!alert_state.is_due(Period::default(), at(3_599_000)));
         let notice = alert_state
-            .notify(Period::default(), 3_601_000)
+            .notify(Period::default(), at(3_601_000))
             .expect("the rate limit allows two messages");
         assert_eq!(notice, DueMessage { kind: MessageKind::Fired, held_back: 0 });
-        assert!(alert_state.resolve(ResolveReason::Over, 3_602_000).is_some());
+        assert!(alert_state.resolve(ResolveReason::Over, at(3_602_000)).is_some());
     }
 
     #[derive(Clone, Copy, Debug)]
@@ -195,10 +204,10 @@ mod tests {
         Resolve,
     }
 
-    fn operations() -> impl Strategy<Value = Vec<(Operation, i64)>> {
+    fn operations() -> impl Strategy<Value = Vec<(Operation, Duration)>> {
         let operation =
             prop_oneof![Just(Operation::Fire), Just(Operation::Notify), Just(Operation::Resolve)];
-        vec((operation, 0..900_000_i64), 0..200)
+        vec((operation, (0..900_000_u64).prop_map(Duration::from_millis)), 0..200)
     }
 
     proptest! {
@@ -207,21 +216,21 @@ mod tests {
         #[test]
         fn messages_are_rate_limited_and_paired(operations in operations(), repeat_s in 0..4_000_u64) {
             let repeat = Period::from_secs(repeat_s);
-            let (mut alert_state, mut now_ms) = (AlertState::default(), 0);
-            let (mut sent, mut begun, mut notified) = (Vec::<i64>::new(), 0_u32, 0_u32);
+            let (mut alert_state, mut now) = (AlertState::default(), at(0));
+            let (mut sent, mut begun, mut notified) = (Vec::<WallTime>::new(), 0_u32, 0_u32);
             let (mut suppressed, mut open) = (0, false);
-            for (operation, elapsed_ms) in operations {
-                now_ms += elapsed_ms;
+            for (operation, elapsed) in operations {
+                now += elapsed;
                 let was_open = alert_state.since_ms().is_some();
                 let notice = match operation {
-                    Operation::Fire => fire(&mut alert_state, now_ms),
-                    Operation::Notify => alert_state.notify(repeat, now_ms),
-                    Operation::Resolve => alert_state.resolve(ResolveReason::Over, now_ms).map(|(_, it)| it),
+                    Operation::Fire => fire(&mut alert_state, now),
+                    Operation::Notify => alert_state.notify(repeat, now),
+                    Operation::Resolve => alert_state.resolve(ResolveReason::Over, now).map(|(_, it)| it),
                 };
                 begun += u32::from(!was_open && alert_state.since_ms().is_some());
                 let Some(DueMessage { kind, held_back: more }) = notice else { continue };
                 suppressed += more;
-                sent.push(now_ms);
+                sent.push(now);
                 match kind {
                     MessageKind::Fired => {
                         prop_assert!(!open);
@@ -233,13 +242,14 @@ mod tests {
                         open = false;
                     }
                 }
-                let recent = sent.iter().filter(|at| now_ms - **at < 3_600_000).count();
+                let recent =
+                    sent.iter().filter(|at| now.since(**at) < Duration::from_hours(1)).count();
                 prop_assert!(recent <= MESSAGES_PER_HOUR);
             }
             let unannounced = u32::from(alert_state.since_ms().is_some() && !open);
             prop_assert_eq!(begun, notified + suppressed + alert_state.suppressed() + unannounced);
             // The resolution of an announced alert is never suppressed.
-            let end = alert_state.resolve(ResolveReason::Over, now_ms);
+            let end = alert_state.resolve(ResolveReason::Over, now);
             prop_assert_eq!(end.is_some(), open);
         }
     }

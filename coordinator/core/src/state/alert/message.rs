@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use tidewire_shared::{AlertName, ChannelName, Fault, Phase, TaskId, TaskName};
+use tidewire_shared::{AlertName, ChannelName, Fault, Phase, TaskId, TaskName, WallTime};
 
 /// A message addressed to all channels of an alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +34,18 @@ pub struct AlertMessage {
 }
 
 impl AlertMessage {
+    /// Returns the creation time.
+    #[must_use]
+    pub fn at(&self) -> WallTime {
+        WallTime::from_millis(self.at_ms)
+    }
+
+    /// Returns when the alert started firing.
+    #[must_use]
+    pub fn since(&self) -> WallTime {
+        WallTime::from_millis(self.since_ms)
+    }
+
     /// Returns whether delivery to any channel is pending.
     #[must_use]
     pub fn is_waiting(&self) -> bool {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidewire_shared::{AlertName, Channel, ChannelName, TaskId};
+use tidewire_shared::{AlertName, Channel, ChannelName, TaskId, WallTime};
 
 use super::firing::AlertState;
 use super::message::{AlertMessage, PushStatus};
@@ -71,7 +71,7 @@ impl Alerts {
     }
 
     /// Adds a message to the outbox.
-    pub(crate) fn enqueue(&mut self, message: AlertMessage, at_ms: i64) {
+    pub(crate) fn enqueue(&mut self, message: AlertMessage, now: WallTime) {
         self.outbox.insert(message.id, Arc::new(message));
         if self.outbox.len() > MAX_OUTBOX
             && let Some((_, oldest)) = self.outbox.pop_first()
@@ -79,7 +79,7 @@ impl Alerts {
             let mut abandoned = oldest.as_ref().clone();
             for push in abandoned.pushes.values_mut().filter(|push| **push == PushStatus::Waiting) {
                 let why = format!("the outbox is full: {MAX_OUTBOX} newer messages are pending");
-                *push = PushStatus::Failed { at_ms, attempts: 0, why };
+                *push = PushStatus::Failed { at_ms: now.as_millis(), attempts: 0, why };
             }
             self.history.push(Arc::new(abandoned), MAX_ALERT_HISTORY);
         }

@@ -2,7 +2,7 @@
 //! and leader changes.
 
 use serde::{Deserialize, Serialize};
-use tidewire_shared::Phase;
+use tidewire_shared::{Phase, WallTime};
 
 /// Number of per-minute samples kept for each task.
 pub const MINUTES_KEPT: usize = 60;
@@ -24,4 +24,11 @@ pub struct Indicators {
     pub lag: u64,
     /// Bytes of WAL retained by the slot at the end of the minute.
     pub wal_retained_bytes: u64,
+}
+
+impl Indicators {
+    /// Returns the end of the minute.
+    pub(crate) fn at(&self) -> WallTime {
+        WallTime::from_millis(self.at_ms)
+    }
 }

@@ -1,7 +1,9 @@
 //! Derives a task's phase from the replicated state, and interprets its failures.
 
+use std::time::Duration;
+
 use tidewire_shared::documents::spec::OnSlotLoss;
-use tidewire_shared::{Acknowledgement, Desired, Fault, FaultKind, Phase};
+use tidewire_shared::{Acknowledgement, Desired, Fault, FaultKind, Phase, WallTime};
 
 use super::history::TaskEvent;
 use super::{PrecheckState, Task};
@@ -9,12 +11,12 @@ use super::{PrecheckState, Task};
 /// A resume acknowledges at most this many failures, the newest ones.
 const MAX_ACKNOWLEDGEMENTS: usize = 8;
 
-/// Maximum number of automatic recoveries of a task within [`RECOVERY_PERIOD_MS`].
+/// Maximum number of automatic recoveries of a task within [`RECOVERY_PERIOD`].
 /// `atLimit: drop_slot` and recoveries could otherwise alternate without a pause.
 const MAX_RECOVERIES: usize = 3;
-const RECOVERY_PERIOD_MS: i64 = 24 * 3_600_000;
+const RECOVERY_PERIOD: Duration = Duration::from_hours(24);
 /// How long a task stays failed before an automatic recovery, so that its alert rules fire.
-const RECOVERY_DELAY_MS: i64 = 3_000;
+const RECOVERY_DELAY: Duration = Duration::from_secs(3);
 
 /// Returns the phase that the task is in or converging to, from the replicated state alone.
 ///
@@ -75,7 +77,7 @@ impl Task {
     /// Returns whether `onSlotLoss: repair` applies to the task's failure. Only a node can tell
     /// whether the slot is lost.
     #[must_use]
-    pub fn awaits_recovery(&self, now_ms: i64) -> bool {
+    pub fn awaits_recovery(&self, now: WallTime) -> bool {
         let recovers = self
             .spec()
             .as_postgres()
@@ -84,12 +86,14 @@ impl Task {
         // continuous once its WAL has passed the task's position.
         let has_failed = self.failure().is_some_and(|failure| {
             failure.fault.kind == FaultKind::SourceState
-                && now_ms - failure.at_ms >= RECOVERY_DELAY_MS
+                && now.since(failure.at()) >= RECOVERY_DELAY
         });
         if !recovers || !has_failed || self.desired() != Desired::Running {
             return false;
         }
-        let recent = self.history().filter(|entry| now_ms - entry.at_ms < RECOVERY_PERIOD_MS);
+        let recent = self
+            .history()
+            .filter(|entry| now.since(WallTime::from_millis(entry.at_ms)) < RECOVERY_PERIOD);
         let recoveries =
             recent.filter(|entry| entry.by.is_empty() && entry.event == Some(TaskEvent::Rewound));
         let events = self.history().rev().filter_map(|entry| entry.event.as_ref());
