@@ -2,9 +2,12 @@
 //! the last acknowledged heartbeat, on a clock that includes suspended time.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
 
-use crate::clock::mono_ms;
+use tidewire_shared::MonotonicTime;
+
+use crate::clock::monotonic_now;
 
 /// A handle to the node's lease. Once the lease expires, the handle stays invalid even after a
 /// renewal, because the shards may have been reassigned. The lease is expired until the leader
@@ -18,8 +21,15 @@ pub(crate) struct Lease {
 
 #[derive(Debug, Default)]
 struct NodeLease {
-    until_ms: AtomicU64,
+    /// The deadline, in milliseconds of the monotonic clock.
+    until_ms: AtomicI64,
     expirations: AtomicU64,
+}
+
+impl NodeLease {
+    fn until(&self) -> MonotonicTime {
+        MonotonicTime::from_millis(self.until_ms.load(Ordering::Acquire))
+    }
 }
 
 impl Lease {
@@ -30,13 +40,13 @@ impl Lease {
         Self { node: Arc::clone(&self.node), expirations }
     }
 
-    /// Extends the lease to `span_ms` after `sent_ms`, the send time of an acknowledged heartbeat.
-    pub(crate) fn renew(&self, sent_ms: u64, span_ms: u64) {
+    /// Extends the lease to `span` after `sent_at`, the send time of an acknowledged heartbeat.
+    pub(crate) fn renew(&self, sent_at: MonotonicTime, span: Duration) {
         // Count the expiration first, so that no reader sees the new deadline with the old count.
-        if mono_ms() >= self.node.until_ms.load(Ordering::Acquire) {
+        if monotonic_now() >= self.node.until() {
             self.node.expirations.fetch_add(1, Ordering::AcqRel);
         }
-        self.node.until_ms.fetch_max(sent_ms.saturating_add(span_ms), Ordering::AcqRel);
+        self.node.until_ms.fetch_max((sent_at + span).as_millis(), Ordering::AcqRel);
     }
 
     /// Returns whether a leader with a quorum has renewed the lease recently.
@@ -47,7 +57,7 @@ impl Lease {
     /// Returns whether the lease has been held continuously, so that no shard can have been
     /// reassigned.
     pub(crate) fn is_valid(&self) -> bool {
-        mono_ms() < self.node.until_ms.load(Ordering::Acquire)
+        monotonic_now() < self.node.until()
             && self.node.expirations.load(Ordering::Acquire) == self.expirations
     }
 }
@@ -60,24 +70,24 @@ mod tests {
     fn lease_runs_from_send_time_and_never_shrinks() {
         let node = Lease::default();
         assert!(!node.is_valid());
-        let now = mono_ms();
-        node.renew(now, 60_000);
-        node.renew(now - 1_000, 500);
+        let now = monotonic_now();
+        node.renew(now, Duration::from_mins(1));
+        node.renew(now - Duration::from_secs(1), Duration::from_millis(500));
         assert!(node.fresh_handle().is_valid());
         let expired = Lease::default();
-        expired.renew(now.saturating_sub(5_000), 4_500);
+        expired.renew(now - Duration::from_secs(5), Duration::from_millis(4_500));
         assert!(!expired.fresh_handle().is_valid());
     }
 
     #[test]
     fn expired_handle_stays_invalid_after_renewal() {
-        let (node, now) = (Lease::default(), mono_ms());
-        node.renew(now.saturating_sub(5_000), 4_500);
+        let (node, now) = (Lease::default(), monotonic_now());
+        node.renew(now - Duration::from_secs(5), Duration::from_millis(4_500));
         let before = node.fresh_handle();
-        node.renew(now, 60_000);
+        node.renew(now, Duration::from_mins(1));
         assert!(!before.is_valid());
         let after = node.fresh_handle();
-        node.renew(now, 61_000);
+        node.renew(now, Duration::from_secs(61));
         assert!(after.is_valid(), "the lease was renewed before it expired");
     }
 }

@@ -10,7 +10,7 @@ use tidewire_proto::node::v1::LogLine;
 use tidewire_shared::{Epoch, Fault, ShardId};
 use tokio::sync::watch;
 
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 
 /// Capacity of the ring, enough for about an hour of errors from several shards.
 const MAX_LINES: usize = 1_000;
@@ -45,7 +45,7 @@ impl TaskLog {
             let mut lines = self.lines();
             lines.push_back(LogLine {
                 serial: *last,
-                at_ms: now_ms(),
+                at_ms: wall_now().as_millis(),
                 task_id: shard.task.to_string(),
                 shard: shard.index,
                 epoch: epoch.0,

@@ -30,7 +30,7 @@ use tokio::sync::Semaphore;
 use crate::cdc::work_order::clean_up::{CleanUpOccasion, clean_source};
 use crate::cdc::work_order::parse_postgres;
 use crate::cdc::work_order::reposition::{ExecutingNode, release_slot};
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::copy::groups::failback;
 use crate::drill::DrillRoles;
 use crate::runtime::blocking::blocking;
@@ -225,7 +225,7 @@ pub(crate) async fn precheck(
         item.remedy = item.remedy.of_task(&name);
         addresses::add_to_item(item);
     }
-    let report = PrecheckReport { at_ms: now_ms(), items }.into();
+    let report = PrecheckReport { at_ms: wall_now().as_millis(), items }.into();
     Ok(tidewire_proto::task::v1::PrecheckReport { clusters: Some(clusters.into()), ..report })
 }
 

@@ -2,6 +2,7 @@
 //! are decoded and encoded again.
 
 use tidewire_delivery::record_batch::{BatchError, Codec, OutgoingBatch};
+use tidewire_shared::WallTime;
 
 use super::batch_read::BatchPart;
 use super::target_limits::{RecordShape, TargetLimits};
@@ -30,8 +31,8 @@ pub struct PassRules<'a> {
     pub is_replicated: bool,
     /// Whether the open transaction already has records for the partition.
     pub has_sent: bool,
-    /// Unix milliseconds.
-    pub now_ms: i64,
+    /// The time against which the timestamps of records are checked.
+    pub now: WallTime,
 }
 
 /// A batch that the target is expected to accept as it is.
@@ -127,7 +128,7 @@ impl PassRules<'_> {
     }
 
     fn accepts(&self, has_key: bool, timestamp: i64) -> bool {
-        self.limits.check(RecordShape { bytes: 0, has_key, timestamp }, self.now_ms).is_none()
+        self.limits.check(RecordShape { bytes: 0, has_key, timestamp }, self.now).is_none()
     }
 
     /// Returns the stored size below which compressing a batch's records again costs less than a

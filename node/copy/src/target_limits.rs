@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use tidewire_delivery::facts::max_batch_bytes;
 use tidewire_delivery::new_topic::CLEANUP_POLICY;
+use tidewire_shared::WallTime;
 
 use super::configs::{AFTER, BEFORE, DIFFERENCE, MAX_BYTES, SEGMENT_BYTES, compacts};
 
@@ -100,10 +101,10 @@ impl TargetLimits {
 
     /// Returns a reason why the topic would reject the record. Its size is checked last.
     #[must_use]
-    pub fn check(&self, record: RecordShape, now_ms: i64) -> Option<LimitViolation> {
+    pub fn check(&self, record: RecordShape, now: WallTime) -> Option<LimitViolation> {
         let ahead_ms = match record.timestamp {
             -1 => 0,
-            timestamp => timestamp.saturating_sub(now_ms),
+            timestamp => timestamp.saturating_sub(now.as_millis()),
         };
         if self.is_compacted && !record.has_key {
             Some(LimitViolation::NoKey)
@@ -195,13 +196,14 @@ mod tests {
             let mut config: BTreeMap<_, _> = named.filter_map(|(name, it)| Some((name.to_owned(), it?.to_string()))).collect();
             config.insert(CLEANUP_POLICY.to_owned(), policy.to_owned());
             let record = RecordShape { bytes, has_key, timestamp };
+            let now = WallTime::from_millis(4_000);
             // A record can violate the key and time limits, and both size limits.
             for _ in 0..4 {
                 let limits = TargetLimits::new(&config);
-                let changes = limits.check(record, 4_000).map(|it| limits.relaxed(it)).unwrap_or_default();
+                let changes = limits.check(record, now).map(|it| limits.relaxed(it)).unwrap_or_default();
                 config.extend(changes.into_iter().map(|(name, value)| (name.to_owned(), value)));
             }
-            prop_assert_eq!(TargetLimits::new(&config).check(record, 4_000), None);
+            prop_assert_eq!(TargetLimits::new(&config).check(record, now), None);
             prop_assert_eq!(config.contains_key("retention.ms"), policy == "compact" && !has_key);
         }
     }

@@ -6,21 +6,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::time::Duration;
 
 use tidewire_delivery::startup::SourcePartition;
-use tidewire_shared::{Fault, FaultKind, KafkaPosition, Remedy, TopicProblem};
+use tidewire_shared::{
+    Fault, FaultKind, KafkaPosition, Remedy, TopicProblem, WallTime, whole_millis,
+};
 
 use super::configs::compacts;
 use super::layout::CopyLayout;
 
 /// How many times per `delete.retention.ms` an idle shard renews the recorded time of a compacted
-/// topic. Renewals are at least [`MIN_RENEWAL_MS`] apart.
+/// topic. Renewals are at least [`MIN_RENEWAL_INTERVAL`] apart.
 const RENEWALS_PER_RETENTION: i64 = 4;
-const MIN_RENEWAL_MS: i64 = 10_000;
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a shard that commits anyway renews the recorded time of an idle topic that is not
 /// compacted. The topic may become compacted later, and its delay counts from that time if the
 /// shard's next owner finds it blocked.
-const UNCOMPACTED_RENEWAL_MS: i64 = 120_000;
+const UNCOMPACTED_RENEWAL_INTERVAL: Duration = Duration::from_mins(2);
 
 /// Tracks for how long each partition of a shard has been behind.
 #[derive(Debug)]
@@ -38,7 +41,8 @@ struct WatchedTopic {
     retention_ms: Option<i64>,
     /// Whether a partition of the topic is blocked. The recorded time must then not advance.
     has_blocked_partition: bool,
-    recorded_ms: i64,
+    /// The time in the position, or the default if it has none.
+    recorded_at: WallTime,
     is_missed: bool,
     is_miss_recorded: bool,
 }
@@ -46,25 +50,28 @@ struct WatchedTopic {
 #[derive(Clone, Copy, Debug)]
 struct Completeness {
     /// Everything that the partition held at this time has been read.
-    at_ms: i64,
+    at: WallTime,
     /// An end offset that has not been reached yet, and when it was seen. A busy partition is never
     /// at its end, but keeps passing such offsets.
-    goal: Option<(i64, i64)>,
+    goal: Option<(i64, WallTime)>,
 }
 
 impl Completeness {
     /// Returns for how long the partition has been behind.
-    fn observe(&mut self, now_ms: i64, unread: Range<i64>) -> i64 {
-        let behind_ms =
-            if unread.is_empty() && self.goal.is_none() { 0 } else { now_ms - self.at_ms };
-        let next_goal = Some((unread.end, now_ms));
+    fn observe(&mut self, now: WallTime, unread: Range<i64>) -> Duration {
+        let behind = if unread.is_empty() && self.goal.is_none() {
+            Duration::ZERO
+        } else {
+            now.since(self.at)
+        };
+        let next_goal = Some((unread.end, now));
         match self.goal {
-            _ if unread.is_empty() => *self = Self { at_ms: now_ms, goal: None },
-            Some((end, at_ms)) if unread.start >= end => *self = Self { at_ms, goal: next_goal },
+            _ if unread.is_empty() => *self = Self { at: now, goal: None },
+            Some((end, at)) if unread.start >= end => *self = Self { at, goal: next_goal },
             Some(_) => {}
             None => self.goal = next_goal,
         }
-        behind_ms
+        behind
     }
 }
 
@@ -76,16 +83,17 @@ impl TombstoneWatch {
         layout: &CopyLayout,
         starts: &[SourcePartition],
         configs: &BTreeMap<String, BTreeMap<String, String>>,
-        now_ms: i64,
+        now: WallTime,
     ) -> Self {
         let mut watch = Self { topics: Vec::new(), partitions: Vec::new() };
         for of_topic in starts.chunk_by(|a, b| a.topic == b.topic) {
             let Some(name) = of_topic.first().map(|start| &start.topic) else { continue };
             let recorded = position.topics.get(name);
-            let recorded_ms = recorded.map_or(0, |recorded| recorded.complete_at_ms);
-            let at_ms = if recorded_ms > 0 { recorded_ms } else { now_ms };
+            let recorded_at =
+                WallTime::from_millis(recorded.map_or(0, |recorded| recorded.complete_at_ms));
+            let at = if recorded_at > WallTime::default() { recorded_at } else { now };
             let first = watch.partitions.len();
-            watch.partitions.resize(first + of_topic.len(), Completeness { at_ms, goal: None });
+            watch.partitions.resize(first + of_topic.len(), Completeness { at, goal: None });
 
             let config = configs.get(name).filter(|config| {
                 config.get("cleanup.policy").is_some_and(|policy| compacts(policy))
@@ -99,7 +107,7 @@ impl TombstoneWatch {
                     .and_then(|config| config.get("delete.retention.ms")?.parse().ok()),
                 has_blocked_partition: known
                     .any(|partition| layout.is_blocked(name, Some(*partition))),
-                recorded_ms,
+                recorded_at,
                 is_missed,
                 is_miss_recorded: is_missed,
             });
@@ -109,15 +117,14 @@ impl TombstoneWatch {
 
     /// Updates every slot with its known unread offsets. Returns whether a position must be
     /// recorded.
-    pub fn observe(&mut self, now_ms: i64, unread: impl Fn(usize) -> Range<i64>) -> bool {
+    pub fn observe(&mut self, now: WallTime, unread: impl Fn(usize) -> Range<i64>) -> bool {
         let mut is_due = false;
         for topic in &mut self.topics {
             let partitions = self.partitions.iter_mut().enumerate();
             let partitions = partitions.skip(topic.slots.start).take(topic.slots.len());
-            let behind_ms =
-                partitions.map(|(slot, watch)| watch.observe(now_ms, unread(slot))).max();
+            let behind = partitions.map(|(slot, watch)| watch.observe(now, unread(slot))).max();
             let Some(retention_ms) = topic.retention_ms else { continue };
-            if behind_ms > Some(retention_ms) {
+            if behind.is_some_and(|behind| whole_millis(behind).cast_signed() > retention_ms) {
                 is_due |= !std::mem::replace(&mut topic.is_missed, true);
             }
             is_due |= topic.needs_renewal(&self.partitions);
@@ -135,10 +142,10 @@ impl TombstoneWatch {
             } else if !changed.contains(&topic.name) {
                 continue;
             }
-            topic.recorded_ms = topic.complete_at_ms(&self.partitions);
+            topic.recorded_at = topic.complete_at(&self.partitions);
             topic.is_miss_recorded = topic.is_missed;
             if let Some(recorded) = position.topics.get_mut(&topic.name) {
-                recorded.complete_at_ms = topic.recorded_ms;
+                recorded.complete_at_ms = topic.recorded_at.as_millis();
                 recorded.missed_tombstones = topic.is_missed;
             }
         }
@@ -170,18 +177,19 @@ impl TombstoneWatch {
 
 impl WatchedTopic {
     fn needs_renewal(&self, partitions: &[Completeness]) -> bool {
-        let renewal_ms = self.retention_ms.map_or(UNCOMPACTED_RENEWAL_MS, |retention_ms| {
-            (retention_ms / RENEWALS_PER_RETENTION).max(MIN_RENEWAL_MS)
+        let interval = self.retention_ms.map_or(UNCOMPACTED_RENEWAL_INTERVAL, |retention_ms| {
+            let interval_ms = u64::try_from(retention_ms / RENEWALS_PER_RETENTION).unwrap_or(0);
+            Duration::from_millis(interval_ms).max(MIN_RENEWAL_INTERVAL)
         });
-        self.complete_at_ms(partitions) - self.recorded_ms > renewal_ms
+        self.complete_at(partitions).since(self.recorded_at) > interval
     }
 
-    fn complete_at_ms(&self, partitions: &[Completeness]) -> i64 {
-        if self.has_blocked_partition && self.recorded_ms != 0 {
-            return self.recorded_ms;
+    fn complete_at(&self, partitions: &[Completeness]) -> WallTime {
+        if self.has_blocked_partition && self.recorded_at != WallTime::default() {
+            return self.recorded_at;
         }
         let own = partitions.get(self.slots.clone());
-        own.into_iter().flatten().map(|sample| sample.at_ms).min().unwrap_or(self.recorded_ms)
+        own.into_iter().flatten().map(|sample| sample.at).min().unwrap_or(self.recorded_at)
     }
 }
 
@@ -191,14 +199,18 @@ mod tests {
 
     const RETENTION_MS: i64 = 100_000;
 
-    fn watch(position: &KafkaPosition, policy: &str, now_ms: i64) -> TombstoneWatch {
+    fn at(ms: i64) -> WallTime {
+        WallTime::from_millis(ms)
+    }
+
+    fn watch(position: &KafkaPosition, policy: &str, now: WallTime) -> TombstoneWatch {
         let start = SourcePartition::new("t", 0, 0);
         let config = [
             ("cleanup.policy".into(), policy.into()),
             ("delete.retention.ms".into(), RETENTION_MS.to_string()),
         ];
         let configs = [("t".into(), config.into())].into();
-        TombstoneWatch::new(position, &CopyLayout::default(), &[start], &configs, now_ms)
+        TombstoneWatch::new(position, &CopyLayout::default(), &[start], &configs, now)
     }
 
     fn complete_at(complete_at_ms: i64) -> KafkaPosition {
@@ -209,8 +221,8 @@ mod tests {
     #[test]
     fn long_pause_warns_only_if_a_compacted_topic_has_unread_records() {
         let warns = |policy, pause_ms: i64, end| {
-            let mut watch = watch(&complete_at(1), policy, 1 + pause_ms);
-            watch.observe(1 + pause_ms, |_| 5..end);
+            let mut watch = watch(&complete_at(1), policy, at(1 + pause_ms));
+            watch.observe(at(1 + pause_ms), |_| 5..end);
             watch.warnings().count() == 1
         };
         assert!(warns("compact,delete", RETENTION_MS + 1, 6));
@@ -222,24 +234,25 @@ mod tests {
     #[test]
     fn busy_partition_is_behind_only_if_it_does_not_keep_up() {
         for (read_per_step, warnings) in [(10, 0), (1, 1)] {
-            let (mut position, mut watch) = (complete_at(0), watch(&complete_at(0), "compact", 1));
+            let (mut position, mut watch) =
+                (complete_at(0), watch(&complete_at(0), "compact", at(1)));
             for step in 1..100 {
-                watch.observe(step * 10_000, |_| step * read_per_step..step * 10 + 5);
+                watch.observe(at(step * 10_000), |_| step * read_per_step..step * 10 + 5);
             }
             watch.record(&mut position, &mut BTreeSet::from(["t".to_owned()]));
-            assert_eq!(self::watch(&position, "compact", 0).warnings().count(), warnings);
+            assert_eq!(self::watch(&position, "compact", at(0)).warnings().count(), warnings);
         }
     }
 
     #[test]
     fn idle_topic_renews_its_recorded_time() {
-        let (mut position, mut watch) = (complete_at(1), watch(&complete_at(1), "compact", 1));
-        assert!(!watch.observe(20_000, |_| 5..5) && watch.observe(30_000, |_| 5..5));
+        let (mut position, mut watch) = (complete_at(1), watch(&complete_at(1), "compact", at(1)));
+        assert!(!watch.observe(at(20_000), |_| 5..5) && watch.observe(at(30_000), |_| 5..5));
         let mut changed = BTreeSet::new();
         watch.record(&mut position, &mut changed);
         assert_eq!((&position, changed.len()), (&complete_at(30_000), 1));
 
-        watch.observe(40_000, |_| 5..5);
+        watch.observe(at(40_000), |_| 5..5);
         watch.record(&mut position, &mut BTreeSet::new());
         assert_eq!(position, complete_at(30_000), "the commit of another topic renews nothing");
     }

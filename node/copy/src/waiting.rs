@@ -2,16 +2,17 @@
 //!
 //! The pipeline cannot see these records: it does not read held topics, and its consumer stops at
 //! the last stable offset. Other partitions may flow meanwhile, so each partition has its own
-//! clock. All times are monotonic milliseconds.
+//! clock.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tidewire_delivery::hanging::BlockingTransaction;
-use tidewire_shared::{Fault, FaultKind, Remedy, TopicHold, counted};
+use tidewire_shared::{Fault, FaultKind, MonotonicTime, Remedy, TopicHold, counted};
 
 /// How long a partition that is being read may stay at one offset before it is overdue. An ordinary
 /// open transaction causes shorter pauses.
-const PATIENCE_MS: i64 = 20_000;
+const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The offsets of a source partition at one poll.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +41,7 @@ pub struct WaitingRecords(BTreeMap<(String, u32), Wait>);
 struct Wait {
     durable: i64,
     /// When the partition was first seen at `durable` with records behind it.
-    since_ms: i64,
+    since: MonotonicTime,
     /// Whether the pipeline had nothing to do although the partition was overdue. Otherwise the
     /// partition may just be waiting for its turn in a backlog.
     is_passed_over: bool,
@@ -52,24 +53,24 @@ impl WaitingRecords {
         &mut self,
         partitions: &[PartitionEnds<'_>],
         is_pipeline_idle: bool,
-        now_ms: i64,
+        now: MonotonicTime,
     ) -> Option<Fault> {
         let before = std::mem::take(&mut self.0);
         let mut obstructed = Vec::new();
         for ends in partitions.iter().filter(|ends| ends.high > ends.durable) {
             let key = (ends.topic.to_owned(), ends.partition);
-            let new = Wait { durable: ends.durable, since_ms: now_ms, is_passed_over: false };
+            let new = Wait { durable: ends.durable, since: now, is_passed_over: false };
             let mut wait =
                 *before.get(&key).filter(|wait| wait.durable == new.durable).unwrap_or(&new);
-            let is_overdue = now_ms - wait.since_ms >= PATIENCE_MS;
+            let is_overdue = now.since(wait.since) >= PATIENCE;
             wait.is_passed_over |= is_overdue && is_pipeline_idle;
             if ends.hold.is_some() || wait.is_passed_over || (is_overdue && ends.is_at_stable_end())
             {
-                obstructed.push((wait.since_ms, ends));
+                obstructed.push((wait.since, ends));
             }
             self.0.insert(key, wait);
         }
-        let (_, longest) = obstructed.iter().min_by_key(|(since_ms, _)| since_ms)?;
+        let (_, longest) = obstructed.iter().min_by_key(|(since, _)| since)?;
         let mut fault = longest.obstacle();
         if let count @ 2.. = obstructed.len() {
             fault.message = format!("{} (records wait in {count} partitions)", fault.message);
@@ -79,8 +80,8 @@ impl WaitingRecords {
 
     /// Returns since when the oldest records have been known to wait.
     #[must_use]
-    pub fn since_ms(&self) -> Option<i64> {
-        self.0.values().map(|wait| wait.since_ms).min()
+    pub fn since(&self) -> Option<MonotonicTime> {
+        self.0.values().map(|wait| wait.since).min()
     }
 }
 
@@ -136,6 +137,8 @@ impl PartitionEnds<'_> {
 mod tests {
     use super::*;
 
+    const START: MonotonicTime = MonotonicTime::from_millis(0);
+
     fn ends(durable: i64, stable: i64, high: i64) -> PartitionEnds<'static> {
         PartitionEnds {
             brokers: "kafka1:9092",
@@ -152,32 +155,35 @@ mod tests {
     fn only_a_transaction_that_stays_open_is_an_obstacle() {
         let mut waiting = WaitingRecords::default();
         // Some transaction is open at every poll, but each one ends in time.
-        for poll in 0..20 {
-            let offset = poll / 2 * 10;
+        for poll in 0..20_u32 {
+            let offset = i64::from(poll / 2 * 10);
             let partitions = [ends(offset, offset, offset + 5)];
-            assert_eq!(waiting.observe(&partitions, true, poll * PATIENCE_MS / 2), None);
+            assert_eq!(waiting.observe(&partitions, true, START + PATIENCE * poll / 2), None);
         }
-        let since_ms = waiting.since_ms().unwrap();
+        let since = waiting.since().unwrap();
         let flowing = PartitionEnds { partition: 1, ..ends(7, 9, 9) };
         let fault =
-            waiting.observe(&[flowing, ends(90, 90, 141)], false, 20 * PATIENCE_MS).unwrap();
+            waiting.observe(&[flowing, ends(90, 90, 141)], false, START + PATIENCE * 20).unwrap();
         assert_eq!(
             fault.to_string(),
             "source topic orders, partition 0: has an open transaction at offset 90, which holds \
              back 51 offsets"
         );
-        assert_eq!(waiting.since_ms(), Some(since_ms));
-        assert_eq!(waiting.observe(&[ends(142, 142, 142)], true, 21 * PATIENCE_MS), None);
-        assert_eq!(waiting.since_ms(), None);
+        assert_eq!(waiting.since(), Some(since));
+        assert_eq!(waiting.observe(&[ends(142, 142, 142)], true, START + PATIENCE * 21), None);
+        assert_eq!(waiting.since(), None);
     }
 
     #[test]
     fn readable_records_are_an_obstacle_only_if_no_backlog_explains_them() {
         let (mut waiting, partitions) = (WaitingRecords::default(), [ends(3, 50, 60)]);
-        assert_eq!(waiting.observe(&partitions, true, 0), None);
-        assert_eq!(waiting.observe(&partitions, false, 10 * PATIENCE_MS), None);
-        assert!(waiting.observe(&partitions, true, 11 * PATIENCE_MS).is_some());
-        assert!(waiting.observe(&partitions, false, 12 * PATIENCE_MS).is_some(), "no flapping");
+        assert_eq!(waiting.observe(&partitions, true, START), None);
+        assert_eq!(waiting.observe(&partitions, false, START + PATIENCE * 10), None);
+        assert!(waiting.observe(&partitions, true, START + PATIENCE * 11).is_some());
+        assert!(
+            waiting.observe(&partitions, false, START + PATIENCE * 12).is_some(),
+            "no flapping"
+        );
     }
 
     #[test]
@@ -185,7 +191,7 @@ mod tests {
         for hold in TopicHold::ALL.map(Some) {
             let observe = |high| {
                 let partitions = [PartitionEnds { hold, ..ends(5, high, high) }];
-                WaitingRecords::default().observe(&partitions, true, 0).map(|it| it.kind)
+                WaitingRecords::default().observe(&partitions, true, START).map(|it| it.kind)
             };
             assert_eq!((observe(5), observe(55)), (None, Some(FaultKind::SourceState)));
         }

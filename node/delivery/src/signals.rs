@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidewire_shared::MonotonicTime;
+
 /// By how much the wait grows each time that a signal recurs.
 const BACKOFF_FACTOR: u32 = 4;
 
@@ -31,14 +33,14 @@ pub struct SignalWaits {
 }
 
 /// The signals of each table or topic `K`. Many have harmless causes that last, such as rollbacks,
-/// so each recurrence waits longer. Times are those of a monotonic clock.
+/// so each recurrence waits longer.
 #[derive(Debug)]
 pub struct SignalQueue<K>(BTreeMap<(K, ComparisonSignal), Backoff>);
 
 #[derive(Debug, Default)]
 struct Backoff {
     is_raised: bool,
-    taken_at: Duration,
+    taken_at: MonotonicTime,
     wait: Duration,
 }
 
@@ -55,7 +57,11 @@ impl<K: Ord + Clone> SignalQueue<K> {
     }
 
     /// Takes the signals that have waited long enough.
-    pub fn take_due(&mut self, waits: SignalWaits, now: Duration) -> Vec<(K, ComparisonSignal)> {
+    pub fn take_due(
+        &mut self,
+        waits: SignalWaits,
+        now: MonotonicTime,
+    ) -> Vec<(K, ComparisonSignal)> {
         self.0.retain(|_, backoff| backoff.is_raised || now < backoff.taken_at + waits.longest);
 
         let mut due = Vec::new();
@@ -91,7 +97,7 @@ mod tests {
         seconds: std::ops::Range<u64>,
     ) -> Vec<u64> {
         let passed = seconds.filter(|second| {
-            let now = Duration::from_secs(*second);
+            let now = MonotonicTime::default() + Duration::from_secs(*second);
             queue.take_due(WAITS, now);
             queue.raise(1, signal);
             queue.take_due(WAITS, now) == [(1, signal)]
@@ -104,7 +110,7 @@ mod tests {
         let mut queue = SignalQueue::default();
         let mut passed = Vec::new();
         for second in 0..130 {
-            let now = Duration::from_secs(second);
+            let now = MonotonicTime::default() + Duration::from_secs(second);
             queue.raise(1, ComparisonSignal::ForeignRecords);
             passed.extend(queue.take_due(WAITS, now).iter().map(|_| second));
         }

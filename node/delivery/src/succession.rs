@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::{ClusterId, NodeName, PositionHint, Predecessor, ShardId, TopicId};
+use tidewire_shared::{ClusterId, NodeName, PositionHint, Predecessor, ShardId, TopicId, WallTime};
 
 use super::lineage::ClusterLineage;
 
@@ -27,8 +27,8 @@ pub struct ShardRecord {
     pub partition: u32,
     /// Its serial number.
     pub serial: u64,
-    /// When it was written, in Unix milliseconds.
-    pub written_at_ms: i64,
+    /// When it was written.
+    pub written_at: WallTime,
     /// The node that wrote it.
     pub node: String,
     /// Whether a tombstone follows it.
@@ -58,10 +58,8 @@ pub fn predecessor(
     partitions: u32,
     node: &NodeName,
 ) -> Option<Predecessor> {
-    let latest = records
-        .iter()
-        .filter(|record| record.is_related)
-        .max_by_key(|record| record.written_at_ms)?;
+    let latest =
+        records.iter().filter(|record| record.is_related).max_by_key(|record| record.written_at)?;
     let mut own: BTreeMap<_, _> = records
         .iter()
         .filter(|record| record.cluster == latest.cluster && record.shard.task == latest.shard.task)
@@ -108,7 +106,7 @@ mod tests {
             has_same_name: true,
             partition: index,
             serial: 9,
-            written_at_ms: 100,
+            written_at: WallTime::from_millis(100),
             node: "local".to_owned(),
             is_deleted: false,
             is_related: true,
@@ -138,10 +136,16 @@ mod tests {
     #[test]
     fn doubtful_records_yield_no_predecessor() {
         let only = record("aaaa", 0, 1);
-        let deleted_later =
-            ShardRecord { is_deleted: true, written_at_ms: 200, ..record("bbbb", 0, 1) };
-        let replacement =
-            ShardRecord { has_same_name: false, written_at_ms: 200, ..record("bbbb", 0, 1) };
+        let deleted_later = ShardRecord {
+            is_deleted: true,
+            written_at: WallTime::from_millis(200),
+            ..record("bbbb", 0, 1)
+        };
+        let replacement = ShardRecord {
+            has_same_name: false,
+            written_at: WallTime::from_millis(200),
+            ..record("bbbb", 0, 1)
+        };
         let first_claim = ShardRecord { serial: 1, ..record("aaaa", 2, 1) };
         let cases = [
             ("a replacement", vec![only.clone(), replacement]),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use tidewire_shared::{ClusterId, ShardId, TaskId, TopicId};
+use tidewire_shared::{ClusterId, ShardId, TaskId, TopicId, WallTime};
 
 /// Where a task reads from. Empty values are unknown, as in the records of release 0.4.0.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,8 +76,8 @@ pub struct WrittenTopic {
     /// The end offsets of the partitions that had records when the topic was pinned. Release 0.4.0
     /// did not record these offsets.
     pub first_offsets: BTreeMap<u32, i64>,
-    /// When `first_offsets` were read, in Unix milliseconds, or 0.
-    pub first_offsets_at_ms: i64,
+    /// When `first_offsets` were read, or the default if that is unknown.
+    pub first_offsets_at: WallTime,
 }
 
 /// A shard, as its last position record describes it.
@@ -95,10 +95,10 @@ pub struct WritingShard {
     pub topics: BTreeMap<String, WrittenTopic>,
     /// Globs for the topics of its future tables.
     pub topic_patterns: Vec<String>,
-    /// When its task was created, in Unix milliseconds.
-    pub created_at_ms: i64,
-    /// When the record was written, in Unix milliseconds.
-    pub written_at_ms: i64,
+    /// When its task was created.
+    pub created_at: WallTime,
+    /// When the record was written.
+    pub written_at: WallTime,
     /// Whether its task was deleted.
     pub is_deleted: bool,
 }
@@ -191,11 +191,11 @@ impl WritingShards {
             return ForeignRecords::Anywhere;
         };
         let first = if adopts_earlier { BTreeMap::new() } else { pinned.first_offsets.clone() };
-        let is_bounded = !adopts_earlier && pinned.first_offsets_at_ms > 0;
+        let is_bounded = !adopts_earlier && pinned.first_offsets_at > WallTime::default();
         let mut other_writers =
             self.others.iter().filter(|other| other.has_topic(topic, pinned.id));
         let is_mixed_in = other_writers.any(|other| {
-            other.written_at_ms > own.created_at_ms.max(pinned.first_offsets_at_ms)
+            other.written_at > own.created_at.max(pinned.first_offsets_at)
                 || (!is_bounded && other.source != own.source)
         });
         if is_mixed_in { ForeignRecords::Anywhere } else { ForeignRecords::Before(first) }
@@ -231,8 +231,8 @@ pub(crate) mod tests {
             source: database(system_id, "db1:5432"),
             topics: topics.iter().map(topic).collect(),
             topic_patterns: Vec::new(),
-            created_at_ms: 100,
-            written_at_ms: 50,
+            created_at: WallTime::from_millis(100),
+            written_at: WallTime::from_millis(50),
             is_deleted: false,
         }
     }
@@ -254,14 +254,21 @@ pub(crate) mod tests {
     fn records_are_own_only_after_the_first_offsets_and_without_a_later_writer() {
         let unbounded = writer("here", "own", 1, &["t"]);
         let mut own = unbounded.clone();
-        let topic =
-            WrittenTopic { id: ID, first_offsets: [(0, 20)].into(), first_offsets_at_ms: 150 };
+        let topic = WrittenTopic {
+            id: ID,
+            first_offsets: [(0, 20)].into(),
+            first_offsets_at: WallTime::from_millis(150),
+        };
         own.topics.insert("t".into(), topic);
-        let earlier = WritingShard { written_at_ms: 120, ..writer("here", "other", 2, &["t"]) };
+        let earlier = WritingShard {
+            written_at: WallTime::from_millis(120),
+            ..writer("here", "other", 2, &["t"])
+        };
         let source =
             SourceIdentity::Postgres { system_id: 1, database: String::new(), hosts: Vec::new() };
-        let of_release_0_4 = WritingShard { source, written_at_ms: 50, ..earlier.clone() };
-        let later = WritingShard { written_at_ms: 200, ..earlier.clone() };
+        let of_release_0_4 =
+            WritingShard { source, written_at: WallTime::from_millis(50), ..earlier.clone() };
+        let later = WritingShard { written_at: WallTime::from_millis(200), ..earlier.clone() };
         let foreign = |all: &[WritingShard], adopts| {
             let records = writers(all).foreign_records("t", adopts);
             [(0, 19), (0, 20), (1, 0)]

@@ -19,7 +19,7 @@ use crate::side::ClusterSide;
 use crate::throttling::Throttling;
 
 /// The producer's `transaction.timeout.ms`: the broker aborts a transaction that stays open longer.
-pub const TRANSACTION_TIMEOUT_MS: u16 = 30_000;
+pub const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Largest `message.max.bytes` that librdkafka accepts.
 const MAX_MESSAGE_BYTES: u64 = 1_000_000_000;

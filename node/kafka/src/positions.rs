@@ -31,7 +31,7 @@ pub use topic::partition_of;
 pub(crate) use topic::probe;
 
 use crate::TransactionalClient as _;
-use crate::config::{IsolationLevel, KafkaSettings, TRANSACTION_TIMEOUT_MS};
+use crate::config::{IsolationLevel, KafkaSettings, TRANSACTION_TIMEOUT};
 use crate::ffi::ProducerRecord;
 use crate::producer::TransactionalProducer;
 use crate::topics::KafkaAdmin;
@@ -44,7 +44,7 @@ pub const PARTITIONS: u32 = 64;
 pub const FORMER_PREFIX: &str = "former/";
 /// Longest useful timeout for [`PositionsTopic::read`]. Another shard's transaction ends within the
 /// transaction timeout, and brokers check for expired transactions every 10 seconds.
-pub const READ_TIMEOUT: Duration = Duration::from_millis(TRANSACTION_TIMEOUT_MS as u64 + 15_000);
+pub const READ_TIMEOUT: Duration = TRANSACTION_TIMEOUT.saturating_add(Duration::from_secs(15));
 /// How often a position is read before its parts count as lost.
 const READ_ATTEMPTS: u32 = 3;
 

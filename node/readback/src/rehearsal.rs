@@ -6,13 +6,14 @@
 //! that.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::time::Duration;
 
-use tidewire_shared::Lsn;
+use tidewire_shared::{Lsn, WallTime};
 
 /// How long a rehearsal may take to start on all partitions.
-const START_SPREAD_MS: i64 = 10_000;
+const START_SPREAD: Duration = Duration::from_secs(10);
 /// How far a rehearsal may be behind production.
-const LAG_MAX_MS: i64 = 20_000;
+const LAG_MAX: Duration = Duration::from_secs(20);
 
 /// A record, with hashes in place of its contents.
 #[derive(Clone, Debug, Default)]
@@ -244,12 +245,12 @@ impl<'a> Side<'a> {
     }
 }
 
-/// Compares the samples of production with those of the rehearsal, as they were at `now_ms`.
+/// Compares the samples of production with those of the rehearsal, as they were at `now`.
 #[must_use]
 pub fn compare(
     production: &[HashedRecord],
     rehearsal: &[HashedRecord],
-    now_ms: i64,
+    now: WallTime,
 ) -> RehearsalOutcome {
     let mut theirs = Side::new(production);
     let mut ours = Side::new(rehearsal);
@@ -263,7 +264,7 @@ pub fn compare(
     for pair in &pairs {
         outcome.add_pair(pair, &production[pair.production], &rehearsal[pair.rehearsal]);
     }
-    outcome.add_missing(&theirs, &pairs, now_ms);
+    outcome.add_missing(&theirs, &pairs, now);
     outcome.add_extra(&ours);
     outcome
 }
@@ -305,14 +306,14 @@ impl RehearsalOutcome {
     }
 
     /// Accounts for the samples that only production has.
-    fn add_missing(&mut self, production: &Side<'_>, pairs: &[Pair], now_ms: i64) {
+    fn add_missing(&mut self, production: &Side<'_>, pairs: &[Pair], now: WallTime) {
         let paired = || pairs.iter().map(|pair| &production.samples[pair.production]);
         let paired_changes: HashSet<_> = paired()
             .filter(|sample| sample.lsn.is_some())
             .map(|sample| sample.signature(Criterion::Content))
             .collect();
-        let overdue = match paired().map(|sample| sample.timestamp).min() {
-            Some(first_ms) => first_ms + START_SPREAD_MS..now_ms - LAG_MAX_MS,
+        let overdue = match paired().map(|sample| WallTime::from_millis(sample.timestamp)).min() {
+            Some(first) => (first + START_SPREAD).as_millis()..(now - LAG_MAX).as_millis(),
             None => 0..0,
         };
 
@@ -382,13 +383,18 @@ mod tests {
     }
 
     fn kinds(production: &[HashedRecord], rehearsal: &[HashedRecord]) -> Vec<Kind> {
-        compare(production, rehearsal, 0).differences.iter().map(|it| it.kind).collect()
+        compare(production, rehearsal, WallTime::default())
+            .differences
+            .iter()
+            .map(|it| it.kind)
+            .collect()
     }
 
     #[test]
     fn records_before_and_after_the_common_ones_are_no_difference() {
         for has_lsn in [true, false] {
-            let outcome = compare(&samples(0..15, has_lsn), &samples(10..30, has_lsn), 0);
+            let outcome =
+                compare(&samples(0..15, has_lsn), &samples(10..30, has_lsn), WallTime::default());
             assert_eq!((outcome.common, outcome.equal, outcome.uncompared), (5, 5, 25));
             assert_eq!(outcome.differences, []);
         }
@@ -452,7 +458,10 @@ mod tests {
     #[test]
     fn rehearsal_that_stops_or_omits_a_topic_is_overdue() {
         let overdue = |production: &[HashedRecord], rehearsal: &[HashedRecord]| {
-            compare(production, rehearsal, 100_000).overdue_topics.into_iter().collect::<Vec<_>>()
+            compare(production, rehearsal, WallTime::from_millis(100_000))
+                .overdue_topics
+                .into_iter()
+                .collect::<Vec<_>>()
         };
         let all = samples(0..100, false);
         assert_eq!(overdue(&all, &all[20..90]), [0; 0]);

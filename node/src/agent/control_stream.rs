@@ -9,7 +9,7 @@ use tidewire_proto::cluster_id::request_for;
 use tidewire_proto::convert::LEADER_METADATA;
 use tidewire_proto::node::v1 as pb;
 use tidewire_proto::transport::{node_client, revocation_fault};
-use tidewire_shared::{ClusterId, Fault, version};
+use tidewire_shared::{ClusterId, Fault, MonotonicTime, WallTime, version};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_stream::wrappers::ReceiverStream;
@@ -17,7 +17,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::heartbeats::HeartbeatBuilder;
 use super::{Agent, cluster_id};
-use crate::clock::{mono_ms, set_leader_time};
+use crate::clock::{monotonic_now, set_leader_time};
 use crate::shard::ShardCommand;
 
 /// The reason why a session ended without an error.
@@ -48,7 +48,7 @@ pub(crate) async fn session(agent: &mut Agent, endpoint: &str) -> Result<Session
     };
 
     let (out, outgoing) = mpsc::channel(OUTGOING_CAPACITY);
-    let sent = VecDeque::from([(0, mono_ms())]);
+    let sent = VecDeque::from([(0, monotonic_now())]);
     send(&out, pb::from_node::Message::Register(registration(agent, local_address))).await?;
     let mut request = request_for(expected_cluster.as_ref(), ReceiverStream::new(outgoing));
     request.metadata_mut().insert(version::METADATA_KEY, version::NEWEST.into());
@@ -65,7 +65,7 @@ pub(crate) async fn session(agent: &mut Agent, endpoint: &str) -> Result<Session
         heartbeats: 0,
         builder: HeartbeatBuilder::default(),
         sent,
-        lease_ms: 0,
+        lease_duration: Duration::ZERO,
         last_ack: Instant::now(),
         period: DEFAULT_HEARTBEAT_INTERVAL,
     };
@@ -119,8 +119,8 @@ struct Session<'a> {
     builder: HeartbeatBuilder,
     /// Sequence number and send time of each unacknowledged heartbeat; 0 is the registration.
     /// `HEARTBEAT_TIMEOUT` bounds the length.
-    sent: VecDeque<(u64, u64)>,
-    lease_ms: u64,
+    sent: VecDeque<(u64, MonotonicTime)>,
+    lease_duration: Duration,
     last_ack: Instant,
     period: Duration,
 }
@@ -175,7 +175,7 @@ impl Session<'_> {
         }
         self.agent.cluster.send_replace(Some(cluster));
         self.agent.leader.set_connected(endpoint, channel);
-        self.lease_ms = registered.lease_ms;
+        self.lease_duration = Duration::from_millis(registered.lease_ms);
         self.builder.accepts_table_changes = registered.accepts_table_changes;
         self.on_ack(0);
         if registered.heartbeat_interval_ms > 0 {
@@ -190,7 +190,7 @@ impl Session<'_> {
             return Err("the coordinator is not responding to heartbeats".to_owned());
         }
         self.heartbeats += 1;
-        self.sent.push_back((self.heartbeats, mono_ms()));
+        self.sent.push_back((self.heartbeats, monotonic_now()));
         let heartbeat = self.builder.build(self.heartbeats, &self.agent.board);
         send(&self.out, pb::from_node::Message::Heartbeat(heartbeat)).await
     }
@@ -199,8 +199,8 @@ impl Session<'_> {
     /// sent.
     fn on_ack(&mut self, sequence: u64) {
         self.last_ack = Instant::now();
-        while let Some((_, at_ms)) = self.sent.pop_front_if(|(number, _)| *number <= sequence) {
-            self.agent.lease.renew(at_ms, self.lease_ms);
+        while let Some((_, sent_at)) = self.sent.pop_front_if(|(number, _)| *number <= sequence) {
+            self.agent.lease.renew(sent_at, self.lease_duration);
         }
     }
 
@@ -214,7 +214,7 @@ impl Session<'_> {
             Message::Lease(lease) => {
                 self.on_ack(lease.sequence);
                 if let Some(sent_at_ms) = lease.sent_at_ms {
-                    set_leader_time(sent_at_ms);
+                    set_leader_time(WallTime::from_millis(sent_at_ms));
                 }
                 for persisted in &lease.kept {
                     self.agent.board.mark_persisted(persisted);

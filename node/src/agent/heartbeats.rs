@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::{Epoch, ShardId, ShardReport};
 
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::runtime::table_reports::ReportVersion;
 use crate::shard::ReportBoard;
 
@@ -21,8 +21,11 @@ impl HeartbeatBuilder {
     /// Returns the next heartbeat. The leader must get each one, in order.
     pub(super) fn build(&mut self, sequence: u64, board: &ReportBoard) -> pb::Heartbeat {
         let previous = std::mem::take(&mut self.sent);
-        let mut heartbeat =
-            pb::Heartbeat { sequence, sent_at_ms: Some(now_ms()), ..pb::Heartbeat::default() };
+        let mut heartbeat = pb::Heartbeat {
+            sequence,
+            sent_at_ms: Some(wall_now().as_millis()),
+            ..pb::Heartbeat::default()
+        };
         for (index, (shard, status)) in (0..).zip(board.by_shard()) {
             let owner = (shard, status.epoch());
             let (report, tables) = status.report_with_tables(previous.get(&owner).copied());

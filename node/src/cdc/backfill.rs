@@ -35,7 +35,7 @@ use super::pipeline::DecodeInput;
 use super::publication::SourceObjects;
 use super::state::{OtherTasks, ShardContext};
 use super::verify::{RepairInput, RequestedDifferences};
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::runtime::exit::PartResult;
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::repeating::RepeatingPart;
@@ -200,7 +200,7 @@ struct WithholdingLimit {
 
 impl RepeatingPart for WithholdingLimit {
     async fn step(&mut self) -> PartResult {
-        let events = withholding_events(&self.link.view().tables, now_ms(), TIMING.withholding);
+        let events = withholding_events(&self.link.view().tables, wall_now(), TIMING.withholding);
         for (table, event) in events {
             self.link.send(TrackerMessage::Table(table, event)).await;
         }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tidewire_cdc::replication::progress::{CdcProgress, StreamPosition};
 use tidewire_cdc::stream::catalog::SchemaChange;
@@ -13,14 +13,14 @@ use tidewire_delivery::pacing::{MAX_COMMIT_INTERVAL, SourceLag};
 use tidewire_kafka::{ProducerHeaders, ProducerRecord};
 use tidewire_postgres::Feedback;
 use tidewire_shared::status::report::{Counters, PositionHint};
-use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TableActivity, TableOid};
+use tidewire_shared::{Fault, FaultKind, Lsn, PgPosition, TableActivity, TableOid, WallTime};
 use tokio::sync::{Notify, watch};
 
 use super::backfill::TableStatus;
 use super::dead_letters::DeadLetterReporter;
 use super::monitor::WalEnd;
 use super::state::ShardContext;
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, TransactionWriter};
 use crate::runtime::exit::RestartReason;
 use crate::runtime::pool::BatchPool;
@@ -30,7 +30,7 @@ use crate::runtime::status::CommitStats;
 use crate::runtime::telemetry::ShardTelemetry;
 
 /// How long a reading of the source's WAL end stays valid. It is polled every second.
-const WAL_END_MAX_AGE_MS: i64 = 2_500;
+const WAL_END_MAX_AGE: Duration = Duration::from_millis(2_500);
 
 /// Writes encoded PostgreSQL changes to the sink.
 pub(crate) struct PostgresWriter {
@@ -193,7 +193,8 @@ impl PostgresWriter {
             // example after a catalog comparison.
             if end.last_commit_time_us > self.complete_until_us && !self.progress.has_unsealed() {
                 self.complete_until_us = end.last_commit_time_us;
-                self.context.telemetry.status.complete_until(end.last_commit_time_us / 1_000);
+                let committed_at = WallTime::from_millis(end.last_commit_time_us / 1_000);
+                self.context.telemetry.status.complete_until(committed_at);
             }
             let is_urgent = end.reply_requested || self.feedback.is_closing();
             return Ok(self.progress.keepalive(end.lsn, is_urgent, writer.elapsed()));
@@ -272,14 +273,14 @@ impl PostgresWriter {
 
     /// Reports whether everything up to the last polled WAL end is durable.
     fn report_caught_up(&self, writer: &TransactionWriter) {
-        let WalEnd { lsn: source_end, at_ms, .. } = *self.source_end.borrow();
+        let WalEnd { lsn: source_end, read_at, .. } = *self.source_end.borrow();
         let inside = self.progress.accepted().position().inside.is_some();
         // The WAL end is unknown before the first poll and while the source is unresponsive.
-        let is_fresh = now_ms().saturating_sub(at_ms) <= WAL_END_MAX_AGE_MS;
+        let is_fresh = wall_now().since(read_at) <= WAL_END_MAX_AGE;
         let caught_up = is_fresh && writer.is_committed() && !inside && self.received >= source_end;
         let newest = source_end.max(self.server_end);
         if caught_up {
-            self.context.telemetry.status.complete_until(at_ms);
+            self.context.telemetry.status.complete_until(read_at);
         }
         self.context.telemetry.status.update(|report| {
             report.caught_up = caught_up;
@@ -403,11 +404,11 @@ impl RouteWriter for PostgresWriter {
             self.context.kill.restart(RestartReason::JoinedTable);
         }
         let lsn = position.lsn;
-        let last_commit_ms =
-            (pending.last_commit_time_us > 0).then_some(pending.last_commit_time_us / 1_000);
+        let last_commit_at = (pending.last_commit_time_us > 0)
+            .then(|| WallTime::from_millis(pending.last_commit_time_us / 1_000));
         let durable = CommitStats {
             position: at,
-            last_commit_ms,
+            last_commit_at,
             counters: pending.counters,
             duration: writer.commit_duration(),
         };

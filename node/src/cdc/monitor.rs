@@ -21,7 +21,7 @@ use tidewire_cdc::stream::snapshot::TaskTable;
 use tidewire_kafka::KafkaSettings;
 use tidewire_postgres::{Feedback, SourceConnector};
 use tidewire_shared::documents::spec::PostgresTask;
-use tidewire_shared::{Lsn, TableOid};
+use tidewire_shared::{Lsn, TableOid, WallTime};
 use tokio::sync::{Notify, watch};
 
 use self::compaction::PolicyMonitor;
@@ -41,8 +41,8 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WalEnd {
     pub(crate) lsn: Lsn,
-    /// When the query was sent, in milliseconds since the Unix epoch.
-    pub(crate) at_ms: i64,
+    /// When the query was sent.
+    pub(crate) read_at: WallTime,
     /// The slot's restart_lsn that the server is known to have saved to disk, or zero if unknown.
     pub(crate) slot_restart: Lsn,
 }

@@ -12,7 +12,7 @@ use tidewire_delivery::record_batch::{BatchError, Codec};
 use tidewire_kafka::SourceRecord;
 use tidewire_kafka::topics::{ConfigChanges, KafkaAdmin};
 use tidewire_shared::documents::spec::{Compression, KafkaTask, Limits, SyncConfigs};
-use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, RetryClass};
+use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, RetryClass, WallTime};
 
 use super::slot::PartitionSlot;
 use super::state::CopyState;
@@ -53,7 +53,7 @@ pub(super) struct TargetTopic {
     /// Settings that could not be relaxed in this pipeline.
     pub(super) fixed: BTreeSet<&'static str>,
     /// The arrival time of the batch for which `limits` were last read again.
-    pub(super) read_at_ms: i64,
+    pub(super) read_at: WallTime,
 }
 
 impl TargetTopic {
@@ -61,7 +61,7 @@ impl TargetTopic {
     /// skip the record nor relax the limit.
     fn check_clock(&self, shape: RecordShape) -> Result<(), Fault> {
         match differing_leader_time() {
-            Some(leader_ms) if self.limits.check(shape, leader_ms).is_none() => {
+            Some(leader_time) if self.limits.check(shape, leader_time).is_none() => {
                 Err(Fault::wrong_clock(&format!("topic {}", self.copied.target)))
             }
             _ => Ok(()),
@@ -100,7 +100,7 @@ impl RecordAdmission {
         &self,
         slot: &mut PartitionSlot,
         part: &BatchPart,
-        now_ms: i64,
+        now: WallTime,
     ) -> Result<Option<PassedBatch>, BatchError> {
         let rules = PassRules {
             limits: &self.topics[slot.target].limits,
@@ -109,7 +109,7 @@ impl RecordAdmission {
             needs_exact_size: self.limits_byte_rate,
             is_replicated: self.topics[slot.target].is_replicated,
             has_sent: slot.recorder.has_records(),
-            now_ms,
+            now,
         };
         if self.is_strict { Ok(None) } else { rules.pass(part, &mut slot.sizes) }
     }
@@ -126,7 +126,7 @@ impl RecordAdmission {
         slot: &PartitionSlot,
         record: &SourceRecord<'_>,
         codec: Option<Compression>,
-        now_ms: i64,
+        now: WallTime,
     ) -> Result<RecordDecision, Fault> {
         let mut bytes = nullable_len(record.key) + nullable_len(record.value);
         let reject = |reason: &str, fix: &str| {
@@ -168,11 +168,15 @@ impl RecordAdmission {
         let shape = RecordShape {
             bytes,
             has_key: record.key.is_some(),
-            timestamp: if self.restamps(record) { now_ms } else { record.timestamp.millis() },
+            timestamp: if self.restamps(record) {
+                now.as_millis()
+            } else {
+                record.timestamp.millis()
+            },
         };
 
-        while let Some(violation) = self.topics[slot.target].limits.check(shape, now_ms) {
-            if self.refresh_limits(slot.target, now_ms)? {
+        while let Some(violation) = self.topics[slot.target].limits.check(shape, now) {
+            if self.refresh_limits(slot.target, now)? {
                 continue;
             }
             self.topics[slot.target].check_clock(shape)?;
@@ -217,9 +221,9 @@ impl RecordAdmission {
 
     /// Reads a topic's limits again, because an operator may have raised them. Does so at most once
     /// per batch, and returns whether it did.
-    fn refresh_limits(&mut self, index: usize, batch_ms: i64) -> Result<bool, Fault> {
+    fn refresh_limits(&mut self, index: usize, batch_at: WallTime) -> Result<bool, Fault> {
         let topic = &mut self.topics[index];
-        if std::mem::replace(&mut topic.read_at_ms, batch_ms) == batch_ms {
+        if std::mem::replace(&mut topic.read_at, batch_at) == batch_at {
             return Ok(false);
         }
         for (_, config) in self.target.all_configs(&[&topic.copied.target], REQUEST_TIMEOUT)? {

@@ -2,19 +2,20 @@
 //! record.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tidewire_copy::PartitionKey;
 use tidewire_copy::verify::deleted_copies;
-use tidewire_delivery::log_watch::{RETENTION_SETTINGS, minimum_retention_ms};
+use tidewire_delivery::log_watch::{RETENTION_SETTINGS, minimum_retention};
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_shared::{Fault, RetryClass};
 
 use super::groups::REQUEST_TIMEOUT;
 use super::maps::MappedPartition;
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 
 /// How far the brokers' clocks may be ahead of the node's.
-const CLOCK_SKEW_MS: i64 = 60_000;
+const CLOCK_SKEW: Duration = Duration::from_mins(1);
 
 /// The records of one partition that the source still has, and whose copies are gone.
 pub(super) struct Deletion {
@@ -49,14 +50,14 @@ pub(super) fn early_deletions<'m>(
             Err(fault) if fault.retry_class() == RetryClass::Permanent => None,
             settings => settings?,
         };
-        retention.insert(topic, minimum_retention_ms(&settings.unwrap_or_default()));
+        retention.insert(topic, minimum_retention(&settings.unwrap_or_default()));
     }
 
     let mut deletions = BTreeMap::new();
     for ((at, mapped), start) in trimmed {
-        let retention_ms = retention[&mapped.target_topic];
-        if retention_ms > CLOCK_SKEW_MS
-            && let Some(young) = first_retained(source, &at.0, at.1, retention_ms - CLOCK_SKEW_MS)?
+        let max_age = retention[&mapped.target_topic].saturating_sub(CLOCK_SKEW);
+        if !max_age.is_zero()
+            && let Some(young) = first_retained(source, &at.0, at.1, max_age)?
             && let records @ 1.. = deleted_copies(&mapped.map, young, start)
         {
             let first =
@@ -67,14 +68,14 @@ pub(super) fn early_deletions<'m>(
     Ok(deletions)
 }
 
-/// Returns the first source offset whose record is younger than `age_ms`.
+/// Returns the first source offset whose record is younger than `age`.
 fn first_retained(
     source: &KafkaAdmin,
     topic: &str,
     partition: u32,
-    age_ms: i64,
+    age: Duration,
 ) -> Result<Option<i64>, Fault> {
-    let since_ms = now_ms().saturating_sub(age_ms);
+    let since_ms = (wall_now() - age).as_millis();
     if since_ms <= 0 {
         return Ok(source.all_offsets(&[(topic, partition)], OffsetSpec::Earliest)?.pop());
     }

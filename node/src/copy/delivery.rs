@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tidewire_copy::{CopyProgress, TombstoneWatch};
 use tidewire_delivery::pacing::SourceLag;
 use tidewire_shared::status::report::{Counters, PartitionProgress, PositionHint};
-use tidewire_shared::{Fault, FaultKind, KafkaPosition, MapPoint};
+use tidewire_shared::{Fault, FaultKind, KafkaPosition, MapPoint, WallTime};
 
 use super::admission::RecordAdmission;
 use super::bad_records::BadRecords;
@@ -19,7 +19,7 @@ use super::map_keeper::RecentMaps;
 use super::monitor::SourceIdentityChecker;
 use super::read::PolledRecords;
 use super::slot::PartitionSlot;
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::runtime::delivery::{BatchOutcome, RouteWriter, TransactionWriter};
 use crate::runtime::exit::RestartReason;
 use crate::runtime::positions::SealedPosition;
@@ -67,8 +67,8 @@ pub(crate) struct CopyWriter {
     /// The shard's blocked and held partitions, which are reported but not read.
     unread: Vec<PartitionProgress>,
     checks: CopyChecks,
-    /// When the tombstone watch was last updated, in Unix milliseconds.
-    watched_ms: i64,
+    /// When the tombstone watch was last updated.
+    watched_at: WallTime,
     /// The error of a bad record or batch. It ends the pipeline once the earlier records are
     /// committed.
     stopped_by: Option<Fault>,
@@ -78,8 +78,8 @@ pub(crate) struct CopyWriter {
     requests: u64,
     telemetry: ShardTelemetry,
     pending: Pending,
-    /// When the current batch arrived, in Unix milliseconds.
-    batch_ms: i64,
+    /// When the current batch arrived.
+    batch_at: WallTime,
     /// Whether the warning about replaced timestamps has been logged.
     logged_restamped: bool,
     /// Whether any partition's offsets have changed since the last report.
@@ -116,13 +116,13 @@ impl CopyWriter {
             behind_since,
             unread,
             checks,
-            watched_ms: 0,
+            watched_at: WallTime::default(),
             stopped_by: None,
             verified: 0,
             requests: 0,
             telemetry,
             pending,
-            batch_ms: 0,
+            batch_at: WallTime::default(),
             progress_changed: false,
             logged_restamped: false,
             last_report: Instant::now(),
@@ -138,11 +138,11 @@ impl CopyWriter {
 
     /// Updates the tombstone watch at a limited rate, because it visits every partition.
     fn watch_tombstones(&mut self) {
-        let now = now_ms();
-        if u128::from(now.abs_diff(self.watched_ms)) < REPORT_INTERVAL.as_millis() {
+        let now = wall_now();
+        if now.abs_diff(self.watched_at) < REPORT_INTERVAL {
             return;
         }
-        self.watched_ms = now;
+        self.watched_at = now;
         let is_due = self.checks.tombstones.observe(now, |number| {
             let slot = &self.slots[number];
             let next = self.progress.next(number).unwrap_or_default();
@@ -195,9 +195,9 @@ impl CopyWriter {
     fn report_caught_up(&self, writer: &TransactionWriter) {
         let caught_up = self.behind == 0 && writer.is_committed();
         if caught_up {
-            let now_ms = now_ms();
-            self.telemetry.status.complete_until(now_ms);
-            self.checks.admission.state.lock().caught_up_at_ms = Some(now_ms);
+            let now = wall_now();
+            self.telemetry.status.complete_until(now);
+            self.checks.admission.state.lock().caught_up_at = Some(now);
         }
         self.telemetry.status.update(|report| report.caught_up = caught_up);
     }
@@ -239,7 +239,7 @@ impl RouteWriter for CopyWriter {
     ) -> Result<BatchOutcome, Fault> {
         let mut outcome = BatchOutcome::default();
         self.requests = self.requests.max(batch.metadata_requests);
-        self.batch_ms = now_ms();
+        self.batch_at = wall_now();
         for (slot, end) in batch.end_offsets {
             if let Some(slot) = self.slots.get_mut(slot) {
                 self.progress_changed |= end > slot.end;
@@ -346,10 +346,11 @@ impl RouteWriter for CopyWriter {
         for (slot, points) in &pending.points {
             self.checks.maps.add(*slot, points, self.slots[*slot].recorder.map());
         }
-        let last_commit_ms = (pending.newest_ms > 0).then_some(pending.newest_ms);
+        let last_commit_at =
+            (pending.newest_ms > 0).then(|| WallTime::from_millis(pending.newest_ms));
         let durable = CommitStats {
             position: at,
-            last_commit_ms,
+            last_commit_at,
             counters: pending.counters,
             duration: writer.commit_duration(),
         };

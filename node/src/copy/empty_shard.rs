@@ -10,7 +10,7 @@ use tidewire_kafka::KafkaSettings;
 use tidewire_shared::{Fault, FaultKind};
 
 use super::listing::TopicListing;
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::runtime::exit::{PartResult, PipelineExit, RestartReason};
 use crate::runtime::kill::KillSwitch;
 use crate::runtime::pipeline::Pipeline;
@@ -86,7 +86,7 @@ impl EmptyShard {
     }
 
     fn report_caught_up(&self, layout: &CopyLayout) {
-        self.telemetry.status.complete_until(now_ms());
+        self.telemetry.status.complete_until(wall_now());
         self.telemetry.status.update(|report| {
             report.caught_up = true;
             report.empty_shards = layout.empty_shards();

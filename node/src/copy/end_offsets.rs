@@ -17,7 +17,7 @@ use tidewire_shared::{Fault, FaultKind, TaskSpec, TopicId};
 
 use super::clients::{DetachedClient, source_settings};
 use super::state::CopyState;
-use crate::clock::ClockReading;
+use crate::clock::monotonic_now;
 use crate::runtime::blocking::blocking;
 use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::monitor::topic_check_interval;
@@ -50,7 +50,7 @@ pub(crate) async fn monitor(task: &TaskSpec, telemetry: &ShardTelemetry, state: 
         let reader = ReaderState {
             may_miss_records: has_unread || trusts_idle_followers,
             is_caught_up: telemetry.status.is_pipeline_caught_up(),
-            has_waiting_records: waiting.since_ms().is_some(),
+            has_waiting_records: waiting.since().is_some(),
         };
 
         if let Some(scope) = poll_scope(reader, &before, &now) {
@@ -214,12 +214,12 @@ fn report(
     });
     let ends = ends.collect::<Vec<_>>();
 
-    let now = ClockReading::now().monotonic_ms;
+    let now = monotonic_now();
     telemetry.set_obstacle(
         ObstacleSide::Source,
         waiting.observe(&ends, telemetry.status.is_pipeline_caught_up(), now),
     );
-    telemetry.status.set_waiting_since(waiting.since_ms());
+    telemetry.status.set_waiting_since(waiting.since());
 }
 
 /// Raises each partition's end offset to the observed one if that is later.

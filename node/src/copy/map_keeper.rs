@@ -19,7 +19,7 @@ use super::groups::REQUEST_TIMEOUT;
 use super::groups::sync::GroupSync;
 use super::maps::{MapStore, PartitionMaps};
 use super::truncation::{TargetOffsets, target_ends};
-use crate::clock::mono_ms;
+use crate::clock::monotonic_now;
 use crate::runtime::exit::PartResult;
 use crate::runtime::jobs::{JobReporter, PeriodicJob};
 use crate::runtime::kill::KillSwitch;
@@ -132,7 +132,7 @@ impl MapKeeper {
             first: TIMING.automatic_repair,
             longest: spec.verify_interval.duration(),
         };
-        let due = signals.take_due(waits, Duration::from_millis(mono_ms()));
+        let due = signals.take_due(waits, monotonic_now());
         let due: BTreeSet<_> = due.into_iter().map(|(topic, _)| topic).collect();
         let suspected = maps.iter().filter(|(_, mapped)| due.contains(&mapped.target_topic));
         let suspected: BTreeSet<_> = suspected.map(|((topic, _), _)| topic).collect();

@@ -23,7 +23,7 @@ use crate::runtime::telemetry::ShardTelemetry;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The delay above which the shard counts as having a backlog. Enabling compaction on a target
 /// topic is then deferred, because records without a key may still be waiting to be copied.
-const BACKLOG_DELAY_MS: u64 = 60_000;
+const BACKLOG_DELAY: Duration = Duration::from_mins(1);
 
 static CONFIG_SYNC: PeriodicJob = PeriodicJob::new(
     "config_sync",
@@ -162,7 +162,8 @@ impl MetadataSync for ConfigSync {
         let target_names: Vec<&str> = topics.iter().map(|topic| topic.target.as_str()).collect();
         let desired = source.config_overrides(&source_names, REQUEST_TIMEOUT)?;
         let present = target.config_overrides(&target_names, REQUEST_TIMEOUT)?;
-        let has_backlog = self.telemetry.status.report().delay_ms > BACKLOG_DELAY_MS;
+        let delay = Duration::from_millis(self.telemetry.status.report().delay_ms);
+        let has_backlog = delay > BACKLOG_DELAY;
 
         let mut changes = Vec::new();
         let mut observed = BTreeMap::new();

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidewire_copy::{BlockedTopics, CopyLayout, PartitionKey};
 use tidewire_shared::{
-    Fault, KafkaPosition, OffsetMap, TaskName, TopicHold, TopicId, TopicProblem,
+    Fault, KafkaPosition, OffsetMap, TaskName, TopicHold, TopicId, TopicProblem, WallTime,
 };
 
 use crate::runtime::assignment::ShardAssignment;
@@ -32,13 +32,13 @@ pub(crate) struct State {
     /// The rights that the task's user lacks, by blocked source topic. Each error is reported in
     /// place of the broker's refusal.
     missing_rights: BTreeMap<String, Fault>,
-    /// When each topic was last known to be complete on this node, in Unix milliseconds. The
-    /// position has that time only as of the last commit, and a quiet topic causes none.
-    complete_at_ms: BTreeMap<String, i64>,
+    /// When each topic was last known to be complete on this node. The position has that time
+    /// only as of the last commit, and a quiet topic causes none.
+    complete_at: BTreeMap<String, WallTime>,
     /// The topics that the latest pipeline reads whole.
     read_topics: Vec<String>,
-    /// When that pipeline was last caught up, in Unix milliseconds.
-    pub(super) caught_up_at_ms: Option<i64>,
+    /// When that pipeline was last caught up.
+    pub(super) caught_up_at: Option<WallTime>,
     pub(super) tombstone_warnings: Vec<TopicProblem>,
     pub(super) setting_warnings: Vec<TopicProblem>,
     /// Whether the consumer may mistake a follower replica's end offset for the end of the
@@ -61,18 +61,18 @@ impl State {
     /// `topics` whole.
     pub(super) fn begin_pipeline(&mut self, topics: Vec<String>) {
         let previous = std::mem::replace(&mut self.read_topics, topics);
-        if let Some(caught_up_at_ms) = self.caught_up_at_ms.take() {
-            self.complete_at_ms.extend(previous.into_iter().map(|topic| (topic, caught_up_at_ms)));
+        if let Some(caught_up_at) = self.caught_up_at.take() {
+            self.complete_at.extend(previous.into_iter().map(|topic| (topic, caught_up_at)));
         }
     }
 
     /// Returns the earliest time at which a blocked topic was last known to be complete.
-    pub(super) fn blocked_as_of_ms(&self, position: &KafkaPosition) -> Option<i64> {
+    pub(super) fn blocked_as_of(&self, position: &KafkaPosition) -> Option<WallTime> {
         let times = self.blocks.reported().filter_map(|block| {
-            let recorded = position.topics.get(&block.topic)?.complete_at_ms;
-            Some(recorded.max(self.complete_at_ms.get(&block.topic).copied().unwrap_or(0)))
+            let recorded = WallTime::from_millis(position.topics.get(&block.topic)?.complete_at_ms);
+            Some(recorded.max(self.complete_at.get(&block.topic).copied().unwrap_or_default()))
         });
-        times.filter(|ms| *ms > 0).min()
+        times.filter(|time| *time > WallTime::default()).min()
     }
 
     /// Replaces the missing rights. A topic that is being retried keeps its error until the retry

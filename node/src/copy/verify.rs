@@ -23,7 +23,7 @@ use super::groups::REQUEST_TIMEOUT;
 use super::inspection::{InspectedTask, TopicPositions, TopicSelection};
 use super::maps::TaskMaps;
 use super::partition_log::ClusterReader;
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::runtime::verification::{self, VerificationState};
 
 /// A budget that no topic exceeds.
@@ -180,7 +180,7 @@ impl CopyVerification<'_> {
 
         self.read.add(topic, self.sample.take());
         let TopicFinding { mut verdict, differences, has_losses, is_transient } =
-            tally.finish(&topic.source.name, now_ms());
+            tally.finish(&topic.source.name, wall_now());
         verdict.is_accepted |= differences == 0 && !self.task.spec.has_schedule();
         self.verification.report_topic(pb::ComparedTopic {
             topic: topic.source.name.clone(),

@@ -6,11 +6,11 @@ use std::time::Duration;
 use tidewire_delivery::isolation::NetworkIsolation;
 use tidewire_proto::node::v1::{DrillStepDone, InjectFault};
 use tidewire_shared::status::drill::KILLED_EXIT_STATUS;
-use tidewire_shared::{Fault, FaultKind};
+use tidewire_shared::{Fault, FaultKind, MonotonicTime, whole_millis};
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 
-use crate::clock::mono_ms;
+use crate::clock::monotonic_now;
 
 /// The shell script with which a child process stops this process and later continues it, because a
 /// stopped process cannot continue itself. The child ignores termination signals, which would
@@ -63,7 +63,7 @@ impl VictimRole {
         }
         let seconds = fault.duration_ms.div_ceil(1_000);
         tracing::warn!(drill, seconds, "freezing for a drill");
-        let started_ms = mono_ms();
+        let started_at = monotonic_now();
         let child = Command::new(SHELL)
             .args(["-c", FREEZE_SCRIPT, &seconds.to_string()])
             .stdin(Stdio::null())
@@ -74,7 +74,7 @@ impl VictimRole {
         let last_freeze = self.last_freeze.clone();
         // Detached, because the work stream does not survive the freeze.
         tokio::spawn(async move {
-            let frozen_ms = longest_stall_ms(child, started_ms).await;
+            let frozen_ms = whole_millis(longest_stall(child, started_at).await);
             tracing::warn!(drill, frozen_ms, "continuing after a drill's freeze");
             last_freeze.send_replace((drill, frozen_ms));
         });
@@ -129,15 +129,15 @@ fn refusal(reason: &str) -> Fault {
 }
 
 /// Returns the longest time for which this process did not run before `child` exited.
-async fn longest_stall_ms(mut child: Child, mut last_ms: u64) -> u64 {
-    let mut longest_ms = 0;
+async fn longest_stall(mut child: Child, mut last_tick: MonotonicTime) -> Duration {
+    let mut longest = Duration::ZERO;
     loop {
         let exited = tokio::time::timeout(TICK_INTERVAL, child.wait()).await.is_ok();
-        let now_ms = mono_ms();
-        longest_ms = longest_ms.max(now_ms - last_ms);
-        last_ms = now_ms;
+        let now = monotonic_now();
+        longest = longest.max(now.since(last_tick));
+        last_tick = now;
         if exited {
-            return longest_ms;
+            return longest;
         }
     }
 }

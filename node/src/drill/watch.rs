@@ -21,9 +21,12 @@ use tidewire_readback::drill::{
 };
 use tidewire_shared::documents::spec::{Delivery, FormatKind, target_of};
 use tidewire_shared::status::drill::RecordTally;
-use tidewire_shared::{ClusterId, Fault, FaultKind, KafkaPosition, PgPosition, ShardId, TaskSpec};
+use tidewire_shared::{
+    ClusterId, Fault, FaultKind, KafkaPosition, MonotonicTime, PgPosition, ShardId, TaskSpec,
+    WallTime, whole_millis,
+};
 
-use crate::clock::{ClockReading, mono_ms};
+use crate::clock::{ClockReading, monotonic_now};
 use crate::copy::clients::source_settings;
 use crate::runtime::positions::entry;
 use crate::runtime::work_order::{first_shard, invalid, parse};
@@ -35,7 +38,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 /// Bounds the delay with which the end of a partition is noticed.
 const FETCH_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long the target is read before the fault, to learn whether records flow.
-const BASELINE_INTERVAL_MS: u64 = 2_000;
+const BASELINE_INTERVAL: Duration = Duration::from_secs(2);
 /// Limits the fingerprints of a copy's target to 80 MB.
 const COPIED_RECORDS_MAX: usize = 20_000_000;
 
@@ -143,8 +146,8 @@ impl DrillWatch {
     /// Takes the next batch from the reader, if there is one.
     pub(super) fn poll(&mut self) -> Result<(), Fault> {
         let Some(fetched) = self.reader.next(POLL_TIMEOUT)? else { return Ok(()) };
-        let now_ms = mono_ms();
-        fetched.records().try_for_each(|record| self.accept(&record, now_ms))?;
+        let now = monotonic_now();
+        fetched.records().try_for_each(|record| self.accept(&record, now))?;
         if self.copied_records > COPIED_RECORDS_MAX {
             let reason =
                 format!("received more than {COPIED_RECORDS_MAX} records during the drill");
@@ -153,7 +156,7 @@ impl DrillWatch {
         Ok(())
     }
 
-    fn accept(&mut self, record: &SourceRecord<'_>, now_ms: u64) -> Result<(), Fault> {
+    fn accept(&mut self, record: &SourceRecord<'_>, now: MonotonicTime) -> Result<(), Fault> {
         let slot = &mut self.slots[record.slot];
         match &mut slot.contents {
             Contents::Positions => {
@@ -164,12 +167,12 @@ impl DrillWatch {
             Contents::Changes { shard, format } => {
                 let change = change_of(record, *format, &slot.partition.0)?;
                 self.shards[*shard].changes.push(record.slot, change);
-                self.shards[*shard].pauses.record(now_ms);
+                self.shards[*shard].pauses.record(now);
             }
             Contents::Copies { shard, records, .. } => {
                 records.push(fingerprint_of(record));
                 self.copied_records += 1;
-                self.shards[*shard].pauses.record(now_ms);
+                self.shards[*shard].pauses.record(now);
             }
         }
         Ok(())
@@ -179,18 +182,17 @@ impl DrillWatch {
     /// has a position that covers the records from before the reading started.
     pub(super) fn begin(&mut self, reported: &pb::ReportedPositions) -> Result<bool, Fault> {
         self.adopt(reported)?;
-        let now_ms = mono_ms();
-        let since_ms = now_ms.saturating_sub(BASELINE_INTERVAL_MS);
+        let now = monotonic_now();
+        let since = now - BASELINE_INTERVAL;
         let are_current = self.shards.iter().all(|shard| {
-            shard.chain.last.written_at_ms >= self.started.wall_ms
-                || shard.pauses.is_quiet_since(since_ms)
+            shard.chain.last.written_at >= self.started.wall || shard.pauses.is_quiet_since(since)
         });
-        if since_ms.cast_signed() < self.started.monotonic_ms || !are_current {
+        if since < self.started.monotonic || !are_current {
             return Ok(false);
         }
         for shard in &mut self.shards {
             shard.begin = shard.chain.last.clone();
-            shard.pauses.fault(now_ms);
+            shard.pauses.fault(now);
         }
         Ok(true)
     }
@@ -223,8 +225,8 @@ impl DrillWatch {
             };
             findings.push(pb::ShardFindings {
                 shard: shard.number,
-                longest_pause_ms: pauses.longest_ms(),
-                last_record_ms: pauses.last_record_ms(),
+                longest_pause_ms: pauses.longest().map(whole_millis),
+                last_record_ms: whole_millis(pauses.time_to_last_record()),
                 positions: shard.chain.length,
                 epoch: end.epoch,
                 position_error: shard.chain.error.clone(),
@@ -253,9 +255,11 @@ impl DrillWatch {
     /// Reads everything that has been written so far, waiting for open transactions to end.
     fn read_to_end(&mut self) -> Result<(), Fault> {
         let written = OffsetSpec::Latest(IsolationLevel::Uncommitted);
-        let requested_ms = mono_ms();
+        let requested_at = monotonic_now();
         let ends = self.topics.all_offsets(&partitions(&self.slots), written)?;
-        self.shards.iter_mut().for_each(|shard| shard.pauses.await_end(requested_ms, mono_ms()));
+        for shard in &mut self.shards {
+            shard.pauses.await_end(requested_at, monotonic_now());
+        }
         let deadline = Instant::now() + READ_TIMEOUT;
         while self.reader.unread().zip(&ends).any(|(unread, end)| unread.start < *end) {
             if Instant::now() >= deadline {
@@ -431,7 +435,8 @@ fn position(key: &str, record: PositionRecord) -> Result<ShardPosition, Fault> {
         Some(_) => entry::<KafkaPosition>(record, key)?.position.into(),
         None => entry::<PgPosition>(record, key)?.position.into(),
     };
-    Ok(ShardPosition { serial, epoch, claim, written_at_ms, source })
+    let written_at = WallTime::from_millis(written_at_ms);
+    Ok(ShardPosition { serial, epoch, claim, written_at, source })
 }
 
 fn unverifiable(object: &str, reason: impl std::fmt::Display) -> Fault {

@@ -11,7 +11,7 @@ use tidewire_kafka::positions::ScannedPosition;
 use tidewire_kafka::{IsolationLevel, KafkaSettings};
 use tidewire_shared::documents::spec::{Delivery, KafkaTarget, Limits};
 use tidewire_shared::status::precheck::CheckItem;
-use tidewire_shared::{ClusterId, Fault, RetryClass, TaskId};
+use tidewire_shared::{ClusterId, Fault, RetryClass, TaskId, WallTime};
 
 use super::blocking::blocking;
 use super::positions::{StoredPosition, entry, parse_key};
@@ -119,7 +119,7 @@ fn decode<P: StoredPosition>(
     let Some((cluster, shard)) = parse_key(&scanned.key) else { return Ok(None) };
     let Some(record) = scanned.readable_record()? else { return Ok(None) };
     let task_name = record.task_name.clone();
-    let written_at_ms = record.written_at_ms;
+    let written_at = WallTime::from_millis(record.written_at_ms);
     let predates_restore = shard.task != *origin.task
         && record.lineage.unwrap_or_default().restored_at_ms != origin.restored_at_ms;
     if !P::is_in(&record) {
@@ -134,7 +134,7 @@ fn decode<P: StoredPosition>(
         cluster,
         shard,
         task_name,
-        written_at_ms,
+        written_at,
         topics: entry.topics,
         position: entry.position,
     }))

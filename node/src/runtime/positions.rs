@@ -14,7 +14,7 @@ use tidewire_proto::position::v1 as pb;
 use tidewire_shared::status::report::PositionHint;
 use tidewire_shared::{
     ClusterId, Fault, FaultKind, KafkaPosition, NodeName, PgPosition, ShardId, TablePositions,
-    TaskName, TopicId,
+    TaskName, TopicId, WallTime,
 };
 
 pub(crate) use self::details::DetailLog;
@@ -22,7 +22,7 @@ use self::split::RoutePosition;
 pub(crate) use self::writer::{PositionWriter, SealedPosition, WriterProvenance};
 use super::catalog::{store_inline, unstored_restrictions_problem};
 use super::telemetry::ShardTelemetry;
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 
 /// A source position that can be stored in a position record.
 pub(crate) trait StoredPosition: SourcePosition + Send + 'static {
@@ -117,7 +117,7 @@ pub(crate) fn standalone_record<P: StoredPosition>(
     entry: &PositionEntry<P>,
     task: &TaskName,
     node: &NodeName,
-    as_of: Option<i64>,
+    as_of: Option<WallTime>,
 ) -> StandaloneRecord {
     let mut record = header(entry, task, node, as_of);
     record.topics = entry.topics.iter().map(pin).collect();
@@ -138,16 +138,16 @@ fn header<P>(
     entry: &PositionEntry<P>,
     task: &TaskName,
     node: &NodeName,
-    as_of: Option<i64>,
+    as_of: Option<WallTime>,
 ) -> pb::PositionRecord {
     pb::PositionRecord {
         serial: entry.serial,
         epoch: entry.epoch.0,
         claim: entry.claim,
         task_name: task.to_string(),
-        written_at_ms: now_ms(),
+        written_at_ms: wall_now().as_millis(),
         node: node.to_string(),
-        as_of_ms: as_of.unwrap_or_default(),
+        as_of_ms: as_of.map_or(0, WallTime::as_millis),
         ..Default::default()
     }
 }

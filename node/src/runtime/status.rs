@@ -9,13 +9,14 @@ use tidewire_delivery::obstacles::{ObstacleSide, Obstacles};
 use tidewire_metrics::Latency;
 use tidewire_shared::status::report::{Counters, PositionHint, ShardPhase, ShardReport};
 use tidewire_shared::{
-    Epoch, Fault, FaultKind, Problem, TableActivity, TableOid, TableReport, TaskName,
+    Epoch, Fault, FaultKind, MonotonicTime, Problem, TableActivity, TableOid, TableReport,
+    TaskName, WallTime, whole_millis,
 };
 
 use super::jobs::JobOutcomes;
 use super::stage_timer::StageTimer;
 use super::table_reports::{ReportVersion, TableChanges, TableReports};
-use crate::clock::ClockReading;
+use crate::clock::{ClockReading, monotonic_now};
 
 /// A shared handle to the current report of one shard under one epoch.
 #[derive(Clone, Debug)]
@@ -35,26 +36,26 @@ struct State {
     // All times are monotonic (see `ClockReading`), so that a wall-clock correction neither
     // inflates nor hides the delay.
     /// Commit time of the last durable record.
-    last_commit: Option<i64>,
+    last_commit: Option<MonotonicTime>,
     /// Everything that the source committed before this time is durable.
-    complete_until: Option<i64>,
+    complete_until: Option<MonotonicTime>,
     /// Whether the source is responding, so that its latest writes are known.
     source_responsive: bool,
     /// The source time of the position from which this owner resumed.
-    resumed_as_of: Option<i64>,
+    resumed_as_of: Option<MonotonicTime>,
     /// When the shard was assigned to this owner.
-    owned_since: i64,
+    owned_since: MonotonicTime,
     /// When this owner first started streaming.
-    streaming_since: Option<i64>,
+    streaming_since: Option<MonotonicTime>,
     /// Serial of the latest position that the coordinators have acknowledged.
     persisted_serial: u64,
     rate: Rate,
     /// Whether the pipeline leaves out partitions, because they are blocked or paused.
     has_unread_partitions: bool,
     /// The source time up to which the blocked partitions are complete.
-    blocked_as_of: Option<i64>,
+    blocked_as_of: Option<MonotonicTime>,
     /// Since when records have been known to wait in a source partition.
-    waiting_since: Option<i64>,
+    waiting_since: Option<MonotonicTime>,
     obstacles: Obstacles,
 }
 
@@ -70,15 +71,15 @@ struct Rate {
 const RATE_WINDOW: Duration = Duration::from_secs(2);
 /// The time that a new owner gets to find that it is caught up. Until then, the age of its resume
 /// position is not reported as delay.
-const STARTUP_GRACE_MS: i64 = 5_000;
+const STARTUP_GRACE: Duration = Duration::from_secs(5);
 
 /// The result of one commit to the target.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CommitStats {
     /// The location of its position record, if known.
     pub(crate) position: Option<PositionHint>,
-    /// Source commit time of the last record, in milliseconds since the Unix epoch.
-    pub(crate) last_commit_ms: Option<i64>,
+    /// Source commit time of the last record.
+    pub(crate) last_commit_at: Option<WallTime>,
     /// The counts for this commit only.
     pub(crate) counters: Counters,
     /// How long the target took to commit.
@@ -100,7 +101,7 @@ impl StatusRecorder {
             source_responsive: true,
             resumed_as_of: None,
             streaming_since: None,
-            owned_since: ClockReading::now().monotonic_ms,
+            owned_since: monotonic_now(),
             persisted_serial: 0,
             rate,
             has_unread_partitions: false,
@@ -143,7 +144,7 @@ impl StatusRecorder {
 
     /// Returns the report with the current delay, rate and obstacle, but without its tables.
     pub(crate) fn report(&self) -> ShardReport {
-        self.report_at(&mut self.state(), ClockReading::now().monotonic_ms)
+        self.report_at(&mut self.state(), monotonic_now())
     }
 
     /// Like [`Self::report`], but also returns the tables that have changed since `known`, or all.
@@ -152,7 +153,7 @@ impl StatusRecorder {
         known: Option<ReportVersion>,
     ) -> (ShardReport, TableChanges) {
         let mut state = self.state();
-        let report = self.report_at(&mut state, ClockReading::now().monotonic_ms);
+        let report = self.report_at(&mut state, monotonic_now());
         (report, state.tables.changes_since(known))
     }
 
@@ -173,7 +174,7 @@ impl StatusRecorder {
         self.state().report.epoch
     }
 
-    fn report_at(&self, state: &mut State, now: i64) -> ShardReport {
+    fn report_at(&self, state: &mut State, now: MonotonicTime) -> ShardReport {
         state.advance_rate();
         let mut report = state.report.clone();
         if report.phase == ShardPhase::Synchronizing {
@@ -184,10 +185,10 @@ impl StatusRecorder {
             report.problems.extend(self.jobs.problems(Instant::now()));
         }
         report.caught_up &= state.source_responsive && !state.obstacles.is_stalled(now);
-        report.delay_ms = if report.caught_up { 0 } else { state.delay_ms(now) };
+        report.delay_ms = if report.caught_up { 0 } else { whole_millis(state.delay(now)) };
         if report.partitions.iter().any(|partition| partition.source > partition.durable) {
-            let waited_ms = state.waiting_since.map_or(0, |since| now - since);
-            report.delay_ms = report.delay_ms.max(u64::try_from(waited_ms).unwrap_or(0));
+            let waited = state.waiting_since.map_or(Duration::ZERO, |since| now.since(since));
+            report.delay_ms = report.delay_ms.max(whole_millis(waited));
             report.caught_up = false;
         }
         report.delay_cause = self.timer.explain(&report);
@@ -199,7 +200,7 @@ impl StatusRecorder {
         report.caught_up &= !state.has_unread_partitions;
         if report.topic_problems.iter().any(|problem| problem.blocked) {
             let as_of = *state.blocked_as_of.get_or_insert(now);
-            report.delay_ms = report.delay_ms.max(u64::try_from(now - as_of).unwrap_or(0));
+            report.delay_ms = report.delay_ms.max(whole_millis(now.since(as_of)));
             report.caught_up = false;
         } else {
             state.blocked_as_of = None;
@@ -208,17 +209,17 @@ impl StatusRecorder {
     }
 
     /// Records whether the pipeline leaves out partitions, and up to when the blocked ones among
-    /// them are known to be complete, in Unix milliseconds.
-    pub(crate) fn set_unread_partitions(&self, has_any: bool, blocked_as_of_ms: Option<i64>) {
+    /// them are known to be complete.
+    pub(crate) fn set_unread_partitions(&self, has_any: bool, blocked_as_of: Option<WallTime>) {
         let mut state = self.state();
-        let as_of = blocked_as_of_ms.map(|ms| ClockReading::now().to_monotonic(ms));
+        let as_of = blocked_as_of.map(|time| ClockReading::now().to_monotonic(time));
         state.has_unread_partitions = has_any;
         state.blocked_as_of = as_of.or(state.blocked_as_of);
     }
 
-    /// Records since when records have waited in a source partition, on the monotonic clock. The
-    /// delay is at least their age, however recent the records of other partitions are.
-    pub(crate) fn set_waiting_since(&self, since: Option<i64>) {
+    /// Records since when records have waited in a source partition. The delay is at least their
+    /// age, however recent the records of other partitions are.
+    pub(crate) fn set_waiting_since(&self, since: Option<MonotonicTime>) {
         self.state().waiting_since = since;
     }
 
@@ -237,26 +238,25 @@ impl StatusRecorder {
         change(&mut self.state().report);
     }
 
-    /// Records that everything committed before `ms` (Unix milliseconds) is durable. This bounds
-    /// the delay regardless of the age of the last record.
-    pub(crate) fn complete_until(&self, ms: i64) {
+    /// Records that everything committed before `time` is durable. This bounds the delay regardless
+    /// of the age of the last record.
+    pub(crate) fn complete_until(&self, time: WallTime) {
         let now = ClockReading::now();
         let mut state = self.state();
         if state.source_responsive {
-            state.complete_until = state.complete_until.max(Some(now.to_monotonic(ms)));
-            state.obstacles.on_progress(now.monotonic_ms);
+            state.complete_until = state.complete_until.max(Some(now.to_monotonic(time)));
+            state.obstacles.on_progress(now.monotonic);
         }
     }
 
     /// Records that the shard is not stalled, although it commits nothing and is not caught up.
     pub(crate) fn mark_progress(&self) {
-        self.state().obstacles.on_progress(ClockReading::now().monotonic_ms);
+        self.state().obstacles.on_progress(monotonic_now());
     }
 
     /// Returns how long the shard has neither made progress nor been caught up.
     pub(crate) fn quiet_time(&self) -> Duration {
-        let quiet_ms = self.state().obstacles.quiet_ms(ClockReading::now().monotonic_ms);
-        Duration::from_millis(u64::try_from(quiet_ms).unwrap_or(0))
+        self.state().obstacles.quiet_time(monotonic_now())
     }
 
     /// Records whether the source is responding. If it is not, it may have unread data, so the
@@ -266,13 +266,13 @@ impl StatusRecorder {
     }
 
     /// Records the source time of the resume position, if known.
-    pub(crate) fn set_resumed_as_of(&self, ms: Option<i64>) {
-        self.state().resumed_as_of = ms.map(|ms| ClockReading::now().to_monotonic(ms));
+    pub(crate) fn set_resumed_as_of(&self, as_of: Option<WallTime>) {
+        self.state().resumed_as_of = as_of.map(|time| ClockReading::now().to_monotonic(time));
     }
 
-    /// Returns the source time that the shard has reached, in Unix milliseconds, if known: the
-    /// later of the time it was last caught up and the time of its last durable record.
-    pub(crate) fn as_of(&self) -> Option<i64> {
+    /// Returns the source time that the shard has reached, if known: the later of the time it was
+    /// last caught up and the time of its last durable record.
+    pub(crate) fn as_of(&self) -> Option<WallTime> {
         let state = self.state();
         let as_of = state.own_as_of().max(state.resumed_as_of);
         as_of.map(|as_of| ClockReading::now().to_wall(as_of))
@@ -292,7 +292,7 @@ impl StatusRecorder {
     /// Marks the shard as streaming and clears its error.
     pub(crate) fn set_synchronizing(&self) {
         let mut state = self.state();
-        let now = ClockReading::now().monotonic_ms;
+        let now = monotonic_now();
         state.streaming_since.get_or_insert(now);
         state.obstacles.on_streaming(now);
         let report = &mut state.report;
@@ -367,9 +367,9 @@ impl StatusRecorder {
         set_position(&mut state.report);
         state.report.position = commit.position.or(state.report.position);
         state.report.counters += commit.counters;
-        let last_commit = commit.last_commit_ms.map(|ms| ClockReading::now().to_monotonic(ms));
+        let last_commit = commit.last_commit_at.map(|time| ClockReading::now().to_monotonic(time));
         state.last_commit = last_commit.or(state.last_commit);
-        state.obstacles.on_progress(ClockReading::now().monotonic_ms);
+        state.obstacles.on_progress(monotonic_now());
         state.advance_rate();
     }
 }
@@ -377,16 +377,16 @@ impl StatusRecorder {
 impl State {
     /// Returns the delay of a shard that is not caught up: the maximum age of its undelivered data.
     /// If no source time is known, counts from the start of streaming, or else from the assignment.
-    fn delay_ms(&self, now: i64) -> u64 {
+    fn delay(&self, now: MonotonicTime) -> Duration {
         let started = self.streaming_since.unwrap_or(self.owned_since);
-        let grace_elapsed = now - started > STARTUP_GRACE_MS;
+        let grace_elapsed = now.since(started) > STARTUP_GRACE;
         let own = self.own_as_of();
         let before = if grace_elapsed || own.is_some() { self.resumed_as_of } else { None };
-        u64::try_from(now - own.max(before).unwrap_or(started)).unwrap_or(0)
+        now.since(own.max(before).unwrap_or(started))
     }
 
     /// Returns the source time that this owner has reached, ignoring the resume position.
-    fn own_as_of(&self) -> Option<i64> {
+    fn own_as_of(&self) -> Option<MonotonicTime> {
         self.last_commit.max(self.complete_until)
     }
 
@@ -404,12 +404,12 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_delivery::obstacles::STALL_THRESHOLD_MS;
+    use tidewire_delivery::obstacles::STALL_THRESHOLD;
     use tidewire_shared::status::report::PartitionProgress;
     use tidewire_shared::{Epoch, Lsn, ShardId};
 
     use super::*;
-    use crate::clock::now_ms;
+    use crate::clock::wall_now;
     use crate::runtime::startup::StartupProgress;
     use crate::task_log::TaskLog;
 
@@ -430,8 +430,8 @@ mod tests {
     }
 
     fn record(status: &StatusRecorder, age_ms: i64) {
-        let last_commit_ms = Some(now_ms() - age_ms);
-        let commit = CommitStats { last_commit_ms, ..CommitStats::default() };
+        let last_commit_at = Some(WallTime::from_millis(wall_now().as_millis() - age_ms));
+        let commit = CommitStats { last_commit_at, ..CommitStats::default() };
         status.record_commit(&commit, |report| report.durable_lsn = Lsn(1));
     }
 
@@ -458,9 +458,9 @@ mod tests {
     fn not_caught_up_while_source_is_unresponsive() {
         let status = status();
         status.update(|report| report.caught_up = true);
-        status.complete_until(now_ms() - 4_000);
+        status.complete_until(wall_now() - Duration::from_secs(4));
         status.set_source_responsive(false);
-        status.complete_until(now_ms());
+        status.complete_until(wall_now());
         let snapshot = status.report();
         assert!(!snapshot.caught_up && snapshot.delay_ms >= 4_000, "{snapshot:?}");
         status.set_source_responsive(true);
@@ -472,7 +472,7 @@ mod tests {
     fn old_record_on_idle_source_adds_no_delay() {
         let status = status();
         record(&status, 3_600_000);
-        status.complete_until(now_ms() - 2_000);
+        status.complete_until(wall_now() - Duration::from_secs(2));
         assert!(
             (2_000..10_000).contains(&status.report().delay_ms),
             "counts from when the shard was last complete"
@@ -486,7 +486,7 @@ mod tests {
     #[test]
     fn delay_without_timestamps_counts_from_last_catch_up() {
         let status = status();
-        status.complete_until(now_ms() - 60_000);
+        status.complete_until(wall_now() - Duration::from_mins(1));
         commit_without_timestamp(&status);
         assert!((60_000..70_000).contains(&status.report().delay_ms));
         record(&status, -3_600_000);
@@ -497,17 +497,18 @@ mod tests {
     fn delay_uses_resume_position_until_first_commit() {
         let status = status();
         assert!(status.report().delay_ms < 1_000 && status.as_of().is_none(), "not streaming yet");
-        let an_hour_ago = now_ms() - 3_600_000;
+        let an_hour_ago = wall_now() - Duration::from_hours(1);
         status.set_resumed_as_of(Some(an_hour_ago));
         assert!(status.report().delay_ms < 1_000, "within the grace period");
-        status.state().owned_since -= STARTUP_GRACE_MS + 1;
+        let beyond_grace = STARTUP_GRACE + Duration::from_millis(1);
+        let owned_since = status.state().owned_since;
+        status.state().owned_since = owned_since - beyond_grace;
         assert!(status.report().delay_ms >= 3_600_000, "startup outlasted the grace period");
         status.set_synchronizing();
         let as_of = status.as_of().expect("known");
-        assert!(as_of.abs_diff(an_hour_ago) < 1_000, "for the next owner");
+        assert!(as_of.abs_diff(an_hour_ago) < Duration::from_secs(1), "for the next owner");
         assert!(status.report().delay_ms < 1_000, "streaming restarts the grace period");
-        status.state().streaming_since =
-            Some(ClockReading::now().monotonic_ms - STARTUP_GRACE_MS - 1);
+        status.state().streaming_since = Some(monotonic_now() - beyond_grace);
         assert!((3_600_000..3_610_000).contains(&status.report().delay_ms));
         record(&status, 60_000);
         assert!((60_000..70_000).contains(&status.report().delay_ms));
@@ -516,7 +517,7 @@ mod tests {
     #[test]
     fn delay_falls_back_to_start_of_streaming() {
         let status = status();
-        status.state().streaming_since = Some(ClockReading::now().monotonic_ms - 60_000);
+        status.state().streaming_since = Some(monotonic_now() - Duration::from_mins(1));
         commit_without_timestamp(&status);
         assert!((60_000..70_000).contains(&status.report().delay_ms));
     }
@@ -554,10 +555,9 @@ mod tests {
     fn caught_up_flag_of_a_hung_pipeline_expires() {
         let status = status();
         status.update(|report| report.caught_up = true);
-        status.complete_until(now_ms());
+        status.complete_until(wall_now());
         assert_eq!(status.report().fault, None);
-        let later = status
-            .report_at(&mut status.state(), ClockReading::now().monotonic_ms + STALL_THRESHOLD_MS);
+        let later = status.report_at(&mut status.state(), monotonic_now() + STALL_THRESHOLD);
         assert!(later.fault.is_some() && !later.caught_up && later.delay_ms > 0, "{later:?}");
     }
 
@@ -567,7 +567,7 @@ mod tests {
         let partition =
             PartitionProgress { topic: "orders".to_owned(), partition: 0, source: 55, durable: 5 };
         status.update(|report| (report.caught_up, report.partitions) = (true, vec![partition]));
-        status.set_waiting_since(Some(ClockReading::now().monotonic_ms - 60_000));
+        status.set_waiting_since(Some(monotonic_now() - Duration::from_mins(1)));
         let report = status.report();
         assert!(!report.caught_up && report.delay_ms >= 60_000, "{report:?}");
         status.update(|report| report.partitions[0].durable = 55);
@@ -576,23 +576,29 @@ mod tests {
 
     #[test]
     fn wall_clock_adjustment_does_not_change_delay() {
-        let before = ClockReading { wall_ms: 1_000_000_000, monotonic_ms: 50_000 };
+        let before = ClockReading {
+            wall: WallTime::from_millis(1_000_000_000),
+            monotonic: MonotonicTime::from_millis(50_000),
+        };
         let status = status();
         for hours in [-2, 0, 2_i64] {
-            let wall_ms = before.wall_ms + hours * 3_600_000 + 10_000;
-            let after = ClockReading { wall_ms, monotonic_ms: before.monotonic_ms + 10_000 };
+            let wall = WallTime::from_millis(before.wall.as_millis() + hours * 3_600_000 + 10_000);
+            let after =
+                ClockReading { wall, monotonic: before.monotonic + Duration::from_secs(10) };
             // The shard was complete 2 s earlier, and its last record was 5 s old.
-            status.state().complete_until = Some(before.to_monotonic(before.wall_ms - 2_000));
-            status.state().last_commit = Some(before.to_monotonic(before.wall_ms - 5_000));
+            status.state().complete_until =
+                Some(before.to_monotonic(before.wall - Duration::from_secs(2)));
+            status.state().last_commit =
+                Some(before.to_monotonic(before.wall - Duration::from_secs(5)));
             assert_eq!(
-                status.state().delay_ms(after.monotonic_ms),
-                12_000,
+                status.state().delay(after.monotonic),
+                Duration::from_secs(12),
                 "clock adjusted by {hours} h"
             );
             let as_of = status.state().own_as_of().expect("known");
             assert_eq!(
                 after.to_wall(as_of),
-                after.wall_ms - 12_000,
+                after.wall - Duration::from_secs(12),
                 "relative to the adjusted clock"
             );
         }

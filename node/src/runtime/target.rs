@@ -18,7 +18,7 @@ use tidewire_proto::node::v1::Rewound;
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::documents::spec::{Compression, Delivery};
 use tidewire_shared::{
-    ByteSize, ClusterId, Fault, FaultKind, NodeName, PositionHint, ShardId, TaskName,
+    ByteSize, ClusterId, Fault, FaultKind, NodeName, PositionHint, ShardId, TaskName, WallTime,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -57,7 +57,7 @@ pub(crate) struct TargetSide {
     /// The topics pinned by the latest position.
     pub(crate) pins: Vec<TopicPin>,
     /// The source time of the latest position, if recorded.
-    as_of: Option<i64>,
+    as_of: Option<WallTime>,
     node: NodeName,
     task: TaskName,
     /// The data path to use. Work orders keep the default, librdkafka, which works with every
@@ -521,8 +521,8 @@ fn decode_record(record: &[u8], key: &str) -> Result<Option<pb::PositionRecord>,
 }
 
 /// Returns the source time of a position. Earlier releases did not record it.
-fn as_of(record: &pb::PositionRecord) -> Option<i64> {
-    (record.as_of_ms > 0).then_some(record.as_of_ms)
+fn as_of(record: &pb::PositionRecord) -> Option<WallTime> {
+    (record.as_of_ms > 0).then(|| WallTime::from_millis(record.as_of_ms))
 }
 
 pub(crate) fn step_out_of_order() -> Fault {

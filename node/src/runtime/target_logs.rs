@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tidewire_delivery::hanging::BlockingTransaction;
 use tidewire_delivery::log_watch::{
-    LogWatch, RETENTION_SETTINGS, RetainedRecords, minimum_retention_ms,
+    LogWatch, RETENTION_SETTINGS, RetainedRecords, minimum_retention,
 };
 use tidewire_delivery::signals::SignalQueue;
 use tidewire_kafka::IsolationLevel;
@@ -17,7 +17,7 @@ use tidewire_shared::Fault;
 use super::jobs::PeriodicJob;
 use super::monitor::SharedLogEnds;
 use super::telemetry::ShardTelemetry;
-use crate::clock::ClockReading;
+use crate::clock::{ClockReading, monotonic_now};
 use crate::timing::TIMING;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -120,11 +120,10 @@ impl<'a> LogPoll<'a> {
 
     fn report_transactions(&self, logs: &mut [PolledLog<'_>]) {
         let settings = self.target.settings();
-        let now_ms = ClockReading::now().monotonic_ms;
+        let now = monotonic_now();
         let mut problems = Vec::new();
         for log in logs {
-            let held_ms = log.watch.observe_stable(log.stable, log.end, now_ms);
-            let held = held_ms.map(|ms| Duration::from_millis(ms.unsigned_abs()));
+            let held = log.watch.observe_stable(log.stable, log.end, now);
             if held >= Some(TIMING.open_transaction) && problems.len() < MAX_TRANSACTIONS {
                 let transaction = BlockingTransaction {
                     brokers: settings.brokers(),
@@ -142,17 +141,17 @@ impl<'a> LogPoll<'a> {
 
     fn find_deletions(&self, logs: &mut [PolledLog<'_>]) -> Result<(), Fault> {
         let now = ClockReading::now();
-        let due =
-            logs.iter_mut().filter(|log| log.watch.needs_renewal(log.start, now.monotonic_ms));
+        let due = logs.iter_mut().filter(|log| log.watch.needs_renewal(log.start, now.monotonic));
         let due: Vec<_> = due.collect();
         if due.is_empty() {
             return Ok(());
         }
 
-        let retention = self.retention(due.iter().map(|log| log.topic).collect())?;
+        let retentions = self.retention(due.iter().map(|log| log.topic).collect())?;
         let timed = due.iter().filter_map(|log| {
-            let age_ms = RetainedRecords::max_age_ms(retention[log.topic])?;
-            (age_ms < now.wall_ms).then_some((log.topic, log.partition, now.wall_ms - age_ms))
+            let max_age = RetainedRecords::max_age(retentions[log.topic])?;
+            let timestamp = (now.wall - max_age).as_millis();
+            (timestamp > 0).then_some((log.topic, log.partition, timestamp))
         });
         let timed: Vec<_> = timed.collect();
         let found = self.target.offsets_for_times(&timed, REQUEST_TIMEOUT)?;
@@ -160,15 +159,15 @@ impl<'a> LogPoll<'a> {
         let first_young: BTreeMap<_, _> = partitions.zip(found).collect();
 
         for log in due {
-            let retention_ms = retention[log.topic];
+            let retention = retentions[log.topic];
             let first_offset = match first_young.get(&(log.topic, log.partition)) {
                 Some(Ok(offset)) => offset.unwrap_or(log.end),
-                None if RetainedRecords::max_age_ms(retention_ms).is_some() => log.start,
+                None if RetainedRecords::max_age(retention).is_some() => log.start,
                 // Brokers before 0.10.1 cannot look up a time.
                 Some(Err(_)) | None => i64::MAX,
             };
-            let retained = RetainedRecords { first_offset, retention_ms };
-            if let Some(signal) = log.watch.renew(log.start, retained, now.monotonic_ms) {
+            let retained = RetainedRecords { first_offset, retention };
+            if let Some(signal) = log.watch.renew(log.start, retained, now.monotonic) {
                 let signals = &mut self.telemetry.target_logs.lock().signals;
                 signals.raise(log.topic.to_owned(), signal);
             }
@@ -178,12 +177,12 @@ impl<'a> LogPoll<'a> {
 
     /// Returns the minimum retention of each topic. A topic that hides its settings guarantees
     /// none.
-    fn retention(&self, topics: BTreeSet<&'_ str>) -> Result<BTreeMap<String, i64>, Fault> {
+    fn retention(&self, topics: BTreeSet<&'_ str>) -> Result<BTreeMap<String, Duration>, Fault> {
         let names = Vec::from_iter(topics);
         let settings =
             self.target.selected_configs(&names, &RETENTION_SETTINGS, REQUEST_TIMEOUT)?;
         let retention = settings.into_iter().map(|(topic, settings)| {
-            (topic, minimum_retention_ms(&settings.ok().flatten().unwrap_or_default()))
+            (topic, minimum_retention(&settings.ok().flatten().unwrap_or_default()))
         });
         Ok(retention.collect())
     }

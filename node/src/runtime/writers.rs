@@ -8,7 +8,7 @@ use tidewire_kafka::positions::{FORMER_PREFIX, ScannedPosition};
 use tidewire_kafka::{IsolationLevel, KafkaSettings, PositionsTopic};
 use tidewire_proto::position::v1::{PositionRecord, TopicPin};
 use tidewire_shared::documents::spec::Delivery;
-use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TaskId, TaskName, TopicId};
+use tidewire_shared::{ClusterId, Fault, FaultKind, Remedy, TaskId, TaskName, TopicId, WallTime};
 
 use super::assignment::ShardAssignment;
 use super::positions::parse_key;
@@ -122,8 +122,8 @@ fn writer(scanned: &ScannedPosition) -> Result<Option<WritingShard>, Fault> {
         task_name: record.task_name,
         topics: record.topics.iter().map(written_topic).collect(),
         topic_patterns: record.source.unwrap_or_default().topic_patterns,
-        created_at_ms: record.lineage.unwrap_or_default().task_created_at_ms,
-        written_at_ms: record.written_at_ms,
+        created_at: WallTime::from_millis(record.lineage.unwrap_or_default().task_created_at_ms),
+        written_at: WallTime::from_millis(record.written_at_ms),
         is_deleted,
     }))
 }
@@ -132,7 +132,7 @@ pub(super) fn written_topic(pin: &TopicPin) -> (String, WrittenTopic) {
     let topic = WrittenTopic {
         id: TopicId(pin.id_high, pin.id_low),
         first_offsets: pin.first_offsets.clone().into_iter().collect(),
-        first_offsets_at_ms: pin.first_offsets_at_ms,
+        first_offsets_at: WallTime::from_millis(pin.first_offsets_at_ms),
     };
     (pin.name.clone(), topic)
 }

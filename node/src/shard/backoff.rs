@@ -11,7 +11,7 @@ use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use rand::Rng;
 use tidewire_shared::documents::spec::Retry;
 use tidewire_shared::status::report::RetryWindow;
-use tidewire_shared::{Fault, Period, RetryClass};
+use tidewire_shared::{Fault, MonotonicTime, Period, RetryClass};
 
 const INITIAL_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(15);
@@ -25,30 +25,30 @@ pub(crate) struct ShardBackoff {
     /// Upper bounds of the next delays, before jitter.
     ceilings: ExponentialBackoff,
     /// The time of the first failure.
-    since_ms: Option<i64>,
+    since: Option<MonotonicTime>,
     /// The retry class of the latest failure, and the time of the first consecutive failure of that
     /// class.
-    streak: Option<(RetryClass, i64)>,
+    streak: Option<(RetryClass, MonotonicTime)>,
 }
 
 impl ShardBackoff {
     pub(crate) fn new(budget: Retry) -> Self {
-        Self { budget, ceilings: ceilings(), since_ms: None, streak: None }
+        Self { budget, ceilings: ceilings(), since: None, streak: None }
     }
 
     /// Resets the delays and budgets after data has flowed.
     pub(crate) fn reset(&mut self) {
         self.ceilings = ceilings();
-        self.since_ms = None;
+        self.since = None;
         self.streak = None;
     }
 
-    /// Returns the delay before the next attempt, or `None` to stop retrying. `now_ms` and the
-    /// window use the monotonic clock, so that a wall-clock jump cannot exhaust the budget.
+    /// Returns the delay before the next attempt, or `None` to stop retrying. The window uses
+    /// the monotonic clock, so that a wall-clock jump cannot exhaust the budget.
     pub(crate) fn next_delay(
         &mut self,
         fault: &Fault,
-        now_ms: i64,
+        now: MonotonicTime,
     ) -> Option<(Duration, RetryWindow)> {
         let kind = fault.retry_class();
         let budget = match kind {
@@ -58,30 +58,28 @@ impl ShardBackoff {
             RetryClass::Permanent => return None,
         };
 
-        let since_ms = *self.since_ms.get_or_insert(now_ms);
-        let streak_start_ms = match self.streak {
-            Some((same, streak_start_ms)) if same == kind => streak_start_ms,
-            _ => now_ms,
+        let since = *self.since.get_or_insert(now);
+        let streak_start = match self.streak {
+            Some((same, streak_start)) if same == kind => streak_start,
+            _ => now,
         };
-        self.streak = Some((kind, streak_start_ms));
+        self.streak = Some((kind, streak_start));
 
         let longest = self.budget.connection.max(self.budget.other);
-        let until_ms = deadline_ms(streak_start_ms, budget).min(deadline_ms(since_ms, longest));
-        if now_ms >= until_ms {
+        let until = (streak_start + budget.duration()).min(since + longest.duration());
+        if now >= until {
             return None;
         }
 
-        let remaining = Duration::from_millis(until_ms.abs_diff(now_ms));
-        let ceiling = self.ceilings.next().unwrap_or(MAX_DELAY).min(remaining);
+        let ceiling = self.ceilings.next().unwrap_or(MAX_DELAY).min(until.since(now));
         let wait = ceiling.mul_f64(rand::rng().random_range(0.0..=1.0));
-        let next_attempt_ms =
-            now_ms.saturating_add(i64::try_from(wait.as_millis()).unwrap_or(i64::MAX));
-        Some((wait, RetryWindow { since_ms, until_ms, next_attempt_ms }))
+        let window = RetryWindow {
+            since_ms: since.as_millis(),
+            until_ms: until.as_millis(),
+            next_attempt_ms: (now + wait).as_millis(),
+        };
+        Some((wait, window))
     }
-}
-
-fn deadline_ms(from_ms: i64, period: Period) -> i64 {
-    from_ms.saturating_add(i64::try_from(period.0).unwrap_or(i64::MAX))
 }
 
 fn ceilings() -> ExponentialBackoff {
@@ -99,14 +97,19 @@ mod tests {
 
     use super::*;
 
+    fn at(ms: i64) -> MonotonicTime {
+        MonotonicTime::from_millis(ms)
+    }
+
     #[test]
     fn node_local_error_is_retried_briefly() {
         let fault = Fault::new(FaultKind::NodeState, "file pw", "cannot be read");
         let mut backoff = ShardBackoff::new(budget());
         assert!(
-            backoff.next_delay(&fault, 0).is_some() && backoff.next_delay(&fault, 2_999).is_some()
+            backoff.next_delay(&fault, at(0)).is_some()
+                && backoff.next_delay(&fault, at(2_999)).is_some()
         );
-        assert_eq!(backoff.next_delay(&fault, 3_000), None);
+        assert_eq!(backoff.next_delay(&fault, at(3_000)), None);
     }
 
     #[test]
@@ -114,7 +117,7 @@ mod tests {
         let fault = Fault::new(FaultKind::NodeState, "file pw", "cannot be read");
         let mut backoff = ShardBackoff::new(budget());
         for now_ms in (0..3_000).step_by(100) {
-            let (_, window) = backoff.next_delay(&fault, now_ms).expect("within the window");
+            let (_, window) = backoff.next_delay(&fault, at(now_ms)).expect("within the window");
             assert!(window.next_attempt_ms <= window.until_ms, "{window:?}");
         }
     }
@@ -126,19 +129,19 @@ mod tests {
     #[test]
     fn permanent_error_is_not_retried() {
         let fault = Fault::new(FaultKind::SourceHistory, "slot", "gone");
-        assert_eq!(ShardBackoff::new(budget()).next_delay(&fault, 0), None);
+        assert_eq!(ShardBackoff::new(budget()).next_delay(&fault, at(0)), None);
     }
 
     #[test]
     fn budget_starts_at_first_failure_and_resets_on_recovery() {
         let fault = Fault::new(FaultKind::TargetBusy, "broker", "busy");
         let mut backoff = ShardBackoff::new(budget());
-        let (_, window) = backoff.next_delay(&fault, 1_000).expect("retried");
+        let (_, window) = backoff.next_delay(&fault, at(1_000)).expect("retried");
         assert_eq!((window.since_ms, window.until_ms), (1_000, 601_000));
-        assert!(backoff.next_delay(&fault, 600_999).is_some());
-        assert_eq!(backoff.next_delay(&fault, 601_000), None);
+        assert!(backoff.next_delay(&fault, at(600_999)).is_some());
+        assert_eq!(backoff.next_delay(&fault, at(601_000)), None);
         backoff.reset();
-        assert!(backoff.next_delay(&fault, 700_000).is_some());
+        assert!(backoff.next_delay(&fault, at(700_000)).is_some());
     }
 
     /// Fails repeatedly on a simulated clock until retries stop. Returns the time of the last
@@ -146,7 +149,7 @@ mod tests {
     fn exhaust_retries(backoff: &mut ShardBackoff, kind: FaultKind, from_ms: i64) -> (i64, u32) {
         let fault = Fault::new(kind, "server", "away");
         let (mut now_ms, mut attempts) = (from_ms, 0);
-        while let Some((wait, window)) = backoff.next_delay(&fault, now_ms) {
+        while let Some((wait, window)) = backoff.next_delay(&fault, at(now_ms)) {
             let wait_ms = i64::try_from(wait.as_millis()).expect("a short wait");
             assert_eq!(window.next_attempt_ms, now_ms + wait_ms);
             assert!(window.since_ms <= now_ms && now_ms < window.until_ms);
@@ -191,16 +194,17 @@ mod tests {
         let hour = 3_600_000;
         let unreachable = Fault::new(FaultKind::SourceUnreachable, "db", "refused");
         let mut backoff = ShardBackoff::new(budget());
-        assert!(backoff.next_delay(&unreachable, 0).is_some());
-        assert!(backoff.next_delay(&unreachable, 2 * hour).is_some());
+        assert!(backoff.next_delay(&unreachable, at(0)).is_some());
+        assert!(backoff.next_delay(&unreachable, at(2 * hour)).is_some());
         let busy = Fault::new(FaultKind::SourceBusy, "db", "starting up");
-        let (_, window) = backoff.next_delay(&busy, 2 * hour).expect("its own ten minutes");
+        let (_, window) = backoff.next_delay(&busy, at(2 * hour)).expect("its own ten minutes");
         assert_eq!((window.since_ms, window.until_ms), (0, 2 * hour + 600_000));
         // Alternating retry classes are limited to the larger budget in total.
-        assert!(backoff.next_delay(&unreachable, 11 * hour).is_some());
-        let (_, window) = backoff.next_delay(&busy, 12 * hour - 1_000).expect("a second is left");
+        assert!(backoff.next_delay(&unreachable, at(11 * hour)).is_some());
+        let (_, window) =
+            backoff.next_delay(&busy, at(12 * hour - 1_000)).expect("a second is left");
         assert_eq!(window.until_ms, 12 * hour);
-        assert_eq!(backoff.next_delay(&unreachable, 12 * hour), None);
+        assert_eq!(backoff.next_delay(&unreachable, at(12 * hour)), None);
     }
 
     #[test]
@@ -208,7 +212,7 @@ mod tests {
         let fault = Fault::new(FaultKind::SourceUnreachable, "db", "refused");
         let mut backoff = ShardBackoff::new(budget());
         for _ in 0..100 {
-            let (wait, _) = backoff.next_delay(&fault, 0).expect("retried");
+            let (wait, _) = backoff.next_delay(&fault, at(0)).expect("retried");
             assert!(wait <= MAX_DELAY);
         }
     }

@@ -14,7 +14,7 @@ use super::backoff::ShardBackoff;
 use super::start::{self, PipelineParts, ShardState};
 use crate::addresses;
 use crate::arbiters::Arbiters;
-use crate::clock::{mono_ms, now_ms};
+use crate::clock::{monotonic_now, wall_now};
 use crate::copy::end_offsets;
 use crate::copy::listing::TopicListings;
 use crate::leader::LeaderClient;
@@ -176,8 +176,8 @@ impl ShardSupervisor {
             fault = fault.in_legacy_wording();
         }
 
-        let clock = i64::try_from(mono_ms()).unwrap_or(i64::MAX);
-        let Some((wait, window)) = backoff.next_delay(&fault, clock) else {
+        let now = monotonic_now();
+        let Some((wait, window)) = backoff.next_delay(&fault, now) else {
             tracing::error!(%task, %shard, kind = ?fault.kind, %fault, remedy = %fault.remedy, "the shard has failed");
             self.telemetry.log.error(&fault, "failed");
             self.telemetry.status.set_failed(fault);
@@ -194,7 +194,7 @@ impl ShardSupervisor {
 
         self.telemetry.status.set_retrying(fault);
         self.telemetry.status.update(|report| {
-            report.retry = Some(window.shifted(now_ms() - clock));
+            report.retry = Some(window.shifted(wall_now().as_millis() - now.as_millis()));
             report.restarts += 1;
         });
 

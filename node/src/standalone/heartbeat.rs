@@ -10,11 +10,11 @@ use tidewire_kafka::positions::PositionsSection;
 use tidewire_kafka::{KafkaSettings, PositionsTopic};
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::documents::spec::{KafkaTarget, Limits};
-use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName};
+use tidewire_shared::{ClusterId, Fault, FaultKind, NodeName, WallTime};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::runtime::blocking::blocking;
 
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -27,7 +27,7 @@ const LONG_SILENCE: Duration = Duration::from_secs(45);
 const LONG_PAUSE: Duration = Duration::from_secs(60);
 /// If a heartbeat record is older than this, its process counts as dead without waiting for the
 /// record to change. The limit allows for a difference between the clocks of the two processes.
-const MAX_AGE_MS: i64 = 15 * 60_000;
+const MAX_AGE: Duration = Duration::from_mins(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -91,8 +91,8 @@ fn write_until_stopped(target: &KafkaTarget, key: &str, stopped: &Receiver<()>) 
 
     let started = Instant::now();
     loop {
-        let pause = match write(Some(PositionRecord { written_at_ms: now_ms(), ..<_>::default() }))
-        {
+        let record = PositionRecord { written_at_ms: wall_now().as_millis(), ..<_>::default() };
+        let pause = match write(Some(record)) {
             Ok(true) => INTERVAL,
             Ok(false) if started.elapsed() < LONG_PAUSE => POLL_INTERVAL,
             Ok(false) => LONG_PAUSE,
@@ -125,33 +125,35 @@ pub async fn has_heartbeat(
 ) -> Result<bool, Fault> {
     let target = target.clone();
     let Some(section) = blocking(move || open(&target)).await? else { return Ok(false) };
-    let mut watch = Watch { section, key: key(cluster, node), written_at_ms: None }.read().await?;
-    let first = watch.written_at_ms;
-    if first.is_none_or(|at_ms| now_ms() - at_ms > MAX_AGE_MS) {
+    let mut watch = Watch { section, key: key(cluster, node), written_at: None }.read().await?;
+    let first = watch.written_at;
+    if first.is_none_or(|at| wall_now().since(at) > MAX_AGE) {
         return Ok(false);
     }
     let deadline = Instant::now() + if was_alive { LONG_SILENCE } else { SILENCE };
-    while watch.written_at_ms == first && Instant::now() < deadline {
+    while watch.written_at == first && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
         watch = watch.read().await?;
     }
-    Ok(watch.written_at_ms.is_some() && watch.written_at_ms != first)
+    Ok(watch.written_at.is_some() && watch.written_at != first)
 }
 
 struct Watch {
     section: PositionsSection,
     key: String,
     /// The time in the last record, unless that is a tombstone.
-    written_at_ms: Option<i64>,
+    written_at: Option<WallTime>,
 }
 
 impl Watch {
     async fn read(mut self) -> Result<Self, Fault> {
         blocking(move || {
-            let Self { section, key, written_at_ms } = &mut self;
+            let Self { section, key, written_at } = &mut self;
             section.read(
                 |stored_key| stored_key == key,
-                |_, record| *written_at_ms = record.map(|record| record.written_at_ms),
+                |_, record| {
+                    *written_at = record.map(|record| WallTime::from_millis(record.written_at_ms));
+                },
             )?;
             Ok(self)
         })

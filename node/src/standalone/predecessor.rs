@@ -6,7 +6,7 @@ use tidewire_kafka::KafkaSettings;
 use tidewire_kafka::positions::ScannedPosition;
 use tidewire_proto::position::v1::PositionRecord;
 use tidewire_shared::documents::spec::Delivery;
-use tidewire_shared::{Fault, NodeName, Predecessor, TaskSpec};
+use tidewire_shared::{Fault, NodeName, Predecessor, TaskSpec, WallTime};
 
 use crate::runtime::blocking::blocking;
 use crate::runtime::lineage;
@@ -107,7 +107,7 @@ fn decode(
         has_same_name: record.task_name == spec.name().as_str(),
         partition: scanned.partition,
         serial: record.serial,
-        written_at_ms: record.written_at_ms,
+        written_at: WallTime::from_millis(record.written_at_ms),
         node: record.node.clone(),
         is_deleted: scanned.deleted,
         is_related: false,

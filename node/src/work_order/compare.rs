@@ -24,7 +24,7 @@ use tidewire_shared::{Fault, FaultKind, Remedy, TaskSpec};
 use tokio::sync::Semaphore;
 
 use super::readers::ReaderLimit;
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::runtime::work_order::{parse, parse_rules};
 
 /// The maximum number of offsets in the compared period, for each side (production and rehearsal).
@@ -129,7 +129,7 @@ impl<'a> Comparison<'a> {
     fn run(mut self, period_ms: u64) -> Result<pb::CompareTaskResponse, Fault> {
         let period_ms = self.limit_to(period_ms)?;
         std::thread::sleep(SETTLE_TIME);
-        let now = now_ms();
+        let now = wall_now();
         let later = self.partitions()?;
         let samples = [self.read(0, &later[0])?, self.read(1, &later[1])?];
         let outcome = rehearsal::compare(&samples[0], &samples[1], now);
@@ -170,9 +170,9 @@ impl<'a> Comparison<'a> {
     /// Limits each partition's range to the last `period_ms`. Halves the period until neither side
     /// has more than `OFFSETS_MAX` offsets, and returns the resulting period.
     fn limit_to(&mut self, mut period_ms: u64) -> Result<u64, Fault> {
-        let now = now_ms();
+        let now = wall_now();
         while period_ms > 0 {
-            let since = now.saturating_sub_unsigned(period_ms);
+            let since = (now - Duration::from_millis(period_ms)).as_millis();
             let mut is_small = true;
             for side in &mut self.sides {
                 let times: Vec<_> =

@@ -13,7 +13,7 @@ use tidewire_shared::documents::spec::PostgresSource;
 use tidewire_shared::{Connection, Fault, NodeName};
 
 use crate::addresses;
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::runtime::blocking::blocking;
 use crate::runtime::work_order::invalid;
 
@@ -48,7 +48,12 @@ pub(super) async fn test(
     for host in &mut hosts {
         host.fault = host.fault.take().map(addresses::add_to_fault);
     }
-    Ok(ConnectionTest { node: node.to_string(), at_ms: now_ms(), hosts, rights: privileges })
+    Ok(ConnectionTest {
+        node: node.to_string(),
+        at_ms: wall_now().as_millis(),
+        hosts,
+        rights: privileges,
+    })
 }
 
 fn test_kafka(endpoint: &KafkaEndpoint) -> Result<(Vec<HostTest>, Vec<AccountPrivilege>), Fault> {

@@ -19,7 +19,7 @@ use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{
     CatalogEntry, DriftCause, Gap, Lsn, PartialRows, RepairFailure, RepairPhase, Resolution,
-    ScanRange, SnapshotPhase, TableOid, TablePositions, TableScan,
+    ScanRange, SnapshotPhase, TableOid, TablePositions, TableScan, WallTime,
 };
 
 pub(crate) use self::finding::HIDDEN_KEY_CHANGES;
@@ -89,10 +89,10 @@ pub enum TableEvent<'a> {
     PredecessorRemoved,
     /// The user has dismissed its warnings.
     Dismissed,
-    /// A comparison that writes nothing begins at this time, in Unix milliseconds.
-    ComparisonBegun(Comparer, i64),
-    /// That comparison has ended at this time, in Unix milliseconds.
-    ComparisonEnded(Comparer, i64, TableFinding),
+    /// A comparison that writes nothing begins at this time.
+    ComparisonBegun(Comparer, WallTime),
+    /// That comparison has ended at this time.
+    ComparisonEnded(Comparer, WallTime, TableFinding),
     /// A signal suggests that its topic is wrong.
     Suspected {
         /// Whether the topic has deleted records that its retention should have kept.
@@ -123,8 +123,8 @@ pub enum TableEvent<'a> {
     },
     /// The table's repair has ended.
     RepairEnded(Result<(), RepairFailure>),
-    /// The repair that has just ended gets its verdict at this time, in Unix milliseconds.
-    RepairJudged(i64),
+    /// The repair that has just ended gets its verdict at this time.
+    RepairJudged(WallTime),
 
     /// The table gets a changelog from this startup on.
     ChangelogEnabled,
@@ -143,8 +143,8 @@ pub enum TableEvent<'a> {
     /// If the table has a changelog, its next changes would not continue the changelog, for this
     /// reason.
     ChangesWithheld(&'a str),
-    /// The table's changes are withheld at this time, in Unix milliseconds.
-    WithholdingTimed(i64),
+    /// The table's changes are withheld at this time.
+    WithholdingTimed(WallTime),
     /// The table's changes cannot be withheld any longer, for this reason.
     WithholdingAbandoned(&'a str),
     /// The table's repair has brought every key of its changelog up to date.
@@ -271,16 +271,16 @@ impl TableStates {
             TableEvent::RecordsExpired => self.note_expired_records(table),
             TableEvent::PredecessorRemoved => self.note_removed_predecessor(table),
             TableEvent::Dismissed => self.dismiss(table),
-            TableEvent::ComparisonBegun(comparer, now_ms) => {
-                self.begin_comparison(table, comparer, now_ms)
+            TableEvent::ComparisonBegun(comparer, now) => {
+                self.begin_comparison(table, comparer, now)
             }
-            TableEvent::ComparisonEnded(comparer, now_ms, finding) => {
-                self.end_comparison(table, comparer, now_ms, finding)
+            TableEvent::ComparisonEnded(comparer, now, finding) => {
+                self.end_comparison(table, comparer, now, finding)
             }
             TableEvent::Suspected { has_deleted_records } => {
                 self.suspect(table, has_deleted_records)
             }
-            TableEvent::RepairJudged(now_ms) => self.note_repaired(table, now_ms),
+            TableEvent::RepairJudged(now) => self.note_repaired(table, now),
             TableEvent::RowsRejected(message) => self.note_rejected_rows(table, message),
             TableEvent::RepairQueued { is_confirmed } => self.queue_repair(table, is_confirmed),
             TableEvent::RepairBegun { only_values } => self.begin_repair(table, only_values),
@@ -299,9 +299,8 @@ impl TableStates {
             TableEvent::ChangelogBroken(reason) => self.break_changelog(table, reason),
             TableEvent::InvalidRecordFound(at_ms) => self.note_invalid_record(table, at_ms),
             TableEvent::ChangesWithheld(reason) => self.withhold(table, reason),
-            TableEvent::WithholdingTimed(now_ms) => {
-                self.edit_changelog(table, |changelog| changelog.withheld_since_ms = now_ms)
-            }
+            TableEvent::WithholdingTimed(now) => self
+                .edit_changelog(table, |changelog| changelog.withheld_since_ms = now.as_millis()),
             TableEvent::WithholdingAbandoned(reason) => self.stop_withholding(table, reason),
             TableEvent::ChangelogCompleted => self.complete_changelog(table),
         }

@@ -6,6 +6,8 @@ mod pg_class;
 mod table;
 mod wal_status;
 
+use std::time::Duration;
+
 pub use hosts::{HostFacts, Topology};
 pub use pg_class::{RelationKind, ReplicaIdentity};
 pub use table::*;
@@ -215,16 +217,16 @@ pub struct SourceEnvironment {
     pub topology: Topology,
     /// `max_slot_wal_keep_size` (13+) in bytes; `None` if unlimited.
     pub wal_keep_bytes: Option<u64>,
-    /// `idle_replication_slot_timeout` (18+) in milliseconds; 0 if disabled.
-    pub idle_slot_timeout_ms: u64,
+    /// `idle_replication_slot_timeout` (18+); zero if disabled.
+    pub idle_slot_timeout: Duration,
     /// Signatures of the `pg_logical_emit_message` overloads that the role cannot execute.
     pub denied_emit_functions: Vec<String>,
     /// The role's privileges on the heartbeat table and its schema.
     pub heartbeat: HeartbeatPrivileges,
     /// How far the server's clock is ahead of the node's, in milliseconds.
     pub clock_ahead_ms: i64,
-    /// The uncertainty of `clock_ahead_ms`, in milliseconds.
-    pub clock_error_ms: i64,
+    /// The uncertainty of `clock_ahead_ms`.
+    pub clock_error: Duration,
 }
 
 /// An inheritance child or a partition, at any depth below a table of the task.
@@ -254,8 +256,8 @@ pub struct OpenTransactionFacts {
     /// Whether the transaction is prepared, in which case it can stay open indefinitely without a
     /// session.
     pub prepared: bool,
-    /// Age in milliseconds; `None` if not visible to the role.
-    pub age_ms: Option<u64>,
+    /// Its age; `None` if not visible to the role.
+    pub age: Option<Duration>,
     /// The SQL statement that ends the transaction.
     pub end_statement: String,
 }

@@ -8,11 +8,12 @@ use tidewire_cdc::tables::table_state::{
 };
 use tidewire_shared::{
     DriftCause, RepairFailure, RepairPhase, Resolution, ScanRange, SnapshotPhase, TableOid,
-    TablePositions,
+    TablePositions, WallTime,
 };
 
 const TABLE: TableOid = TableOid(1);
-const CHECK_BEGUN: TableEvent<'_> = TableEvent::ComparisonBegun(Comparer::Check, 0);
+const NOW: WallTime = WallTime::from_millis(0);
+const CHECK_BEGUN: TableEvent<'_> = TableEvent::ComparisonBegun(Comparer::Check, NOW);
 
 /// How a topic differs from its table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -167,7 +168,7 @@ impl World {
                         ..RowDifferences::default()
                     })
                 };
-                (TableEvent::ComparisonEnded(Comparer::Check, 0, finding), &[])
+                (TableEvent::ComparisonEnded(Comparer::Check, NOW, finding), &[])
             }
         };
         self.apply(event);

@@ -7,7 +7,7 @@ use tidewire_delivery::record_batch::{
     AbortedTransaction, BatchBuilder, BatchError, Codec, CommittedFilter, HEADER_BYTES,
     ProducerEpoch, RecordBatch,
 };
-use tidewire_shared::PartitionPosition;
+use tidewire_shared::{PartitionPosition, WallTime};
 
 use crate::TargetLimits;
 use crate::batch_read::{BatchPart, FetchStep, divide, read_steps};
@@ -126,7 +126,7 @@ fn rules(limits: &TargetLimits) -> PassRules<'_> {
         needs_exact_size: false,
         is_replicated: false,
         has_sent: false,
-        now_ms: 1_050,
+        now: WallTime::from_millis(1_050),
     }
 }
 

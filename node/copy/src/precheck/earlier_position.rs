@@ -80,10 +80,8 @@ impl Successor for CopySuccessor<'_> {
                 .iter()
                 .filter_map(|earlier| Some((earlier, self.position_in(topic, earlier)?)))
                 .collect();
-            let latest = shards
-                .iter()
-                .map(|(earlier, _)| *earlier)
-                .max_by_key(|earlier| earlier.written_at_ms);
+            let latest =
+                shards.iter().map(|(earlier, _)| *earlier).max_by_key(|earlier| earlier.written_at);
             let Some(latest) = latest.filter(|latest| latest.orphaned) else { continue };
 
             shards.retain(|(earlier, _)| earlier.shard.task == latest.shard.task);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidewire_shared::{Remedy, TopicVerdict, VerdictKind, counted};
+use tidewire_shared::{Remedy, TopicVerdict, VerdictKind, WallTime, counted};
 
 use super::ComparisonOutcome;
 
@@ -90,26 +90,27 @@ impl TopicTally {
 
     /// Returns the verdict on the copy of the source topic `topic`.
     #[must_use]
-    pub fn finish(self, topic: &str, now_ms: i64) -> TopicFinding {
+    pub fn finish(self, topic: &str, now: WallTime) -> TopicFinding {
+        let at_ms = now.as_millis();
         let differences = self.missing + self.extra + self.different;
         let records = counted(self.matched, "record");
         let verdict = match &self.doubt {
-            _ if differences > 0 => self.difference(topic, now_ms),
+            _ if differences > 0 => self.difference(topic, at_ms),
             Some(doubt) if doubt.kind != DoubtKind::Chosen || self.matched == 0 => TopicVerdict {
                 remedy: doubt.remedy.clone(),
                 is_accepted: doubt.kind == DoubtKind::Chosen,
-                ..TopicVerdict::new(VerdictKind::Unknown, now_ms, &doubt.reason)
+                ..TopicVerdict::new(VerdictKind::Unknown, at_ms, &doubt.reason)
             },
-            None if !self.is_sample => TopicVerdict::new(VerdictKind::Matched, now_ms, records),
+            None if !self.is_sample => TopicVerdict::new(VerdictKind::Matched, at_ms, records),
             None if self.matched == 0 => TopicVerdict {
-                at_ms: Some(now_ms),
+                at_ms: Some(at_ms),
                 ..TopicVerdict::uncompared("the sample has no record that both sides still have")
             },
             _ if self.has_rewinds_or_skips => {
                 let reason = format!("{records}, without those that were rewound or skipped");
-                TopicVerdict::new(VerdictKind::Sampled, now_ms, reason)
+                TopicVerdict::new(VerdictKind::Sampled, at_ms, reason)
             }
-            _ => TopicVerdict::new(VerdictKind::Sampled, now_ms, format!("a sample of {records}")),
+            _ => TopicVerdict::new(VerdictKind::Sampled, at_ms, format!("a sample of {records}")),
         };
 
         let may_end_soon = self.doubt.is_some_and(|doubt| doubt.kind == DoubtKind::Transient);
@@ -121,7 +122,7 @@ impl TopicTally {
         }
     }
 
-    fn difference(&self, topic: &str, now_ms: i64) -> TopicVerdict {
+    fn difference(&self, topic: &str, at_ms: i64) -> TopicVerdict {
         let counts = [
             (self.missing, "missing record"),
             (self.extra, "extra record"),
@@ -142,7 +143,7 @@ impl TopicTally {
         } else {
             copy_again(topic, &self.first_missing)
         };
-        TopicVerdict { remedy, ..TopicVerdict::new(VerdictKind::Differs, now_ms, reason) }
+        TopicVerdict { remedy, ..TopicVerdict::new(VerdictKind::Differs, at_ms, reason) }
     }
 }
 
@@ -181,7 +182,7 @@ mod tests {
             if let Some(kind) = doubt {
                 tally.add_doubt(PartitionDoubt::new(kind, "", ""));
             }
-            let TopicFinding { verdict, is_transient, .. } = tally.finish("t", 0);
+            let TopicFinding { verdict, is_transient, .. } = tally.finish("t", WallTime::default());
             assert_eq!(
                 (verdict.kind, verdict.is_problem(), is_transient),
                 (kind, is_problem, false)

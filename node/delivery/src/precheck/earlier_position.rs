@@ -8,7 +8,7 @@
 //! from a backup. The check passes once the document starts where that task stopped.
 
 use tidewire_shared::status::precheck::CheckItem;
-use tidewire_shared::{ClusterId, Fault, Remedy, ShardId, TopicId};
+use tidewire_shared::{ClusterId, Fault, Remedy, ShardId, TopicId, WallTime};
 
 use super::PrecheckFinding;
 use crate::startup::TopicPin;
@@ -37,8 +37,8 @@ pub struct EarlierPosition<P> {
     pub shard: ShardId,
     /// The name of the shard's task.
     pub task_name: String,
-    /// When the record was written, in milliseconds since 1970.
-    pub written_at_ms: i64,
+    /// When the record was written.
+    pub written_at: WallTime,
     /// Whether the task was not deleted, and the record is from another cluster or predates a
     /// restore.
     pub orphaned: bool,

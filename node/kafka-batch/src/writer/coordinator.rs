@@ -1,7 +1,6 @@
 //! The requests to the transaction coordinator, under both versions of the transaction protocol.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::{
@@ -10,7 +9,7 @@ use kafka_protocol::messages::{
 };
 use tidewire_delivery::record_batch::ProducerEpoch;
 use tidewire_delivery::transaction::EndKind;
-use tidewire_kafka::config::TRANSACTION_TIMEOUT_MS;
+use tidewire_kafka::config::TRANSACTION_TIMEOUT;
 use tidewire_kafka::producer::rejected_record;
 use tidewire_kafka::{ClusterSide, Code, KafkaError};
 use tidewire_shared::Fault;
@@ -132,9 +131,10 @@ impl TransactionCoordinator {
         let is_v2 = features.iter().any(|feature| {
             feature.name.as_str() == "transaction.version" && feature.max_version_level >= 2
         });
+        let timeout_ms = i32::try_from(TRANSACTION_TIMEOUT.as_millis()).unwrap_or(i32::MAX);
         let request = InitProducerIdRequest::default()
             .with_transactional_id(Some(self.shared.transactional_id.clone()))
-            .with_transaction_timeout_ms(TRANSACTION_TIMEOUT_MS.into());
+            .with_transaction_timeout_ms(timeout_ms);
         let response = connection.call(&request, &[3]).await?;
         self.conclude(connection, response.error_code)?;
         Ok(ProducerSession {
@@ -155,9 +155,10 @@ impl TransactionCoordinator {
             .with_committed(kind == EndKind::Commit);
         let mut connection = self.connect().await?;
         let version = connection.version::<EndTxnRequest>(&[if session.is_v2 { 5 } else { 1 }])?;
-        let limit = Duration::from_millis(TRANSACTION_TIMEOUT_MS.into());
-        let response =
-            connection.exchange(&request, version, limit).await.map_err(AttemptError::Fail)?;
+        let response = connection
+            .exchange(&request, version, TRANSACTION_TIMEOUT)
+            .await
+            .map_err(AttemptError::Fail)?;
         self.conclude(connection, response.error_code)?;
         let next = ProducerEpoch { id: response.producer_id.0, epoch: response.producer_epoch };
         Ok(if session.is_v2 { ProducerSession { producer: next, ..session } } else { session })

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidewire_shared::documents::spec::SaslMechanism;
 
 use super::{
-    Idempotence, IsolationLevel, KafkaSettings, MIN_MESSAGE_BYTES, RACK, TRANSACTION_TIMEOUT_MS,
+    Idempotence, IsolationLevel, KafkaSettings, MIN_MESSAGE_BYTES, RACK, TRANSACTION_TIMEOUT,
 };
 use crate::limits::SourceLimits;
 
@@ -16,16 +16,16 @@ const MIN_QUEUE_KIB: u64 = 32 * 1024;
 /// Response timeout for source brokers, in addition to the fetch wait. When it expires, the
 /// consumer disconnects from the unresponsive broker and fetches from the new partition leaders. It
 /// is much shorter than the producer's timeout because repeating a fetch is harmless.
-const READ_TIMEOUT_MS: u64 = 10_000;
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest `socket.timeout.ms`.
-const LONGEST_TIMEOUT_MS: u64 = 300_000;
+const LONGEST_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The reconnect backoff that Amazon MSK requires with IAM, because it limits the rate of logins.
-const MSK_BACKOFF_MS: u64 = 1_000;
+const MSK_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Maximum reconnect backoff of consumers and admin clients.
-const RECONNECT_MS: u64 = 2_000;
+const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The librdkafka properties of one client. Setting a key again replaces its value. Contains
 /// secrets and must not be logged.
@@ -35,6 +35,10 @@ pub(crate) struct ClientProperties(BTreeMap<String, String>);
 impl ClientProperties {
     pub(crate) fn set(&mut self, key: &str, value: impl Into<String>) {
         self.0.insert(key.to_owned(), value.into());
+    }
+
+    fn set_duration(&mut self, key: &str, value: Duration) {
+        self.set(key, value.as_millis().to_string());
     }
 
     fn extend(&mut self, other: Self) {
@@ -52,9 +56,9 @@ impl ClientProperties {
 
 impl KafkaSettings {
     /// Returns the maximum reconnect backoff, which is at least the task's `reconnect.backoff.ms`.
-    fn max_reconnect_backoff_ms(&self) -> String {
-        let initial = self.property("reconnect.backoff.ms");
-        RECONNECT_MS.max(initial.unwrap_or_default()).to_string()
+    fn max_reconnect_backoff(&self) -> Duration {
+        let initial = self.duration("reconnect.backoff.ms");
+        MAX_RECONNECT_BACKOFF.max(initial.unwrap_or_default())
     }
 
     /// Returns the properties common to all clients.
@@ -62,7 +66,7 @@ impl KafkaSettings {
         let mut properties = ClientProperties::default();
         properties.set("client.id", "tidewire");
         if self.sasl().is_some_and(|sasl| sasl.mechanism() == SaslMechanism::AwsMskIam) {
-            properties.set("reconnect.backoff.ms", MSK_BACKOFF_MS.to_string());
+            properties.set_duration("reconnect.backoff.ms", MSK_BACKOFF);
         }
         for (key, value) in &self.properties {
             if key != RACK
@@ -86,7 +90,7 @@ impl KafkaSettings {
     pub(crate) fn producer(&self, transactional_id: &str) -> ClientProperties {
         let mut properties = self.producer_base();
         properties.set("transactional.id", transactional_id);
-        properties.set("transaction.timeout.ms", TRANSACTION_TIMEOUT_MS.to_string());
+        properties.set_duration("transaction.timeout.ms", TRANSACTION_TIMEOUT);
         properties
     }
 
@@ -150,11 +154,11 @@ impl KafkaSettings {
     pub(crate) fn source_reader(&self, limits: &SourceLimits) -> ClientProperties {
         let mut properties = ClientProperties::default();
         properties.set("fetch.min.bytes", "1");
-        properties.set("fetch.wait.max.ms", limits.fetch_wait.as_millis().to_string());
+        properties.set_duration("fetch.wait.max.ms", limits.fetch_wait);
         properties.set("fetch.message.max.bytes", limits.partition_bytes.to_string());
         properties.set("fetch.max.bytes", limits.fetch_bytes.to_string());
         properties.set("queued.max.messages.kbytes", limits.queue_bytes.div_ceil(1024).to_string());
-        properties.set("reconnect.backoff.max.ms", self.max_reconnect_backoff_ms());
+        properties.set_duration("reconnect.backoff.max.ms", self.max_reconnect_backoff());
         properties.extend(self.base());
         self.copy_properties(CONSUMER_ONLY, &mut properties);
         properties.set("isolation.level", IsolationLevel::Committed.as_str());
@@ -167,7 +171,7 @@ impl KafkaSettings {
         // The queue is small, so the default backoff of one second would stall the consumer.
         properties.set("fetch.queue.backoff.ms", "5");
         properties.set("fetch.error.backoff.ms", "100");
-        properties.set("socket.timeout.ms", READ_TIMEOUT_MS.to_string());
+        properties.set_duration("socket.timeout.ms", READ_TIMEOUT);
         // Report the deletion of a recently created topic sooner than the default 30 seconds. A
         // separate request confirms the deletion.
         properties.set("topic.metadata.propagation.max.ms", "5000");
@@ -184,7 +188,7 @@ impl KafkaSettings {
     /// follower reports too early.
     pub(crate) fn copy_reader(&self, limits: &SourceLimits) -> ClientProperties {
         let mut properties = self.source_reader(limits);
-        properties.set("socket.timeout.ms", LONGEST_TIMEOUT_MS.to_string());
+        properties.set_duration("socket.timeout.ms", LONGEST_TIMEOUT);
         if let Some(rack) = self.rack() {
             properties.set(RACK, rack);
         }
@@ -209,7 +213,7 @@ impl KafkaSettings {
     /// pending, which saturates two cores.
     pub(crate) fn admin(&self) -> ClientProperties {
         let mut properties = ClientProperties::default();
-        properties.set("reconnect.backoff.max.ms", self.max_reconnect_backoff_ms());
+        properties.set_duration("reconnect.backoff.max.ms", self.max_reconnect_backoff());
         properties.extend(self.base());
         properties.set("enable.sparse.connections", "false");
         // The broker version is inferred from these debug log lines.

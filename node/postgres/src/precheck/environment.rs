@@ -79,7 +79,7 @@ pub(super) async fn fetch(
         active_slots: row.value(10)?,
         topology: Topology::default(),
         wal_keep_bytes: u64::try_from(row.value::<i64>(2)?).ok(),
-        idle_slot_timeout_ms: u64::try_from(row.value::<i64>(3)?).unwrap_or_default(),
+        idle_slot_timeout: duration_or_zero(row.value::<i64>(3)?),
         denied_emit_functions: row.value(4)?,
         heartbeat: HeartbeatPrivileges {
             schema: row.value(5)?,
@@ -88,7 +88,7 @@ pub(super) async fn fetch(
             owned: row.value(9)?,
         },
         clock_ahead_ms: server_time.saturating_sub(node_time),
-        clock_error_ms: after.saturating_sub(before),
+        clock_error: Duration::from_millis(after.abs_diff(before)),
     })
 }
 
@@ -98,11 +98,16 @@ async fn open_transactions(sql: &Sql) -> Result<Vec<OpenTransactionFacts>, Fault
         Ok(OpenTransactionFacts {
             description: row.value(0)?,
             prepared: row.value(1)?,
-            age_ms: row.value::<Option<i64>>(2)?.map(|age| u64::try_from(age).unwrap_or_default()),
+            age: row.value::<Option<i64>>(2)?.map(duration_or_zero),
             end_statement: row.value(3)?,
         })
     });
     open.collect()
+}
+
+/// Converts milliseconds that the server has reported. A negative number becomes zero.
+fn duration_or_zero(millis: i64) -> Duration {
+    Duration::from_millis(u64::try_from(millis).unwrap_or_default())
 }
 
 fn now() -> i64 {

@@ -2,6 +2,7 @@
 //! streaming.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use postgres_protocol::message::backend::Message;
 use tidewire_cdc::stream::decode::Charset;
@@ -44,8 +45,8 @@ pub(super) struct Subscription {
 pub struct ReplicationClient {
     pub(crate) wire: WireConnection,
     wal_level: String,
-    /// `wal_sender_timeout` in milliseconds; 0 if disabled.
-    sender_timeout_ms: u64,
+    /// `wal_sender_timeout`; zero if disabled.
+    sender_timeout: Duration,
     wants_messages: bool,
     charset: Option<Charset>,
 }
@@ -74,7 +75,7 @@ impl ReplicationClient {
         Ok(Self {
             wire,
             wal_level,
-            sender_timeout_ms: number(&timeout, &host)?,
+            sender_timeout: Duration::from_millis(number(&timeout, &host)?),
             wants_messages: false,
             charset: None,
         })
@@ -237,7 +238,7 @@ impl ReplicationClient {
         };
         match with_timeout(&host, response).await? {
             BackendMessage::CopyBoth => {
-                StreamReader::begin(self.wire, self.sender_timeout_ms, subscription, start)
+                StreamReader::begin(self.wire, self.sender_timeout, subscription, start)
             }
             BackendMessage::Message(Message::ErrorResponse(body)) => {
                 Err(ServerError::from_response(&body).fault(&object, &self.wire.session))

@@ -188,9 +188,9 @@ impl StreamProgress {
 pub(super) async fn send_status_updates(
     mut write_half: WriteHalf,
     progress: Arc<StreamProgress>,
-    sender_timeout_ms: u64,
+    sender_timeout: Duration,
 ) {
-    let unchanged = match Duration::from_millis(sender_timeout_ms) {
+    let unchanged = match sender_timeout {
         Duration::ZERO => IDLE_INTERVAL,
         limit => IDLE_INTERVAL.min(limit / 3),
     };

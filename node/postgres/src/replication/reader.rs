@@ -72,17 +72,17 @@ pub struct StreamReader {
 impl StreamReader {
     pub(super) fn begin(
         wire: WireConnection,
-        timeout_ms: u64,
+        sender_timeout: Duration,
         subscription: Arc<Subscription>,
         start: Lsn,
     ) -> Result<Self, Fault> {
         let WireConnection { transport, inbox, host, session, pid, row_limit, .. } = wire;
         let (read_half, write_half) = split(transport).map_err(|error| io_error(&error, &host))?;
         let progress = Arc::clone(&subscription.progress);
-        let reporter = tokio::spawn(send_status_updates(write_half, progress, timeout_ms));
+        let reporter = tokio::spawn(send_status_updates(write_half, progress, sender_timeout));
 
         let buffer = inbox.to_vec();
-        let idle_timeout = match Duration::from_millis(timeout_ms) {
+        let idle_timeout = match sender_timeout {
             Duration::ZERO => FALLBACK_IDLE_TIMEOUT,
             limit => MIN_IDLE_TIMEOUT.max(limit * IDLE_TIMEOUT_FACTOR),
         };

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use tidewire_shared::{KafkaPosition, Lsn, PgPosition};
+use tidewire_shared::{KafkaPosition, Lsn, PgPosition, WallTime};
 
 /// The parts of a position record that a drill verifies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,8 +14,8 @@ pub struct ShardPosition {
     pub epoch: u64,
     /// Whether the record takes over the shard.
     pub claim: bool,
-    /// Write time by the clock that also stamped the records before it, in Unix milliseconds.
-    pub written_at_ms: i64,
+    /// Write time by the clock that also stamped the records before it.
+    pub written_at: WallTime,
     /// How much of the source is delivered.
     pub source: SourcePoint,
 }

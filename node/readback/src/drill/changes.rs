@@ -112,8 +112,9 @@ impl ChangeLedger {
         // Under `exactly_once`, the commit separates a position from the next records, so a record
         // with the position's millisecond precedes the position. Under `at_least_once`, such a
         // record may follow it.
-        let from_ms = begin.written_at_ms + i64::from(delivery == Delivery::ExactlyOnce);
-        let between = self.unnumbered.range(from_ms..).filter(|(at, _)| **at <= end.written_at_ms);
+        let from_ms = begin.written_at.as_millis() + i64::from(delivery == Delivery::ExactlyOnce);
+        let between =
+            self.unnumbered.range(from_ms..).filter(|(at, _)| **at <= end.written_at.as_millis());
         let unnumbered: u64 = between.map(|(_, count)| count).sum();
         let expected = ordinals.end.saturating_sub(ordinals.start);
         let delivered = numbered + unnumbered;

@@ -1,15 +1,16 @@
 //! Feeds intact and damaged histories to the drill's checks.
 
-use tidewire_shared::Lsn;
 use tidewire_shared::documents::spec::{Delivery, FormatKind};
 use tidewire_shared::status::drill::RecordTally;
+use tidewire_shared::{Lsn, MonotonicTime, WallTime, whole_millis};
 
 use super::*;
 
 /// A position after `delivered` records, one per LSN and millisecond.
 fn position(serial: u64, epoch: u64, claim: bool, delivered: u64) -> ShardPosition {
     let source = SourcePoint::Postgres { wal: (Lsn(delivered), 0), next_ordinal: delivered + 1 };
-    ShardPosition { serial, epoch, claim, written_at_ms: delivered.cast_signed(), source }
+    let written_at = WallTime::from_millis(delivered.cast_signed());
+    ShardPosition { serial, epoch, claim, written_at, source }
 }
 
 fn damage(tally: RecordTally) -> (u64, u64, bool) {
@@ -111,14 +112,18 @@ fn copy_must_be_an_unbroken_run_of_its_source() {
     assert_eq!(check("aaa", 0..3, "aa"), (1, 0, false));
 }
 
+fn at(ms: i64) -> MonotonicTime {
+    MonotonicTime::from_millis(ms)
+}
+
 #[test]
 fn pause_counts_only_if_records_flow_around_the_fault() {
-    let longest = |before: &[u64], after: &[u64]| {
+    let longest = |before: &[i64], after: &[i64]| {
         let mut pauses = PauseTracker::default();
-        before.iter().for_each(|at| pauses.record(*at));
-        pauses.fault(2_000);
-        after.iter().for_each(|at| pauses.record(*at));
-        pauses.longest_ms()
+        before.iter().for_each(|ms| pauses.record(at(*ms)));
+        pauses.fault(at(2_000));
+        after.iter().for_each(|ms| pauses.record(at(*ms)));
+        pauses.longest().map(whole_millis)
     };
     assert_eq!(longest(&[0, 1_900], &[3_000, 3_100]), Some(1_100));
     assert_eq!(longest(&[0, 1_900], &[2_010, 3_510]), Some(1_500));
@@ -128,13 +133,13 @@ fn pause_counts_only_if_records_flow_around_the_fault() {
 
 #[test]
 fn pause_that_ends_during_verification_counts_without_the_offset_request() {
-    let longest = |before: &[u64], arrival_ms| {
+    let longest = |before: &[i64], arrival_ms| {
         let mut pauses = PauseTracker::default();
-        before.iter().for_each(|at| pauses.record(*at));
-        pauses.fault(2_000);
-        pauses.await_end(5_000, 5_300);
-        pauses.record(arrival_ms);
-        pauses.longest_ms()
+        before.iter().for_each(|ms| pauses.record(at(*ms)));
+        pauses.fault(at(2_000));
+        pauses.await_end(at(5_000), at(5_300));
+        pauses.record(at(arrival_ms));
+        pauses.longest().map(whole_millis)
     };
     assert_eq!(longest(&[0, 1_900], 20_000), Some(17_800));
     assert_eq!(longest(&[], 20_000), Some(14_700), "stalled since before the drill");

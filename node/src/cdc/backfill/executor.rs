@@ -16,12 +16,14 @@ use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::values::change::RecordAddress;
 use tidewire_cdc::values::visibility::Visibility;
 use tidewire_postgres::snapshot::{self, ScanOrder, SmallTables, TableReader, ValueLookup};
-use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, TableOid, TablePositions, TableScan};
+use tidewire_shared::{
+    Fault, FaultKind, Lsn, RowKey, TableOid, TablePositions, TableScan, WallTime,
+};
 use tokio::time::{Instant, sleep};
 
 use super::{Backfills, TrackerLink, delivered_lsn};
 use crate::cdc::verify::{KeyFile, RepairComparison, RowEncoder, RowFormat};
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 
 pub(super) struct BackfillExecutor<'a> {
     backfills: &'a Backfills,
@@ -135,8 +137,8 @@ impl PipelineSteps for BackfillExecutor<'_> {
         self.started.elapsed()
     }
 
-    fn unix_ms(&self) -> i64 {
-        now_ms()
+    fn wall_now(&self) -> WallTime {
+        wall_now()
     }
 
     async fn sleep(&mut self, duration: Duration) {

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use super::{Backfills, TrackerLink, delivered_lsn};
 use crate::cdc::verify::PeriodicCheck;
-use crate::clock::{mono_ms, now_ms};
+use crate::clock::{monotonic_now, wall_now};
 use crate::runtime::exit::PartResult;
 use crate::runtime::repeating::RepeatingPart;
 use crate::timing::TIMING;
@@ -80,8 +80,9 @@ impl ScheduledComparisons {
     async fn pass_signals(&self) {
         let context = &self.backfills.context;
         let waits = SignalWaits { first: TIMING.automatic_repair, longest: self.interval };
-        let of_topics = context.telemetry.target_logs.lock().signals.take_due(waits, now());
-        let mut signals = context.state.lock().table_signals.take_due(waits, now());
+        let of_topics =
+            context.telemetry.target_logs.lock().signals.take_due(waits, monotonic_now());
+        let mut signals = context.state.lock().table_signals.take_due(waits, monotonic_now());
         let of_topics = BTreeMap::from_iter(of_topics);
         if !of_topics.is_empty() {
             let tables = self.tables.iter();
@@ -126,7 +127,7 @@ impl ScheduledComparisons {
     /// Starts a comparison if one is due and may start. Returns whether one has begun; if not, no
     /// request was sent to any server.
     async fn start(&self, plan: &ComparisonPlan<'_>) -> bool {
-        if plan.due(&self.link.view().tables, now_ms()).is_empty() || !self.may_start() {
+        if plan.due(&self.link.view().tables, wall_now()).is_empty() || !self.may_start() {
             return false;
         }
 
@@ -134,15 +135,15 @@ impl ScheduledComparisons {
         // checked again afterwards.
         let Some(permit) = PeriodicCheck::wait_for_turn().await else { return false };
         let tables = self.link.view().tables;
-        let mut due = plan.due(&tables, now_ms());
+        let mut due = plan.due(&tables, wall_now());
         if due.is_empty() || !self.may_start() {
             return false;
         }
 
         let rows = self.estimate_rows(&mut due).await;
         let request = plan.request(&tables, &due, &rows);
-        let mut attempt = ComparisonAttempt::new(&request, now());
-        let begun = TableEvent::ComparisonBegun(Comparer::Schedule, now_ms());
+        let mut attempt = ComparisonAttempt::new(&request, monotonic_now());
+        let begun = TableEvent::ComparisonBegun(Comparer::Schedule, wall_now());
         let events = attempt.tables().iter().map(|table| (*table, begun.clone()));
         self.link.send(TrackerMessage::Tables(events.collect())).await;
         let input = self.backfills.comparison_input(&self.link, request).await;
@@ -177,7 +178,8 @@ impl ScheduledComparisons {
                     None => self.reset_signals(&table),
                 }
             }
-            events.push((oid, TableEvent::ComparisonEnded(Comparer::Schedule, now_ms(), finding)));
+            let ended = TableEvent::ComparisonEnded(Comparer::Schedule, wall_now(), finding);
+            events.push((oid, ended));
         }
         self.link.send(TrackerMessage::Tables(events)).await;
     }
@@ -204,7 +206,7 @@ impl ScheduledComparisons {
             state.periodic_check = None;
             attempt.finish(result, observations);
         }
-        attempt.poll(now(), is_busy, observations)
+        attempt.poll(monotonic_now(), is_busy, observations)
     }
 
     /// Checks whether another task may have begun to write to a topic during the comparison. If so,
@@ -226,8 +228,4 @@ fn discard(backfills: &Backfills) {
     let mut state = backfills.context.state.lock();
     state.periodic_attempt = None;
     state.periodic_check = None;
-}
-
-fn now() -> Duration {
-    Duration::from_millis(mono_ms())
 }

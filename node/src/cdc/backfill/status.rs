@@ -8,7 +8,7 @@ use tidewire_shared::documents::spec::PostgresTask;
 use tidewire_shared::positions::table_position::differing_keys;
 use tidewire_shared::{Fault, Lsn, PgPosition, Repair, RepairFailure, TableOid, TablePositions};
 
-use crate::clock::mono_ms;
+use crate::clock::monotonic_now;
 use crate::runtime::telemetry::ShardTelemetry;
 use crate::task_log::ShardLog;
 
@@ -73,15 +73,14 @@ impl TableStatus {
         let board = &mut self.state().board;
         let outdated = change(board);
         let request = board.durable.last_request;
-        let now_ms = mono_ms();
+        let now = monotonic_now();
         match outdated {
             Outdated::All => {
-                let all = board.reports(now_ms);
+                let all = board.reports(now);
                 self.telemetry.status.update_tables(request, |reports| reports.replace_all(all));
             }
             Outdated::Tables(tables) => self.telemetry.status.update_tables(request, |reports| {
-                for report in tables.into_iter().filter_map(|table| board.report_of(table, now_ms))
-                {
+                for report in tables.into_iter().filter_map(|table| board.report_of(table, now)) {
                     reports.replace(report);
                 }
             }),
@@ -150,7 +149,7 @@ impl TableStatus {
     pub(super) fn set_reading(&self, table: TableOid) {
         self.update(|board| {
             let earlier = board.reading();
-            if board.set_reading(table, mono_ms()) {
+            if board.set_reading(table, monotonic_now()) {
                 Outdated::Tables(earlier.into_iter().chain([table]).collect())
             } else {
                 Outdated::Tables(BTreeSet::new())

@@ -9,14 +9,14 @@ use tidewire_delivery::obstacles::ObstacleSide;
 use tidewire_postgres::slot::Walsender;
 use tidewire_postgres::{SlotServer, SourceConnector, Sql, server, slot};
 use tidewire_shared::documents::spec::WalState;
-use tidewire_shared::{Fault, FaultKind, Lsn, Remedy};
+use tidewire_shared::{Fault, FaultKind, Lsn, Remedy, whole_millis};
 use tracing::Instrument;
 
 use super::SourceMonitor;
 use super::hosts::HostsLink;
 use super::wal_holder::WalHolder;
 use crate::cdc::wal;
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::runtime::exit::{PartResult, PipelineExit};
 use crate::runtime::jobs::PeriodicJob;
 use crate::runtime::periodic::PeriodicPart;
@@ -38,7 +38,7 @@ const ADVANCE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The assumed rate of decoding from restart_lsn.
 const DECODE_BYTES_PER_MS: u64 = 100_000;
 /// The estimated time for failure detection and startup, before decoding begins.
-const TAKEOVER_MS: u64 = 2_000;
+const TAKEOVER_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct Connections {
@@ -181,11 +181,11 @@ impl SourceMonitor {
         tracker: &mut WalTracker,
     ) -> Result<Option<Fault>, Fault> {
         let primary = reconnect(&self.source, &mut connections.primary).await?;
-        let at_ms = now_ms();
+        let read_at = wall_now();
         let end = server::flush_lsn(primary).await?;
         self.end.send_modify(|wal_end| {
             wal_end.lsn = end;
-            wal_end.at_ms = at_ms;
+            wal_end.read_at = read_at;
         });
         self.feedback.set_source_end(end);
         tracker.hosts.inspect_primary(primary, &self.slot).await;
@@ -271,7 +271,8 @@ impl SourceMonitor {
         let on_any_host = retained.max(tracker.hosts.retained_by_copies());
         self.context.telemetry.status.update(|report| {
             report.wal_retained_bytes = on_any_host;
-            report.predicted_failover_ms = TAKEOVER_MS + retained / DECODE_BYTES_PER_MS;
+            report.predicted_failover_ms =
+                whole_millis(TAKEOVER_TIME) + retained / DECODE_BYTES_PER_MS;
         });
         let state = budget.state(on_any_host);
         wal::log_state_change(

@@ -7,7 +7,7 @@ use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_shared::{Fault, RetryClass};
 
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::runtime::target::REQUEST_TIMEOUT;
 
 /// Returns those of `names` that exist, with their current end offsets. Blocks.
@@ -34,14 +34,14 @@ pub(super) fn end_offsets(
     for topic in &existing {
         partitions.extend((0..topic.partitions).map(|number| (topic.name.as_str(), number)));
     }
-    let first_offsets_at_ms = now_ms();
+    let first_offsets_at = wall_now();
     let mut ends = topics
         .all_offsets(&partitions, OffsetSpec::Latest(IsolationLevel::Uncommitted))?
         .into_iter();
     let written = existing.into_iter().map(|topic| {
         let first_offsets =
             (0..topic.partitions).zip(&mut ends).filter(|(_, end)| *end > 0).collect();
-        (topic.name, WrittenTopic { id: topic.id, first_offsets, first_offsets_at_ms })
+        (topic.name, WrittenTopic { id: topic.id, first_offsets, first_offsets_at })
     });
     Ok(written.collect())
 }

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::table::VerifiedTable;
 use crate::cdc::backfill::TrackerLink;
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::runtime::exit::PartResult;
 use crate::runtime::repeating::RepeatingPart;
 
@@ -95,7 +95,7 @@ impl VerdictWriter {
         let mut events = Vec::new();
         for table in tables {
             table.history = TableHistory::of(&state, table.oid);
-            events.push((table.oid, TableEvent::ComparisonBegun(self.comparer, now_ms())));
+            events.push((table.oid, TableEvent::ComparisonBegun(self.comparer, wall_now())));
         }
         self.send(TrackerMessage::Tables(events)).await;
         state
@@ -112,7 +112,8 @@ impl VerdictWriter {
         for table in tables {
             let finding = table.finding(&TableEvidence::default(), Some(state));
             let events = if finding.is_difference() { &mut differences } else { &mut others };
-            events.push((table.oid, TableEvent::ComparisonEnded(self.comparer, now_ms(), finding)));
+            let ended = TableEvent::ComparisonEnded(self.comparer, wall_now(), finding);
+            events.push((table.oid, ended));
         }
 
         self.send(TrackerMessage::Tables(others)).await;

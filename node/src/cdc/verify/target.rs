@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use tidewire_cdc::checks::verify::TopicRecord;
-use tidewire_delivery::log_watch::{RETENTION_SETTINGS, minimum_retention_ms};
+use tidewire_delivery::log_watch::{RETENTION_SETTINGS, minimum_retention};
 use tidewire_kafka::topics::{KafkaAdmin, OffsetSpec};
 use tidewire_kafka::{
     FetchedRecords, IsolationLevel, KafkaSettings, RangeReader, SourcePartition, SourceRecord,
@@ -144,7 +144,7 @@ impl<'a> TargetCluster<'a> {
         let described =
             self.topics.selected_configs(&[topic], &RETENTION_SETTINGS, REQUEST_TIMEOUT);
         described.into_iter().flatten().any(|(_, settings)| {
-            matches!(settings, Ok(Some(settings)) if minimum_retention_ms(&settings) == i64::MAX)
+            matches!(settings, Ok(Some(settings)) if minimum_retention(&settings) == Duration::MAX)
         })
     }
 

@@ -86,7 +86,7 @@ impl CopyWriter {
         self.admit(slot, part.offsets.clone())?;
         let leader_epoch = part.batch.leader_epoch();
 
-        let passed = self.checks.admission.pass(&mut self.slots[slot], part, self.batch_ms);
+        let passed = self.checks.admission.pass(&mut self.slots[slot], part, self.batch_at);
         if let Some(PassedBatch { batch, bytes }) =
             passed.map_err(|error| self.unreadable(slot, part, error))?
         {
@@ -152,7 +152,7 @@ impl CopyWriter {
         outcome.rows += 1;
 
         let slot = &mut self.slots[record.slot];
-        let decision = self.checks.admission.check(slot, record, codec, self.batch_ms)?;
+        let decision = self.checks.admission.check(slot, record, codec, self.batch_at)?;
         if let RecordDecision::Block(fault) = decision {
             self.checks.admission.stop_at(slot, &fault);
             self.stopped_by = Some(fault);
@@ -211,7 +211,7 @@ impl CopyWriter {
     /// Counts the records that were sent for these consecutive source offsets. `timestamp` is the
     /// latest of their timestamps.
     fn on_sent(&mut self, slot: usize, offsets: Range<i64>, bytes: u64, timestamp: i64) {
-        if timestamp <= self.batch_ms + MAX_CLOCK_SKEW_MS {
+        if timestamp <= self.batch_at.as_millis() + MAX_CLOCK_SKEW_MS {
             self.pending.newest_ms = self.pending.newest_ms.max(timestamp);
         }
         self.pending.counters.records += offsets.end.abs_diff(offsets.start);

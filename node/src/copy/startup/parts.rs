@@ -18,11 +18,11 @@ use tidewire_kafka::{
 use tidewire_kafka_batch::BatchFetcher;
 use tidewire_shared::documents::spec::{BadCopyRecord, Compression, Delivery, KafkaTask, Limits};
 use tidewire_shared::{
-    ClusterId, Fault, KafkaPosition, PartitionProgress, TaskId, TopicHold, counted,
+    ClusterId, Fault, KafkaPosition, PartitionProgress, TaskId, TopicHold, WallTime, counted,
 };
 
 use super::denials;
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::copy::admission::{RecordAdmission, TargetTopic};
 use crate::copy::bad_records::BadRecords;
 use crate::copy::clients::{ClusterClient, CopyClients, unless_refused};
@@ -168,7 +168,7 @@ impl CopyPipelineBuilder<'_> {
             limits: TargetLimits::new(of_target.get(&copied.target).unwrap_or(&TopicConfig::new())),
             is_replicated: self.replicated.contains(&copied.target),
             fixed: BTreeSet::new(),
-            read_at_ms: 0,
+            read_at: WallTime::default(),
             copied,
         });
 
@@ -198,7 +198,7 @@ impl CopyPipelineBuilder<'_> {
 
         let StreamStart { claim, params } = &self.start;
         let tombstones =
-            TombstoneWatch::new(&claim.position, &self.layout, params, &of_source, now_ms());
+            TombstoneWatch::new(&claim.position, &self.layout, params, &of_source, wall_now());
         let codecs = self.codecs(&target.path).await?;
         Ok(CopyChecks { source: self.identity(), admission, bad_records, codecs, tombstones, maps })
     }
@@ -231,12 +231,12 @@ impl CopyPipelineBuilder<'_> {
 
         let topics = self.layout.topics_of_shard().map(|topic| topic.source.name.clone());
         let whole = topics.filter(|name| unread.iter().all(|partition| partition.topic != *name));
-        let as_of_ms = {
+        let as_of = {
             let mut state = self.state.lock();
             state.begin_pipeline(whole.collect());
-            state.blocked_as_of_ms(&self.start.claim.position)
+            state.blocked_as_of(&self.start.claim.position)
         };
-        self.telemetry.status.set_unread_partitions(has_blocked, as_of_ms);
+        self.telemetry.status.set_unread_partitions(has_blocked, as_of);
         unread
     }
 

@@ -17,7 +17,7 @@ use tidewire_supervisor::fault_point;
 
 use super::CopyVerification;
 use super::verdict::PartitionEvidence;
-use crate::clock::now_ms;
+use crate::clock::wall_now;
 use crate::copy::deletions::early_deletions;
 use crate::copy::inspection::{InspectedTask, copied_offset};
 use crate::copy::maps::copied_range;
@@ -167,7 +167,7 @@ impl CopyVerification<'_> {
             start: first.map_or(if may_start_late { i64::MAX } else { 0 }, |first| first.source),
             is_target_trimmed,
             expired_before: retention(partition.target, "retention.ms")
-                .map(|limit| now_ms().saturating_sub(limit)),
+                .map(|limit| wall_now().as_millis().saturating_sub(limit)),
             is_cut_over,
             has_other_writers: self.is_shared(partition),
             ..compaction(partition)
@@ -227,8 +227,10 @@ impl CopyVerification<'_> {
         logs: &Logs,
         outcome: ComparisonOutcome,
     ) -> PartitionEvidence {
-        let is_compacted_early = compaction_lag(&self.task.spec, partition.source)
-            .is_some_and(|lag| outcome.newest_compacted > Some(now_ms().saturating_sub(lag)));
+        let is_compacted_early =
+            compaction_lag(&self.task.spec, partition.source).is_some_and(|lag| {
+                outcome.newest_compacted > Some(wall_now().as_millis().saturating_sub(lag))
+            });
         let has_backlog = logs.copied < logs.source.end;
         PartitionEvidence {
             outcome,

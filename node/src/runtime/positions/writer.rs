@@ -10,7 +10,7 @@ use tidewire_kafka::positions::{PartKind, pin_part};
 use tidewire_kafka::{ProducerRecord, SendOutcome, TopicHandle, TransactionalClient};
 use tidewire_proto::position::v1 as pb;
 use tidewire_shared::status::report::PositionHint;
-use tidewire_shared::{Fault, FaultKind, NodeName, TaskName, TopicId};
+use tidewire_shared::{Fault, FaultKind, NodeName, TaskName, TopicId, WallTime};
 
 use super::details::{DetailLog, SendDetail};
 use super::split::PositionSplitter;
@@ -70,7 +70,7 @@ impl PositionWriter {
         &mut self,
         producer: &mut dyn TransactionalClient,
         position: &SealedPosition<'_, P>,
-        as_of: Option<i64>,
+        as_of: Option<WallTime>,
     ) -> Result<(), Fault> {
         let Self { topic, partition, .. } = *self;
         let value = self.encode(position, as_of, &mut |key, value| {
@@ -100,7 +100,7 @@ impl PositionWriter {
     pub(super) fn encode<P: StoredPosition>(
         &mut self,
         position: &SealedPosition<'_, P>,
-        as_of: Option<i64>,
+        as_of: Option<WallTime>,
         send: SendDetail<'_>,
     ) -> Result<Vec<u8>, Fault> {
         let record = self.record(position, as_of);
@@ -113,7 +113,7 @@ impl PositionWriter {
     fn record<P: StoredPosition>(
         &mut self,
         &SealedPosition { entry, changed_topics }: &SealedPosition<'_, P>,
-        as_of: Option<i64>,
+        as_of: Option<WallTime>,
     ) -> pb::PositionRecord {
         let mut record = pb::PositionRecord {
             lineage: self.lineage,
@@ -159,7 +159,7 @@ impl PositionWriter {
             && !written.id.differs_from(topic.id)
         {
             stored.first_offsets = written.first_offsets.clone().into_iter().collect();
-            stored.first_offsets_at_ms = written.first_offsets_at_ms;
+            stored.first_offsets_at_ms = written.first_offsets_at.as_millis();
         }
         if let Some(log_ends) = &self.log_ends {
             let ends = log_ends.lock().stored(&topic.name, topic.id);

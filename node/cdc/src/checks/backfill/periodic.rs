@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::status::bottleneck::BEHIND_THRESHOLD_MS;
-use tidewire_shared::{Fault, ShardReport, TableOid, TablePositions, TableReport};
+use tidewire_shared::{
+    Fault, MonotonicTime, ShardReport, TableOid, TablePositions, TableReport, WallTime,
+};
 
 pub use self::statistics::ChangeCounts;
 use super::{ComparedTable, ComparisonMode, ComparisonRequest};
@@ -79,11 +81,11 @@ impl ComparisonPlan<'_> {
     /// of such a topic are included after half of their wait, so that the topic is not read for
     /// each of them.
     #[must_use]
-    pub fn due(&self, state: &TablePositions, now_ms: i64) -> Vec<Vec<TableOid>> {
+    pub fn due(&self, state: &TablePositions, now: WallTime) -> Vec<Vec<TableOid>> {
         // A time in the future counts by its distance, so a wrong clock at most doubles the wait.
         let age = |table: TableOid| {
             let at_ms = state.comparison(table).and_then(|state| state.attempted_at_ms);
-            at_ms.map_or(Duration::MAX, |at_ms| Duration::from_millis(now_ms.abs_diff(at_ms)))
+            at_ms.map_or(Duration::MAX, |at_ms| now.abs_diff(WallTime::from_millis(at_ms)))
         };
         let is_due = |table: TableOid, divisor: u32| {
             age(table) >= self.wait(state, table) / divisor && state.is_settled(table)
@@ -153,12 +155,12 @@ impl ComparisonPlan<'_> {
     }
 }
 
-/// A comparison that has begun. It can outlive its pipeline. Times are those of a monotonic clock.
+/// A comparison that has begun. It can outlive its pipeline.
 #[derive(Debug)]
 pub struct ComparisonAttempt {
     tables: BTreeSet<TableOid>,
     /// When the comparison was last seen running while the task was not busy.
-    worked_at: Duration,
+    worked_at: MonotonicTime,
     findings: Option<TableFindings>,
     /// The pipeline's count of catalog observations at the last call of `poll` or `finish`.
     observations: u64,
@@ -168,7 +170,7 @@ pub struct ComparisonAttempt {
 impl ComparisonAttempt {
     /// Creates the state of a comparison that starts at `now`.
     #[must_use]
-    pub fn new(request: &ComparisonRequest, now: Duration) -> Self {
+    pub fn new(request: &ComparisonRequest, now: MonotonicTime) -> Self {
         let tables = request.tables.keys().copied().collect();
         Self { tables, worked_at: now, findings: None, observations: 0, awaited_observations: 0 }
     }
@@ -195,7 +197,7 @@ impl ComparisonAttempt {
     /// Returns the findings once they are final. Each pipeline counts its `observations` from 0.
     pub fn poll(
         &mut self,
-        now: Duration,
+        now: MonotonicTime,
         is_busy: bool,
         observations: u64,
     ) -> Option<TableFindings> {
@@ -213,7 +215,7 @@ impl ComparisonAttempt {
                 return None;
             }
         };
-        (now.saturating_sub(self.worked_at) >= MAX_WAIT)
+        (now.since(self.worked_at) >= MAX_WAIT)
             .then(|| self.failed(VerdictDoubt::unfinished(reason)))
     }
 

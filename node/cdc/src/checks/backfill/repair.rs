@@ -115,8 +115,8 @@ impl Repairs {
         let mut ready = Vec::new();
         for table in tables {
             if mode == ComparisonMode::Check {
-                let now_ms = session.steps.unix_ms();
-                session.apply(table, TableEvent::ComparisonBegun(Comparer::Check, now_ms)).await;
+                let now = session.steps.wall_now();
+                session.apply(table, TableEvent::ComparisonBegun(Comparer::Check, now)).await;
                 ready.push(table);
                 continue;
             }
@@ -201,9 +201,9 @@ impl Repairs {
             // A check that has a transient error is repeated.
             if !outcome.as_ref().is_err_and(is_transient) {
                 let finding = outcome.map_or_else(TableFinding::from, |found| found.finding());
-                let now_ms = session.steps.unix_ms();
+                let now = session.steps.wall_now();
                 session
-                    .apply(table, TableEvent::ComparisonEnded(Comparer::Check, now_ms, finding))
+                    .apply(table, TableEvent::ComparisonEnded(Comparer::Check, now, finding))
                     .await;
             }
             return;
@@ -253,7 +253,7 @@ impl Repairs {
         session.schedule.end_repair(table, result.is_err());
         session.steps.report(StatusUpdate::Waiting(table, None));
         session.apply(table, TableEvent::RepairEnded(result)).await;
-        session.apply(table, TableEvent::RepairJudged(session.steps.unix_ms())).await;
+        session.apply(table, TableEvent::RepairJudged(session.steps.wall_now())).await;
         session.end_attempt().await;
     }
 
@@ -399,8 +399,8 @@ fn warnings<S: BackfillSteps>(
         warnings.push(TableEvent::RecordsExpired);
     }
 
-    let now_ms = session.steps.unix_ms();
-    let invalid_ms = found.last_invalid_ms(session.settings.task, &session.tables(), table, now_ms);
+    let now = session.steps.wall_now();
+    let invalid_ms = found.last_invalid_ms(session.settings.task, &session.tables(), table, now);
     warnings.extend(invalid_ms.map(TableEvent::InvalidRecordFound));
 
     if mode == ComparisonMode::Repair {

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidewire_shared::documents::spec::TableName;
-use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, TableOid, TablePositions, TableScan, Xid};
+use tidewire_shared::{
+    Fault, FaultKind, Lsn, RowKey, TableOid, TablePositions, TableScan, WallTime, Xid,
+};
 
 use super::repair::{
     ComparisonMode, ComparisonRequest, KeyLookup, LookupResult, RepairKeyStore, TableOutcomes,
@@ -48,8 +50,8 @@ pub trait PipelineSteps {
 
     /// Returns the time of a monotonic clock.
     fn now(&self) -> Duration;
-    /// Returns the time in Unix milliseconds.
-    fn unix_ms(&self) -> i64;
+    /// Returns the time of the wall clock.
+    fn wall_now(&self) -> WallTime;
     /// Waits.
     async fn sleep(&mut self, duration: Duration);
 }

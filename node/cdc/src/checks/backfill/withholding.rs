@@ -3,23 +3,23 @@
 
 use std::time::Duration;
 
-use tidewire_shared::{TableOid, TablePositions};
+use tidewire_shared::{TableOid, TablePositions, WallTime};
 
 use crate::tables::table_state::TableEvent;
 
-/// Returns the events that are due at `now_ms` for tables with withheld changes. One event stores
+/// Returns the events that are due at `now` for tables with withheld changes. One event stores
 /// the start of the wait, so that a restart does not extend the wait. The other ends the
 /// withholding after `limit`.
 #[must_use]
 pub fn withholding_events(
     tables: &TablePositions,
-    now_ms: i64,
+    now: WallTime,
     limit: Duration,
 ) -> Vec<(TableOid, TableEvent<'static>)> {
     let withheld = tables.catalog.keys().copied().filter(|table| tables.is_withheld(*table));
     let due = withheld.filter_map(|table| match tables.changelog(table)?.withheld_since_ms {
-        0 => Some((table, TableEvent::WithholdingTimed(now_ms))),
-        since_ms if Duration::from_millis(now_ms.abs_diff(since_ms)) >= limit => {
+        0 => Some((table, TableEvent::WithholdingTimed(now))),
+        since_ms if now.abs_diff(WallTime::from_millis(since_ms)) >= limit => {
             Some((table, TableEvent::WithholdingAbandoned("its repair did not finish in time")))
         }
         _ => None,
@@ -42,12 +42,13 @@ mod tests {
         states.apply(table, TableEvent::ChangelogEnabled);
         states.apply(table, TableEvent::ChangesWithheld(""));
 
-        for (now_ms, is_withheld) in [(5_000, true), (5_999, true), (6_000, false)] {
+        for (ms, is_withheld) in [(5_000, true), (5_999, true), (6_000, false)] {
+            let now = WallTime::from_millis(ms);
             states = TableStates::new(TablePositions::from(states));
-            for (table, event) in withholding_events(&states, now_ms, Duration::from_secs(1)) {
+            for (table, event) in withholding_events(&states, now, Duration::from_secs(1)) {
                 states.apply(table, event);
             }
-            assert_eq!(states.is_withheld(table), is_withheld, "at {now_ms}");
+            assert_eq!(states.is_withheld(table), is_withheld, "at {ms}");
         }
         assert!(states.has_drift(table, DriftCause::ChangesMissed));
 

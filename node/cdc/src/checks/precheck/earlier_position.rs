@@ -39,7 +39,7 @@ impl Successor for CdcSuccessor<'_> {
     }
 
     fn check(&self, predecessors: &[Earlier]) -> CheckItem {
-        let latest = predecessors.iter().max_by_key(|earlier| earlier.written_at_ms);
+        let latest = predecessors.iter().max_by_key(|earlier| earlier.written_at);
         let Some(latest) = latest.filter(|latest| latest.orphaned) else {
             return PrecheckFinding::pass(NONE_FOUND).item(ITEM);
         };
@@ -63,7 +63,7 @@ impl Successor for CdcSuccessor<'_> {
 
         // The latest predecessor may itself have taken over the slot of an earlier one.
         let with_slot = predecessors.iter().filter(|earlier| self.has_slot_of(&earlier.shard));
-        let creator = with_slot.max_by_key(|earlier| earlier.written_at_ms).unwrap_or(latest);
+        let creator = with_slot.max_by_key(|earlier| earlier.written_at).unwrap_or(latest);
         let message =
             "this task does not continue from there, so changes would be skipped or repeated";
         PrecheckFinding::fail(found, message, self.remedy(&latest.position, &creator.shard))

@@ -1,6 +1,8 @@
 //! Checks the source's environment: open transactions, WAL retention, heartbeat
 //! privileges and clock skew.
 
+use std::time::Duration;
+
 use tidewire_delivery::precheck::{MAX_LISTED, PrecheckFinding, listed};
 use tidewire_shared::documents::spec::{HeartbeatMode, Managed, PostgresTask, TableName};
 use tidewire_shared::{ByteSize, Period, Remedy};
@@ -11,28 +13,28 @@ use crate::values::facts::{PublicationFacts, SourcePrecheck};
 use crate::values::identifier::{identifier, qualified};
 
 /// Transaction age at which to warn that slot creation will be delayed.
-const NEW_SLOT_MAX_AGE_MS: u64 = 10_000;
+const NEW_SLOT_MAX_AGE: Duration = Duration::from_secs(10);
 /// Transaction age at which to warn about WAL retained by an existing slot.
-const EXISTING_SLOT_MAX_AGE_MS: u64 = 600_000;
+const EXISTING_SLOT_MAX_AGE: Duration = Duration::from_mins(10);
 /// Clock skew above which to warn.
-const MAX_SKEW_MS: u64 = 1_000;
+const MAX_SKEW: Duration = Duration::from_secs(1);
 /// Name prefix of the slots that Tidewire creates.
 pub const MANAGED_SLOT_PREFIX: &str = "tidewire_";
 
 /// Warns about long transactions, which block slot creation and force existing slots to retain WAL.
 pub(super) fn long_transactions(facts: &SourcePrecheck) -> PrecheckFinding {
     let is_new_slot = facts.slot.is_none();
-    let max_age = if is_new_slot { NEW_SLOT_MAX_AGE_MS } else { EXISTING_SLOT_MAX_AGE_MS };
+    let max_age = if is_new_slot { NEW_SLOT_MAX_AGE } else { EXISTING_SLOT_MAX_AGE };
     let open = &facts.environment.open_transactions;
     let long: Vec<_> = open
         .iter()
         .filter(|transaction| {
-            transaction.age_ms.is_some_and(|age| age >= max_age)
+            transaction.age.is_some_and(|age| age >= max_age)
                 || (is_new_slot && transaction.prepared)
         })
         .collect();
     if long.is_empty() {
-        return match open.iter().filter(|transaction| transaction.age_ms.is_none()).count() {
+        return match open.iter().filter(|transaction| transaction.age.is_none()).count() {
             0 => PrecheckFinding::pass("none"),
             hidden => PrecheckFinding::pass(format!(
                 "none found; the role cannot see the age of {hidden} of the open transactions"
@@ -42,8 +44,8 @@ pub(super) fn long_transactions(facts: &SourcePrecheck) -> PrecheckFinding {
 
     let found: Vec<_> = long
         .iter()
-        .map(|transaction| match transaction.age_ms {
-            Some(age) => format!("{}, {} s", transaction.description, age / 1_000),
+        .map(|transaction| match transaction.age {
+            Some(age) => format!("{}, {} s", transaction.description, age.as_secs()),
             None => transaction.description.clone(),
         })
         .collect();
@@ -73,8 +75,8 @@ pub(super) fn wal_retention(spec: &PostgresTask, facts: &SourcePrecheck) -> Prec
         let megabytes = budget.0.div_ceil(1 << 20);
         statements.push(format!("ALTER SYSTEM SET max_slot_wal_keep_size = '{megabytes}MB';"));
     }
-    if environment.idle_slot_timeout_ms > 0 {
-        let timeout = Period(environment.idle_slot_timeout_ms);
+    if !environment.idle_slot_timeout.is_zero() {
+        let timeout = Period::from(environment.idle_slot_timeout);
         found.push(format!("idle_replication_slot_timeout {timeout}"));
         statements.push("ALTER SYSTEM SET idle_replication_slot_timeout = 0;".to_owned());
     }
@@ -239,15 +241,18 @@ pub(super) fn slots_on_database(
 /// Warns about clock skew, because delay is computed as node time minus source commit time.
 pub(super) fn clock_skew(facts: &SourcePrecheck) -> PrecheckFinding {
     let environment = &facts.environment;
-    let ahead = environment.clock_ahead_ms;
+    let skew = Duration::from_millis(environment.clock_ahead_ms.unsigned_abs());
     // The server read its clock at an unknown point during the round trip.
-    let error = environment.clock_error_ms.unsigned_abs().max(1);
-    if ahead.unsigned_abs() <= error {
-        return PrecheckFinding::pass(format!("no skew detected (accuracy {error} ms)"));
+    let error = environment.clock_error.max(Duration::from_millis(1));
+    if skew <= error {
+        return PrecheckFinding::pass(format!(
+            "no skew detected (accuracy {} ms)",
+            error.as_millis()
+        ));
     }
-    let direction = if ahead > 0 { "ahead of" } else { "behind" };
-    let found = format!("the server's clock is {} ms {direction} the node's", ahead.unsigned_abs());
-    if ahead.unsigned_abs() <= MAX_SKEW_MS.saturating_add(error) {
+    let direction = if environment.clock_ahead_ms > 0 { "ahead of" } else { "behind" };
+    let found = format!("the server's clock is {} ms {direction} the node's", skew.as_millis());
+    if skew <= MAX_SKEW.saturating_add(error) {
         return PrecheckFinding::pass(found);
     }
     PrecheckFinding::warn(

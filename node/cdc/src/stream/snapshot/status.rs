@@ -2,21 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidewire_shared::documents::spec::{
     OnDrift, PostgresTask, SnapshotMode, TableName, UnchangedValues,
 };
 use tidewire_shared::positions::table_catalog::TableInTopic;
 use tidewire_shared::{
-    ComparisonStatus, DriftCause, Fault, FaultKind, RepairPhase, Resolution, SnapshotPhase,
-    SnapshotProgress, TableOid, TablePositions, TableReport, TableState, TopicVerdict, VerdictKind,
+    ComparisonStatus, DriftCause, Fault, FaultKind, MonotonicTime, RepairPhase, Resolution,
+    SnapshotPhase, SnapshotProgress, TableOid, TablePositions, TableReport, TableState,
+    TopicVerdict, VerdictKind, whole_millis,
 };
 
 use super::{TableRoster, TaskTable};
 use crate::values::facts::record_key;
 
 /// How long a table is read before its rate predicts the remaining time.
-const MIN_RATE_MS: u64 = 1_000;
+const MIN_RATE_WINDOW: Duration = Duration::from_secs(1);
 
 /// A table that the task selects but cannot publish right now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,7 +95,7 @@ pub struct StatusBoard {
     /// The server's estimates of the number of rows.
     pub estimates: BTreeMap<TableOid, u64>,
     /// The table that is being read, with the time and its number of rows when reading began.
-    reading: Option<(TableOid, u64, u64)>,
+    reading: Option<(TableOid, MonotonicTime, u64)>,
 }
 
 impl StatusBoard {
@@ -110,12 +112,11 @@ impl StatusBoard {
     }
 
     /// Records that rows of `table` have just been read. Returns whether that changes its state.
-    /// `now_ms` must be monotonic.
-    pub fn set_reading(&mut self, table: TableOid, now_ms: u64) -> bool {
+    pub fn set_reading(&mut self, table: TableOid, now: MonotonicTime) -> bool {
         let is_new = self.faults.remove(&table).is_some()
             || self.reading.is_none_or(|(before, ..)| before != table);
         if is_new {
-            self.reading = Some((table, now_ms, self.rows(table)));
+            self.reading = Some((table, now, self.rows(table)));
         }
         is_new
     }
@@ -128,14 +129,14 @@ impl StatusBoard {
 
     /// Returns the report of a published table.
     #[must_use]
-    pub fn report_of(&self, table: TableOid, now_ms: u64) -> Option<TableReport> {
-        self.tables.get(&table).map(|table| self.report(table, now_ms))
+    pub fn report_of(&self, table: TableOid, now: MonotonicTime) -> Option<TableReport> {
+        self.tables.get(&table).map(|table| self.report(table, now))
     }
 
     /// Returns the report of every table, sorted by name.
     #[must_use]
-    pub fn reports(&self, now_ms: u64) -> Vec<TableReport> {
-        let published = self.tables.values().map(|table| self.report(table, now_ms));
+    pub fn reports(&self, now: MonotonicTime) -> Vec<TableReport> {
+        let published = self.tables.values().map(|table| self.report(table, now));
         let unpublished = self.unpublished.iter().map(|table| TableReport {
             state: TableState::Waiting,
             published: false,
@@ -204,7 +205,7 @@ impl StatusBoard {
         }
     }
 
-    fn report(&self, table: &TaskTable, now_ms: u64) -> TableReport {
+    fn report(&self, table: &TaskTable, now: MonotonicTime) -> TableReport {
         let oid = table.oid;
         let pending = self.durable.pending.contains(&oid);
         let phase = self.durable.snapshot_phase(oid);
@@ -236,13 +237,13 @@ impl StatusBoard {
 
         let rows = self.rows(oid);
         let estimated_rows = self.estimates.get(&oid).copied();
-        let remaining_ms = self.reading.and_then(|(_, since_ms, before)| {
-            if !is_read {
+        let remaining_ms = self.reading.and_then(|(_, started_at, before)| {
+            let elapsed = now.since(started_at);
+            if !is_read || elapsed < MIN_RATE_WINDOW {
                 return None;
             }
-            let elapsed = now_ms.checked_sub(since_ms).filter(|ms| *ms >= MIN_RATE_MS)?;
             let remaining = estimated_rows?.checked_sub(rows)?;
-            remaining.saturating_mul(elapsed).checked_div(rows.checked_sub(before)?)
+            remaining.saturating_mul(whole_millis(elapsed)).checked_div(rows.checked_sub(before)?)
         });
 
         let repairable = self.can_repair
@@ -369,13 +370,17 @@ mod tests {
         StatusBoard { tables, durable: Arc::new(durable), ..StatusBoard::default() }
     }
 
+    fn at(ms: i64) -> MonotonicTime {
+        MonotonicTime::from_millis(ms)
+    }
+
     #[test]
     fn only_the_table_being_read_is_snapshotting() {
         use TableState::{Snapshotting, Streaming, Waiting};
         let mut board = board();
-        board.set_reading(TableOid(1), 0);
+        board.set_reading(TableOid(1), at(0));
         let states = |board: &StatusBoard| -> Vec<_> {
-            board.reports(0).iter().map(|it| (it.state, it.incomplete)).collect()
+            board.reports(at(0)).iter().map(|it| (it.state, it.incomplete)).collect()
         };
         let rest = [(Waiting, false), (Waiting, false), (Streaming, true)];
         assert_eq!(states(&board), [&[(Snapshotting, false)], &rest[..]].concat());
@@ -409,9 +414,9 @@ mod tests {
                 .scans
                 .insert(TableOid(1), TableScan { rows, ..TableScan::default() });
         };
-        let remaining = |board: &StatusBoard, at| board.reports(at)[0].snapshot?.remaining_ms;
+        let remaining = |board: &StatusBoard, ms| board.reports(at(ms))[0].snapshot?.remaining_ms;
         set_rows(&mut board, 400);
-        board.set_reading(TableOid(1), 10_000);
+        board.set_reading(TableOid(1), at(10_000));
         assert_eq!(remaining(&board, 12_000), None, "no rows yet");
         set_rows(&mut board, 600);
         assert_eq!(remaining(&board, 12_000), Some(4_000));

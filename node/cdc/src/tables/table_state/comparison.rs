@@ -5,7 +5,7 @@
 use tidewire_shared::positions::table_catalog::ComparisonState;
 use tidewire_shared::status::verdict::MAX_FAILED_COMPARISONS;
 use tidewire_shared::{
-    DriftCause, Remedy, Repair, Resolution, TableOid, TopicVerdict, VerdictKind, counted,
+    DriftCause, Remedy, Repair, Resolution, TableOid, TopicVerdict, VerdictKind, WallTime, counted,
 };
 
 use super::TableStates;
@@ -14,9 +14,9 @@ use super::finding::{Comparer, RowCoverage, RowDifferences, TableFinding, Verdic
 const INTERRUPTED: &str = "a restart, a truncate, a repair or a warning interrupted the comparison";
 
 impl TableStates {
-    pub(super) fn begin_comparison(&mut self, table: TableOid, comparer: Comparer, now_ms: i64) {
+    pub(super) fn begin_comparison(&mut self, table: TableOid, comparer: Comparer, now: WallTime) {
         match comparer {
-            Comparer::Schedule => self.begin_attempt(table, now_ms),
+            Comparer::Schedule => self.begin_attempt(table, now),
             Comparer::Check => drop(self.checks.insert(table)),
             Comparer::Request(id) => drop(self.requests.insert(table, id)),
         }
@@ -24,15 +24,15 @@ impl TableStates {
 
     /// Counts a scheduled attempt as unfinished in advance, because a restart may keep it from
     /// ending.
-    fn begin_attempt(&mut self, table: TableOid, now_ms: i64) {
+    fn begin_attempt(&mut self, table: TableOid, now: WallTime) {
         let keeps_restarting = self.comparison(table).is_some_and(|state| {
             state.is_attempt_valid && state.unfinished_attempts >= MAX_FAILED_COMPARISONS
         });
         if keeps_restarting {
-            self.note_doubt(table, now_ms, VerdictDoubt::unfinished(INTERRUPTED));
+            self.note_doubt(table, now, VerdictDoubt::unfinished(INTERRUPTED));
         }
         self.edit_comparison(table, |state| {
-            state.attempted_at_ms = Some(now_ms);
+            state.attempted_at_ms = Some(now.as_millis());
             state.unfinished_attempts = state.unfinished_attempts.saturating_add(1);
             state.is_attempt_valid = true;
         });
@@ -51,11 +51,11 @@ impl TableStates {
         &mut self,
         table: TableOid,
         comparer: Comparer,
-        now_ms: i64,
+        now: WallTime,
         finding: TableFinding,
     ) {
         let finding = match comparer {
-            Comparer::Schedule => self.end_attempt(table, now_ms, finding),
+            Comparer::Schedule => self.end_attempt(table, now, finding),
             Comparer::Check if self.checks.remove(&table) => {
                 self.edit_existing(table, |entry| entry.is_checked = true);
                 finding
@@ -73,13 +73,13 @@ impl TableStates {
 
         match finding {
             TableFinding::Agrees { coverage, stray_records } => {
-                self.note_agreement(table, now_ms, coverage);
+                self.note_agreement(table, now, coverage);
                 if let Some(count) = stray_records {
                     self.note_stray_records(table, count);
                 }
             }
-            TableFinding::Differs(differences) => self.note_differences(table, now_ms, differences),
-            TableFinding::Inconclusive(doubt) => self.note_doubt(table, now_ms, doubt),
+            TableFinding::Differs(differences) => self.note_differences(table, now, differences),
+            TableFinding::Inconclusive(doubt) => self.note_doubt(table, now, doubt),
             TableFinding::Failed(_) => {}
         }
     }
@@ -88,7 +88,7 @@ impl TableStates {
     fn end_attempt(
         &mut self,
         table: TableOid,
-        now_ms: i64,
+        now: WallTime,
         mut finding: TableFinding,
     ) -> TableFinding {
         let state = self.comparison(table).cloned().unwrap_or_default();
@@ -97,7 +97,7 @@ impl TableStates {
         }
         self.edit_comparison(table, |state| {
             state.is_attempt_valid = false;
-            state.attempted_at_ms = Some(now_ms);
+            state.attempted_at_ms = Some(now.as_millis());
             if !matches!(finding, TableFinding::Failed(_)) {
                 state.unfinished_attempts = 0;
             }
@@ -111,20 +111,21 @@ impl TableStates {
         }
     }
 
-    fn note_agreement(&mut self, table: TableOid, now_ms: i64, coverage: RowCoverage) {
+    fn note_agreement(&mut self, table: TableOid, now: WallTime, coverage: RowCoverage) {
         let RowCoverage::All { has_expired_records, .. } = coverage else {
-            let verdict = TopicVerdict::new(VerdictKind::Sampled, now_ms, coverage.describe());
+            let verdict =
+                TopicVerdict::new(VerdictKind::Sampled, now.as_millis(), coverage.describe());
             return self.set_verdict(table, verdict);
         };
 
         self.remove_disproved_warnings(table, has_expired_records);
         self.set_verdict(
             table,
-            TopicVerdict::new(VerdictKind::Matched, now_ms, coverage.describe()),
+            TopicVerdict::new(VerdictKind::Matched, now.as_millis(), coverage.describe()),
         );
         self.edit_comparison(table, |state| {
-            state.matched_at_ms = Some(now_ms);
-            state.attempted_at_ms = Some(now_ms);
+            state.matched_at_ms = Some(now.as_millis());
+            state.attempted_at_ms = Some(now.as_millis());
             note_all_rows(state);
         });
     }
@@ -159,11 +160,14 @@ impl TableStates {
         }
     }
 
-    fn note_differences(&mut self, table: TableOid, now_ms: i64, differences: RowDifferences) {
+    fn note_differences(&mut self, table: TableOid, now: WallTime, differences: RowDifferences) {
         let state = self.comparison(table).cloned().unwrap_or_default();
         let rows = differences.describe();
-        let mut verdict =
-            TopicVerdict::new(VerdictKind::Differs, now_ms, format!("the topic has {rows}"));
+        let mut verdict = TopicVerdict::new(
+            VerdictKind::Differs,
+            now.as_millis(),
+            format!("the topic has {rows}"),
+        );
         let mut cause = "with no known cause";
         if differences.has_earlier_rows {
             cause = "and the records of extra rows predate the task";
@@ -194,20 +198,20 @@ impl TableStates {
         self.set_verdict(table, verdict);
     }
 
-    fn note_doubt(&mut self, table: TableOid, now_ms: i64, doubt: VerdictDoubt) {
+    fn note_doubt(&mut self, table: TableOid, now: WallTime, doubt: VerdictDoubt) {
         let is_dismissed = self
             .comparison(table)
             .is_some_and(|state| state.accepts_unknown || state.accepts_difference);
         let verdict = TopicVerdict {
             remedy: doubt.remedy,
             is_accepted: doubt.is_chosen || is_dismissed,
-            ..TopicVerdict::new(VerdictKind::Unknown, now_ms, doubt.reason)
+            ..TopicVerdict::new(VerdictKind::Unknown, now.as_millis(), doubt.reason)
         };
         self.set_verdict(table, verdict);
     }
 
     /// Records the verdict of a repair that has just ended, if it has corrected the whole table.
-    pub(super) fn note_repaired(&mut self, table: TableOid, now_ms: i64) {
+    pub(super) fn note_repaired(&mut self, table: TableOid, now: WallTime) {
         let Some(&Repair {
             running: false,
             failure: None,
@@ -221,7 +225,10 @@ impl TableStates {
         };
         if self.is_settled(table) && !self.has_drift(table, DriftCause::Unexplained) {
             let reason = format!("all rows, after a repair wrote {written} and deleted {deleted}");
-            self.set_verdict(table, TopicVerdict::new(VerdictKind::Matched, now_ms, reason));
+            self.set_verdict(
+                table,
+                TopicVerdict::new(VerdictKind::Matched, now.as_millis(), reason),
+            );
         }
     }
 

@@ -18,7 +18,9 @@ use tidewire_cdc::stream::snapshot::{
 use tidewire_cdc::stream::tracker::{TrackerMessage, TrackerView};
 use tidewire_cdc::values::change::RecordAddress;
 use tidewire_cdc::values::visibility::Visibility;
-use tidewire_shared::{Fault, FaultKind, Lsn, RowKey, TableOid, TablePositions, TableScan};
+use tidewire_shared::{
+    Fault, FaultKind, Lsn, RowKey, TableOid, TablePositions, TableScan, WallTime,
+};
 
 use super::World;
 use super::compare::{Scope, compare, lookup_key, repair_key};
@@ -114,8 +116,8 @@ impl PipelineSteps for ModelSteps<'_> {
         self.now * 30
     }
 
-    fn unix_ms(&self) -> i64 {
-        0
+    fn wall_now(&self) -> WallTime {
+        WallTime::default()
     }
 
     async fn sleep(&mut self, duration: Duration) {

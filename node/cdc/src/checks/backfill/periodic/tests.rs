@@ -14,8 +14,9 @@ use crate::tables::table_state::{RowCoverage, RowDifferences, TableEvent, TableS
 
 const A: TableOid = TableOid(1);
 const B: TableOid = TableOid(2);
-const MINUTE_MS: i64 = 60_000;
-const DAY_MS: i64 = 86_400_000;
+const MINUTE: Duration = Duration::from_mins(1);
+const DAY: Duration = Duration::from_hours(24);
+const START: MonotonicTime = MonotonicTime::from_millis(0);
 const MATCH: TableFinding = TableFinding::all_match(3);
 const SAMPLED: TableFinding = TableFinding::Agrees {
     coverage: RowCoverage::Sample { keys: 1, bytes: 9 },
@@ -23,6 +24,10 @@ const SAMPLED: TableFinding = TableFinding::Agrees {
 };
 const DIFFERS: TableFinding = differs(1, 2);
 const REWRITTEN: TableEvent<'_> = TableEvent::Drifted(DriftCause::Rewritten, "");
+
+fn at(ms: i64) -> WallTime {
+    WallTime::from_millis(ms)
+}
 
 const fn differs(missing: u64, different: u64) -> TableFinding {
     TableFinding::Differs(RowDifferences {
@@ -74,22 +79,20 @@ impl Task {
         self.states = TableStates::new(Arc::clone(self.states.stored()));
     }
 
-    fn request(&self, now_ms: i64) -> Option<ComparisonRequest> {
-        let [interval, first_retry] =
-            [DAY_MS, MINUTE_MS].map(|ms| Duration::from_millis(ms.unsigned_abs()));
-        let plan = ComparisonPlan { tables: &self.tables, interval, first_retry };
+    fn request(&self, now: WallTime) -> Option<ComparisonRequest> {
+        let plan = ComparisonPlan { tables: &self.tables, interval: DAY, first_retry: MINUTE };
         let rows = self.tables.iter().map(|table| (table.oid, self.rows)).collect();
-        let due = plan.due(&self.states, now_ms);
+        let due = plan.due(&self.states, now);
         (!due.is_empty()).then(|| plan.request(&self.states, &due, &rows))
     }
 
-    fn due(&self, now_ms: i64) -> Vec<TableOid> {
-        self.request(now_ms).into_iter().flat_map(|it| it.tables.into_keys()).collect()
+    fn due(&self, now: WallTime) -> Vec<TableOid> {
+        self.request(now).into_iter().flat_map(|it| it.tables.into_keys()).collect()
     }
 
-    fn compare(&mut self, table: TableOid, now_ms: i64, finding: TableFinding) {
-        self.apply(table, TableEvent::ComparisonBegun(Schedule, now_ms));
-        self.apply(table, TableEvent::ComparisonEnded(Schedule, now_ms, finding));
+    fn compare(&mut self, table: TableOid, now: WallTime, finding: TableFinding) {
+        self.apply(table, TableEvent::ComparisonBegun(Schedule, now));
+        self.apply(table, TableEvent::ComparisonEnded(Schedule, now, finding));
     }
 
     fn repair(&mut self) {
@@ -112,89 +115,89 @@ impl Task {
 fn longest_unchecked_table_goes_first_and_a_restart_repeats_nothing() {
     let mut task = Task::new(&["a", "b"]);
     task.apply(A, TableEvent::SnapshotRequested);
-    assert_eq!(task.due(0), [B]);
-    task.compare(B, 0, MATCH);
-    assert_eq!(task.due(1), []);
+    assert_eq!(task.due(at(0)), [B]);
+    task.compare(B, at(0), MATCH);
+    assert_eq!(task.due(at(1)), []);
 
     task.apply(A, TableEvent::SnapshotFinished);
-    assert_eq!(task.due(1), [A]);
-    task.compare(A, 1, MATCH);
-    assert_eq!(task.due(DAY_MS - 1), []);
-    assert_eq!(task.due(2 * DAY_MS), [B]);
+    assert_eq!(task.due(at(1)), [A]);
+    task.compare(A, at(1), MATCH);
+    assert_eq!(task.due(at(-1) + DAY), []);
+    assert_eq!(task.due(at(0) + DAY * 2), [B]);
 }
 
 #[test]
 fn comparison_that_never_ends_backs_off_and_starves_no_table() {
     let mut task = Task::new(&["a", "b"]);
     let mut attempts = Vec::new();
-    for minute in 0..1_000 {
-        let now_ms = minute * MINUTE_MS;
-        if task.due(now_ms) == [A] {
-            task.apply(A, TableEvent::ComparisonBegun(Schedule, now_ms));
+    for minute in 0..1_000_u32 {
+        let now = at(0) + MINUTE * minute;
+        if task.due(now) == [A] {
+            task.apply(A, TableEvent::ComparisonBegun(Schedule, now));
             attempts.push(minute);
-        } else if task.due(now_ms) == [B] {
-            task.compare(B, now_ms, MATCH);
+        } else if task.due(now) == [B] {
+            task.compare(B, now, MATCH);
         }
     }
 
     assert_eq!(attempts, [0, 2, 6, 22, 86, 342]);
     assert_eq!(task.verdict(), (VerdictKind::Unknown, true));
-    assert_eq!(task.states.comparison(B).unwrap().matched_at_ms, Some(MINUTE_MS));
+    assert_eq!(task.states.comparison(B).unwrap().matched_at_ms, Some(60_000));
 }
 
 #[test]
 fn clock_that_was_ahead_does_not_stop_comparisons() {
     let mut task = Task::new(&["a"]);
-    task.compare(A, 400 * DAY_MS, MATCH);
-    assert_eq!(task.due(400 * DAY_MS - MINUTE_MS), []);
-    assert_eq!(task.due(DAY_MS), [A]);
+    task.compare(A, at(0) + DAY * 400, MATCH);
+    assert_eq!(task.due(at(0) + DAY * 400 - MINUTE), []);
+    assert_eq!(task.due(at(0) + DAY), [A]);
 }
 
 #[test]
 fn shared_topic_is_read_once_for_its_tables() {
     let mut task = Task::new(&["all", "all"]);
-    task.compare(A, 0, MATCH);
-    task.compare(B, MINUTE_MS, MATCH);
-    assert_eq!(task.due(DAY_MS), [A, B]);
+    task.compare(A, at(0), MATCH);
+    task.compare(B, at(0) + MINUTE, MATCH);
+    assert_eq!(task.due(at(0) + DAY), [A, B]);
 }
 
 #[test]
 fn small_topics_share_a_comparison() {
     let mut task = Task::new(&["a", "b", "c"]);
     task.rows = GROUP_ROWS_MAX / 2;
-    assert_eq!(task.due(0), [A, B]);
+    assert_eq!(task.due(at(0)), [A, B]);
 }
 
 #[test]
 fn signal_makes_a_table_due_and_is_no_problem() {
     let mut task = Task::new(&["a"]);
-    task.compare(A, 0, MATCH);
+    task.compare(A, at(0), MATCH);
     task.apply(A, TableEvent::Suspected { has_deleted_records: true });
-    assert_eq!(task.due(1), [A]);
+    assert_eq!(task.due(at(1)), [A]);
     assert_eq!((task.verdict(), task.warnings()), ((VerdictKind::Matched, false), vec![]));
 }
 
 #[test]
 fn difference_stays_until_a_match_or_a_repair() {
     let mut task = Task::new(&["a"]);
-    task.compare(A, 0, DIFFERS);
+    task.compare(A, at(0), DIFFERS);
     assert!(
         task.states.catalog[&A].drift[0].message.contains("1 missing row and 2 different rows")
     );
     assert_eq!(task.states.repair(A), None);
 
     for weaker in [SAMPLED, TableFinding::Inconclusive(VerdictDoubt::default())] {
-        task.compare(A, 1, weaker);
+        task.compare(A, at(1), weaker);
         assert_eq!(task.verdict(), (VerdictKind::Differs, true));
         assert_eq!(task.warnings(), [DriftCause::Unexplained]);
     }
-    task.compare(A, 2, MATCH);
+    task.compare(A, at(2), MATCH);
     assert_eq!((task.verdict(), task.warnings()), ((VerdictKind::Matched, false), vec![]));
 
-    task.compare(A, 3, DIFFERS);
+    task.compare(A, at(3), DIFFERS);
     task.repair();
     assert_eq!((task.verdict(), task.warnings()), ((VerdictKind::Unknown, false), vec![]));
-    assert_eq!(task.due(4), [A]);
+    assert_eq!(task.due(at(4)), [A]);
 }
 
 #[test]
@@ -203,8 +206,8 @@ fn match_of_any_comparer_removes_a_warning_and_a_sample_does_not() {
         let mut task = Task::new(&["a"]);
         task.apply(A, REWRITTEN);
         for (finding, warnings) in [(SAMPLED, 1), (MATCH, 0)] {
-            task.states.apply(A, TableEvent::ComparisonBegun(comparer, 0));
-            task.apply(A, TableEvent::ComparisonEnded(comparer, 0, finding));
+            task.states.apply(A, TableEvent::ComparisonBegun(comparer, at(0)));
+            task.apply(A, TableEvent::ComparisonEnded(comparer, at(0), finding));
             assert_eq!(task.warnings().len(), warnings, "{comparer:?}");
         }
         assert_eq!(task.verdict(), (VerdictKind::Matched, false));
@@ -215,21 +218,25 @@ fn match_of_any_comparer_removes_a_warning_and_a_sample_does_not() {
 fn requested_difference_keeps_the_remedy_and_makes_a_scheduled_comparison_due() {
     let extra = RowDifferences { extra: 2, ..RowDifferences::default() };
     let mut task = Task::new(&["a"]);
-    task.compare(A, 0, TableFinding::Differs(RowDifferences { has_earlier_rows: true, ..extra }));
-    assert_eq!(task.due(1), []);
+    task.compare(
+        A,
+        at(0),
+        TableFinding::Differs(RowDifferences { has_earlier_rows: true, ..extra }),
+    );
+    assert_eq!(task.due(at(1)), []);
 
-    task.states.apply(A, TableEvent::ComparisonBegun(Request(7), 1));
-    task.apply(A, TableEvent::ComparisonEnded(Request(7), 1, TableFinding::Differs(extra)));
+    task.states.apply(A, TableEvent::ComparisonBegun(Request(7), at(1)));
+    task.apply(A, TableEvent::ComparisonEnded(Request(7), at(1), TableFinding::Differs(extra)));
     assert!(task.states.verdict(A).unwrap().remedy.text().contains("deleteForeignRows"));
-    assert_eq!(task.due(2), [A]);
+    assert_eq!(task.due(at(2)), [A]);
 }
 
 #[test]
 fn comparison_that_began_before_records_were_deleted_is_discarded() {
     let mut task = Task::new(&["a"]);
-    task.states.apply(A, TableEvent::ComparisonBegun(Request(7), 0));
+    task.states.apply(A, TableEvent::ComparisonBegun(Request(7), at(0)));
     task.states.apply(A, TableEvent::Suspected { has_deleted_records: true });
-    task.apply(A, TableEvent::ComparisonEnded(Request(7), 0, MATCH));
+    task.apply(A, TableEvent::ComparisonEnded(Request(7), at(0), MATCH));
     assert!(task.states.comparison(A).unwrap().has_deleted_records);
 }
 
@@ -240,7 +247,7 @@ fn repair_of_a_purged_topic_leaves_no_warning_about_deletes() {
     {
         let mut task = Task::new(&["a"]);
         task.apply(A, TableEvent::Suspected { has_deleted_records });
-        task.compare(A, 0, differs(1, 0));
+        task.compare(A, at(0), differs(1, 0));
         task.apply(A, TableEvent::RecordsExpired);
         task.repair();
         assert_eq!(task.warnings(), expected);
@@ -250,9 +257,9 @@ fn repair_of_a_purged_topic_leaves_no_warning_about_deletes() {
 #[test]
 fn table_whose_rows_all_stay_unverified_is_no_problem() {
     let mut task = Task::new(&["a"]);
-    for now_ms in 0..3 {
+    for now in (0..3).map(at) {
         let tally = TableTally { rows: 2, unverified: 2, ..TableTally::default() };
-        task.compare(A, now_ms, TableEvidence::default().finding(tally));
+        task.compare(A, now, TableEvidence::default().finding(tally));
     }
     assert_eq!(task.verdict(), (VerdictKind::Unknown, false));
 }
@@ -263,14 +270,14 @@ fn unknown_verdict_is_a_problem_unless_it_was_chosen_or_once_dismissed() {
         TableFinding::Inconclusive(VerdictDoubt { is_chosen, ..VerdictDoubt::default() })
     };
     let mut task = Task::new(&["a"]);
-    task.compare(A, 0, unknown(true));
+    task.compare(A, at(0), unknown(true));
     assert_eq!(task.verdict(), (VerdictKind::Unknown, false));
-    task.compare(A, 1, unknown(false));
+    task.compare(A, at(1), unknown(false));
     assert_eq!(task.verdict(), (VerdictKind::Unknown, true));
 
     task.apply(A, TableEvent::Dismissed);
-    task.compare(A, 2, MATCH);
-    task.compare(A, 3, unknown(false));
+    task.compare(A, at(2), MATCH);
+    task.compare(A, at(3), unknown(false));
     assert_eq!(task.verdict(), (VerdictKind::Unknown, false));
 }
 
@@ -278,14 +285,14 @@ fn unknown_verdict_is_a_problem_unless_it_was_chosen_or_once_dismissed() {
 fn warning_that_came_and_went_invalidates_the_comparison() {
     for finding in [DIFFERS, MATCH] {
         let mut task = Task::new(&["a"]);
-        task.apply(A, TableEvent::ComparisonBegun(Schedule, 0));
+        task.apply(A, TableEvent::ComparisonBegun(Schedule, at(0)));
         task.apply(A, REWRITTEN);
         task.repair();
-        task.apply(A, TableEvent::ComparisonEnded(Schedule, 0, finding));
+        task.apply(A, TableEvent::ComparisonEnded(Schedule, at(0), finding));
 
         assert_eq!(task.warnings(), []);
         assert_eq!(task.states.comparison(A).unwrap().matched_at_ms, None);
-        assert_eq!(task.due(MINUTE_MS), [A]);
+        assert_eq!(task.due(at(0) + MINUTE), [A]);
     }
 }
 
@@ -296,12 +303,12 @@ fn dismissal_or_missing_snapshot_explains_a_difference_until_a_match() {
     dismissed.apply(A, TableEvent::Dismissed);
 
     for mut task in [dismissed, Task::without_snapshot(&["a"])] {
-        task.compare(A, 0, differs(1, 0));
+        task.compare(A, at(0), differs(1, 0));
         assert_eq!(task.warnings(), []);
         assert_eq!(task.verdict(), (VerdictKind::Differs, false));
 
-        task.compare(A, 1, MATCH);
-        task.compare(A, 2, DIFFERS);
+        task.compare(A, at(1), MATCH);
+        task.compare(A, at(2), DIFFERS);
         assert_eq!(task.warnings(), [DriftCause::Unexplained]);
     }
 }
@@ -311,12 +318,12 @@ fn neither_a_missing_snapshot_nor_retention_explains_a_wrong_value() {
     let tally =
         TableTally { different: 1, caveats: [Caveat::Retention].into(), ..TableTally::default() };
     let mut task = Task::without_snapshot(&["a"]);
-    task.compare(A, 0, TableEvidence::default().finding(tally));
+    task.compare(A, at(0), TableEvidence::default().finding(tally));
     assert_eq!(task.warnings(), [DriftCause::Unexplained]);
 }
 
 fn attempt() -> ComparisonAttempt {
-    ComparisonAttempt::new(&Task::new(&["a"]).request(0).unwrap(), Duration::ZERO)
+    ComparisonAttempt::new(&Task::new(&["a"]).request(at(0)).unwrap(), START)
 }
 
 #[test]
@@ -324,17 +331,20 @@ fn difference_waits_for_observations_across_pipelines() {
     let mut attempt = attempt();
     attempt.finish(Ok([(A, DIFFERS)].into()), 7);
     for observations in [7, 8, 8, 0, 1, 0] {
-        assert_eq!(attempt.poll(Duration::ZERO, false, observations), None);
+        assert_eq!(attempt.poll(START, false, observations), None);
     }
-    assert_eq!(attempt.poll(Duration::ZERO, false, 1).unwrap()[&A], DIFFERS);
+    assert_eq!(attempt.poll(START, false, 1).unwrap()[&A], DIFFERS);
 }
 
 #[test]
 fn lasting_backlog_ends_the_attempt() {
     let mut attempt = attempt();
-    assert_eq!(attempt.poll(MAX_WAIT, false, 1), None);
-    assert_eq!(attempt.poll(MAX_WAIT, true, 1), None);
-    assert!(matches!(attempt.poll(MAX_WAIT * 2, true, 1).unwrap()[&A], TableFinding::Failed(_)));
+    assert_eq!(attempt.poll(START + MAX_WAIT, false, 1), None);
+    assert_eq!(attempt.poll(START + MAX_WAIT, true, 1), None);
+    assert!(matches!(
+        attempt.poll(START + MAX_WAIT * 2, true, 1).unwrap()[&A],
+        TableFinding::Failed(_)
+    ));
 }
 
 #[test]

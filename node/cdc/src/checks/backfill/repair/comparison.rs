@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use tidewire_shared::documents::spec::{PostgresTask, TableName};
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::positions::table_catalog::PartitionOffsets;
-use tidewire_shared::{DriftCause, Fault, FaultKind, Period, Remedy, TableOid, TablePositions};
+use tidewire_shared::{
+    DriftCause, Fault, FaultKind, Period, Remedy, TableOid, TablePositions, WallTime,
+};
 
 use crate::checks::verify::{Continuity, TableHistory};
 use crate::tables::table_state::{RowDifferences, TableFinding, VerdictDoubt};
@@ -110,7 +112,7 @@ impl<K> TableDifferences<K> {
         task: &PostgresTask,
         tables: &TablePositions,
         table: TableOid,
-        now_ms: i64,
+        now: WallTime,
     ) -> Option<i64> {
         let lag = task.target.create_topics.as_ref().and_then(|topics| topics.compact_after);
 
@@ -119,7 +121,7 @@ impl<K> TableDifferences<K> {
         let has_all_records = !self.has_expired_records && (lag.is_some() || !is_compacted);
         let may_have_lacked_rows = self.may_have_lacked_rows(tables, table, has_all_records);
         let orphan_ms = last_orphan_ms
-            .filter(|at_ms| may_have_lacked_rows && !may_be_compacted(lag, *at_ms, now_ms));
+            .filter(|at_ms| may_have_lacked_rows && !may_be_compacted(lag, *at_ms, now));
         last_conflict_ms.max(orphan_ms)
     }
 
@@ -171,6 +173,6 @@ impl<K> TableDifferences<K> {
 }
 
 /// Whether a record from `at_ms` is at least as old as the compaction `lag`.
-fn may_be_compacted(lag: Option<Period>, at_ms: i64, now_ms: i64) -> bool {
-    lag.is_some_and(|lag| u128::from(now_ms.abs_diff(at_ms)) >= lag.duration().as_millis())
+fn may_be_compacted(lag: Option<Period>, at_ms: i64, now: WallTime) -> bool {
+    lag.is_some_and(|lag| now.abs_diff(WallTime::from_millis(at_ms)) >= lag.duration())
 }

@@ -1,5 +1,7 @@
 //! Tests for the prechecks of the source's environment.
 
+use std::time::Duration;
+
 use tidewire_shared::ByteSize;
 use tidewire_shared::documents::spec::{HeartbeatMode, SlotFailover};
 
@@ -17,10 +19,10 @@ cases![
 ];
 
 fn long_transactions_warn(check: &Check) {
-    let open = |age_ms, prepared| OpenTransactionFacts {
+    let open = |age_ms: Option<u64>, prepared| OpenTransactionFacts {
         description: "pid 7 (app in shop, active)".into(),
         prepared,
-        age_ms,
+        age: age_ms.map(Duration::from_millis),
         end_statement: "SELECT pg_terminate_backend(7);".into(),
     };
     let with = |slot, transactions, outcome| {
@@ -84,7 +86,7 @@ fn wal_retention_limits_warn(check: &Check) {
     check.item("wal_retention", Pass, |_| {});
     let item = check.item("wal_retention", Warn, |it| {
         it.environment().wal_keep_bytes = Some(1 << 30);
-        it.environment().idle_slot_timeout_ms = 43_200_000;
+        it.environment().idle_slot_timeout = Duration::from_hours(12);
     });
     item.runs("max_slot_wal_keep_size = '51200MB'").runs("idle_replication_slot_timeout = 0");
     check.item("wal_retention", Pass, |it| {
@@ -153,7 +155,7 @@ fn clock_skew_warns(check: &Check) {
     for (ahead_ms, error_ms, outcome) in [(-5_000, 0, Warn), (2, 3, Pass), (1_700, 700, Pass)] {
         check.item("clock_skew", outcome, |it| {
             it.environment().clock_ahead_ms = ahead_ms;
-            it.environment().clock_error_ms = error_ms;
+            it.environment().clock_error = Duration::from_millis(error_ms);
         });
     }
 }

@@ -6,7 +6,7 @@ use tidewire_delivery::startup::TopicPin;
 use tidewire_shared::documents::spec::{
     BadRecord, CreateTopics, RecordKey, SaslMechanism, SecurityProtocol, TopicRewrite,
 };
-use tidewire_shared::{PgPosition, ShardId, TopicId};
+use tidewire_shared::{PgPosition, ShardId, TopicId, WallTime};
 
 use super::*;
 
@@ -258,7 +258,7 @@ fn only_the_latest_task_with_the_same_source_and_topic_is_a_predecessor(check: &
             cluster: "lost".parse().unwrap(),
             shard: ShardId { task: "old".parse().unwrap(), index: 0 },
             task_name: spec.name.to_string(),
-            written_at_ms: 1,
+            written_at: WallTime::from_millis(1),
             orphaned: true,
             topics: vec![TopicPin { name: "orders".into(), id: topic().id, partitions: 4 }],
             position: PgPosition {
@@ -292,6 +292,7 @@ fn only_the_latest_task_with_the_same_source_and_topic_is_a_predecessor(check: &
 
     check.record(task.check(&[changed(|_| {})]), Overridable);
     check.record(task_with_slot.check(&[changed(|_| {})]), Overridable);
-    let own = changed(|later| (later.written_at_ms, later.orphaned) = (2, false));
+    let own =
+        changed(|later| (later.written_at, later.orphaned) = (WallTime::from_millis(2), false));
     check.record(task.check(&[own, changed(|_| {})]), Pass);
 }
