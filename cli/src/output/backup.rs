@@ -57,7 +57,7 @@ impl<'a> RestoreView<'a> {
         Self {
             cluster_id: report.cluster_id.as_str(),
             data_dir: target.data_dir.display().to_string(),
-            state_at: time(report.state_at_ms),
+            state_at: time(report.state_at.as_millis()),
             tasks: report.tasks,
             held: &report.notices,
             token: report.admin_token.as_ref().map(Secret::expose),
