@@ -138,7 +138,7 @@ fn settings_of(resource: ConfigResourceRef<'_>) -> (String, Result<TopicSettings
     }
     // SAFETY: the accessor belongs to a resource.
     let entries = unsafe { resource.list(sys::rd_kafka_ConfigResource_configs) };
-    (name, Ok(entries.into_iter().filter_map(entry_of).collect()))
+    (name, Ok(entries.filter_map(entry_of).collect()))
 }
 
 /// Returns whether a setting is a topic-level override. Brokers before 1.1 report only whether it

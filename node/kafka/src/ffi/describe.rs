@@ -139,10 +139,10 @@ fn describe(topic: TopicDescriptionRef<'_>) -> (String, Result<DescribedTopic, K
     let described = DescribedTopic {
         name: name.clone(),
         id: accessors::rd_kafka_TopicDescription_topic_id(topic).map_or(TopicId::UNKNOWN, topic_id),
-        partitions: partitions.len(),
-        replicas_of_first: partitions.first().copied().map_or(0, replicas),
-        leaderless: partitions.iter().copied().filter_map(leaderless).collect(),
-        min_in_sync: partitions.iter().copied().map(in_sync_replicas).min(),
+        partitions: partitions.clone().count(),
+        replicas_of_first: partitions.clone().next().map_or(0, replicas),
+        leaderless: partitions.clone().filter_map(leaderless).collect(),
+        min_in_sync: partitions.map(in_sync_replicas).min(),
         operations: operations(topic),
     };
     (name, Ok(described))
@@ -157,12 +157,12 @@ fn topic_id(id: UuidRef<'_>) -> TopicId {
 
 fn replicas(partition: PartitionInfoRef<'_>) -> usize {
     // SAFETY: the accessor belongs to a partition.
-    unsafe { partition.list(sys::rd_kafka_TopicPartitionInfo_replicas) }.len()
+    unsafe { partition.list(sys::rd_kafka_TopicPartitionInfo_replicas) }.count()
 }
 
 fn in_sync_replicas(partition: PartitionInfoRef<'_>) -> usize {
     // SAFETY: the accessor belongs to a partition.
-    unsafe { partition.list(sys::rd_kafka_TopicPartitionInfo_isr) }.len()
+    unsafe { partition.list(sys::rd_kafka_TopicPartitionInfo_isr) }.count()
 }
 
 /// The number of a partition that no broker leads.

@@ -200,24 +200,31 @@ impl<'a> HeaderList<'a> {
     /// called repeatedly because the message keeps the raw header bytes.
     pub(super) fn own(&self) -> Result<Option<OwnedHeaders>, Code> {
         let message = self.message.ok_or(Code::NotImplemented)?;
-        let mut list = ptr::null_mut();
-        if !message.headers_borrowed.get() {
-            // SAFETY: the message is live and not shared between threads, and no references into
-            // its list exist.
-            match unsafe {
-                sys::rd_kafka_message_detach_headers(message.native.ptr(), &raw mut list)
-            } {
-                Resp::RD_KAFKA_RESP_ERR_NO_ERROR => {}
-                Resp::RD_KAFKA_RESP_ERR__NOENT => return Ok(None),
-                code => return Err(Code::from(code)),
-            }
-        } else if let Some(borrowed) = message.borrow_headers() {
-            // SAFETY: the list is valid. References into it may still exist, so it is copied.
-            list = unsafe { sys::rd_kafka_headers_copy(borrowed.ptr()) };
+        if message.headers_borrowed.get() {
+            // References into the message's own list may still exist.
+            return Ok(message.borrow_headers().map(copy_headers));
         }
-        // SAFETY: a detached or copied list has no other owner.
-        Ok(unsafe { OwnedPointer::new(list, sys::rd_kafka_headers_destroy) })
+        let mut list = ptr::null_mut();
+        // SAFETY: the message is live and not shared between threads, and no references into its
+        // list exist.
+        let code =
+            unsafe { sys::rd_kafka_message_detach_headers(message.native.ptr(), &raw mut list) };
+        match code {
+            Resp::RD_KAFKA_RESP_ERR_NO_ERROR => {
+                // SAFETY: a detached list has no other owner.
+                Ok(unsafe { OwnedPointer::new(list, sys::rd_kafka_headers_destroy) })
+            }
+            Resp::RD_KAFKA_RESP_ERR__NOENT => Ok(None),
+            code => Err(Code::from(code)),
+        }
     }
+}
+
+fn copy_headers(list: HeadersRef<'_>) -> OwnedHeaders {
+    // SAFETY: the list is valid.
+    let copy = unsafe { sys::rd_kafka_headers_copy(list.ptr()) };
+    // SAFETY: the copy is new.
+    unsafe { OwnedPointer::allocated(copy, sys::rd_kafka_headers_destroy) }
 }
 
 fn header(list: HeadersRef<'_>, index: usize) -> Option<RecordHeader<'_>> {

@@ -41,6 +41,15 @@ pub(crate) enum MetadataScope {
 struct NativeMetadata(NonNull<sys::rd_kafka_metadata>);
 
 impl NativeMetadata {
+    /// Returns `None` for null.
+    ///
+    /// # Safety
+    ///
+    /// `response` must be null, or come from `rd_kafka_metadata` and have no other owner.
+    unsafe fn own(response: *const sys::rd_kafka_metadata) -> Option<Self> {
+        NonNull::new(response.cast_mut()).map(Self)
+    }
+
     fn raw(&self) -> &sys::rd_kafka_metadata {
         // SAFETY: `self` owns the response until it is dropped.
         unsafe { self.0.as_ref() }
@@ -171,7 +180,7 @@ impl NativeClient {
     ) -> Result<NativeMetadata, KafkaError> {
         let all = i32::from(scope == MetadataScope::All);
         let mut response: *const sys::rd_kafka_metadata = ptr::null();
-        // SAFETY: the handle is live, and `NativeMetadata` takes ownership of the response.
+        // SAFETY: the handle is live, and the out-pointer refers to a local.
         let code = unsafe {
             sys::rd_kafka_metadata(
                 self.ptr(),
@@ -181,8 +190,9 @@ impl NativeClient {
                 millis(timeout),
             )
         };
-        match NonNull::new(response.cast_mut()) {
-            Some(response) if code == sys::RawCode::NO_ERROR => Ok(NativeMetadata(response)),
+        // SAFETY: the call stores a response only if it succeeds, and its caller then owns that.
+        match unsafe { NativeMetadata::own(response) } {
+            Some(response) if code == sys::RawCode::NO_ERROR => Ok(response),
             _ => Err(code_error(code)),
         }
     }

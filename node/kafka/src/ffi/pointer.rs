@@ -24,8 +24,9 @@ impl<T> OwnedPointer<T> {
     ///
     /// # Safety
     ///
-    /// `native` must be null or have no other owner, and `destroy` must be its destructor. If the
-    /// object belongs to a client, the result must not outlive that client.
+    /// `native` must be null, or point to an object that librdkafka has created and that has no
+    /// other owner. `destroy` must be its destructor. If the object belongs to a client, the result
+    /// must not outlive that client.
     pub(super) unsafe fn new(
         native: *mut T,
         destroy: unsafe extern "C" fn(*mut T),
@@ -122,18 +123,24 @@ impl<'a, T> BorrowedPointer<'a, T> {
     pub(super) unsafe fn list<U>(
         self,
         accessor: ListAccessor<T, U>,
-    ) -> Vec<BorrowedPointer<'a, U>> {
+    ) -> impl Iterator<Item = BorrowedPointer<'a, U>> + Clone + use<'a, T, U>
+    where
+        U: 'a,
+    {
         let mut count = 0;
         // SAFETY: the object is valid, and the caller guarantees that `accessor` belongs to it.
         let start = unsafe { accessor(self.ptr(), &raw mut count) };
         // SAFETY: the array and its elements live as long as this object. An
         // `Option<BorrowedPointer>` has the layout of a C pointer.
         let elements = unsafe { array(start.cast::<Option<BorrowedPointer<'a, U>>>(), count) };
-        elements.iter().flatten().copied().collect()
+        elements.iter().flatten().copied()
     }
 }
 
 /// A C string that is valid for `'a`, or null. It has the layout of a C pointer.
+///
+/// It is only ever copied, never lent as a `&CStr`: the text of an unknown error code is in a
+/// thread-local buffer, which the next such error overwrites.
 #[derive(Clone, Copy, Debug)]
 #[repr(transparent)]
 pub(super) struct BorrowedText<'a>(Option<BorrowedPointer<'a, c_char>>);

@@ -196,7 +196,7 @@ impl NativeResponse<'_> {
         // SAFETY: guaranteed by the caller.
         let result = unsafe { self.result(result) }?;
         // SAFETY: guaranteed by the caller.
-        Ok(unsafe { result.list(list) })
+        Ok(unsafe { result.list(list) }.collect())
     }
 
     fn checked(self) -> Result<Self, KafkaError> {
