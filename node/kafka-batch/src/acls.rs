@@ -68,12 +68,14 @@ fn describe(
     io.handle.block_on(Box::pin(cluster.call(&request, &[1])))
 }
 
+/// Converts a response. Omits the ACLs whose resource type is not in [`RESOURCES`], or whose
+/// operation is not in [`OPERATIONS`].
 fn acls_in(response: &DescribeAclsResponse) -> ClusterAcls {
     let mut acls = ClusterAcls::new();
     for resource in &response.resources {
-        let Some(kind) = decode(&RESOURCES, resource.resource_type) else { continue };
+        let Some(kind) = value_of_code(&RESOURCES, resource.resource_type) else { continue };
         for rule in &resource.acls {
-            let Some(operation) = decode(&OPERATIONS, rule.operation) else { continue };
+            let Some(operation) = value_of_code(&OPERATIONS, rule.operation) else { continue };
             acls.entry(kind).or_default().push(Acl {
                 name: resource.resource_name.to_string(),
                 prefixed: resource.pattern_type == PREFIXED,
@@ -87,6 +89,6 @@ fn acls_in(response: &DescribeAclsResponse) -> ClusterAcls {
     acls
 }
 
-fn decode<T: Copy>(known: &[(i8, T)], code: i8) -> Option<T> {
-    known.iter().find(|(other, _)| *other == code).map(|(_, value)| *value)
+fn value_of_code<T: Copy>(table: &[(i8, T)], code: i8) -> Option<T> {
+    table.iter().find(|(other, _)| *other == code).map(|(_, value)| *value)
 }

@@ -95,9 +95,11 @@ fn kafka_error(code: Code) -> KafkaError {
 pub(crate) struct AnyBrokerClient {
     connector: Arc<BrokerConnector>,
     bootstrap: Vec<BrokerAddress>,
+    /// The brokers in the latest Metadata response.
     advertised: Vec<BrokerAddress>,
     connection: Option<BrokerConnection>,
     connected_at: Instant,
+    /// The index of the address that the next connection attempt tries first.
     turn: usize,
 }
 
@@ -169,11 +171,9 @@ impl AnyBrokerClient {
         versions: &[i16],
     ) -> Result<R::Response, Fault> {
         let is_recent = self.connected_at.elapsed() < BROKER_TURN;
-        let mut connection = match self
-            .connection
-            .take()
-            .take_if(|connection| is_recent && connection.is_usable())
-        {
+        let reusable =
+            self.connection.take().take_if(|connection| is_recent && connection.is_usable());
+        let mut connection = match reusable {
             Some(connection) => connection,
             None => self.connect().await?,
         };
@@ -182,7 +182,9 @@ impl AnyBrokerClient {
         Ok(response)
     }
 
-    /// Returns the first connection that succeeds.
+    /// Tries the advertised brokers and the other bootstrap addresses, and returns the first
+    /// connection that succeeds. Each call begins with the next address, so that the brokers take
+    /// turns.
     async fn connect(&mut self) -> Result<BrokerConnection, Fault> {
         let unlisted = self.bootstrap.iter().filter(|address| !self.advertised.contains(address));
         let advertised = self.advertised.iter().map(|address| (address, false));
@@ -222,7 +224,9 @@ async fn first_connection(
         });
     }
     while let Some(outcome) = running.next().await {
-        if running.is_empty() || !outcome.as_ref().is_err_and(is_transient) {
+        let has_failed_transiently = outcome.as_ref().is_err_and(is_transient);
+        let is_last_attempt = running.is_empty();
+        if is_last_attempt || !has_failed_transiently {
             return outcome;
         }
     }

@@ -61,8 +61,9 @@ pub(crate) struct BrokerConnector {
     pub(crate) fallback: LibrdkafkaFallback,
     tls: Option<Arc<rustls::ClientConfig>>,
     client_id: StrBytes,
-    /// The shortest response time so far.
+    /// The shortest response time so far, or `u64::MAX` before the first response.
     round_trip_micros: AtomicU64,
+    /// How many connections the brokers have closed or reset.
     closed_connections: AtomicU64,
 }
 
@@ -234,6 +235,8 @@ impl BrokerPeer {
         self.connector.fallback.unsupported(object, message)
     }
 
+    /// Converts an I/O error. If TLS may be the cause, also records the error as a reason to use
+    /// librdkafka.
     fn io_fault(&self, error: &io::Error) -> Fault {
         match error.kind() {
             // OpenSSL accepts more than rustls, such as a host name that is only in the common
@@ -247,7 +250,8 @@ impl BrokerPeer {
                 let fault = self.fault(Code::BrokerTransportFailure, "closed the connection");
                 let is_repeated =
                     connector.closed_connections.fetch_add(1, Ordering::Relaxed) >= TLS_ATTEMPTS;
-                if is_repeated && connector.tls.is_some() && connector.round_trip().is_zero() {
+                let has_never_responded = connector.round_trip().is_zero();
+                if is_repeated && connector.tls.is_some() && has_never_responded {
                     connector.fallback.note(fault)
                 } else {
                     fault
@@ -320,7 +324,8 @@ impl BrokerConnection {
         Ok(response)
     }
 
-    /// Whether an idle connection can take another request.
+    /// Whether an idle connection can take another request. No response is due on an idle
+    /// connection, so it is readable only if the broker has closed it or has sent unexpected bytes.
     pub(crate) fn is_usable(&mut self) -> bool {
         !self.requests.is_expired_at(self.throttled_until.max(Instant::now()))
             && self.responses.readable().now_or_never().is_none()
@@ -392,6 +397,7 @@ impl RequestSender {
     }
 }
 
+/// Returns the next correlation ID, which wraps to 0 instead of becoming negative.
 fn next_correlation(previous: i32) -> i32 {
     previous.wrapping_add(1) & i32::MAX
 }

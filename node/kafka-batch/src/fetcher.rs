@@ -7,6 +7,9 @@
 //! With `client.rack`, a leader may name a follower that serves the records. The leader still
 //! decides where the partition ends and whether records are lost
 //! (docs/adr/0038-write-whole-batches.md).
+//!
+//! A slot is the index of a partition in the list that the fetcher was opened with. A step is an
+//! item of the fetcher's output, such as a record batch or the end of a partition.
 
 mod activity;
 mod exchange;
@@ -82,11 +85,13 @@ struct LinkId {
 struct Link {
     connection: Option<BrokerConnection>,
     session: FetchSession,
-    /// When the response to the request in flight is due.
+    /// When the response to the request in flight is due, or `None` if there is no such request.
     due: Option<Instant>,
 }
 
 impl Link {
+    /// Whether the broker may have records that it has not sent, because a quota has emptied its
+    /// latest response or the next response is overdue.
     fn is_late(&self) -> bool {
         self.session.is_withheld || self.due.is_some_and(|due| due.elapsed() > FRESHNESS_TIMEOUT)
     }
@@ -223,6 +228,8 @@ impl BatchFetcher {
         self.metadata_requests
     }
 
+    /// Starts a Metadata request if a partition has no leader or a refresh is due. Also starts the
+    /// next request on each needed link that has none in flight.
     fn send_requests(&mut self) {
         let is_refresh_due =
             self.cluster.is_some() && self.refreshed_at.elapsed() > self.refresh_interval;
@@ -270,8 +277,11 @@ impl BatchFetcher {
 
         let now = Instant::now();
         let wait = self.limits.wait;
+        // The request is sent at `start`, and its response is expected by `due`.
         let (request, start, due) = match id.purpose {
             LinkPurpose::Ends => {
+                // A leader answers ListOffsets at once, so every request but the first on a
+                // connection is delayed.
                 let start =
                     if link.connection.is_some() { now + wait.max(ENDS_INTERVAL) } else { now };
                 (FetcherRequest::Ends(self.partitions.ends_request(id.broker)), start, start)
@@ -314,6 +324,7 @@ impl BatchFetcher {
         self.requests.spawn_on(completion, &self.io.handle);
     }
 
+    /// Applies the outcome of a request, and appends the steps that it yields.
     fn complete(&mut self, completion: Completion, steps: &mut FetchSteps) -> Result<(), Fault> {
         match completion {
             Completion::Metadata(cluster, metadata) => {
@@ -341,14 +352,14 @@ impl BatchFetcher {
                         Ok(())
                     }
                     FetcherResponse::Fetch(session, response) => {
-                        self.read(id.broker, session, response, late, steps)
+                        self.read_fetch_response(id.broker, session, response, late, steps)
                     }
                 }
             }
         }
     }
 
-    fn read(
+    fn read_fetch_response(
         &mut self,
         broker: i32,
         session: SessionKind,
@@ -360,6 +371,7 @@ impl BatchFetcher {
         let link = self.links.entry(id).or_default();
         match link.session.advance(&response) {
             Ok(true) => self.partitions.read(id.broker, session, response, steps),
+            // The session was evicted, or a quota has emptied the response.
             Ok(false) => Ok(()),
             Err(error) => {
                 let object = format!("source broker {}", id.broker);
@@ -373,6 +385,7 @@ impl BatchFetcher {
     }
 
     /// Handles a failed request on `link`, or a failed Metadata request if `link` is `None`.
+    /// Drops the link and its fetch session. Returns `fault` unless it is transient.
     fn interrupt(
         &mut self,
         link: Option<LinkId>,

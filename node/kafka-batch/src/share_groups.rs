@@ -57,7 +57,7 @@ impl ShareGroups {
     /// broker is unreachable.
     pub fn list(&self) -> Result<BTreeMap<String, GroupMembership>, Fault> {
         let request = ListGroupsRequest::default().with_types_filter(vec!["share".into()]);
-        self.run(async |session| {
+        self.with_session(async |session| {
             let mut groups = BTreeMap::new();
             for (broker, address) in session.cluster.metadata(Vec::new()).await?.brokers {
                 let response = session.call(broker, &address, &request, &[5]).await?;
@@ -141,7 +141,7 @@ impl ShareGroups {
         versions: &[i16],
     ) -> Result<R::Response, Fault> {
         let lookup = FindCoordinatorRequest::default().with_key(group_id(group).0);
-        self.run(async |session| {
+        self.with_session(async |session| {
             let found = session.cluster.call(&lookup, &[2]).await?;
             self.check(group, found.error_code)?;
             session
@@ -155,7 +155,13 @@ impl ShareGroups {
         })
     }
 
-    fn run<T>(&self, call: impl AsyncFnOnce(&mut Session) -> Result<T, Fault>) -> Result<T, Fault> {
+    /// Blocks on `call`, after connecting if there is no session. Keeps the session only if `call`
+    /// succeeds. librdkafka has no requests for share groups, so an error that would cause a
+    /// fallback is reported as [`Self::unsupported`].
+    fn with_session<T>(
+        &self,
+        call: impl AsyncFnOnce(&mut Session) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
         let mut cached = self.session.lock().unwrap_or_else(PoisonError::into_inner);
         let fallback = cached.as_ref().map(|(session, _)| session.connector.fallback.clone());
         let fallback = fallback.unwrap_or_default();

@@ -50,6 +50,13 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// wanted.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+#[derive(Debug)]
+struct ProducedTopic {
+    name: String,
+    /// The codec for the batches whose records ask for none.
+    codec: Codec,
+}
+
 /// A producer with a `transactional.id` that accepts whole batches as well as records.
 #[derive(Debug)]
 pub struct BatchProducer {
@@ -59,8 +66,8 @@ pub struct BatchProducer {
     lifecycle: ProducerLifecycle,
     session: ProducerSession,
     sequences: SequenceNumbers,
-    /// The name and codec of each topic.
-    topics: Vec<(String, Codec)>,
+    /// The registered topics, by the index in their [`TopicHandle`].
+    topics: Vec<ProducedTopic>,
     topic_indexes: HashMap<String, usize>,
     accumulator: BatchAccumulator,
     compression: CompressionQueue,
@@ -114,7 +121,7 @@ impl BatchProducer {
 
     /// Begins to compress a batch, and queues the batches that are ready.
     fn compress(&mut self, batch: OpenBatch) -> Result<(), Fault> {
-        let codec = batch.codec.unwrap_or(self.topics[batch.to.topic].1);
+        let codec = batch.codec.unwrap_or(self.topics[batch.to.topic].codec);
         self.compression.push(batch, codec);
         while let Some(closed) = self.compression.pop_ready()? {
             self.push(closed);
@@ -131,6 +138,7 @@ impl BatchProducer {
         Ok(())
     }
 
+    /// Gives a batch its sequence number, and queues it for the I/O thread.
     fn push(&mut self, ClosedBatch { to, records, label, largest_record }: ClosedBatch) {
         let count = records.count();
         let bytes = records.seal(self.session.producer, self.sequences.assign(to, count));
@@ -142,8 +150,10 @@ impl BatchProducer {
         }
     }
 
+    /// Wakes the I/O thread if batches were queued since it was last woken.
     fn wake(&mut self) {
-        if std::mem::take(&mut self.bytes_since_wake) > 0 {
+        if self.bytes_since_wake > 0 {
+            self.bytes_since_wake = 0;
             self.shared.work.notify_waiters();
         }
     }
@@ -167,6 +177,7 @@ impl BatchProducer {
         timeout: Duration,
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<(), Fault> {
+        // The producer stays unusable if the call fails or is cancelled.
         self.lifecycle.phase = ProducerPhase::Unusable;
 
         let deadline = Instant::now() + timeout;
@@ -185,6 +196,7 @@ impl BatchProducer {
             }
         };
 
+        // Sequence numbers start at 0 for each producer ID and epoch.
         if session.producer != self.session.producer {
             self.sequences = SequenceNumbers::default();
         }
@@ -195,6 +207,8 @@ impl BatchProducer {
         Ok(())
     }
 
+    /// Commits or aborts. Sends no request for a transaction without batches, which the transaction
+    /// coordinator does not know.
     fn end(&mut self, kind: EndKind, timeout: Duration) -> EndReport {
         if self.partitions.is_empty() {
             self.lifecycle.phase = ProducerPhase::Ready;
@@ -227,7 +241,8 @@ impl TransactionalClient for BatchProducer {
         let index = *self.topic_indexes.entry(name.to_owned()).or_insert_with(|| {
             let compression =
                 compression.unwrap_or_else(|| self.shared.connector.settings.compression());
-            self.topics.push((name.to_owned(), Codec::named(compression).unwrap_or(Codec::Lz4)));
+            let codec = Codec::named(compression).unwrap_or(Codec::Lz4);
+            self.topics.push(ProducedTopic { name: name.to_owned(), codec });
             self.shared.lock().add_topic(name);
             self.topics.len() - 1
         });
@@ -248,7 +263,7 @@ impl TransactionalClient for BatchProducer {
     ) -> Result<SendOutcome, Fault> {
         let to = self.destination(*topic, record.partition)?;
         check_record_size(
-            &self.topics[to.topic].0,
+            &self.topics[to.topic].name,
             record,
             self.shared.connector.settings.record_bytes(),
         )?;
@@ -275,6 +290,9 @@ impl TransactionalClient for BatchProducer {
     }
 
     fn wait_for_capacity(&mut self, timeout: Duration) -> Result<bool, Fault> {
+        // Memory is held by compression jobs, open batches and queued batches, and the brokers can
+        // acknowledge only queued batches. So first queue a compressed batch, or close the largest
+        // open batches if the open batches hold more memory than the queue.
         if let Some(closed) = self.compression.pop()? {
             self.push(closed);
             return self.shared.check().map(|()| true);
@@ -286,7 +304,8 @@ impl TransactionalClient for BatchProducer {
             return self.shared.check().map(|()| true);
         }
         let before = self.shared.lock().queue.records();
-        self.wait(timeout, |state| state.queue.records() <= before - before.div_ceil(8))?;
+        let after_an_eighth = before - before.div_ceil(8);
+        self.wait(timeout, |state| state.queue.records() <= after_an_eighth)?;
         Ok(before == 0 || self.shared.lock().queue.records() < before)
     }
 
@@ -327,6 +346,7 @@ impl TransactionalClient for BatchProducer {
 
     fn abort(&mut self, timeout: Duration) -> EndReport {
         let started = Instant::now();
+        // Recording a failure stops the router and the links, so that no further batch is sent.
         self.shared.fail(self.lifecycle.misuse("was aborted"));
         let report = match self.lifecycle.expect(ProducerPhase::InTransaction) {
             Ok(()) if self.shared.wait(timeout, ProducerState::can_abort) => {

@@ -28,10 +28,13 @@ pub(crate) fn check_same_cluster(
             .into_iter()
             .map(|broker| (broker, scope.spawn(move || cluster_id(settings, broker, timeout))))
             .collect();
-        let mut ids =
-            queries.into_iter().filter_map(|(broker, id)| Some((broker, id.join().ok()??)));
-        let (first, id) = ids.next()?;
-        ids.find(|(_, other)| *other != id).map(|(broker, _)| (broker, first))
+        let mut cluster_ids = queries.into_iter().filter_map(|(broker, query)| {
+            let cluster_id = query.join().ok().flatten()?;
+            Some((broker, cluster_id))
+        });
+        let (first, first_id) = cluster_ids.next()?;
+        let (broker, _) = cluster_ids.find(|(_, id)| *id != first_id)?;
+        Some((broker, first))
     });
     match mismatch {
         Some((broker, first)) => Err(fault(settings.side().key("brokers"), broker, first)),

@@ -48,13 +48,13 @@ pub fn codec_of(
     timeout: Duration,
 ) -> Result<SampledCodecs, Fault> {
     let deadline = Instant::now() + timeout;
-    let mut known = configured_codecs(settings, topics, timeout)?;
-    let pending: BTreeSet<&str> =
-        topics.iter().copied().filter(|topic| !known.contains_key(*topic)).collect();
-    if !pending.is_empty() {
-        known.extend(sample_codecs(settings, &pending, deadline)?);
+    let mut codecs = configured_codecs(settings, topics, timeout)?;
+    let unconfigured: BTreeSet<&str> =
+        topics.iter().copied().filter(|topic| !codecs.contains_key(*topic)).collect();
+    if !unconfigured.is_empty() {
+        codecs.extend(sample_codecs(settings, &unconfigured, deadline)?);
     }
-    Ok(known)
+    Ok(codecs)
 }
 
 /// Returns the codecs set by `compression.type`. Skips topics whose configuration cannot be read.
@@ -95,56 +95,61 @@ fn sample_codecs(
     let reported = client
         .topic_metadata(MetadataScope::Known, remaining)
         .map_err(|error| error.fault_at(side, format!("brokers {}", settings.brokers())))?;
-    let mut readers: Vec<_> = topics
+    let mut samplers: Vec<_> = topics
         .iter()
         .zip(&handles)
         .map(|(name, handle)| TopicSampler::of(name, handle, side, &reported))
         .collect();
 
-    for reader in &mut readers {
-        for partition in reader.pending.clone() {
+    for sampler in &mut samplers {
+        for partition in sampler.pending.clone() {
             if let Err(error) =
-                queue.start(reader.handle, partition, OFFSET_TAIL_BASE - SAMPLE_OFFSETS)
+                queue.start(sampler.handle, partition, OFFSET_TAIL_BASE - SAMPLE_OFFSETS)
             {
-                reader.fault = Some(error.fetch_fault(side, reader.name, partition));
-                reader.pending.remove(&partition);
+                sampler.fault = Some(error.fetch_fault(side, sampler.name, partition));
+                sampler.pending.remove(&partition);
             }
         }
     }
 
-    while readers.iter().any(|reader| !reader.pending.is_empty()) && Instant::now() < deadline {
+    while samplers.iter().any(|sampler| !sampler.pending.is_empty()) && Instant::now() < deadline {
         queue.consume(POLL_MESSAGES, usize::MAX, Duration::from_millis(50), |message| {
-            let reader = message.topic_index().and_then(|index| readers.get_mut(index));
-            let Some((code, reader)) = message.event_code().zip(reader) else { return };
+            let sampler = message.topic_index().and_then(|index| samplers.get_mut(index));
+            let Some((code, sampler)) = message.event_code().zip(sampler) else { return };
             let partition = message.partition();
             if code != Code::PartitionEOF {
-                let fault = message.error(code).fetch_fault(side, reader.name, partition);
+                let fault = message.error(code).fetch_fault(side, sampler.name, partition);
+                let is_transient = fault.retry_class() != RetryClass::Permanent;
+                sampler.fault = Some(fault);
                 // librdkafka fetches again after a transient error.
-                if reader.fault.insert(fault).retry_class() != RetryClass::Permanent {
+                if is_transient {
                     return;
                 }
             }
-            reader.pending.remove(&partition);
-            reader.finished.insert(partition);
+            sampler.pending.remove(&partition);
+            sampler.finished.insert(partition);
         });
 
+        // One batch reveals the codec, so the topic's other partitions need not be read.
         let codecs = client.codecs();
-        for reader in readers.iter_mut().filter(|reader| codecs.contains_key(reader.name)) {
-            reader.finished.append(&mut reader.pending);
+        for sampler in samplers.iter_mut().filter(|sampler| codecs.contains_key(sampler.name)) {
+            sampler.finished.append(&mut sampler.pending);
         }
-        for reader in &mut readers {
-            reader.stop(&queue);
+        for sampler in &mut samplers {
+            sampler.stop_finished(&queue);
         }
     }
 
     let mut sampled = client.codecs();
-    let codecs = readers.into_iter().filter_map(|mut reader| {
-        let name = reader.name;
-        let timeout = (!reader.pending.is_empty())
+    let codecs = samplers.into_iter().filter_map(|mut sampler| {
+        let name = sampler.name;
+        let timeout = (!sampler.pending.is_empty())
             .then(|| Fault::new(side.busy(), format!("topic {name}"), "returned no batch in time"));
-        reader.finished.append(&mut reader.pending);
-        reader.stop(&queue);
-        let failure = reader.fault.or(timeout).map(Err);
+        sampler.finished.append(&mut sampler.pending);
+        sampler.stop_finished(&queue);
+        // An error is reported only if no codec was found. A topic with neither has no records, and
+        // is omitted.
+        let failure = sampler.fault.or(timeout).map(Err);
         Some((name.to_owned(), sampled.remove(name).map(Ok).or(failure)?))
     });
     Ok(codecs.collect())
@@ -177,7 +182,7 @@ impl<'a> TopicSampler<'a> {
         Self { name, handle, pending, finished: BTreeSet::new(), fault }
     }
 
-    fn stop(&mut self, queue: &ConsumerQueue) {
+    fn stop_finished(&mut self, queue: &ConsumerQueue) {
         while let Some(partition) = self.finished.pop_first() {
             queue.stop(self.handle, partition);
         }

@@ -244,9 +244,9 @@ impl KafkaSettings {
     /// Returns the maximum size of a batch before compression.
     #[must_use]
     pub fn batch_bytes(&self) -> u64 {
-        let own = self.property("batch.size");
+        let configured = self.property("batch.size");
         let default = self.default_batch_bytes.min(self.message_bytes());
-        own.unwrap_or(default).min(self.max_batch_bytes)
+        configured.unwrap_or(default).min(self.max_batch_bytes)
     }
 
     /// Returns `fetch.wait.max.ms` if the task sets it.
@@ -255,6 +255,8 @@ impl KafkaSettings {
         self.property("fetch.wait.max.ms").map(Duration::from_millis)
     }
 
+    /// Returns librdkafka's `message.max.bytes`: the task's record limit, within the range that
+    /// librdkafka accepts.
     fn message_bytes(&self) -> u64 {
         self.record_bytes.clamp(MIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES)
     }

@@ -48,6 +48,7 @@ pub fn try_brokers(endpoint: &KafkaEndpoint) -> Vec<HostTest> {
             })
             .collect();
 
+        // The first broker that has responded, and its cluster ID. All others must have that ID.
         let mut first = None;
         let mut tests = Vec::new();
         for (probe, broker) in probes.into_iter().zip(&endpoint.brokers) {
@@ -126,16 +127,16 @@ pub fn discover(endpoint: &KafkaEndpoint, timeout: Duration) -> Result<Discovery
             Err(error) if error.code == Code::UnsupportedFeature => break,
             Err(error) => return Err(error.fault(format!("brokers {}", settings.brokers()))),
         };
-        for (row, topic) in rows.iter_mut().filter_map(|row| {
-            let response = described.iter().find(|(name, _)| *name == row.name)?;
-            Some((row, response.1.as_ref().ok()?))
-        }) {
-            add_operations(row, topic);
+        for row in rows {
+            if let Some((_, Ok(topic))) = described.iter().find(|(name, _)| *name == row.name) {
+                add_operations(row, topic);
+            }
         }
     }
     Ok(Discovery { topics, truncated, ..Discovery::default() })
 }
 
+/// Sets the user's rights on a topic. An empty list means that the brokers do not report them.
 fn add_operations(row: &mut TopicRow, topic: &DescribedTopic) {
     if !topic.operations.is_empty() {
         let names = topic.operations.iter().map(|operation| operation.as_str().to_owned());

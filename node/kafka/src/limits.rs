@@ -63,8 +63,12 @@ impl SourceLimits {
     /// librdkafka lists every partition in each fetch, and brokers respond for each one even if it
     /// is idle. With thousands of partitions, fewer and larger fetches are cheaper.
     fn for_many() -> Self {
-        let few = Self::default();
-        Self { partition_bytes: few.fetch_bytes, fetch_wait: Duration::from_secs(4), ..few }
+        let defaults = Self::default();
+        Self {
+            partition_bytes: defaults.fetch_bytes,
+            fetch_wait: Duration::from_secs(4),
+            ..defaults
+        }
     }
 
     /// Adapts the limits to brokers that are `round_trip` away. librdkafka keeps one fetch per

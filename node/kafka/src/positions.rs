@@ -3,6 +3,9 @@
 //! A position record is written in the same transaction as the output that it covers. Readers
 //! continue to the high watermark: stopping at the last stable offset would miss a committed
 //! position that follows another shard's open transaction.
+//!
+//! A large position is split into [parts](PositionParts), which have keys of their own. A hint is
+//! the location of a position record that the coordinators know of.
 
 mod catalog;
 mod parts;
@@ -145,6 +148,7 @@ impl PositionsTopic {
         producer.init(timeout)?;
         let stored =
             self.scan(&[partition], IsolationLevel::Uncommitted, Instant::now() + timeout)?;
+        // The keys of the shard's parts and catalog records.
         let keys = stored
             .iter()
             .map(|record| record.key.as_str())
@@ -152,8 +156,8 @@ impl PositionsTopic {
         let topic = producer.topic(TOPIC);
         producer.begin()?;
         let last = stored.iter().find(|record| record.key == key);
-        for (key, value) in last.map(former_writer).unwrap_or_default() {
-            let key = Some(key.as_bytes());
+        for (former_key, value) in last.map(former_writer).unwrap_or_default() {
+            let key = Some(former_key.as_bytes());
             let record =
                 ProducerRecord { partition, key, value: Some(&value), ..ProducerRecord::default() };
             producer.send_waiting(&topic, &record, timeout)?;

@@ -51,6 +51,8 @@ fn remaining(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1))
 }
 
+/// Gathers the facts about the cluster and the named topics. The facts about transactions and the
+/// positions topic are not checked, and hold no error.
 fn inspect_until(settings: &KafkaSettings, names: &[&str], deadline: Instant) -> TargetPrecheck {
     let topics = match KafkaAdmin::new(settings) {
         Ok(topics) => topics,
@@ -66,8 +68,8 @@ fn inspect_until(settings: &KafkaSettings, names: &[&str], deadline: Instant) ->
         cluster,
         release: topics.release(),
         health: inspected.as_ref().map(health).unwrap_or_default(),
-        unreadable: inspected.iter().flat_map(|topics| unreadable(settings, topics)).collect(),
-        writable: writable(settings, names, inspected.as_ref()),
+        unreadable: inspected.iter().flat_map(|topics| read_denials(settings, topics)).collect(),
+        writable: check_all_writable(settings, names, inspected.as_ref()),
         topics: match inspected {
             Ok(inspected) => {
                 inspected.into_iter().map(|(name, result)| (name, facts(result))).collect()
@@ -116,7 +118,7 @@ fn facts(result: Result<Option<TopicDetails>, Fault>) -> Result<Option<TopicFact
     result.and_then(|topic| topic.map(TopicDetails::facts).transpose())
 }
 
-fn writable(
+fn check_all_writable(
     settings: &KafkaSettings,
     names: &[&str],
     inspected: Result<&TopicResults<TopicDetails>, &Fault>,
@@ -147,7 +149,9 @@ fn check_writable(
     }
 }
 
-fn unreadable(
+/// Returns the topics that the user may not read, each with the remedy. Omits a topic if the
+/// brokers do not report its authorized operations.
+fn read_denials(
     settings: &KafkaSettings,
     inspected: &TopicResults<TopicDetails>,
 ) -> Vec<(String, Remedy)> {

@@ -36,6 +36,8 @@ pub struct TlsSettings<'a> {
 }
 
 impl<'a> TlsSettings<'a> {
+    /// Returns `None` unless the listener uses TLS. [`add_tls`] always sets the identification
+    /// algorithm, so that property shows whether it does.
     pub(crate) fn of(properties: &'a SecretProperties) -> Option<Self> {
         let identification = value(properties, "ssl.endpoint.identification.algorithm")?;
         let [ca, cert, key] = ["ssl.ca.pem", "ssl.certificate.pem", "ssl.key.pem"]

@@ -38,7 +38,8 @@ pub struct SourceOutage {
     pub fault: Fault,
 }
 
-fn object(partition: &SourcePartition) -> String {
+/// Returns the name of a partition as the object of a [`Fault`].
+fn error_object(partition: &SourcePartition) -> String {
     format!("topic {}, partition {}", partition.topic, partition.partition)
 }
 

@@ -1,7 +1,7 @@
 //! Detects target topics that were deleted, recreated or repartitioned while a task runs.
 //!
 //! librdkafka keeps writing to a recreated topic without an error, so only the topic ID reveals the
-//! change.
+//! change. A pin is the ID and partition count that the task expects a topic to have.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +56,8 @@ impl TopicIdentityChecker {
         timeout: Duration,
     ) -> Result<bool, Fault> {
         let names: Vec<&str> = pins.iter().map(|pin| pin.name.as_str()).collect();
+        // A broker with stale metadata can omit a topic or its newest partitions, so ask again
+        // before reporting either.
         let results = self.topics.retry_if_stale(
             || self.topics.identify(&names, timeout),
             |results| {
@@ -117,6 +119,8 @@ impl TopicIdentityChecker {
     }
 }
 
+/// Returns whether the topic differs from its pin in a way that `policy` accepts. Fails if the
+/// topic is missing, or differs in another way.
 fn compare(
     pin: &IdentifiedTopic,
     current: Option<&IdentifiedTopic>,

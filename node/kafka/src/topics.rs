@@ -51,10 +51,12 @@ pub(crate) fn retry_if_stale<T>(
     let mut fetched = fetch()?;
     let mut attempts = 1;
     while attempts < STALE_ATTEMPTS && may_be_stale(&fetched) {
-        let starting = Instant::now() < startup_deadline && client.reports_no_topics();
+        let is_broker_starting = Instant::now() < startup_deadline && client.reports_no_topics();
         std::thread::sleep(STALE_RETRY_INTERVAL);
         fetched = fetch()?;
-        attempts += u32::from(!starting);
+        if !is_broker_starting {
+            attempts += 1;
+        }
     }
     Ok(fetched)
 }
@@ -233,6 +235,7 @@ impl KafkaAdmin {
     pub(crate) fn distant_link(&self, timeout: Duration) -> Option<DistantLink> {
         let round_trip =
             self.client.tcp_round_trip().filter(|round_trip| *round_trip >= FAR_ROUND_TRIP)?;
+        // The brokers send a source's records, and receive a target's records.
         let setting = match self.settings.side() {
             ClusterSide::Source => "socket.send.buffer.bytes",
             ClusterSide::Target | ClusterSide::Connection => "socket.receive.buffer.bytes",
@@ -289,23 +292,25 @@ impl KafkaAdmin {
         timeout: Duration,
     ) -> Result<TopicResults<TopicFacts>, Fault> {
         let mut results = BTreeMap::new();
-        let mut unknown = Vec::new();
+        let mut without_facts = Vec::new();
         for (name, described) in self.descriptions(names, timeout)? {
             if let Ok(Some(topic)) = &described
                 && let Some(facts) = self.known_facts(topic)
             {
                 results.insert(name, Ok(Some(facts.clone())));
             } else {
-                unknown.push((name, described));
+                without_facts.push((name, described));
             }
         }
-        for (name, details) in self.add_configs(unknown, timeout)? {
+        for (name, details) in self.add_configs(without_facts, timeout)? {
             results
                 .insert(name, details.and_then(|topic| topic.map(TopicDetails::facts).transpose()));
         }
         Ok(names.iter().filter_map(|name| results.remove_entry(*name)).collect())
     }
 
+    /// Returns the facts that [`Self::with_known_topics`] has stored for a topic, if they still
+    /// apply. Without a topic ID, a recreated topic could not be recognized, so they never apply.
     fn known_facts(&self, topic: &DescribedTopic) -> Option<&TopicFacts> {
         self.known_topics.get(&topic.name).filter(|known| {
             known.id != TopicId::UNKNOWN
@@ -363,7 +368,10 @@ impl KafkaAdmin {
         tracing::info!(first = missing[0], count = missing.len(), replicas, "created topics");
         let created = describe_created(timeout, || self.describe(&missing, timeout))?;
         let mut created: BTreeMap<_, _> = created.into_iter().collect();
-        let all = fetched.into_iter().map(|old| created.remove_entry(&old.0).unwrap_or(old));
+        let all = fetched.into_iter().map(|(name, before_creation)| {
+            let result = created.remove(&name).unwrap_or(before_creation);
+            (name, result)
+        });
         Ok(all.collect())
     }
 
@@ -394,6 +402,7 @@ impl KafkaAdmin {
         Ok(details.collect())
     }
 
+    /// Returns the metadata and authorized operations of each topic, without its configuration.
     pub(crate) fn descriptions(
         &self,
         names: &[&str],
@@ -485,6 +494,7 @@ fn number<T: std::str::FromStr>(config: &TopicConfig, key: &str) -> Option<T> {
     config.get(key)?.parse().ok()
 }
 
+/// Converts a number of partitions, replicas or brokers to `u32`, saturating.
 pub(crate) fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -39,6 +39,7 @@ struct State<T> {
     /// The latest credential, or the latest error if no valid credential is left.
     result: Result<ExpiringCredential<T>, Fault>,
     requested_at: SystemTime,
+    /// When the next request is due. Until then, callers get `result`.
     due_at: SystemTime,
 }
 
@@ -69,14 +70,16 @@ impl<K: PartialEq, T: Clone> CredentialCache<K, T> {
         request: impl FnOnce() -> Result<ExpiringCredential<T>, Fault>,
     ) -> Result<ExpiringCredential<T>, Fault> {
         let entry = self.entry(key, now());
-        let valid = || {
+        let valid_credential = || {
             lock(&entry.state)
                 .clone()?
                 .result
                 .ok()
                 .filter(|credential| credential.expires_at > now())
         };
-        let _request = match (entry.request.try_lock(), valid()) {
+        // While another thread renews the credential, use the current one. Wait for that thread
+        // only if there is no valid credential.
+        let _request = match (entry.request.try_lock(), valid_credential()) {
             (Ok(guard), _) => guard,
             (Err(_), Some(credential)) => return Ok(credential),
             (Err(_), None) => lock(&entry.request),
@@ -87,21 +90,24 @@ impl<K: PartialEq, T: Clone> CredentialCache<K, T> {
 
         let result = request();
         let requested_at = now();
-        let left = |credential: &ExpiringCredential<T>| {
+        let time_left = |credential: &ExpiringCredential<T>| {
             credential.expires_at.duration_since(requested_at).unwrap_or_default()
         };
-        let (result, wait) = match (result, valid()) {
+        // `wait` is the time until the next request. After a failed renewal, it shrinks as the
+        // expiry nears, and never extends past the expiry.
+        let (result, wait) = match (result, valid_credential()) {
             (Ok(credential), _) => {
-                let wait = left(&credential) / 2;
+                let wait = time_left(&credential) / 2;
                 (Ok(credential), wait)
             }
             (Err(fault), Some(credential)) => {
                 tracing::warn!(
-                    seconds_left = left(&credential).as_secs(),
+                    seconds_left = time_left(&credential).as_secs(),
                     "cannot renew a credential: {fault}"
                 );
-                let wait =
-                    (left(&credential) / 4).clamp(RETRY_MIN, RETRY_MAX).min(left(&credential));
+                let wait = (time_left(&credential) / 4)
+                    .clamp(RETRY_MIN, RETRY_MAX)
+                    .min(time_left(&credential));
                 (Ok(credential), wait)
             }
             (Err(fault), None) => (Err(fault), RETRY_MIN),
@@ -121,6 +127,8 @@ impl<K: PartialEq, T: Clone> CredentialCache<K, T> {
         }
     }
 
+    /// Returns the entry for `key`. Before it adds a new entry, removes those that are no longer in
+    /// use.
     fn entry(&self, key: K, now: SystemTime) -> Arc<Entry<T>> {
         let mut entries = lock(&self.entries);
         if let Some((_, entry)) = entries.iter().find(|(other, _)| *other == key) {

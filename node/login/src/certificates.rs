@@ -62,6 +62,8 @@ impl ResolvedCertificates {
 }
 
 impl Part {
+    /// Resolves a secret. If it is a key store, extracts this part as PEM. Any other content is
+    /// returned as text.
     fn read(
         self,
         reference: &Option<SecretRef>,

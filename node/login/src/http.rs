@@ -27,13 +27,13 @@ pub fn client(
             .remedy("provide it in PEM format without a passphrase, or as a Java key store")
     };
     let roots = match &certificates.ca {
-        Some(ca) => chain(ca).ok_or_else(|| invalid("ca"))?,
+        Some(ca) => parse_certificates(ca).ok_or_else(|| invalid("ca"))?,
         None => default_roots(),
     };
     let mut tls = TlsConfig::builder().root_certs(RootCerts::from(roots));
     if let Some((cert, key)) = certificates.cert.as_ref().zip(certificates.key.as_ref()) {
         let key = PrivateKey::from_pem(key.expose().as_bytes()).map_err(|_| invalid("key"))?;
-        let chain = chain(cert).ok_or_else(|| invalid("cert"))?;
+        let chain = parse_certificates(cert).ok_or_else(|| invalid("cert"))?;
         tls = tls.client_cert(Some(ClientCert::new_with_certs(&chain, key)));
     }
     Ok(Agent::config_builder()
@@ -50,7 +50,8 @@ fn default_roots() -> Vec<Certificate<'static>> {
     roots.iter().map(|der| Certificate::from_der(der).to_owned()).collect()
 }
 
-fn chain(pem: &Secret) -> Option<Vec<Certificate<'static>>> {
+/// Returns the certificates in a PEM text, or `None` if it has no valid one.
+fn parse_certificates(pem: &Secret) -> Option<Vec<Certificate<'static>>> {
     let certificates = parse_pem(pem.expose().as_bytes()).filter_map(|item| match item {
         Ok(PemItem::Certificate(certificate)) => Some(certificate),
         _ => None,

@@ -67,8 +67,9 @@ impl<'a> JavaKeyStore<'a> {
             Self::Jks(bytes) => {
                 let JksEntries { trusted, encrypted } =
                     jks_entries(bytes).map_err(|_| KeyStoreProblem::Unreadable)?;
-                let own = encrypted.into_iter().filter_map(|key| key.chain.into_iter().next());
-                trusted.into_iter().chain(own).collect()
+                let key_certificates =
+                    encrypted.into_iter().filter_map(|key| key.chain.into_iter().next());
+                trusted.into_iter().chain(key_certificates).collect()
             }
             Self::Pkcs12(bytes) => {
                 let Pkcs12Archive { certs, keys, .. } =

@@ -38,7 +38,7 @@ static TOKENS: CredentialCache<(OAuth, Secret), Secret> = CredentialCache::empty
 /// unusable, and `NodeState` if a secret is missing.
 pub fn token(settings: &OAuth) -> Result<LoginToken, Fault> {
     match settings {
-        OAuth { token: Some(reference), .. } => provided(reference),
+        OAuth { token: Some(reference), .. } => token_from_secret(reference),
         OAuth {
             token_url: Some(url), client_id: Some(id), client_secret: Some(secret), ..
         } if OAuth::is_private(url) => {
@@ -55,8 +55,8 @@ pub fn report_rejection(settings: &OAuth) {
     TOKENS.renew_early(|(other, _)| other == settings);
 }
 
-fn provided(reference: &SecretRef) -> Result<LoginToken, Fault> {
-    checked(resolve(reference)?.expose().trim(), None, LIFETIME_MAX).map_err(|problem| {
+fn token_from_secret(reference: &SecretRef) -> Result<LoginToken, Fault> {
+    validate_token(resolve(reference)?.expose().trim(), None, LIFETIME_MAX).map_err(|problem| {
         Fault::new(FaultKind::TargetLogin, format!("the token in {reference:?}"), problem)
             .remedy("replace it, and check the program that renews it")
     })
@@ -77,6 +77,8 @@ fn request(settings: &OAuth, url: &str, id: &str, secret: &Secret) -> Result<Log
     };
 
     let mut config = http::client(&ResolvedCertificates::of_oauth(settings)?, "oauth")?;
+    // `token` accepts `http:` only for this machine. A proxy would receive the client secret
+    // unencrypted.
     if url.starts_with("http:") {
         config = config.proxy(None);
     }
@@ -106,7 +108,7 @@ fn request(settings: &OAuth, url: &str, id: &str, secret: &Secret) -> Result<Log
         (200, Some(token), _) => {
             let expires_at =
                 seconds(&body["expires_in"]).map(|lifetime| sent_at + lifetime.min(LIFETIME_MAX));
-            checked(token, expires_at, DEFAULT_LIFETIME).map_err(|problem| {
+            validate_token(token, expires_at, DEFAULT_LIFETIME).map_err(|problem| {
                 refused(
                     format!("returned a token that {problem}"),
                     "check the clocks of the node and the endpoint, and oauth.tokenUrl",
@@ -126,7 +128,7 @@ fn request(settings: &OAuth, url: &str, id: &str, secret: &Secret) -> Result<Log
 
 /// Validates a token and determines its expiry: the earlier of `stated` and a JWT's `exp`, or else
 /// `fallback` from now.
-fn checked(
+fn validate_token(
     token: &str,
     stated: Option<SystemTime>,
     fallback: Duration,

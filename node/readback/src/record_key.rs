@@ -24,6 +24,8 @@ impl WantedKey {
     }
 
     fn matches_json(&self, key: &Value) -> bool {
+        // With schemas enabled, Kafka Connect's JSON converter wraps a key in `schema` and
+        // `payload`.
         let key = match key.get("payload") {
             Some(payload) if key.get("schema").is_some() => payload,
             _ => key,

@@ -61,6 +61,7 @@ impl<T> RecordMerge<T> {
         Some(entry)
     }
 
+    /// Returns the element of `heads` for a partition, or `None` if the partition has no entry.
     fn head(&self, partition: usize) -> Option<(i64, usize, i64)> {
         let (_, first) =
             self.entries.range((partition, i64::MIN)..=(partition, i64::MAX)).next()?;

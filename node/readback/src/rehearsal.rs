@@ -4,6 +4,9 @@
 //! difference only if its side has matched records both before and after it. Neither side writes
 //! its partitions at the same instant, so only matches that are settled on both sides count for
 //! that.
+//!
+//! A side is production or the rehearsal, and a pair is one record of each side for the same
+//! change. [`HashedRecord::is_settled`] defines when a record is settled.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::time::Duration;
@@ -72,7 +75,7 @@ pub enum DifferenceKind {
 pub struct RehearsalDifference {
     /// What differs.
     pub kind: DifferenceKind,
-    /// The indexes of the samples of production and of the rehearsal.
+    /// The index of the production record and that of the rehearsal record, in this order.
     pub samples: [Option<usize>; 2],
 }
 
@@ -94,24 +97,28 @@ pub struct RehearsalOutcome {
     pub overdue_topics: BTreeSet<usize>,
 }
 
-/// A group of samples whose positions can be compared with each other.
+/// A group of records whose positions can be compared with each other.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Sequence {
-    /// All samples that have an LSN, in the order of their commits.
+    /// All records that have an LSN, in the order of their commits.
     Wal,
-    /// The samples of one partition that have no LSN, in the order of their offsets.
+    /// The records of one partition that have no LSN, in the order of their offsets.
     Partition { topic: usize, partition: u32 },
 }
 
-/// What two samples must have in common to form a pair.
+/// What two records must have in common to form a pair.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Criterion {
-    /// The key and the value, if no other sample of either side has the same combination. For
-    /// samples without an LSN, only these pairs determine the `Extent`.
+    /// The key and the value, if no other record of either side has the same combination. For
+    /// records without an LSN, only these pairs determine the `Extent`.
     Unique,
+    /// The key and the value.
     Content,
+    /// The value.
     Value,
+    /// The key.
     Key,
+    /// Only the LSN.
     Lsn,
 }
 
@@ -120,7 +127,7 @@ impl Criterion {
         [Self::Unique, Self::Content, Self::Value, Self::Key, Self::Lsn];
 }
 
-/// Where a sample's counterpart must be: at the same LSN or, if the sample has no LSN, in the same
+/// Where a record's counterpart must be: at the same LSN or, if the record has no LSN, in the same
 /// topic.
 #[derive(PartialEq, Eq, Hash)]
 enum Scope {
@@ -128,7 +135,7 @@ enum Scope {
     Topic(usize),
 }
 
-/// The parts of a sample that a [`Criterion`] compares. A hash that it ignores is `None`.
+/// The parts of a record that a [`Criterion`] compares. A hash that it ignores is `None`.
 #[derive(PartialEq, Eq, Hash)]
 struct Signature {
     scope: Scope,
@@ -137,7 +144,7 @@ struct Signature {
     is_tombstone: bool,
 }
 
-/// The indexes of two samples of the same change.
+/// The indexes of two records of the same change.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Pair {
     production: usize,
@@ -145,7 +152,7 @@ struct Pair {
 }
 
 impl HashedRecord {
-    /// Returns the parts of the sample that `criterion` compares, or `None` if the sample lacks one
+    /// Returns the parts of the record that `criterion` compares, or `None` if the record lacks one
     /// of them.
     fn signature(&self, criterion: Criterion) -> Option<Signature> {
         let scope = match self.lsn {
@@ -172,7 +179,7 @@ impl HashedRecord {
         }
     }
 
-    /// The sample's position in its [`Sequence`], if that is known.
+    /// The record's position in its [`Sequence`], if that is known.
     fn position(&self) -> Option<u64> {
         match self.sequence() {
             Sequence::Wal => self.previous_commit,
@@ -187,116 +194,133 @@ struct Extent {
     last: u64,
 }
 
-/// The samples of production or of the rehearsal.
+/// The records of production or of the rehearsal.
 struct Side<'a> {
-    samples: &'a [HashedRecord],
+    records: &'a [HashedRecord],
     is_paired: Vec<bool>,
     extents: HashMap<Sequence, Extent>,
 }
 
 impl<'a> Side<'a> {
-    fn new(samples: &'a [HashedRecord]) -> Self {
-        Self { samples, is_paired: vec![false; samples.len()], extents: HashMap::new() }
+    fn new(records: &'a [HashedRecord]) -> Self {
+        Self { records, is_paired: vec![false; records.len()], extents: HashMap::new() }
     }
 
-    /// Whether `sample` is settled and lies between two pairs, so that it must have a counterpart.
-    fn is_inside(&self, sample: &HashedRecord) -> bool {
-        let Some(position) = sample.position() else { return false };
-        let Some(extent) = self.extents.get(&sample.sequence()) else { return false };
-        sample.is_settled && extent.first < position && position < extent.last
+    /// Whether `record` is settled and lies between two pairs, so that it must have a counterpart.
+    fn is_inside(&self, record: &HashedRecord) -> bool {
+        let Some(position) = record.position() else { return false };
+        let Some(extent) = self.extents.get(&record.sequence()) else { return false };
+        record.is_settled && extent.first < position && position < extent.last
     }
 
     fn unpaired(&self) -> impl Iterator<Item = (usize, &'a HashedRecord)> {
-        self.samples.iter().enumerate().filter(|(index, _)| !self.is_paired[*index])
+        self.records.iter().enumerate().filter(|(index, _)| !self.is_paired[*index])
     }
 
-    /// Returns the unpaired samples by signature, those inside the extent first.
+    /// Returns the indexes of the unpaired records that `criterion` may pair, by signature. The
+    /// records inside the extent come first, because only they count as differences if they stay
+    /// unpaired.
     fn candidates(&self, criterion: Criterion) -> HashMap<Signature, VecDeque<usize>> {
         let (inside, outside): (Vec<_>, Vec<_>) =
-            self.unpaired().partition(|(_, sample)| self.is_inside(sample));
-        let outside = outside.into_iter().filter(|(_, sample)| match criterion {
+            self.unpaired().partition(|(_, record)| self.is_inside(record));
+        // A record outside the extent need not have a counterpart. A criterion that ignores the key
+        // or the value could pair it with another change, and so report a false difference. Such a
+        // criterion therefore needs an LSN that identifies the change, and a settled record, whose
+        // counterpart the other side has had time to write.
+        let outside = outside.into_iter().filter(|(_, record)| match criterion {
             Criterion::Unique | Criterion::Content => true,
-            _ => sample.is_settled && sample.lsn.is_some(),
+            Criterion::Value | Criterion::Key | Criterion::Lsn => {
+                record.is_settled && record.lsn.is_some()
+            }
         });
 
         let mut candidates = HashMap::<_, VecDeque<_>>::new();
-        for (index, sample) in inside.into_iter().chain(outside) {
-            if let Some(signature) = sample.signature(criterion) {
+        for (index, record) in inside.into_iter().chain(outside) {
+            if let Some(signature) = record.signature(criterion) {
                 candidates.entry(signature).or_default().push_back(index);
             }
         }
         candidates
     }
 
-    fn pair(&mut self, index: usize, criterion: Criterion, is_settled: bool) {
+    /// Notes that a record has a counterpart. `is_settled` says whether both records are settled.
+    ///
+    /// A settled pair widens the extent if it is certain to be one change. Without an LSN, that
+    /// needs unique contents, because an older change can have the same key and value.
+    fn mark_paired(&mut self, index: usize, criterion: Criterion, is_settled: bool) {
         self.is_paired[index] = true;
 
-        let sample = &self.samples[index];
-        let is_certain = sample.lsn.is_some() || criterion == Criterion::Unique;
+        let record = &self.records[index];
+        let is_certain = record.lsn.is_some() || criterion == Criterion::Unique;
         if is_certain
             && is_settled
-            && let Some(position) = sample.position()
+            && let Some(position) = record.position()
         {
             let only_this = Extent { first: position, last: position };
-            let extent = self.extents.entry(sample.sequence()).or_insert(only_this);
+            let extent = self.extents.entry(record.sequence()).or_insert(only_this);
             extent.first = extent.first.min(position);
             extent.last = extent.last.max(position);
         }
     }
 }
 
-/// Compares the samples of production with those of the rehearsal, as they were at `now`.
+/// Compares the records of production with those of the rehearsal, as they were at `now`.
 #[must_use]
 pub fn compare(
     production: &[HashedRecord],
     rehearsal: &[HashedRecord],
     now: WallTime,
 ) -> RehearsalOutcome {
-    let mut theirs = Side::new(production);
-    let mut ours = Side::new(rehearsal);
+    let mut production = Side::new(production);
+    let mut rehearsal = Side::new(rehearsal);
     let mut pairs = Vec::new();
     for criterion in Criterion::STRICTEST_FIRST {
-        pairs.extend(pair_by(criterion, &mut theirs, &mut ours));
+        pairs.extend(pair_by(criterion, &mut production, &mut rehearsal));
     }
     pairs.sort_unstable();
 
     let mut outcome = RehearsalOutcome::default();
     for pair in &pairs {
-        outcome.add_pair(pair, &production[pair.production], &rehearsal[pair.rehearsal]);
+        outcome.add_pair(
+            pair,
+            &production.records[pair.production],
+            &rehearsal.records[pair.rehearsal],
+        );
     }
-    outcome.add_missing(&theirs, &pairs, now);
-    outcome.add_extra(&ours);
+    outcome.add_missing(&production, &pairs, now);
+    outcome.add_extra(&rehearsal);
     outcome
 }
 
-/// Pairs the samples that are still unpaired and agree in `criterion`.
-fn pair_by(criterion: Criterion, theirs: &mut Side<'_>, ours: &mut Side<'_>) -> Vec<Pair> {
+/// Pairs the records that are still unpaired and agree in `criterion`.
+fn pair_by(criterion: Criterion, production: &mut Side<'_>, rehearsal: &mut Side<'_>) -> Vec<Pair> {
     let mut pairs = Vec::new();
-    let mut their_candidates = theirs.candidates(criterion);
-    for (signature, our_indexes) in ours.candidates(criterion) {
-        let their_indexes = their_candidates.remove(&signature).unwrap_or_default();
-        let is_unique = their_indexes.len() == 1 && our_indexes.len() == 1;
+    let mut production_candidates = production.candidates(criterion);
+    for (signature, rehearsal_indexes) in rehearsal.candidates(criterion) {
+        let production_indexes = production_candidates.remove(&signature).unwrap_or_default();
+        let is_unique = production_indexes.len() == 1 && rehearsal_indexes.len() == 1;
         if criterion == Criterion::Unique && !is_unique {
             continue;
         }
 
-        for (production, rehearsal) in their_indexes.into_iter().zip(our_indexes) {
-            let is_settled =
-                theirs.samples[production].is_settled && ours.samples[rehearsal].is_settled;
-            theirs.pair(production, criterion, is_settled);
-            ours.pair(rehearsal, criterion, is_settled);
-            pairs.push(Pair { production, rehearsal });
+        let indexes = production_indexes.into_iter().zip(rehearsal_indexes);
+        for (production_index, rehearsal_index) in indexes {
+            let is_settled = production.records[production_index].is_settled
+                && rehearsal.records[rehearsal_index].is_settled;
+            production.mark_paired(production_index, criterion, is_settled);
+            rehearsal.mark_paired(rehearsal_index, criterion, is_settled);
+            pairs.push(Pair { production: production_index, rehearsal: rehearsal_index });
         }
     }
     pairs
 }
 
 impl RehearsalOutcome {
-    fn add_pair(&mut self, pair: &Pair, theirs: &HashedRecord, ours: &HashedRecord) {
+    fn add_pair(&mut self, pair: &Pair, production: &HashedRecord, rehearsal: &HashedRecord) {
         self.common += 1;
-        self.topics.insert(ours.topic);
+        self.topics.insert(rehearsal.topic);
 
-        let kinds = differences(theirs, ours);
+        let kinds = differences(production, rehearsal);
         if kinds.is_empty() {
             self.equal += 1;
         }
@@ -305,39 +329,43 @@ impl RehearsalOutcome {
             .extend(kinds.into_iter().map(|kind| RehearsalDifference { kind, samples }));
     }
 
-    /// Accounts for the samples that only production has.
+    /// Accounts for the records that only production has.
     fn add_missing(&mut self, production: &Side<'_>, pairs: &[Pair], now: WallTime) {
-        let paired = || pairs.iter().map(|pair| &production.samples[pair.production]);
+        let paired = || pairs.iter().map(|pair| &production.records[pair.production]);
         let paired_changes: HashSet<_> = paired()
-            .filter(|sample| sample.lsn.is_some())
-            .map(|sample| sample.signature(Criterion::Content))
+            .filter(|record| record.lsn.is_some())
+            .map(|record| record.signature(Criterion::Content))
             .collect();
-        let overdue = match paired().map(|sample| WallTime::from_millis(sample.timestamp)).min() {
-            Some(first) => (first + START_SPREAD).as_millis()..(now - LAG_MAX).as_millis(),
-            None => 0..0,
-        };
+        // The rehearsal should have written a production record if it had started on all partitions
+        // by the record's timestamp, and has since had time to catch up. The earliest pair shows
+        // when the rehearsal started.
+        let overdue_timestamps =
+            match paired().map(|record| WallTime::from_millis(record.timestamp)).min() {
+                Some(first) => (first + START_SPREAD).as_millis()..(now - LAG_MAX).as_millis(),
+                None => 0..0,
+            };
 
-        for (index, sample) in production.unpaired() {
-            if paired_changes.contains(&sample.signature(Criterion::Content)) {
+        for (index, record) in production.unpaired() {
+            if paired_changes.contains(&record.signature(Criterion::Content)) {
                 // Debezium repeats records after a restart.
                 self.uncompared += 1;
-            } else if production.is_inside(sample) {
+            } else if production.is_inside(record) {
                 let samples = [Some(index), None];
                 self.differences
                     .push(RehearsalDifference { kind: DifferenceKind::Missing, samples });
             } else {
                 self.uncompared += 1;
-                if overdue.contains(&sample.timestamp) {
-                    self.overdue_topics.insert(sample.topic);
+                if overdue_timestamps.contains(&record.timestamp) {
+                    self.overdue_topics.insert(record.topic);
                 }
             }
         }
     }
 
-    /// Accounts for the samples that only the rehearsal has.
+    /// Accounts for the records that only the rehearsal has.
     fn add_extra(&mut self, rehearsal: &Side<'_>) {
-        for (index, sample) in rehearsal.unpaired() {
-            if rehearsal.is_inside(sample) {
+        for (index, record) in rehearsal.unpaired() {
+            if rehearsal.is_inside(record) {
                 let samples = [None, Some(index)];
                 self.differences.push(RehearsalDifference { kind: DifferenceKind::Extra, samples });
             } else {
@@ -347,14 +375,14 @@ impl RehearsalOutcome {
     }
 }
 
-fn differences(theirs: &HashedRecord, ours: &HashedRecord) -> Vec<DifferenceKind> {
-    let has_moved = ours.placement.is_some_and(|partition| partition != theirs.partition);
+fn differences(production: &HashedRecord, rehearsal: &HashedRecord) -> Vec<DifferenceKind> {
+    let has_moved = rehearsal.placement.is_some_and(|partition| partition != production.partition);
     let kinds = [
-        (theirs.topic != ours.topic, DifferenceKind::Topic),
-        (theirs.topic == ours.topic && has_moved, DifferenceKind::Partition),
-        (theirs.key != ours.key, DifferenceKind::Key),
-        (theirs.headers != ours.headers, DifferenceKind::Headers),
-        (theirs.value != ours.value, DifferenceKind::Value),
+        (production.topic != rehearsal.topic, DifferenceKind::Topic),
+        (production.topic == rehearsal.topic && has_moved, DifferenceKind::Partition),
+        (production.key != rehearsal.key, DifferenceKind::Key),
+        (production.headers != rehearsal.headers, DifferenceKind::Headers),
+        (production.value != rehearsal.value, DifferenceKind::Value),
     ];
     kinds.into_iter().filter_map(|(differs, kind)| differs.then_some(kind)).collect()
 }
@@ -367,8 +395,8 @@ mod tests {
     use super::*;
 
     /// One record for each of these changes, with or without its position.
-    fn samples(changes: Range<u64>, has_lsn: bool) -> Vec<HashedRecord> {
-        let sample = |change: u64| HashedRecord {
+    fn records(changes: Range<u64>, has_lsn: bool) -> Vec<HashedRecord> {
+        let record = |change: u64| HashedRecord {
             offset: change.cast_signed(),
             timestamp: change.cast_signed() * 1_000,
             placement: Some(0),
@@ -379,7 +407,7 @@ mod tests {
             is_settled: true,
             ..HashedRecord::default()
         };
-        changes.map(sample).collect()
+        changes.map(record).collect()
     }
 
     fn kinds(production: &[HashedRecord], rehearsal: &[HashedRecord]) -> Vec<Kind> {
@@ -394,7 +422,7 @@ mod tests {
     fn records_before_and_after_the_common_ones_are_no_difference() {
         for has_lsn in [true, false] {
             let outcome =
-                compare(&samples(0..15, has_lsn), &samples(10..30, has_lsn), WallTime::default());
+                compare(&records(0..15, has_lsn), &records(10..30, has_lsn), WallTime::default());
             assert_eq!((outcome.common, outcome.equal, outcome.uncompared), (5, 5, 25));
             assert_eq!(outcome.differences, []);
         }
@@ -410,7 +438,7 @@ mod tests {
             (|it| it.value = Some(99), Kind::Value),
         ];
         for has_lsn in [true, false] {
-            let all = samples(0..9, has_lsn);
+            let all = records(0..9, has_lsn);
             for (change, kind) in changes {
                 let mut changed = all.clone();
                 change(&mut changed[4]);
@@ -425,14 +453,14 @@ mod tests {
 
     #[test]
     fn change_is_recognized_by_its_lsn_alone() {
-        let production = samples(0..1, true);
+        let production = records(0..1, true);
         let other = HashedRecord { topic: 1, key: 99, value: Some(99), ..production[0].clone() };
         assert_eq!(kinds(&production, &[other]), [Kind::Topic, Kind::Key, Kind::Value]);
     }
 
     #[test]
     fn record_that_the_other_side_may_still_write_is_no_difference() {
-        let (mut production, mut rehearsal) = (samples(0..9, true), samples(0..9, true));
+        let (mut production, mut rehearsal) = (records(0..9, true), records(0..9, true));
         production[7].is_settled = false;
         rehearsal.remove(7);
         assert_eq!(kinds(&production, &rehearsal), []);
@@ -440,8 +468,8 @@ mod tests {
 
     #[test]
     fn lagging_side_may_write_its_partitions_out_of_order() {
-        let all = samples(0..20, true);
-        let mut lagging = samples(0..9, true);
+        let all = records(0..20, true);
+        let mut lagging = records(0..9, true);
         lagging.remove(7);
         lagging[7].is_settled = false;
         assert_eq!(kinds(&lagging, &all), []);
@@ -450,9 +478,9 @@ mod tests {
 
     #[test]
     fn older_record_with_the_same_content_does_not_widen_the_comparison() {
-        let mut production = samples(0..20, false);
+        let mut production = records(0..20, false);
         (production[0].key, production[0].value) = (production[15].key, production[15].value);
-        assert_eq!(kinds(&production, &samples(10..20, false)), []);
+        assert_eq!(kinds(&production, &records(10..20, false)), []);
     }
 
     #[test]
@@ -463,7 +491,7 @@ mod tests {
                 .into_iter()
                 .collect::<Vec<_>>()
         };
-        let all = samples(0..100, false);
+        let all = records(0..100, false);
         assert_eq!(overdue(&all, &all[20..90]), [0; 0]);
         assert_eq!(overdue(&all, &all[20..50]), [0]);
         let other = HashedRecord { topic: 1, ..all[50].clone() };
@@ -472,7 +500,7 @@ mod tests {
 
     #[test]
     fn records_that_debezium_repeats_are_no_difference() {
-        let production = [samples(0..6, true), samples(3..9, true)].concat();
-        assert_eq!(kinds(&production, &samples(0..9, true)), []);
+        let production = [records(0..6, true), records(3..9, true)].concat();
+        assert_eq!(kinds(&production, &records(0..9, true)), []);
     }
 }

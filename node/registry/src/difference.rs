@@ -10,7 +10,7 @@ const LISTED_MAX: usize = 10;
 pub(crate) fn describe(old: &str, new: &str) -> Option<String> {
     let [old, new] = [old, new].map(|schema| {
         let mut fields = BTreeMap::new();
-        collect(&mut serde_json::from_str(schema).unwrap_or_default(), &mut fields);
+        extract_fields(&mut serde_json::from_str(schema).unwrap_or_default(), &mut fields);
         fields
     });
     let removed =
@@ -25,16 +25,18 @@ pub(crate) fn describe(old: &str, new: &str) -> Option<String> {
 }
 
 /// Moves the fields of all records into `fields`, by record and name. In `schema`, each record is
-/// replaced by its name.
-fn collect(schema: &mut Value, fields: &mut BTreeMap<(String, String), Value>) {
+/// replaced by its name, so that a change in a nested record does not also change the outer field.
+fn extract_fields(schema: &mut Value, fields: &mut BTreeMap<(String, String), Value>) {
     match schema {
-        Value::Array(items) => items.iter_mut().for_each(|item| collect(item, fields)),
+        Value::Array(items) => items.iter_mut().for_each(|item| extract_fields(item, fields)),
         Value::Object(keys) => {
-            keys.values_mut().for_each(|value| collect(value, fields));
-            if let Some(Value::Array(own)) = keys.remove("fields") {
+            keys.values_mut().for_each(|value| extract_fields(value, fields));
+            if let Some(Value::Array(record_fields)) = keys.remove("fields") {
                 let record = name_of(schema);
                 fields.extend(
-                    own.into_iter().map(|field| ((record.clone(), name_of(&field)), field)),
+                    record_fields
+                        .into_iter()
+                        .map(|field| ((record.clone(), name_of(&field)), field)),
                 );
                 *schema = record.into();
             }

@@ -69,6 +69,9 @@ impl RegistryHttp {
         self.request(if body.is_some() { "POST" } else { "GET" }, path, body)
     }
 
+    /// Tries the registry's URLs in order, and returns the first response that is not a temporary
+    /// failure. Status 501 is returned too, because it means that the registry lacks a feature.
+    /// Status 401 fails at once.
     pub(crate) fn request(
         &self,
         method: &str,

@@ -38,6 +38,7 @@ const SCHEMA_TOO_LARGE: u32 = 42_209;
 #[derive(Clone, Debug)]
 pub struct RegistryClient {
     http: RegistryHttp,
+    /// Whether [`Self::id`] registers a schema that the registry lacks.
     registers: bool,
 }
 

@@ -95,8 +95,17 @@ impl RegistryClient {
         }
     }
 
-    /// Returns the version numbers of a subject, with or without the soft-deleted ones.
-    pub(crate) fn versions(&self, subject: &str, deleted: bool) -> Result<BTreeSet<i32>, Fault> {
+    /// Returns the version numbers of a subject, including the soft-deleted ones.
+    pub(crate) fn all_versions(&self, subject: &str) -> Result<BTreeSet<i32>, Fault> {
+        self.versions(subject, true)
+    }
+
+    /// Returns the version numbers of a subject that are not soft-deleted.
+    pub(crate) fn live_versions(&self, subject: &str) -> Result<BTreeSet<i32>, Fault> {
+        self.versions(subject, false)
+    }
+
+    fn versions(&self, subject: &str, deleted: bool) -> Result<BTreeSet<i32>, Fault> {
         let path = format!("/subjects/{}/versions?deleted={deleted}", escaped(subject));
         Ok(self.get(&path)?.unwrap_or_default())
     }
@@ -133,7 +142,7 @@ impl RegistryClient {
         if [400, 422].contains(&response.status) {
             return Ok(None);
         }
-        Ok(self.optional::<SchemaWithId>(&response)?.map(|found| found.id))
+        Ok(self.parse_if_found::<SchemaWithId>(&response)?.map(|found| found.id))
     }
 
     /// Returns the mode that applies to a subject, or `None` if the registry has no modes.
@@ -152,7 +161,7 @@ impl RegistryClient {
     pub(crate) fn set_mode(&self, subject: &str, mode: &str) -> Result<(), Fault> {
         let path = format!("/mode/{}?force=true", escaped(subject));
         let response = self.http.request("PUT", &path, Some(&json!({"mode": mode}).to_string()))?;
-        self.accepted(&response, &format!("put subject {subject} into the mode {mode}"))
+        self.check_accepted(&response, &format!("put subject {subject} into the mode {mode}"))
     }
 
     /// Returns the compatibility level that applies to a subject: its own, or else the registry's.
@@ -170,7 +179,7 @@ impl RegistryClient {
         let path = format!("/config/{}", escaped(subject));
         let body = json!({"compatibility": level}).to_string();
         let response = self.http.request("PUT", &path, Some(&body))?;
-        self.accepted(&response, "set the level")
+        self.check_accepted(&response, "set the level")
     }
 
     /// Imports a schema with this version number and ID. Returns the ID that the registry reports.
@@ -185,7 +194,10 @@ impl RegistryClient {
         body["version"] = version.version.into();
         let path = format!("/subjects/{}/versions", escaped(&version.subject));
         let response = self.http.send(&path, Some(&body.to_string()))?;
-        self.accepted(&response, &format!("import ID {id} into subject {}", version.subject))?;
+        self.check_accepted(
+            &response,
+            &format!("import ID {id} into subject {}", version.subject),
+        )?;
         response.json().map(|SchemaWithId { id }| id).ok_or_else(|| self.unexpected(&response))
     }
 
@@ -195,14 +207,17 @@ impl RegistryClient {
         if response.status == 404 {
             return Ok(());
         }
-        self.accepted(&response, &format!("soft-delete a version of subject {}", version.subject))
+        self.check_accepted(
+            &response,
+            &format!("soft-delete a version of subject {}", version.subject),
+        )
     }
 
     fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, Fault> {
-        self.optional(&self.http.send(path, None)?)
+        self.parse_if_found(&self.http.send(path, None)?)
     }
 
-    fn optional<T: DeserializeOwned>(
+    fn parse_if_found<T: DeserializeOwned>(
         &self,
         response: &RegistryResponse,
     ) -> Result<Option<T>, Fault> {
@@ -215,7 +230,7 @@ impl RegistryClient {
         }
     }
 
-    fn accepted(&self, response: &RegistryResponse, action: &str) -> Result<(), Fault> {
+    fn check_accepted(&self, response: &RegistryResponse, action: &str) -> Result<(), Fault> {
         if response.status == 200 {
             return Ok(());
         }

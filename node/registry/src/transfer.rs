@@ -4,6 +4,9 @@
 //! A version is imported only if both its ID and its number are free. A subject is in the mode
 //! `IMPORT` only during the import. A version is deleted only if it has just been imported and the
 //! source has soft-deleted it.
+//!
+//! A version is confirmed once the target is known to have it, with the source's ID and an equal
+//! schema.
 
 mod collect;
 mod levels;
@@ -66,12 +69,12 @@ pub struct Registries {
     /// would add another wrong version.
     ignores_ids: Option<Fault>,
     /// The subjects that still have to leave the mode `IMPORT`.
-    switched: BTreeSet<String>,
+    in_import_mode: BTreeSet<String>,
     /// The imported versions that still have to be soft-deleted. Each version follows the versions
     /// to which it refers.
-    deleted: Vec<SubjectVersion>,
+    to_soft_delete: Vec<SubjectVersion>,
     /// The versions that the source has soft-deleted, and whose import has an unknown outcome.
-    /// Each moves to `deleted` once the target returns it.
+    /// Each moves to `to_soft_delete` once the target returns it.
     deleted_if_imported: BTreeSet<SubjectVersion>,
     /// Whether reports have [`SchemaReport::undeleted`], which takes further requests.
     finds_undeleted: bool,
@@ -86,9 +89,20 @@ struct Found {
     version_id: Option<u32>,
 }
 
+/// The outcome of [`Registries::import`].
+enum SchemaImport {
+    /// The target's subject already has the schema with this ID.
+    Skipped,
+    /// The version could be imported, but the action is not [`MissingSchemaAction::Copy`].
+    Possible,
+    /// The version was imported.
+    Done,
+}
+
 /// The state of one pass that compares or copies the selected schemas.
 struct Examination {
     report: SchemaReport,
+    /// The versions to which other schemas refer.
     referenced: BTreeSet<SubjectVersion>,
     /// The versions that are missing or different on the target, so that no imported schema may
     /// refer to them.
@@ -109,8 +123,8 @@ impl Registries {
             target: RegistryClient::in_section(&settings.target, "schemas.target")?,
             confirmed: BTreeMap::new(),
             ignores_ids: None,
-            switched: BTreeSet::new(),
-            deleted: Vec::new(),
+            in_import_mode: BTreeSet::new(),
+            to_soft_delete: Vec::new(),
             deleted_if_imported: BTreeSet::new(),
             finds_undeleted: false,
         })
@@ -257,6 +271,8 @@ impl Registries {
         Ok(report)
     }
 
+    /// Collects the selected schemas from the source, applies `action` to each, and then examines
+    /// the compatibility levels of their subjects.
     fn examine_once(
         &mut self,
         select: Selection<'_>,
@@ -266,12 +282,13 @@ impl Registries {
         let mut collector = SchemaCollector::new(&self.source, &self.confirmed, progress);
         select(&mut collector)?;
         let SchemaCollector { entries, referenced, subjects, report, .. } = collector;
-        let (unusable, refused) = Default::default();
-        let mut state = Examination { report, referenced, unusable, refused };
+        let mut state =
+            Examination { report, referenced, unusable: BTreeSet::new(), refused: BTreeSet::new() };
         let examined = entries.iter().try_for_each(|entry| {
             progress()?;
             self.examine_entry(entry, action, &mut state)
         });
+        // Finish even after an error, so that no subject stays in the mode `IMPORT`.
         let finished = self.finish_imports();
         examined.and(finished)?;
 
@@ -280,10 +297,9 @@ impl Registries {
             state.report.levels.extend(self.examine_level(subject, copy, action)?);
             if self.finds_undeleted {
                 let versions = self.undeleted_versions(subject, copy)?;
-                state
-                    .report
-                    .undeleted
-                    .extend((!versions.is_empty()).then(|| (copy.clone(), versions)));
+                if !versions.is_empty() {
+                    state.report.undeleted.insert(copy.clone(), versions);
+                }
             }
         }
 
@@ -303,13 +319,12 @@ impl Registries {
     /// Returns the versions that the source's `subject` has soft-deleted, and that are live in its
     /// `copy` under the same ID.
     fn undeleted_versions(&self, subject: &str, copy: &str) -> Result<BTreeSet<i32>, Fault> {
-        let deleted =
-            &self.source.versions(subject, true)? - &self.source.versions(subject, false)?;
+        let deleted = &self.source.all_versions(subject)? - &self.source.live_versions(subject)?;
         let mut undeleted = BTreeSet::new();
         if deleted.is_empty() {
             return Ok(undeleted);
         }
-        for &version in deleted.intersection(&self.target.versions(copy, false)?) {
+        for &version in deleted.intersection(&self.target.live_versions(copy)?) {
             let [original, copied] =
                 [subject, copy].map(|name| SubjectVersion { subject: name.to_owned(), version });
             if self.source.id_of(&original)? == self.target.id_of(&copied)? {
@@ -326,23 +341,26 @@ impl Registries {
         // Delete in reverse order, because a version cannot be deleted while a live version refers
         // to it.
         while result.is_ok()
-            && let Some(version) = self.deleted.last()
+            && let Some(version) = self.to_soft_delete.last()
         {
             result = self.target.soft_delete(version);
             if !is_transient(&result) {
-                self.deleted.pop();
+                self.to_soft_delete.pop();
             }
         }
-        for subject in std::mem::take(&mut self.switched) {
+        for subject in std::mem::take(&mut self.in_import_mode) {
             let restored = self.target.set_mode(&subject, READWRITE);
             if is_transient(&restored) {
-                self.switched.insert(subject);
+                self.in_import_mode.insert(subject);
             }
             result = result.and(restored);
         }
         result
     }
 
+    /// Looks up one schema on the target, and imports it if `action` and its references allow that.
+    /// Then reports the schema if it is pending, missing or different, and notes whether its
+    /// version is confirmed or unusable.
     fn examine_entry(
         &mut self,
         entry: &NeededSchema,
@@ -350,23 +368,24 @@ impl Registries {
         state: &mut Examination,
     ) -> Result<(), Fault> {
         let mut found = self.find(entry)?;
-        let can_refer =
+        let has_usable_references =
             entry.schema.references().all(|reference| !state.unusable.contains(reference));
-        let may_import =
-            action != MissingSchemaAction::Compare && can_refer && found.is_equal != Some(false);
+        let may_import = action != MissingSchemaAction::Compare
+            && has_usable_references
+            && found.is_equal != Some(false);
         if let Some((version, id)) = entry.version.as_ref().zip(entry.id())
             && may_import
             && !state.refused.contains(&version.subject)
         {
             match self.import(entry, version, id, &found, action) {
-                Ok(true) if action == MissingSchemaAction::Plan => {
+                Ok(SchemaImport::Possible) => {
                     if found.is_equal.is_none() {
                         state.report.pending.insert(entry.name);
                     }
                     return Ok(());
                 }
-                Ok(true) => found = self.find(entry)?,
-                Ok(false) => {}
+                Ok(SchemaImport::Done) => found = self.find(entry)?,
+                Ok(SchemaImport::Skipped) => {}
                 Err(fault) if fault.retry_class() != RetryClass::Permanent => return Err(fault),
                 Err(fault) => {
                     // If the target has the schema, only its version numbers differ, and the
@@ -382,10 +401,12 @@ impl Registries {
         let has_version = entry.id().is_some() && found.version_id == entry.id();
         let is_referenced =
             entry.version.as_ref().is_some_and(|version| state.referenced.contains(version));
-        let is_misreferred = is_referenced && !has_version;
-        if found.is_equal == Some(false) || (is_misreferred && found.version_id.is_some()) {
+        // A reference names a subject and a version number, so a referenced schema must have that
+        // very version on the target. For any other schema, the same ID or GUID suffices.
+        let breaks_reference = is_referenced && !has_version;
+        if found.is_equal == Some(false) || (breaks_reference && found.version_id.is_some()) {
             state.report.different.insert(entry.name);
-        } else if found.is_equal.is_none() || is_misreferred {
+        } else if found.is_equal.is_none() || breaks_reference {
             state.report.missing.insert(entry.name);
         }
 
@@ -409,8 +430,8 @@ impl Registries {
         Ok(Found { is_equal, version_id: self.target.id_of(version)? })
     }
 
-    /// Imports a version if `action` is [`MissingSchemaAction::Copy`]. Returns whether the version
-    /// needed an import.
+    /// Imports a version if `action` is [`MissingSchemaAction::Copy`]. With any other action, only
+    /// checks that the import is possible.
     fn import(
         &mut self,
         entry: &NeededSchema,
@@ -418,19 +439,19 @@ impl Registries {
         id: u32,
         found: &Found,
         action: MissingSchemaAction,
-    ) -> Result<bool, Fault> {
+    ) -> Result<SchemaImport, Fault> {
         if found.version_id == Some(id) {
             if action == MissingSchemaAction::Copy {
-                self.deleted.extend(self.deleted_if_imported.take(version));
+                self.to_soft_delete.extend(self.deleted_if_imported.take(version));
             }
-            return Ok(false);
+            return Ok(SchemaImport::Skipped);
         }
         // Importing a schema that the subject has under another version number could delete that
         // version permanently.
         if found.is_equal.is_some()
             && self.target.look_up(&version.subject, &entry.schema)? == Some(id)
         {
-            return Ok(false);
+            return Ok(SchemaImport::Skipped);
         }
         if let Some(fault) = &self.ignores_ids {
             return Err(fault.clone());
@@ -458,13 +479,14 @@ impl Registries {
             None => return Err(refusal("has no import mode".to_owned()).remedy(OTHER_REGISTRY)),
         }
         if action != MissingSchemaAction::Copy {
-            return Ok(true);
+            return Ok(SchemaImport::Possible);
         }
 
         if mode.as_deref() == Some(READWRITE) {
             let switched = self.target.set_mode(subject, IMPORT);
+            // After a transient error, the registry may have changed the mode nevertheless.
             if switched.is_ok() || is_transient(&switched) {
-                self.switched.insert(subject.clone());
+                self.in_import_mode.insert(subject.clone());
             }
             switched?;
         }
@@ -472,13 +494,17 @@ impl Registries {
         if entry.is_deleted {
             self.deleted_if_imported.insert(version.clone());
         }
-        if self.target.import(version, id, &entry.schema)? != id || self.read_back(version)? != id {
+        let reported_id = self.target.import(version, id, &entry.schema)?;
+        let has_kept_id = reported_id == id && self.read_back(version)? == id;
+        if !has_kept_id {
             let fault =
                 refusal(format!("has ignored the ID {id} of an import into subject {subject}"));
-            return Err(self.ignores_ids.insert(fault.remedy(OTHER_REGISTRY)).clone());
+            let fault = fault.remedy(OTHER_REGISTRY);
+            self.ignores_ids = Some(fault.clone());
+            return Err(fault);
         }
-        self.deleted.extend(self.deleted_if_imported.take(version));
-        Ok(true)
+        self.to_soft_delete.extend(self.deleted_if_imported.take(version));
+        Ok(SchemaImport::Done)
     }
 
     /// Returns the ID of an imported version. A secondary server of the registry may not have it at
@@ -510,6 +536,7 @@ fn is_shared(subject: &str, topics: &BTreeSet<String>) -> bool {
     !is_of_topic && is_in_default_context(subject)
 }
 
+/// Whether a subject lacks the prefix `:.CONTEXT:`, which names another schema context.
 fn is_in_default_context(subject: &str) -> bool {
     !subject.starts_with(":.")
 }

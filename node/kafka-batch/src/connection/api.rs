@@ -30,16 +30,24 @@ pub(super) fn decode<R: ApiRequest>(
     version: i16,
     correlation: i32,
 ) -> Option<R::Response> {
-    let mut scanner = ResponseScanner::new(version, R::header_version(version) >= 2);
+    // A flexible version (KIP-482) has version 2 of the request header. Version 1 of the response
+    // header has tagged fields after the correlation ID.
+    let is_flexible = R::header_version(version) >= 2;
+    let header_has_tags = R::Response::header_version(version) >= 1;
+
+    let mut scanner = ResponseScanner::new(version, is_flexible);
     let mut body = frame.strip_prefix(&correlation.to_be_bytes())?;
-    if R::Response::header_version(version) >= 1 {
+    if header_has_tags {
         scanner.skip(&TAGS, &mut body)?;
     }
-    scanner
-        .matches(R::LAYOUT, body)
-        .then(|| R::Response::decode(&mut frame.slice_ref(body), version).ok())?
+    if !scanner.matches(R::LAYOUT, body) {
+        return None;
+    }
+    R::Response::decode(&mut frame.slice_ref(body), version).ok()
 }
 
+/// Implements [`ApiRequest`]. `.FIELD` after the response type names the field with its throttle
+/// time.
 macro_rules! api {
     ($key:ident: $request:ident => $response:ident $(.$throttle:ident)?, $layout:expr) => {
         impl ApiRequest for messages::$request {

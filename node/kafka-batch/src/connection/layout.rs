@@ -44,6 +44,8 @@ impl ResponseScanner {
         layout.iter().all(|field| self.skip(field, &mut bytes).is_some()) && bytes.is_empty()
     }
 
+    /// Advances `rest` past one field. Returns `None` if the field is malformed, or the response
+    /// has too many elements.
     pub(super) fn skip(&mut self, field: &ResponseField, rest: &mut &[u8]) -> Option<()> {
         let size = match *field {
             ResponseField::Fixed(size) => size,
@@ -65,23 +67,32 @@ impl ResponseScanner {
             }
             ResponseField::Tags(_) | ResponseField::Since(..) | ResponseField::Before(..) => 0,
         };
-        rest.split_off(..size).map(drop)
+        rest.split_off(..size)?;
+        Some(())
     }
 
-    fn skip_tags(&mut self, known: &[ResponseLayout], rest: &mut &[u8]) -> Option<()> {
+    /// Advances `rest` past the tagged fields. The value of a tag without an entry in `layouts` is
+    /// not checked, because the decoder does not parse it.
+    fn skip_tags(&mut self, layouts: &[ResponseLayout], rest: &mut &[u8]) -> Option<()> {
         let count = varint(rest)?;
         self.elements_left = self.elements_left.checked_sub(count)?;
-        (0..count).try_for_each(|_| {
+        for _ in 0..count {
             let tag = varint(rest)?;
             let size = varint(rest)?;
             let value = rest.split_off(..size)?;
-            known.get(tag).is_none_or(|layout| self.matches(layout, value)).then_some(())
-        })
+            if let Some(layout) = layouts.get(tag)
+                && !self.matches(layout, value)
+            {
+                return None;
+            }
+        }
+        Some(())
     }
 
     /// Reads a length, which has `width` bytes unless the version is flexible. Null counts as 0.
     fn length(&self, width: usize, rest: &mut &[u8]) -> Option<usize> {
         if self.is_flexible {
+            // A flexible version stores the length plus one, and 0 for null.
             return Some(varint(rest)?.saturating_sub(1));
         }
         let length = bytes::Buf::get_int(&mut rest.split_off(..width)?, width);
@@ -89,6 +100,8 @@ impl ResponseScanner {
     }
 }
 
+/// Reads an unsigned varint of at most five bytes. Each byte has seven bits of the value, the
+/// lowest first, and its high bit is set if another byte follows.
 pub(crate) fn varint(rest: &mut &[u8]) -> Option<usize> {
     let mut value = 0_u32;
     for shift in (0..32).step_by(7) {

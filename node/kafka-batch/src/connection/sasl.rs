@@ -54,16 +54,16 @@ impl<'a> SaslCredential<'a> {
     ) -> Result<Option<Duration>, Fault> {
         let accepted = match self {
             Self::Password { mechanism: SaslMechanism::ScramSha256, user, password } => {
-                scram(connection, scram::SHA_256, user, password).await?
+                log_in_with_scram(connection, scram::SHA_256, user, password).await?
             }
             Self::Password { mechanism: SaslMechanism::ScramSha512, user, password } => {
-                scram(connection, scram::SHA_512, user, password).await?
+                log_in_with_scram(connection, scram::SHA_512, user, password).await?
             }
             Self::Password { user, password, .. } => {
-                select(connection, "PLAIN").await?;
-                step(connection, format!("\0{user}\0{}", password.expose())).await?
+                select_mechanism(connection, "PLAIN").await?;
+                send_message(connection, format!("\0{user}\0{}", password.expose())).await?
             }
-            Self::Token { source, token } => bearer(connection, source, &token).await?,
+            Self::Token { source, token } => log_in_with_token(connection, source, &token).await?,
         };
         let accepted = accepted.ok_or_else(|| {
             connection.peer().fault(Code::SaslAuthenticationFailed, "SASL authentication failed")
@@ -76,7 +76,10 @@ impl<'a> SaslCredential<'a> {
 /// The broker's response, or `None` if the login has failed.
 type Reply = Result<Option<SaslAuthenticateResponse>, Fault>;
 
-async fn select(connection: &mut BrokerConnection, mechanism: &'static str) -> Result<(), Fault> {
+async fn select_mechanism(
+    connection: &mut BrokerConnection,
+    mechanism: &'static str,
+) -> Result<(), Fault> {
     let request = SaslHandshakeRequest::default().with_mechanism(mechanism.into());
     if connection.call(&request, &[1]).await?.error_code == 0 {
         return Ok(());
@@ -87,8 +90,10 @@ async fn select(connection: &mut BrokerConnection, mechanism: &'static str) -> R
     ))
 }
 
-async fn step(connection: &mut BrokerConnection, message: String) -> Reply {
-    Ok(Some(authenticate(connection, message).await?).filter(|response| response.error_code == 0))
+/// Like [`authenticate`], but returns `None` if the broker rejects the message.
+async fn send_message(connection: &mut BrokerConnection, message: String) -> Reply {
+    let response = authenticate(connection, message).await?;
+    Ok((response.error_code == 0).then_some(response))
 }
 
 /// Sends one message of the exchange. Fails if the broker refuses it for a transient reason.
@@ -107,28 +112,34 @@ async fn authenticate(
     Ok(response)
 }
 
-async fn scram(
+/// Logs in with SCRAM. The login also fails if the broker's last reply does not prove that the
+/// broker knows the password.
+async fn log_in_with_scram(
     connection: &mut BrokerConnection,
     hash: ScramHash,
     user: &str,
     password: &Secret,
 ) -> Reply {
-    select(connection, hash.mechanism).await?;
+    select_mechanism(connection, hash.mechanism).await?;
     let scram = Scram::new(hash, user, uuid::Uuid::new_v4().simple().to_string());
-    let challenge = step(connection, scram.first_message()).await?;
+    let challenge = send_message(connection, scram.first_message()).await?;
     let Some(proof) =
         challenge.and_then(|challenge| scram.prove(&challenge.auth_bytes, password.expose()))
     else {
         return Ok(None);
     };
-    Ok(step(connection, proof.message)
+    Ok(send_message(connection, proof.message)
         .await?
         .filter(|response| response.auth_bytes == proof.expected_reply))
 }
 
 /// Logs in with OAUTHBEARER. In RFC 7628, any challenge from the server describes an error.
-async fn bearer(connection: &mut BrokerConnection, source: &TokenSource, token: &Secret) -> Reply {
-    select(connection, "OAUTHBEARER").await?;
+async fn log_in_with_token(
+    connection: &mut BrokerConnection,
+    source: &TokenSource,
+    token: &Secret,
+) -> Reply {
+    select_mechanism(connection, "OAUTHBEARER").await?;
     let extensions = match source {
         TokenSource::OAuth(settings) => {
             settings.extensions.iter().map(|(name, value)| format!("{name}={value}\x01")).collect()

@@ -69,11 +69,16 @@ pub(super) async fn connect(
     within_setup_timeout(settings, set_up).await
 }
 
+/// Returns the IP addresses of a host that `broker.address.family` allows.
 async fn resolve(address: &BrokerAddress, settings: &KafkaSettings) -> io::Result<Vec<SocketAddr>> {
     let family = settings.property::<String>("broker.address.family");
     let resolved: Vec<_> = lookup_host((address.host.as_str(), address.port))
         .await?
-        .filter(|ip| family.as_deref() != Some(if ip.is_ipv4() { "v6" } else { "v4" }))
+        .filter(|ip| match family.as_deref() {
+            Some("v4") => ip.is_ipv4(),
+            Some("v6") => ip.is_ipv6(),
+            _ => true,
+        })
         .collect();
     if resolved.is_empty() {
         return Err(io::Error::other("has no address of the family in broker.address.family"));
@@ -120,14 +125,15 @@ async fn connect_to_host(
         .map(|(resolved, index)| {
             Box::pin(async move {
                 pause_until(now + ATTEMPT_DELAY * index).await;
-                socket(resolved, settings)?.connect(resolved).await
+                new_socket(resolved, settings)?.connect(resolved).await
             })
         })
         .collect();
-    Ok(select_ok(attempts).await?.0)
+    let (stream, _) = select_ok(attempts).await?;
+    Ok(stream)
 }
 
-fn socket(address: SocketAddr, settings: &KafkaSettings) -> io::Result<TcpSocket> {
+fn new_socket(address: SocketAddr, settings: &KafkaSettings) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_nodelay(settings.property("socket.nagle.disable").unwrap_or(true))?;
     socket.set_keepalive(settings.property("socket.keepalive.enable").unwrap_or(true))?;

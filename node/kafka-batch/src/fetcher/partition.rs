@@ -15,6 +15,7 @@ use super::follower::Follower;
 use crate::cluster::topic_name;
 use crate::connection::{is_retriable, is_transient};
 
+/// How long metadata with an older leader epoch is disregarded. See [`FetchedPartition::is_stale`].
 const STALE_METADATA_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +63,7 @@ pub(super) struct FetchedPartition {
     /// A newer leader epoch from the metadata. A leader that is cut off from its cluster does not
     /// know that it was replaced.
     pub(super) later_epoch: Option<i32>,
+    /// Since when the metadata has had an older epoch than `leader_epoch`.
     stale_since: Option<Instant>,
     pub(super) outage: Option<PartitionOutage>,
 }
@@ -89,11 +91,13 @@ impl FetchedPartition {
         }
     }
 
-    pub(super) fn object(&self) -> String {
+    /// Returns the name of the partition in errors and log lines.
+    pub(super) fn error_object(&self) -> String {
         format!("topic {}, partition {}", self.topic.as_str(), self.number)
     }
 
-    pub(super) fn is(&self, phase: FetchPhase, broker: i32) -> bool {
+    /// Whether `broker` serves the partition, and the partition is in `phase`.
+    pub(super) fn is_in_phase(&self, phase: FetchPhase, broker: i32) -> bool {
         self.broker() == Some(broker) && self.phase == phase
     }
 
@@ -141,9 +145,11 @@ impl FetchedPartition {
         let appended = self.high_watermark.map_or(0, |known| high.max(known).abs_diff(known));
         self.activity.note_advance(appended, Instant::now());
 
+        // A negative value means that the broker has reported no last stable offset.
         let stable = if data.last_stable_offset < 0 { high } else { data.last_stable_offset };
         if let Some(follower) = &mut self.follower {
             follower.stable_offset = stable;
+            // A follower can be behind its leader, so it never lowers the high watermark.
             self.high_watermark = self.high_watermark.max(Some(high));
         } else {
             self.high_watermark = Some(high);
@@ -155,7 +161,12 @@ impl FetchedPartition {
     /// and the follower's error proves nothing about the log.
     pub(super) fn leave_follower(&mut self, reason: impl std::fmt::Display) {
         let follower = self.follower.take().map(|follower| follower.broker);
-        tracing::info!(partition = %self.object(), follower, %reason, "returning to the leader");
+        tracing::info!(
+            partition = %self.error_object(),
+            follower,
+            %reason,
+            "returning to the leader"
+        );
         self.leader = None;
         self.follower_failed_at = Some(Instant::now());
         self.is_recalled = true;
@@ -166,7 +177,11 @@ impl FetchedPartition {
     pub(super) fn take_end(&mut self) -> Option<FetchStep> {
         let next = self.position.next;
         let is_at_end = self.last_stable_offset.is_some_and(|end| next >= end);
-        (is_at_end && self.reported_end.replace(next) != Some(next)).then_some(FetchStep::End(next))
+        if !is_at_end || self.reported_end == Some(next) {
+            return None;
+        }
+        self.reported_end = Some(next);
+        Some(FetchStep::End(next))
     }
 
     /// Whether the leader may have records beyond the reported end, which a follower has not
@@ -180,12 +195,14 @@ impl FetchedPartition {
     /// The epoch also decreases if the log was restored or recreated, so a lower epoch counts as
     /// stale only for a limited time.
     pub(super) fn is_stale(&mut self, epoch: i32) -> bool {
+        // A negative epoch is unknown, and does not count as older.
         let is_older = (0..self.leader_epoch).contains(&epoch);
         self.stale_since = is_older.then(|| self.stale_since.unwrap_or_else(Instant::now));
         self.stale_since.is_some_and(|since| since.elapsed() < STALE_METADATA_TIMEOUT)
     }
 
-    /// Notes an attempt that has just failed, after its response was overdue for `late`.
+    /// Notes an attempt that has just failed, after its response was overdue for `late`. Forgets
+    /// the leader, which makes the fetcher look it up again.
     pub(super) fn interrupt(&mut self, fault: Fault, late: Duration) {
         let since =
             self.outage.as_ref().map_or_else(|| Instant::now() - late, |earlier| earlier.since);
@@ -194,8 +211,9 @@ impl FetchedPartition {
         self.outage = Some(PartitionOutage { since, duration: since.elapsed(), fault });
     }
 
+    /// Like [`Self::interrupt`], for a transient error with which a broker has responded.
     pub(super) fn retry(&mut self, error: &KafkaError) {
-        let fault = Fault::new(FaultKind::SourceBusy, self.object(), &error.text).remedy(
+        let fault = Fault::new(FaultKind::SourceBusy, self.error_object(), &error.text).remedy(
             "check that the source brokers are running and that the partition has a leader",
         );
         self.interrupt(fault, Duration::ZERO);

@@ -41,6 +41,7 @@ pub(super) struct FetchedPartitions {
     /// Indexed by slot.
     all: Vec<FetchedPartition>,
     slots: BTreeMap<(TopicName, i32), usize>,
+    /// The topic names by ID, for the Fetch responses that have only IDs.
     names: BTreeMap<Uuid, TopicName>,
     metadata: ClusterMetadata,
     topics: Arc<KafkaAdmin>,
@@ -128,9 +129,9 @@ impl FetchedPartitions {
         let mut has_diagnosed = false;
         for partition in &mut self.all {
             match self.metadata.leader(&partition.topic, partition.number) {
-                named if partition.leader.is_some() => {
+                lookup if partition.leader.is_some() => {
                     partition.later_epoch =
-                        partition.later_epoch.max(named.ok().map(|leader| leader.epoch));
+                        partition.later_epoch.max(lookup.ok().map(|leader| leader.epoch));
                 }
                 Ok(PartitionLeader { epoch, .. }) if partition.is_stale(epoch) => {
                     partition.retry(&KafkaError::from_code(FENCED_LEADER))
@@ -171,8 +172,10 @@ impl FetchedPartitions {
     /// for the end offset of the leader epoch that was last read.
     pub(super) fn validation_request(&self, broker: i32) -> Option<OffsetForLeaderEpochRequest> {
         let mut topics = BTreeMap::<_, Vec<_>>::new();
-        for partition in
-            self.all.iter().filter(|partition| partition.is(FetchPhase::Unvalidated, broker))
+        for partition in self
+            .all
+            .iter()
+            .filter(|partition| partition.is_in_phase(FetchPhase::Unvalidated, broker))
         {
             let entry = OffsetForLeaderPartition::default()
                 .with_partition(partition.number)
@@ -199,9 +202,12 @@ impl FetchedPartitions {
     ) -> Result<(), Fault> {
         for topic in &response.topics {
             for end in &topic.partitions {
-                let Some(slot) =
-                    self.slot(&topic.topic, end.partition, FetchPhase::Unvalidated, broker)
-                else {
+                let Some(slot) = self.slot_in_phase(
+                    &topic.topic,
+                    end.partition,
+                    FetchPhase::Unvalidated,
+                    broker,
+                ) else {
                     continue;
                 };
                 let partition = &mut self.all[slot];
@@ -244,7 +250,7 @@ impl FetchedPartitions {
             let name = by_id.cloned().unwrap_or(topic.topic);
             for data in topic.partitions {
                 let phase = FetchPhase::Fetching(session);
-                if let Some(slot) = self.slot(&name, data.partition_index, phase, broker) {
+                if let Some(slot) = self.slot_in_phase(&name, data.partition_index, phase, broker) {
                     self.read_partition(slot, data, steps)?;
                 }
             }
@@ -265,12 +271,13 @@ impl FetchedPartitions {
         self.read_records(broker, session, response, steps)?;
         let advanced: BTreeSet<_> = steps.iter().map(|(slot, _)| *slot).collect();
         for (slot, partition) in self.all.iter_mut().enumerate() {
-            if !partition.is(FetchPhase::Fetching(session), broker) {
+            if !partition.is_in_phase(FetchPhase::Fetching(session), broker) {
                 continue;
             }
-            if let Some(epoch) =
-                partition.later_epoch.take().filter(|epoch| *epoch > partition.leader_epoch)
-            {
+            // If the metadata has a newer leader epoch, the leader may have been replaced without
+            // knowing it. Look up the leader again.
+            let later_epoch = partition.later_epoch.take();
+            if let Some(epoch) = later_epoch.filter(|epoch| *epoch > partition.leader_epoch) {
                 partition.leader_epoch = epoch;
                 partition.retry(&KafkaError::from_code(FENCED_LEADER));
                 continue;
@@ -284,6 +291,8 @@ impl FetchedPartitions {
         Ok(())
     }
 
+    /// Applies one partition's part of a Fetch response: an error, a redirection to another
+    /// replica, or records.
     fn read_partition(
         &mut self,
         slot: usize,
@@ -306,6 +315,8 @@ impl FetchedPartitions {
 
         partition.note_ends(&data);
         let preferred = data.preferred_read_replica.0;
+        // Only the leader may redirect the fetcher, and only to a broker that is in the metadata. A
+        // negative ID means no redirection.
         if preferred >= 0 && Some(preferred) != partition.broker() {
             if partition.follower.is_none() && self.metadata.brokers.contains_key(&preferred) {
                 partition.read_from_follower(preferred);
@@ -331,7 +342,7 @@ impl FetchedPartitions {
         steps.extend(read.into_iter().map(|step| (slot, step)));
 
         outcome.map_err(|error| match error {
-            BatchError::OldFormat => self.fallback.unsupported(partition.object(), error),
+            BatchError::OldFormat => self.fallback.unsupported(partition.error_object(), error),
             _ => unreadable_batch(
                 &partition.topic,
                 partition.number.cast_unsigned(),
@@ -341,7 +352,10 @@ impl FetchedPartitions {
         })
     }
 
-    fn slot(
+    /// Returns the slot of a partition that a response of `broker` names. Returns `None` if the
+    /// partition has changed its broker or phase since the request, so that the response no longer
+    /// applies.
+    fn slot_in_phase(
         &self,
         topic: &TopicName,
         number: i32,
@@ -351,6 +365,6 @@ impl FetchedPartitions {
         self.slots
             .get(&(topic.clone(), number))
             .copied()
-            .filter(|slot| self.all[*slot].is(phase, broker))
+            .filter(|slot| self.all[*slot].is_in_phase(phase, broker))
     }
 }

@@ -79,6 +79,7 @@ pub(super) struct FetchSession {
     cached: BTreeMap<usize, CachedPartition>,
     /// Whether the session names topics by ID. A broker refuses a change of that.
     has_ids: bool,
+    /// The number of requests that have asked for a new session, and so listed all partitions.
     full_requests: usize,
     /// Whether the latest response was empty because a quota throttles the client.
     pub(super) is_withheld: bool,
@@ -106,7 +107,11 @@ impl FetchSession {
         }
 
         let forgotten = self.forget_others(&wanted);
-        wanted.retain(|partition| self.cache(partition));
+        // Omit the partitions whose position the broker's session already has.
+        wanted.retain(|partition| !self.is_cached(partition));
+        for partition in &wanted {
+            self.cache(partition);
+        }
         let request = FetchRequest::default()
             .with_session_id(self.id)
             .with_session_epoch(self.epoch)
@@ -137,19 +142,19 @@ impl FetchSession {
         topics.collect()
     }
 
-    /// Notes the position of a partition, and returns whether it is new to the broker.
-    fn cache(&mut self, wanted: &WantedPartition<'_>) -> bool {
+    /// Whether the broker's session has the partition at this offset and leader epoch.
+    fn is_cached(&self, wanted: &WantedPartition<'_>) -> bool {
+        self.cached.get(&wanted.slot).is_some_and(|cached| {
+            cached.offset == wanted.offset && cached.leader_epoch == wanted.leader_epoch
+        })
+    }
+
+    /// Notes the position that a request is about to give to the broker's session.
+    fn cache(&mut self, wanted: &WantedPartition<'_>) {
         let &WantedPartition { slot, topic, topic_id, partition, offset, leader_epoch } = wanted;
-        let is_known = self
-            .cached
-            .get(&slot)
-            .is_some_and(|cached| cached.offset == offset && cached.leader_epoch == leader_epoch);
-        if !is_known {
-            let topic = topic.clone();
-            self.cached
-                .insert(slot, CachedPartition { topic, topic_id, partition, offset, leader_epoch });
-        }
-        !is_known
+        let topic = topic.clone();
+        self.cached
+            .insert(slot, CachedPartition { topic, topic_id, partition, offset, leader_epoch });
     }
 
     /// Updates the session from a response. Returns `false` if the response does not describe the
@@ -165,6 +170,7 @@ impl FetchSession {
         }
         KafkaError::check(response.error_code)?;
         self.id = response.session_id;
+        // The epoch wraps to 1, because 0 would ask for a new session.
         self.epoch = if self.id == 0 { 0 } else { self.epoch.checked_add(1).unwrap_or(1) };
         self.is_withheld = response.throttle_time_ms > 0 && response.responses.is_empty();
         Ok(!self.is_withheld)

@@ -58,56 +58,57 @@ impl HeaderVersion for DescribeResponse {
 impl Decodable for DescribeResponse {
     fn decode<B: ByteBuf>(buf: &mut B, version: i16) -> Result<Self> {
         let mut response = Self { throttle_time_ms: buf.try_get_i32()?, ..Self::default() };
-        for _ in 0..length(buf)? {
-            let _group = text(buf)?;
-            for _ in 0..length(buf)? {
-                let topic = text(buf)?;
+        // The nested arrays are the groups, their topics and the topics' partitions.
+        for _ in 0..read_length(buf)? {
+            let _group = read_string(buf)?;
+            for _ in 0..read_length(buf)? {
+                let topic = read_string(buf)?;
                 buf.try_get_bytes(UUID_BYTES)?;
-                for _ in 0..length(buf)? {
+                for _ in 0..read_length(buf)? {
                     let at = (topic.clone(), buf.try_get_u32()?);
                     let start_offset = buf.try_get_i64()?;
                     let _leader_epoch = buf.try_get_i32()?;
                     let lag = (version >= 1).then(|| buf.try_get_i64()).transpose()?;
                     let partition =
                         SharePartition { at, start_offset, lag: lag.filter(|lag| *lag >= 0) };
-                    response.partitions.push((partition, outcome(buf)?));
+                    response.partitions.push((partition, read_error_code(buf)?));
                 }
                 skip_tags(buf)?;
             }
-            response.error_code = Some(outcome(buf)?);
+            response.error_code = Some(read_error_code(buf)?);
         }
         Ok(response)
     }
 }
 
 /// Reads the end of a group or partition, and returns its error code.
-fn outcome(buf: &mut impl ByteBuf) -> Result<i16> {
+fn read_error_code(buf: &mut impl ByteBuf) -> Result<i16> {
     let error_code = buf.try_get_i16()?;
-    let _message = text(buf)?;
+    let _message = read_string(buf)?;
     skip_tags(buf)?;
     Ok(error_code)
 }
 
-fn text(buf: &mut impl ByteBuf) -> Result<String> {
-    let length = length(buf)?;
+fn read_string(buf: &mut impl ByteBuf) -> Result<String> {
+    let length = read_length(buf)?;
     Ok(String::from_utf8(buf.try_get_bytes(length)?.into())?)
 }
 
-/// Reads the length of a compact string or array. Null counts as 0.
-fn length(buf: &mut impl ByteBuf) -> Result<usize> {
-    Ok(varint(buf)?.saturating_sub(1))
+/// Reads the length of a compact string or array, which is stored plus one. Null counts as 0.
+fn read_length(buf: &mut impl ByteBuf) -> Result<usize> {
+    Ok(read_varint(buf)?.saturating_sub(1))
 }
 
 fn skip_tags(buf: &mut impl ByteBuf) -> Result<()> {
-    for _ in 0..varint(buf)? {
-        let _tag = varint(buf)?;
-        let size = varint(buf)?;
+    for _ in 0..read_varint(buf)? {
+        let _tag = read_varint(buf)?;
+        let size = read_varint(buf)?;
         buf.try_get_bytes(size)?;
     }
     Ok(())
 }
 
-fn varint(buf: &mut impl ByteBuf) -> Result<usize> {
+fn read_varint(buf: &mut impl ByteBuf) -> Result<usize> {
     let mut rest = buf.chunk();
     let value =
         crate::connection::varint(&mut rest).ok_or_else(|| anyhow::anyhow!("invalid length"))?;

@@ -70,10 +70,11 @@ impl BatchAccumulator {
 
         let index = batch.builder.count();
         let memory = batch.builder.memory();
-        if batch.label.tag != record.tag
-            || index == self.max_records
-            || !push(&mut batch.builder, record)
-        {
+        if batch.label.tag != record.tag || index == self.max_records {
+            return self.take(to);
+        }
+        let has_fitted = try_push(&mut batch.builder, record);
+        if !has_fitted {
             return self.take(to);
         }
 
@@ -86,7 +87,11 @@ impl BatchAccumulator {
         // batch. Starting a new batch at each change would keep the copy from combining small
         // source batches into large ones.
         let codec = record.compression.and_then(Codec::named);
-        batch.codec = codec.filter(|codec| *codec != Codec::None).or(batch.codec).or(codec);
+        batch.codec = match codec {
+            // An uncompressed record does not turn off the compression of the batch.
+            Some(Codec::None) | None => batch.codec.or(codec),
+            Some(_) => codec,
+        };
 
         self.memory += batch.builder.memory() - memory;
         self.records += 1;
@@ -127,7 +132,8 @@ impl BatchAccumulator {
     }
 }
 
-fn push(builder: &mut BatchBuilder, record: &ProducerRecord<'_>) -> bool {
+/// Adds a record to a batch. Returns `false` if the batch has no room for it.
+fn try_push(builder: &mut BatchBuilder, record: &ProducerRecord<'_>) -> bool {
     let timestamp = record.timestamp.unwrap_or_else(now_ms);
     let key = record.key;
     let value = record.value;

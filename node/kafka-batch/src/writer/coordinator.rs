@@ -65,7 +65,7 @@ impl TransactionCoordinator {
         loop {
             match self.try_init().await {
                 Ok(session) => return Ok(session),
-                Err(error) => self.pause(error).await?,
+                Err(error) => self.back_off_or_fail(error).await?,
             }
         }
     }
@@ -81,7 +81,7 @@ impl TransactionCoordinator {
         loop {
             match self.try_end(session, kind).await {
                 Ok(next) => return Ok(next),
-                Err(error) => self.pause(error).await?,
+                Err(error) => self.back_off_or_fail(error).await?,
             }
         }
     }
@@ -154,7 +154,10 @@ impl TransactionCoordinator {
             .with_producer_epoch(session.producer.epoch)
             .with_committed(kind == EndKind::Commit);
         let mut connection = self.connect().await?;
+        // EndTxn version 5 belongs to transactions v2. Its response has the next producer epoch.
         let version = connection.version::<EndTxnRequest>(&[if session.is_v2 { 5 } else { 1 }])?;
+        // Without a response, the request is not repeated even if the error is transient. See
+        // `end_transaction`.
         let response = connection
             .exchange(&request, version, TRANSACTION_TIMEOUT)
             .await
@@ -164,6 +167,8 @@ impl TransactionCoordinator {
         Ok(if session.is_v2 { ProducerSession { producer: next, ..session } } else { session })
     }
 
+    /// Takes the connection to the transaction coordinator, or finds the coordinator and opens one.
+    /// [`Self::conclude`] puts the connection back.
     async fn connect(&mut self) -> Result<BrokerConnection, AttemptError> {
         if let Some(connection) = self.connection.take().take_if(BrokerConnection::is_usable) {
             return Ok(connection);
@@ -199,7 +204,8 @@ impl TransactionCoordinator {
             .map_err(|error| classify(error.fault_at(ClusterSide::Target, self.shared.object())))
     }
 
-    async fn pause(&self, error: AttemptError) -> Result<(), Fault> {
+    /// Sleeps before the next attempt, or returns the error if it must not be retried.
+    async fn back_off_or_fail(&self, error: AttemptError) -> Result<(), Fault> {
         match error {
             AttemptError::Retry(fault) => self.shared.lock().retry_after(fault),
             AttemptError::Fail(fault) => return Err(fault),

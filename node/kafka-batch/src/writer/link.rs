@@ -1,4 +1,6 @@
 //! Sends Produce requests to one broker, without waiting for the responses to earlier ones.
+//!
+//! A link serves one broker. Its window is the most requests that it may have in flight.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,6 +55,7 @@ pub(super) async fn run(shared: Arc<SharedProducerState>, broker: i32) {
                 }
             }
             Err(fault) if is_transient(&fault) => {
+                // The partitions may have a new leader, so the router must look them up again.
                 let state = &mut *shared.lock();
                 state.queue.unroute(broker);
                 state.stale_topics.extend(0..state.topics.len());
@@ -104,12 +107,15 @@ impl<'a> Link<'a> {
         }
     }
 
+    /// Sends requests, and passes the batches of each to [`Self::receive`] through `in_flight`.
+    /// Returns once the connection must be replaced, because it has expired or the broker has a new
+    /// address.
     async fn send(
         &self,
         mut requests: RequestSender,
         in_flight: mpsc::Sender<Batches>,
     ) -> Result<(), Fault> {
-        while let Ok(place) = in_flight.reserve().await {
+        while let Ok(permit) = in_flight.reserve().await {
             self.shared.next_work(|state| self.can_send(state).then_some(())).await;
             let throttled_until = *self.throttled_until.borrow();
             if throttled_until > Instant::now() {
@@ -123,7 +129,7 @@ impl<'a> Link<'a> {
             }
             let (request, batches) =
                 self.shared.next_work(|state| Some(self.take_request(state))).await;
-            place.send(batches);
+            permit.send(batches);
             requests.send(&request, self.version).await?;
         }
         Ok(())
@@ -144,7 +150,8 @@ impl<'a> Link<'a> {
                     .with_index(to.partition)
                     .with_records(Some(batch.bytes.clone()))
             });
-            let name = &state.topics[of_topic[0].0.topic];
+            let (first, _) = &of_topic[0];
+            let name = &state.topics[first.topic];
             TopicProduceData::default()
                 .with_name(name.clone())
                 .with_topic_id(state.metadata.topic_id(name))
@@ -158,6 +165,9 @@ impl<'a> Link<'a> {
         (request, batches)
     }
 
+    /// Applies the response to each request in `awaited`. Returns once [`Self::send`] has returned
+    /// and all requests are answered, or if the broker closes the connection while no request is in
+    /// flight.
     async fn receive(
         &self,
         mut responses: ResponseReceiver,
@@ -196,6 +206,7 @@ impl<'a> Link<'a> {
         responses.receive::<ProduceRequest>(self.version).await
     }
 
+    /// Passes the result for each batch of a request to the producer's state.
     fn apply(&self, batches: &Batches, response: &ProduceResponse) -> Result<(), Fault> {
         let mut answers = BTreeMap::new();
         for topic in &response.responses {
@@ -211,6 +222,8 @@ impl<'a> Link<'a> {
         let state = &mut *self.shared.lock();
         for (to, batch) in batches {
             let name = state.topics[to.topic].clone();
+            // A response has either the ID or the name of a topic. The other field has its default
+            // value.
             let key = if self.version >= TOPIC_ID_VERSION {
                 (state.metadata.topic_id(&name), Default::default(), to.partition)
             } else {

@@ -34,10 +34,14 @@ pub(super) async fn run(
     let mut router =
         Router { shared: Arc::clone(&shared), links: BTreeSet::new(), unknown_since: None };
     loop {
-        if let Some(pause) = shared
-            .next_work(|state| (!state.queue.unrouted().is_empty()).then(|| state.take_pause()))
-            .await
-        {
+        // Wait until a partition needs a leader, and then back off if a request has failed.
+        let pause = shared
+            .next_work(|state| {
+                let has_unrouted = !state.queue.unrouted().is_empty();
+                has_unrouted.then(|| state.take_pause())
+            })
+            .await;
+        if let Some(pause) = pause {
             tokio::time::sleep(pause).await;
             // Errors that occurred during this pause do not cause another pause.
             shared.lock().take_pause();
@@ -51,6 +55,8 @@ pub(super) async fn run(
 }
 
 impl Router {
+    /// Hands each unrouted partition that has a leader to the link of that broker, which is started
+    /// if necessary. Under transactions v1, first adds the partitions to the transaction.
     async fn route(
         &mut self,
         coordinator: &mut TransactionCoordinator,
@@ -65,8 +71,9 @@ impl Router {
             let topics: Vec<_> = leaders
                 .chunk_by(|(a, _), (b, _)| a.topic == b.topic)
                 .map(|of_topic| {
+                    let (first, _) = &of_topic[0];
                     AddPartitionsToTxnTopic::default()
-                        .with_name(self.shared.lock().topics[of_topic[0].0.topic].clone())
+                        .with_name(self.shared.lock().topics[first.topic].clone())
                         .with_partitions(of_topic.iter().map(|(to, _)| to.partition).collect())
                 })
                 .collect();
@@ -99,10 +106,12 @@ impl Router {
     }
 
     /// Returns the unrouted partitions that have a leader. The other partitions wait for the next
-    /// attempt.
+    /// attempt. Fails with a permanent error, or once a topic has been unknown for longer than
+    /// [`PROPAGATION_TIMEOUT`].
     fn leaders(&mut self) -> Result<Vec<(ProducerPartition, i32)>, Fault> {
         let state = &mut *self.shared.lock();
         let mut leaders = Vec::new();
+        // The field stays `None` unless this attempt also finds an unknown topic.
         let unknown_since = self.unknown_since.take().unwrap_or_else(Instant::now);
         for to in state.queue.unrouted().clone() {
             match state.metadata.leader(&state.topics[to.topic], to.partition) {
@@ -112,11 +121,10 @@ impl Router {
                     if error.is_unknown_topic() {
                         self.unknown_since = Some(unknown_since);
                     }
-                    if !is_transient(&fault)
-                        || self
-                            .unknown_since
-                            .is_some_and(|since| since.elapsed() > PROPAGATION_TIMEOUT)
-                    {
+                    let is_overdue = self
+                        .unknown_since
+                        .is_some_and(|since| since.elapsed() > PROPAGATION_TIMEOUT);
+                    if !is_transient(&fault) || is_overdue {
                         return Err(fault);
                     }
                     state.stale_topics.insert(to.topic);

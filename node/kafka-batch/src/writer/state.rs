@@ -53,12 +53,17 @@ pub(super) struct ProducerState {
     pub(super) stale_topics: BTreeSet<usize>,
     /// The number of Produce requests without a response, by broker. Lost requests are included.
     pub(super) unanswered: BTreeMap<i32, usize>,
-    /// The latest error that is being retried, and whether the router has yet to pause for it.
-    obstacle: Option<Fault>,
+    /// The latest error that is being retried.
+    retried_error: Option<Fault>,
+    /// Whether there was an error since the last call of [`Self::take_pause`].
     needs_pause: bool,
     backoff: Duration,
+    /// The tag and the offsets of each acknowledged batch that has a tag, until the caller takes
+    /// them.
     pub(super) acknowledged: Vec<(usize, Range<i64>)>,
+    /// The offset of the last acknowledged record that was sent with `send_marked`.
     pub(super) marked_offset: Option<i64>,
+    /// The size of the largest record in a batch that a broker has rejected as too large.
     pub(super) oversized: Option<usize>,
 }
 
@@ -79,14 +84,14 @@ impl ProducerState {
     pub(super) fn reset(&mut self, session: ProducerSession) {
         self.queue.end_transaction();
         self.session = session;
-        self.obstacle = None;
+        self.retried_error = None;
         self.backoff = Duration::ZERO;
     }
 
     /// Notes an error that is retried.
     pub(super) fn retry_after(&mut self, fault: Fault) {
         tracing::debug!(%fault, "retrying a Kafka request");
-        self.obstacle = Some(fault);
+        self.retried_error = Some(fault);
         self.needs_pause = true;
     }
 
@@ -131,11 +136,18 @@ pub(super) struct SharedProducerState {
 
 impl SharedProducerState {
     pub(super) fn new(connector: Arc<BrokerConnector>, transactional_id: &str) -> Self {
-        let (state, work, progress, failure, queued_bytes) = Default::default();
-        let transactional_id = TransactionalId(transactional_id.to_owned().into());
-        Self { connector, transactional_id, state, work, progress, failure, queued_bytes }
+        Self {
+            connector,
+            transactional_id: TransactionalId(transactional_id.to_owned().into()),
+            state: Mutex::default(),
+            work: Notify::new(),
+            progress: Condvar::new(),
+            failure: OnceLock::new(),
+            queued_bytes: AtomicU64::new(0),
+        }
     }
 
+    /// Returns the name of the producer in errors.
     pub(super) fn object(&self) -> String {
         format!("producer {}", self.transactional_id.as_str())
     }
@@ -178,7 +190,11 @@ impl SharedProducerState {
         };
 
         let error = KafkaError::from_code(error_code);
-        if !(error.code == Code::OutOfOrderSequenceNumber && state.queue.follows_refusal(to)) {
+        // After a broker has refused one batch, the later batches in flight have a gap in their
+        // sequence numbers. Their error is expected, and they are only sent again.
+        let is_expected_gap =
+            error.code == Code::OutOfOrderSequenceNumber && state.queue.follows_refusal(to);
+        if !is_expected_gap {
             let fault = state.partition_fault(to, batch.largest_record, &error);
             if !is_retriable(error_code) {
                 let is_too_large =
@@ -187,6 +203,8 @@ impl SharedProducerState {
                 return Err(fault);
             }
             state.retry_after(fault);
+            // `ConcurrentTransactions` means that the previous transaction is still ending. Any
+            // other error may mean that the partition has a new leader.
             if error.code != Code::ConcurrentTransactions {
                 state.stale_topics.insert(to.topic);
             }
@@ -195,6 +213,7 @@ impl SharedProducerState {
         state.queue.refuse(to).map_err(|error| state.order_fault(to, error))
     }
 
+    /// Ends the producer with `fault`, unless it has already failed.
     pub(super) fn fail(&self, fault: Fault) {
         // The lock orders the failure with the caller's wait and with a link that takes a request.
         let _state = self.lock();
@@ -213,8 +232,8 @@ impl SharedProducerState {
     /// Returns the error for a timeout: the latest retried error if there is one, and otherwise
     /// `text`.
     pub(super) fn timed_out(&self, text: String) -> Fault {
-        let obstacle = self.lock().obstacle.clone();
-        obstacle.unwrap_or_else(|| {
+        let retried_error = self.lock().retried_error.clone();
+        retried_error.unwrap_or_else(|| {
             KafkaError { code: Code::OperationTimedOut, text }
                 .fault_at(ClusterSide::Target, self.object())
         })
@@ -224,7 +243,8 @@ impl SharedProducerState {
     pub(super) fn wait(&self, timeout: Duration, is_done: impl Fn(&ProducerState) -> bool) -> bool {
         let waited =
             self.progress.wait_timeout_while(self.lock(), timeout, |state| !is_done(state));
-        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+        let (_state, outcome) = waited.unwrap_or_else(PoisonError::into_inner);
+        !outcome.timed_out()
     }
 
     /// Waits on the I/O thread until `take` finds work. Never completes after a failure.

@@ -125,6 +125,8 @@ impl KafkaSettings {
         properties.set("batch.num.messages", "50000");
         properties.extend(self.base());
         self.copy_properties(PRODUCER_ONLY, &mut properties);
+        // The task's own `batch.size` has just been copied. Override it if the topics accept only
+        // smaller batches.
         if self.batch_bytes() == self.max_batch_bytes {
             properties.set("batch.size", self.max_batch_bytes.to_string());
         }

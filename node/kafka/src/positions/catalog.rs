@@ -41,16 +41,22 @@ pub(super) fn shard_of(key: &str) -> Option<&str> {
     parse_part_key(key).or_else(|| key.split_once(SEPARATOR)).map(|(shard, _)| shard)
 }
 
-/// Adds the range from `start` to the position record that is about to be written.
+/// Adds the range from `start` to the position record that is about to be written. The range
+/// is open, with the end 0, until that record's offset is known. Does nothing if the last range is
+/// still open.
 pub fn open_detail_range(ranges: &mut Vec<OffsetRange>, start: i64) {
     if ranges.last().is_some_and(|range| range.end == 0) {
         return;
     }
     ranges.push(OffsetRange { start, end: 0 });
-    let gaps = (1..ranges.len()).map(|at| (ranges[at].start - ranges[at - 1].end, at));
-    if let Some((_, at)) = gaps.min().filter(|(gap, _)| *gap < MIN_GAP || ranges.len() > MAX_RANGES)
+
+    // Merge the two closest ranges if they are near each other, or if there are too many ranges.
+    let gaps = (1..ranges.len()).map(|index| (ranges[index].start - ranges[index - 1].end, index));
+    if let Some((smallest_gap, index)) = gaps.min()
+        && (smallest_gap < MIN_GAP || ranges.len() > MAX_RANGES)
     {
-        ranges[at - 1].end = ranges.remove(at).end;
+        let later = ranges.remove(index);
+        ranges[index - 1].end = later.end;
     }
 }
 

@@ -59,7 +59,9 @@ pub fn pin_part(pin: TopicPin) -> PositionRecord {
 /// The encoded parts of one position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PositionParts {
+    /// The encoded value of each part, by name.
     values: BTreeMap<String, Vec<u8>>,
+    /// The wrapping sum of the parts' checksums, which does not depend on their order.
     checksum: u64,
     /// The names of the parts that have been changed or removed, but not written.
     unwritten: BTreeSet<String>,

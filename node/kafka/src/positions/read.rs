@@ -41,7 +41,8 @@ pub struct PositionRead {
     pub end: i64,
 }
 
-/// Returns `None` if the parts that were found are not those of the latest position.
+/// Reads the latest committed position with the key `key`, starting at the offset in `hint` if
+/// there is one. Returns `None` if the parts that were found are not those of the latest position.
 pub(super) fn read(
     settings: &KafkaSettings,
     topic: &TopicFacts,
@@ -51,22 +52,24 @@ pub(super) fn read(
     timeout: Duration,
 ) -> Result<Option<PositionRead>, Fault> {
     let deadline = Instant::now() + timeout;
-    let native = i32::try_from(partition)
+    let native_partition = i32::try_from(partition)
         .map_err(|_| history_error(partition, "partition number is out of range"))?;
 
     // Create both clients first so that they connect concurrently.
     let committed = client(settings, IsolationLevel::Committed)?;
     let uncommitted = client(settings, IsolationLevel::Uncommitted)?;
-    let (low, end) = watermarks(&uncommitted, native, partition, deadline)?;
+    // A `read_uncommitted` client gets the high watermark as the end. The last stable offset could
+    // precede the shard's latest position, if another shard has an open transaction.
+    let (low, end) = watermarks(&uncommitted, native_partition, partition, deadline)?;
     drop(uncommitted);
 
     let start = match hint {
-        Some(hint) => start_at(hint, topic, partition, end)?.max(low),
+        Some(hint) => start_offset(hint, topic, partition, end)?.max(low),
         None => low,
     };
 
     let mut latest = LatestRecord::default();
-    let log = PositionsLog { client: &committed, partition, native };
+    let log = PositionsLog { client: &committed, partition, native_partition };
     if start < end {
         log.read_to(start, end, deadline, |offset, record_key, value| {
             if record_key == key.as_bytes() {
@@ -76,7 +79,7 @@ pub(super) fn read(
             }
         })?;
     }
-    if let Some(hint) = hint.filter(|hint| latest.highest < hint.serial) {
+    if let Some(hint) = hint.filter(|hint| latest.highest_serial < hint.serial) {
         return Err(positions_lost(partition, hint));
     }
 
@@ -106,13 +109,13 @@ pub(super) fn read(
 /// while the brokers do not know its leader, as happens just after creation.
 pub(super) fn watermarks(
     client: &Arc<NativeClient>,
-    native: i32,
+    native_partition: i32,
     partition: u32,
     deadline: Instant,
 ) -> Result<(i64, i64), Fault> {
     loop {
         let remaining = deadline.saturating_duration_since(Instant::now());
-        match client.watermarks(TOPIC, native, remaining) {
+        match client.watermarks(TOPIC, native_partition, remaining) {
             Err(error) if awaits_leader(error.code) && Instant::now() < deadline => {
                 std::thread::sleep(LEADER_RETRY_INTERVAL);
             }
@@ -126,7 +129,7 @@ fn awaits_leader(code: Code) -> bool {
 }
 
 /// Checks that the hint matches this topic and partition, and returns the offset to read from.
-fn start_at(
+fn start_offset(
     hint: &PositionHint,
     topic: &TopicFacts,
     partition: u32,
@@ -158,10 +161,13 @@ fn start_at(
 struct LatestRecord {
     record: Option<PositionRecord>,
     offset: i64,
-    highest: u64,
+    /// The highest serial that was read. Unlike `record`, a tombstone does not clear it.
+    highest_serial: u64,
 }
 
 impl LatestRecord {
+    /// Applies the next record with the shard's key, where `None` is a tombstone. Fails unless the
+    /// serials increase.
     fn update(&mut self, offset: i64, value: Option<&[u8]>, partition: u32) -> Result<(), Fault> {
         self.offset = offset;
         let Some(value) = value else {
@@ -183,7 +189,7 @@ impl LatestRecord {
                 ),
             ));
         }
-        self.highest = self.highest.max(record.serial);
+        self.highest_serial = self.highest_serial.max(record.serial);
         self.record = Some(record);
         Ok(())
     }
@@ -193,7 +199,8 @@ impl LatestRecord {
 pub(super) struct PositionsLog<'a> {
     pub(super) client: &'a Arc<NativeClient>,
     pub(super) partition: u32,
-    pub(super) native: i32,
+    /// `partition` in the type that librdkafka takes.
+    pub(super) native_partition: i32,
 }
 
 impl PositionsLog<'_> {
@@ -206,7 +213,7 @@ impl PositionsLog<'_> {
         deadline: Instant,
         mut on_record: impl FnMut(i64, &[u8], Option<&[u8]>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        let reader = LogReader::start(self.client, TOPIC, self.native, start)
+        let reader = LogReader::start(self.client, TOPIC, self.native_partition, start)
             .map_err(|error| request_error(self.client, &error, self.partition))?;
 
         let mut reached = start;
@@ -268,7 +275,7 @@ impl PositionsLog<'_> {
             .find("if this repeats, check whether the transaction hangs")
             .then(in_targets)
             .then(transaction.abort(abort));
-        Fault::new(FaultKind::TargetBusy, object(self.partition), message).remedy(remedy)
+        Fault::new(FaultKind::TargetBusy, error_object(self.partition), message).remedy(remedy)
     }
 }
 
@@ -281,14 +288,16 @@ pub(super) fn client(
 
 /// Converts an error. The ACL remedy includes Read because tasks both read and write this topic.
 fn partition_error(error: &KafkaError, partition: u32) -> Fault {
-    let fault = error.fault(object(partition));
+    let fault = error.fault(error_object(partition));
     match error.code {
         Code::TopicAuthorizationFailed => fault.remedy(format!(
             "grant the task's user Describe, DescribeConfigs, Read and Write on topic {TOPIC}"
         )),
         // The topic has just been described. If it was deleted since, the next startup reports
         // that.
-        code if is_unknown(code) => metadata_not_propagated(ClusterSide::Target, object(partition)),
+        code if is_unknown(code) => {
+            metadata_not_propagated(ClusterSide::Target, error_object(partition))
+        }
         _ => fault,
     }
 }
@@ -303,12 +312,13 @@ fn request_error(client: &NativeClient, error: &KafkaError, partition: u32) -> F
     }
 }
 
-fn object(partition: u32) -> String {
+fn error_object(partition: u32) -> String {
     format!("topic {TOPIC}, partition {partition}")
 }
 
 pub(super) fn history_error(partition: u32, message: impl std::fmt::Display) -> Fault {
-    Fault::new(FaultKind::TargetHistory, object(partition), message).remedy(lost_positions_remedy())
+    Fault::new(FaultKind::TargetHistory, error_object(partition), message)
+        .remedy(lost_positions_remedy())
 }
 
 fn positions_lost(partition: u32, PositionHint { serial, offset, .. }: &PositionHint) -> Fault {
@@ -332,7 +342,7 @@ mod tests {
         let mut latest = LatestRecord::default();
         latest.update(3, Some(&record(1)), 0).expect("decodes");
         latest.update(5, Some(&record(2)), 0).expect("decodes");
-        assert_eq!((latest.offset, latest.highest), (5, 2));
+        assert_eq!((latest.offset, latest.highest_serial), (5, 2));
         latest.update(7, None, 0).expect("tombstone");
         assert!(latest.record.is_none());
     }

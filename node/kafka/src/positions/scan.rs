@@ -96,8 +96,8 @@ impl PositionsTopic {
         let mut logs = Vec::new();
         for ((&partition, start), end) in partitions.iter().zip(starts).zip(ends) {
             if start < end {
-                let native = i32::try_from(partition).unwrap_or(i32::MAX);
-                logs.push((PositionsLog { client, partition, native }, start, end));
+                let native_partition = i32::try_from(partition).unwrap_or(i32::MAX);
+                logs.push((PositionsLog { client, partition, native_partition }, start, end));
             }
         }
 
@@ -123,6 +123,8 @@ impl PositionsTopic {
     }
 }
 
+/// Returns the last value of each key between two offsets. A tombstone only marks the value as
+/// deleted.
 fn last_values(
     log: &PositionsLog<'_>,
     start: i64,

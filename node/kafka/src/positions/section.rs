@@ -56,6 +56,7 @@ impl PositionsTopic {
         self.section(PARTITIONS - 3)
     }
 
+    /// Returns a section in the partition that a shard with this ordinal would use.
     fn section(&self, ordinal: u32) -> PositionsSection {
         let settings = self.settings.clone();
         let partition = self.partition_of(ordinal.into());
@@ -90,10 +91,10 @@ impl PositionsSection {
         let log = PositionsLog {
             client: &reader,
             partition,
-            native: i32::try_from(partition).unwrap_or(i32::MAX),
+            native_partition: i32::try_from(partition).unwrap_or(i32::MAX),
         };
 
-        let (low, end) = watermarks(&reader, log.native, partition, deadline)?;
+        let (low, end) = watermarks(&reader, log.native_partition, partition, deadline)?;
         if self.next.max(low) < end {
             log.read_to(self.next.max(low), end, deadline, |offset, key, value| {
                 self.next = offset + 1;
@@ -145,6 +146,7 @@ impl PositionsSection {
             Some(producer) => producer,
             None => {
                 let mut producer = PlainProducer::create(&self.settings, Idempotence::Off)?;
+                // The only topic gets the index 0.
                 producer.topic(TOPIC, None);
                 producer
             }

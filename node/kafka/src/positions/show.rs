@@ -46,14 +46,15 @@ pub fn show(
     let mut shown: BTreeMap<String, ShownPosition> = BTreeMap::new();
     let mut parts = BTreeMap::<String, PositionParts>::new();
     // The last stable offset can lie between the parts of a transaction and its position record.
+    // Parts therefore wait here, and move to `parts` when their position record is read.
     let mut later_parts = BTreeMap::<String, Vec<_>>::new();
     for partition in 0..facts.partitions {
-        let native = i32::try_from(partition).unwrap_or(i32::MAX);
-        let (low, end) = watermarks(&committed, native, partition, deadline)?;
+        let native_partition = i32::try_from(partition).unwrap_or(i32::MAX);
+        let (low, end) = watermarks(&committed, native_partition, partition, deadline)?;
         if low >= end {
             continue;
         }
-        let log = PositionsLog { client: &committed, partition, native };
+        let log = PositionsLog { client: &committed, partition, native_partition };
         log.read_to(low, end, deadline, |offset, key, value| {
             let key = String::from_utf8_lossy(key).into_owned();
             if let Some((position_key, name)) = parse_part_key(&key) {
@@ -66,7 +67,9 @@ pub fn show(
             match value {
                 // Parts, catalogs, offset maps and commit histories have longer keys.
                 _ if key.split('/').count() > 3 => {}
-                None => drop(shown.remove(&key)),
+                None => {
+                    shown.remove(&key);
+                }
                 Some(value) => {
                     let record =
                         PositionRecord::decode(value).map_err(|error| undecodable(&key, error));

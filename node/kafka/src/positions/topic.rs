@@ -32,7 +32,9 @@ pub(super) fn ensure(
         return Ok(facts);
     }
     let replicas = topics.count_brokers(timeout)?.clamp(1, REPLICAS);
-    if topics.create_all(&[plan(partitions, replicas)], timeout)?.contains(&true) {
+    let created = topics.create_all(&[new_positions_topic(partitions, replicas)], timeout)?;
+    // `false` means that another client has created the topic meanwhile.
+    if created.contains(&true) {
         tracing::info!(topic = TOPIC, partitions, replicas, "created topic");
     }
     // The new topic's metadata may take a moment to propagate from the controller.
@@ -78,11 +80,13 @@ fn describe_with_operations(
 pub(crate) fn probe(topics: &KafkaAdmin, timeout: Duration) -> Result<Option<TopicFacts>, Fault> {
     let Some((facts, authorized)) = describe_with_operations(topics, timeout)? else {
         let replicas = topics.count_brokers(timeout)?.clamp(1, REPLICAS);
-        let results = topics.validate_create(&[plan(super::PARTITIONS, replicas)], timeout)?;
+        let results =
+            topics.validate_create(&[new_positions_topic(super::PARTITIONS, replicas)], timeout)?;
         let error = results.into_iter().find_map(|(_, result)| result.err());
         return error.map_or(Ok(None), Err);
     };
     let needed = [AclOperation::Read, AclOperation::Write];
+    // An empty list means that the brokers do not report the authorized operations.
     let missing = needed
         .into_iter()
         .find(|operation| !authorized.is_empty() && !authorized.contains(operation));
@@ -101,7 +105,7 @@ pub(crate) fn probe(topics: &KafkaAdmin, timeout: Duration) -> Result<Option<Top
     }
 }
 
-fn plan(partitions: u32, replicas: u32) -> NewTopic {
+fn new_positions_topic(partitions: u32, replicas: u32) -> NewTopic {
     let in_sync = if replicas >= REPLICAS { "2" } else { "1" };
     let configs = [
         ("cleanup.policy", "compact"),

@@ -89,7 +89,7 @@ struct Source {
 
 impl Source {
     fn unavailable(fault: &Fault) -> Self {
-        let facts = EndpointFacts { cluster: Err(fault.clone()), ..unknown() };
+        let facts = EndpointFacts { cluster: Err(fault.clone()), ..empty_facts() };
         let error = fault.clone();
         Self { facts, listed: Err(error.clone()), acls: Err(error.clone()), groups: Err(error) }
     }
@@ -198,7 +198,7 @@ impl Target {
     fn topics(&self, copies: &[CopiedTopic], deadline: Instant) -> EndpointFacts {
         let names = copies.iter().map(|copied| copied.target.clone()).collect();
         match &self.client {
-            None => unknown(),
+            None => empty_facts(),
             Some(topics) => {
                 inspect_topics(topics, &names, IsolationLevel::Uncommitted, None, deadline)
             }
@@ -275,7 +275,9 @@ impl Target {
         let plans: Vec<NewTopic> = copies
             .iter()
             .filter(|copied| inspected.is_missing(&copied.target))
-            .map(|copied| plan(copied, source.topic(&copied.source.name), brokers, defaults, task))
+            .map(|copied| {
+                planned_topic(copied, source.topic(&copied.source.name), brokers, defaults, task)
+            })
             .collect();
         let names = plans.iter().map(|plan| plan.name.clone());
         self.creatable = match topics.validate_create(&plans, remaining(deadline)) {
@@ -309,7 +311,7 @@ fn cluster_id(cluster: &Result<ClusterFacts, Fault>) -> Option<&str> {
 }
 
 /// Returns the target topic that the task would create at startup.
-fn plan(
+fn planned_topic(
     copied: &CopiedTopic,
     original: Option<&CopyTopicFacts>,
     brokers: u32,
@@ -326,7 +328,7 @@ fn plan(
 }
 
 /// Returns empty facts for a cluster whose topics were not inspected.
-fn unknown() -> EndpointFacts {
+fn empty_facts() -> EndpointFacts {
     EndpointFacts { cluster: Ok(ClusterFacts::default()), topics: BTreeMap::new(), release: None }
 }
 
@@ -347,7 +349,7 @@ fn inspect_topics(
         Ok(inspected) => inspected,
         Err(fault) => {
             let unavailable = names.iter().map(|&name| (name.to_owned(), Err(fault.clone())));
-            return EndpointFacts { topics: unavailable.collect(), ..unknown() };
+            return EndpointFacts { topics: unavailable.collect(), ..empty_facts() };
         }
     };
 
@@ -368,15 +370,18 @@ fn inspect_topics(
         });
         (name, inspected)
     });
-    EndpointFacts { topics: inspected.collect(), release, ..unknown() }
+    EndpointFacts { topics: inspected.collect(), release, ..empty_facts() }
 }
 
-/// Partition offsets, ordered by topic and partition number.
+/// Partition offsets, ordered by topic and partition number. [`topic_facts`] consumes them one
+/// topic at a time.
 struct ListedOffsets {
     ends: std::vec::IntoIter<Result<PartitionFacts, Fault>>,
     at_timestamp: Option<std::vec::IntoIter<Option<i64>>>,
 }
 
+/// Lists the start and end offsets of all partitions of the described topics, and their offsets at
+/// `timestamp_ms` if that is given.
 fn partition_offsets(
     topics: &KafkaAdmin,
     described: &TopicResults<DescribedTopic>,
@@ -403,15 +408,18 @@ fn partition_offsets(
     let at_timestamp = timestamp_ms.map(|ms| {
         let times: Vec<_> = partitions.iter().map(|&(topic, number)| (topic, number, ms)).collect();
         let results = topics.offsets_for_times(&times, remaining(deadline));
-        let results = per_partition(results, times.len()).into_iter().zip(&mut ends);
-        let offsets = results.map(|(result, ends)| match result {
-            Ok(offset) => offset,
-            Err(fault) => {
-                *ends = Err(fault);
-                None
+        let mut offsets = Vec::new();
+        for (result, facts) in per_partition(results, times.len()).into_iter().zip(&mut ends) {
+            match result {
+                Ok(offset) => offsets.push(offset),
+                // Report a failed lookup in place of the partition's other offsets.
+                Err(fault) => {
+                    *facts = Err(fault);
+                    offsets.push(None);
+                }
             }
-        });
-        offsets.collect::<Vec<_>>().into_iter()
+        }
+        offsets.into_iter()
     });
     ListedOffsets { ends: ends.into_iter(), at_timestamp }
 }
@@ -424,6 +432,8 @@ fn per_partition<T: Clone>(
     results.unwrap_or_else(|fault| vec![Err(fault); partitions])
 }
 
+/// Builds the facts of a topic, and takes the offsets of its partitions from the front of `ends`.
+/// The topics must come in the order in which [`partition_offsets`] has listed them.
 fn topic_facts(
     topic: DescribedTopic,
     settings: Result<TopicSettings, Fault>,

@@ -41,6 +41,7 @@ impl FlushTracker {
     /// Counts a record that has just been queued, after which the queue holds `queued_bytes`.
     pub(super) fn track(&mut self, topic: usize, record: &ProducerRecord<'_>, queued_bytes: u64) {
         let bytes = queued_size(record.size());
+        // If the queue holds only this record, it was empty before.
         if queued_bytes <= bytes {
             *self = Self::new(self.batch_bytes);
         }
@@ -55,6 +56,8 @@ impl FlushTracker {
     /// limit counts only values, and headers can take three times as much. `queued_bytes` excludes
     /// headers too, so their size is estimated.
     pub(super) fn is_full(&self, queued_bytes: u64) -> bool {
+        // The estimate is `queued_bytes * (total + header_bytes) / total`. The comparison is
+        // multiplied by `total` to avoid the division.
         self.header_bytes > 0
             && u128::from(queued_bytes) * u128::from(self.total + self.header_bytes)
                 > u128::from(MAX_BYTES_WITH_HEADERS) * u128::from(self.total)
@@ -77,7 +80,8 @@ impl FlushTracker {
     pub(super) fn wait_for_capacity(&self, client: &NativeClient, timeout: Duration) -> bool {
         let before = client.queued_bytes();
         self.drain_to(before - before / 8, client, timeout);
-        client.queued_bytes() < before.max(1)
+        let after = client.queued_bytes();
+        after == 0 || after < before
     }
 
     /// Whether a flush could make librdkafka busy-poll. That happens if a partition has a second
@@ -86,6 +90,9 @@ impl FlushTracker {
         queued_bytes.min(self.largest) >= self.batch_bytes
     }
 
+    /// Waits until the queue holds at most `target_bytes`, a delivery fails or `timeout` expires.
+    /// While a flush could make librdkafka busy-poll, it flushes only briefly, and only after the
+    /// connections have fallen idle.
     fn drain_to(&self, target_bytes: u64, client: &NativeClient, timeout: Duration) {
         let deadline = Instant::now() + timeout;
         let mut is_flushing = false;

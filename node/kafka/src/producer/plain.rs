@@ -110,6 +110,8 @@ impl PlainProducer {
         &self.queue
     }
 
+    /// Returns the error for a flush that has timed out: librdkafka's latest error if that has a
+    /// more specific kind than `TargetBusy`, and otherwise the timeout itself.
     fn timeout_error(&self) -> Fault {
         let message = format!(
             "the brokers did not acknowledge {}",

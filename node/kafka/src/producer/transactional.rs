@@ -55,10 +55,12 @@ impl TransactionalProducer {
         })
     }
 
-    fn end(&mut self, outcome: Result<(), Fault>, may_be_clean: bool) -> EndReport {
+    /// Reports how a transaction has ended. The producer stays usable only after a clean end, as
+    /// the module defines it.
+    fn end(&mut self, outcome: Result<(), Fault>) -> EndReport {
         let end_requests = self.queue.client.take_end_requests();
-        let counted = end_requests == 1 || (end_requests == 0 && self.sent == 0);
-        let clean = may_be_clean && outcome.is_ok() && counted;
+        let has_no_duplicate = end_requests == 1 || (end_requests == 0 && self.sent == 0);
+        let clean = outcome.is_ok() && has_no_duplicate;
         self.lifecycle.phase = if clean { ProducerPhase::Ready } else { ProducerPhase::Unusable };
         EndReport { clean, outcome, end_requests }
     }
@@ -213,6 +215,7 @@ impl TransactionalClient for TransactionalProducer {
 
     fn begin(&mut self) -> Result<(), Fault> {
         self.lifecycle.expect(ProducerPhase::Ready)?;
+        // Reset the count of EndTxn requests.
         self.queue.client.take_end_requests();
         self.queue.client.begin_transaction().map_err(|error| self.fault(&error))?;
         self.sent = 0;
@@ -279,7 +282,7 @@ impl TransactionalClient for TransactionalProducer {
 
     fn commit(&mut self, timeout: Duration) -> EndReport {
         if let Err(fault) = self.lifecycle.expect(ProducerPhase::InTransaction) {
-            return self.end(Err(fault), false);
+            return self.end(Err(fault));
         }
         let deadline = Instant::now() + timeout;
         // librdkafka's commit also flushes, but it would not stop for a delivery that only
@@ -287,29 +290,29 @@ impl TransactionalClient for TransactionalProducer {
         let flushed = self.retry_call(timeout, |_, timeout| self.flush_for_commit(timeout));
         if let Err(fault) = self.check_deliveries() {
             self.try_abort();
-            return self.end(Err(fault), false);
+            return self.end(Err(fault));
         }
         let remaining = deadline.saturating_duration_since(Instant::now());
         match flushed.and_then(|()| self.retry_call(remaining, NativeClient::commit_transaction)) {
-            Ok(()) => self.end(Ok(()), true),
+            Ok(()) => self.end(Ok(())),
             Err(call) => {
                 let fault = self.check_deliveries().err().unwrap_or_else(|| self.fault(&call));
                 if call.requires_abort {
                     self.try_abort();
                 }
-                self.end(Err(fault), false)
+                self.end(Err(fault))
             }
         }
     }
 
     fn abort(&mut self, timeout: Duration) -> EndReport {
         if let Err(fault) = self.lifecycle.expect(ProducerPhase::InTransaction) {
-            return self.end(Err(fault), false);
+            return self.end(Err(fault));
         }
         let outcome = self
             .retry_call(timeout, NativeClient::abort_transaction)
             .map_err(|error| self.fault(&error));
-        let end = self.end(outcome, true);
+        let end = self.end(outcome);
         self.lifecycle.phase = ProducerPhase::Unusable;
         end
     }

@@ -23,7 +23,7 @@ pub fn obtain_token(source: &TokenSource, side: ClusterSide) -> Result<LoginToke
 }
 
 /// Whether `token` should replace `current`. An endpoint may return the same opaque token with a
-/// later expiry, which counts as newer once the current expiry is near.
+/// later expiry, which counts as newer once it has over 1.5 times as long left as `current`.
 pub(super) fn is_newer(token: &LoginToken, current: &LoginToken) -> bool {
     token.value != current.value || time_left(token) / 3 > time_left(current) / 2
 }

@@ -1,4 +1,6 @@
 //! The librdkafka consumer, which reads its assigned partitions through one queue.
+//!
+//! A slot is the number that [`SourceConsumer::assign`] gives to a partition.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use super::fetched::FetchedRecords;
 use super::leaders::{LeaderLookup, remaining};
 use super::slots::{ConsumerSlots, PartitionRef};
 use super::watch::PartitionWatch;
-use super::{SourceLimits, SourceOutage, SourcePartition, fetch_error, object};
+use super::{SourceLimits, SourceOutage, SourcePartition, error_object, fetch_error};
 use crate::config::{ClientProperties, KafkaSettings};
 use crate::fault::KafkaError;
 use crate::ffi::{ClientKind, ConsumerQueue, NativeMessage, PartitionList};
@@ -171,6 +173,8 @@ impl SourceConsumer {
                 tracing::debug!(?code, "ignoring an event for an unassigned partition");
             }
         });
+        // `accept` stores an error event in `self.error`. The messages after that event are
+        // dropped.
         messages.retain(|message| self.error.is_none() && self.accept(message));
 
         let missing_topic =
@@ -210,9 +214,11 @@ impl SourceConsumer {
                 return false;
             }
         };
-        if self.watch.as_mut().is_some_and(|watch| !watch.advance(slot, epoch))
-            && let Some((topic, partition)) = self.slots.name(slot)
-        {
+        let is_same_log = match &mut self.watch {
+            Some(watch) => watch.advance(slot, epoch),
+            None => true,
+        };
+        if !is_same_log && let Some((topic, partition)) = self.slots.name(slot) {
             self.error = Some(diverged_source(topic, partition.cast_unsigned(), message.offset()));
         }
         self.error.is_none()
@@ -291,7 +297,7 @@ impl SourceConsumer {
         for (partition, registered) in partitions.iter().zip(registered) {
             self.queue
                 .start(self.slots.topic(registered.topic), registered.partition, partition.offset)
-                .map_err(|error| error.fault_at(self.side(), object(partition)))?;
+                .map_err(|error| error.fault_at(self.side(), error_object(partition)))?;
         }
         Ok(())
     }
@@ -304,18 +310,18 @@ impl SourceConsumer {
         timeout: Duration,
     ) -> Result<(), Fault> {
         let mut epochs = PartitionList::with_capacity(0);
-        let mut any = false;
+        let mut has_epochs = false;
         for (partition, registered) in partitions.iter().zip(registered) {
             // At offset 0, there is no earlier record that could have been truncated.
             if partition.leader_epoch.is_some() && partition.offset > 0 {
-                any = true;
+                has_epochs = true;
                 let SourcePartition { topic, offset, leader_epoch, .. } = partition;
                 epochs
                     .push(topic, registered.partition, *offset, *leader_epoch)
-                    .map_err(|error| error.fault_at(self.side(), object(partition)))?;
+                    .map_err(|error| error.fault_at(self.side(), error_object(partition)))?;
             }
         }
-        if !any {
+        if !has_epochs {
             return Ok(());
         }
         let result = self.queue.client().validate(&mut epochs, timeout);

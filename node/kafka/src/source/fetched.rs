@@ -33,6 +33,7 @@ impl<'a> FetchedItem<'a> {
     fn of(message: &'a NativeMessage) -> Self {
         let slot = message.slot as usize;
         match message.event_code() {
+            // The consumer has removed all other events.
             Some(_) => Self::EndOfPartition { slot, offset: message.offset() },
             None => Self::Record(SourceRecord {
                 slot,
@@ -73,6 +74,7 @@ pub struct SourceRecord<'a> {
     pub headers: HeaderList<'a>,
 }
 
+/// The approximate memory that librdkafka needs for a record, besides its key and value.
 const RECORD_OVERHEAD_BYTES: u64 = 300;
 
 impl FetchedRecords {

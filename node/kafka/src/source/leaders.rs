@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::Fault;
 
-use super::{SourcePartition, object, slots};
+use super::{SourcePartition, error_object, slots};
 use crate::fault::{KafkaError, is_unknown, metadata_not_propagated};
 use crate::ffi::{MetadataScope, NativeClient};
 use crate::side::ClusterSide;
@@ -43,7 +43,7 @@ impl LeaderLookup {
                 return Ok(());
             };
             if !may_appear(code) || Instant::now() >= retry_deadline {
-                let object = object(partition);
+                let object = error_object(partition);
                 let error = KafkaError { code, text: code.to_string() };
                 return Err(if is_unknown(code) {
                     metadata_not_propagated(self.side, object)

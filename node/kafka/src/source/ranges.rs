@@ -76,6 +76,8 @@ impl KafkaAdmin {
             })
             .collect();
 
+        // A slot is an index into `from`, and so into the ranges that are not empty. The callback
+        // returns `false` to finish a partition, which it also does at the partition's end.
         let mut failure = None;
         let finished = scan(self.settings(), &from, timeout, &|| false, |slot, item| {
             let (FetchedItem::Record(record), Some((index, range))) = (item, ranges.get(slot))
@@ -85,8 +87,13 @@ impl KafkaAdmin {
             if failure.is_some() || record.offset >= range.offsets.end {
                 return false;
             }
-            let result = wants_more(*index, &record).map_err(|fault| failure = Some(fault));
-            result == Ok(true) && record.offset + 1 < range.offsets.end
+            match wants_more(*index, &record) {
+                Ok(is_wanted) => is_wanted && record.offset + 1 < range.offsets.end,
+                Err(fault) => {
+                    failure = Some(fault);
+                    false
+                }
+            }
         })?;
         if let Some(fault) = failure {
             return Err(fault);

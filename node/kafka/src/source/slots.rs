@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_shared::{Fault, FaultKind};
 
-use super::{SourcePartition, object};
+use super::{SourcePartition, error_object};
 use crate::ffi::{NativeClient, NativeMessage, NativeTopic, TopicMetadata, TopicOptions};
 use crate::side::ClusterSide;
 
@@ -26,7 +26,7 @@ pub(super) struct ConsumerSlots {
 struct TopicEntry {
     name: String,
     handle: Arc<NativeTopic>,
-    /// Slots of its partitions.
+    /// The slot of each assigned partition, indexed by partition number.
     slots: Vec<Option<u32>>,
 }
 
@@ -52,7 +52,11 @@ impl ConsumerSlots {
         partition: &SourcePartition,
     ) -> Result<PartitionRef, Fault> {
         let number = i32::try_from(partition.partition).map_err(|_| {
-            Fault::new(FaultKind::Internal, object(partition), "partition number is out of range")
+            Fault::new(
+                FaultKind::Internal,
+                error_object(partition),
+                "partition number is out of range",
+            )
         })?;
         if let Some(topic) = self.by_name.get(&partition.topic) {
             return Ok(PartitionRef { topic: *topic, partition: number });

@@ -37,9 +37,14 @@ impl PartitionWatch {
         if self.epochs.len() <= slot {
             self.epochs.resize(slot + 1, None);
         }
-        epoch.is_none() || std::mem::replace(&mut self.epochs[slot], epoch) <= epoch
+        if epoch.is_none() {
+            return true;
+        }
+        let previous = std::mem::replace(&mut self.epochs[slot], epoch);
+        previous <= epoch
     }
 
+    /// Notes a refused fetch. It continues the slot's earlier refusal, unless that has expired.
     pub(super) fn refuse(&mut self, slot: usize, fault: Fault) {
         let now = Instant::now();
         let earlier = self.refusals.get(&slot).filter(|(_, last)| now - *last < REFUSAL_LIFETIME);

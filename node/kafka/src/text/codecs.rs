@@ -19,6 +19,8 @@ pub(crate) fn parse_fetch_line(line: &str) -> Option<(&str, Compression)> {
     if codec_name != "uncompressed" {
         return Some((topic, codec(codec_name)?));
     }
+    // Transaction markers are never compressed, and count as messages. A fetch of only markers
+    // therefore says nothing about the codec.
     let count: u64 = count.parse().ok()?;
     let (_, rest) = rest.rsplit_once("last_offset ")?;
     let markers: u64 = rest.split(", ").nth(1)?.split(' ').next()?.parse().ok()?;

@@ -29,6 +29,8 @@ impl ApiVersions {
 
     /// Returns the lowest release among the brokers, or `None` before any has responded.
     pub(crate) fn release(&self) -> Option<KafkaRelease> {
+        // A range starts at the first Metadata version that its release has introduced. Kafka 2.5
+        // added no Metadata version, but added version 3 of InitProducerId.
         Some(match self.metadata? {
             ..3 => KafkaRelease::V0_10,
             3..5 => KafkaRelease::V0_11,

@@ -56,6 +56,7 @@ impl KafkaAdmin {
         Ok(acls)
     }
 
+    /// Returns `false` only if a broker reports an empty `authorizer.class.name`.
     fn may_have_authorizer(&self, timeout: Duration) -> bool {
         let Some(broker) = self.client.any_broker(timeout) else { return true };
         let class = self.client.broker_setting(broker, "authorizer.class.name", timeout);

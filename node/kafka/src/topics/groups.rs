@@ -12,8 +12,7 @@ use tidewire_shared::{Fault, FaultKind};
 use super::KafkaAdmin;
 use crate::config::AclTarget;
 use crate::fault::KafkaError;
-use crate::ffi::ClassicGroupState;
-use crate::ffi::{ClientKind, NativeClient, PartitionList, PartitionListEntry};
+use crate::ffi::{ClassicGroupState, ClientKind, NativeClient, PartitionList, PartitionListEntry};
 use crate::side::ClusterSide;
 
 /// The time limit of a request's first attempt. It doubles with each further attempt.
@@ -75,6 +74,7 @@ impl KafkaAdmin {
             )
         });
         let others = others.map(|(name, _)| (name, GroupMembership::Unknown));
+        // The later entries win, so a consumer group gets its actual membership.
         Ok(others.chain(self.group_membership(timeout)?).collect())
     }
 
@@ -137,6 +137,7 @@ impl KafkaAdmin {
     ) -> Result<Vec<GroupOffset>, Fault> {
         let mut list = PartitionList::with_capacity(partitions.len());
         for (topic, partition) in partitions {
+            // The request names only partitions, so the offset is a placeholder.
             list.push(topic, partition.cast_signed(), -1, None)
                 .map_err(|error| self.fault(&error))?;
         }
@@ -187,6 +188,7 @@ impl KafkaAdmin {
                 Err(error) => error,
             };
 
+            // Discard the client, unless another thread has already replaced it.
             cached().take_if(|cached_client| Arc::ptr_eq(cached_client, &client));
             remaining = remaining.saturating_sub(limit);
             limit = 2 * limit;

@@ -173,6 +173,8 @@ impl KafkaAdmin {
         }
     }
 
+    /// Creates topics. Retries the rejected topics with each of [`tuning::FALLBACKS`] in turn, and
+    /// removes from `plans` the settings that it leaves out.
     fn create_with_fallbacks(
         &self,
         plans: &mut [NewTopic],
@@ -186,7 +188,8 @@ impl KafkaAdmin {
             let mut retries = Vec::new();
             let mut rejected = Vec::new();
             for (plan, outcome) in plans.iter_mut().zip(&mut outcomes) {
-                if !tuning::is_rejected(&outcome.1) {
+                let (_, result) = &*outcome;
+                if !tuning::is_rejected(result) {
                     continue;
                 }
                 let omitted = plan.configs.remove_optional(is_optional);
@@ -203,7 +206,9 @@ impl KafkaAdmin {
             if !retries.is_empty() {
                 let remaining = deadline.saturating_duration_since(Instant::now());
                 let retried = self.client.create_topics(&retries, mode, remaining)?;
-                rejected.into_iter().zip(retried).for_each(|(outcome, new)| *outcome = new);
+                for (outcome, retried_outcome) in rejected.into_iter().zip(retried) {
+                    *outcome = retried_outcome;
+                }
             }
         }
         Ok(outcomes)
@@ -277,7 +282,9 @@ impl KafkaAdmin {
         for ((name, all), (_, outcome)) in changes.iter().zip(&outcomes) {
             let mut required = (*all).clone();
             required.retain(|key, _| !tuning::is_tuning(key));
-            if tuning::is_rejected(outcome) && (1..all.len()).contains(&required.len()) {
+            // A retry is useful only if it omits some of the changes, but not all.
+            let is_partial = !required.is_empty() && required.len() < all.len();
+            if tuning::is_rejected(outcome) && is_partial {
                 retries.push((*name, required));
             }
         }
@@ -287,8 +294,10 @@ impl KafkaAdmin {
         // than a rejected tuning setting.
         let mut failed: BTreeMap<_, _> =
             retried.into_iter().filter(|(_, outcome)| outcome.is_err()).collect();
-        let outcomes =
-            outcomes.into_iter().map(|first| failed.remove_entry(&first.0).unwrap_or(first));
+        let outcomes = outcomes.into_iter().map(|(name, first_outcome)| {
+            let outcome = failed.remove(&name).unwrap_or(first_outcome);
+            (name, outcome)
+        });
         Ok(self.to_outcomes(CONFIGS, outcomes.collect()))
     }
 
@@ -320,9 +329,9 @@ impl KafkaAdmin {
             })?;
             for (key, value) in *changes {
                 match value {
-                    Some(value) => drop(config.insert(key.clone(), value.clone())),
-                    None => drop(config.remove(key)),
-                }
+                    Some(value) => config.insert(key.clone(), value.clone()),
+                    None => config.remove(key),
+                };
             }
             configs.push((name, config));
         }

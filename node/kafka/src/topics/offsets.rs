@@ -129,6 +129,8 @@ impl KafkaAdmin {
         partitions: &[(&str, u32, i64)],
         timeout: Duration,
     ) -> Result<Vec<Result<Option<i64>, Fault>>, Fault> {
+        // A negative timestamp would ask for something else, such as the start or the end of the
+        // partition.
         let requested =
             partitions.iter().map(|(topic, number, at)| (*topic, *number, (*at).max(0)));
         let requested: Vec<_> = requested.collect();
@@ -139,6 +141,8 @@ impl KafkaAdmin {
             .collect())
     }
 
+    /// Looks up an offset for each topic, partition and timestamp. The timestamp can also be
+    /// [`EARLIEST`] or [`LATEST`].
     fn list_offsets(
         &self,
         partitions: &[(&str, u32, i64)],
@@ -206,8 +210,9 @@ impl KafkaAdmin {
         let answers =
             partitions.iter().zip(offsets).map(|(&(topic, partition, at), offset)| match offset? {
                 offset @ 0.. => Ok(offset),
+                // Only a lookup by time can find no record.
                 NO_RECORD if at >= 0 => Ok(NO_RECORD),
-                _ => Err(KafkaError::no_offset().fault_at(side, object(topic, partition))),
+                _ => Err(KafkaError::no_offset().fault_at(side, error_object(topic, partition))),
             });
         Ok(answers.collect())
     }
@@ -250,8 +255,8 @@ impl KafkaAdmin {
         let ordered = requested.iter().map(|&(topic, partition, _)| {
             match results.get(&(topic, partition.into())) {
                 Some(Ok(offset)) => Ok(*offset),
-                Some(Err(error)) => Err(fault(error, topic, object(topic, partition))),
-                None => Err(self.missing_result(object(topic, partition))),
+                Some(Err(error)) => Err(fault(error, topic, error_object(topic, partition))),
+                None => Err(self.missing_result(error_object(topic, partition))),
             }
         });
         ordered.collect()
@@ -261,7 +266,7 @@ impl KafkaAdmin {
 fn partition_list(partitions: &[(&str, u32, i64)]) -> Result<PartitionList, Fault> {
     let mut list = PartitionList::with_capacity(partitions.len());
     for &(topic, partition, offset) in partitions {
-        let object = || object(topic, partition);
+        let object = || error_object(topic, partition);
         let number = i32::try_from(partition).map_err(|_| {
             Fault::new(FaultKind::Internal, object(), "partition number is out of range")
         })?;
@@ -270,6 +275,6 @@ fn partition_list(partitions: &[(&str, u32, i64)]) -> Result<PartitionList, Faul
     Ok(list)
 }
 
-fn object(topic: &str, partition: u32) -> String {
+fn error_object(topic: &str, partition: u32) -> String {
     format!("topic {topic}, partition {partition}")
 }

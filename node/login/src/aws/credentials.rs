@@ -29,6 +29,9 @@ const TRANSIENT: [&str; 4] =
 static CREDENTIALS: CredentialCache<(AwsIam, Option<Credentials>), Credentials> =
     CredentialCache::empty();
 
+/// Returns the credentials for `settings`. An access key without a role is used as it is. Other
+/// credentials are requested and cached. Without an access key, the node must be allowed to use its
+/// own identity.
 pub(super) fn get(settings: &AwsIam) -> Result<Credentials, Fault> {
     let key = access_key(settings)?;
     match (&key, &settings.role) {

@@ -67,7 +67,8 @@ impl SourcePoint {
         }
     }
 
-    /// Returns whether any coordinate that both points have has moved in `direction`.
+    /// Returns whether any coordinate that both points have has moved in `direction`. Points in
+    /// different kinds of source count as moved, so that they break the chain.
     fn has_moved(&self, direction: Ordering, previous: &Self) -> bool {
         match (self, previous) {
             (Self::Postgres { wal, next_ordinal }, Self::Postgres { wal: from, .. }) => {
@@ -116,6 +117,7 @@ impl PositionChain {
     }
 }
 
+/// Returns why `next` does not continue `last`, or `None` if it does.
 fn discontinuity(last: &ShardPosition, next: &ShardPosition) -> Option<&'static str> {
     let moved = |direction| next.source.has_moved(direction, &last.source);
     if next.epoch < last.epoch {

@@ -52,7 +52,8 @@ fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
 pub struct ChangeLedger {
     /// The first ordinal that the reading expects. Lower ordinals were delivered before it started.
     first_ordinal: u64,
-    /// A sparse bitmap of the ordinals read.
+    /// A sparse bitmap of the ordinals read. Ordinal `n` is bit `n % 64` of the word with the key
+    /// `n / 64`.
     ordinals: BTreeMap<u64, u64>,
     /// The number of records without an ordinal, by timestamp.
     unnumbered: BTreeMap<i64, u64>,
@@ -74,7 +75,8 @@ impl ChangeLedger {
         Self { first_ordinal: initial.source.next_ordinal(), ..Self::default() }
     }
 
-    /// Adds the next record of a partition.
+    /// Adds the next record of a partition. A record without an ordinal counts as repeated if its
+    /// identity is older than that of an earlier record in the partition.
     pub fn push(&mut self, partition: usize, change: DeliveredChange) {
         let highest = self.partitions.entry(partition).or_default();
         let is_older = change.identity.is_some() && change.identity < highest.identity;
@@ -85,7 +87,8 @@ impl ChangeLedger {
             Some(ordinal) => {
                 let word = self.ordinals.entry(ordinal / 64).or_default();
                 let bit = ordinal % 64;
-                if ordinal < self.first_ordinal || *word >> bit & 1 == 1 {
+                let was_read = *word >> bit & 1 == 1;
+                if ordinal < self.first_ordinal || was_read {
                     self.repeated += 1;
                 } else {
                     self.reordered |= is_older || ordinal < highest.ordinal;

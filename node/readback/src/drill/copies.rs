@@ -31,6 +31,7 @@ pub fn compare_copy(
     mut target: Vec<DrillFingerprint>,
 ) -> RecordTally {
     let intact = RecordTally { expected: required.len() as u64, ..RecordTally::default() };
+    // A run with the target's length can include the required indexes only within these bounds.
     let reach = required.end.saturating_sub(target.len())..required.start + target.len();
     let candidates = source.get(reach.start..reach.end.min(source.len()));
     let contains_target = candidates.is_some_and(|candidates| {
@@ -39,19 +40,22 @@ pub fn compare_copy(
     if contains_target {
         return intact;
     }
-    let missing = unmatched(source.get_mut(required).unwrap_or_default(), &mut target);
-    let surplus = unmatched(&mut target, &mut source);
+    let missing = count_unmatched(source.get_mut(required).unwrap_or_default(), &mut target);
+    let surplus = count_unmatched(&mut target, &mut source);
+    // If the target is no such run although no record is missing or surplus, only the order can
+    // differ.
     RecordTally { missing, surplus, reordered: missing + surplus == 0, ..intact }
 }
 
 /// Counts the `records` that have no equal in `others`. Each element of `others` can match only one
 /// record.
-fn unmatched(records: &mut [DrillFingerprint], others: &mut [DrillFingerprint]) -> u64 {
+fn count_unmatched(records: &mut [DrillFingerprint], others: &mut [DrillFingerprint]) -> u64 {
     records.sort_unstable();
     others.sort_unstable();
     let mut others = others.iter().peekable();
     let mut count = 0;
     for record in records.iter() {
+        // Skip the smaller fingerprints, which no later record can match.
         while others.next_if(|other| *other < record).is_some() {}
         if others.next_if_eq(&record).is_none() {
             count += 1;

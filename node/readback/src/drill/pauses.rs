@@ -14,7 +14,7 @@ pub struct PauseTracker {
     fault_at: Option<MonotonicTime>,
     /// Whether records arrived more than once before the fault. Otherwise a long pause may only
     /// mean that the source was idle, so no pause is reported.
-    flowing: bool,
+    is_source_active: bool,
     longest: Option<Duration>,
     /// The start and end of the request for the end offsets, until a record follows it.
     end_request: Option<(MonotonicTime, MonotonicTime)>,
@@ -31,14 +31,14 @@ impl PauseTracker {
             // too few records arrived before the fault to show that. The pauses measured so far may
             // still be idle time. Replace them with the time since the end offsets were read,
             // during which this record is known to have been waiting.
-            if !self.flowing && waited >= STALL_THRESHOLD {
-                self.flowing = true;
+            if !self.is_source_active && waited >= STALL_THRESHOLD {
+                self.is_source_active = true;
                 self.longest = Some(waited);
                 pause = None;
             }
         }
         match self.fault_at {
-            None => self.flowing |= pause > Some(Duration::ZERO),
+            None => self.is_source_active |= pause > Some(Duration::ZERO),
             Some(_) => self.longest = self.longest.max(pause),
         }
     }
@@ -63,7 +63,7 @@ impl PauseTracker {
     /// Returns the longest pause, if records arrived on both sides of the fault.
     #[must_use]
     pub fn longest(&self) -> Option<Duration> {
-        if self.flowing { self.longest } else { None }
+        if self.is_source_active { self.longest } else { None }
     }
 
     /// Returns the time from the fault to the last record, or zero if none followed it.

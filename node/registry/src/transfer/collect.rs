@@ -27,6 +27,7 @@ impl NeededSchema {
 
 pub(super) struct SchemaCollector<'a> {
     source: &'a RegistryClient,
+    /// The target's versions that are known to equal the source's, with their IDs.
     confirmed: &'a BTreeMap<SubjectVersion, u32>,
     progress: &'a dyn Fn() -> Result<(), Fault>,
     visited: BTreeSet<SubjectVersion>,
@@ -87,6 +88,7 @@ impl<'a> SchemaCollector<'a> {
             {
                 self.add_subject(subject, subject)?;
             }
+            // Add the schema without a version, unless its subject has just added it.
             if !self.report.used.contains(&name) {
                 self.add(NeededSchema { name, schema, version: None, is_deleted: false })?;
             }
@@ -95,7 +97,7 @@ impl<'a> SchemaCollector<'a> {
     }
 
     pub(super) fn add_subject(&mut self, subject: &str, target_subject: &str) -> Result<(), Fault> {
-        for version in self.source.versions(subject, true)? {
+        for version in self.source.all_versions(subject)? {
             self.add_version(
                 &SubjectVersion { subject: subject.to_owned(), version },
                 target_subject,
@@ -104,6 +106,8 @@ impl<'a> SchemaCollector<'a> {
         Ok(())
     }
 
+    /// Adds the schema of a source version, which belongs in `target_subject` under the same
+    /// number. A confirmed version is only reported as used.
     fn add_version(&mut self, version: &SubjectVersion, target_subject: &str) -> Result<(), Fault> {
         self.subjects.insert(target_subject.to_owned(), version.subject.clone());
         let on_target =
@@ -127,12 +131,13 @@ impl<'a> SchemaCollector<'a> {
         // Refresh the cached list if it lacks the version. A newer version would otherwise count as
         // deleted.
         if !self.live.get(subject).is_some_and(|live| live.contains(number)) {
-            self.live.insert(subject.clone(), self.source.versions(subject, false)?);
+            self.live.insert(subject.clone(), self.source.live_versions(subject)?);
         }
         let is_deleted = !self.live[subject].contains(number);
         self.add(NeededSchema { name, schema, version: Some(on_target), is_deleted })
     }
 
+    /// Adds a schema after the versions to which it refers. Those keep the names of their subjects.
     fn add(&mut self, entry: NeededSchema) -> Result<(), Fault> {
         for reference in entry.schema.references() {
             self.referenced.insert(reference.clone());

@@ -51,7 +51,7 @@ impl Registries {
     /// Whether all versions of a target subject are confirmed copies. A subject with other versions
     /// belongs to the target's clients.
     fn has_only_copies(&self, subject: &str) -> Result<bool, Fault> {
-        let versions = self.target.versions(subject, false)?;
+        let versions = self.target.live_versions(subject)?;
         Ok(versions
             .into_iter()
             .all(|number| self.confirmed.contains_key(&version_of(subject, number))))

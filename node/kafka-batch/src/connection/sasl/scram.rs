@@ -33,6 +33,7 @@ pub(super) static SHA_512: ScramHash = ScramHash {
 pub(super) struct Scram {
     hash: ScramHash,
     nonce: String,
+    /// The RFC's `client-first-message-bare`: the first message without its header `n,,`.
     first_bare: String,
 }
 
@@ -70,6 +71,7 @@ impl Scram {
         let sign = |key: &[u8], text: &str| {
             hmac::sign(&hmac::Key::new(*self.hash.hmac, key), text.as_bytes())
         };
+        // `biws` is the header `n,,` in Base64, which declines channel binding.
         let without_proof = format!("c=biws,r={nonce}");
         let transcript = format!("{},{challenge},{without_proof}", self.first_bare);
         let client_key = sign(&salted, "Client Key");

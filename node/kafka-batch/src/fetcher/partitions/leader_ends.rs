@@ -64,7 +64,9 @@ impl FetchedPartitions {
                 if let Some(&slot) = slot
                     && self.all[slot].delegating_leader() == Some(leader)
                 {
-                    steps.extend(compare(&mut self.all[slot], end).map(|step| (slot, step)));
+                    steps.extend(
+                        apply_leader_end(&mut self.all[slot], end).map(|step| (slot, step)),
+                    );
                 }
             }
         }
@@ -85,7 +87,10 @@ impl FetchedPartitions {
     }
 }
 
-fn compare(
+/// Stores the leader's end offset for a partition that a follower serves, and returns to the leader
+/// if the follower lags or its lease has expired. Returns an end step if the position has newly
+/// reached that offset.
+fn apply_leader_end(
     partition: &mut FetchedPartition,
     end: &ListOffsetsPartitionResponse,
 ) -> Option<FetchStep> {

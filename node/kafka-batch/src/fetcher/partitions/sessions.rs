@@ -58,6 +58,8 @@ impl FetchedPartitions {
         }
     }
 
+    /// Moves the busy partitions of a broker to their own session if enough others are idle, and
+    /// all other partitions to the main session. Skips the partitions that await validation.
     fn assign_sessions(&mut self, broker: i32, now: Instant) {
         let is_served = |partition: &FetchedPartition| {
             partition.broker() == Some(broker) && partition.session().is_some()
