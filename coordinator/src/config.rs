@@ -219,30 +219,21 @@ impl CoordinatorConfig {
 
         let modes = [self.bootstrap, !self.join.is_empty(), !self.peers.is_empty()];
         if modes.into_iter().filter(|given| *given).count() > 1 {
-            return Err(invalid_setting(
-                "bootstrap, join, peers",
-                "these settings are mutually exclusive",
-                "set only one of them",
-            ));
+            let message = "these settings are mutually exclusive";
+            return Err(invalid_setting("bootstrap, join, peers", message, "set only one of them"));
         }
         if !self.peers.is_empty() && !self.peers.contains_key(&self.name) {
             let message = format!("does not include this coordinator, {}", self.name);
-            return Err(invalid_setting(
-                "peers",
-                &message,
-                "list all coordinators, including this one",
-            ));
+            let remedy = "list all coordinators, including this one";
+            return Err(invalid_setting("peers", &message, remedy));
         }
 
         let addresses = self.join.iter().chain(self.peers.values()).chain(self.advertise.iter());
         for address in addresses.chain([&self.listen]) {
             if !is_host_and_port(address) {
                 let message = format!("`{address}` is not a valid address");
-                return Err(invalid_setting(
-                    "address",
-                    &message,
-                    "use host:port, such as 127.0.0.1:7400",
-                ));
+                let remedy = "use host:port, such as 127.0.0.1:7400";
+                return Err(invalid_setting("address", &message, remedy));
             }
         }
 
@@ -251,18 +242,14 @@ impl CoordinatorConfig {
             || timing.election_min <= timing.raft_heartbeat
             || timing.election_max <= timing.election_min
         {
-            return Err(invalid_setting(
-                "timing",
-                "must satisfy 0 < raftHeartbeat < electionMin < electionMax",
-                "correct these settings, or omit them to use 250ms, 1s and 2s",
-            ));
+            let message = "must satisfy 0 < raftHeartbeat < electionMin < electionMax";
+            let remedy = "correct these settings, or omit them to use 250ms, 1s and 2s";
+            return Err(invalid_setting("timing", message, remedy));
         }
         if timing.heartbeat.0 == 0 || timing.lease <= timing.heartbeat {
-            return Err(invalid_setting(
-                "timing",
-                "must satisfy 0 < heartbeat < lease",
-                "correct these settings, or omit them to use 500ms and 4500ms",
-            ));
+            let message = "must satisfy 0 < heartbeat < lease";
+            let remedy = "correct these settings, or omit them to use 500ms and 4500ms";
+            return Err(invalid_setting("timing", message, remedy));
         }
         Ok(())
     }

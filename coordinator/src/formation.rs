@@ -26,6 +26,8 @@ use crate::random_id;
 
 /// Pause between rounds of join requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(150);
+/// Number of rounds between two warnings that the coordinator is still waiting.
+const ROUNDS_PER_WARNING: u64 = 40;
 /// Timeout for one join request. The leader commits three log entries before it responds.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limit on leader redirects in one join attempt.
@@ -67,8 +69,9 @@ pub(crate) async fn join_or_create(
     } else {
         config.peers.iter().filter(|(name, _)| **name != config.name).map(|(_, at)| at).collect()
     };
-    let first = config.bootstrap || config.peers.keys().next() == Some(&config.name);
-    if others.is_empty() && !first {
+    // Among `peers`, the coordinator whose name sorts first creates the cluster.
+    let may_create = config.bootstrap || config.peers.keys().next() == Some(&config.name);
+    if others.is_empty() && !may_create {
         return Err(Fault::new(
             FaultKind::Configuration,
             format!("coordinator {}", config.name),
@@ -79,7 +82,7 @@ pub(crate) async fn join_or_create(
 
     let started = Instant::now();
     let wait = config.effective_bootstrap_wait();
-    if first && !wait.is_zero() {
+    if may_create && !wait.is_zero() {
         tracing::info!(?wait, "checking for an existing cluster before creating one");
     }
 
@@ -94,7 +97,7 @@ pub(crate) async fn join_or_create(
             }
         }
 
-        if first && without_cluster.len() == others.len() {
+        if may_create && without_cluster.len() == others.len() {
             if !wait.is_zero()
                 && let Some(cluster) = contacted_by.get()
             {
@@ -104,7 +107,7 @@ pub(crate) async fn join_or_create(
                 let version = without_cluster.into_iter().fold(version::NEWEST, u32::min);
                 return Ok((create_cluster(config)?, version));
             }
-        } else if round % 40 == 39 {
+        } else if (round + 1).is_multiple_of(ROUNDS_PER_WARNING) {
             tracing::warn!(asked = ?others, ?errors, "still waiting to join a cluster");
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -138,6 +141,8 @@ fn create_cluster(config: &CoordinatorConfig) -> Result<CoordinatorIdentity, Fau
     Ok(CoordinatorIdentity { id: FIRST_ID, name: config.name.clone(), cluster })
 }
 
+/// Asks the coordinator at `other` to admit this one, and follows its redirects to the leader.
+/// Fails only on a refusal that a retry would not change.
 async fn try_join(
     config: &CoordinatorConfig,
     address: &str,
@@ -146,7 +151,7 @@ async fn try_join(
 ) -> Result<JoinOutcome, Fault> {
     let mut at = other.to_owned();
     for redirects in 0..REDIRECTS_MAX {
-        let status = match request(config, address, &at, dialer).await {
+        let status = match request_join(config, address, &at, dialer).await {
             Ok(identity) => return Ok(JoinOutcome::Admitted(identity)),
             Err(status) => status,
         };
@@ -180,7 +185,7 @@ async fn try_join(
     Ok(JoinOutcome::Unavailable(format!("{other}: too many redirects")))
 }
 
-async fn request(
+async fn request_join(
     config: &CoordinatorConfig,
     address: &str,
     at: &str,

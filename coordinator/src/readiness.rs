@@ -99,7 +99,8 @@ pub(crate) async fn report_health(state: watch::Receiver<StartupState>, health: 
         let leads = is_ready && matches!(current, StartupState::Member(it) if it.is_leader());
         // Report only changes, because every update sends a message to the clients that watch a
         // service.
-        if reported.replace((is_ready, leads)) != Some((is_ready, leads)) {
+        if reported != Some((is_ready, leads)) {
+            reported = Some((is_ready, leads));
             for service in [SERVER, ADMIN_SERVICE, RAFT_SERVICE] {
                 health.set_service_status(service, status(is_ready)).await;
             }

@@ -121,7 +121,8 @@ pub(crate) async fn succeed(
     tasks: &[(TaskSpec, Predecessor)],
 ) -> Result<(), Fault> {
     for (spec, earlier) in tasks {
-        if ![0, output_digest(spec)].contains(&earlier.output_digest) {
+        // The position records of releases before 0.4.0 have the digest 0, which means unknown.
+        if earlier.output_digest != 0 && earlier.output_digest != output_digest(spec) {
             let message = "has another `format`, `partition` or `partitionedTables` than the records \
                            that it has delivered, and these keys cannot change";
             return Err(Fault::new(
@@ -146,7 +147,7 @@ pub(crate) async fn succeed(
 }
 
 /// Returns a hash of the settings that decide how a task writes records. Position records store it.
-/// It is never 0.
+/// Its lowest bit is always set, because 0 stands for an unknown digest.
 pub(crate) fn output_digest(spec: &TaskSpec) -> u32 {
     crc32c::crc32c(output_settings(spec).as_bytes()) | 1
 }

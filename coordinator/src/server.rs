@@ -194,6 +194,8 @@ async fn become_member(
     startup_state.send_replace(StartupState::Unjoined(Arc::clone(&contacted_by)));
     let (identity, version) =
         formation::join_or_create(config, address, &contacted_by, dialer).await?;
+    // Only the coordinator that creates the cluster continues the tasks of an earlier one.
+    // `succeed` then writes a new data directory with its own identity, which is opened again.
     let tasks = if identity.id == FIRST_ID { hooks.predecessors.await? } else { Vec::new() };
     if !tasks.is_empty() {
         restore::succeed(&config.data_dir, &config.name, &tasks).await?;

@@ -35,7 +35,7 @@ impl ApiContext {
         self.0.borrow().clone()
     }
 
-    /// Returns this coordinator's [`LeaderHandle`] handle, even if it is currently a follower.
+    /// Returns this coordinator's [`LeaderHandle`], even if it is currently a follower.
     pub(crate) fn leader(&self) -> Result<LeaderHandle, Status> {
         match self.startup_state() {
             StartupState::Member(leader) => Ok(*leader),

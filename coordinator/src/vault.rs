@@ -164,6 +164,8 @@ impl Vault {
         Ok(resealed)
     }
 
+    /// Decrypts a stored secret with any key in memory. If none fits, rereads the key file and
+    /// tries again, because the file may have got a new key since it was last read.
     fn open(&self, name: &SecretName, sealed: &Sealed) -> Result<String, Fault> {
         const REMEDY: &str =
             "start every coordinator with the --secret-key-file that was used to set the secret";

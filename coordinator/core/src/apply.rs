@@ -85,6 +85,7 @@ fn dispatch(state: &mut ClusterState, command: &RaftCommand) -> ApplyResult {
                 node: node.clone(),
                 instance: *instance,
                 since_ms: at_ms,
+                // `assign` fills in the current revisions.
                 given: SpecRevisions::default(),
             };
             assignment::assign(state, shard, to, *expect_epoch)

@@ -11,6 +11,8 @@ use tidewire_shared::{Channel, Fault, Secret, SecretRef};
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum length of a failure reason, in characters.
 const MAX_REASON_CHARS: usize = 300;
+/// A shorter secret or part of a URL is not redacted from a failure reason.
+const MIN_REDACTED_BYTES: usize = 6;
 
 /// Whether another attempt can succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,8 +115,12 @@ impl ChannelSecrets {
             .and_then(|host| url.strip_prefix(host));
         let parts = after_host.unwrap_or(url).split(['/', '?', '&', '=', '#']);
         let whole = [Some(url), after_host, exposed(&self.sign), exposed(&self.password)];
-        let mut strings: Vec<&str> =
-            whole.into_iter().flatten().chain(parts).filter(|text| text.len() >= 6).collect();
+        let mut strings: Vec<&str> = whole
+            .into_iter()
+            .flatten()
+            .chain(parts)
+            .filter(|text| text.len() >= MIN_REDACTED_BYTES)
+            .collect();
         // Redact the longest first so that no fragment of a secret remains.
         strings.sort_by_key(|text| std::cmp::Reverse(text.len()));
         strings

@@ -77,11 +77,11 @@ impl LeaderHandle {
         let (attempts, result) = self.send_alert(&channel, &post, merged, &pacer).await;
         // A receiver can reject a post for the content of one message, which must not fail the
         // others.
-        let split = merged
+        let resends_singly = merged
             && result.as_ref().is_err_and(|error| error.class == NotificationRetry::Permanent);
 
         for message in messages {
-            let (extra_attempts, result) = if split {
+            let (extra_attempts, result) = if resends_singly {
                 self.send_alert(&channel, &self.render(&message), false, &pacer).await
             } else {
                 (0, result.clone())
@@ -95,7 +95,7 @@ impl LeaderHandle {
             };
 
             // The newer messages of a post stay queued when the oldest has used up its retries.
-            let exhausted = !split && matches!(push, PushStatus::Failed { .. });
+            let exhausted = !resends_singly && matches!(push, PushStatus::Failed { .. });
             self.record_delivery(channel.clone(), &message, push).await;
             if exhausted {
                 return;
@@ -165,6 +165,8 @@ impl LeaderHandle {
         send_to_channel(&channel, self.vault().allow_list().clone(), notification, pacer).await
     }
 
+    /// Sends a post with retries. `merged` is whether it holds several messages. Returns the number
+    /// of attempts and the last result.
     pub(super) async fn send_alert(
         &self,
         name: &ChannelName,
@@ -215,13 +217,19 @@ fn next_post(
     let alerts = state.alerts();
     let mut waiting = alerts
         .outbox()
-        .filter(|notification| notification.pushes.get(channel) == Some(&PushStatus::Waiting))
+        .filter(|message| message.pushes.get(channel) == Some(&PushStatus::Waiting))
         .cloned();
     let oldest = waiting.next()?;
     let mut post = render(&oldest);
     let mut messages = vec![oldest];
     if alerts.channel(channel).is_some_and(|stored| merges(stored.document())) {
-        messages.extend(waiting.take_while(|next| merge(&mut post, &render(next))));
+        for message in waiting {
+            let was_appended = merge(&mut post, &render(&message));
+            if !was_appended {
+                break;
+            }
+            messages.push(message);
+        }
     }
     Some((post, messages))
 }

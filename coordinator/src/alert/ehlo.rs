@@ -21,6 +21,8 @@ fn source_address(server: SocketAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
+/// Returns the host name if it is valid, and is fully qualified or the server is not known to be
+/// remote. Otherwise returns `address`, this machine's address on the route to the server.
 fn choose(hostname: &str, address: Option<IpAddr>) -> ClientId {
     let valid = hostname.split('.').all(|label| {
         !matches!(label, "" | "localhost" | "localdomain")

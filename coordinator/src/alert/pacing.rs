@@ -43,12 +43,15 @@ impl WebhookPacer {
         }
     }
 
+    /// Returns the webhook's next free time, and moves that time on by `interval`.
     fn reserve(&self, url: &str, interval: Duration) -> Instant {
         let mut schedule = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         schedule.retain(|_, next| *next > now);
         let next = schedule.entry(Sha256::digest(url.trim()).into()).or_insert(now);
-        std::mem::replace(next, *next + interval)
+        let reserved = *next;
+        *next = reserved + interval;
+        reserved
     }
 }
 

@@ -78,10 +78,13 @@ async fn route(context: &ApiContext, mut head: Request<()>) -> Result<Route, Sta
         return Ok(Route::Local(local.on_behalf_of(&name)));
     }
 
+    // The key marks the call as forwarded, so it needs a value even without a client address.
     let client = client_address(&head).unwrap_or_else(|| MetadataValue::from_static("1"));
-    let relayed = head.metadata_mut().insert(RELAYED_METADATA, client);
-    let leader = raft.leader().filter(|member| member.name != raft.identity().name);
-    let (Some(leader), None) = (leader, relayed) else { return Err(error::no_leader(raft).await) };
+    let was_forwarded = head.metadata_mut().insert(RELAYED_METADATA, client).is_some();
+    let leader = match raft.leader() {
+        Some(leader) if leader.name != raft.identity().name && !was_forwarded => leader,
+        _ => return Err(error::no_leader(raft).await),
+    };
 
     let channel = raft
         .dialer()

@@ -126,6 +126,7 @@ fn task_with_problems(state: &ClusterState, task: &Task, term: &LeaderTerm) -> p
     let mut shards: Vec<_> =
         task.shards().map(|(id, stored)| shard(task, &id, stored, term, now.monotonic)).collect();
     let snapshot_request = state.last_snapshot_request(task.name());
+    // A shard is not caught up until its report reflects the latest snapshot or repair request.
     for report in shards.iter_mut().flat_map(|shard| &mut shard.report) {
         report.caught_up &= report.snapshot_request >= snapshot_request;
     }

@@ -19,7 +19,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// been imported before. Then warns if no one can administer the cluster.
 pub(crate) async fn import_initial_token(raft: RaftHandle, hash: Option<TokenHash>) {
     let mut changes = raft.watch_raft();
-    while raft.leader_term().is_none() || !try_import(&raft, hash.as_ref()).await {
+    loop {
+        if raft.leader_term().is_some() {
+            let is_done = try_import(&raft, hash.as_ref()).await;
+            if is_done {
+                break;
+            }
+        }
         if changes.changed().await.is_err() {
             return;
         }

@@ -46,6 +46,12 @@ impl AuthLayer {
         Self { context, tls_mode: config.tls.as_ref().map(|tls| tls.mode), verifier }
     }
 
+    /// Returns the caller if its certificate or, failing that, its token meets the method's
+    /// requirement.
+    ///
+    /// A coordinator without TLS checks only the requirements that hold in every mode. For the
+    /// other requirements, a coordinator that has TLS but accepts plaintext checks a token that is
+    /// sent, and admits a call without one.
     async fn authorize(&self, call: &Parts) -> Result<Caller, Status> {
         let connection = call.extensions.get::<ConnectionInfo>();
         let connection = connection.ok_or_else(|| Status::internal("unknown connection"))?;

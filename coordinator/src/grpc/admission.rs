@@ -98,6 +98,8 @@ impl AdmissionLayer {
         }
     }
 
+    /// Returns the class whose limit a connection counts against, judging by its certificate and
+    /// this call.
     fn pool(&self, call: &Parts, info: &ConnectionInfo) -> ConnectionClass {
         match (&info.peer, call.extensions.get::<Caller>()) {
             (Some(peer), Some(Caller::Anonymous | Caller::Bearer(_)))

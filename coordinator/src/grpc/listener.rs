@@ -32,6 +32,7 @@ const RESERVED_FILES: usize = 512;
 pub(super) struct LogThrottle(Mutex<Option<Instant>>);
 
 impl LogThrottle {
+    /// Returns whether the warning may be logged now, and if so, starts the next interval.
     pub(super) fn allows(&self) -> bool {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let due = last.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
@@ -71,7 +72,10 @@ pub(super) fn incoming(
 fn raise_open_file_limit(needed: usize) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    if let Some(limit) = raised.map_or(current, |()| maximum).filter(|limit| *limit < needed as u64)
+    // `None` means that there is no limit.
+    let limit = if raised.is_ok() { maximum } else { current };
+    if let Some(limit) = limit
+        && limit < needed as u64
     {
         tracing::warn!(
             "the limit of {limit} open files is too low for --max-connections; raise it to \

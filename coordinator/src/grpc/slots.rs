@@ -83,10 +83,13 @@ impl ConnectionSlots {
 }
 
 impl Counts {
+    /// Returns the ID of the oldest pending connection of the address that has the most.
     fn eviction_candidate(&self) -> Option<u64> {
         let mut by_address = HashMap::new();
         for (id, (address, _)) in &self.pending {
-            by_address.entry(address).or_insert((0, Reverse(*id))).0 += 1;
+            // IDs ascend, so the first connection of an address is its oldest.
+            let (count, _oldest) = by_address.entry(address).or_insert((0_usize, Reverse(*id)));
+            *count += 1;
         }
         by_address.into_values().max().map(|(_, Reverse(oldest))| oldest)
     }

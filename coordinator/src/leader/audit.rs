@@ -135,6 +135,7 @@ impl DocumentAccess {
     }
 }
 
+/// Returns a description of each secret that is given by reference instead of inline.
 fn references<'d>(fields: impl IntoIterator<Item = Option<&'d mut SecretRef>>) -> BTreeSet<String> {
     let named = fields.into_iter().flatten().filter(|field| !matches!(field, SecretRef::Value(_)));
     named.map(|field| format!("{field:?}")).collect()
@@ -210,9 +211,12 @@ impl LeaderHandle {
             tracing::info!(by, object, action, "access");
             log_lines.record(&key, now);
         }
-        let key = if access.verb == READ_SOURCE_END { by.to_owned() } else { key };
-        if entries.is_due(&key, now) && self.record_action(object, &action).await? {
-            entries.record(&key, now);
+        let entry_key = if access.verb == READ_SOURCE_END { by.to_owned() } else { key };
+        if entries.is_due(&entry_key, now) {
+            let is_committed = self.record_action(object, &action).await?;
+            if is_committed {
+                entries.record(&entry_key, now);
+            }
         }
         Ok(())
     }
@@ -272,8 +276,13 @@ fn entries_after<'s>(
     state: &'s ClusterState,
     last: Option<&AuditEntry>,
 ) -> impl Iterator<Item = &'s AuditEntry> + use<'s> {
-    let seen = state.audit().zip(1..).filter(|(entry, _)| Some(*entry) == last).last();
-    state.audit().skip(seen.map_or(0, |(_, count)| count))
+    let mut logged_entries = 0;
+    for (index, entry) in state.audit().enumerate() {
+        if Some(entry) == last {
+            logged_entries = index + 1;
+        }
+    }
+    state.audit().skip(logged_entries)
 }
 
 #[cfg(test)]

@@ -144,6 +144,8 @@ impl LeaderHandle {
             audit_renewal(raft, &member).await?;
         }
 
+        // `expiry` describes the member's configured file, and `certificate` is the one that it
+        // runs with.
         let renewal = match authority {
             None => Renewal::Manual,
             Some(_) if time_of(expiry.certificate) < certificate.expires => Renewal::NotStored,

@@ -50,6 +50,8 @@ impl LeaderHandle {
             for task in state.tasks().filter(|task| task.spec().as_copy().is_some()) {
                 let schedule = schedules.entry(task.id().clone()).or_default();
                 let Some(due) = self.due_topics(task.id(), schedule).await else { continue };
+                // `due` has either only suspected topics or none. Suspected topics do not wait for
+                // the pause between regular comparisons.
                 if schedule.is_suspected(&due[0]) || started >= resumes_at {
                     Box::pin(self.compare_topics(task.id(), due, schedule)).await;
                     has_compared = true;
@@ -119,6 +121,9 @@ impl LeaderHandle {
         Some(ReportedTopics { comparable: &all - &idle, all })
     }
 
+    /// Compares `topics` and stores their verdicts. A topic without a result counts as a transient
+    /// failure. It keeps its verdict until it has failed too often, and then gets the verdict
+    /// `Unknown`.
     async fn compare_topics(
         &self,
         id: &TaskId,
@@ -149,14 +154,19 @@ impl LeaderHandle {
             ..ComparedTopic::default()
         }));
 
-        compared.retain(|ComparedTopic { topic, is_transient, .. }| {
-            if *is_transient {
-                return schedule.fail(topic, now);
+        let mut to_store = Vec::new();
+        for result in compared {
+            if result.is_transient {
+                let has_failed_too_often = schedule.fail(&result.topic, now);
+                if !has_failed_too_often {
+                    continue;
+                }
+            } else {
+                schedule.succeed(&result.topic);
             }
-            schedule.succeed(topic);
-            true
-        });
-        self.record_verdicts(id, began_at, compared).await;
+            to_store.push(result);
+        }
+        self.record_verdicts(id, began_at, to_store).await;
     }
 
     /// Has a node compare `topics`, and adds each result to `compared`.

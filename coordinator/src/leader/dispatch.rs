@@ -47,7 +47,7 @@ pub(super) fn dispatch(
                 }
                 may_propose
             }
-            LeaderAction::Send(node, directive) => match message(state, vault, directive) {
+            LeaderAction::Send(node, directive) => match build_message(state, vault, directive) {
                 Ok(message) => {
                     if let Directive::Assign { shard, .. } = directive {
                         term.withheld.remove(shard);
@@ -74,6 +74,8 @@ pub(super) fn dispatch(
     commands
 }
 
+/// Queues a message on a node's session. Returns `false` if the session is closed or its queue is
+/// full.
 fn send(term: &LeaderTerm, node: &NodeName, message: Message) -> bool {
     let Some(outbox) = term.sessions.get(node) else { return false };
     outbox.sender.try_send(Ok(ToNode { message: Some(message) })).is_ok()
@@ -95,7 +97,13 @@ fn withhold(term: &mut LeaderTerm, directive: &Directive, fault: Fault) -> bool 
     matches!(directive, Directive::Assign { .. })
 }
 
-fn message(state: &ClusterState, vault: &Vault, directive: &Directive) -> Result<Message, Fault> {
+/// Converts a directive to its wire message. Fails if a stored secret of the spec is missing or
+/// cannot be decrypted.
+fn build_message(
+    state: &ClusterState,
+    vault: &Vault,
+    directive: &Directive,
+) -> Result<Message, Fault> {
     Ok(match directive {
         Directive::Assign {
             shard,
@@ -146,8 +154,8 @@ fn message(state: &ClusterState, vault: &Vault, directive: &Directive) -> Result
                     .unstarted_in_backup()
                     .map(|task| task.id().to_string())
                     .collect(),
-                snapshot_requests: requests(state.snapshot_requests(spec.name())),
-                repair_requests: requests(state.repair_requests(spec.name())),
+                snapshot_requests: wire_requests(state.snapshot_requests(spec.name())),
+                repair_requests: wire_requests(state.repair_requests(spec.name())),
             })
         }
         Directive::Revoke { shard, epoch } => Message::Revoke(Revoke {
@@ -183,6 +191,9 @@ fn send_probes(
     }
 }
 
+/// Sends the work order for a step of a task's lifecycle, and returns whether it was sent. An order
+/// that cannot be built or sent counts as a failed attempt, unless the step is no longer needed or
+/// the node may still be opening its work stream.
 fn send_step(
     term: &mut LeaderTerm,
     state: &ClusterState,
@@ -214,6 +225,6 @@ fn send_step(
     sent
 }
 
-fn requests(stored: &[SnapshotRequest]) -> Vec<tidewire_proto::task::v1::SnapshotRequest> {
+fn wire_requests(stored: &[SnapshotRequest]) -> Vec<tidewire_proto::task::v1::SnapshotRequest> {
     stored.iter().cloned().map(Into::into).collect()
 }

@@ -100,6 +100,7 @@ impl LeaderHandle {
             let task = view.state.task(task).ok_or_else(task_stopped)?;
             drill::plan(view, coordinators, fault, task).map_err(DrillError::from)
         })??;
+        // Send the fault order as a dry run, with the drill ID 0, which no stored drill has.
         if let Some((victim, step)) = self.fault_step(&plan, true)? {
             self.complete_step(0, victim, REPLY_TIMEOUT, || step.clone()).await?;
         } else if fault == DrillFault::KillLeader && !self.allow_drills {
@@ -180,6 +181,8 @@ impl LeaderHandle {
         })
         .await?;
 
+        // Plan again, because the leader or an owner may have changed while the observer was
+        // starting.
         let current =
             self.plan_drill(self.count_coordinators().await, plan.fault, &plan.task).await?;
         if (current.term, &current.victim, &current.shards)
@@ -278,7 +281,7 @@ impl LeaderHandle {
                 Step::Verify(self.reported_positions(&drill.plan))
             })
             .await?;
-        drill.conclude(&done.findings.into_iter().map(findings).collect::<Vec<_>>());
+        drill.conclude(&done.findings.into_iter().map(decode_findings).collect::<Vec<_>>());
         drill.finish(clock::wall_now());
         self.store(drill).await.map_err(|_| DrillError::NotLeader)
     }
@@ -370,6 +373,8 @@ impl LeaderHandle {
     }
 }
 
+/// Returns the position record that the shard's streaming owner reports, or else the one in its
+/// checkpoint. Only `at_least_once` shards have either.
 fn latest_record(view: LeaderView<'_>, id: &ShardId) -> Option<Vec<u8>> {
     let reported = view.streaming(id).map(|(_, report)| &report.record);
     let stored = view.state.shard(id)?.checkpoint().map(|checkpoint| &checkpoint.record);
@@ -409,7 +414,7 @@ fn watched_shard(plan: &DrillPlan, view: LeaderView<'_>, id: &ShardId) -> Option
     })
 }
 
-fn findings(found: pb::ShardFindings) -> ShardFindings {
+fn decode_findings(found: pb::ShardFindings) -> ShardFindings {
     let pb::ShardFindings { expected, missing, surplus, reordered, only_counted, .. } = found;
     ShardFindings {
         shard: found.shard,

@@ -105,7 +105,8 @@ fn syncs_groups(task: &Task) -> bool {
 }
 
 /// Returns whether two copy tasks run in opposite directions. Compares cluster IDs if they
-/// distinguish the two clusters, and broker addresses otherwise.
+/// distinguish the two clusters, and broker addresses otherwise. Returns `None` if the addresses
+/// are needed, but a spec is not a copy or does not resolve.
 pub(crate) fn are_opposite(state: &ClusterState, forward: &Task, reverse: &Task) -> Option<bool> {
     let ids = |task: &Task| match state.clusters_of(task.id())? {
         ClusterIds { source: Some(source), target: Some(target) } if source != target => {

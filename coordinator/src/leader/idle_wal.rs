@@ -74,11 +74,11 @@ impl LeaderHandle {
             Err(error) => return self.record_wal_error(task.id(), error.to_string()),
         };
 
-        let durable = task.shards().filter_map(|(_, shard)| shard.checkpoint());
+        let checkpoints = task.shards().filter_map(|(_, shard)| shard.checkpoint());
         let order = WeighWal {
             spec: Some(spec),
             task_id: task.id().to_string(),
-            durable_lsn: durable.map(|checkpoint| checkpoint.lsn.0).min().unwrap_or(0),
+            durable_lsn: checkpoints.map(|checkpoint| checkpoint.lsn.0).min().unwrap_or(0),
         };
         match timeout(POLL_TIMEOUT, self.run_order(order)).await {
             Ok(Ok(measurement)) => {
@@ -123,9 +123,9 @@ impl LeaderHandle {
     fn record_lost_slot(&self, task: &TaskId, fault: Option<Fault>) {
         if let Some(term) = self.lock().as_mut() {
             match fault {
-                Some(fault) => drop(term.lost.insert(task.clone(), fault)),
-                None => drop(term.lost.remove(task)),
-            }
+                Some(fault) => term.lost.insert(task.clone(), fault),
+                None => term.lost.remove(task),
+            };
         }
     }
 

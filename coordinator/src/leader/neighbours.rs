@@ -83,6 +83,8 @@ pub(crate) fn other_topics(state: &ClusterState, task: &Task) -> Vec<String> {
     topics.filter(|topic| own.may_overlap(topic)).collect()
 }
 
+/// Returns patterns that cover every topic to which a task may write. If its spec does not resolve,
+/// that is any topic.
 fn possible_topics(state: &ClusterState, task: &Task) -> Vec<String> {
     match state.resolve(task.spec()) {
         Ok(spec) => target_topics(&spec, resolved_topics(state, task), Unresolved::Cover),
@@ -90,6 +92,8 @@ fn possible_topics(state: &ClusterState, task: &Task) -> Vec<String> {
     }
 }
 
+/// Returns the topic names that the task's owner has reported for the current revision, if they are
+/// stored.
 fn resolved_topics<'s>(state: &'s ClusterState, task: &Task) -> Option<&'s BTreeSet<String>> {
     state.table_summary(task.id())?.topics(task)
 }
@@ -120,6 +124,8 @@ impl TopicSet {
         }
     }
 
+    /// Whether `topic`, a name or a pattern, may select a topic of this set. Only a name that is
+    /// certainly outside the set gives `false`.
     fn may_overlap(&self, topic: &str) -> bool {
         NamePattern::is_topic_pattern(topic)
             || self.names.contains(topic)
@@ -130,6 +136,8 @@ impl TopicSet {
     }
 }
 
+/// Returns all tasks except the one with this `id`. A task that does not exist yet has no ID, and
+/// is recognized by its `name`.
 fn others<'s>(
     state: &'s ClusterState,
     id: Option<&TaskId>,
@@ -217,7 +225,7 @@ fn target_topics(
     unresolved: Unresolved,
 ) -> Vec<String> {
     match spec {
-        TaskSpec::PostgresToKafka(task) => match topics(task, resolved, unresolved) {
+        TaskSpec::PostgresToKafka(task) => match cdc_topics(task, resolved, unresolved) {
             Ok(topics) => topics.into_iter().collect(),
             // A task whose rewrites fail must not block the precheck of any other.
             Err(_) if unresolved == Unresolved::Cover => vec!["*".to_owned()],
@@ -236,7 +244,10 @@ pub(crate) fn target_topic_rules(
 ) -> Result<Vec<TopicRule>, MatchError> {
     Ok(match spec {
         TaskSpec::PostgresToKafka(cdc) => {
-            vec![selecting(topics(cdc, resolved_topics(state, task), Unresolved::Estimate)?, [])]
+            vec![selecting(
+                cdc_topics(cdc, resolved_topics(state, task), Unresolved::Estimate)?,
+                [],
+            )]
         }
         TaskSpec::KafkaToKafka(copy) => copy.topics.iter().map(copy_target_rule).collect(),
     })
@@ -250,6 +261,7 @@ fn copy_target_rule(rule: &TopicRule) -> TopicRule {
     selecting(copy_topics(rule), exclude.iter().map(|topic| topic.renamed(&rule.rename)))
 }
 
+/// Builds a rule that selects `topics` except `exclude`, and renames nothing.
 fn selecting(
     topics: impl IntoIterator<Item = String>,
     exclude: impl IntoIterator<Item = String>,
@@ -270,7 +282,11 @@ fn copy_topics(rule: &TopicRule) -> Vec<String> {
 }
 
 /// Returns the target topics of a CDC task. Table patterns keep their `*` and `?` wildcards.
-fn topics(
+///
+/// The document does not show what `topicRewrites` make of a table pattern or of routed rows. For
+/// table patterns, the names that a node has reported, `resolved`, are used if there are any.
+/// Otherwise `unresolved` decides.
+fn cdc_topics(
     spec: &PostgresTask,
     resolved: Option<&BTreeSet<String>>,
     unresolved: Unresolved,
@@ -296,6 +312,8 @@ fn topics(
     Ok(topics)
 }
 
+/// Returns the topics of one rule: a name for each named table, and a pattern for each table
+/// pattern and for routed rows.
 fn rule_topics(rule: &ObjectRule, database: &str) -> Result<Vec<String>, MatchError> {
     // Estimate the rewritten pattern: replace each `*` with a sample name, apply the rewrites, and
     // turn that name back into `*`.

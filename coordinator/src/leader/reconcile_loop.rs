@@ -41,6 +41,7 @@ impl LeaderHandle {
             if !open {
                 return self.resign();
             }
+            // Remove the finished proposals, so that `is_empty` shows whether any is still running.
             while in_flight.try_join_next().is_some() {}
 
             let started = Instant::now();
@@ -60,6 +61,9 @@ impl LeaderHandle {
         *self.lock() = None;
     }
 
+    /// Starts or drops the term if the leadership has changed, reconciles once, and sends the
+    /// resulting directives and orders. Returns the commands to propose, which are none unless
+    /// `may_propose` is set.
     fn round(&self, may_propose: bool) -> Vec<RaftCommand> {
         let leading = self.handle.leader_term();
         let acked_at = self.handle.quorum_acked_at();
@@ -76,12 +80,8 @@ impl LeaderHandle {
         };
         if guard.as_ref().is_none_or(|term| term.number != number) {
             tracing::info!(term = number, "this coordinator is now the leader");
-            self.inherit_files(guard.insert(LeaderTerm::new(
-                number,
-                &state,
-                *self.timing,
-                now.monotonic,
-            )));
+            let term = guard.insert(LeaderTerm::new(number, &state, *self.timing, now.monotonic));
+            self.inherit_files(term);
         }
         let Some(term) = guard.as_mut() else { return Vec::new() };
 

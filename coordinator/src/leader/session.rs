@@ -246,6 +246,8 @@ impl LeaderHandle {
                 epoch,
                 instance: key.instance,
                 counters,
+                // The totals keep the highest count of each epoch, so this leaves the count from
+                // the heartbeats unchanged.
                 errors: 0,
                 released: true,
             };

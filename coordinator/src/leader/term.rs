@@ -107,6 +107,7 @@ impl LeaderTerm {
             alerts: AlertEvaluator::default(),
             activity: state.activity().clone(),
             logs_appended: watch::Sender::new(()),
+            // The term in the high half keeps the IDs of different terms apart.
             serial: number << 32,
         }
     }

@@ -101,7 +101,11 @@ fn collect_tables(scrape: &mut Scrape, task: &str, tables: &[TableReport]) {
     // names contain dots, and Prometheus rejects a repeated series.
     let mut names = BTreeSet::new();
     let notable = tables.iter().filter(|table| table.snapshot.is_some() || !table.drift.is_empty());
-    for table in notable.filter(|table| names.insert(&table.name)) {
+    for table in notable {
+        let is_new_name = names.insert(&table.name);
+        if !is_new_name {
+            continue;
+        }
         for drift in &table.drift {
             scrape.add(leader::TABLE_DRIFT, [task, &table.name, drift.cause.as_str()], true);
         }
@@ -122,7 +126,7 @@ fn collect_topics<'a>(
 ) {
     let topics: BTreeSet<_> = problems.map(|problem| (problem.blocked, &problem.topic)).collect();
     for (blocked, problem) in [(true, "blocked"), (false, "warning")] {
-        let count = topics.iter().filter(|topic| topic.0 == blocked).count();
+        let count = topics.iter().filter(|(is_blocked, _)| *is_blocked == blocked).count();
         scrape.add(leader::TASK_TOPIC_PROBLEMS, [task, problem], count);
     }
 }

@@ -26,6 +26,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 struct RecentCommits {
+    /// The durations of the last two commits, oldest first.
     durations: [Duration; 2],
     warned_at: Option<Instant>,
 }
@@ -144,12 +145,9 @@ impl DiskHealth {
 
     /// Waits until a write has failed.
     pub(super) async fn failed(&self) {
-        drop(
-            self.condition
-                .subscribe()
-                .wait_for(|condition| matches!(condition, Condition::Failed(_)))
-                .await,
-        );
+        let mut conditions = self.condition.subscribe();
+        // The wait cannot fail, because `self` holds a sender.
+        drop(conditions.wait_for(|condition| matches!(condition, Condition::Failed(_))).await);
     }
 }
 

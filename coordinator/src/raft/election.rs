@@ -34,12 +34,13 @@ impl RaftHandle {
                 }
             }
 
-            if !self.leads_minority() {
+            if self.leads_minority() {
+                let since = *leads_minority_since.get_or_insert_with(Instant::now);
+                if since.elapsed() >= self.contact_timeout() {
+                    self.step_down().await;
+                }
+            } else {
                 leads_minority_since = None;
-            } else if leads_minority_since.get_or_insert_with(Instant::now).elapsed()
-                >= self.contact_timeout()
-            {
-                self.step_down().await;
             }
 
             let campaign = async {
@@ -103,14 +104,15 @@ impl RaftHandle {
         let mut grants: FuturesUnordered<_> =
             others.map(|(id, member)| self.wait_for_grant(*id, member, interval)).collect();
         let mut granted = BTreeSet::from([me]);
-        let collect = async {
+        // During a membership change, both the old and the new voters need a majority.
+        let wait_for_majority = async {
             while !membership.get_joint_config().iter().all(|voters| is_majority(&granted, voters))
             {
                 granted.insert(grants.next().await?);
             }
             Some(())
         };
-        matches!(timeout(self.health_timeout, collect).await, Ok(Some(())))
+        matches!(timeout(self.health_timeout, wait_for_majority).await, Ok(Some(())))
     }
 
     /// Asks a voter until it agrees, and returns its ID.
@@ -126,6 +128,8 @@ impl RaftHandle {
         id
     }
 
+    /// Asks a voter once whether it agrees to an election. Returns `false` if it has a live leader
+    /// or does not answer.
     pub(super) async fn request_pre_vote(&self, member_id: MemberId, voter: &RaftMember) -> bool {
         let Ok(channel) = self.channels.get(&self.dialer, &voter.address) else { return false };
         let request = request_for(Some(&self.identity.cluster), PreVoteRequest { member_id });

@@ -255,6 +255,8 @@ impl RaftHandle {
             return None;
         }
         let configs = metrics.membership_config.membership().get_joint_config();
+        // During a membership change, both the old and the new voters need a majority, so the older
+        // time applies.
         configs.iter().map(|voters| self.majority_acked_at(metrics.id, voters)).min().flatten()
     }
 
@@ -273,6 +275,8 @@ impl RaftHandle {
             };
             times.push(acked_at);
         }
+        // Sort from newest to oldest, with `None` last. The times up to index `len / 2` then belong
+        // to a majority, and the one at that index is their oldest.
         times.sort_unstable_by(|a, b| b.cmp(a));
         times.get(voters.len() / 2).copied().flatten()
     }

@@ -226,10 +226,13 @@ impl MembershipPermit<'_> {
         }
     }
 
+    /// Adds a learner under a new member ID, and returns that ID. `verb` names the action in the
+    /// audit log.
     async fn add_learner(&self, member: RaftMember, verb: &str) -> Result<MemberId, ChangeError> {
         self.check_address_is_free(&member)?;
-        let mut names = self.names();
-        if names.insert(member.name.clone()) && names.len() > MEMBERS_MAX {
+        let names = self.names();
+        // A coordinator that replaces a member of the same name does not count against the limit.
+        if !names.contains(&member.name) && names.len() >= MEMBERS_MAX {
             let message =
                 format!("the cluster has reached the limit of {MEMBERS_MAX} coordinators");
             let remedy = Remedy::run("remove one", "tidewire cluster remove-member NAME");

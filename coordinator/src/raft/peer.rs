@@ -63,6 +63,8 @@ impl Transfer {
         Self { vote, previous, last, task: AbortOnDropHandle::new(task) }
     }
 
+    /// Whether `request` begins with the entries of this transfer, so that it can wait for this
+    /// transfer instead of starting another.
     fn is_prefix_of(&self, request: &Append) -> bool {
         (self.vote, self.previous) == (request.vote, request.prev_log_id)
             && request.entries.iter().any(|entry| entry.log_id == self.last)

@@ -50,12 +50,13 @@ fn with_restored_secrets(
     let mut channel = requested.clone();
     let mut current = current.filter(|document| document.kind() == requested.kind()).cloned();
     let receiver = requested.destination();
-    let hidden =
-        matches!(channel.secrets_mut(), [Some(SecretRef::Value(url)), ..] if url == REDACTED);
-    let same = current.as_ref().is_some_and(|document| document.destination() == receiver);
     let is_webhook = matches!(channel.way, ChannelTransport::Webhook(_));
-    let same_receiver = same || (hidden && is_webhook);
-    let new_receiver = (!same_receiver).then_some(receiver);
+    // The first secret of a webhook is its URL.
+    let has_redacted_url = is_webhook
+        && matches!(channel.secrets_mut(), [Some(SecretRef::Value(url)), ..] if url == REDACTED);
+    let is_same_receiver = has_redacted_url
+        || current.as_ref().is_some_and(|document| document.destination() == receiver);
+    let new_receiver = (!is_same_receiver).then_some(receiver);
     let stored = current.as_mut().map(Channel::secrets_mut);
     restore_secrets(
         &object(&requested.name),

@@ -51,9 +51,11 @@ pub(super) fn apply(state: &mut ClusterState, requested: &Connection, at_ms: i64
     Ok(CommandOutcome::Done)
 }
 
-/// Finds a task that has run and for which `connections` would change an immutable key. Includes
-/// removed tasks with leftovers, because their cleanup would otherwise run in the wrong database or
-/// cluster.
+/// Finds a task that has run and for which `connections` would change an immutable key. Returns the
+/// task, the key and the reason why the key is immutable.
+///
+/// Includes removed tasks with leftovers, because their cleanup would otherwise run in the wrong
+/// database or cluster.
 fn find_immutable_key_change(
     state: &ClusterState,
     connections: &BTreeMap<ConnectionName, RegisteredResource>,

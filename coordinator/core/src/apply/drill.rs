@@ -27,6 +27,8 @@ impl ClusterState {
     }
 }
 
+/// Stores a new drill, or a later stage of the running one. A `drain-node` drill also drains its
+/// victim on entering `Recovering`, and resumes it on finishing.
 pub(super) fn record(state: &mut ClusterState, drill: &Arc<Drill>) -> ApplyResult {
     let stale = || {
         let object = format!("drill {}", drill.id);
@@ -53,8 +55,9 @@ pub(super) fn record(state: &mut ClusterState, drill: &Arc<Drill>) -> ApplyResul
         && let Some(victim) = drill.plan.victim.node().filter(|name| state.node(name).is_some())
     {
         if drill.stage == DrillStage::Recovering {
-            drained_by_operator =
-                node::drain(state, victim, DrainCause::Asked)? == CommandOutcome::Unchanged;
+            let outcome = node::drain(state, victim, DrainCause::Asked)?;
+            // The drain changes nothing if an operator has already drained the node.
+            drained_by_operator = outcome == CommandOutcome::Unchanged;
         } else if drill.stage == DrillStage::Finished && was_injected && !drained_by_operator {
             node::resume(state, victim)?;
         }
@@ -65,7 +68,8 @@ pub(super) fn record(state: &mut ClusterState, drill: &Arc<Drill>) -> ApplyResul
     Ok(CommandOutcome::Done)
 }
 
-/// Drains a node at the request of an operator or the node itself.
+/// Drains a node at the request of an operator or the node itself. If an operator drains the node
+/// that a drill has drained, the drill no longer resumes that node.
 pub(super) fn drain_node(
     state: &mut ClusterState,
     name: &NodeName,

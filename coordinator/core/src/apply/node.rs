@@ -6,6 +6,8 @@ use crate::state::cluster::ClusterState;
 use crate::state::node::{DrainCause, NodeRegistration, RegisteredNode};
 use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 
+/// Stores a node's registration. An operator's drain also applies to a new process of the node. The
+/// drain of a process that was shutting down ends with that process.
 pub(super) fn register(
     state: &mut ClusterState,
     node: &NodeRegistration,

@@ -40,6 +40,8 @@ impl ClusterState {
     /// Prepares this state to start a restored cluster. Returns the tasks that were held back.
     pub fn restore(&mut self, now: WallTime, options: RestoreOptions) -> Vec<RestoreNotice> {
         let backup_at_ms = self.last_change_ms();
+        // The restore must be later than everything in the backup, even if this machine's clock is
+        // behind. See `Restored::counter_floor`.
         let at_ms = now.as_millis().max(backup_at_ms.saturating_add(1));
         let restored = Restored { at_ms, backup_at_ms };
         self.restored = Some(restored);
@@ -91,6 +93,8 @@ impl ClusterState {
     }
 }
 
+/// Unassigns a task's shards and raises their epochs. If the operator has to decide whether the
+/// task continues, fails or terminates it and returns a notice.
 fn restore_task(
     task: &mut Task,
     restored: Restored,

@@ -58,13 +58,15 @@ pub(super) fn restore_task_secrets(
     let Some(current) = current else { return Err(refused(&object, NO_STORED_VALUE)) };
     let unchanged = endpoints_unchanged(requested, current);
     let mut current = current.clone();
-    let sides = spec.secrets_mut().into_iter().zip(current.secrets_mut());
-    for (((secrets, stored), is_unchanged), changed) in sides.zip(unchanged).zip(ENDPOINT_CHANGED) {
+    // `secrets_mut` groups the secrets by endpoint, in the order of `ENDPOINT_CHANGED`.
+    let groups = spec.secrets_mut().into_iter().zip(current.secrets_mut());
+    let endpoints = unchanged.into_iter().zip(ENDPOINT_CHANGED);
+    for ((secrets, stored), (is_unchanged, reason)) in groups.zip(endpoints) {
         for (secret, stored) in paired(secrets, stored) {
             let Some(secret) = secret.filter(|secret| secret.is_redacted()) else { continue };
             restore(secret, stored, &object)?;
             if !is_unchanged {
-                return Err(refused(&object, changed));
+                return Err(refused(&object, reason));
             }
         }
     }

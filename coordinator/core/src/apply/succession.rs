@@ -64,6 +64,8 @@ fn succeed(task: &mut Task, earlier: &Predecessor, ordinals: &mut BTreeSet<u64>,
     let epoch = task.shards.values().map(|shard| shard.epoch).max().unwrap_or_default();
     task.shards.clear();
     for (number, hint) in &earlier.shards {
+        // A shard's partition in the positions topic is its ordinal modulo the partition count.
+        // Take the lowest unused ordinal that gives the partition of the existing record.
         let mut ordinal = u64::from(hint.partition);
         while !ordinals.insert(ordinal) {
             ordinal += u64::from(earlier.partitions.max(1));
@@ -78,6 +80,7 @@ fn succeed(task: &mut Task, earlier: &Predecessor, ordinals: &mut BTreeSet<u64>,
         };
         let checkpoint =
             Checkpoint { lsn: Lsn::ZERO, hint, at_ms: now.as_millis(), record: Vec::new() };
+        // Serial 0 means that no position record of the shard is known to be committed.
         shard.checkpoint = (hint.serial > 0).then_some(checkpoint);
         shard.epoch = epoch;
         task.shards.insert(*number, shard);

@@ -62,6 +62,8 @@ fn create(
             .with_remedy("revoke unused tokens"));
     }
     let stored = Arc::make_mut(&mut tokens.by_hash);
+    // Delete an expired token of the same name, and the tokens that expired long ago. At the limit,
+    // delete all expired tokens to make room.
     let retention = if stored.len() < MAX_TOKENS { EXPIRED_RETENTION } else { Duration::ZERO };
     stored
         .retain(|_, existing| existing.name != token.name && !existing.is_expired(now - retention));
@@ -84,7 +86,8 @@ fn revoke(tokens: &mut Tokens, name: &TokenName, now: WallTime) -> ApplyResult {
         return Err(CommandRejection::new(RejectionCode::NotFound, object, "no such token")
             .with_remedy("check the name with `tidewire token list`"));
     }
-    if tokens.admins(now).map(|admin| &admin.name).eq([name]) {
+    let is_last_admin = tokens.admins(now).map(|admin| &admin.name).eq([name]);
+    if is_last_admin {
         return Err(CommandRejection::new(
             RejectionCode::Refused,
             object,

@@ -8,7 +8,6 @@ use crate::state::cluster::ClusterState;
 use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, RejectionCode};
 use crate::state::registered::RegisteredResource;
 use crate::state::task::Task;
-use crate::state::task::shard::SpecRevisions;
 use crate::state::vault::{Resealed, Sealed};
 
 /// Creates or replaces a secret. Shards that use it are then reassigned to their owners with the
@@ -28,7 +27,7 @@ pub(super) fn set(
         let shards =
             state.tasks.get_mut(&task).into_iter().flat_map(|task| task.shards.values_mut());
         for owner in shards.filter_map(|shard| shard.assignment.as_mut()) {
-            owner.given = SpecRevisions::default();
+            owner.request_restart();
         }
     }
     Ok(CommandOutcome::Done)

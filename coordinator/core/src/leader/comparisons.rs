@@ -39,7 +39,8 @@ pub struct ComparisonIntervals {
 }
 
 impl ComparisonSchedule {
-    /// Notes how often the owner of a shard has asked for a comparison of a topic.
+    /// Notes how often the owner of a shard has asked for a comparison of a topic. Every report
+    /// repeats the count, so the topic becomes suspected only when the count or the epoch changes.
     pub fn note_suspicions(&mut self, topic: &str, shard: &ShardId, epoch: Epoch, count: u64) {
         let key = (topic.to_owned(), shard.clone());
         if self.suspicions.insert(key, (epoch, count)) != Some((epoch, count)) {
@@ -76,7 +77,9 @@ impl ComparisonSchedule {
                 None if self.is_suspected(topic) => true,
                 None => compared_at.is_none_or(|at| now.abs_diff(at) >= intervals.regular),
             };
-            due.extend(is_due.then_some((compared_at, topic)));
+            if is_due {
+                due.push((compared_at, topic));
+            }
         }
 
         if due.iter().any(|(_, topic)| self.is_suspected(topic)) {

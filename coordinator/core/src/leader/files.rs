@@ -144,7 +144,9 @@ impl DeclaredFiles {
         self.problems.iter().chain(uncreated.map(|(_, error)| error))
     }
 
-    /// Whether to start a failed task again, because its cause may be gone.
+    /// Whether to start a failed task again, because its cause may be gone: the task has got a new
+    /// revision since the failure, the files have been read again, or the cause was an outage some
+    /// time ago. Only a task that equals its file is retried.
     pub(crate) fn retries(&self, task: &Task, now: WallTime) -> bool {
         let Some(failure) = task.failure() else { return false };
         let equals_file = self.status(task).is_some_and(|status| !status.differs);

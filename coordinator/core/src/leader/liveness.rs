@@ -10,6 +10,9 @@ use tidewire_shared::MonotonicTime;
 use super::session::NodeSession;
 use super::timing::LeaderTiming;
 
+/// A node is silent after this many heartbeat intervals without a heartbeat.
+const SILENT_AFTER_HEARTBEATS: u32 = 3;
+
 /// A node's liveness as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeLiveness {
@@ -21,7 +24,8 @@ pub enum NodeLiveness {
     Gone,
 }
 
-/// Computes a node's liveness at `now` from its session.
+/// Computes a node's liveness at `now` from its session. In the grace period that starts at
+/// `grace_from`, a node is not gone merely because it is silent or has no session.
 #[must_use]
 pub fn node_liveness(
     session: Option<&NodeSession>,
@@ -29,13 +33,13 @@ pub fn node_liveness(
     timing: &LeaderTiming,
     now: MonotonicTime,
 ) -> NodeLiveness {
-    let grace = now.since(grace_from) < timing.leader_grace;
+    let is_grace_period = now.since(grace_from) < timing.leader_grace;
     let Some(session) = session else {
-        return if grace { NodeLiveness::Silent } else { NodeLiveness::Gone };
+        return if is_grace_period { NodeLiveness::Silent } else { NodeLiveness::Gone };
     };
     if let Some(closed_at) = session.closed_at {
         // A live node closes its connection too if the leader has not been answering.
-        let wait = if session.has_exited && !grace {
+        let wait = if session.has_exited && !is_grace_period {
             timing.gone_after_exit()
         } else {
             timing.gone_after_close
@@ -44,9 +48,9 @@ pub fn node_liveness(
         return if gone { NodeLiveness::Gone } else { NodeLiveness::Silent };
     }
     let silence = now.since(session.last_heartbeat_at);
-    if silence >= timing.gone_after_silence && !grace {
+    if silence >= timing.gone_after_silence && !is_grace_period {
         NodeLiveness::Gone
-    } else if silence >= timing.heartbeat.saturating_mul(3) {
+    } else if silence >= timing.heartbeat.saturating_mul(SILENT_AFTER_HEARTBEATS) {
         NodeLiveness::Silent
     } else {
         NodeLiveness::Live

@@ -29,7 +29,7 @@ use crate::state::cluster::ClusterState;
 use crate::state::command::{CommandKind, RaftCommand};
 use crate::state::node::RegisteredNode;
 use crate::state::task::lifecycle::is_missing_resource;
-use crate::state::task::shard::{Shard, SpecRevisions};
+use crate::state::task::shard::Shard;
 use crate::state::task::{PrecheckState, Task};
 
 /// An owner's confirmation that it has stopped a shard.
@@ -64,6 +64,8 @@ pub(crate) struct WorkAttempts {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObservedCluster {
     pub(crate) timing: LeaderTiming,
+    /// The start of the grace period in which nodes may reconnect: the start of the term, or the
+    /// latest time at which the leader was stalled or had no quorum.
     pub(crate) grace_from: MonotonicTime,
     pub(crate) ticked_at: MonotonicTime,
     pub(crate) checkpointed_at: MonotonicTime,
@@ -72,6 +74,7 @@ pub struct ObservedCluster {
     owner_histories: BTreeMap<ShardId, OwnerHistory>,
     unavailable_nodes: Vec<UnavailableNode>,
     released: BTreeMap<ShardId, Release>,
+    /// The node that was asked to prepare as each shard's next owner, and when it was asked.
     pub(crate) prepared: BTreeMap<ShardId, (NodeName, MonotonicTime)>,
     pub(crate) work: BTreeMap<(TaskId, WorkKind), WorkAttempts>,
     /// Nodes that are missing a resource required by a task, with the instance ID of the reporting
@@ -193,6 +196,7 @@ impl ObservedCluster {
         supported_version: u32,
         now: MonotonicTime,
     ) {
+        // A node is flapping for as long as each of its sessions opens soon after the previous one.
         let flapping_since = self
             .sessions
             .get(&node)
@@ -260,12 +264,15 @@ impl ObservedCluster {
         let last = self.sessions.get_mut(node)?.shards.as_mut()?.get_mut(shard)?;
         let fits = indexes.len() == report.tables.len()
             && indexes.iter().all(|index| (*index as usize) < last.tables.len());
-        fits.then(|| {
-            let changed = std::mem::replace(&mut report.tables, std::mem::take(&mut last.tables));
-            for (index, table) in indexes.iter().zip(changed) {
-                report.tables[*index as usize] = table;
-            }
-        })
+        if !fits {
+            return None;
+        }
+        let all_tables = std::mem::take(&mut last.tables);
+        let changed_tables = std::mem::replace(&mut report.tables, all_tables);
+        for (index, table) in indexes.iter().zip(changed_tables) {
+            report.tables[*index as usize] = table;
+        }
+        Some(())
     }
 
     /// Records a heartbeat. `shards` is the complete set of shards running on the node.
@@ -410,7 +417,7 @@ impl ObservedCluster {
                 // An owner has fenced the previous owner by the time it leaves the phase
                 // `Initializing`.
                 let report = self.owner_report(&id, shard);
-                owner.given != SpecRevisions::default()
+                !owner.awaits_restart()
                     && report.is_some_and(|report| report.phase != ObservedShardPhase::Initializing)
             })
         })

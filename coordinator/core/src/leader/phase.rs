@@ -15,6 +15,8 @@ use crate::state::task::lifecycle::{is_crash, is_missing_resource, settled_phase
 pub fn phase_of(task: &Task, observed: &ObservedCluster) -> Phase {
     let settled = settled_phase(task);
     let assigned = task.shards().any(|(_, shard)| shard.assignment().is_some());
+    // The replicated state shows every running task as `Initializing`. Only the reports tell the
+    // phases of a running task apart.
     match settled {
         Phase::Initializing if observed.files().holds(task) => Phase::Modifying,
         Phase::Initializing if is_rolling_out(task) => match running_phase(task, observed) {
@@ -38,8 +40,11 @@ pub fn phase_of(task: &Task, observed: &ObservedCluster) -> Phase {
 
 /// Returns whether an owner still has an earlier revision or resharding is pending.
 fn is_rolling_out(task: &Task) -> bool {
-    let mut owners = task.shards().filter_map(|(_, shard)| shard.assignment());
-    task.needs_reshard() || owners.any(|owner| owner.given.task != task.revision())
+    task.needs_reshard()
+        || task
+            .shards()
+            .filter_map(|(_, shard)| shard.assignment())
+            .any(|owner| owner.given.task != task.revision())
 }
 
 /// Returns the worst phase among the task's shards.

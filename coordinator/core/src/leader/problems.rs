@@ -113,12 +113,13 @@ impl TaskEvidence<'_> {
 
     /// Returns the task's error, and each other error that one of its shards has.
     fn errors(&self) -> Vec<Problem> {
+        // Leave out the error of the task's file, which `file_difference` reports.
         let file_fault = self.observed.files().fault(self.task);
-        let own = self.error.iter().filter(|error| Some(*error) != file_fault.as_ref());
+        let task_error = self.error.iter().filter(|error| Some(*error) != file_fault.as_ref());
         let reported = self.reports().filter_map(shown_fault);
 
         let mut faults: Vec<&Fault> = Vec::new();
-        for fault in own.chain(reported) {
+        for fault in task_error.chain(reported) {
             if faults.iter().all(|known| known.kind != fault.kind || known.object != fault.object) {
                 faults.push(fault);
             }
@@ -304,6 +305,8 @@ impl TaskEvidence<'_> {
     }
 }
 
+/// Whether a shard's delay needs a problem of its own. An error explains the delay. So does a
+/// blocked topic, unless the node has also found a bottleneck.
 fn is_delay_unexplained(report: &ShardObservation) -> bool {
     let has_blocked_topic = report.topic_problems.iter().any(|problem| problem.blocked);
     report.fault.is_none() && (report.diagnosis.delay_cause.is_some() || !has_blocked_topic)

@@ -4,6 +4,8 @@
 //! same time, in rounds. A node is isolated if, in two consecutive rounds, it failed where one
 //! other node succeeded. One round would also blame a node that probed just before a server's
 //! return.
+//!
+//! The node that succeeded is called a *witness* of the node that failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -165,6 +167,9 @@ impl RouteProbes {
         }
     }
 
+    /// Stores a round's results. Marks a node as isolated if it has failed where the same other
+    /// node succeeded in this round and the previous one. A node that is already isolated needs no
+    /// new proof: it is compared with the result that proved its isolation.
     fn end_round(&mut self, results: Results, now: MonotonicTime) {
         self.previous = std::mem::replace(&mut self.latest, results);
         self.ended_at = now;

@@ -111,6 +111,8 @@ impl ObservedCluster {
         Some(ObjectFault { fault, counts_as_failure: true })
     }
 
+    /// Returns the error of one table, preferring an error that counts as a failure. A warning that
+    /// degrades the task stands in for an error. Tables that are left out are ignored.
     fn table_fault(&self, task: &Task, now: MonotonicTime) -> Option<ObjectFault> {
         let tables =
             self.tables(task, now).iter().filter(|table| table.state != TableState::LeftOut);

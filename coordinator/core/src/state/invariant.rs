@@ -91,11 +91,13 @@ pub fn check(state: &ClusterState) -> Vec<InvariantViolation> {
     let channels =
         state.alerts().channels().flat_map(|channel| channel.document().stored_secrets());
     let documents = state.documents().flat_map(|spec| spec.stored_secrets());
-    let known = state.check_secrets_exist(connections.chain(channels).chain(documents));
-    found.require(known.is_ok(), "INV-22", || format!("{known:?}"));
+    let secret_check = state.check_secrets_exist(connections.chain(channels).chain(documents));
+    found.require(secret_check.is_ok(), "INV-22", || format!("{secret_check:?}"));
     for spec in state.task_documents() {
-        let known = state.check_channels_exist(spec);
-        found.require(known.is_ok(), "INV-10", || format!("{}: {known:?}", spec.name()));
+        let channel_check = state.check_channels_exist(spec);
+        found.require(channel_check.is_ok(), "INV-10", || {
+            format!("{}: {channel_check:?}", spec.name())
+        });
     }
 
     let mut ordinals = BTreeMap::new();
@@ -107,8 +109,8 @@ pub fn check(state: &ClusterState) -> Vec<InvariantViolation> {
         found.require(!targets_crashed_node, "INV-21", || format!("shard {id}"));
         let Some(owner) = shard.assignment() else { continue };
         found.require(shard.epoch() > Epoch::default(), "INV-03", || format!("shard {id}"));
-        let known = state.node(&owner.node).is_some();
-        found.require(known, "INV-04", || format!("shard {id} on {}", owner.node));
+        let is_registered = state.node(&owner.node).is_some();
+        found.require(is_registered, "INV-04", || format!("shard {id} on {}", owner.node));
     }
 
     for task in state.tasks() {
@@ -150,8 +152,11 @@ pub fn check(state: &ClusterState) -> Vec<InvariantViolation> {
 pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<InvariantViolation> {
     let mut found = Violations::default();
     let same_identity = before.cluster_id().is_none() || before.cluster_id() == after.cluster_id();
-    let versions = (before.cluster_version(), after.cluster_version());
-    found.require(same_identity && versions.0 <= versions.1, "INV-15", || format!("{versions:?}"));
+    let old_version = before.cluster_version();
+    let new_version = after.cluster_version();
+    found.require(same_identity && old_version <= new_version, "INV-15", || {
+        format!("({old_version}, {new_version})")
+    });
     for (id, _, old) in before.shards() {
         if let Some(new) = after.shard(&id) {
             check_shard(&mut found, &id.to_string(), old, new);
@@ -187,30 +192,38 @@ fn check_numbers(found: &mut Violations, task: &Task) {
     found.require(consecutive && above && allocated, "INV-18", || {
         format!("task {}: {numbers:?} after {highest:?}", task.name())
     });
-    let known = task
+    let predecessors_are_retired = task
         .predecessors
         .iter()
         .flat_map(|generation| generation.shards.keys())
         .all(|number| task.retired.contains_key(number));
-    found.require(known, "INV-19", || {
+    found.require(predecessors_are_retired, "INV-19", || {
         format!("task {} has predecessors that are not among its retired shards", task.name())
     });
 }
 
+/// Checks that a transition forgets no shard that has run, and that the task keeps its earlier
+/// generations until every current shard has a checkpoint, but no longer.
 fn check_generations(found: &mut Violations, old: &Task, new: &Task) {
-    let mut ran = old.shards.iter().filter(|(_, shard)| shard.epoch() > Epoch::default());
-    let known =
-        ran.all(|(number, _)| new.shards.contains_key(number) || new.retired.contains_key(number));
-    let kept = old.retired.keys().all(|number| new.retired.contains_key(number));
-    found.require(kept && known, "INV-19", || format!("task {} lost track of a shard", new.name()));
-    let settled = new.shards.values().all(|shard| shard.checkpoint().is_some());
-    let kept = settled
-        || old.predecessors.iter().all(|predecessor| new.predecessors.contains(predecessor));
-    let same = old.first_shard() == new.first_shard() || !old.generation_has_run();
-    let taken_over =
-        same || new.predecessors.first() == Some(&Generation::retire(old.shards.clone()));
-    let pruned = !settled || new.predecessors.is_empty();
-    found.require(kept && taken_over && pruned, "INV-20", || {
+    let keeps_shards_that_ran = old.shards.iter().all(|(number, shard)| {
+        let has_run = shard.epoch() > Epoch::default();
+        !has_run || new.shards.contains_key(number) || new.retired.contains_key(number)
+    });
+    let keeps_retired_shards = old.retired.keys().all(|number| new.retired.contains_key(number));
+    found.require(keeps_retired_shards && keeps_shards_that_ran, "INV-19", || {
+        format!("task {} lost track of a shard", new.name())
+    });
+
+    let all_have_checkpoints = new.shards.values().all(|shard| shard.checkpoint().is_some());
+    let has_right_predecessors = if all_have_checkpoints {
+        new.predecessors.is_empty()
+    } else {
+        old.predecessors.iter().all(|predecessor| new.predecessors.contains(predecessor))
+    };
+    let retires_generation = old.first_shard() != new.first_shard() && old.generation_has_run();
+    let keeps_retired_generation = !retires_generation
+        || new.predecessors.first() == Some(&Generation::retire(old.shards.clone()));
+    found.require(has_right_predecessors && keeps_retired_generation, "INV-20", || {
         format!("task {}: unexpected predecessors {:?}", new.name(), new.predecessors)
     });
 }
@@ -225,12 +238,18 @@ fn termination_rank(task: &Task) -> u8 {
 }
 
 fn check_shard(found: &mut Violations, id: &str, old: &Shard, new: &Shard) {
-    let epochs = (old.epoch(), new.epoch());
-    found.require(epochs.0 <= epochs.1, "INV-11", || format!("shard {id}: {epochs:?}"));
-    let same_owner = owner_process(new).is_none() || owner_process(new) == owner_process(old);
-    found.require(same_owner || epochs.0 < epochs.1, "INV-12", || format!("shard {id}"));
-    let serials = (checkpoint_serial(old), checkpoint_serial(new));
-    found.require(serials.0 <= serials.1, "INV-13", || format!("shard {id}: {serials:?}"));
+    let old_epoch = old.epoch();
+    let new_epoch = new.epoch();
+    found.require(old_epoch <= new_epoch, "INV-11", || {
+        format!("shard {id}: ({old_epoch:?}, {new_epoch:?})")
+    });
+    let has_new_owner = owner_process(new).is_some() && owner_process(new) != owner_process(old);
+    found.require(!has_new_owner || old_epoch < new_epoch, "INV-12", || format!("shard {id}"));
+    let old_serial = checkpoint_serial(old);
+    let new_serial = checkpoint_serial(new);
+    found.require(old_serial <= new_serial, "INV-13", || {
+        format!("shard {id}: ({old_serial}, {new_serial})")
+    });
     found.require(old.ordinal() == new.ordinal(), "INV-14", || format!("shard {id}"));
 }
 

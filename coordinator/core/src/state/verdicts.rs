@@ -62,6 +62,8 @@ impl CopyVerdicts {
         began_at_ms: i64,
         at_ms: i64,
     ) {
+        // Discard the results if verdicts were removed while the comparison ran, for example by a
+        // rewind.
         if (began_at_ms..=at_ms).contains(&self.removed_at_ms) {
             return;
         }
@@ -95,6 +97,8 @@ impl CopyVerdicts {
 }
 
 impl StoredTopic {
+    /// Stores a new result. An earlier dismissal also covers it if it is unknown again, or has no
+    /// more differences than were dismissed. A match ends the dismissal of differences.
     fn replace(&mut self, mut result: TopicResult) {
         match result.verdict.kind {
             VerdictKind::Matched => self.accepted_differences = 0,

@@ -142,13 +142,17 @@ pub(crate) fn change_failed(error: ChangeError) -> Status {
     }
 }
 
+/// Whether `address` is a `HOST:PORT` that others can connect to, which rules out a wildcard
+/// address and port 0. `@` is refused separately, because a URI authority may begin with `user@`.
 fn can_be_advertised(address: &str) -> bool {
-    let wildcard = address.parse::<SocketAddr>().is_ok_and(|socket| socket.ip().is_unspecified());
-    let complete = address
-        .parse::<Authority>()
-        .is_ok_and(|authority| !authority.host().is_empty() && authority.port_u16() > Some(0));
-    let plain = address.len() <= ADDRESS_BYTES_MAX && !address.contains('@');
-    plain && !wildcard && complete
+    if address.len() > ADDRESS_BYTES_MAX || address.contains('@') {
+        return false;
+    }
+    if address.parse::<SocketAddr>().is_ok_and(|socket| socket.ip().is_unspecified()) {
+        return false;
+    }
+    let Ok(authority) = address.parse::<Authority>() else { return false };
+    !authority.host().is_empty() && authority.port_u16().is_some_and(|port| port != 0)
 }
 
 #[cfg(test)]

@@ -71,6 +71,8 @@ impl NodeService for NodeApi {
             let mut cause = CloseCause::Other;
             if let Err(status) = listen(&leader, &key, messages).await {
                 tracing::warn!(node = %key.node(), error = status.message(), "node session failed");
+                // A lost connection has the code `Unknown`. Without a proxy in between, the loss
+                // suggests that the node's process has exited.
                 if is_direct && effective_code(&status) == Code::Unknown {
                     cause = CloseCause::DirectConnectionLost;
                 }
@@ -189,22 +191,26 @@ fn open_failed(leader: &LeaderHandle, error: OpenError) -> Status {
     }
 }
 
+/// Handles a node's messages until its stream ends or its session is no longer the current one.
 async fn listen(
     leader: &LeaderHandle,
     key: &SessionKey,
     mut messages: Streaming<FromNode>,
 ) -> Result<(), Status> {
     let mut is_leaving = false;
-    // A node that has announced its exit may reset the stream.
-    while let Some(message) = messages
-        .message()
-        .await
-        .or_else(|status| if is_leaving { Ok(None) } else { Err(status) })?
-    {
+    loop {
+        let message = match messages.message().await {
+            Ok(Some(message)) => message,
+            Ok(None) => return Ok(()),
+            // A node that has announced its exit may reset the stream.
+            Err(_) if is_leaving => return Ok(()),
+            Err(status) => return Err(status),
+        };
         match message.message {
             Some(Message::Heartbeat(heartbeat)) => {
                 leader.record_node_contact();
-                if !leader.heartbeat(key, heartbeat)? {
+                let is_current_session = leader.heartbeat(key, heartbeat)?;
+                if !is_current_session {
                     return Ok(());
                 }
             }
@@ -219,7 +225,6 @@ async fn listen(
             None => return Err(ConvertError::new("message", "is missing").into()),
         }
     }
-    Ok(())
 }
 
 /// Asks whether a node process still owns a shard in the given epoch.

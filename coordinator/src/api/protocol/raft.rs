@@ -26,6 +26,8 @@ impl RaftApi {
         request: Request<Envelope>,
     ) -> Result<(RaftHandle, T), Status> {
         let decoded = codec::decode::<AddressedMessage<T>>(&request.into_inner().body);
+        // A message shows that a cluster has a member at this address. Note that cluster, so that a
+        // coordinator with an empty data directory does not create a second one.
         if let (StartupState::Unjoined(contacted_by), Ok(addressed)) =
             (self.0.startup_state(), &decoded)
         {

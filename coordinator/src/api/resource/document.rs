@@ -144,6 +144,7 @@ fn view_applied(
         CommandOutcome::Modified { revision, .. } => *revision,
         _ => current,
     };
+    // A revision above the current one is a draft that waits for its precheck.
     let outcome =
         if revision > current { "checking" } else { view::apply_outcome(outcome, revision) };
     Some(pb::AppliedDocument {

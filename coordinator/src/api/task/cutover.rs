@@ -37,6 +37,7 @@ pub(crate) async fn step(
     task.check_topic_holds().map_err(|rejection| error::rejected(&rejection))?;
     let hold =
         |topics, hold, notes| CommandKind::HoldTopics { task: id.clone(), topics, hold, notes };
+    // Check the cluster version with an empty command, before a node does any work.
     state
         .check_version(&hold([].into(), None, Vec::new()))
         .map_err(|rejection| error::rejected(&rejection))?;
@@ -52,6 +53,8 @@ pub(crate) async fn step(
         let is_selected = request.topics.is_empty() || request.topics.contains(topic);
         **hold == TopicHold::CuttingOver && is_selected
     });
+    // Translate the offsets of the stopped topics only once the shards have restarted without them.
+    // A shard could otherwise overwrite the result.
     let mut translated = Vec::new();
     if has_restarted && !request.dry_run {
         translated.extend(stopped.map(|(topic, _)| topic.clone()));
@@ -84,6 +87,7 @@ pub(crate) async fn step(
         };
         propose(&leader, request_id(String::new())?, hold(topics, to, notes), &object).await?;
     }
+    // Pause the task once a cutover of all its topics is complete.
     let is_last = stage == Stage::Done && request.topics.is_empty() && !request.dry_run;
     if is_last && allowed_actions(settled_phase(task)).contains(&TaskAction::Pause) {
         let kind = CommandKind::SetDesired { task: id, action: TaskAction::Pause };
@@ -116,6 +120,9 @@ async fn wait_for_restart(leader: &LeaderHandle, id: &TaskId) -> Result<(), Stat
     Ok(())
 }
 
+/// Has a node collect the facts for a step, and translate the consumer groups' offsets in the
+/// topics `translate`. Unless the step translates or is forced, the node also watches the source
+/// for a few seconds to detect producers and consumers.
 async fn inspect(
     leader: &LeaderHandle,
     task: &Task,

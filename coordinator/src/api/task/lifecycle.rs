@@ -175,7 +175,10 @@ pub(crate) async fn logs(
             let new_lines = match new_lines {
                 Ok(lines) => lines,
                 Err(_) if request.follow => return,
-                Err(status) => return drop(sender.send(Err(status)).await),
+                Err(status) => {
+                    drop(sender.send(Err(status)).await);
+                    return;
+                }
             };
 
             for (number, line) in new_lines {

@@ -26,11 +26,15 @@ pub(super) fn check_resume(
         .filter(|other| !matches!(other.desired(), Desired::Terminated | Desired::Deleted));
     for other in live_tasks.filter(|other| are_opposite(state, task, other) == Some(true)) {
         let Some(theirs) = other.spec().as_copy() else { continue };
-        let topics =
+        // Patterns cannot be compared, so try sample names of topics in this task's target.
+        let source_samples =
             released.iter().cloned().chain(ours.topics.iter().flat_map(TopicRule::examples));
-        let named = topics.filter_map(|topic| copy_of(&ours.topics, &topic));
-        let mut copies = named.chain(theirs.topics.iter().flat_map(TopicRule::examples));
-        let looping = copies.find_map(|copy| {
+        let mut target_samples = source_samples
+            .filter_map(|topic| copy_of(&ours.topics, &topic))
+            .chain(theirs.topics.iter().flat_map(TopicRule::examples));
+        // A loop exists if the other task copies a sample back to a topic that this task would copy
+        // to the same sample.
+        let looping = target_samples.find_map(|copy| {
             let topic = copy_of(&theirs.topics, &copy)?;
             let is_copied = released.contains(&topic) || !cut_over.contains(&topic);
             (is_copied && copy_of(&ours.topics, &topic) == Some(copy)).then_some(topic)

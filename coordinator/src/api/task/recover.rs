@@ -87,7 +87,8 @@ pub(super) fn postgres_task<'s>(
     Ok(task)
 }
 
-/// Has a node move the position, and records that in the task's history.
+/// Has a node move the position, and records that in the task's history. In `Mode::DryRun`, only
+/// returns what the recovery would do.
 async fn reposition(
     leader: &LeaderHandle,
     task: &Task,

@@ -46,7 +46,8 @@ pub(crate) async fn request(
 ) -> Result<pb::TaskResponse, Status> {
     let pb::SnapshotTaskRequest { request_id, name, tables, cancel } = request;
     let request = TableRequest { request_id, name, work: TableWork::Snapshot, tables, cancel };
-    Ok(pb::TaskResponse { task: Some(record(&leader, request).await?.0) })
+    let (task, _oids) = record(&leader, request).await?;
+    Ok(pb::TaskResponse { task: Some(task) })
 }
 
 pub(crate) async fn repair(
@@ -75,6 +76,7 @@ async fn record(
     }
 
     // A retry must not look the tables up again: the first attempt has restarted the shard.
+    // It returns the tables of the latest repair request, because only a repair reports tables.
     let tables = match state.outcome_of(&request_id) {
         Some(Ok(CommandOutcome::Done)) if state.last_snapshot_request(task.name()) > 0 => state
             .repair_requests(task.name())

@@ -20,7 +20,7 @@ pub(super) fn find_published<'t>(
     text: &str,
     task: &TaskName,
 ) -> Result<&'t TableReport, Status> {
-    let found = named(tables, text)?;
+    let found = find_matching(tables, text)?;
     only_published(found, tables, text, task)
 }
 
@@ -31,7 +31,7 @@ pub(super) fn find_dismissible<'t>(
     text: &str,
     task: &TaskName,
 ) -> Result<Vec<&'t TableReport>, Status> {
-    let found = named(tables, text)?;
+    let found = find_matching(tables, text)?;
     let former = found.iter().find(|table| !table.published && !table.drift.is_empty());
     if former.is_some_and(|former| found.iter().all(|table| table.name == former.name)) {
         return Ok(found.into_iter().filter(|table| !table.drift.is_empty()).collect());
@@ -40,7 +40,10 @@ pub(super) fn find_dismissible<'t>(
 }
 
 /// Returns the tables that `text` can stand for.
-fn named<'t>(tables: &'t [TableReport], text: &str) -> Result<Vec<&'t TableReport>, Status> {
+fn find_matching<'t>(
+    tables: &'t [TableReport],
+    text: &str,
+) -> Result<Vec<&'t TableReport>, Status> {
     if text.len() > NAME_BYTES_MAX {
         return Err(error::invalid("table", "the name is too long", "use TABLE or SCHEMA.TABLE"));
     }

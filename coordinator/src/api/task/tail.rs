@@ -44,13 +44,17 @@ pub(crate) async fn compare(
         leader.run_order(order).await.map_err(|error| work_failed(&object, error))?;
     // A failed task is not reported as a match, because it may have failed on a change that
     // production delivered.
-    if find_task(&leader.handle().state(), &request.name)?.0.failure().is_some() {
+    let state = leader.handle().state();
+    let (task, _) = find_task(&state, &request.name)?;
+    if task.failure().is_some() {
         response.reasons.push("the task has failed".to_owned());
     }
-    let result = match (response.counts.is_empty(), response.reasons.is_empty()) {
-        (false, _) => "differs",
-        (true, false) => "inconclusive",
-        (true, true) => "match",
+    let result = if !response.counts.is_empty() {
+        "differs"
+    } else if !response.reasons.is_empty() {
+        "inconclusive"
+    } else {
+        "match"
     };
     Ok(CompareTaskResponse { result: result.to_owned(), ..response })
 }

@@ -22,31 +22,20 @@ pub(crate) async fn run(
     let state = leader.handle().state();
     let (task, object) = find_task(&state, &request.name)?;
     let is_copy = task.spec().as_copy().is_some();
-    let tables = match (is_copy, request.tables.is_empty(), request.topics.is_empty()) {
-        (true, false, _) => {
-            return Err(error::invalid(
-                &object,
-                "copies topics, so it has no tables",
-                "use --topic",
-            ));
-        }
-        (false, _, false) => {
-            return Err(error::invalid(
-                &object,
-                "reads tables, so it has no source topics",
-                "use --table",
-            ));
-        }
-        (true, ..) if task.has_run() => Vec::new(),
-        (true, ..) => {
-            return Err(error::refused(
-                &object,
-                "has not copied anything yet",
-                "start the task first",
-            ));
-        }
-        (false, ..) => RemoteVerification::tables(&leader, task)
-            .map_err(|error| work_failed(&object, error))?,
+    if is_copy && !request.tables.is_empty() {
+        return Err(error::invalid(&object, "copies topics, so it has no tables", "use --topic"));
+    }
+    if !is_copy && !request.topics.is_empty() {
+        let message = "reads tables, so it has no source topics";
+        return Err(error::invalid(&object, message, "use --table"));
+    }
+    if is_copy && !task.has_run() {
+        return Err(error::refused(&object, "has not copied anything yet", "start the task first"));
+    }
+    let tables = if is_copy {
+        Vec::new()
+    } else {
+        RemoteVerification::tables(&leader, task).map_err(|error| work_failed(&object, error))?
     };
 
     for name in &mut request.tables {
@@ -65,8 +54,9 @@ pub(crate) async fn run(
             if let Ok(update) = &update {
                 verification.record(update).await;
             }
-            let is_last = !update.as_ref().is_ok_and(|update| !update.done);
-            if sender.send(update).await.is_err() || is_last {
+            let is_running = update.as_ref().is_ok_and(|update| !update.done);
+            let has_client = sender.send(update).await.is_ok();
+            if !has_client || !is_running {
                 return verification.cancel().await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;

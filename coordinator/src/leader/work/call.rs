@@ -72,6 +72,8 @@ impl LeaderHandle {
         O::response(outcome).ok_or(WorkError::UnexpectedResponse)
     }
 
+    /// Sends `work` to one node after another, for as long as each fails because it is missing a
+    /// resource. When no node is left, returns the last of those errors.
     async fn call_any(&self, feature: Option<Feature>, work: Work) -> Result<Outcome, WorkError> {
         self.audit_work(&work).await?;
 

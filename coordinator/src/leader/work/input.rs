@@ -38,7 +38,7 @@ pub(crate) fn copy_shards(task: &Task) -> Vec<ShardAtRest> {
     if task.spec().as_copy().is_none() {
         return Vec::new();
     }
-    let before = task.predecessors().iter().flat_map(|generation| {
+    let retired_shards = task.predecessors().iter().flat_map(|generation| {
         (generation.first()..)
             .zip(generation.shards())
             .map(|(number, shard)| shard_at_rest(number, shard.ordinal, shard.checkpoint.as_ref()))
@@ -46,9 +46,11 @@ pub(crate) fn copy_shards(task: &Task) -> Vec<ShardAtRest> {
     let shards = task
         .shards()
         .map(|(id, shard)| shard_at_rest(id.index, shard.ordinal(), shard.checkpoint()));
-    shards.chain(before).collect()
+    shards.chain(retired_shards).collect()
 }
 
+/// Describes a shard for an order that only reads its position. Such an order claims no shard, so
+/// the epoch is left at 0.
 fn shard_at_rest(number: u32, ordinal: u64, checkpoint: Option<&Checkpoint>) -> ShardAtRest {
     ShardAtRest {
         shard: number,

@@ -28,8 +28,9 @@ impl LeaderHandle {
         };
 
         let order = self.lock().as_mut().and_then(|term| {
-            term.orders.get(&done.id).filter(|order| order.node.as_str() == done.node)?;
-            term.orders.remove(&done.id)
+            // Only the node that was sent an order can complete it.
+            let is_addressee = term.orders.get(&done.id)?.node.as_str() == done.node;
+            if is_addressee { term.orders.remove(&done.id) } else { None }
         });
         let Some(order) = order else { return Ok(()) };
 

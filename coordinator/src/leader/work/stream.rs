@@ -27,7 +27,9 @@ impl LeaderHandle {
     ) -> Option<(SessionKey, StreamInbox<WorkOrder>)> {
         let mut term = self.lock();
         let term = term.as_mut()?;
-        term.sessions.get(node).filter(|session| session.instance == instance)?;
+        if term.sessions.get(node)?.instance != instance {
+            return None;
+        }
         // The previous stream may have broken without being noticed.
         term.fail_pending_orders(node);
         let serial = term.next_serial();
@@ -58,6 +60,7 @@ impl LeaderTerm {
         work: Work,
         purpose: WorkPurpose,
     ) -> bool {
+        // Forget the orders whose callers have stopped waiting.
         self.orders.retain(|_, order| match &order.purpose {
             WorkPurpose::Call(response) => !response.is_closed(),
             WorkPurpose::Step(..) | WorkPurpose::Precheck(..) | WorkPurpose::Probe(..) => true,

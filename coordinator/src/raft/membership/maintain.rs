@@ -54,6 +54,8 @@ impl RaftHandle {
         propose(CommandKind::Bootstrap { cluster: self.identity.cluster.clone() }).await
     }
 
+    /// Records this leader's `address` if it has changed, removes replaced learners, and promotes
+    /// the learners that have caught up.
     async fn make_pending_changes(&self, address: &str) -> Result<(), ChangeError> {
         let change = self.begin_change("").await?;
         match change.set_address(self.identity.id, address).await {
@@ -66,6 +68,8 @@ impl RaftHandle {
         }
         for learner in self.status().members.iter().filter(|member| !member.role.is_voter()) {
             let ids = change.ids_of(&learner.name)?;
+            // Member IDs increase, so a learner without the highest ID of its name has been
+            // replaced by a later join.
             if ids.last() != Some(&learner.id) {
                 change.commit(ChangeMembers::RemoveNodes([learner.id].into())).await?;
             } else if learner.healthy && self.lag(learner.id).is_some_and(|lag| lag <= LAG_MAX) {

@@ -114,6 +114,9 @@ impl RaftHandle {
         }
     }
 
+    /// Whether a leader's message has recently reached this coordinator. openraft marks the stored
+    /// vote as committed once it belongs to a leader, and renews its time with each of that
+    /// leader's messages.
     async fn hears_from_leader(&self) -> bool {
         let heard = self.raft.with_raft_state(|state| {
             if state.vote_ref().is_committed() { state.vote_last_modified() } else { None }
@@ -139,8 +142,12 @@ impl RaftHandle {
                     }
                 }
                 Err(refusal) if revocation_fault(&refusal).is_some() => return Err(refusal),
-                Err(it) if !matches!(it.code(), Code::AlreadyExists | Code::FailedPrecondition) => {
-                    tracing::debug!(status = %it, "announcement failed");
+                // These codes are the leader's refusals. After any other error, wait for the
+                // remaining calls.
+                Err(status)
+                    if !matches!(status.code(), Code::AlreadyExists | Code::FailedPrecondition) =>
+                {
+                    tracing::debug!(%status, "announcement failed");
                 }
                 verdict => return verdict,
             }

@@ -58,6 +58,8 @@ impl Participants {
             return Err(refusal(&format!("it cannot become the leader: it {cause}"), remedy));
         }
         others.retain(|member| member.role.is_voter());
+        // The old leader votes too, so half of the other voters, rounded up, complete a majority.
+        // One of them is the successor.
         let votes_needed = others.len().div_ceil(2).max(1);
         let causes = others
             .iter()
@@ -144,7 +146,10 @@ impl RaftHandle {
             let change = self.begin_change("").await.ok()?;
             let members = self.probed_status().await.members;
             let participants = Participants::select(&members, &self.identity.name, None).ok()?;
-            if participants.others.len() < self.membership().voter_ids().count() / 2 {
+            // The successor and the other participants remain after this coordinator has stopped.
+            let remaining_voters = participants.others.len() + 1;
+            let majority = self.membership().voter_ids().count() / 2 + 1;
+            if remaining_voters < majority {
                 return None;
             }
             Some(change.transfer(&participants).await)
@@ -176,6 +181,7 @@ impl RaftHandle {
             entries: Vec::new(),
             leader_commit: None,
         };
+        // Raft answers `Conflict` only after it has accepted the request's term.
         let term_accepted = self.raft.append_entries(request).await?.is_conflict();
         if term_accepted && campaign {
             self.raft.trigger().elect().await?;

@@ -9,7 +9,7 @@ use crate::state::outcome::{ApplyResult, CommandOutcome, CommandRejection, Rejec
 use crate::state::task::Task;
 use crate::state::task::action::allowed_actions;
 use crate::state::task::lifecycle::settled_phase;
-use crate::state::task::shard::{Shard, ShardOwner, SpecRevisions};
+use crate::state::task::shard::{Shard, ShardOwner};
 
 /// The highest epoch that a claim may have. No cluster issues this many epochs, so a claim with a
 /// higher epoch was not written by Tidewire.
@@ -20,7 +20,7 @@ impl Task {
     /// again.
     pub(crate) fn restart_shards(&mut self, at_ms: i64) {
         for owner in self.shards.values_mut().filter_map(|shard| shard.assignment.as_mut()) {
-            owner.given = SpecRevisions::default();
+            owner.request_restart();
         }
         self.updated_at_ms = at_ms;
     }
@@ -60,6 +60,8 @@ pub(crate) fn assign(
     Ok(CommandOutcome::Epoch(epoch))
 }
 
+/// Raises the shard's epoch above `observed_epoch`, if that is higher than the stored epoch. The
+/// owner stays. It is then sent a new assignment, which carries the current revisions.
 pub(crate) fn raise_epoch(
     state: &mut ClusterState,
     id: &ShardId,
@@ -113,6 +115,7 @@ pub(crate) fn move_shard(state: &mut ClusterState, id: &ShardId, to: &NodeName) 
     }
 
     let shard = task.shards.get_mut(&id.index).ok_or_else(|| CommandRejection::no_shard(id))?;
+    // A move to the current owner cancels the pending move.
     let destination = (!shard.is_on(to)).then(|| to.clone());
     if shard.wanted_on == destination {
         return Ok(CommandOutcome::Unchanged);

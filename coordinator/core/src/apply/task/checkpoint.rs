@@ -29,7 +29,8 @@ pub(crate) fn record(state: &mut ClusterState, reports: &[CheckpointReport]) -> 
     CommandOutcome::Checkpointed { accepted, stale }
 }
 
-/// Returns whether a report is from the current epoch and newer than the stored checkpoint.
+/// Returns whether a report is from the current epoch, is newer than the stored checkpoint, and has
+/// a valid offset in the positions topic.
 pub(crate) fn advances_checkpoint(shard: &Shard, report: &CheckpointReport) -> bool {
     let stored = shard.checkpoint.as_ref().map_or(0, |stored| stored.hint.serial);
     let hint = &report.checkpoint.hint;

@@ -18,7 +18,6 @@ use crate::state::task::action::{TaskAction, allowed_actions};
 use crate::state::task::lifecycle::{is_crash, settled_phase};
 use crate::state::task::removed::{MAX_REMOVED_TASKS, RemovedTask};
 use crate::state::task::revision::push_revision;
-use crate::state::task::shard::SpecRevisions;
 use crate::state::task::{PrecheckState, QUARANTINE_NODES, Task, TaskFailure};
 
 pub(crate) fn create(
@@ -139,7 +138,7 @@ fn clear_failure(task: &mut Task) {
         if failed == Some(*index)
             && let Some(owner) = shard.assignment.as_mut()
         {
-            owner.given = SpecRevisions::default();
+            owner.request_restart();
         }
     }
 }

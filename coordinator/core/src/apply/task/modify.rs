@@ -117,6 +117,8 @@ impl ClusterState {
 
 /// Returns the outcome of a request that repeats the current spec or draft, or a rejection if the
 /// task cannot be modified now. `None` means that the modification can proceed.
+///
+/// A request that repeats the current spec also discards a draft whose precheck has failed.
 fn early_outcome(
     task: &mut Task,
     spec: &Arc<TaskSpec>,

@@ -37,13 +37,18 @@ pub(crate) fn apply(
         TableWork::Snapshot => state.snapshot_requests.entry(name).or_default(),
         TableWork::Repair => state.repair_requests.entry(name).or_default(),
     };
-    let id = u64::try_from(at_ms).unwrap_or(0).max(next);
+    let request_id = u64::try_from(at_ms).unwrap_or(0).max(next);
     remove_superseded(requests, tables);
-    requests.push(SnapshotRequest { id, tables: tables.keys().copied().collect(), cancel });
+    requests.push(SnapshotRequest {
+        id: request_id,
+        tables: tables.keys().copied().collect(),
+        cancel,
+    });
     Ok(CommandOutcome::Done)
 }
 
-/// Removes `tables` from earlier requests. An empty map stands for all tables.
+/// Removes `tables` from earlier requests, and then the oldest requests until the rest are within
+/// [`MAX_SUPERSEDABLE_TABLES`]. An empty map stands for all tables.
 fn remove_superseded(requests: &mut Vec<SnapshotRequest>, tables: &BTreeMap<u32, String>) {
     if tables.is_empty() {
         return requests.clear();
@@ -55,10 +60,9 @@ fn remove_superseded(requests: &mut Vec<SnapshotRequest>, tables: &BTreeMap<u32,
         // tables.
         is_for_all || !request.tables.is_empty()
     });
-    let mut named: usize = requests.iter().map(|request| request.tables.len()).sum();
-    requests.retain(|request| {
-        let fits = named <= MAX_SUPERSEDABLE_TABLES;
-        named -= request.tables.len();
-        fits
-    });
+    let mut named_tables: usize = requests.iter().map(|request| request.tables.len()).sum();
+    while named_tables > MAX_SUPERSEDABLE_TABLES {
+        let oldest = requests.remove(0);
+        named_tables -= oldest.tables.len();
+    }
 }

@@ -25,8 +25,11 @@ pub(crate) fn apply(
     let before = state.topic_holds.get(&name).cloned().unwrap_or_default();
     let mut holds = before.clone();
     for topic in topics {
-        check_transition(&name, topic, holds.remove(topic), hold)?;
-        holds.extend(hold.map(|hold| (topic.clone(), hold)));
+        let previous_hold = holds.remove(topic);
+        check_transition(&name, topic, previous_hold, hold)?;
+        if let Some(hold) = hold {
+            holds.insert(topic.clone(), hold);
+        }
     }
     if holds.len() > MAX_HELD_TOPICS {
         let message = format!("cannot pause or cut over more than {MAX_HELD_TOPICS} topics");

@@ -123,6 +123,7 @@ fn main_owner<'a>(
     ))
 }
 
+/// Checks that a majority of the voters would still be healthy without the leader.
 fn check_quorum(RaftVoters { voters, healthy }: RaftVoters) -> Result<(), CommandRejection> {
     let remaining = healthy.saturating_sub(1);
     if remaining * 2 > voters {

@@ -81,6 +81,8 @@ fn is_streaming_and_connected(view: LeaderView<'_>, id: &ShardId) -> bool {
     view.streaming(id).is_some_and(|(_, report)| !report.fault.as_ref().is_some_and(is_unreachable))
 }
 
+/// Whether another process leads, or other processes own all measured shards, in place of the
+/// victim.
 fn is_replaced(plan: &DrillPlan, view: LeaderView<'_>) -> bool {
     let (node, instance) = match &plan.victim {
         DrillVictim::Node(node, instance) => (node, instance),

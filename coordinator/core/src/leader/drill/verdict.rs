@@ -88,6 +88,8 @@ impl Drill {
         }
     }
 
+    /// Checks that the observer found no error in any shard's position records. If the victim is a
+    /// node, each shard must also have a claim under a higher epoch than before the fault.
     fn check_positions(&self, findings: &[ShardFindings]) -> Result<String, String> {
         let needs_claim = self.plan.victim.node().is_some();
         for (found, epoch) in findings.iter().zip(self.plan.shards.values()) {

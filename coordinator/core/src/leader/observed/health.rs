@@ -64,6 +64,8 @@ impl ObservedCluster {
         self.outlasts_failover(self.health.get(id).and_then(|health| health.unowned_since))
     }
 
+    /// Whether a condition that began at `since` has lasted longer than the leader takes to declare
+    /// an owner gone, whether the owner falls silent or its session closes.
     fn outlasts_failover(&self, since: Option<MonotonicTime>) -> bool {
         let timeout = self.timing.gone_after_silence.saturating_add(self.timing.gone_after_close);
         since.is_some_and(|since| self.ticked_at.since(since) >= timeout)
@@ -141,6 +143,9 @@ impl ObservedCluster {
         })
     }
 
+    /// Returns the delay that a streaming shard reports. Otherwise extrapolates from the last
+    /// report. If this leader has had no report and expects none, estimates the delay from the
+    /// replicated state.
     fn shard_delay(&self, task: &Task, id: &ShardId, shard: &Shard, now: LeaderTime) -> Delay {
         if let Some(report) = self.streaming_report(id, shard, now.monotonic) {
             return Delay { duration: report.delay, basis: DelayBasis::Measured };
@@ -171,6 +176,8 @@ fn should_replicate(task: &Task) -> bool {
 fn replicated_until(task: &Task, shard: &Shard) -> WallTime {
     let checkpoint_at =
         shard.checkpoint().map(|checkpoint| WallTime::from_millis(checkpoint.at_ms));
+    // Find the last minute with a measurement. A delay of zero is one only if the task was
+    // streaming.
     let minute = task
         .indicators()
         .rev()

@@ -62,6 +62,8 @@ enum Status {
 }
 
 impl ObservedCluster {
+    /// Counts the death of an owner against each shard that was still starting on it. If there is
+    /// only one such shard, the death also counts towards failing its task.
     pub(super) fn update_suspects(&mut self, state: &ClusterState, now: MonotonicTime) {
         let mut histories = std::mem::take(&mut self.owner_histories);
         histories.retain(|id, _| {
@@ -84,15 +86,17 @@ impl ObservedCluster {
         self.owner_histories = histories;
 
         for (node, suspects) in suspects_by_node {
-            if let [only] = &suspects[..]
-                && !(self.is_last_attempt(only) && self.busy_nodes(state, only, now).contains(node))
-                && let Some(history) = self.owner_histories.get_mut(only)
-            {
+            let [only] = &suspects[..] else { continue };
+            let may_have_other_cause =
+                self.is_last_attempt(only) && self.busy_nodes(state, only, now).contains(node);
+            if !may_have_other_cause && let Some(history) = self.owner_histories.get_mut(only) {
                 history.sole_deaths += 1;
             }
         }
     }
 
+    /// Updates a shard's status from its owner's report. A new epoch starts as `Starting`, and
+    /// progress clears the counted deaths.
     fn follow_owner(
         &self,
         history: &mut OwnerHistory,
@@ -137,6 +141,7 @@ impl ObservedCluster {
             .is_some_and(|history| history.deaths.len() >= DEATHS_TO_START_ALONE)
     }
 
+    /// Whether one more death with this shard as the only suspect would fail its task.
     fn is_last_attempt(&self, id: &ShardId) -> bool {
         self.owner_histories
             .get(id)

@@ -91,6 +91,8 @@ impl ProblemHistory {
     }
 }
 
+/// Returns one key for each table or topic that a problem names, or one key without a name if the
+/// problem concerns the whole task.
 fn keys(problem: &Problem) -> impl Iterator<Item = Key> {
     let whole_task = problem.names.is_empty().then_some(None);
     let names = problem.names.iter().cloned().map(Some).chain(whole_task);

@@ -59,12 +59,15 @@ fn has_capacity(plan: &ReconcilePlan<'_>, candidate: &CandidateNode) -> bool {
             || plan.load_of(&candidate.node) < candidate.capacity)
 }
 
+/// Whether the node's session is too recent for the node to take part in rebalancing.
 fn is_new(plan: &ReconcilePlan<'_>, candidate: &CandidateNode) -> bool {
     plan.observed
         .session(&candidate.node)
         .is_none_or(|session| plan.now.monotonic.since(session.opened_at) < STABLE_INTERVAL)
 }
 
+/// Whether the node has had only short sessions for so long that rebalancing no longer waits for
+/// it.
 fn is_flapping(plan: &ReconcilePlan<'_>, candidate: &CandidateNode) -> bool {
     let Some(session) = plan.observed.session(&candidate.node) else { return false };
     let flapping_for = plan.now.monotonic.since(session.flapping_since);
@@ -84,10 +87,9 @@ impl Movable<'_> {
     fn surplus_over(&self, node: &NodeName, plan: &ReconcilePlan<'_>) -> usize {
         let siblings = plan.placement(self.task, &self.id).siblings;
         let count = |node| siblings.iter().filter(|sibling| **sibling == node).count();
-        self.shard
-            .assignment()
-            .map_or(0, |owner| count(&owner.node) + 1)
-            .saturating_sub(count(node))
+        // The siblings do not include this shard itself.
+        let shards_on_owner = self.shard.assignment().map_or(0, |owner| count(&owner.node) + 1);
+        shards_on_owner.saturating_sub(count(node))
     }
 }
 
@@ -144,6 +146,7 @@ fn is_stable(plan: &ReconcilePlan<'_>) -> bool {
     })
 }
 
+/// Whether the shard streams, and has had its assignment for at least [`STABLE_INTERVAL`].
 fn may_move(plan: &ReconcilePlan<'_>, id: &ShardId, shard: &Shard) -> bool {
     let streams = plan
         .observed

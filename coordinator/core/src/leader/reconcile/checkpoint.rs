@@ -33,7 +33,11 @@ pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
         let is_urgent = stopping.contains(&id)
             || shard.checkpoint().is_none()
             || shard.assignment().is_some_and(|owner| plan.is_lost(task, owner));
-        if is_urgent { &mut reports } else { &mut can_wait }.push(report);
+        if is_urgent {
+            reports.push(report);
+        } else {
+            can_wait.push(report);
+        }
     }
     // The first batch of each interval has all shards, so that urgent batches do not postpone the
     // other shards.

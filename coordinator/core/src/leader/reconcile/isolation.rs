@@ -2,6 +2,10 @@
 //!
 //! A stall only starts probes. A shard moves when they prove its owner isolated, and only to a node
 //! that has connected. If no node connects, the shard stays and its retry limit keeps running.
+//!
+//! A *route* is a pair of a source and a target. In a round of probes, the *suspects* are the
+//! owners of the route's stalled shards, and the *witnesses* are other nodes that probe for
+//! comparison.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -50,18 +54,23 @@ pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
         if let Some(probes) = probes {
             move_shards(plan, probes, stalled);
         }
-        let is_confirmation = probes.is_some_and(|probes| !unconfirmed(probes, stalled).is_empty());
+        let is_confirmation =
+            probes.is_some_and(|probes| !unconfirmed_witnesses(probes, stalled).is_empty());
         let pause = if is_confirmation { CONFIRMATION_PAUSE } else { PAUSE };
         let due_at = probes.map(|probes| probes.ended_at + pause).unwrap_or_default();
         if due_at <= plan.now.monotonic && !probes.is_some_and(RouteProbes::is_running) {
-            due.push(((!is_confirmation, due_at), *route, stalled));
+            // Confirmations come first, and then the routes that have been due for longest.
+            let priority = (!is_confirmation, due_at);
+            due.push((priority, *route, stalled));
         }
     }
     due.sort_by_key(|(priority, ..)| *priority);
     let running = probed.values().filter(|probes| probes.is_running()).count();
     let rounds = due.into_iter().filter_map(|(_, route, stalled)| next_round(plan, route, stalled));
     let rounds: Vec<_> = rounds.take(MAX_RUNNING_ROUNDS.saturating_sub(running)).collect();
-    rounds.into_iter().for_each(|round| plan.push(round));
+    for round in rounds {
+        plan.push(round);
+    }
 }
 
 /// Returns the stalled shards of the nodes that can probe, by route.
@@ -95,7 +104,10 @@ fn owners<'r>(stalled: &[Stalled<'r>]) -> BTreeSet<&'r NodeName> {
 
 /// Returns the nodes that connected in the last round of probes while a stalled shard's owner could
 /// not. Skips the owners whose isolation two rounds have already confirmed.
-fn unconfirmed<'p>(probes: &'p RouteProbes, stalled: &[Stalled<'_>]) -> BTreeSet<&'p NodeName> {
+fn unconfirmed_witnesses<'p>(
+    probes: &'p RouteProbes,
+    stalled: &[Stalled<'_>],
+) -> BTreeSet<&'p NodeName> {
     let suspects = owners(stalled).into_iter();
     let suspects = suspects.filter(|owner| probes.confirmed_witnesses(owner).is_empty());
     suspects.flat_map(|owner| probes.latest_witnesses(owner)).collect()
@@ -133,26 +145,33 @@ fn next_round(
 ) -> Option<LeaderAction> {
     let probes = plan.observed.routes.probes.get(&route);
     let number = probes.map_or(0, |probes| probes.rounds) + 1;
-    let mut witnesses = probes.map(|probes| unconfirmed(probes, stalled)).unwrap_or_default();
+    let mut witnesses =
+        probes.map(|probes| unconfirmed_witnesses(probes, stalled)).unwrap_or_default();
     // The tasks of a route take turns in providing the spec for the probes, so that a task with
     // invalid credentials cannot block the others. A confirming round uses the same task as the
     // round that it confirms.
     let previous = probes.and_then(|probes| plan.state.task(&probes.task));
     let previous = previous.filter(|task| RouteId::of(task.spec()) == route);
-    let next = || Some(stalled.get(number.checked_rem(stalled.len())?)?.task);
-    let task = if witnesses.is_empty() { next().or(previous) } else { previous.or_else(next) }?;
+    let in_turn = number.checked_rem(stalled.len()).map(|index| stalled[index].task);
+    let is_confirmation = !witnesses.is_empty();
+    let task = if is_confirmation { previous.or(in_turn) } else { in_turn.or(previous) }?;
+
     let is_capable = |node: &&NodeName| can_probe(plan, node) && plan.supports(node, task.spec());
     let spare = plan.candidates().iter().filter(|candidate| candidate.load < candidate.capacity);
     let spare: Vec<_> = spare.map(|candidate| &candidate.node).filter(is_capable).collect();
+    // Probe an owner only if another node has the capacity to take its shards.
     let mut suspects = owners(stalled);
     suspects.retain(|owner| spare.iter().any(|node| node != owner));
     let all_connected =
         suspects.iter().all(|owner| probes.is_some_and(|probes| probes.has_connected(owner)));
-    if witnesses.is_empty() && !all_connected {
+    // Add witnesses only while a suspect is not known to connect. Successive rounds take the spare
+    // nodes in turn.
+    if !is_confirmation && !all_connected {
         let others: Vec<_> = spare.into_iter().filter(|node| !suspects.contains(node)).collect();
         let first = (number * MAX_WITNESSES).checked_rem(others.len()).unwrap_or(0);
         witnesses.extend(others.into_iter().cycle().skip(first).take(MAX_WITNESSES));
     }
+
     let isolated = probes.into_iter().flat_map(RouteProbes::isolated_nodes);
     let nodes = witnesses.into_iter().take(MAX_WITNESSES).chain(suspects).chain(isolated);
     let nodes: BTreeSet<_> = nodes.filter(is_capable).cloned().collect();

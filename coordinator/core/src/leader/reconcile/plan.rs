@@ -51,6 +51,7 @@ impl<'r> ReconcilePlan<'r> {
             assigned: BTreeMap::new(),
             actions: Vec::new(),
         };
+        // Reserve capacity on each node that is preparing to take over a shard.
         for (id, (node, _)) in &observed.prepared {
             if state.shard(id).is_some_and(|shard| !shard.is_on(node)) {
                 plan.add_load(node);
@@ -177,12 +178,12 @@ impl<'r> ReconcilePlan<'r> {
         let avoided = &self.avoided(id, shard);
         let prepared = self.observed.prepared.get(id).map(|(node, _)| node);
         let prepared = prepared.filter(|node| !avoided.contains(*node));
-        let first = [shard.move_target(), prepared]
+        let preferred = [shard.move_target(), prepared]
             .into_iter()
             .flatten()
             .find_map(|node| capable().find(|candidate| candidate.node == *node));
-        if let Some(ready) = first {
-            return Some(ready.clone());
+        if let Some(candidate) = preferred {
+            return Some(candidate.clone());
         }
 
         let placement = &self.placement(task, id);
@@ -190,6 +191,7 @@ impl<'r> ReconcilePlan<'r> {
         // target may accept that clock.
         let suitable = choose(capable(), placement, avoided)
             .or_else(|| choose(capable(), placement, &self.unsuitable(id, shard)));
+        // If a node outside `avoided` exists but cannot take the shard now, wait for that node.
         if suitable.is_some() || self.has_untried_node(spec, avoided) {
             return suitable.cloned();
         }
@@ -290,6 +292,8 @@ impl<'r> ReconcilePlan<'r> {
                 || self.observed.lease_expired(&owner.node, owner.instance, self.now.monotonic))
     }
 
+    /// Whether the owner's node is gone, or another process has registered or connected under its
+    /// name.
     fn is_gone(&self, owner: &ShardOwner) -> bool {
         let registered = self.state.node(&owner.node).map(|node| node.instance());
         let connected = self.observed.session(&owner.node).map(|session| session.instance);

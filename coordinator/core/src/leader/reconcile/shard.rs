@@ -27,7 +27,7 @@ use crate::state::command::CommandKind;
 use crate::state::node::DrainCause;
 use crate::state::task::Task;
 use crate::state::task::lifecycle::{is_crash, is_missing_resource};
-use crate::state::task::shard::{Shard, ShardOwner, SpecRevisions};
+use crate::state::task::shard::{Shard, ShardOwner};
 
 pub(super) fn reconcile(plan: &mut ReconcilePlan<'_>) {
     for task in plan.tasks() {
@@ -81,10 +81,11 @@ impl OwnedShard<'_> {
         let report = plan.observed.owner_report(&self.id, self.shard);
         match report {
             _ if !wanted || !plan.supports(&self.owner.node, self.task.spec()) => self.revoke(plan),
-            _ if self.owner.given == SpecRevisions::default() => self.reassign_to_owner(plan),
+            _ if self.owner.awaits_restart() => self.reassign_to_owner(plan),
             Some(report) if report.phase == ObservedShardPhase::Failed => {
                 self.handle_failure(plan, report)
             }
+            // If the shard has to move, `hand_over` plans the next step of the move.
             _ if self.hand_over(plan) => {}
             _ if self.owner.given != plan.state.revisions_of(self.task) => {
                 self.reassign_to_owner(plan)
@@ -114,7 +115,9 @@ impl OwnedShard<'_> {
 
     /// Reassigns a shard that its owner has stopped, or releases it if that is not possible.
     fn relocate(&self, plan: &mut ReconcilePlan<'_>) {
-        if !(plan.observed.should_run(self.task) && plan.assign(&self.id, self.shard)) {
+        let is_reassigned =
+            plan.observed.should_run(self.task) && plan.assign(&self.id, self.shard);
+        if !is_reassigned {
             self.release(plan);
         }
     }
@@ -215,7 +218,8 @@ impl OwnedShard<'_> {
     }
 
     /// Revokes the shard from an owner whose clock is wrong, if a suitable node can take it.
-    /// Otherwise the owner keeps retrying.
+    /// Otherwise the owner keeps retrying. It also keeps the shard if the clocks of all nodes
+    /// agree, because the brokers would treat them alike.
     fn leave_wrong_clock(&self, plan: &mut ReconcilePlan<'_>) {
         let clock_of =
             |node| plan.observed.session(node).map(|session| session.clock).unwrap_or_default();

@@ -63,6 +63,8 @@ fn sweep(plan: &mut ReconcilePlan<'_>) {
     for (id, leftovers) in plan.state.leftovers() {
         let attempts =
             plan.observed.work.get(&(id.clone(), WorkKind::Sweep)).unwrap_or(&no_attempts);
+        // Double the backoff with each failure. The exponent is capped so that the shift cannot
+        // overflow.
         let backoff = FIRST_SWEEP_BACKOFF
             .saturating_mul(1 << attempts.failures.min(16))
             .min(MAX_SWEEP_BACKOFF);
@@ -81,6 +83,8 @@ fn sweep(plan: &mut ReconcilePlan<'_>) {
     }
 }
 
+/// Orders a task's work from a node, unless an attempt is running or has failed too recently. Gives
+/// up once the attempts are used up.
 fn order(plan: &mut ReconcilePlan<'_>, task: &Task, kind: WorkKind, spec: &TaskSpec) {
     let no_attempts = WorkAttempts::default();
     let attempts = plan.observed.work.get(&(task.id().clone(), kind)).unwrap_or(&no_attempts);
@@ -104,6 +108,8 @@ fn order(plan: &mut ReconcilePlan<'_>, task: &Task, kind: WorkKind, spec: &TaskS
         }
     }
     let failures = usize::try_from(attempts.failures).unwrap_or(usize::MAX);
+    // An attempt that could not be dispatched counts as a failure, but adds no node to `failed_on`.
+    // Skip one node for each failure that is not accounted for there.
     let skip = failures.saturating_sub(attempts.failed_on.len());
     let Some((node, instance)) = plan.worker(spec, &attempts.failed_on, skip) else { return };
     let draft = task.unchecked_draft().map_or(0, |draft| draft.revision);
@@ -118,6 +124,8 @@ fn is_in_progress(plan: &ReconcilePlan<'_>, attempts: &WorkAttempts) -> bool {
     })
 }
 
+/// Records the last error as the result of the work: a cleanup removes the task with that error as
+/// its leftover, and a precheck fails.
 fn give_up(plan: &mut ReconcilePlan<'_>, task: &Task, kind: WorkKind, fault: &Fault) {
     let id = task.id().clone();
     match (kind, task.unchecked_draft()) {

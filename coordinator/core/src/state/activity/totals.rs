@@ -74,14 +74,17 @@ impl ShardTotals {
         self.open.iter().map(CounterReading::totals).chain([self.closed]).sum()
     }
 
+    /// Merges a reading into its epoch, or opens that epoch and closes the oldest one. A new epoch
+    /// counts as a failover if another process ran the previous epoch and did not release the
+    /// shard.
     pub(super) fn record(&mut self, reading: CounterReading) {
         match self.open.binary_search_by_key(&reading.epoch, |open| open.epoch) {
             Ok(index) => {
-                let known = &mut self.open[index];
-                if known.instance == reading.instance {
-                    known.counters = combine(known.counters, reading.counters, u64::max);
-                    known.errors = known.errors.max(reading.errors);
-                    known.released |= reading.released;
+                let stored = &mut self.open[index];
+                if stored.instance == reading.instance {
+                    stored.counters = combine(stored.counters, reading.counters, u64::max);
+                    stored.errors = stored.errors.max(reading.errors);
+                    stored.released |= reading.released;
                 }
             }
             // Ignore a reading from before the open epochs, because `closed` may already include

@@ -22,9 +22,11 @@ const HOUR: Duration = Duration::from_hours(1);
 /// The replicated state of one alert. The default is not firing, with no recent messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlertState {
+    /// The current firing. `None` while the alert is not firing.
     pub(crate) open: Option<FiringAlert>,
     /// Times of the messages sent in the last hour, in Unix milliseconds.
     sent_ms: Vec<i64>,
+    /// The number of firings since the last message that the rate limit has suppressed entirely.
     held_back: u32,
 }
 
@@ -84,7 +86,9 @@ impl AlertState {
         self.notify(Period::default(), now)
     }
 
-    /// Returns whether `Self::notify` would return a message.
+    /// Returns whether a firing alert has a message due that the rate limit allows: its first
+    /// message, or a repeat once `repeat` has passed since the last one. A `repeat` of zero means
+    /// that the alert is never repeated.
     #[must_use]
     pub fn is_due(&self, repeat: Period, now: WallTime) -> bool {
         let Some(open) = &self.open else { return false };

@@ -91,11 +91,11 @@ impl Task {
         if !recovers || !has_failed || self.desired() != Desired::Running {
             return false;
         }
-        let recent = self
-            .history()
-            .filter(|entry| now.since(WallTime::from_millis(entry.at_ms)) < RECOVERY_PERIOD);
-        let recoveries =
-            recent.filter(|entry| entry.by.is_empty() && entry.event == Some(TaskEvent::Rewound));
+        // An automatic recovery appears in the history as a rewind without a requester.
+        let recoveries = self.history().filter(|entry| {
+            let is_recent = now.since(WallTime::from_millis(entry.at_ms)) < RECOVERY_PERIOD;
+            is_recent && entry.by.is_empty() && entry.event == Some(TaskEvent::Rewound)
+        });
         let events = self.history().rev().filter_map(|entry| entry.event.as_ref());
         // Do not recover after a restore conflict, because a recovery would replace the position
         // records that show the conflict.

@@ -77,6 +77,7 @@ pub(crate) fn push_revision(revisions: &mut Ring<Revision>, newest: Revision) {
     revisions.push(newest, MAX_REVISIONS);
     for older in revisions.iter_mut().rev().skip(1) {
         listed = listed.saturating_add(older.changes.len());
+        // Leave a list of one entry alone. It cannot shrink, and may already be a summary.
         if listed > MAX_HISTORY_CHANGES && older.changes.len() > 1 {
             older.changes = vec![difference::omitted_changes(older.changes.len())];
         }

@@ -73,6 +73,19 @@ pub struct ShardOwner {
     pub given: SpecRevisions,
 }
 
+impl ShardOwner {
+    /// Makes the leader reassign the shard to this owner under the next epoch, which restarts it.
+    /// The request is stored as a `given` of all zeros, because task revisions start at 1.
+    pub(crate) fn request_restart(&mut self) {
+        self.given = SpecRevisions::default();
+    }
+
+    /// Returns whether a restart was requested, and the shard has not been reassigned since.
+    pub(crate) fn awaits_restart(&self) -> bool {
+        self.given == SpecRevisions::default()
+    }
+}
+
 /// The revisions from which the spec sent to a shard's owner was resolved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpecRevisions {

@@ -1,9 +1,10 @@
 //! Decides the next step of a cutover.
 //!
-//! ```text
-//!   copying ─► producers stopped? ─► drained, consumers idle? ─► cutting over ─► groups
-//! translated?      ▲                                                             │
-//! │      └──────────────────── the source has grown ◄──────────────────┘              cut over ```
+//! 1. The producers must have stopped, and nothing else may block the cutover.
+//! 2. The task copies the last offsets, and the consumer groups finish or stop on the source.
+//! 3. The topics are stopped, with the hold `CuttingOver`. A topic whose source grows again is
+//!    resumed, and returns to the first step.
+//! 4. The groups' offsets are translated, and the topics get the hold `CutOver`.
 //!
 //! Topics are stopped before the last translation, so that their shards cannot overwrite its
 //! result.
@@ -52,9 +53,11 @@ impl CutoverStep {
 }
 
 impl CutoverSituation<'_> {
+    /// Returns the first step that is not complete. `--force` skips the obstacles and the waits,
+    /// and a dry run changes no hold.
     pub(super) fn step(&self) -> CutoverStep {
         let is_forced = self.request.force;
-        let topics = self.topics(|_| true);
+        let topics = self.remaining_topics(|_| true);
         let change = |topics: BTreeSet<String>, hold| {
             (!topics.is_empty() && !self.request.dry_run).then_some((topics, hold))
         };
@@ -65,14 +68,16 @@ impl CutoverSituation<'_> {
 
         let is_stopped =
             |at: &Partition| self.holds.get(&at.topic) == Some(&TopicHold::CuttingOver);
-        let release =
-            change(self.topics(|at| is_stopped(at) && (at.has_producer || lag(at) > 0)), None);
+        let resume_grown_topics = change(
+            self.remaining_topics(|at| is_stopped(at) && (at.has_producer || lag(at) > 0)),
+            None,
+        );
         let obstacles = if is_forced { Vec::new() } else { self.obstacles() };
         if !obstacles.is_empty() {
             return CutoverStep {
                 stage: Stage::Blocked,
                 obstacles,
-                change: release,
+                change: resume_grown_topics,
                 ..CutoverStep::default()
             };
         }
@@ -84,7 +89,7 @@ impl CutoverSituation<'_> {
         if !is_forced && backlog > 0 {
             return CutoverStep::in_progress(
                 format!("copying the last {}", counted(backlog, "offset")),
-                release,
+                resume_grown_topics,
             );
         }
         if !is_forced && let Some(group) = self.consuming_groups().next() {
@@ -98,7 +103,7 @@ impl CutoverSituation<'_> {
         }
 
         if !topics.iter().all(|topic| self.translated.contains(topic)) {
-            let running = self.topics(|at| !is_stopped(at));
+            let running = self.remaining_topics(|at| !is_stopped(at));
             return CutoverStep::in_progress(
                 "stopping the topics".to_owned(),
                 change(running, Some(TopicHold::CuttingOver)),
@@ -134,7 +139,8 @@ impl CutoverSituation<'_> {
         self.facts.partitions.iter().filter(|at| !self.is_cut_over(&at.topic))
     }
 
-    fn topics(&self, has: impl Fn(&Partition) -> bool) -> BTreeSet<String> {
+    /// Returns the topics that are not cut over yet and have a partition that satisfies `has`.
+    fn remaining_topics(&self, has: impl Fn(&Partition) -> bool) -> BTreeSet<String> {
         self.remaining().filter(|at| has(at)).map(|at| at.topic.clone()).collect()
     }
 

@@ -47,6 +47,7 @@ pub(super) fn full_difference(old: &TaskSpec, new: &TaskSpec) -> Vec<KeyDifferen
     diff.changes
 }
 
+/// Converts a spec to the JSON value that is compared.
 fn tree(spec: &TaskSpec) -> Value {
     let tree = match spec {
         TaskSpec::PostgresToKafka(task) => serde_json::to_value(task).and_then(|mut tree| {
@@ -71,6 +72,8 @@ struct Diff {
 }
 
 impl Diff {
+    /// Records the changes between the two values at `path`. A section is compared key by key, even
+    /// if one side omits it. An enum variant is compared as a single value.
     fn walk(&mut self, path: &str, old: &Value, new: &Value) {
         if old == new {
             return;
@@ -78,28 +81,28 @@ impl Diff {
         let empty = Map::new();
         match (old, new) {
             (Value::Array(old), Value::Array(new)) if path == "objects" => {
-                self.rules(path, "topic", old, new);
+                self.compare_rules(path, "topic", old, new);
             }
             (Value::Array(old), Value::Array(new)) if path == "topics" => {
-                self.rules(path, "rename", old, new);
+                self.compare_rules(path, "rename", old, new);
             }
-            (Value::Array(old), Value::Array(new)) => self.names(path, old, new),
+            (Value::Array(old), Value::Array(new)) => self.compare_names(path, old, new),
             (Value::Object(old), Value::Object(new))
                 if !(is_variant(path, old) || is_variant(path, new)) =>
             {
-                self.fields(path, old, new);
+                self.compare_fields(path, old, new);
             }
             (Value::Null, Value::Object(new)) if !is_variant(path, new) => {
-                self.fields(path, &empty, new);
+                self.compare_fields(path, &empty, new);
             }
             (Value::Object(old), Value::Null) if !is_variant(path, old) => {
-                self.fields(path, old, &empty);
+                self.compare_fields(path, old, &empty);
             }
             _ => self.push(path, format_value(path, old), format_value(path, new)),
         }
     }
 
-    fn fields(&mut self, path: &str, old: &Map<String, Value>, new: &Map<String, Value>) {
+    fn compare_fields(&mut self, path: &str, old: &Map<String, Value>, new: &Map<String, Value>) {
         let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
         for key in keys {
             let child_path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
@@ -108,7 +111,9 @@ impl Diff {
         }
     }
 
-    fn names(&mut self, path: &str, old: &[Value], new: &[Value]) {
+    /// Records one change for each added or removed name. If the lists have the same names, for
+    /// example in another order, records one change with both lists.
+    fn compare_names(&mut self, path: &str, old: &[Value], new: &[Value]) {
         let removed: Vec<&Value> = old.iter().filter(|name| !new.contains(name)).collect();
         let added: Vec<&Value> = new.iter().filter(|name| !old.contains(name)).collect();
         if removed.is_empty() && added.is_empty() {
@@ -125,28 +130,35 @@ impl Diff {
 
     /// Diffs two rule lists. Rules are paired by the target topic in `topic_field`, or otherwise by
     /// index.
-    fn rules(&mut self, list: &str, topic_field: &str, old: &[Value], new: &[Value]) {
-        let mut left: Vec<(usize, &Value)> =
+    fn compare_rules(&mut self, list: &str, topic_field: &str, old: &[Value], new: &[Value]) {
+        let mut unpaired_old: Vec<(usize, &Value)> =
             old.iter().enumerate().filter(|(_, rule)| !new.contains(rule)).collect();
         let topic = |rule: &Value| rule.get(topic_field).cloned();
-        let mut unmatched = Vec::new();
+        let mut unpaired_new = Vec::new();
         for (index, rule) in new.iter().enumerate().filter(|(_, rule)| !old.contains(rule)) {
-            match left.iter().position(|(_, before)| topic(before) == topic(rule)) {
-                Some(at) => self.walk(&format!("{list}[{index}]"), left.remove(at).1, rule),
-                None => unmatched.push((index, rule)),
+            match unpaired_old.iter().position(|(_, old_rule)| topic(old_rule) == topic(rule)) {
+                Some(at) => {
+                    let (_, old_rule) = unpaired_old.remove(at);
+                    self.walk(&format!("{list}[{index}]"), old_rule, rule);
+                }
+                None => unpaired_new.push((index, rule)),
             }
         }
-        for (index, rule) in unmatched {
+        for (index, rule) in unpaired_new {
             let path = format!("{list}[{index}]");
-            match left.iter().position(|(before, _)| *before == index) {
-                Some(at) => self.walk(&path, left.remove(at).1, rule),
+            match unpaired_old.iter().position(|(old_index, _)| *old_index == index) {
+                Some(at) => {
+                    let (_, old_rule) = unpaired_old.remove(at);
+                    self.walk(&path, old_rule, rule);
+                }
                 None => self.push(&path, None, format_value(&path, rule)),
             }
         }
-        for (index, rule) in left {
+        for (index, rule) in unpaired_old {
             let path = format!("{list}[{index}]");
             self.push(&path, format_value(&path, rule), None);
         }
+        // The lists differ, so if no change has been found, the rules were reordered.
         if self.changes.is_empty() {
             self.push(list, Some("previous order".to_owned()), Some("new order".to_owned()));
         }
@@ -195,6 +207,8 @@ fn format_value(path: &str, value: &Value) -> Option<String> {
     })
 }
 
+/// Formats an object: an enum variant by `format_variant`, a table name as `schema.table`, and
+/// anything else as `key: value; key: value`.
 fn format_fields(path: &str, fields: &Map<String, Value>) -> String {
     if is_variant(path, fields) {
         return fields.iter().map(|(form, value)| format_variant(path, form, value)).collect();
@@ -216,6 +230,8 @@ fn format_fields(path: &str, fields: &Map<String, Value>) -> String {
     rendered.collect::<Vec<_>>().join("; ")
 }
 
+/// Formats the enum variant named `form`. The variant `value` is an inline secret, and is redacted.
+/// `exact` and `glob` are name patterns, and appear without the variant's name.
 fn format_variant(path: &str, form: &str, value: &Value) -> String {
     match form {
         "value" => "***".to_owned(),

@@ -147,18 +147,21 @@ pub fn output_settings(spec: &TaskSpec) -> String {
         .collect()
 }
 
+/// Returns whether a table that both specs select would get other `partitionBy` columns. The tables
+/// behind a pattern are not known here, so this compares the rules that share a table name or a
+/// pattern, and the rules that apply to each named table.
 fn changes_partitioning(old: &PostgresTask, new: &PostgresTask) -> bool {
     let rules = || old.objects.iter().chain(&new.objects);
     let first = rules().next().map(|rule| &rule.partition_by);
     if rules().all(|rule| Some(&rule.partition_by) == first) {
         return false;
     }
-    let moved = old.objects.iter().any(|before| {
+    let has_changed_rule = old.objects.iter().any(|before| {
         new.objects
             .iter()
             .any(|after| before.partition_by != after.partition_by && shares_tables(before, after))
     });
-    moved
+    has_changed_rule
         || rules()
             .flat_map(|rule| &rule.tables)
             .any(|table| changes_table_partitioning(old, new, table))
