@@ -84,7 +84,9 @@ impl RecoverySituation<'_> {
         })
     }
 
-    /// Returns the position that skips and repeats the fewest changes.
+    /// Returns the position that skips and repeats the fewest changes. That is the current end of
+    /// the WAL if the slot is lost, or if its changes cannot be decoded with the present
+    /// publications.
     #[must_use]
     pub fn destination(&self) -> WalRewindTarget {
         let can_decode = match self.lineage() {
@@ -131,10 +133,11 @@ impl RecoverySituation<'_> {
                 ));
             }
         };
-        let is_ahead = self.slot.is_some_and(|slot| slot.confirmed_flush > Some(from));
+        let is_slot_ahead = self.slot.is_some_and(|slot| slot.confirmed_flush > Some(from));
+        // The gaps after `Rewind` are those that a recovery stores.
         let has_begun =
             self.position.tables.as_ref().is_some_and(|tables| tables.gap > Some(Gap::Rewind));
-        if is_lost(self.slot) || is_ahead || has_begun {
+        if is_lost(self.slot) || is_slot_ahead || has_begun {
             Ok(())
         } else {
             Err(needs_confirmation("still has the task's slot"))
@@ -184,6 +187,8 @@ impl RecoverySituation<'_> {
         ServerLineage::of(self.position, self.server, self.history)
     }
 
+    /// Whether the slot's `restart_lsn` has moved backwards, as after the server was restored from
+    /// an earlier copy.
     fn is_restored(&self) -> bool {
         regressed_restart_lsn(self.position, self.server, self.slot).is_some()
     }

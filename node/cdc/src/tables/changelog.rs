@@ -18,11 +18,12 @@ use crate::values::facts::{RelationKind, ReplicaIdentity, TableFacts, record_key
 #[must_use]
 pub fn is_enabled(task: &PostgresTask) -> bool {
     let options = &task.format.debezium;
+    let [_, value_encoding] = options.encodings();
     task.snapshot.method == SnapshotMethod::Auto
         && task.delivery == Delivery::ExactlyOnce
         && task.key_change == KeyChange::Split
         && options.flatten.is_none()
-        && options.encodings()[1] != Encoding::String
+        && value_encoding != Encoding::String
 }
 
 /// Whether a truncate that is not delivered becomes deletes at its place in the stream.
@@ -43,12 +44,14 @@ pub fn applies(task: &PostgresTask, rule: &TableRule, table: &TableFacts) -> boo
         && has_own_key(task, table)
 }
 
-/// Whether the table has a key, and its records have that key.
+/// Whether the table has a key, and its records have that key. They get another key if
+/// `format.keyColumns` selects a column, or if the task reproduces Debezium and Debezium would
+/// choose other columns.
 fn has_own_key(task: &PostgresTask, table: &TableFacts) -> bool {
     let Some(key) = record_key(&table.unique_keys) else { return false };
     let options = &task.format.debezium;
-    let is_debeziums = key.primary || table.debezium_key() == key.columns;
-    (is_debeziums || options.debezium_version.is_none())
+    let is_debezium_key = key.primary || table.debezium_key() == key.columns;
+    (is_debezium_key || options.debezium_version.is_none())
         && table
             .columns
             .iter()

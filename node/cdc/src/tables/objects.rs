@@ -124,6 +124,7 @@ fn has_conflicting_claims(rules: &[ObjectRule], database: &str, tables: &[&Resol
 /// # Errors
 /// `Configuration`, naming the table and the topic.
 pub(crate) fn validate_topic(table: &ResolvedTable) -> Result<(), Fault> {
+    // The route of an outbox row is not known yet, so a valid character stands in for it.
     topic_name::check_target(&table.topic.replace(Outbox::ROUTE, "x")).map_err(|reason| {
         let message = format!("maps to topic `{}`, which is {reason}", table.topic);
         Fault::new(FaultKind::Configuration, format!("table {}", table.name), message)

@@ -379,16 +379,20 @@ impl TaskTables {
             return self.missing_topics.clear();
         }
 
-        let mut next = 0..=u16::MAX;
-        let indexes: Vec<_> = self
-            .topics
-            .iter()
-            .map(|topic| if missing.contains(topic) { None } else { next.next() })
-            .collect();
+        // For each old index, the new index, or `None` if the topic is removed.
+        let mut new_indexes = Vec::with_capacity(self.topics.len());
+        let mut unused_indexes = 0..=u16::MAX;
+        for topic in self.topics.iter() {
+            new_indexes.push(if missing.contains(topic) { None } else { unused_indexes.next() });
+        }
         Arc::make_mut(&mut self.tables).retain(|_, rule| {
-            let index =
-                indexes.get(usize::from(rule.topic)).copied().unwrap_or(Some(TableRule::NO_TOPIC));
-            index.inspect(|index| Arc::make_mut(rule).topic = *index).is_some()
+            let new_index = match new_indexes.get(usize::from(rule.topic)) {
+                Some(Some(index)) => *index,
+                Some(None) => return false,
+                None => TableRule::NO_TOPIC,
+            };
+            Arc::make_mut(rule).topic = new_index;
+            true
         });
         Arc::make_mut(&mut self.topics).retain(|topic| !missing.contains(topic));
         self.missing_topics = missing;
@@ -400,11 +404,11 @@ impl TaskTables {
         &self.missing_topics
     }
 
-    /// Returns the topic of a resolved table, or an empty string if a route column decides the
-    /// topic of each row.
+    /// Returns the topic of a resolved table, or `None` if a route column decides the topic of each
+    /// row.
     #[must_use]
-    pub fn topic_of(&self, rule: &TableRule) -> &str {
-        self.topics.get(usize::from(rule.topic)).map_or("", String::as_str)
+    pub fn topic_of(&self, rule: &TableRule) -> Option<&str> {
+        self.topics.get(usize::from(rule.topic)).map(String::as_str)
     }
 
     /// Removes tables, but not their topics.
@@ -434,7 +438,9 @@ impl TaskTables {
         self.rules.iter().any(|rule| rule.tables.contains(table))
     }
 
-    /// Whether the entry that selects `table` could give its topic to a later table.
+    /// Whether the entry that selects `table` could give its topic to a later table. It cannot if
+    /// it has no patterns, or if its template has every name in which its tables can differ and no
+    /// rewrite merges topics.
     pub(crate) fn may_share_topic(&self, table: &TableName) -> bool {
         let Ok(Some(rule)) = ObjectRule::find(&self.rules, table) else { return true };
         let [first, others @ ..] = &rule.patterns[..] else { return false };

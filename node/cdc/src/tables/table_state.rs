@@ -3,6 +3,10 @@
 //!
 //! [`TableStates`] owns the stored state, and every transition is a [`TableEvent`]. Other modules
 //! read the state, and advance only the cursors and descriptions within it.
+//!
+//! Terms: a table's *destination* is the hash of its name and topic. A *known* table is published,
+//! and a *pending* table has a snapshot queued or running. *Drift* is the stored name for warnings.
+//! A *check* is the automatic comparison that follows a warning.
 
 mod changelog;
 mod comparison;
@@ -18,8 +22,8 @@ use std::sync::Arc;
 use tidewire_shared::positions::table_catalog::PartitionOffsets;
 use tidewire_shared::positions::table_position::TruncateDeletes;
 use tidewire_shared::{
-    CatalogEntry, DriftCause, Gap, Lsn, PartialRows, RepairFailure, RepairPhase, Resolution,
-    ScanRange, SnapshotPhase, TableOid, TablePositions, TableScan, WallTime,
+    CatalogEntry, Drift, DriftCause, Gap, Lsn, PartialRows, Repair, RepairFailure, RepairPhase,
+    Resolution, ScanRange, SnapshotPhase, TableOid, TablePositions, TableScan, WallTime,
 };
 
 pub(crate) use self::finding::HIDDEN_KEY_CHANGES;
@@ -165,6 +169,24 @@ pub struct TableStates {
     new_warnings: Vec<(TableOid, String)>,
 }
 
+/// The fields of a catalog entry that only a [`TableEvent`] may change.
+#[derive(Debug, PartialEq)]
+struct EventOwnedFields {
+    drift: Vec<Drift>,
+    repair: Option<Repair>,
+    is_checked: bool,
+}
+
+impl EventOwnedFields {
+    fn of(entry: &CatalogEntry) -> Self {
+        Self {
+            drift: entry.drift.clone(),
+            repair: entry.repair.clone(),
+            is_checked: entry.is_checked,
+        }
+    }
+}
+
 impl Deref for TableStates {
     type Target = TablePositions;
 
@@ -206,10 +228,11 @@ impl TableStates {
         );
         self.transition(table, event);
 
-        let is_read =
+        // A snapshot or a repair changes the topic, which outdates a running comparison.
+        let awaits_rows =
             matches!(self.snapshot_phase(table), SnapshotPhase::Joining | SnapshotPhase::Pending)
                 || self.repair_phase(table) == RepairPhase::Running;
-        if interrupts || is_read {
+        if interrupts || awaits_rows {
             self.interrupt_comparisons(table);
         }
     }
@@ -310,13 +333,9 @@ impl TableStates {
     /// entry's warnings, its repair or `is_checked`.
     pub(crate) fn describe(&mut self, table: TableOid, change: impl FnOnce(&mut CatalogEntry)) {
         self.edit(table, |entry| {
-            let before = (entry.drift.clone(), entry.repair.clone(), entry.is_checked);
+            let before = EventOwnedFields::of(entry);
             change(entry);
-            debug_assert_eq!(
-                (entry.drift.clone(), entry.repair.clone(), entry.is_checked),
-                before,
-                "only an event changes these"
-            );
+            debug_assert_eq!(EventOwnedFields::of(entry), before, "only an event changes these");
         });
     }
 
@@ -416,6 +435,8 @@ impl TableStates {
         tables.drain(..tables.len().saturating_sub(MAX_FORMER_TABLES));
     }
 
+    /// Removes a table from the published tables. If its topic may have its records, remembers the
+    /// destination, so that a later table with the same name and topic gets a warning.
     fn leave_destination(&mut self, table: TableOid) {
         self.note_former(table);
         self.keep_truncate_offsets(table);
@@ -439,14 +460,14 @@ impl TableStates {
         self.note_former(table);
         self.keep_truncate_offsets(table);
         let stored = self.stored_mut();
-        let known = Arc::make_mut(&mut stored.known).remove(&table);
+        let published_destination = Arc::make_mut(&mut stored.known).remove(&table);
         stored.partial_rows.remove(&table);
         let Some(entry) = Arc::make_mut(&mut stored.catalog).remove(&table) else { return };
         Arc::make_mut(&mut stored.catalog)
             .extend(entry.remainder().map(|remainder| (table, Arc::new(remainder))));
 
         if entry.has_records
-            && let Some(destination) = known
+            && let Some(destination) = published_destination
         {
             self.depart(destination);
         }
@@ -462,6 +483,8 @@ impl TableStates {
         before.is_some_and(|earlier| earlier.relation != range.relation && earlier.key == range.key)
     }
 
+    /// Begins to read `range`. A scan that starts at the table's first row removes the warnings
+    /// that a snapshot resolves.
     fn begin_scan(&mut self, table: TableOid, range: ScanRange) {
         let rows = if self.continues_scan(table, &range) { self.scans[&table].rows } else { 0 };
         // A scan in page order keeps a `ValueMissing` warning. Such a scan relies on streamed

@@ -20,7 +20,8 @@ const NUMERIC: u32 = 1700;
 
 impl ObservedTable {
     /// Returns the drift that has occurred since `entry` was written. The task delivers `money`
-    /// with `money_scale` decimal places.
+    /// with `money_scale` decimal places. A table whose inserts are not delivered has no drift,
+    /// because its topic is not meant to have its rows.
     pub(crate) fn drift(&self, entry: &CatalogEntry, money_scale: u32) -> Vec<Drift> {
         if !self.rule.operations.insert {
             return Vec::new();
@@ -32,8 +33,11 @@ impl ObservedTable {
         };
         // A topic without deletes is not meant to lose rows when its table does.
         let loses_rows = self.rule.operations.delete;
-        let rewrite =
-            if self.rule.purpose == RelationPurpose::Table { self.rewrite(entry) } else { None };
+        let rewrite = if self.rule.purpose == RelationPurpose::Table {
+            self.rewrite_warning(entry)
+        } else {
+            None
+        };
 
         let has_lost_partition =
             entry.occupied.iter().any(|partition| !self.definition.files.contains_key(partition));
@@ -66,7 +70,7 @@ impl ObservedTable {
                     .then(|| removed.to_owned()),
             ),
             (DriftCause::MoneyScale, self.money_mismatch(entry, money_scale)),
-            (DriftCause::ChunkCompressed, self.compression(entry)),
+            (DriftCause::ChunkCompressed, self.compression_warning(entry)),
         ];
         messages
             .into_iter()
@@ -113,7 +117,9 @@ impl ObservedTable {
         entry.first_xid = None;
     }
 
-    fn rewrite(&self, entry: &CatalogEntry) -> Option<&'static str> {
+    /// Returns a warning if the table may have been truncated or rewritten since `entry` was
+    /// written. Both give the table or a partition a new `relfilenode`.
+    fn rewrite_warning(&self, entry: &CatalogEntry) -> Option<&'static str> {
         let is_altered = entry
             .first_xid
             .zip(self.storage.altered_by)
@@ -138,7 +144,7 @@ impl ObservedTable {
 
     /// Returns a warning if TimescaleDB has compressed a chunk since `entry` was written.
     /// Compression truncates the chunk, so a newly compressed chunk has a new file.
-    fn compression(&self, entry: &CatalogEntry) -> Option<String> {
+    fn compression_warning(&self, entry: &CatalogEntry) -> Option<String> {
         let has_new_compressed_chunk = self.storage.compressed.iter().any(|chunk| {
             let before =
                 entry.definition.as_ref().and_then(|definition| definition.files.get(chunk));
@@ -148,6 +154,8 @@ impl ObservedTable {
         has_new_compressed_chunk.then(|| message.to_owned())
     }
 
+    /// Whether a new partition has rows, and was attached instead of being created as a partition.
+    /// The stream does not have the rows that it held before.
     fn has_attached_rows(&self, entry: &CatalogEntry) -> bool {
         let mut attached = self.storage.occupied.difference(&self.storage.native);
         let before = entry.definition.as_ref();
@@ -221,6 +229,8 @@ impl ObservedTable {
         }
     }
 
+    /// Returns a warning if the database's `money` has another number of decimal places than the
+    /// `delivered` one. Each such number is reported once, at the first observation that shows it.
     fn money_mismatch(&self, entry: &CatalogEntry, delivered: u32) -> Option<String> {
         let before = entry.definition.as_ref().and_then(|definition| definition.money_scale);
         let scale = self
@@ -234,15 +244,16 @@ impl ObservedTable {
     }
 }
 
+/// Whether a change of a column's type or type modifier can change how its values are encoded.
 fn has_other_type(old: &ColumnDefinition, new: &ColumnDefinition) -> bool {
-    let types =
+    let [old_type, new_type] =
         [old, new].map(|column| column.base.as_ref().map_or(column.type_oid, |base| base.oid));
     // Compare the part of the type modifier that affects the encoding. The modifier of a time type
     // selects the unit. The modifier of a numeric has the scale in its lower 16 bits.
-    let encoding = |modifier: i32| if types[1] == NUMERIC { modifier & 0xFFFF } else { modifier };
+    let encoding = |modifier: i32| if new_type == NUMERIC { modifier & 0xFFFF } else { modifier };
     let modifiers = old.type_modifier.map(encoding).zip(new.type_modifier.map(encoding));
-    (types[0] != types[1] || modifiers.is_some_and(|(old, new)| old != new))
-        && !types.iter().all(|oid| STRING_TYPES.contains(oid))
+    let are_both_strings = STRING_TYPES.contains(&old_type) && STRING_TYPES.contains(&new_type);
+    (old_type != new_type || modifiers.is_some_and(|(old, new)| old != new)) && !are_both_strings
 }
 
 /// Whether no enum label has been renamed. Labels can only be added or renamed, so without a rename

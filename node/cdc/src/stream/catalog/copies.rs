@@ -103,6 +103,7 @@ fn can_hold(target: LogicalType, source: LogicalType) -> bool {
     }
 }
 
+/// Whether `table` has the name of `original` as a word of its own name, or has all its columns.
 fn looks_like_copy(table: &TableDefinition, original: &TableDefinition) -> bool {
     TableName::displayed_as(&original.name).any(|name| has_word(&table.name, &name.table))
         || (original.columns.len() >= MIN_COMMON_COLUMNS

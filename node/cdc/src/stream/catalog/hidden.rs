@@ -24,10 +24,16 @@ pub(crate) struct NumberedColumn<'a> {
 pub(crate) struct HiddenColumns<'a> {
     rule: &'a TableRule,
     columns: &'a [NumberedColumn<'a>],
+    /// The columns that were hidden before, and that the document still hides under their stored
+    /// names.
     earlier: Vec<HiddenColumn>,
 }
 
 impl<'a> HiddenColumns<'a> {
+    /// Collects the columns that were hidden in the table `oid`, from three sources: the tables of
+    /// which it has been a partition, another partition of `parent` if the table has no stored
+    /// definition, and its own entry. For the same attribute number, a later source takes
+    /// precedence.
     pub(crate) fn new(
         catalog: &Catalog,
         oid: TableOid,

@@ -1,5 +1,9 @@
 //! Compares a listing of the source's tables with the names under which the document has restricted
 //! them.
+//!
+//! A table is *restricted* under a name if the document excludes, filters or masks that name, and
+//! *narrowed* if it selects the name but filters or masks it. A table *waits* if it is not
+//! delivered because its present name is less restricted than a former one.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -128,7 +132,7 @@ impl<'a> RestrictionReview<'a> {
         for table in self.tables.values() {
             let names = self.names_to_store(table, &reviewed);
             let is_waiting = reviewed.waiting.contains_key(&table.oid);
-            reviewed.changes.extend(self.change(table, &names, is_waiting));
+            reviewed.changes.extend(self.change_to_store(table, &names, is_waiting));
         }
         let stored = self.stored.restricted.keys().copied();
         reviewed.dropped = stored.filter(|oid| !self.tables.contains_key(oid)).collect();
@@ -210,7 +214,9 @@ impl<'a> RestrictionReview<'a> {
         names
     }
 
-    fn change(
+    /// Returns the change that makes the stored state of `table` have `names` and `is_waiting`, or
+    /// `None` if it already has them.
+    fn change_to_store(
         &self,
         table: &ListedTable,
         names: &[&TableName],
@@ -256,6 +262,7 @@ impl<'a> RestrictionReview<'a> {
     }
 }
 
+/// Returns the OIDs of `table` and of the partitioned tables above it.
 fn hierarchy(table: &ListedTable) -> impl Iterator<Item = TableOid> {
     std::iter::once(table.oid).chain(table.ancestors.iter().copied())
 }

@@ -106,7 +106,8 @@ enum Widening<'a> {
 
 impl SelectedTable<'_> {
     /// Returns an error if the table would deliver a row or a value that the document restricts
-    /// under one of the table's `former_names`.
+    /// under one of the table's `former_names`. An excluded former name is no obstacle if the table
+    /// takes a name that the task has delivered; see [`Self::has_delivered_name`].
     pub(crate) fn check<'n>(
         &self,
         rules: &[ObjectRule],

@@ -54,6 +54,8 @@ fn follows_table(rule: &TableRule) -> bool {
     rule.purpose == RelationPurpose::Table && rule.operations.insert
 }
 
+/// Describes why the rows in a topic that was written under `before` may differ from those that
+/// `now` asks for.
 fn row_change(before: RuleDigest, now: RuleDigest) -> Option<&'static str> {
     if before.rows != now.rows {
         return Some("its `where` or its name in records has changed");
@@ -92,8 +94,11 @@ fn value_change(entry: &CatalogEntry, rule: &TableRule, now: RuleDigest) -> Opti
 fn digest(rule: &TableRule) -> RuleDigest {
     let Rename { database, schema, table, columns: names } = &rule.rename;
     let ColumnChoice { include, exclude, include_matching, exclude_matching } = &rule.columns;
-    let masks: Vec<_> =
-        rule.masks.iter().map(|mask| json!([mask.columns, mask.matching, effect(mask)])).collect();
+    let masks: Vec<_> = rule
+        .masks
+        .iter()
+        .map(|mask| json!([mask.columns, mask.matching, mask_effect(mask)]))
+        .collect();
     let Operations { insert, update, delete, .. } = rule.operations;
     RuleDigest {
         rows: hash(&json!([rule.filter_text, database, schema, table])),
@@ -106,14 +111,15 @@ fn digest(rule: &TableRule) -> RuleDigest {
 pub(super) fn treatment(rule: &TableRule, column: &str) -> u32 {
     match (rule.includes_column(column), rule.mask(column), rule.rename.columns.get(column)) {
         (Ok(true), Ok(None), None) => 0,
-        (Ok(true), Ok(mask), name) => hash(&json!([mask.map(effect), name])),
+        (Ok(true), Ok(mask), name) => hash(&json!([mask.map(mask_effect), name])),
         // A column also counts as excluded if a regular expression of the rule cannot be evaluated
         // for its name, because the table then delivers no rows.
         _ => hash(&json!("excluded")),
     }
 }
 
-fn effect(mask: &Mask) -> serde_json::Value {
+/// Returns the settings that determine what a mask does to a value, as input for a hash.
+fn mask_effect(mask: &Mask) -> serde_json::Value {
     let digest =
         mask.hash.as_ref().map(|hash| json!([hash.algorithm, hash.salt, hash.java_serialization]));
     json!([mask.replace, mask.keep_null, mask.truncate, digest])

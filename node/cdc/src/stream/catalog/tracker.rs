@@ -116,7 +116,9 @@ impl CatalogTracker {
         found
     }
 
-    /// Records that transaction `xid` has a row with this layout.
+    /// Records that transaction `xid` has a row with this layout, and returns the warnings that the
+    /// layout causes. If the stream shows another key than the stored one, it replaces the stored
+    /// keys.
     pub(crate) fn note_layout(
         &mut self,
         relation: &Relation,

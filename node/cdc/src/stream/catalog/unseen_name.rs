@@ -30,9 +30,10 @@ impl NameTraces {
     /// Returns the former name, or `None` if nothing suggests that the table has had one.
     #[must_use]
     pub fn unseen_name(self) -> Option<UnseenName> {
-        if self.is_moved
-            || (self.is_renamed && !(self.is_key_original && self.name_in_key.is_some()))
-        {
+        // PostgreSQL names a primary key after its table, and keeps that name when the table is
+        // renamed. The key does not show a former schema.
+        let key_shows_first_name = self.is_key_original && self.name_in_key.is_some();
+        if self.is_moved || (self.is_renamed && !key_shows_first_name) {
             return Some(UnseenName::Unknown);
         }
         let table = self.name_in_key.filter(|former| *former != self.name.table)?;

@@ -142,6 +142,7 @@ fn convert(kind: &FieldType, value: &str) -> String {
         FieldType::Bytes(BinaryMode::Base64UrlSafe) => format!("base64URLDecode({value})"),
         FieldType::Bytes(_) => format!("base64Decode({value})"),
         FieldType::Date => format!("toDate32('1970-01-01') + {value}"),
+        // The time of day begins at character 12 of a timestamp's text.
         FieldType::Time(unit) => format!("substring(toString({}), 12)", timestamp(*unit)),
         FieldType::Timestamp(unit) => timestamp(*unit),
         FieldType::IsoDate => format!("toDate32OrNull({without_zone})"),

@@ -194,12 +194,14 @@ fn convert(kind: &FieldType, value: &str) -> String {
 /// through text, because Flink's functions for Unix times drop microseconds and depend on the
 /// session's time zone. It counts from the year 1, so that divisions round down.
 fn timestamp(micros: &str) -> String {
+    // The year 1 begins 719,162 days, or 62,135,596,800 seconds, before 1970.
     let since_year_1 = format!("({micros} + 62135596800000000)");
     let days = format!("CAST({since_year_1} / 86400000000 - 719162 AS INT)");
     let date = format!("CAST(TIMESTAMPADD(DAY, {days}, DATE '1970-01-01') AS STRING)");
     format!("CAST({date}\n    || ' ' || {} AS TIMESTAMP(6))", time_text(&since_year_1))
 }
 
+/// Returns an expression for the time of day of `micros`, as `HH:mm:ss.ffffff`.
 fn time_text(micros: &str) -> String {
     let seconds = format!("CAST(MOD({micros} / 1000000, 86400) AS INT)");
     let fraction = format!("LPAD(CAST(MOD({micros}, 1000000) AS STRING), 6, '0')");

@@ -53,6 +53,7 @@ impl<'a> ConsumerRows<'a> {
         };
 
         let name = &relation.out_name;
+        let [_, value_encoding] = options.encodings();
         let rows = Self {
             table,
             name: match name.schema.as_str() {
@@ -61,7 +62,7 @@ impl<'a> ConsumerRows<'a> {
             },
             fields: fields.iter().map(typed).collect::<Result<_, _>>()?,
             key: key.into_iter().map(typed).collect::<Result<_, _>>()?,
-            has_schema: options.encodings()[1] == Encoding::JsonWithSchema,
+            has_schema: value_encoding == Encoding::JsonWithSchema,
             // Debezium's own LSNs can fall after a move to another server.
             has_versions: options.lsn == LsnMode::Rising && options.debezium_version.is_none(),
         };

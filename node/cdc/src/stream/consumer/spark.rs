@@ -103,6 +103,7 @@ fn convert(kind: &FieldType, value: &str) -> String {
         }
         FieldType::Bytes(_) => format!("unbase64({value})"),
         FieldType::Date => format!("date_from_unix_date({value})"),
+        // The time of day begins at character 12 of a timestamp's text.
         FieldType::Time(unit) => format!("substring(string({}), 12)", timestamp(*unit)),
         FieldType::Timestamp(unit) => timestamp(*unit),
         FieldType::IsoDate => format!("try_cast(replace({value}, 'Z', '') AS DATE)"),

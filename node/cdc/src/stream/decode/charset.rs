@@ -61,6 +61,8 @@ impl Charset {
             let matches = self.characters.iter().filter_map(|(bytes, character)| {
                 text.strip_prefix(character.as_str()).map(|rest| (rest, bytes))
             });
+            // Take the longest match. If several encodings have the same text, take the shortest
+            // and then the lowest, so that the result does not depend on the order of the map.
             let (rest, bytes) =
                 matches.min_by_key(|(rest, encoded)| (rest.len(), encoded.len(), *encoded))?;
             out.extend_from_slice(bytes);
@@ -73,7 +75,10 @@ impl Charset {
     /// other messages and malformed ones. A name that cannot be converted is escaped, so that a
     /// table outside the task does not stop the task.
     pub(super) fn convert_names(&self, payload: &[u8]) -> Option<Vec<u8>> {
-        // The number of other bytes before each name. The last number repeats for further names.
+        // The number of other bytes before each name. The last number repeats for further names. A
+        // Relation message has its tag and OID before the schema, nothing before the table, the
+        // replica identity, column count and flags before the first column, and a type OID,
+        // modifier and flags before each further column.
         let gaps: &[usize] = match payload.first()? {
             b'R' => &[5, 0, 4, 9],
             b'Y' => &[5, 0],

@@ -1,5 +1,9 @@
 //! Decodes the replication stream into batches, tracking the connection's relations, the open
 //! transaction and its sequence numbers.
+//!
+//! A change is *durable* once its records are committed in the target. After a restart within a
+//! transaction, the server sends the whole transaction again, and `resume` says how much of it is
+//! durable.
 
 mod catalog;
 mod changelog;
@@ -146,10 +150,12 @@ impl ChangeDecoder {
                             break DecoderNeed::TruncatedRows(truncated);
                         }
                     }
-                    self.frame(frame, batch)?;
+                    self.decode_frame(frame, batch)?;
                     consumed += length;
                 }
-                FrameParse::Partial if self.holds(batch) => break DecoderNeed::RestOfTransaction,
+                FrameParse::Partial if self.must_hold_batch(batch) => {
+                    break DecoderNeed::RestOfTransaction;
+                }
                 FrameParse::Partial => break DecoderNeed::Input,
                 FrameParse::Malformed(reason) => {
                     return Err(DecodeError::malformed(self.current_lsn(), reason));
@@ -176,8 +182,12 @@ impl ChangeDecoder {
             return Ok(Some(DecoderNeed::Table(lookup)));
         }
 
-        let is_full =
-            !self.holds(batch) && (std::mem::take(&mut self.split_ended) || self.is_full(batch));
+        let mut is_full = false;
+        if !self.must_hold_batch(batch) {
+            // A transaction that spans batches must be the last one in its final batch.
+            is_full = self.split_ended || self.is_full(batch);
+            self.split_ended = false;
+        }
         if let Some(chunk) = self.due_chunk() {
             if batch.is_empty()
                 && self.follows_replacement(chunk)
@@ -252,8 +262,10 @@ impl ChangeDecoder {
         self.open.as_ref().map_or(self.lsn, |open| open.transaction.final_lsn)
     }
 
+    /// Whether `batch` must stay open until the current transaction commits, because
+    /// `DecoderOptions::hold` keeps a small transaction in one batch.
     #[inline]
-    fn holds(&self, batch: &ChangeBatch) -> bool {
+    fn must_hold_batch(&self, batch: &ChangeBatch) -> bool {
         let Some(open) = &self.open else { return false };
         self.options.hold
             && !batch.is_empty()
@@ -273,31 +285,32 @@ impl ChangeDecoder {
         batch.changes.len() >= self.options.batch_changes || batch.bytes.len() >= self.batch_bytes
     }
 
+    /// Writes the decoder's position, and any changed state of the tables, to `batch`.
     fn write_end(&mut self, batch: &mut ChangeBatch) {
         batch.tables = self.tracker.take_changed().or_else(|| batch.tables.take());
         batch.warned_tables.append(&mut self.tracker.take_warned_tables());
         let end = &mut batch.end;
         end.lsn = self.lsn;
         end.taken = self.taken;
-        end.inside = self.inside();
+        end.inside = self.position_in_transaction();
         end.last_commit_time_us = self.last_commit_time_us;
         end.server_wal_end = self.server_wal_end;
     }
 
     /// Returns the position within the current transaction. A transaction with only filtered rows
     /// has none, and is treated like idle WAL.
-    fn inside(&self) -> Option<InTransaction> {
+    fn position_in_transaction(&self) -> Option<InTransaction> {
         let Some(open) = &self.open else { return self.resume };
         // The deletes of a truncate precede the truncate message, which may be the transaction's
         // first message. The batch can therefore have changes while `sequence` is still 0.
-        let taken = (open.batch_index.is_some() && open.sequence > 0).then_some(open.sequence);
-        let sequence = taken.max(self.resume.map(|resume| resume.sequence))?;
+        let decoded = (open.batch_index.is_some() && open.sequence > 0).then_some(open.sequence);
+        let sequence = decoded.max(self.resume.map(|resume| resume.sequence))?;
         let Transaction { final_lsn, xid, .. } = open.transaction;
         Some(InTransaction { final_lsn, xid, sequence })
     }
 
     #[inline]
-    fn frame(
+    fn decode_frame(
         &mut self,
         frame: ReplicationFrame<'_>,
         batch: &mut ChangeBatch,
@@ -316,7 +329,7 @@ impl ChangeDecoder {
                 let payload = converted.as_deref().unwrap_or(payload);
                 let message = pgoutput::parse(payload)
                     .map_err(|reason| DecodeError::malformed(self.current_lsn(), reason))?;
-                self.message(message, start, payload, batch)
+                self.decode_message(message, start, payload, batch)
             }
             ReplicationFrame::Keepalive { wal_end, reply_requested } => {
                 self.server_wal_end = self.server_wal_end.max(wal_end);
@@ -344,7 +357,7 @@ impl ChangeDecoder {
     }
 
     #[inline]
-    fn message(
+    fn decode_message(
         &mut self,
         message: PgoutputMessage<'_>,
         start: Lsn,
@@ -354,13 +367,13 @@ impl ChangeDecoder {
         let length = payload.len() as u64;
         match message {
             PgoutputMessage::Insert { relation, rows } => {
-                self.row(ChangeOperation::Insert, relation, rows, length, batch)
+                self.decode_row(ChangeOperation::Insert, relation, rows, length, batch)
             }
             PgoutputMessage::Update { relation, rows } => {
-                self.row(ChangeOperation::Update, relation, rows, length, batch)
+                self.decode_row(ChangeOperation::Update, relation, rows, length, batch)
             }
             PgoutputMessage::Delete { relation, rows } => {
-                self.row(ChangeOperation::Delete, relation, rows, length, batch)
+                self.decode_row(ChangeOperation::Delete, relation, rows, length, batch)
             }
             PgoutputMessage::Begin { final_lsn, commit_time_us, xid } => {
                 let transaction = Transaction::new(
@@ -376,7 +389,7 @@ impl ChangeDecoder {
             }
             PgoutputMessage::Relation(relation) => {
                 self.described = Some((relation.oid, relation.table_name()));
-                self.relation(&relation, payload, false)
+                self.describe_relation(&relation, payload, false)
             }
             PgoutputMessage::Truncate(truncate) => self.truncate(truncate, length, batch),
             PgoutputMessage::Type { oid, schema, name } => {
@@ -426,8 +439,9 @@ impl ChangeDecoder {
         }
 
         self.last_commit_time_us = transaction.commit_time_us;
-        let durable = self.tracker.tables().truncate_deletes;
-        let truncate_deletes = if durable.final_lsn == final_lsn { durable.count } else { 0 };
+        // A resent transaction continues its sequence numbers after its durable truncate deletes.
+        let stored = self.tracker.tables().truncate_deletes;
+        let truncate_deletes = if stored.final_lsn == final_lsn { stored.count } else { 0 };
         self.open =
             Some(IncomingTransaction { truncate_deletes, ..IncomingTransaction::new(transaction) });
         Ok(())
@@ -459,6 +473,8 @@ impl ChangeDecoder {
             ));
         }
 
+        // `batch_index` is set once the transaction has a replicated change. Its size is recorded
+        // only if it was held in this batch. If it began in an earlier batch, it ends this one.
         if self.options.hold && open.batch_index.is_some() {
             let in_batch = open
                 .batch_index
@@ -483,15 +499,18 @@ impl ChangeDecoder {
             batch.transactions[index].end_lsn = Some(end_lsn);
         }
 
-        let heartbeat = open.heartbeats > 0 && open.heartbeats == open.sequence;
-        batch.end.transactions += u64::from(!heartbeat);
-        if !heartbeat {
+        let has_only_heartbeats = open.heartbeats > 0 && open.heartbeats == open.sequence;
+        if !has_only_heartbeats {
+            batch.end.transactions += 1;
             self.previous_commit = Some(end_lsn);
         }
         Ok(())
     }
 
-    fn relation(
+    /// Processes a Relation message. A TimescaleDB chunk stands for its hypertable, and a renamed
+    /// table keeps the name that it had at startup. If the table needs a catalog lookup, `payload`
+    /// is kept for a retry, in which `looked_up` is set.
+    fn describe_relation(
         &mut self,
         message: &RelationMessage<'_>,
         payload: &[u8],
@@ -500,7 +519,7 @@ impl ChangeDecoder {
         let at = self.current_lsn();
         let hypertable = self.chunks.describe(message, &self.options.hypertables);
         let message = hypertable.as_ref().unwrap_or(message);
-        let actual = message.table_name();
+        let sent_name = message.table_name();
         let renamed = self.options.names.get(&message.oid).map(|name| RelationMessage {
             schema: &name.schema,
             name: &name.table,
@@ -509,13 +528,13 @@ impl ChangeDecoder {
         let message = renamed.as_ref().unwrap_or(message);
 
         let source_name = if at < self.options.catalog_lsn {
-            SourceName::BeforeStartup(&actual)
+            SourceName::BeforeStartup(&sent_name)
         } else {
-            SourceName::SinceStartup(&actual)
+            SourceName::SinceStartup(&sent_name)
         };
         let refusal = self.restriction_of(message, source_name);
-        if self.must_store_name(message, &actual, refusal.is_some()) {
-            restrictions::add_name(&mut self.tracker, message.oid, &actual, actual.clone());
+        if self.must_store_name(message, &sent_name, refusal.is_some()) {
+            restrictions::add_name(&mut self.tracker, message.oid, &sent_name, sent_name.clone());
         }
         if let Some(reason) = refusal {
             let warning = self.needs_its_changes(message.oid).then_some(reason);
@@ -525,7 +544,9 @@ impl ChangeDecoder {
 
         let xid = self.open.as_ref().map_or(Xid::INVALID, |open| open.transaction.xid);
         let catalog = self.tracker.catalog();
-        if !self.relations.describe(message, &self.options, catalog, at, xid, looked_up)? {
+        let is_described =
+            self.relations.describe(message, &self.options, catalog, at, xid, looked_up)?;
+        if !is_described {
             let need = TableLookup {
                 oid: message.oid,
                 schema: message.schema.to_owned(),
@@ -544,7 +565,7 @@ impl ChangeDecoder {
     fn retry_pending(&mut self) -> Result<Option<TableLookup>, DecodeError> {
         let Some(pending) = self.pending.take() else { return Ok(None) };
         if let Ok(PgoutputMessage::Relation(message)) = pgoutput::parse(&pending.payload) {
-            self.relation(&message, &pending.payload, pending.looked_up)?;
+            self.describe_relation(&message, &pending.payload, pending.looked_up)?;
         }
         Ok(self.pending.as_ref().map(|pending| pending.need.clone()))
     }

@@ -301,6 +301,7 @@ impl Lookahead {
             Segment::Partial(change) => Some(change),
             Segment::Frames(_) => None,
         });
+        // Stop at the transaction that is still being received.
         let ended = partial.take_while(|change| self.history.open != Some(change.xid));
         for change in ended.take(MAX_REQUEST_CHANGES) {
             if change.layout.table != table || !self.waits_for_value(change) {
@@ -401,6 +402,8 @@ fn settle(
         change.outcome = LookupOutcome::Unknown;
         return None;
     };
+    // The row's version can be used once the stream has shown every change up to it: either the
+    // commit of the transaction that wrote it has arrived, or the stream has passed the lookup.
     let has_version = response.rows.xmin(row).is_some_and(|xmin| history.has_commit(xmin, change));
     if !has_version && history.lsn < response.fence {
         return Some(LookupShortfall::StreamBehind);

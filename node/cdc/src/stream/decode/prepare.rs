@@ -145,6 +145,7 @@ fn delivered_keys(
 fn check_outbox_columns(rule: &TableRule, columns: &[RelationColumn]) -> Result<(), String> {
     let RelationPurpose::Outbox(route) = &rule.purpose else { return Ok(()) };
     for name in route.columns.columns() {
+        // The route column is needed only if it chooses the topic.
         let is_needed = route.template.is_some() || *name != route.columns.route;
         if is_needed && !columns.iter().any(|column| column.name == *name) {
             return Err(format!("the outbox column {name} is missing or excluded"));

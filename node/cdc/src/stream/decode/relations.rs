@@ -89,7 +89,8 @@ pub(super) struct IncludedTable {
 }
 
 impl IncludedTable {
-    /// Returns the variant of the table that applies to this row.
+    /// Returns the variant of the table that applies to this row. Once `xid` has reached the
+    /// transaction that created a new key, the `successor` replaces this table for good.
     #[inline]
     pub(super) fn variant_for_row(
         &mut self,
@@ -304,7 +305,7 @@ impl Relations {
         }
         let Some(facts) = self.facts.remove(&message.oid) else { return Ok(false) };
         let table = facts.as_ref();
-        if self.skips_unknown(message, xid, &rule, table, &options.tables, catalog) {
+        if self.skip_if_uncertain(message, xid, &rule, table, &options.tables, catalog) {
             return Ok(true);
         }
 
@@ -318,7 +319,7 @@ impl Relations {
             None => {
                 // The table's first change restarts the pipeline, and the new pipeline knows the
                 // table's parent.
-                let topic = options.tables.topic_of(&rule).to_owned();
+                let topic = options.tables.topic_of(&rule).unwrap_or_default().to_owned();
                 self.put(message.oid, RelationEntry::NewTopic(name, topic));
                 return Ok(true);
             }
@@ -371,7 +372,7 @@ impl Relations {
     /// Skips the changes of a table if later DDL has left too little evidence to rule out that they
     /// have hidden rows or values. Returns whether it did. `table` is `None` if it has been
     /// dropped.
-    fn skips_unknown(
+    fn skip_if_uncertain(
         &mut self,
         message: &RelationMessage<'_>,
         xid: Xid,
@@ -424,6 +425,8 @@ impl Relations {
         prepared.map(Some).map_err(|error| error.at(lsn, &name))
     }
 
+    /// Builds the table for `message`, together with its `default_identity` variant if it needs
+    /// one.
     fn prepare(
         &self,
         message: &RelationMessage<'_>,
@@ -473,6 +476,7 @@ impl Relations {
         }
     }
 
+    /// Leaves out the changes of a table. `message` and `has_topic` are those of [`SkippedTable`].
     fn skip(&mut self, relation: &RelationMessage<'_>, message: String, has_topic: bool) {
         let name = relation.table_name();
         let table = SkippedTable { name, message, has_topic, is_reported: false };
@@ -518,6 +522,7 @@ fn rescaled_money_columns(relation: &Relation) -> Vec<usize> {
     for (at, column) in relation.columns.iter().enumerate() {
         let element =
             column.element_type().map_or_else(|| column.logical_type(), |(element, _)| element);
+        // A `money` column has a type modifier only if its decimal places are not two.
         if element == LogicalType::Money && column.detail.type_modifier >= 0 {
             indexes.push(at);
         }

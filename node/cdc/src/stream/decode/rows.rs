@@ -244,6 +244,7 @@ fn worst_defect(old: Option<RowDefect>, new: Option<RowDefect>) -> Option<RowDef
     if new.is_some_and(RowDefect::prevents_filtering) { new } else { old.or(new) }
 }
 
+/// Returns the index at which the next row image of a batch begins.
 pub(super) fn end_of(columns: &[ImageColumn]) -> Result<u32, String> {
     u32::try_from(columns.len()).map_err(|_| "batch has too many columns".to_owned())
 }
@@ -269,10 +270,12 @@ fn copy_tuple(
     let start = *rows;
     let mut is_utf8 = true;
     for described in columns {
+        // An old key has NULL for the columns outside the replica identity, which are unknown.
         let sent = header.kind != TupleKind::OldKey || described.in_identity;
         let column = match rows.column()? {
             TupleColumn::Text(text) => {
                 is_utf8 &= needs_no_conversion(text, charset);
+                // The whole tuple is copied below, so a value keeps its offset within the tuple.
                 ImageColumn::text(base + (rows.position() - text.len() - from), text.len())?
             }
             TupleColumn::Null => {

@@ -131,29 +131,39 @@ impl ColumnSelection {
         let old = images.old as usize;
         let new = images.new as usize;
         let end = columns.len();
-        let mut to = old;
-        let mut keep = |from: usize| {
-            for index in selected {
-                if let Some(column) = columns.get(from + index).copied()
-                    && let Some(position) = columns.get_mut(to)
-                {
-                    *position = column;
-                    to += 1;
-                }
-            }
-            to
-        };
-        let mut at = old;
-        if new > old {
-            at = keep(old);
+        let has_old_image = new > old;
+        let has_new_image = end > new;
+        let mut kept_end = old;
+        if has_old_image {
+            kept_end = move_selected(columns, selected, old, kept_end);
         }
         // The index can only have decreased, so it fits in u32.
-        images.new = u32::try_from(at).unwrap_or(images.new);
-        if end > new {
-            at = keep(new);
+        images.new = u32::try_from(kept_end).unwrap_or(images.new);
+        if has_new_image {
+            kept_end = move_selected(columns, selected, new, kept_end);
         }
-        columns.truncate(at);
+        columns.truncate(kept_end);
     }
+}
+
+/// Moves the `selected` columns of the image that begins at `from` to consecutive positions from
+/// `to` on. Returns the position after the last of them.
+#[inline]
+fn move_selected(
+    columns: &mut [ImageColumn],
+    selected: &[usize],
+    from: usize,
+    mut to: usize,
+) -> usize {
+    for index in selected {
+        if let Some(column) = columns.get(from + index).copied()
+            && let Some(position) = columns.get_mut(to)
+        {
+            *position = column;
+            to += 1;
+        }
+    }
+    to
 }
 
 fn indexes_where(

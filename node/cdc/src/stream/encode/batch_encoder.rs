@@ -90,7 +90,7 @@ impl<F: RecordFormat> EncodeBatch for BatchEncoder<F> {
         out.last_version = self.state.last_version;
         out.end = batch.end;
         let before = (self.state.clone(), self.writer.counts.clone());
-        if let Err(error) = self.records(batch, now_us, out) {
+        if let Err(error) = self.write_records(batch, now_us, out) {
             (self.state, self.writer.counts) = before;
             return Err(error);
         }
@@ -194,6 +194,8 @@ impl<F: RecordFormat> BatchEncoder<F> {
         self.writer.key_change == KeyChange::Split && self.writer.partitioner.may_split()
     }
 
+    /// Whether the changes of a transaction must be counted from its start: for transaction
+    /// records, or to recognize what another tool has delivered.
     pub(super) fn counts_changes(&self) -> bool {
         self.transaction_topic.is_some() || self.delivered.reaches(Lsn::ZERO)
     }
@@ -211,7 +213,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
             }
             let rekeyed = decoded.rekeyed(&self.options).map_err(|error| EncodeError {
                 remedy: Relation::REKEY_REMEDY,
-                ..internal(Some(decoded.name.clone()), batch.end.lsn, &error.message)
+                ..internal_error(Some(decoded.name.clone()), batch.end.lsn, &error.message)
             })?;
             let relation = rekeyed.map_or_else(|| Arc::clone(decoded), Arc::new);
             let plan = Arc::new(TablePlan {
@@ -238,14 +240,16 @@ impl<F: RecordFormat> BatchEncoder<F> {
             .chunk_by(|a, b| (a.transaction, a.relation) == (b.transaction, b.relation));
         let read =
             runs.filter(|run| batch.transaction(&run[0]).is_some_and(Transaction::is_snapshot));
-        let tables = read.filter_map(|run| Some(batch.relation(&run[0])?.oid)).collect();
-        for table in std::mem::replace(&mut self.read_tables, tables).difference(&self.read_tables)
-        {
+        let tables: BTreeSet<_> =
+            read.filter_map(|run| Some(batch.relation(&run[0])?.oid)).collect();
+        for table in self.read_tables.difference(&tables) {
             self.plans.remove(table);
         }
+        self.read_tables = tables;
     }
 
-    fn records(
+    /// Writes the records of the batch's changes, and a heartbeat if a new interval has begun.
+    fn write_records(
         &mut self,
         batch: &ChangeBatch,
         now_us: i64,
@@ -254,18 +258,18 @@ impl<F: RecordFormat> BatchEncoder<F> {
         if self.can_divide(batch) {
             self.divide(batch, now_us, out)?;
         } else {
-            self.transactions(batch, out)?;
+            self.write_transactions(batch, out)?;
         }
         if let Some((topic, interval)) = self.heartbeats
-            && std::mem::replace(&mut self.state.last_heartbeat, now_us / interval)
-                != now_us / interval
+            && self.state.last_heartbeat != now_us / interval
         {
-            self.marker(&MarkerRecord::Heartbeat, topic, out)?;
+            self.state.last_heartbeat = now_us / interval;
+            self.write_marker(&MarkerRecord::Heartbeat, topic, out)?;
         }
         Ok(())
     }
 
-    fn transactions(
+    fn write_transactions(
         &mut self,
         batch: &ChangeBatch,
         out: &mut EncodedBatch,
@@ -276,17 +280,19 @@ impl<F: RecordFormat> BatchEncoder<F> {
             while let Some(change) = changes.next_if(|change| change.transaction == index) {
                 if self.transaction_topic.is_some()
                     && transaction.kind == TransactionKind::Committed
-                    && std::mem::replace(&mut self.state.begun, transaction.final_lsn)
-                        != transaction.final_lsn
-                    && !change.is_replayed
+                    && self.state.begun != transaction.final_lsn
                 {
-                    self.boundary(transaction, transaction.begin_lsn, None, out)?;
+                    self.state.begun = transaction.final_lsn;
+                    // If the first change was delivered before a restart, so was the start record.
+                    if !change.is_replayed {
+                        self.write_boundary(transaction, transaction.begin_lsn, None, out)?;
+                    }
                 }
-                self.change(batch, transaction, change, out)?;
+                self.write_change(batch, transaction, change, out)?;
             }
             if let Some((end, counts)) = transaction.end_lsn.zip(self.writer.counts.as_mut()) {
                 let counts = std::mem::take(counts);
-                self.boundary(transaction, end, Some(&counts), out)?;
+                self.write_boundary(transaction, end, Some(&counts), out)?;
             }
         }
         if let Some(change) = changes.next() {
@@ -295,8 +301,11 @@ impl<F: RecordFormat> BatchEncoder<F> {
         Ok(())
     }
 
+    /// Writes the records of one change. A change that may have been delivered, before a restart or
+    /// by another tool, is written too, so that it counts in its transaction. Its delivered records
+    /// are then removed again.
     #[inline]
-    fn change(
+    fn write_change(
         &mut self,
         batch: &ChangeBatch,
         transaction: &Transaction,
@@ -309,6 +318,8 @@ impl<F: RecordFormat> BatchEncoder<F> {
             .ok_or_else(|| orphaned_change(batch, change))?;
 
         let is_snapshot = transaction.is_snapshot();
+        // A snapshot row has no position in a source transaction, so its ordinal is its sequence
+        // number.
         let numbered = SourceChange { sequence: out.next_ordinal, ..*change };
         let change = if is_snapshot { &numbered } else { change };
         // The rows of a chunk have different keys, so they can share one version. That keeps
@@ -371,7 +382,9 @@ impl<F: RecordFormat> BatchEncoder<F> {
         Ok(())
     }
 
-    fn boundary(
+    /// Writes the record that begins a transaction or, with `counts`, ends it, unless another tool
+    /// has delivered that record.
+    fn write_boundary(
         &mut self,
         transaction: &Transaction,
         lsn: Lsn,
@@ -379,7 +392,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         out: &mut EncodedBatch,
     ) -> Result<(), EncodeInterruption> {
         let Some(topic) = self.transaction_topic else { return Ok(()) };
-        self.marker(&MarkerRecord::Boundary { transaction, lsn, counts }, topic, out)?;
+        self.write_marker(&MarkerRecord::Boundary { transaction, lsn, counts }, topic, out)?;
         // Limit the LSN to `final_lsn`, because the record that ends a transaction has the LSN
         // after the commit record.
         if !self.delivered.reaches(lsn.min(transaction.final_lsn)) {
@@ -396,7 +409,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         Ok(())
     }
 
-    fn marker(
+    fn write_marker(
         &mut self,
         marker: &MarkerRecord<'_>,
         topic: u16,
@@ -404,7 +417,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
     ) -> Result<(), EncodeInterruption> {
         self.writer.marker(marker, topic, out).map_err(|rejection| {
             let message = "a heartbeat or transaction record cannot be written";
-            let error = Box::new(internal(None, out.end.lsn, message));
+            let error = Box::new(internal_error(None, out.end.lsn, message));
             match rejection {
                 RowRejection::Needs(need) => EncodeInterruption::Needs(need, error),
                 _ => EncodeInterruption::Failed(error),
@@ -420,7 +433,7 @@ fn orphaned_change(batch: &ChangeBatch, change: &SourceChange) -> EncodeError {
     let table = batch.relation(change).map(|relation| relation.name.clone());
     EncodeError {
         sequence: change.sequence,
-        ..internal(
+        ..internal_error(
             table,
             batch.end.lsn,
             "the change's table or transaction is missing from its batch",
@@ -428,9 +441,10 @@ fn orphaned_change(batch: &ChangeBatch, change: &SourceChange) -> EncodeError {
     }
 }
 
-fn internal(table: Option<TableName>, lsn: Lsn, message: &str) -> EncodeError {
+/// Creates an error that concerns no particular row.
+fn internal_error(table: Option<TableName>, lsn: Lsn, message: &str) -> EncodeError {
     EncodeError {
-        table: table.unwrap_or_else(|| TableName { schema: String::new(), table: String::new() }),
+        table,
         lsn,
         sequence: 0,
         key_hash: 0,

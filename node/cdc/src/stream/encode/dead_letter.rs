@@ -55,6 +55,7 @@ impl DeadLetterWriter {
         {
             JsonColumns::key(rejected.relation).write_key(&mut key, image);
         }
+        // Every part repeats the key, so a key that takes a quarter of the size limit is left out.
         let key = Some(key).filter(|key| (1..max_bytes / 4).contains(&key.len()));
 
         let head = self.head(rejected, hash, reason);

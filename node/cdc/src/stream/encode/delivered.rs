@@ -82,7 +82,8 @@ impl DeliveredFilter {
         lsn: Lsn,
         records: usize,
     ) -> bool {
-        self.covers(seen, None, transaction, lsn, (records > 1).into())
+        let margin = u64::from(records > 1);
+        self.covers(seen, None, transaction, lsn, margin)
     }
 
     /// Whether the start or end of a transaction at `lsn` was delivered, because a later change
@@ -124,6 +125,9 @@ impl DeliveredFilter {
         out.remove_from(first, |_| removals.next() == Some(true));
     }
 
+    /// Whether the bound of `scope` shows that the next change or record at `lsn` was delivered.
+    /// Several can share the bound's LSN, so this counts them in `seen`. The last `margin` of those
+    /// that the bound counts are taken as not delivered.
     fn covers(
         &self,
         seen: &mut FilterProgress,

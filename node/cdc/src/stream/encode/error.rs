@@ -9,8 +9,8 @@ use super::SchemaRequest;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct EncodeError {
-    /// The table.
-    pub table: TableName,
+    /// The table. `None` for a heartbeat or a transaction record, or if the table is unknown.
+    pub table: Option<TableName>,
     /// `final_lsn` of the transaction.
     pub lsn: Lsn,
     /// The change's position in the transaction.
@@ -85,7 +85,7 @@ impl EncodeError {
     /// that the change needs.
     #[must_use]
     pub fn explain(&self, fault: Fault) -> Fault {
-        if fault.kind != FaultKind::Encode || self.table.table.is_empty() {
+        if fault.kind != FaultKind::Encode || self.table.is_none() {
             return fault;
         }
         Fault { object: Fault::from(self.clone()).object, message: fault.to_string(), ..fault }
@@ -94,9 +94,10 @@ impl EncodeError {
 
 impl From<EncodeError> for Fault {
     fn from(error: EncodeError) -> Self {
+        let table = error.table.as_ref().map_or_else(|| ".".to_owned(), TableName::to_string);
         let object = format!(
-            "table {} at {} change {} key hash {:08x}",
-            error.table, error.lsn, error.sequence, error.key_hash
+            "table {table} at {} change {} key hash {:08x}",
+            error.lsn, error.sequence, error.key_hash
         );
         Self::new(FaultKind::Encode, object, error.message).remedy(error.remedy)
     }

@@ -59,9 +59,10 @@ pub(super) struct FoundInTopic {
 #[derive(Clone, Debug, Default)]
 pub(super) struct MatchProgress {
     writes: Writes,
-    /// The last LSN, and the fingerprints at that LSN that have been matched. A fingerprint matches
-    /// only one record.
-    taken: (Lsn, HashSet<u64>),
+    /// The LSN of the last candidate.
+    lsn: Lsn,
+    /// The fingerprints at `lsn` that have been matched. A fingerprint matches only one record.
+    matched: HashSet<u64>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -90,12 +91,13 @@ impl FoundRecords {
     pub fn add(&mut self, topic: &str, FoundRecord { lsn, key, value }: FoundRecord<'_>) {
         let found = self.0.entry(topic.to_owned()).or_default();
         let plain = by_key(lsn, key, value.is_some());
-        let fingerprints = [plain, value.map_or(plain, |value| by_content(lsn, key, value))];
+        let content = value.map_or(plain, |value| by_content(lsn, key, value));
+        let fingerprints = [plain, content];
         if key.is_some() {
             let earlier = found.by_key.entry(hash(key)).or_default();
             // After a restart, Debezium repeats changes. The records that followed the original of
             // a repeated change are then no longer the key's last records, and are forgotten.
-            while found.records.contains(&fingerprints[1])
+            while found.records.contains(&content)
                 && let Some(superseded) = earlier.pop()
             {
                 for fingerprint in superseded {
@@ -105,8 +107,8 @@ impl FoundRecords {
             earlier.push(fingerprints);
         }
         // A repeated truncate has removed the rows of the records before it.
-        found.earlier.has_truncate |= value.is_some_and(|value| value["op"] == "t")
-            && found.records.contains(&fingerprints[1]);
+        found.earlier.has_truncate |=
+            value.is_some_and(|value| value["op"] == "t") && found.records.contains(&content);
         found.records.extend(fingerprints);
     }
 
@@ -120,7 +122,9 @@ impl FoundRecords {
 }
 
 impl FoundInTopic {
-    /// Whether `record` can be skipped.
+    /// Matches `record` with a record of Debezium, and returns whether it can be skipped. A matched
+    /// record is still needed if the task has written a truncate or the same key, and a matched
+    /// truncate if the task has written any record.
     pub(super) fn take(&self, progress: &mut MatchProgress, record: &CandidateRecord<'_>) -> bool {
         let CandidateRecord { lsn, subject, key, value } = *record;
         let is_needed = |writes: &Writes| {
@@ -132,13 +136,15 @@ impl FoundInTopic {
             Some(value) if subject != RecordSubject::Key => by_content(lsn, key, &payload(value)),
             _ => by_key(lsn, key, value.is_some()),
         };
-        if progress.taken.0 != lsn {
-            progress.taken = (lsn, HashSet::new());
+        if progress.lsn != lsn {
+            progress.lsn = lsn;
+            progress.matched = HashSet::new();
         }
-        self.records.contains(&fingerprint)
-            && progress.taken.1.insert(fingerprint)
-            && !is_needed(&self.earlier)
-            && !is_needed(&progress.writes)
+        if !self.records.contains(&fingerprint) {
+            return false;
+        }
+        let is_first_match = progress.matched.insert(fingerprint);
+        is_first_match && !is_needed(&self.earlier) && !is_needed(&progress.writes)
     }
 
     pub(super) fn note_written(&self, progress: &mut MatchProgress, record: &CandidateRecord<'_>) {

@@ -97,10 +97,10 @@ impl<F: RecordFormat> RecordWriter<F> {
             (Some(RowDefect::FilterUndecidable(column)), _) => {
                 Err(RowRejection::FilterUndecidable(column.map(usize::from)))
             }
-            (None, ChangeOperation::Truncate) => self.truncate(plan, row, out),
-            (None, ChangeOperation::Update) => self.update(plan, row, out),
+            (None, ChangeOperation::Truncate) => self.write_truncate(plan, row, out),
+            (None, ChangeOperation::Update) => self.write_update(plan, row, out),
             (None, ChangeOperation::Insert | ChangeOperation::Delete) => {
-                self.record(plan, row, out)
+                self.write_record(plan, row, out)
             }
         };
         written.or_else(|rejection| self.reject(rejection, row, out))
@@ -141,7 +141,12 @@ impl<F: RecordFormat> RecordWriter<F> {
             out.buf.extend_from_slice(key);
             out.buf.len() - key.len()..out.buf.len()
         });
-        self.record_at(plan, row, Keyed { partition: address.partition.cast_signed(), key }, out)
+        self.write_keyed_record(
+            plan,
+            row,
+            Keyed { partition: address.partition.cast_signed(), key },
+            out,
+        )
     }
 
     /// Writes a repair's update of the row at `address`. Writes a delete and an insert instead if
@@ -156,7 +161,7 @@ impl<F: RecordFormat> RecordWriter<F> {
         let keyed = self.write_key(plan, row, out)?;
         let key = keyed.key.clone().map(|key| &out.buf[key]);
         if keyed.partition == address.partition.cast_signed() && key == address.key.as_deref() {
-            match self.record_at(plan, row, keyed, out) {
+            match self.write_keyed_record(plan, row, keyed, out) {
                 Err(RowRejection::TooLarge { .. }) => {}
                 written => return written,
             }
@@ -179,6 +184,8 @@ impl<F: RecordFormat> RecordWriter<F> {
         inserted.inspect_err(|_| out.remove_from(first, |_| true))
     }
 
+    /// Writes the insert of a split update. It gets the next ordinal and a higher version, so that
+    /// it sorts after the delete.
     fn insert_after_delete(
         &mut self,
         plan: &TablePlan<F>,
@@ -187,7 +194,7 @@ impl<F: RecordFormat> RecordWriter<F> {
     ) -> Result<(), RowRejection> {
         let ordinal = out.next_ordinal;
         let version = row.version + 1;
-        self.record(
+        self.write_record(
             plan,
             &OutputRow { operation: ChangeOperation::Insert, ordinal, version, ..*row },
             out,
@@ -245,7 +252,7 @@ impl<F: RecordFormat> RecordWriter<F> {
     /// Writes an update, or a delete with the old key and an insert with the new key if it must be
     /// split.
     #[inline]
-    fn update(
+    fn write_update(
         &mut self,
         plan: &TablePlan<F>,
         row: &OutputRow<'_>,
@@ -259,15 +266,15 @@ impl<F: RecordFormat> RecordWriter<F> {
                 row.new,
             )?;
         if !split {
-            return self.record(plan, row, out);
+            return self.write_record(plan, row, out);
         }
-        self.record(plan, &OutputRow { operation: ChangeOperation::Delete, ..*row }, out)?;
+        self.write_record(plan, &OutputRow { operation: ChangeOperation::Delete, ..*row }, out)?;
         self.insert_after_delete(plan, row, out)
     }
 
     /// Writes a truncate only to partitions that can contain the table's rows. A copy in another
     /// partition would cause consumers to empty the table again.
-    fn truncate(
+    fn write_truncate(
         &mut self,
         plan: &TablePlan<F>,
         row: &OutputRow<'_>,
@@ -296,7 +303,7 @@ impl<F: RecordFormat> RecordWriter<F> {
 
     /// Writes a record with its key.
     #[inline]
-    fn record(
+    fn write_record(
         &mut self,
         plan: &TablePlan<F>,
         row: &OutputRow<'_>,
@@ -304,9 +311,10 @@ impl<F: RecordFormat> RecordWriter<F> {
     ) -> Result<(), RowRejection> {
         let row = &self.place(row)?;
         let keyed = self.write_key(plan, row, out)?;
-        self.record_at(plan, row, keyed, out)
+        self.write_keyed_record(plan, row, keyed, out)
     }
 
+    /// Appends the record key, if the row has one, and chooses the partition.
     #[inline]
     fn write_key(
         &mut self,
@@ -331,7 +339,7 @@ impl<F: RecordFormat> RecordWriter<F> {
 
     /// Writes a record whose key is in the batch, and a tombstone if one is due.
     #[inline]
-    fn record_at(
+    fn write_keyed_record(
         &mut self,
         plan: &TablePlan<F>,
         row: &OutputRow<'_>,
@@ -355,10 +363,11 @@ impl<F: RecordFormat> RecordWriter<F> {
         &mut self,
         plan: &TablePlan<F>,
         row: &OutputRow<'_>,
-        Keyed { partition, key }: Keyed,
+        keyed: Keyed,
         disposition: Option<RowDisposition>,
         out: &mut EncodedBatch,
     ) -> Result<(), RowRejection> {
+        let Keyed { partition, key } = keyed;
         let limits = self.topic_limits.get(usize::from(row.topic)).copied().unwrap_or_default();
         if limits.needs_key && key.is_none() && row.operation != ChangeOperation::Truncate {
             return Err(RowRejection::NoKey);
@@ -406,7 +415,7 @@ impl<F: RecordFormat> RecordWriter<F> {
     ) -> Result<(), EncodeInterruption> {
         let (message, remedy) = rejection.explain(row.relation);
         let error = EncodeError {
-            table: row.relation.name.clone(),
+            table: Some(row.relation.name.clone()),
             lsn: row.transaction.final_lsn,
             sequence: row.change.sequence,
             key_hash: key_hash(row.relation, row.image()),

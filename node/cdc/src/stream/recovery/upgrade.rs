@@ -38,6 +38,8 @@ impl ServerUpgrade<'_> {
         let slot = Some(self.untouched_slot).filter(|slot| !is_lost(Some(slot)))?;
         let lsn = slot.confirmed_flush.filter(|confirmed| *confirmed > before.lsn)?;
         let stored = DecodingFingerprint::from(before.fingerprint);
+        // The position does not store the old server's version, so try each one from which
+        // `pg_upgrade` keeps slots.
         let is_upgrade = (17..=major).any(|old| stored.same_options(fingerprint(old)))
             && before.inside.is_none()
             && tables.known.keys().all(|table| self.published.contains(table));

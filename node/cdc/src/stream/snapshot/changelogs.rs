@@ -48,6 +48,8 @@ impl Changelogs<'_> {
         }
     }
 
+    /// Gives a table a changelog, marks it as broken if the topic has records that it does not
+    /// continue, and plans the table's snapshot.
     fn enable(&self, table: &TaskTable, state: &mut TableStates) {
         let oid = table.oid;
         // Under FOR ALL TABLES, a new table has records before it joins.
@@ -81,6 +83,7 @@ impl Changelogs<'_> {
             return false;
         }
         let id = self.topics.iter().find(|pin| pin.name == table.topic).and_then(id_hash);
+        // A stored ID of 0 is unknown.
         id.is_none_or(|id| [0, id].contains(&self.before.catalog[&table.oid].topic_id))
     }
 }

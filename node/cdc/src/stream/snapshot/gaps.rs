@@ -52,6 +52,8 @@ impl AcceptedGaps<'_> {
         }
     }
 
+    /// Warns a table about `gap`, or else about a gap in the publication. After a recovery, also
+    /// queues a repair if the table can have one.
     fn note_gap(&self, gap: Option<Gap>, table: &TaskTable, state: &mut TableStates) {
         let (cause, message) = match gap {
             None if !self.has_publication_gap => return,
@@ -79,6 +81,9 @@ impl AcceptedGaps<'_> {
         }
     }
 
+    /// Stores the ID and the partition count of a table's topic, and warns if they differ from the
+    /// stored ones. A stored 0 is unknown. Kafka cannot remove partitions, so a topic with fewer
+    /// has been recreated.
     fn compare_topic(&self, table: &TaskTable, topic: &TopicPin, state: &mut TableStates) {
         let published_as = TableInTopic::new(table.name.to_string(), topic.name.clone());
         let table = table.oid;

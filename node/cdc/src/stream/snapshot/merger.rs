@@ -147,12 +147,14 @@ impl ChunkMerger {
         let needed = change.positions(&scan.range.key).and_then(|key| {
             // After the scan, a row's values have been delivered unless its old key is still
             // listed.
-            let matters = !scan.scanned
+            let is_undelivered = !scan.scanned
                 || change.operation == ChangeOperation::Insert
                 || images.old_key(&key).is_some_and(|old| scan.reread.contains(&old));
             let to_reread = key_to_reread(change.operation, &images, &key)?;
-            Some(if matters { to_reread } else { None })
+            Some(if is_undelivered { to_reread } else { None })
         });
+        // The outer `None` means that the change lacks its key, and the inner one that no row has
+        // to be read again.
         match needed {
             Some(Some(key)) => self.reread(states, change.table, [key]),
             Some(None) => {}
@@ -204,20 +206,26 @@ impl ChunkMerger {
             if chunk.range.key.is_empty() { Vec::new() } else { patches.key().to_vec() };
 
         while let Some(row) = chunk.rows.tuple(*next) {
-            let key = (!scan.reread.is_empty()).then(|| chunk.rows.cursor(*next, patches.key()));
-            let listed = key.flatten().filter(|key| scan.reread.contains(key));
+            // The row's key, if it is listed to be read again.
+            let listed_key = if scan.reread.is_empty() {
+                None
+            } else {
+                chunk.rows.cursor(*next, patches.key()).filter(|key| scan.reread.contains(key))
+            };
             *next += 1;
             scan.rows += u64::from(!is_reread);
-            let wanted = !is_reread || listed.is_some();
-            if let Some(key) = listed.filter(|key| !patches.reread.contains(key)) {
+            let is_wanted = !is_reread || listed_key.is_some();
+            // The key stays listed if a change in the tail introduces it without its values again.
+            if let Some(key) = listed_key.filter(|key| !patches.reread.contains(key)) {
                 scan.reread.remove(&key);
             }
-            if let Some(row) = patches.apply(row, tail)
-                && wanted
-                && !write(&row)?
-                && *next < chunk.len()
-                && is_divisible
-            {
+
+            let Some(row) = patches.apply(row, tail) else { continue };
+            if !is_wanted {
+                continue;
+            }
+            let wants_more = write(&row)?;
+            if !wants_more && *next < chunk.len() && is_divisible {
                 if !is_reread {
                     scan.cursor = chunk.rows.cursor(*next - 1, &cursor_key);
                 }
@@ -252,7 +260,8 @@ impl ChunkMerger {
     }
 
     /// Indexes the tail for the oldest chunk. If the tail cannot be applied to the chunk, removes
-    /// the chunk's table from the attempt.
+    /// the chunk's table from the attempt. A chunk with a new range also begins the scan of that
+    /// range.
     fn start_emission(&mut self, states: &mut TableStates) {
         let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.emission.is_none())
         else {
@@ -278,7 +287,9 @@ impl ChunkMerger {
 
         let range = chunk.range.clone();
         self.prepare_folding(states, table, &range);
-        if self.attempt.as_ref().is_none_or(|attempt| attempt.emission.is_none()) {
+        let has_left_attempt =
+            self.attempt.as_ref().is_none_or(|attempt| attempt.emission.is_none());
+        if has_left_attempt {
             return;
         }
 
@@ -305,6 +316,7 @@ impl ChunkMerger {
         }
     }
 
+    /// Lists `keys` to be read again. If the list gets too large, the snapshot starts over.
     fn reread(
         &mut self,
         states: &mut TableStates,

@@ -24,6 +24,7 @@ impl NeighbourKeys {
     /// Begins to track the keys that are written by `tables`, which share a topic.
     #[must_use]
     pub fn of(mut tables: BTreeSet<TableOid>) -> Self {
+        // A topic with one table needs no tracking, because no other table writes its keys.
         if tables.len() == 1 {
             tables.clear();
         }

@@ -34,10 +34,13 @@ pub fn awaits_reconnect(position: &PgPosition) -> bool {
     joining.any(|lsn| has_passed(*lsn, position.lsn))
 }
 
+/// Whether a stream that begins at `start` has reconnected past a joining table's `reconnect_lsn`.
+/// That LSN is zero while transactions from before the table was published may be open.
 fn has_passed(reconnect_lsn: Lsn, start: Lsn) -> bool {
     reconnect_lsn > Lsn::ZERO && reconnect_lsn <= start
 }
 
+/// Whether `request` covers `table`. A request without tables covers all.
 fn is_requested(request: &SnapshotRequest, table: TableOid) -> bool {
     request.tables.is_empty() || request.tables.contains(&table.0)
 }

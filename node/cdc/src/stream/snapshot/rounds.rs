@@ -37,11 +37,14 @@ pub(super) struct RepairRound {
 /// What has happened to a key during a [`RepairRound`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyState {
+    /// The key has had no change, so the old row that the comparison has found is valid.
     Unchanged,
+    /// The key has changed since the comparison began.
     Changed,
     /// The key's changes are withheld until this round writes it, so its row may have changed
     /// without a record.
     Listed,
+    /// The key was listed, and this round has written it, so its changes are delivered again.
     Released,
 }
 
@@ -83,6 +86,7 @@ impl RepairRound {
         state
     }
 
+    /// Returns the listed keys that this round has not written, or `None` if it has no list.
     fn unreleased(&self) -> Option<Arc<KeySet>> {
         let listed = self.listed.as_ref()?;
         Some(if self.released.is_empty() {
@@ -120,6 +124,8 @@ impl RepairRounds {
         self.rounds.remove(&table);
     }
 
+    /// Begins a round for a table that has a changelog and a key. The round takes over the keys
+    /// that are still listed, unless the key columns have changed.
     pub(crate) fn begin(&mut self, states: &TableStates, table: TableOid) {
         let before = self.rounds.remove(&table).unwrap_or_default();
         let entry = states.catalog.get(&table).filter(|entry| entry.changelog.is_some());
@@ -130,7 +136,9 @@ impl RepairRounds {
         self.rounds.insert(table, RepairRound { columns, listed, ..RepairRound::default() });
     }
 
-    /// Ends a round that has written all its differences.
+    /// Ends a round that has written all its differences. If the table's changes are withheld, the
+    /// next round gets the keys that are still listed or, after the first round, those that have
+    /// changed. Without such keys, the changelog is complete.
     pub(crate) fn end(&mut self, states: &mut TableStates, table: TableOid) {
         let Some(round) = self.rounds.remove(&table) else { return };
         let listed = round.unreleased().unwrap_or_else(|| Arc::new(round.changed));

@@ -94,8 +94,17 @@ pub struct StatusBoard {
     pub repair_activities: BTreeMap<TableOid, String>,
     /// The server's estimates of the number of rows.
     pub estimates: BTreeMap<TableOid, u64>,
-    /// The table that is being read, with the time and its number of rows when reading began.
-    reading: Option<(TableOid, MonotonicTime, u64)>,
+    /// The table that is being read.
+    reading: Option<TableReadStart>,
+}
+
+/// The moment at which the reader turned to a table, from which its rate is measured.
+#[derive(Clone, Copy, Debug)]
+struct TableReadStart {
+    table: TableOid,
+    started_at: MonotonicTime,
+    /// The number of rows that the table's snapshot had read by then.
+    rows_before: u64,
 }
 
 impl StatusBoard {
@@ -113,10 +122,11 @@ impl StatusBoard {
 
     /// Records that rows of `table` have just been read. Returns whether that changes its state.
     pub fn set_reading(&mut self, table: TableOid, now: MonotonicTime) -> bool {
-        let is_new = self.faults.remove(&table).is_some()
-            || self.reading.is_none_or(|(before, ..)| before != table);
+        let had_fault = self.faults.remove(&table).is_some();
+        let is_new = had_fault || self.reading() != Some(table);
         if is_new {
-            self.reading = Some((table, now, self.rows(table)));
+            self.reading =
+                Some(TableReadStart { table, started_at: now, rows_before: self.rows(table) });
         }
         is_new
     }
@@ -124,7 +134,7 @@ impl StatusBoard {
     /// Returns the table that is being read, or was read last.
     #[must_use]
     pub fn reading(&self) -> Option<TableOid> {
-        self.reading.map(|(table, ..)| table)
+        self.reading.map(|start| start.table)
     }
 
     /// Returns the report of a published table.
@@ -216,17 +226,17 @@ impl StatusBoard {
             && (self.durable.is_withheld(oid)
                 || entry.changelog.is_some_and(|changelog| changelog.replaces_snapshot));
 
-        let is_awaited = pending
+        let needs_reader = pending
             || phase == SnapshotPhase::Joining
             || is_repairing
             || self.durable.partial_rows.contains_key(&oid);
         let lock = self.locks.get(&oid);
         let fault = match self.faults.get(&oid) {
-            Some(fault) if is_awaited => Some(fault.clone()),
+            Some(fault) if needs_reader => Some(fault.clone()),
             _ => lock.cloned(),
         };
 
-        let is_read = self.reading.is_some_and(|(table, ..)| table == oid) && fault.is_none();
+        let is_read = self.reading() == Some(oid) && fault.is_none();
         let state = match phase {
             SnapshotPhase::Complete | SnapshotPhase::Incomplete if lock.is_none() => {
                 TableState::Streaming
@@ -237,13 +247,14 @@ impl StatusBoard {
 
         let rows = self.rows(oid);
         let estimated_rows = self.estimates.get(&oid).copied();
-        let remaining_ms = self.reading.and_then(|(_, started_at, before)| {
-            let elapsed = now.since(started_at);
+        let remaining_ms = self.reading.and_then(|start| {
+            let elapsed = now.since(start.started_at);
             if !is_read || elapsed < MIN_RATE_WINDOW {
                 return None;
             }
             let remaining = estimated_rows?.checked_sub(rows)?;
-            remaining.saturating_mul(whole_millis(elapsed)).checked_div(rows.checked_sub(before)?)
+            let rows_since_start = rows.checked_sub(start.rows_before)?;
+            remaining.saturating_mul(whole_millis(elapsed)).checked_div(rows_since_start)
         });
 
         let repairable = self.can_repair
@@ -293,6 +304,9 @@ impl StatusBoard {
                 .any(|cause| self.automatic_repairs.covers(cause, is_within_limit))
     }
 
+    /// Returns the verdict to report. A stored difference or unknown verdict comes first, then any
+    /// obstacle to a comparison, and then any other stored verdict. Without a schedule, an unknown
+    /// verdict counts as accepted.
     fn verdict(&self, table: TableOid) -> TopicVerdict {
         let stored = self.durable.verdict(table);
         match stored.filter(|verdict| verdict.at_ms.is_some()) {

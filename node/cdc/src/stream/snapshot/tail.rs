@@ -81,6 +81,8 @@ impl<'a> Replay<'a> {
         Self { visibility, has_begun: false }
     }
 
+    /// Whether the next change, which belongs to `xid`, has to be applied. Call this for each
+    /// change in stream order.
     fn includes(&mut self, xid: Xid) -> bool {
         let is_included =
             (self.has_begun && self.visibility.is_lower_bound()) || !self.visibility.sees(xid);
@@ -159,17 +161,18 @@ impl ChangeTail {
                 patches.reread.extend(key_to_reread(entry.operation, &images, key)?);
             }
 
-            let mut stays = false;
+            let mut keeps_key = false;
             if entry.operation != ChangeOperation::Insert {
                 let old = images.old_key(key)?;
-                stays = entry.operation == ChangeOperation::Update && images.new_key(key)? == old;
-                patches.by_key.entry(old).or_default().push_back(stays.then_some(index));
+                keeps_key =
+                    entry.operation == ChangeOperation::Update && images.new_key(key)? == old;
+                patches.by_key.entry(old).or_default().push_back(keeps_key.then_some(index));
             }
 
             // The chunk may already have the row that this change brings, and must not deliver it
             // too.
             let brings_key =
-                !stays && entry.operation != ChangeOperation::Delete && !key.is_empty();
+                !keeps_key && entry.operation != ChangeOperation::Delete && !key.is_empty();
             if brings_key && chunk.visibility.is_lower_bound() {
                 patches.by_key.entry(images.new_key(key)?).or_default().push_back(None);
             }

@@ -90,12 +90,12 @@ impl<'a> RowImages<'a> {
 
     /// Returns the tuple of a delete of the old row.
     pub(crate) fn old_tuple(&self) -> Vec<u8> {
-        partial(if self.old_is_key { b'K' } else { b'O' }, self.old.iter().copied().map(known))
+        partial(if self.old_is_key { b'K' } else { b'O' }, self.old.iter().copied().map(sent_value))
     }
 
     /// Returns the tuple of an insert of the new row.
     pub(crate) fn new_tuple(&self) -> Vec<u8> {
-        partial(b'N', (0..self.new.len()).map(|index| known(self.new_value(index)?)))
+        partial(b'N', (0..self.new.len()).map(|index| sent_value(self.new_value(index)?)))
     }
 
     /// Whether the change sends no value for a column of the new row.
@@ -114,6 +114,8 @@ impl<'a> RowImages<'a> {
     }
 }
 
+/// Collects the values of `columns`, or of all `width` columns if the list is empty. Returns `None`
+/// if one was not sent.
 fn key<'a>(
     columns: &[usize],
     width: usize,
@@ -144,7 +146,9 @@ pub(super) fn write<'a>(
     values.for_each(|value| write_value(out, value));
 }
 
-fn known(column: TupleColumn<'_>) -> Option<Option<&[u8]>> {
+/// Converts a column to a value for [`partial`]: `Some(None)` for NULL, and `None` if it is
+/// unknown.
+fn sent_value(column: TupleColumn<'_>) -> Option<Option<&[u8]>> {
     match column {
         TupleColumn::Text(text) => Some(Some(text)),
         TupleColumn::Null => Some(None),
@@ -169,6 +173,7 @@ pub(super) fn partial<'a>(
     out
 }
 
+/// Appends a value in the tuple format of pgoutput: `n` for NULL, or `t`, the length and the text.
 #[inline]
 pub(crate) fn write_value(out: &mut Vec<u8>, value: Option<&[u8]>) {
     let Some(text) = value else { return out.push(b'n') };

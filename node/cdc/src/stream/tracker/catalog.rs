@@ -115,7 +115,8 @@ impl TableTracker {
         self.states.offsets_of_predecessor(table)
     }
 
-    /// Gives a table a warning.
+    /// Gives a table a warning. If its topic may lack rows for that cause, a running snapshot of
+    /// the table starts over.
     pub(crate) fn raise(&mut self, table: TableOid, cause: DriftCause, message: &str) {
         if cause.class() == DriftClass::MayLackRows && self.states.pending.contains(&table) {
             self.merger.leave_attempt(table);

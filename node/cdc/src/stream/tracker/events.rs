@@ -65,6 +65,7 @@ impl TableTracker {
         let upper = range
             .filter(|range| range.key == [column.name.as_str()])
             .and_then(|range| range.upper.as_ref());
+        // The scan ends at `upper`, so it never reads an event with a greater key.
         if INTEGER_TYPES.contains(&column.type_oid)
             && upper.is_some_and(|upper| is_beyond(&key, upper))
         {

@@ -78,6 +78,7 @@ impl TableTracker {
     ) {
         let by_table = self.states.partial_rows_mut();
         let count: usize = by_table.values().map(|rows| rows.keys.len()).sum();
+        // Estimate the total size by assuming that all keys are as long as the new one.
         let is_full = added.as_ref().is_some_and(|key| count * key.size() > MAX_KEY_BYTES);
 
         let rows = by_table.entry(table).or_insert_with(|| PartialRows {

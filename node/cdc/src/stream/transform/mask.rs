@@ -73,7 +73,8 @@ pub(crate) fn bind(
     Ok(Some(Arc::new(bound)))
 }
 
-/// The `n` of `varchar(n)` or `char(n)`.
+/// The `n` of `varchar(n)` or `char(n)`. Their type modifier is `n` plus the 4 bytes of a value's
+/// header, or −1 without a limit.
 fn declared_length(modifier: i32) -> Option<usize> {
     usize::try_from(modifier.checked_sub(4)?).ok()
 }
@@ -140,18 +141,23 @@ fn digest<D: Digest>(salt: &Secret, value: &[u8], out: &mut Vec<u8>) {
 /// as Debezium does. Never splits a character.
 fn truncated<'v>(column: &RelationColumn, value: &'v [u8], length: usize) -> &'v [u8] {
     if column.logical_type() == LogicalType::Bytea {
+        // The text is `\x` and two digits for each byte.
         return &value[..value.len().min(length.saturating_mul(2).saturating_add(2))];
     }
     let mut units = 0;
-    let end = value.iter().position(|byte| {
+    for (at, byte) in value.iter().enumerate() {
         units += match byte {
+            // A continuation byte.
             0x80..0xC0 => 0,
+            // The first of four bytes, whose character needs a surrogate pair.
             0xF0.. => 2,
             _ => 1,
         };
-        units > length
-    });
-    &value[..end.unwrap_or(value.len())]
+        if units > length {
+            return &value[..at];
+        }
+    }
+    value
 }
 
 /// Serializes `value` as a Java string. Source: "Object Serialization Stream Protocol" and
@@ -167,6 +173,8 @@ fn java_serialization(value: &[u8]) -> Vec<u8> {
             _ => text.extend([0xE0 | high, 0x80 | middle, 0x80 | low]),
         }
     }
+    // 0x74 is `TC_STRING`, and 0x7C is `TC_LONGSTRING`. The stream begins with its magic number and
+    // version 5.
     let head = match u16::try_from(text.len()) {
         Ok(length) => [&[0x74], &length.to_be_bytes()[..]].concat(),
         Err(_) => [&[0x7C], &(text.len() as u64).to_be_bytes()[..]].concat(),

@@ -84,7 +84,7 @@ impl FilterCondition {
     /// PostgreSQL would.
     pub fn bind(&self, columns: &[FilterColumn<'_>]) -> Result<BoundCondition, String> {
         let binder = Binder { columns };
-        let root = binder.node(&self.root)?;
+        let root = binder.bind_expression(&self.root)?;
         let sql = binder.can_push_down(&root).then(|| binder.sql(&root));
         Ok(BoundCondition { root, sql })
     }
@@ -95,6 +95,7 @@ struct Binder<'a> {
 }
 
 impl Binder<'_> {
+    /// Returns the index and the type class of the column `name`.
     fn column(&self, name: &str) -> Result<(usize, TypeClass), String> {
         let mut columns = self.columns.iter().enumerate();
         let (at, column) = columns
@@ -109,16 +110,16 @@ impl Binder<'_> {
         nearest.map_or_else(String::new, |column| format!(": did you mean {column}?"))
     }
 
-    fn node(&self, expression: &Expression) -> Result<Node, String> {
+    fn bind_expression(&self, expression: &Expression) -> Result<Node, String> {
         let nodes = |parts: &[Expression]| {
-            parts.iter().map(|part| self.node(part)).collect::<Result<Vec<_>, _>>()
+            parts.iter().map(|part| self.bind_expression(part)).collect::<Result<Vec<_>, _>>()
         };
         Ok(match expression {
             Expression::All(parts) => Node::All(nodes(parts)?),
             Expression::Any(parts) => Node::Any(nodes(parts)?),
-            Expression::Not(part) => Node::Not(Box::new(self.node(part)?)),
+            Expression::Not(part) => Node::Not(Box::new(self.bind_expression(part)?)),
             Expression::Compare(left, comparison, right) => {
-                self.compare(left, *comparison, right)?
+                self.bind_comparison(left, *comparison, right)?
             }
             Expression::IsNull(name) => Node::IsNull(self.column(name)?.0),
             Expression::Like(name, pattern) => {
@@ -130,12 +131,12 @@ impl Binder<'_> {
             }
             Expression::IsTrue(Operand::Bool(constant)) => Node::Constant(*constant),
             Expression::IsTrue(operand) => {
-                self.compare(operand, ComparisonOperator::Equal, &Operand::Bool(true))?
+                self.bind_comparison(operand, ComparisonOperator::Equal, &Operand::Bool(true))?
             }
         })
     }
 
-    fn compare(
+    fn bind_comparison(
         &self,
         left: &Operand,
         comparison: ComparisonOperator,
@@ -156,7 +157,7 @@ impl Binder<'_> {
                     "compares columns {left} and {right}, which have incompatible types"
                 ));
             }
-            (Some(known), _) | (None, Some(known)) => known,
+            (Some(column), _) | (None, Some(column)) => column,
         };
 
         let by_equality =
@@ -181,16 +182,16 @@ impl Binder<'_> {
     }
 
     /// Whether PostgreSQL accepts the condition as a publication row filter, which cannot use
-    /// user-defined types.
+    /// user-defined types such as domains and enums.
     fn can_push_down(&self, node: &Node) -> bool {
-        let plain = |at: usize| {
+        let is_built_in = |at: usize| {
             self.columns.get(at).is_some_and(|column| {
                 !column.domain
                     && TypeClass::of(column.type_oid, column.type_kind) != TypeClass::Label
             })
         };
-        let term = |term: &Term| match term {
-            Term::Column(at) => plain(*at),
+        let is_allowed = |term: &Term| match term {
+            Term::Column(at) => is_built_in(*at),
             Term::Literal(_) => true,
         };
         match node {
@@ -198,8 +199,8 @@ impl Binder<'_> {
                 parts.iter().all(|part| self.can_push_down(part))
             }
             Node::Not(part) => self.can_push_down(part),
-            Node::Compare(_, left, _, right) => term(left) && term(right),
-            Node::IsNull(at) | Node::Like(at, _) => plain(*at),
+            Node::Compare(_, left, _, right) => is_allowed(left) && is_allowed(right),
+            Node::IsNull(at) | Node::Like(at, _) => is_built_in(*at),
             Node::Constant(_) => true,
         }
     }
@@ -299,7 +300,7 @@ fn literal_of(class: TypeClass, literal: &Operand) -> Option<String> {
             Some(text.clone())
         }
         (TypeClass::Uuid, Operand::Text(text)) => uuid(text),
-        (TypeClass::Date, Operand::Text(text)) => date(text).then(|| text.clone()),
+        (TypeClass::Date, Operand::Text(text)) => is_date(text).then(|| text.clone()),
         (TypeClass::Timestamp, Operand::Text(text)) => timestamp(text),
         (TypeClass::TimestampTz, Operand::Text(text)) => {
             let utc = ["+00:00", "+00", "Z"].iter().find_map(|zone| text.strip_suffix(zone));
@@ -309,6 +310,7 @@ fn literal_of(class: TypeClass, literal: &Operand) -> Option<String> {
     }
 }
 
+/// Validates a UUID with hyphens, and returns it in lower case, as PostgreSQL prints it.
 fn uuid(text: &str) -> Option<String> {
     let lower = text.to_ascii_lowercase();
     let valid = lower.len() == 36
@@ -320,7 +322,7 @@ fn uuid(text: &str) -> Option<String> {
 }
 
 /// Whether `text` is a valid `YYYY-MM-DD` date.
-fn date(text: &str) -> bool {
+fn is_date(text: &str) -> bool {
     let parts: Vec<&str> = text.split('-').collect();
     let [year, month, day] = parts.as_slice() else { return false };
     let (Some(year), Some(month), Some(day)) =
@@ -350,7 +352,7 @@ fn timestamp(text: &str) -> Option<String> {
         [hours, minutes, seconds] => (hours, minutes, seconds),
         _ => return None,
     };
-    let valid = date(day)
+    let valid = is_date(day)
         && parse_digits(hours, 2).is_some_and(|hours| hours < 24)
         && parse_digits(minutes, 2).is_some_and(|minutes| minutes < 60)
         && parse_digits(seconds, 2).is_some_and(|seconds| seconds < 60)

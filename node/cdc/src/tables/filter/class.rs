@@ -107,6 +107,7 @@ fn exact(left: &str, right: &str) -> Option<Ordering> {
     Some(match (left_negative, right_negative) {
         (false, false) => left.cmp(&right),
         (true, true) => right.cmp(&left),
+        // The signs differ, and the negative number is the smaller one.
         (left, right) => right.cmp(&left),
     })
 }
@@ -145,6 +146,7 @@ fn temporal_sort_key(text: &str) -> Option<(i64, &str, &str)> {
     // PolarDB can pad a fraction with zeros.
     let time =
         if time.contains('.') { time.trim_end_matches('0').trim_end_matches('.') } else { time };
+    // There is no year 0, so 1 BC takes that number.
     Some((if is_bc { 1 - year } else { year }, day, time))
 }
 

@@ -74,11 +74,15 @@ pub(super) struct TopicClaim {
 
 impl TopicClaim {
     pub(super) fn new(rule: &ObjectRule, database: &str, table: &TableName, plain: &str) -> Self {
-        let used = |variable, name| if rule.topic.contains(variable) { name } else { "" };
-        let selector = match (used("{schema}", &table.schema), used("{table}", &table.table)) {
-            ("", "") => Selector::Literal,
+        let used_schema = rule.topic.contains("{schema}").then_some(table.schema.as_str());
+        let used_table = rule.topic.contains("{table}").then_some(table.table.as_str());
+        let selector = match (used_schema, used_table) {
+            (None, None) => Selector::Literal,
             _ if !rule.topic_rewrites.is_empty() => Selector::Rewritten,
-            (schema, table) => Selector::Names(digest(&format!("{schema}\0{table}"))),
+            _ => {
+                let names = [used_schema, used_table].map(Option::unwrap_or_default);
+                Selector::Names(digest(&names.join("\0")))
+            }
         };
         Self { selector, origin: digest(&unaltered_topic(rule, database, table, plain)) }
     }
@@ -165,6 +169,7 @@ impl Candidate {
         self.claim.origin != digest(&self.plain)
     }
 
+    /// Returns the plain topic, shortened if necessary, with the leading digits of a hash appended.
     fn suffixed(&self) -> String {
         let hash = match self.claim.selector {
             Selector::Names(names) => names,
@@ -204,7 +209,7 @@ impl TopicNames {
     ) -> Self {
         let mut names = Self::reported(pinned);
         names.auxiliary = task.auxiliary_topics().map(str::to_owned).collect();
-        task.auxiliary_topics().for_each(|topic| names.take(topic));
+        task.auxiliary_topics().for_each(|topic| names.mark_taken(topic));
         // Add no suffixes after Debezium or release 0.1.0, because neither has left a list of the
         // tables that it delivered.
         names.keeps_topics = match position {
@@ -232,7 +237,7 @@ impl TopicNames {
     #[must_use]
     pub fn reported<'a>(topics: impl IntoIterator<Item = &'a String>) -> Self {
         let mut names = Self { keeps_topics: true, ..Self::default() };
-        topics.into_iter().for_each(|topic| names.take(topic));
+        topics.into_iter().for_each(|topic| names.mark_taken(topic));
         names
     }
 
@@ -261,7 +266,7 @@ impl TopicNames {
             let delivered = self.delivered.get(&candidate.destination());
             if delivered.zip(oids.get(&table.name)).is_some_and(|(all, own)| all.contains(own)) {
                 kept.insert(candidate.destination());
-                self.record(&candidate, &candidate.plain);
+                self.note_assignment(&candidate, &candidate.plain);
             } else {
                 joining.push((candidate, table));
             }
@@ -274,6 +279,8 @@ impl TopicNames {
         for (candidate, _) in &joining {
             rivals.entry(candidate.plain.clone()).or_default().insert(candidate.claim.origin);
         }
+        // Earlier candidates get the plain topic. `false` sorts first, so the order is:
+        // destinations that were delivered, then topics from templates, then unambiguous names.
         joining.sort_by_cached_key(|(candidate, _)| {
             let is_new = !self.delivered.contains_key(&candidate.destination());
             (is_new, candidate.claim.selector == Selector::Literal, candidate.is_ambiguous())
@@ -284,7 +291,7 @@ impl TopicNames {
                 && !self.is_taken(&candidate.plain);
             let must_yield = !self.keeps_topics && (is_tied || self.is_contested(&candidate));
             table.topic = self.choose(&candidate, must_yield);
-            self.record(&candidate, &table.topic);
+            self.note_assignment(&candidate, &table.topic);
         }
     }
 
@@ -304,13 +311,17 @@ impl TopicNames {
         Ok(self.choose(&candidate, self.is_contested(&candidate)))
     }
 
+    /// Returns the candidate's plain topic if it has a right to it: the document names that topic
+    /// literally, the task has delivered the table there, or an equal claim has been granted.
+    /// Otherwise returns the suffixed topic if the candidate `must_yield`, or if the task already
+    /// uses that suffixed topic.
     fn choose(&self, candidate: &Candidate, must_yield: bool) -> String {
         let Candidate { plain, claim, .. } = candidate;
-        let has_plain = claim.selector == Selector::Literal
+        let has_right_to_plain = claim.selector == Selector::Literal
             || self.delivered.contains_key(&candidate.destination())
             || self.claims.get(plain).is_some_and(|claims| claims.contains(claim));
         let suffixed = candidate.suffixed();
-        if !has_plain && (must_yield || self.is_taken(&suffixed)) {
+        if !has_right_to_plain && (must_yield || self.is_taken(&suffixed)) {
             suffixed
         } else {
             plain.clone()
@@ -321,28 +332,31 @@ impl TopicNames {
     /// name as such a topic, so that both cannot exist.
     fn is_contested(&self, candidate: &Candidate) -> bool {
         let Candidate { table, plain, claim } = candidate;
-        let was_own = |topic: &String| {
+        let had_this_table = |topic: &String| {
             let destination = destination(topic, table);
             self.departed.contains(&destination) || self.delivered.contains_key(&destination)
         };
         let Some(similar) = self.taken.get(&metric_name(plain)) else { return false };
         if !similar.contains(plain) {
-            return !similar.iter().any(was_own);
+            return !similar.iter().any(had_this_table);
         }
 
         let has_other_origin = match self.origins.get(plain) {
             Some(origin) => *origin != claim.origin,
             // Earlier releases stored no origins.
-            None => candidate.is_ambiguous() && !was_own(plain),
+            None => candidate.is_ambiguous() && !had_this_table(plain),
         };
         let has_rival = self.claims.get(plain).into_iter().flatten().any(|other| {
-            claim.conflicts_with(*other) && !(other.selector == Selector::Literal && was_own(plain))
+            claim.conflicts_with(*other)
+                && !(other.selector == Selector::Literal && had_this_table(plain))
         });
         has_other_origin || has_rival || self.auxiliary.contains(plain)
     }
 
-    fn record(&mut self, candidate: &Candidate, topic: &str) {
-        self.take(topic);
+    /// Records that the candidate has got `topic`. Its claim and origin are kept only for a plain
+    /// topic, with which later candidates are compared.
+    fn note_assignment(&mut self, candidate: &Candidate, topic: &str) {
+        self.mark_taken(topic);
         if topic != candidate.plain {
             return;
         }
@@ -353,7 +367,7 @@ impl TopicNames {
         }
     }
 
-    fn take(&mut self, topic: &str) {
+    fn mark_taken(&mut self, topic: &str) {
         self.taken.entry(metric_name(topic)).or_default().insert(topic.to_owned());
     }
 

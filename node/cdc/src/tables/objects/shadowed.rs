@@ -15,14 +15,16 @@ pub struct ShadowedPatterns(Vec<(usize, TablePattern)>);
 impl ShadowedPatterns {
     pub(crate) fn find(rules: &[ObjectRule], tables: &[ResolvedTable]) -> Result<Self, MatchError> {
         let mut shadowed = Vec::new();
+        // The first rule has no earlier rule that could shadow it.
         for (index, rule) in rules.iter().enumerate().skip(1) {
             if rule.masks.is_empty() && rule.columns == ColumnChoice::default() {
                 continue;
             }
             for pattern in &rule.patterns {
-                if !try_any(tables, |resolved| {
+                let selects_a_table = try_any(tables, |resolved| {
                     Ok(resolved.rule == index && pattern.matches(&resolved.name)?)
-                })? {
+                })?;
+                if !selects_a_table {
                     shadowed.push((index, pattern.clone()));
                 }
             }
@@ -45,10 +47,11 @@ impl ShadowedPatterns {
             {
                 continue;
             }
-            let own = ObjectRule::find(rules, table)?.filter(|rule| !rule.tables.contains(table));
-            let Some(own) = own else { return Ok(None) };
+            let applied =
+                ObjectRule::find(rules, table)?.filter(|rule| !rule.tables.contains(table));
+            let Some(applied) = applied else { return Ok(None) };
             for column in columns {
-                if hides(shadowed, table, column)? && !hides(own, table, column)? {
+                if hides(shadowed, table, column)? && !hides(applied, table, column)? {
                     return Ok(Some(format!(
                         "objects[{index}] does not hide column {column}, because an earlier pattern \
                          takes the table"

@@ -1,5 +1,8 @@
 //! The transitions of a table that has a changelog. Changes are left out only while a snapshot or a
 //! repair is going to deliver their result. If neither can, the table gets a warning.
+//!
+//! A *folding* snapshot leaves out the changes of the rows that it has yet to read. *Withheld*
+//! changes are left out until a repair has written their keys (docs/development/changelogs.md).
 
 use tidewire_shared::positions::table_catalog::Changelog;
 use tidewire_shared::{DriftCause, RepairPhase, TableOid};
@@ -13,24 +16,26 @@ impl TableStates {
         });
     }
 
-    /// Chooses how a table gets a snapshot that has not begun.
+    /// Chooses how a table gets a snapshot that has not begun. A snapshot can fold changes only
+    /// into a topic without rows of the table. If the topic has such rows, a repair takes the
+    /// snapshot's place, or else the snapshot repeats them and breaks the changelog.
     pub(super) fn plan_snapshot(&mut self, table: TableOid, repairs_drift: bool) {
         if !self.pending.contains(&table) || self.scans.contains_key(&table) {
             return;
         }
 
-        let is_successor = self.has_drift(table, DriftCause::Replaced);
-        if self.is_withheld(table) || (is_successor && repairs_drift) {
-            self.replace_snapshot(table);
+        let replaces_another_table = self.has_drift(table, DriftCause::Replaced);
+        if self.is_withheld(table) || (replaces_another_table && repairs_drift) {
+            self.replace_snapshot_with_repair(table);
             self.withhold(table, "its topic has earlier rows");
         } else if self.is_folding(table) {
             self.discard_scan(table);
-        } else if !is_successor && !self.has_records(table) {
+        } else if !replaces_another_table && !self.has_records(table) {
             self.edit_changelog(table, |changelog| changelog.is_folding = true);
-        } else if is_successor || self.has_drift(table, DriftCause::ChangelogBroken) {
+        } else if replaces_another_table || self.has_drift(table, DriftCause::ChangelogBroken) {
             self.break_changelog(table, "a snapshot repeats its rows");
         } else {
-            self.replace_snapshot(table);
+            self.replace_snapshot_with_repair(table);
         }
     }
 
@@ -67,9 +72,12 @@ impl TableStates {
         }
     }
 
+    /// Withholds the changes of a table that has a changelog, and queues the repair that delivers
+    /// their result. That repair takes the place of a folding snapshot. Has no effect while another
+    /// kind of snapshot is pending.
     pub(super) fn withhold(&mut self, table: TableOid, reason: &str) {
         if self.is_folding(table) {
-            self.replace_snapshot(table);
+            self.replace_snapshot_with_repair(table);
         }
         if self.changelog(table).is_some() && !self.pending.contains(&table) {
             if !self.is_withheld(table) {
@@ -83,7 +91,7 @@ impl TableStates {
         }
     }
 
-    fn replace_snapshot(&mut self, table: TableOid) {
+    fn replace_snapshot_with_repair(&mut self, table: TableOid) {
         let stored = self.stored_mut();
         stored.pending.remove(&table);
         stored.scans.remove(&table);
@@ -94,6 +102,7 @@ impl TableStates {
         self.require_repair(table);
     }
 
+    /// Queues a full repair, unless one is already queued or running.
     fn require_repair(&mut self, table: TableOid) {
         let only_values = self.repair(table).is_some_and(|repair| repair.only_values);
         if only_values || self.repair_phase(table) != RepairPhase::Running {

@@ -17,8 +17,12 @@ impl TableStates {
     pub(super) fn begin_comparison(&mut self, table: TableOid, comparer: Comparer, now: WallTime) {
         match comparer {
             Comparer::Schedule => self.begin_attempt(table, now),
-            Comparer::Check => drop(self.checks.insert(table)),
-            Comparer::Request(id) => drop(self.requests.insert(table, id)),
+            Comparer::Check => {
+                self.checks.insert(table);
+            }
+            Comparer::Request(id) => {
+                self.requests.insert(table, id);
+            }
         }
     }
 
@@ -47,6 +51,8 @@ impl TableStates {
         }
     }
 
+    /// Applies the finding of a comparison. Ignores a check or a request that has been interrupted,
+    /// which is then no longer listed as running.
     pub(super) fn end_comparison(
         &mut self,
         table: TableOid,
@@ -56,7 +62,8 @@ impl TableStates {
     ) {
         let finding = match comparer {
             Comparer::Schedule => self.end_attempt(table, now, finding),
-            Comparer::Check if self.checks.remove(&table) => {
+            Comparer::Check if self.checks.contains(&table) => {
+                self.checks.remove(&table);
                 self.edit_existing(table, |entry| entry.is_checked = true);
                 finding
             }
@@ -84,7 +91,8 @@ impl TableStates {
         }
     }
 
-    /// Ends a scheduled attempt, and returns the finding that counts.
+    /// Ends a scheduled attempt, and returns the finding that counts. An interrupted attempt counts
+    /// as failed, and [`MAX_FAILED_COMPARISONS`] failures in a row count as inconclusive.
     fn end_attempt(
         &mut self,
         table: TableOid,
@@ -160,6 +168,8 @@ impl TableStates {
         }
     }
 
+    /// Records the verdict that the topic differs. Raises a warning, unless an existing warning
+    /// explains the difference or its cause is known.
     fn note_differences(&mut self, table: TableOid, now: WallTime, differences: RowDifferences) {
         let state = self.comparison(table).cloned().unwrap_or_default();
         let rows = differences.describe();
@@ -232,7 +242,8 @@ impl TableStates {
         }
     }
 
-    /// Makes a scheduled comparison due at once.
+    /// Makes a scheduled comparison due at once. `has_deleted_records` is whether the topic has
+    /// deleted records that its retention should have kept.
     pub(super) fn suspect(&mut self, table: TableOid, has_deleted_records: bool) {
         // A running comparison would take the deletion for retention.
         if has_deleted_records {

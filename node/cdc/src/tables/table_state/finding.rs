@@ -124,7 +124,9 @@ impl TableFinding {
         Self::Agrees { coverage, stray_records: None }
     }
 
-    /// Adds the finding of another part of a sample that has shown no difference so far.
+    /// Adds the finding of another part of a sample that has shown no difference so far. The sizes
+    /// of agreeing samples add up, any other verdict replaces this finding, and a part without a
+    /// verdict is ignored.
     pub fn add_sample(&mut self, other: Self) {
         match (&mut *self, other) {
             (

@@ -11,6 +11,10 @@ use super::comparison::note_all_rows;
 
 impl TableStates {
     /// Adds a warning, and outdates the running comparisons that could remove it.
+    ///
+    /// If a repair resolves the cause, a running repair is marked as outdated, because its
+    /// comparison began before the cause and so must not remove the warning. A failed repair is
+    /// forgotten if the warning is new, and marked as outdated otherwise.
     pub(super) fn raise(&mut self, table: TableOid, cause: DriftCause, message: &str) {
         if !cause.is_resolved_by(Resolution::Repair) {
             return self.add_warning(table, cause, message);
@@ -44,7 +48,9 @@ impl TableStates {
                 drift.cause != DriftCause::Unexplained
                     && drift.cause.is_resolved_by(Resolution::Match)
             });
-            entry.repair.take_if(|repair| is_new && repair.failure.is_some());
+            if is_new && entry.repair.as_ref().is_some_and(|repair| repair.failure.is_some()) {
+                entry.repair = None;
+            }
             if let Some(repair) = &mut entry.repair {
                 repair.outdated = repair.running || repair.failure.is_some();
             }
@@ -78,6 +84,8 @@ impl TableStates {
         }
     }
 
+    /// Warns a table whose topic was compacted and no longer is. Once the topic is compacted again,
+    /// removes that warning and makes a comparison due, because rows may have expired meanwhile.
     pub(super) fn note_cleanup_policy(&mut self, table: TableOid, is_compacted: bool) {
         if is_compacted && self.has_drift(table, DriftCause::TopicExpires) {
             self.suspect(table, false);
@@ -119,6 +127,8 @@ impl TableStates {
         });
     }
 
+    /// Removes a table's warnings and its repair at the user's request, and records what the user
+    /// has thereby accepted, so that the same warnings are not raised again.
     pub(super) fn dismiss(&mut self, table: TableOid) {
         // Set `is_broken` before the warning is removed, because release 0.5.0 stored only the
         // warning.
@@ -140,12 +150,16 @@ impl TableStates {
         self.edit_existing(table, |entry| {
             entry.accepts_placeholders |= entry.has_drift(DriftCause::ValueOmitted);
             entry.accepts_shared_topic |= entry.has_drift(DriftCause::TopicShared);
+            // `give_up_repair` removes this warning, and needs it to tell that changes were
+            // withheld.
             entry.drift.retain(|warning| warning.cause == DriftCause::ChangesWithheld);
             entry.repair = None;
         });
         self.give_up_repair(table);
     }
 
+    /// Queues a full repair. If the user has confirmed it, the warning about a replaced source
+    /// becomes that of an ordinary recovery.
     pub(super) fn queue_repair(&mut self, table: TableOid, is_confirmed: bool) {
         self.edit_existing(table, |entry| entry.repair = Some(Repair::queued()));
 
@@ -158,6 +172,8 @@ impl TableStates {
         }
     }
 
+    /// Notes that a comparison of a repair begins. A queued or running repair keeps its counts, and
+    /// is no longer outdated, because the comparison follows all present warnings.
     pub(super) fn begin_repair(&mut self, table: TableOid, only_values: bool) {
         self.without_placeholders.insert(table);
         self.edit_existing(table, |entry| {
@@ -167,6 +183,8 @@ impl TableStates {
         });
     }
 
+    /// Records the result of a running repair. A successful repair removes the warnings that it
+    /// resolves, unless it is outdated. While changes are still withheld, it keeps running instead.
     pub(super) fn end_repair(&mut self, table: TableOid, result: Result<(), RepairFailure>) {
         // Changes may have been withheld since the last round.
         let is_unfinished = result.is_ok() && self.is_withheld(table);
@@ -178,7 +196,7 @@ impl TableStates {
             self.give_up_repair(table);
         }
         let repair = self.repair(table).cloned().unwrap_or_default();
-        let has_placeholders = !self.without_placeholders.remove(&table);
+        let is_free_of_placeholders = self.without_placeholders.remove(&table);
 
         if result.is_ok() {
             let done = if repair.only_values { Resolution::Values } else { Resolution::Repair };
@@ -188,7 +206,7 @@ impl TableStates {
             }
 
             self.remove_warnings(table, |cause| match cause {
-                DriftCause::ValueOmitted => !has_placeholders,
+                DriftCause::ValueOmitted => is_free_of_placeholders,
                 _ => !repair.outdated && cause.is_resolved_by(done),
             });
         }
@@ -197,6 +215,8 @@ impl TableStates {
         self.edit(table, |entry| entry.repair = Some(ended));
     }
 
+    /// Adds a warning, unless the table has one with this cause. Unlike [`Self::raise`], this does
+    /// not affect the table's repair.
     fn add_warning(&mut self, table: TableOid, cause: DriftCause, message: &str) {
         if self.has_drift(table, cause) {
             return;
@@ -208,6 +228,8 @@ impl TableStates {
         self.edit(table, |entry| entry.drift.push(Drift { cause, message: message.to_owned() }));
     }
 
+    /// Removes the warnings whose cause `is_resolved`. A verdict of a difference becomes outdated
+    /// once no remaining warning implies a difference.
     pub(super) fn remove_warnings(
         &mut self,
         table: TableOid,

@@ -37,7 +37,7 @@ pub(super) fn note_change(
         tracker.note_event(batch, &table.relation);
     }
     if !table.is_recorded {
-        note(record, table, options, tracker, batch);
+        note_definition(record, table, options, tracker, batch);
     }
     if let Some((operation, tuples)) = sent {
         note_values(&table.streamed(record.xid, operation, tuples), table, options, tracker, batch);
@@ -47,15 +47,18 @@ pub(super) fn note_change(
 /// Stores the table's layout and hidden columns in the catalog, at the first record with this
 /// definition. Adds a schema change to `batch` if the layout is new and the task announces layouts.
 #[inline(never)]
-pub(super) fn note(
+pub(super) fn note_definition(
     record: ChangeLocation,
     table: &mut IncludedTable,
     options: &DecoderOptions,
     tracker: &mut TableTracker,
     batch: &mut ChangeBatch,
 ) {
-    if !std::mem::replace(&mut table.is_recorded, true) {
+    if !table.is_recorded {
+        table.is_recorded = true;
         let topics = options.tables.topics();
+        // An outbox whose rows choose their topics has no topic. The stored destination of such a
+        // table is the hash of an empty topic name.
         let topic = topics.get(usize::from(table.relation.topic)).map_or("", String::as_str);
         let layout = layout_of(&table.relation, topic);
         let before = tracker.note_layout(&table.relation, &layout, record.xid);
@@ -147,12 +150,15 @@ impl ChangeDecoder {
         warnings
     }
 
+    /// Reports a skipped change: as a warning of the table if it has a topic, and otherwise once in
+    /// the task's log.
     #[cold]
     pub(super) fn report_skipped(&mut self, oid: TableOid) {
         let Some(RelationEntry::Skipped(table)) = self.relations.get(oid) else { return };
         if table.has_topic {
             self.tracker.raise(oid, DriftCause::ChangesSkipped, &table.message);
-        } else if !std::mem::replace(&mut table.is_reported, true) {
+        } else if !table.is_reported {
+            table.is_reported = true;
             self.warnings.push(format!("table {}: {}", table.name, table.message));
         }
     }

@@ -33,7 +33,9 @@ impl ChangeDecoder {
                 break;
             }
             match (row_change(frame, &mut self.relations), &mut request) {
-                (change, None) => request = Some(self.tracker.order_request(&change?)?),
+                // The first frame decides whether there is a request at all.
+                (None, None) => return None,
+                (Some(change), None) => request = Some(self.tracker.order_request(&change)?),
                 (_, Some(request)) if request.keys.len() >= MAX_KEYS_AHEAD => break,
                 (Some(change), Some(request)) => request.add(&change),
                 (None, Some(_)) => {}

@@ -18,7 +18,7 @@ impl ChangeDecoder {
     /// Counts a row message. Returns the open transaction, or `None` if the row is already durable
     /// and is not replayed.
     #[inline]
-    pub(super) fn count(
+    pub(super) fn count_row_message(
         &mut self,
         length: u64,
     ) -> Result<Option<&mut IncomingTransaction>, DecodeError> {
@@ -32,8 +32,10 @@ impl ChangeDecoder {
         Ok((!open.is_replaying || self.options.counts_changes).then_some(open))
     }
 
+    /// Appends the change of an Insert, Update or Delete message of `length` bytes to `batch`,
+    /// unless it is filtered out, and reports it to the tracker.
     #[inline]
-    pub(super) fn row(
+    pub(super) fn decode_row(
         &mut self,
         operation: ChangeOperation,
         oid: TableOid,
@@ -47,7 +49,7 @@ impl ChangeDecoder {
         if let Some((partition, name)) = &partition {
             self.note_partition_of(oid, *partition, name);
         }
-        let Some(open) = self.count(length)? else { return Ok(()) };
+        let Some(open) = self.count_row_message(length)? else { return Ok(()) };
         let xid = open.transaction.xid;
         if open.is_replaying {
             self.replay(operation, oid, rows, batch);
@@ -164,6 +166,8 @@ impl ChangeDecoder {
         }
     }
 
+    /// Appends a change for each truncated table whose truncates are delivered. Reports the
+    /// truncate of every replicated table to the tracker, unless it is already durable.
     pub(super) fn truncate(
         &mut self,
         truncate: Truncate<'_>,
@@ -172,7 +176,7 @@ impl ChangeDecoder {
     ) -> Result<(), DecodeError> {
         self.described = None;
         let cleared = std::mem::take(&mut self.cleared_tables);
-        if self.count(length)?.is_none() {
+        if self.count_row_message(length)?.is_none() {
             return Ok(());
         }
 
@@ -222,6 +226,7 @@ impl ChangeDecoder {
     }
 }
 
+/// Decides how much of a change is delivered. Only a table with a changelog can lose a part.
 #[inline]
 fn admit(
     tracker: &mut TableTracker,
@@ -255,6 +260,7 @@ fn copy(
     rows::copy(operation, rows, table, options.charset.as_ref(), batch)
 }
 
+/// Rescales and masks the row that was just copied to `batch`, and appends its change.
 #[inline]
 pub(super) fn push(
     operation: ChangeOperation,

@@ -24,6 +24,10 @@ const BYTEA: u32 = 17;
 const CONTENT_COLUMN: u16 = 1;
 
 impl ChangeDecoder {
+    /// Appends a logical decoding message to `batch` if the task selects its prefix. A
+    /// transactional message counts as a row of its transaction. Any other message gets a
+    /// transaction of its own and advances the position, unless the stream is within a transaction
+    /// or has passed the message.
     pub(super) fn logical_message(
         &mut self,
         message: LogicalMessage<'_>,
@@ -36,12 +40,12 @@ impl ChangeDecoder {
             .map_err(|error| DecodeError::from_fault(message.lsn, error.into()))?;
 
         let topic = *topic;
-        let mut alone;
+        let mut own_transaction;
         let relation =
             Arc::clone(self.message_relation.get_or_insert_with(|| Arc::new(relation(topic))));
 
         let open = if message.is_transactional {
-            let Some(open) = self.count(length)? else { return Ok(()) };
+            let Some(open) = self.count_row_message(length)? else { return Ok(()) };
             open.heartbeats += u64::from(message.prefix == MessageRecords::HEARTBEAT_PREFIX);
             open
         } else if self.open.is_none() && self.resume.is_none() && message.lsn > self.lsn {
@@ -53,14 +57,14 @@ impl ChangeDecoder {
             // The message's identity must differ from the identity of a commit record that starts
             // where the message ends, so it uses the LSN one byte earlier.
             let before = tidewire_shared::Lsn(message.lsn.0 - 1);
-            alone = IncomingTransaction::new(Transaction::new(
+            own_transaction = IncomingTransaction::new(Transaction::new(
                 TransactionKind::Message,
                 before,
                 self.last_commit_time_us,
                 self.previous_commit,
             ));
-            alone.lsn = message.lsn;
-            &mut alone
+            own_transaction.lsn = message.lsn;
+            &mut own_transaction
         } else {
             return Ok(());
         };

@@ -71,6 +71,9 @@ impl ChangeDecoder {
         Ok(Some(DecoderNeed::TruncatedRows(vec![truncated])))
     }
 
+    /// Whether the task may empty the topic of `table` by a truncate or by deletes. It may not if
+    /// another table has records under the same name there, or if the user has yet to confirm a
+    /// move to another database.
     fn may_remove_predecessor(&self, table: &IncludedTable) -> bool {
         let IncludedTable { relation, operations, .. } = table;
         let can_delete = self.options.repairs_truncates

@@ -6,7 +6,7 @@ use tidewire_shared::{Catalog, Lsn, TableOid, TablePositions, Xid};
 
 use super::super::relations::{IncludedTable, Relations};
 use super::super::{DecodeError, rows};
-use super::catalog::{ChangeLocation, note};
+use super::catalog::{ChangeLocation, note_definition};
 use super::changelog::set_old_row;
 use super::changes::push;
 use super::{ChangeDecoder, IncomingTransaction};
@@ -71,6 +71,8 @@ impl ChangeDecoder {
         Ok(())
     }
 
+    /// Appends rows of the due chunk to `batch`, until the chunk ends or, if it can be divided, the
+    /// batch is full.
     fn emit_chunk(&mut self, batch: &mut ChangeBatch) -> Result<(), DecodeError> {
         let Some(chunk) = self.due_chunk() else { return Ok(()) };
         let oid = chunk.table();
@@ -81,6 +83,7 @@ impl ChangeDecoder {
             self.snapshot_transaction(chunk, self.tracker.merger.begun_at().unwrap_or(self.lsn));
         let mut table = self.take_snapshot_table(Arc::clone(&chunk.shape), xid)?;
 
+        // The tracker is moved out, because it calls closures that borrow the decoder.
         let mut tracker = std::mem::take(&mut self.tracker);
         let first = batch.changes.len();
         let emitted = if is_repair {
@@ -99,15 +102,19 @@ impl ChangeDecoder {
         if batch.changes.len() > first
             && let Some(table) = table.included.as_mut()
         {
+            // `xid` is the snapshot's `xmax`, so the newest transaction that the rows can contain
+            // is the one before it.
             let record =
                 ChangeLocation { xid: Xid(xid.0.wrapping_sub(1)), lsn: open.transaction.final_lsn };
-            note(record, table, &self.options, &mut tracker, batch);
+            note_definition(record, table, &self.options, &mut tracker, batch);
         }
         self.tracker = tracker;
         self.snapshot_table = Some(table);
         emitted
     }
 
+    /// Appends the rows of a snapshot chunk, except for outbox events that the stream has
+    /// delivered.
     fn emit_rows(
         &self,
         tracker: &mut TableTracker,
@@ -115,13 +122,13 @@ impl ChangeDecoder {
         open: &mut IncomingTransaction,
         batch: &mut ChangeBatch,
     ) -> Result<(), DecodeError> {
-        let streamed = tracker.tables().streamed_events.get(&table.shape.facts.oid).cloned();
+        let streamed_events = tracker.tables().streamed_events.get(&table.shape.facts.oid).cloned();
         tracker.emit(|tuple| {
             let count = batch.changes.len();
             self.snapshot_row(ChangeOperation::Insert, tuple, table, open, batch)?;
-            if streamed.as_ref().is_some_and(|streamed_table| {
-                TableTracker::is_streamed_event(streamed_table, batch)
-            }) {
+            if let Some(events) = &streamed_events
+                && TableTracker::is_streamed_event(events, batch)
+            {
                 batch.changes.truncate(count);
             }
             Ok(!self.is_full(batch))
@@ -206,6 +213,8 @@ impl ChangeDecoder {
         ))
     }
 
+    /// Returns the table prepared for rows of this `shape`, from the cache if possible. The caller
+    /// puts it back into `snapshot_table`.
     pub(super) fn take_snapshot_table(
         &mut self,
         shape: Arc<TableShape>,
@@ -309,6 +318,7 @@ impl ChangeDecoder {
 /// Marks the first and last rows of an initial snapshot. `is_first` is whether `rows` begin their
 /// table.
 fn mark_places(table: TableOid, is_first: bool, after: &TablePositions, rows: &mut [SourceChange]) {
+    // Once the user has requested a snapshot or a repair, all rows keep the place `Incremental`.
     if after.last_request > 0 {
         return;
     }

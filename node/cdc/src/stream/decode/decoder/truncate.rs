@@ -15,7 +15,7 @@ use super::super::relations::{IncludedTable, RelationEntry};
 use super::super::rows::ImageLocations;
 use super::super::{DecodeError, DecoderOptions};
 use super::ChangeDecoder;
-use super::catalog::{ChangeLocation, note};
+use super::catalog::{ChangeLocation, note_definition};
 use super::changelog::set_old_row;
 use super::changes::append;
 use super::replacement::TableReplacement;
@@ -155,7 +155,7 @@ impl ChangeDecoder {
         batch.changes[index] = change;
         batch.addresses.insert(change.old, row.address.clone());
 
-        note(
+        note_definition(
             ChangeLocation { xid: open.transaction.xid, lsn },
             table,
             &self.options,

@@ -68,6 +68,7 @@ impl ValueCache {
         while self.memory.is_full() {
             let mut turns = (0..EVICTION_STEP).cycle();
             for values in self.tables.values_mut().flat_map(HashMap::values_mut) {
+                // `turns` selects one in `EVICTION_STEP` values, counting across all columns.
                 let evicted = values.extract_if(|_, _| turns.next() == Some(0));
                 self.bytes -= evicted.map(|(key, value)| size(&key, &value)).sum::<usize>();
                 values.shrink_to(values.len() * 2);

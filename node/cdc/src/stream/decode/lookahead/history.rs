@@ -130,13 +130,13 @@ impl StreamHistory {
         let Ok(message) = pgoutput::parse(converted.as_deref().unwrap_or(payload)) else { return };
         match message {
             PgoutputMessage::Insert { relation, rows } => {
-                self.row(ChangeOperation::Insert, relation, rows, offset)
+                self.observe_row(ChangeOperation::Insert, relation, rows, offset)
             }
             PgoutputMessage::Update { relation, rows } => {
-                self.row(ChangeOperation::Update, relation, rows, offset)
+                self.observe_row(ChangeOperation::Update, relation, rows, offset)
             }
             PgoutputMessage::Delete { relation, rows } => {
-                self.row(ChangeOperation::Delete, relation, rows, offset)
+                self.observe_row(ChangeOperation::Delete, relation, rows, offset)
             }
             PgoutputMessage::Begin { xid, .. } => self.open = Some(xid),
             PgoutputMessage::Commit { end_lsn, .. } => {
@@ -155,7 +155,9 @@ impl StreamHistory {
         }
     }
 
-    fn row(
+    /// Records which TOAST values a row message sets, and removes them from the cache. A message
+    /// whose key cannot be read counts as a change of every row.
+    fn observe_row(
         &mut self,
         operation: ChangeOperation,
         relation: TableOid,
@@ -178,8 +180,10 @@ impl StreamHistory {
         }
 
         let keeps_row = operation == ChangeOperation::Update && old == new;
-        let mut set: Vec<_> = table.omitted.iter().copied().collect();
-        set.retain(|column| !(keeps_row && images.leaves_unchanged(*column)));
+        // An update that keeps its key sets only the values that it sends. Any other change sets
+        // all values, under both its old and its new key.
+        let mut set_columns: Vec<_> = table.omitted.iter().copied().collect();
+        set_columns.retain(|column| !(keeps_row && images.leaves_unchanged(*column)));
         let omitted = table.layout.omitted(&images);
         if new.is_some() && !omitted.is_empty() {
             table.omitted.extend(omitted);
@@ -187,9 +191,9 @@ impl StreamHistory {
             self.last_partial = Some(offset);
         }
 
-        let other = if old == new { None } else { new };
-        for key in old.iter().chain(&other) {
-            for column in set.iter().copied() {
+        let changed_key = if old == new { None } else { new };
+        for key in old.iter().chain(&changed_key) {
+            for column in set_columns.iter().copied() {
                 self.cache.remove(oid, key, column);
                 if has_waiting_change {
                     self.writes.insert(self.hash(oid, key, column), offset);
@@ -198,6 +202,8 @@ impl StreamHistory {
         }
     }
 
+    /// Stores the layout of a Relation message. If the columns have changed, the table's earlier
+    /// partial changes can no longer get their values.
     fn describe(&mut self, message: &RelationMessage<'_>, offset: u64) {
         let hypertable = self.chunks.describe(message, &self.hypertables);
         let message = hypertable.as_ref().unwrap_or(message);
@@ -238,6 +244,7 @@ impl StreamHistory {
     }
 }
 
+/// Whether a row message omits an unchanged TOAST value.
 pub(super) fn has_unchanged_value(mut rows: TupleCursor<'_>) -> bool {
     while let Ok(TupleHeader { width, .. }) = rows.header() {
         if (0..width).any(|_| rows.column() == Ok(TupleColumn::Unchanged)) {

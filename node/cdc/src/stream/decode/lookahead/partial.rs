@@ -70,6 +70,8 @@ impl PartialChange {
         }
     }
 
+    /// Appends the frame with the found values in place of the omitted ones. Returns `None`,
+    /// possibly after appending a part, if there are no values or the frame is malformed.
     fn write_complete(&self, output: &mut Vec<u8>) -> Option<()> {
         let LookupOutcome::Found(values) = &self.outcome else { return None };
         let mut values = values.iter();
@@ -93,6 +95,7 @@ impl PartialChange {
                 if kind == TupleKind::New && self.omitted.contains(&index) {
                     output.extend_from_slice(&self.frame[copied..at]);
                     write_value(output, Some(values.next()?));
+                    // Skip the one byte that marks the value as unchanged.
                     copied = at + 1;
                 }
             }

@@ -39,6 +39,9 @@ enum Assumption {
 }
 
 impl<'a> ColumnAlignment<'a> {
+    /// Aligns `message` with the table's current columns. If the names differ, the `Ordinary`
+    /// assumption is tried first, and the weaker ones only if it fails or the table has a column
+    /// list.
     pub(super) fn new(message: &'a RelationMessage<'a>, table: &'a TableFacts) -> Self {
         let mut live = table.columns.iter();
         let attributes = (1..=table.columns.len() + table.dropped_columns.len())
@@ -163,6 +166,8 @@ impl<'a> ColumnAlignment<'a> {
             }
         }
 
+        // Walk forwards. `reached` has the message positions at which a complete alignment can be
+        // when it comes to attribute `a`.
         let mut pairs = Vec::new();
         let mut reached = vec![0];
         for (a, rest_fits) in fits.iter().skip(1).enumerate() {

@@ -24,7 +24,9 @@ pub(in crate::stream::decode) struct ExposureCheck<'a> {
 }
 
 impl<'a> ExposureCheck<'a> {
-    /// Returns the hidden columns for the catalog, or fails if one would be delivered.
+    /// Returns the hidden columns for the catalog, or fails if one would be delivered. The list is
+    /// empty unless the message aligns with the table's current definition, because the attribute
+    /// numbers are uncertain otherwise.
     pub(in crate::stream::decode) fn check(
         &self,
         lsn: Lsn,
@@ -193,10 +195,11 @@ fn renamed_by_position<'a>(
         let (before, after) = sent.split_at(at);
         let from = before.iter().rev().find_map(|column| message.position(column));
         let to = after.iter().find_map(|column| message.position(column));
-        let existing = message
+        // The candidates lie between the nearest neighbours that the message still has.
+        let candidates = message
             .columns
             .get(from.map_or(0, |at| at + 1)..to.unwrap_or(message.columns.len()))?;
-        let now = existing.iter().find(|column| {
+        let now = candidates.iter().find(|column| {
             let is_new = !sent.iter().any(|sent_name| sent_name == column.name);
             is_new && is_exposed(column.name)
         })?;

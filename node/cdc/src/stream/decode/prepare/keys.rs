@@ -3,6 +3,8 @@
 //! The evidence, strongest first: the replica identity flags of the Relation message, current
 //! indexes that are older than the change, and indexes seen earlier, starting with those in the
 //! task's catalog.
+//!
+//! A column is *flagged* if the Relation message marks it as part of the replica identity.
 
 use tidewire_shared::Xid;
 
@@ -33,9 +35,11 @@ pub(crate) struct KeyEvidence<'a> {
 }
 
 impl KeyEvidence<'_> {
-    /// The keys for changes of transaction `xid`.
+    /// Returns the keys for changes of transaction `xid`. They come from the current catalog if
+    /// that determines the record key, or else from the newest earlier lookup that does. The
+    /// flagged columns are the last resort.
     pub(crate) fn keys(&self, xid: Xid) -> RelationKeys {
-        let flagged = self.flagged();
+        let flagged = self.flagged_columns();
         let mut earlier = self
             .history
             .iter()
@@ -56,7 +60,7 @@ impl KeyEvidence<'_> {
         let alignment = ColumnAlignment::new(self.message, table);
         let current =
             self.choose(&table.unique_keys, &flagged, xid, |name| alignment.position(name));
-        let known = match current.record.as_deref() {
+        let determined = match current.record.as_deref() {
             // The table may have lost its key with a dropped column, whose indexes are dropped too.
             // Under FULL the message does not flag key columns, so search the earlier keys.
             Some([])
@@ -74,15 +78,17 @@ impl KeyEvidence<'_> {
             Some(_) => Some(current),
             None => earlier.next(),
         };
-        known.unwrap_or_else(|| self.guess())
+        determined.unwrap_or_else(|| self.guess())
     }
 
+    /// Finds a column of an earlier lookup. A name that the message lacks may have been renamed, so
+    /// its position is ambiguous.
     fn position_by_name(&self, name: &str) -> ColumnPosition {
         self.message.position(name).map_or(ColumnPosition::Ambiguous, ColumnPosition::At)
     }
 
     fn guess(&self) -> RelationKeys {
-        RelationKeys { record: Some(self.flagged()), unique: Vec::new(), is_guess: true }
+        RelationKeys { record: Some(self.flagged_columns()), unique: Vec::new(), is_guess: true }
     }
 
     /// The transaction that created the table's current record key, if that follows `xid`.
@@ -109,7 +115,9 @@ impl KeyEvidence<'_> {
         for key in snapshot {
             let is_newer = key.created_by.is_some_and(|created| xid.precedes(created));
             let positions: Vec<_> = key.columns.iter().map(|name| locate(name)).collect();
-            let mut columns = self.names(&positions);
+            let mut columns = self.message_names(&positions);
+            // An index that is newer than the change still counts if it only recreates an earlier
+            // key: after a change of type, or on exactly the flagged columns.
             if is_newer && (self.was_retyped(key) || is_flagged(&key.columns)) {
                 columns.clone_from(&key.columns);
             } else if is_newer || positions.contains(&ColumnPosition::Ambiguous) {
@@ -119,6 +127,8 @@ impl KeyEvidence<'_> {
                 continue;
             }
 
+            // Under REPLICA IDENTITY DEFAULT, the flagged columns are the primary key at the time
+            // of the change, so a primary key that disagrees with them did not exist then.
             let contradicted = if flagged.is_empty() { is_newer } else { !is_flagged(&columns) };
             if identity == ReplicaIdentity::Default && key.primary && contradicted {
                 continue;
@@ -143,6 +153,8 @@ impl KeyEvidence<'_> {
             }
         }
 
+        // Without a matching index, the flagged columns are the key. The flags do not give the
+        // order of several columns, so those are used only if the key is partly published.
         let record = match record_key(&unique) {
             Some(key) if key.primary || flagged.is_empty() || is_flagged(&key.columns) => {
                 Some(key.columns.clone()).filter(|columns| !columns.is_empty())
@@ -172,7 +184,7 @@ impl KeyEvidence<'_> {
     }
 
     /// The message's names for those of `positions` that are known.
-    fn names(&self, positions: &[ColumnPosition]) -> Vec<String> {
+    fn message_names(&self, positions: &[ColumnPosition]) -> Vec<String> {
         positions
             .iter()
             .filter_map(|position| match position {
@@ -183,8 +195,9 @@ impl KeyEvidence<'_> {
             .collect()
     }
 
-    /// The columns of the replica identity index. FULL flags every column and names no index.
-    fn flagged(&self) -> Vec<String> {
+    /// The columns of the replica identity index. FULL flags every column and names no index, and
+    /// the index of PolarDB's row ID is not accepted as a key.
+    fn flagged_columns(&self) -> Vec<String> {
         let columns = self.message.columns.iter().filter(|column| column.in_identity);
         if self.message.identity == ReplicaIdentity::Full
             || (self.message.identity == ReplicaIdentity::Index

@@ -72,6 +72,7 @@ impl KnownTypes {
 
         let (base, type_modifier) =
             oracle::counterpart(&base, modifier, oracle_types).unwrap_or((base, modifier));
+        // PostgreSQL names an array type after its element type, with a leading underscore.
         let type_name = match base.name.strip_prefix('_') {
             Some(element) if base.element != 0 => format!("{element}[]"),
             _ => base.name,

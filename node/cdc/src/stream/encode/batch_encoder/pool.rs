@@ -28,7 +28,7 @@ impl<F: RecordFormat> EncoderHelper<F> {
     fn encode(&mut self, batch: &ChangeBatch, part: &[SourceChange], ordinal: u64) {
         self.out.clear();
         self.out.next_ordinal = ordinal;
-        let result = self.encoder.rows(batch, part, &mut self.out);
+        let result = self.encoder.write_rows(batch, part, &mut self.out);
         if result.is_ok() && self.out.first_rejection.is_none() {
             self.first_ordinal = Some(ordinal);
         }
@@ -51,6 +51,8 @@ impl<F: RecordFormat> BatchEncoder<F> {
         !self.helpers.is_empty() && batch.transactions().iter().all(Transaction::is_snapshot)
     }
 
+    /// Encodes the first part of a batch on this thread and the others on helper threads, and
+    /// appends their records in order.
     pub(super) fn divide(
         &mut self,
         batch: &ChangeBatch,
@@ -60,7 +62,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         let mut helpers = std::mem::take(&mut self.helpers);
         let size = batch.changes().len().div_ceil(helpers.len() + 1).max(MIN_PART_ROWS);
         let mut parts = batch.changes().chunks(size);
-        let own = parts.next().unwrap_or_default();
+        let first_part = parts.next().unwrap_or_default();
 
         let result = thread::scope(|scope| {
             let mut ordinal = out.next_ordinal;
@@ -74,7 +76,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
                 let builder = thread::Builder::new();
                 drop(builder.spawn_scoped(scope, move || helper.encode(batch, part, ordinal)));
             }
-            self.rows(batch, own, out)
+            self.write_rows(batch, first_part, out)
         });
 
         let result = result.and_then(|()| {
@@ -82,7 +84,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
                 if helper.first_ordinal == Some(out.next_ordinal) {
                     out.append(&helper.out);
                 } else {
-                    self.rows(batch, part, out)?;
+                    self.write_rows(batch, part, out)?;
                 }
             }
             Ok(())
@@ -91,7 +93,7 @@ impl<F: RecordFormat> BatchEncoder<F> {
         result
     }
 
-    fn rows(
+    fn write_rows(
         &mut self,
         batch: &ChangeBatch,
         part: &[SourceChange],
@@ -101,7 +103,9 @@ impl<F: RecordFormat> BatchEncoder<F> {
             let transaction =
                 batch.transaction(&chunk[0]).ok_or_else(|| orphaned_change(batch, &chunk[0]))?;
             self.writer.format.begin_transaction(transaction);
-            chunk.iter().try_for_each(|change| self.change(batch, transaction, change, out))?;
+            chunk
+                .iter()
+                .try_for_each(|change| self.write_change(batch, transaction, change, out))?;
         }
         Ok(())
     }

@@ -91,6 +91,7 @@ impl RecordFormat for DebeziumJson {
             (ValueShape::Flattened(flattened), ChangeOperation::Delete) => {
                 match flattened.deletes {
                     FlattenedDelete::Drop => RowDisposition::Omit,
+                    // The tombstone that follows each delete is then the only record.
                     FlattenedDelete::Tombstone if self.has_tombstones() => RowDisposition::Omit,
                     FlattenedDelete::NullRow if flattened.null_row.writes_null() => {
                         RowDisposition::Value
@@ -124,8 +125,8 @@ impl RecordFormat for DebeziumJson {
             }
             ValueShape::Outbox(outbox) => {
                 self.json.clear();
-                let own = outbox.write(&mut self.json, row.new, &mut self.values)?;
-                let serializer = own.as_ref().unwrap_or(&plan.value);
+                let row_serializer = outbox.write(&mut self.json, row.new, &mut self.values)?;
+                let serializer = row_serializer.as_ref().unwrap_or(&plan.value);
                 let start = serializer.begin(out);
                 out.extend_from_slice(&self.json);
                 return self.serializers.finish(out, serializer, start, subject);
@@ -135,9 +136,9 @@ impl RecordFormat for DebeziumJson {
 
         let start = serializer.begin(out);
         match &plan.shape {
-            ValueShape::Flattened(flattened) => self.flattened(out, plan, flattened, row)?,
-            ValueShape::Message => self.message(out, plan, row)?,
-            _ => self.change_event(out, plan, row)?,
+            ValueShape::Flattened(flattened) => self.write_flattened(out, plan, flattened, row)?,
+            ValueShape::Message => self.write_message(out, plan, row)?,
+            _ => self.write_change_event(out, plan, row)?,
         }
         self.serializers.finish(out, serializer, start, subject)
     }
@@ -247,7 +248,7 @@ impl DebeziumJson {
     }
 
     #[inline]
-    fn change_event(
+    fn write_change_event(
         &mut self,
         out: &mut Vec<u8>,
         plan: &DebeziumPlan,
@@ -273,7 +274,7 @@ impl DebeziumJson {
         Ok(())
     }
 
-    fn flattened(
+    fn write_flattened(
         &mut self,
         out: &mut Vec<u8>,
         plan: &DebeziumPlan,
@@ -311,7 +312,7 @@ impl DebeziumJson {
         Ok(())
     }
 
-    fn message(
+    fn write_message(
         &mut self,
         out: &mut Vec<u8>,
         plan: &DebeziumPlan,

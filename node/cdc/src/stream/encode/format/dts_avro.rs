@@ -19,6 +19,8 @@ use crate::tables::relation::{Relation, RelationColumn};
 use crate::values::change::{ChangeOperation, ColumnValue, OldRow, Transaction};
 use crate::values::data_type::LogicalType;
 
+/// The `version` of every record.
+const RECORD_VERSION: i64 = 0;
 /// `SourceType` PostgreSQL.
 const POSTGRESQL: i64 = 3;
 /// The `Operation` of a snapshot row.
@@ -61,14 +63,14 @@ impl DtsAvro {
         Self { unit, source, now_ms: 0, position, safe_and_xid, number }
     }
 
-    fn divisor(&self) -> i64 {
+    fn micros_per_unit(&self) -> i64 {
         match self.unit {
             TimestampUnit::Milliseconds => 1_000,
             TimestampUnit::Seconds => 1_000_000,
         }
     }
 
-    fn source_position(&mut self, out: &mut Vec<u8>, sequence: u64) {
+    fn write_source_position(&mut self, out: &mut Vec<u8>, sequence: u64) {
         self.number.clear();
         text::number(&mut self.number, sequence);
         avro::length(out, self.position.len() + self.number.len());
@@ -113,10 +115,10 @@ impl RecordFormat for DtsAvro {
         plan: &DtsPlan,
         row: &OutputRow<'_>,
     ) -> Result<(), RowRejection> {
-        avro::long(out, 0);
+        avro::long(out, RECORD_VERSION);
         avro::long(out, row.ordinal.cast_signed());
-        avro::long(out, row.transaction.commit_time_us.div_euclid(self.divisor()));
-        self.source_position(out, row.change.sequence);
+        avro::long(out, row.transaction.commit_time_us.div_euclid(self.micros_per_unit()));
+        self.write_source_position(out, row.change.sequence);
         out.extend_from_slice(&self.safe_and_xid);
         out.extend_from_slice(&self.source);
         avro::long(out, if row.marked { INIT } else { operation(row.operation) });
@@ -128,12 +130,12 @@ impl RecordFormat for DtsAvro {
             if !row.has_old() {
                 out.push(avro::NULL);
             } else if row.change.old_row == OldRow::Delivered {
-                image(out, plan, |index| row.old.value(index), value::write_delivered)?;
+                write_image(out, plan, |index| row.old.value(index), value::write_delivered)?;
             } else {
-                image(out, plan, |index| row.old_value(index), value::write)?;
+                write_image(out, plan, |index| row.old_value(index), value::write)?;
             }
             if row.has_new() {
-                image(out, plan, |index| row.new.value(index), value::write)?;
+                write_image(out, plan, |index| row.new.value(index), value::write)?;
             } else {
                 out.push(avro::NULL);
             }
@@ -155,7 +157,7 @@ fn operation(operation: ChangeOperation) -> i64 {
 }
 
 #[inline]
-fn image<'a>(
+fn write_image<'a>(
     out: &mut Vec<u8>,
     plan: &DtsPlan,
     value: impl Fn(usize) -> ColumnValue<'a>,
@@ -175,6 +177,7 @@ fn image<'a>(
     Ok(())
 }
 
+/// Serializes `objectName`, a null `processTimestamps`, `tags` and `fields`.
 fn row_middle(database: &str, relation: &Relation) -> Vec<u8> {
     let mut out = object_name(database, relation);
     out.push(avro::NULL);
@@ -198,6 +201,7 @@ fn row_middle(database: &str, relation: &Relation) -> Vec<u8> {
 /// the tagged key columns among the fields.
 fn truncate(database: &str, relation: &Relation) -> Vec<u8> {
     let mut out = object_name(database, relation);
+    // `processTimestamps`, `tags`, `fields` and `beforeImages`. The statement is `afterImages`.
     out.extend_from_slice(&[avro::NULL, avro::END, avro::NULL, avro::NULL]);
     avro::long(&mut out, STRING);
     avro::bytes(&mut out, relation.truncate_statement().as_bytes());
@@ -318,8 +322,13 @@ mod tests {
         let mut out = head(0);
         out.extend_from_slice(&plan.row_middle);
         out.push(avro::NULL);
-        image(&mut out, &plan, |index| ColumnValue::Text(row[index].as_bytes()), value::write)
-            .expect("valid");
+        write_image(
+            &mut out,
+            &plan,
+            |index| ColumnValue::Text(row[index].as_bytes()),
+            value::write,
+        )
+        .expect("valid");
         avro::long(&mut out, 1_786_342_560_123);
         assert_eq!(hex(&out), INSERT);
     }

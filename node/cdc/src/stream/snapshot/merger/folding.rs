@@ -50,6 +50,7 @@ enum Region {
 }
 
 impl Region {
+    /// The keys that `scan` has yet to read. These are all keys until the scan has its final range.
     fn unread(scan: Option<&TableScan>) -> Self {
         let Some(scan) = scan.filter(|scan| has_final_range(scan.checked_pages)) else {
             return Self::All;
@@ -123,7 +124,9 @@ impl ChunkMerger {
         let table = request.range.relation;
         self.key_orders.retain(|table, _| states.is_folding(*table));
         match inside {
-            Some(inside) => drop(self.key_orders.insert(table, OrderResponse { request, inside })),
+            Some(inside) => {
+                self.key_orders.insert(table, OrderResponse { request, inside });
+            }
             None => self.start_over(states, table, "its keys could not be ordered"),
         }
     }
@@ -172,7 +175,8 @@ impl ChunkMerger {
         ))
     }
 
-    /// Ends the attempt if changes cannot be folded into a scan that begins at this new range.
+    /// Removes the table from the attempt if changes cannot be folded into a scan that begins at
+    /// this new range: the topic already has rows of the table, or the scan is not in key order.
     pub(super) fn prepare_folding(
         &mut self,
         states: &mut TableStates,
@@ -191,6 +195,8 @@ impl ChunkMerger {
         }
     }
 
+    /// Returns a request for `keys`, unless it is already known for each whether `region` contains
+    /// it.
     fn unanswered(
         &self,
         range: &ScanRange,

@@ -24,13 +24,14 @@ struct Output<W> {
     write: W,
     written: u64,
     deleted: u64,
+    /// The number of records that are left to another round.
     deferred: u64,
 }
 
 impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
     /// Writes `row`, if there is one and it passes the task's filter. Returns whether it was
     /// written.
-    fn row(&mut self, row: Option<&[u8]>, replaced: Option<&StaleRow>) -> Result<bool, E> {
+    fn write_row(&mut self, row: Option<&[u8]>, replaced: Option<&StaleRow>) -> Result<bool, E> {
         let Some(row) = row else { return Ok(false) };
         let is_written = (self.write)(RepairRecord::Row(row, replaced))?;
         self.written += u64::from(is_written);
@@ -38,7 +39,7 @@ impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
     }
 
     /// Writes a delete for each of `rows`. Returns whether all deletes were written.
-    fn delete(&mut self, rows: &[StaleRow]) -> Result<bool, E> {
+    fn write_deletes(&mut self, rows: &[StaleRow]) -> Result<bool, E> {
         let before = self.deferred;
         for row in rows {
             if (self.write)(RepairRecord::Delete(row))? {
@@ -50,19 +51,22 @@ impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
         Ok(self.deferred == before)
     }
 
-    fn upsert(&mut self, keys: &[RepairKey], emission: ChunkEmission<'_>) -> Result<(), E> {
+    /// Writes the records for `keys` without old rows: the deletes of a key that has any, and
+    /// otherwise its current row.
+    fn write_upserts(&mut self, keys: &[RepairKey], emission: ChunkEmission<'_>) -> Result<(), E> {
         let ChunkEmission { chunk, tail, patches, .. } = emission;
         let rows = chunk.rows.by_key(patches.key());
         let changed = tail.keys(chunk, patches);
         for RepairKey { key, deletes, .. } in keys {
             if deletes.is_empty() {
-                self.row(rows.get(key).and_then(|row| patches.apply(row, tail)).as_deref(), None)?;
+                let row = rows.get(key).and_then(|row| patches.apply(row, tail));
+                self.write_row(row.as_deref(), None)?;
             } else if changed.contains(key) {
                 // The stream may have written a row to the address. Only another comparison can
                 // tell.
                 self.deferred += 1;
             } else {
-                self.delete(deletes)?;
+                self.write_deletes(deletes)?;
             }
         }
         Ok(())
@@ -70,7 +74,7 @@ impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
 
     /// Writes the records for `keys` of a table that has a changelog. `lists_changed_keys` is
     /// whether the next round is going to write the keys that have changed.
-    fn changelog(
+    fn write_changelog(
         &mut self,
         keys: &[RepairKey],
         emission: ChunkEmission<'_>,
@@ -86,22 +90,28 @@ impl<E, W: FnMut(RepairRecord<'_>) -> Result<bool, E>> Output<W> {
             let row = row.or_else(|| new_rows.remove(key).map(Cow::Owned));
             match round.state(key) {
                 KeyState::Unchanged if deletes.is_empty() => {
-                    let is_written = self.row(row.as_deref(), replaced.as_ref())?;
+                    let is_written = self.write_row(row.as_deref(), replaced.as_ref())?;
                     self.deferred += u64::from(!is_written);
                 }
-                KeyState::Unchanged => drop(self.delete(deletes)?),
+                KeyState::Unchanged => {
+                    self.write_deletes(deletes)?;
+                }
                 KeyState::Changed => self.deferred += u64::from(!lists_changed_keys),
                 KeyState::Released => self.deferred += deletes.len() as u64,
                 KeyState::Listed if patches.reread.contains(key) => self.deferred += 1,
+                // This only deletes the topic's rows. The key is looked up again without them, and
+                // then gets the table's row.
+                KeyState::Listed if !deletes.is_empty() => {
+                    self.write_deletes(deletes)?;
+                    self.write_deletes(replaced.as_slice())?;
+                }
                 KeyState::Listed => {
-                    // This only deletes the topic's rows. The key is looked up again without them,
-                    // and then gets the table's row.
-                    if !deletes.is_empty() {
-                        self.delete(deletes)?;
-                        self.delete(replaced.as_slice())?;
-                    } else if self.row(row.as_deref(), replaced.as_ref())?
-                        || self.delete(replaced.as_slice())?
-                    {
+                    let mut is_up_to_date = self.write_row(row.as_deref(), replaced.as_ref())?;
+                    if !is_up_to_date {
+                        // The table has no row to deliver, so the topic's row must be deleted.
+                        is_up_to_date = self.write_deletes(replaced.as_slice())?;
+                    }
+                    if is_up_to_date {
                         round.release(key);
                     }
                 }
@@ -131,15 +141,15 @@ impl ChunkMerger {
         match rounds.get_mut(table).filter(|round| round.columns == chunk.range.key) {
             Some(round) if round.has_overflowed() => {
                 states.apply(table, TableEvent::ChangelogBroken(TOO_MANY_KEYS));
-                output.upsert(keys, emission)?;
+                output.write_upserts(keys, emission)?;
             }
             Some(round) => {
-                let lists = states.is_withheld(table) && round.listed_keys().is_none();
-                output.changelog(keys, emission, round, lists)?;
+                let lists_changed_keys = states.is_withheld(table) && round.listed_keys().is_none();
+                output.write_changelog(keys, emission, round, lists_changed_keys)?;
             }
             // A truncate or a change of the table's key columns has outdated the comparison.
             None if states.changelog(table).is_some() => output.deferred += 1,
-            None => output.upsert(keys, emission)?,
+            None => output.write_upserts(keys, emission)?,
         }
 
         let Output { written, deleted, deferred, .. } = output;

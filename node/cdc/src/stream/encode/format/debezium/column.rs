@@ -45,8 +45,10 @@ pub(super) struct DebeziumColumn {
     /// Whether values that look like a composite or a range are left out. Set if the column's type
     /// was dropped and `unknownTypes` is off.
     omit_unknown: bool,
-    /// `SCHEMA.TABLE.COLUMN`, and whether a lost value has been reported.
-    loss: (String, AtomicBool),
+    /// `SCHEMA.TABLE.COLUMN`, for warnings.
+    qualified_name: String,
+    /// Whether a lost value has been reported.
+    is_loss_reported: AtomicBool,
 }
 
 /// Why a row image lacks a value.
@@ -83,7 +85,7 @@ impl DebeziumColumn {
     /// Like [`Self::new`], but writes a column that would be omitted as text.
     pub(super) fn required(relation: &Relation, index: usize, profile: &DebeziumProfile) -> Self {
         Self::new(relation, index, profile)
-            .unwrap_or_else(|| Self::of_kind(relation, index, DebeziumKind::Text(""), profile))
+            .unwrap_or_else(|| Self::of_kind(relation, index, DebeziumKind::Text(None), profile))
     }
 
     fn of_kind(
@@ -151,7 +153,6 @@ impl DebeziumColumn {
                 );
 
         let omit_unknown = kind == DebeziumKind::Dropped && !profile.options.unknown_types;
-        let loss = (format!("{}.{}", relation.name, column.name), AtomicBool::new(false));
         Self {
             index,
             field,
@@ -166,7 +167,8 @@ impl DebeziumColumn {
             replacements,
             is_shape,
             omit_unknown,
-            loss,
+            qualified_name: format!("{}.{}", relation.name, column.name),
+            is_loss_reported: AtomicBool::new(false),
         }
     }
 
@@ -242,9 +244,10 @@ impl ValueWriter {
             (ColumnValue::Missing, None) => {
                 return self.lose(out, column, "an unchanged TOASTed value");
             }
-            (ColumnValue::Text(text), _)
-                if column.has_substitutes && self.substitute(out, column, text)? => {}
             (ColumnValue::Text(text), _) => {
+                if column.has_substitutes && self.substitute(out, column, text)? {
+                    return Ok(());
+                }
                 column.kind.write(out, text, &mut self.scratch).ok_or_else(|| column.invalid())?;
             }
         }
@@ -264,6 +267,7 @@ impl ValueWriter {
         };
 
         match scalar {
+            // In the text of a numeric, only `NaN` has an `a`, and only `Infinity` has an `I`.
             DebeziumKind::Decimal(mode, _)
                 if (*mode == DecimalMode::Precise || column.reproduces_debezium)
                     && memchr::memchr2(b'a', b'I', text).is_some() =>
@@ -310,7 +314,8 @@ impl ValueWriter {
         Ok(false)
     }
 
-    /// Writes NULL in place of `what`.
+    /// Writes NULL in place of `what`, and warns. Rejects the row if the column can hold neither
+    /// NULL nor a default.
     #[cold]
     fn lose(
         &mut self,
@@ -331,9 +336,9 @@ impl ValueWriter {
     }
 
     fn warn_once(&mut self, column: &DebeziumColumn, warning: impl FnOnce(&str) -> String) {
-        let (name, is_reported) = &column.loss;
-        if !is_reported.swap(true, Ordering::Relaxed) {
-            self.warnings.push(warning(name));
+        let was_reported = column.is_loss_reported.swap(true, Ordering::Relaxed);
+        if !was_reported {
+            self.warnings.push(warning(&column.qualified_name));
         }
     }
 }

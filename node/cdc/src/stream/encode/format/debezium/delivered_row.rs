@@ -21,7 +21,8 @@ pub(super) fn open(
     image: RowImage<'_>,
     profile: &DebeziumProfile,
 ) {
-    let has_schema = profile.encodings()[1] != Encoding::Json;
+    let [_, value_encoding] = profile.encodings();
+    let has_schema = value_encoding != Encoding::Json;
     json::list(out, b"{}", columns, |out, column| {
         out.extend_from_slice(&column.name);
         let value = parse(image.value(column.index), &column.schema);

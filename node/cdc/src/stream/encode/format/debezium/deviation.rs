@@ -41,7 +41,8 @@ pub(super) fn replacements(
     }
 }
 
-/// Whether PostgreSQL's text of a date or time may need a replacement.
+/// Whether PostgreSQL's text of a date or time may need a replacement: it is `infinity`, the only
+/// such text with a `y`, or 24:00, or an array.
 pub(super) fn is_extreme(text: &[u8]) -> bool {
     memchr::memchr(b'y', text).is_some() || text.starts_with(b"24:") || text.starts_with(b"{")
 }

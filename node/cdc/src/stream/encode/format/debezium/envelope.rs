@@ -153,17 +153,22 @@ impl QuotedNames {
     }
 }
 
-/// A time in milliseconds, microseconds and nanoseconds.
+/// A time as decimal digits, in each unit.
 #[derive(Debug, Default)]
-struct Time([Vec<u8>; 3]);
+struct Time {
+    millis: Vec<u8>,
+    micros: Vec<u8>,
+    nanos: Vec<u8>,
+}
 
 impl Time {
     fn set(&mut self, micros: i64) {
-        let units = [micros.div_euclid(1_000).into(), micros.into(), i128::from(micros) * 1_000];
-        for (out, number) in self.0.iter_mut().zip(units) {
-            out.clear();
-            text::number(out, number);
-        }
+        self.millis.clear();
+        text::number(&mut self.millis, micros.div_euclid(1_000));
+        self.micros.clear();
+        text::number(&mut self.micros, micros);
+        self.nanos.clear();
+        text::number(&mut self.nanos, i128::from(micros) * 1_000);
     }
 }
 
@@ -222,7 +227,8 @@ impl EnvelopeWriter {
     pub(super) fn begin_batch(&mut self, now_us: i64) {
         self.now.set(now_us);
         self.end.clear();
-        for (name, time) in ["ts_ms", "ts_us", "ts_ns"].into_iter().zip(&self.now.0) {
+        let Time { millis, micros, nanos } = &self.now;
+        for (name, time) in [("ts_ms", millis), ("ts_us", micros), ("ts_ns", nanos)] {
             json::member(&mut self.end, name).extend_from_slice(time);
         }
         self.end.push(b'}');
@@ -233,7 +239,7 @@ impl EnvelopeWriter {
     }
 
     pub(super) fn now_ms(&self) -> &[u8] {
-        &self.now.0[0]
+        &self.now.millis
     }
 
     /// Writes the member `source`, after a comma.
@@ -297,16 +303,16 @@ impl EnvelopeWriter {
 
         let text: &[u8] = match field {
             EnvelopeField::Op => operation(row),
-            EnvelopeField::NowMs => &self.now.0[0],
-            EnvelopeField::NowUs => &self.now.0[1],
-            EnvelopeField::NowNs => &self.now.0[2],
+            EnvelopeField::NowMs => &self.now.millis,
+            EnvelopeField::NowUs => &self.now.micros,
+            EnvelopeField::NowNs => &self.now.nanos,
             EnvelopeField::Version
             | EnvelopeField::Connector
             | EnvelopeField::Name
             | EnvelopeField::Xmin => self.constant(field).unwrap_or_default(),
-            EnvelopeField::CommitMs => &self.commit.0[0],
-            EnvelopeField::CommitUs => &self.commit.0[1],
-            EnvelopeField::CommitNs => &self.commit.0[2],
+            EnvelopeField::CommitMs => &self.commit.millis,
+            EnvelopeField::CommitUs => &self.commit.micros,
+            EnvelopeField::CommitNs => &self.commit.nanos,
             EnvelopeField::Snapshot if is_incremental => b"\"incremental\"",
             EnvelopeField::Snapshot if transaction.is_snapshot() => {
                 return json::string(out, <&str>::from(row.change.place).as_bytes());
@@ -352,6 +358,7 @@ impl EnvelopeWriter {
         out.extend_from_slice(text);
     }
 
+    /// Returns `source.lsn` under `format.lsn: rising`.
     fn rising_lsn(&self, row: &OutputRow<'_>) -> u64 {
         match row.transaction.kind {
             _ if !self.reproduces_debezium => row.version,

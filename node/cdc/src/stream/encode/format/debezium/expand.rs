@@ -100,7 +100,7 @@ fn infer(name: &str, node: &Node<'_>) -> Option<Option<ConnectSchema>> {
     Some(Some(schema.optional_if(true)))
 }
 
-/// Combines the schemas of two array elements.
+/// Combines the schemas of two array elements. Returns `None` if their types differ.
 fn merge(mut schema: ConnectSchema, other: ConnectSchema) -> Option<ConnectSchema> {
     match (&mut schema.kind, other.kind) {
         (ConnectType::Struct(fields), ConnectType::Struct(others)) => {
@@ -114,11 +114,17 @@ fn merge(mut schema: ConnectSchema, other: ConnectSchema) -> Option<ConnectSchem
         (ConnectType::Array(items), ConnectType::Array(others)) => {
             **items = merge((**items).clone(), *others)?
         }
-        (kind, other) => (*kind == other).then_some(())?,
+        (kind, other) => {
+            if *kind != other {
+                return None;
+            }
+        }
     }
     Some(schema)
 }
 
+/// Writes `node` in the order of `schema`, with null for absent members. Returns `None` if it does
+/// not fit.
 fn write_node(out: &mut Vec<u8>, schema: &ConnectSchema, node: &Node<'_>) -> Option<()> {
     let mut fits = Some(());
     match (&schema.kind, node) {

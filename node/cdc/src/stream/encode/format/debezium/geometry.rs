@@ -111,6 +111,8 @@ pub(super) fn postgis(
     for pair in text.chunks(2) {
         work.bytes.push(u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()?);
     }
+    // Extended WKB begins with the byte order (0 is big-endian) and the geometry type. The SRID
+    // follows if the type has the flag for it.
     let (byte_order, rest) = work.bytes.split_first()?;
     let read = if *byte_order == 0 { i32::from_be_bytes } else { i32::from_le_bytes };
     let [kind, srid, ..] = rest.as_chunks::<4>().0 else { return None };

@@ -63,8 +63,9 @@ impl DebeziumJson {
         is_tombstone: bool,
     ) -> Result<(), RowRejection> {
         self.json.clear();
-        if row.operation != row.change.operation && row.is_keyed && plan.key_columns().len() > 0 {
-            self.other_key(out, plan, row)?;
+        let is_half_of_split_update = row.operation != row.change.operation;
+        if is_half_of_split_update && row.is_keyed && plan.key_columns().len() > 0 {
+            self.write_other_key(out, plan, row)?;
         }
         if !matches!(plan.shape, ValueShape::Message) {
             self.context.iter().for_each(|(name, value)| out.push(name, value.as_bytes()));
@@ -96,7 +97,7 @@ impl DebeziumJson {
 
     /// Adds a header to one half of a split update: the new key to the delete, or the old key to
     /// the insert.
-    fn other_key(
+    fn write_other_key(
         &mut self,
         out: &mut EncodedHeaders,
         plan: &DebeziumPlan,

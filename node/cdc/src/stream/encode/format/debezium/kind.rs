@@ -13,6 +13,7 @@ use crate::tables::relation::{ColumnDetail, RelationColumn};
 use crate::values::data_type::LogicalType;
 use crate::values::data_type::number::Numeric;
 
+/// PostgreSQL's `FirstNormalObjectId`. Built-in types have lower OIDs.
 const FIRST_USER_OID: u32 = 16_384;
 
 /// The Debezium encoding of a column.
@@ -25,8 +26,8 @@ pub(super) enum DebeziumKind {
     Float(ConnectType),
     Decimal(DecimalMode, Numeric),
     Money(DecimalMode, Numeric),
-    /// A string. Holds the semantic type name, which may be empty.
-    Text(&'static str),
+    /// A string. Holds the semantic type name, if it has one.
+    Text(Option<&'static str>),
     /// An enum. Holds the allowed labels.
     Enum(Vec<String>),
     /// `\x` and hexadecimal digits.
@@ -118,8 +119,10 @@ impl DebeziumKind {
             // as an extension's type, or for a sparse vector, which Debezium limits to 32,767
             // dimensions.
             let is_base_type = column.type_kind != 'c' && column.detail.element_kind != 'c';
-            let known = Self::of_extension(column, profile);
-            kind = known.filter(|kind| is_base_type && *kind != Self::SparseVector).unwrap_or(kind);
+            let extension = Self::of_extension(column, profile);
+            kind = extension
+                .filter(|kind| is_base_type && *kind != Self::SparseVector)
+                .unwrap_or(kind);
         }
         (kind != Self::Omitted && (options.unknown_types || !kind.is_unknown())).then_some(kind)
     }
@@ -191,7 +194,8 @@ impl DebeziumKind {
             _ if Self::is_shape(base) && !profile.has(DebeziumBehaviour::GeometricTypes) => unknown,
             (Base::TsVector, _) if !profile.has(DebeziumBehaviour::TsVector) => unknown,
             _ => match self {
-                // Debezium reads a negative scale as an unsigned number.
+                // Debezium reads a negative scale, which has 11 bits in the type modifier, as an
+                // unsigned number.
                 Self::Decimal(mode, Numeric::Fixed { precision, scale })
                     if !profile.keeps_values =>
                 {
@@ -227,12 +231,12 @@ impl DebeziumKind {
             | LogicalType::Name
             | LogicalType::Citext
             | LogicalType::Network
-            | LogicalType::Range => Self::Text(""),
-            LogicalType::Json | LogicalType::Jsonb => Self::Text("io.debezium.data.Json"),
-            LogicalType::Xml => Self::Text("io.debezium.data.Xml"),
-            LogicalType::Uuid => Self::Text("io.debezium.data.Uuid"),
-            LogicalType::TsVector => Self::Text("io.debezium.data.Tsvector"),
-            LogicalType::Ltree => Self::Text("io.debezium.data.Ltree"),
+            | LogicalType::Range => Self::Text(None),
+            LogicalType::Json | LogicalType::Jsonb => Self::Text(Some("io.debezium.data.Json")),
+            LogicalType::Xml => Self::Text(Some("io.debezium.data.Xml")),
+            LogicalType::Uuid => Self::Text(Some("io.debezium.data.Uuid")),
+            LogicalType::TsVector => Self::Text(Some("io.debezium.data.Tsvector")),
+            LogicalType::Ltree => Self::Text(Some("io.debezium.data.Ltree")),
             LogicalType::Point => Self::Point,
             LogicalType::Segment => Self::Segment,
             LogicalType::Path => Self::Path,

@@ -10,58 +10,38 @@ use crate::values::hash::JavaHash;
 /// The serializers for the keys and values of markers.
 #[derive(Debug)]
 pub(super) struct MarkerSerializers {
-    heartbeat: [SchemaSerializer; 2],
-    transaction: [SchemaSerializer; 2],
+    heartbeat_key: SchemaSerializer,
+    heartbeat_value: SchemaSerializer,
+    transaction_key: SchemaSerializer,
+    transaction_value: SchemaSerializer,
     server_name: String,
 }
 
 impl MarkerSerializers {
     pub(super) fn new(profile: &DebeziumProfile) -> Self {
         let [keys, values] = profile.encodings();
-        let serializers = |key, value| {
-            [SchemaSerializer::new(keys, || key), SchemaSerializer::new(values, || value)]
-        };
-        let count = ConnectSchema::structure([
-            ("data_collection", ConnectType::String.required()),
-            ("event_count", ConnectType::Int64.required()),
-        ])
-        .named("event.collection")
-        .version(1)
-        .optional_if(true);
-        let boundary = vec![
-            ("status", ConnectType::String.required()),
-            ("id", ConnectType::String.required()),
-            ("event_count", ConnectType::Int64.optional()),
-            ("data_collections", count.array().optional_if(true)),
-            ("ts_ms", ConnectType::Int64.required()),
-        ];
-
         Self {
-            heartbeat: serializers(
-                common_schema(
-                    "ServerNameKey",
-                    vec![("serverName", ConnectType::String.required())],
-                ),
-                common_schema("Heartbeat", vec![("ts_ms", ConnectType::Int64.required())]),
-            ),
-            transaction: serializers(
-                common_schema(
-                    "TransactionMetadataKey",
-                    vec![("id", ConnectType::String.required())],
-                ),
-                common_schema("TransactionMetadataValue", boundary),
-            ),
+            heartbeat_key: SchemaSerializer::new(keys, || {
+                common_schema("ServerNameKey", vec![string_field("serverName")])
+            }),
+            heartbeat_value: SchemaSerializer::new(values, || {
+                common_schema("Heartbeat", vec![int64_field("ts_ms")])
+            }),
+            transaction_key: SchemaSerializer::new(keys, || {
+                common_schema("TransactionMetadataKey", vec![string_field("id")])
+            }),
+            transaction_value: SchemaSerializer::new(values, transaction_value_schema),
             server_name: profile.prefix().to_owned(),
         }
     }
 
     pub(super) fn serializer(&self, marker: &MarkerRecord<'_>, is_key: bool) -> &SchemaSerializer {
-        let pair = if matches!(marker, MarkerRecord::Heartbeat) {
-            &self.heartbeat
-        } else {
-            &self.transaction
-        };
-        &pair[usize::from(!is_key)]
+        match marker {
+            MarkerRecord::Heartbeat if is_key => &self.heartbeat_key,
+            MarkerRecord::Heartbeat => &self.heartbeat_value,
+            MarkerRecord::Boundary { .. } if is_key => &self.transaction_key,
+            MarkerRecord::Boundary { .. } => &self.transaction_value,
+        }
     }
 
     pub(super) fn write_key(&self, out: &mut Vec<u8>, marker: &MarkerRecord<'_>) {
@@ -77,6 +57,33 @@ impl MarkerSerializers {
         }
         out.push(b'}');
     }
+}
+
+/// Returns the schema of the value that begins or ends a transaction.
+fn transaction_value_schema() -> ConnectSchema {
+    let table_count =
+        ConnectSchema::structure([string_field("data_collection"), int64_field("event_count")])
+            .named("event.collection")
+            .version(1)
+            .optional_if(true);
+    let fields = vec![
+        string_field("status"),
+        string_field("id"),
+        ("event_count", ConnectType::Int64.optional()),
+        ("data_collections", table_count.array().optional_if(true)),
+        int64_field("ts_ms"),
+    ];
+    common_schema("TransactionMetadataValue", fields)
+}
+
+/// Returns a required field of type string.
+fn string_field(name: &str) -> (&str, ConnectSchema) {
+    (name, ConnectType::String.required())
+}
+
+/// Returns a required field of type int64.
+fn int64_field(name: &str) -> (&str, ConnectSchema) {
+    (name, ConnectType::Int64.required())
 }
 
 /// Returns a structure in the namespace that all Debezium connectors share.
@@ -107,6 +114,8 @@ pub(super) fn write_value(out: &mut Vec<u8>, marker: &MarkerRecord<'_>, now_ms: 
 /// Lists the tables in the order of a Java `HashMap`, as Debezium does.
 fn write_counts(out: &mut Vec<u8>, counts: &EventCounts) {
     let mut tables: Vec<_> = counts.tables.iter().collect();
+    // A `HashMap` has a power of two of buckets, at least 16, and fills at most three quarters of
+    // them. It mixes the upper half of a hash into the lower half to choose the bucket.
     let buckets = u32::try_from((tables.len() * 4).div_ceil(3).next_power_of_two().max(16))
         .unwrap_or(u32::MAX);
     tables.sort_by_key(|table| {

@@ -50,6 +50,7 @@ impl OutboxPlan {
             (field.name.clone(), column(&field.column))
         };
         let id = ("id".to_owned(), column(&outbox.id));
+        let [_, value_encoding] = profile.encodings();
 
         Self {
             key: column(&outbox.key),
@@ -58,11 +59,11 @@ impl OutboxPlan {
             fields: outbox.fields.iter().map(named).collect(),
             route: index(&outbox.route),
             table: table.to_owned(),
-            encoding: profile.encodings()[1],
+            encoding: value_encoding,
             expands: outbox.expand_payload,
             passes_json: outbox.expand_payload
                 && !profile.reproduces_debezium()
-                && profile.encodings()[1] == Encoding::Json,
+                && value_encoding == Encoding::Json,
             tombstone_if_empty: outbox.tombstone_if_empty,
             is_binary: outbox.binary_payload
                 && outbox.fields.is_empty()
@@ -71,7 +72,9 @@ impl OutboxPlan {
         }
     }
 
-    /// Whether the event is a tombstone. `serializer` is that of a plain payload.
+    /// Whether the event is a tombstone: its payload is empty and `tombstone_if_empty` is set, or
+    /// its whole value would be a null that the encoding cannot write. `serializer` is that of a
+    /// plain payload.
     pub(super) fn is_tombstone(&self, image: RowImage<'_>, serializer: &SchemaSerializer) -> bool {
         let payload = image.value(self.payload.index);
         let is_null = self.payload.is_null(payload);

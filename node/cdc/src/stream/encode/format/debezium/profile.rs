@@ -68,8 +68,8 @@ impl DebeziumProfile {
 
     /// Whether every value must fit its column's schema.
     pub(super) fn is_typed(&self) -> bool {
-        let has_schema =
-            matches!(self.options.encodings()[1], Encoding::JsonWithSchema | Encoding::Avro);
+        let [_, value_encoding] = self.options.encodings();
+        let has_schema = matches!(value_encoding, Encoding::JsonWithSchema | Encoding::Avro);
         !self.keeps_values && (self.reproduces_debezium() || has_schema)
     }
 
@@ -105,6 +105,9 @@ impl DebeziumProfile {
         self.adjust(&name, self.options.field_names, false)
     }
 
+    /// Makes `name` valid in Avro, if `mode` asks for that. An invalid character becomes `_`, and a
+    /// leading digit gets `_` before it. In the Unicode mode, both become `_uXXXX`, as does `_`
+    /// itself.
     fn adjust(&self, name: &str, mode: NameAdjustment, allows_dots: bool) -> String {
         let is_unicode = match mode {
             NameAdjustment::Auto if self.uses_avro() && !self.reproduces_debezium() => false,

@@ -75,8 +75,8 @@ impl RecordReader for DebeziumReader {
             table: [db, schema, table].join(".").into(),
             operation: reader::operation(envelope.op?, ["c", "r", "u", "d", "t"])?,
             position: sequence.as_deref().and_then(parse_sequence),
-            before: carried(envelope.before),
-            after: carried(envelope.after),
+            before: available_columns(envelope.before),
+            after: available_columns(envelope.after),
         })
     }
 
@@ -108,9 +108,9 @@ impl RecordReader for FlattenedReader {
         let row = payload(value)??;
         let is_deleted = row.0.contains(&("__deleted".into(), Some("true".into())));
         let (operation, before, after) = if is_deleted {
-            (ChangeOperation::Delete, carried(Some(row)), DeliveredColumns::new())
+            (ChangeOperation::Delete, available_columns(Some(row)), DeliveredColumns::new())
         } else {
-            (ChangeOperation::Update, DeliveredColumns::new(), carried(Some(row)))
+            (ChangeOperation::Update, DeliveredColumns::new(), available_columns(Some(row)))
         };
         Some(ParsedChange { table: Cow::default(), operation, position: None, before, after })
     }
@@ -129,13 +129,15 @@ impl RecordReader for FlattenedReader {
     }
 }
 
-/// Parses an object or null, with or without a schema.
+/// Parses an object or null, with or without a schema. Returns `Some(None)` for null, and `None`
+/// for anything else that is not an object.
 fn payload(json: &[u8]) -> Option<Option<JsonRow<'_>>> {
     let payload = json_row::parse(json).map(|envelope: WithSchema<'_>| envelope.payload);
     payload.or_else(|| json_row::parse(json))
 }
 
-fn carried(image: Option<JsonRow<'_>>) -> DeliveredColumns<'_> {
+/// Returns the columns of a row, except for those that have the marker of an unchanged TOAST value.
+fn available_columns(image: Option<JsonRow<'_>>) -> DeliveredColumns<'_> {
     let mut row = image.unwrap_or_default().0;
     row.retain(|(_, value)| !value.as_deref().is_some_and(is_unavailable_marker));
     row

@@ -19,10 +19,10 @@ impl DebeziumKind {
                 ConnectType::Bytes.semantic(ConnectSchema::DECIMAL).with("scale", scale)
             }
             Self::Money(mode, _) => decimal(*mode, Numeric::Variable),
-            Self::Text("") | Self::Omitted | Self::Dropped | Self::Undetermined => {
+            Self::Text(None) | Self::Omitted | Self::Dropped | Self::Undetermined => {
                 ConnectType::String.required()
             }
-            Self::Text(name) => ConnectType::String.semantic(name),
+            Self::Text(Some(name)) => ConnectType::String.semantic(name),
             Self::Enum(labels) => enumeration(&labels.join(",")),
             Self::Bytes(BinaryMode::Bytes) | Self::Unknown(BinaryMode::Bytes) => {
                 ConnectType::Bytes.required()

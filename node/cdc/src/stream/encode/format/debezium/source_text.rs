@@ -75,6 +75,7 @@ pub(crate) fn source_text(
 /// Reads an unscaled value of up to 128 bits, in two's complement.
 fn decimal(value: &str, scale: i32) -> Option<String> {
     let bytes = STANDARD.decode(value).ok()?;
+    // Extend the sign to 128 bits.
     let mut wide = [if bytes.first()? & 0x80 == 0 { 0 } else { 0xFF }; 16];
     wide[16_usize.checked_sub(bytes.len())?..].copy_from_slice(&bytes);
     Some(format!("{}e{}", i128::from_be_bytes(wide), scale.checked_neg()?))

@@ -48,7 +48,10 @@ pub(super) fn iso_interval(out: &mut Vec<u8>, Interval { months, days, micros }:
 #[inline]
 pub(super) fn days(instant: PgInstant) -> i64 {
     match instant {
-        PgInstant::At(at) => at.utc().0,
+        PgInstant::At(at) => {
+            let (day, _) = at.utc();
+            day
+        }
         PgInstant::Future => FUTURE_DAY,
         PgInstant::Past => PAST_DAY,
     }

@@ -117,7 +117,7 @@ impl DebeziumKind {
             Self::Array(element) => {
                 out.push(b'[');
                 match **element {
-                    Self::Text("io.debezium.data.Uuid") => {
+                    Self::Text(Some("io.debezium.data.Uuid")) => {
                         // The name-based UUID that Java derives from the marker.
                         json::string(&mut out, b"b68a35a7-17ad-35b3-af2a-ae46edb4545a");
                     }
@@ -356,6 +356,7 @@ fn zoned_timestamp(out: &mut Vec<u8>, text: &[u8], digits: usize) -> Option<()> 
 fn zoned_time(out: &mut Vec<u8>, text: &[u8]) -> Option<()> {
     let (time, zone) = temporal::time_with_zone(text)?;
     let utc = time.micros() - zone.micros();
+    // Keep 24:00:00, which PostgreSQL allows. Any other time wraps around midnight.
     let utc = if utc == DAY_US { utc } else { utc.rem_euclid(DAY_US) };
     out.push(b'"');
     texts::iso_time(out, utc, 0);
@@ -415,6 +416,7 @@ fn array(
     while let DebeziumKind::Array(inner) = innermost {
         innermost = inner;
     }
+    // The delimiter is the element type's `pg_type.typdelim`.
     let delimiter = match innermost {
         DebeziumKind::Rectangle => b';',
         DebeziumKind::Geometry { .. } | DebeziumKind::Geography => b':',

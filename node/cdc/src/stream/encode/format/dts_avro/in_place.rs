@@ -18,6 +18,7 @@ pub(super) fn change(value: &[u8]) -> Option<ParsedChange<'_>> {
     input.long()?; // source.sourceType
     input.bytes()?; // source.version
     let operation = match input.long()? {
+        // The symbols INSERT and INIT, then UPDATE, DELETE and DDL.
         0 | 16 => ChangeOperation::Insert,
         1 => ChangeOperation::Update,
         2 => ChangeOperation::Delete,
@@ -42,6 +43,7 @@ pub(super) fn change(value: &[u8]) -> Option<ParsedChange<'_>> {
 struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
+    /// Reads a row image whose columns have these `names`. A null or a string is an empty row.
     fn image(&mut self, names: &[&'a str]) -> Option<DeliveredColumns<'a>> {
         let mut row = DeliveredColumns::new();
         let mut unread = names.iter();
@@ -145,6 +147,7 @@ impl<'a> Input<'a> {
         (0..count).try_for_each(|_| self.long().map(drop))
     }
 
+    /// Reads a zigzag varint.
     fn long(&mut self) -> Option<i64> {
         let mut zigzag = 0_u64;
         for shift in (0..64).step_by(7) {

@@ -33,6 +33,7 @@ pub(super) fn write(
     match logical_type {
         LogicalType::Int2 | LogicalType::Int4 | LogicalType::Int8 => integer(out, text)?,
         LogicalType::Text | LogicalType::PaddedText | LogicalType::Char => {
+            // 8 is the length of the charset's name, 4, in zigzag encoding.
             out.extend_from_slice(&[branch(CHARACTER), 8]);
             out.extend_from_slice(b"utf8");
             avro::bytes(out, text);
@@ -184,6 +185,7 @@ fn offset(out: &mut Vec<u8>, zone: Zone) {
 
 fn bytea(out: &mut Vec<u8>, text: &[u8]) -> Result<(), &'static str> {
     object(out, BINARY_OBJECT, b"BYTEA");
+    // The text is `\x` and two digits for each byte.
     avro::length(out, text.len().saturating_sub(2) / 2);
     binary::bytea(text, out).ok_or("bytea in hex form")
 }

@@ -51,6 +51,7 @@ pub(super) fn write(
         }
         (ConnectType::Struct(fields), JsonToken::Object) => {
             for (_, field) in fields {
+                // Skip the member's name. The members are in the order of the schema.
                 json.next()?;
                 write(out, field, json)?;
             }
@@ -61,7 +62,9 @@ pub(super) fn write(
     Some(())
 }
 
-/// Replaces the byte that was reserved at `start` with a count, which may be longer.
+/// Replaces the byte that was reserved at `start` with a count, which may be longer. The count is
+/// appended first. Its first byte then takes the reserved place, and the others are rotated to
+/// follow it.
 #[inline]
 fn fill_count(out: &mut Vec<u8>, start: usize, count: usize) -> Option<()> {
     let end = out.len();
@@ -93,6 +96,9 @@ fn block(
         item(out, json)?;
         count += 1;
     }
-    out.extend((count > 0).then_some(0));
+    // An empty block ends the items. Without items, the reserved byte is that block.
+    if count > 0 {
+        out.push(0);
+    }
     fill_count(out, start, count)
 }

@@ -37,25 +37,30 @@ impl Records {
     fn write_required(&mut self, out: &mut Vec<u8>, schema: &ConnectSchema, namespace: &str) {
         let properties = properties(schema);
         let primitive = match &schema.kind {
-            ConnectType::Int16 | ConnectType::Int32 => "int",
-            ConnectType::Int64 => "long",
-            ConnectType::Float => "float",
-            ConnectType::Double => "double",
-            ConnectType::Boolean => "boolean",
-            ConnectType::String => "string",
-            ConnectType::Bytes => "bytes",
+            ConnectType::Int16 | ConnectType::Int32 => Some("int"),
+            ConnectType::Int64 => Some("long"),
+            ConnectType::Float => Some("float"),
+            ConnectType::Double => Some("double"),
+            ConnectType::Boolean => Some("boolean"),
+            ConnectType::String => Some("string"),
+            ConnectType::Bytes => Some("bytes"),
             ConnectType::Struct(fields) => {
                 let name =
                     schema.name.as_deref().unwrap_or("io.confluent.connect.avro.ConnectDefault");
                 return self.write_record(out, name, namespace, fields, &properties);
             }
-            ConnectType::Array(_) | ConnectType::Map(_) => "",
+            ConnectType::Array(_) | ConnectType::Map(_) => None,
         };
-        if !primitive.is_empty() && properties.is_empty() {
+        if let Some(primitive) = primitive
+            && properties.is_empty()
+        {
             return json::string(out, primitive.as_bytes());
         }
 
         out.extend_from_slice(b"{\"type\":");
+        if let Some(primitive) = primitive {
+            json::string(out, primitive.as_bytes());
+        }
         match &schema.kind {
             ConnectType::Array(items) => {
                 out.extend_from_slice(b"\"array\"");
@@ -65,6 +70,7 @@ impl Records {
                 out.extend_from_slice(b"\"map\"");
                 self.write(json::member(out, "values"), &parts[1], namespace);
             }
+            // An Avro map has string keys, so any other map becomes an array of entries.
             ConnectType::Map(parts) => {
                 out.extend_from_slice(b"\"array\"");
                 let fields =
@@ -77,7 +83,7 @@ impl Records {
                     b"",
                 );
             }
-            _ => json::string(out, primitive.as_bytes()),
+            _ => {}
         }
         out.extend_from_slice(&properties);
         out.push(b'}');

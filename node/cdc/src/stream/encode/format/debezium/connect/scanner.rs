@@ -82,6 +82,7 @@ pub(super) fn unescape(out: &mut Vec<u8>, mut text: &[u8]) -> Option<()> {
             b'u' => {
                 let units = [utf16_unit(rest), rest.get(6..).and_then(utf16_unit)];
                 let character = char::decode_utf16(units.into_iter().flatten()).next()?.ok()?;
+                // Each UTF-16 unit takes six bytes, and the first two have been consumed.
                 text = rest.get(character.len_utf16() * 6 - 2..)?;
                 character
             }

@@ -140,6 +140,7 @@ impl SerializerState {
                     let request = SchemaRequest { subject, schema: Arc::clone(text), hash: *hash };
                     return Err(RowRejection::Needs(Box::new(EncoderNeed::Schema(request))));
                 };
+                // Confluent's framing is a zero byte and the schema ID.
                 out.push(0);
                 out.extend(id.to_be_bytes());
                 avro::write(out, schema, &mut payload)

@@ -83,6 +83,7 @@ pub(crate) fn write(
     Some(())
 }
 
+/// Appends the text that `write` produces. Within a header's value, it is quoted and escaped.
 fn string(
     out: &mut Vec<u8>,
     style: TextStyle,
@@ -94,7 +95,10 @@ fn string(
         let text = out.split_off(start);
         out.push(b'"');
         for byte in text {
-            out.extend(matches!(byte, b'"' | b'\\').then_some(b'\\').into_iter().chain([byte]));
+            if matches!(byte, b'"' | b'\\') {
+                out.push(b'\\');
+            }
+            out.push(byte);
         }
         out.push(b'"');
     }
@@ -124,6 +128,7 @@ fn date(out: &mut Vec<u8>, unix_ms: i64, style: TextStyle) {
     let time_us = unix_ms.rem_euclid(DAY_MS) * 1_000;
     if style == TextStyle::Java {
         let (year, month, of_month) = civil_date(day);
+        // Day 0, 1 January 1970, was a Thursday.
         let weekday = nth_word("Thu Fri Sat Sun Mon Tue Wed", day.rem_euclid(7));
         let month = nth_word("Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec", month - 1);
         out.extend(format!("{weekday} {month} {of_month:02} ").bytes());
