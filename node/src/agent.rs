@@ -96,10 +96,10 @@ impl Agent {
 
     async fn run(mut self) -> Result<(), Fault> {
         let ended = self.ended.clone();
-        let mut next = 0;
+        let mut coordinator_index = 0;
         let mut errors = LoggedErrors::default();
         while !ended.is_cancelled() {
-            let endpoint = self.endpoint(&mut next);
+            let endpoint = self.next_endpoint(&mut coordinator_index);
             let next_attempt = tokio::time::sleep(RETRY_INTERVAL);
             let session = tokio::select! {
                 outcome = control_stream::session(&mut self, &endpoint) => outcome,
@@ -132,13 +132,13 @@ impl Agent {
     }
 
     /// Returns the leader's endpoint if known, otherwise the next coordinator in round-robin order.
-    fn endpoint(&self, next: &mut usize) -> String {
+    fn next_endpoint(&self, last_index: &mut usize) -> String {
         if let Some(leader) = self.leader.endpoint() {
             return leader;
         }
-        let all = &self.config.coordinators;
-        *next = (*next + 1) % all.len().max(1);
-        all.get(*next).cloned().unwrap_or_default()
+        let coordinators = &self.config.coordinators;
+        *last_index = (*last_index + 1) % coordinators.len().max(1);
+        coordinators.get(*last_index).cloned().unwrap_or_default()
     }
 }
 

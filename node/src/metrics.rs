@@ -50,7 +50,7 @@ impl StatusSource for NodeStatus {
     fn readiness(&self) -> Result<String, String> {
         if self.leaving.is_cancelled() {
             Err("shutting down and handing shards over to other nodes".to_owned())
-        } else if self.lease.fresh_handle().is_valid() {
+        } else if self.lease.has_leader() {
             Ok("registered with the leader".to_owned())
         } else {
             Err("no leader is acknowledging heartbeats; the node's log has the cause".to_owned())

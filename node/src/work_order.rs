@@ -187,8 +187,10 @@ pub(crate) async fn precheck(
     }
 
     let owners: Vec<_> = order.slot_owners.into_iter().map(slot_owner).collect();
-    let known = order.position.map(|hint| TopicId(hint.topic_id_high, hint.topic_id_low));
-    let positions_in = order.started_before.then(|| known.unwrap_or_default());
+    // `positions_in` is set if the task has stored positions. It is the ID of their topic, or the
+    // default if the coordinators do not know that ID.
+    let hinted_topic = order.position.map(|hint| TopicId(hint.topic_id_high, hint.topic_id_low));
+    let positions_in = order.started_before.then(|| hinted_topic.unwrap_or_default());
 
     let spec = parse(order.spec)?;
     check_secrets(&spec)?;
@@ -214,10 +216,12 @@ pub(crate) async fn precheck(
             .await?
         }
         TaskSpec::KafkaToKafka(task) => {
-            let known = copy::work_order::previous_targets(cluster, &task, &shard, order.shards);
+            let previous_targets =
+                copy::work_order::previous_targets(cluster, &task, &shard, order.shards);
             let other_tasks =
                 copy::work_order::with_unskipped_topics(&task, other_tasks, cut_over).await?;
-            copy::work_order::precheck(origin, &task, positions_in, known, other_tasks).await?
+            copy::work_order::precheck(origin, &task, positions_in, previous_targets, other_tasks)
+                .await?
         }
     };
 

@@ -22,6 +22,9 @@ use crate::work_order;
 /// Capacity of the response queue. Each task has at most one work order in progress.
 const RESPONSE_CAPACITY: usize = 16;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The ID of the messages that answer no work order: the first of the stream, which identifies the
+/// node, and those with task log lines.
+const NO_ORDER_ID: u64 = 0;
 
 /// Keeps a work stream open to the current leader until the node shuts down.
 pub(crate) async fn serve(
@@ -45,6 +48,7 @@ pub(crate) async fn serve(
     }
 }
 
+/// Opens a work stream to the leader, and executes its orders concurrently until the stream ends.
 async fn stream(
     name: &NodeName,
     instance: u64,
@@ -55,7 +59,7 @@ async fn stream(
 ) -> Result<(), tonic::Status> {
     let Some(channel) = leader.channel().await else { return Ok(()) };
     let (responses, outgoing) = mpsc::channel(RESPONSE_CAPACITY);
-    let hello = pb::WorkDone { id: 0, node: name.to_string(), instance, outcome: None };
+    let hello = pb::WorkDone { id: NO_ORDER_ID, node: name.to_string(), instance, outcome: None };
     if responses.send(hello).await.is_err() {
         return Ok(());
     }
@@ -74,6 +78,7 @@ async fn stream(
         };
         let Some(order) = order else { return Ok(()) };
 
+        // Remove the orders that have finished from the set.
         while in_progress.try_join_next().is_some() {}
         let responses = responses.clone();
         let node = name.clone();
@@ -112,7 +117,7 @@ async fn forward_task_log(
         let lines = log.after(last_sent).await;
         last_sent = lines.last().map_or(last_sent, |line| line.serial);
         let outcome = Some(pb::work_done::Outcome::Log(pb::LogLines { lines }));
-        let done = pb::WorkDone { id: 0, node: node.clone(), instance, outcome };
+        let done = pb::WorkDone { id: NO_ORDER_ID, node: node.clone(), instance, outcome };
         if responses.send(done).await.is_err() {
             return;
         }

@@ -2,6 +2,9 @@
 //!
 //! `tidewire_cdc::checks::backfill` decides what is read, and `executor` carries out its steps.
 //! An error here never stops the pipeline: the table waits and is tried again.
+//!
+//! The tracker is the part of the decode stage that owns the state of each table. Other parts send
+//! it messages, and read its state, through a [`TrackerLink`].
 
 mod executor;
 mod join;
@@ -99,6 +102,7 @@ impl TrackerLink {
         }
     }
 
+    /// Waits until the tracker's view changes, but no longer than `limit`.
     async fn changed_within(&mut self, limit: Duration) {
         // The sender has been dropped, so the pipeline is stopping. Wait to be cancelled.
         if let Ok(Err(_)) = tokio::time::timeout(limit, self.view.changed()).await {
@@ -127,8 +131,12 @@ impl Backfills {
 
     /// Fetches the topics of other tasks from the leader in advance, if the task repairs truncates.
     /// A truncate may need those topics at a time when the cluster has no leader.
-    async fn ask_leader(&self) {
-        while repairs_truncates(&self.task) && self.other_tasks.topics().await.is_err() {
+    async fn prefetch_other_topics(&self) {
+        if !repairs_truncates(&self.task) {
+            return;
+        }
+        // `other_tasks` keeps the first successful response.
+        while self.other_tasks.topics().await.is_err() {
             tokio::time::sleep(backfill::RETRY_INTERVAL).await;
         }
     }
@@ -187,7 +195,7 @@ impl RepeatingPart for TableReads {
         };
         let reads =
             Box::pin(backfill::run(settings, BackfillExecutor::new(backfills, link.clone())));
-        tokio::join!(join::run(backfills, link), reads, backfills.ask_leader());
+        tokio::join!(join::run(backfills, link), reads, backfills.prefetch_other_topics());
         Ok(None)
     }
 }

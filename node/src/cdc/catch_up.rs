@@ -66,7 +66,8 @@ impl Reporter {
         match &event {
             CatchUpEvent::Declined(StreamReason::Near) => {}
             CatchUpEvent::Declined(reason) => {
-                if state.lock().declined.replace(*reason) != Some(*reason) {
+                let logged_reason = state.lock().declined.replace(*reason);
+                if logged_reason != Some(*reason) {
                     telemetry.log.info(format!("the backlog is streamed, because {reason}"));
                 }
             }

@@ -1,5 +1,9 @@
 //! Delivery for PostgreSQL tasks. Sends encoded changes to Kafka and confirms durable LSNs to the
 //! source.
+//!
+//! A position is durable once it is committed in the target, and persisted once the shard's next
+//! owner would resume from it. The two differ only with at_least_once, whose positions the
+//! coordinators store.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -57,8 +61,9 @@ pub(crate) struct PostgresWriter {
     /// The latest commit time that was reported for a transaction without output.
     complete_until_us: i64,
     server_end: Lsn,
-    /// Committed positions that may not be persisted yet, oldest first. The lease bounds the queue:
-    /// while it is valid, the coordinators receive a position every few seconds.
+    /// The serial and the LSN of each committed position that may not be persisted yet, oldest
+    /// first. The lease bounds the queue: while it is valid, the coordinators receive a position
+    /// every few seconds.
     unpersisted: VecDeque<(u64, Lsn)>,
     persisted: Lsn,
     schema_topic: Option<usize>,
@@ -153,6 +158,7 @@ impl PostgresWriter {
         });
         let headers = ProducerHeaders::Pairs(with_identity.as_ref().unwrap_or(headers));
         let value = (!record.tombstone).then_some(value);
+        // The tag encodes the partition and the topic, which `take_acknowledged` recovers from it.
         let tag = Some(partition as usize * self.topics.len() + topic);
         let record =
             ProducerRecord { partition, key, value, headers, tag, ..ProducerRecord::default() };
@@ -161,7 +167,7 @@ impl PostgresWriter {
 
     /// Advances the pending position to the end of a batch. Returns whether to commit it
     /// immediately.
-    fn accept(
+    fn advance_position(
         &mut self,
         batch: &EncodedBatch,
         writer: &mut TransactionWriter,
@@ -181,9 +187,11 @@ impl PostgresWriter {
             self.context.telemetry.status.mark_progress();
         }
 
+        // The batch ends at the same point of a source transaction, so the position stays.
         if !has_output && end.inside.is_some() && end.inside == inside_before {
             return Ok(false);
         }
+        // The batch has only WAL without changes for the task, which counts as a keepalive.
         if !has_output && end.inside.is_none() && inside_before.is_none() {
             self.context.telemetry.status.update(|report| {
                 report.counters.transactions += end.transactions;
@@ -202,24 +210,27 @@ impl PostgresWriter {
 
         self.pending.has_snapshot_rows |= batch.has_snapshot_rows;
         self.pending.has_changes |= records > 0 && !batch.has_snapshot_rows;
-        // Attribute the records to the first LSN; the WAL after it produced none.
-        let mut records = records;
-        for end in [end.taken, end.lsn] {
-            if end > self.progress.accepted().position().lsn {
-                self.progress.accept(StreamPosition::End(end), std::mem::take(&mut records))?;
+        // Attribute the records to the first position that advances. `end.taken` ends the last
+        // transaction with replicated changes, and the WAL from there to `end.lsn` produced none.
+        let mut unattributed = records;
+        for lsn in [end.taken, end.lsn] {
+            if lsn > self.progress.accepted().position().lsn {
+                self.progress
+                    .accept(StreamPosition::End(lsn), std::mem::take(&mut unattributed))?;
             }
         }
         if end.inside != inside_before
             && let Some(inside) = end.inside
         {
-            self.progress.accept(StreamPosition::Inside(inside), std::mem::take(&mut records))?;
+            self.progress
+                .accept(StreamPosition::Inside(inside), std::mem::take(&mut unattributed))?;
         }
 
         self.progress.accept_version(batch.last_version);
         if let Some(tables) = &batch.tables {
-            self.progress.accept_tables(Arc::clone(tables), records);
+            self.progress.accept_tables(Arc::clone(tables), unattributed);
         } else {
-            self.progress.accept_records(records);
+            self.progress.accept_records(unattributed);
         }
 
         if !self.progress.has_unsealed() {
@@ -241,6 +252,7 @@ impl PostgresWriter {
         let log_ends = self.context.state.log_ends();
         let mut log_ends = log_ends.lock();
         for (tag, offsets) in sink.queue().take_acknowledged() {
+            // `send` has set the tag to `partition * topics + topic`.
             let topic = &self.topics[tag % self.topics.len()];
             if let Ok(partition) = u32::try_from(tag / self.topics.len()) {
                 log_ends.acknowledge(topic, partition, offsets);
@@ -320,7 +332,7 @@ impl RouteWriter for PostgresWriter {
         if let Some(first_error) = &batch.first_rejection {
             self.pending.first_error.get_or_insert_with(|| first_error.clone());
         }
-        let mut commit_now = self.accept(&batch, writer)?;
+        let mut commit_now = self.advance_position(&batch, writer)?;
         if batch.end.is_awaited && writer.is_committed() {
             self.awaited_commit.notify_one();
         } else if batch.end.is_awaited {
@@ -379,6 +391,7 @@ impl RouteWriter for PostgresWriter {
         self.progress.sealed().map(Into::into)
     }
 
+    /// Changes no position, but waits for the offsets of the transaction's records and notes them.
     fn amend(&mut self, sink: &mut Sink) -> Result<bool, Fault> {
         sink.wait_for_delivery()?;
         self.take_acknowledged(sink);

@@ -1,5 +1,9 @@
 //! Resolves the tables of a [`TableSelection`], and keeps the shard's [`Publications`] in line with
 //! them.
+//!
+//! A plan is what a publication should contain. A gap is a period in which a publication omitted
+//! changes that the task needs. A mark records a publication's catalog rows, so that a later
+//! comparison reveals a gap. A deferred table is left out until it can be published.
 
 mod change;
 mod chunks;
@@ -330,31 +334,33 @@ impl SourceObjects {
             if plan.publish.update {
                 let unsafe_tables = self.unsafe_tables(sql, change.added()).await?;
 
+                // A table that is both dropped and added only gets another filter, and is not new.
                 // A child table that was published implicitly with its parent was never checked, so
                 // it counts as new.
                 let inherited = |table: &TableName| {
                     current.as_ref().is_some_and(|current| current.inherited.contains(table))
                 };
-                let new: Vec<_> = unsafe_tables
+                let new_unsafe: Vec<_> = unsafe_tables
                     .iter()
                     .filter(|(table, _)| inherited(table) || !change.dropped().contains(table))
                     .collect();
                 // A table must not leave the other publication unless it can join this one.
-                if let Some((_, fault)) = new
+                if let Some((_, fault)) = new_unsafe
                     .iter()
                     .find(|(table, _)| self.publications.publishes(table) && !inherited(table))
                 {
                     return Err(fault.clone());
                 }
 
-                to_defer.extend(deferrable(change.added(), new.iter().copied()));
-                if !new.is_empty() {
+                to_defer.extend(deferrable(change.added(), new_unsafe.iter().copied()));
+                if !new_unsafe.is_empty() {
                     let mut rest = plan.clone();
-                    rest.tables.retain(|table| !new.iter().any(|(name, _)| *name == table.name));
+                    rest.tables
+                        .retain(|table| !new_unsafe.iter().any(|(name, _)| *name == table.name));
                     change = PublicationChange::new(name, &rest, align(&rest)?);
                 }
                 let named =
-                    unsafe_tables.iter().filter(|refused| self.tables.names_explicitly(&refused.0));
+                    unsafe_tables.iter().filter(|(table, _)| self.tables.names_explicitly(table));
                 faults.extend(named.map(|(_, fault)| fault.clone()));
             }
 
@@ -386,6 +392,7 @@ impl SourceObjects {
         }
 
         let planned = self.publications.planned();
+        // A planned table has no OID if it does not exist.
         let absent = planned.filter(|table| table.named && table.oid == TableOid::INVALID);
         let log_lines = absent.map(|table| {
             format!("table {} was dropped; the task continues without it", table.name)

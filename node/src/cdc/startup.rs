@@ -140,10 +140,10 @@ impl RouteStartup for PostgresStartup<'_> {
     /// configured to.
     async fn verify_topics(
         &mut self,
-        known: Option<PgPosition>,
+        stored_position: Option<PgPosition>,
     ) -> Result<StartupFact<PgPosition>, Fault> {
         let pinned = self.target.pins.iter().map(|pin| &pin.name);
-        let topic_names = TopicNames::resume(self.task, known.as_ref(), pinned);
+        let topic_names = TopicNames::resume(self.task, stored_position.as_ref(), pinned);
         let (mut tables, upgraded) = self.source.resolve(topic_names).await?;
         let streamed = self.state.lock().reserve_streamed_topics(&mut tables)?;
         let routed = self.state.lock().routed_topics.clone();
@@ -158,7 +158,7 @@ impl RouteStartup for PostgresStartup<'_> {
             &mut tables,
             TopicDemand { streamed, routed, known: self.known_topics.clone() },
             compactable,
-            known.as_ref(),
+            stored_position.as_ref(),
             self.owner_check.clone(),
         )
         .await?;
@@ -177,7 +177,9 @@ impl RouteStartup for PostgresStartup<'_> {
         self.topic_limits =
             existing.map(|facts| (facts.name.clone(), limits_of(self.task, facts))).collect();
         self.known_topics = described.iter().filter_map(|(_, facts)| facts.clone()).collect();
-        if self.target.fit_batches(self.known_topics.iter().map(TopicFacts::max_batch_bytes)) {
+        let batch_limits = self.known_topics.iter().map(TopicFacts::max_batch_bytes);
+        let needs_new_producer = self.target.fit_batches(batch_limits);
+        if needs_new_producer {
             return Ok(StartupFact::ProducerLost);
         }
         self.tables = tables;
@@ -185,7 +187,7 @@ impl RouteStartup for PostgresStartup<'_> {
         self.log_lines.extend(accepted_changes(&self.target.pins, &described, policy(self.task)));
 
         // The claim pins the new topics, so it must also say which tables they are for.
-        let Some(mut position) = upgraded.or(known) else {
+        let Some(mut position) = upgraded.or(stored_position) else {
             return Ok(StartupFact::TopicsFetched(described));
         };
         if let Some(stored) = &mut position.tables {

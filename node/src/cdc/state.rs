@@ -128,10 +128,12 @@ impl CdcState {
         let mut state = self.lock();
         let repeated = match reason {
             RestartReason::StreamedTable { table, topic, fault } => {
-                (!state.note_unresolved(table, topic)).then_some(fault)
+                let may_help = state.note_unresolved(table, topic);
+                (!may_help).then_some(fault)
             }
             RestartReason::OutboxTopic { topic, fault } => {
-                (!state.routed_topics.insert(topic.clone())).then_some(fault)
+                let is_new_topic = state.routed_topics.insert(topic.clone());
+                (!is_new_topic).then_some(fault)
             }
             RestartReason::Tables(..) | RestartReason::JoinedTable => None,
             _ => return Ok(()),

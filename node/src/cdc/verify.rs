@@ -6,6 +6,8 @@
 //! 4. Wait until the task has delivered everything that the scans saw.
 //! 5. Read the topic up to its end, and compare.
 //!
+//! An obstacle prevents the comparison of a table. A [`Caveat`] only limits what its result proves.
+//!
 //! A repair compares in the same way. The comparison itself is in [`tidewire_cdc::checks::verify`].
 
 mod encode;
@@ -182,6 +184,7 @@ impl TableVerification<'_> {
             let windows = target.open(&names)?;
             self.note_child_tables(&mut group).await?;
             let tables = group.values_mut().filter(|tables| is_comparable(tables));
+            // `task verify` reports only the tallies, so it ignores the single differences.
             self.compare(target, &windows, tables, &mut |_, _| Ok(())).await?;
         }
 
@@ -200,8 +203,8 @@ impl TableVerification<'_> {
     fn select(&self) -> Result<TablesByTopic, Fault> {
         let tables = self.objects.tables();
         let requested = &self.request.tables;
-        let known: HashSet<_> = tables.names().map(ToString::to_string).collect();
-        if let Some(name) = requested.iter().find(|name| !known.contains(*name)) {
+        let task_tables: HashSet<_> = tables.names().map(ToString::to_string).collect();
+        if let Some(name) = requested.iter().find(|name| !task_tables.contains(*name)) {
             let object = format!("table {name}");
             return Err(Fault::new(FaultKind::Configuration, object, "was dropped or renamed")
                 .remedy(Remedy::run("list the task's tables", "tidewire task get <task>")));
@@ -242,11 +245,12 @@ impl TableVerification<'_> {
         let later = Remedy::run("check that the table is streaming", "tidewire task get <task>")
             .then("verify again");
         let topic = self.objects.tables().topic_of(rule);
-        let own = rule.out_name();
-        let has_namesake = in_topic.iter().filter(|name| **name == own).nth(1).is_some();
+        // `in_topic` includes this table, so a second match is another table with the same name.
+        let out_name = rule.out_name();
+        let has_namesake = in_topic.iter().filter(|name| **name == out_name).count() > 1;
         let is_exclusive = in_topic.len() == 1 && !self.has_other_task(topic);
 
-        let chosen = format_obstacle(&self.task.format, rule, is_exclusive)
+        let configured_obstacle = format_obstacle(&self.task.format, rule, is_exclusive)
             .map(|(why, remedy)| (why, remedy.into()))
             // The decoder would also filter out every row of the scan.
             .or_else(|| (!rule.operations.insert).then(|| Caveat::OperationsFiltered.explain()))
@@ -255,7 +259,7 @@ impl TableVerification<'_> {
                     .then(|| Caveat::SharedTopic.explain())
             });
         let is_pending = oid.is_some_and(|oid| self.order.pending_tables.contains(&oid.0));
-        let obstacle = match chosen {
+        let obstacle = match configured_obstacle {
             Some((why, remedy)) => Some((FaultKind::Configuration, why, remedy)),
             None if oid.is_none() => {
                 Some((FaultKind::SourceState, "the table is not published", later))

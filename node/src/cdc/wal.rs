@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidewire_cdc::replication::holder::SessionOwner;
 use tidewire_cdc::replication::topology::CopyTracker;
-use tidewire_cdc::values::facts::{SlotFacts, Topology, WalStatus};
+use tidewire_cdc::values::facts::{HostFacts, SlotFacts, Topology, WalStatus};
 use tidewire_cdc::values::remedy::recover_remedy;
 use tidewire_postgres::hosts::HostConnections;
 use tidewire_postgres::{SourceConnector, Sql, slot};
@@ -96,8 +96,10 @@ pub(crate) async fn drop_now(sql: &Sql, name: &str, owner: &SessionOwner) -> Res
     slot::drop(sql, name).await
 }
 
-/// Drops the stale copies of a managed slot, and removes them from `topology`. Returns a log line
-/// or an error for each.
+/// Drops the stale copies of a managed slot, and removes them from `topology`. A copy is a slot of
+/// the same name on another host. It is stale if the task's slot has superseded it and nothing
+/// maintains it, so that it only retains WAL. Returns a log line for each dropped copy, and an
+/// error for each failed attempt.
 pub(crate) async fn drop_stale_copies(
     hosts: &mut HostConnections,
     topology: &mut Topology,
@@ -108,30 +110,40 @@ pub(crate) async fn drop_stale_copies(
         return Vec::new();
     }
 
-    let mut lines = Vec::new();
+    let mut outcomes = Vec::new();
     let stale: Vec<_> = copies.stale(topology, spec.read_from).into_iter().cloned().collect();
     for host in stale {
-        let dropped = async { slot::drop_unchanged(&hosts.take(&host).await?.1, &host).await };
-        match dropped.await {
-            Ok(true) => {
-                let size = ByteSize(host.retained_bytes()).rounded();
-                let line = format!(
-                    "dropped a stale copy of the slot on {}, which retained {size} of WAL",
-                    host.address
-                );
-                tracing::info!("{line}");
-                lines.push(Ok(line));
+        match drop_copy(hosts, &host).await {
+            Ok(Some(line)) => {
+                outcomes.push(Ok(line));
                 if let Some(inspected) =
                     topology.others.iter_mut().find(|other| other.address == host.address)
                 {
                     inspected.slot = None;
                 }
             }
-            Ok(false) => {}
-            Err(fault) => lines.push(Err(fault)),
+            Ok(None) => {}
+            Err(fault) => outcomes.push(Err(fault)),
         }
     }
-    lines
+    outcomes
+}
+
+/// Drops the copy of the slot on `host`, and returns a line for the task log. Keeps the copy and
+/// returns `None` if its position or the server's role has changed since `host` was inspected.
+async fn drop_copy(hosts: &mut HostConnections, host: &HostFacts) -> Result<Option<String>, Fault> {
+    let (_, sql) = hosts.take(host).await?;
+    let was_dropped = slot::drop_unchanged(&sql, host).await?;
+    if !was_dropped {
+        return Ok(None);
+    }
+    let size = ByteSize(host.retained_bytes()).rounded();
+    let line = format!(
+        "dropped a stale copy of the slot on {}, which retained {size} of WAL",
+        host.address
+    );
+    tracing::info!("{line}");
+    Ok(Some(line))
 }
 
 /// Fails unless the shard owns `slot`. A shard owns only the slot that is named after its task ID.

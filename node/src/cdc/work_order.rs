@@ -86,6 +86,7 @@ pub(crate) async fn precheck(
 ) -> Result<(Vec<CheckItem>, ClusterIds), Fault> {
     let cluster = origin.cluster;
     let names = SourceNames::new(spec, shard);
+    // The spec under which the task has run, or `None` if it has no position yet.
     let running = positions_in.map(|_| previous.unwrap_or(spec));
 
     let (listed, listing_fault) = match list_tables(cluster, spec, shard, running).await {
@@ -172,7 +173,7 @@ pub(crate) async fn precheck(
     let has_new_rules = context.is_continued
         || context.is_stopped
         || previous.is_some_and(|previous| previous.objects != spec.objects);
-    if let Some(search) = search(origin, &target, &names.slot, has_new_rules) {
+    if let Some(search) = plan_position_search(origin, &target, &names.slot, has_new_rules) {
         search.add_to(&mut items).await;
     }
     Ok((items, ClusterIds { source: None, target: target_facts.cluster.id }))
@@ -192,12 +193,13 @@ fn assign_topics(
         return BTreeSet::new();
     };
 
-    let plain = tables.to_vec();
+    // A table whose topic changes in the assignment has got a suffix because of a collision.
+    let unsuffixed = tables.to_vec();
     TopicNames::default().assign(&spec.objects, database, &[], tables);
-    let suffixed = plain.iter().zip(&*tables).filter(|(before, after)| before != after);
+    let suffixed = unsuffixed.iter().zip(&*tables).filter(|(before, after)| before != after);
     let contested: BTreeSet<_> =
         suffixed.map(|(table, _)| topic_name::metric_name(&table.topic)).collect();
-    let undecided = plain.into_iter().filter(|table| {
+    let undecided = unsuffixed.into_iter().filter(|table| {
         contested.contains(&topic_name::metric_name(&table.topic))
             && matches!(ObjectRule::find(&running.objects, &table.name), Ok(Some(_)))
     });
@@ -312,7 +314,7 @@ pub(crate) fn parse_postgres(
 
 /// Returns the search of the positions topic, unless there can be nothing to find.
 /// `may_have_new_topics` applies to a task that has started.
-fn search<'a>(
+fn plan_position_search<'a>(
     origin: TaskOrigin<'a>,
     input: &TargetInput<'a>,
     slot: &str,

@@ -56,8 +56,13 @@ impl DrillObserver {
         response.await.map_err(|_| not_watching())?
     }
 
+    /// Ends the watch of `drill`, unless another drill has replaced it.
     pub(super) fn stop(&self, drill: &str) {
-        self.0.send_modify(|current| drop(current.take_if(|(id, _)| id == drill)));
+        self.0.send_modify(|current| {
+            if current.as_ref().is_some_and(|(id, _)| id == drill) {
+                *current = None;
+            }
+        });
     }
 }
 

@@ -76,7 +76,9 @@ struct WatchedShard {
     positions_from: i64,
     /// The parts of the last position that was read, if it is split.
     parts: PositionParts,
+    /// The position when the watch was opened.
     initial: ShardPosition,
+    /// The position when the fault was injected.
     begin: ShardPosition,
     chain: PositionChain,
     pauses: PauseTracker,
@@ -129,7 +131,10 @@ impl DrillWatch {
 
         let outputs = partitions(&slots);
         let (ends, _) = topics.stable_ends(&outputs)?;
-        let from = outputs.iter().zip(ends).map(|(at, end)| SourcePartition::new(at.0, at.1, end));
+        let from = outputs
+            .iter()
+            .zip(ends)
+            .map(|(&(topic, number), end)| SourcePartition::new(topic, number, end));
         let mut from: Vec<_> = from.collect();
         for (number, offset) in position_starts {
             from.push(SourcePartition::new(positions::TOPIC, number, offset));
@@ -147,7 +152,7 @@ impl DrillWatch {
     pub(super) fn poll(&mut self) -> Result<(), Fault> {
         let Some(fetched) = self.reader.next(POLL_TIMEOUT)? else { return Ok(()) };
         let now = monotonic_now();
-        fetched.records().try_for_each(|record| self.accept(&record, now))?;
+        fetched.records().try_for_each(|record| self.add_record(&record, now))?;
         if self.copied_records > COPIED_RECORDS_MAX {
             let reason =
                 format!("received more than {COPIED_RECORDS_MAX} records during the drill");
@@ -156,7 +161,7 @@ impl DrillWatch {
         Ok(())
     }
 
-    fn accept(&mut self, record: &SourceRecord<'_>, now: MonotonicTime) -> Result<(), Fault> {
+    fn add_record(&mut self, record: &SourceRecord<'_>, now: MonotonicTime) -> Result<(), Fault> {
         let slot = &mut self.slots[record.slot];
         match &mut slot.contents {
             Contents::Positions => {
@@ -181,13 +186,15 @@ impl DrillWatch {
     /// Marks the time of the fault. Returns `false` until the baseline is complete and every shard
     /// has a position that covers the records from before the reading started.
     pub(super) fn begin(&mut self, reported: &pb::ReportedPositions) -> Result<bool, Fault> {
-        self.adopt(reported)?;
+        self.adopt_positions(reported)?;
         let now = monotonic_now();
-        let since = now - BASELINE_INTERVAL;
+        let baseline_start = now - BASELINE_INTERVAL;
+        let is_baseline_complete = baseline_start >= self.started.monotonic;
         let are_current = self.shards.iter().all(|shard| {
-            shard.chain.last.written_at >= self.started.wall || shard.pauses.is_quiet_since(since)
+            shard.chain.last.written_at >= self.started.wall
+                || shard.pauses.is_quiet_since(baseline_start)
         });
-        if since < self.started.monotonic || !are_current {
+        if !is_baseline_complete || !are_current {
             return Ok(false);
         }
         for shard in &mut self.shards {
@@ -202,7 +209,7 @@ impl DrillWatch {
         &mut self,
         reported: &pb::ReportedPositions,
     ) -> Result<Vec<pb::ShardFindings>, Fault> {
-        self.adopt(reported)?;
+        self.adopt_positions(reported)?;
         // Read to the end before taking the pauses, so that a pause that an open transaction is
         // causing has ended.
         self.read_to_end()?;
@@ -242,7 +249,7 @@ impl DrillWatch {
 
     /// Takes the reported positions of `at_least_once` shards. Each position starts a new
     /// `PositionChain`, because a takeover may move such a shard's position back.
-    fn adopt(&mut self, reported: &pb::ReportedPositions) -> Result<(), Fault> {
+    fn adopt_positions(&mut self, reported: &pb::ReportedPositions) -> Result<(), Fault> {
         for shard in &mut self.shards {
             if let Some(record) = reported.records.get(&shard.number) {
                 shard.chain =
@@ -344,7 +351,8 @@ impl WatchedShard {
             let offset = |at: &ShardPosition| at.source.offset(&partition).unwrap_or_default();
             let offsets = offset(&self.begin)..offset(end);
             if !offsets.is_empty() || !target.is_empty() {
-                from.push(SourcePartition::new(&partition.0, partition.1, offset(&self.initial)));
+                let (topic, number) = &partition;
+                from.push(SourcePartition::new(topic, *number, offset(&self.initial)));
                 copied.push(WatchedCopy { target, offsets, ..WatchedCopy::default() });
             }
         }
@@ -354,6 +362,8 @@ impl WatchedShard {
             source.push(fingerprint_of(&record));
             required.start += usize::from(record.offset < offsets.start);
             required.end += usize::from(record.offset < offsets.end);
+            // Continue after the required records until each record of the target can have its
+            // counterpart in the source.
             record.offset < offsets.end || source.len() < required.start + target.len()
         })?;
         if finished.len() < from.len() {

@@ -12,19 +12,19 @@ use tidewire_shared::{Fault, FaultKind, Problem, Remedy, TablePositions};
 /// The whole position enters the Raft log with every checkpoint.
 const MAX_INLINE_BYTES: usize = 64 << 10;
 
-/// Adds as much of `tables` to a position record as fits. The entries with a warning come first,
-/// and then those with hidden columns. So do the restricted tables that a listing of the source
-/// cannot restore: first those that wait, and then the others that are restricted under another
-/// name than their own.
-///
-/// Returns the number of tables whose restricting names or hidden columns did not fit.
+/// Adds as much of `tables` to a position record as fits. Returns the number of tables whose
+/// restricting names or hidden columns did not fit.
 pub(crate) fn store_inline(tables: &TablePositions, stored: &mut pb::TablePositions) -> usize {
     let mut entries = Vec::from_iter(tables.catalog.iter());
+    // `false` sorts first, so the entries with a warning come first, and then those with hidden
+    // columns.
     entries.sort_by_key(|(_, entry)| (entry.drift.is_empty(), entry.hidden.is_empty()));
     stored.catalog =
         within_limit(entries.iter().map(|(oid, entry)| pb::CatalogRecord::new(**oid, entry)));
 
     let mut restricted = Vec::from_iter(tables.restricted.iter());
+    // Prefer the tables that a listing of the source cannot restore: first those that wait, and
+    // then the others that are restricted under another name than their own.
     restricted.sort_by_key(|(_, table)| {
         (!table.is_waiting, table.restricted_as.iter().all(|name| *name == table.name))
     });
@@ -56,14 +56,18 @@ pub(crate) fn unstored_restrictions_problem(tables: usize) -> Option<Problem> {
     Some(Problem::new(ProblemKind::Warning, fault))
 }
 
+/// Returns the first `records` that together fit into [`MAX_INLINE_BYTES`].
 fn within_limit<T: Message>(records: impl Iterator<Item = T>) -> Vec<T> {
+    let mut fitting = Vec::new();
     let mut bytes = 0;
-    records
-        .take_while(|record| {
-            bytes += record.encoded_len();
-            bytes <= MAX_INLINE_BYTES
-        })
-        .collect()
+    for record in records {
+        bytes += record.encoded_len();
+        if bytes > MAX_INLINE_BYTES {
+            break;
+        }
+        fitting.push(record);
+    }
+    fitting
 }
 
 #[cfg(test)]

@@ -185,11 +185,14 @@ impl TransactionWriter {
         loop {
             let Some(open) = &self.open else { return Ok(true) };
             let outstanding = u64::from(self.sink.outstanding()).min(open.records);
-            let in_flight_bytes = open.bytes / open.records.max(1) * outstanding;
+            let average_record_bytes = open.bytes / open.records.max(1);
+            let in_flight_bytes = average_record_bytes * outstanding;
             let remaining = MAX_COMMIT_INTERVAL.saturating_sub(open.since.elapsed());
-            if remaining.is_zero() || self.size_limit.get().can_extend(open.bytes, in_flight_bytes)
-            {
-                return Ok(!remaining.is_zero());
+            if remaining.is_zero() {
+                return Ok(false);
+            }
+            if self.size_limit.get().can_extend(open.bytes, in_flight_bytes) {
+                return Ok(true);
             }
             // The pipeline is stopping, so do not commit a partial source transaction.
             if self.kill.is_tripped() {
@@ -202,7 +205,7 @@ impl TransactionWriter {
 
     /// Enqueues a record, blocking while the producer's queue is full or over its share of memory.
     pub(crate) fn send(&mut self, outgoing: &OutgoingRecord<'_>) -> Result<(), Fault> {
-        self.count(1, outgoing.record.size() as u64)?;
+        self.add_to_transaction(1, outgoing.record.size() as u64)?;
         let mut stalled = Duration::ZERO;
         while self.is_over_budget() || self.sink.send(outgoing)? == SendOutcome::Full {
             stalled = self.wait_for_capacity(stalled)?;
@@ -217,7 +220,7 @@ impl TransactionWriter {
         batch: WholeBatch,
         bytes: u64,
     ) -> Result<(), Fault> {
-        self.count(batch.records.count().into(), bytes)?;
+        self.add_to_transaction(batch.records.count().into(), bytes)?;
         let mut stalled = Duration::ZERO;
         while self.is_over_budget() {
             stalled = self.wait_for_capacity(stalled)?;
@@ -225,13 +228,16 @@ impl TransactionWriter {
         self.sink.send_batch(topic, batch)
     }
 
-    fn count(&mut self, records: u64, bytes: u64) -> Result<(), Fault> {
+    /// Counts output in the open transaction, and begins one if necessary.
+    fn add_to_transaction(&mut self, records: u64, bytes: u64) -> Result<(), Fault> {
         let open = self.ensure_open()?;
         open.bytes += bytes;
         open.records += records;
         Ok(())
     }
 
+    /// Reports the size of the producer's queue to the node's memory budget. Returns whether the
+    /// queue has used up its share.
     fn is_over_budget(&mut self) -> bool {
         self.memory.resize(self.sink.queue().bytes());
         self.memory.is_full()
@@ -254,6 +260,8 @@ impl TransactionWriter {
         Ok(if self.sink.wait_for_capacity(step)? { Duration::ZERO } else { stalled + step })
     }
 
+    /// Seals the position of `route_writer`, and commits it with the records sent so far. Returns
+    /// the location of the position record.
     fn commit(
         &mut self,
         route_writer: &mut impl RouteWriter,
@@ -410,7 +418,7 @@ impl<C: RouteWriter> DeliveryLoop<C> {
         Ok(())
     }
 
-    /// Commits the open transaction with its position. The batch writer then updates the metrics
+    /// Commits the open transaction with its position. The route writer then updates the metrics
     /// and notifies the source.
     fn commit(&mut self) -> Result<(), Fault> {
         if self.writer.is_committed() {

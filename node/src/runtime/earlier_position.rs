@@ -1,5 +1,8 @@
 //! Searches the target's positions topic for a task's predecessors, and for other writers of its
 //! topics.
+//!
+//! A position is orphaned if its task was not deleted, and the record is from another cluster or
+//! predates a restore of this one.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -77,6 +80,8 @@ impl<P: StoredPosition, S: Successor<Position = P>> PositionSearch<'_, S> {
         Ok(())
     }
 
+    /// Decodes a scanned record if it is a position of a predecessor, an earlier task that
+    /// `successor` follows.
     fn predecessor(&self, record: &ScannedPosition) -> Result<Option<EarlierPosition<P>>, Fault> {
         let Some(task) = &self.successor else { return Ok(None) };
         Ok(decode(self.origin, record)?.filter(|earlier| task.follows(earlier)))
@@ -91,9 +96,10 @@ impl<P: StoredPosition, S: Successor<Position = P>> PositionSearch<'_, S> {
     /// delay a precheck.
     async fn committed_predecessors(
         &self,
-        PositionsScan { positions, mut records }: PositionsScan,
+        uncommitted: PositionsScan,
         deadline: Instant,
     ) -> Result<Vec<EarlierPosition<P>>, Fault> {
+        let PositionsScan { positions, mut records } = uncommitted;
         let mut with_orphans = BTreeSet::new();
         for record in &records {
             if self.predecessor(record)?.is_some_and(|earlier| earlier.orphaned) {

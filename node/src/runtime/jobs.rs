@@ -114,12 +114,12 @@ impl JobState {
         let since = before.as_ref().map_or(now, |before| before.since);
         let failure = Failure { since, is_lasting: now - since >= TIMING.failing_job, faults };
         let logged: Vec<_> = before.iter().flat_map(Failure::notable).collect();
-        let new = failure.notable().filter(|fault| {
+        let unlogged = failure.notable().filter(|fault| {
             logged.iter().all(|old| old.kind != fault.kind || old.object != fault.object)
         });
-        let new = new.cloned().collect();
+        let unlogged = unlogged.cloned().collect();
         self.failure = Some(failure);
-        new
+        unlogged
     }
 
     fn has_logged_failure(&self) -> bool {
@@ -176,6 +176,8 @@ pub(crate) struct JobReporter {
 }
 
 impl JobReporter {
+    /// Applies `action` to the job's state. Returns `None` if a newer reporter has replaced this
+    /// one.
     fn with_state<T>(&self, action: impl FnOnce(&mut JobState) -> T) -> Option<T> {
         let mut jobs = self.outcomes.lock();
         jobs.get_mut(self.job.cause).filter(|state| state.reporter == self.number).map(action)
@@ -200,7 +202,7 @@ impl JobReporter {
         }
     }
 
-    /// Runs a round that blocks, and returns its errors.
+    /// Runs a round that blocks. `round` returns its errors.
     pub(crate) fn run_blocking<F: IntoIterator<Item = Fault>>(&self, round: impl FnOnce() -> F) {
         self.begin_round();
         while fault_point::is_set(self.job.cause, HANG) {

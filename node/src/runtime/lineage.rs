@@ -55,6 +55,7 @@ impl LineageChecker {
         let ShardRank { number, count } = assignment.rank;
         let first = shard.index - number;
         let retired = assignment.predecessors.iter();
+        // A generation is the range of shard indexes that the task had between two reshardings.
         let ranges = retired
             .clone()
             .filter_map(|shards| Some(shards.first()?.shard.index..shards.last()?.shard.index + 1));
@@ -73,22 +74,24 @@ impl LineageChecker {
             acknowledged: &assignment.acknowledged,
         };
 
-        if !check
-            .check_own_record(target.latest_record().map(|record| from_wire(record.lineage)))?
-        {
+        let recorded_lineage = target.latest_record().map(|record| from_wire(record.lineage));
+        let needs_prior_records = check.check_own_record(recorded_lineage)?;
+        if !needs_prior_records {
             return Ok(());
         }
         let key = (assignment.spec.target().brokers.clone(), lineage.restored_at_ms);
-        check.check_prior_records(&self.scan(key, cluster, positions.clone()).await?)
+        check.check_prior_records(&self.prior_records(key, cluster, positions.clone()).await?)
     }
 
-    async fn scan(
+    /// Returns the cluster's position records that were not written under the restore in `key`.
+    /// Scans the positions topic unless a recent scan can be reused.
+    async fn prior_records(
         &self,
         key: ScanKey,
         cluster: &ClusterId,
         positions: PositionsTopic,
     ) -> Result<Arc<[PriorRecord]>, Fault> {
-        let restored_at_ms = key.1;
+        let (_, restored_at_ms) = key;
         let latest = Arc::clone(self.scans.lock().await.entry(key).or_default());
         let mut latest = latest.lock().await;
         if let Some(scan) =

@@ -1,4 +1,6 @@
 //! Monitors the target topics and stops the pipeline if they no longer match what startup verified.
+//!
+//! A pin is the ID and the partition count of a topic, as the shard's position records them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -101,7 +103,7 @@ impl BlockingPart for TargetMonitor {
             Err(fault) => PipelineExit::if_permanent(fault).map(Some).inspect_err(|fault| {
                 self.telemetry.set_obstacle(ObstacleSide::Target, Some(fault.clone()))
             }),
-            // Restart to pin the topic's new state.
+            // A topic has changed in a way that the policy accepts. Restart to pin its new state.
             Ok(true) if !is_copy => restart,
             Ok(_) => {
                 self.telemetry.set_obstacle(ObstacleSide::Target, None);
@@ -113,6 +115,8 @@ impl BlockingPart for TargetMonitor {
 }
 
 impl TargetMonitor {
+    /// Runs those polls of the target partitions that are due. Each reports its errors under its
+    /// own job.
     fn poll_offsets(&mut self) {
         let mut partitions = Vec::new();
         for pin in &self.pins {
@@ -132,6 +136,8 @@ impl TargetMonitor {
         }
     }
 
+    /// Records the end offsets in `log_ends`, and raises a signal for each topic to which another
+    /// producer has written.
     fn poll_ends(&self, partitions: &[(&str, u32)], log_ends: &SharedLogEnds) -> Result<(), Fault> {
         let latest = OffsetSpec::Latest(IsolationLevel::Uncommitted);
         let ends = self.identity.topics().all_offsets(partitions, latest)?;

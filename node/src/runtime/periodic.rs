@@ -57,7 +57,8 @@ impl Pipeline {
         jobs: &JobOutcomes,
         part: P,
     ) {
-        let rounds = Rounds { part, reporter: jobs.register(P::JOB), is_due: P::STARTS_AT_ONCE };
+        let rounds =
+            Rounds { part, reporter: jobs.register(P::JOB), skips_pause: P::STARTS_AT_ONCE };
         self.spawn_repeating(P::JOB.cause, arbiter, rounds);
     }
 
@@ -80,12 +81,15 @@ impl Pipeline {
 struct Rounds<P> {
     part: P,
     reporter: JobReporter,
-    is_due: bool,
+    /// Whether the next round begins at once, which only the first one can.
+    skips_pause: bool,
 }
 
 impl<P: PeriodicPart> RepeatingPart for Rounds<P> {
     async fn step(&mut self) -> PartResult {
-        if !std::mem::take(&mut self.is_due) {
+        if self.skips_pause {
+            self.skips_pause = false;
+        } else {
             self.part.pause().await;
         }
         Ok(self.reporter.run(self.part.round()).await.flatten())

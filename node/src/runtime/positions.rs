@@ -93,6 +93,7 @@ pub(crate) fn report<P: StoredPosition>(
     node: &NodeName,
     telemetry: &ShardTelemetry,
 ) -> PositionHint {
+    // The position is in no topic, so only the serial of the hint has a meaning.
     let hint =
         PositionHint { topic_id: TopicId::UNKNOWN, partition: 0, offset: 0, serial: entry.serial };
     let record = standalone_record(entry, task, node, telemetry.status.as_of());

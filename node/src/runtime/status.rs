@@ -174,6 +174,8 @@ impl StatusRecorder {
         self.state().report.epoch
     }
 
+    /// Completes the stored report with what depends on the time or on several parts: the obstacle,
+    /// the problems of jobs, the delay, and whether the shard is caught up.
     fn report_at(&self, state: &mut State, now: MonotonicTime) -> ShardReport {
         state.advance_rate();
         let mut report = state.report.clone();
@@ -186,6 +188,7 @@ impl StatusRecorder {
         }
         report.caught_up &= state.source_responsive && !state.obstacles.is_stalled(now);
         report.delay_ms = if report.caught_up { 0 } else { whole_millis(state.delay(now)) };
+        // A copy with undelivered offsets is at least as late as its longest-waiting partition.
         if report.partitions.iter().any(|partition| partition.source > partition.durable) {
             let waited = state.waiting_since.map_or(Duration::ZERO, |since| now.since(since));
             report.delay_ms = report.delay_ms.max(whole_millis(waited));
@@ -198,6 +201,8 @@ impl StatusRecorder {
         report.caught_up =
             report.caught_up && state.tables.all().iter().all(|table| table.snapshot.is_none());
         report.caught_up &= !state.has_unread_partitions;
+        // The delay of a blocked partition counts from the time up to which it is complete, or else
+        // from the first report that shows it.
         if report.topic_problems.iter().any(|problem| problem.blocked) {
             let as_of = *state.blocked_as_of.get_or_insert(now);
             report.delay_ms = report.delay_ms.max(whole_millis(now.since(as_of)));
@@ -380,9 +385,10 @@ impl State {
     fn delay(&self, now: MonotonicTime) -> Duration {
         let started = self.streaming_since.unwrap_or(self.owned_since);
         let grace_elapsed = now.since(started) > STARTUP_GRACE;
-        let own = self.own_as_of();
-        let before = if grace_elapsed || own.is_some() { self.resumed_as_of } else { None };
-        now.since(own.max(before).unwrap_or(started))
+        let own_as_of = self.own_as_of();
+        let counts_resume_position = grace_elapsed || own_as_of.is_some();
+        let resumed_as_of = if counts_resume_position { self.resumed_as_of } else { None };
+        now.since(own_as_of.max(resumed_as_of).unwrap_or(started))
     }
 
     /// Returns the source time that this owner has reached, ignoring the resume position.

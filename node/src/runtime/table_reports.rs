@@ -103,7 +103,8 @@ impl TableReports {
         self.activity.get(&table).copied().unwrap_or_default()
     }
 
-    /// Returns what a reader lacks who has the `known` version, if any.
+    /// Returns the reports that have changed since the reader's `known` version. Returns all
+    /// reports if the reader has no version, or if the list of tables has changed since then.
     pub(crate) fn changes_since(&self, known: Option<ReportVersion>) -> TableChanges {
         let version = ReportVersion::next();
         let Some(known) = known.filter(|known| *known > self.listed_at) else {

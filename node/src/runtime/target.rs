@@ -1,6 +1,9 @@
 //! The startup steps on the Kafka target, common to all task kinds: initialising the producer,
 //! reading the position and committing the claim. Kafka calls block, so they run on Tokio's
 //! blocking pool.
+//!
+//! The claim is the position that a new owner commits before it writes any other record. A pin is
+//! the ID and the partition count of a target topic, as a position records them.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -199,6 +202,7 @@ impl TargetSide {
             log_ends.restore(&record.topics);
         }
         let pins = read.record.iter().flat_map(|record| &record.topics);
+        // A time of 0 means that the first offsets of the topic are unknown.
         self.provenance.topics =
             pins.filter(|pin| pin.first_offsets_at_ms > 0).map(written_topic).collect();
         self.as_of = read.record.as_ref().and_then(as_of);
@@ -214,7 +218,7 @@ impl TargetSide {
         self.details = DetailLog::new(tables, details, read.end);
         self.positions = Some(positions);
         self.read = Some(read);
-        self.pin(latest.as_ref());
+        self.set_pins(latest.as_ref());
         Ok(latest)
     }
 
@@ -232,11 +236,11 @@ impl TargetSide {
         let record = decode_record(record, &self.key)?;
         self.as_of = record.as_ref().and_then(as_of);
         let stored = record.map(|record| entry(record, &self.key)).transpose()?;
-        self.pin(stored.as_ref());
+        self.set_pins(stored.as_ref());
         Ok(stored)
     }
 
-    fn pin<P>(&mut self, latest: Option<&PositionEntry<P>>) {
+    fn set_pins<P>(&mut self, latest: Option<&PositionEntry<P>>) {
         self.pins = latest.map(|entry| entry.topics.clone()).unwrap_or_default();
     }
 
@@ -258,18 +262,20 @@ impl TargetSide {
         Ok(observed.verdict())
     }
 
+    /// Writes a position in a transaction of its own. An error of the commit is in the report.
     async fn commit_position<P: StoredPosition>(
         &mut self,
-        claim: PositionEntry<P>,
+        position: PositionEntry<P>,
     ) -> Result<EndReport, Fault> {
         let mut producer = self.producer.take().ok_or_else(step_out_of_order)?;
-        let mut writer = self.writer(&mut *producer)?;
+        let mut writer = self.position_writer(&mut *producer)?;
         let as_of = self.as_of;
         let (producer, end, details) = blocking(move || {
             producer.begin()?;
-            writer.send(&mut *producer, &(&claim).into(), as_of)?;
+            writer.send(&mut *producer, &(&position).into(), as_of)?;
             let end = producer.commit(REQUEST_TIMEOUT);
-            writer.committed_hint(&*producer, claim.serial);
+            // The hint is not needed, but the call also records the offset in `writer.details`.
+            writer.committed_hint(&*producer, position.serial);
             Ok((producer, end, writer.details))
         })
         .await?;
@@ -331,6 +337,7 @@ impl TargetSide {
             Delivery::AtLeastOnce => {
                 let serial = rewound.serial;
                 let record = standalone_record(&rewound, &self.task, &self.node, None).bytes;
+                // Only a PostgreSQL task has an LSN, which its caller fills in.
                 Ok(Some(Rewound { shard: shard.index, serial, record, lsn: 0 }))
             }
         }
@@ -357,7 +364,10 @@ impl TargetSide {
         if committed { Ok(()) } else { Err(fault) }
     }
 
-    fn writer(&self, producer: &mut dyn TransactionalClient) -> Result<PositionWriter, Fault> {
+    fn position_writer(
+        &self,
+        producer: &mut dyn TransactionalClient,
+    ) -> Result<PositionWriter, Fault> {
         let read = self.read.as_ref().ok_or_else(step_out_of_order)?;
         Ok(PositionWriter {
             topic: producer.topic(positions::TOPIC),
@@ -462,7 +472,7 @@ impl TargetSide {
     ) -> Result<Box<FencedSink>, Fault> {
         self.report_claim(serial, telemetry);
         let mut producer = self.producer.take().ok_or_else(step_out_of_order)?;
-        let positions = self.writer(&mut *producer)?;
+        let positions = self.position_writer(&mut *producer)?;
         let topics = topics
             .iter()
             .map(|topic| producer.register_topic(&topic.name, topic.compression))

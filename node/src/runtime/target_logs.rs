@@ -118,13 +118,15 @@ impl<'a> LogPoll<'a> {
         Ok(logs.collect())
     }
 
+    /// Reports a problem for each partition whose last stable offset an open transaction has held
+    /// back for `TIMING.open_transaction`.
     fn report_transactions(&self, logs: &mut [PolledLog<'_>]) {
         let settings = self.target.settings();
         let now = monotonic_now();
         let mut problems = Vec::new();
         for log in logs {
-            let held = log.watch.observe_stable(log.stable, log.end, now);
-            if held >= Some(TIMING.open_transaction) && problems.len() < MAX_TRANSACTIONS {
+            let held_for = log.watch.observe_stable(log.stable, log.end, now);
+            if held_for >= Some(TIMING.open_transaction) && problems.len() < MAX_TRANSACTIONS {
                 let transaction = BlockingTransaction {
                     brokers: settings.brokers(),
                     topic: log.topic,
@@ -139,6 +141,9 @@ impl<'a> LogPoll<'a> {
         self.telemetry.set_problems("target_transaction", problems);
     }
 
+    /// Raises a signal for each topic that has lost records which its retention should have kept.
+    /// For the next poll, looks up the first offset of each due partition that the retention still
+    /// guarantees.
     fn find_deletions(&self, logs: &mut [PolledLog<'_>]) -> Result<(), Fault> {
         let now = ClockReading::now();
         let due = logs.iter_mut().filter(|log| log.watch.needs_renewal(log.start, now.monotonic));
@@ -161,9 +166,12 @@ impl<'a> LogPoll<'a> {
         for log in due {
             let retention = retentions[log.topic];
             let first_offset = match first_young.get(&(log.topic, log.partition)) {
+                // Without a record that is young enough, the retention guarantees only later ones.
                 Some(Ok(offset)) => offset.unwrap_or(log.end),
+                // The retention reaches back beyond the Unix epoch, so it covers every record.
                 None if RetainedRecords::max_age(retention).is_some() => log.start,
-                // Brokers before 0.10.1 cannot look up a time.
+                // No record is guaranteed: the retention is too short to rely on, or the lookup has
+                // failed. Brokers before 0.10.1 cannot look up a time.
                 Some(Err(_)) | None => i64::MAX,
             };
             let retained = RetainedRecords { first_offset, retention };

@@ -1,4 +1,6 @@
 //! Runs verifications on their own threads, for as long as the leader keeps polling them.
+//!
+//! A paced verification alternates between a short period of work, called a slice, and a sleep.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -188,6 +190,9 @@ impl VerificationState {
         lock(&self.0).is_paused = is_paused;
     }
 
+    /// Sleeps in proportion to the work of the current slice, and then for as long as the
+    /// verification is paused. Does nothing if the verification is not paced, or the slice has only
+    /// just begun.
     fn end_slice(&self) -> Result<(), Fault> {
         let worked = lock(&self.0).slice_start.map(|start| start.elapsed());
         let Some(worked) = worked.filter(|worked| *worked >= MIN_SLICE) else { return Ok(()) };

@@ -108,9 +108,9 @@ fn refusal(topic: &str, owner: &WritingShard) -> Fault {
 /// Returns the shard that a position record describes, or `None` for the other records of the
 /// positions topic.
 fn writer(scanned: &ScannedPosition) -> Result<Option<WritingShard>, Fault> {
-    let former = scanned.key.strip_prefix(FORMER_PREFIX).and_then(parse_key);
-    let is_deleted = scanned.deleted || former.is_some();
-    let Some((cluster, shard)) = former.or_else(|| parse_key(&scanned.key)) else {
+    let former_writer = scanned.key.strip_prefix(FORMER_PREFIX).and_then(parse_key);
+    let is_deleted = scanned.deleted || former_writer.is_some();
+    let Some((cluster, shard)) = former_writer.or_else(|| parse_key(&scanned.key)) else {
         return Ok(None);
     };
 

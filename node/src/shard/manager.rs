@@ -111,6 +111,7 @@ impl ShardManager {
     fn take_target_logs(&mut self, shard: &ShardId, epoch: Epoch) -> Option<TargetLogs> {
         let index = self.stopped.iter().position(|stopped| stopped.shard == *shard)?;
         let stopped = self.stopped.remove(index)?;
+        // Each assignment has a new epoch, so a gap means that the shard had another owner.
         (stopped.epoch.next() == epoch).then_some(stopped.target_logs)
     }
 

@@ -271,7 +271,7 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
             StartupStep::ConfirmOwnership => {
                 self.lease = self.context.lease.fresh_handle();
                 self.route.target().is_confirmed = false;
-                let ownership = self.confirm().await;
+                let ownership = self.confirm_ownership().await;
                 if ownership == OwnershipCheck::Unreachable && self.route.target().reuse_producer()
                 {
                     telemetry.log.info("the coordinators are unavailable; reusing the producer");
@@ -307,7 +307,9 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
         self.assignment.spec.delivery() == Delivery::AtLeastOnce
     }
 
-    async fn confirm(&self) -> OwnershipCheck {
+    /// Asks the leader whether this assignment is current. Pauses before it returns `Unreachable`,
+    /// so that the startup sequence does not repeat the request at once.
+    async fn confirm_ownership(&self) -> OwnershipCheck {
         match self.superseding_epoch(Epoch(0)).await {
             // The lease expired during the request, so the confirmation cannot be relied on.
             Ok(None) if self.is_leased() && !self.lease.is_valid() => {
@@ -324,7 +326,8 @@ impl<E: RouteStartup> StartupDriver<'_, E> {
         }
     }
 
-    /// Returns the shard's current epoch if this assignment has been superseded.
+    /// Returns the shard's current epoch if this assignment has been superseded. `seen_epoch` is a
+    /// higher epoch that was found in the target, or 0 if there is none.
     async fn superseding_epoch(&self, seen_epoch: Epoch) -> Result<Option<Epoch>, Fault> {
         let request = ownership_request(self.assignment, self.context);
         let response = self

@@ -121,7 +121,8 @@ impl ShardSupervisor {
         let mut repeats = RepeatLimiter::default();
         let mut path = PathChoice::first(&self.assignment.spec);
         loop {
-            let outcome = self.attempt(&path, std::mem::replace(&mut is_retry, true)).await;
+            let outcome = self.attempt(&path, is_retry).await;
+            is_retry = true;
             if matches!(outcome, AttemptOutcome::Failed { .. })
                 && let Some(reason) = path.fall_back(&self.assignment.spec)
             {
@@ -142,18 +143,22 @@ impl ShardSupervisor {
                     self.context.board.remove(shard, self.assignment.epoch);
                     return;
                 }
-                AttemptOutcome::Failed { fault, .. }
-                    if fault.retry_class() == RetryClass::Permanent
-                        && self.state.copy.confine(&fault, &self.telemetry) =>
-                {
-                    backoff.reset()
-                }
                 AttemptOutcome::Failed { fault, made_progress } => {
+                    // A copy can restart at once without the topic or partition that a permanent
+                    // error names.
+                    if fault.retry_class() == RetryClass::Permanent {
+                        let is_confined = self.state.copy.confine(&fault, &self.telemetry);
+                        if is_confined {
+                            backoff.reset();
+                            continue;
+                        }
+                    }
                     if made_progress {
                         backoff.reset();
                         repeats = RepeatLimiter::default();
                     }
-                    if !self.wait_for_retry(fault, &mut backoff, &mut repeats).await {
+                    let may_retry = self.wait_for_retry(fault, &mut backoff, &mut repeats).await;
+                    if !may_retry {
                         return;
                     }
                 }
@@ -194,6 +199,7 @@ impl ShardSupervisor {
 
         self.telemetry.status.set_retrying(fault);
         self.telemetry.status.update(|report| {
+            // The window has monotonic times, and the report needs wall-clock times.
             report.retry = Some(window.shifted(wall_now().as_millis() - now.as_millis()));
             report.restarts += 1;
         });

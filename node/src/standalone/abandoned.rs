@@ -38,7 +38,7 @@ pub async fn abandoned_slots(
 ) -> Result<Vec<AbandonedSlot>, Fault> {
     let sources: Vec<_> =
         specs.iter().filter_map(|spec| Some(&spec.as_postgres()?.source)).collect();
-    let mut writers = writers(specs).await?;
+    let mut writers = read_writers(specs).await?;
     writers.retain(|writer| {
         let slot = Managed::Existing(writer.shard.slot_name());
         !writer.is_deleted
@@ -51,7 +51,11 @@ pub async fn abandoned_slots(
 
     let mut hosts = BTreeSet::new();
     let mut servers: Vec<(ServerFacts, SourceConnector, Sql)> = Vec::new();
-    for source in sources.iter().filter(|source| hosts.insert(&source.hosts)) {
+    for source in &sources {
+        let has_new_hosts = hosts.insert(&source.hosts);
+        if !has_new_hosts {
+            continue;
+        }
         let source = SourceConnector::new(source, APPLICATION_NAME)?;
         let sql = Box::pin(source.connect()).await?;
         servers.push((server::facts(&sql).await?, source, sql));
@@ -84,7 +88,9 @@ pub async fn abandoned_slots(
     Ok(found)
 }
 
-async fn writers(specs: &[TaskSpec]) -> Result<Vec<WritingShard>, Fault> {
+/// Returns the shards that have position records in the targets of the exactly_once `specs`. Reads
+/// each list of brokers once.
+async fn read_writers(specs: &[TaskSpec]) -> Result<Vec<WritingShard>, Fault> {
     let mut writers = Vec::new();
     let mut brokers = BTreeSet::new();
     for spec in specs.iter().filter(|spec| spec.delivery() == Delivery::ExactlyOnce) {

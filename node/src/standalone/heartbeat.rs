@@ -75,24 +75,30 @@ impl ProcessHeartbeat {
     }
 }
 
+/// Writes the record, or a tombstone if `value` is `None`. Returns `false` if the target has no
+/// positions topic yet. `section` keeps the clients between calls. It is empty after an error, so
+/// that the next call reads the credentials again.
+fn write_record(
+    target: &KafkaTarget,
+    section: &mut Option<PositionsSection>,
+    key: &str,
+    value: Option<PositionRecord>,
+) -> Result<bool, Fault> {
+    if section.is_none() {
+        *section = open(target)?;
+    }
+    let Some(mut opened) = section.take() else { return Ok(false) };
+    opened.write(iter::once((key.to_owned(), value)))?;
+    *section = Some(opened);
+    Ok(true)
+}
+
 fn write_until_stopped(target: &KafkaTarget, key: &str, stopped: &Receiver<()>) {
     let mut section = None;
-    let mut write = |value: Option<PositionRecord>| {
-        // After an error, the credentials are read again.
-        let Some(mut opened) =
-            section.take().map_or_else(|| open(target), |section| Ok(Some(section)))?
-        else {
-            return Ok(false);
-        };
-        opened.write(iter::once((key.to_owned(), value)))?;
-        section = Some(opened);
-        Ok::<_, Fault>(true)
-    };
-
     let started = Instant::now();
     loop {
         let record = PositionRecord { written_at_ms: wall_now().as_millis(), ..<_>::default() };
-        let pause = match write(Some(record)) {
+        let pause = match write_record(target, &mut section, key, Some(record)) {
             Ok(true) => INTERVAL,
             Ok(false) if started.elapsed() < LONG_PAUSE => POLL_INTERVAL,
             Ok(false) => LONG_PAUSE,
@@ -107,7 +113,7 @@ fn write_until_stopped(target: &KafkaTarget, key: &str, stopped: &Receiver<()>) 
         match stopped.recv_timeout(pause) {
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
-            Ok(()) => return drop(write(None)),
+            Ok(()) => return drop(write_record(target, &mut section, key, None)),
         }
     }
 }

@@ -36,6 +36,10 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const READ_TIMEOUT: Duration = Duration::from_secs(45);
 
+/// The indexes of the two sides in an array that has an element for each.
+const PRODUCTION: usize = 0;
+const REHEARSAL: usize = 1;
+
 static READERS: ReaderLimit = ReaderLimit {
     command: "task compare",
     permits: Semaphore::const_new(2),
@@ -60,6 +64,36 @@ struct Comparison<'a> {
     names: Vec<String>,
     /// The partitions of production and of the rehearsal, as they were at the start.
     sides: [Vec<PartitionRange>; 2],
+}
+
+/// A partition of one side, while its records are read.
+struct SidePartition {
+    /// The index of its topic in [`Comparison::names`].
+    topic: usize,
+    /// The number of partitions that the topic has in production, and on this side.
+    production_partitions: usize,
+    side_partitions: usize,
+    /// The end offset at the start of the comparison. The other side has had [`SETTLE_TIME`] to
+    /// write the counterparts of the records before it.
+    settled_end: i64,
+    envelopes: EnvelopeReader,
+}
+
+impl SidePartition {
+    /// Returns the partition that a record of `partition` would have in production. Returns `None`
+    /// if any partition is acceptable: production lacks the topic, or a CDC record has no key.
+    fn placement(&self, partition: u32, key: Option<&[u8]>, is_cdc: bool) -> Option<u32> {
+        let count = i32::try_from(self.production_partitions).ok().filter(|count| *count > 0)?;
+        if !is_cdc {
+            return Some(partition);
+        }
+        let key = key?;
+        if self.side_partitions == self.production_partitions {
+            Some(partition)
+        } else {
+            Some(hash::of_record_key(key, count).unsigned_abs())
+        }
+    }
 }
 
 impl<'a> Comparison<'a> {
@@ -121,6 +155,7 @@ impl<'a> Comparison<'a> {
         self.names.binary_search_by(|other| other.as_str().cmp(name)).ok()
     }
 
+    /// Returns the current offsets of the partitions of production, and of the rehearsal.
     fn partitions(&self) -> Result<[Vec<PartitionRange>; 2], Fault> {
         let all = self.topics.ranges(|topic| self.topic_index(topic).is_some())?.into_iter();
         Ok(all.partition::<Vec<_>, _>(|range| !range.topic.starts_with(REHEARSAL_PREFIX)).into())
@@ -131,24 +166,26 @@ impl<'a> Comparison<'a> {
         std::thread::sleep(SETTLE_TIME);
         let now = wall_now();
         let later = self.partitions()?;
-        let samples = [self.read(0, &later[0])?, self.read(1, &later[1])?];
-        let outcome = rehearsal::compare(&samples[0], &samples[1], now);
+        let samples =
+            [self.read(PRODUCTION, &later[PRODUCTION])?, self.read(REHEARSAL, &later[REHEARSAL])?];
+        let outcome = rehearsal::compare(&samples[PRODUCTION], &samples[REHEARSAL], now);
 
         let RehearsalOutcome { common, equal, uncompared, .. } = outcome;
         let mut response =
             pb::CompareTaskResponse { period_ms, common, equal, uncompared, ..Default::default() };
         for difference in &outcome.differences {
-            if count(&mut response, difference.kind) <= LISTED_MAX {
+            let count = count_difference(&mut response, difference.kind);
+            if count <= LISTED_MAX {
                 response.differences.push(self.describe(difference, &samples)?);
             }
         }
 
         self.compare_codecs(&outcome.topics, &mut response)?;
         let written =
-            samples[1].iter().filter(|sample| sample.is_settled).map(|sample| sample.topic);
+            samples[REHEARSAL].iter().filter(|sample| sample.is_settled).map(|sample| sample.topic);
         for topic in written.collect::<BTreeSet<_>>().difference(&outcome.topics) {
             let name = &self.names[*topic];
-            if self.partition_count(0, name) == 0 {
+            if self.partition_count(PRODUCTION, name) == 0 {
                 let detail = format!("production has no topic {name}");
                 add_topic_difference(&mut response, DifferenceKind::Topic, name, detail);
             } else {
@@ -200,8 +237,7 @@ impl<'a> Comparison<'a> {
         self.sides[side].iter().filter(|range| range.topic == topic).count()
     }
 
-    /// Reads the records of one side (0 for production, 1 for the rehearsal) up to the end offsets
-    /// in `later`.
+    /// Reads the records of one side up to the end offsets in `later`.
     fn read(&mut self, side: usize, later: &[PartitionRange]) -> Result<Vec<HashedRecord>, Fault> {
         let ends: BTreeMap<_, _> = later
             .iter()
@@ -211,20 +247,22 @@ impl<'a> Comparison<'a> {
         let mut partitions = Vec::new();
         for range in &mut ranges {
             let topic = self.topic_index(&range.topic).unwrap_or_default();
-            let counts = [
-                self.partition_count(0, &self.names[topic]),
-                self.partition_count(side, &range.topic),
-            ];
-            partitions.push((topic, counts, range.offsets.end, EnvelopeReader::default()));
+            partitions.push(SidePartition {
+                topic,
+                production_partitions: self.partition_count(PRODUCTION, &self.names[topic]),
+                side_partitions: self.partition_count(side, &range.topic),
+                settled_end: range.offsets.end,
+                envelopes: EnvelopeReader::default(),
+            });
             range.offsets.end =
                 *ends.get(&(&range.topic, range.partition)).unwrap_or(&range.offsets.end);
         }
 
-        let task = self.spec.as_postgres();
+        let is_cdc = self.spec.as_postgres().is_some();
         let mut samples = Vec::new();
         self.topics.read(&ranges, READ_TIMEOUT, |index, record| {
-            let (topic, [in_production, own], settled_end, envelopes) = &mut partitions[index];
-            let (content, provenance) = self.contents.read(record, envelopes)?;
+            let current = &mut partitions[index];
+            let (content, provenance) = self.contents.read(record, &mut current.envelopes)?;
             let position = match provenance {
                 RecordProvenance::Stream(position) => Some(position),
                 RecordProvenance::Unknown => None,
@@ -232,25 +270,17 @@ impl<'a> Comparison<'a> {
             };
 
             let partition = ranges[index].partition;
-            let placement = match (task, record.key, i32::try_from(*in_production)) {
-                (Some(_), None, _) | (_, _, Ok(0) | Err(_)) => None,
-                (Some(_), Some(key), Ok(count)) if own != in_production => {
-                    Some(hash::of_record_key(key, count).unsigned_abs())
-                }
-                _ => Some(partition),
-            };
-
             samples.push(HashedRecord {
-                topic: *topic,
+                topic: current.topic,
                 partition,
                 offset: record.offset,
                 timestamp: record.timestamp.millis(),
-                placement,
+                placement: current.placement(partition, record.key, is_cdc),
                 lsn: position.map(|position| position.lsn.0),
                 previous_commit: position
                     .and_then(|position| position.previous_commit)
                     .map(|lsn| lsn.0),
-                is_settled: record.offset < *settled_end,
+                is_settled: record.offset < current.settled_end,
                 ..content.hashes()
             });
             Ok(true)
@@ -263,7 +293,7 @@ impl<'a> Comparison<'a> {
         difference: &RehearsalDifference,
         samples: &[Vec<HashedRecord>; 2],
     ) -> Result<pb::Difference, Fault> {
-        let [production, rehearsal] = [0, 1].map(|side| {
+        let [production, rehearsal] = [PRODUCTION, REHEARSAL].map(|side| {
             let sample = &samples[side][difference.samples[side]?];
             let topic = [["", REHEARSAL_PREFIX][side], &self.names[sample.topic]].concat();
             Some(pb::Location {
@@ -301,7 +331,7 @@ impl<'a> Comparison<'a> {
         response: &mut pb::CompareTaskResponse,
     ) -> Result<(), Fault> {
         let names = topics.iter().map(|topic| &self.names[*topic]);
-        let existing = names.filter(|name| self.partition_count(0, name) > 0);
+        let existing = names.filter(|name| self.partition_count(PRODUCTION, name) > 0);
         let pairs: Vec<_> =
             existing.map(|name| [name.clone(), format!("{REHEARSAL_PREFIX}{name}")]).collect();
         let all: Vec<_> = pairs.iter().flatten().map(String::as_str).collect();
@@ -323,7 +353,7 @@ impl<'a> Comparison<'a> {
 }
 
 /// Counts a difference, and returns how many differences of its kind have been counted.
-fn count(response: &mut pb::CompareTaskResponse, kind: DifferenceKind) -> u64 {
+fn count_difference(response: &mut pb::CompareTaskResponse, kind: DifferenceKind) -> u64 {
     let count = response.counts.entry(<&str>::from(kind).to_owned()).or_default();
     *count += 1;
     *count
@@ -335,7 +365,8 @@ fn add_topic_difference(
     name: &str,
     detail: String,
 ) {
-    if count(response, kind) <= LISTED_MAX {
+    let count = count_difference(response, kind);
+    if count <= LISTED_MAX {
         let [production, rehearsal] = ["", REHEARSAL_PREFIX].map(|prefix| {
             Some(pb::Location { topic: [prefix, name].concat(), ..Default::default() })
         });

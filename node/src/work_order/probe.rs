@@ -31,14 +31,16 @@ pub(super) async fn run(order: ProbeRoute) -> Result<RouteProbed, Fault> {
     let spec = parse(order.spec)?;
     let source = async {
         match &spec {
-            TaskSpec::PostgresToKafka(task) => postgres(&task.source).await.map(|()| Vec::new()),
+            TaskSpec::PostgresToKafka(task) => {
+                probe_postgres(&task.source).await.map(|()| Vec::new())
+            }
             TaskSpec::KafkaToKafka(task) => {
-                kafka(source_settings(task)?, FaultKind::SourceUnreachable).await
+                probe_kafka(source_settings(task)?, FaultKind::SourceUnreachable).await
             }
         }
     };
     let target = KafkaSettings::new(spec.target(), spec.limits().record_bytes)?;
-    match tokio::join!(source, kafka(target, FaultKind::TargetUnreachable)) {
+    match tokio::join!(source, probe_kafka(target, FaultKind::TargetUnreachable)) {
         (Ok(source), Ok(target)) => {
             Ok(RouteProbed { unreachable_brokers: [source, target].concat() })
         }
@@ -48,7 +50,7 @@ pub(super) async fn run(order: ProbeRoute) -> Result<RouteProbed, Fault> {
     }
 }
 
-async fn postgres(spec: &PostgresSource) -> Result<(), Fault> {
+async fn probe_postgres(spec: &PostgresSource) -> Result<(), Fault> {
     let source = SourceConnector::new(spec, APPLICATION_NAME)?;
     timeout(LOGIN_TIMEOUT, source.writable())
         .await
@@ -57,15 +59,19 @@ async fn postgres(spec: &PostgresSource) -> Result<(), Fault> {
 }
 
 /// Returns the advertised brokers that accept no connection.
-async fn kafka(settings: KafkaSettings, unreachable: FaultKind) -> Result<Vec<String>, Fault> {
+async fn probe_kafka(
+    settings: KafkaSettings,
+    unreachable: FaultKind,
+) -> Result<Vec<String>, Fault> {
     let no_response = no_response(unreachable, settings.brokers());
     let brokers = blocking(move || KafkaAdmin::new(&settings)?.broker_addresses(METADATA_TIMEOUT));
     let brokers = timeout(LOGIN_TIMEOUT, brokers).await.map_err(|_| no_response)??;
     let attempts = brokers.into_iter().map(|broker| async move {
         // Metadata has IPv6 addresses without brackets.
         let HostPort { host, port } = HostPort::parse(&broker)?;
-        let connected = timeout(BROKER_TIMEOUT, TcpStream::connect((host, port)));
-        (!matches!(connected.await, Ok(Ok(_)))).then_some(broker)
+        let connection = timeout(BROKER_TIMEOUT, TcpStream::connect((host, port))).await;
+        let is_reachable = matches!(connection, Ok(Ok(_)));
+        (!is_reachable).then_some(broker)
     });
     Ok(join_all(attempts).await.into_iter().flatten().collect())
 }

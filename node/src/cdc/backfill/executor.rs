@@ -322,10 +322,10 @@ impl ComparisonSteps for BackfillExecutor<'_> {
         let outcomes = result?;
 
         let other_topics = self.backfills.other_tasks.topics().await?;
-        if other_topics
+        let were_all_known = other_topics
             .iter()
-            .all(|topic| ended.iter().any(|comparison| comparison.other_topics.contains(topic)))
-        {
+            .all(|topic| ended.iter().any(|comparison| comparison.other_topics.contains(topic)));
+        if were_all_known {
             return Ok(outcomes);
         }
         Err(Fault::new(FaultKind::TargetBusy, "comparison", "another task has new topics"))

@@ -26,6 +26,8 @@ struct FirstCheck {
 /// Returns when all tables have joined.
 pub(super) async fn run(backfills: &Backfills, link: &TrackerLink) {
     let state = link.view().tables;
+    // The LSN of a joining table is zero while transactions from before its publication may be
+    // open.
     let waiting = state.joining.iter().filter(|(_, reconnect_lsn)| **reconnect_lsn == Lsn::ZERO);
     let mut tables = waiting.map(|(table, _)| (*table, None)).collect::<BTreeMap<_, _>>();
     let mut sql = None;
@@ -55,7 +57,7 @@ async fn poll(
     started: Instant,
 ) -> Result<(), Fault> {
     let status = &backfills.status;
-    let pending = &link.view().tables.pending;
+    let pending_snapshots = &link.view().tables.pending;
     let unchecked: Vec<_> =
         tables.iter().filter(|(_, check)| check.is_none()).map(|(oid, _)| *oid).collect();
     let open =
@@ -65,10 +67,13 @@ async fn poll(
             open.iter().filter(|writer| writer.table == *table).cloned().collect();
         let has_rows = match status.table(*table).filter(|task_table| task_table.inserts) {
             // A table that cannot be read may have rows.
-            Some(task_table) if writers.is_empty() && !pending.contains(table) => {
+            Some(task_table) if writers.is_empty() && !pending_snapshots.contains(table) => {
                 has_rows(sql, task_table.oid, &task_table.name).await.unwrap_or(true)
             }
-            delivered => delivered.is_some(),
+            // So may a table with an open writer or a queued snapshot.
+            Some(_) => true,
+            // The task delivers no inserts of this table, so its rows do not matter.
+            None => false,
         };
         tables.insert(*table, Some(FirstCheck { writers, has_rows }));
     }

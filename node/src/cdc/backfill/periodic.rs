@@ -1,5 +1,8 @@
 //! Runs the comparisons of `snapshot.verifyInterval` beside snapshots and repairs, which never wait
 //! for a comparison.
+//!
+//! A signal ([`ComparisonSignal`]) is a sign that a topic may differ from its table. It makes the
+//! table's comparison due before the interval has passed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +50,8 @@ impl RepeatingPart for ScheduledComparisons {
             sleep(plan.pause()).await;
         } else {
             self.pass_signals().await;
-            if !Box::pin(self.start(&plan)).await {
+            let has_begun = Box::pin(self.start(&plan)).await;
+            if !has_begun {
                 sleep(IDLE_INTERVAL).await;
             }
         }
@@ -119,7 +123,8 @@ impl ScheduledComparisons {
         BTreeMap::new()
     }
 
-    /// Whether a comparison may start now, if one is due.
+    /// Whether a comparison may start now, if one is due: the pipeline has compared its catalog
+    /// with the source at least once, and has no backlog, snapshot or repair.
     fn may_start(&self) -> bool {
         self.link.view().observations > 0 && !self.backfills.context.is_busy()
     }
@@ -194,6 +199,8 @@ impl ScheduledComparisons {
         }
     }
 
+    /// Passes the task's progress to the running comparison. Returns the findings once they are
+    /// final.
     fn poll(&self) -> Option<TableFindings> {
         let report = self.backfills.context.telemetry.status.report();
         let is_busy = self.backfills.context.is_busy();

@@ -49,7 +49,8 @@ impl Outdated {
 
     /// Replaces one of the board's lists of unpublished tables.
     fn by_listing(list: &mut Vec<UnpublishedTable>, tables: Vec<UnpublishedTable>) -> Self {
-        let is_same = std::mem::replace(list, tables) == *list;
+        let is_same = *list == tables;
+        *list = tables;
         if is_same { Self::Tables(BTreeSet::new()) } else { Self::All }
     }
 }
@@ -205,9 +206,12 @@ impl TableStatus {
     /// Stops reporting the tables that were dropped.
     pub(crate) fn remove(&self, is_dropped: impl Fn(&TaskTable) -> bool) {
         self.update(|board| {
-            match board.tables.extract_if(.., |_, table| is_dropped(table)).count() {
-                0 => Outdated::Tables(BTreeSet::new()),
-                _ => Outdated::All,
+            let count = board.tables.len();
+            board.tables.retain(|_, table| !is_dropped(table));
+            if board.tables.len() < count {
+                Outdated::All
+            } else {
+                Outdated::Tables(BTreeSet::new())
             }
         });
     }
@@ -222,6 +226,8 @@ impl TableStatus {
         }
 
         self.update(|board| {
+            // `TableCommit` describes `before` and `started`, which differ only at the first
+            // commit.
             let started = std::mem::replace(&mut board.durable, Arc::clone(now));
             let mut changed = started.differing_tables(now);
             if !Arc::ptr_eq(&before, &started) {

@@ -44,6 +44,8 @@ pub(super) struct CatalogMonitor {
     /// Passes the last observation to the decode stage, which may be busy for a long time.
     sending: Option<AbortOnDropHandle<()>>,
     sending_restrictions: Option<AbortOnDropHandle<()>>,
+    /// The fence of the last observation: the WAL position that the stream must pass before the
+    /// decode stage applies that observation.
     fence: Lsn,
     /// The truncations of target topics that this pipeline has passed to the decode stage, and the
     /// fence of the latest one.
@@ -117,8 +119,9 @@ impl CatalogMonitor {
         reporter.run(self.compare(sql, restrictions, None)).await;
     }
 
-    /// Like [`Self::poll`], but reads no table. No DDL that `visibility` sees may have followed the
-    /// last poll, after which [`Self::is_current`] must have held.
+    /// Like [`Self::poll`], but reuses the descriptions of the last poll where possible. The caller
+    /// must know that [`Self::is_current`] is true, and that no transaction in `visibility` has run
+    /// DDL since that poll.
     pub(super) async fn poll_without_ddl(&mut self, sql: &mut Sql, visibility: Visibility) {
         let reporter = Arc::clone(&self.reporter);
         reporter.run(self.compare(sql, None, Some(visibility))).await;
@@ -137,6 +140,8 @@ impl CatalogMonitor {
         forgotten.map(|table| table.name.clone()).collect()
     }
 
+    /// Sends an observation of the source to the decode stage, unless an earlier one has not been
+    /// applied yet. `without_ddl` is the argument of [`Self::poll_without_ddl`].
     async fn compare(
         &mut self,
         sql: &mut Sql,
@@ -148,20 +153,21 @@ impl CatalogMonitor {
         }
         self.report_locks(sql).await?;
         let view = self.link.view();
-        let mut is_waiting =
+        let has_earlier_observation =
             view.has_observation || self.sending.as_ref().is_some_and(|task| !task.is_finished());
-        if !is_waiting {
+        let mut waits_for_fence = has_earlier_observation;
+        if !has_earlier_observation {
             let mut observation = self.observe(sql, &view, without_ddl).await?;
             observation
                 .dropped_restricted
                 .extend(restrictions.iter().flat_map(|reviewed| &reviewed.dropped));
             self.add_truncations(&mut observation, &view);
             self.fence = observation.fence;
-            is_waiting = !observation.is_empty();
+            waits_for_fence = !observation.is_empty();
             let event = TrackerMessage::Observed(Box::new(observation));
             self.sending = Some(self.link.send_in_background(vec![event]));
         }
-        if is_waiting {
+        if waits_for_fence {
             flush_wal(
                 &self.monitor.feedback,
                 self.monitor.heartbeat_request.as_deref(),
@@ -193,7 +199,8 @@ impl CatalogMonitor {
         }
         let unreported = log_ends.lock().unreported();
         for (topic, count) in unreported {
-            if self.truncations.insert(topic.clone(), count) == Some(count) {
+            let passed_count = self.truncations.insert(topic.clone(), count);
+            if passed_count == Some(count) {
                 continue;
             }
             self.truncations_fence = observation.fence;
@@ -221,6 +228,8 @@ impl CatalogMonitor {
         Ok(())
     }
 
+    /// Returns how the source's tables differ from their entries in the task's catalog. With
+    /// `without_ddl`, reads no table if the cached descriptions still cover the catalog.
     async fn observe(
         &mut self,
         sql: &mut Sql,
@@ -230,13 +239,13 @@ impl CatalogMonitor {
         let entries = &view.tables.catalog;
         let oids: Vec<_> = entries.keys().copied().collect();
         let rejected = self.monitor.tables.rejected();
-        let count = self.descriptions.len();
+        let cached_count = self.descriptions.len();
         self.descriptions.retain(|oid, (_, description)| {
             entries.get(oid).is_some_and(|entry| description.update(entry))
         });
-        let is_complete = oids == self.described && count == self.descriptions.len();
+        let is_cache_complete = oids == self.described && cached_count == self.descriptions.len();
         let visibility = match without_ddl {
-            Some(visibility) if is_complete => visibility,
+            Some(visibility) if is_cache_complete => visibility,
             _ => {
                 self.is_current = false;
                 let visibility = visibility(sql).await?;
@@ -254,6 +263,8 @@ impl CatalogMonitor {
         for (oid, entry) in entries.iter() {
             match self.descriptions.get(oid).map(|(_, description)| description) {
                 None | Some(Description::Excluded) => {
+                    // An entry that has only what remains of a departed table was reported as gone
+                    // before.
                     let is_forgotten = entry.remainder().as_ref() == Some(&**entry);
                     if !is_forgotten {
                         observation.gone.push(*oid);

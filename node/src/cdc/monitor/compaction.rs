@@ -118,7 +118,9 @@ impl PeriodicPart for PolicyMonitor {
 
     async fn round(&mut self) -> PartResult {
         let SourceMonitor { task, target, topics, .. } = &*self.monitor;
-        let (first, count) = self.next_topic.map_or((0, usize::MAX), |at| (at, CONFIGS_PER_ROUND));
+        // The first round describes all topics, and each later round the next few.
+        let first = self.next_topic.unwrap_or(0);
+        let count = if self.next_topic.is_none() { usize::MAX } else { CONFIGS_PER_ROUND };
         let mut due: BTreeSet<_> = topics.iter().skip(first).take(count).cloned().collect();
         let next_topic = Some(first + due.len()).filter(|index| *index < topics.len());
         due.extend(self.failed_topic.clone());

@@ -149,8 +149,8 @@ impl PeriodicPart for HostMonitor {
                 Err(fault) => result = Err(fault),
             }
         }
-        let home = topology.slot_host(spec.read_from);
-        let others = topology.hosts().filter(|host| Some(*host) != home);
+        let slot_host = topology.slot_host(spec.read_from);
+        let others = topology.hosts().filter(|host| Some(*host) != slot_host);
         self.retained.send_replace(others.map(HostFacts::retained_bytes).max().unwrap_or(0));
         self.report_verdict(&topology, &copies);
         result

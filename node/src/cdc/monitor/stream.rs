@@ -200,11 +200,11 @@ impl SourceMonitor {
         // Reuse the slot's state from the previous poll if possible. The slot changes only when the
         // WAL grows, or when the server learns of a new position.
         let slot = match &tracker.slot {
-            Some(known)
+            Some(previous)
                 if decodable == tracker.decodable
-                    && known.confirmed_flush >= Some(self.feedback.flushed()) =>
+                    && previous.confirmed_flush >= Some(self.feedback.flushed()) =>
             {
-                Some(known.clone())
+                Some(previous.clone())
             }
             _ => slot::fetch_without_holder(sql, &self.slot).await?,
         };
@@ -238,6 +238,7 @@ impl SourceMonitor {
         if self.context.telemetry.status.quiet_time() < IDLE_THRESHOLD {
             return Ok(None);
         }
+        // The stream has read all that the standby has replayed, but the primary has more WAL.
         if decodable < end && self.feedback.waits_at() >= Some(decodable) {
             return Ok(Some(SlotServer::replay_fault(sql)));
         }

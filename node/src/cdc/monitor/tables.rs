@@ -113,16 +113,16 @@ impl SourceMonitor {
         // new chunk.
         let chunk_faults = self.objects.publish_chunks(sql, &self.tables.durable().catalog).await?;
         let inputs = PollInputs::read(sql, self.tables.durable()).await?;
-        let settled = tracker.settled.take();
+        let settled_inputs = tracker.settled_inputs.take();
         if chunk_faults.is_empty()
             && let Some(inputs) = &inputs
-            && settled.as_ref().is_some_and(|last| inputs.are_same_as(last))
+            && settled_inputs.as_ref().is_some_and(|last| inputs.can_skip_poll_after(last))
         {
             catalog.poll_without_ddl(sql, inputs.visibility.clone()).await;
             self.check_standby_names(sql).await?;
             self.poll_statistics(sql).await?;
             if catalog.is_current() {
-                tracker.settled = settled;
+                tracker.settled_inputs = settled_inputs;
             }
             return Ok(None);
         }
@@ -130,6 +130,10 @@ impl SourceMonitor {
         self.poll_all_objects(sql, inputs, chunk_faults, tracker, catalog, missing_topics).await
     }
 
+    /// Runs a full poll: lists the source's tables, compares the task's catalog and publications
+    /// with the source, and reports the problems of tables. Returns a restart if tables have to
+    /// join, leave or be updated. If nothing is left to do, keeps `inputs`, so that the next rounds
+    /// may skip the full poll.
     async fn poll_all_objects(
         &self,
         sql: &mut Sql,
@@ -167,15 +171,19 @@ impl SourceMonitor {
         self.tables.set_restricted(listing.restricted_tables());
         self.context.telemetry.set_problems("unrestricted_partition", listing.exposed_partitions());
         self.tables.set_left_out(listing.left_out);
+        // A table that the task's catalog has forgotten, although it was not dropped, must join
+        // again.
         let returned = forgotten.iter().filter(|table| !departed.dropped.contains(table));
         appeared.extend(returned.map(ToString::to_string));
         // Startup knows a table only by its new name, so deliver its pending changes first.
         let flushed = self.feedback.flushed();
-        let renamed: Vec<String> = departed
-            .renamed
-            .into_iter()
-            .filter(|table| flushed >= *tracker.renamed.entry(table.clone()).or_insert(end))
-            .collect();
+        let mut renamed = Vec::new();
+        for table in departed.renamed {
+            let detected_at = *tracker.renamed.entry(table.clone()).or_insert(end);
+            if flushed >= detected_at {
+                renamed.push(table);
+            }
+        }
         let reshaped = self.objects.tables_with_stale_filters(sql).await?;
         let publishable = self.recheck_deferred(sql, tracker, &departed.dropped).await?;
         self.tables.remove(|table| departed.dropped.contains(&table.name));
@@ -188,7 +196,7 @@ impl SourceMonitor {
             !tracker.waiting.is_empty() || !self.objects.missing_topics.is_empty();
         let has_work_left = needs_restart || has_waiting_tables || has_chunk_faults;
         if is_listing_settled && !has_work_left && catalog.is_current() {
-            tracker.settled = inputs;
+            tracker.settled_inputs = inputs;
         }
         if !tracker.may_restart {
             return Ok(None);
@@ -283,6 +291,6 @@ struct ObjectTracker {
     /// Whether the pipeline has run long enough to be restarted.
     may_restart: bool,
     /// The inputs of the last full poll, unless it has left something for the next one to do.
-    settled: Option<PollInputs>,
+    settled_inputs: Option<PollInputs>,
     reported: ReportedProblems,
 }

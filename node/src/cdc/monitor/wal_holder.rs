@@ -62,13 +62,14 @@ impl Stall {
     }
 
     fn update(&mut self, open: &[OpenTransaction], reading: SlotReading) {
-        let known: HashSet<_> = self.suspects.iter().map(|suspect| suspect.xid).collect();
+        let suspect_xids: HashSet<_> = self.suspects.iter().map(|suspect| suspect.xid).collect();
         let is_first_round = reading.at - self.first.at < ROUND;
-        let suspects =
-            open.iter().filter(|transaction| is_first_round || known.contains(&transaction.xid));
+        let suspects = open
+            .iter()
+            .filter(|transaction| is_first_round || suspect_xids.contains(&transaction.xid));
         self.suspects = suspects.cloned().collect();
 
-        if self.suspects.len() < known.len() {
+        if self.suspects.len() < suspect_xids.len() {
             // The slot needs time to advance if the transaction that has ended was the cause.
             self.round = reading;
             self.rounds = 0;
@@ -78,8 +79,8 @@ impl Stall {
         }
     }
 
-    /// Returns the oldest suspect that is known to have written, or else the only one if the stall
-    /// needs a cause.
+    /// Returns the oldest suspect that is known to have written. A single suspect needs no such
+    /// evidence after [`CONCLUSIVE_ROUNDS`].
     fn holder(&self) -> Option<&OpenTransaction> {
         match self.suspects.as_slice() {
             [only] if self.rounds >= CONCLUSIVE_ROUNDS => Some(only),
@@ -101,9 +102,12 @@ impl WalHolder {
         let retained = slot.retained_bytes(end);
         let delivered = slot.retained_bytes(slot.confirmed_flush.unwrap_or_default());
         let thresholds = [budget.warn.0, budget.limit.0, WATCHED_BYTES];
+        // A threshold of 0 is not set.
         let is_watched =
-            thresholds.into_iter().any(|threshold| (1..=retained).contains(&threshold));
-        if !is_watched || delivered < retained / 2 {
+            thresholds.into_iter().any(|threshold| threshold > 0 && retained >= threshold);
+        // The task's own backlog explains the WAL that the slot has not confirmed yet.
+        let is_mostly_backlog = delivered < retained / 2;
+        if !is_watched || is_mostly_backlog {
             *self = Self::default();
             return;
         }
@@ -137,6 +141,8 @@ impl WalHolder {
         Some(Problem::new(ProblemKind::Warning, fault))
     }
 
+    /// Continues the current stall with the `open` transactions. Begins a new stall if
+    /// `restart_lsn` has moved, or no suspect is left.
     fn record(&mut self, open: Vec<OpenTransaction>, reading: SlotReading) {
         self.looked_at = Some(reading.at);
         self.error = None;

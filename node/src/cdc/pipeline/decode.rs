@@ -115,11 +115,10 @@ impl DecodeStage {
             && let Some(stale) = rows.file.read()?
         {
             for _ in 0..stale.copies {
-                if self.decoder.delete_truncated(
-                    TableOid(stale.table),
-                    &stale.row,
-                    &mut self.batch,
-                )? {
+                let table = TableOid(stale.table);
+                let is_batch_full =
+                    self.decoder.delete_truncated(table, &stale.row, &mut self.batch)?;
+                if is_batch_full {
                     self.decoder.end_batch(&mut self.batch);
                     self.flush().await;
                 }

@@ -3,6 +3,8 @@
 //!
 //! A failed lookup never stops the pipeline. The changes pass on without their values, and the
 //! decoder then requests that their rows be read again.
+//!
+//! The fence of a response is an LSN before which every transaction that it reflects has committed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -124,7 +126,8 @@ impl ValueFetcher {
     }
 
     async fn receive(&mut self, RawBatch { bytes }: RawBatch) {
-        if self.lookahead.observe(&bytes) {
+        let has_messages = self.lookahead.observe(&bytes);
+        if has_messages {
             self.received_at = Instant::now();
             // Reading to the end of a large transaction is not a stall.
             if !self.lookahead.wants_batch() {
@@ -149,7 +152,8 @@ impl ValueFetcher {
                 if fault.kind == FaultKind::SourceUnreachable {
                     self.reader = None;
                 }
-                if self.retry_at.insert(table, Instant::now() + RETRY_INTERVAL).is_none() {
+                let earlier_failure = self.retry_at.insert(table, Instant::now() + RETRY_INTERVAL);
+                if earlier_failure.is_none() {
                     self.telemetry
                         .log
                         .warn(&fault, "could not fetch TOASTed values; complete rows follow");
@@ -211,6 +215,7 @@ impl ValueFetcher {
                 Some(LookupShortfall::NotVisible) => {
                     let waited = self.invisible_since.get_or_insert_with(Instant::now).elapsed();
                     if waited < VISIBILITY_TIMEOUT {
+                        // The caller repeats the lookup. Each pause is half of the wait so far.
                         sleep(waited.max(POLL_INTERVAL) / 2).await;
                         return Ok(());
                     }
@@ -254,8 +259,10 @@ impl FenceWait {
         Self { source_end, started: Instant::now(), behind_at: Instant::now() }
     }
 
-    /// Returns whether the response has waited long enough. A stream that has stopped sending gets
-    /// the longer `BACKLOG_TIMEOUT` only once, not for every response.
+    /// Returns whether the response has waited for `FENCE_TIMEOUT`. Time in which the stream has a
+    /// backlog does not count, up to `BACKLOG_TIMEOUT`. That limit runs from `received_at`, the
+    /// stream's last message, if that is earlier than the start of the wait. A stream that has
+    /// stopped sending therefore gets it only once, not for every response.
     fn has_expired(&mut self, received: Lsn, received_at: Instant) -> bool {
         if received < self.source_end && self.started.min(received_at).elapsed() < BACKLOG_TIMEOUT {
             self.behind_at = Instant::now();

@@ -45,12 +45,12 @@ impl PipelineFinish {
                 before.feedback.prepare_to_close();
             }
             if report.fault.is_none() && backlog <= MAX_BACKLOG_BYTES {
-                attempt("the end of the WAL", before.confirm_end()).await;
+                confirm_in_time("the end of the WAL", before.confirm_end()).await;
             }
         };
         let after = async move {
             if after.feedback.is_closing() {
-                attempt("the final position", after.confirm_final_position()).await;
+                confirm_in_time("the final position", after.confirm_final_position()).await;
             }
         };
         (Box::pin(before), Box::pin(after))
@@ -81,6 +81,7 @@ impl PipelineFinish {
         self.wait_until_confirmed(&sql, lsn).await
     }
 
+    /// Sends status updates until the slot has confirmed `lsn`, or no session holds it any more.
     async fn wait_until_confirmed(&self, sql: &Sql, lsn: Lsn) -> Result<(), Fault> {
         while let Some(slot) = slot::fetch(sql, &self.slot).await?
             && slot.active_pid.is_some()
@@ -93,7 +94,8 @@ impl PipelineFinish {
     }
 }
 
-async fn attempt(subject: &str, confirmation: impl Future<Output = Result<(), Fault>>) {
+/// Awaits `confirmation` for at most [`TIMEOUT`]. A failure is only logged.
+async fn confirm_in_time(subject: &str, confirmation: impl Future<Output = Result<(), Fault>>) {
     match tokio::time::timeout(TIMEOUT, confirmation).await {
         Ok(Ok(())) => {}
         Ok(Err(fault)) => tracing::info!(%fault, "could not confirm {subject}"),

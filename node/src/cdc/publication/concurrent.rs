@@ -26,6 +26,7 @@ impl SourceObjects {
                     table.name.clone_from(name);
                     true
                 }
+                // Omit a table that has taken the name of a listed one.
                 None => !self.matched.contains_key(&table.name),
             });
         }

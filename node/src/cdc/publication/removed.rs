@@ -63,8 +63,8 @@ impl Publications {
             let listed = current.as_ref().map(PublicationFacts::by_oid).unwrap_or_default();
             let excepted = current.iter().flat_map(|current| &current.excepted);
             let excepted: BTreeSet<_> = excepted.map(|table| table.oid).collect();
-            before.tables.retain(|entry| {
-                let has = snapshot
+            let attached = before.tables.extract_if(.., |entry| {
+                let has_catalog_row = snapshot
                     .as_ref()
                     .is_some_and(|snapshot| snapshot.mark.tables.contains_key(&entry.oid.0));
                 // Unless its EXCEPT list applies, a FOR ALL TABLES publication omits an existing
@@ -72,22 +72,17 @@ impl Publications {
                 let is_covered = all_tables
                     && !excepted.contains(&entry.oid)
                     && !tables.names_explicitly(&entry.name);
-                let hidden = (has || is_covered) && !listed.contains_key(&entry.oid);
-                if hidden {
-                    removed.attached.push(entry.name.to_string());
-                }
-                !hidden
+                (has_catalog_row || is_covered) && !listed.contains_key(&entry.oid)
             });
+            removed.attached.extend(attached.map(|entry| entry.name.to_string()));
 
-            before.tables.retain(|entry| {
-                let renamed = listed.get(&entry.oid).is_some_and(|table| table.name != entry.name)
-                    && !tables.names_explicitly(&entry.name);
-                if renamed {
-                    removed.renamed.push(entry.name.to_string());
-                }
-                !renamed
+            let renamed = before.tables.extract_if(.., |entry| {
+                listed.get(&entry.oid).is_some_and(|table| table.name != entry.name)
+                    && !tables.names_explicitly(&entry.name)
             });
+            removed.renamed.extend(renamed.map(|entry| entry.name.to_string()));
 
+            // The remaining tables must still be published as before.
             publication::compare(&before, current.as_ref())?;
         }
         Ok(removed)

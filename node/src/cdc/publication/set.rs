@@ -1,5 +1,8 @@
 //! The publications of a shard: what they should contain, what they did contain when they were last
 //! read, and whether they have had a gap since the shard's position.
+//!
+//! A gap is a period in which a publication omitted changes that the task needs. A mark records a
+//! publication's catalog rows, so that a later comparison reveals a gap.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -141,6 +144,8 @@ impl Publications {
         std::mem::take(&mut self.log_lines)
     }
 
+    /// Reads a new mark of the publication with index `at`, and checks it for a gap against the
+    /// last mark: that of this startup, or else the one in the stored position.
     async fn update_mark(&mut self, sql: &Sql, at: usize) -> Result<(), Fault> {
         let Some(publication) = self.list.get(at) else { return Ok(()) };
         let Publication { name, plan, observed: Some(observed), mark } = publication else {

@@ -43,6 +43,8 @@ pub(super) async fn remove(
     listed.retain(|table| published.contains(&table.oid) || !schemas.contains(&table.name.schema));
 
     let matched = selection.matched_by_patterns(listed)?;
+    // The suspects are the tables to assess: the unpublished ones, and those that Tidewire could
+    // remove from its own publication.
     let (members, mut suspects): (Vec<_>, Vec<_>) =
         matched.iter().copied().partition(|table| published.contains(&table.oid));
     if selection.is_managed() {

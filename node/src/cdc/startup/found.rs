@@ -15,7 +15,7 @@ use crate::runtime::blocking::blocking;
 
 const READ_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// The offsets of Debezium's records, by topic and partition.
+/// The offset of Debezium's first record and the offset after its last, by topic and partition.
 type Offsets = BTreeMap<(String, u32), (i64, i64)>;
 
 /// Reads the records that `alreadyDelivered` refers to. Reads nothing once the stream has passed
@@ -68,9 +68,14 @@ fn read_topics(
         let key = record.key;
         let value = value.as_ref();
         if let RecordProvenance::Stream(position) = readers[index].next(prefix, key, value) {
-            let add =
-                if record.offset < ends[index] { FoundRecords::add } else { FoundRecords::add_own };
-            add(&mut found, &ranges[index].topic, FoundRecord { lsn: position.lsn, key, value });
+            let topic = &ranges[index].topic;
+            let found_record = FoundRecord { lsn: position.lsn, key, value };
+            // The records after Debezium's last one were written by this task.
+            if record.offset < ends[index] {
+                found.add(topic, found_record);
+            } else {
+                found.add_own(topic, found_record);
+            }
         }
         Ok(true)
     })?;

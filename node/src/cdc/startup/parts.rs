@@ -240,6 +240,7 @@ impl CdcPipelineBuilder<'_> {
         status: TableStatus,
     ) -> Backfills {
         let task = self.task;
+        // The lower of the two rates applies. A rate of 0 means no limit.
         let rates = [task.snapshot.rows_per_second, Some(task.limits.rows_per_second)];
         let rows_per_second = rates.into_iter().flatten().filter(|rate| *rate > 0).min();
         Backfills {
@@ -360,6 +361,8 @@ impl CdcPipelineBuilder<'_> {
         let position = &self.start.claim.position;
         options.resume = position.inside;
         options.counts_changes = encoder.counts_changes();
+        // The previous commit is the last one before the start. If the task has delivered none, it
+        // is the one up to which another tool has delivered all topics.
         let delivered = position.inside.map_or(position.delivered, |_| position.lsn);
         let inherited = self
             .task
@@ -434,6 +437,7 @@ impl CdcPipelineBuilder<'_> {
                 last_version: self.start.claim.position.last_version,
                 run_id: uuid::Uuid::new_v4().to_string(),
                 output: EncoderOutput::Records,
+                // One thread for each reader, of which the encode stage itself is the first.
                 helper_threads: task.snapshot.readers().min(cores).saturating_sub(1),
             },
         })

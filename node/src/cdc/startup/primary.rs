@@ -71,27 +71,20 @@ impl Primary {
             }));
         };
         let WritableHost { source, sql } = candidates.remove(chosen);
+        let (primary, _) = servers.remove(chosen);
 
-        let identity_of =
-            |at: usize| servers.get(at).map(|(server, _)| (server.timeline, server.system_id));
-        let chosen_identity = identity_of(chosen);
-        for (at, other) in candidates.iter().enumerate() {
-            let other_identity = identity_of(if at < chosen { at } else { at + 1 });
-            if let (Some((timeline, system)), Some((our_timeline, our_system))) =
-                (other_identity, chosen_identity)
-            {
-                let difference = if system == our_system {
-                    format!("is on timeline {timeline}")
-                } else {
-                    format!("is a different server, with system identifier {system}")
-                };
-                log_lines.push(format!(
-                    "skipping {}, which also accepts writes but {difference}; using {}, on timeline \
-                     {our_timeline}",
-                    other.sql.host(),
-                    sql.host()
-                ));
-            }
+        for (other, (server, _)) in candidates.iter().zip(&servers) {
+            let difference = if server.system_id == primary.system_id {
+                format!("is on timeline {}", server.timeline)
+            } else {
+                format!("is a different server, with system identifier {}", server.system_id)
+            };
+            log_lines.push(format!(
+                "skipping {}, which also accepts writes but {difference}; using {}, on timeline {}",
+                other.sql.host(),
+                sql.host(),
+                primary.timeline
+            ));
         }
 
         Ok(Self { source, sql, log_lines })

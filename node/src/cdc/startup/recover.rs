@@ -102,7 +102,7 @@ impl SourceRewind<'_> {
         let is_other_database = situation.is_other_database();
         let mut tables = Vec::new();
         for table in situation.tables {
-            let rows = if is_other_database { self.count(table).await? } else { None };
+            let rows = if is_other_database { self.row_count(table).await? } else { None };
             tables.push(wire::RecoveredTable {
                 name: table.facts.name.to_string(),
                 obstacle: table.obstacle(self.spec.delivery).unwrap_or_default().to_owned(),
@@ -134,8 +134,9 @@ impl SourceRewind<'_> {
         Ok(wire::Recovery { effects: describe_repairs(self.spec), is_other_database, tables })
     }
 
-    /// Counts a table's rows. Returns `None` if the role may not count them.
-    async fn count(&self, table: &SourceTable) -> Result<Option<u64>, Fault> {
+    /// Counts a table's rows, or estimates them beyond [`MAX_COUNTED_ROWS`]. Returns `None` if the
+    /// role may not count them.
+    async fn row_count(&self, table: &SourceTable) -> Result<Option<u64>, Fault> {
         let oid = table.facts.oid;
         let name = &table.facts.name;
         match count_rows(&self.sql, oid, name, MAX_COUNTED_ROWS + 1).await {

@@ -125,7 +125,16 @@ pub(super) struct SourceRewind<'a> {
     pub(super) log_lines: Vec<String>,
 }
 
+/// The LSNs that a rewind has determined on the source.
+struct RewindLsns {
+    /// The slot's `confirmed_flush_lsn`. `None` if the slot is recreated.
+    confirmed: Option<Lsn>,
+    /// Where the task continues. `None` in a dry run that would continue at the end of the WAL.
+    to: Option<Lsn>,
+}
+
 impl SourceRewind<'_> {
+    /// Repairs the publications and the slot unless this is a dry run, and plans the new position.
     async fn prepare(
         &mut self,
         latest: &PositionEntry<PgPosition>,
@@ -135,7 +144,8 @@ impl SourceRewind<'_> {
         let found = self.repair_publications(&mut objects, &latest.position).await?;
         // Read the server state after resolving the target, so that its WAL end is not before the
         // target.
-        let (confirmed, to) = self.resolve(course.destination, latest.position.lsn).await?;
+        let RewindLsns { confirmed, to } =
+            self.resolve_lsns(course.destination, latest.position.lsn).await?;
         let (server, history) = self.source.history().await?;
         let to = to.unwrap_or(server.flush_lsn);
 
@@ -183,18 +193,18 @@ impl SourceRewind<'_> {
         Ok(found)
     }
 
-    /// Returns the slot's confirmed LSN, or `None` for a recreated slot, and the target LSN, or
-    /// `None` for the current WAL end in a dry run.
-    async fn resolve(
+    /// Converts `destination` to an LSN. Recreates a lost managed slot if the destination is the
+    /// current end of the WAL. `reached` is the task's position.
+    async fn resolve_lsns(
         &mut self,
         destination: WalRewindTarget,
         reached: Lsn,
-    ) -> Result<(Option<Lsn>, Option<Lsn>), Fault> {
+    ) -> Result<RewindLsns, Fault> {
         let name = &self.slot;
         let expected = ExpectedSlot::new(name, &self.spec.source);
         let observed = slot::fetch(self.slot_server.sql(&self.sql), name).await?;
         if destination == WalRewindTarget::Now && expected.managed && is_lost(observed.as_ref()) {
-            return Ok((None, self.recreate_slot().await?));
+            return Ok(RewindLsns { confirmed: None, to: self.recreate_slot().await? });
         }
         self.slot_server.searched.check_slot_is_known(self.spec.source.read_from)?;
         let confirmed = confirmed_lsn(expected, observed.as_ref(), Some(reached))?;
@@ -206,9 +216,11 @@ impl SourceRewind<'_> {
                 Some(slot::lsn_after_open_transactions(&self.source, SLOT_CREATION_TIMEOUT).await?)
             }
         };
-        Ok((Some(confirmed), to))
+        Ok(RewindLsns { confirmed: Some(confirmed), to })
     }
 
+    /// Replaces a lost slot, and returns the LSN at which the new one starts. A dry run only
+    /// describes that, and returns `None`.
     async fn recreate_slot(&mut self) -> Result<Option<Lsn>, Fault> {
         let Self { source, sql, slot: name, .. } = self;
         let server = SlotServer::for_new_slot(source, sql, name).await;

@@ -1,4 +1,7 @@
 //! Finds and creates the target topics of a PostgreSQL task.
+//!
+//! A pin is the ID and the partition count of a topic, as the task's position records them. A topic
+//! is optional if its tables can wait for it while the rest of the task runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -176,12 +179,13 @@ fn lost_topics(
         {
             lost.insert(
                 name.clone(),
-                deleted(task, pin, topic.is_some(), compactable.contains(name)),
+                deleted_topic(task, pin, topic.is_some(), compactable.contains(name)),
             );
         }
     }
 
     let are_all_lost = tables.iter().all(|(_, rule)| lost.contains_key(tables.topic_of(rule)));
+    // If no table could continue, let the deleted topics stop the task.
     if tables.iter().next().is_some() && are_all_lost {
         lost.clear();
     }
@@ -210,7 +214,9 @@ fn is_replaced(task: &PostgresTask, topic: &TopicFacts, pin: &TopicPin) -> bool 
     })
 }
 
-fn deleted(
+/// Describes a pinned topic that was deleted. Its remedy has up to three steps: recreate the topic,
+/// accept the change, and repair the tables.
+fn deleted_topic(
     task: &PostgresTask,
     pin: &TopicPin,
     is_recreated: bool,
@@ -280,6 +286,8 @@ impl TopicRequest {
         Ok(TopicReport { responses, adopted, foreign })
     }
 
+    /// Describes `names`, and creates those of `creatable` that are missing if the task has
+    /// `createTopics`.
     fn describe(
         &self,
         topics: &KafkaAdmin,

@@ -21,7 +21,8 @@ const WRITERS_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFINITIONS_MAX: usize = 500;
 
 /// Receives each difference that a repair needs, with its table.
-pub(super) type Accept<'a> = &'a mut dyn FnMut(&VerifiedTable, DifferingKey) -> Result<(), Fault>;
+pub(super) type DifferenceHandler<'a> =
+    &'a mut dyn FnMut(&VerifiedTable, DifferingKey) -> Result<(), Fault>;
 
 /// A topic and its tables.
 struct Comparison<'a> {
@@ -37,14 +38,15 @@ struct Place {
 }
 
 impl TableVerification<'_> {
-    /// Compares the topic of each window with its `tables`. Stores in each table either its
-    /// `tally`, or the `obstacle` that prevented its comparison.
+    /// Compares the topic of each window with its `tables`, and passes each difference that a
+    /// repair needs to `on_difference`. Stores in each table either its `tally`, or the `obstacle`
+    /// that prevented its comparison.
     pub(super) async fn compare<'a>(
         &mut self,
         target: &TargetCluster<'_>,
         windows: &'a [ComparisonWindow],
         tables: impl IntoIterator<Item = &'a mut Vec<VerifiedTable>>,
-        accept: Accept<'_>,
+        on_difference: DifferenceHandler<'_>,
     ) -> Result<(), Fault> {
         let mut group: Vec<_> = windows
             .iter()
@@ -62,21 +64,25 @@ impl TableVerification<'_> {
         TopicComparison::read_all(topics, target, self.task, self.keys.get_mut(), &|activity| {
             self.verification.progress(activity)
         })?;
-        group.into_iter().try_for_each(|comparison| self.fold(comparison, target, accept))
+        group
+            .into_iter()
+            .try_for_each(|comparison| self.finish_comparison(comparison, target, on_difference))
     }
 
+    /// Creates the comparison of one of `group_size` topics, with a collector for this
+    /// verification's mode.
     fn begin<'a>(
         &self,
         window: &ComparisonWindow,
         tables: &'a mut [VerifiedTable],
         group_size: usize,
     ) -> Comparison<'a> {
-        let is_own = !self.has_other_task(&window.topic);
+        let may_be_exclusive = !self.has_other_task(&window.topic);
         let mut topic = TopicComparison::new(
             self.task,
             self.objects.tables(),
             window.clone(),
-            is_own,
+            may_be_exclusive,
             group_size,
         );
         topic.collector = match self.mode {
@@ -94,6 +100,8 @@ impl TableVerification<'_> {
         Comparison { topic, tables }
     }
 
+    /// Reads each table that has no obstacle into the comparison of its topic: first the small
+    /// tables together, and then the others one by one.
     async fn scan_all(&mut self, group: &mut [Comparison<'_>]) -> Result<(), Fault> {
         let mut unread = BTreeMap::new();
         for (topic, comparison) in group.iter().enumerate() {
@@ -118,7 +126,8 @@ impl TableVerification<'_> {
                 table.obstacle = Some(compressed(&table.name));
                 continue;
             }
-            if !self.wait_for_writers(table).await? {
+            let have_writers_ended = self.wait_for_writers(table).await?;
+            if !have_writers_ended {
                 table.caveats.push(Caveat::OpenWriter);
             }
             let chunks = self.heap(table).read()?;
@@ -197,28 +206,32 @@ impl TableVerification<'_> {
         topic.window.partitions() > 1 && (has_truncates || topic.collector.moves_rows())
     }
 
-    fn fold(
+    /// Compares the rows and the records that have been read for one topic. Stores the tally and
+    /// the caveats in each table, and passes each difference to `on_difference`.
+    fn finish_comparison(
         &self,
         comparison: Comparison<'_>,
         target: &TargetCluster<'_>,
-        accept: Accept<'_>,
+        on_difference: DifferenceHandler<'_>,
     ) -> Result<(), Fault> {
         let Comparison { topic, tables } = comparison;
         let is_trimmed = topic.has_expired_records;
         let keeps_all_keys = is_trimmed && target.keeps_all_keys(&topic.window.topic);
         for table in tables.iter_mut() {
-            let is_early = is_trimmed && (keeps_all_keys || table.history.has_deleted_records);
-            let is_partial = (is_trimmed && !is_early) || self.is_sample();
+            // The topic lacks its first records, and its retention does not explain that.
+            let is_deleted_early =
+                is_trimmed && (keeps_all_keys || table.history.has_deleted_records);
+            // Only a part of each partition was read, because of the retention or a sample.
+            let is_partial = (is_trimmed && !is_deleted_early) || self.is_sample();
             let is_unordered = is_partial && self.has_rows_across_partitions(&topic, table);
             table.caveats.extend(is_trimmed.then_some(Caveat::Retention));
-            table.caveats.extend(is_early.then_some(Caveat::EarlyDeletion));
+            table.caveats.extend(is_deleted_early.then_some(Caveat::EarlyDeletion));
             table.caveats.extend(is_unordered.then_some(Caveat::PartialOrder));
         }
 
-        let tallies =
-            topic.fold(&|activity| self.verification.progress(activity), &mut |difference| {
-                let table = tables.iter().find(|compared| compared.index == Some(difference.table));
-                table.map_or(Ok(()), |table| accept(table, difference))
+        let tallies = topic
+            .fold(&|activity| self.verification.progress(activity), &mut |difference| {
+                pass_with_table(difference, tables, on_difference)
             })?;
         for table in tables {
             table.tally = table.index.and_then(|index| tallies.get(index)).cloned();
@@ -227,6 +240,20 @@ impl TableVerification<'_> {
     }
 }
 
+/// Passes a difference to `on_difference`, together with its table. Ignores a difference that
+/// belongs to none of `tables`.
+fn pass_with_table(
+    difference: DifferingKey,
+    tables: &[VerifiedTable],
+    on_difference: DifferenceHandler<'_>,
+) -> Result<(), Fault> {
+    match tables.iter().find(|table| table.index == Some(difference.table)) {
+        Some(table) => on_difference(table, difference),
+        None => Ok(()),
+    }
+}
+
+/// Whether an error ends the whole comparison, instead of being the obstacle of one table.
 fn concerns_all_tables(fault: &Fault) -> bool {
     use FaultKind::{Coordination, NodeState, SourceLogin, SourceUnreachable};
     matches!(fault.kind, Coordination | NodeState | SourceLogin | SourceUnreachable)

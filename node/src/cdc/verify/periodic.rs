@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use tidewire_cdc::checks::backfill::periodic::{MAX_RECORDS, MAX_ROWS, TableFindings};
-use tidewire_cdc::checks::verify::{Caveat, TableEvidence};
+use tidewire_cdc::checks::verify::{Caveat, DifferingKey, TableEvidence};
 use tidewire_cdc::stream::snapshot::ChunkLimits;
+use tidewire_cdc::tables::table_rules::TaskTables;
 use tidewire_cdc::tables::table_state::TableFinding;
 use tidewire_postgres::snapshot::estimate_rows;
 use tidewire_shared::{Fault, FaultKind, Lsn, TableOid, TablePositions, VerdictKind};
@@ -124,6 +125,8 @@ impl<'a> ScheduledRun<'a> {
         Ok(findings)
     }
 
+    /// Compares the wanted tables once. A topic that is too large is sampled. A group of topics
+    /// that fails or is too large is compared again, one topic at a time.
     async fn findings(
         &mut self,
         is_wanted: &dyn Fn(TableOid) -> bool,
@@ -237,14 +240,15 @@ impl<'a> ScheduledRun<'a> {
                 }
             }
 
-            let rules = self.input.objects.tables();
+            let mut collector = EvidenceCollector {
+                rules: self.input.objects.tables(),
+                deletes: &mut self.deletes,
+                evidence: &mut evidence,
+            };
             let tables = group.values_mut().filter(|tables| is_comparable(tables));
             self.run
-                .compare(&self.target, &windows, tables, &mut |table, mut difference| {
-                    let topic = rules.rule(&table.name).map(|rule| rules.topic_of(rule));
-                    self.deletes.apply(topic.ok_or_else(ended)?, &mut difference.correction)?;
-                    evidence.entry(table.oid).or_default().add(&difference);
-                    Ok(())
+                .compare(&self.target, &windows, tables, &mut |table, difference| {
+                    collector.add(table, difference)
                 })
                 .await?;
         }
@@ -256,6 +260,8 @@ impl<'a> ScheduledRun<'a> {
         Ok(findings.collect())
     }
 
+    /// Fails if the topic has another number of partitions than the task has recorded for one of
+    /// its `tables`. A recorded number of 0 means that it is unknown.
     fn check_partitions(
         &self,
         window: &ComparisonWindow,
@@ -270,6 +276,24 @@ impl<'a> ScheduledRun<'a> {
                 message,
             ));
         }
+        Ok(())
+    }
+}
+
+/// Collects the differences of a scheduled comparison as evidence about their tables.
+struct EvidenceCollector<'a, 'run> {
+    rules: &'a TaskTables,
+    deletes: &'a mut DeleteCheck<'run>,
+    evidence: &'a mut BTreeMap<TableOid, TableEvidence>,
+}
+
+impl EvidenceCollector<'_, '_> {
+    /// Adds a difference to the evidence of `table`. An extra row that may belong to another writer
+    /// is added as a row to keep, not as one to delete.
+    fn add(&mut self, table: &VerifiedTable, mut difference: DifferingKey) -> Result<(), Fault> {
+        let rule = self.rules.rule(&table.name).ok_or_else(ended)?;
+        self.deletes.apply(self.rules.topic_of(rule), &mut difference.correction)?;
+        self.evidence.entry(table.oid).or_default().add(&difference);
         Ok(())
     }
 }

@@ -24,7 +24,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::foreign::DeleteCheck;
 use super::item_file::{ItemFile, ItemWriter};
-use super::{ComparisonMode, TableVerification, TargetCluster, VerifiedTable};
+use super::{ComparisonMode, TableVerification, TargetCluster, VerifiedTable, is_comparable};
 use crate::cdc::publication::SourceObjects;
 use crate::runtime::verification::{self, VerificationState};
 
@@ -203,6 +203,8 @@ impl Collected {
         Ok(())
     }
 
+    /// Returns what the repair of `table` has to do. Fails if the table was not compared, or if it
+    /// has rows that cannot be encoded and `onBadRecord` is `stop`.
     fn finish(
         mut self,
         task: &PostgresTask,
@@ -281,6 +283,8 @@ pub(super) fn too_large(object: String, limit: u64, unit: &str) -> Fault {
     Fault::new(FaultKind::SourceState, object, message).remedy(remedy)
 }
 
+/// Compares the topics of the request one at a time, and returns the outcome of each requested
+/// table.
 async fn compare(
     verification: &VerificationState,
     input: RepairInput,
@@ -291,12 +295,10 @@ async fn compare(
     let cluster = TargetCluster::new(&input.target)?;
     let mut outcomes = Vec::new();
     for (topic, mut tables) in run.select()? {
-        if let Some(obstacles) = tables
-            .iter()
-            .map(|table| Some((table.oid, Err(table.obstacle.clone()?))))
-            .collect::<Option<Vec<_>>>()
-        {
-            outcomes.extend(obstacles);
+        if !is_comparable(&tables) {
+            for table in tables {
+                outcomes.extend(table.obstacle.map(|obstacle| (table.oid, Err(obstacle))));
+            }
             continue;
         }
         for table in &mut tables {
@@ -347,20 +349,20 @@ impl<'a> RepairCollector<'a> {
         let RepairInput { task, objects, request, .. } = self.input;
         // If the table's rule omits deletes, the topic is meant to keep rows that the table no
         // longer has.
-        let is_meant = difference.correction.is_for_extra_row()
+        let is_kept_by_rule = difference.correction.is_for_extra_row()
             && objects.tables().rule(&table.name).is_some_and(|rule| !rule.operations.delete);
         let is_ignored =
             difference.correction != Correction::Overwrite && self.restores_only_values(table.oid);
         // After the table's rule has changed, an extra row is not ignored, because it may have
         // values that the rule now hides.
-        if (is_meant && !table.history.has_new_rule)
+        if (is_kept_by_rule && !table.history.has_new_rule)
             || is_ignored
             || !request.tables.contains_key(&table.oid)
         {
             return Ok(());
         }
 
-        if is_meant {
+        if is_kept_by_rule {
             difference.correction = Correction::Keep(Caveat::OperationsFiltered);
         } else if table.caveats.contains(&Caveat::SharedTopic)
             && matches!(difference.correction, Correction::Delete { .. })

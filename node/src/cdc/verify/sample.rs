@@ -48,6 +48,9 @@ impl ScheduledRun<'_> {
         }))
     }
 
+    /// Compares the keys in the newest records of the topic, and also those in a random older range
+    /// if the topic seems to have only inserts. Then counts the rows of each table that does not
+    /// differ, to find rows that the topic never got.
     async fn try_to_sample(
         &mut self,
         topic: &str,
@@ -124,6 +127,8 @@ impl ScheduledRun<'_> {
         Ok(findings)
     }
 
+    /// Compares the rows of `keys` with the records in `ranges`, and marks the findings as those of
+    /// a sample.
     async fn compare_keys(
         &mut self,
         keys: &SampledKeys,
@@ -144,6 +149,8 @@ impl ScheduledRun<'_> {
         Ok(findings)
     }
 
+    /// Reads the keys of the records in `ranges`, and prepares each table to look up its rows by
+    /// those keys. A table without any such key gets an obstacle.
     async fn list_keys(
         &mut self,
         topic: &str,

@@ -83,10 +83,13 @@ impl TableVerification<'_> {
             }
 
             let first = table.relation.get_or_insert_with(|| Arc::clone(relation));
+            // The order of a relation's rows changes if the relation is rewritten. A scan may also
+            // move on to another partition, which is no restart.
             let ScanRange { relation: scanned, order: hash, file, .. } = chunk.range;
             let previous = order.replace((scanned, (hash, file)));
-            let restarted = previous
-                .is_some_and(|previous| previous.0 == scanned && previous.1 != (hash, file));
+            let restarted = previous.is_some_and(|(previous_scanned, previous_order)| {
+                previous_scanned == scanned && previous_order != (hash, file)
+            });
             if restarted || first.key != relation.key || !has_same_columns(first, relation) {
                 return Err(altered());
             }

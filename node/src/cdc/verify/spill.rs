@@ -50,13 +50,13 @@ impl EntrySpill {
     }
 
     /// Makes one pass of `fold` over all buckets. A bucket that needs more than `bytes_max` of
-    /// memory is divided again. `accept` gets the differences that a repair needs.
+    /// memory is divided again. `on_difference` gets the differences that a repair needs.
     pub(super) fn pass(
         &mut self,
         fold: &mut BucketFold,
         bytes_max: usize,
         progress: Progress<'_>,
-        accept: &mut dyn FnMut(DifferingKey) -> Result<(), Fault>,
+        on_difference: &mut dyn FnMut(DifferingKey) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         let count = self.buckets.len();
         for (index, bucket) in self.buckets.iter_mut().enumerate() {
@@ -67,13 +67,13 @@ impl EntrySpill {
             })?;
             if fits {
                 fold.finish_bucket();
-                fold.take_differences().into_iter().try_for_each(&mut *accept)?;
+                fold.take_differences().into_iter().try_for_each(&mut *on_difference)?;
                 continue;
             }
             fold.discard_bucket();
             let mut parts = Self { depth: self.depth + 1, ..Self::new() };
             read(bucket, &check, |entry| parts.push(&entry).map(|()| true))?;
-            parts.pass(fold, bytes_max, &|_| check(), accept)?;
+            parts.pass(fold, bytes_max, &|_| check(), on_difference)?;
         }
         Ok(())
     }

@@ -44,10 +44,12 @@ struct ReadTotals {
     bytes: u64,
 }
 
-/// A topic, and the offsets at which the window of its comparison starts.
+/// A topic, and the offsets at which the window of its comparison starts. The window has the
+/// records that are written while the comparison runs.
 #[derive(Clone, Default)]
 pub(super) struct ComparisonWindow {
     pub(super) topic: String,
+    /// The end offset of each partition when the window was opened.
     starts: Vec<i64>,
     /// The log start offset of each partition.
     log_starts: Vec<i64>,
@@ -126,7 +128,7 @@ impl<'a> TargetCluster<'a> {
     /// Limits the records of each further read.
     pub(super) fn set_max_records(&mut self, max_records: u64) {
         self.max_records = max_records;
-        self.last_read.take();
+        self.last_read.set(ReadTotals::default());
     }
 
     /// Whether the last read was given up, because the topics have too many records.
@@ -194,9 +196,9 @@ impl<'a> TargetCluster<'a> {
 
         let total = unread_offsets(&reader);
         let mut advanced_at = Instant::now();
-        self.last_read.take();
-        while let before @ 1.. = unread_offsets(&reader) {
-            let percent = (total - before) * 100 / total;
+        self.last_read.set(ReadTotals::default());
+        while let unread_before @ 1.. = unread_offsets(&reader) {
+            let percent = (total - unread_before) * 100 / total;
             let topic = reader.first_unread_slot().map_or("", |slot| topics[logs[slot].topic]);
             let report = || progress(format!("reading topic {topic}: {percent}%"));
             report()?;
@@ -217,7 +219,7 @@ impl<'a> TargetCluster<'a> {
                 });
             }
 
-            self.count(by_topic.values().flatten());
+            self.add_to_last_read(by_topic.values().flatten());
             if self.has_exceeded_limit() {
                 return Err(too_large(format!("topic {topic}"), self.max_records, "records"));
             }
@@ -229,7 +231,7 @@ impl<'a> TargetCluster<'a> {
                 }
             }
 
-            if unread_offsets(&reader) < before {
+            if unread_offsets(&reader) < unread_before {
                 advanced_at = Instant::now();
             } else if advanced_at.elapsed() > STALL_TIMEOUT {
                 return Err(reader
@@ -240,7 +242,7 @@ impl<'a> TargetCluster<'a> {
         Ok(logs.iter().filter(|log| log.offsets.start > first(log)).map(|log| log.topic).collect())
     }
 
-    fn count<'r>(&self, records: impl Iterator<Item = &'r TopicRecord<'r>>) {
+    fn add_to_last_read<'r>(&self, records: impl Iterator<Item = &'r TopicRecord<'r>>) {
         let mut totals = self.last_read.get();
         for record in records {
             totals.records += 1;

@@ -95,11 +95,12 @@ impl TopicComparison {
         Ok(())
     }
 
-    /// Passes the differences that a repair needs to `accept`, and returns the tally of each table.
+    /// Compares the entries of the rows and the records key by key. Passes the differences that a
+    /// repair needs to `on_difference`, and returns the tally of each table.
     pub(super) fn fold(
         mut self,
         progress: ComparisonProgress<'_>,
-        accept: &mut dyn FnMut(DifferingKey) -> Result<(), Fault>,
+        on_difference: &mut dyn FnMut(DifferingKey) -> Result<(), Fault>,
     ) -> Result<Vec<TableTally>, Fault> {
         let mut fold = BucketFold::new(self.collector);
         let topic = &self.window.topic;
@@ -108,7 +109,7 @@ impl TopicComparison {
                 &mut fold,
                 FOLD_BYTES_MAX,
                 &|percent| progress(format!("comparing topic {topic}: {percent}%")),
-                accept,
+                on_difference,
             )?;
             if let Some(tallies) = fold.finish_pass() {
                 return Ok(tallies);

@@ -14,6 +14,9 @@ use crate::runtime::work_order::first_shard;
 /// until it has counted them.
 const WAL_BYTES_MAX: u64 = 64 << 20;
 
+/// Returns the WAL that the slot has not confirmed, and the number of changes in it. That number is
+/// `None` if there is too much WAL, or if the standby with the slot has not replayed all of it. A
+/// lost slot has no backlog.
 pub(crate) async fn count(cluster: &ClusterId, order: CountBacklog) -> Result<Backlog, Fault> {
     let spec = parse_postgres(order.spec)?;
     let shard = first_shard(&order.task_id)?;

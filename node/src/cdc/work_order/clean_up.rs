@@ -101,6 +101,8 @@ impl ManagedObject {
         }
     }
 
+    /// Whether the object can be assumed to exist without asking the server. The heartbeat row and
+    /// the insert-only publication may never have been created.
     fn is_known_to_exist(&self, shard: &ShardId) -> bool {
         self.shareable_name().is_some_and(|name| *name != shard.inserts_publication_name())
     }
@@ -155,6 +157,7 @@ impl Cleaner {
         }
     }
 
+    /// Returns the LSN at which the primary's timeline began, or zero on the first timeline.
     async fn timeline_start(&self) -> Result<Lsn, Fault> {
         let (_, history) = self.source.history().await?;
         Ok(history.last().map_or(Lsn::ZERO, |end| end.switch_lsn))
@@ -164,6 +167,7 @@ impl Cleaner {
     async fn drop_slot(&self, name: &str) -> Result<(), Fault> {
         let mut hosts = HostConnections::new(&self.source, name);
         let topology = hosts.inspect(&self.primary).await?;
+        // The first test needs no request, and is true whenever the second one is.
         if topology.has_permanent_slot(Lsn::ZERO)
             && topology.has_permanent_slot(self.timeline_start().await?)
         {

@@ -3,8 +3,7 @@
 
 use tidewire_cdc::replication::reconnect::{ExpectedSlot, confirmed_lsn};
 use tidewire_cdc::replication::topology::CopyTracker;
-use tidewire_cdc::values::facts::HostFacts;
-use tidewire_cdc::values::facts::WalStatus;
+use tidewire_cdc::values::facts::{HostFacts, WalStatus};
 use tidewire_postgres::hosts::HostConnections;
 use tidewire_proto::node::v1 as pb;
 use tidewire_shared::{ClusterId, Fault, Lsn, NodeName};
@@ -43,7 +42,9 @@ pub(crate) async fn measure(
     let is_lost = facts
         .as_ref()
         .is_none_or(|slot| slot.wal_status == WalStatus::Lost || slot.invalidation.is_some());
-    if order.durable_lsn > 0 && is_lost {
+    // A task that has not streamed yet needs no slot to start.
+    let has_streamed = order.durable_lsn > 0;
+    if has_streamed && is_lost {
         let expected = ExpectedSlot::new(&name, &spec.source);
         let lost = confirmed_lsn(expected, facts.as_ref(), Some(Lsn(order.durable_lsn))).err();
         measurement.lost = lost.map(|fault| fault.of_task(&spec.name).into());

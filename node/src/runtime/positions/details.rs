@@ -74,14 +74,14 @@ impl DetailLog {
         }
         if let Some(tables) = tables {
             let named = pb::PositionRecord { task_name: task.to_string(), ..Default::default() };
-            for (oid, entry) in replace(&mut self.catalog, &tables.catalog, writes_all) {
+            for (oid, entry) in take_changes(&mut self.catalog, &tables.catalog, writes_all) {
                 let value = entry.map(|entry| {
                     let table = Some(pb::CatalogRecord::new(oid, entry));
                     pb::PositionRecord { table, ..named.clone() }.encode_to_vec()
                 });
                 send(catalog_key(position_key, oid), value.as_deref())?;
             }
-            for (oid, names) in replace(&mut self.restricted, &tables.restricted, writes_all) {
+            for (oid, names) in take_changes(&mut self.restricted, &tables.restricted, writes_all) {
                 let value = names.map(|names| {
                     let restricted = Some(pb::RestrictedTable::new(oid, names));
                     pb::PositionRecord { restricted, ..named.clone() }.encode_to_vec()
@@ -120,7 +120,7 @@ impl DetailLog {
 
 /// Replaces `written` with `now`, and returns the differences, or with `writes_all` every entry. A
 /// removed table has `None`.
-fn replace<'a, T: PartialEq>(
+fn take_changes<'a, T: PartialEq>(
     written: &mut Arc<BTreeMap<TableOid, T>>,
     now: &'a Arc<BTreeMap<TableOid, T>>,
     writes_all: bool,

@@ -41,6 +41,8 @@ impl<'a> ContentReader<'a> {
         Ok(Self { cdc: task.zip(task.map(|task| AvroDecoder::new(&task.format)).transpose()?) })
     }
 
+    /// Returns the content of a record, and where in the source it comes from. The fields and
+    /// headers that describe the run are set to null, because they differ between any two tools.
     pub(super) fn read(
         &mut self,
         record: &SourceRecord<'_>,
@@ -64,7 +66,9 @@ impl<'a> ContentReader<'a> {
             && let Ok(json) = serde_json::from_slice(&decoder.decode(bytes)?)
         {
             content.json = json;
-            bytes.truncate(if bytes.first() == Some(&0) { AVRO_HEADER_BYTES } else { 0 });
+            // An Avro value begins with the magic byte 0, which cannot begin JSON.
+            let is_avro = bytes.first() == Some(&0);
+            bytes.truncate(if is_avro { AVRO_HEADER_BYTES } else { 0 });
         }
 
         let json = &mut content.json;
@@ -84,7 +88,9 @@ impl<'a> ContentReader<'a> {
             _ => RUN_FIELDS.map(|path| format!("/{}", path.replace('.', "/"))).into(),
         };
         for pointer in pointers {
-            payload.pointer_mut(&pointer).map(Value::take);
+            if let Some(field) = payload.pointer_mut(&pointer) {
+                *field = Value::Null;
+            }
         }
 
         for (name, value) in &mut content.headers {

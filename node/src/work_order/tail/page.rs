@@ -52,8 +52,11 @@ impl<'a> PageReader<'a> {
         let offsets = match start {
             Start::Offset(offset) => vec![Some(offset); self.partitions.len()],
             Start::TimestampMs(at) => {
-                let times: Vec<_> =
-                    self.partitions.iter().map(|range| (range.0, range.1, at)).collect();
+                let times: Vec<_> = self
+                    .partitions
+                    .iter()
+                    .map(|&(topic, partition)| (topic, partition, at))
+                    .collect();
                 let found = self.topics.offsets_for_times(&times, PAGE_TIMEOUT)?;
                 found.into_iter().collect::<Result<_, _>>()?
             }
@@ -180,10 +183,13 @@ impl<'a> PageReader<'a> {
                 FetchedItem::EndOfPartition { offset, .. } => offset.min(range.end),
                 FetchedItem::Record(record) if record.offset >= range.end => range.end,
                 FetchedItem::Record(record) if !self.is_wanted(&record) => record.offset + 1,
-                FetchedItem::Record(record) if accept(self.entry(indexes[slot], &record)) => {
+                FetchedItem::Record(record) => {
+                    let is_accepted = accept(self.entry(indexes[slot], &record));
+                    if !is_accepted {
+                        return false;
+                    }
                     record.offset + 1
                 }
-                FetchedItem::Record(_) => return false,
             };
             range.start < range.end
         })?;
