@@ -1,4 +1,7 @@
 //! Protobuf conversions for offset maps.
+//!
+//! The points of a map are stored in one flat list, with seven values for each point. Each value is
+//! stored as its difference from the same value of the previous point.
 
 use std::sync::Arc;
 

@@ -1,4 +1,8 @@
 //! Protobuf conversions for shard positions and position hints.
+//!
+//! Later releases must read these stored messages, so fields are only ever added. A *mark*
+//! ([`PublicationMark`]) is a snapshot of the catalog rows that define a publication. Its `places`
+//! are the `pg_depend` rows that link tables to a published schema.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,6 +31,7 @@ impl From<PgPosition> for pb::PgPosition {
             system_id: position.system_id,
             timeline: position.timeline,
             lsn: position.lsn.0,
+            // The field is optional only because records of earlier releases lack it.
             delivered: Some(position.delivered.0),
             inside: position.inside.map(Into::into),
             incarnation: position.incarnation,
@@ -35,8 +40,11 @@ impl From<PgPosition> for pb::PgPosition {
             publications: position.publications.iter().map(Into::into).collect(),
             slot_restart: position.slot_restart.0,
             tables: position.tables.as_deref().map(Into::into),
+            // Only release 0.3.0 uses this field.
             catalog_xmin: 0,
             last_version: position.last_version,
+            // One map is stored as two fields. The first lists every table that has dead letters.
+            // The second has only those tables whose reason is known.
             rejected_tables: position.rejected_tables.keys().map(|oid| oid.0).collect(),
             rejection_reasons: position
                 .rejected_tables
@@ -55,6 +63,8 @@ impl TryFrom<pb::PgPosition> for PgPosition {
             system_id: position.system_id,
             timeline: position.timeline,
             lsn: Lsn(position.lsn),
+            // A record without the field does not say which transaction last had output, so assume
+            // that it was the last one.
             delivered: Lsn(position.delivered.unwrap_or(position.lsn)),
             inside: optional("inside", position.inside)?,
             incarnation: position.incarnation,
@@ -92,59 +102,70 @@ impl TryFrom<pb::PublicationMark> for PublicationMark {
         Ok(Self {
             oid: mark.oid,
             xmin: Xid(mark.xmin),
-            tables: catalog_field("tables", mark.tables)?,
-            schemas: catalog_field("schemas", mark.schemas)?,
-            places: catalog_field("places", mark.places)?,
+            tables: decode_catalog_field("tables", mark.tables)?,
+            schemas: decode_catalog_field("schemas", mark.schemas)?,
+            places: decode_catalog_field("places", mark.places)?,
         })
     }
 }
 
-fn catalog_field(
+/// Decodes the field of a publication mark that is named `field`. An absent field has no rows.
+fn decode_catalog_field(
     field: &str,
     rows: Option<pb::CatalogRows>,
 ) -> Result<BTreeMap<u32, CatalogRow>, ConvertError> {
-    catalog_rows(&rows.unwrap_or_default()).ok_or_else(|| {
+    decode_catalog_rows(&rows.unwrap_or_default()).ok_or_else(|| {
         ConvertError::new(field, "has mismatched array lengths or out-of-range values")
     })
 }
 
+/// Encodes the rows, which are keyed by the OID of their table or schema, as parallel arrays.
+///
+/// Each OID and `xmin` is stored as a delta from that of the previous row. A task may have
+/// thousands of tables, and adjacent values are close, so the deltas take fewer bytes.
 impl From<&BTreeMap<u32, CatalogRow>> for pb::CatalogRows {
     fn from(rows: &BTreeMap<u32, CatalogRow>) -> Self {
         let mut wire = Self::default();
-        let mut previous_oid = 0;
-        let mut before = CatalogRow::default();
+        let mut previous_object_oid = 0;
+        let mut previous_row = CatalogRow::default();
         for (object_oid, row) in rows {
-            wire.holds.push(object_oid - previous_oid);
+            // `holds` has the deltas of the map's keys. The keys ascend, so none is negative.
+            wire.holds.push(object_oid - previous_object_oid);
             wire.names.push(row.name);
-            wire.oids.push(i64::from(row.oid) - i64::from(before.oid));
-            wire.xmins.push(i64::from(row.xmin.0) - i64::from(before.xmin.0));
-            previous_oid = *object_oid;
-            before = *row;
+            wire.oids.push(i64::from(row.oid) - i64::from(previous_row.oid));
+            wire.xmins.push(i64::from(row.xmin.0) - i64::from(previous_row.xmin.0));
+            previous_object_oid = *object_oid;
+            previous_row = *row;
         }
         wire
     }
 }
 
-fn catalog_rows(wire: &pb::CatalogRows) -> Option<BTreeMap<u32, CatalogRow>> {
+/// Adds up the deltas, and returns the rows by the OID of their table or schema. Returns `None` if
+/// the arrays differ in length, or a sum does not fit into 32 bits.
+fn decode_catalog_rows(wire: &pb::CatalogRows) -> Option<BTreeMap<u32, CatalogRow>> {
     let count = wire.holds.len();
     if [wire.names.len(), wire.oids.len(), wire.xmins.len()] != [count; 3] {
         return None;
     }
-    let mut previous_oid = 0_u32;
-    let mut before = CatalogRow::default();
-    let fields = wire.holds.iter().zip(&wire.names).zip(&wire.oids).zip(&wire.xmins);
-    let rows = fields.map(|(((object_oid, name), oid), xmin)| {
-        previous_oid = previous_oid.checked_add(*object_oid)?;
-        let oid = add_difference(before.oid, *oid)?;
-        let xmin = Xid(add_difference(before.xmin.0, *xmin)?);
-        before = CatalogRow { name: *name, oid, xmin };
-        Some((previous_oid, before))
-    });
-    rows.collect()
+    let mut rows = BTreeMap::new();
+    let mut object_oid = 0_u32;
+    let mut previous_row = CatalogRow::default();
+    for (index, object_oid_delta) in wire.holds.iter().enumerate() {
+        object_oid = object_oid.checked_add(*object_oid_delta)?;
+        let row = CatalogRow {
+            name: wire.names[index],
+            oid: add_delta(previous_row.oid, wire.oids[index])?,
+            xmin: Xid(add_delta(previous_row.xmin.0, wire.xmins[index])?),
+        };
+        rows.insert(object_oid, row);
+        previous_row = row;
+    }
+    Some(rows)
 }
 
-fn add_difference(before: u32, difference: i64) -> Option<u32> {
-    u32::try_from(i64::from(before).checked_add(difference)?).ok()
+fn add_delta(previous: u32, delta: i64) -> Option<u32> {
+    u32::try_from(i64::from(previous).checked_add(delta)?).ok()
 }
 
 impl From<KafkaPosition> for pb::KafkaPosition {
@@ -169,7 +190,7 @@ impl pb::TopicPosition {
             partitions: topic
                 .partitions
                 .iter()
-                .map(|(number, at)| partition(*number, *at, topic.maps.get(number)))
+                .map(|(number, at)| encode_partition(*number, *at, topic.maps.get(number)))
                 .collect(),
             target: topic.target.clone().unwrap_or_default(),
             diverged: topic.diverged.iter().copied().collect(),
@@ -179,11 +200,12 @@ impl pb::TopicPosition {
     }
 }
 
-fn partition(
+fn encode_partition(
     partition: u32,
     at: PartitionPosition,
     map: Option<&OffsetMap>,
 ) -> pb::PartitionPosition {
+    // 0 is a valid leader epoch, but also the value of an absent field. Add 1 to tell them apart.
     let leader_epoch_plus_one = at.leader_epoch.map_or(0, |epoch| epoch.unsigned_abs() + 1);
     pb::PartitionPosition {
         partition,
@@ -203,11 +225,13 @@ impl TryFrom<pb::KafkaPosition> for KafkaPosition {
             let within = |error: ConvertError| error.within(&path);
             non_empty(&topic.name).map_err(|problem| within(ConvertError::new("name", problem)))?;
             let id = TopicId(topic.id_high, topic.id_low);
-            let maps = topic.partitions.iter_mut().filter_map(|at| {
-                Some(OffsetMap::try_from(at.map.take()?).map(|map| (at.partition, map)))
-            });
-            let maps = maps.collect::<Result<_, _>>().map_err(within)?;
-            let partitions = partitions(topic.partitions).map_err(within)?;
+            let mut maps = BTreeMap::new();
+            for partition in &mut topic.partitions {
+                if let Some(map) = partition.map.take() {
+                    maps.insert(partition.partition, OffsetMap::try_from(map).map_err(within)?);
+                }
+            }
+            let partitions = decode_partitions(topic.partitions).map_err(within)?;
             let target = Some(topic.target).filter(|name| !name.is_empty());
             let position = TopicPosition {
                 id,
@@ -227,7 +251,7 @@ impl TryFrom<pb::KafkaPosition> for KafkaPosition {
     }
 }
 
-fn partitions(
+fn decode_partitions(
     wire: Vec<pb::PartitionPosition>,
 ) -> Result<BTreeMap<u32, PartitionPosition>, ConvertError> {
     let mut partitions = BTreeMap::new();
@@ -253,7 +277,8 @@ fn partitions(
     Ok(partitions)
 }
 
-/// A page is stored as a position that has nothing else.
+/// A page has no message of its own. It is stored as a `PgPosition` in which only `publications`
+/// and `tables` are set.
 impl From<&TablePage> for pb::PgPosition {
     fn from(page: &TablePage) -> Self {
         Self {

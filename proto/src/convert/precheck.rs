@@ -22,6 +22,7 @@ map_enum!(required WaiverKind => pb::WaiverKind, [Ignored, Overridden]);
 impl From<PrecheckReport> for pb::PrecheckReport {
     fn from(report: PrecheckReport) -> Self {
         let items = report.items.into_iter().map(Into::into).collect();
+        // The cluster IDs are not part of the domain type. The node adds them to the message.
         Self { at_ms: report.at_ms, items, clusters: None }
     }
 }

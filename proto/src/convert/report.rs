@@ -33,6 +33,7 @@ map_message!(DelayCause => pb::DelayCause { bottleneck, percent, is_growing, rem
 map_message!(Problem => pb::Problem {
     kind, cause, object, names, message, remedy, since_ms, may_be_older,
 });
+// A name from a later release decodes to the default variant.
 map_value!(Bottleneck, ProblemKind => String,
     |value| value.as_str().to_owned(),
     |name, _| Some(name.parse().unwrap_or_default())
@@ -95,11 +96,11 @@ impl TryFrom<pb::ShardReport> for ShardReport {
     type Error = ConvertError;
 
     fn try_from(report: pb::ShardReport) -> Result<Self, Self::Error> {
-        let retry = retry_window(&report);
-        let position = position(&report)?;
+        let retry = decode_retry_window(&report);
+        let position = decode_position_hint(&report)?;
         Ok(Self {
             shard: ShardId { task: parsed("task_id", &report.task_id)?, index: report.shard },
-            epoch: epoch(report.epoch)?,
+            epoch: decode_epoch(report.epoch)?,
             phase: decode_strictly(report.phase).map_err(|error| error.within("phase"))?,
             fault: optional("fault", report.fault)?,
             retry,
@@ -111,7 +112,7 @@ impl TryFrom<pb::ShardReport> for ShardReport {
             caught_up: report.caught_up,
             delay_ms: report.delay_ms,
             counters: required("counters", report.counters)?,
-            records_per_second: rate(report.records_per_second)?,
+            records_per_second: decode_rate(report.records_per_second)?,
             wal_retained_bytes: report.wal_retained_bytes,
             predicted_failover_ms: report.predicted_failover_ms,
             restarts: report.restarts,
@@ -132,7 +133,8 @@ impl TryFrom<pb::ShardReport> for ShardReport {
     }
 }
 
-fn epoch(number: u64) -> Result<Epoch, ConvertError> {
+/// Rejects epoch 0, which means "never assigned".
+fn decode_epoch(number: u64) -> Result<Epoch, ConvertError> {
     match number {
         0 => Err(ConvertError::new("epoch", "must be at least 1")),
         number => Ok(Epoch(number)),
@@ -140,14 +142,15 @@ fn epoch(number: u64) -> Result<Epoch, ConvertError> {
 }
 
 /// Rejects negative rates, and NaN and infinity, which JSON cannot represent.
-fn rate(number: f64) -> Result<f64, ConvertError> {
+fn decode_rate(number: f64) -> Result<f64, ConvertError> {
     if number.is_finite() && number >= 0.0 {
         return Ok(number);
     }
     Err(ConvertError::new("records_per_second", format!("{number} is not a valid rate")))
 }
 
-fn retry_window(report: &pb::ShardReport) -> Option<RetryWindow> {
+/// Reassembles the retry window from its fields, which are all 0 unless the shard is retrying.
+fn decode_retry_window(report: &pb::ShardReport) -> Option<RetryWindow> {
     (report.retrying_since_ms != 0).then_some(RetryWindow {
         since_ms: report.retrying_since_ms,
         until_ms: report.retry_until_ms,
@@ -155,7 +158,9 @@ fn retry_window(report: &pb::ShardReport) -> Option<RetryWindow> {
     })
 }
 
-fn position(report: &pb::ShardReport) -> Result<Option<PositionHint>, ConvertError> {
+/// Reassembles the position hint from its fields. Serials start at 1, so 0 means that the shard has
+/// no position record.
+fn decode_position_hint(report: &pb::ShardReport) -> Result<Option<PositionHint>, ConvertError> {
     let hint = (report.serial != 0).then_some(WireHint {
         topic_id_high: report.position_topic_id_high,
         topic_id_low: report.position_topic_id_low,

@@ -49,6 +49,8 @@ map_value!(TaskName, ConnectionName, ChannelName, SecretName, AlertName => Strin
 map_oneof!(SecretRef => pb::secret_ref::Place,
     [Env as Env = "env", File as File = "file", Value as Value = "value", Stored as Secret = "secret"]
 );
+// Here and below, the value after `or` or `or_else` is the fallback for an invalid field. The
+// decoder has recorded the error, and the fallback lets validation find further ones.
 map_value!(SecretRef => pb::SecretRef,
     |secret| pb::SecretRef { place: secret.encode() },
     |wire, decoder| Self::decode(wire.place, decoder).or_else(|| Some(Self::Env("INVALID".into())))
@@ -106,6 +108,8 @@ map_message!(KafkaTarget => pb::KafkaTarget {
 });
 map_enum!(Compression => pb::Compression, [None, Gzip, Snappy, Lz4, Zstd, Keep]);
 map_enum!(TopicChange => pb::TopicChange, [Stop, AcceptGrowth, Accept]);
+// The counts are unsigned in protobuf, where 0 means omitted. A negative count, which selects the
+// brokers' default, is therefore sent as a `default_*` flag.
 map_value!(CreateTopics => pb::CreateTopics,
 |topics| pb::CreateTopics {
     partitions: topics.partitions.try_into().unwrap_or(0),
@@ -224,7 +228,7 @@ map_message!(PostgresSource => pb::PostgresSource {
     publication as existing_publication = Managed::Managed,
     slot_failover, heartbeat, wal_budget, on_slot_loss, unchanged_values, catch_up, hypertables,
     read_from,
-} prepare one_source_password);
+} prepare check_source_password);
 map_value!(Managed => String, |object| object.name(""), |name, _| Some(Self::Existing(name)));
 map_enum!(Flavor => pb::Flavor, [Auto, Postgresql, Polardb]);
 map_enum!(CatchUpMode => pb::CatchUpMode, [Auto, Stream]);
@@ -318,7 +322,7 @@ map_message!(TransactionRecords => pb::TransactionRecords { topic });
 map_message!(MessageRecords => pb::MessageRecords { topic, include, exclude });
 map_value!(DecimalMode, TimeMode, IntervalMode, BinaryMode, HstoreMode, LsnMode => String,
     |mode| mode.as_str().to_owned(),
-    |text, decoder| Some(keyword(&text, Self::WORDS, decoder))
+    |text, decoder| Some(decode_keyword(&text, Self::WORDS, decoder))
 );
 
 /// Rejects Debezium options without a format kind, because the default format would silently ignore
@@ -347,7 +351,9 @@ fn reject_ambiguous_flags(
     wire
 }
 
-fn keyword<T: Copy + Default>(
+/// Returns the value of a keyword, ignoring case. An empty text yields the default. So does an
+/// unknown keyword, which is also reported.
+fn decode_keyword<T: Copy + Default>(
     text: &str,
     keywords: &[(&str, T)],
     decoder: &mut MessageDecoder,
@@ -383,6 +389,8 @@ map_value!(Schemas => Box<pb::Schemas>,
     |wire, decoder| Self::decode(*wire, decoder)
 );
 
+/// Gives a copy task `compression: keep` if it omits the field. The default of `Compression`
+/// applies only to CDC tasks.
 fn keep_compression_by_default(mut task: pb::KafkaTask, _: &mut MessageDecoder) -> pb::KafkaTask {
     if let Some(target) = task.target.as_mut().filter(|target| is_omitted(&target.compression)) {
         target.set_compression(pb::Compression::Keep);
@@ -456,7 +464,7 @@ map_oneof!(Endpoint => connection::connection::Endpoint,
 );
 map_message!(PostgresEndpoint => connection::PostgresEndpoint {
     hosts, database, user, password, password_token, tls, flavor,
-} prepare one_endpoint_password);
+} prepare check_endpoint_password);
 map_message!(KafkaEndpoint => connection::KafkaEndpoint { brokers, security, properties });
 
 // Channels.
@@ -470,23 +478,23 @@ map_enum!(Shape => alert::Shape, [Plain, Slack, DingTalk, Feishu, WeCom]);
 map_message!(Mail => alert::Mail { server, security, user, password, from, to, ca });
 map_enum!(MailSecurity => alert::MailSecurity, [StartTls, Tls, None]);
 
-fn one_source_password(
+fn check_source_password(
     wire: pb::PostgresSource,
     decoder: &mut MessageDecoder,
 ) -> pb::PostgresSource {
-    one_password(wire.password.is_some() && wire.password_token.is_some(), decoder);
+    reject_password_with_token(wire.password.is_some() && wire.password_token.is_some(), decoder);
     wire
 }
 
-fn one_endpoint_password(
+fn check_endpoint_password(
     wire: connection::PostgresEndpoint,
     decoder: &mut MessageDecoder,
 ) -> connection::PostgresEndpoint {
-    one_password(wire.password.is_some() && wire.password_token.is_some(), decoder);
+    reject_password_with_token(wire.password.is_some() && wire.password_token.is_some(), decoder);
     wire
 }
 
-fn one_password(has_both: bool, decoder: &mut MessageDecoder) {
+fn reject_password_with_token(has_both: bool, decoder: &mut MessageDecoder) {
     decoder.constrain(
         "password_token",
         if has_both { Err("cannot be combined with password") } else { Ok(()) },

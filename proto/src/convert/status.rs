@@ -60,9 +60,10 @@ pub fn invalid_spec(mut problems: Vec<Problem>) -> Status {
             lines.push(format!("and at least {} more", detail.omitted_problems));
         }
         let status = with_detail(Code::InvalidArgument, lines.join("\n"), &detail);
-        if header_bytes(&status) <= HEADER_BYTES_MAX || detail.problems.pop().is_none() {
+        if header_bytes(&status) <= HEADER_BYTES_MAX || detail.problems.is_empty() {
             return status;
         }
+        detail.problems.pop();
         detail.omitted_problems += 1;
     }
 }

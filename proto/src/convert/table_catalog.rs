@@ -48,6 +48,7 @@ map_message!(Drift => pb::Drift { cause, message });
 map_message!(Repair => pb::Repair { running, outdated, written, deleted, failure, only_values });
 map_message!(RepairFailure => pb::RepairFailure { message, remedy });
 
+// A name from a later release decodes to the default variant.
 map_value!(DriftCause, VerdictKind => String,
     |cause| cause.as_str().to_owned(),
     |name, _| Some(name.parse().unwrap_or_default())
@@ -97,6 +98,7 @@ impl Mapped<pb::ComparisonState> for ComparisonState {
             accepts_difference: self.accepts_difference,
             accepts_unknown: self.accepts_unknown,
             accepts_stray_records: self.accepts_stray_records,
+            // Only release 0.6.0 writes these two fields.
             obstacle: None,
             is_repair_requested: false,
         }
@@ -132,6 +134,7 @@ fn verdict_of_release_0_6(wire: &pb::ComparisonState) -> Option<TopicVerdict> {
             ..TopicVerdict::uncompared(obstacle)
         });
     }
+    // The last attempt found a match only if it has the same time as the last match.
     let matched_at_ms = wire.matched_at_ms.filter(|at_ms| Some(*at_ms) == wire.attempted_at_ms)?;
     Some(TopicVerdict::new(VerdictKind::Matched, matched_at_ms, "all rows"))
 }

@@ -16,6 +16,8 @@ use crate::position::v1 as pb;
 /// delivery mode.
 impl From<&TablePositions> for pb::TablePositions {
     fn from(tables: &TablePositions) -> Self {
+        // `known` maps each published table to a hash of its name and topic. The OIDs are stored as
+        // deltas from the previous OID, starting at 0, and the hashes in `destinations`.
         let previous = std::iter::once(&TableOid::INVALID).chain(tables.known.keys());
         Self {
             known: tables
@@ -25,7 +27,7 @@ impl From<&TablePositions> for pb::TablePositions {
                 .map(|(oid, before)| oid.0 - before.0)
                 .collect(),
             destinations: tables.known.values().copied().collect(),
-            joining: tables.joining.iter().map(|(oid, lsn)| joining(*oid, *lsn)).collect(),
+            joining: tables.joining.iter().map(|(oid, lsn)| encode_joining(*oid, *lsn)).collect(),
             incomplete: tables.incomplete.iter().map(|oid| oid.0).collect(),
             pending: tables.pending.iter().map(|oid| oid.0).collect(),
             scans: tables.scans.iter().map(|(oid, scan)| encode_scan(*oid, scan.clone())).collect(),
@@ -67,6 +69,7 @@ impl TryFrom<pb::TablePositions> for TablePositions {
     type Error = ConvertError;
 
     fn try_from(tables: pb::TablePositions) -> Result<Self, Self::Error> {
+        // Add up the deltas. An overflow ends the iteration early, so the length check reports it.
         let oids = tables.known.iter().scan(0_u32, |oid, delta| {
             *oid = oid.checked_add(*delta)?;
             Some(TableOid(*oid))
@@ -154,7 +157,7 @@ fn decode_name(pb::QualifiedName { schema, table }: pb::QualifiedName) -> TableN
     TableName { schema, table }
 }
 
-fn joining(table: TableOid, lsn: Lsn) -> pb::JoiningTable {
+fn encode_joining(table: TableOid, lsn: Lsn) -> pb::JoiningTable {
     pb::JoiningTable { table: table.0, reconnect_lsn: lsn.0 }
 }
 
