@@ -159,6 +159,8 @@ impl TaskSpec {
     /// Returns the newest feature that the spec uses, not counting connections that it only names.
     #[must_use]
     pub fn newest_feature(&self) -> Option<Feature> {
+        // Each key yields the feature that it needs, or `None`. `None` is less than any feature, so
+        // `max` selects the newest.
         let source = match self {
             Self::PostgresToKafka(task) => {
                 let repairs = (!task.snapshot.on_drift.is_default()).then_some(Feature::REPAIRS);
@@ -174,7 +176,10 @@ impl TaskSpec {
                     .max(recovers.then_some(Feature::RECOVERY))
                     .max(fetches.then_some(Feature::UNCHANGED_VALUES))
                     .max((!task.source.catch_up.is_default()).then_some(Feature::CATCH_UP))
-                    .max(of_postgres(task.source.password_token.is_some(), &task.source.tls))
+                    .max(newest_postgres_login_feature(
+                        task.source.password_token.is_some(),
+                        &task.source.tls,
+                    ))
                     .max(uses_migration_keys(task).then_some(Feature::MIGRATION))
                     .max(uses_switch_keys(task).then_some(Feature::SWITCH_KEYS))
                     .max(uses_init_keys(task).then_some(Feature::INIT_KEYS))
@@ -194,7 +199,7 @@ impl TaskSpec {
                     |pattern| matches!(pattern, NamePattern::Regex(regex) if regex.is_extended()),
                 );
                 let has_interval = !KafkaTask::is_default_verify_interval(&task.verify_interval);
-                of_kafka(&task.source.security)
+                newest_kafka_login_feature(&task.source.security)
                     .max(has_options.then_some(Feature::COPY_OPTIONS))
                     .max(is_extended.then_some(Feature::MIGRATION))
                     .max(task.schemas.as_ref().map(|_| Feature::SCHEMAS))
@@ -211,7 +216,7 @@ impl TaskSpec {
             .max(watches_problems.then_some(Feature::PROBLEM_ALERTS));
 
         let data_path = (!self.data_path().is_default()).then_some(Feature::DATA_PATH);
-        source.max(of_kafka(&self.target().security)).max(alerts).max(data_path)
+        source.max(newest_kafka_login_feature(&self.target().security)).max(alerts).max(data_path)
     }
 }
 
@@ -220,12 +225,15 @@ impl Connection {
     #[must_use]
     pub fn newest_feature(&self) -> Option<Feature> {
         match &self.endpoint {
-            Endpoint::Postgres(to) => of_postgres(to.password_token.is_some(), &to.tls),
-            Endpoint::Kafka(kafka) => of_kafka(&kafka.security),
+            Endpoint::Postgres(to) => {
+                newest_postgres_login_feature(to.password_token.is_some(), &to.tls)
+            }
+            Endpoint::Kafka(kafka) => newest_kafka_login_feature(&kafka.security),
         }
     }
 }
 
+/// Whether the task needs [`Feature::MIGRATION`].
 fn uses_migration_keys(task: &PostgresTask) -> bool {
     task.format.debezium != task.format.debezium.basic()
         || task.partitioned_tables != PartitionedTables::Auto
@@ -235,6 +243,7 @@ fn uses_migration_keys(task: &PostgresTask) -> bool {
 }
 
 fn creation_uses_migration_keys(creation: &CreateTopics) -> bool {
+    // A negative count is `CreateTopics::BROKER_DEFAULT`.
     creation.partitions < 0 || creation.replication_factor < 0 || !creation.configs.is_empty()
 }
 
@@ -248,6 +257,7 @@ fn rule_uses_migration_keys(rule: &ObjectRule) -> bool {
             && columns.exclude_matching.is_empty())
 }
 
+/// Whether the task needs [`Feature::SWITCH_KEYS`].
 fn uses_switch_keys(task: &PostgresTask) -> bool {
     task.already_delivered.iter().any(|delivered| delivered.from_offset.is_some())
         || !task.format.debezium.key_columns.is_empty()
@@ -259,6 +269,7 @@ fn rule_uses_switch_keys(rule: &ObjectRule) -> bool {
         || rule.outbox.as_ref().is_some_and(|outbox| outbox.binary_payload)
 }
 
+/// Whether the task needs [`Feature::INIT_KEYS`].
 fn uses_init_keys(task: &PostgresTask) -> bool {
     !task.unpublishable_tables.is_default()
         || task.source.hypertables
@@ -273,7 +284,7 @@ fn creation_uses_init_keys(creation: &CreateTopics) -> bool {
     creation.compact_after.is_some() || creation.raise_size_limit
 }
 
-fn of_kafka(security: &KafkaSecurity) -> Option<Feature> {
+fn newest_kafka_login_feature(security: &KafkaSecurity) -> Option<Feature> {
     let is_new_login = matches!(security.sasl, Some(Sasl::Token(_) | Sasl::Kerberos(_)))
         || security.ca_password.is_some()
         || security.key_password.is_some();
@@ -282,7 +293,7 @@ fn of_kafka(security: &KafkaSecurity) -> Option<Feature> {
         .max(security.skip_hostname_verification.then_some(Feature::SKIP_HOSTNAME_VERIFICATION))
 }
 
-fn of_postgres(uses_tokens: bool, tls: &Tls) -> Option<Feature> {
+fn newest_postgres_login_feature(uses_tokens: bool, tls: &Tls) -> Option<Feature> {
     (uses_tokens || tls.ca_password.is_some() || tls.key_password.is_some())
         .then_some(Feature::LOGINS)
 }

@@ -25,6 +25,8 @@ impl ParseReport {
         self.problems.borrow().len()
     }
 
+    /// Whether reading should stop. One problem more than the maximum is kept, to be replaced by
+    /// the notice that there are more.
     pub(crate) fn is_full(&self) -> bool {
         self.count() > MAX_PROBLEMS
     }
@@ -62,8 +64,8 @@ impl<'a> DocumentCursor<'a> {
     }
 
     fn child(&self, path: String, node: Option<&'a DocumentNode>) -> Self {
-        let known = node.map(|node| node.position).filter(|position| position.line > 0);
-        let position = known.unwrap_or(self.position);
+        let written = node.map(|node| node.position).filter(|position| position.line > 0);
+        let position = written.unwrap_or(self.position);
         Self { node: node.unwrap_or(&ABSENT), path, report: self.report, position }
     }
 
@@ -111,6 +113,9 @@ impl<'a> DocumentCursor<'a> {
         }
         let problem =
             likely_cause(self.text()).unwrap_or_else(|| DocumentProblem::new(problem, remedy));
+        // A message quotes its value between backticks or braces. Replace such a message if the
+        // value may contain a password. `${…}` stands for a variable whose name is already left
+        // out.
         let quotes_value = problem.problem.contains(['`', '{']) && !problem.problem.contains("${…");
         let problem = if quotes_value && is_connection_string(self.text()) {
             DocumentProblem::new("must not be a connection string", "put a PostgreSQL URL in `url`")

@@ -95,6 +95,7 @@ pub(crate) enum Condition {
     DtsAvro,
     #[strum(to_string = "with `debezium_json`")]
     DebeziumJson,
+    /// The format is `debezium_json`, and does not reproduce a particular release of Debezium.
     #[strum(to_string = "with `debezium_json`, unless `debeziumVersion` is set")]
     OwnDebeziumJson,
     #[strum(to_string = "unless `debeziumVersion` is set")]
@@ -128,9 +129,11 @@ impl<'a> Defaults<'a> {
         let mut of_key = self.entries.iter().filter(|entry| entry.path == general);
         let entry = of_key.find(|entry| self.holds(entry.condition, key))?;
 
+        // This entry's value is only a description, because the topic depends on the document.
         if key == ON_BAD_RECORD {
             return Some(json!({"deadLetterTopic": self.dead_letter_topic()?}));
         }
+        // A boolean or a number parses as JSON. Any other value is a string.
         Some(entry.value.parse().unwrap_or_else(|_| entry.value.into()))
     }
 
@@ -142,6 +145,7 @@ impl<'a> Defaults<'a> {
 
     /// Sets the absent keys in the document's tree.
     pub(crate) fn fill(self, mut root: DocumentNode) -> DocumentNode {
+        // Expand `createTopics: true` to a mapping, so that defaults can be set inside it.
         if let Some(enabled @ Value::Bool(_)) = self.written(CREATE_TOPICS)
             && self.entries.iter().any(|entry| entry.path.starts_with(CREATE_TOPICS))
         {
@@ -185,23 +189,24 @@ impl<'a> Defaults<'a> {
             .any(|side| key.starts_with(side) && self.written(side).is_none())
     }
 
+    /// Whether `condition` holds for the default of the key at the path `key`.
     fn holds(self, condition: Condition, key: &str) -> bool {
         let holds = |other| self.holds(other, key);
         match condition {
             Always => true,
-            ExactlyOnce => !self.is("delivery", "at_least_once"),
+            ExactlyOnce => !self.has_keyword("delivery", "at_least_once"),
             ManagedSlot => holds(ExactlyOnce) && self.written("source.slot.name").is_none(),
             ExistingSlot => holds(ExactlyOnce) && !holds(ManagedSlot),
-            Snapshots => holds(ExactlyOnce) && !self.is("snapshot.mode", "never"),
+            Snapshots => holds(ExactlyOnce) && !self.has_keyword("snapshot.mode", "never"),
             CreatesTopics => self.written("target.createTopics.enabled") != Some(&false.into()),
             Compactable => {
                 holds(CreatesTopics)
-                    && self.is("source.unchangedValues", "fetch")
-                    && !self.is("format.type", "shareplex_json")
+                    && self.has_keyword("source.unchangedValues", "fetch")
+                    && !self.has_keyword("format.type", "shareplex_json")
                     && !self.sets_retention()
             }
-            DtsAvro => self.is("format.type", "dts_avro"),
-            DebeziumJson => self.is("format.type", "debezium_json"),
+            DtsAvro => self.has_keyword("format.type", "dts_avro"),
+            DebeziumJson => self.has_keyword("format.type", "debezium_json"),
             OwnDebeziumJson => holds(DebeziumJson) && holds(NoDebeziumVersion),
             NoDebeziumVersion => self.written("format.debeziumVersion").is_none(),
             AllTopics => self.written(path::parent(key)).is_some_and(selects_all_topics),
@@ -248,7 +253,7 @@ impl<'a> Defaults<'a> {
     }
 
     /// Whether a key has this keyword, as written or by a default of this module.
-    fn is(self, key: &str, keyword: &str) -> bool {
+    fn has_keyword(self, key: &str, keyword: &str) -> bool {
         match self.written(key) {
             Some(value) => value.as_str().is_some_and(|text| text.eq_ignore_ascii_case(keyword)),
             None => self.get(key).is_some_and(|default| default == keyword),
@@ -259,6 +264,8 @@ impl<'a> Defaults<'a> {
         self.written(key)?.as_str()
     }
 
+    /// Returns the value that the document itself gives a key, without defaults. Null counts as
+    /// absent.
     fn written(self, key: &str) -> Option<&'a Value> {
         // `createTopics: false` is short for `createTopics: {enabled: false}`.
         if let Some(section) = key.strip_suffix(".enabled")

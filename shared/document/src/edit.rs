@@ -77,7 +77,7 @@ impl EditableDocument {
     /// Sets a key, creating any missing parent mappings. An index past the end of a list appends an
     /// entry.
     pub fn set(&mut self, path: &str, value: impl Into<Value>) {
-        *segments(path).fold(&mut self.0, child) = value.into();
+        *segments(path).fold(&mut self.0, child_or_insert) = value.into();
     }
 
     /// Like [`Self::set`], but leaves the key out if the value is its default.
@@ -155,6 +155,8 @@ impl EditableDocument {
             Some((sibling, values)) => {
                 Some((join(section, sibling), values.into_iter().map(str::to_owned).collect()))
             }
+            // `password` is a mapping with one key, which selects the token source. The keys below
+            // it apply only while it is selected.
             None if section == "password" && TOKEN_SOURCES.contains(&name) => {
                 Some((section.to_owned(), vec![name.to_owned()]))
             }
@@ -166,6 +168,7 @@ impl EditableDocument {
     /// Whether a key may be set, given the keys on which it depends.
     pub fn applies(&self, path: &str) -> bool {
         self.condition(path).is_none_or(|(other, values)| {
+            // The other key selects a variant with a keyword, or with the only key of a mapping.
             let actual = self.effective(&other).unwrap_or_default();
             self.applies(&other)
                 && values.iter().any(|value| actual == *value || actual.get(value).is_some())
@@ -201,7 +204,9 @@ impl std::fmt::Debug for EditableDocument {
     }
 }
 
-fn child<'v>(parent: &'v mut Value, segment: &str) -> &'v mut Value {
+/// Returns the entry of `parent` for a key or a list index, adding a null entry if there is none.
+/// If `parent` is not the mapping or the list that `segment` needs, it is replaced by an empty one.
+fn child_or_insert<'v>(parent: &'v mut Value, segment: &str) -> &'v mut Value {
     let Ok(index) = segment.parse::<usize>() else {
         if !parent.is_object() {
             *parent = json!({});
@@ -210,7 +215,9 @@ fn child<'v>(parent: &'v mut Value, segment: &str) -> &'v mut Value {
     };
     let mut list = if let Value::Array(list) = parent.take() { list } else { Vec::new() };
     let index = index.min(list.len());
-    list.extend((index == list.len()).then_some(Value::Null));
+    if index == list.len() {
+        list.push(Value::Null);
+    }
     *parent = list.into();
     &mut parent[index]
 }

@@ -121,25 +121,27 @@ pub(crate) fn render(mut node: DocumentNode, schema: &Value) -> DocumentNode {
             NodeData::List(items.into_iter().map(|item| render(item, &schema["items"])).collect())
                 .into()
         }
-        NodeData::Map(_) => section(node, schema),
+        NodeData::Map(_) => render_section(node, schema),
         _ => node,
     }
 }
 
-/// Renders a mapping with fixed keys. It omits only keys that are unset, so that validation sees a
-/// setting that does not apply.
-fn section(mut node: DocumentNode, schema: &Value) -> DocumentNode {
-    for (name, key) in keys(schema) {
-        if let (None, Some(default)) = (node.get(name), key.get("default")) {
+/// Renders a mapping, with the defaults of its absent keys.
+///
+/// A key that does not apply is omitted only if it is empty or has its default. Any other value
+/// stays, so that validating the result reports it.
+fn render_section(mut node: DocumentNode, schema: &Value) -> DocumentNode {
+    for (name, key_schema) in keys(schema) {
+        if let (None, Some(default)) = (node.get(name), key_schema.get("default")) {
             node.set(name, DocumentNode::of(default));
         }
     }
     let entries = node.entries().iter().filter_map(|(name, stored)| {
-        let key = keys(schema).find(|(known, _)| known == name);
-        let key = key.map_or(&schema["additionalProperties"], |(_, key)| key);
-        let is_default = key.get("default").is_some_and(|default| *default == json!(stored));
-        let value = render(stored.clone(), key);
-        let omitted = if applies(key, schema, &node) {
+        let declared = keys(schema).find(|(declared_name, _)| declared_name == name);
+        let key_schema = declared.map_or(&schema["additionalProperties"], |(_, found)| found);
+        let is_default = key_schema.get("default").is_some_and(|default| *default == json!(stored));
+        let value = render(stored.clone(), key_schema);
+        let omitted = if applies(key_schema, schema, &node) {
             is_default && value.is_empty() && !SHOWN_WHEN_EMPTY.contains(&name.as_str())
         } else {
             is_default || value.is_empty()

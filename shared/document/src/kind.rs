@@ -86,10 +86,13 @@ impl DocumentKind {
         ALL.iter().find(|kind| kind.name.eq_ignore_ascii_case(name))
     }
 
+    /// Returns a reference to the schema of this kind's spec type.
     pub(crate) fn schema(&self) -> Value {
         json!({"$ref": format!("#/$defs/{}", (self.type_name)())})
     }
 
+    /// Reads a document of this kind. It fills in the defaults, converts the keys to their stored
+    /// JSON, and wraps that as the stored form of a task, connection or channel.
     fn read(&self, at: &DocumentCursor<'_>) -> Option<DocumentResource> {
         let filled = Defaults::of(&json!(at.node)).fill(at.node.clone());
         let body = read(&DocumentCursor { node: &filled, ..at.clone() }, &self.schema())?;
@@ -98,6 +101,7 @@ impl DocumentKind {
         let variant = self.name.trim_end_matches(&format!("_{}", self.family));
         let named = |field: &str| {
             let name = at.key("name").node;
+            // YAML reads a name of only digits as a number.
             let name = name.text().map_or_else(|| json!(name).to_string(), str::to_owned);
             let display_name = at.key("displayName").text();
             json!({"name": name, "displayName": display_name, field: {variant: body}})
@@ -113,6 +117,7 @@ impl DocumentKind {
     }
 }
 
+/// Returns the variants of a schema that accepts only `words`.
 fn keywords<'a>(words: impl IntoIterator<Item = &'a str>) -> Value {
     words.into_iter().map(|word| json!({"type": "string", "const": word})).collect()
 }
@@ -159,7 +164,10 @@ pub(crate) fn read_document(
             name.error(format!("is a {family}, not a {expected}"), remedy);
         }
         (Some(kind), _) => return kind.read(at),
-        (None, _) if at.node.json_type() != "object" => drop(read(at, &json!({"type": "object"}))),
+        // The kind is unknown. `read` is called only for the problem that it reports.
+        (None, _) if at.node.json_type() != "object" => {
+            read(at, &json!({"type": "object"}));
+        }
         (None, _) if !at.has("kind") => at.missing("kind"),
         (None, _) => {
             let kinds =

@@ -22,13 +22,13 @@ pub(crate) fn read(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
         return None;
     }
     let value = match (referenced(schema), at.node.json_type()) {
-        (Some(of), _) => named(at, of),
-        _ if !accepts(schema, at) => wrong_type(at, schema),
-        _ if !variants(schema).is_empty() => variant(at, schema),
-        (_, "object") if schema.get("properties").is_some() => section(at, schema),
-        (_, "object") => map(at, schema),
+        (Some(rules), _) => read_named_type(at, rules),
+        _ if !accepts_json_type(schema, at) => report_wrong_type(at, schema),
+        _ if !variants(schema).is_empty() => read_variant(at, schema),
+        (_, "object") if schema.get("properties").is_some() => read_section(at, schema),
+        (_, "object") => read_map(at, schema),
         (_, "array") => all(at.items().map(|item| read(&item, &schema["items"]))),
-        _ => scalar(at, schema),
+        _ => read_scalar(at, schema),
     }?;
     check_list(at, schema, &value);
     match (schema.get(RANGE), type_name(schema)) {
@@ -44,17 +44,19 @@ pub(crate) fn all<T, C: FromIterator<T>>(items: impl Iterator<Item = Option<T>>)
     items.collect::<Vec<_>>().into_iter().collect()
 }
 
-fn named(at: &DocumentCursor<'_>, of: &TypeRules) -> Option<Value> {
+/// Reads a value whose schema refers to a registered type. It expands the type's shorthand, reads
+/// the result with the type's schema, and then runs the type's steps.
+fn read_named_type(at: &DocumentCursor<'_>, rules: &TypeRules) -> Option<Value> {
     let before = at.report.count();
-    let expanded = of.expand.and_then(|expand| expand(at));
+    let expanded = rules.expand.and_then(|expand| expand(at));
     if at.report.count() > before {
         return None;
     }
     let at = DocumentCursor { node: expanded.as_ref().unwrap_or(at.node), ..at.clone() };
-    of.read.iter().try_fold(read(&at, &of.schema)?, |value, step| step(&at, value))
+    rules.read.iter().try_fold(read(&at, &rules.schema)?, |value, step| step(&at, value))
 }
 
-fn accepts(schema: &Value, at: &DocumentCursor<'_>) -> bool {
+fn accepts_json_type(schema: &Value, at: &DocumentCursor<'_>) -> bool {
     leaves(schema).iter().any(|leaf| strings(&leaf["type"]).contains(&at.node.json_type()))
 }
 
@@ -87,12 +89,13 @@ fn describe_choice(leaf: &Value, has_alternatives: bool) -> String {
     }
 }
 
-fn wrong_type(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
+fn report_wrong_type(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
     let expected = match choices(schema).as_slice() {
         [only] => only.clone(),
         several => format!("one of {}", several.join(", ")),
     };
     let found = at.node.json_type();
+    // A scalar in place of a section was probably meant as the section's `type` or `mode`.
     let main_key = ["type", "mode"].into_iter().find(|key| schema["properties"][key].is_object());
     let remedy = match found {
         "boolean" if schema["properties"].get("enabled").is_some() => {
@@ -108,12 +111,12 @@ fn wrong_type(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
 }
 
 /// Reads an enum: a keyword, a mapping with one key, or the untagged variant of the value's type.
-fn variant(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
+fn read_variant(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
     if schema.get("anyOf").is_some() {
-        return read(at, variants(schema).iter().find(|variant| accepts(variant, at))?);
+        return read(at, variants(schema).iter().find(|variant| accepts_json_type(variant, at))?);
     }
     let Some(text) = at.node.text() else {
-        let value = section(at, schema)?;
+        let value = read_section(at, schema)?;
         if value.as_object()?.len() == 1 {
             return Some(value);
         }
@@ -129,45 +132,51 @@ fn variant(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
 }
 
 /// Reads a mapping with fixed keys.
-fn section(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
-    let misspelled = unknown_keys(at, schema);
+fn read_section(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
+    let misspelled = report_unknown_keys(at, schema);
     let required = strings(&schema["required"]);
     let mut complete = misspelled.is_empty();
     let mut values = Map::new();
 
-    // A key that depends on the value of another is read after it.
+    // A key that applies only with certain values of a sibling is read after that sibling. Sort by
+    // the length of each key's chain of such siblings.
     let mut keys: Vec<_> = keys(schema).collect();
-    let condition =
-        |key: &&Value| key[ONLY_WITH]["key"].as_str().map(|name| &schema["properties"][name]);
-    keys.sort_by_key(|(_, key)| std::iter::successors(Some(*key), condition).count());
+    let sibling_schema = |key_schema: &&Value| {
+        key_schema[ONLY_WITH]["key"].as_str().map(|name| &schema["properties"][name])
+    };
+    keys.sort_by_key(|(_, key_schema)| {
+        std::iter::successors(Some(*key_schema), sibling_schema).count()
+    });
 
-    for (name, key) in keys {
-        let sibling = key[ONLY_WITH]["key"].as_str();
-        if sibling.is_some_and(|name| {
-            misspelled.contains(name) || at.has(name) && !values.contains_key(name)
-        }) {
+    for (name, key_schema) in keys {
+        // If the sibling is misspelled or invalid, it is unknown whether this key applies.
+        let has_invalid_sibling = key_schema[ONLY_WITH]["key"].as_str().is_some_and(|sibling| {
+            misspelled.contains(sibling) || (at.has(sibling) && !values.contains_key(sibling))
+        });
+        if has_invalid_sibling {
             continue;
         }
 
-        match (at.has(name), applies(key, schema, at.node)) {
-            // A key that has a default cannot be turned off by leaving it unset.
-            (true, true) if is_turned_off(&at.key(name), key) => {
-                values.extend((!key["default"].is_null()).then(|| (name.to_owned(), json!("0s"))));
+        match (at.has(name), applies(key_schema, schema, at.node)) {
+            (true, true) if is_turned_off(&at.key(name), key_schema) => {
+                // A key that has a default cannot be turned off by leaving it unset, so store zero.
+                if !key_schema["default"].is_null() {
+                    values.insert(name.to_owned(), json!("0s"));
+                }
             }
             (true, true) => {
-                let value = read_key(&at.key(name), key);
+                let value = read_key(&at.key(name), key_schema);
                 complete &= value.is_some();
                 values.extend(value.map(|value| (name.to_owned(), value)));
-                if let Some(other) = key[NEEDS].as_str().filter(|other| !at.has(other)) {
+                if let Some(other) = key_schema[NEEDS].as_str().filter(|other| !at.has(other)) {
                     at.key(name).error(format!("has no {other}"), format!("add `{other}`"));
                 }
             }
             (true, false) => {
                 // Of a chain of unmet conditions, the last is the one to correct first.
-                let chain = std::iter::successors(Some(key), condition);
-                let unmet =
-                    chain.take_while(|condition| !applies(condition, schema, at.node)).last();
-                inapplicable(&at.key(name), &unmet.unwrap_or(key)[ONLY_WITH]);
+                let chain = std::iter::successors(Some(key_schema), sibling_schema);
+                let unmet = chain.take_while(|link| !applies(link, schema, at.node)).last();
+                report_inapplicable(&at.key(name), &unmet.unwrap_or(key_schema)[ONLY_WITH]);
             }
             (false, true) if required.contains(&name) && !misspelled.contains(name) => {
                 at.missing(name);
@@ -180,10 +189,10 @@ fn section(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
 }
 
 /// Reads the value of a key. If the key can be turned off, the remedy of each problem says how.
-fn read_key(at: &DocumentCursor<'_>, key: &Value) -> Option<Value> {
+fn read_key(at: &DocumentCursor<'_>, key_schema: &Value) -> Option<Value> {
     let earlier = at.report.count();
-    let value = read(at, key);
-    if key.get(OR_NONE).is_some() {
+    let value = read(at, key_schema);
+    if key_schema.get(OR_NONE).is_some() {
         for problem in &mut at.report.problems.borrow_mut()[earlier..] {
             problem.remedy += &format!(", or {NONE}");
         }
@@ -191,11 +200,13 @@ fn read_key(at: &DocumentCursor<'_>, key: &Value) -> Option<Value> {
     value
 }
 
-fn is_turned_off(at: &DocumentCursor<'_>, key: &Value) -> bool {
-    key.get(OR_NONE).is_some() && at.text().eq_ignore_ascii_case(NONE)
+fn is_turned_off(at: &DocumentCursor<'_>, key_schema: &Value) -> bool {
+    key_schema.get(OR_NONE).is_some() && at.text().eq_ignore_ascii_case(NONE)
 }
 
-fn inapplicable(at: &DocumentCursor<'_>, only_with: &Value) {
+/// Reports a key that is set but does not apply. `only_with` is its condition, or null for a key
+/// that a registered connection supplies.
+fn report_inapplicable(at: &DocumentCursor<'_>, only_with: &Value) {
     match only_with["key"].as_str() {
         Some(key) => at.error(
             format!("applies only with {key}: {}", strings(&only_with["values"]).join(" or ")),
@@ -209,7 +220,7 @@ fn inapplicable(at: &DocumentCursor<'_>, only_with: &Value) {
 }
 
 /// Reports unknown keys, and returns the absent keys that they seem to misspell.
-fn unknown_keys<'s>(at: &DocumentCursor<'_>, schema: &'s Value) -> HashSet<&'s str> {
+fn report_unknown_keys<'s>(at: &DocumentCursor<'_>, schema: &'s Value) -> HashSet<&'s str> {
     let known: Vec<_> = keys(schema).map(|(name, _)| name).collect();
     let mut misspelled = HashSet::new();
     let unknown = at.entries().filter(|(name, _)| !known.contains(name));
@@ -240,7 +251,7 @@ fn sections_with_key<'s>(schema: &'s Value, name: &str) -> Vec<&'s str> {
 }
 
 /// Reads a mapping whose keys the user chooses.
-fn map(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
+fn read_map(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
     let allowed = strings(&schema["propertyNames"]["enum"]);
     let remedy = format!("allowed properties: {}", allowed.join(", "));
     all(at.entries().map(|(name, value)| {
@@ -253,7 +264,9 @@ fn map(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
     }))
 }
 
-fn scalar(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
+/// Reads a string, a number or a boolean. If the schema also accepts strings, a number or a boolean
+/// is converted to its text.
+fn read_scalar(at: &DocumentCursor<'_>, schema: &Value) -> Option<Value> {
     let value = json!(at.node);
     if schema["type"] == "integer" {
         let min = schema["minimum"].as_i64().unwrap_or(0);
@@ -302,6 +315,8 @@ fn check_list(at: &DocumentCursor<'_>, schema: &Value, value: &Value) {
     }
 }
 
+/// Checks a duration or a size against its bounds. All three are strings with units, so they are
+/// compared as `T`.
 fn check_range<T: DeserializeOwned + Ord>(
     at: &DocumentCursor<'_>,
     what: &str,
@@ -309,8 +324,10 @@ fn check_range<T: DeserializeOwned + Ord>(
     value: &Value,
 ) {
     let texts = [&range["min"], value, &range["max"]];
+    let is_in_range = texts.is_sorted_by_key(|text| T::deserialize(*text).ok());
     let allows_zero = range["orZero"] == true;
-    if !(texts.is_sorted_by_key(|text| T::deserialize(*text).ok()) || allows_zero && value == "0") {
+    let is_allowed_zero = allows_zero && value == "0";
+    if !is_in_range && !is_allowed_zero {
         let [min, value, max] = texts.map(|text| text.as_str().unwrap_or_default());
         let zero = if allows_zero { ", or 0" } else { "" };
         let remedy = format!("use a {what} from {min} to {max}{zero}");

@@ -38,6 +38,7 @@ type Expand = fn(&DocumentCursor<'_>) -> Option<DocumentNode>;
 type ReadStep = Box<dyn Fn(&DocumentCursor<'_>, Value) -> Option<Value> + Send + Sync>;
 type ExplainStep = Box<dyn Fn(&mut DocumentNode) + Send + Sync>;
 
+/// The schema of one type, and the steps between its document form and its stored form.
 #[derive(Default)]
 pub(crate) struct TypeRules {
     pub(crate) schema: Value,
@@ -56,15 +57,15 @@ impl RuleRegistry {
     pub(crate) fn of<T: JsonSchema>(&mut self) -> TypeSteps<'_> {
         self.generator.subschema_for::<T>();
         let name = T::schema_name().into_owned();
-        let of = self.types.entry(name.clone()).or_default();
-        TypeSteps { generator: &mut self.generator, of, name }
+        let rules = self.types.entry(name.clone()).or_default();
+        TypeSteps { generator: &mut self.generator, rules, name }
     }
 }
 
 /// Adds steps to one type, and adjusts its schema to match.
 pub(crate) struct TypeSteps<'a> {
     generator: &'a mut SchemaGenerator,
-    of: &'a mut TypeRules,
+    rules: &'a mut TypeRules,
     name: String,
 }
 
@@ -82,7 +83,7 @@ impl TypeSteps<'_> {
     /// Sets a function that runs before the value is read, and may return a replacement for the
     /// value. If the function reports a problem, the value is not read.
     pub(crate) fn expand(self, expand: Expand) -> Self {
-        self.of.expand = Some(expand);
+        self.rules.expand = Some(expand);
         self
     }
 
@@ -92,7 +93,7 @@ impl TypeSteps<'_> {
         self,
         read: impl Fn(&DocumentCursor<'_>, D) -> Option<S> + Send + Sync + 'static,
     ) -> Self {
-        self.of.read.push(Box::new(move |at, value| {
+        self.rules.read.push(Box::new(move |at, value| {
             read(at, serde_json::from_value(value).ok()?).map(|stored| json!(stored))
         }));
         self
@@ -100,7 +101,7 @@ impl TypeSteps<'_> {
 
     /// Adds a step that edits the tree when a stored value is rendered as a document.
     pub(crate) fn explain(self, edit: impl Fn(&mut DocumentNode) + Send + Sync + 'static) -> Self {
-        self.of.explain.push(Box::new(edit));
+        self.rules.explain.push(Box::new(edit));
         self
     }
 
@@ -162,6 +163,7 @@ impl TypeSteps<'_> {
         })
     }
 
+    /// Makes `key` required, before the keys that already are.
     pub(crate) fn require(mut self, key: &str) -> Self {
         match &mut self.schema()["required"] {
             Value::Array(keys) => keys.insert(0, key.into()),
@@ -218,7 +220,9 @@ impl TypeSteps<'_> {
             .read(move |_, keys: Map<String, Value>| {
                 let (inner, mut keys): (Map<_, _>, _) =
                     keys.into_iter().partition(|(key, _)| nested["properties"].get(key).is_some());
-                keys.extend((!inner.is_empty()).then(|| (field.to_owned(), inner.into())));
+                if !inner.is_empty() {
+                    keys.insert(field.to_owned(), inner.into());
+                }
                 Some(keys)
             })
             .explain(move |node| {

@@ -1,4 +1,7 @@
 //! Navigates the JSON Schema of the document types, and publishes it.
+//!
+//! A *section* is a mapping with fixed keys. A variable called `name` holds the name of a key, and
+//! `key_schema` holds the schema of its value.
 
 use schemars::Schema;
 use schemars::transform::{RecursiveTransform, Transform};
@@ -16,6 +19,7 @@ pub(crate) fn type_name(schema: &Value) -> Option<&str> {
     schema["$ref"].as_str()?.strip_prefix("#/$defs/")
 }
 
+/// Returns the schema and the rules of the type that `schema` refers to with `$ref`.
 pub(crate) fn referenced(schema: &Value) -> Option<&'static TypeRules> {
     TYPES.get(type_name(schema)?)
 }
@@ -38,11 +42,12 @@ pub(crate) fn leaves(schema: &Value) -> Vec<&Value> {
 pub(crate) fn keys(schema: &Value) -> impl Iterator<Item = (&str, &Value)> {
     let sections = variants(schema).iter().chain([schema]);
     let keys = sections.filter_map(|section| section["properties"].as_object()).flatten();
-    keys.map(|(key, schema)| (key.as_str(), schema))
+    keys.map(|(name, key_schema)| (name.as_str(), key_schema))
 }
 
-pub(crate) fn remove_key(schema: &mut Value, key: &str) -> Value {
-    schema["properties"].as_object_mut().and_then(|keys| keys.remove(key)).unwrap_or_default()
+/// Removes a key from the schema of a section, and returns the key's schema.
+pub(crate) fn remove_key(schema: &mut Value, name: &str) -> Value {
+    schema["properties"].as_object_mut().and_then(|keys| keys.remove(name)).unwrap_or_default()
 }
 
 /// Reads a string or a list of strings.
@@ -50,21 +55,31 @@ pub(crate) fn strings(value: &Value) -> Vec<&str> {
     value.as_array().into_iter().flatten().chain([value]).filter_map(Value::as_str).collect()
 }
 
-/// Whether the key with the schema `key` may be set in `node`, a section with the schema `section`.
-pub(crate) fn applies(key: &Value, section: &Value, node: &DocumentNode) -> bool {
-    let Some(sibling) = key[ONLY_WITH]["key"].as_str() else {
-        return key.get(INLINE_ONLY).is_none() || node.get("connection").is_none();
+/// Whether a key may be set in `section`, given the section's other keys.
+///
+/// A key with [`ONLY_WITH`] applies if its sibling has one of the listed values, as written or by
+/// default. Otherwise, a key with [`INLINE_ONLY`] applies unless the section names a registered
+/// connection, which supplies that key. Any other key always applies.
+pub(crate) fn applies(key_schema: &Value, section_schema: &Value, section: &DocumentNode) -> bool {
+    let condition = &key_schema[ONLY_WITH];
+    let Some(sibling_name) = condition["key"].as_str() else {
+        return key_schema.get(INLINE_ONLY).is_none() || section.get("connection").is_none();
     };
-    let default = section["properties"][sibling]["default"].as_str();
-    let value = node.get(sibling).map_or(default, DocumentNode::text).unwrap_or_default();
-    strings(&key[ONLY_WITH]["values"]).iter().any(|listed| listed.eq_ignore_ascii_case(value))
+    let sibling_value = match section.get(sibling_name) {
+        Some(written) => written.text(),
+        None => section_schema["properties"][sibling_name]["default"].as_str(),
+    };
+    let sibling_value = sibling_value.unwrap_or_default();
+    strings(&condition["values"]).iter().any(|listed| listed.eq_ignore_ascii_case(sibling_value))
 }
 
 /// Turns the schema of `Option<T>` into that of `T`. The reader treats every null key as absent.
 pub(crate) fn remove_null(schema: &mut Schema) {
     let Some(schema) = schema.as_object_mut() else { return };
-    let pair = |key| schema.get(key).and_then(Value::as_array).cloned().unwrap_or_default();
-    match (pair("type").as_slice(), pair("anyOf").as_slice()) {
+    // schemars writes an option as `type: [T, "null"]`, or as `anyOf: [T, {type: "null"}]`.
+    let list_at =
+        |keyword| schema.get(keyword).and_then(Value::as_array).cloned().unwrap_or_default();
+    match (list_at("type").as_slice(), list_at("anyOf").as_slice()) {
         ([only, null], _) if null == "null" => schema["type"] = only.clone(),
         (_, [Value::Object(only), null]) if null["type"] == "null" => {
             schema.remove("anyOf");
@@ -75,9 +90,9 @@ pub(crate) fn remove_null(schema: &mut Schema) {
 }
 
 /// Returns a key's default as a document would write it. Sections and empty values have none.
-pub(crate) fn default(key: &Value) -> Option<DocumentNode> {
-    let is_section = leaves(key).iter().all(|leaf| leaf["type"] == "object");
-    let default = render(DocumentNode::of(key.get("default")?), key);
+pub(crate) fn default(key_schema: &Value) -> Option<DocumentNode> {
+    let is_section = leaves(key_schema).iter().all(|leaf| leaf["type"] == "object");
+    let default = render(DocumentNode::of(key_schema.get("default")?), key_schema);
     (!is_section && !default.is_empty()).then_some(default)
 }
 
@@ -96,6 +111,8 @@ pub fn schema_of(kind: &str) -> Option<Value> {
     kind::ALL.iter().find(|known| known.name == kind).map(|kind| publish(kind.schema()))
 }
 
+/// Completes `root` with the definitions of all types, in the form that editors and validators
+/// need.
 fn publish(mut root: Value) -> Value {
     root["$schema"] = schemars::consts::meta_schemas::DRAFT2020_12.into();
     root["title"] = "Tidewire document".into();
@@ -114,12 +131,14 @@ fn publish(mut root: Value) -> Value {
 /// `default` cannot express a condition, so it has the value of `tidewire/v1`.
 fn describe_v2_defaults(types: &mut Value, kind: &DocumentKind) {
     for entry in defaults::entries(kind) {
+        // Follow the path from type to type, to find the type that declares its last key.
         let mut pointer = String::new();
-        let mut key = kind.schema();
+        let mut key_schema = kind.schema();
         for name in path::segments(entry.path) {
-            let section = type_name(key.get("items").unwrap_or(&key)).expect("sections are types");
+            let section = type_name(key_schema.get("items").unwrap_or(&key_schema))
+                .expect("sections are types");
             pointer = format!("/{section}/properties/{name}/description");
-            key = types[section]["properties"][name].clone();
+            key_schema = types[section]["properties"][name].clone();
         }
 
         if let Some(Value::String(description)) = types.pointer_mut(&pointer) {
@@ -133,30 +152,47 @@ fn describe_v2_defaults(types: &mut Value, kind: &DocumentKind) {
 /// ignores null values.
 fn publish_section(schema: &mut Schema) {
     let section = schema.as_value().clone();
-    let Some(keys) = section["properties"].as_object() else { return };
+    let Some(key_schemas) = section["properties"].as_object() else { return };
     let mut required = strings(&section["required"]);
-    required.retain(|key| {
-        let in_url = keys.contains_key("url") && ["hosts", "user"].contains(key);
-        !in_url && keys[*key].get(ONLY_WITH).is_none() && keys[*key].get(INLINE_ONLY).is_none()
-    });
-    let mut published = keys.clone();
-    for (_, key) in published.iter_mut().filter(|(name, _)| !required.contains(&name.as_str())) {
-        let mut optional = Map::new();
-        optional.extend(default(key).map(|default| ("default".to_owned(), json!(default))));
-        if let Some(key) = key.as_object_mut() {
-            key.remove("default");
-            optional.extend(key.remove_entry("description"));
+    required.retain(|name| !is_conditional(name, key_schemas));
+    let mut published = key_schemas.clone();
+    for (name, key_schema) in &mut published {
+        if !required.contains(&name.as_str()) {
+            *key_schema = publish_optional_key(key_schema.take());
         }
-        let mut forms = vec![key.clone(), json!({"type": "null"})];
-        if key.get(OR_NONE).is_some() {
-            forms.push(json!({"type": "string", "const": NONE}));
-        }
-        optional.insert("anyOf".to_owned(), forms.into());
-        *key = optional.into();
     }
     schema.insert("properties".to_owned(), published.into());
     schema.insert("required".to_owned(), required.into());
     schema.insert("additionalProperties".to_owned(), false.into());
+}
+
+/// Whether other keys of the section decide if the key `name` is needed: `url` can supply it, or it
+/// does not always [apply](applies). The published schema must not require such a key.
+fn is_conditional(name: &str, key_schemas: &Map<String, Value>) -> bool {
+    let may_be_in_url = key_schemas.contains_key("url") && ["hosts", "user"].contains(&name);
+    may_be_in_url
+        || key_schemas[name].get(ONLY_WITH).is_some()
+        || key_schemas[name].get(INLINE_ONLY).is_some()
+}
+
+/// Wraps the schema of an optional key in an `anyOf` that also accepts null, and `none` if that
+/// turns the key off. The description and the default, in its document form, move to the wrapper.
+fn publish_optional_key(mut key_schema: Value) -> Value {
+    let mut wrapper = Map::new();
+    if let Some(default) = default(&key_schema) {
+        wrapper.insert("default".to_owned(), json!(default));
+    }
+    if let Some(keywords) = key_schema.as_object_mut() {
+        keywords.remove("default");
+        wrapper.extend(keywords.remove_entry("description"));
+    }
+    let accepts_none = key_schema.get(OR_NONE).is_some();
+    let mut forms = vec![key_schema, json!({"type": "null"})];
+    if accepts_none {
+        forms.push(json!({"type": "string", "const": NONE}));
+    }
+    wrapper.insert("anyOf".to_owned(), forms.into());
+    wrapper.into()
 }
 
 /// Accepts keywords in any case. The constants stay, because editors offer them as completions.

@@ -46,6 +46,7 @@ impl SettingsMapping {
     pub fn parse(text: &str) -> Result<Self, DocumentProblems> {
         let mut text = text.trim_start_matches('\u{feff}').to_owned();
         let mut documents = parse_leniently(&mut text)?;
+        // The text is otherwise valid, so parsing it strictly can fail only for a repeated key.
         let repeated = documents_with(&text, DuplicateKeyPolicy::Error).err().map(|problem| {
             let remedy = "keep only the intended one; the last one applies";
             DocumentProblem { remedy: remedy.to_owned(), ..problem }
@@ -128,16 +129,17 @@ impl std::fmt::Debug for SettingsMapping {
 /// Parses YAML, and also accepts two invalid forms that earlier releases accepted: a repeated key,
 /// and a comment directly after a quote or bracket.
 fn parse_leniently(text: &mut String) -> Result<Vec<DocumentNode>, DocumentProblem> {
-    let mut repairs = 0..MAX_REPAIRS;
+    let mut repairs = 0;
     loop {
         let problem = match documents_with(text, DuplicateKeyPolicy::LastWins) {
             Ok(documents) => return Ok(documents),
             Err(problem) => problem,
         };
-        match (joined_comment(text, &problem), repairs.next()) {
-            (Some(offset), Some(_)) => text.insert(offset, ' '),
+        match joined_comment(text, &problem) {
+            Some(offset) if repairs < MAX_REPAIRS => text.insert(offset, ' '),
             _ => return Err(problem),
         }
+        repairs += 1;
     }
 }
 
@@ -181,6 +183,8 @@ fn warn_of_joined_values(node: &DocumentNode, warnings: &mut Vec<DocumentProblem
     }
 }
 
+/// Removes the keys without a value, and the sections that then have no keys. The mapping under the
+/// key `verbatim` stays as it is.
 fn remove_unset(node: &mut DocumentNode, verbatim: &str) {
     let NodeData::Map(entries) = &mut node.data else { return };
     entries.retain_mut(|(key, value)| match value.data {

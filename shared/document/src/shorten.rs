@@ -17,7 +17,7 @@ use crate::schema::{keys, leaves};
 pub(crate) fn shorten(complete: &Value) -> Value {
     let mut short = complete.clone();
     if let Some(kind) = complete["kind"].as_str().and_then(DocumentKind::named) {
-        Shortener { complete }.value(&mut short, &kind.schema(), "");
+        Shortener { complete }.shorten_value(&mut short, &kind.schema(), "");
     }
     short
 }
@@ -27,20 +27,22 @@ struct Shortener<'a> {
 }
 
 impl Shortener<'_> {
-    fn value(&self, value: &mut Value, schema: &Value, at: &str) {
+    /// Removes the keys with default values from `value`, which has the path `at`, and from the
+    /// values inside it.
+    fn shorten_value(&self, value: &mut Value, schema: &Value, at: &str) {
         let forms = leaves(schema);
         match value {
             Value::Array(items) => {
                 let Some(schema) = forms.iter().find_map(|form| form.get("items")) else { return };
                 for (index, item) in items.iter_mut().enumerate() {
-                    self.value(item, schema, &format!("{at}[{index}]"));
+                    self.shorten_value(item, schema, &format!("{at}[{index}]"));
                 }
             }
             Value::Object(section) => {
-                for (name, key) in forms.into_iter().flat_map(keys) {
-                    if let Some(value) = section.get_mut(name)
-                        && !self.is_needed(value, key, &path::join(at, name))
-                    {
+                for (name, key_schema) in forms.into_iter().flat_map(keys) {
+                    let Some(value) = section.get_mut(name) else { continue };
+                    let is_needed = self.shorten_key(value, key_schema, &path::join(at, name));
+                    if !is_needed {
                         section.remove(name);
                     }
                 }
@@ -50,33 +52,36 @@ impl Shortener<'_> {
     }
 
     /// Shortens the value of a key, and returns whether the document still needs the key.
-    fn is_needed(&self, value: &mut Value, key: &Value, at: &str) -> bool {
-        let default = self.default(key, at);
-        let is_section = matches!(leaves(key)[..], [only] if only.get("properties").is_some());
+    fn shorten_key(&self, value: &mut Value, key_schema: &Value, at: &str) -> bool {
+        let default = self.default(key_schema, at);
+        let is_section =
+            matches!(leaves(key_schema)[..], [only] if only.get("properties").is_some());
         if !is_section && default.as_ref() == Some(value) {
             return false;
         }
 
-        self.value(value, key, at);
+        self.shorten_value(value, key_schema, at);
         // An empty section that has no default, such as `outbox: {}`, turns a feature on.
         !(is_section && *value == json!({}) && default.is_some())
     }
 
     /// Returns a key's default, written as in the complete document.
-    fn default(&self, key: &Value, at: &str) -> Option<Value> {
-        let written = |stored: &Value| json!(render(DocumentNode::of(stored), key));
+    fn default(&self, key_schema: &Value, at: &str) -> Option<Value> {
+        let written = |stored: &Value| json!(render(DocumentNode::of(stored), key_schema));
         if let Some(default) = Defaults::of(self.complete).get(at) {
+            // Read the default and render it again, so that it is spelled as in the complete
+            // document.
             let stored = read(
                 &DocumentCursor::root(&DocumentNode::of(default), &ParseReport::default()),
-                key,
+                key_schema,
             )?;
             return Some(written(&stored));
         }
-        if key.get(OR_NONE).is_some() && key["default"].is_null() {
+        if key_schema.get(OR_NONE).is_some() && key_schema["default"].is_null() {
             return Some(NONE.into());
         }
         self.default_of_rule(at)
-            .or_else(|| key.get("default").map(written))
+            .or_else(|| key_schema.get("default").map(written))
             .filter(|default| !default.is_null())
     }
 

@@ -60,6 +60,7 @@ async fn accept(socket: TcpListener, routes: Router, header_timeout: Duration) {
     let mut connections = JoinSet::new();
     loop {
         let accepted = socket.accept().await;
+        // Remove the connections that have ended, so that they do not count towards the limit.
         while connections.try_join_next().is_some() {}
         match accepted {
             Ok((stream, _)) if connections.len() >= CONNECTIONS_MAX => refuse(stream),

@@ -16,13 +16,17 @@ const OWN_VARIABLES: [&str; 2] = ["TIDEWIRE_TOKEN", "TIDEWIRE_JOIN_TOKEN"];
 /// The files and variables that documents may name. The default allows all of them.
 #[derive(Clone, Debug, Default)]
 pub struct AllowList {
+    /// Whether only `files` and `variables` may be read. Otherwise everything but the server's own
+    /// credentials may be.
     restricted: bool,
     /// Whether this process is a server. Its documents come from other people, who must not use
     /// this machine's cloud identity or keytabs without permission.
     is_server: bool,
+    /// The value of `allowCloudIdentity`.
     has_cloud_identity: bool,
     files: Vec<PathBuf>,
     variables: Vec<String>,
+    /// The server's keys and data, which are never allowed.
     own_files: Vec<PathBuf>,
 }
 
@@ -84,6 +88,7 @@ impl AllowList {
         self.has_cloud_identity || !self.is_server
     }
 
+    /// Like [`Self::check_file`], but a server must list a keytab even if it is not restricted.
     pub(crate) fn check_keytab(&self, path: &Path) -> Result<PathBuf, AllowListRefusal> {
         if self.is_server {
             self.resolve_listed(path)?;
@@ -125,7 +130,7 @@ impl AllowList {
     /// the list are resolved at every read, because Kubernetes updates a mounted secret by
     /// repointing a link.
     fn resolve_listed(&self, path: &Path) -> Result<PathBuf, AllowListRefusal> {
-        if !is_plain(path) {
+        if !is_absolute_without_parent_dirs(path) {
             return Err(AllowListRefusal::NotListed);
         }
         let real = path.canonicalize().map_err(|error| {
@@ -142,12 +147,12 @@ impl AllowList {
     }
 }
 
-fn is_plain(path: &Path) -> bool {
+fn is_absolute_without_parent_dirs(path: &Path) -> bool {
     path.is_absolute() && path.components().all(|part| part != Component::ParentDir)
 }
 
 fn is_valid_file_entry(path: &Path) -> bool {
-    is_plain(path) && !path.to_string_lossy().contains('*')
+    is_absolute_without_parent_dirs(path) && !path.to_string_lossy().contains('*')
 }
 
 fn is_valid_variable_entry(entry: &str) -> bool {

@@ -179,6 +179,7 @@ fn read_variable(allowed: &AllowList, name: &str) -> Result<String, AllowListRef
 }
 
 fn read_bytes(allowed: &AllowList, path: &Path) -> Result<Vec<u8>, AllowListRefusal> {
+    // Allow one byte more than the maximum. The file is too large if that byte is read too.
     let mut file = File::open(allowed.check_file(path)?)?.take(FILE_BYTES_MAX + 1);
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;

@@ -166,8 +166,7 @@ pub fn origin(url: &str) -> Option<&str> {
     let is_plain = host.chars().all(|c| c.is_ascii_graphic() && !matches!(c, '@' | '\\'));
     let valid_host = !host.is_empty() && !host.starts_with(':') && is_plain;
     let valid_chars = !url.chars().any(|c| c.is_whitespace() || c.is_control());
-    (valid_host && valid_chars)
-        .then(|| url.split_at_checked(scheme.len() + end).map(|(origin, _)| origin))?
+    if valid_host && valid_chars { url.get(..scheme.len() + end) } else { None }
 }
 
 impl Channel {

@@ -32,6 +32,7 @@ pub const KAFKA_PORT: u16 = 9092;
 /// Appends `port` to an address that has none.
 #[must_use]
 pub fn with_default_port(address: &str, port: u16) -> String {
+    // An address that ends with `]` is an IPv6 address, whose colons do not introduce a port.
     let has_port = address.contains(':') && !address.ends_with(']');
     if has_port { address.to_owned() } else { format!("{address}:{port}") }
 }
@@ -163,7 +164,9 @@ impl PostgresEndpoint {
     pub fn fill(&self, source: &mut PostgresSource) {
         source.connection = None;
         source.hosts.clone_from(&self.hosts);
-        if let (true, Some(database)) = (source.database.is_empty(), &self.database) {
+        if source.database.is_empty()
+            && let Some(database) = &self.database
+        {
             source.database.clone_from(database);
         }
         source.user.clone_from(&self.user);
@@ -206,12 +209,12 @@ impl KafkaEndpoint {
         Self::SOURCE.contains(&property) || Self::TARGET.contains(&property)
     }
 
-    /// Adds the connection's properties that `properties` does not set. `known` lists those allowed
-    /// on this side (source or target). Skips properties that apply only to the other side, but
+    /// Adds the connection's properties that `properties` does not set. `allowed` lists those of
+    /// this side (source or target). Skips properties that apply only to the other side, but
     /// copies unknown properties, so that they are later rejected by name.
-    fn fill_properties(&self, properties: &mut BTreeMap<String, String>, known: &[&str]) {
+    fn fill_properties(&self, properties: &mut BTreeMap<String, String>, allowed: &[&str]) {
         for (name, value) in &self.properties {
-            if known.contains(&name.as_str()) || !Self::may_set(name) {
+            if allowed.contains(&name.as_str()) || !Self::may_set(name) {
                 properties.entry(name.clone()).or_insert_with(|| value.clone());
             }
         }

@@ -77,7 +77,7 @@ impl Expression {
             return Err(format!("is longer than {MAX_BYTES} bytes"));
         }
         let mut parser = Parser { tokens: tokens(text)?, at: 0, depth: 0 };
-        let root = parser.any()?;
+        let root = parser.parse_or()?;
         match parser.next() {
             None => Ok(root),
             Some(token) => {
@@ -90,14 +90,14 @@ impl Expression {
     #[must_use]
     pub fn columns(&self) -> Vec<&str> {
         let mut columns = Vec::new();
-        collect(self, &mut columns);
+        collect_columns(self, &mut columns);
         columns.sort_unstable();
         columns.dedup();
         columns
     }
 }
 
-fn collect<'a>(expression: &'a Expression, columns: &mut Vec<&'a str>) {
+fn collect_columns<'a>(expression: &'a Expression, columns: &mut Vec<&'a str>) {
     let mut operand = |operand: &'a Operand| {
         if let Operand::Column(name) = operand {
             columns.push(name);
@@ -105,9 +105,9 @@ fn collect<'a>(expression: &'a Expression, columns: &mut Vec<&'a str>) {
     };
     match expression {
         Expression::All(parts) | Expression::Any(parts) => {
-            parts.iter().for_each(|part| collect(part, columns));
+            parts.iter().for_each(|part| collect_columns(part, columns));
         }
-        Expression::Not(part) => collect(part, columns),
+        Expression::Not(part) => collect_columns(part, columns),
         Expression::Compare(left, _, right) => {
             operand(left);
             operand(right);
@@ -117,9 +117,14 @@ fn collect<'a>(expression: &'a Expression, columns: &mut Vec<&'a str>) {
     }
 }
 
+/// A recursive descent parser. OR binds least tightly, then AND, then NOT.
+///
+/// An `accept_*` method consumes the next token only if it matches.
 struct Parser {
     tokens: Vec<FilterToken>,
+    /// The index of the next token.
     at: usize,
+    /// The number of calls of `parse_not` in progress.
     depth: usize,
 }
 
@@ -159,31 +164,32 @@ impl Parser {
             .map_or_else(|| "the end of the condition".to_owned(), describe_token)
     }
 
-    fn any(&mut self) -> ParseResult<Expression> {
-        let mut parts = vec![self.all()?];
+    fn parse_or(&mut self) -> ParseResult<Expression> {
+        let mut parts = vec![self.parse_and()?];
         while self.accept_keyword("or") {
-            parts.push(self.all()?);
+            parts.push(self.parse_and()?);
         }
-        Ok(one_or(parts, Expression::Any))
+        Ok(combine(parts, Expression::Any))
     }
 
-    fn all(&mut self) -> ParseResult<Expression> {
-        let mut parts = vec![self.not()?];
+    fn parse_and(&mut self) -> ParseResult<Expression> {
+        let mut parts = vec![self.parse_not()?];
         while self.accept_keyword("and") {
-            parts.push(self.not()?);
+            parts.push(self.parse_not()?);
         }
-        Ok(one_or(parts, Expression::All))
+        Ok(combine(parts, Expression::All))
     }
 
-    fn not(&mut self) -> ParseResult<Expression> {
+    /// Parses a negation, a condition in parentheses, or a predicate.
+    fn parse_not(&mut self) -> ParseResult<Expression> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
             return Err(format!("is nested more than {MAX_DEPTH} levels deep"));
         }
         let expression = if self.accept_keyword("not") {
-            Expression::Not(Box::new(self.not()?))
+            Expression::Not(Box::new(self.parse_not()?))
         } else if self.accept_symbol("(") {
-            let inside = self.any()?;
+            let inside = self.parse_or()?;
             self.expect_symbol(")")?;
             inside
         } else {
@@ -195,7 +201,7 @@ impl Parser {
 
     fn predicate(&mut self) -> ParseResult<Expression> {
         let left = self.operand()?;
-        if let Some(comparison) = self.comparison() {
+        if let Some(comparison) = self.accept_comparison() {
             return Ok(Expression::Compare(left.into(), comparison, self.operand()?));
         }
 
@@ -204,20 +210,20 @@ impl Parser {
             if !self.accept_keyword("null") {
                 return Err(format!("needs NULL after IS, but found {}", self.describe_next()));
             }
-            return Ok(negate(negated, Expression::IsNull(column(left)?)));
+            return Ok(negate_if(negated, Expression::IsNull(column_name(left)?)));
         }
 
         let negated = self.accept_keyword("not");
         if self.accept_keyword("in") {
-            return Ok(negate(negated, self.in_list(&left.into())?));
+            return Ok(negate_if(negated, self.in_list(&left.into())?));
         }
         if self.accept_keyword("between") {
-            return Ok(negate(negated, self.between(left.into())?));
+            return Ok(negate_if(negated, self.between(left.into())?));
         }
         if self.accept_keyword("like") {
             return match self.next() {
                 Some(FilterToken::Text(pattern)) => {
-                    Ok(negate(negated, Expression::Like(column(left)?, pattern)))
+                    Ok(negate_if(negated, Expression::Like(column_name(left)?, pattern)))
                 }
                 _ => Err("needs a string literal after LIKE".to_owned()),
             };
@@ -238,6 +244,7 @@ impl Parser {
         }
     }
 
+    /// Parses the list after IN, as one equality for each entry, joined by OR.
     fn in_list(&mut self, left: &Arc<Operand>) -> ParseResult<Expression> {
         self.expect_symbol("(")?;
         let mut values = vec![self.operand()?];
@@ -246,10 +253,10 @@ impl Parser {
         }
         self.expect_symbol(")")?;
         let columns = values.iter().filter(|value| matches!(value, Operand::Column(_))).count();
-        let several = values.len() - columns > 1;
+        let has_several_literals = values.len() - columns > 1;
         let parts = values.into_iter().map(|value| {
             let value = match value {
-                Operand::Number(digits) if several => Operand::ListNumber(digits),
+                Operand::Number(digits) if has_several_literals => Operand::ListNumber(digits),
                 value => value,
             };
             Expression::Compare(Arc::clone(left), ComparisonOperator::Equal, value)
@@ -269,7 +276,7 @@ impl Parser {
         ]))
     }
 
-    fn comparison(&mut self) -> Option<ComparisonOperator> {
+    fn accept_comparison(&mut self) -> Option<ComparisonOperator> {
         [
             ("=", ComparisonOperator::Equal),
             ("<>", ComparisonOperator::NotEqual),
@@ -324,25 +331,20 @@ impl Parser {
 const KEYWORDS: [&str; 11] =
     ["and", "or", "not", "is", "in", "between", "like", "ilike", "similar", "case", "select"];
 
-fn column(operand: Operand) -> ParseResult<String> {
+fn column_name(operand: Operand) -> ParseResult<String> {
     match operand {
         Operand::Column(name) => Ok(name),
         _ => Err("applies IS NULL or LIKE to a literal instead of a column".to_owned()),
     }
 }
 
-fn negate(negated: bool, expression: Expression) -> Expression {
+fn negate_if(negated: bool, expression: Expression) -> Expression {
     if negated { Expression::Not(Box::new(expression)) } else { expression }
 }
 
-fn one_or(mut parts: Vec<Expression>, many: fn(Vec<Expression>) -> Expression) -> Expression {
-    match (parts.pop(), parts.is_empty()) {
-        (Some(only), true) => only,
-        (last, _) => {
-            parts.extend(last);
-            many(parts)
-        }
-    }
+/// Joins `parts` with `operator`. A single part is returned as it is.
+fn combine(mut parts: Vec<Expression>, operator: fn(Vec<Expression>) -> Expression) -> Expression {
+    if parts.len() == 1 { parts.remove(0) } else { operator(parts) }
 }
 
 fn describe_token(token: &FilterToken) -> String {

@@ -55,8 +55,9 @@ macro_rules! lists {
                 source: Ref<'d, Option<Box<TokenSource>>>,
                 Tls { ca, cert, key, ca_password, key_password, .. }: Ref<'d, Tls>,
             ) -> Fields<'d> {
-                let own = [password, ca, cert, key, ca_password, key_password].map(Option::$borrow);
-                own.into_iter().chain(source.$iter().flat_map(|source| token(source))).collect()
+                let fields =
+                    [password, ca, cert, key, ca_password, key_password].map(Option::$borrow);
+                fields.into_iter().chain(source.$iter().flat_map(|source| token(source))).collect()
             }
 
             fn kafka(security: Ref<'_, KafkaSecurity>) -> Fields<'_> {
@@ -66,17 +67,18 @@ macro_rules! lists {
                     Some(Sasl::Token(source)) => (None, token(source)),
                     Some(Sasl::Kerberos(_)) | None => (None, Vec::new()),
                 };
-                let own = [ca, cert, key, ca_password, key_password].map(Option::$borrow);
-                [password].into_iter().chain(own).chain(source).collect()
+                let fields = [ca, cert, key, ca_password, key_password].map(Option::$borrow);
+                [password].into_iter().chain(fields).chain(source).collect()
             }
 
             fn registry(registry: Ref<'_, SchemaRegistry>) -> Fields<'_> {
                 let SchemaRegistry {
                     password, token, oauth: source, ca, cert, key, ca_password, key_password, ..
                 } = registry;
-                let own = [password, token, ca, cert, key, ca_password, key_password];
+                let fields = [password, token, ca, cert, key, ca_password, key_password];
+                // Without OAuth, keep the four positions of `oauth` empty.
                 let tokens = source.$borrow().map_or_else(|| vec![None, None, None, None], oauth);
-                own.map(Option::$borrow).into_iter().chain(tokens).collect()
+                fields.map(Option::$borrow).into_iter().chain(tokens).collect()
             }
 
             fn registries(Schemas { source, target, .. }: Ref<'_, Schemas>) -> Fields<'_> {
@@ -89,6 +91,7 @@ macro_rules! lists {
                         [access_key_id, secret_access_key, session_token].map(Option::$borrow).into()
                     }
                     TokenSource::OAuth(source) => {
+                        // The first three positions are those of `AwsIam`.
                         [None, None, None].into_iter().chain(oauth(source)).collect()
                     }
                 }
@@ -113,20 +116,20 @@ impl TaskSpec {
     /// Returns the stored secrets that the task references directly, excluding those of its
     /// connections.
     pub fn stored_secrets(&self) -> impl Iterator<Item = &SecretName> {
-        stored(shared::task(self).into_iter().flatten())
+        stored_names(shared::task(self).into_iter().flatten())
     }
 
     /// Returns the hosts, brokers and URLs to which the task sends credentials.
     #[must_use]
     pub fn destinations(&self) -> Vec<String> {
         let target = self.target();
-        let target = with_endpoint(&target.brokers, target.security.token_source());
+        let target = with_token_url(&target.brokers, target.security.token_source());
         let source = match self {
             Self::PostgresToKafka(task) => {
-                with_endpoint(&task.source.hosts, task.source.password_token.as_deref())
+                with_token_url(&task.source.hosts, task.source.password_token.as_deref())
             }
             Self::KafkaToKafka(task) => {
-                with_endpoint(&task.source.brokers, task.source.security.token_source())
+                with_token_url(&task.source.brokers, task.source.security.token_source())
             }
         };
         let registries = self.registries().into_iter().flat_map(|registry| {
@@ -181,7 +184,7 @@ impl Connection {
 
     /// Returns the stored secrets that the connection references.
     pub fn stored_secrets(&self) -> impl Iterator<Item = &SecretName> {
-        stored(shared::connection(&self.endpoint))
+        stored_names(shared::connection(&self.endpoint))
     }
 
     /// Returns the hosts, brokers and URLs to which the connection sends credentials.
@@ -191,14 +194,14 @@ impl Connection {
             Endpoint::Postgres(to) => to.password_token.as_deref(),
             Endpoint::Kafka(to) => to.security.token_source(),
         };
-        with_endpoint(self.addresses(), source).cloned().collect()
+        with_token_url(self.addresses(), source).cloned().collect()
     }
 }
 
 impl Channel {
     /// Returns the stored secrets that the channel references.
     pub fn stored_secrets(&self) -> impl Iterator<Item = &SecretName> {
-        stored(match &self.way {
+        stored_names(match &self.way {
             ChannelTransport::Webhook(hook) => {
                 [Some(&hook.url), hook.sign.as_ref(), hook.ca.as_ref(), None]
             }
@@ -229,7 +232,8 @@ impl KafkaSecurity {
     }
 }
 
-fn with_endpoint<'d>(
+/// Returns `addresses`, followed by the OAuth token endpoint if `source` has one.
+fn with_token_url<'d>(
     addresses: &'d [String],
     source: Option<&'d TokenSource>,
 ) -> impl Iterator<Item = &'d String> {
@@ -239,7 +243,8 @@ fn with_endpoint<'d>(
     })
 }
 
-fn stored<'d>(
+/// Returns the names of the secrets among `fields` that the coordinators store.
+fn stored_names<'d>(
     fields: impl IntoIterator<Item = Option<&'d SecretRef>>,
 ) -> impl Iterator<Item = &'d SecretName> {
     fields.into_iter().flatten().filter_map(|field| match field {

@@ -41,6 +41,8 @@ const SERVICES: &[(&str, &[&str])] = &[
 
 const CONNECT: &str = "Kafka Connect";
 const MIRROR_MAKER: &str = "MirrorMaker";
+/// A Kafka Connect cluster has a config, an offset and a status topic.
+const TOPICS_PER_CONNECT_CLUSTER: usize = 3;
 const SEPARATORS: [char; 3] = ['-', '_', '.'];
 
 /// Returns the globs for the default names of all services, except those that match one of
@@ -70,16 +72,21 @@ fn service_of(topic: &str) -> Option<&'static str> {
 #[must_use]
 pub fn find(topics: &[String]) -> BTreeMap<&str, &'static str> {
     let has_mirror = topics.iter().any(|topic| service_of(topic) == Some(MIRROR_MAKER));
-    let workers: Vec<_> = topics.iter().filter_map(|topic| connect_prefix(topic)).collect();
+    let connect_prefixes: Vec<_> =
+        topics.iter().filter_map(|topic| connect_prefix(topic)).collect();
     let mut services = BTreeMap::new();
     for topic in topics {
         let is_heartbeat = has_mirror && topic.rsplit('.').next() == Some("heartbeats");
-        let service = match connect_prefix(topic) {
-            Some(prefix) if workers.iter().filter(|worker| **worker == prefix).count() >= 3 => {
-                Some(CONNECT)
-            }
-            _ if is_heartbeat => Some(MIRROR_MAKER),
-            _ => service_of(topic),
+        let is_of_connect = connect_prefix(topic).is_some_and(|prefix| {
+            let with_prefix = connect_prefixes.iter().filter(|other| **other == prefix);
+            with_prefix.count() >= TOPICS_PER_CONNECT_CLUSTER
+        });
+        let service = if is_of_connect {
+            Some(CONNECT)
+        } else if is_heartbeat {
+            Some(MIRROR_MAKER)
+        } else {
+            service_of(topic)
         };
         if let Some(service) = service {
             services.insert(topic.as_str(), service);

@@ -26,6 +26,7 @@ pub fn printable_sql(statement: &str) -> Cow<'_, str> {
                 }
                 push_quoted(&mut printable, &quoted);
             }
+            // Copy a comment up to the end of its line. A quote inside it does not start a token.
             '-' if chars.peek() == Some(&'-') => {
                 printable.push(first);
                 printable.extend(std::iter::from_fn(|| chars.next_if(|next| *next != '\n')));
@@ -43,6 +44,8 @@ fn push_quoted(statement: &mut String, quoted: &str) {
     }
 
     let is_identifier = quoted.starts_with('"');
+    // A string constant that is already written as `E'…'` needs no prefix, and its backslashes are
+    // already escaped.
     let has_escapes = !is_identifier && statement.ends_with('E');
     if !has_escapes {
         statement.push_str(if is_identifier { "U&" } else { "E" });

@@ -51,13 +51,14 @@ impl OffsetMap {
         self.points.last().is_some_and(|last| last.pass > 0 || last.skipped > 0)
     }
 
-    /// Returns the points from which on the task itself has written the target's records. The
-    /// earlier ones describe the originals that another task has copied in the other direction.
+    /// Returns the points that describe the records which this task has written. It leaves out the
+    /// points before `returned_until`, which come from the task that copied in the other direction.
+    /// The last point is always included.
     #[must_use]
     pub fn own_points(&self) -> &[MapPoint] {
-        let returned =
+        let inherited_count =
             self.points.partition_point(|point| Some(point.target) < self.returned_until);
-        &self.points[returned.min(self.points.len().saturating_sub(1))..]
+        &self.points[inherited_count.min(self.points.len().saturating_sub(1))..]
     }
 
     /// Returns the points since the last rewind to an earlier source offset.

@@ -45,9 +45,9 @@ pub struct PgPosition {
     /// The tables and their snapshots. `None` in positions from release 0.1.0.
     #[serde(skip)]
     pub tables: Option<Arc<TablePositions>>,
-    /// The tables that have dead letters, for which `tables` has no warning yet.
+    /// The tables that have dead letters, for which `tables` has no warning yet. Each table maps to
+    /// the reason for its first dead letter, if the reason was stored.
     #[serde(skip)]
-    /// Each table maps to the reason for its first dead letter, if the reason was stored.
     pub rejected_tables: BTreeMap<TableOid, Option<String>>,
     /// The highest `source.lsn` that `format.lsn: rising` has given a record, or 0.
     #[serde(skip)]
@@ -134,8 +134,8 @@ impl PartitionPosition {
     /// of the old epoch would be mistaken for log truncation.
     #[must_use]
     pub fn advanced_to(self, later: Self) -> Self {
-        let same = if later.next == self.next { self.leader_epoch } else { None };
-        Self { next: later.next, leader_epoch: later.leader_epoch.or(same) }
+        let inherited_epoch = if later.next == self.next { self.leader_epoch } else { None };
+        Self { next: later.next, leader_epoch: later.leader_epoch.or(inherited_epoch) }
     }
 }
 

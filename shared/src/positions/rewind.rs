@@ -89,6 +89,8 @@ impl FromStr for RewindTarget {
     }
 }
 
+/// Parses `TOPIC/PARTITION=WHERE`, `TOPIC=WHERE` or `WHERE`. The last form applies to all topics,
+/// and cannot be a numeric offset.
 fn parse_topic_position(text: &str) -> Option<CopyRewindTarget> {
     let Some((selector, at)) = text.split_once('=') else {
         let at = parse_offset(text).filter(|at| !matches!(at, RewindOffset::Offset(_)))?;
@@ -98,13 +100,10 @@ fn parse_topic_position(text: &str) -> Option<CopyRewindTarget> {
         Some((topic, partition)) => (topic, Some(partition.parse().ok()?)),
         None => (selector, None),
     };
-    let at = parse_offset(at)?;
-    Some(CopyRewindTarget {
-        topic: Some(topic.to_owned()).filter(|topic| !topic.is_empty()),
-        partition,
-        at,
-    })
-    .filter(|position| position.topic.is_some())
+    if topic.is_empty() {
+        return None;
+    }
+    Some(CopyRewindTarget { topic: Some(topic.to_owned()), partition, at: parse_offset(at)? })
 }
 
 fn parse_offset(text: &str) -> Option<RewindOffset> {

@@ -174,6 +174,7 @@ impl CatalogEntry {
     #[must_use]
     pub fn revealed_values(&self) -> Vec<Drift> {
         let warnings = self.drift.iter().filter(|drift| drift.cause.reveals_values());
+        // A table without a layout has had no record, so nothing was revealed.
         if self.layout.is_some() { warnings.cloned().collect() } else { Vec::new() }
     }
 

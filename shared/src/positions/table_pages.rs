@@ -19,7 +19,8 @@ pub struct TablePage {
 }
 
 impl TablePage {
-    /// Returns the rows of a publication in this page, which it gets if necessary.
+    /// Returns this page's rows of the publication with this OID. Adds an empty entry if the page
+    /// has none.
     fn publication(&mut self, oid: u32) -> &mut PublicationMark {
         let index =
             self.publications.iter().position(|mark| mark.oid == oid).unwrap_or_else(|| {
@@ -35,34 +36,35 @@ impl TablePage {
 struct TablePages(BTreeMap<u32, TablePage>);
 
 impl TablePages {
-    fn of(&mut self, oid: u32) -> &mut TablePage {
+    /// Returns the page whose range has `oid`, creating it if necessary.
+    fn page_of(&mut self, oid: u32) -> &mut TablePage {
         self.0.entry(oid / OIDS_PER_PAGE).or_default()
     }
 
     fn add_publication(&mut self, mark: &PublicationMark) {
         for (&oid, row) in &mark.tables {
-            self.of(oid).publication(mark.oid).tables.insert(oid, *row);
+            self.page_of(oid).publication(mark.oid).tables.insert(oid, *row);
         }
         for (&oid, row) in &mark.schemas {
-            self.of(oid).publication(mark.oid).schemas.insert(oid, *row);
+            self.page_of(oid).publication(mark.oid).schemas.insert(oid, *row);
         }
         for (&oid, row) in &mark.places {
-            self.of(oid).publication(mark.oid).places.insert(oid, *row);
+            self.page_of(oid).publication(mark.oid).places.insert(oid, *row);
         }
     }
 
     fn add_tables(&mut self, tables: &TablePositions) {
         for (&table, destination) in tables.known.iter() {
-            Arc::make_mut(&mut self.of(table.0).tables.known).insert(table, *destination);
+            Arc::make_mut(&mut self.page_of(table.0).tables.known).insert(table, *destination);
         }
         for (&table, lsn) in &tables.joining {
-            self.of(table.0).tables.joining.insert(table, *lsn);
+            self.page_of(table.0).tables.joining.insert(table, *lsn);
         }
         for &table in &tables.incomplete {
-            self.of(table.0).tables.incomplete.insert(table);
+            self.page_of(table.0).tables.incomplete.insert(table);
         }
         for &table in &tables.pending {
-            self.of(table.0).tables.pending.insert(table);
+            self.page_of(table.0).tables.pending.insert(table);
         }
     }
 }

@@ -329,6 +329,7 @@ impl RowKey {
     /// Approximate size in a position record, in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
+        // In protobuf, each value and the key itself have about two bytes of tag and length.
         self.0.iter().map(|value| value.len() + 2).sum::<usize>() + 2
     }
 }

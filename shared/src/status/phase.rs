@@ -100,7 +100,8 @@ pub enum Desired {
 }
 
 impl Desired {
-    /// The name used in JSON.
+    /// Returns the lowercase name in the `desired` field of the admin API, such as `running`. The
+    /// serde form of this type is the variant's name instead, such as `Running`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()

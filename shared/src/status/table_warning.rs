@@ -69,6 +69,7 @@ impl TableReport {
         self.drift.iter().all(|drift| drift.cause == cause)
     }
 
+    /// Whether a repair would remove one of the table's warnings.
     fn needs_repair(&self) -> bool {
         self.drift.iter().any(|drift| drift.cause.is_resolved_by(Resolution::Repair))
     }
@@ -91,9 +92,12 @@ pub(crate) fn table_flags<'a>(names: impl IntoIterator<Item = &'a str>) -> Strin
     flags.join(" ")
 }
 
+/// Builds the remedy for the warnings of one table.
 struct Advice<'a> {
     table: &'a TableReport,
+    /// The task's name, for commands.
     task: &'a str,
+    /// The `--table` options of commands, which may select further tables with the same warnings.
     flags: &'a str,
 }
 
@@ -135,6 +139,7 @@ impl Advice<'_> {
         remedy
     }
 
+    /// Returns the steps that make the topic match the table again, or that accept the difference.
     fn correction(&self) -> Remedy {
         let table = self.table;
         if table.is_being_repaired() {
@@ -148,7 +153,7 @@ impl Advice<'_> {
             .or(self.dismiss("keep sharing the topic"));
         }
         if let Some(failure) = table.repair_failure() {
-            return failure.remedy.clone().or(self.accept());
+            return failure.remedy.clone().or(self.accept_difference());
         }
 
         if !table.needs_repair() {
@@ -169,7 +174,7 @@ impl Advice<'_> {
         } else if table.will_be_repaired {
             "wait, because the task repairs the table by itself".into()
         } else if let Some(remedy) = table.difference_remedy() {
-            remedy.clone().then(self.repair()).or(self.accept())
+            remedy.clone().then(self.repair()).or(self.accept_difference())
         } else if table.has_drift(DriftCause::Unexplained) {
             self.show_keys("list the keys that differ, and find out what else writes to the topic")
                 .then(self.repair())
@@ -186,9 +191,10 @@ impl Advice<'_> {
                 "remove the cause in the source, or raise limits.recordBytes if the rows exceed it",
             )
             .then(self.repair())
-            .or(self.accept())
+            .or(self.accept_difference())
     }
 
+    /// Returns the remedy for warnings that no repair removes.
     fn without_repair(&self) -> Remedy {
         let table = self.table;
         if table.has_only_drift(DriftCause::ChunkCompressed) {
@@ -209,9 +215,10 @@ impl Advice<'_> {
             ))
         } else if table.has_drift(DriftCause::TopicExpires) {
             Remedy::from(format!("set cleanup.policy=compact on topic {}", table.topic))
-                .or(self.accept())
+                .or(self.accept_difference())
         } else {
-            Remedy::from("load the table into a new topic with a new task").or(self.accept())
+            Remedy::from("load the table into a new topic with a new task")
+                .or(self.accept_difference())
         }
     }
 
@@ -228,7 +235,7 @@ impl Advice<'_> {
         Remedy::run(text, format!("tidewire task dismiss {} {}", self.task, self.flags))
     }
 
-    fn accept(&self) -> Remedy {
+    fn accept_difference(&self) -> Remedy {
         self.dismiss("accept the difference")
     }
 

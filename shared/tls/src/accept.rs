@@ -51,7 +51,8 @@ pub async fn accept(
     {
         let acceptor = TlsAcceptor::from(Arc::clone(&credentials.current().server));
         let stream = Box::new(acceptor.accept(tcp).await?);
-        let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let (_, session) = stream.get_ref();
+        let leaf = session.peer_certificates().and_then(<[_]>::first);
         let certificate = leaf.and_then(|leaf| MemberCertificate::parse(leaf)).map(Arc::new);
         let peer = certificate.as_ref().map(|certificate| certificate.identity.clone());
         return Ok((

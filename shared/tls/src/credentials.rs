@@ -87,7 +87,7 @@ impl MemberCredentials {
         std::thread::Builder::new()
             .name("tls-reload".to_owned())
             .spawn(move || {
-                watch(&weak);
+                poll_files(&weak);
                 drop(running);
             })
             .map_err(|error| Fault::new(FaultKind::Internal, "certificate reload thread", error))?;
@@ -211,19 +211,18 @@ impl MemberCredentials {
         Ok(())
     }
 
+    /// Returns a warning about the member's certificate or its CA, whichever expires first, if it
+    /// expires within [`EXPIRY_WARNING`].
     fn expiry_warning(&self) -> Option<String> {
         let CertificateExpiry { certificate, ca } = self.expiry();
         let config = &self.0.config;
-        let (at, path) = (certificate, &config.cert).min((ca, &config.ca));
-        (at - jiff::Timestamp::now().as_second() < EXPIRY_WARNING.as_secs().cast_signed()).then(
-            || {
-                format!(
-                    "certificate {} is valid only until {}; renew it",
-                    path.display(),
-                    format_time(at)
-                )
-            },
-        )
+        let (expires, path) = (certificate, &config.cert).min((ca, &config.ca));
+        let seconds_left = expires - jiff::Timestamp::now().as_second();
+        if seconds_left >= EXPIRY_WARNING.as_secs().cast_signed() {
+            return None;
+        }
+        let expires = format_time(expires);
+        Some(format!("certificate {} is valid only until {expires}; renew it", path.display()))
     }
 }
 
@@ -233,7 +232,8 @@ impl fmt::Debug for MemberCredentials {
     }
 }
 
-fn watch(shared: &Weak<Shared>) {
+/// Reloads the certificate files when they change, until the last [`MemberCredentials`] is dropped.
+fn poll_files(shared: &Weak<Shared>) {
     let mut previous = None;
     let mut rejected = Warning::default();
     let mut expiring = Warning::default();
@@ -260,11 +260,16 @@ fn watch(shared: &Weak<Shared>) {
 struct Warning(Option<(String, Instant)>);
 
 impl Warning {
+    /// Takes the text of the condition, or `None` if it has ended.
     fn update(&mut self, text: Option<String>) {
-        self.0.take_if(|(logged, at)| {
-            text.as_ref() != Some(logged) || at.elapsed() >= WARNING_INTERVAL
+        let Some(text) = text else {
+            self.0 = None;
+            return;
+        };
+        let was_logged_recently = self.0.as_ref().is_some_and(|(logged, logged_at)| {
+            *logged == text && logged_at.elapsed() < WARNING_INTERVAL
         });
-        if let (None, Some(text)) = (&self.0, text) {
+        if !was_logged_recently {
             tracing::warn!("{text}");
             self.0 = Some((text, Instant::now()));
         }

@@ -180,6 +180,7 @@ impl Dialer {
         });
         let channel = endpoint.connect_with_connector(connector).await.map_err(|error| {
             let cause = causes(&error).last().unwrap_or(&error);
+            // The connector reports a TLS error as a `Fault`. Any other cause becomes one here.
             cause.downcast_ref().cloned().unwrap_or_else(|| {
                 let message = format!("cannot connect: {cause}");
                 Fault::new(FaultKind::Coordination, format!("coordinator {address}"), message)

@@ -305,6 +305,7 @@ impl MemberCertificate {
             identity,
             hosts: names.iter().filter_map(host).collect(),
             expires: validity.not_after.to_datetime().into(),
+            // Do not count the time by which the authority backdates a certificate.
             lifetime: if span > CLOCK_SKEW { span - CLOCK_SKEW } else { span },
             first_issued_ms: first_issued.map_or(start * 1_000, Timestamp::as_millisecond),
             der: der.to_vec().into(),

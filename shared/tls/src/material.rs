@@ -71,10 +71,10 @@ impl CertificateFiles {
 
         let authorities = self.ca.certificates()?;
         let roots = self.ca.roots()?;
-        let own = self.cert.with_key(&self.key)?;
-        let certificate = Arc::new(self.check_identity(&own.cert[0], role, name)?);
-        verify_chain(&roots, &own.cert, role).map_err(unusable)?;
-        let issuer = find_issuer(&authorities, &own.cert, role).map_err(unusable)?;
+        let member_key = self.cert.with_key(&self.key)?;
+        let certificate = Arc::new(self.check_identity(&member_key.cert[0], role, name)?);
+        verify_chain(&roots, &member_key.cert, role).map_err(unusable)?;
+        let issuer = find_issuer(&authorities, &member_key.cert, role).map_err(unusable)?;
 
         let expiry =
             CertificateExpiry { certificate: self.certificate_expiry(), ca: not_after(issuer) };
@@ -85,14 +85,14 @@ impl CertificateFiles {
         }
 
         // An enrolling member knows only the CA's fingerprint, so the server sends the CA as well.
-        let mut served = own.clone();
+        let mut served = member_key.clone();
         if !served.cert.contains(issuer) {
             served.cert.push(issuer.clone());
         }
         Ok(TlsMaterial {
             files: self.clone(),
             server: server_config(&roots, served).map_err(unusable)?,
-            client: ServerTrust::Ca(roots).client_config(Some(own)),
+            client: ServerTrust::Ca(roots).client_config(Some(member_key)),
             certificate,
             expiry,
             // Encode the parsed certificates instead of copying the CA file, which could also hold

@@ -46,9 +46,9 @@ impl CertificateRenewal {
         name: &str,
     ) -> Result<TlsMaterial, Fault> {
         let heading = heading(files);
-        let cert = self.cert.clone().filter(|cert| cert.text().starts_with(&heading));
-        let Some(Ok(mut material)) = cert.map(|cert| files.with_cert(cert).validate(role, name))
-        else {
+        let renewed = self.cert.clone().filter(|cert| cert.text().starts_with(&heading));
+        let validated = renewed.and_then(|cert| files.with_cert(cert).validate(role, name).ok());
+        let Some(mut material) = validated else {
             return files.validate(role, name);
         };
         // Report the expiry of the configured certificate if it is still needed: after a restart if
@@ -82,11 +82,15 @@ fn systemd_state_directory() -> Option<PathBuf> {
     std::env::split_paths(&directories).next()
 }
 
+/// Returns the first line of a renewal that is kept apart from the configured file. It has the
+/// fingerprint of the configured certificate, and so tells which certificate was renewed.
 fn heading(files: &CertificateFiles) -> String {
     let digest = fingerprint(files.cert.text().as_bytes()).map(|byte| format!("{byte:02x}"));
     format!("Renews {}\n", digest.concat())
 }
 
+/// Overwrites the configured certificate file with `pem`. Fails if the file is read-only, or if it
+/// also holds the key or the CAs, which would be lost.
 fn replace_configured(path: &Path, files: &CertificateFiles, pem: &str) -> io::Result<()> {
     if files.cert.text().contains("PRIVATE KEY") || files.cert.text() == files.ca.text() {
         return Err(io::Error::other("the certificate's file also holds the key or the CAs"));

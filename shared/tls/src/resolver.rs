@@ -50,6 +50,7 @@ impl Resolver {
         let mut host = self.start_lookup(name);
         let has_result = host.borrow().has_result();
         let limit = if has_result { REFRESH_TIMEOUT } else { LOOKUP_TIMEOUT };
+        // A timeout is no error here, because the last answer is then used.
         drop(tokio::time::timeout(limit, host.wait_for(|host| !host.is_resolving)).await);
 
         let host = host.borrow();
@@ -67,7 +68,10 @@ impl Resolver {
     /// Starts a lookup, unless this host is already being looked up.
     fn start_lookup(&self, name: &str) -> watch::Receiver<Host> {
         let host = self.hosts().entry(name.to_owned()).or_default().clone();
-        if host.send_if_modified(|host| !std::mem::replace(&mut host.is_resolving, true)) {
+        // Test and set the flag in one step, so that only one caller starts the lookup.
+        let was_idle =
+            host.send_if_modified(|host| !std::mem::replace(&mut host.is_resolving, true));
+        if was_idle {
             let lookup = self.lookup;
             let name = name.to_owned();
             let resolving = host.clone();

@@ -42,7 +42,7 @@ impl<'a> YamlLayout<'a> {
         Self { value, depth: 0 }
     }
 
-    fn entries(&self, keys: &'a Map<String, Value>) -> Vec<(&'a String, Self)> {
+    fn ordered_entries(&self, keys: &'a Map<String, Value>) -> Vec<(&'a String, Self)> {
         let depth = self.depth + 1;
         let mut entries: Vec<_> =
             keys.iter().map(|(key, value)| (key, Self { value, depth })).collect();
@@ -52,8 +52,16 @@ impl<'a> YamlLayout<'a> {
         entries
     }
 
+    /// Whether the value is short, and all its `entries` are strings.
     fn fits_one_line(&self, mut entries: impl Iterator<Item = &'a Value>) -> bool {
         entries.all(Value::is_string) && self.value.to_string().len() <= MAX_LINE_BYTES
+    }
+
+    /// Whether the value lies inside a section, as `source.password` does. Only such a mapping may
+    /// take one line. The document and each list entry (depth 0), and their sections such as
+    /// `source` (depth 1), always have a line for each key.
+    fn is_inside_section(&self) -> bool {
+        self.depth > 1
     }
 }
 
@@ -65,11 +73,13 @@ impl Serialize for YamlLayout<'_> {
             }
             Value::Array(items) => serializer.collect_seq(items.iter().map(Self::of)),
             Value::Object(keys)
-                if self.depth > 1 && keys.len() == 1 && self.fits_one_line(keys.values()) =>
+                if self.is_inside_section()
+                    && keys.len() == 1
+                    && self.fits_one_line(keys.values()) =>
             {
                 FlowMap(keys).serialize(serializer)
             }
-            Value::Object(keys) => serializer.collect_map(self.entries(keys)),
+            Value::Object(keys) => serializer.collect_map(self.ordered_entries(keys)),
             scalar => scalar.serialize(serializer),
         }
     }

@@ -15,9 +15,13 @@ use crate::registry::RuleRegistry;
 type Addresses = ShortOrLong<String, Vec<String>>;
 
 pub(super) fn register(types: &mut RuleRegistry) {
-    types.of::<Hosts>().form(|at, _: Addresses| Some(addresses(at, POSTGRES_PORT, |host| host)));
+    types
+        .of::<Hosts>()
+        .form(|at, _: Addresses| Some(read_addresses(at, POSTGRES_PORT, |host| host)));
     types.of::<Brokers>().form(|at, _: Addresses| {
-        Some(addresses(at, KAFKA_PORT, |broker| listener(broker).map_or(broker, |parts| parts.1)))
+        Some(read_addresses(at, KAFKA_PORT, |broker| {
+            listener(broker).map_or(broker, |(_, address)| address)
+        }))
     });
 }
 
@@ -26,23 +30,34 @@ fn entries<'a>(at: &DocumentCursor<'a>) -> impl Iterator<Item = DocumentCursor<'
     at.items().chain(at.node.text().map(|_| at.clone()))
 }
 
-fn addresses(at: &DocumentCursor<'_>, port: u16, strip_scheme: fn(&str) -> &str) -> Vec<String> {
+/// Reads addresses, and adds `port` to those that have none. In a text, an entry may have several
+/// addresses, separated by commas, and each may have a scheme. A spec is used as it is, so each of
+/// its entries must be one plain address.
+fn read_addresses(
+    at: &DocumentCursor<'_>,
+    port: u16,
+    strip_scheme: fn(&str) -> &str,
+) -> Vec<String> {
     if at.node.is_empty() {
         at.error("is empty", "add at least one entry");
     }
     let mut addresses = Vec::new();
     for entry in entries(at) {
         let parsed = if at.report.from_spec {
-            address(entry.text(), port).map(|address| vec![address])
+            parse_address(entry.text(), port).map(|address| vec![address])
         } else {
-            entry.text().split(',').map(|part| address(strip_scheme(part.trim()), port)).collect()
+            entry
+                .text()
+                .split(',')
+                .map(|part| parse_address(strip_scheme(part.trim()), port))
+                .collect()
         };
         addresses.extend(entry.ok(parsed).unwrap_or_default());
     }
     addresses
 }
 
-fn address(text: &str, default_port: u16) -> Result<String, DocumentProblem> {
+fn parse_address(text: &str, default_port: u16) -> Result<String, DocumentProblem> {
     if text.contains(['@', '=']) || text.contains("://") {
         return Err(DocumentProblem::new(
             "is a connection string, not an address",

@@ -124,7 +124,8 @@ fn task(at: &DocumentCursor<'_>, task: &mut KafkaTask) {
 }
 
 fn topic_rule(at: &DocumentCursor<'_>, rule: &mut TopicRule) {
-    if at.key("all").node.to().unwrap_or(false) == at.has("match") {
+    let selects_all: bool = at.key("all").node.to().unwrap_or(false);
+    if selects_all == at.has("match") {
         at.error("must have exactly one topic selector", "set either `match` or `all: true`");
     }
     if at.key(EXCLUDE_SERVICE_TOPICS).node.to() == Some(true) {
@@ -151,12 +152,13 @@ fn service_globs(rule: &DocumentNode) -> Vec<&'static str> {
 
 /// Writes `excludeServiceTopics` into a rule, in place of the exclusions that it stands for.
 pub(crate) fn summarize_service_topics(rule: &mut DocumentNode) {
-    let own =
+    // Reading appends the globs to `exclude`, so they can only be at its end.
+    let other_exclusions =
         texts(rule, "exclude").strip_suffix(service_globs(rule).as_slice()).map(DocumentNode::of);
-    rule.set(EXCLUDE_SERVICE_TOPICS, DocumentNode::of(own.is_some()));
-    match own {
-        Some(own) if own.is_empty() => rule.splice("exclude", []),
-        Some(own) => rule.set("exclude", own),
+    rule.set(EXCLUDE_SERVICE_TOPICS, DocumentNode::of(other_exclusions.is_some()));
+    match other_exclusions {
+        Some(other_exclusions) if other_exclusions.is_empty() => rule.splice("exclude", []),
+        Some(other_exclusions) => rule.set("exclude", other_exclusions),
         None => {}
     }
 }

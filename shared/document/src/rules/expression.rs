@@ -29,6 +29,8 @@ pub(super) fn check_pattern(at: &DocumentCursor<'_>, pattern: &NamePattern) -> O
     }
 }
 
+/// Compiles `regex` within the budget that the whole text shares, or reports why that fails. An
+/// exceeded budget is reported only once.
 fn compile(at: &DocumentCursor<'_>, regex: &NameRegex) -> Option<()> {
     let mut budget = at.report.expressions.borrow_mut();
     let is_reported = budget.is_exceeded() && at.report.count() > 0;

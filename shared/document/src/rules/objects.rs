@@ -66,7 +66,9 @@ pub(super) fn check(at: &DocumentCursor<'_>, task: &PostgresTask) {
     for (at, rule) in at.items().zip(&task.objects) {
         super::expression::check_rewrites(&at, rule, &task.source.database);
         for entry in at.key("tables").items() {
-            if let Some(name) = table(entry.text()).ok().and_then(|name| seen.replace(name)) {
+            // Patterns do not parse as a table, and may overlap.
+            let Ok(name) = table(entry.text()) else { continue };
+            if !seen.insert(name.clone()) {
                 entry.error(format!("{name} is listed twice"), "list each table once");
             }
         }

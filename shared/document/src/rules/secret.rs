@@ -19,6 +19,8 @@ pub(super) fn register(types: &mut RuleRegistry) {
     types.of::<WebhookUrl>().form(webhook_url);
 }
 
+/// Reports a plain string in place of a secret reference. It is an `expand` step that never
+/// replaces the value.
 pub(super) fn reject_string(at: &DocumentCursor<'_>) -> Option<DocumentNode> {
     at.node.text()?;
     at.fail(
@@ -27,9 +29,10 @@ pub(super) fn reject_string(at: &DocumentCursor<'_>) -> Option<DocumentNode> {
     )
 }
 
+/// Warns of a secret that is written in the document, unless the key's value is not confidential.
 pub(super) fn warn_if_inline(at: &DocumentCursor<'_>, secret: &mut SecretRef) {
-    let is_certificate = matches!(at.path.rsplit('.').next(), Some("ca" | "cert" | "accessKeyId"));
-    if matches!(secret, SecretRef::Value(_)) && !is_certificate {
+    let is_public = matches!(at.path.rsplit('.').next(), Some("ca" | "cert" | "accessKeyId"));
+    if matches!(secret, SecretRef::Value(_)) && !is_public {
         at.warn(INLINE);
     }
 }

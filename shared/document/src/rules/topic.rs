@@ -14,9 +14,9 @@ use crate::registry::RuleRegistry;
 const TABLE_VARIABLES: [&str; 4] = ["database", "schema", "table", "route"];
 
 pub(super) fn register(types: &mut RuleRegistry) {
-    types.of::<Topic>().syntax(|text| target(text, text));
-    types.of::<TableTopic>().expand(unquoted).syntax(|text| template(text, &TABLE_VARIABLES));
-    types.of::<TopicRename>().expand(unquoted).syntax(|text| template(text, &["topic"]));
+    types.of::<Topic>().syntax(|text| check_target_name(text, text));
+    types.of::<TableTopic>().expand(unquoted).syntax(|text| check_template(text, &TABLE_VARIABLES));
+    types.of::<TopicRename>().expand(unquoted).syntax(|text| check_template(text, &["topic"]));
     types
         .of::<NamePattern>()
         .parse(|text| Ok(NamePattern::name_or_glob(text)))
@@ -29,6 +29,8 @@ pub(super) fn register(types: &mut RuleRegistry) {
     types.of::<TopicRewrite>().check(rewrite);
 }
 
+/// Checks that `to` refers only to groups of `from`, and is a valid target topic when each group is
+/// replaced by one letter.
 fn rewrite(at: &DocumentCursor<'_>, TopicRewrite { from, to }: &mut TopicRewrite) {
     let has_group = match from.group_test() {
         Ok(test) => test,
@@ -44,7 +46,7 @@ fn rewrite(at: &DocumentCursor<'_>, TopicRewrite { from, to }: &mut TopicRewrite
     if to.contains('$') {
         at.error("contains `$`", "write the first group as {1}");
     } else {
-        at.ok(target(to, &plain));
+        at.ok(check_target_name(to, &plain));
     }
 }
 
@@ -53,7 +55,7 @@ fn topic_pattern(text: &str) -> Result<NamePattern, DocumentProblem> {
     if pattern.is_regex() {
         return Ok(pattern);
     }
-    name(text, &text.replace(['*', '?'], "x")).map(|()| pattern).map_err(|problem| {
+    check_name(text, &text.replace(['*', '?'], "x")).map(|()| pattern).map_err(|problem| {
         if text.contains(['/', '^', '$', '|', '(', '[', '+', '\\']) {
             DocumentProblem {
                 remedy: format!(
@@ -75,7 +77,9 @@ fn unquoted(at: &DocumentCursor<'_>) -> Option<DocumentNode> {
     at.fail("expected a string, found a mapping", remedy)
 }
 
-fn template(text: &str, variables: &[&str]) -> Result<(), DocumentProblem> {
+/// Checks that a template has only the placeholders in `variables`, and is a valid target topic
+/// when each is replaced by one letter.
+fn check_template(text: &str, variables: &[&str]) -> Result<(), DocumentProblem> {
     let placeholders: Vec<_> = variables.iter().map(|name| format!("{{{name}}}")).collect();
     let plain = placeholders
         .iter()
@@ -89,22 +93,22 @@ fn template(text: &str, variables: &[&str]) -> Result<(), DocumentProblem> {
     if plain.contains(['{', '}']) {
         return Err(DocumentProblem::new(format!("`{text}` contains an unmatched brace"), known));
     }
-    target(text, &plain)
+    check_target_name(text, &plain)
 }
 
-/// Like [`name`], but also rejects the topics of Kafka and Tidewire.
-fn target(text: &str, plain: &str) -> Result<(), DocumentProblem> {
+/// Like [`check_name`], but also rejects the topics of Kafka and Tidewire.
+fn check_target_name(text: &str, plain: &str) -> Result<(), DocumentProblem> {
     if topic_name::check_target(text) == Err(InvalidTopicName::Reserved) {
         return Err(DocumentProblem::new(
             format!("{text} is an internal topic"),
             "choose another topic",
         ));
     }
-    name(text, plain)
+    check_name(text, plain)
 }
 
 /// Applies Kafka's naming rules to `plain`, which is `text` without placeholders and wildcards.
-fn name(text: &str, plain: &str) -> Result<(), DocumentProblem> {
+fn check_name(text: &str, plain: &str) -> Result<(), DocumentProblem> {
     if topic_name::check(plain).is_err() {
         return Err(DocumentProblem::new(
             format!("`{text}` is not a valid topic name"),

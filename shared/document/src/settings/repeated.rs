@@ -49,8 +49,12 @@ pub(super) fn remove(
             return Err(DocumentProblem::new(problem, remedy).at(value.key_position));
         }
     }
-    let mut indexes = 0..;
-    entries.retain(|(key, _)| latest.get(key).copied() == indexes.next());
+    let mut index = 0;
+    entries.retain(|(key, _)| {
+        let is_latest = latest.get(key) == Some(&index);
+        index += 1;
+        is_latest
+    });
     entries
         .iter_mut()
         .try_for_each(|(key, value)| remove(value, section.or_else(|| security_key(key))))
@@ -60,6 +64,8 @@ fn security_key(key: &str) -> Option<&'static str> {
     SECURITY_KEYS.into_iter().find(|known| *known == key)
 }
 
+/// Returns the first security setting that is `key` itself, or a key at any depth inside its
+/// `value`.
 fn security_key_within(key: &str, value: &DocumentNode) -> Option<&'static str> {
     let mut nested = value.entries().iter();
     security_key(key).or_else(|| nested.find_map(|(key, value)| security_key_within(key, value)))

@@ -1,4 +1,7 @@
 //! Compares what two documents deliver, without knowing the tables or topics of their source.
+//!
+//! One rule *covers* another if it selects at least the same tables or topics, and delivers the
+//! same values from them.
 
 use super::{ObjectRule, PostgresTask, TableName, TaskSpec, TopicRule};
 use crate::ConnectionName;
@@ -44,16 +47,20 @@ impl TaskSpec {
     }
 }
 
-fn is_covered(own: &PostgresTask, other: &PostgresTask) -> bool {
-    let mut named = own.objects.iter().chain(&other.objects).flat_map(|rule| &rule.tables);
-    own.format.debezium.messages == other.format.debezium.messages
-        && own.format.debezium.unknown_types <= other.format.debezium.unknown_types
-        && own.source.publication == other.source.publication
-        && own.source.hypertables <= other.source.hypertables
-        && named.all(|table| covers_table(&other.objects, &own.objects, table))
-        && covers_patterns(&other.objects, &own.objects)
+/// Whether `wider` certainly delivers every value that `task` delivers.
+fn is_covered(task: &PostgresTask, wider: &PostgresTask) -> bool {
+    let mut named_tables = task.objects.iter().chain(&wider.objects).flat_map(|rule| &rule.tables);
+    // Each of the two flags delivers more when it is set, so `wider` must have it if `task` does.
+    task.format.debezium.messages == wider.format.debezium.messages
+        && (!task.format.debezium.unknown_types || wider.format.debezium.unknown_types)
+        && task.source.publication == wider.source.publication
+        && (!task.source.hypertables || wider.source.hypertables)
+        && named_tables.all(|table| covers_table(&wider.objects, &task.objects, table))
+        && covers_patterns(&wider.objects, &task.objects)
 }
 
+/// Whether `wider` delivers `table` with the same output as `rules`. It is `false` if an expression
+/// cannot be evaluated.
 fn covers_table(wider: &[ObjectRule], rules: &[ObjectRule], table: &TableName) -> bool {
     match (ObjectRule::find(rules, table), ObjectRule::find(wider, table)) {
         (Ok(Some(rule)), Ok(Some(other))) => has_same_output(rule, other),
@@ -89,6 +96,7 @@ fn selects_all_of(wider: &ObjectRule, rule: &ObjectRule) -> bool {
     is_subset(&rule.patterns, &wider.patterns) && is_subset(&wider.exclude, &rule.exclude)
 }
 
+/// Whether two rules deliver the same rows and values of a table, under whatever names and topics.
 fn has_same_output(rule: &ObjectRule, other: &ObjectRule) -> bool {
     // Destructure every field, so that a new field does not compile until it is compared or ignored
     // here.
@@ -142,6 +150,8 @@ fn any_pair<T>(left: &[T], right: &[T], test: fn(&T, &T) -> bool) -> bool {
     left.iter().any(|a| right.iter().any(|b| test(a, b) || test(b, a)))
 }
 
+/// Whether both rules have the same topic template, and `other` selects a table that `rule` names
+/// or has one of its patterns.
 fn shares_table(rule: &ObjectRule, other: &ObjectRule) -> bool {
     (&rule.topic, &rule.topic_rewrites) == (&other.topic, &other.topic_rewrites)
         && (rule.tables.iter().any(|table| may_select(other, table))
@@ -153,6 +163,8 @@ fn may_select(rule: &ObjectRule, table: &TableName) -> bool {
     ObjectRule::index_of(std::slice::from_ref(rule), table) != Ok(None)
 }
 
+/// Whether both rules rename topics alike, and `other` selects a sample name for one of the
+/// patterns of `rule`.
 fn shares_topic(rule: &TopicRule, other: &TopicRule) -> bool {
     rule.rename == other.rename && rule.examples().iter().any(|topic| other.may_select(topic))
 }

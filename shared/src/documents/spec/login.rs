@@ -93,8 +93,14 @@ pub struct SaslKeys {
 
 impl From<Sasl> for SaslKeys {
     fn from(sasl: Sasl) -> Self {
-        let (user, password, oauth, aws_iam, kerberos) = Default::default();
-        let keys = Self { mechanism: sasl.mechanism(), user, password, oauth, aws_iam, kerberos };
+        let keys = Self {
+            mechanism: sasl.mechanism(),
+            user: None,
+            password: None,
+            oauth: None,
+            aws_iam: None,
+            kerberos: None,
+        };
         match sasl {
             Sasl::Password(SaslPassword { user, password, .. }) => {
                 Self { user: Some(user), password: Some(password), ..keys }

@@ -27,6 +27,7 @@ const COMPILED_BYTES_MAX: usize = 4 << 20;
 const BACKTRACKS_MAX: usize = 1_000_000;
 /// Errors quote this many characters of an expression.
 const QUOTED_MAX: usize = 200;
+/// The characters of a topic name, in the order in which an example prefers them.
 const NAME_CHARACTERS: &str = "xabcdefghijklmnopqrstuvwyz0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ._-";
 
 /// A regular expression that must match a whole name. Without look-around and back-references, it
@@ -77,7 +78,9 @@ impl NameRegex {
         self.rejects_suffix(suffix) != Some(true)
     }
 
-    /// Reads `suffix` backwards with the reversed expression.
+    /// Whether no name that ends with `suffix` can match. It reads `suffix` backwards with the
+    /// reversed expression, and checks whether the automaton is then in its dead state. Returns
+    /// `None` if the automaton cannot be built or gives up.
     fn rejects_suffix(&self, suffix: &str) -> Option<bool> {
         let automaton = DFA::builder()
             .configure(DFA::config().match_kind(MatchKind::All))
@@ -106,15 +109,17 @@ impl NameRegex {
         let groups =
             regex.captures(name).map_err(|_| self.error(name, MatchFailure::TooComplex))?;
         let Some(groups) = groups else { return Ok(None) };
-        let mut inserted = 0;
+        // Stop inserting groups once the result is too long, because a template can repeat a group
+        // any number of times.
+        let mut inserted_bytes = 0;
         let rewritten = fill(template, |group| {
             let found =
                 group.parse().map_or_else(|_| groups.name(group), |number| groups.get(number));
             let text = found.map_or("", |matched| matched.as_str());
-            inserted += text.len();
-            if inserted > MAX_LENGTH { "" } else { text }
+            inserted_bytes += text.len();
+            if inserted_bytes > MAX_LENGTH { "" } else { text }
         });
-        if inserted.max(rewritten.len()) > MAX_LENGTH {
+        if inserted_bytes.max(rewritten.len()) > MAX_LENGTH {
             return Err(self.error(name, MatchFailure::TooLong));
         }
         Ok(Some(rewritten))
@@ -167,7 +172,7 @@ impl NameRegex {
         // The size limit also bounds the length of the example.
         self.compiled().ok()?;
         let syntax = ParserBuilder::new().unicode(false).utf8(false).build().parse(&self.text);
-        example(&syntax.ok()?)
+        example_of(&syntax.ok()?)
             .filter(|name| name.len() <= MAX_LENGTH && self.matches(name) == Ok(true))
     }
 }
@@ -229,7 +234,9 @@ pub fn fill<T: AsRef<str>>(template: &str, mut value: impl FnMut(&str) -> T) -> 
     filled
 }
 
-fn example(syntax: &Hir) -> Option<String> {
+/// Builds a text that probably matches `syntax`. It ignores assertions, so the caller must test the
+/// result.
+fn example_of(syntax: &Hir) -> Option<String> {
     match syntax.kind() {
         HirKind::Empty | HirKind::Look(_) => Some(String::new()),
         HirKind::Literal(literal) => String::from_utf8(literal.0.to_vec()).ok(),
@@ -246,11 +253,11 @@ fn example(syntax: &Hir) -> Option<String> {
                 .map(|byte| char::from(byte).to_string())
         }
         HirKind::Repetition(repetition) => {
-            Some(example(&repetition.sub)?.repeat(usize::try_from(repetition.min.max(1)).ok()?))
+            Some(example_of(&repetition.sub)?.repeat(usize::try_from(repetition.min.max(1)).ok()?))
         }
-        HirKind::Capture(capture) => example(&capture.sub),
-        HirKind::Concat(parts) => parts.iter().map(example).collect(),
-        HirKind::Alternation(choices) => choices.iter().find_map(example),
+        HirKind::Capture(capture) => example_of(&capture.sub),
+        HirKind::Concat(parts) => parts.iter().map(example_of).collect(),
+        HirKind::Alternation(choices) => choices.iter().find_map(example_of),
     }
 }
 

@@ -337,28 +337,30 @@ impl NamePattern {
 pub fn glob_matches(glob: &str, name: &str) -> bool {
     let glob: Vec<char> = glob.chars().collect();
     let name: Vec<char> = name.chars().collect();
-    let mut at = 0;
-    let mut from = 0;
-    let mut star: Option<(usize, usize)> = None;
-    while from < name.len() {
-        match glob.get(at) {
+    let mut glob_index = 0;
+    let mut name_index = 0;
+    // The index of the last `*` in the glob, and the index in the name at which its match ends.
+    let mut last_star: Option<(usize, usize)> = None;
+    while name_index < name.len() {
+        match glob.get(glob_index) {
             Some('*') => {
-                star = Some((at, from));
-                at += 1;
+                last_star = Some((glob_index, name_index));
+                glob_index += 1;
             }
-            Some(c) if *c == '?' || name.get(from) == Some(c) => {
-                at += 1;
-                from += 1;
+            Some(c) if *c == '?' || name.get(name_index) == Some(c) => {
+                glob_index += 1;
+                name_index += 1;
             }
             _ => {
-                let Some((star_at, consumed)) = star else { return false };
-                star = Some((star_at, consumed + 1));
-                at = star_at + 1;
-                from = consumed + 1;
+                // Let the last `*` match one more character, and try the rest again.
+                let Some((star_index, match_end)) = last_star else { return false };
+                last_star = Some((star_index, match_end + 1));
+                glob_index = star_index + 1;
+                name_index = match_end + 1;
             }
         }
     }
-    glob.get(at..).unwrap_or_default().iter().all(|c| *c == '*')
+    glob.get(glob_index..).unwrap_or_default().iter().all(|c| *c == '*')
 }
 
 /// Names to use in records instead of the source names.

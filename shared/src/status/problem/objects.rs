@@ -32,7 +32,9 @@ pub fn table_problems(
 
     let mut problems: Vec<_> = tables.iter().filter_map(table_error).collect();
     for group in by_warning(tables) {
-        problems.extend(with_shared_commands(&group, |table, flags| drift(task, table, flags)));
+        problems.extend(with_shared_commands(&group, |table, flags| {
+            warning_problem(task, table, flags)
+        }));
     }
 
     let incomplete: Vec<_> =
@@ -50,6 +52,7 @@ pub fn table_problems(
         }));
     }
 
+    // Merge only the problems of single tables. The others already describe a group.
     let (groups, singles): (Vec<_>, _) =
         problems.into_iter().partition(|problem| problem.names.len() > 1);
     let mut problems = merge_equal(singles, "table");
@@ -134,13 +137,16 @@ fn table_error(table: &TableReport) -> Option<Problem> {
     Some(of_object(kind, "table", &table.name, table.fault.clone()?))
 }
 
-fn drift(task: &PostgresTask, table: &TableReport, flags: &str) -> Option<Problem> {
-    let cause = table.drift.iter().map(|drift| drift.cause).min_by_key(|cause| kind_of(*cause))?;
+/// Returns one problem for all warnings of a table. Its kind and cause are those of the most
+/// harmful warning, which has the lowest [`ProblemKind`].
+fn warning_problem(task: &PostgresTask, table: &TableReport, flags: &str) -> Option<Problem> {
+    let cause =
+        table.drift.iter().map(|drift| drift.cause).min_by_key(|cause| problem_kind_of(*cause))?;
     let warning = table.warning_for(task.name.as_str(), flags)?;
-    Some(of_object(kind_of(cause), "table", &table.name, warning).caused_by(cause.as_str()))
+    Some(of_object(problem_kind_of(cause), "table", &table.name, warning).caused_by(cause.as_str()))
 }
 
-fn kind_of(cause: DriftCause) -> ProblemKind {
+fn problem_kind_of(cause: DriftCause) -> ProblemKind {
     match cause {
         _ if cause.reveals_values() => ProblemKind::ColumnExposed,
         DriftCause::ChangesWithheld => ProblemKind::PartlyBlocked,
@@ -168,8 +174,9 @@ fn unlisted_warnings(count: u32) -> Problem {
     Problem::new(ProblemKind::TopicDiffers, fault).caused_by("table_warnings")
 }
 
-/// Describes tables that have the same problem. `describe` gets one of them, and the `--table`
-/// options for a command.
+/// Returns one problem for `tables`, which all have the same one. `describe` is called for each
+/// chunk of tables that fits into a command, with the chunk's first table and the `--table` options
+/// for the whole chunk.
 fn with_shared_commands(
     tables: &[&TableReport],
     describe: impl Fn(&TableReport, &str) -> Option<Problem>,
@@ -239,16 +246,20 @@ fn is_part_of_name(character: char) -> bool {
     character.is_alphanumeric() || "_.-".contains(character)
 }
 
+/// Replaces the problems that differ only in their table or topic with one problem for all of them.
+/// `noun` is `table` or `topic`.
 fn merge_equal(mut problems: Vec<Problem>, noun: &str) -> Vec<Problem> {
     problems.sort_by(|a, b| a.names.cmp(&b.names));
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for problem in problems {
         groups.entry(Wording::of(&problem, noun)).or_default().push(problem);
     }
-    groups.into_iter().filter_map(|(wording, group)| merge(wording, group, noun)).collect()
+    groups.into_iter().filter_map(|(wording, group)| merge_group(wording, group, noun)).collect()
 }
 
-fn merge(wording: Wording, mut group: Vec<Problem>, noun: &str) -> Option<Problem> {
+/// Combines problems that have the same `wording`, and are sorted by name. Repeated reports about
+/// one table or topic count once.
+fn merge_group(wording: Wording, mut group: Vec<Problem>, noun: &str) -> Option<Problem> {
     group.dedup_by(|a, b| a.names == b.names);
     if group.len() == 1 {
         return group.pop();

@@ -9,9 +9,13 @@ use super::{InvalidRegex, NameRegex};
 
 /// The largest size of one expression, and of all expressions in one text.
 pub(super) const SIZE_MAX: usize = 250_000;
+/// The size that every expression has in addition to that of its parts.
 const EXPRESSION: usize = 50;
+/// The size of `.`, and the least size of a character class.
 const CLASS: usize = 10;
+/// The extra size of each `\d` in a class.
 const DIGIT_CLASS: usize = 50;
+/// The extra size of each `\w` or Unicode property in a class.
 const UNICODE_CLASS: usize = 500;
 /// The size of a look-around or a similar construct, which has an automaton of its own and needs
 /// backtracking.
@@ -71,6 +75,8 @@ pub(super) fn group_count(syntax: &Expr) -> usize {
     nested + usize::from(matches!(syntax, Expr::Group(_)))
 }
 
+/// Returns the size of `syntax` with each counted repetition written out. An unbounded repetition
+/// counts as its minimum number of copies, and at least as one.
 fn expanded_size(syntax: &Expr) -> usize {
     let children = syntax.children_iter().map(expanded_size).fold(0, usize::saturating_add);
     match syntax {
@@ -97,6 +103,9 @@ fn class_size(class: &str) -> usize {
         + UNICODE_CLASS * occurrences(class, &[r"\w", r"\W", r"\p", r"\P"])
 }
 
+/// Returns the extra size of a class that ignores case. Each bracket, set operation and Unicode
+/// property in it counts once. A class may be wide if it has an inner negation, a property, a
+/// numeric escape, or a character that takes more than two bytes in UTF-8.
 fn case_folding_size(class: &str) -> usize {
     // The outermost negation is applied after folding.
     let members = class.strip_prefix("[^").unwrap_or(class);
