@@ -20,6 +20,8 @@ pub(crate) fn check_quiet(topics: &KafkaAdmin, logs: &[PartitionRange]) -> Resul
     }
     thread::sleep(QUIET_TIME);
     let partitions: Vec<_> = logs.iter().map(|log| (log.topic.as_str(), log.partition)).collect();
+    // New records move the high watermark past the end that was read before. An open transaction
+    // holds the last stable offset below that end.
     for isolation in [IsolationLevel::Uncommitted, IsolationLevel::Committed] {
         let ends = topics.all_offsets(&partitions, OffsetSpec::Latest(isolation))?;
         if let Some((log, _)) = logs.iter().zip(ends).find(|(log, end)| log.offsets.end != *end) {

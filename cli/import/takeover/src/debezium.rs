@@ -31,6 +31,11 @@ use crate::{TakeoverContext, TakeoverReport};
 const TAIL_LENGTHS: [i64; 4] = [100, 5_000, 100_000, 2_000_000];
 const REMEDY: &str = "check the configuration, or import it without --take-over for a new task";
 
+/// Writes into the document where the task starts, and which later changes Debezium has already
+/// delivered (docs/adr/0036-take-over-with-a-bound-for-each-partition.md).
+///
+/// `alreadyDelivered` gets Debezium's stored offset and, for each partition, the range of records
+/// whose changes the slot may send again.
 pub(crate) async fn take_over(
     task: &PostgresTask,
     slot: &str,
@@ -39,7 +44,8 @@ pub(crate) async fn take_over(
 ) -> Result<(), Fault> {
     let TakeoverContext { offsets, is_dry_run, is_version_known, document, report } = takeover;
     let sql = SourceConnector::new(&task.source, "tidewire import")?.connect().await?;
-    let (slot, publication) = replication(&sql, slot, publication, is_dry_run).await?;
+    let (slot, publication) =
+        fetch_slot_and_publication(&sql, slot, publication, is_dry_run).await?;
     if let Some(reason) = unusable_slot(&slot, &task.source.database) {
         return Err(Fault::new(FaultKind::SourceState, format!("slot {}", slot.name), reason)
             .remedy(REMEDY));
@@ -66,10 +72,11 @@ pub(crate) async fn take_over(
             Fault::new(FaultKind::SourceState, "the stored offset", message).remedy(REMEDY)
         })?;
     report.progress(&format!("reading the ends of {}", counted(logs.len(), "partition")));
-    let tails = tails(&topics, &logs, task, &start)?;
+    let tails = read_tails(&topics, &logs, task, &start)?;
     let ends: Vec<_> = logs.iter().zip(&tails).collect();
     let table_ends = ends.iter().filter(|(log, _)| tables.contains(&log.topic));
     let shapes = table_ends.clone().filter_map(|(log, tail)| Some((&log.topic, tail.last_shape?)));
+    // Check the configuration against the newest record of any table.
     if let Some((topic, shape)) = shapes.max_by_key(|(_, shape)| shape.timestamp) {
         shape.check(topic, options)?;
         if !is_version_known {
@@ -83,14 +90,14 @@ pub(crate) async fn take_over(
 
     warn_about_repeats(&ends, task, report);
     let has_delivered = offset.delivered != Delivered::default();
-    let stored = has_delivered.then(|| stored_bound(&offset.delivered));
-    let found = ends.iter().filter_map(|(log, tail)| {
+    let offset_bound = has_delivered.then(|| stored_bound(&offset.delivered));
+    let partition_bounds = ends.iter().filter_map(|(log, tail)| {
         Some(json!({
             "topic": log.topic, "partition": log.partition, "before": start.wal_end.to_string(),
             "fromOffset": tail.first_offset?, "toOffset": log.offsets.end,
         }))
     });
-    let bounds: Vec<_> = stored.into_iter().chain(found).collect();
+    let bounds: Vec<_> = offset_bound.into_iter().chain(partition_bounds).collect();
     document.set("alreadyDelivered", Some(bounds).filter(|bounds| !bounds.is_empty()));
     document.set("source.slot", json!({"mode": "existing", "name": slot.name}));
     document.set("source.publication", json!({"mode": "existing", "name": publication.name}));
@@ -160,8 +167,9 @@ fn snapshot_mode(
     }
 }
 
-/// Returns the slot and the publication with which the task continues.
-async fn replication(
+/// Returns the slot and the publication with which the task continues. If the connector's slot has
+/// another plugin than pgoutput, the task continues with a copy that the user has to make.
+async fn fetch_slot_and_publication(
     sql: &Sql,
     name: &str,
     publication: &str,
@@ -178,6 +186,7 @@ async fn replication(
     }
 
     if slot.plugin != "pgoutput" {
+        // Shorten the name, so that it fits into PostgreSQL's 63 bytes together with the suffix.
         let copy = format!("{name:.54}_pgoutput");
         let create =
             format!("CREATE PUBLICATION {} FOR ALL TABLES;", quote::identifier(publication)?);
@@ -207,6 +216,8 @@ fn missing_object(object: String) -> Fault {
     Fault::new(FaultKind::SourceState, object, message).remedy(REMEDY)
 }
 
+/// Returns the topics of the published tables that the task selects. Outbox tables are left out,
+/// because their rows choose the topics.
 fn table_topics(
     task: &PostgresTask,
     publication: &PublicationFacts,
@@ -222,7 +233,9 @@ fn table_topics(
     Ok(topics)
 }
 
-fn tails(
+/// Reads the last records of each partition in `logs`. A partition whose tail is not complete is
+/// read again from further back, with the next of [`TAIL_LENGTHS`].
+fn read_tails(
     topics: &KafkaAdmin,
     logs: &[PartitionRange],
     task: &PostgresTask,
@@ -233,6 +246,8 @@ fn tails(
     for length in TAIL_LENGTHS {
         let mut ranges = Vec::new();
         for (log, tail) in logs.iter().zip(&mut tails) {
+            // A complete tail gets an empty range, so that the indexes of `ranges` stay those of
+            // `logs`.
             let from = log.offsets.end - if tail.is_complete { 0 } else { length };
             ranges.push(log.from(from));
             if !tail.is_complete {
@@ -289,13 +304,16 @@ fn is_unmatchable(tail: &PartitionTail, task: &PostgresTask) -> bool {
     let options = &task.format.debezium;
     // Rows without a unique key are recognized by their values, which the task cannot read from its
     // own Avro.
-    let is_avro = options.encodings()[1] == Encoding::Avro;
+    let [_, value_encoding] = options.encodings();
+    let is_avro = value_encoding == Encoding::Avro;
     let needs_values = tail.lacks_keys || !options.key_columns.is_empty();
     tail.lacks_positions
         || !tail.is_complete
         || (is_avro && needs_values && tail.first_offset.is_some())
 }
 
+/// Writes Debezium's stored offset as an entry of `alreadyDelivered`. `count` has a meaning only
+/// with `xid`.
 fn stored_bound(Delivered { before, xid, lsn, count, .. }: &Delivered) -> Value {
     let [before, lsn] = [before, lsn].map(|lsn| lsn.map(|lsn| lsn.to_string()));
     json!({"before": before, "xid": xid, "lsn": lsn, "count": xid.map(|_| count)})

@@ -5,6 +5,8 @@
 //! first occurrence, which can repeat records but never skips any. The target's brokers may have
 //! rejected a record before that occurrence, so each source record between the stored offset and
 //! the occurrence must have a copy too.
+//!
+//! An *original* is a record in the source, and a *copy* is a record in the target.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -50,6 +52,7 @@ impl Fingerprint {
     }
 }
 
+/// The last [`WINDOW`] records that were read from a partition, oldest first.
 #[derive(Debug, Default)]
 struct Window(VecDeque<Fingerprint>);
 
@@ -82,11 +85,14 @@ impl Window {
 struct Search {
     /// The source offset that follows MirrorMaker's stored offset.
     stored_next: Option<i64>,
+    /// The last records of the target partition.
     copies: Window,
+    /// The source records that were examined last.
     originals: Window,
     /// How many more source records to examine. It starts at the target's end offset, because the
     /// target cannot have received more records than that.
     remaining: i64,
+    /// The source offset that follows the original of the target's last record, once it is found.
     found_next: Option<i64>,
     /// The last originals after the stored offset, with their offsets.
     unconfirmed: VecDeque<(i64, Fingerprint)>,
@@ -101,6 +107,8 @@ impl Search {
     /// target's last records. Returns whether more records are needed.
     fn examine(&mut self, offset: i64, record: Fingerprint) -> bool {
         self.originals.push(record);
+        // The last copy cannot come from before the stored offset. Earlier records only fill the
+        // window.
         if Some(offset + 1) < self.stored_next {
             return true;
         }
@@ -125,6 +133,7 @@ impl Search {
     /// Returns the part of the source partition `log` in which to search for the last copies.
     fn originals_to_read(&self, log: &PartitionRange) -> PartitionRange {
         if self.copies.0.is_empty() {
+            // There is nothing to search for, so the range is empty.
             log.from(i64::MAX)
         } else {
             log.from(self.stored_next.unwrap_or(0) - WINDOW_OFFSETS)
@@ -146,6 +155,7 @@ impl Search {
         let originals = self.unconfirmed.iter();
         let mut originals = originals
             .skip_while(|(_, record)| may_start_later && !contents.contains(&record.content));
+        // `any` consumes the copies up to its match, so the next original must have a later copy.
         let mut copies = copies.iter();
         let gap = originals.find(|(_, original)| !copies.any(|copy| copy.matches(*original)));
         self.gap = gap.map(|(offset, _)| *offset);
@@ -157,6 +167,8 @@ impl Search {
     }
 }
 
+/// Writes the offset at which each partition continues into the document. `alias` is MirrorMaker's
+/// name for the source cluster.
 pub(crate) fn take_over(
     task: &KafkaTask,
     alias: &str,
@@ -173,25 +185,30 @@ pub(crate) fn take_over(
     )?)?;
     let target = KafkaAdmin::new(&KafkaSettings::for_inspection(&to.brokers, &to.security)?)?;
     let originals = source.ranges(|topic| task.topics.iter().any(|rule| rule.may_select(topic)))?;
-    let mut indexes = HashMap::new();
+    // Each source partition has one search, at the same index. Look it up by the topic and the
+    // partition of the copy.
+    let mut search_index_by_target = HashMap::new();
     for (index, log) in originals.iter().enumerate() {
         let copy = target_of(&task.topics, &log.topic)?;
-        indexes.extend(copy.map(|topic| ((topic, log.partition), index)));
+        search_index_by_target.extend(copy.map(|topic| ((topic, log.partition), index)));
     }
-    let mut copies = target.ranges(|topic| indexes.contains_key(&(topic.to_owned(), 0)))?;
-    copies.retain(|log| indexes.contains_key(&(log.topic.clone(), log.partition)));
+    let mut copies =
+        target.ranges(|topic| search_index_by_target.contains_key(&(topic.to_owned(), 0)))?;
+    copies.retain(|log| search_index_by_target.contains_key(&(log.topic.clone(), log.partition)));
     report.progress(&format!(
         "comparing the ends of {} with the source",
         counted(copies.len(), "partition")
     ));
 
-    let mut searches = searches(&originals, &offsets, alias);
-    let owners: Vec<_> =
-        copies.iter().map(|log| indexes[&(log.topic.clone(), log.partition)]).collect();
+    let mut searches = begin_searches(&originals, &offsets, alias);
+    let search_indexes: Vec<_> = copies
+        .iter()
+        .map(|log| search_index_by_target[&(log.topic.clone(), log.partition)])
+        .collect();
     let tails: Vec<_> =
         copies.iter().map(|log| log.from(log.offsets.end - WINDOW_OFFSETS)).collect();
     target.read(&tails, READ_TIMEOUT, |index, record| {
-        let search = &mut searches[owners[index]];
+        let search = &mut searches[search_indexes[index]];
         search.copies.push(Fingerprint::of(record));
         search.remaining = copies[index].offsets.end;
         Ok(true)
@@ -205,7 +222,7 @@ pub(crate) fn take_over(
         Ok(searches[index].examine(record.offset, Fingerprint::of(record)))
     })?;
     let is_latest = task.start == KafkaStart::Latest;
-    find_gaps(&target, &copies, &owners, &mut searches, is_latest)?;
+    find_gaps(&target, &copies, &search_indexes, &mut searches, is_latest)?;
     if is_latest {
         find_records_while_running(&source, &originals, &mut searches)?;
     }
@@ -229,9 +246,13 @@ pub(crate) fn take_over(
 
 /// Begins a search in each of `originals`, at the offset that is stored for the source cluster
 /// `alias`.
-fn searches(originals: &[PartitionRange], offsets: &[(Value, Value)], alias: &str) -> Vec<Search> {
-    let own = offsets.iter().filter(|(key, _)| key["cluster"] == alias);
-    let stored: HashMap<_, _> = own
+fn begin_searches(
+    originals: &[PartitionRange],
+    offsets: &[(Value, Value)],
+    alias: &str,
+) -> Vec<Search> {
+    let of_cluster = offsets.iter().filter(|(key, _)| key["cluster"] == alias);
+    let stored: HashMap<_, _> = of_cluster
         .filter_map(|(key, value)| {
             let partition = (key["topic"].as_str()?, key["partition"].as_u64()?);
             Some((partition, value["offset"].as_i64()? + 1))
@@ -267,28 +288,30 @@ fn find_records_while_running(
     Ok(())
 }
 
-/// Checks that each original up to the found position has a copy. `owners[i]` is the index in
-/// `searches` for the target partition `copies[i]`.
+/// Checks that each original up to the found position has a copy. `search_indexes[i]` is the index
+/// in `searches` for the target partition `copies[i]`.
 fn find_gaps(
     target: &KafkaAdmin,
     copies: &[PartitionRange],
-    owners: &[usize],
+    search_indexes: &[usize],
     searches: &mut [Search],
     is_latest: bool,
 ) -> Result<(), Fault> {
     let ranges: Vec<_> = copies
         .iter()
-        .zip(owners)
-        .map(|(log, owner)| searches[*owner].copies_to_read(log))
+        .zip(search_indexes)
+        .map(|(log, search_index)| searches[*search_index].copies_to_read(log))
         .collect();
     let mut found = vec![Vec::new(); ranges.len()];
     target.read(&ranges, READ_TIMEOUT, |index, record| {
         found[index].push(Fingerprint::of(record));
         Ok(true)
     })?;
-    for ((log, owner), found) in copies.iter().zip(owners).zip(found) {
-        let search = &mut searches[*owner];
+    for ((log, search_index), found) in copies.iter().zip(search_indexes).zip(found) {
+        let search = &mut searches[*search_index];
         if search.found_next.is_some() {
+            // Without a stored offset, the first originals may rightly lack a copy. MirrorMaker may
+            // have started at the latest offset, or retention may have removed their copies.
             let may_start_later =
                 search.stored_next.is_none() && (is_latest || log.offsets.start > 0);
             search.confirm(&found, may_start_later);

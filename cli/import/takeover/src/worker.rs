@@ -59,8 +59,9 @@ pub(crate) fn stored_offsets(
     }
     let entries = read_offsets(worker, &topics, report)?;
     let offsets = entries.iter().map(|(key, value)| (payload(key), payload(value)));
-    let own = offsets.filter(|(key, _)| key[0] == name);
-    Ok(own.map(|(key, offset)| (key[1].clone(), offset)).collect())
+    // The key of a stored offset is `[CONNECTOR, SOURCE_PARTITION]`.
+    let of_connector = offsets.filter(|(key, _)| key[0] == name);
+    Ok(of_connector.map(|(key, offset)| (key[1].clone(), offset)).collect())
 }
 
 fn read_offsets(
@@ -95,11 +96,13 @@ fn read_offsets(
 fn activity(name: &str, connector: &Value, tasks: &[Value]) -> Option<Fault> {
     // A paused connector counts as running, because anyone can resume it and it keeps its
     // connections. Check the tasks too, because they keep running when their connector fails.
-    let evidence = match tasks.iter().find(|state| *state != "FAILED" && *state != "UNASSIGNED") {
-        _ if !connector.is_null() && connector != "STOPPED" && connector != "FAILED" => {
-            format!("its state is {connector}")
-        }
-        state => format!("the state of a task is {}", state?),
+    let is_connector_active =
+        !connector.is_null() && connector != "STOPPED" && connector != "FAILED";
+    let evidence = if is_connector_active {
+        format!("its state is {connector}")
+    } else {
+        let state = tasks.iter().find(|state| *state != "FAILED" && *state != "UNASSIGNED")?;
+        format!("the state of a task is {state}")
     };
     let fault = crate::still_running(format!("connector {name}"), evidence);
     Some(fault.remedy(format!("stop it with PUT /connectors/{name}/stop")))
@@ -120,6 +123,8 @@ fn activity_in_api(name: &str, api: &ConnectApi) -> Result<Option<Fault>, Fault>
     }
 }
 
+/// Like [`activity_in_api`], but reads the worker's group and its status topic. Without a status
+/// topic, the connector counts as running while the group has members.
 fn activity_in_topic(
     name: &str,
     worker: &ConnectWorker,
@@ -192,12 +197,14 @@ fn read_file(path: &str) -> Result<Option<Entries>, Fault> {
         .ok_or_else(|| invalid("is not a complete offsets file of Kafka Connect".to_owned()))
 }
 
+/// Parses a serialized `HashMap`. Its custom data is its capacity and its size, followed by each
+/// key and its value. A null array is read as an empty one.
 fn java_map(file: File) -> Option<Entries> {
     let content = jaded::Parser::new(BufReader::new(file)).ok()?.read().ok()?;
     let mut map = content.value()?.object_data()?.get_annotation(0)?;
     let _capacity = map.read_i32().ok()?;
     let size = map.read_i32().ok()?;
-    let mut bytes = || {
+    let mut next_array = || {
         let items = map.read_object().ok()?.primitive_array().unwrap_or_default();
         items
             .iter()
@@ -206,7 +213,7 @@ fn java_map(file: File) -> Option<Entries> {
             )
             .collect::<Option<Vec<_>>>()
     };
-    (0..size).map(|_| bytes().zip(bytes())).collect()
+    (0..size).map(|_| next_array().zip(next_array())).collect()
 }
 
 #[cfg(test)]

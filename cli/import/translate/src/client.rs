@@ -122,6 +122,7 @@ fn producer(translation: &mut ConnectorTranslation<'_>, prefix: &str) {
         );
     }
     compression(translation, prefix);
+    // A task's limit is 1 MiB by default, and at most 256 MiB. Only ever raise the default.
     let size = translation.number::<u64>(&key("max.request.size")).filter(|size| *size > 1 << 20);
     translation.set(
         "limits.recordBytes",
@@ -168,15 +169,17 @@ pub(crate) fn certificates(
             translation.set(&format!("{section}.{field}"), file(&path), &location);
         }
         if is_pem != Some(true) {
-            let own = Some(key("key.password")).filter(|name| {
+            // A key in a key store may have a password that differs from the store's.
+            let key_password = Some(key("key.password")).filter(|name| {
                 store == "keystore" && translation.peek(name).is_some_and(|value| !value.is_empty())
             });
-            let name = own.unwrap_or_else(|| key(&format!("{store}.password")));
+            let name = key_password.unwrap_or_else(|| key(&format!("{store}.password")));
             let secret = translation.secret(&name, &format!("{purpose}-{store}"));
             translation.set(&format!("{section}.{password}"), secret, &name);
         }
     }
 
+    // If `ssl.key.password` is still unread here, it is the passphrase of a PEM key.
     if !translation.document.get(&format!("{section}.key")).is_null() {
         translation.only_default(
             &key("key.password"),

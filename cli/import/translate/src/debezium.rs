@@ -243,6 +243,8 @@ fn target(translation: &mut ConnectorTranslation<'_>) {
     }
 }
 
+/// Translates the settings that decide how values and names are written, with the defaults of
+/// `release`.
 fn encodings(translation: &mut ConnectorTranslation<'_>, release: DebeziumRelease) {
     for (key, field) in [
         ("decimal.handling.mode", "decimal"),
@@ -259,9 +261,11 @@ fn encodings(translation: &mut ConnectorTranslation<'_>, release: DebeziumReleas
     translation.document.set("format.unknownTypes", unknown_types);
     let tombstones = translation.flag("tombstones.on.delete");
     translation.set("format.tombstones", tombstones, "tombstones.on.delete");
+    // Before 2.0, Debezium adjusts schema names for Avro by default.
     if release < (2, 0) && translation.document.get("format.schemaNames").is_null() {
         translation.document.set("format.schemaNames", "avro");
     }
+    // Before 2.2, `sanitize.field.names` defaults to true if the connector names an Avro converter.
     let names_avro = release < (2, 2) && converters::connector_names_avro(translation);
     if translation.flag("sanitize.field.names").unwrap_or(names_avro) {
         translation.document.set("format.fieldNames", "avro");

@@ -74,6 +74,7 @@ impl TaskDocument {
     }
 }
 
+/// Replaces each `{secret: NAME}` inside `value` with `{value: TEXT}`, if `secrets` has its value.
 pub(crate) fn fill(value: &mut Value, secrets: &BTreeMap<String, NewSecret>) {
     let known = value["secret"].as_str().and_then(|name| secrets.get(name)?.value.as_ref());
     match (known, value) {

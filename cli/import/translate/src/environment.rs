@@ -35,8 +35,9 @@ pub(crate) fn worker(document: &Value) -> Result<Option<ConnectorProperties>, Do
 
     // Compare the workers' settings without their own addresses, which differ even within one
     // group.
-    if workers.windows(2).any(|pair| without_addresses(&pair[0].1) != without_addresses(&pair[1].1))
-    {
+    let shared_settings: Vec<_> =
+        workers.iter().map(|(_, settings)| without_addresses(settings)).collect();
+    if shared_settings.windows(2).any(|pair| pair[0] != pair[1]) {
         let names = workers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
         return Err(problem(
             "",
@@ -54,6 +55,8 @@ fn without_addresses(settings: &ConnectorProperties) -> ConnectorProperties {
     shared
 }
 
+/// Appends each mapping inside `value` that has environment variables, with its name. A Kubernetes
+/// container has a `name`, and a Compose service is named by its `key`.
 fn find_containers<'v>(key: &'v str, value: &'v Value, found: &mut Vec<(&'v str, &'v Value)>) {
     if value.get("environment").or_else(|| value.get("env")).is_some() {
         found.push((value["name"].as_str().unwrap_or(key), value));
@@ -104,7 +107,8 @@ pub(crate) fn properties(
     for (variable, value) in variables {
         let name = property_name(&variable);
         let value = if name == variable { &value } else { value.trim().trim_matches(['"', '\'']) };
-        if properties.insert(name.clone(), value.to_owned()).is_some_and(|other| other != value) {
+        let previous = properties.insert(name.clone(), value.to_owned());
+        if previous.is_some_and(|previous| previous != value) {
             return Err(problem("", format!("has two values for {name}"), "remove one of them"));
         }
     }

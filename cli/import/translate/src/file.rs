@@ -29,6 +29,7 @@ enum Origin {
     ConfigMap,
 }
 
+/// Returns everything that a file defines.
 pub(crate) fn read(text: &str) -> Result<Vec<ImportedConfiguration>, DocumentProblem> {
     read_from(Origin::File, text)
 }
@@ -38,13 +39,18 @@ fn read_from(origin: Origin, text: &str) -> Result<Vec<ImportedConfiguration>, D
         return Err(problem("", "is larger than 1MiB", "check that this is the right file"));
     }
     let mut found = Vec::new();
-    for value in values(&script::unwrap(text)?)? {
-        collect(&value, origin, &mut found)?;
+    for value in parse_any_format(&script::unwrap(text)?)? {
+        find_configurations(&value, origin, &mut found)?;
     }
     Ok(found)
 }
 
-fn values(text: &str) -> Result<Vec<Value>, DocumentProblem> {
+/// Parses JSON, YAML or Java properties, and returns one value for each document in the text.
+///
+/// The text is JSON if it starts with a bracket or a brace. It is YAML if it has a typical key of a
+/// Kubernetes resource, a Compose file or a connector. Almost any text is a valid properties file,
+/// so that format comes last.
+fn parse_any_format(text: &str) -> Result<Vec<Value>, DocumentProblem> {
     let lines = || text.lines().map(|line| if script::is_comment(line) { "" } else { line });
     let first_line = lines().map(str::trim).find(|line| !line.is_empty());
     if first_line.is_some_and(|line| line.starts_with(['{', '['])) {
@@ -71,24 +77,28 @@ fn values(text: &str) -> Result<Vec<Value>, DocumentProblem> {
 
     let mut properties = serde_json::Map::new();
     let mut reader = PropertiesIter::new_with_encoding(text.as_bytes(), encoding_rs::UTF_8);
+    let outcome = reader.read_into(|name, value| {
+        properties.insert(name, value.into());
+    });
     // Discard the parser's message, because it may quote the line.
-    reader.read_into(|name, value| drop(properties.insert(name, value.into()))).map_err(
-        |error| DocumentProblem {
-            line: error.line_number().unwrap_or_default() as u64,
-            column: 1,
-            ..problem("", "is not a valid properties file", r"write a backslash as \\")
-        },
-    )?;
+    outcome.map_err(|error| DocumentProblem {
+        line: error.line_number().unwrap_or_default() as u64,
+        column: 1,
+        ..problem("", "is not a valid properties file", r"write a backslash as \\")
+    })?;
     Ok(vec![properties.into()])
 }
 
-fn collect(
+/// Recognizes by its keys what `value` defines, and appends that to `found`. It descends into
+/// lists, the files of a ConfigMap and the connectors in a response of the REST API. A mapping that
+/// is nothing else counts as a worker's settings.
+fn find_configurations(
     value: &Value,
     origin: Origin,
     found: &mut Vec<ImportedConfiguration>,
 ) -> Result<(), DocumentProblem> {
     if let Some(items) = value.as_array().or_else(|| value["items"].as_array()) {
-        items.iter().try_for_each(|item| collect(item, origin, found))?;
+        items.iter().try_for_each(|item| find_configurations(item, origin, found))?;
     } else if value["kind"] == "ConfigMap" {
         // With YAML aliases, each level of nesting could double the amount of text to parse.
         if origin == Origin::ConfigMap {
@@ -109,9 +119,12 @@ fn collect(
     } else if let Some(connector) = named_connector(value) {
         found.push(ImportedConfiguration::Connector(connector));
     } else if value.get("connector.class").is_some() {
-        found.push(ImportedConfiguration::Connector(flat("", value)));
+        found.push(ImportedConfiguration::Connector(flatten_properties("", value)));
     } else if value.get("clusters").is_some() {
-        found.push(ImportedConfiguration::Mirrors(flat("", value), Deployment::Dedicated));
+        found.push(ImportedConfiguration::Mirrors(
+            flatten_properties("", value),
+            Deployment::Dedicated,
+        ));
     } else if let Some(worker) = environment::worker(value)? {
         found.push(ImportedConfiguration::Worker(worker));
     } else if let Some(kind) = value["kind"].as_str() {
@@ -120,9 +133,11 @@ fn collect(
         // The response to `GET /connectors?expand=info`.
         let described: Vec<_> = entries.values().filter_map(|entry| entry.get("info")).collect();
         if described.is_empty() {
-            found.push(ImportedConfiguration::Worker(environment::properties(flat("", value))?));
+            found.push(ImportedConfiguration::Worker(environment::properties(
+                flatten_properties("", value),
+            )?));
         }
-        described.into_iter().try_for_each(|entry| collect(entry, origin, found))?;
+        described.into_iter().try_for_each(|entry| find_configurations(entry, origin, found))?;
     }
     Ok(())
 }
@@ -139,23 +154,28 @@ fn named_connector(value: &Value) -> Option<ConnectorProperties> {
         ("ConnectorConfiguration", "ConnectorName"),
     ];
     let (config, name) = keys.iter().find(|(config, _)| value[config].is_object())?;
-    let mut properties = flat("", &value[config]);
+    let mut properties = flatten_properties("", &value[config]);
     properties.extend(scalar(&value[name]).map(|name| ("name".to_owned(), name)));
     Some(properties)
 }
 
-/// Returns the entries of a mapping as properties whose names start with `prefix`.
-pub(crate) fn flat(prefix: &str, mapping: &Value) -> ConnectorProperties {
+/// Returns the entries of a mapping as properties whose names start with `prefix`. The keys of
+/// nested mappings are joined with dots, so `{a: {b: 1}}` becomes `a.b=1`.
+pub(crate) fn flatten_properties(prefix: &str, mapping: &Value) -> ConnectorProperties {
     let mut properties = ConnectorProperties::new();
     for (name, value) in mapping.as_object().into_iter().flatten() {
         match value {
-            Value::Object(_) => properties.extend(flat(&format!("{prefix}{name}."), value)),
+            Value::Object(_) => {
+                properties.extend(flatten_properties(&format!("{prefix}{name}."), value))
+            }
             _ => properties.extend(scalar(value).map(|text| (format!("{prefix}{name}"), text))),
         }
     }
     properties
 }
 
+/// Returns a value as the text of a property, in which a list is separated by commas. Returns
+/// `None` for null and for a mapping.
 pub(crate) fn scalar(value: &Value) -> Option<String> {
     match value {
         Value::Null | Value::Object(_) => None,

@@ -31,6 +31,7 @@ pub(crate) fn translate(
 ) {
     let name = format!("{prefix}sasl.mechanism");
     let key = format!("{prefix}sasl.jaas.config");
+    // GSSAPI is the default mechanism of Kafka's clients.
     if !translation.has(&name) {
         translation.add(&name, &name, "GSSAPI");
     }
@@ -51,7 +52,7 @@ pub(crate) fn translate(
         translation.only_default(&handler, "OAuthBearerLoginCallbackHandler", "let its program write the token to a file, and use sasl.oauthbearer.token.endpoint.url=file:///PATH");
     }
     translation.set(&format!("{side}.security.mechanism"), mechanism, &name);
-    let mut module = Module { translation, options: options(&text), key, prefix, side };
+    let mut module = Module { translation, options: parse_options(&text), key, prefix, side };
     match mechanism {
         "OAUTHBEARER" => module.oauth(),
         "AWS_MSK_IAM" => module.aws(brokers),
@@ -62,9 +63,9 @@ pub(crate) fn translate(
 
 impl Module<'_, '_> {
     fn password(&mut self) {
-        if !(self.copy(&["username", "sasl.username"], "user")
-            & self.secret(&["password", "sasl.password"], "password"))
-        {
+        let has_user = self.copy(&["username", "sasl.username"], "user");
+        let has_password = self.secret(&["password", "sasl.password"], "password");
+        if !has_user || !has_password {
             self.translation.refuse(
                 &self.key,
                 "has no username and password",
@@ -150,24 +151,28 @@ impl Module<'_, '_> {
     }
 
     fn aws(&mut self, brokers: &str) {
+        // The name of an MSK broker ends with `kafka.REGION.amazonaws.com`, or has
+        // `kafka-serverless` in place of `kafka`.
         let mut labels =
             brokers.split('.').skip_while(|label| !["kafka", "kafka-serverless"].contains(label));
-        match labels.nth(1) {
-            Some(region) if brokers.contains(".amazonaws.com") => {
-                self.set("awsIam.region", region.into())
+        if let Some(region) = labels.nth(1).filter(|_| brokers.contains(".amazonaws.com")) {
+            self.set("awsIam.region", region.into());
+        } else {
+            let has_region = self.copy(&["awsStsRegion"], "awsIam.region");
+            if !has_region {
+                self.translation.refuse(
+                    &self.key,
+                    "does not tell the region, and neither do the brokers' names",
+                    "add awsStsRegion=\"REGION\"",
+                );
             }
-            _ if self.copy(&["awsStsRegion"], "awsIam.region") => {}
-            _ => self.translation.refuse(
-                &self.key,
-                "does not tell the region, and neither do the brokers' names",
-                "add awsStsRegion=\"REGION\"",
-            ),
         }
 
         self.copy(&["awsRoleArn"], "awsIam.role");
         self.secret(&["awsRoleSecretAccessKey"], "awsIam.secretAccessKey");
         self.secret(&["awsRoleSessionToken"], "awsIam.sessionToken");
-        if !self.secret(&["awsRoleAccessKeyId"], "awsIam.accessKeyId") {
+        let has_access_key = self.secret(&["awsRoleAccessKeyId"], "awsIam.accessKeyId");
+        if !has_access_key {
             self.translation.warn(OWN_IDENTITY);
         }
 
@@ -183,9 +188,10 @@ impl Module<'_, '_> {
     }
 
     fn kerberos(&mut self) {
-        if !(self.copy(&["principal", "sasl.kerberos.principal"], "kerberos.principal")
-            & self.copy(&["keyTab", "sasl.kerberos.keytab"], "kerberos.keytab"))
-        {
+        let has_principal =
+            self.copy(&["principal", "sasl.kerberos.principal"], "kerberos.principal");
+        let has_keytab = self.copy(&["keyTab", "sasl.kerberos.keytab"], "kerberos.keytab");
+        if !has_principal || !has_keytab {
             self.translation.refuse(
                 &self.key,
                 "has no principal and keyTab",
@@ -226,6 +232,7 @@ impl Module<'_, '_> {
     /// Like [`Self::copy`], for a secret.
     fn secret(&mut self, names: &[&str], path: &str) -> bool {
         let Some(raw) = self.take(names) else { return false };
+        // The purpose becomes a part of the secret's name, whose length and characters are limited.
         let purpose = format!(
             "{}-{:.16}",
             self.side,
@@ -240,7 +247,9 @@ impl Module<'_, '_> {
     }
 }
 
-fn options(module: &str) -> BTreeMap<String, String> {
+/// Parses the `NAME=VALUE` options of a JAAS login module. A value may have double quotes, single
+/// quotes or none.
+fn parse_options(module: &str) -> BTreeMap<String, String> {
     let syntax = Regex::new(r#"([\w.]+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))"#)
         .expect("a valid expression");
     // The expression needs no backtracking, so no search fails.

@@ -67,17 +67,19 @@ pub(crate) fn flows(
         return import.refuse(problem("clusters", what, "import the flows in several parts"));
     }
 
-    let owners: BTreeMap<_, _> =
+    // The scope of a property is its prefix `CLUSTER.` or `SOURCE->TARGET.`. A property without a
+    // scope applies to every flow.
+    let scope_by_name: BTreeMap<_, _> =
         all.keys().filter_map(|name| Some((name.as_str(), scope_of(name, &aliases)?))).collect();
-    let owner = |name: &str| owners.get(name);
-    let mut unused: Vec<_> = all.keys().filter(|name| owner(name).is_some()).collect();
+    let scope = |name: &str| scope_by_name.get(name);
+    let mut unused: Vec<_> = all.keys().filter(|name| scope(name).is_some()).collect();
 
     for (source, target) in enabled {
         let mut translation =
             ConnectorTranslation::new(ConnectorProperties::new(), request, import);
         translation.begin("kafka_to_kafka", &format!("{source}-to-{target}"));
         for (name, value) in
-            all.iter().filter(|(name, _)| owner(name).is_none() && *name != "clusters")
+            all.iter().filter(|(name, _)| scope(name).is_none() && *name != "clusters")
         {
             if client::is_connection_setting(name) {
                 for side in ["source", "target"] {
@@ -88,18 +90,21 @@ pub(crate) fn flows(
             }
         }
 
+        // Each scope of this flow, and the prefix that replaces it. They are added after the shared
+        // properties, and so override them.
         let scopes = [
             (format!("{source}."), "source.cluster."),
             (format!("{target}."), "target.cluster."),
             (format!("{source}->{target}."), ""),
         ];
         for (from, to) in scopes {
-            unused.retain(|name| owner(name) != Some(&from));
-            for (name, value) in all.iter().filter(|(name, _)| owner(name) == Some(&from)) {
+            unused.retain(|name| scope(name) != Some(&from));
+            for (name, value) in all.iter().filter(|(name, _)| scope(name) == Some(&from)) {
                 translation.add(&name.replacen(&from, to, 1), name, value);
             }
         }
 
+        // Mark the property as read. `is_flow_enabled` has already evaluated it.
         translation.raw("enabled");
         let (name, state) = dedicated_state(all, deployment, source, target);
         flow(translation, Some(name), source, target, state);
@@ -190,6 +195,8 @@ pub(crate) fn connector(
     flow(translation, name, "source", "target", state);
 }
 
+/// Translates one direction, whose properties are named as those of a `MirrorSourceConnector`.
+/// `source` and `target` are the cluster aliases to use if the properties set none.
 fn flow(
     mut translation: ConnectorTranslation<'_>,
     name: Option<String>,
@@ -203,6 +210,8 @@ fn flow(
             .unwrap_or_else(|| alias.to_owned())
     });
 
+    // Move the properties of each client under `SIDE.cluster.`, from the least specific prefix to
+    // the most specific, so that the most specific one applies.
     for (side, role) in [("source", "consumer"), ("target", "producer")] {
         let prefix = format!("{side}.cluster.");
         for specific in [format!("{role}."), format!("{prefix}{role}."), format!("{side}.{role}.")]
@@ -341,6 +350,7 @@ fn literal(expression: &str) -> Option<String> {
 }
 
 fn topic_settings(translation: &mut ConnectorTranslation<'_>) {
+    // MirrorMaker's default is 2. Its value -1 has no equivalent, so the key is then left unset.
     let replicas = translation.number::<i32>("replication.factor").unwrap_or(2);
     translation.set(
         "newTopics.replicationFactor",

@@ -68,7 +68,8 @@ fn check_variables(script: &str, body: &str) -> Result<(), DocumentProblem> {
     Ok(())
 }
 
-/// Returns one of `variables` that a simple command may set.
+/// Returns one of `variables` that a simple command may set. `source` and `eval` may set any of
+/// them.
 fn assigned<'v>(command: &str, variables: &BTreeSet<&'v str>) -> Option<&'v str> {
     let words: Vec<_> = command.split_whitespace().collect();
     if matches!(words[..], ["source" | ".", _] | ["eval", _, ..]) {
@@ -90,7 +91,11 @@ pub(crate) fn regex(expression: &str) -> Regex {
     Regex::new(expression).expect("a valid expression")
 }
 
+/// Returns the body of the shell here-document that has Kafka Connect settings, if there is one.
+/// Fails if there are several.
 fn here_document(text: &str) -> Result<Option<String>, DocumentProblem> {
+    // Match `<<WORD` and `<<-WORD`, but not `<<<`. Group 1 is the quote before the delimiter, and
+    // group 2 is the delimiter. The shell expands the body only if there is no quote.
     let operator = regex(r#"(?<!<)<<-?\s*(['"\\]?)(\w+)"#);
     let mut lines = text.lines();
     let mut bodies = Vec::new();
@@ -116,6 +121,9 @@ fn here_document(text: &str) -> Result<Option<String>, DocumentProblem> {
     }
 }
 
+/// Returns the JSON that a `curl` command sends, as the shell would pass it on. The JSON runs from
+/// the first `{` that does not start a `${NAME}` to the last `}`. The character before it tells how
+/// it is quoted.
 fn curl_argument(text: &str) -> Result<Option<String>, DocumentProblem> {
     if !text.lines().any(|line| line.trim_start_matches(['$', ' ']).starts_with("curl ")) {
         return Ok(None);

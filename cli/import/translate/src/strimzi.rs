@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::file::{ImportedConfiguration, flat, scalar};
+use crate::file::{ImportedConfiguration, flatten_properties, scalar};
 use crate::mirror::Deployment;
 use crate::translation::ConnectorProperties;
 
@@ -12,22 +12,28 @@ pub(crate) fn resource(kind: &str, resource: &Value) -> Option<ImportedConfigura
     let spec = &resource["spec"];
     Some(match kind {
         "KafkaConnector" => {
-            let mut properties = flat("", &spec["config"]);
-            properties.extend(renamed(
+            let mut properties = flatten_properties("", &spec["config"]);
+            properties.extend(fields_as_properties(
                 "",
                 spec,
                 &[("class", "connector.class"), ("tasksMax", "tasks.max")],
             ));
-            properties.extend(renamed("", &resource["metadata"], &[("name", "name")]));
+            properties.extend(fields_as_properties("", &resource["metadata"], &[("name", "name")]));
             ImportedConfiguration::Resource(properties)
         }
-        "KafkaConnect" => ImportedConfiguration::Worker(cluster("", spec, "connect-cluster")),
-        "KafkaMirrorMaker2" => ImportedConfiguration::Mirrors(mirrors(spec), Deployment::Strimzi),
+        "KafkaConnect" => {
+            ImportedConfiguration::Worker(cluster_properties("", spec, "connect-cluster"))
+        }
+        "KafkaMirrorMaker2" => {
+            ImportedConfiguration::Mirrors(mirror_properties(spec), Deployment::Strimzi)
+        }
         _ => return None,
     })
 }
 
-fn renamed(prefix: &str, from: &Value, names: &[(&str, &str)]) -> ConnectorProperties {
+/// Converts some fields of `from` to properties. Each entry of `names` is a field, and the name of
+/// its property after `prefix`.
+fn fields_as_properties(prefix: &str, from: &Value, names: &[(&str, &str)]) -> ConnectorProperties {
     names
         .iter()
         .filter_map(|(key, name)| Some((format!("{prefix}{name}"), scalar(&from[key])?)))
@@ -35,7 +41,7 @@ fn renamed(prefix: &str, from: &Value, names: &[(&str, &str)]) -> ConnectorPrope
 }
 
 /// Returns the settings of the workers and clients that connect to one cluster.
-fn cluster(prefix: &str, spec: &Value, default_group: &str) -> ConnectorProperties {
+fn cluster_properties(prefix: &str, spec: &Value, default_group: &str) -> ConnectorProperties {
     let mut properties = ConnectorProperties::new();
     let mut set =
         |name: &str, value: String| drop(properties.insert(format!("{prefix}{name}"), value));
@@ -67,14 +73,14 @@ fn cluster(prefix: &str, spec: &Value, default_group: &str) -> ConnectorProperti
         set("ssl.keystore.certificate.chain", secret(client, "certificate"));
         set("ssl.keystore.key", secret(client, "key"));
     }
-    properties.extend(flat(prefix, &spec["config"]));
+    properties.extend(flatten_properties(prefix, &spec["config"]));
     let names = [
         ("bootstrapServers", "bootstrap.servers"),
         ("groupId", "group.id"),
         ("offsetStorageTopic", "offset.storage.topic"),
         ("statusStorageTopic", "status.storage.topic"),
     ];
-    properties.extend(renamed(prefix, spec, &names));
+    properties.extend(fields_as_properties(prefix, spec, &names));
     properties
 }
 
@@ -95,6 +101,8 @@ fn login_module(login: &Value) -> String {
         ("accessTokenLocation", "oauth.access.token.location"),
         ("clientAssertionLocation", "oauth.client.assertion.location"),
     ];
+    // Each entry is the JSON Pointer of a reference to a Kubernetes secret, the field of that
+    // reference which names the secret's entry, and the option that gets it.
     let secrets = [
         ("/passwordSecret", "password", "password"),
         ("/clientSecret", "key", "oauth.client.secret"),
@@ -103,15 +111,16 @@ fn login_module(login: &Value) -> String {
         ("/clientAssertion", "key", "oauth.client.assertion"),
         ("/tlsTrustedCertificates/0", "certificate", "oauth.ssl.truststore.certificates"),
     ];
-    let mut options = renamed("", login, &texts);
+    let mut options = fields_as_properties("", login, &texts);
     options.extend(secrets.iter().filter_map(|(path, key, name)| {
         Some(((*name).to_owned(), secret(login.pointer(path)?, key)))
     }));
-    options.extend(flat("oauth.sasl.extension.", &login["saslExtensions"]));
+    options.extend(flatten_properties("oauth.sasl.extension.", &login["saslExtensions"]));
     options.into_iter().map(|(name, value)| format!("{name}={} ", Value::from(value))).collect()
 }
 
-fn mirrors(spec: &Value) -> ConnectorProperties {
+/// Converts the spec of a `KafkaMirrorMaker2` to the properties that `mm2.properties` would have.
+fn mirror_properties(spec: &Value) -> ConnectorProperties {
     let list = |key: &str| spec[key].as_array().into_iter().flatten();
     let mut properties = ConnectorProperties::new();
     let mut aliases = Vec::new();
@@ -120,11 +129,15 @@ fn mirrors(spec: &Value) -> ConnectorProperties {
     for entry in list("clusters").chain([&spec["target"]]).chain(sources) {
         if let Some(alias) = entry["alias"].as_str().filter(|alias| !aliases.contains(alias)) {
             aliases.push(alias);
-            properties.extend(cluster(&format!("{alias}."), entry, "mirrormaker2-cluster"));
+            properties.extend(cluster_properties(
+                &format!("{alias}."),
+                entry,
+                "mirrormaker2-cluster",
+            ));
         }
     }
     properties.insert("clusters".to_owned(), aliases.join(","));
-    properties.extend(renamed("", spec, &[("version", "strimzi.version")]));
+    properties.extend(fields_as_properties("", spec, &[("version", "strimzi.version")]));
 
     for mirror in list("mirrors").filter(|mirror| mirror.get("sourceConnector").is_some()) {
         let source =
@@ -132,7 +145,9 @@ fn mirrors(spec: &Value) -> ConnectorProperties {
         let target = mirror["targetCluster"].as_str().or_else(|| spec["target"]["alias"].as_str());
         let prefix = format!("{}->{}.", source.unwrap_or_default(), target.unwrap_or_default());
         for connector in ["heartbeatConnector", "checkpointConnector"] {
-            for (name, value) in flat("", &mirror[connector]["config"]) {
+            for (name, value) in flatten_properties("", &mirror[connector]["config"]) {
+                // Only the settings that select consumer groups affect the task. The others get
+                // their connector's name as a prefix, under which they are reported as unused.
                 let selects_groups =
                     name == "sync.group.offsets.enabled" || name.starts_with("groups");
                 let owner = if selects_groups { String::new() } else { format!("{connector}.") };
@@ -148,8 +163,8 @@ fn mirrors(spec: &Value) -> ConnectorProperties {
             ("groupsBlacklistPattern", "groups.exclude"),
             ("groupsExcludePattern", "groups.exclude"),
         ];
-        properties.extend(renamed(&prefix, mirror, &names));
-        properties.extend(flat(&prefix, &mirror["sourceConnector"]["config"]));
+        properties.extend(fields_as_properties(&prefix, mirror, &names));
+        properties.extend(flatten_properties(&prefix, &mirror["sourceConnector"]["config"]));
         properties.insert(format!("{prefix}enabled"), "true".to_owned());
     }
     properties

@@ -33,10 +33,10 @@ pub(crate) struct ConnectorTranslation<'a> {
     pub(crate) document: TaskDocument,
     unread: ConnectorProperties,
     /// The names in the user's files of the properties that are read under another name.
-    written: BTreeMap<String, String>,
+    written_names: BTreeMap<String, String>,
     /// The property names that the translation has looked up. They are the spelling suggestions for
     /// an unknown property.
-    known: Vec<String>,
+    looked_up_names: Vec<String>,
     /// The property that each path of the document comes from.
     origins: Vec<(String, String)>,
     is_refused: bool,
@@ -49,11 +49,20 @@ impl<'a> ConnectorTranslation<'a> {
         request: ImportInput<'a>,
         import: &'a mut Import,
     ) -> Self {
-        let (document, written, known, origins) = Default::default();
-        Self { request, document, unread, written, known, origins, is_refused: false, import }
+        Self {
+            request,
+            document: TaskDocument::default(),
+            unread,
+            written_names: BTreeMap::new(),
+            looked_up_names: Vec::new(),
+            origins: Vec::new(),
+            is_refused: false,
+            import,
+        }
     }
 
-    /// Names the task after `name`, which may have any characters.
+    /// Begins the document, and names the task after `name`, which may have any characters. If
+    /// another task of this import has that name, a number is appended.
     pub(crate) fn begin(&mut self, kind: &str, name: &str) {
         let name = name.to_ascii_lowercase();
         let words: Vec<_> = name
@@ -76,12 +85,12 @@ impl<'a> ConnectorTranslation<'a> {
         self.document.set("name", name);
     }
 
-    /// Adds a property under the name `key`. It overrides an earlier one.
+    /// Adds a property under the name `key`, overriding an earlier one. Messages call it `written`.
     pub(crate) fn add(&mut self, key: &str, written: &str, value: &str) {
         if self.unread.insert(key.to_owned(), value.to_owned()).is_some() {
             self.note_unused(key, "another property overrides them");
         }
-        self.written.insert(key.to_owned(), written.to_owned());
+        self.written_names.insert(key.to_owned(), written.to_owned());
     }
 
     /// Replaces the prefix `from` with `to` in the names of unread properties. A renamed property
@@ -109,7 +118,10 @@ impl<'a> ConnectorTranslation<'a> {
 
     /// Marks a property as read, and returns its value without resolving `${…}` references.
     pub(crate) fn raw(&mut self, key: &str) -> Option<String> {
-        self.known.extend((!key.contains("salt")).then(|| key.to_owned()));
+        // The name of a hash mask contains its salt, which a suggestion must not reveal.
+        if !key.contains("salt") {
+            self.looked_up_names.push(key.to_owned());
+        }
         self.unread.remove(key)
     }
 
@@ -119,6 +131,7 @@ impl<'a> ConnectorTranslation<'a> {
         self.resolve(key, &raw).map(|text| text.trim().to_owned())
     }
 
+    /// Reads a property, and resolves its references. An empty value counts as absent.
     pub(crate) fn text(&mut self, key: &str) -> Option<String> {
         self.text_or_empty(key).filter(|text| !text.is_empty())
     }
@@ -157,6 +170,8 @@ impl<'a> ConnectorTranslation<'a> {
         self.choice(key, &[("true", true), ("false", false)])
     }
 
+    /// Reads a property that must be one of the words in `choices`, ignoring case, and returns the
+    /// value for that word. Refuses any other word.
     pub(crate) fn choice<T: Copy>(&mut self, key: &str, choices: &[(&str, T)]) -> Option<T> {
         let text = self.text(key)?;
         let chosen = choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(&text));
@@ -220,7 +235,9 @@ impl<'a> ConnectorTranslation<'a> {
         Some(self.secret_of(key, raw.trim(), purpose))
     }
 
-    /// Returns a reference to the secret `raw`, which is a part of a property.
+    /// Returns a secret reference for `raw`, which is a part of the property `key`. If `raw` is
+    /// only a reference to a variable or a file, the document refers to that too. Otherwise it
+    /// becomes a new stored secret.
     pub(crate) fn secret_of(&mut self, key: &str, raw: &str, purpose: &str) -> Value {
         match VariableReference::find(raw) {
             Some(("", VariableReference::Variable(name), "")) => return json!({"env": name}),
@@ -278,6 +295,8 @@ impl<'a> ConnectorTranslation<'a> {
         self.import.warn(warning);
     }
 
+    /// Records a problem with the property `key`, which makes the import fail. The translation
+    /// continues, to find further problems.
     pub(crate) fn refuse(&mut self, key: &str, what: impl Into<String>, remedy: impl Into<String>) {
         self.is_refused = true;
         self.import.refuse(problem(&self.name_of(key), what, remedy));
@@ -285,7 +304,7 @@ impl<'a> ConnectorTranslation<'a> {
 
     /// Returns a property's name for messages.
     pub(crate) fn name_of(&self, key: &str) -> String {
-        let name = self.written.get(key).map_or(key, String::as_str);
+        let name = self.written_names.get(key).map_or(key, String::as_str);
         // Redact the salt, which is part of the name of a hash mask property. Even in a misspelled
         // name, whatever follows the algorithm may be a salt.
         let salt_start = match name.find("salt") {
@@ -325,7 +344,8 @@ impl<'a> ConnectorTranslation<'a> {
                     "join it to the line before it, or remove it",
                 );
             } else {
-                let nearest = spelling::nearest(&key, self.known.iter().map(String::as_str));
+                let nearest =
+                    spelling::nearest(&key, self.looked_up_names.iter().map(String::as_str));
                 let hint = nearest
                     .map(|known| format!("did you mean `{known}`? Otherwise "))
                     .unwrap_or_default();
@@ -346,6 +366,8 @@ impl<'a> ConnectorTranslation<'a> {
         self.import.tasks.push(ImportedTask { document: self.document, connector, worker });
     }
 
+    /// Parses the document, and reports each problem against the property that its key comes from.
+    /// That is the property with the longest matching path in `origins`.
     fn validate(&mut self) {
         match Document::parse_within(&self.document.yaml(), &mut self.import.document_expressions) {
             Ok(document) => document.warnings.into_iter().for_each(|warning| self.warn(warning)),

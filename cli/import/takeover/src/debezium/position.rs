@@ -80,7 +80,9 @@ impl TakeoverStart {
         Some(change.lsn) >= self.restart_lsn && change.lsn <= self.wal_end
     }
 
-    fn is_stored(&self, change: RecordPosition) -> bool {
+    /// Whether `change` is in the transaction that the stored offset names, and before its change.
+    /// The stored offset then already shows that `change` was delivered.
+    fn precedes_stored_change(&self, change: RecordPosition) -> bool {
         self.stored.is_some_and(|(xid, lsn)| change.xid == Some(xid) && change.lsn < lsn)
     }
 }
@@ -95,7 +97,9 @@ pub(super) struct PartitionTail {
     pub(super) is_complete: bool,
     /// Whether the last record is a change that the slot has.
     pub(super) ends_in_stream: bool,
+    /// Whether the last record does not show which change it comes from.
     pub(super) lacks_positions: bool,
+    /// Whether a record has no key.
     pub(super) lacks_keys: bool,
     pub(super) last_shape: Option<ObservedRecordShape>,
     /// The transaction of the last record.
@@ -109,7 +113,8 @@ impl PartitionTail {
         Self { is_complete: is_whole, ..Self::default() }
     }
 
-    /// Adds the next record that has a value.
+    /// Adds the next record that has a value. If it shows that the slot does not send the changes
+    /// of the earlier records again, those records are forgotten.
     pub(super) fn push(
         &mut self,
         offset: i64,
@@ -127,18 +132,23 @@ impl PartitionTail {
         };
         self.ends_in_stream = start.retains(change);
         self.lacks_positions = false;
-        let previous = std::mem::replace(&mut self.xid, change.xid);
-        if !start.retains(change) || start.is_stored(change) {
+        let previous_xid = std::mem::replace(&mut self.xid, change.xid);
+        if !start.retains(change) || start.precedes_stored_change(change) {
             return self.forget_earlier_records();
         }
-        let is_first = previous != change.xid || change.xid.is_none();
+        let begins_transaction = previous_xid != change.xid || change.xid.is_none();
+        // If the commit before this transaction is not after the start, the slot sends none of the
+        // earlier transactions. That needs an earlier record, because the first record that was
+        // read may be in the middle of its transaction.
         let follows_old_commit = change.previous_commit.is_some_and(|end| Some(end) <= start.lsn);
-        if is_first && follows_old_commit && self.first_offset.is_some() {
+        if begins_transaction && follows_old_commit && self.first_offset.is_some() {
             self.forget_earlier_records();
         }
         self.first_offset.get_or_insert(offset);
     }
 
+    /// Notes that no record so far needs to be matched with its change, so none before them does
+    /// either.
     fn forget_earlier_records(&mut self) {
         self.first_offset = None;
         self.is_complete = true;

@@ -46,6 +46,7 @@ impl ObservedRecordShape {
         Err(Fault::new(FaultKind::SourceState, "--from-version", message).remedy(remedy))
     }
 
+    /// Fails if the record's encodings or its envelope differ from what `options` would write.
     pub(super) fn check(self, topic: &str, options: &DebeziumOptions) -> Result<(), Fault> {
         let contradiction = |what: String| {
             let message = format!("contradicts the last record of topic {topic}: {what}");
@@ -81,6 +82,7 @@ fn release(version: &str) -> Option<(u16, u16)> {
     Some((numbers.next()??, numbers.next()??))
 }
 
+/// Guesses the encoding of a key or a value. Confluent's framing of Avro starts with a zero byte.
 fn encoding(bytes: &[u8]) -> Option<Encoding> {
     match serde_json::from_slice::<Value>(bytes) {
         Ok(json) if has_schema(&json) => Some(Encoding::JsonWithSchema),

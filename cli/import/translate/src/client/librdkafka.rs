@@ -27,18 +27,19 @@ pub(super) fn read(text: &str) -> Option<ConnectorProperties> {
         lines.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect();
 
     let logins = ["sasl.username", "sasl.kerberos.keytab", VERIFICATION];
-    let mut own_names = SYNONYMS.iter().chain(&FILES).map(|(name, _)| *name).chain(logins);
-    let is_own = own_names.any(|name| properties.contains_key(name))
+    let mut librdkafka_names = SYNONYMS.iter().chain(&FILES).map(|(name, _)| *name).chain(logins);
+    let is_librdkafka = librdkafka_names.any(|name| properties.contains_key(name))
         || properties.get(HOSTNAME_CHECK).is_some_and(|value| value == "none");
-    (is_own && !properties.contains_key("sasl.jaas.config")).then_some(properties)
+    (is_librdkafka && !properties.contains_key("sasl.jaas.config")).then_some(properties)
 }
 
 /// Translates the properties that the Java client lacks into `section`, and renames the other
 /// properties to their Java names.
 pub(super) fn translate(translation: &mut ConnectorTranslation<'_>, section: &str) {
-    for (own, java) in SYNONYMS {
-        translation.rename(own, java);
+    for (librdkafka_name, java_name) in SYNONYMS {
+        translation.rename(librdkafka_name, java_name);
     }
+    // librdkafka turns the check off with `none`, and the Java client with an empty value.
     if translation.peek(HOSTNAME_CHECK) == Some("none") {
         translation.add(HOSTNAME_CHECK, HOSTNAME_CHECK, "");
     }

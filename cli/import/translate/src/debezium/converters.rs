@@ -130,6 +130,8 @@ fn confluent(translation: &mut ConnectorTranslation<'_>, prefix: &str) -> bool {
         // contains colons too.
         let end = if raw.starts_with("${") { raw.find('}').unwrap_or_default() } else { 0 };
         let colon = raw.match_indices(':').map(|(at, _)| at).find(|at| *at > end);
+        // Without a colon, the value may be one reference that yields both the user and the
+        // password.
         let whole = if colon.is_some() {
             raw
         } else {
@@ -179,15 +181,17 @@ fn oauth(translation: &mut ConnectorTranslation<'_>, prefix: &str) {
 fn apicurio(translation: &mut ConnectorTranslation<'_>, prefix: &str) -> bool {
     let key = |name: &str| format!("{prefix}apicurio.registry.{name}");
     let framing = [("as-confluent", "true"), ("headers.enabled", "false"), ("use-id", "contentId")];
-    if framing
-        .map(|(name, value)| translation.text(&key(name)).is_some_and(|text| text == value))
-        .contains(&false)
-    {
+    let mut has_confluent_framing = true;
+    for (name, value) in framing {
+        has_confluent_framing &= translation.text(&key(name)).is_some_and(|text| text == value);
+    }
+    if !has_confluent_framing {
         let remedy = "move consumers to Confluent's framing: apicurio.registry.as-confluent=true, .headers.enabled=false and .use-id=contentId";
         translation.refuse(prefix.trim_end_matches('.'), "writes Apicurio's own framing", remedy);
         translation.ignore_all(prefix, client::TUNING);
         return true;
     }
+    // Tasks use Confluent's API, which Apicurio serves under another path.
     let url = translation.required(&key("url")).replace("/apis/registry/v2", "/apis/ccompat/v6");
     let registers = translation.flag(&key("auto-register")).unwrap_or(false);
     registry(translation, &key("url"), &url, registers);

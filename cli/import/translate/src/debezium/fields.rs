@@ -24,6 +24,7 @@ impl FieldTransforms {
         !(self.include.is_empty() && self.exclude.is_empty() && self.renames.is_empty())
     }
 
+    /// Translates the MaskField whose properties start with `prefix`.
     pub(super) fn mask(&mut self, translation: &mut ConnectorTranslation<'_>, prefix: &str) {
         let key = format!("{prefix}fields");
         let names = translation.list(&key);
@@ -34,9 +35,13 @@ impl FieldTransforms {
         translation
             .ignore(&format!("{prefix}replace.null.with.default"), "the mask leaves NULL as it is");
         let mask = json!({"matching": expressions(&names), "replace": text, "keepNull": true});
+        // A later transform overwrites an earlier one, whereas a task applies the first matching
+        // mask.
         self.masks.insert(0, mask);
     }
 
+    /// Translates the ReplaceField whose properties start with `prefix`. It selects and renames
+    /// columns, and may remove the fields that ExtractNewRecordState has added.
     pub(super) fn replace(&mut self, translation: &mut ConnectorTranslation<'_>, prefix: &str) {
         let key = |name: &str| format!("{prefix}{name}");
         translation.rename(&key("blacklist"), &key("exclude"));
@@ -107,6 +112,7 @@ fn is_added(translation: &ConnectorTranslation<'_>, name: &str) -> bool {
         || (name == DELETED && translation.document.get("format.flatten.deletes") == "rewrite")
 }
 
+/// Returns an expression for each column name, which matches that column in any table.
 fn expressions(columns: &[String]) -> Vec<String> {
     columns.iter().map(|column| format!(r".*\.{}", escape(column))).collect()
 }

@@ -166,6 +166,8 @@ pub(super) fn adopt_old_names(
     }
     let is_old = release < (2, 0) || !translation.has("topic.prefix");
     for (old, new) in names {
+        // A property with the new name takes precedence, except that `database.server.name`
+        // replaces `topic.prefix`. An old name that is not renamed has no effect.
         if is_old && (!translation.has(&new) || new == "topic.prefix") {
             translation.rename(&old, &new);
         }

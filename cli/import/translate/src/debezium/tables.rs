@@ -22,12 +22,14 @@ struct Selection {
     exclude: Vec<String>,
 }
 
+/// Writes `objects`. It has a rule for the outbox tables if the connector has an outbox router,
+/// followed by a rule for the other tables. `prefix` is Debezium's `topic.prefix`.
 pub(super) fn translate(
     translation: &mut ConnectorTranslation<'_>,
     prefix: &str,
     chain: &TransformChain,
 ) {
-    let Selection { named, patterns, exclude } = select(translation);
+    let Selection { named, patterns, exclude } = read_selection(translation);
     let shared = columns(translation, &chain.fields);
     let topic = format!("{prefix}.{{schema}}.{{table}}");
     let operations = operations(translation);
@@ -39,13 +41,16 @@ pub(super) fn translate(
         );
     }
 
-    let Some((outboxes, others)) = translation.evaluated("transforms", split(named, chain, &topic))
+    let Some((outboxes, others)) =
+        translation.evaluated("transforms", split_outboxes(named, chain, &topic))
     else {
         return;
     };
 
+    // The tables that a pattern selects are not known yet, so they cannot be split like the named
+    // ones. The outbox rule instead excludes those that the router's predicate leaves out.
     let conditional =
-        chain.router.as_ref().filter(|router| router.condition.is_some() && !patterns.is_empty());
+        chain.router.as_ref().filter(|router| router.predicate.is_some() && !patterns.is_empty());
     let unrouted = conditional.and_then(|router| unrouted_tables(router, prefix));
     if conditional.is_some() && unrouted.is_none() {
         let remedy =
@@ -56,7 +61,7 @@ pub(super) fn translate(
             remedy,
         );
     }
-    if chain.router.as_ref().is_some_and(|router| router.condition.is_none())
+    if chain.router.as_ref().is_some_and(|router| router.predicate.is_none())
         && (outboxes.len() > 1 || !patterns.is_empty())
     {
         translation.warn(
@@ -69,14 +74,16 @@ pub(super) fn translate(
     for (named, router) in routed.into_iter().chain([(others, None)]) {
         let mut tables = as_patterns(&named);
         let mut rule = shared.clone();
-        if (unrouted.is_some() || router.is_some() == chain.router.is_some())
-            && !patterns.is_empty()
-        {
+        // A router without a predicate takes all tables of the patterns, and leaves none to the
+        // rule for the other tables.
+        let gets_patterns = router.is_some() || chain.router.is_none() || unrouted.is_some();
+        if gets_patterns && !patterns.is_empty() {
             tables.extend(patterns.iter().cloned());
             let exclude: Vec<_> = exclude.iter().chain(router.and(unrouted.as_ref())).collect();
             rule["exclude"] = json!(Some(exclude).filter(|patterns| !patterns.is_empty()));
         }
 
+        // The router replaces the topic, so only the rewrites after it apply to its events.
         let rewrites = chain.rewrites.get(router.map_or(0, |router| router.position)..);
         rule["topicRewrites"] = json!(rewrites.filter(|rewrites| !rewrites.is_empty()));
         rule["topic"] = json!(router.map_or(&topic, |router| &router.topic));
@@ -127,19 +134,20 @@ fn pattern_for_any(tables: &[TableName]) -> String {
 }
 
 /// Returns the tables to which the outbox router applies, and the others.
-fn split(
+fn split_outboxes(
     tables: Vec<TableName>,
     chain: &TransformChain,
     template: &str,
 ) -> Result<(Vec<TableName>, Vec<TableName>), MatchError> {
     let Some(router) = &chain.router else { return Ok((Vec::new(), tables)) };
-    let Some((regex, wanted)) = &router.condition else { return Ok((tables, Vec::new())) };
+    let Some(predicate) = &router.predicate else { return Ok((tables, Vec::new())) };
     let topic_rewrites = chain.rewrites.iter().take(router.position).cloned().collect();
     let rule = ObjectRule { topic: template.to_owned(), topic_rewrites, ..ObjectRule::default() };
     let mut outboxes = Vec::new();
     let mut others = Vec::new();
     for table in tables {
-        if regex.matches(&rule.topic_of("", &table)?)? == *wanted {
+        let is_match = predicate.pattern.matches(&rule.topic_of("", &table)?)?;
+        if is_match != predicate.is_negated {
             outboxes.push(table);
         } else {
             others.push(table);
@@ -151,32 +159,38 @@ fn split(
 /// Returns a pattern for the tables to whose topics the router does not apply. Returns `None` if
 /// its predicate may depend on more of a topic than `SCHEMA.TABLE`.
 fn unrouted_tables(router: &EventRouter, prefix: &str) -> Option<String> {
+    // After a rewrite, the topic is no longer `PREFIX.SCHEMA.TABLE`.
     if router.position != 0 {
         return None;
     }
-    let (regex, wanted) = router.condition.as_ref()?;
-    let text = Some(regex.as_str().trim_start_matches('^'))
+    let predicate = router.predicate.as_ref()?;
+    let text = Some(predicate.pattern.as_str().trim_start_matches('^'))
         .filter(|expression| !expression.contains('|'))?;
+    // Remove the part of the expression that matches `PREFIX.`, whose dots may or may not be
+    // escaped. What remains matches `SCHEMA.TABLE`.
     let starts = [format!(r"{}\.", prefix.replace('.', r"\.")), format!("{prefix}.")];
     let table = match starts.iter().find_map(|start| text.strip_prefix(start)) {
         Some(rest) => {
+            // In `PREFIX.*`, the removed dot was a part of `.*`, so restore it.
             rest.strip_prefix('*').map_or_else(|| rest.to_owned(), |rest| format!(".*{rest}"))
         }
         None if text.contains(prefix) => return None,
         None => match text.strip_prefix(".*")? {
+            // In `.*\.NAME`, the dot may be the one after the prefix, so it becomes optional.
             rest if rest.starts_with(['.', '\\']) => {
                 format!(r"(?:.*\.)?{}", rest.trim_start_matches('\\').strip_prefix('.')?)
             }
             _ => text.to_owned(),
         },
     };
-    Some(if *wanted { format!("/(?!{table}$).*/") } else { format!("/{table}/") })
+    Some(if predicate.is_negated { format!("/{table}/") } else { format!("/(?!{table}$).*/") })
 }
 
-fn select(translation: &mut ConnectorTranslation<'_>) -> Selection {
+/// Combines Debezium's four lists of schemas and tables. A table must be allowed by all of them.
+fn read_selection(translation: &mut ConnectorTranslation<'_>) -> Selection {
     let [schemas, other_schemas, tables, other_tables] =
         ["schema.include.list", "schema.exclude.list", "table.include.list", "table.exclude.list"]
-            .map(|key| checked(translation, key));
+            .map(|key| read_expressions(translation, key));
     let mut selection = Selection { named: Vec::new(), patterns: Vec::new(), exclude: Vec::new() };
 
     let mut excluded = other_tables;
@@ -188,14 +202,19 @@ fn select(translation: &mut ConnectorTranslation<'_>) -> Selection {
             schemas.iter().map(|schema| format!(r"/(?i)(?:{schema})\..*/")).collect()
         };
     } else if !schemas.is_empty() {
+        // Exclude the listed tables that are outside the listed schemas.
         excluded.push(format!(r"(?!(?:{})\.).*", schemas.join("|")));
     }
 
     let mut seen = BTreeSet::new();
     for entry in tables {
         match table_name(&entry) {
-            Some(name) if !seen.insert(name.clone()) => {}
-            Some(name) => selection.named.push(name),
+            Some(name) => {
+                let is_new = seen.insert(name.clone());
+                if is_new {
+                    selection.named.push(name);
+                }
+            }
             None => selection.patterns.push(format!("/(?i){entry}/")),
         }
         if !entry.contains('.') {
@@ -249,8 +268,8 @@ fn is_plain(name: &str) -> bool {
     tidewire_document::quote_identifier(name) == name && !name.contains('$')
 }
 
-/// Reads a list of regular expressions.
-fn checked(translation: &mut ConnectorTranslation<'_>, key: &str) -> Vec<String> {
+/// Reads a list of regular expressions, and refuses the property if one does not compile.
+fn read_expressions(translation: &mut ConnectorTranslation<'_>, key: &str) -> Vec<String> {
     let entries = translation.list(key);
     // Do not compile plain table names. They are always valid, and a connector may list more of
     // them than the budget for regular expressions allows.
@@ -265,8 +284,8 @@ pub(super) fn expressions(
     translation: &mut ConnectorTranslation<'_>,
     key: &str,
 ) -> Option<Vec<String>> {
-    Some(checked(translation, key).iter().map(|entry| format!("(?i){entry}")).collect::<Vec<_>>())
-        .filter(|columns| !columns.is_empty())
+    let entries = read_expressions(translation, key);
+    (!entries.is_empty()).then(|| entries.iter().map(|entry| format!("(?i){entry}")).collect())
 }
 
 /// Returns the operations that the connector delivers, or `None` for the default.
@@ -275,6 +294,7 @@ fn operations(translation: &mut ConnectorTranslation<'_>) -> Option<Vec<&'static
         .choice("truncate.handling.mode", &[("skip", false), ("include", true)])
         == Some(true);
     let mut skipped = translation.list("skipped.operations");
+    // By default, Debezium skips only truncates, as a rule without `operations` does.
     if skipped.is_empty() && !includes_truncates {
         skipped.push("t".to_owned());
     }

@@ -39,9 +39,15 @@ pub(super) struct EventRouter {
     pub(super) topic: String,
     /// The number of rewrites that come before it.
     pub(super) position: usize,
-    /// The router's predicate: an expression for topics, and whether the router applies to the
-    /// topics that match or to the others.
-    pub(super) condition: Option<(NameRegex, bool)>,
+    /// Without a predicate, the router applies to all topics.
+    pub(super) predicate: Option<TopicPredicate>,
+}
+
+/// Kafka Connect's `TopicNameMatches`, which selects the topics that a transform applies to.
+pub(super) struct TopicPredicate {
+    pub(super) pattern: NameRegex,
+    /// Whether the transform applies to the topics that do not match.
+    pub(super) is_negated: bool,
 }
 
 pub(super) fn translate(
@@ -54,6 +60,8 @@ pub(super) fn translate(
         let key = format!("transforms.{alias}.type");
         let class = translation.required(&key);
         let is_flat = !translation.document.get("format.flatten").is_null();
+        // MaskField and ReplaceField see the columns only in a flattened row that neither an outbox
+        // router nor a ReplaceField has changed.
         let sees_columns = is_flat && chain.router.is_none() && !chain.fields.is_replaced();
         match class.as_str() {
             "org.apache.kafka.connect.transforms.MaskField$Value" if sees_columns => {
@@ -97,6 +105,8 @@ pub(super) fn translate(
     chain
 }
 
+/// Translates ExtractNewRecordState. From release 2.5, `delete.tombstone.handling.mode` decides
+/// what a delete becomes. If it is unset, releases before 3.2 use two older properties instead.
 fn flatten(translation: &mut ConnectorTranslation<'_>, prefix: &str, release: DebeziumRelease) {
     let key = |name: &str| format!("{prefix}{name}");
     let [current, deletes, drops] =
@@ -105,6 +115,7 @@ fn flatten(translation: &mut ConnectorTranslation<'_>, prefix: &str, release: De
         translation.ignore(&current, REMOVED);
     }
 
+    // Each mode maps to the value of `format.flatten.deletes`, and whether tombstones are kept.
     let modes = [
         ("tombstone", ("null_row", false)),
         ("drop", ("drop", false)),
@@ -167,6 +178,7 @@ fn added_field(prefix: &str, entry: &str) -> Value {
     json!({"name": format!("{prefix}{name}"), "from": format!("{parent}{path}")})
 }
 
+/// Translates an outbox EventRouter, which follows `position` topic rewrites.
 fn router(
     translation: &mut ConnectorTranslation<'_>,
     prefix: &str,
@@ -190,6 +202,8 @@ fn router(
     let mut headers = Vec::new();
     let mut fields = Vec::new();
     for entry in translation.list(&placements) {
+        // An entry is `COLUMN:PLACEMENT` or `COLUMN:PLACEMENT:NAME`. The name defaults to the
+        // column.
         let parts: Vec<_> = entry.split(':').map(str::trim).collect();
         let column = parts.first().unwrap_or(&"");
         let name = parts.get(2).or_else(|| parts.first());
@@ -242,24 +256,29 @@ fn router(
         .text(&key("route.topic.replacement"))
         .unwrap_or_else(|| "outbox.event.$1".to_owned());
     let topic = topic.replace("${routedByValue}", Outbox::ROUTE).replace("$1", Outbox::ROUTE);
-    EventRouter { outbox, topic, position, condition: condition(translation, prefix) }
+    EventRouter { outbox, topic, position, predicate: read_predicate(translation, prefix) }
 }
 
-fn condition(
+/// Reads the predicate of the transform whose properties start with `prefix`.
+fn read_predicate(
     translation: &mut ConnectorTranslation<'_>,
     prefix: &str,
-) -> Option<(NameRegex, bool)> {
+) -> Option<TopicPredicate> {
     let alias = translation.text(&format!("{prefix}predicate"))?;
     let is_negated = translation.flag(&format!("{prefix}negate")) == Some(true);
+    // Mark the list of predicates as read.
     translation.raw("predicates");
     let key = format!("predicates.{alias}.type");
     if !translation.required(&key).ends_with("TopicNameMatches") {
         translation.refuse(&key, "is not supported", "use TopicNameMatches");
         return None;
     }
-    Some((regex(translation, &format!("predicates.{alias}.pattern"))?, !is_negated))
+    let pattern = regex(translation, &format!("predicates.{alias}.pattern"))?;
+    Some(TopicPredicate { pattern, is_negated })
 }
 
+/// Translates a RegexRouter. Java's `$1` and `${name}` in the replacement become `{1}` and
+/// `{name}`, and its backslash escapes are removed.
 fn rewrite(translation: &mut ConnectorTranslation<'_>, prefix: &str) -> Option<TopicRewrite> {
     // `${name}` refers to a group here.
     let replacement = translation.raw(&format!("{prefix}replacement")).unwrap_or_default();
