@@ -5,6 +5,10 @@
 //! result is all that the machine knows of the world, including the time. The node executes the
 //! steps, and the model test replaces them (docs/adr/0059-run-backfills-as-steps.md).
 //!
+//! The *tracker* owns the state of the task's tables while the stream runs. The machine sends it
+//! messages, and reads its state as a *view*. The *merger* places the chunks of rows that the
+//! machine has read among the changes of the stream.
+//!
 //! * `steps`: what the machine can ask for.
 //! * `schedule`: which tables are due for what.
 //! * `session`: attempts, open writers and rate limits, which all reads share.
@@ -85,18 +89,28 @@ pub async fn run<S: BackfillSteps>(settings: BackfillSettings<'_>, steps: S) {
             if let Err(fault) = Box::pin(snapshots.read(&mut session, table)).await {
                 session.postpone(table, fault);
             }
-        } else if !Box::pin(repairs.run_round(&mut session)).await && !has_read_values {
+            continue;
+        }
+
+        let has_run_round = Box::pin(repairs.run_round(&mut session)).await;
+        if !has_run_round && !has_read_values {
             wait_for_work(&mut session).await;
         }
     }
 }
 
+/// Waits until the tracker's view changes, or it is time to check the schedule again. First closes
+/// the connections to the source that an idle task does not need.
 async fn wait_for_work<S: BackfillSteps>(session: &mut BackfillSession<'_, S>) {
-    if !session.tables().pending.is_empty() {
-        return session.steps.wait_for_tracker(POLL_INTERVAL).await;
+    // A queued snapshot is not ready yet, for example after an error. It will need the connections.
+    let has_queued_snapshots = !session.tables().pending.is_empty();
+    if has_queued_snapshots {
+        session.steps.wait_for_tracker(POLL_INTERVAL).await;
+        return;
     }
 
     if session.settings.task.source.unchanged_values == UnchangedValues::Fetch {
+        // Keep one connection for rows, because any update can cause a lookup of TOAST values.
         session.steps.set_parallelism(1);
     } else {
         session.steps.disconnect();

@@ -114,6 +114,7 @@ impl DatabaseInventory {
         let is_managed = task.source.publication == Managed::Managed;
         let publication = if is_managed { None } else { self.publication.as_ref() };
         let assessor = Assessor::new(task, &self.role, self.version_num, publication);
+        // The plan adds no table to a *closed* publication.
         let is_closed = is_given && publication.is_some();
 
         let mut plan = SetupPlan::default();
@@ -124,6 +125,9 @@ impl DatabaseInventory {
             let problems = assessor.assess(rule, table);
             let is_published = is_closed
                 && problems.iter().all(|problem| problem.kind != TableProblemKind::NotPublished);
+            // An obstacle leaves the table out, and makes its statements optional. A missing
+            // replica identity is none if the table is already published, because the task then
+            // breaks no further writes.
             let obstacle = problems.iter().find(|problem| match problem.kind {
                 TableProblemKind::NotLogged => true,
                 TableProblemKind::BreaksWrites => !is_published,
@@ -168,6 +172,7 @@ impl DatabaseInventory {
              RAISE NOTICE 'temp_file_limit is not set'; END",
             limit_temp_files(&identifier(&self.role))
         );
+        // Lengthen the tag of the dollar quote until the body, which has the role's name, lacks it.
         let mut quote = "$$".to_owned();
         while body.contains(&quote) {
             quote.insert(1, 'q');

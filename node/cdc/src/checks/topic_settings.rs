@@ -69,6 +69,9 @@ pub fn compactable_topics(
     by_topic.into_keys().map(str::to_owned).collect()
 }
 
+/// Whether the last record of each key is the table's whole current row, or its delete. That needs
+/// record keys that identify the rows, records with all values, and deletes. It rules out truncate
+/// records, which have no key.
 fn can_compact(task: &PostgresTask, rule: &TableRule, key: &UniqueKey) -> bool {
     let PostgresTask { format, partition, key_change, .. } = task;
     let identity = RowIdentity::of(format, *partition, *key_change, !rule.partition_by.is_empty());

@@ -182,6 +182,8 @@ impl CatchUpPlanner {
         let backlog = source.end.0.saturating_sub(from.0);
         let room = self.limits.call.saturating_sub(overlap);
         let switch_cost = if self.limits.weighs_overlap { overlap } else { 0 };
+        // A backlog that has been begun is finished however little remains. A new one must be long
+        // enough to pay for the switch.
         let minimum = if from < self.target { 1 } else { self.limits.backlog.max(switch_cost) };
         if backlog < minimum {
             return Err(StreamReason::Near);
@@ -195,6 +197,7 @@ impl CatchUpPlanner {
         if source.free_slots < 1 {
             return Err(StreamReason::NoSpareSlot);
         }
+        // A range must be more than half as long as the overlap that its call rereads.
         if room <= overlap / 2 {
             return Err(StreamReason::LongOverlap);
         }
@@ -202,6 +205,7 @@ impl CatchUpPlanner {
             return Err(StreamReason::SlowPipeline);
         }
         let usual = self.limits.range.max(overlap);
+        // Include a remainder of up to half a range, which would otherwise need a call of its own.
         let length = if backlog <= usual + usual / 2 { backlog } else { usual };
         Ok(WalRange { from, upto: Lsn(from.0 + length.min(room)), messages: self.messages })
     }
@@ -212,6 +216,7 @@ impl CatchUpPlanner {
         self.target = source.end;
         self.is_slow =
             delivery >= SLOW_THRESHOLD && bytes / delivery.as_secs() < SLOW_BYTES_PER_SECOND;
+        // Limit the next range to the number of such messages that fit into `RESULT_BYTES`.
         if let Some(average) = bytes.checked_div(messages) {
             self.messages = u32::try_from(RESULT_BYTES / average.max(1)).unwrap_or(u32::MAX).max(1);
         }

@@ -203,6 +203,7 @@ impl CdcProgress {
     /// [`FaultKind::Internal`] if the position does not advance, which indicates reordering.
     pub fn accept(&mut self, reached: StreamPosition, records: u64) -> Result<(), Fault> {
         let at = &self.accepted.0;
+        // An unfinished transaction must continue or end before another one begins.
         let forward = match (reached, at.inside) {
             (StreamPosition::End(lsn), None) => lsn > at.lsn,
             (StreamPosition::End(lsn), Some(inside)) => lsn > inside.final_lsn,
@@ -223,6 +224,7 @@ impl CdcProgress {
         match reached {
             StreamPosition::Inside(inside) => position.inside = Some(inside),
             StreamPosition::End(lsn) => {
+                // `delivered` does not advance over a transaction that had no output.
                 if records > 0 || position.inside.is_some() {
                     position.delivered = lsn;
                 }
@@ -255,6 +257,8 @@ impl CdcProgress {
         self.accepted.0.next_ordinal = self.accepted.0.next_ordinal.saturating_add(records);
     }
 
+    /// Copies the latest state of the publications, the tables and the slot into the accepted
+    /// position.
     fn accept_source_state(&mut self) {
         let position = &mut self.accepted.0;
         position.publications = Arc::clone(&self.publications);
@@ -320,12 +324,14 @@ impl CdcProgress {
         }
         self.idle = self.idle.max(lsn);
         let ahead = self.idle.0.saturating_sub(self.durable.0.lsn.0);
-        let old = now.saturating_sub(self.persisted_at) >= IDLE_INTERVAL;
+        let is_overdue = now.saturating_sub(self.persisted_at) >= IDLE_INTERVAL;
         let accepted = &self.accepted.0;
+        // A new state of the publications or tables is persisted at once, even at the same LSN.
         let is_current = accepted.publications == self.publications
             && accepted.tables == self.tables
             && accepted.rejected_tables == self.rejected_tables;
-        let due = !is_current || (ahead > 0 && (reply_requested || old || ahead >= IDLE_BYTES));
+        let due =
+            !is_current || (ahead > 0 && (reply_requested || is_overdue || ahead >= IDLE_BYTES));
         if due {
             self.accept_source_state();
             self.accepted.0.lsn = self.idle;

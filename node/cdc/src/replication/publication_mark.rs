@@ -4,6 +4,9 @@
 //! that is later reverted therefore drops changes silently, whether or not the task was running.
 //! The catalog row versions ([`PublicationMark`]) reveal it. They are stored in the position, so
 //! that the next start, on any node, can compare against the last run.
+//!
+//! Such a set of row versions is a *mark*. A row is *foreign* if a transaction other than the
+//! task's own wrote it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -114,6 +117,8 @@ impl MarkComparison<'_> {
         self.now.tables.get(&oid).filter(|table| table.named).map(|table| table.name.as_str())
     }
 
+    /// Returns the changes of catalog rows that may have left a table unpublished for a while,
+    /// grouped by kind. `places` has the rows that tie a table to its published schema.
     fn row_changes(&self) -> Vec<RowChange<'_>> {
         let before = self.before;
         let now = &self.now.mark;

@@ -133,10 +133,10 @@ impl PublicationPlans {
         facts: &[TableFacts],
         version_num: u32,
     ) -> Self {
-        let all = Operations { insert: true, update: true, delete: true, truncate: false };
-        let mut changes = PublicationPlan { tables: Vec::new(), publish: all };
-        let none = Operations { update: false, delete: false, ..all };
-        let mut inserts = PublicationPlan { tables: Vec::new(), publish: none };
+        let row_changes = Operations { insert: true, update: true, delete: true, truncate: false };
+        let mut changes = PublicationPlan { tables: Vec::new(), publish: row_changes };
+        let only_inserts = Operations { update: false, delete: false, ..row_changes };
+        let mut inserts = PublicationPlan { tables: Vec::new(), publish: only_inserts };
 
         let oids: BTreeMap<_, _> = listed.iter().map(|table| (&table.name, table.oid)).collect();
         let facts: BTreeMap<_, _> = facts.iter().map(|table| (&table.name, table)).collect();
@@ -153,11 +153,11 @@ impl PublicationPlans {
 
             // The entry of a hypertable does not apply to its chunks.
             if version_num >= 150_000
-                && let Some(known) = facts.get(name)
-                && known.kind != RelationKind::Hypertable
+                && let Some(table_facts) = facts.get(name)
+                && table_facts.kind != RelationKind::Hypertable
             {
                 let needs_identity = plan.publish.update;
-                let pushdown = Pushdown { rule, table: known, needs_identity, version_num };
+                let pushdown = Pushdown { rule, table: table_facts, needs_identity, version_num };
                 table.row_filter = pushdown.row_filter();
                 table.columns = pushdown.columns();
             }
@@ -215,9 +215,11 @@ struct Pushdown<'a> {
 }
 
 impl Pushdown<'_> {
+    /// Returns the rule's row filter as SQL, if the server can apply it. The application's UPDATE
+    /// and DELETE would fail if the filter used a column outside the replica identity.
     fn row_filter(&self) -> Option<String> {
         let condition = self.rule.filter.as_ref()?;
-        if self.needs_identity && !self.identity_contains(&condition.columns(), true) {
+        if self.needs_identity && !self.identity_contains(&condition.columns()) {
             return None;
         }
         let columns = filter_columns(self.table);
@@ -247,12 +249,12 @@ impl Pushdown<'_> {
 
     /// Whether the replica identity contains `columns`. Always `false` for a partitioned table,
     /// because each partition has its own replica identity.
-    fn identity_contains(&self, columns: &[&str], full: bool) -> bool {
+    fn identity_contains(&self, columns: &[&str]) -> bool {
         if self.table.kind != RelationKind::Table {
             return false;
         }
         if self.table.identity == ReplicaIdentity::Full {
-            return full;
+            return true;
         }
         let identity = identity_columns(self.table).unwrap_or_default();
         columns.iter().all(|name| identity.iter().any(|column| column == name))
@@ -435,13 +437,17 @@ pub fn align(
         let entry = entries.get(&table.name).copied();
         let published = entry.is_some();
         let name = recorded_name(&table.name);
+        // `line` is the table's line in the publication's comment, which shows that the task has
+        // published it. A line without an OID is recognized by its name.
         let mut with_oid = lines_by_oid.get(&table.oid).into_iter().flatten();
         let line = with_oid.find(|line| line.oid != TableOid::INVALID || line.name == name);
 
+        // The line of the table that had this name when the task published it.
         let before =
             if table.named && !published { previous_table(plan, &lines, &name) } else { None };
 
-        if let (false, Some(before)) = (published, before)
+        if !published
+            && let Some(before) = before
             && let Some(now) = actual.tables.iter().find(|published| published.oid == before.oid)
         {
             return Err(renamed(&actual.name, &table.name, &now.name));
@@ -461,7 +467,10 @@ pub fn align(
                 result.add.push(table.clone());
             }
             (true, _) => {}
+            // The task has published the table, so another client has removed it.
             (false, Some(_)) => return Err(lost(&table.name)),
+            // Another table has taken the name, or no comment shows that the table is new to the
+            // task.
             (false, None) if before.is_some() || (table.named && !has_own_comment) => {
                 return Err(lost(&table.name));
             }

@@ -137,7 +137,7 @@ impl RewindInput<'_> {
             self.gap == Gap::Recovery && self.to == before.lsn && self.only_repeats_changes();
         // A recovery that finds nothing lost must not repeat a partly delivered transaction.
         let (position, summary) = if is_intact {
-            (self.kept(), vec![format!("the task continues at {}", self.to)])
+            (self.unmoved_position(), vec![format!("the task continues at {}", self.to)])
         } else {
             (rewound, self.summarize(before))
         };
@@ -149,7 +149,7 @@ impl RewindInput<'_> {
 
     /// Returns the task's position with its LSN unchanged, and with a gap recorded so that the next
     /// startup repairs the tables.
-    fn kept(&self) -> PgPosition {
+    fn unmoved_position(&self) -> PgPosition {
         let before = &self.newest.position;
         PgPosition {
             publications: Arc::clone(&self.publications),
@@ -165,6 +165,7 @@ impl RewindInput<'_> {
     /// tables continue, so that no event is repeated.
     fn tables(&self) -> Option<TablePositions> {
         let before = self.carried.as_ref().or(self.newest.position.tables.as_deref())?;
+        // A recovery always records a gap. A rewind records one only if it may skip changes.
         let has_gap = self.gap > Gap::Rewind || !self.only_repeats_changes();
         let gap = before.gap.max(has_gap.then_some(self.gap));
         let mut state = TableStates::new(TablePositions { gap, ..before.clone() });
@@ -183,6 +184,8 @@ impl RewindInput<'_> {
         Some(state.into())
     }
 
+    /// Whether the rewind loses no change: the server continues the task's history, the new LSN is
+    /// not ahead of the task, and the publications are the same and have no gap.
     fn only_repeats_changes(&self) -> bool {
         let before = &self.newest.position;
         let lineage = ServerLineage::of(before, self.server, self.history);

@@ -57,7 +57,8 @@ impl Topology {
     }
 
     /// Returns the host with the task's slot. Among several slots of that name, it is the one that
-    /// has confirmed the most.
+    /// has confirmed the most. A standby's slot counts only under `readFrom: standby`, and not if
+    /// the standby has diverged or the slot is a failover slot, which belongs to a primary.
     #[must_use]
     pub fn slot_host(&self, read_from: ReadFrom) -> Option<&HostFacts> {
         let primary = Some(&self.primary).filter(|host| host.slot.is_some());

@@ -75,13 +75,15 @@ impl EnvelopeReader {
             let delete = last_delete.filter(|(deleted, _)| Some(deleted.as_slice()) == key);
             return delete.map_or(RecordProvenance::Unknown, |(_, provenance)| provenance);
         };
+        // A transaction boundary has no `source` block. The operation `r` is the read of a
+        // snapshot.
         let source = &value["source"];
         let provenance = if source["connector"] != "postgresql" {
-            boundary(value).map_or(RecordProvenance::Unknown, RecordProvenance::Stream)
+            boundary_position(value).map_or(RecordProvenance::Unknown, RecordProvenance::Stream)
         } else if source["name"] != prefix {
             RecordProvenance::OtherConnector
         } else if value["op"] != "r" {
-            change(source).map_or(RecordProvenance::Unknown, RecordProvenance::Stream)
+            change_position(source).map_or(RecordProvenance::Unknown, RecordProvenance::Stream)
         } else if source["snapshot"] == "incremental" {
             RecordProvenance::IncrementalSnapshot
         } else {
@@ -95,7 +97,8 @@ impl EnvelopeReader {
     }
 }
 
-fn change(source: &Value) -> Option<RecordPosition> {
+/// Reads the position of a change or a message from its `source` block.
+fn change_position(source: &Value) -> Option<RecordPosition> {
     // The sequence is the end of the previous commit and the LSN, as a JSON array in a string.
     let sequence: Value = serde_json::from_str(source["sequence"].as_str()?).ok()?;
     Some(RecordPosition {
@@ -105,7 +108,9 @@ fn change(source: &Value) -> Option<RecordPosition> {
     })
 }
 
-fn boundary(value: &Value) -> Option<RecordPosition> {
+/// Reads the position of a BEGIN or END record of Debezium's transaction topic, whose `id` is
+/// `XID:LSN`.
+fn boundary_position(value: &Value) -> Option<RecordPosition> {
     // Only the markers of a transaction have this field.
     value.get("event_count")?;
     let id = value["id"].as_str()?;

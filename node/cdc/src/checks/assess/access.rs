@@ -112,6 +112,7 @@ pub fn select_grant(
         .filter(|name| needs_column(name) && !table.may_read(name))
         .map(identifier)
         .collect();
+    // A role that may read no column at all needs a grant even if no column is missing.
     if table.selectable || (missing.is_empty() && !table.readable_columns.is_empty()) {
         return None;
     }

@@ -36,6 +36,8 @@ enum Advice<'a> {
 }
 
 impl<'a> Advice<'a> {
+    /// Chooses the replica identity for a table whose present one cannot be used. `allows_full` is
+    /// the result of [`allows_full`].
     fn for_table(table: &'a TableFacts, allows_full: bool) -> Self {
         let usable = || table.unique_keys.iter().filter(|key| is_stored(table, key));
         if usable().any(|key| key.primary) {
@@ -135,6 +137,9 @@ impl<'a> Advice<'a> {
     }
 }
 
+/// Returns the problems of the replica identities of a table and its partitions. One [`Advice`]
+/// solves them all, so the needed columns are checked against the identity that would result from
+/// it. A rule without updates and deletes needs no replica identity.
 pub(super) fn problems(
     assessor: &Assessor<'_>,
     rule: &ObjectRule,
@@ -145,12 +150,12 @@ pub(super) fn problems(
     }
 
     let published = published_generated_columns(assessor, rule, table);
-    let own = defect(table, &published, assessor.version_num);
+    let table_defect = defect(table, &published, assessor.version_num);
     let allows_full = allows_full(table, &published, assessor.version_num);
-    let mut advice = own.is_some().then(|| Advice::for_table(table, allows_full));
+    let mut advice = table_defect.is_some().then(|| Advice::for_table(table, allows_full));
     let identity = advice.map_or_else(|| identity_columns(table), |advice| advice.columns(table));
 
-    let mut defects: Vec<_> = own.into_iter().collect();
+    let mut defects: Vec<_> = table_defect.into_iter().collect();
     let mut problems = Vec::new();
     if let Some(identity) = identity {
         problems.extend(invalid_filter(rule, table, identity));
@@ -161,6 +166,7 @@ pub(super) fn problems(
         defects.extend(missing);
     }
 
+    // If the table's identity can stay, its partitions are advised to get the same kind.
     let advice = advice.unwrap_or(match table.identity {
         ReplicaIdentity::Default => Advice::Default,
         ReplicaIdentity::Full => Advice::Full,
@@ -187,7 +193,8 @@ pub(super) fn problems(
     problems
 }
 
-/// Returns why the present identity cannot be used.
+/// Returns why the present identity cannot be used. `published` lists the generated columns that
+/// are published. From PostgreSQL 18, an unpublished one in the identity makes writes fail.
 fn defect(
     table: &TableFacts,
     published: &[String],
@@ -337,7 +344,8 @@ fn is_stored(table: &TableFacts, key: &UniqueKey) -> bool {
     !table.columns.iter().any(|column| column.generated && key.columns.contains(&column.name))
 }
 
-/// Returns the columns of the record key.
+/// Returns the columns of the record key: the primary key, else the replica identity index, else
+/// the first UNIQUE NOT NULL index by name. An index with a generated column does not count.
 pub(crate) fn key(table: &TableFacts) -> &[String] {
     let keys = || table.unique_keys.iter().filter(|key| is_stored(table, key));
     let key = keys()

@@ -87,16 +87,20 @@ impl ComparisonPlan<'_> {
             let at_ms = state.comparison(table).and_then(|state| state.attempted_at_ms);
             at_ms.map_or(Duration::MAX, |at_ms| now.abs_diff(WallTime::from_millis(at_ms)))
         };
-        let is_due = |table: TableOid, divisor: u32| {
-            age(table) >= self.wait(state, table) / divisor && state.is_settled(table)
-        };
+        // A table with a snapshot, a repair or a warning that explains a difference is never due.
+        let is_due_after =
+            |table: TableOid, wait: Duration| age(table) >= wait && state.is_settled(table);
 
         let mut by_topic = BTreeMap::<&str, Vec<TableOid>>::new();
-        for table in self.tables.iter().filter(|table| is_due(table.oid, 2)) {
-            by_topic.entry(&table.topic).or_default().push(table.oid);
+        for table in self.tables {
+            if is_due_after(table.oid, self.wait(state, table.oid) / 2) {
+                by_topic.entry(&table.topic).or_default().push(table.oid);
+            }
         }
         let mut topics: Vec<_> = by_topic.into_values().collect();
-        topics.retain(|tables| tables.iter().any(|table| is_due(*table, 1)));
+        topics.retain(|tables| {
+            tables.iter().any(|table| is_due_after(*table, self.wait(state, *table)))
+        });
         for tables in &mut topics {
             tables.sort_by_cached_key(|table| Reverse(age(*table)));
             tables.truncate(MAX_TABLES);
@@ -144,6 +148,9 @@ impl ComparisonPlan<'_> {
         }
     }
 
+    /// Returns the time between a table's last attempt and its next. That is the interval, unless
+    /// attempts have failed or not ended. The wait then starts at `first_retry`, and grows with
+    /// each such attempt up to the interval.
     fn wait(&self, state: &TablePositions, table: TableOid) -> Duration {
         match state.comparison(table).map_or(0, |comparison| comparison.unfinished_attempts) {
             0 => self.interval,
@@ -201,6 +208,7 @@ impl ComparisonAttempt {
         is_busy: bool,
         observations: u64,
     ) -> Option<TableFindings> {
+        // A count that has returned to 0 shows a new pipeline, which has observed nothing yet.
         if observations != self.observations && observations > 0 {
             self.awaited_observations = self.awaited_observations.saturating_sub(1);
         }

@@ -72,19 +72,21 @@ impl Repairs {
             return false;
         };
 
-        let mut start = Ok(());
+        let mut start_result = Ok(());
         if resumed.is_none() {
             tables = self.begin(session, mode, tables).await;
             if tables.is_empty() {
                 return true;
             }
-            start = self.start_comparison(session, mode, &tables).await;
+            start_result = self.start_comparison(session, mode, &tables).await;
         } else if tables_in_topic(&session.settings, &tables).len() == 1 {
+            // An earlier pipeline began this comparison, so the tracker lacks the keys that other
+            // tables have written since. Deletes are therefore safe only without such tables.
             allow_deletes(session, &tables).await;
         }
 
         let started = session.steps.now();
-        let result = match start {
+        let result = match start_result {
             Ok(()) => session.steps.finish_comparison().await,
             Err(fault) => Err(fault),
         };
@@ -101,6 +103,7 @@ impl Repairs {
             let pause = session.settings.repair_pause.max(now.saturating_sub(started));
             session.schedule.pause(table, now, pause);
         }
+        // Ends the tracking of keys that `allow_deletes` has started.
         session.steps.send(TrackerMessage::Neighbours(Box::default())).await;
         true
     }
@@ -142,6 +145,9 @@ impl Repairs {
         ready
     }
 
+    /// Starts the comparison of `tables`, which share a topic, and decides whether its round may
+    /// write deletes. A *doubtful* table is another table of that topic that may have rows which
+    /// the topic lacks.
     async fn start_comparison<S: BackfillSteps>(
         &self,
         session: &mut BackfillSession<'_, S>,
@@ -166,6 +172,8 @@ impl Repairs {
         session.end_attempt().await;
 
         let view = session.steps.view();
+        // If the topic has only this table, a comparison that nobody has requested skips the
+        // records before the table's last truncate.
         let first_offsets = match tables {
             [table]
                 if in_topic.len() == 1
@@ -177,7 +185,7 @@ impl Repairs {
         };
         let tables = tables
             .iter()
-            .map(|table| (*table, describe(&session.settings, &view, *table, &in_topic)))
+            .map(|table| (*table, compared_table(&session.settings, &view, *table, &in_topic)))
             .collect();
         session
             .steps
@@ -185,6 +193,8 @@ impl Repairs {
             .await
     }
 
+    /// Acts on one table's comparison. Reports its warnings, and then stores the finding of a
+    /// check, or writes the records of a repair.
     async fn handle_outcome<S: BackfillSteps>(
         &mut self,
         session: &mut BackfillSession<'_, S>,
@@ -271,8 +281,10 @@ impl Repairs {
         let has_changelog = tables.changelog(table).is_some();
         let max_rounds = if has_changelog { MAX_CHANGELOG_ROUNDS } else { MAX_ROUNDS };
         let has_new_drift = tables.repair(table).is_some_and(|repair| repair.outdated);
-        let leaves_new_drift = repairs_drift && !has_changelog;
-        let needs_round = round == RoundResult::Uncertain || (has_new_drift && !leaves_new_drift);
+        // Drift that arose during the round needs another round, unless it is left to the next
+        // automatic repair. The drift of a table with a changelog is never left to that.
+        let defers_new_drift = repairs_drift && !has_changelog;
+        let needs_round = round == RoundResult::Uncertain || (has_new_drift && !defers_new_drift);
         if needs_round && *rounds < max_rounds {
             return None;
         }
@@ -361,7 +373,7 @@ fn restores_only_values(tables: &TablePositions, table: TableOid) -> bool {
 }
 
 /// Describes a table whose round has just begun.
-fn describe(
+fn compared_table(
     settings: &BackfillSettings<'_>,
     view: &TrackerView,
     table: TableOid,

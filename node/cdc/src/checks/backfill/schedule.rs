@@ -73,6 +73,7 @@ impl BackfillSchedule {
         self.retries.get(&table).map(|retry| retry.at)
     }
 
+    /// Whether a table is neither still joining the publication nor waiting after an error.
     fn is_readable(&self, tables: &TablePositions, table: TableOid, now: Duration) -> bool {
         !tables.joining.contains_key(&table) && self.retry_at(table).is_none_or(|at| at <= now)
     }
@@ -86,7 +87,8 @@ impl BackfillSchedule {
     }
 
     /// Returns the tables whose snapshots can run: those without an error first, then those that
-    /// have begun.
+    /// have begun. Among the rest, empty tables precede the others if `sizes` is kept, and tables
+    /// that may be read together precede those that are read alone. Smaller tables go first.
     pub(super) fn snapshots(&self, tables: &TablePositions, now: Duration) -> Vec<TableOid> {
         let mut ready: Vec<_> = tables.pending.iter().copied().collect();
         ready.retain(|table| self.is_readable(tables, *table, now));
@@ -112,6 +114,7 @@ impl BackfillSchedule {
         now: Duration,
     ) -> Vec<TableOid> {
         let ready = self.snapshots(tables, now);
+        // Empty tables are not read together with others, because they must finish first.
         let has_rows = |table: &TableOid| self.sizes.contains_key(table);
         ready
             .iter()
@@ -168,6 +171,7 @@ impl BackfillSchedule {
     /// Delays the next automatic comparison of a table. The pause grows while its repairs fail,
     /// because a repair's own dead letters are new drift.
     pub(super) fn pause(&mut self, table: TableOid, now: Duration, pause: Duration) {
+        // The pause doubles from the second failure on.
         let doublings = self.failures.get(&table).map_or(0, |count| count - 1).min(MAX_DOUBLINGS);
         self.automatic_at.insert(table, now + pause * (1 << doublings));
     }
@@ -195,6 +199,9 @@ impl BackfillSchedule {
         due
     }
 
+    /// Whether a table is due for a comparison of this `mode`. A running repair is due for its next
+    /// round without a pause. After the table's pause, a check is due once for warnings that a
+    /// match would clear, and a repair is due if it needs no request.
     pub(super) fn is_due(
         &self,
         mode: ComparisonMode,
@@ -220,6 +227,8 @@ impl BackfillSchedule {
             && self.is_readable(tables, table, now)
     }
 
+    /// Whether the task starts a repair of `table` without a request. The table needs a record key,
+    /// and drift that the task's settings repair automatically.
     fn repairs_by_itself(&self, tables: &TablePositions, table: TableOid) -> bool {
         let repairs_drift = self.repairs_drift(table);
         let has_cause =

@@ -1,5 +1,9 @@
 //! What all reads share: attempts, the wait for open writers, rate limits, and the merger's
 //! replies.
+//!
+//! During an *attempt*, the merger retains the streamed changes of some tables, in order to bring
+//! their chunks up to date. It ends the attempt if it cannot. A *writer* is an open transaction
+//! that has written to a table.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -155,6 +159,7 @@ impl<'a, S: BackfillSteps> BackfillSession<'a, S> {
         Ok(())
     }
 
+    /// Replaces the current attempt with one for `tables`, and waits until the merger has begun it.
     pub(super) async fn begin_attempt(&mut self, tables: &[TableOid]) {
         self.attempt += 1;
         self.sent = 0;
@@ -199,10 +204,10 @@ impl<'a, S: BackfillSteps> BackfillSession<'a, S> {
         let (writers, mut visibility) = self.steps.open_writers(&[table]).await?;
         let since = self.steps.now();
         loop {
-            let open = writers.iter().find(|writer| !visibility.sees(writer.xid));
+            let open_writer = writers.iter().find(|writer| !visibility.sees(writer.xid));
             self.steps.send(TrackerMessage::Visible(visibility)).await;
             let waited = self.steps.now().saturating_sub(since);
-            let Some((writer, known)) = open.zip(self.steps.table(table)) else {
+            let Some((writer, task_table)) = open_writer.zip(self.steps.table(table)) else {
                 if waited >= WRITER_REPORT_TIMEOUT {
                     self.steps.report(StatusUpdate::Waiting(table, None));
                 }
@@ -210,7 +215,7 @@ impl<'a, S: BackfillSteps> BackfillSession<'a, S> {
             };
 
             if waited >= WRITER_REPORT_TIMEOUT {
-                let fault = writer.fault(&known.name);
+                let fault = writer.fault(&task_table.name);
                 if self.must_yield(table, waited, patience) {
                     return Err(fault);
                 }
@@ -223,6 +228,8 @@ impl<'a, S: BackfillSteps> BackfillSession<'a, S> {
     }
 
     /// Whether `table`, which has `waited` for its writers, keeps another table from being read.
+    /// Snapshots and lookups of values count at once, and comparisons after `patience`. A table
+    /// that had an error counts only after [`WRITER_YIELD_TIMEOUT`].
     fn must_yield(&mut self, table: TableOid, waited: Duration, patience: Duration) -> bool {
         let tables = self.tables();
         let now = self.steps.now();
@@ -257,10 +264,13 @@ impl<'a, S: BackfillSteps> BackfillSession<'a, S> {
     /// chunk is no larger than a Kafka transaction, whose size follows the target's speed. Under a
     /// rate limit, small chunks also keep the load even.
     pub(super) fn chunk_limits(&self) -> ChunkLimits {
-        let (rows, bytes) = self.throttle.batch_limits();
+        let (throttled_rows, throttled_bytes) = self.throttle.batch_limits();
         let most = if self.settings.has_small_inputs { SMALL_CHUNK_BYTES } else { MAX_CHUNK_BYTES };
-        let bytes = cap(cap(most, Some(self.steps.transaction_bytes())), bytes);
-        ChunkLimits { rows: cap(ChunkLimits::default().rows, rows), bytes }
+        let within_transaction = cap(most, Some(self.steps.transaction_bytes()));
+        ChunkLimits {
+            rows: cap(ChunkLimits::default().rows, throttled_rows),
+            bytes: cap(within_transaction, throttled_bytes),
+        }
     }
 
     /// Counts a chunk against the rate limit. Fails if decoding it would stop the other tables.

@@ -1,5 +1,5 @@
-//! Reads the pending tables. Many small ones share an attempt, and the others are scanned one at a
-//! time.
+//! Reads the tables whose snapshots are pending. Many small ones share an attempt, and the others
+//! are scanned one at a time.
 
 use std::time::Duration;
 
@@ -66,7 +66,8 @@ fn page_order<S: BackfillSteps>(
     Some(PageOrder { is_forced: session.settings.has_small_inputs, ..conditions })
 }
 
-/// Sends chunks until the attempt ends.
+/// Sends chunks until the attempt ends. `is_scanned` is whether the scan has already read its last
+/// row, so that only rereads remain. A *reread* reads a row whose key has moved behind the cursor.
 async fn scan<S: BackfillSteps>(
     session: &mut BackfillSession<'_, S>,
     table: TableOid,
@@ -77,6 +78,8 @@ async fn scan<S: BackfillSteps>(
     while let TrackerView { chunks, tables, .. } = session.steps.view()
         && let Some(emitted) = chunks.emitted
     {
+        // Give way to the repair of a table with withheld changes, but only after two chunks. The
+        // first chunk of a new scan has only its bounds, and no rows.
         if emitted > 1 && session.has_urgent_repair() {
             break;
         }
@@ -89,7 +92,10 @@ async fn scan<S: BackfillSteps>(
             Some(scan) if may_reread => scan.reread.iter().cloned().collect(),
             _ => Vec::new(),
         };
-        if emitted < sent_before_last_read || (keys.is_empty() && is_scanned) {
+        // A read starts only once all chunks but those of the previous read have been emitted.
+        let is_too_far_ahead = emitted < sent_before_last_read;
+        let has_nothing_to_read = keys.is_empty() && is_scanned;
+        if is_too_far_ahead || has_nothing_to_read {
             session.wait_for_stream().await;
             continue;
         }
@@ -157,15 +163,21 @@ async fn send_small<S: BackfillSteps>(
 
     loop {
         let limits = session.next_limits().await;
-        let Some(mut chunks) = session.steps.read_small(limits).await? else { break };
-        chunks.retain(|chunk| {
-            !writers.iter().any(|writer| writer.is_missed_by(chunk))
-                && session.accept(chunk).is_ok()
-        });
+        let Some(chunks) = session.steps.read_small(limits).await? else { break };
+        let mut accepted = Vec::new();
+        for chunk in chunks {
+            if writers.iter().any(|writer| writer.is_missed_by(&chunk)) {
+                continue;
+            }
+            // A table whose chunk is refused is later read alone, which reports the error.
+            if session.accept(&chunk).is_ok() {
+                accepted.push(chunk);
+            }
+        }
 
-        let earlier = session.sent();
-        session.send_chunks(chunks).await;
-        session.wait_for_emission(earlier).await;
+        let sent_before = session.sent();
+        session.send_chunks(accepted).await;
+        session.wait_for_emission(sent_before).await;
     }
     session.wait_for_emission(session.sent()).await;
     Ok(())

@@ -126,7 +126,7 @@ fn exposed(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<PrecheckFi
 
 /// Warns about generated columns that the server does not send.
 fn generated(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Option<PrecheckFinding> {
-    let generated = columns(input, facts, |table, rule, column| {
+    let generated = column_names_where(input, facts, |table, rule, column| {
         !is_published(input, facts, table, included(rule), column)
     });
     if generated.is_empty() {
@@ -176,14 +176,14 @@ fn renamed_keys(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<String> 
         let old = ObjectRule::find(&before.objects, &table.name);
         let (Ok(Some(old)), Some(new)) = (old, rule) else { continue };
         for column in tables::key(table) {
-            let out = |rule: &ObjectRule| rule.rename.columns.get(column).unwrap_or(column).clone();
-            if out(old) != out(new) {
-                let names = [out(old), out(new)].map(|name| identifier(&name));
+            let old_name = old.rename.columns.get(column).unwrap_or(column);
+            let new_name = new.rename.columns.get(column).unwrap_or(column);
+            if old_name != new_name {
                 renamed.push(format!(
                     "{}: {} becomes {}",
                     qualified(&table.name),
-                    names[0],
-                    names[1]
+                    identifier(old_name),
+                    identifier(new_name)
                 ));
             }
         }
@@ -216,7 +216,7 @@ pub(super) fn large_objects(input: &SourceInput<'_>, facts: &SourcePrecheck) -> 
     if !facts.environment.large_objects {
         return PrecheckFinding::pass("the database holds no large objects");
     }
-    let oids = columns(input, facts, |_, _, column| column.base.oid == OID);
+    let oids = column_names_where(input, facts, |_, _, column| column.base.oid == OID);
     if oids.is_empty() {
         return PrecheckFinding::pass("no column refers to large objects");
     }
@@ -228,7 +228,7 @@ pub(super) fn large_objects(input: &SourceInput<'_>, facts: &SourcePrecheck) -> 
 }
 
 /// Returns the qualified names of the columns that satisfy `predicate`.
-fn columns(
+fn column_names_where(
     input: &SourceInput<'_>,
     facts: &SourcePrecheck,
     predicate: impl Fn(&TableFacts, Option<&ObjectRule>, &ColumnFacts) -> bool,

@@ -83,6 +83,8 @@ impl CdcSuccessor<'_> {
             || self.source.slot.as_ref().is_some_and(|slot| slot.name == name)
     }
 
+    /// Whether the task is configured to continue exactly at `position`, with an existing slot and
+    /// an existing publication.
     fn starts_at(&self, position: &PgPosition) -> bool {
         let start = match self.spec.start {
             StartAt::Lsn(lsn) => Some(lsn),
@@ -99,12 +101,13 @@ impl CdcSuccessor<'_> {
         let source = &self.spec.source;
         let lsn = position.lsn;
         let managed = creator.slot_name();
-        let named = self
+        // The slot that the document names is usable only if it has not advanced past `lsn`.
+        let configured_slot = self
             .source
             .slot
             .as_ref()
             .filter(|slot| slot.confirmed_flush.is_some_and(|confirmed| confirmed <= lsn));
-        let slot = match named {
+        let slot = match configured_slot {
             Some(slot) => &slot.name,
             None if self.source.environment.other_slots.contains(&managed) => &managed,
             None => {
@@ -121,17 +124,18 @@ impl CdcSuccessor<'_> {
             }
         };
 
-        let [changes, inserts] =
-            [0, 1].map(|index| position.publications.get(index).is_some_and(publishes_anything));
+        // A position lists the main publication first, and then the insert-only publication.
+        let uses_main = position.publications.first().is_some_and(publishes_anything);
+        let uses_inserts = position.publications.get(1).is_some_and(publishes_anything);
         let inserts_publication = creator.inserts_publication_name();
-        let publication = source.publication.name(if inserts && !changes {
+        let publication = source.publication.name(if uses_inserts && !uses_main {
             &inserts_publication
         } else {
             &managed
         });
 
         let mut remedy = or_restart_dev(format!("{STOP_OLD_NODES}, and keep its slot").into());
-        if changes && inserts {
+        if uses_main && uses_inserts {
             let copy_slot = Remedy::run(
                 "copy the slot for the insert-only tables, which have their own publication",
                 format!(

@@ -141,7 +141,10 @@ fn check_writable(
     let table = qualified(named);
     let schema = identifier(&named.schema);
     let privileges = facts.environment.heartbeat;
-    let (found, statements) = match (privileges.table, privileges.schema) {
+    // Each is `None` if its table or schema does not exist.
+    let may_write_table = privileges.table;
+    let may_create_in_schema = privileges.schema;
+    let (found, statements) = match (may_write_table, may_create_in_schema) {
         (Some(true), _) if privileges.usage => return Ok(format!("{table} is writable")),
         (None, Some(true)) => return Ok(format!("{table} will be created at startup")),
         (None, None) if facts.may_create => {

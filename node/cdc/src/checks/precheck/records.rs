@@ -79,6 +79,9 @@ pub(super) fn completeness(input: &SourceInput<'_>, facts: &SourcePrecheck) -> P
     PrecheckFinding::warn(lines(&found), messages.join("; "), combined(&remedies))
 }
 
+/// Whether a table's only key is a DEFERRABLE primary key, although its records need a key. With
+/// `debeziumVersion`, such a primary key does become the record key, but cannot choose the
+/// partition.
 fn loses_key(spec: &PostgresTask, table: &TableFacts, rule: Option<&ObjectRule>) -> bool {
     let partitioned_by_key = spec.partition == PartitionPolicy::ByPrimaryKey
         && rule.is_none_or(|rule| rule.partition_by.is_empty());
@@ -91,6 +94,8 @@ fn loses_key(spec: &PostgresTask, table: &TableFacts, rule: Option<&ObjectRule>)
         && tables::key(table).is_empty()
 }
 
+/// Whether the updates of a table can lack TOASTed values. `REPLICA IDENTITY FULL` sends those
+/// values with the old row.
 fn loses_values(table: &TableFacts, rule: Option<&ObjectRule>) -> bool {
     table.has_toasted_values == Some(true)
         && table.identity != ReplicaIdentity::Full

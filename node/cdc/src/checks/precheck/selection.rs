@@ -21,7 +21,9 @@ pub(super) fn errors(input: &SourceInput<'_>, facts: &SourcePrecheck) -> Vec<Str
     for (table, rule) in tables::present(input, facts) {
         let Some(rule) = rule else { continue };
         let name = qualified(&table.name);
-        problems.extend(absent(table, rule).map(|column| format!("{name} has no column {column}")));
+        problems.extend(
+            absent_columns(table, rule).map(|column| format!("{name} has no column {column}")),
+        );
         match selection_errors(input.spec, table, rule) {
             Ok(errors) => problems.extend(errors),
             Err(error) => problems.push(format!("{name}: {error}; {}", error.remedy())),
@@ -174,11 +176,15 @@ fn has_column(table: &TableFacts, name: &str) -> bool {
 
 /// Returns included columns that do not exist. Excluded and renamed columns need only exist in one
 /// of the rule's tables.
-fn absent<'a>(table: &'a TableFacts, rule: &'a ObjectRule) -> impl Iterator<Item = String> + 'a {
-    let events = rule.outbox.iter().flat_map(|outbox| {
+fn absent_columns<'a>(
+    table: &'a TableFacts,
+    rule: &'a ObjectRule,
+) -> impl Iterator<Item = String> + 'a {
+    // The route column of an outbox is needed only if the rows choose their topic.
+    let of_outbox = rule.outbox.iter().flat_map(|outbox| {
         outbox.columns().filter(|name| rule.routes_rows() || **name != outbox.route)
     });
-    let chosen = rule.columns.include.iter().chain(events);
+    let chosen = rule.columns.include.iter().chain(of_outbox);
     chosen.filter(|name| !has_column(table, name)).map(|name| identifier(name))
 }
 
@@ -192,6 +198,7 @@ fn selection_errors(
     let quoted = qualified(&table.name);
     let mut problems = Vec::new();
 
+    // Check the columns of both Debezium's key and the record key, each only once.
     let mut key = tables::debezium_key(spec, table)?;
     key.retain(|column| !tables::key(table).contains(column));
     key.extend_from_slice(tables::key(table));
@@ -204,6 +211,7 @@ fn selection_errors(
 
     let selected =
         try_filter(&table.columns, |column| rule.columns.selects(&table.name, &column.name))?;
+    // These columns identify or partition a row, which restricts their masks.
     let locating = [&key, identity_columns(table).unwrap_or_default(), &rule.partition_by].concat();
     for column @ ColumnFacts { name, .. } in &selected {
         let Some(mask) = try_find(&rule.masks, |mask| mask.selects(&table.name, name))? else {

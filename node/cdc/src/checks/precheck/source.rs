@@ -281,11 +281,17 @@ fn wal_level(facts: &SourcePrecheck) -> PrecheckFinding {
     )
 }
 
-/// Checks that a slot or WAL sender is free, unless the task already has one.
-fn capacity(capacity: Capacity, ours: bool, setting: &str, reservation: &str) -> PrecheckFinding {
+/// Checks that a slot or WAL sender is free, unless the task already has one. `setting` names the
+/// limit, and `reservation` the setting with which PolarDB keeps some for superusers.
+fn capacity(
+    capacity: Capacity,
+    task_has_one: bool,
+    setting: &str,
+    reservation: &str,
+) -> PrecheckFinding {
     let Capacity { limit, used, reserved } = capacity;
     let found = format!("{used} of {limit} used");
-    if !capacity.is_exhausted() || ours {
+    if !capacity.is_exhausted() || task_has_one {
         return PrecheckFinding::pass(found);
     }
 
@@ -306,6 +312,7 @@ fn capacity(capacity: Capacity, ours: bool, setting: &str, reservation: &str) ->
     )
 }
 
+/// Checks that the task's slot exists or will be created, and that the task can stream from it.
 fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
     if let Some(finding) = hosts::unmoved_slot(input, &facts.environment.topology) {
         return finding;
@@ -313,9 +320,9 @@ fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
 
     let name = input.slot;
     let Some(slot) = &facts.slot else {
-        match &input.spec.source.slot {
-            _ if input.started_before => {}
-            Managed::Managed => return PrecheckFinding::pass("will be created at startup"),
+        return match &input.spec.source.slot {
+            _ if input.started_before => missing_slot(input, facts),
+            Managed::Managed => PrecheckFinding::pass("will be created at startup"),
             Managed::Existing(_) => {
                 // Changes written after the slot is created but before the publication exists
                 // cannot be decoded.
@@ -327,17 +334,17 @@ fn slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
                     "SELECT pg_create_logical_replication_slot('{}', 'pgoutput');",
                     name.replace('\'', "''")
                 );
-                return PrecheckFinding::fail(
+                PrecheckFinding::fail(
                     format!("slot {name} does not exist"),
                     "source.slot.mode is existing, so the task does not create it",
                     Remedy::run(text, create).or("set source.slot: {mode: managed}"),
-                );
+                )
             }
-        }
-        return missing(input, facts);
+        };
     };
 
-    if let (Managed::Existing(_), false) = (&input.spec.source.slot, input.started_before)
+    if matches!(input.spec.source.slot, Managed::Existing(_))
+        && !input.started_before
         && let Some(in_use) = in_use(input.slot_owners, slot)
     {
         return in_use;
@@ -386,7 +393,7 @@ fn keep_more_wal(spec: &PostgresTask) -> Remedy {
 
 /// Reports that a previously started task has no slot, either because it was dropped or because the
 /// spec now points to another database.
-fn missing(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
+fn missing_slot(input: &SourceInput<'_>, facts: &SourcePrecheck) -> PrecheckFinding {
     let source = &input.spec.source;
     if let Err(fault) = facts.environment.topology.check_slot_is_known(source.read_from) {
         return input.until_recovery(fault.object, &fault.message, fault.remedy);

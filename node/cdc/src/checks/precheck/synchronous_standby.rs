@@ -31,12 +31,27 @@ pub(super) fn check(setting: &str) -> PrecheckFinding {
 
 /// Whether one of the standby names is `*`, which the server also accepts in double quotes.
 fn has_wildcard(setting: &str) -> bool {
-    let mut quoted = false;
-    let mut names = setting.split(|c: char| {
-        quoted ^= c == '"';
-        !quoted && (c.is_whitespace() || "(),".contains(c))
-    });
-    names.any(|name| matches!(name, "*" | "\"*\""))
+    split_words(setting).iter().any(|word| matches!(word.as_str(), "*" | "\"*\""))
+}
+
+/// Splits the setting at whitespace, commas and parentheses, except within double quotes. A quoted
+/// word keeps its quotes.
+fn split_words(setting: &str) -> Vec<String> {
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut is_quoted = false;
+    for character in setting.chars() {
+        if character == '"' {
+            is_quoted = !is_quoted;
+        }
+        if !is_quoted && (character.is_whitespace() || "(),".contains(character)) {
+            words.push(std::mem::take(&mut word));
+        } else {
+            word.push(character);
+        }
+    }
+    words.push(word);
+    words
 }
 
 #[cfg(test)]

@@ -127,17 +127,17 @@ fn version(spec: &PostgresTask, observed: &TargetPrecheck) -> PrecheckFinding {
         return PrecheckFinding::pass("2.8 or later");
     }
 
-    let old = are_before_0_11(observed);
-    let headers =
+    let is_before_0_11 = are_before_0_11(observed);
+    let needs_headers =
         spec.format.identity_headers || matches!(spec.on_bad_record, BadRecord::DeadLetter(_));
-    if old && headers {
+    if is_before_0_11 && needs_headers {
         return PrecheckFinding::fail(
             "older than 0.11",
             "these brokers do not support record headers",
             "set format.headers: none and onBadRecord: stop, or upgrade the brokers",
         );
     }
-    if old && spec.delivery == Delivery::AtLeastOnce {
+    if is_before_0_11 && spec.delivery == Delivery::AtLeastOnce {
         return PrecheckFinding::warn(
             "older than 0.11",
             "these brokers do not support idempotent producers: any lost connection can \
@@ -169,6 +169,7 @@ fn required_topics<'a>(input: &TargetInput<'a>) -> BTreeSet<&'a str> {
         .collect()
 }
 
+/// Checks that each required topic exists, or that the task can create it.
 fn exist(input: &TargetInput<'_>) -> PrecheckFinding {
     let TargetInput { spec, observed, .. } = *input;
     let by_name: BTreeMap<_, _> =
@@ -315,9 +316,10 @@ fn policy(input: &TargetInput<'_>, brokers: u32) -> PrecheckFinding {
 /// Returns the topics that the task would create as compacted ones.
 fn meant_to_be_compacted(input: &TargetInput<'_>) -> BTreeSet<String> {
     let spec = input.spec;
-    let (true, Some(source)) = (compacts_topics(spec), input.source) else {
+    if !compacts_topics(spec) {
         return BTreeSet::new();
-    };
+    }
+    let Some(source) = input.source else { return BTreeSet::new() };
     let listed = source.tables.iter().map(|table| ListedTable {
         name: table.name.clone(),
         oid: table.oid,
@@ -341,6 +343,8 @@ struct Keyless {
     remedy: &'static str,
 }
 
+/// Returns the first reason why `topic` may get a record without a key. The dead-letter topic can
+/// get the rows of every table, but only if one is rejected.
 fn keyless(input: &TargetInput<'_>, topic: &str) -> Option<Keyless> {
     let spec = input.spec;
     if spec.format.key == RecordKey::None {
@@ -348,9 +352,10 @@ fn keyless(input: &TargetInput<'_>, topic: &str) -> Option<Keyless> {
         return Some(Keyless { reason, is_certain: true, remedy: "set format.key: json" });
     }
 
-    let dead_letter =
+    let is_dead_letter_topic =
         matches!(&spec.on_bad_record, BadRecord::DeadLetter(dead_letter) if dead_letter == topic);
-    let mut tables = input.tables.iter().filter(|table| dead_letter || table.topic == topic);
+    let mut tables =
+        input.tables.iter().filter(|table| is_dead_letter_topic || table.topic == topic);
     let facts = input.source.map_or(&[][..], |observed| &observed.tables);
 
     tables.find_map(|table| {
@@ -359,7 +364,7 @@ fn keyless(input: &TargetInput<'_>, topic: &str) -> Option<Keyless> {
         if facts.iter().any(|facts| facts.name == table.name && !has_record_key(spec, facts)) {
             let reason = format!("{name} has no key");
             let remedy = "give the table a primary key";
-            return Some(Keyless { reason, is_certain: !dead_letter, remedy });
+            return Some(Keyless { reason, is_certain: !is_dead_letter_topic, remedy });
         }
         // A rejected TRUNCATE stops the task, because it has no row to put in a dead letter.
         (truncates && table.topic == topic).then(|| Keyless {

@@ -274,6 +274,7 @@ impl EntryCollector {
         }
         let keys = self.tables.iter().map(|table| table.key.clone()).filter(|key| !key.is_empty());
         let distinct_keys: HashSet<Vec<String>> = keys.collect();
+        // An address does not depend on the key columns, so one entry is enough for it.
         let count = if self.identity == RowIdentity::Address { 1 } else { usize::MAX };
         let first = self.tables.len();
         for key in distinct_keys.into_iter().take(count) {
@@ -333,6 +334,8 @@ impl EntryCollector {
         out.extend(findings.filter_map(|finding| self.apply(finding)));
     }
 
+    /// Applies a finding to the collector's state, and returns the entry that it yields, if any. A
+    /// tombstone that follows a delete in its partition only repeats that delete, and is ignored.
     fn apply(&mut self, finding: Finding) -> Option<KeyEntry> {
         match finding {
             Finding::Change { partition, expects_tombstone: true } => {
@@ -374,6 +377,8 @@ impl EntryCollector {
         None
     }
 
+    /// Notes a truncate record, which ends the table's earlier rows in its partition. With
+    /// `debeziumVersion`, a single record stands for all partitions, so its LSN is kept too.
     fn truncate(&mut self, table: usize, event: RecordEvent) {
         let table = &mut self.tables[table];
         table.truncated_at.insert(event.partition, event.offset);
@@ -384,6 +389,8 @@ impl EntryCollector {
         table.tally.caveats.extend(event.in_window.then_some(Caveat::Truncated));
     }
 
+    /// Appends the findings for one record. A *stray* record is one that the task cannot have
+    /// written.
     fn parse(&self, record: TopicRecord<'_>, out: &mut Vec<Finding>) {
         let TopicRecord { partition, offset, timestamp, in_window, key, value, .. } = record;
         let mut event = RecordEvent {
@@ -407,6 +414,7 @@ impl EntryCollector {
             }
             out.push(Finding::Stray);
             if let (RowIdentity::Address, Some(key)) = (self.identity, key) {
+                // The entry applies to every table at this address, so its table index is unused.
                 let event = RecordEvent { effect: RecordEffect::Replace, ..event };
                 out.push(Finding::Entry(KeyEntry::new(
                     0,
@@ -432,7 +440,7 @@ impl EntryCollector {
     }
 
     /// Whether the task may have written a value that cannot be parsed. Avro that is still binary
-    /// has a schema which the registry has lost.
+    /// has a schema which the registry has lost. Such a value begins with the magic byte 0.
     fn may_be_own(&self, value: &[u8]) -> bool {
         let [_, encoding] = self.format.debezium.encodings();
         value.len() > READABLE_BYTES_MAX || (encoding == Encoding::Avro && value.starts_with(&[0]))
@@ -486,6 +494,8 @@ impl EntryCollector {
         else {
             return Finding::UnreadableTombstone { partition };
         };
+        // A tombstone names no table. It can only be assigned to the topic's sole table, at index
+        // 0.
         let has_table = self.exclusive && self.tables.iter().any(|other| !other.key.is_empty());
         let address = CollectedAddress { partition, key: record.key };
         let delete = if has_table { self.entry(0, Some(event), address, [&key; 2]) } else { None };
@@ -593,6 +603,8 @@ impl EntryCollector {
         }
         // A record from before its key gained a column is still identified by its address.
         let has_address = self.exclusive && self.deletes_by_address() && record_key.is_some();
+        // A repair needs the locating values of a record that writes a row, in order to delete that
+        // row. A sample also looks up the rows of deletes.
         let is_located = if self.locates_deletes {
             key.is_some()
         } else {

@@ -21,6 +21,7 @@ impl Continuity {
         old: &[ValueHash],
         previous: Option<&[ValueHash]>,
     ) {
+        // Only a record that has an old row, or an update, shows that a row should have existed.
         let last = match previous {
             Some(row) if event.effect == RecordEffect::Insert || contradicts(old, row) => {
                 &mut self.last_conflict_ms
@@ -37,7 +38,8 @@ impl Continuity {
 /// Whether a value that the `old` row carries differs from the `previous` row.
 fn contradicts(old: &[ValueHash], previous: &[ValueHash]) -> bool {
     // Consumers read a column that was added after the previous record as NULL.
-    old.iter()
-        .zip(previous)
-        .any(|(old, previous)| *old != NOT_CARRIED && *old != NULL.max(*previous))
+    old.iter().zip(previous).any(|(old, previous)| {
+        let expected = if *previous == NOT_CARRIED { NULL } else { *previous };
+        *old != NOT_CARRIED && *old != expected
+    })
 }

@@ -58,6 +58,7 @@ impl KeyEntry {
     /// Returns the entry's bucket. Each `depth` divides the keys independently of the others.
     #[must_use]
     pub fn bucket(&self, depth: u32) -> usize {
+        // Each depth uses the next bits of the key's hash.
         let [low, ..] = self.key.rotate_right(depth * BUCKETS.ilog2()).to_le_bytes();
         usize::from(low) % BUCKETS
     }
@@ -102,10 +103,12 @@ pub(super) fn cell(value: Option<Option<&str>>) -> ValueHash {
     match value {
         None => NOT_CARRIED,
         Some(None) => NULL,
+        // A hash must not equal either of the two constants.
         Some(Some(text)) => hash(text).max(NULL + 1),
     }
 }
 
+/// Returns a 128-bit hash, made of two 64-bit hashes with different prefixes.
 pub(super) fn wide_hash(value: impl Hash) -> u128 {
     u128::from(hash((0, &value))) << 64 | u128::from(hash((1, &value)))
 }
@@ -136,6 +139,8 @@ impl PositionFilter {
         self.0.is_empty()
     }
 
+    /// Returns the index of a position's word, and the mask of its bit. The two come from different
+    /// bits of the hash.
     fn locate(position: ChangePosition) -> (usize, u64) {
         let hash = hash(position);
         ((hash >> 32) as usize % POSITION_FILTER_WORDS, 1 << (hash % 64))

@@ -19,7 +19,11 @@ impl TableEvidence {
     pub fn add(&mut self, difference: &DifferingKey) {
         match difference.correction {
             Correction::Keep(Caveat::EarlierRow) => self.has_earlier_rows = true,
-            Correction::Keep(caveat) => return self.foreign_rows = Some(caveat),
+            Correction::Keep(caveat) => {
+                // The row may not be this table's, so it proves no difference.
+                self.foreign_rows = Some(caveat);
+                return;
+            }
             _ => {}
         }
         self.listed.count(difference.mismatch, 1, String::new());
@@ -42,6 +46,7 @@ impl TableEvidence {
         let lacks_first_records = tally.caveats.contains(&Caveat::Retention);
         let has_expired_records = tally.has_expired_records();
         if has_expired_records {
+            // Retention may have removed the records of a missing row, so that row proves nothing.
             let missing = std::mem::take(&mut tally.missing);
             tally.count(Mismatch::Unverified, missing, String::new());
         }
@@ -82,6 +87,8 @@ impl TableEvidence {
     }
 }
 
+/// Returns the finding of a comparison that `caveat` leaves without a verdict. `is_chosen` marks
+/// the causes that follow from the user's configuration.
 fn doubt(caveat: Caveat) -> TableFinding {
     let (reason, remedy) = caveat.explain();
     let doubt = VerdictDoubt::new(reason, remedy);

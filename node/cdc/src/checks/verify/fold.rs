@@ -56,6 +56,7 @@ type Outcome = Option<(Mismatch, Option<usize>)>;
 /// because the delete of a split update precedes the insert.
 type Version = (ChangePosition, bool);
 
+/// The source row and the folded records of one key in one table.
 #[derive(Debug, Default)]
 struct Keyed {
     table: usize,
@@ -74,6 +75,7 @@ struct Keyed {
     moved: bool,
 }
 
+/// The row that the records of one key in one partition have left.
 #[derive(Debug, Default)]
 struct KeyInPartition {
     partition: u32,
@@ -196,7 +198,7 @@ impl BucketFold {
         {
             inherit(&mut cells, &old.cells);
         }
-        let partitions = state.partitions.len();
+        let partitions_before = state.partitions.len();
         let partition_bytes = row_bytes + record_key.as_ref().map_or(0, Vec::len);
         let at = state.partition_index(event.partition);
         let previous = &mut state.partitions[at];
@@ -209,7 +211,7 @@ impl BucketFold {
         previous.values = values;
 
         let deleted = state.add(event, cells, record_key);
-        self.bucket_bytes += (state.partitions.len() - partitions) * partition_bytes;
+        self.bucket_bytes += (state.partitions.len() - partitions_before) * partition_bytes;
         if let Some((position, row)) = event.position.zip(deleted) {
             self.keep_old_row(position, row);
         }
@@ -224,6 +226,8 @@ impl BucketFold {
         }
     }
 
+    /// Keeps a row that was deleted at `position`, if an insert at that position lacks columns.
+    /// Does nothing after the first pass, or beyond the memory limit.
     fn keep_old_row(&mut self, position: ChangePosition, row: FoldedRow) {
         if self.preparing
             && self.collected.partial_inserts.contains(position)
@@ -262,7 +266,8 @@ impl BucketFold {
         self.discard_bucket();
     }
 
-    /// Compares a table's row. `others` are the tables that have used the same key.
+    /// Compares a table's row. A mismatch becomes a [`DifferingKey`] in a repair, and is otherwise
+    /// counted in the table's tally. `others` are the tables that have used the same key.
     fn evaluate<'k>(&mut self, state: &Keyed, mut others: impl Iterator<Item = &'k Keyed>) {
         let outcome = state.outcome();
         let tables = &self.collected.tables;
@@ -272,6 +277,8 @@ impl BucketFold {
         let outcome =
             outcome.or_else(|| is_deleted_by_other.then_some((Mismatch::Unverified, None)));
 
+        // A row whose folded values match still differs if its last record lacks a TOAST value, has
+        // a column that the rule now excludes, or if its key is listed for a changelog's repair.
         let is_partial = self.collected.restores_values
             && state.latest().is_some_and(|latest| latest.lacks_value);
         let is_outdated = state.source.is_some()
@@ -426,6 +433,8 @@ impl Keyed {
         })
     }
 
+    /// Compares the key with its source row. The key matches if it equals that row at the start of
+    /// the window, or after any record in the window. Otherwise its latest state decides.
     fn outcome(&self) -> Outcome {
         if self.ambiguous && !self.moved {
             return Some((Mismatch::Unverified, None));
@@ -453,6 +462,8 @@ impl Keyed {
         };
         match latest.compare(source) {
             Some((Mismatch::Extra, _)) if self.moved => {
+                // The scan can miss a row that moves in the heap, so the row counts as a match. It
+                // is unverified if its records lack a column.
                 let unknown =
                     latest.row.as_ref()?.cells.iter().position(|cell| *cell == NOT_CARRIED);
                 unknown.map(|column| (Mismatch::Unverified, Some(column)))
@@ -486,6 +497,7 @@ impl Keyed {
         })
     }
 
+    /// Whether the key has a row in more than one partition.
     fn has_copies(&self) -> bool {
         self.partitions.iter().filter(|state| state.row.is_some()).count() > 1
     }
@@ -533,18 +545,27 @@ impl KeyInPartition {
 }
 
 impl Keyless {
+    /// Counts a record, or a source row if `event` is `None`.
     fn add(&mut self, event: Option<RecordEvent>) {
-        match event.map(|event| (event.effect == RecordEffect::Delete, event.in_window)) {
-            None => self.source += 1,
-            Some((false, false)) => self.before_window += 1,
-            Some((false, true)) => self.inserted_in_window += 1,
-            Some((true, false)) => self.before_window = self.before_window.saturating_sub(1),
-            Some((true, true)) => self.deleted_in_window += 1,
-        }
-        self.ever_deleted |= event.is_some_and(|event| event.effect == RecordEffect::Delete);
+        let Some(event) = event else {
+            self.source += 1;
+            return;
+        };
 
-        if let Some(event) = event.filter(|event| event.has_foreign_key) {
-            self.is_under_former_key = event.effect != RecordEffect::Delete;
+        let is_delete = event.effect == RecordEffect::Delete;
+        if is_delete && event.in_window {
+            self.deleted_in_window += 1;
+        } else if is_delete {
+            self.before_window = self.before_window.saturating_sub(1);
+        } else if event.in_window {
+            self.inserted_in_window += 1;
+        } else {
+            self.before_window += 1;
+        }
+        self.ever_deleted |= is_delete;
+
+        if event.has_foreign_key {
+            self.is_under_former_key = !is_delete;
         }
     }
 
@@ -579,6 +600,7 @@ fn size_of_texts(values: &[Option<String>]) -> usize {
     size_of_val(values) + values.iter().flatten().map(String::len).sum::<usize>()
 }
 
+/// Fills each cell that a record does not carry from the `earlier` row.
 fn inherit(cells: &mut [ValueHash], earlier: &[ValueHash]) {
     for (cell, earlier) in cells.iter_mut().zip(earlier).filter(|(cell, _)| **cell == NOT_CARRIED) {
         *cell = *earlier;

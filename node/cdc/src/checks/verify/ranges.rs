@@ -22,7 +22,7 @@ pub fn sample_offsets(probed_bytes: u64) -> u64 {
 #[must_use]
 pub fn newest_ranges(logs: &[Range<i64>], offsets: u64) -> Vec<Range<i64>> {
     // A partition's last offset is a transaction marker.
-    let length = share(logs, offsets).max(2);
+    let length = offsets_per_log(logs, offsets).max(2);
     logs.iter().map(|log| (log.end - length).max(log.start)..log.end).collect()
 }
 
@@ -34,8 +34,9 @@ pub fn older_ranges(
     offsets: u64,
     seed: u64,
 ) -> Vec<Range<i64>> {
-    let length = share(logs, offsets).max(1);
+    let length = offsets_per_log(logs, offsets).max(1);
     let ranges = logs.iter().zip(newest).map(|(log, newest)| {
+        // Cut the older offsets into parts of `length`, and read one of them.
         let parts = (newest.start - log.start).unsigned_abs().div_ceil(length.unsigned_abs());
         let start = log.start + (seed % parts.max(1)).cast_signed() * length;
         start..(start + length).min(newest.start)
@@ -43,7 +44,8 @@ pub fn older_ranges(
     ranges.collect()
 }
 
-fn share(logs: &[Range<i64>], offsets: u64) -> i64 {
+/// Divides `offsets` evenly among the logs that are not empty.
+fn offsets_per_log(logs: &[Range<i64>], offsets: u64) -> i64 {
     let used = logs.iter().filter(|log| !log.is_empty()).count().max(1);
     (offsets / used as u64).cast_signed()
 }

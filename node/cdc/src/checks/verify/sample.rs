@@ -30,7 +30,7 @@ pub struct KeyList {
 }
 
 impl KeyFilter {
-    /// Whether `entry` is to be compared.
+    /// Whether `entry` is to be compared. While listing, adds its key to the list instead.
     pub fn admits(&mut self, entry: &KeyEntry) -> bool {
         match self {
             Self::All => true,

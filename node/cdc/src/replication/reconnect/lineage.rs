@@ -39,10 +39,12 @@ impl ServerLineage {
         if server.timeline != position.timeline {
             let between = position.timeline..server.timeline;
             let ends = history.iter().filter(|end| between.contains(&end.timeline));
-            let known = history.iter().any(|end| end.timeline == position.timeline);
-            if !known {
+            let descends_from_position =
+                history.iter().any(|end| end.timeline == position.timeline);
+            if !descends_from_position {
                 return Self::Unrelated;
             }
+            // The server's history equals the position's only up to the earliest of these switches.
             let Some(switch) = ends.map(|end| end.switch_lsn).min() else {
                 return Self::Unrelated;
             };

@@ -55,6 +55,7 @@ impl CopyTracker {
             if confirmed > now.confirmed {
                 now = Observation { motion: CopyMotion::Following, ..first };
             } else if confirmed < original.min(Some(host.replayed)) {
+                // A copy cannot advance beyond the primary's slot, or what its host has replayed.
                 now.behind_for += interval;
             }
             if now.behind_for > timeout {
@@ -86,7 +87,8 @@ impl CopyTracker {
         others.filter(|host| self.has_stale_copy(host, home, own)).collect()
     }
 
-    /// Whether `host` has a stale copy of `own`, which is the task's slot on `home`.
+    /// Whether `host` has a stale copy of `own`, which is the task's slot on `home`. A copy is
+    /// never stale while a session uses it, or PostgreSQL synchronizes it to a standby.
     fn has_stale_copy(&self, host: &HostFacts, home: &HostFacts, own: &SlotFacts) -> bool {
         let Some(copy) = &host.slot else { return false };
         let is_older = copy.confirmed_flush < own.confirmed_flush;

@@ -90,6 +90,8 @@ impl FailoverCheck<'_> {
         feedback_obstacle(standby).or_else(|| self.progress_obstacle(standby))
     }
 
+    /// Returns why the present state of a standby or of its copy of the slot would stop the task.
+    /// Returns `None` without `copies`, because only the configuration is judged then.
     fn progress_obstacle(&self, standby: &HostFacts) -> Option<Fault> {
         self.copies?;
         if is_lost(standby.slot.as_ref()) {
@@ -180,6 +182,8 @@ impl FailoverCheck<'_> {
         unreachable.chain(listed).chain(self.unlisted_standbys()).collect()
     }
 
+    /// Returns the first reason why the effect of promoting `host` is unknown. The reasons that
+    /// depend on progress apply only with `copies`.
     fn doubt(&self, host: &HostFacts) -> Option<Fault> {
         if !host.in_recovery {
             let remedy = "make it a standby, or remove it from source.hosts";
@@ -202,11 +206,11 @@ impl FailoverCheck<'_> {
             ));
         }
 
-        if let Some(own) = self.decoding_standby() {
+        if let Some(decoding) = self.decoding_standby() {
             self.copies?;
             let message = "may lack WAL that the task has read, or vacuum rows that its slot needs, once it is promoted";
-            let remedy = format!("prefer {} for a promotion", own.address);
-            return (own.address != host.address).then(|| host.problem(message, remedy));
+            let remedy = format!("prefer {} for a promotion", decoding.address);
+            return (decoding.address != host.address).then(|| host.problem(message, remedy));
         }
 
         let (original, copy) = self.topology.primary.slot.as_ref().zip(host.slot.as_ref())?;
@@ -229,6 +233,7 @@ impl FailoverCheck<'_> {
         )
     }
 
+    /// Returns an error if more standbys stream from the hosts than `source.hosts` lists.
     fn unlisted_standbys(&self) -> Option<Fault> {
         let topology = self.topology;
         let connected: usize = topology.hosts().map(|host| host.connected_standbys.len()).sum();

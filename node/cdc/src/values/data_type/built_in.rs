@@ -115,10 +115,12 @@ pub(crate) fn element_of(type_oid: u32) -> Option<u32> {
     Some(*oid)
 }
 
-/// The OID of the built-in type with this `pg_type.typname`.
+/// The OID of the built-in type with this `pg_type.typname`. The name of an array type is that of
+/// its element type after an underscore.
 pub(crate) fn oid_of(type_name: &str) -> Option<u32> {
     let element = type_name.strip_prefix('_');
-    let (oid, array, ..) = BUILT_IN.iter().find(|entry| entry.2 == element.unwrap_or(type_name))?;
+    let wanted = element.unwrap_or(type_name);
+    let (oid, array, ..) = BUILT_IN.iter().find(|(_, _, name, _)| *name == wanted)?;
     Some(if element.is_some() { *array } else { *oid })
 }
 

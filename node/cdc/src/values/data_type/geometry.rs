@@ -16,18 +16,18 @@ pub(crate) fn numbers(text: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
 
 /// Converts the coordinates of a point.
 pub(crate) fn point([x, y]: [&[u8]; 2], wkb: &mut Vec<u8>) -> Option<()> {
-    start(wkb, POINT);
-    coordinate(wkb, float(x)?);
-    coordinate(wkb, float(y)?);
+    put_header(wkb, POINT);
+    put_coordinate(wkb, float(x)?);
+    put_coordinate(wkb, float(y)?);
     Some(())
 }
 
 /// Converts a line segment or a path.
 pub(crate) fn line_string(text: &[u8], wkb: &mut Vec<u8>) -> Option<()> {
-    start(wkb, LINE_STRING);
-    count(wkb, numbers(text).count() / 2)?;
+    put_header(wkb, LINE_STRING);
+    put_count(wkb, numbers(text).count() / 2)?;
     for number in numbers(text) {
-        coordinate(wkb, float(number)?);
+        put_coordinate(wkb, float(number)?);
     }
     Some(())
 }
@@ -38,11 +38,12 @@ pub(crate) fn rectangle(text: &[u8], wkb: &mut Vec<u8>) -> Option<()> {
     let mut corners = numbers(text).map(float);
     let mut next = || corners.next().flatten();
     let [x1, y1, x2, y2] = [next()?, next()?, next()?, next()?];
-    start(wkb, POLYGON);
-    count(wkb, 1)?;
-    count(wkb, 5)?;
+    put_header(wkb, POLYGON);
+    // One ring of five points, of which the last repeats the first.
+    put_count(wkb, 1)?;
+    put_count(wkb, 5)?;
     for number in [x1, y1, x1, y2, x2, y2, x2, y1, x1, y1] {
-        coordinate(wkb, number);
+        put_coordinate(wkb, number);
     }
     Some(())
 }
@@ -54,30 +55,31 @@ pub(crate) fn polygon(text: &[u8], wkb: &mut Vec<u8>) -> Option<()> {
     let first = [all().next()??, all().nth(1)??];
     let last = [all().nth(total.checked_sub(2)?)??, all().last()??];
     let open = first.map(f64::to_bits) != last.map(f64::to_bits);
-    start(wkb, POLYGON);
-    count(wkb, 1)?;
-    count(wkb, total / 2 + usize::from(open))?;
+    put_header(wkb, POLYGON);
+    // One ring. WKB requires it to end at its first point, which an open ring therefore repeats.
+    put_count(wkb, 1)?;
+    put_count(wkb, total / 2 + usize::from(open))?;
     for number in all() {
-        coordinate(wkb, number?);
+        put_coordinate(wkb, number?);
     }
     if open {
-        first.into_iter().for_each(|number| coordinate(wkb, number));
+        first.into_iter().for_each(|number| put_coordinate(wkb, number));
     }
     Some(())
 }
 
-fn start(wkb: &mut Vec<u8>, kind: u32) {
+fn put_header(wkb: &mut Vec<u8>, kind: u32) {
     wkb.clear();
     // Little endian.
     wkb.push(1);
     wkb.extend_from_slice(&kind.to_le_bytes());
 }
 
-fn coordinate(wkb: &mut Vec<u8>, number: f64) {
+fn put_coordinate(wkb: &mut Vec<u8>, number: f64) {
     wkb.extend_from_slice(&number.to_le_bytes());
 }
 
-fn count(wkb: &mut Vec<u8>, count: usize) -> Option<()> {
+fn put_count(wkb: &mut Vec<u8>, count: usize) -> Option<()> {
     wkb.extend_from_slice(&u32::try_from(count).ok()?.to_le_bytes());
     Some(())
 }

@@ -20,11 +20,13 @@ pub(crate) fn rescale(text: &[u8], scale: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(parts.next().unwrap_or_default());
     for part in parts {
         let point = part.iter().position(|byte| *byte == b'.').unwrap_or(part.len());
+        // The amount ends after the point and the two places of the C locale.
         let (amount, rest) = part.split_at(part.len().min(point + 3));
         let digits =
             amount.iter().filter(|byte| byte.is_ascii_digit()).skip_while(|digit| **digit == b'0');
         let count = digits.clone().count();
         out.push(b'$');
+        // Pad with zeros, so that at least one digit precedes the point.
         out.extend(std::iter::repeat_n(b'0', (scale + 1).saturating_sub(count)));
         out.extend(digits);
         if scale > 0 {

@@ -23,6 +23,8 @@ impl Numeric {
     /// Unpacks a type modifier like PostgreSQL's `numeric_typmod_precision` and
     /// `numeric_typmod_scale`. The scale is a signed 11-bit number.
     pub(crate) fn of(modifier: i32) -> Self {
+        // PostgreSQL adds 4 (`VARHDRSZ`) to the packed value. The XOR and subtraction below extend
+        // the sign of the scale.
         if modifier < 4 {
             return Self::Variable;
         }
@@ -127,6 +129,7 @@ impl<'a> Decimal<'a> {
             self.fraction.iter().copied().chain(std::iter::repeat(b'0')).take(fraction_digits);
         let digits = self.whole.iter().copied().take(count).chain(fraction);
         limbs.clear();
+        // Add the digits in groups of nine, the most that fit into a limb.
         let mut group = 0_u64;
         let mut base = 1_u64;
         for digit in digits {
@@ -170,6 +173,7 @@ fn low(value: u64) -> u32 {
 /// Writes the limbs as minimal-length big-endian two's complement.
 fn twos_complement(limbs: &[u32], negative: bool, bytes: &mut Vec<u8>) {
     bytes.clear();
+    // Leave room for the sign bit.
     bytes.push(0);
     bytes.extend(limbs.iter().rev().flat_map(|limb| limb.to_be_bytes()));
     if negative {
@@ -180,6 +184,7 @@ fn twos_complement(limbs: &[u32], negative: bool, bytes: &mut Vec<u8>) {
             carry = over;
         }
     }
+    // A leading byte is redundant if it only repeats the sign bit of the next byte.
     let redundant =
         bytes.windows(2).take_while(|pair| matches!(pair, [0, 0..=127] | [255, 128..=255])).count();
     bytes.drain(..redundant);

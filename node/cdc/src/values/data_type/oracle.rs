@@ -48,7 +48,8 @@ pub(crate) fn counterpart(
         let element = built_in::oid_of("timestamp")?;
         return Some((TypeFacts { element, ..base.clone() }, modifier));
     } else if oracle_types && kind == 'b' {
-        COUNTERPARTS.iter().find(|(oracle, _)| oracle == name)?.1
+        let (_, built_in_name) = COUNTERPARTS.iter().find(|(oracle, _)| oracle == name)?;
+        *built_in_name
     } else {
         return None;
     };

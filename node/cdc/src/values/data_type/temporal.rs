@@ -82,8 +82,9 @@ impl Zone {
     /// Microseconds east of UTC.
     #[inline]
     pub(crate) fn micros(self) -> i64 {
-        let parts = self.parts.map(|[tens, ones]| i64::from((tens - b'0') * 10 + (ones - b'0')));
-        let micros = (parts[0] * 3_600 + parts[1] * 60 + parts[2]) * 1_000_000;
+        let [hours, minutes, seconds] =
+            self.parts.map(|[tens, ones]| i64::from((tens - b'0') * 10 + (ones - b'0')));
+        let micros = (hours * 3_600 + minutes * 60 + seconds) * 1_000_000;
         if self.sign == b'-' { -micros } else { micros }
     }
 }
@@ -98,7 +99,9 @@ fn unix_days(year: i64, month: i64, day: i64) -> i64 {
     let era = year.div_euclid(400);
     let of_era = year.rem_euclid(400);
     let from_march = (month + 9).rem_euclid(12);
+    // From March on, every five months have 153 days.
     let of_year = (153 * from_march + 2) / 5 + day - 1;
+    // An era has 146,097 days, and 1970-01-01 is day 719,468 after 0000-03-01.
     era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468
 }
 

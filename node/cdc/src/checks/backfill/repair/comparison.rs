@@ -107,6 +107,10 @@ impl<K> TableDifferences<K> {
     }
 
     /// Returns the timestamp of the latest record that makes a table's changelog invalid.
+    ///
+    /// A conflict always counts. An *orphan*, which is an update or a delete of a key without a
+    /// row, also remains after retention or compaction. It therefore counts only if the topic may
+    /// really have lacked the row, and the orphan is too recent for compaction.
     pub(super) fn last_invalid_ms(
         &self,
         task: &PostgresTask,

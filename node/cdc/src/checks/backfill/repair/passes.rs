@@ -63,8 +63,8 @@ impl<'s, 'a, S: BackfillSteps> RepairPasses<'s, 'a, S> {
     pub(super) async fn run(mut self) -> Result<RoundResult, Fault> {
         let table = self.table;
         if self.session.tables().has_drift(table, DriftCause::SourceReplaced) {
-            let known = self.session.steps.table(table).ok_or_else(dropped)?;
-            self.differences.check_plausible(&known.name)?;
+            let task_table = self.session.steps.table(table).ok_or_else(dropped)?;
+            self.differences.check_plausible(&task_table.name)?;
         }
 
         let dead_letters = self.session.steps.dead_letters();
@@ -118,6 +118,8 @@ impl<'s, 'a, S: BackfillSteps> RepairPasses<'s, 'a, S> {
         Ok(is_written)
     }
 
+    /// Writes the records for all keys of `pass`, one chunk at a time. Begins another attempt
+    /// whenever the merger has ended the current one.
     async fn write(&mut self, pass: RepairPass) -> Result<(), Fault> {
         let table = self.table;
         let mut keys = Vec::new();
@@ -188,14 +190,17 @@ impl<'s, 'a, S: BackfillSteps> RepairPasses<'s, 'a, S> {
         if has_moved_rows {
             // Kafka does not order partitions, so a moved row follows the commit of its delete.
             self.wait_until_durable().await;
+            // Look the extra keys up again, this time only to write their rows.
             let extra = done.into_iter().filter(|key| key.is_extra);
-            let again: Vec<_> = extra.map(|key| LookupKey::new(key.values)).collect();
-            self.written_keys -= again.len();
-            keys.splice(..0, again);
+            let moved_keys: Vec<_> = extra.map(|key| LookupKey::new(key.values)).collect();
+            self.written_keys -= moved_keys.len();
+            keys.splice(..0, moved_keys);
         }
         Ok(found.consumed > 0)
     }
 
+    /// Waits until Kafka has committed every record that the table's repair has emitted. The
+    /// committed state then counts as many written and deleted rows as the tracker's state.
     async fn wait_until_durable(&mut self) {
         let table = self.table;
         let counts = |tables: &TablePositions| {
@@ -206,6 +211,8 @@ impl<'s, 'a, S: BackfillSteps> RepairPasses<'s, 'a, S> {
         }
     }
 
+    /// Tells the tracker that the round of a table with a changelog is written. First gives the
+    /// table a warning if its changes are withheld and some differences cannot be repaired.
     async fn end_changelog_round(&mut self) {
         if self.differences.leftover.is_some() && self.session.tables().is_withheld(self.table) {
             let message = "may lack changes that its repair has withheld and could not write";
