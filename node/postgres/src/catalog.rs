@@ -162,7 +162,7 @@ async fn unique_keys(
     let mut keys: BTreeMap<TableOid, Vec<UniqueKey>> = BTreeMap::new();
     for row in sql.all(KEYS, &[&oid_array(oids), &POLARDB_ROWID]).await? {
         if is_always_unique(&row)? {
-            keys.entry(row.table_oid(0)?).or_default().push(key(&row)?);
+            keys.entry(row.table_oid(0)?).or_default().push(parse_key(&row)?);
         }
     }
     Ok(keys)
@@ -213,6 +213,7 @@ pub async fn for_change(
     Ok((tables_by_oid(sql, oids).await?, types))
 }
 
+/// Describes the tables `c` that meet the SQL `condition`, in one read-only transaction.
 async fn gather(
     sql: &mut Sql,
     condition: &str,
@@ -232,6 +233,7 @@ async fn gather(
     Sql::with_timeout(&host, lookup).await
 }
 
+/// Reads the tables that `statement` selects, and adds their columns, types and keys.
 async fn read(
     snapshot: &Transaction<'_>,
     version_num: u32,
@@ -241,7 +243,7 @@ async fn read(
 ) -> Result<Vec<TableFacts>, Fault> {
     let mut tables = BTreeMap::new();
     for row in snapshot.query_typed(statement, &typed(parameters)).await.map_err(failed)? {
-        tables.insert(row.table_oid(0)?, table(&row)?);
+        tables.insert(row.table_oid(0)?, parse_table(&row)?);
     }
 
     let oids: Vec<u32> = tables.keys().map(|oid| oid.0).collect();
@@ -253,6 +255,7 @@ async fn read(
     .await
     .map_err(failed)?;
 
+    // The OIDs of the columns' declared types.
     let declared: BTreeSet<u32> =
         columns.iter().map(|row| row.value(2)).collect::<Result<_, _>>()?;
     let declared: Vec<u32> = declared.into_iter().collect();
@@ -261,28 +264,33 @@ async fn read(
 
     for row in columns {
         let Some(table) = tables.get_mut(&row.table_oid(0)?) else { continue };
-        if row.value(8)? {
+        let is_dropped: bool = row.value(8)?;
+        if is_dropped {
+            // The rows are ordered by attribute number, which counts all columns from 1.
             table.dropped_columns.push(table.columns.len() + table.dropped_columns.len() + 1);
             if let Some(dropped_by) = row.value::<Option<u32>>(9)? {
-                table.recent_drops.push((row.value(10)?, Xid(dropped_by)));
+                let attribute_number: u32 = row.value(10)?;
+                table.recent_drops.push((attribute_number, Xid(dropped_by)));
             }
         } else {
-            table.columns.push(column(&row, &types)?);
+            table.columns.push(parse_column(&row, &types)?);
         }
     }
 
     let mut unusable_schemas = HashMap::new();
     for row in keys {
         let Some(table) = tables.get_mut(&row.table_oid(0)?) else { continue };
-        let key = key(&row)?;
+        let key = parse_key(&row)?;
         if table.first_unique_index.is_empty() {
             table.first_unique_index.clone_from(&key.columns);
         }
         if is_always_unique(&row)? {
-            if !row.value::<bool>(8)? {
+            let orders_all_rows: bool = row.value(8)?;
+            if !orders_all_rows {
                 table.unordered_keys.push(key.name.clone());
             }
-            unusable_schemas.insert((table.oid, key.name.clone()), row.value::<Vec<String>>(9)?);
+            let schemas: Vec<String> = row.value(9)?;
+            unusable_schemas.insert((table.oid, key.name.clone()), schemas);
             table.unique_keys.push(key);
         } else if key.primary {
             table.deferrable_key = key.columns;
@@ -300,7 +308,8 @@ async fn read(
     Ok(tables)
 }
 
-fn table(row: &Row) -> Result<TableFacts, Fault> {
+/// Converts a row of [`tables_query`] to a table without columns or keys.
+fn parse_table(row: &Row) -> Result<TableFacts, Fault> {
     Ok(TableFacts {
         oid: row.table_oid(0)?,
         name: row.table_name(1)?,
@@ -322,7 +331,9 @@ fn table(row: &Row) -> Result<TableFacts, Fault> {
     })
 }
 
-fn column(row: &Row, types: &HashMap<u32, TypeFacts>) -> Result<ColumnFacts, Fault> {
+/// Converts a row of [`columns_query`]. The modifier of a domain takes precedence over the
+/// column's own.
+fn parse_column(row: &Row, types: &HashMap<u32, TypeFacts>) -> Result<ColumnFacts, Fault> {
     let name: String = row.value(1)?;
     let type_oid: u32 = row.value(2)?;
     let base = types.get(&type_oid).cloned().ok_or_else(|| {
@@ -342,7 +353,8 @@ fn column(row: &Row, types: &HashMap<u32, TypeFacts>) -> Result<ColumnFacts, Fau
     })
 }
 
-fn key(row: &Row) -> Result<UniqueKey, Fault> {
+/// Converts a row of [`KEYS`].
+fn parse_key(row: &Row) -> Result<UniqueKey, Fault> {
     Ok(UniqueKey {
         name: row.value(1)?,
         primary: row.value(2)?,

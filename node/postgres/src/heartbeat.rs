@@ -95,16 +95,17 @@ pub async fn ensure_table(sql: &Sql, table: &TableName) -> Result<(), Fault> {
     let quoted = quote::table(table)?;
     let schema = quote::identifier(&table.schema)?;
 
-    let exists = "SELECT to_regclass($1) IS NOT NULL, to_regnamespace($2) IS NOT NULL";
-    let exists = sql.query_for(&object, exists, &[&quoted, &schema]).await?;
-    let exists = |at| exists.first().map_or(Ok(false), |row| row.value::<bool>(at));
-    if exists(0)? {
+    let query = "SELECT to_regclass($1) IS NOT NULL, to_regnamespace($2) IS NOT NULL";
+    let rows = sql.query_for(&object, query, &[&quoted, &schema]).await?;
+    let has_table = rows.first().map_or(Ok(false), |row| row.value::<bool>(0))?;
+    if has_table {
         return Ok(());
     }
+    let has_schema = rows.first().map_or(Ok(false), |row| row.value::<bool>(1))?;
 
     // CREATE SCHEMA IF NOT EXISTS requires CREATE on the database even if the schema exists.
     let schema =
-        if exists(1)? { String::new() } else { format!("CREATE SCHEMA IF NOT EXISTS {schema};") };
+        if has_schema { String::new() } else { format!("CREATE SCHEMA IF NOT EXISTS {schema};") };
     // The statements run in one implicit transaction. The lock keeps two tasks from creating the
     // table at the same time.
     let statement = format!(
@@ -187,7 +188,8 @@ impl SourceHeartbeats {
         }
     }
 
-    /// Waits until a heartbeat is due.
+    /// Waits until a heartbeat is due. A row is due at every interval, and a message once the
+    /// stream has not advanced for an interval.
     pub async fn wait(&mut self) {
         if matches!(self.method, HeartbeatMethod::Table { .. }) {
             tokio::select! {
@@ -213,10 +215,13 @@ impl SourceHeartbeats {
     /// If the server cannot be reached, or refuses the statement.
     pub async fn write(&mut self) -> Result<(), Fault> {
         let received = *self.stream_lsn.borrow();
-        if received != self.received.0 {
+        let (previous, _) = self.received;
+        if received != previous {
             self.received = (received, SystemTime::now());
         }
 
+        // The connection is kept only after a success, so the next heartbeat after an error
+        // reconnects.
         let mut sql = self.sql.take();
         let written = self.connect_and_write(&mut sql).await;
         self.is_failing = written.is_err();

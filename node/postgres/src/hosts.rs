@@ -132,6 +132,8 @@ impl HostConnections {
         topology.others = others;
     }
 
+    /// Whether the primary left the standby's timeline before the LSN that the standby has
+    /// replayed.
     async fn has_diverged(
         &mut self,
         standby: &HostFacts,

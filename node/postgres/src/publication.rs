@@ -26,7 +26,7 @@ fn object(name: &str) -> String {
 
 /// Builds CREATE and COMMENT as one query string, so that they run in one transaction.
 fn create_statement(version_num: u32, name: &str, plan: &PublicationPlan) -> Result<String, Fault> {
-    let tables = plan.tables.iter().map(published).collect::<Result<Vec<_>, _>>()?;
+    let tables = plan.tables.iter().map(table_entry).collect::<Result<Vec<_>, _>>()?;
     let list = match tables.as_slice() {
         [] => String::new(),
         tables => format!(" FOR TABLE {}", tables.join(", ")),
@@ -124,7 +124,8 @@ fn align_statement(
         statements.push(format!("ALTER PUBLICATION {name} DROP TABLE {tables}"));
     }
     if !alignment.add.is_empty() {
-        let tables = alignment.add.iter().map(published).collect::<Result<Vec<_>, _>>()?.join(", ");
+        let tables =
+            alignment.add.iter().map(table_entry).collect::<Result<Vec<_>, _>>()?.join(", ");
         statements.push(format!("ALTER PUBLICATION {name} ADD TABLE {tables}"));
     }
     if alignment.publish {
@@ -138,7 +139,8 @@ fn align_statement(
     Ok(statements.join("; "))
 }
 
-fn published(table: &PublishTable) -> Result<String, Fault> {
+/// Returns a table's entry in `FOR TABLE` or `ADD TABLE`, with its column list and row filter.
+fn table_entry(table: &PublishTable) -> Result<String, Fault> {
     let mut text = quote::only(&table.name)?;
     if let Some(columns) = &table.columns {
         let columns: Result<Vec<_>, _> =

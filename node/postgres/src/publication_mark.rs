@@ -42,7 +42,7 @@ pub async fn fetch(
     state.mark.oid = first.value(0)?;
     state.mark.xmin = publication::parse_xid(&object, first.value(1)?)?;
     for row in &rows {
-        read(&object, row, &mut state)?;
+        add_table(&object, row, &mut state)?;
     }
     state.own_xids = note.as_ref().map(PublicationComment::transactions).unwrap_or_default();
     Ok(Some(state))
@@ -79,7 +79,10 @@ fn statement(version_num: u32) -> String {
     )
 }
 
-fn read(object: &str, row: &Row, state: &mut PublicationSnapshot) -> Result<(), Fault> {
+/// Adds the table in a row of [`statement`] to `state`. The row has the OID and the `xmin` of up to
+/// three catalog rows: the publication's entry for the table, its entry for the table's schema, and
+/// the dependency that places the table in that schema.
+fn add_table(object: &str, row: &Row, state: &mut PublicationSnapshot) -> Result<(), Fault> {
     let Some(table) = row.value::<Option<u32>>(2)? else { return Ok(()) };
     let name = row.table_name(3)?;
     let namespace: u32 = row.value(8)?;
@@ -90,9 +93,12 @@ fn read(object: &str, row: &Row, state: &mut PublicationSnapshot) -> Result<(), 
         Ok(Some(CatalogRow { name: name_hash(name), oid, xmin }))
     };
     let text = name.to_string();
-    state.mark.tables.extend(catalog_row(6, &text)?.map(|row| (table, row)));
-    state.mark.schemas.extend(catalog_row(9, &schema)?.map(|row| (namespace, row)));
-    state.mark.places.extend(catalog_row(11, &text)?.map(|row| (table, row)));
+    let table_entry = catalog_row(6, &text)?;
+    let schema_entry = catalog_row(9, &schema)?;
+    let dependency = catalog_row(11, &text)?;
+    state.mark.tables.extend(table_entry.map(|row| (table, row)));
+    state.mark.schemas.extend(schema_entry.map(|row| (namespace, row)));
+    state.mark.places.extend(dependency.map(|row| (table, row)));
     state.tables.insert(table, RelevantTable { name: text, named: row.value(5)? });
     state.schemas.insert(namespace, schema);
     Ok(())

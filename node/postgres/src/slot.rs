@@ -37,6 +37,7 @@ const WITH_HOLDER: &str = "pg_replication_slots s \
 /// shortened.
 #[must_use]
 pub fn copy_name(slot: &str) -> String {
+    // A slot's name has at most 63 bytes, and the suffix with four bytes of the hash takes 14.
     let hash = Sha256::digest(slot).iter().take(4).fold(0, |sum, byte| sum << 8 | u32::from(*byte));
     format!("{slot:.48}_copy_{hash:08x}")
 }
@@ -274,6 +275,8 @@ async fn create_with(
     }
 }
 
+/// Opens a connection, and returns it with the [`open_transactions`] that the walsender `pid` may
+/// be waiting for.
 async fn holders(source: &SourceConnector, pid: i32) -> Result<(Sql, String), Fault> {
     let sql = source.connect().await?;
     let holders = open_transactions(&sql, pid).await?;
@@ -317,13 +320,13 @@ pub async fn free(sql: &Sql, name: &str, owner: &SessionOwner) -> Result<Option<
         // An exiting session can disappear from `pg_stat_activity` while the slot still shows its
         // PID.
         let holder = slot.active_application.clone().unwrap_or_default();
-        let gone = holder.is_empty() && !is_running(sql, pid).await?;
+        let has_exited = holder.is_empty() && !is_running(sql, pid).await?;
         match owner.classify_holder(&slot) {
             SlotHolder::Terminate(pid) => {
                 tracing::info!(slot = name, pid, holder, "ending the old owner's stream");
                 evict(sql, name, pid, &holder).await?;
             }
-            SlotHolder::Other(_) | SlotHolder::Free if gone => {}
+            SlotHolder::Other(_) | SlotHolder::Free if has_exited => {}
             SlotHolder::Other(fault) => return Err(with_holder_details(sql, pid, fault).await?),
             SlotHolder::Free => return Ok(Some(slot)),
         }

@@ -273,6 +273,8 @@ pub(crate) fn server_end_point(certificate: &[u8]) -> Option<Vec<u8>> {
     let algorithm = parsed.signature_algorithm.oid;
     let last = algorithm.arcs().last()?;
     let family = algorithm.parent()?;
+    // The last arc of the OID names the hash. With RSA, 4 is MD5, 5 is SHA-1, and 11 to 13 are
+    // SHA-256, SHA-384 and SHA-512. With ECDSA, those three are 2 to 4.
     match (family == RSA, family == ECDSA, last) {
         (true, _, 4 | 5 | 11) | (_, true, 2) => Some(Sha256::digest(certificate).to_vec()),
         (true, _, 12) | (_, true, 3) => Some(Sha384::digest(certificate).to_vec()),

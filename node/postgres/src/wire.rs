@@ -194,6 +194,8 @@ impl WireConnection {
         }
     }
 
+    /// Takes the next message from the inbox, or returns `None` if it has not arrived completely.
+    /// The tag `D` is a DataRow, and `W` a CopyBothResponse. A message's length omits its tag.
     fn parse(&mut self) -> Result<Option<BackendMessage>, Fault> {
         if let Some(shortener) = self.shortener.take() {
             return self.shorten(shortener);
@@ -269,6 +271,7 @@ impl WireConnection {
 
     pub(crate) async fn send_query(&mut self, text: &str) -> Result<(), Fault> {
         let text = self.encode(text)?;
+        // The length of a Query message counts its own 4 bytes and the NUL after the text.
         let length = match u32::try_from(text.len() + 5) {
             Ok(length) if !text.contains(&0) => length,
             _ => return Err(protocol_error(&self.host, "cannot encode a command")),

@@ -44,7 +44,8 @@ pub async fn charset(sql: &Sql) -> Result<Option<Charset>, Fault> {
     if matches!(encoding, "UTF8" | "SQL_ASCII") {
         return Ok(None);
     }
-    if !row.value::<bool>(2)? {
+    let may_use_plpgsql: bool = row.value(2)?;
+    if !may_use_plpgsql {
         tracing::warn!(
             encoding,
             "text that cannot be converted to UTF-8 will stop the task; to dead-letter it instead, \
@@ -68,6 +69,7 @@ pub async fn charset(sql: &Sql) -> Result<Option<Charset>, Fault> {
     let rows = sql.all(CHARACTERS, &[]).await?;
     let characters = rows.iter().map(|row| Ok((row.value(0)?, row.value(1)?)));
     let characters: HashMap<_, _> = characters.collect::<Result<_, Fault>>()?;
+    // A single-byte encoding has 128 characters beyond ASCII.
     let is_complete = single_byte && characters.len() == 128;
     Ok((!is_complete).then(|| Charset::new(characters)))
 }

@@ -91,19 +91,25 @@ pub async fn storage(
     );
 
     let mut storage = HashMap::<TableOid, StorageFacts>::new();
+    // Each row describes a table or one of its partitions. Only a logged relation that holds rows
+    // has a file.
     for row in sql.all(&statement, &[&oid_array(tables)]).await? {
         let table = storage.entry(row.table_oid(0)?).or_default();
         let relation = row.table_oid(1)?;
         if let Some(file) = row.value(2)? {
             table.files.insert(relation, file);
-            table.attached_by.extend(row.value::<Option<u32>>(6)?.map(|xid| (relation, Xid(xid))));
-            if row.value::<bool>(7)? {
+            let attached_by: Option<u32> = row.value(6)?;
+            table.attached_by.extend(attached_by.map(|xid| (relation, Xid(xid))));
+            let is_native: bool = row.value(7)?;
+            if is_native {
                 table.native.insert(relation);
             }
-            if row.value::<bool>(3)? {
+            let is_occupied: bool = row.value(3)?;
+            if is_occupied {
                 table.occupied.insert(relation);
             }
-            if row.value::<bool>(9)? {
+            let is_compressed_chunk: bool = row.value(9)?;
+            if is_compressed_chunk {
                 table.compressed.insert(relation);
             }
         }
@@ -112,6 +118,8 @@ pub async fn storage(
         table.filled_columns.extend(row.value::<Vec<String>>(4)?);
         table.filled_columns.sort_unstable();
         table.filled_columns.dedup();
+        // The rows are sorted by the age of their DDL, so a table's first transaction is its
+        // newest.
         table.altered_by = table.altered_by.or(row.value::<Option<u32>>(5)?.map(Xid));
     }
 

@@ -71,8 +71,12 @@ pub(super) fn resolve(rows: &[Row]) -> Result<HashMap<u32, TypeFacts>, Fault> {
     by_oid.iter().map(|(oid, row)| Ok((*oid, base(row, &by_oid)?))).collect()
 }
 
+/// Describes the type in a row of [`TYPES`]. A domain becomes its base type, with the modifier of
+/// the outermost domain that has one. An array is described with its innermost element type.
 fn base(row: &Row, rows: &HashMap<u32, &Row>) -> Result<TypeFacts, Fault> {
-    if let Some(underlying) = rows.get(&row.value(4)?) {
+    // `typbasetype` is 0, which has no row, unless the type is a domain.
+    let domain_base: u32 = row.value(4)?;
+    if let Some(underlying) = rows.get(&domain_base) {
         let base = base(underlying, rows)?;
         let modifier = Some(row.value::<i32>(5)?).filter(|modifier| *modifier >= 0);
         return Ok(TypeFacts { domain_modifier: modifier.or(base.domain_modifier), ..base });
@@ -82,13 +86,15 @@ fn base(row: &Row, rows: &HashMap<u32, &Row>) -> Result<TypeFacts, Fault> {
     let name = row.value(1)?;
     let schema = row.value(2)?;
     let kind = char_column(row, 3)?;
-    let contents = match row.value::<Option<u32>>(6)?.and_then(|oid| rows.get(&oid)) {
+    let element_oid: Option<u32> = row.value(6)?;
+    let contents = match element_oid.and_then(|oid| rows.get(&oid)) {
         None => {
             let labels = row.value::<Vec<Option<String>>>(7)?;
             let labels = labels.into_iter().map(Option::unwrap_or_default).collect();
             TypeFacts { element_kind: 'b', labels, ..TypeFacts::default() }
         }
         Some(element) => match base(element, rows)? {
+            // The element is itself an array, through a domain.
             inner if inner.element != 0 => {
                 TypeFacts { inner_arrays: inner.inner_arrays + 1, ..inner }
             }

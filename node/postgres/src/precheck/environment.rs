@@ -8,6 +8,7 @@ use tidewire_cdc::values::facts::{
     HeartbeatPrivileges, OpenTransactionFacts, SourceEnvironment, Topology,
 };
 use tidewire_shared::Fault;
+use tokio_postgres::Row;
 
 use super::TaskObjects;
 use crate::row::RowAccess;
@@ -51,16 +52,54 @@ const TRANSACTIONS: &str = "SELECT format('pid %s (%s in %s, %s)', pid, usename,
        format('COMMIT PREPARED %L;', gid) \
      FROM pg_prepared_xacts ORDER BY age DESC NULLS LAST LIMIT 20";
 
+/// The columns of [`ENVIRONMENT`], in its order.
+struct EnvironmentRow {
+    has_large_objects: bool,
+    other_slots: Vec<String>,
+    /// `max_slot_wal_keep_size` in bytes, which is negative if unlimited.
+    wal_keep_bytes: i64,
+    idle_slot_timeout_ms: i64,
+    denied_emit_functions: Vec<String>,
+    /// `None` if the heartbeat table's schema does not exist.
+    may_create_in_schema: Option<bool>,
+    /// `None` if the heartbeat table does not exist.
+    may_write_table: Option<bool>,
+    server_time_ms: i64,
+    may_use_schema: bool,
+    owns_table: bool,
+    active_slots: Vec<String>,
+}
+
+impl EnvironmentRow {
+    fn parse(row: &Row) -> Result<Self, Fault> {
+        Ok(Self {
+            has_large_objects: row.value(0)?,
+            other_slots: row.value(1)?,
+            wal_keep_bytes: row.value(2)?,
+            idle_slot_timeout_ms: row.value(3)?,
+            denied_emit_functions: row.value(4)?,
+            may_create_in_schema: row.value(5)?,
+            may_write_table: row.value(6)?,
+            server_time_ms: row.value(7)?,
+            may_use_schema: row.value(8)?,
+            owns_table: row.value(9)?,
+            active_slots: row.value(10)?,
+        })
+    }
+}
+
+/// Reads the environment of a task. The caller fills in the topology.
 pub(super) async fn fetch(
     sql: &Sql,
     objects: &TaskObjects<'_>,
 ) -> Result<SourceEnvironment, Fault> {
     let (schema, table) = objects.heartbeat.map(|name| (&name.schema, &name.table)).unzip();
-    let before = now();
+    let before = now_ms();
     let row = sql.one(ENVIRONMENT, &[&objects.slot, &schema, &table]).await?;
-    let after = now();
-    let server_time: i64 = row.value(7)?;
-    let node_time = before.saturating_add(after) / 2;
+    let after = now_ms();
+    let row = EnvironmentRow::parse(&row)?;
+    // The server read its clock at an unknown point of the round trip, so assume the middle.
+    let node_time_ms = before.saturating_add(after) / 2;
 
     let (open_transactions, uncaptured_children, synchronous_standby_names) = try_join3(
         open_transactions(sql),
@@ -73,21 +112,21 @@ pub(super) async fn fetch(
         open_transactions,
         uncaptured_children,
         synchronous_standby_names,
-        large_objects: row.value(0)?,
+        large_objects: row.has_large_objects,
         lacks_temp_file_limit: privilege::lacks_temp_file_limit(sql).await?,
-        other_slots: row.value(1)?,
-        active_slots: row.value(10)?,
+        other_slots: row.other_slots,
+        active_slots: row.active_slots,
         topology: Topology::default(),
-        wal_keep_bytes: u64::try_from(row.value::<i64>(2)?).ok(),
-        idle_slot_timeout: duration_or_zero(row.value::<i64>(3)?),
-        denied_emit_functions: row.value(4)?,
+        wal_keep_bytes: u64::try_from(row.wal_keep_bytes).ok(),
+        idle_slot_timeout: duration_or_zero(row.idle_slot_timeout_ms),
+        denied_emit_functions: row.denied_emit_functions,
         heartbeat: HeartbeatPrivileges {
-            schema: row.value(5)?,
-            usage: row.value(8)?,
-            table: row.value(6)?,
-            owned: row.value(9)?,
+            schema: row.may_create_in_schema,
+            usage: row.may_use_schema,
+            table: row.may_write_table,
+            owned: row.owns_table,
         },
-        clock_ahead_ms: server_time.saturating_sub(node_time),
+        clock_ahead_ms: row.server_time_ms.saturating_sub(node_time_ms),
         clock_error: Duration::from_millis(after.abs_diff(before)),
     })
 }
@@ -110,7 +149,7 @@ fn duration_or_zero(millis: i64) -> Duration {
     Duration::from_millis(u64::try_from(millis).unwrap_or_default())
 }
 
-fn now() -> i64 {
+fn now_ms() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }

@@ -242,6 +242,7 @@ fn filtered_table(row: &Row) -> Result<(String, PublishedTable), Fault> {
     let table = PublishedTable {
         name: row.table_name(1)?,
         oid: row.table_oid(3)?,
+        // The query tells only whether there is a row filter, so its text is empty.
         row_filter: row.value::<bool>(4)?.then(String::new),
         columns: row.value(5)?,
         generated: Vec::new(),

@@ -142,6 +142,7 @@ impl CatchUpSettings {
             SlotCopy::connect(&self.source, subscription, self.limits.step_timeout).await?;
         let slots = copy.slots().await?;
         check_same_slot(subscription, &slots, walsender, position)?;
+        // The copy does not exist yet, and will take one of the free slots.
         let source = SourceState { free_slots: slots.source.free_slots - 1, ..slots.source };
         if let Err(reason) = CatchUpPlanner::new(self.limits).first(position, source) {
             return Ok(Err(reason));
@@ -176,6 +177,8 @@ impl Backlog {
                 Err(reason) => return Ok(reason),
             };
             let progress = &self.subscription.progress;
+            // Advancing the real slot releases WAL if the copy's `restart_lsn` has moved past its
+            // own.
             let is_due =
                 copy.restart > slots.real.restart || advanced_at.elapsed() >= ADVANCE_INTERVAL;
             if is_due && progress.flush() > slots.real.confirmed {

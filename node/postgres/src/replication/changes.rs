@@ -58,8 +58,12 @@ impl ChangeReader {
             if let Some(held) = &mut self.held {
                 let ended = held.await;
                 self.held = None;
-                let (guard, batch) =
-                    ended.map_err(internal).flatten().inspect_err(|_| self.stream = None)?;
+                let verified = ended.map_err(internal).flatten();
+                if verified.is_err() {
+                    // The batch and the guard are lost, so the stream must not be read again.
+                    self.stream = None;
+                }
+                let (guard, batch) = verified?;
                 self.guard = Some(guard);
                 return Ok(batch);
             }
@@ -69,11 +73,16 @@ impl ChangeReader {
             let Some(mut guard) = self.guard.take_if(|guard| guard.verified < received) else {
                 return Ok(batch);
             };
+            // The batch reaches beyond the verified WAL. A separate task holds it during the check,
+            // so that cancelling this call loses nothing.
             let verify = async move { guard.verify(received).await.map(|()| (guard, batch)) };
             self.held = Some(AbortOnDropHandle::new(tokio::spawn(verify)));
         }
     }
 
+    /// Returns the next batch of a running catch-up attempt, or else of the stream. If an attempt
+    /// is due, reads the stream only to the end of its open transaction, and then starts the
+    /// attempt.
     async fn read(&mut self) -> Result<RawBatch, Fault> {
         loop {
             if let Some(attempt) = &mut self.attempt {

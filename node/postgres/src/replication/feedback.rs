@@ -190,23 +190,25 @@ pub(super) async fn send_status_updates(
     progress: Arc<StreamProgress>,
     sender_timeout: Duration,
 ) {
-    let unchanged = match sender_timeout {
+    // Several updates must reach the server within its `wal_sender_timeout`.
+    let idle_interval = match sender_timeout {
         Duration::ZERO => IDLE_INTERVAL,
         limit => IDLE_INTERVAL.min(limit / 3),
     };
 
     let mut sent = Lsn::ZERO;
-    let mut at = Instant::now();
+    let mut sent_at = Instant::now();
     loop {
         tokio::select! {
             () = progress.wake.notified() => {}
-            () = sleep(ACTIVE_INTERVAL.min(unchanged)) => {}
+            () = sleep(ACTIVE_INTERVAL.min(idle_interval)) => {}
         }
 
         let flush = progress.flush();
-        let overdue = at.elapsed() >= unchanged;
-        let changed = flush > sent && at.elapsed() >= ACTIVE_INTERVAL;
-        if !(progress.due.swap(false, Ordering::AcqRel) || overdue || changed) {
+        let is_overdue = sent_at.elapsed() >= idle_interval;
+        let has_advanced = flush > sent && sent_at.elapsed() >= ACTIVE_INTERVAL;
+        let is_requested = progress.due.swap(false, Ordering::AcqRel);
+        if !(is_requested || is_overdue || has_advanced) {
             continue;
         }
 
@@ -220,7 +222,7 @@ pub(super) async fn send_status_updates(
             return;
         }
         sent = flush;
-        at = Instant::now();
+        sent_at = Instant::now();
     }
 }
 
@@ -228,6 +230,7 @@ pub(super) async fn send_status_updates(
 fn status(highest_lsn: Lsn, flush: Lsn, request_reply: bool, out: &mut BytesMut) {
     let clock = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(EPOCH);
     out.put_u8(b'd');
+    // The length counts its own 4 bytes, the tag, four 8-byte fields and the reply flag.
     out.put_u32(4 + 34);
     out.put_u8(b'r');
     out.put_u64(highest_lsn.0);

@@ -102,6 +102,7 @@ pub(super) fn put_message(out: &mut Vec<u8>, lsn: Lsn, message: &[u8]) {
 /// Appends a keepalive that requests a reply.
 pub(super) fn put_keepalive(out: &mut Vec<u8>, end: Lsn) {
     out.put_u8(b'd');
+    // The length counts its own 4 bytes, the tag, the LSN, a timestamp of zero and the reply flag.
     out.put_u32(4 + 18);
     out.put_u8(b'k');
     out.put_u64(end.0);
@@ -109,6 +110,8 @@ pub(super) fn put_keepalive(out: &mut Vec<u8>, end: Lsn) {
     out.put_u8(1);
 }
 
+/// Returns the tag of the first frame and its length including the tag, or `None` if its header has
+/// not arrived.
 fn header(bytes: &[u8]) -> Result<Option<(u8, usize)>, InvalidFrame> {
     let Some((tag, rest)) = bytes.split_first() else { return Ok(None) };
     let Some(length) = rest.first_chunk() else { return Ok(None) };
@@ -118,6 +121,8 @@ fn header(bytes: &[u8]) -> Result<Option<(u8, usize)>, InvalidFrame> {
     }
 }
 
+/// Updates `scan` with the content of one CopyData frame. Reads only the LSNs and the type of a
+/// pgoutput message, from which it follows the beginning and end of transactions.
 fn peek(content: &[u8], scan: &mut FrameScan) -> Result<(), InvalidFrame> {
     let position = match content.split_first() {
         Some((b'w', wal)) if wal.len() >= WAL_HEADER_BYTES => {
@@ -131,6 +136,7 @@ fn peek(content: &[u8], scan: &mut FrameScan) -> Result<(), InvalidFrame> {
                 Some(b'C') => scan.cursor.is_in_transaction = false,
                 _ => {}
             }
+            // The header begins with the start and the end of the WAL data.
             lsn(wal, 0).max(lsn(wal, 8))
         }
         Some((b'k', keepalive)) if keepalive.len() == 17 => {

@@ -141,6 +141,8 @@ impl StreamReader {
         self.read(ScanLimit::EndOfInput).await
     }
 
+    /// Like [`Self::next`], but ends the batch at `until`. A frame with the tag `d` is CopyData,
+    /// and any other is a control message.
     pub(super) async fn read(&mut self, until: ScanLimit) -> Result<RawBatch, Fault> {
         loop {
             if let Some(since) = self.unsendable_since {
@@ -230,6 +232,7 @@ impl StreamReader {
     /// Handles a message other than CopyData.
     fn handle_control_message(&mut self, tag: u8, bytes: Bytes) -> Result<(), Fault> {
         match tag {
+            // NoticeResponse, ParameterStatus and NotificationResponse.
             b'N' | b'S' | b'A' => Ok(()),
             b'E' => {
                 let message = Message::parse(&mut BytesMut::from(bytes.chunk()));
@@ -246,6 +249,7 @@ impl StreamReader {
                 }
                 Err(error.fault(&self.host, &self.session))
             }
+            // CopyDone, CommandComplete and ReadyForQuery.
             b'c' | b'C' | b'Z' => Err(connection_error(&self.host, "the server ended the stream")),
             _ => Err(protocol_error(&self.host, "an unexpected message in the stream")),
         }

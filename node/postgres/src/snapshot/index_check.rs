@@ -26,6 +26,7 @@ pub(super) async fn check_pages(
     let facts = &plan.shape.facts;
     let target = &plan.target;
     let pages = PageRange::starting_at(start);
+    // A role that may not read `ctid` cannot select pages, and checks the whole table at once.
     let (heap, is_last) = if facts.may_read("ctid") {
         let table = format!("{}::oid", facts.oid);
         let is_last = format!(
@@ -45,10 +46,12 @@ pub(super) async fn check_pages(
         "SELECT EXISTS (SELECT FROM {target} t {heap} \
          AND (SELECT true FROM {target} i WHERE {same_key} LIMIT 1) IS NULL), ({is_last}) IS NOT FALSE"
     );
-    let response = run(wire, plan, RowQuery::plain(text, usize::MAX / 2)).await?;
+    let response = run(wire, plan, RowQuery::unlimited(text)).await?;
     let result = response.last_key(&[0, 1]).ok_or_else(|| unreadable(&wire.host, "index check"))?;
+    let misses_rows = result.0[0] == b"t";
+    let is_last_range = result.0[1] == b"t";
 
-    if result.0[0] == b"t" {
+    if misses_rows {
         let index =
             qualified(&TableName { schema: facts.name.schema.clone(), table: index.to_owned() });
         let message = format!(
@@ -59,5 +62,5 @@ pub(super) async fn check_pages(
         let remedy = Remedy::run("rebuild the index", format!("REINDEX INDEX {index};"));
         return Err(fault.remedy(remedy).into());
     }
-    Ok(if result.0[1] == b"t" { TableScan::CHECKED } else { pages.end_page() })
+    Ok(if is_last_range { TableScan::CHECKED } else { pages.end_page() })
 }

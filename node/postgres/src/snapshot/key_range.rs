@@ -17,11 +17,20 @@ pub(super) struct KeyColumn {
     pub(super) type_name: String,
     /// The `COLLATE` clause that gives a constant the index's collation, or nothing.
     pub(super) collate: String,
-    /// The operators for before, at most, equal and after, in the order of the index.
-    pub(super) operators: [String; 4],
+    pub(super) operators: KeyOperators,
     pub(super) nulls_first: bool,
     /// Whether a locale library decides the order.
     pub(super) is_collated: bool,
+}
+
+/// The operators that compare a column in the order of its index. For a descending column, `before`
+/// is therefore the type's `>`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct KeyOperators {
+    pub(super) before: String,
+    pub(super) at_most: String,
+    pub(super) equal: String,
+    pub(super) after: String,
 }
 
 /// Builds queries for one table.
@@ -57,7 +66,9 @@ impl KeyRange<'_> {
             Some(cursor) => self.after(cursor).collect(),
             None => vec!["true".to_owned()],
         };
-        let mut end = self.compare(upper, 0, 1);
+        // The first column bounds the index scan. Rows that equal `upper` in that column can still
+        // follow it in the others.
+        let mut end = self.compare(upper, 0, &self.key[0].operators.at_most);
         if self.key.len() > 1 {
             end = format!("{end} AND NOT {}", any(self.after(upper)));
         }
@@ -123,6 +134,8 @@ impl KeyRange<'_> {
         }
         let rows = rows.join(", ");
 
+        // `VALUES` names its columns `column1` and so on. The first is the index, and the key
+        // follows.
         let key: Vec<_> = self
             .key
             .iter()
@@ -145,7 +158,7 @@ impl KeyRange<'_> {
     /// The condition that the row `i` has the same key as the row `t`.
     pub(super) fn same_key(&self) -> String {
         let equalities = self.key.iter().map(|KeyColumn { operand, operators, .. }| {
-            format!("{} {} {operand}", operand.replacen("t.", "i.", 1), operators[2])
+            format!("{} {} {operand}", operand.replacen("t.", "i.", 1), operators.equal)
         });
         equalities.collect::<Vec<_>>().join(" AND ")
     }
@@ -155,18 +168,22 @@ impl KeyRange<'_> {
     fn after(&self, key: &RowKey) -> impl Iterator<Item = String> {
         (0..self.key.len()).rev().map(move |last| {
             let mut terms = self.equal(key, last);
-            terms.push(self.compare(key, last, 3));
+            terms.push(self.compare(key, last, &self.key[last].operators.after));
             terms.join(" AND ")
         })
     }
 
+    /// Returns the conditions that the first `columns` columns equal those of `key`.
     fn equal(&self, key: &RowKey, columns: usize) -> Vec<String> {
-        (0..columns).map(|index| self.compare(key, index, 2)).collect()
+        (0..columns)
+            .map(|index| self.compare(key, index, &self.key[index].operators.equal))
+            .collect()
     }
 
-    fn compare(&self, key: &RowKey, index: usize, operator: usize) -> String {
-        let KeyColumn { operand, operators, .. } = &self.key[index];
-        format!("({operand} {} {})", operators[operator], self.constant(key, index))
+    /// Returns the condition that compares the key column at `index` with its value in `key`.
+    fn compare(&self, key: &RowKey, index: usize, operator: &str) -> String {
+        let operand = &self.key[index].operand;
+        format!("({operand} {operator} {})", self.constant(key, index))
     }
 
     fn constant(&self, key: &RowKey, index: usize) -> String {
@@ -174,9 +191,10 @@ impl KeyRange<'_> {
         format!("{value}::{}", self.key[index].type_name)
     }
 
+    /// Returns the `ORDER BY` clause for the order of the index, or for its reverse.
     fn order(&self, backward: bool) -> String {
         let terms = self.key.iter().map(|key| {
-            let operator = &key.operators[if backward { 3 } else { 0 }];
+            let operator = if backward { &key.operators.after } else { &key.operators.before };
             let nulls = if key.nulls_first == backward { "LAST" } else { "FIRST" };
             format!("{} USING {operator} NULLS {nulls}", key.operand)
         });

@@ -16,6 +16,10 @@ use crate::wire::WireConnection;
 
 /// Reads the rows that have these keys, as a chunk for a repair. Also returns whether the
 /// connection has unread rows.
+///
+/// The keys are first normalized by [`print()`], so that they compare equal to the keys of rows and
+/// changes. A key counts as [doubtful](LookupResult::doubtful) if it has a NULL, if it is extra and
+/// the server spells it differently, or if it is not extra and has no row.
 pub(super) async fn look_up(
     wire: &mut WireConnection,
     plan: &ScanPlan,
@@ -36,7 +40,7 @@ pub(super) async fn look_up(
     let printed = print(wire, plan, columns, &given).await?;
 
     let mut wanted = BTreeMap::new();
-    let mut present = Vec::new();
+    let mut expected_rows = Vec::new();
     let mut doubtful = 0;
     for ((key, given), printed) in keys.iter().zip(given).zip(printed) {
         let row_key = printed.iter().take(plan.key.len()).cloned().collect::<Option<_>>();
@@ -48,6 +52,8 @@ pub(super) async fn look_up(
         };
         let repair =
             wanted.entry(row_key.clone()).or_insert_with(|| RepairKey::new(row_key.clone()));
+        // The topic's row, with the values that locate it. Under the empty key, a column without a
+        // value is unknown instead of NULL.
         let stale = key.delivered.clone().map(|row| {
             let mut values = vec![None; plan.shape.columns.len()];
             for (at, value) in positions.iter().zip(&printed) {
@@ -62,7 +68,7 @@ pub(super) async fn look_up(
             repair.deletes.extend(stale);
         } else {
             repair.replaced = stale.or_else(|| repair.replaced.take());
-            present.push(row_key);
+            expected_rows.push(row_key);
         }
     }
     let row_keys: Vec<_> = wanted.keys().filter(|key| !key.0.is_empty()).cloned().collect();
@@ -73,7 +79,7 @@ pub(super) async fn look_up(
         run(wire, plan, RowQuery::plain(&query, bytes)).await?;
     let found: BTreeSet<_> =
         (0..rows.len()).filter_map(|row| rows.cursor(row, &plan.key_indexes)).collect();
-    doubtful += present.iter().filter(|key| !found.contains(key)).count();
+    doubtful += expected_rows.iter().filter(|key| !found.contains(key)).count();
     // If the response was cut off, a missing row may merely be unread, so discard the result.
     let (rows, wanted, consumed, doubtful) = if is_cut {
         (ChunkRows::default(), Vec::new(), 0, 0)
@@ -129,7 +135,7 @@ async fn print(
     let mut list = vec![typed.collect::<Result<Vec<_>, Fault>>()?.join(", ")];
     list.extend(rows.iter().map(|row| literal_list(row, wire.raw_text)));
     let query = format!("VALUES ({}) OFFSET 1", list.join("), ("));
-    let printed = run(wire, plan, RowQuery::plain(&query, usize::MAX / 2)).await?.rows;
+    let printed = run(wire, plan, RowQuery::unlimited(&query)).await?.rows;
     let printed_rows = (0..printed.len()).map(|row| {
         (0..columns.len()).map(|column| printed.cursor(row, &[column])?.0.pop()).collect()
     });

@@ -43,6 +43,7 @@ pub(super) async fn is_better(
     let is_cheaper = if begun.is_some() || conditions.is_forced {
         "true".to_owned()
     } else if plan.checked_index.is_some() {
+        // Key order would first have to check the index against the whole heap.
         is_large
     } else {
         let by_key = plan.by_key(wire.raw_text);
@@ -66,6 +67,6 @@ pub(super) async fn is_better(
          WHERE oid = ANY (ARRAY(SELECT {table} UNION {}))",
         partitions::leaves(sql.timescale, &table)
     );
-    let result = run(wire, plan, RowQuery::plain(&text, usize::MAX / 2)).await?.last_key(&[0]);
+    let result = run(wire, plan, RowQuery::unlimited(&text)).await?.last_key(&[0]);
     Ok(result.ok_or_else(|| unreadable(&wire.host, "page sample"))?.0 == [b"t"])
 }

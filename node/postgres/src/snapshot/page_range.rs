@@ -12,11 +12,19 @@ pub(super) fn upper(relation: TableOid) -> String {
     )
 }
 
+/// A parsed `ctid`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct HeapLocation {
+    page: u64,
+    /// Items count from 1, so 0 precedes every row of the page.
+    item: u64,
+}
+
 /// The pages that one query reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PageRange {
-    /// The page and item of the cursor.
-    start: (u64, u64),
+    /// The cursor, after which the range begins.
+    start: HeapLocation,
     /// The first page that is not read.
     end: u64,
 }
@@ -24,19 +32,22 @@ pub(super) struct PageRange {
 impl PageRange {
     /// Up to `count` pages after `cursor`. Returns `None` if a key is not a `ctid`.
     pub(super) fn new(cursor: Option<&RowKey>, upper: &RowKey, count: usize) -> Option<Self> {
-        let start = cursor.map_or(Some((0, 0)), parse)?;
-        let (pages, _) = parse(upper)?;
-        Some(Self { start, end: pages.min(start.0 + (count as u64).clamp(1, MAX_PAGES)) })
+        let start = match cursor {
+            Some(cursor) => parse(cursor)?,
+            None => HeapLocation::default(),
+        };
+        let pages = parse(upper)?.page;
+        Some(Self { start, end: pages.min(start.page + (count as u64).clamp(1, MAX_PAGES)) })
     }
 
     /// Returns the number of pages from the start of this range to `cursor`.
     pub(super) fn pages_until(self, cursor: &RowKey) -> Option<usize> {
-        parse(cursor)?.0.checked_sub(self.start.0)?.try_into().ok()
+        parse(cursor)?.page.checked_sub(self.start.page)?.try_into().ok()
     }
 
     /// Returns the largest range from page `start` on that one query may read.
     pub(super) fn starting_at(start: u64) -> Self {
-        Self { start: (start, 0), end: start + MAX_PAGES }
+        Self { start: HeapLocation { page: start, item: 0 }, end: start + MAX_PAGES }
     }
 
     /// Returns the number of the first page after this range.
@@ -67,10 +78,11 @@ impl PageRange {
 
     /// The condition for the rows `t` in these pages.
     pub(super) fn condition(self, version_num: u32) -> String {
-        let Self { start: (page, item), end } = self;
+        let Self { start: HeapLocation { page, item }, end } = self;
         let pages = match version_num {
             140_000.. => format!("t.ctid < '({end},0)'"),
-            // Older servers cannot scan a range, so list every item that a page can have.
+            // Older servers cannot scan a range, so list every item that a page can have. Its
+            // header takes 24 bytes, and a row at least 28.
             _ => format!(
                 "t.ctid = ANY (ARRAY(SELECT ('(' || p || ',' || i || ')')::tid \
                  FROM generate_series({page}, {end} - 1) p, \
@@ -81,8 +93,8 @@ impl PageRange {
     }
 }
 
-fn parse(key: &RowKey) -> Option<(u64, u64)> {
+fn parse(key: &RowKey) -> Option<HeapLocation> {
     let text = std::str::from_utf8(key.0.first()?).ok()?;
     let (page, item) = text.strip_prefix('(')?.strip_suffix(')')?.split_once(',')?;
-    Some((page.parse::<u32>().ok()?.into(), item.parse().ok()?))
+    Some(HeapLocation { page: page.parse::<u32>().ok()?.into(), item: item.parse().ok()? })
 }

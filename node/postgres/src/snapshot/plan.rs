@@ -9,7 +9,7 @@ use tidewire_cdc::values::facts::{TableFacts, UniqueKey, record_key};
 use tidewire_shared::{Fault, FaultKind, RowKey, ScanRange, TableOid};
 
 use super::definition::{PublishedDefinition, RelationVersion};
-use super::key_range::{KeyColumn, KeyRange};
+use super::key_range::{KeyColumn, KeyOperators, KeyRange};
 use crate::row::RowAccess;
 use crate::{Sql, hypertables, partitions, quote};
 
@@ -115,7 +115,8 @@ impl ScanPlan {
         ScanRange { relation, order, file_of, file, key: self.key_names.clone(), upper }
     }
 
-    /// Returns whether a scan of `range` can continue with this plan.
+    /// Returns whether a scan of `range` can continue with this plan. That needs the same relation
+    /// and order and, if both record the file of the same relation, the same file.
     pub(super) fn continues(&self, range: &ScanRange) -> bool {
         (range.relation, range.order) == (self.relation, self.order)
             && (range.file_of != self.file_of || range.file == self.file)
@@ -149,6 +150,7 @@ impl ScanPlan {
         let is_read = |name: &str| facts.may_read(name) || scope.needs_column(name);
         let has_values = |name: &str| position(name).is_some() && is_read(name);
 
+        // Without an index, the scan is in `ctid` order.
         let index = match scope.order {
             ScanOrder::Heap if may_read_heap(sql, facts).await? => None,
             ScanOrder::Key | ScanOrder::Heap => scan_key(facts, has_values),
@@ -158,6 +160,8 @@ impl ScanPlan {
         let key_names = index.map(|index| index.columns.clone()).unwrap_or_default();
         let key_indexes: Vec<_> = key_names.iter().filter_map(|name| position(name)).collect();
 
+        // A scan by key reads a partitioned table through its root, and records the file of its
+        // first partition. A scan by `ctid` reads one partition after another.
         let (leaf, next_relation) = match facts.kind {
             kind if kind.has_partitions() => {
                 next_partition(
@@ -181,6 +185,8 @@ impl ScanPlan {
             (None, None) => (Vec::new(), format!("file {file}")),
         };
 
+        // The index is checked if it stands in for the heap, or if a locale library decides its
+        // order.
         let is_checked = (scope.order == ScanOrder::Heap || key.iter().any(|column| column.is_collated))
             // Skip the index check if there are compressed rows, which have no `ctid`.
             && !hypertables::has_compressed_chunks(sql, table).await?;
@@ -275,10 +281,11 @@ async fn key_columns(
             } else {
                 <[String; 5]>::try_from(row.value::<Vec<String>>(4)?).map_err(|_| changed())?
             };
-        let operators = if row.value(1)? {
-            [greater, at_least, equal, less]
+        let is_descending: bool = row.value(1)?;
+        let operators = if is_descending {
+            KeyOperators { before: greater, at_most: at_least, equal, after: less }
         } else {
-            [less, at_most, equal, greater]
+            KeyOperators { before: less, at_most, equal, after: greater }
         };
 
         let base = &facts.base;
@@ -293,13 +300,16 @@ async fn key_columns(
             .value::<Option<&str>>(3)?
             .map(|collation| format!("COLLATE {collation}"))
             .unwrap_or_default();
-        if row.value(6)? {
+        let needs_collate: bool = row.value(6)?;
+        if needs_collate {
             operand = format!("({operand} {collate})");
         }
 
         let collation: u32 = row.value(5)?;
-        order +=
-            &format!("{name} {} {} {collation} {};", base.oid, facts.type_modifier, operators[0]);
+        order += &format!(
+            "{name} {} {} {collation} {};",
+            base.oid, facts.type_modifier, operators.before
+        );
         let nulls_first = row.value(2)?;
         let is_collated = !BYTE_ORDER_COLLATIONS.contains(&collation);
         key.push(KeyColumn {

@@ -219,6 +219,8 @@ impl TableReader {
             lookup.keys.len().min(self.rows_per_chunk.min(limits.rows).clamp(1, MAX_LOOKUP_KEYS));
         let lookup = KeyLookup { keys: &lookup.keys[..count], ..lookup };
         let result = self.request(Request::Lookup(lookup), limits).await?;
+        // Grow the next lookup as far as rows of this size fit into a chunk. Shrink it if the rows
+        // were too large, so that no key was consumed.
         self.rows_per_chunk = match &result {
             Some(LookupResult { consumed: 1.., chunk, .. }) => {
                 (count * GROWTH_FACTOR).min(limits.bytes / chunk.rows.size().div_ceil(count).max(1))
@@ -249,6 +251,9 @@ impl TableReader {
         Ok(result.map(|result| result.chunk))
     }
 
+    /// Runs a request on one connection, and repeats it with a fresh plan if DDL may have outdated
+    /// the plan. Returns `None` if the table has been dropped. Only the result of a
+    /// [`Request::Lookup`] has counts.
     async fn request(
         &mut self,
         request: Request<'_>,
@@ -366,6 +371,7 @@ impl TableReader {
 
         let (scan, kind, response, is_exhausted);
         match resumed {
+            // A new range begins with a chunk without rows, which has the key at which it ends.
             None => {
                 let query = if plan.key.is_empty() {
                     page_range::upper(plan.relation)
@@ -377,6 +383,8 @@ impl TableReader {
                 let upper = bounds.last_key(&columns);
                 bounds.rows = ChunkRows::default();
 
+                // Without a largest key the relation is empty, unless an index that has yet to pass
+                // its check hides the rows.
                 is_exhausted =
                     upper.is_none() && (unchecked.is_none() || checked_pages == TableScan::CHECKED);
                 scan =
@@ -384,8 +392,9 @@ impl TableReader {
                 kind = ChunkKind::Bounds;
                 response = bounds;
             }
-            Some(valid) if !keys.is_empty() => {
-                scan = valid;
+            // Read the given keys again, except those that the scan has yet to reach.
+            Some(progress) if !keys.is_empty() => {
+                scan = progress;
                 let keys = &keys[..keys.len().min(limit).min(FIRST_ROWS)];
                 let unread = if scan.scanned { None } else { scan.range.upper.as_ref() };
                 let unread = unread.map(|upper| (scan.cursor.as_ref(), upper));
@@ -398,7 +407,7 @@ impl TableReader {
                 kind = ChunkKind::Reread(requested);
                 is_exhausted = scan.scanned;
             }
-            Some(valid) => return self.read_next_rows(wire, plan, valid, limits).await,
+            Some(progress) => return self.read_next_rows(wire, plan, progress, limits).await,
         }
         let is_cut = response.is_cut;
         let scan = self.advance(plan, scan, is_exhausted);
@@ -439,6 +448,8 @@ impl TableReader {
         }
     }
 
+    /// Converts a failure to an error that names the lock holder or the missing privilege, if that
+    /// is the cause.
     async fn explain(
         &self,
         failure: ChunkFailure,

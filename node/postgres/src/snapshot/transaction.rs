@@ -36,6 +36,11 @@ impl<'a> RowQuery<'a> {
     pub(super) fn plain(text: &'a str, bytes: usize) -> Self {
         Self { text, has_filter: false, has_location: false, bytes }
     }
+
+    /// Like [`Self::plain`], for a result that is never cut off. The limit can still be doubled.
+    pub(super) fn unlimited(text: &'a str) -> Self {
+        Self::plain(text, usize::MAX / 2)
+    }
 }
 
 /// The result of a query.
@@ -116,6 +121,8 @@ pub(super) async fn run_all(
             return Ok(responses);
         }
 
+        // The server's snapshot does not list the running transactions. Repeat the transaction with
+        // a lower bound, as all later ones on this connection will have.
         discard_rows(wire).await?;
         wire.server.has_opaque_snapshots = true;
     }
@@ -142,6 +149,8 @@ async fn receive(
     queries: &[RowQuery<'_>],
     mut bound: Option<Visibility>,
 ) -> Result<Option<Vec<QueryResponse>>, ChunkFailure> {
+    // The first row describes the transaction, and yields the response without rows from which
+    // each query starts. Every later RowDescription begins the response of the next query.
     let mut empty: Option<QueryResponse> = None;
     let mut responses = Vec::<QueryResponse>::new();
     let mut bytes = 0;
@@ -149,7 +158,8 @@ async fn receive(
 
     loop {
         let BackendMessage::Message(message) = wire.receive().await? else { continue };
-        match (message, queries.iter().zip(&mut responses).next_back()) {
+        let current = queries.iter().zip(&mut responses).next_back();
+        match (message, current) {
             (Message::ErrorResponse(body), _) => {
                 return Err(ChunkFailure::Server(ServerError::from_response(&body)));
             }
@@ -216,7 +226,8 @@ impl QueryResponse {
     ) -> Result<Option<Self>, ChunkFailure> {
         let columns = wire.columns(row)?;
         let column = |index: usize| columns.get(index)?.as_deref();
-        if column(3) != Some("t") {
+        let is_current = column(3) == Some("t");
+        if !is_current {
             return Err(ChunkFailure::Outdated);
         }
         let Some(visibility) = bound.or_else(|| Visibility::parse(column(0)?)) else {
@@ -245,6 +256,7 @@ impl QueryResponse {
             ranges.push(range);
         }
         let value = |range: &Option<Range<usize>>| row.buffer().get(range.clone()?);
+        // Remove the extra columns that follow those of the table.
         let location = ranges.pop_if(|_| query.has_location);
         let is_skipped =
             ranges.pop_if(|_| query.has_filter).is_some_and(|range| value(&range) != Some(b"t"));
@@ -254,6 +266,7 @@ impl QueryResponse {
         let bytes = row.buffer().len() + omitted;
         self.bytes += bytes;
         self.rows.skipped += usize::from(is_skipped);
+        // A row that the filter rejects is stored apart, because the cursor still needs its key.
         self.last_skipped = is_skipped.then(ChunkRows::default);
         let rows = self.last_skipped.as_mut().unwrap_or(&mut self.rows);
         let marker = |range: &Option<Range<usize>>| marker_for_substitute(value(range)?);

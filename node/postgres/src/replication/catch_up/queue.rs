@@ -37,6 +37,7 @@ impl BacklogSender {
         // A closed channel needs no handling, because dropping the receiver's owner aborts this
         // task.
         drop(self.batches.send(RawBatch { bytes: frames.into() }).await);
+        // Whenever the receiver takes a batch, account for the bytes that are still queued.
         let room = self.taken.wait_for(|taken| {
             self.memory.resize(self.sent - taken);
             !self.memory.is_full()

@@ -3,6 +3,7 @@
 //! The session must not be used after an error. The server has then dropped the copy, and some
 //! releases crash on another call.
 
+use std::error::Error;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -129,6 +130,8 @@ impl SlotCopy {
             let slot = format!("slot {real}");
             return Err(Fault::new(FaultKind::SourceState, slot, "was dropped or invalidated"));
         };
+        let active_pid = column(&row, 2)?;
+        let copy = position(&row, 3)?;
         let source = SourceState {
             restart: real.restart,
             end: required(&row, 5)?,
@@ -136,7 +139,7 @@ impl SlotCopy {
             has_temp_file_limit: required(&row, 7)?,
             may_lose_inactive_slot: required(&row, 8)?,
         };
-        Ok(SlotAndCopy { real, active_pid: column(&row, 2)?, copy: position(&row, 3)?, source })
+        Ok(SlotAndCopy { real, active_pid, copy, source })
     }
 
     /// Whether the server has a walsender with this PID and with this session's `application_name`.
@@ -200,27 +203,20 @@ impl SlotCopy {
         let arguments = [upto.as_bytes(), messages.as_bytes(), &self.publications];
         let invalid = || protocol_error(&self.object, "cannot encode the call for a range");
         frontend::parse("", &self.call, [], &mut request).map_err(|_| invalid())?;
-        frontend::bind(
-            PORTAL,
-            "",
-            [],
-            arguments,
-            |text: &[u8], out: &mut BytesMut| {
-                out.put_slice(text);
-                Ok(IsNull::No)
-            },
-            [BINARY],
-            &mut request,
-        )
-        .map_err(|_| invalid())?;
+        // The statement is unnamed. Its arguments are text, and its result is binary.
+        frontend::bind(PORTAL, "", [], arguments, put_argument, [BINARY], &mut request)
+            .map_err(|_| invalid())?;
         self.execute(request, 1).await?;
         let first = self.next_row().await?;
         if first.is_some() {
+            // Only one row was requested, so this reads the rest of the response.
             self.next_row().await?;
         }
         Ok(first)
     }
 
+    /// Queues the `first` row and the remaining rows of the portal as frames of the stream,
+    /// followed by a keepalive at `end`.
     async fn fetch(
         &mut self,
         first: Option<DataRowBody>,
@@ -244,6 +240,8 @@ impl SlotCopy {
             progress.record_lsn(lsn, false);
             messages += 1;
             bytes += message.len() as u64;
+            // Queue the batch when it is nearly full, so that a small message still fits its
+            // buffer.
             if frames.len() >= BATCH_BYTES - BATCH_BYTES / 16 {
                 check_isolation(&self.wire.host)?;
                 queue.push(std::mem::replace(&mut frames, Vec::with_capacity(BATCH_BYTES))).await;
@@ -328,11 +326,20 @@ fn limits_statement(step_timeout: Duration) -> String {
     )
 }
 
+/// Writes the text of one argument into a Bind message.
+fn put_argument(text: &[u8], out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Send + Sync>> {
+    out.put_slice(text);
+    Ok(IsNull::No)
+}
+
+/// Parses a slot's `restart_lsn` at `index`, and its `confirmed_flush_lsn` in the next column.
+/// Returns `None` if either is NULL.
 fn position(row: &[Option<String>], index: usize) -> Result<Option<SlotPosition>, Fault> {
     let lsns = column(row, index)?.zip(column(row, index + 1)?);
     Ok(lsns.map(|(restart, confirmed)| SlotPosition { restart, confirmed }))
 }
 
+/// Parses a column that may be NULL.
 fn column<T: FromStr>(row: &[Option<String>], index: usize) -> Result<Option<T>, Fault> {
     row.get(index).is_some_and(Option::is_some).then(|| required(row, index)).transpose()
 }

@@ -53,7 +53,7 @@ impl Range {
         let has_filter = plan.row_filter.is_some();
         let mut queries =
             vec![RowQuery { text, has_filter, has_location: self.pages.is_some(), bytes }];
-        queries.extend(self.split_query.iter().map(|text| RowQuery::plain(text, usize::MAX / 2)));
+        queries.extend(self.split_query.iter().map(|text| RowQuery::unlimited(text)));
 
         let started = Instant::now();
         let mut responses =
@@ -119,6 +119,7 @@ impl TableReader {
             if !rows.response.is_cut {
                 self.connections.put(wire);
             }
+            // Use a range only if it begins at the cursor, which `accept` then advances.
             if let Some(scan) = self.scan.take_if(|scan| scan.cursor == range.after) {
                 chunks.push(self.accept(&plan, scan, range, rows));
             }
@@ -133,6 +134,7 @@ impl TableReader {
         ((most * 2 / 3).max(1), ChunkLimits { rows: most, ..limits })
     }
 
+    /// Returns up to `count` consecutive ranges of pages after the cursor.
     fn page_ranges(&self, scan: &TableScan, count: usize, limits: ChunkLimits) -> Vec<Range> {
         let (rows, limits) = self.range_size(limits);
         let range_after = |after: Option<RowKey>| {
@@ -165,13 +167,14 @@ impl TableReader {
         let mut ends = std::mem::take(&mut self.split_keys);
         if ends.is_empty() {
             let text = split_query(scan.cursor.as_ref());
-            let split = run(&mut wire, plan, RowQuery::plain(&text, usize::MAX / 2));
+            let split = run(&mut wire, plan, RowQuery::unlimited(&text));
             let Ok(Ok(response)) = timeout(CHUNK_TIMEOUT, split).await else {
                 return Ok(Vec::new());
             };
             ends = keys_in(&response, plan);
         }
         self.connections.put(wire);
+        // Too few end keys mean that the table ends soon, so a last range reaches to its upper key.
         if ends.len() < count && ends.last() != Some(upper) {
             ends.push(upper.clone());
         }
@@ -192,7 +195,8 @@ impl TableReader {
         let Rows { response, duration, split_keys } = rows;
         let ChunkLimits { rows: limit, bytes } = range.limits;
         let examined = response.rows.examined();
-        if examined < limit && !response.is_cut {
+        let is_range_complete = examined < limit && !response.is_cut;
+        if is_range_complete {
             scan.cursor = Some(range.last.clone());
             self.split_keys = split_keys;
         } else if examined > 0 {
@@ -200,6 +204,8 @@ impl TableReader {
         }
 
         if examined > 0 {
+            // Halve a slow chunk, and otherwise grow it as far as rows of this size fit into
+            // `bytes`.
             let most = if duration > SLOW_CHUNK { examined / 2 } else { limit * GROWTH_FACTOR };
             self.rows_per_chunk = most.min(bytes / response.bytes.div_ceil(examined).max(1));
         }
