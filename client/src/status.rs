@@ -395,3 +395,118 @@ impl ParsedTable for TableRow {
         self.kind.parse().ok()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fmt::Debug;
+    use std::str::FromStr;
+
+    use super::*;
+    use crate::AdminErrorCode;
+
+    fn assert_parsed<T: FromStr + PartialEq + Debug>(cases: &[(&str, T)]) {
+        for (name, variant) in cases {
+            assert_eq!(name.parse::<T>().ok().as_ref(), Some(variant), "{name}");
+        }
+    }
+
+    /// Each comment says where the server defines the names below it.
+    #[test]
+    fn every_name_that_the_server_sends_is_parsed() {
+        // TaskSpec::kind
+        assert_parsed(&[
+            ("postgres_to_kafka", ReportedTaskKind::PostgresToKafka),
+            ("kafka_to_kafka", ReportedTaskKind::KafkaToKafka),
+        ]);
+        // NodeState::as_str
+        assert_parsed(&[
+            ("ready", ReportedNodeState::Ready),
+            ("silent", ReportedNodeState::Silent),
+            ("draining", ReportedNodeState::Draining),
+            ("drained", ReportedNodeState::Drained),
+            ("gone", ReportedNodeState::Gone),
+        ]);
+        // coordinator/core/src/leader/alert/evaluator.rs
+        assert_parsed(&[
+            ("quiet", ReportedAlertState::Quiet),
+            ("pending", ReportedAlertState::Pending),
+            ("firing", ReportedAlertState::Firing),
+        ]);
+        // MemberRole
+        assert_parsed(&[
+            ("leader", ReportedMemberRole::Leader),
+            ("follower", ReportedMemberRole::Follower),
+            ("learner", ReportedMemberRole::Learner),
+        ]);
+        // TaskAction::as_str, and `actions` in coordinator/src/api/view.rs
+        assert_parsed(&[
+            ("start", ReportedTaskAction::Start),
+            ("pause", ReportedTaskAction::Pause),
+            ("resume", ReportedTaskAction::Resume),
+            ("terminate", ReportedTaskAction::Terminate),
+            ("delete", ReportedTaskAction::Delete),
+            ("modify", ReportedTaskAction::Modify),
+            ("snapshot", ReportedTaskAction::Snapshot),
+            ("verify", ReportedTaskAction::Verify),
+            ("rewind", ReportedTaskAction::Rewind),
+            ("recover", ReportedTaskAction::Recover),
+            ("release", ReportedTaskAction::Release),
+            ("cutover", ReportedTaskAction::Cutover),
+            ("rename", ReportedTaskAction::Rename),
+        ]);
+        // coordinator/core/src/leader/problems.rs and TopicVerdict::problem
+        assert_parsed(&[
+            ("records_rejected", ReportedProblemCause::RecordsRejected),
+            ("differs", ReportedProblemCause::Differs),
+            ("unknown", ReportedProblemCause::Unknown),
+        ]);
+        // `delivery_status` in coordinator/src/alert/dispatcher.rs
+        assert_parsed(&[
+            ("waiting", ReportedPushResult::Waiting),
+            ("delivered", ReportedPushResult::Delivered),
+            ("failed", ReportedPushResult::Failed),
+        ]);
+        // DrillStage::as_str
+        assert_parsed(&[
+            ("preparing", ReportedDrillStage::Preparing),
+            ("recovering", ReportedDrillStage::Recovering),
+            ("verifying", ReportedDrillStage::Verifying),
+            ("finished", ReportedDrillStage::Finished),
+        ]);
+        // coordinator/core/src/leader/drill/verdict.rs
+        assert_parsed(&[
+            ("passed", ReportedDrillResult::Passed),
+            ("failed", ReportedDrillResult::Failed),
+        ]);
+        // The same file, and coordinator/src/leader/drill.rs
+        assert_parsed(&[
+            ("fault", ReportedDrillCheck::Fault),
+            ("recovery", ReportedDrillCheck::Recovery),
+            ("interruption", ReportedDrillCheck::Interruption),
+            ("positions", ReportedDrillCheck::Positions),
+            ("records", ReportedDrillCheck::Records),
+            ("completion", ReportedDrillCheck::Completion),
+        ]);
+        // node/postgres/src/discover.rs
+        assert_parsed(&[
+            ("table", ReportedTableKind::Table),
+            ("partitioned", ReportedTableKind::Partitioned),
+            ("unlogged", ReportedTableKind::Unlogged),
+        ]);
+        // coordinator/src/error.rs, coordinator/src/grpc/admission.rs and admin.proto
+        assert_parsed(&[
+            ("invalid", AdminErrorCode::Invalid),
+            ("not_found", AdminErrorCode::NotFound),
+            ("already_exists", AdminErrorCode::AlreadyExists),
+            ("refused", AdminErrorCode::Refused),
+            ("precheck_failed", AdminErrorCode::PrecheckFailed),
+            ("unavailable", AdminErrorCode::Unavailable),
+            ("unreachable", AdminErrorCode::Unreachable),
+            ("unknown_outcome", AdminErrorCode::UnknownOutcome),
+            ("too_many_connections", AdminErrorCode::TooManyConnections),
+            ("unimplemented", AdminErrorCode::Unimplemented),
+            ("unauthenticated", AdminErrorCode::Unauthenticated),
+            ("too_many_failed_logins", AdminErrorCode::TooManyFailedLogins),
+        ]);
+    }
+}

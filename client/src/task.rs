@@ -53,7 +53,8 @@ pub fn source_failover(task: &pb::Task) -> Option<SourceFailover> {
     reports(task).find_map(|report| report.source_failover.clone())?.try_into().ok()
 }
 
-/// Returns a task's delay, or `None` if it is unknown.
+/// Returns the largest of the delays that the shards and the leader report, or `None` if there is
+/// none.
 pub fn delay_ms(task: &pb::Task) -> Option<u64> {
     reports(task).map(|report| report.delay_ms).max().max(task.delay_ms)
 }

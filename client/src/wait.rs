@@ -106,7 +106,7 @@ impl TaskWait {
         pb::WaitTaskResponse {
             task: Some(task.clone()),
             done,
-            pending: if done { String::new() } else { self.pending(task) },
+            pending: if done { String::new() } else { self.describe_obstacle(task) },
             source_end: self.catch_up.end().cloned(),
         }
     }
@@ -126,9 +126,10 @@ impl TaskWait {
         let awaits_data = self.condition.awaits_data();
 
         let (reason, remedy) = match phase.parse() {
-            Ok(Phase::Failed) => {
-                (format!("is Failed: {}", self.pending(task)), run("inspect the task", "get"))
-            }
+            Ok(Phase::Failed) => (
+                format!("is Failed: {}", self.describe_obstacle(task)),
+                run("inspect the task", "get"),
+            ),
             Ok(Phase::PrecheckFailed) => {
                 (precheck_failure(task)?, run("list all failed items with their fixes", "precheck"))
             }
@@ -166,7 +167,9 @@ impl TaskWait {
         self.condition == WaitCondition::CaughtUp && task.is(Phase::Synchronizing)
     }
 
-    fn pending(&self, task: &pb::Task) -> String {
+    /// Names the first thing that keeps the task from meeting the condition, or returns an empty
+    /// string if none is known.
+    fn describe_obstacle(&self, task: &pb::Task) -> String {
         let blocked =
             reports(task).flat_map(|report| &report.topic_problems).find(|problem| problem.blocked);
         let paused = task

@@ -22,7 +22,7 @@ pub(super) struct CallAttempts<'a> {
     routing: Routing,
     pub(super) deadline: Instant,
     /// The latest error that carried a coordinator's `ErrorDetail`.
-    explained: Option<Status>,
+    detailed_error: Option<Status>,
     round: Round,
 }
 
@@ -49,7 +49,7 @@ impl<'a> CallAttempts<'a> {
             object,
             routing,
             deadline,
-            explained: None,
+            detailed_error: None,
             round: Round::default(),
         })
     }
@@ -69,23 +69,25 @@ impl<'a> CallAttempts<'a> {
         let channel = self.routing.channels[self.round.attempts].clone();
         self.round.attempts += 1;
 
-        let mut head = request_with(&self.client.metadata, ());
-        set_cluster(&mut head, self.routing.cluster.as_ref());
+        let mut request = request_with(&self.client.metadata, ());
+        set_cluster(&mut request, self.routing.cluster.as_ref());
         if self.kind != CallKind::Stream {
-            head.set_timeout(self.deadline - Instant::now());
+            request.set_timeout(self.deadline - Instant::now());
         }
-        Ok((channel, head))
+        Ok((channel, request))
     }
 
     /// Records the error of an attempt. Fails if the call must not be repeated.
     pub(super) async fn record_error(&mut self, status: Status) -> Result<(), CommandError> {
         if detail_of(&status).is_some() {
-            self.explained = Some(status.clone());
+            self.detailed_error = Some(status.clone());
         } else if is_timeout(&status) && self.is_last_round() {
             // Report a coordinator's earlier error as the cause, but with an unknown outcome,
             // because this attempt may still take effect.
-            let failure =
-                CommandError::from_status(self.explained.as_ref().unwrap_or(&status), self.object);
+            let failure = CommandError::from_status(
+                self.detailed_error.as_ref().unwrap_or(&status),
+                self.object,
+            );
             return self.fail(CommandError { code: "unknown_outcome".to_owned(), ..failure }).await;
         }
 

@@ -44,14 +44,16 @@ impl AdminClient {
         Self { checks_endpoints: false, ..self }
     }
 
+    /// Returns the cached routing, or queries the endpoints if there is none or it is outdated.
+    /// Once a cluster ID is known, a later query does not replace it.
     pub(super) async fn routing(&self) -> Result<Routing, CommandError> {
-        let mut known = self.routing.lock().await;
-        if let Some(routing) = known.as_ref().filter(|routing| !routing.is_outdated) {
+        let mut cached = self.routing.lock().await;
+        if let Some(routing) = cached.as_ref().filter(|routing| !routing.is_outdated) {
             return Ok(routing.clone());
         }
         let mut routing = self.check_endpoints().await?;
-        routing.cluster = known.take().and_then(|earlier| earlier.cluster).or(routing.cluster);
-        Ok(known.insert(routing).clone())
+        routing.cluster = cached.take().and_then(|earlier| earlier.cluster).or(routing.cluster);
+        Ok(cached.insert(routing).clone())
     }
 
     /// Compares the cluster IDs of the endpoints, and fails if they differ.
@@ -89,6 +91,8 @@ impl AdminClient {
         }
     }
 
+    /// Asks every endpoint whether it has a quorum. Succeeds if one has, or if none reports a lost
+    /// quorum and a running coordinator could not answer the question.
     async fn check_quorum(&self) -> Result<(), CommandError> {
         let probes = self.coordinators.iter().map(|(_, channel)| {
             let mut client = MemberServiceClient::new(channel.clone());

@@ -50,7 +50,8 @@ impl Target {
 }
 
 impl CatchUpWait {
-    /// Whether `task` has reached the target.
+    /// Whether `task` has reached the target. Discards the target first if the task's ID or
+    /// revision has changed.
     pub(super) fn is_reached(&mut self, task: &pb::Task) -> bool {
         let version = (task.id.clone(), task.revision);
         if self.version != version {
@@ -136,6 +137,7 @@ fn lags(task: &pb::Task, end: &SourceEnd) -> Vec<i64> {
     ends.map(|end| end.offset - durable.get(&(&end.topic, end.partition)).unwrap_or(&0)).collect()
 }
 
+/// Whether no topic is blocked, and everything up to `end` is durable at the target.
 fn has_reached(task: &pb::Task, end: &SourceEnd) -> bool {
     let is_blocked =
         reports(task).flat_map(|report| &report.topic_problems).any(|problem| problem.blocked);
@@ -157,13 +159,14 @@ fn is_past(task: &pb::Task, end: &SourceEnd) -> bool {
         || lags(task, end).iter().any(|lag| *lag < 0)
 }
 
+/// Whether `end` lists a table that the task does not report, or reports as left out.
 fn has_undiscovered_table(task: &pb::Task, end: &SourceEnd) -> bool {
     let tables = reports(task).flat_map(|report| &report.tables);
-    let known: HashSet<_> = tables
+    let discovered_oids: HashSet<_> = tables
         .filter(|table| table.state() != TableState::LeftOut)
         .map(|table| table.oid)
         .collect();
-    end.tables.iter().any(|oid| !known.contains(oid))
+    end.tables.iter().any(|oid| !discovered_oids.contains(oid))
 }
 
 #[cfg(test)]
