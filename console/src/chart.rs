@@ -16,6 +16,8 @@ const SIZE: (u32, u32) = (400, 200);
 const GAP_MINUTES: f64 = 1.5;
 /// The width in pixels within which only the highest point shows its value on hover.
 const HOVER_STEP: i32 = 4;
+/// The largest horizontal distance in pixels at which the pointer selects a point.
+const HOVER_REACH: i32 = 30;
 
 /// The suffixes of an axis with their scales, in ascending order.
 pub(crate) type Units = &'static [(&'static str, f64)];
@@ -43,10 +45,14 @@ impl Chart {
     /// Splits the visible points at unknown values and at gaps, so that neither is drawn as data.
     fn segments(&self) -> Vec<Vec<(f64, f64)>> {
         let visible: Vec<_> = self.points.iter().filter(|(x, _)| *x >= -self.minutes).collect();
-        let runs = visible.chunk_by(|a, b| a.1.and(b.1).is_some() && b.0 - a.0 <= GAP_MINUTES);
+        let runs = visible.chunk_by(|(x, y), (next_x, next_y)| {
+            y.is_some() && next_y.is_some() && next_x - x <= GAP_MINUTES
+        });
         runs.filter_map(known_points).collect()
     }
 
+    /// Returns the suffix and the scale of the largest unit in which `value` is at least 2, or else
+    /// of the smallest unit.
     fn unit(&self, value: f64) -> (&'static str, f64) {
         self.units.iter().rfind(|(_, scale)| value >= 2.0 * scale).copied().unwrap_or(self.units[0])
     }
@@ -62,6 +68,7 @@ impl Chart {
     /// right.
     fn draw(&self, svg: &mut String) -> Result<Vec<Hover>, Box<dyn Error>> {
         let segments = self.segments();
+        // The axis reaches at least 4, even if all values are 0.
         let max = segments.iter().flatten().fold(4.0, |max, (_, y)| y.max(max));
         let (suffix, scale) = self.unit(max);
 
@@ -85,7 +92,9 @@ impl Chart {
             .draw()?;
 
         let mut points = segments.concat();
-        points.sort_by(|a, b| a.1.total_cmp(&b.1));
+        // The map below keeps the last point of each `HOVER_STEP`, which this order makes the
+        // highest.
+        points.sort_by(|(_, value), (_, other)| value.total_cmp(other));
         let hovers = points.into_iter().map(|(minutes, value)| {
             let (x, y) = chart.backend_coord(&(minutes, value / scale));
             (x / HOVER_STEP, Hover { x, y, label: self.label(minutes, value) })
@@ -115,16 +124,17 @@ impl fmt::Display for Chart {
         let mut svg = String::new();
         let hovers = self.draw(&mut svg).map_err(|_| fmt::Error)?;
         f.write_str(svg.trim_end().trim_end_matches("</svg>"))?;
-        let mut previous = 0;
+        let mut previous_x = 0_i32;
         let (width, height) = SIZE;
         for Hover { x, y, label } in hovers {
             // Each hover rectangle overlaps the previous rectangle, starting no earlier than
             // halfway between their points.
-            let left = std::mem::replace(&mut previous, x).midpoint(x).max(x - 30);
+            let left = previous_x.midpoint(x).max(x - HOVER_REACH);
+            previous_x = x;
             write!(
                 f,
                 r#"<g class="hover"><rect x="{left}" width="{}" height="{height}"/>"#,
-                x + 30 - left
+                x + HOVER_REACH - left
             )?;
             write!(
                 f,

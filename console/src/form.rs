@@ -85,6 +85,7 @@ impl FormField {
         Self { omitted: Some(choice), ..self }
     }
 
+    /// Writes the field's submitted value into the document, unless the user has left it unchanged.
     fn apply(&self, document: &mut EditableDocument, params: &Params) {
         let input = FieldInput::submitted(self, params);
         // Leave the key unset if the user kept the default that the page showed. Another field may
@@ -97,20 +98,23 @@ impl FormField {
         let is_missing = self.required && document.get(&self.path).is_none();
         // Skip the OAuth or AWS IAM fields unless that login is selected, because they would
         // overwrite the password.
-        let is_hidden = document
+        let is_of_other_login = document
             .condition(&self.path)
             .is_some_and(|(on, values)| on == "password" && values != params.all(&on));
         // An untouched field keeps its value, even one that the control cannot express.
         let is_untouched = input.chosen == shown.chosen
             && [&*shown.text, shown.text.trim()].contains(&&*input.text);
-        if self.control == FormControl::Fixed || is_hidden || (is_untouched && !is_missing) {
+        if self.control == FormControl::Fixed || is_of_other_login || (is_untouched && !is_missing)
+        {
             return;
         }
-        let changes_form =
+        let switches_login =
             input.chosen != shown.chosen && (input.is_token_source() || shown.is_token_source());
+        // A form never shows a secret's value, so an empty input keeps that value. A token source
+        // that stays selected is kept too, because its settings have their own fields.
         if self.is_secret()
             && !is_missing
-            && !changes_form
+            && !switches_login
             && (input.keeps_secret() || input.is_token_source())
         {
             return;

@@ -25,9 +25,11 @@ impl<V: Clone, const MAX: usize> Lru<V, MAX> {
     pub(crate) fn insert(&self, key: &str, value: V) {
         let mut entries = self.entries();
         entries.insert(key.to_owned(), (value, Instant::now()));
-        let oldest =
-            || entries.iter().min_by_key(|(_, (_, used))| *used).map(|entry| entry.0.clone());
-        if let Some(oldest) = (entries.len() > MAX).then(oldest).flatten() {
+        if entries.len() <= MAX {
+            return;
+        }
+        let oldest = entries.iter().min_by_key(|(_, (_, used))| *used).map(|(key, _)| key.clone());
+        if let Some(oldest) = oldest {
             entries.remove(&oldest);
         }
     }

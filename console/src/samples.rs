@@ -75,6 +75,7 @@ impl TaskSamples {
             if let Some(first) = samples.get(samples.partition_point(|sample| sample.at < start)) {
                 minute.at = minute.at.min(first.at - SAMPLE_INTERVAL);
             }
+            // Keep the point only if it is still later than the first tenth of its minute.
             minute.at.since(start) > MINUTE / 10
         });
         minutes.extend(samples.iter());

@@ -32,8 +32,12 @@ pub(crate) struct BrowserSession {
 
 impl BrowserSession {
     fn new(client: AdminClient) -> Arc<Self> {
-        let (drafts, verifications) = Default::default();
-        Arc::new(Self { client, drafts, verifications, created: Instant::now() })
+        Arc::new(Self {
+            client,
+            drafts: Lru::default(),
+            verifications: Lru::default(),
+            created: Instant::now(),
+        })
     }
 }
 

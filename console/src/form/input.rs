@@ -79,7 +79,7 @@ impl FieldInput {
                 let text = variant
                     .iter()
                     .find(|(name, _)| *name != INLINE && !TOKEN_SOURCES.contains(&name.as_str()))
-                    .map(|entry| text_of(entry.1));
+                    .map(|(_, value)| text_of(value));
                 (variant.keys().cloned().collect(), text.unwrap_or_default())
             }
             Some(keyword) => (vec![text_of(&keyword)], String::new()),
@@ -87,14 +87,16 @@ impl FieldInput {
         Self { chosen, text }
     }
 
+    /// Reads the state of a field's controls from a submitted form.
     pub(super) fn submitted(field: &FormField, params: &Params) -> Self {
         let chosen = if field.has_options() { params.all(&field.path) } else { Vec::new() };
         let name = field.text_name();
-        let is_value = field.is_secret()
+        let is_secret_value = field.is_secret()
             && chosen.iter().any(|choice| choice == NEW_SECRET || choice == INLINE);
+        // If the text input would have the name of the options, the control has no text input.
         let text = if field.has_options() && name == field.path {
             ""
-        } else if is_value {
+        } else if is_secret_value {
             // Spaces can be part of a password.
             params.raw(&name)
         } else {
@@ -131,15 +133,17 @@ impl FieldInput {
             FormControl::Secret | FormControl::Pem if choice == NEW_SECRET => json!({INLINE: text}),
             FormControl::Secret | FormControl::Pem => json!({choice: text}),
             FormControl::Select if choice == OFFSETS => {
-                json!({OFFSETS: offsets(&text).unwrap_or_else(|| text.clone().into())})
+                json!({OFFSETS: parse_offsets(&text).unwrap_or_else(|| text.clone().into())})
             }
             FormControl::Select if has_value => json!({choice: text}),
             FormControl::Select | FormControl::Cards | FormControl::OneOf(_) => choice.into(),
             FormControl::Keywords | FormControl::AnyOf(_) => chosen.into(),
             FormControl::Checkbox => (!chosen.is_empty()).into(),
             FormControl::Number => text.parse::<u64>().map_or_else(|_| text.into(), Value::from),
-            FormControl::List => entries(&text).into(),
-            FormControl::Map => pairs(&text).map_or_else(|| text.clone().into(), Value::from_iter),
+            FormControl::List => split_list(&text).into(),
+            FormControl::Map => {
+                parse_assignments(&text).map_or_else(|| text.clone().into(), Value::from_iter)
+            }
             FormControl::Fixed
             | FormControl::Text
             | FormControl::LongText
@@ -171,33 +175,44 @@ fn assignment_lines(name: &str, value: &Value) -> Vec<String> {
     }
 }
 
-/// Splits a list at commas, including full-width ones, except inside double quotes and the brackets
-/// of a regular expression.
-fn entries(text: &str) -> Vec<&str> {
+/// Splits a list at line breaks and commas, including full-width ones, except inside double quotes
+/// and the brackets of a regular expression. Trims the entries, and omits empty ones.
+fn split_list(text: &str) -> Vec<String> {
+    let mut entries = Vec::new();
+    let mut current = String::new();
     let mut is_quoted = false;
-    let mut depth = 0_usize;
-    let entries = text.split(|c: char| {
-        is_quoted ^= c == '"';
+    let mut open_brackets = 0_usize;
+    for c in text.chars() {
         match c {
-            '{' | '[' | '(' if !is_quoted => depth += 1,
-            '}' | ']' | ')' if !is_quoted => depth = depth.saturating_sub(1),
+            '"' => is_quoted = !is_quoted,
+            '{' | '[' | '(' if !is_quoted => open_brackets += 1,
+            '}' | ']' | ')' if !is_quoted => open_brackets = open_brackets.saturating_sub(1),
+            ',' | '，' | '\n' if !is_quoted && open_brackets == 0 => {
+                entries.push(std::mem::take(&mut current));
+                continue;
+            }
             _ => {}
         }
-        !is_quoted && depth == 0 && matches!(c, ',' | '，' | '\n')
-    });
-    entries.map(str::trim).filter(|entry| !entry.is_empty()).collect()
+        current.push(c);
+    }
+    entries.push(current);
+    let trimmed = entries.iter().map(|entry| entry.trim());
+    trimmed.filter(|entry| !entry.is_empty()).map(str::to_owned).collect()
 }
 
-fn pairs(text: &str) -> Option<Vec<(&str, &str)>> {
+/// Parses one `NAME=VALUE` per line, or returns `None` if a line that is not blank has no `=`.
+fn parse_assignments(text: &str) -> Option<Vec<(&str, &str)>> {
     let lines = text.lines().filter(|line| !line.trim().is_empty());
     lines
         .map(|line| line.split_once('=').map(|(name, value)| (name.trim(), value.trim())))
         .collect()
 }
 
-fn offsets(text: &str) -> Option<Value> {
+/// Parses entries of the form `TOPIC/PARTITION=OFFSET` into `{TOPIC: {PARTITION: OFFSET}}`, or
+/// returns `None` if one has another form.
+fn parse_offsets(text: &str) -> Option<Value> {
     let mut topics = Map::new();
-    for (name, offset) in pairs(&text.replace(',', "\n"))? {
+    for (name, offset) in parse_assignments(&text.replace(',', "\n"))? {
         let (topic, partition) = name.split_once('/')?;
         topics.entry(topic).or_insert(Value::Null)[partition] = offset.parse::<i64>().ok()?.into();
     }
@@ -210,6 +225,9 @@ mod tests {
 
     #[test]
     fn commas_of_an_expression_separate_nothing() {
-        assert_eq!(entries(r#"card\d{1,3}, "a,b"，[x,y]"#), [r"card\d{1,3}", "\"a,b\"", "[x,y]"]);
+        assert_eq!(
+            split_list(r#"card\d{1,3}, "a,b"，[x,y]"#),
+            [r"card\d{1,3}", "\"a,b\"", "[x,y]"]
+        );
     }
 }

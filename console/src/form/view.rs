@@ -161,6 +161,8 @@ impl FieldView {
         }
     }
 
+    /// Adds a validation problem. `value` is the key's value in the document. The message is
+    /// replaced where the document's wording would not fit the form's syntax.
     fn add_error(&mut self, problem: &str, remedy: &str, value: Option<&Value>) {
         let text = value.and_then(Value::as_str);
         self.errors.push(match self.field.control {
@@ -192,6 +194,7 @@ impl FieldView {
     }
 }
 
+/// Returns a field's options, with those in `chosen` selected.
 fn options(field: &FormField, key: Option<&KeySchema>, chosen: &[String]) -> Vec<OptionView> {
     let option = |value: &str, label: &str, description: &str, input| OptionView {
         value: value.to_owned(),

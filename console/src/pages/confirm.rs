@@ -28,15 +28,14 @@ impl<'a> Confirmation<'a> {
         action: &'static str,
         back: impl Into<String>,
     ) -> Self {
-        let (effects, hidden) = Default::default();
         Self {
             cx,
             action,
             name: cx.name(),
-            effects,
+            effects: Vec::new(),
             back: back.into(),
             asks_for_name: false,
-            hidden,
+            hidden: Vec::new(),
         }
     }
 

@@ -55,6 +55,8 @@ pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
     cx.render("Drills", &List { cx: &cx, drills, headings, tasks })
 }
 
+/// Starts a drill if the request is confirmed. Otherwise asks for confirmation, with the victim and
+/// the task that a dry run has chosen.
 async fn run(cx: &RequestContext) -> PageResult {
     let limit = cx.params.get("limit");
     let parsed = (!limit.is_empty()).then(|| limit.parse::<Period>()).transpose();
@@ -105,6 +107,8 @@ pub(crate) async fn report(cx: Arc<RequestContext>) -> PageResult {
     cx.render(&format!("Drill {}", drill.id), &Report { drill, timeline: timeline(drill) })
 }
 
+/// Returns a drill's four events. While the drill runs, the first event that has not happened is
+/// the current one.
 fn timeline(drill: &pb::Drill) -> Vec<Event> {
     let has_finished = !drill.result.is_empty();
     let recovered = match drill.interruption_ms {
@@ -118,12 +122,13 @@ fn timeline(drill: &pb::Drill) -> Vec<Event> {
         (recovered, 0, drill.has_recovered()),
         ("Target verified and report written".to_owned(), drill.finished_at_ms, has_finished),
     ];
-    let mut is_waiting = !has_finished;
+    let mut needs_current = !has_finished;
     let mut timeline = Vec::new();
     for (title, at_ms, has_happened) in events {
         let state = if has_happened {
             "done"
-        } else if std::mem::take(&mut is_waiting) {
+        } else if needs_current {
+            needs_current = false;
             "current"
         } else {
             "ahead"

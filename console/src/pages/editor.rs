@@ -49,29 +49,29 @@ pub(crate) async fn create(cx: Arc<RequestContext>) -> PageResult {
 }
 
 pub(crate) async fn connection(cx: Arc<RequestContext>) -> PageResult {
-    edit(&cx, fetch(&cx, true, cx.name()).await?, false).await
+    edit(&cx, fetch_connection(&cx, cx.name()).await?, false).await
 }
 
 pub(crate) async fn channel(cx: Arc<RequestContext>) -> PageResult {
-    edit(&cx, fetch(&cx, false, cx.name()).await?, false).await
+    edit(&cx, fetch_channel(&cx, cx.name()).await?, false).await
 }
 
-pub(super) async fn fetch(
+pub(super) async fn fetch_connection(
     cx: &RequestContext,
-    is_connection: bool,
     name: String,
 ) -> Result<EditableDocument, CommandError> {
-    Ok(if is_connection {
-        let stored = stored_connection(cx, name).await?.connection;
-        EditableDocument::of(&required::<_, Connection>("connection", stored)?)
-    } else {
-        let request = pb::GetChannelRequest { name };
-        let stored = cx.reader().call("channel", request, Admin::get_channel).await?;
-        EditableDocument::of(&required::<_, Channel>(
-            "channel",
-            stored.channel.and_then(|registered| registered.channel),
-        )?)
-    })
+    let stored = stored_connection(cx, name).await?.connection;
+    Ok(EditableDocument::of(&required::<_, Connection>("connection", stored)?))
+}
+
+async fn fetch_channel(
+    cx: &RequestContext,
+    name: String,
+) -> Result<EditableDocument, CommandError> {
+    let request = pb::GetChannelRequest { name };
+    let response = cx.reader().call("channel", request, Admin::get_channel).await?;
+    let stored = response.channel.and_then(|registered| registered.channel);
+    Ok(EditableDocument::of(&required::<_, Channel>("channel", stored)?))
 }
 
 async fn stored_connection(
@@ -115,7 +115,8 @@ async fn edit(cx: &RequestContext, mut document: EditableDocument, is_new: bool)
     cx.render(&title, &Editor { title: &title, back: &back, digest, form, outcome })
 }
 
-/// Tests or saves the document. Returns `None` if it was saved.
+/// Tests or saves the document. Returns `None` if it was saved. `stored` is the cluster's version,
+/// or `None` for a new object.
 async fn submit(
     cx: &RequestContext,
     groups: &[FieldGroup],
@@ -125,13 +126,13 @@ async fn submit(
     let mut outcome = Outcome::default();
     let name = document.text("name");
     // A redacted secret can be tested only under the name of the stored object.
-    let is_stored = stored == Some(document);
+    let is_unchanged = stored == Some(document);
 
     match document.parse() {
         Err(problems) => outcome.problems = problems,
         Ok(DocumentResource::Connection(connection)) if cx.params.has("test") => {
             use test_connection_request::Subject;
-            let subject = if is_stored {
+            let subject = if is_unchanged {
                 Subject::Name(name.to_owned())
             } else {
                 Subject::Connection(connection.into())
@@ -140,7 +141,7 @@ async fn submit(
         }
         Ok(DocumentResource::Channel(channel)) if cx.params.has("test") => {
             use test_channel_request::Subject;
-            let subject = if is_stored {
+            let subject = if is_unchanged {
                 Subject::Name(name.to_owned())
             } else {
                 Subject::Channel(channel.into())
@@ -151,7 +152,7 @@ async fn submit(
             let is_connection = matches!(resource, DocumentResource::Connection(_));
             if let DocumentResource::Connection(connection) = resource
                 && stored.is_some()
-                && !is_stored
+                && !is_unchanged
                 && !cx.params.has("force")
                 && let Some(failed) = test_for_tasks(cx, connection).await?
             {
@@ -160,11 +161,23 @@ async fn submit(
 
             // Save a new object only if its name is free, because the API would replace an existing
             // object.
-            if stored.is_some() || found(fetch(cx, is_connection, name.to_owned()).await)?.is_none()
-            {
-                return save(cx, groups, document.clone()).await.map(|()| None);
+            if stored.is_none() {
+                let existing = if is_connection {
+                    fetch_connection(cx, name.to_owned()).await
+                } else {
+                    fetch_channel(cx, name.to_owned()).await
+                };
+                if found(existing)?.is_some() {
+                    outcome.problems.push(problem(
+                        "name",
+                        "is already in use",
+                        "choose another name",
+                    ));
+                    return Ok(Some(outcome));
+                }
             }
-            outcome.problems.push(problem("name", "is already in use", "choose another name"));
+            save(cx, groups, document.clone()).await?;
+            return Ok(None);
         }
     }
     Ok(Some(outcome))
@@ -206,6 +219,8 @@ async fn save(
     result
 }
 
+/// Stores each newly typed secret value under an unused name, and replaces it in the document with
+/// a reference. Adds the names to `stored`, which is therefore complete after an error too.
 async fn store_secrets(
     cx: &RequestContext,
     groups: &[FieldGroup],

@@ -43,7 +43,10 @@ pub(crate) async fn import(cx: Arc<RequestContext>) -> PageResult {
             resolver: None,
             purpose,
         });
-        form.import = translated.map_err(|problems| form.problems = problems).ok();
+        match translated {
+            Ok(import) => form.import = Some(import),
+            Err(problems) => form.problems = problems,
+        }
     }
     if cx.params.has("create")
         && let Some(import) = form.import.as_ref()

@@ -69,16 +69,19 @@ impl PrecheckForm {
     fn button(&self, item: &CheckItem) -> Option<&'static str> {
         match (&self.waivers, &item.waiver, item.result) {
             (WaiverOptions::None, ..) | (WaiverOptions::Permanent, Some(_), _) => None,
-            (WaiverOptions::Reversible(own), Some(_), _) => (own.ignore.contains(&item.name)
-                || own.r#override.contains(&item.name))
-            .then_some("undo"),
+            (WaiverOptions::Reversible(unsaved), Some(_), _) => {
+                let is_unsaved =
+                    unsaved.ignore.contains(&item.name) || unsaved.r#override.contains(&item.name);
+                is_unsaved.then_some("undo")
+            }
             (_, None, CheckResult::Fail) => item.overridable.then_some("override"),
             (_, None, _) => Some("ignore"),
         }
     }
 }
 
-/// Applies the button that the user has pressed.
+/// Applies the button that the user has pressed. The button's value names an item, which `ignore`
+/// and `override` add to their list once, and `undo` removes from both lists.
 pub(super) fn update_waivers(waive: &mut Waive, params: &Params) {
     for (items, button) in [(&mut waive.ignore, "ignore"), (&mut waive.r#override, "override")] {
         items.retain(|item| item != params.get("undo") && item != params.get(button));

@@ -88,6 +88,7 @@ pub(crate) async fn list(cx: Arc<RequestContext>) -> PageResult {
 /// Returns the tasks that match the request's search words and filters.
 fn select(cx: &RequestContext, mut tasks: Vec<ReportedTask>) -> Vec<ReportedTask> {
     let search = SearchWords::new(cx.params.get("search"));
+    // An empty filter accepts every value.
     let passes = |filter, value: &str| ["", value].contains(&cx.params.get(filter));
     tasks.retain(|task| {
         search.matches(&[&task.name, &task.display_name, &task.nodes().join(" ")])

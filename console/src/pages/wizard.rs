@@ -135,14 +135,15 @@ pub(crate) async fn step(cx: Arc<RequestContext>) -> PageResult {
             WizardStep::Precheck => precheck::show(&cx, draft),
         };
     }
-    let elsewhere = match step {
+    // A step returns a path if the pressed button leads to a page other than that of `go`.
+    let other_page = match step {
         WizardStep::Connections => connections::submit(&cx, draft).await?,
         WizardStep::Objects => objects::submit(&cx, draft).await,
         WizardStep::Mapping => mapping::submit(&cx, draft)?,
         WizardStep::Options => options::submit(&cx, draft),
         WizardStep::Precheck => precheck::submit(&cx, draft).await?,
     };
-    redirect(&elsewhere.unwrap_or_else(|| destination(&cx, draft, step)))
+    redirect(&other_page.unwrap_or_else(|| destination(&cx, draft, step)))
 }
 
 /// Returns the path to which the parameter `go` leads: `next`, a step's name, or the same page.
@@ -150,6 +151,7 @@ fn destination(cx: &RequestContext, draft: &mut WizardDraft, step: WizardStep) -
     let target = match cx.params.get("go") {
         "next" => {
             draft.validated.insert(step);
+            // From a rule's own page, Next returns to the step's list of rules.
             let next = if cx.path.has("rule") { Some(step) } else { step.next() };
             let has_problem =
                 draft.problems(step).iter().any(|problem| mapping::is_on_page(cx, problem));

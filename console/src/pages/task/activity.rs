@@ -45,12 +45,15 @@ fn phase(page: &TaskHeader<'_>, shard: &pb::Shard) -> &'static str {
 pub(crate) async fn shards(cx: Arc<RequestContext>) -> PageResult {
     let page = &TaskHeader::fetch(&cx).await?;
     let lines = log_lines(page).await?;
-    let mut seen = BTreeSet::new();
-    let mut nodes = BTreeMap::new();
+    let mut seen_epochs = BTreeSet::new();
+    let mut node_of_shard = BTreeMap::new();
     let mut owners = Vec::new();
-    for line in lines.iter().filter(|line| line.epoch > 0 && seen.insert((line.shard, line.epoch)))
-    {
-        owners.push((line, nodes.insert(line.shard, &*line.node)));
+    for line in lines.iter().filter(|line| line.epoch > 0) {
+        let is_first_of_epoch = seen_epochs.insert((line.shard, line.epoch));
+        if is_first_of_epoch {
+            let previous_node = node_of_shard.insert(line.shard, &*line.node);
+            owners.push((line, previous_node));
+        }
     }
     owners.reverse();
     owners.truncate(OWNERS_SHOWN);

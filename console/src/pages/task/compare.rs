@@ -34,9 +34,13 @@ pub(crate) async fn compare(cx: Arc<RequestContext>) -> PageResult {
     let mut view =
         Compare { page: &TaskHeader::fetch(&cx).await?, comparison: None, failure: None };
     if cx.is_post {
+        // A period of 0 selects the API's default.
         let request = CompareTaskRequest { name: view.page.task.name.clone(), period_ms: 0 };
         let response = cx.worker().call(&view.page.object(), request, Admin::compare_task).await;
-        view.comparison = response.map_err(|failure| view.failure = Some(failure)).ok();
+        match response {
+            Ok(comparison) => view.comparison = Some(comparison),
+            Err(failure) => view.failure = Some(failure),
+        }
     }
     view.page.render(&view)
 }

@@ -129,8 +129,12 @@ pub(crate) async fn partitions(cx: Arc<RequestContext>) -> PageResult {
         .headings();
     let partitions = Paged::new(partitions, cx.params.number("page"));
 
-    let mut held: Vec<_> =
-        page.task.held_topics.iter().filter(|hold| search.matches(&[hold.0])).collect();
+    let mut held: Vec<_> = page
+        .task
+        .held_topics
+        .iter()
+        .filter(|(topic, _)| search.matches(&[topic.as_str()]))
+        .collect();
     held.sort();
     page.render(&Partitions { page, partitions, headings, held, lag_max })
 }

@@ -117,8 +117,9 @@ pub(crate) async fn overview(cx: Arc<RequestContext>) -> PageResult {
     })
 }
 
+/// Returns the label and the value of each setting in the overview's summary.
 fn settings(document: &EditableDocument) -> Vec<(&'static str, String)> {
-    let end = |side: &str| {
+    let addresses_of = |side: &str| {
         let lists = ["hosts", "brokers"].map(|key| document.list(&format!("{side}.{key}")));
         let addresses = lists.into_iter().flatten().filter_map(|address| address.as_str());
         let connection = document.text(&format!("{side}.connection"));
@@ -129,7 +130,11 @@ fn settings(document: &EditableDocument) -> Vec<(&'static str, String)> {
             .join(", ")
     };
     let database = document.text("source.database").to_owned();
-    let ends = [("Source", end("source")), ("Database", database), ("Target", end("target"))];
+    let servers = [
+        ("Source", addresses_of("source")),
+        ("Database", database),
+        ("Target", addresses_of("target")),
+    ];
     let keywords = SETTINGS.map(|(path, label)| (label, document.text(path).label()));
-    ends.into_iter().chain(keywords).filter(|(_, value)| !value.is_empty()).collect()
+    servers.into_iter().chain(keywords).filter(|(_, value)| !value.is_empty()).collect()
 }

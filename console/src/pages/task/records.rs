@@ -74,10 +74,16 @@ impl<'a> Column<'a> {
     }
 }
 
+/// Returns the columns of the new row, followed by those that only the old row has.
 fn columns(change: &RowChange) -> Vec<Column<'_>> {
-    let mut seen = BTreeSet::new();
-    let names = change.after.iter().chain(&change.before).map(|column| column.name.as_str());
-    names.filter(|name| seen.insert(*name)).map(|name| Column::new(change, name)).collect()
+    let mut seen_names = BTreeSet::new();
+    let mut columns = Vec::new();
+    for column in change.after.iter().chain(&change.before) {
+        if seen_names.insert(column.name.as_str()) {
+            columns.push(Column::new(change, &column.name));
+        }
+    }
+    columns
 }
 
 fn change(record: &Record) -> Option<&RowChange> {
@@ -155,24 +161,26 @@ pub(crate) async fn records(cx: Arc<RequestContext>) -> PageResult {
 
     let table = cx.params.get("table");
     let topic = cx.params.get("topic");
-    let known = tables
+    let requested_table = tables
         .iter()
         .find(|report| is_named(report, table))
         .filter(|report| topic.is_empty() && report.published);
-    let has_own_topic = known.is_some_and(|known| {
-        tables.iter().filter(|report| report.topic == known.topic).count() == 1
+    let has_own_topic = requested_table.is_some_and(|requested| {
+        tables.iter().filter(|report| report.topic == requested.topic).count() == 1
     });
-    let searches = !table.is_empty() && !has_own_topic;
+    // The API selects records by topic, not by table. Unless the table has a topic to itself, read
+    // more records and filter them here.
+    let filters_by_table = !table.is_empty() && !has_own_topic;
 
     let search = tidewire_client::record::search(cx.params.get("key"), cx.params.get("from"));
-    let is_searching = !matches!(search, Ok(None));
+    let has_key_or_start = !matches!(search, Ok(None));
     let is_forward = !cx.params.get("from").is_empty();
 
     let read = async {
         let request = TailTaskRequest {
             name: cx.name(),
-            topic: known.map_or_else(|| topic.to_owned(), topic_pattern),
-            limit: if searches { RECORDS_SEARCHED } else { RECORDS_SHOWN },
+            topic: requested_table.map_or_else(|| topic.to_owned(), topic_pattern),
+            limit: if filters_by_table { RECORDS_SEARCHED } else { RECORDS_SHOWN },
             cursor: None,
             decode_json: true,
             search: search?,
@@ -186,9 +194,10 @@ pub(crate) async fn records(cx: Arc<RequestContext>) -> PageResult {
 
     let is_waiting = records.is_empty() && failure.is_none();
     let definition = consumer::requested(page).await;
-    let is_live = !is_searching && definition.is_none() && (cx.params.has("follow") || is_waiting);
+    let is_live =
+        !has_key_or_start && definition.is_none() && (cx.params.has("follow") || is_waiting);
 
-    if searches && !records.is_empty() {
+    if filters_by_table && !records.is_empty() {
         warnings.push(format!(
             "{} records were searched for this table name. Use the new name of a renamed table. \
              Flattened rows name no table, so select them by topic.",
@@ -225,7 +234,7 @@ async fn consumer_command(page: &TaskHeader<'_>, topic: &str) -> Result<String, 
     let spec = page.task.spec()?;
     let broker = match &spec.target().connection {
         Some(name) => {
-            editor::fetch(page.cx, true, name.to_string()).await?.text("brokers[0]").to_owned()
+            editor::fetch_connection(page.cx, name.to_string()).await?.text("brokers[0]").to_owned()
         }
         None => spec.target().brokers.first().cloned().unwrap_or_default(),
     };

@@ -91,7 +91,7 @@ impl ReportedTask {
     }
 
     pub(crate) fn has_firing_alert(&self) -> bool {
-        self.alerts.iter().any(Alert::is_firing)
+        self.firing_alerts().next().is_some()
     }
 
     pub(crate) fn needs_attention(&self) -> bool {
@@ -148,6 +148,7 @@ impl ReportedTask {
         let (checked_at, is_complete) = cx.app.cutovers.get(&key).unzip();
         let is_complete = is_complete.unwrap_or(false);
         if !cut_over.is_empty() && checked_at.is_none_or(|time| time.elapsed() > SOURCE_INTERVAL) {
+            // Renew the time first, so that further requests start no second query meanwhile.
             cx.app.cutovers.insert(&key, (Instant::now(), is_complete));
             let app = Arc::clone(&cx.app);
             let client = cx.reader().with_timeout(SOURCE_INTERVAL);
@@ -190,7 +191,8 @@ impl ReportedTask {
         })
     }
 
-    /// Returns the retained WAL in bytes, or the lag of a copy in offsets.
+    /// Returns the retained WAL in bytes, or the lag of a copy in offsets. Returns `None` if there
+    /// is no current measurement.
     pub(crate) fn backlog(&self) -> Option<u64> {
         if self.is_copy() {
             return self.lag;

@@ -38,10 +38,14 @@ pub(super) async fn list(
     rule: usize,
     entries: &[String],
 ) -> Vec<ColumnOption> {
-    let ([entry], false) = (entries, draft.is_copy()) else { return Vec::new() };
+    let [entry] = entries else { return Vec::new() };
+    if draft.is_copy() {
+        return Vec::new();
+    }
     if draft.columns.as_ref().is_none_or(|list| list.table != *entry) {
         let found = discover(cx, &draft.document, entry).await.unwrap_or_default();
-        let includes = !draft.document.list(&paths(rule)[0]).is_empty();
+        let [include, ..] = paths(rule);
+        let includes = !draft.document.list(&include).is_empty();
         draft.columns = Some(ColumnList { table: entry.clone(), found, includes });
     }
     let found = draft.columns.iter().flat_map(|list| list.found.clone()).collect();
@@ -62,11 +66,14 @@ async fn discover(
     Some(cx.reader().call("source", request, Admin::discover_columns).await.ok()?.columns)
 }
 
+/// Returns the paths of a rule's included columns, excluded columns and aliases.
 fn paths(rule: usize) -> [String; 3] {
     ["columns.include", "columns.exclude", "rename.columns"]
         .map(|key| format!("objects[{rule}].{key}"))
 }
 
+/// Returns a row for each column in `found`, and for each further column that the rule names.
+/// Returns no rows if `found` is empty.
 fn rows(document: &EditableDocument, rule: usize, mut found: Vec<ColumnRow>) -> Vec<ColumnOption> {
     let [include, exclude, aliases] = paths(rule);
     let [include, exclude] = [include, exclude].map(|path| {
@@ -98,6 +105,7 @@ pub(super) fn apply(document: &mut EditableDocument, rule: usize, includes: bool
     let replicated = params.all("replicate");
     // An empty `include` list would select every column.
     let includes = (includes || !document.list(&include).is_empty()) && !replicated.is_empty();
+    // An `include` list names the replicated columns, and an `exclude` list the others.
     let listed = names.iter().filter(|name| replicated.contains(name) == includes);
     let listed: Vec<_> = listed.map(|name| quote_identifier(name)).collect();
     let renamed =

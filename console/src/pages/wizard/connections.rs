@@ -70,6 +70,8 @@ fn name_fields(draft: &WizardDraft) -> Vec<FieldGroup> {
     vec![group("", [name.required(), display_name.help("Optional, in any language.")])]
 }
 
+/// Returns the fields that choose one side's connection, or `None` if the task has its own
+/// addresses and credentials on that side.
 fn side_fields(
     draft: &WizardDraft,
     side: TaskSide,
@@ -103,6 +105,7 @@ pub(super) async fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageRe
     let node_addresses = node_addresses(cx).await?;
     let tests = std::mem::take(&mut draft.tests);
     let wizard = &WizardFrame::new(cx, draft, WizardStep::Connections);
+    // Each form gets the problems of its side. `None` selects the problems of neither side.
     let form = |groups, side: Option<TaskSide>| {
         let mut problems = wizard.problems.clone();
         problems.retain(|problem| {

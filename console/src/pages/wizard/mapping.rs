@@ -232,13 +232,16 @@ pub(super) async fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageRe
     for (index, entries) in selection.entries(document).into_iter().enumerate() {
         let field = topic_field(draft, index);
         let topic = document.text(&field.path);
-        let is_known = target.as_ref().is_some_and(|discovery| !discovery.truncated)
+        // A topic can be reported as missing only if the list of topics is complete, and its name
+        // has no placeholder.
+        let is_checkable = target.as_ref().is_some_and(|discovery| !discovery.truncated)
             && !topic.is_empty()
             && !topic.contains('{');
         rules.push(Rule {
             entries,
             settings: selection.settings(document, index),
-            is_topic_missing: is_known && existing.clone().all(|existing| existing.name != topic),
+            is_topic_missing: is_checkable
+                && existing.clone().all(|existing| existing.name != topic),
             form: form(vec![group("", [field])], &selection.path(index)),
         });
     }

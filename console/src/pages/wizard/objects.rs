@@ -77,13 +77,14 @@ pub(super) async fn show(cx: &RequestContext, draft: &mut WizardDraft) -> PageRe
     let entries = selected.iter().copied().collect();
     let search = SearchWords::new(&draft.search);
     selected.retain(|entry| search.matches(&[entry]));
+    let [available_page, selected_page] = draft.pages;
     wizard.render(&View {
         wizard,
         is_truncated: found.as_ref().is_ok_and(|found| found.truncated),
-        available: found.map(|found| Paged::new(matching(&found, &draft.search), draft.pages[0])),
+        available: found.map(|found| Paged::new(matching(&found, &draft.search), available_page)),
         entries,
         patterns: SelectionKeys::of(&draft.document).patterns(&draft.document),
-        selected: Paged::new(selected, draft.pages[1]),
+        selected: Paged::new(selected, selected_page),
     })
 }
 

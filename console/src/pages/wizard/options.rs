@@ -15,7 +15,8 @@ struct View<'a> {
 }
 
 fn groups(draft: &WizardDraft) -> Vec<FieldGroup> {
-    let (mut groups, own) = if draft.is_copy() { copy() } else { cdc(draft.base.is_none()) };
+    let (mut groups, kind_specific) =
+        if draft.is_copy() { copy_groups() } else { cdc_groups(draft.base.is_none()) };
     groups.push(group(
         "Retry time",
         [
@@ -24,7 +25,7 @@ fn groups(draft: &WizardDraft) -> Vec<FieldGroup> {
         ],
     ));
     groups.extend((!draft.is_copy()).then(|| record_details().advanced()));
-    groups.push(own.advanced());
+    groups.push(kind_specific.advanced());
 
     let compression = field("target.compression", "Compression", Select);
     groups.push(
@@ -46,7 +47,7 @@ fn groups(draft: &WizardDraft) -> Vec<FieldGroup> {
 }
 
 /// Returns the main field groups of a CDC task, and its group of advanced fields.
-fn cdc(is_new: bool) -> (Vec<FieldGroup>, FieldGroup) {
+fn cdc_groups(is_new: bool) -> (Vec<FieldGroup>, FieldGroup) {
     let records = [
         field("format.type", "Format", Cards),
         field("partition", "Partition policy", Cards),
@@ -125,7 +126,8 @@ fn record_details() -> FieldGroup {
     group("Keys and encodings", fields)
 }
 
-fn copy() -> (Vec<FieldGroup>, FieldGroup) {
+/// Returns the main field groups of a copy task, and its group of advanced fields.
+fn copy_groups() -> (Vec<FieldGroup>, FieldGroup) {
     let start = [
         field("existingData", "Records already in the target topics", Cards),
         field("start", "Start position", Select),

@@ -60,9 +60,11 @@ impl SelectionKeys {
             .collect()
     }
 
+    /// Returns the patterns and exclusions of each rule that has a pattern, without its names and
+    /// its other settings.
     pub(super) fn patterns(self, document: &EditableDocument) -> RulePatterns {
         let rules = document.list(self.rules).iter().enumerate().filter_map(|(index, rule)| {
-            let mut rule = self.restricted(rule, is_pattern)?;
+            let mut rule = self.filter_rule(rule, is_pattern)?;
             rule.as_object_mut()?.retain(|key, _| {
                 [self.entries, "all", "exclude", "excludeServiceTopics"].contains(&key.as_str())
             });
@@ -74,13 +76,15 @@ impl SelectionKeys {
     /// Adds entries without changing how anything already selected is delivered. A name takes
     /// precedence over patterns and their filters, so one that a pattern selects is not added.
     pub(super) fn add(self, document: &mut EditableDocument, new: Vec<String>) {
-        let known = self.entries(document).concat().into_iter().map(str::to_owned);
-        let mut known: BTreeSet<_> = known.collect();
+        let listed = self.entries(document).concat().into_iter().map(str::to_owned);
+        let mut listed: BTreeSet<_> = listed.collect();
         let patterns = self.patterns(document);
         let mut unmatched = Vec::new();
-        for entry in
-            new.into_iter().filter(|entry| !entry.is_empty() && known.insert(entry.clone()))
-        {
+        for entry in new {
+            if entry.is_empty() || listed.contains(&entry) {
+                continue;
+            }
+            listed.insert(entry.clone());
             match patterns.coverage(&entry) {
                 _ if is_pattern(&entry) => self.append(document, vec![entry]),
                 PatternCoverage::Unmatched | PatternCoverage::Undecided => match self
@@ -160,17 +164,20 @@ impl SelectionKeys {
     pub(super) fn remove(self, document: &mut EditableDocument, entries: &BTreeSet<String>) {
         let rules = document.list(self.rules).iter();
         let rules =
-            rules.filter_map(|rule| self.restricted(rule, |entry| !entries.contains(entry)));
+            rules.filter_map(|rule| self.filter_rule(rule, |entry| !entries.contains(entry)));
         document.set(self.rules, rules.collect::<Vec<_>>());
         let mut names: Vec<_> = entries.iter().filter(|entry| !is_pattern(entry)).collect();
         // Each round excludes a name from one rule, after which a later rule may select it.
         for _ in 0..document.list(self.rules).len() {
             let patterns = self.patterns(document);
-            names.retain(|name| {
-                let PatternCoverage::Selected(rule) = patterns.coverage(name) else { return false };
-                document.extend(&format!("{}.exclude", self.path(rule)), [name.as_str()]);
-                true
-            });
+            let mut excluded = Vec::new();
+            for name in names {
+                if let PatternCoverage::Selected(rule) = patterns.coverage(name) {
+                    document.extend(&format!("{}.exclude", self.path(rule)), [name.as_str()]);
+                    excluded.push(name);
+                }
+            }
+            names = excluded;
             if names.is_empty() {
                 break;
             }
@@ -193,17 +200,18 @@ impl SelectionKeys {
             return Some(self.copy_rule(document, rule, entry));
         };
         let mut rules = document.list(self.rules).to_vec();
-        let parts = [true, false]
-            .map(|own| self.restricted(&rules[index], |other| (other == entry) == own));
+        let isolated = self.filter_rule(&rules[index], |other| other == entry);
+        let remainder = self.filter_rule(&rules[index], |other| other != entry);
         // The first matching rule applies, so the entry's new rule must precede the rule with the
         // remaining patterns.
-        rules.splice(index..=index, parts.into_iter().flatten());
+        rules.splice(index..=index, isolated.into_iter().chain(remainder));
         document.set(self.rules, rules);
         Some(index)
     }
 
-    /// Returns a rule with only some of its entries, or `None` if there are none.
-    fn restricted(self, rule: &Value, is_kept: impl Fn(&str) -> bool) -> Option<Value> {
+    /// Returns a rule with only the entries that `is_kept` accepts, or `None` if there are none. A
+    /// rule that loses entries and keeps no pattern also loses its `exclude` list.
+    fn filter_rule(self, rule: &Value, is_kept: impl Fn(&str) -> bool) -> Option<Value> {
         let mut entries = self.entries_of(rule);
         let count = entries.len();
         entries.retain(|entry| is_kept(entry));
