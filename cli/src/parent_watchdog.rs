@@ -21,7 +21,8 @@ pub(crate) fn exit_with_parent() -> Result<(), CommandError> {
 
 fn exit_at_end_of_stdin() {
     let mut byte = [0];
-    while matches!(std::io::stdin().read(&mut byte), Ok(1..)) {}
+    // Discard all input, until stdin ends or cannot be read.
+    while std::io::stdin().read(&mut byte).is_ok_and(|count| count > 0) {}
     tracing::warn!("parent process has exited; shutting down");
     std::process::exit(1);
 }

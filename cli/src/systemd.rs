@@ -8,6 +8,12 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use crate::target::variable;
 
+// The priorities of syslog.
+const LOG_ERR: u8 = 3;
+const LOG_WARNING: u8 = 4;
+const LOG_INFO: u8 = 6;
+const LOG_DEBUG: u8 = 7;
+
 /// Tells systemd that a `Type=notify` unit has finished starting or reloading.
 pub(crate) fn notify_ready() {
     notify(NotifyState::Ready);
@@ -40,15 +46,15 @@ impl MakeWriter<'_> for Journal {
     type Writer = WithPriority;
 
     fn make_writer(&self) -> WithPriority {
-        WithPriority(6)
+        WithPriority(LOG_INFO)
     }
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> WithPriority {
         WithPriority(match *event.level() {
-            Level::ERROR => 3,
-            Level::WARN => 4,
-            Level::INFO => 6,
-            _ => 7,
+            Level::ERROR => LOG_ERR,
+            Level::WARN => LOG_WARNING,
+            Level::INFO => LOG_INFO,
+            _ => LOG_DEBUG,
         })
     }
 }

@@ -22,6 +22,8 @@ fn parse_exactly(words: &[OsString]) -> Result<Args, Error> {
     })
 }
 
+/// Parses `words`. Accepts `node` for `nodes`, and suggests `apply` or `set` for one of the
+/// [`WRITE_VERBS`].
 pub(crate) fn parse(words: &[OsString]) -> Result<Args, Error> {
     let mut error = match parse_exactly(words) {
         Ok(args) => return Ok(args),
@@ -45,8 +47,9 @@ pub(crate) fn parse(words: &[OsString]) -> Result<Args, Error> {
         && let Some(index) = words.iter().position(|word| word == verb.as_str())
     {
         let existing_verb = ["apply", "set"].into_iter().find(|verb| {
-            !parse_with(index, verb)
-                .is_err_and(|error| error.kind() == ErrorKind::InvalidSubcommand)
+            // Any other error, such as a missing argument, shows that the subcommand exists.
+            let error_kind = parse_with(index, verb).err().map(|error| error.kind());
+            error_kind != Some(ErrorKind::InvalidSubcommand)
         });
         if let Some(verb) = existing_verb {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(verb.to_owned()));

@@ -130,8 +130,8 @@ fn handle_exits(plan: &mut DevPlan, children: &mut [DevProcess]) -> Result<(), C
 async fn wait_until_up(plan: &DevPlan, children: &mut [DevProcess]) -> Result<(), CommandError> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        if let Some(child) = children.iter_mut().find_map(DevProcess::startup_failure) {
-            return Err(child);
+        if let Some(failure) = children.iter_mut().find_map(DevProcess::startup_failure) {
+            return Err(failure);
         }
         let missing = match not_ready_reason(plan).await {
             Ok(None) => return Ok(()),

@@ -47,7 +47,7 @@ pub(super) async fn run(args: ImportArgs, common: &CommonArgs) -> Result<(), Com
             .await;
     }
 
-    secrets(&import, args.store_secrets, common).await?;
+    store_or_list_secrets(&import, args.store_secrets, common).await?;
     if format != OutputFormat::Json {
         return write(&import.yaml());
     }
@@ -84,6 +84,8 @@ fn translate(args: &ImportArgs, api: Option<&ConnectApi>) -> Result<Import, Comm
     tidewire_import::import(request).map_err(|problems| failure(&origin, &problems))
 }
 
+/// Returns the value of a variable or a file that a configuration refers to, if this machine has
+/// it.
 pub(super) fn resolve(reference: &VariableReference<'_>) -> Option<String> {
     match reference {
         VariableReference::Variable(name) => std::env::var(name).ok(),
@@ -131,7 +133,11 @@ async fn check_unused(import: &Import, common: &CommonArgs) -> Result<(), Comman
 
 /// Stores the secrets if `stores` is set and their values are known, and says how to store the
 /// others.
-async fn secrets(import: &Import, stores: bool, common: &CommonArgs) -> Result<(), CommandError> {
+async fn store_or_list_secrets(
+    import: &Import,
+    stores: bool,
+    common: &CommonArgs,
+) -> Result<(), CommandError> {
     for (name, secret) in &import.secrets {
         if stores && let Some(value) = secret.value.as_ref() {
             let request = pb::SetSecretRequest {
@@ -157,6 +163,8 @@ async fn secrets(import: &Import, stores: bool, common: &CommonArgs) -> Result<(
     Ok(())
 }
 
+/// Combines the problems of a configuration into one error. A problem without a path is attributed
+/// to `origin`, which is the configuration's file or server.
 pub(super) fn failure(origin: &str, problems: &[DocumentProblem]) -> CommandError {
     let failures = problems.iter().map(|problem| {
         let object = match (problem.line, problem.path.as_str()) {

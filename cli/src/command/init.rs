@@ -28,14 +28,14 @@ use crate::output::{OutputFormat, print_json, progress, warn, write};
 use crate::target::variable;
 
 pub(super) async fn run(args: InitTaskArgs, format: OutputFormat) -> Result<(), CommandError> {
-    let target = cluster(&args.brokers, args.target_config.as_deref(), format)?;
+    let target = kafka_section(&args.brokers, args.target_config.as_deref(), format)?;
     let prefix = topic_prefix(args.topic_prefix.as_deref())?;
     let (document, script) = if args.source.starts_with("postgres") && args.source.contains("://") {
         if args.source_config.is_some() {
             return Err(CommandError::invalid("--source-config", "applies only to a Kafka source")
                 .remedy("put sslmode and the certificates into the URL"));
         }
-        postgres(&args, target, &prefix, format).await?
+        postgres_document(&args, target, &prefix, format).await?
     } else {
         if !args.tables.is_empty() || !args.exclude.is_empty() || args.publication.is_some() {
             let flags = "--tables, --exclude and --publication";
@@ -46,7 +46,7 @@ pub(super) async fn run(args: InitTaskArgs, format: OutputFormat) -> Result<(), 
             return Err(CommandError::invalid("--format", "applies only to a PostgreSQL source")
                 .remedy("omit it; a copy keeps its records as they are"));
         }
-        (copy(&args, target, &prefix, format).await?, SetupScript::default())
+        (copy_document(&args, target, &prefix, format).await?, SetupScript::default())
     };
 
     let text = document::text(&document);
@@ -60,6 +60,7 @@ pub(super) async fn run(args: InitTaskArgs, format: OutputFormat) -> Result<(), 
     }
     progress(format, &format!("running the precheck of {object}"));
     let mut report = standalone::precheck(spec.clone()).await?;
+    // An earlier position is only a warning if `tidewire run` would continue from it.
     if let Some(item) =
         report.items.iter_mut().find(|item| item.name == "earlier_position" && item.blocks())
         && let Ok(Some(_)) = standalone::predecessor(&spec, &node_name()).await
@@ -126,13 +127,13 @@ fn topic_prefix(given: Option<&str>) -> Result<String, CommandError> {
 }
 
 /// Returns the document for the topics of a cluster.
-async fn copy(
+async fn copy_document(
     args: &InitTaskArgs,
     target: Value,
     prefix: &str,
     format: OutputFormat,
 ) -> Result<EditableDocument, CommandError> {
-    let source = cluster(&args.source, args.source_config.as_deref(), format)?;
+    let source = kafka_section(&args.source, args.source_config.as_deref(), format)?;
     let name = args.name.as_ref().map_or("copy", TaskName::as_str);
     let mut document = document::begin(COPY, name, source, target);
     document::set_topics(&mut document, &[], prefix);
@@ -166,7 +167,7 @@ async fn fit_to_target(
 }
 
 /// Builds the document's `source` or `target` section for a Kafka cluster.
-fn cluster(
+fn kafka_section(
     brokers: &str,
     properties: Option<&Path>,
     format: OutputFormat,
@@ -188,7 +189,7 @@ fn cluster(
 }
 
 /// Returns the document for the tables of a database, and the script that it needs.
-async fn postgres(
+async fn postgres_document(
     args: &InitTaskArgs,
     target: Value,
     prefix: &str,
@@ -231,7 +232,7 @@ async fn postgres(
     let selection =
         SelectedTables::new(&inventory, requested, &task, proposed).map_err(Fault::from)?;
     selection.objects.write(&mut document, prefix);
-    describe(&selection, format);
+    print_selection(&selection, format);
 
     let script = SetupScript {
         required: selection.plan.required,
@@ -248,7 +249,7 @@ fn trimmed(names: &[String]) -> Vec<String> {
     names.iter().map(|name| name.trim().to_owned()).collect()
 }
 
-fn describe(selection: &SelectedTables<'_>, format: OutputFormat) {
+fn print_selection(selection: &SelectedTables<'_>, format: OutputFormat) {
     let included = selection.plan.included.len();
     let total = included + selection.plan.left_out.len();
     progress(format, &format!("selected {included} of {total} tables"));

@@ -107,7 +107,7 @@ async fn serve(
     tracing::info!("keeping the state in {}", coordinator.data_dir.display());
 
     let data_files = coordinator.data_files();
-    let is_new = coordinator.bootstrap && !data_files.iter().any(|file| file.exists());
+    let is_new_cluster = coordinator.bootstrap && !data_files.iter().any(|file| file.exists());
     let name = node.name.clone();
     let search = PredecessorSearch::new(&entries, name.clone(), args);
     let hooks = StartupHooks { predecessors: Box::pin(search.run()), ..StartupHooks::default() };
@@ -116,7 +116,7 @@ async fn serve(
     let shutdown = Box::pin(async { drop(stopped.await) });
     let mut coordinator =
         tokio::spawn(tidewire_coordinator::run_with(coordinator, hooks, shutdown));
-    let mut ended = pin!(async {
+    let mut coordinator_exit = pin!(async {
         let crashed =
             |error| CommandError::failed("coordinator", error).remedy("see the log, and restart");
         (&mut coordinator)
@@ -133,7 +133,7 @@ async fn serve(
         Reconciler::prepare(&client, &cluster, name, entries, args, format).await
     };
     let prepared = tokio::select! {
-        result = &mut ended => return result,
+        result = &mut coordinator_exit => return result,
         () = signals.recv() => return Ok(()),
         result = Box::pin(prepare) => result,
     };
@@ -141,7 +141,7 @@ async fn serve(
         Ok(reconciler) => reconciler,
         Err(failure) => {
             drop(stop_coordinator);
-            return ended.await.and(Err(failure));
+            return coordinator_exit.await.and(Err(failure));
         }
     };
 
@@ -160,9 +160,9 @@ async fn serve(
             never = console.serve() => never,
         }
     });
-    let mut is_idle = false;
+    let mut has_no_runnable_task = false;
     let result = tokio::select! {
-        result = &mut ended => {
+        result = &mut coordinator_exit => {
             drop(stop_node);
             return result.and(node.await);
         }
@@ -173,17 +173,17 @@ async fn serve(
         }
         failure = work => {
             drop(stop_node);
-            is_idle = true;
+            has_no_runnable_task = true;
             node.await.and(Err(failure))
         }
     };
     reconciler.stop().await;
     drop(stop_coordinator);
-    let result = ended.await.and(result);
+    let result = coordinator_exit.await.and(result);
     // Remove a new cluster in which no task could run. After the user has corrected the documents,
     // the next start must search for the tasks' position records again.
-    if is_idle
-        && is_new
+    if has_no_runnable_task
+        && is_new_cluster
         && let Err(error) = data_files.iter().try_for_each(std::fs::remove_file)
     {
         tracing::warn!(%error, "cannot remove the unused cluster from the data directory");

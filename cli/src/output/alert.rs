@@ -232,15 +232,15 @@ impl From<wire::Message> for MessageView {
 
 pub(crate) fn history_table(views: &[MessageView], wide: bool) -> String {
     TextTable::of(views)
-        .column("AT", |push| push.at.as_deref().unwrap_or_default())
-        .column("KIND", |push| &push.kind)
-        .column("TASK", |push| &push.task)
-        .column("ALERT", |push| &push.alert)
-        .column("PHASE", |push| push.phase.as_deref().unwrap_or_default())
+        .column("AT", |message| message.at.as_deref().unwrap_or_default())
+        .column("KIND", |message| &message.kind)
+        .column("TASK", |message| &message.task)
+        .column("ALERT", |message| &message.alert)
+        .column("PHASE", |message| message.phase.as_deref().unwrap_or_default())
         .column_of_lines("DELIVERY", |message| message.pushes.iter().map(PushView::cell).collect())
-        .column_if(wide, "CONDITION", |push| &push.condition)
-        .column_if(wide, "SINCE", |push| push.since.as_deref().unwrap_or_default())
-        .column_if(wide, "SUPPRESSED", |push| &push.held_back)
+        .column_if(wide, "CONDITION", |message| &message.condition)
+        .column_if(wide, "SINCE", |message| message.since.as_deref().unwrap_or_default())
+        .column_if(wide, "SUPPRESSED", |message| &message.held_back)
         .render_or("no alerts have been sent")
 }
 

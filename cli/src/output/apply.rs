@@ -67,13 +67,13 @@ impl AppliedView {
 }
 
 pub(crate) fn applied_table(views: &[AppliedView]) -> String {
-    let diffs = views.iter().filter_map(|outcome| Some(format!("{}\n", outcome.diff.as_ref()?)));
+    let diffs = views.iter().filter_map(|view| Some(format!("{}\n", view.diff.as_ref()?)));
     let table = TextTable::of(views)
-        .column("TYPE", |outcome| outcome.kind)
-        .column("NAME", |outcome| &outcome.name)
-        .column("OUTCOME", |outcome| &outcome.outcome)
-        .column("PHASE", |outcome| or_dash(outcome.phase.as_ref()))
-        .column("LOCATION", |outcome| or_dash(Some(&outcome.location)))
+        .column("TYPE", |view| view.kind)
+        .column("NAME", |view| &view.name)
+        .column("OUTCOME", |view| &view.outcome)
+        .column("PHASE", |view| or_dash(view.phase.as_ref()))
+        .column("LOCATION", |view| or_dash(Some(&view.location)))
         .render();
     diffs.chain([table]).collect()
 }

@@ -114,7 +114,7 @@ pub(crate) fn test_table(view: &TestView) -> String {
     if !view.rights.is_empty() {
         let privileges = TextTable::of(&view.rights)
             .column("PRIVILEGE", |right| &right.name)
-            .column("GRANTED", |right| yes_no(right.granted))
+            .column("GRANTED", |right| yes_or_capital_no(right.granted))
             .column("NEEDED BY", |right| &right.remark)
             .render();
         text = format!("{text}\n\n{privileges}");
@@ -122,9 +122,11 @@ pub(crate) fn test_table(view: &TestView) -> String {
 
     let missing =
         view.rights.iter().filter(|right| !right.granted).map(|right| right.name.as_str());
-    let caveat = match missing.collect::<Vec<_>>().join(", ") {
-        none if none.is_empty() => none,
-        missing => format!(" (missing privileges: {missing})"),
+    let missing = missing.collect::<Vec<_>>().join(", ");
+    let caveat = if missing.is_empty() {
+        String::new()
+    } else {
+        format!(" (missing privileges: {missing})")
     };
     format!("{text}\ntest {}{caveat}, run on {}", view.result, view.node)
 }
@@ -170,7 +172,8 @@ pub(crate) fn discovery_table(view: &DiscoveryView) -> String {
     }
 }
 
-fn yes_no(value: bool) -> &'static str {
+/// Writes `NO` in capitals, so that a missing privilege or capability stands out in a table.
+fn yes_or_capital_no(value: bool) -> &'static str {
     if value { "yes" } else { "NO" }
 }
 
@@ -178,7 +181,7 @@ fn database_table(databases: &[DatabaseRow]) -> String {
     TextTable::of(databases)
         .column("DATABASE", |database| &database.name)
         .column("SIZE", |database| database.bytes.map_or_else(String::new, size))
-        .column("MAY CONNECT", |database| yes_no(database.may_connect))
+        .column("MAY CONNECT", |database| yes_or_capital_no(database.may_connect))
         .render()
 }
 
@@ -191,10 +194,10 @@ fn table_table(database: &str, tables: &[TableRow]) -> String {
         .column("KIND", |table| &table.kind)
         .column("KEY", |table| table.key.join(","))
         .column("IDENTITY", |table| &table.identity)
-        .column("UPDATE AND DELETE", |table| yes_no(table.keyed))
+        .column("UPDATE AND DELETE", |table| yes_or_capital_no(table.keyed))
         .column("SIZE", |table| size(table.bytes))
         .column("ROWS", |table| table.rows.map_or_else(String::new, |rows| format!("~{rows}")))
-        .column("MAY SELECT", |table| yes_no(table.may_select))
+        .column("MAY SELECT", |table| yes_or_capital_no(table.may_select))
         .render();
     format!("tables of database {database}\n{table}")
 }

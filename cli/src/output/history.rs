@@ -100,7 +100,8 @@ pub(crate) fn history_table(view: &HistoryView) -> String {
     for action in &view.actions {
         entries.push((action.at.clone(), format!("{}  {}", author(&action.by), action.action)));
     }
-    entries.sort_by(|a, b| a.0.cmp(&b.0));
+    // The times are in UTC and have a fixed width, so they sort as text.
+    entries.sort_by(|(at, _), (other_at, _)| at.cmp(other_at));
     let lines = entries.into_iter().map(|(at, text)| format!("{}  {text}", at.unwrap_or_default()));
     lines.collect::<Vec<_>>().join("\n")
 }

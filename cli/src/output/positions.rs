@@ -92,12 +92,14 @@ impl From<PositionRecord> for RecordView {
     }
 }
 
+/// Returns the next offset of each partition, by topic.
 fn by_topic(position: KafkaPosition) -> BTreeMap<String, BTreeMap<u32, i64>> {
-    position.topics.into_iter().map(|topic| (topic.name.clone(), next_offsets(&topic))).collect()
-}
-
-fn next_offsets(topic: &TopicPosition) -> BTreeMap<u32, i64> {
-    topic.partitions.iter().map(|position| (position.partition, position.next)).collect()
+    let mut topics = BTreeMap::new();
+    for TopicPosition { name, partitions, .. } in position.topics {
+        let next_offsets = partitions.iter().map(|position| (position.partition, position.next));
+        topics.insert(name, next_offsets.collect());
+    }
+    topics
 }
 
 impl From<PgPosition> for PgView {

@@ -89,6 +89,7 @@ fn row_json(row: &[ColumnValue]) -> Option<Map<String, Json>> {
     (!row.is_empty()).then(|| columns.collect())
 }
 
+/// Formats the record's timestamp. Kafka uses -1 for a record that has none.
 fn timestamp(record: &Record) -> Option<String> {
     if record.timestamp_ms == -1 {
         return None;

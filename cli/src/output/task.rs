@@ -432,9 +432,9 @@ pub(crate) fn state_table(task: &TaskView, wide: bool) -> String {
 
 /// Says whether the task survives a failover of its source. Adds the reasons, unless the list of
 /// problems already has them.
-fn failover_lines(failover: &SourceFailover, has_list: bool) -> String {
+fn failover_lines(failover: &SourceFailover, has_problem_list: bool) -> String {
     let mut text = format!("survives a failover of the source: {}", failover.survives);
-    if has_list && failover.survives == Survival::No {
+    if has_problem_list && failover.survives == Survival::No {
         return text;
     }
 
@@ -485,10 +485,10 @@ impl TaskView {
     /// Returns the durable LSN of a CDC task, or the total lag of a copy task.
     fn progress(&self) -> String {
         if self.is_copy() {
-            let known: Vec<_> =
+            let reporting: Vec<_> =
                 self.shards.iter().filter(|shard| shard.has_reported_partitions()).collect();
-            let lag: i64 = known.iter().map(|shard| shard.position.lag()).sum();
-            return if known.is_empty() { "-".to_owned() } else { format!("lag {lag}") };
+            let lag: i64 = reporting.iter().map(|shard| shard.position.lag()).sum();
+            return if reporting.is_empty() { "-".to_owned() } else { format!("lag {lag}") };
         }
         let durable = self.shards.iter().map(|shard| shard.position.durable().unwrap_or("-"));
         joined(durable)

@@ -164,6 +164,7 @@ impl TopView {
 
         let mut nodes: Vec<_> =
             cluster.nodes.iter().map(|node| NodeRow::new(node, tasks)).collect();
+        // Nodes that are not ready come first.
         nodes.sort_by_key(|node| node.is_ready);
 
         Ok(Self {
@@ -206,6 +207,7 @@ impl TopView {
     }
 }
 
+/// Renders as many items as fit in `rows`. If some do not, the last row counts them.
 fn first_rows<T>(items: &[T], rows: usize, table: fn(&[T]) -> String) -> String {
     if items.len() <= rows {
         return table(items);

@@ -4,7 +4,7 @@ use serde::Serialize;
 use tidewire_client::offsets;
 use tidewire_proto::cutover::v1::{OffsetTranslation, PartitionOffset};
 
-use super::table::TextTable;
+use super::{TextTable, or_dash};
 
 #[derive(Serialize)]
 pub(crate) struct TranslationsView<'a> {
@@ -52,8 +52,8 @@ impl<'a> TranslationsView<'a> {
 
 pub(crate) fn translations_table(translations: &[OffsetTranslation]) -> String {
     TextTable::of(translations)
-        .column("FROM", |translation| offset_or_dash(translation.from.as_ref()))
-        .column("TO", |translation| offset_or_dash(translation.to.as_ref()))
+        .column("FROM", |translation| or_dash(translation.from.as_ref().map(offsets::describe)))
+        .column("TO", |translation| or_dash(translation.to.as_ref().map(offsets::describe)))
         .column("RESULT", offsets::result)
         .column_if(
             translations.iter().any(|translation| !translation.is_exact),
@@ -61,8 +61,4 @@ pub(crate) fn translations_table(translations: &[OffsetTranslation]) -> String {
             |translation| &translation.reason,
         )
         .render()
-}
-
-fn offset_or_dash(offset: Option<&PartitionOffset>) -> String {
-    offset.map_or_else(|| "-".to_owned(), offsets::describe)
 }

@@ -48,11 +48,21 @@ pub(crate) fn load(
         }
     }
 
-    let mut read = BTreeSet::new();
+    let mut read_files = BTreeSet::new();
     let mut defined = BTreeMap::new();
-    for file in files.iter().filter(|file| read.insert(*file)) {
-        let documents = input::parse(file, parse_all).map_err(|failure| problems.push(failure));
-        for document in documents.unwrap_or_default() {
+    for file in &files {
+        let is_repeated = !read_files.insert(file);
+        if is_repeated {
+            continue;
+        }
+        let documents = match input::parse(file, parse_all) {
+            Ok(documents) => documents,
+            Err(failure) => {
+                problems.push(failure);
+                continue;
+            }
+        };
+        for document in documents {
             let location = format!("{}:{}", file.display(), document.line);
             document
                 .warnings

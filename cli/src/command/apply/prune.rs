@@ -71,6 +71,7 @@ fn check_not_renamed(
         .remedy(Remedy::rename(&task.name, name).or(delete)))
 }
 
+/// Whether a shard of the task has ever been assigned to a node.
 fn has_run(task: &pb::Task) -> bool {
     task.shards.iter().any(|shard| shard.epoch > 0)
 }

@@ -42,6 +42,7 @@ impl SetupScript {
             return;
         }
 
+        // The account's item carries the script. Remove the items that the script makes redundant.
         let [account, others @ ..] = ITEMS;
         report.items.retain(|item| {
             item.name == account

@@ -41,6 +41,7 @@ impl<'a> SelectedTables<'a> {
             }
             let Some(rule) = ObjectRule::find(&task.objects, &table.name)? else { continue };
             match inventory.extensions.get(&table.oid) {
+                // An extension's table is selected only by its name, not by a pattern.
                 Some(extension) if !rule.tables.contains(&table.name) => {
                     of_extensions.push((table, extension))
                 }
@@ -50,13 +51,13 @@ impl<'a> SelectedTables<'a> {
 
         // If a schema has only tables of extensions, exclude the whole schema, because an extension
         // can add more tables to it later.
-        let used: BTreeSet<_> =
+        let kept_schemas: BTreeSet<_> =
             tables.iter().map(|(_, table)| table.name.schema.as_str()).chain(["public"]).collect();
         let mut excluded = BTreeMap::new();
         for (table, extension) in of_extensions {
             let schema = table.name.schema.as_str();
-            let is_own = objects.tables.is_empty() && !used.contains(schema);
-            let name = if is_own {
+            let excludes_schema = objects.tables.is_empty() && !kept_schemas.contains(schema);
+            let name = if excludes_schema {
                 format!("{}.*", quote_identifier(schema))
             } else {
                 table.name.quoted()

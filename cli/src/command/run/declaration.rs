@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The leader's answer to the request whose files were read at this time.
+/// The time at which the files of a request were read, and the leader's answer to that request.
 type Answer = Option<(WallTime, Result<(), CommandError>)>;
 
 /// A handle to the background task that sends the `DeclareFiles` requests. With a single sender, an
@@ -56,12 +56,21 @@ async fn repeat(
     mut requests: watch::Receiver<Option<DeclareFilesRequest>>,
     answers: watch::Sender<Answer>,
 ) {
-    while !matches!(timeout(REPEAT_INTERVAL, requests.changed()).await, Ok(Err(_))) {
+    loop {
+        match timeout(REPEAT_INTERVAL, requests.changed()).await {
+            // The request has changed, or it is time to repeat it.
+            Ok(Ok(())) | Err(_) => {}
+            // The `Declaration` was dropped.
+            Ok(Err(_)) => return,
+        }
         let Some(request) = requests.borrow_and_update().clone() else { continue };
         let read_at = WallTime::from_millis(request.read_at_ms);
-        match client.call("files", request, Admin::declare_files).await {
-            Err(failure) if failure.exit == ExitStatus::Unreachable => {}
-            result => drop(answers.send_replace(Some((read_at, result.map(drop))))),
-        }
+        let answer = match client.call("files", request, Admin::declare_files).await {
+            Ok(_) => Ok(()),
+            // The leader has not answered, so the next iteration asks again.
+            Err(failure) if failure.exit == ExitStatus::Unreachable => continue,
+            Err(failure) => Err(failure),
+        };
+        answers.send_replace(Some((read_at, answer)));
     }
 }

@@ -1,4 +1,7 @@
 //! One document of `tidewire run`, and the attempts to apply it.
+//!
+//! A task is *held* if the leader has stopped it, because its current revision delivers something
+//! that its document hides.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +28,7 @@ pub(super) struct RunDocument {
     pub(super) entry: DocumentEntry,
     state: State,
     /// The ID and the revision of the document's task, after the last attempt or change.
-    seen: Option<(String, u64)>,
+    seen_revision: Option<(String, u64)>,
 }
 
 enum State {
@@ -44,7 +47,7 @@ enum State {
 
 impl RunDocument {
     pub(super) fn new(entry: DocumentEntry) -> Self {
-        Self { entry, state: State::Due, seen: None }
+        Self { entry, state: State::Due, seen_revision: None }
     }
 
     /// Returns the task of this document, unless it is being deleted.
@@ -81,10 +84,10 @@ impl RunDocument {
     /// Updates the document's state if its task was changed or deleted through the API. Returns
     /// whether that happened.
     pub(super) fn observe(&mut self, task: Option<&pb::Task>) -> bool {
-        if matches!(self.state, State::Due) || self.seen == task.map(identity) {
+        if matches!(self.state, State::Due) || self.seen_revision == task.map(identity) {
             return false;
         }
-        self.seen = task.map(identity);
+        self.seen_revision = task.map(identity);
         self.state = match task {
             None => State::Deleted,
             Some(task) if may_stay_changed(task) && self.failure().is_none() => State::Changed,
@@ -93,6 +96,7 @@ impl RunDocument {
         true
     }
 
+    /// Whether the document is to be applied now.
     pub(super) fn is_due(&self, task: Option<&pb::Task>) -> bool {
         let is_due = match &self.state {
             State::Due => true,
@@ -115,7 +119,7 @@ impl RunDocument {
         format: OutputFormat,
     ) -> Option<CommandError> {
         let result = Box::pin(self.apply(client, task, waive, format)).await;
-        self.seen = self.entry.task.take().as_ref().or(task).map(identity);
+        self.seen_revision = self.entry.task.take().as_ref().or(task).map(identity);
         let Err(failure) = result else {
             self.state = State::Applied;
             return None;
@@ -142,6 +146,8 @@ impl RunDocument {
         let was_refused =
             self.failure().is_some_and(|failure| failure.exit != ExitStatus::Unreachable);
         let is_held = task.and_then(|task| task.file.as_ref()).is_some_and(|file| file.is_held);
+        // Precheck the document separately if it may well be refused, and would start or change the
+        // task. Otherwise each retry could add a revision to the task's history.
         if (was_refused || is_held)
             && let Some((spec, task)) = self.entry.spec().zip(task)
             && (is_unstarted(task) || task.file.as_ref().is_none_or(|file| file.differs))

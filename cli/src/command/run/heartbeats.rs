@@ -5,7 +5,13 @@ use tidewire_shared::documents::spec::{Delivery, KafkaTarget};
 use tidewire_shared::{ClusterId, NodeName, TaskSpec};
 
 #[derive(Default)]
-pub(super) struct ProcessHeartbeats(Vec<(KafkaTarget, ProcessHeartbeat)>);
+pub(super) struct ProcessHeartbeats(Vec<TargetHeartbeat>);
+
+/// A running heartbeat, with the settings that it was started with.
+struct TargetHeartbeat {
+    target: KafkaTarget,
+    heartbeat: ProcessHeartbeat,
+}
 
 impl ProcessHeartbeats {
     /// Starts a heartbeat for each target of the `exactly_once` tasks in `specs`. Heartbeats to
@@ -13,21 +19,21 @@ impl ProcessHeartbeats {
     pub(super) fn add(&mut self, specs: &[TaskSpec], cluster: &ClusterId, node: &NodeName) {
         for spec in specs.iter().filter(|spec| spec.delivery() == Delivery::ExactlyOnce) {
             let target = spec.target();
-            let has_brokers =
-                |(known, _): &(KafkaTarget, ProcessHeartbeat)| known.brokers == target.brokers;
-            self.0.retain(|heartbeat| {
-                !has_brokers(heartbeat) || specs.iter().any(|spec| *spec.target() == heartbeat.0)
+            // Replace the heartbeat to these brokers if no task has its settings any more.
+            self.0.retain(|running| {
+                running.target.brokers != target.brokers
+                    || specs.iter().any(|spec| *spec.target() == running.target)
             });
-            if !self.0.iter().any(has_brokers) {
-                self.0
-                    .push((target.clone(), ProcessHeartbeat::start(target.clone(), cluster, node)));
+            if self.0.iter().all(|running| running.target.brokers != target.brokers) {
+                let heartbeat = ProcessHeartbeat::start(target.clone(), cluster, node);
+                self.0.push(TargetHeartbeat { target: target.clone(), heartbeat });
             }
         }
     }
 
     pub(super) async fn stop(self) {
-        for (_, heartbeat) in self.0 {
-            heartbeat.stop().await;
+        for running in self.0 {
+            running.heartbeat.stop().await;
         }
     }
 }

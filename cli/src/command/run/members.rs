@@ -40,12 +40,12 @@ pub(super) struct RunMembers {
 
 impl RunMembers {
     pub(super) fn configure(args: &RunArgs, common: &CommonArgs) -> Result<Self, CommandError> {
-        let coordinator = coordinator(args)?;
-        let target = target(&coordinator, common)?;
+        let coordinator = coordinator_config(args)?;
+        let target = local_target(&coordinator, common)?;
         if let Some(listen) = &args.console_listen {
             check_console(listen)?;
         }
-        let mut flags = flags(args, json!(args.shards));
+        let mut flags = with_shared_flags(args, json!(args.shards));
         flags["name"] = json!(args.node_name);
         flags["httpListen"] = json!(args.node_http_listen);
         flags["allowCloudIdentity"] = json!(args.allow_cloud_identity.then_some(true));
@@ -116,18 +116,20 @@ fn is_locked(path: &Path) -> bool {
         .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
-/// Adds the flags that apply to both members to `own`.
-fn flags(args: &RunArgs, mut own: Value) -> Value {
+/// Adds the flags that apply to both members to the flags of one member.
+fn with_shared_flags(args: &RunArgs, mut flags: Value) -> Value {
     for (key, value) in json!(args.allow).as_object().into_iter().flatten() {
-        own[key] = value.clone();
+        flags[key] = value.clone();
     }
-    own["allowDrills"] = json!(args.allow_drills.then_some(true));
-    own
+    flags["allowDrills"] = json!(args.allow_drills.then_some(true));
+    flags
 }
 
-fn coordinator(args: &RunArgs) -> Result<CoordinatorConfig, CommandError> {
+/// Builds the coordinator's configuration. Enrolls the coordinator and creates its secret key, if
+/// necessary.
+fn coordinator_config(args: &RunArgs) -> Result<CoordinatorConfig, CommandError> {
     let data_dir = args.data_dir.as_ref().map(|dir| dir.to_string_lossy());
-    let flags = flags(
+    let flags = with_shared_flags(
         args,
         json!({"listen": args.listen, "dataDir": data_dir, "httpListen": args.http_listen}),
     );
@@ -192,7 +194,9 @@ fn check_console(listen: &str) -> Result<(), CommandError> {
         ))
 }
 
-fn target(
+/// Returns how the process reaches its own coordinator. With TLS, it uses the token of the client
+/// options.
+fn local_target(
     coordinator: &CoordinatorConfig,
     common: &CommonArgs,
 ) -> Result<ClusterTarget, CommandError> {

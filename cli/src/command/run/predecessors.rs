@@ -53,14 +53,15 @@ fn standalone_spec(spec: &TaskSpec, entries: &[DocumentEntry]) -> Option<TaskSpe
         to.fill(filled.target_mut());
     }
 
+    // Alert rules refer to channels, which are other documents.
     match &mut filled {
         TaskSpec::PostgresToKafka(task) => task.alerts.clear(),
         TaskSpec::KafkaToKafka(task) => task.alerts.clear(),
     }
-    let is_whole = filled.source_connection().is_none()
+    let is_self_contained = filled.source_connection().is_none()
         && filled.target().connection.is_none()
         && filled.stored_secrets().next().is_none();
-    is_whole.then_some(filled)
+    is_self_contained.then_some(filled)
 }
 
 /// The search for the position records of each task.
@@ -128,20 +129,23 @@ impl PredecessorSearch {
         Ok(found)
     }
 
-    /// Returns the error for a task that another process still runs.
+    /// Returns the error for a task that another process still runs. `was_alive` says that an
+    /// earlier call has found such a process, whose heartbeat may then pause for longer.
     async fn running_task(
         &self,
         found: &[FoundTask],
         was_alive: bool,
     ) -> Result<Option<Fault>, Fault> {
-        let mut observed = BTreeSet::new();
+        let mut checked_heartbeats = BTreeSet::new();
         for task in found {
             if let Some(holder) = task.slot_holder().await? {
                 return Ok(Some(still_running(task, &holder)));
             }
             let target = task.spec.target();
             let cluster = &task.earlier.cluster;
-            if observed.insert((cluster, &target.brokers))
+            // The tasks of one process share a heartbeat in each Kafka cluster.
+            let is_unchecked = checked_heartbeats.insert((cluster, &target.brokers));
+            if is_unchecked
                 && standalone::has_heartbeat(target, cluster, &self.node, was_alive).await?
             {
                 return Ok(Some(still_running(

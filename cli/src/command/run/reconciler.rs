@@ -72,7 +72,7 @@ impl<'a> Reconciler<'a> {
             slots: SlotSearch::default(),
             is_ready: false,
         };
-        this.adopt(entries);
+        this.replace_documents(entries);
 
         let answer = this.declaration.answer(this.read_at).await;
         // A refused declaration is fatal only with a single coordinator. During an upgrade of a
@@ -112,7 +112,7 @@ impl<'a> Reconciler<'a> {
             systemd::notify_reloading();
         }
         match load(self.args, self.format) {
-            Ok(entries) => self.adopt(entries),
+            Ok(entries) => self.replace_documents(entries),
             Err(failure) => {
                 output::error(self.format, &failure);
                 self.invalid_file = Some(unapplied(&failure.object, &failure));
@@ -121,7 +121,8 @@ impl<'a> Reconciler<'a> {
         }
     }
 
-    fn adopt(&mut self, entries: Vec<DocumentEntry>) {
+    /// Takes `entries` as the current documents, all of which are then due, and declares them.
+    fn replace_documents(&mut self, entries: Vec<DocumentEntry>) {
         let specs = predecessors::specs(&entries);
         self.heartbeats.add(&specs, &self.cluster, &self.node);
         self.slots.restart(specs);
@@ -131,6 +132,7 @@ impl<'a> Reconciler<'a> {
         self.declare();
     }
 
+    /// Sends the tasks' documents and the current problems to the leader, in the background.
     fn declare(&self) {
         let mut tasks = Vec::new();
         let mut problems: Vec<_> =
@@ -153,13 +155,15 @@ impl<'a> Reconciler<'a> {
         });
     }
 
+    /// Applies the current documents, and then keeps them applied. Returns only if no task can run
+    /// after the first round of the process.
     async fn reconcile(&mut self, console_url: &str) -> CommandError {
         self.settle().await;
         if self.is_ready {
             systemd::notify_ready();
         }
-        self.round().await;
-        let tasks = self.list().await.tasks;
+        self.apply_due_documents().await;
+        let tasks = self.list_tasks().await.tasks;
         tasks.iter().for_each(|task| self.warn_about(task));
         if !self.is_ready {
             if let Some(failure) = self.report_first_round(&tasks) {
@@ -175,7 +179,7 @@ impl<'a> Reconciler<'a> {
                 self.search_slots().await;
             }
             sleep(ROUND_INTERVAL).await;
-            self.round().await;
+            self.apply_due_documents().await;
         }
     }
 
@@ -185,7 +189,7 @@ impl<'a> Reconciler<'a> {
             return output::error(self.format, &failure);
         }
         let deadline = Instant::now() + SETTLE_TIMEOUT;
-        while !self.has_node().await || self.list().await.tasks.iter().any(is_stopping) {
+        while !self.has_node().await || self.list_tasks().await.tasks.iter().any(is_stopping) {
             if Instant::now() > deadline {
                 return tracing::warn!(
                     "the node has not connected, or a changed task has not stopped yet"
@@ -206,7 +210,7 @@ impl<'a> Reconciler<'a> {
     }
 
     /// Lists the tasks, retrying until the cluster answers.
-    async fn list(&self) -> pb::ListTasksResponse {
+    async fn list_tasks(&self) -> pb::ListTasksResponse {
         let mut is_reported = false;
         loop {
             match task::all(self.client).await {
@@ -220,8 +224,8 @@ impl<'a> Reconciler<'a> {
     }
 
     /// Attempts each document that is due.
-    async fn round(&mut self) {
-        let mut tasks = self.list().await.tasks;
+    async fn apply_due_documents(&mut self) {
+        let mut tasks = self.list_tasks().await.tasks;
         for index in 0..self.documents.len() {
             let task = self.documents[index].task(&tasks);
             if self.documents[index].observe(task) {
@@ -243,7 +247,7 @@ impl<'a> Reconciler<'a> {
                 output::error(self.format, &failure);
             }
             self.declare();
-            tasks = self.list().await.tasks;
+            tasks = self.list_tasks().await.tasks;
         }
     }
 
@@ -271,7 +275,7 @@ impl<'a> Reconciler<'a> {
     }
 
     async fn search_slots(&mut self) {
-        let listed = self.list().await;
+        let listed = self.list_tasks().await;
         self.slots.run(&self.cluster, listed).await;
         self.declare();
     }
@@ -288,6 +292,7 @@ impl<'a> Reconciler<'a> {
         }
         let mut views = self.documents.iter().map(|document| &document.entry.view);
         let location = task.file.as_ref().map(|file| &file.location);
+        // If another document is now at the task's location, assume that it renames the task.
         let remedy = match views.find(|view| Some(&view.location) == location) {
             Some(renamed) => Remedy::rename(name, &renamed.name),
             None => Remedy::run(
@@ -299,7 +304,8 @@ impl<'a> Reconciler<'a> {
     }
 }
 
-/// Whether the task is held, but a shard of it is still on a node.
+/// Whether the leader is stopping the task, because it delivers something that its document hides,
+/// and a shard of it is still on a node.
 fn is_stopping(task: &pb::Task) -> bool {
     task.file.as_ref().is_some_and(|file| file.is_held)
         && task.shards.iter().any(|shard| !shard.node.is_empty())

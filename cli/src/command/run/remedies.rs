@@ -17,7 +17,7 @@ pub(super) fn of_node(mut fault: Fault) -> CommandError {
 /// Replaces each flag that `tidewire run` lacks with the key of a configuration file.
 pub(super) fn with_own_flags(failure: CommandError) -> CommandError {
     let known = KnownFlags {
-        own: flags::<RunArgs>(),
+        run: flags::<RunArgs>(),
         coordinator: flags::<CoordinatorArgs>(),
         node: flags::<NodeArgs>(),
     };
@@ -35,7 +35,7 @@ pub(super) fn with_own_flags(failure: CommandError) -> CommandError {
 
 /// The long flags of `tidewire run` and of the two servers, without their dashes.
 struct KnownFlags {
-    own: Vec<String>,
+    run: Vec<String>,
     coordinator: Vec<String>,
     node: Vec<String>,
 }
@@ -52,7 +52,7 @@ impl KnownFlags {
 
     /// Says where to set a flag that only a server has.
     fn setting(&self, flag: &str) -> Option<String> {
-        let [is_own, of_coordinator, of_node] = [&self.own, &self.coordinator, &self.node]
+        let [of_run, of_coordinator, of_node] = [&self.run, &self.coordinator, &self.node]
             .map(|flags| flags.iter().any(|known| known == flag));
         let file = match (of_coordinator, of_node) {
             (true, true) => "--coordinator-config or --node-config",
@@ -61,7 +61,7 @@ impl KnownFlags {
             (false, false) => return None,
         };
         match flag {
-            _ if is_own => None,
+            _ if of_run => None,
             "config" => Some(file.to_owned()),
             "ca" | "cert" | "key" => Some(format!("`tls.{flag}` (in {file})")),
             _ => Some(format!("`{}` (in {file})", flag.to_lower_camel_case())),

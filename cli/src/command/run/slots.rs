@@ -31,8 +31,8 @@ impl SlotSearch {
 
     pub(super) async fn run(&mut self, cluster: &ClusterId, listed: pb::ListTasksResponse) {
         let leftovers = listed.leftovers.into_iter().map(|leftover| leftover.id);
-        let known = listed.tasks.into_iter().map(|task| task.id).chain(leftovers).collect();
-        let found = Box::pin(standalone::abandoned_slots(&self.specs, cluster, &known)).await;
+        let task_ids = listed.tasks.into_iter().map(|task| task.id).chain(leftovers).collect();
+        let found = Box::pin(standalone::abandoned_slots(&self.specs, cluster, &task_ids)).await;
         self.due_at = Some(Instant::now() + REPEAT_INTERVAL);
         let slots = match found {
             Ok(slots) => slots,

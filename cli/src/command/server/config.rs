@@ -37,7 +37,8 @@ pub(crate) fn settings_with_defaults<T: DeserializeOwned>(
     let mut settings = file.map_or_else(|| Ok(SettingsMapping::default()), read_file)?;
     let omitted = defaults.iter().filter(|(key, _)| !settings.contains(key));
     settings.merge(&omitted.cloned().collect(), "peers");
-    // A peer without an address is an error.
+    // `merge` omits keys without a value, except in `peers`, so that a peer without an address is
+    // an error.
     settings.merge(&to_value(server, flags)?, "peers");
     settings.read().map_err(|error| match (error, file) {
         (SettingsError::Missing(key), _) => missing(server, key),

@@ -50,7 +50,7 @@ pub(crate) fn coordinator(
     }
 
     let address = config.advertise.as_ref().unwrap_or(&config.listen);
-    let host = address.rsplit_once(':').unwrap_or_default().0;
+    let (host, _) = address.rsplit_once(':').unwrap_or_default();
     let coordinators: Vec<_> = config.join.iter().chain(config.peers.values()).cloned().collect();
     if !enrolled && matches!(host, "0.0.0.0" | "[::]") {
         return Err(super::missing("coordinator", "advertise"));
@@ -101,6 +101,7 @@ pub(crate) fn node(config: &mut NodeConfig, token: Option<&TokenText>) -> Result
     Ok(())
 }
 
+/// Whether the settings ask for enrollment. Fails if they also configure a certificate.
 fn is_requested(
     tls: Option<&TlsConfig>,
     dir: Option<&Path>,
@@ -125,6 +126,8 @@ fn is_requested(
 }
 
 impl Applicant<'_> {
+    /// Returns the TLS settings for the stored certificate. Enrolls first if that certificate is
+    /// missing or has expired.
     fn credentials(&self) -> Result<TlsConfig, CommandError> {
         let tls = cert_dir::tls_config(self.dir);
         let problem = if !tls.cert.exists() {

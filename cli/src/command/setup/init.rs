@@ -112,22 +112,22 @@ impl<'a> Layout<'a> {
         }
     }
 
+    /// Fails if a name or an address is used twice, or a member has the name of the administrator's
+    /// directory.
     fn validate(&self, args: &InitClusterArgs) -> Result<(), CommandError> {
         let mut used = BTreeSet::from([ADMIN_DIR]);
         let names =
             args.coordinators.iter().map(|coordinator| &coordinator.name).chain(&args.nodes);
         let names = names.map(|name| name.as_str());
-        match names
-            .chain(self.endpoints.iter().map(String::as_str))
-            .find(|name| !used.insert(*name))
-        {
-            None => Ok(()),
-            Some(duplicate) => {
-                Err(CommandError::invalid(duplicate, "is used twice").remedy(format!(
+        for name in names.chain(self.endpoints.iter().map(String::as_str)) {
+            let is_duplicate = !used.insert(name);
+            if is_duplicate {
+                return Err(CommandError::invalid(name, "is used twice").remedy(format!(
                     "give each member its own name and address; the name {ADMIN_DIR} is reserved"
-                )))
+                )));
             }
         }
+        Ok(())
     }
 
     /// Checks that an initialized directory has these coordinator addresses and members.
@@ -170,6 +170,7 @@ impl<'a> Layout<'a> {
                 None => json!({"name": member.name, "coordinators": self.endpoints}),
             };
             config["tls"] = json!({"ca": CA_CERT, "cert": CERT, "key": KEY});
+            // Members that share a directory get these settings from flags.
             if let (None, Some(keys)) = (member.name, config.as_object_mut()) {
                 keys.retain(|key, _| !matches!(key.as_str(), "name" | "advertise" | "dataDir"));
             }

@@ -19,11 +19,7 @@ pub(super) async fn run(
     format: OutputFormat,
 ) -> Result<(), CommandError> {
     let object = format!("task {name}");
-    let client = if client.timeout_is_explicit {
-        client.clone()
-    } else {
-        client.with_timeout(DEFAULT_TIMEOUT)
-    };
+    let client = client.with_default_timeout(DEFAULT_TIMEOUT);
 
     progress(format, &format!("reading the records of the last {period} on both sides"));
     let request = CompareTaskRequest { name: name.to_string(), period_ms: period.0 };

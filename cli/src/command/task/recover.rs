@@ -22,14 +22,14 @@ pub(super) async fn run(
 ) -> Result<(), CommandError> {
     let RecoverArgs { name, dry_run, yes } = args;
     let object = object_name(&name);
-    let patient = client.with_default_timeout(wait::WAIT_TIMEOUT);
+    let waiting_client = client.with_default_timeout(wait::WAIT_TIMEOUT);
     let request = |dry_run| pb::RecoverTaskRequest {
         request_id: request_id(),
         name: name.to_string(),
         dry_run,
     };
 
-    let plan = patient
+    let plan = waiting_client
         .call(&object, request(true), Admin::recover_task)
         .await?
         .recovery
@@ -49,7 +49,7 @@ pub(super) async fn run(
     }
 
     progress(format, "recovering; a new slot has to wait for the source's open transactions");
-    let done = patient.call(&object, request(false), Admin::recover_task).await?.recovery;
+    let done = waiting_client.call(&object, request(false), Admin::recover_task).await?.recovery;
     let recovery = done.unwrap_or(plan);
 
     let mut tables = repair::follow(client, &name, &[], format).await?;
@@ -83,8 +83,8 @@ pub(super) async fn release_slot(
 
     let task = if is_stopped {
         progress(format, &format!("task {name} is not running, so it cannot catch up first"));
-        let counting = client.with_default_timeout(CALL_TIMEOUT);
-        if !yes && let Some(loss) = undelivered_changes(&counting, name.as_str()).await {
+        let counting_client = client.with_default_timeout(CALL_TIMEOUT);
+        if !yes && let Some(loss) = undelivered_changes(&counting_client, name.as_str()).await {
             let resume = Remedy::run("deliver them first", format!("tidewire task resume {name}"));
             confirm::required(&object, &loss, "Release")
                 .map_err(|failure| failure.remedy(resume.or("add --yes to confirm")))?;

@@ -106,6 +106,7 @@ pub(super) async fn follow(
         let is_applied = task.is(Phase::Synchronizing)
             && reports(&task).any(|report| report.snapshot_request >= task.snapshot_request);
         let running: Vec<_> = tables.iter().filter(|table| table.is_being_repaired()).collect();
+        // Prefer a table whose repair reports an activity to one that is queued.
         let line = match running.iter().min_by_key(|table| table.repair_activity.is_empty()) {
             _ if !is_applied => format!("waiting for task {name} to take the request"),
             None => return Ok(tables),

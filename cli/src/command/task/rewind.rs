@@ -54,7 +54,9 @@ pub(super) async fn run(client: &AdminClient, args: RewindArgs) -> Result<pb::Ta
     response.moved.iter().for_each(|moved| note(moved));
 
     let task = response.task.unwrap_or_default();
-    if task.desired() == Some(Desired::Running) && !task.allows(ReportedTaskAction::Start) {
+    let is_running =
+        task.desired() == Some(Desired::Running) && !task.allows(ReportedTaskAction::Start);
+    if is_running {
         return Ok(task);
     }
     let verb = if task.is(Phase::PrecheckFailed) { "start" } else { "resume" };

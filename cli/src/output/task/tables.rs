@@ -1,6 +1,6 @@
 //! JSON and text output for the tables of a CDC task.
 
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 use tidewire_shared::documents::spec::Delivery;
 use tidewire_shared::errors::remedy::shell_word;
 use tidewire_shared::{Drift, Fault, SnapshotProgress, TableReport, TableState};
@@ -24,8 +24,11 @@ pub(super) struct TableStatusView {
     updates: Option<u64>,
     deletes: Option<u64>,
     last_change_at: Option<String>,
-    #[serde(serialize_with = "serialize_name")]
+    #[serde(skip)]
     state: TableState,
+    /// The name of `state` in the API, which differs from its stored form.
+    #[serde(rename = "state")]
+    state_name: &'static str,
     /// Why the table cannot be published or read right now.
     error: Option<Fault>,
     /// Set if the table has `drift`, or the target is missing rows and no snapshot is pending.
@@ -39,15 +42,6 @@ pub(super) struct TableStatusView {
     comparison: Option<ComparisonView>,
     /// Null if the table is not published.
     pub(super) verdict: Option<VerdictView>,
-}
-
-/// Serializes an enum by its name in the API, which differs from its stored form.
-fn serialize_name<T, S>(variant: &T, serializer: S) -> Result<S::Ok, S::Error>
-where
-    T: Copy + Into<&'static str>,
-    S: Serializer,
-{
-    serializer.serialize_str((*variant).into())
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -126,6 +120,7 @@ impl TableStatusView {
             deletes: counts.map(|counts| counts.deletes),
             last_change_at: counts.and_then(|counts| time(counts.last_change_ms)),
             state,
+            state_name: state.as_str(),
             error: fault,
             warning,
             snapshot: snapshot.map(Into::into),

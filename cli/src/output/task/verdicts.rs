@@ -57,7 +57,9 @@ impl TaskView {
 /// comparison.
 pub(super) fn summary(task: &TaskView) -> Option<String> {
     let verdicts = task.all_verdicts();
-    verdicts.iter().find(|(_, verdict)| verdict.at.is_some())?;
+    if verdicts.iter().all(|(_, verdict)| verdict.at.is_none()) {
+        return None;
+    }
 
     let mut counts = BTreeMap::<_, usize>::new();
     for (_, verdict) in verdicts {
