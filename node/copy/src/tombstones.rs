@@ -9,20 +9,18 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tidewire_delivery::startup::SourcePartition;
-use tidewire_shared::{
-    Fault, FaultKind, KafkaPosition, Remedy, TopicProblem, WallTime, whole_millis,
-};
+use tidewire_shared::{Fault, FaultKind, KafkaPosition, Remedy, TopicProblem, WallTime};
 
 use super::configs::compacts;
 use super::layout::CopyLayout;
 
 /// How many times per `delete.retention.ms` an idle shard renews the recorded time of a compacted
 /// topic. Renewals are at least [`MIN_RENEWAL_INTERVAL`] apart.
-const RENEWALS_PER_RETENTION: i64 = 4;
+const RENEWALS_PER_RETENTION: u32 = 4;
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
-/// How often a shard that commits anyway renews the recorded time of an idle topic that is not
-/// compacted. The topic may become compacted later, and its delay counts from that time if the
-/// shard's next owner finds it blocked.
+/// How often a shard that commits anyway renews the recorded time of an idle topic that compaction
+/// removes no tombstones from. The topic's settings may change later, and its delay counts from
+/// that time if the shard's next owner finds it blocked.
 const UNCOMPACTED_RENEWAL_INTERVAL: Duration = Duration::from_mins(2);
 
 /// Tracks for how long each partition of a shard has been behind.
@@ -37,8 +35,8 @@ pub struct TombstoneWatch {
 struct WatchedTopic {
     name: String,
     slots: Range<usize>,
-    /// `delete.retention.ms`, if the topic is compacted.
-    retention_ms: Option<i64>,
+    /// The topic's [`tombstone_retention`].
+    retention: Option<Duration>,
     /// Whether a partition of the topic is blocked. The recorded time must then not advance.
     has_blocked_partition: bool,
     /// The time in the position, or the default if it has none.
@@ -95,16 +93,12 @@ impl TombstoneWatch {
             let first = watch.partitions.len();
             watch.partitions.resize(first + of_topic.len(), Completeness { at, goal: None });
 
-            let config = configs.get(name).filter(|config| {
-                config.get("cleanup.policy").is_some_and(|policy| compacts(policy))
-            });
             let mut known = recorded.into_iter().flat_map(|recorded| recorded.partitions.keys());
             let is_missed = recorded.is_some_and(|topic| topic.missed_tombstones);
             watch.topics.push(WatchedTopic {
                 name: name.clone(),
                 slots: first..watch.partitions.len(),
-                retention_ms: config
-                    .and_then(|config| config.get("delete.retention.ms")?.parse().ok()),
+                retention: configs.get(name).and_then(tombstone_retention),
                 has_blocked_partition: known
                     .any(|partition| layout.is_blocked(name, Some(*partition))),
                 recorded_at,
@@ -123,8 +117,8 @@ impl TombstoneWatch {
             let partitions = self.partitions.iter_mut().enumerate();
             let partitions = partitions.skip(topic.slots.start).take(topic.slots.len());
             let behind = partitions.map(|(slot, watch)| watch.observe(now, unread(slot))).max();
-            let Some(retention_ms) = topic.retention_ms else { continue };
-            if behind.is_some_and(|behind| whole_millis(behind).cast_signed() > retention_ms) {
+            let Some(retention) = topic.retention else { continue };
+            if behind.is_some_and(|behind| behind > retention) {
                 is_due |= !std::mem::replace(&mut topic.is_missed, true);
             }
             is_due |= topic.needs_renewal(&self.partitions);
@@ -177,9 +171,8 @@ impl TombstoneWatch {
 
 impl WatchedTopic {
     fn needs_renewal(&self, partitions: &[Completeness]) -> bool {
-        let interval = self.retention_ms.map_or(UNCOMPACTED_RENEWAL_INTERVAL, |retention_ms| {
-            let interval_ms = u64::try_from(retention_ms / RENEWALS_PER_RETENTION).unwrap_or(0);
-            Duration::from_millis(interval_ms).max(MIN_RENEWAL_INTERVAL)
+        let interval = self.retention.map_or(UNCOMPACTED_RENEWAL_INTERVAL, |retention| {
+            (retention / RENEWALS_PER_RETENTION).max(MIN_RENEWAL_INTERVAL)
         });
         self.complete_at(partitions).since(self.recorded_at) > interval
     }
@@ -193,6 +186,17 @@ impl WatchedTopic {
     }
 }
 
+/// Returns for how long a topic with this configuration keeps a tombstone at least. Returns `None`
+/// if the topic is not compacted, or if its `delete.retention.ms` is unknown or negative. A
+/// negative value means that tombstones are kept forever.
+fn tombstone_retention(config: &BTreeMap<String, String>) -> Option<Duration> {
+    if !compacts(config.get("cleanup.policy")?) {
+        return None;
+    }
+    let retention_ms: i64 = config.get("delete.retention.ms")?.parse().ok()?;
+    u64::try_from(retention_ms).ok().map(Duration::from_millis)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -204,10 +208,19 @@ mod tests {
     }
 
     fn watch(position: &KafkaPosition, policy: &str, now: WallTime) -> TombstoneWatch {
+        watch_with_retention(position, policy, RETENTION_MS, now)
+    }
+
+    fn watch_with_retention(
+        position: &KafkaPosition,
+        policy: &str,
+        retention_ms: i64,
+        now: WallTime,
+    ) -> TombstoneWatch {
         let start = SourcePartition::new("t", 0, 0);
         let config = [
             ("cleanup.policy".into(), policy.into()),
-            ("delete.retention.ms".into(), RETENTION_MS.to_string()),
+            ("delete.retention.ms".into(), retention_ms.to_string()),
         ];
         let configs = [("t".into(), config.into())].into();
         TombstoneWatch::new(position, &CopyLayout::default(), &[start], &configs, now)
@@ -229,6 +242,19 @@ mod tests {
         assert!(!warns("compact", RETENTION_MS, 6));
         assert!(!warns("compact", RETENTION_MS + 1, 5));
         assert!(!warns("delete", RETENTION_MS + 1, 6));
+    }
+
+    #[test]
+    fn negative_retention_keeps_tombstones_forever() {
+        let warns = |retention_ms, end| {
+            let now = at(10 * RETENTION_MS);
+            let mut watch = watch_with_retention(&complete_at(1), "compact", retention_ms, now);
+            watch.observe(now, |_| 5..end);
+            watch.warnings().count() == 1
+        };
+        assert!(!warns(-1, 5), "a topic that is caught up");
+        assert!(!warns(-1, 6), "a topic that is behind");
+        assert!(warns(0, 6), "a retention of zero is a limit");
     }
 
     #[test]
