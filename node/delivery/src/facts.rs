@@ -75,6 +75,7 @@ impl TopicFacts {
         self.reported().into_iter().filter(|(_, reported)| !reported).map(|(name, _)| name)
     }
 
+    /// Returns the name of each setting, and whether the brokers have reported its value.
     fn reported(&self) -> [(&'static str, bool); 3] {
         [
             ("cleanup.policy", !self.cleanup_policy.is_empty()),

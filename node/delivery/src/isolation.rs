@@ -38,15 +38,13 @@ impl NetworkIsolation {
         let mut active = all.iter().rev().filter_map(Weak::upgrade);
         let cause =
             active.find(|isolation| addresses.split(',').any(|address| isolation.covers(address)));
-        cause.inspect(|isolation| isolation.count()).is_some()
+        let Some(isolation) = cause else { return false };
+        isolation.cut_connections.fetch_add(1, Ordering::Relaxed);
+        true
     }
 
     fn covers(&self, address: &str) -> bool {
         self.addresses.iter().any(|own| own == address)
-    }
-
-    fn count(&self) {
-        self.cut_connections.fetch_add(1, Ordering::Relaxed);
     }
 }
 

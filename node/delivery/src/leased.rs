@@ -161,6 +161,7 @@ impl<P: SourcePosition> LeasedStartup<P> {
     }
 }
 
+/// Continues after the ownership check, which is repeated while no quorum responds.
 fn confirm<P: SourcePosition>(
     checkpoint: Option<PositionEntry<P>>,
     answer: OwnershipCheck,

@@ -74,6 +74,8 @@ impl LineageCheck<'_> {
         if let Some(later) = written_under.filter(|at_ms| *at_ms > restored_at_ms) {
             self.unless_acknowledged(later, RestoreConflict::TakenOver)?;
         }
+        // Only a task that the backup contains can have position records from before the restore.
+        // They have been checked already if the shard has written a record since the restore.
         let is_restored =
             restored_at_ms > 0 && self.lineage.task_created_at_ms <= self.backup_at_ms;
         Ok(is_restored && written_under != Some(restored_at_ms))
@@ -84,13 +86,16 @@ impl LineageCheck<'_> {
     /// # Errors
     /// If the task was deleted, resharded, modified or possibly replaced after the backup.
     pub fn check_prior_records(&self, records: &[PriorRecord]) -> Result<(), Fault> {
-        let oldest = self.generations.iter().map(|range| range.start).min().unwrap_or_default();
-        let own: Vec<&PriorRecord> = records
+        let oldest_index =
+            self.generations.iter().map(|range| range.start).min().unwrap_or_default();
+        let task_records: Vec<&PriorRecord> = records
             .iter()
-            .filter(|record| record.shard.task == self.shard.task && record.shard.index >= oldest)
+            .filter(|record| {
+                record.shard.task == self.shard.task && record.shard.index >= oldest_index
+            })
             .collect();
 
-        if own.iter().any(|record| record.deleted) {
+        if task_records.iter().any(|record| record.deleted) {
             return Err(self.fault(
                 "show that the task was deleted after the backup",
                 Remedy::from(
@@ -100,7 +105,7 @@ impl LineageCheck<'_> {
             ));
         }
 
-        if !own.iter().all(|record| self.fits_layout(record)) {
+        if !task_records.iter().all(|record| self.fits_layout(record)) {
             return Err(self.fault(
                 "show that the task was resharded after the backup, so it would repeat records",
                 delete_task().then(Remedy::run(
@@ -110,14 +115,18 @@ impl LineageCheck<'_> {
             ));
         }
 
-        let revision = own.iter().map(|record| record.lineage.revision).max().unwrap_or_default();
+        let revision =
+            task_records.iter().map(|record| record.lineage.revision).max().unwrap_or_default();
         if revision > self.lineage.revision {
             let conflict = RestoreConflict::Modified(revision);
             self.unless_acknowledged(self.lineage.restored_at_ms, conflict)?;
         }
-        self.check_successors(&own, records)
+        self.check_successors(&task_records, records)
     }
 
+    /// Whether the record agrees with the shards that the backup describes: its shard belongs to a
+    /// generation with the same number of shards, and uses the same partition of the positions
+    /// topic. The shard count 0, as in the records of release 0.1.0, agrees with any generation.
     fn fits_layout(&self, record: &PriorRecord) -> bool {
         let index = record.shard.index;
         let count = record.lineage.shard_count;
@@ -130,8 +139,13 @@ impl LineageCheck<'_> {
     /// Fails if a task that started after the backup wrote to this task's topics, unless the user
     /// has acknowledged that. A task that was stopped after the backup leaves no trace of the stop,
     /// but its replacement leaves position records.
-    fn check_successors(&self, own: &[&PriorRecord], all: &[PriorRecord]) -> Result<(), Fault> {
-        let topics: BTreeSet<&String> = own.iter().flat_map(|record| &record.topics).collect();
+    fn check_successors(
+        &self,
+        task_records: &[&PriorRecord],
+        all: &[PriorRecord],
+    ) -> Result<(), Fault> {
+        let topics: BTreeSet<&String> =
+            task_records.iter().flat_map(|record| &record.topics).collect();
         let successors: BTreeSet<&str> = all
             .iter()
             .filter(|record| record.shard.task != self.shard.task)

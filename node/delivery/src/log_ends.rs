@@ -1,5 +1,7 @@
 //! Notices target partitions whose logs have become shorter, or longer than the shard has made
 //! them, for shards that keep no offset maps.
+//!
+//! An offset is *foreign* if it holds neither a record nor a transaction marker of this shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -32,6 +34,7 @@ struct Topic {
 
 #[derive(Debug, Default)]
 struct End {
+    /// The offset after the last acknowledged record.
     acknowledged: i64,
     /// The highest polled end. It may include records whose acknowledgement has yet to arrive.
     polled: i64,
@@ -47,8 +50,10 @@ struct End {
 }
 
 impl End {
-    /// Returns the end of the log without foreign records, while `transaction` is open.
-    fn own_end(&self, transaction: u64) -> Option<i64> {
+    /// Returns the offset at which the log ends if it has no new foreign offsets, or `None` until
+    /// this owner has seen the log. `transaction` is the number of the open transaction. If the
+    /// last record belongs to an earlier one, a marker follows that record.
+    fn explained_end(&self, transaction: u64) -> Option<i64> {
         let marker = i64::from(self.transaction.is_some_and(|last| last != transaction));
         Some(self.explained?.max(self.acknowledged + marker))
     }
@@ -104,9 +109,13 @@ impl LogEnds {
         }
         let Some(topic) = self.topics.get_mut(name) else { return };
         let end = topic.partitions.entry(partition).or_default();
-        if end.own_end(self.transactions).is_some_and(|own_end| offsets.start > own_end) {
+        if end
+            .explained_end(self.transactions)
+            .is_some_and(|explained_end| offsets.start > explained_end)
+        {
             self.foreign.insert(name.to_owned());
         }
+        // A broker reuses an acknowledged offset only after the log was truncated.
         if offsets.start < end.acknowledged {
             topic.truncations += 1;
             **end = End::default();
@@ -138,7 +147,8 @@ impl LogEnds {
         let Some(topic) = self.topics.get_mut(name) else { return };
         let end = topic.partitions.entry(partition).or_default();
         end.explained.get_or_insert(polled);
-        let exceeded = end.own_end(self.transactions).filter(|own_end| polled > *own_end);
+        let exceeded =
+            end.explained_end(self.transactions).filter(|explained_end| polled > *explained_end);
         if exceeded.is_some() && exceeded == end.exceeded {
             self.foreign.insert(name.to_owned());
             end.explained = Some(polled);

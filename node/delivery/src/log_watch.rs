@@ -25,6 +25,7 @@ pub fn minimum_retention(settings: &BTreeMap<String, String>) -> Duration {
     if policy.is_some_and(|policy| !policy.contains("delete")) {
         return Duration::MAX;
     }
+    // A negative value disables a limit.
     match [time, size].map(|limit| limit?.parse::<i64>().ok()) {
         [Some(..0 | i64::MAX), Some(..0)] => Duration::MAX,
         [Some(time), Some(..0)] => Duration::from_millis(time.unsigned_abs()),
@@ -35,15 +36,16 @@ pub fn minimum_retention(settings: &BTreeMap<String, String>) -> Duration {
 /// The records of a partition that retention cannot delete in the near future.
 #[derive(Clone, Copy, Debug)]
 pub struct RetainedRecords {
-    /// The first of them, or the end of the log if there is none.
+    /// The first of them, or the end of the log if there is none. `i64::MAX` if no record is known
+    /// to be retained, because the retention is too short or the lookup has failed.
     pub first_offset: i64,
     /// The topic's [`minimum_retention`].
     pub retention: Duration,
 }
 
 impl RetainedRecords {
-    /// Returns the age below which records are retained. Returns `None` if the retention is too
-    /// short to rely on.
+    /// Returns the age below which a record is retained for as long as the result of a lookup is
+    /// valid. Returns `None` if the retention is too short to rely on.
     #[must_use]
     pub fn max_age(retention: Duration) -> Option<Duration> {
         (retention >= VALIDITY * 2).then(|| retention.saturating_sub(VALIDITY))
@@ -68,6 +70,7 @@ impl LogWatch {
     pub fn needs_renewal(&self, start: i64, now: MonotonicTime) -> bool {
         self.retained.is_none_or(|(retained, at)| {
             let wait = match self.first_lookup_at {
+                // Wait for as long as has passed since the first lookup, so that the waits double.
                 Some(first_at) if retained.first_offset == i64::MAX => {
                     at.since(first_at).min(RENEWAL_AGE)
                 }
@@ -113,8 +116,16 @@ impl LogWatch {
         end: i64,
         now: MonotonicTime,
     ) -> Option<Duration> {
-        self.held_back.take_if(|(offset, _)| *offset != stable || stable >= end);
-        (stable < end).then(|| now.since(self.held_back.get_or_insert((stable, now)).1))
+        if stable >= end {
+            self.held_back = None;
+            return None;
+        }
+        let first_seen_at = match self.held_back {
+            Some((offset, first_seen_at)) if offset == stable => first_seen_at,
+            _ => now,
+        };
+        self.held_back = Some((stable, first_seen_at));
+        Some(now.since(first_seen_at))
     }
 }
 

@@ -102,6 +102,8 @@ impl RecordBatch {
         }
 
         let length = usize::try_from(i32::from_be_bytes(read(data, field::LENGTH)));
+        // The length field does not count the bytes up to its own end, where the leader epoch
+        // begins.
         let size = length.map_or(0, |length| length + field::LEADER_EPOCH);
         if size < HEADER_BYTES {
             return Err(BatchError::Malformed);
@@ -115,6 +117,8 @@ impl RecordBatch {
             return Err(BatchError::Checksum);
         }
 
+        // A batch covers at least one offset, and after compaction more offsets than it has
+        // records.
         let base_offset = i64::from_be_bytes(read(&bytes, field::BASE_OFFSET));
         let span = i64::from(i32::from_be_bytes(read(&bytes, field::LAST_OFFSET_DELTA))) + 1;
         let count = i64::from(u32::from_be_bytes(read(&bytes, field::COUNT)));
@@ -152,7 +156,7 @@ impl RecordBatch {
     /// Returns the offsets that the batch covers. After compaction, some have no record.
     #[must_use]
     pub fn offsets(&self) -> Range<i64> {
-        let base = self.long(field::BASE_OFFSET);
+        let base = self.i64_field(field::BASE_OFFSET);
         let last_delta = i32::from_be_bytes(read(&self.bytes, field::LAST_OFFSET_DELTA));
         base..base + i64::from(last_delta) + 1
     }
@@ -166,13 +170,13 @@ impl RecordBatch {
     /// Returns the latest timestamp of any record.
     #[must_use]
     pub fn max_timestamp(&self) -> i64 {
-        self.long(field::MAX_TIMESTAMP)
+        self.i64_field(field::MAX_TIMESTAMP)
     }
 
     /// Whether all records have [`Self::max_timestamp`], whatever the body says.
     #[must_use]
     pub fn has_log_append_time(&self) -> bool {
-        self.has(LOG_APPEND_TIME)
+        self.has_attribute(LOG_APPEND_TIME)
     }
 
     /// Decompresses the body.
@@ -193,11 +197,11 @@ impl RecordBatch {
         (!has_gaps && !self.has_log_append_time()).then(|| OutgoingBatch(self.bytes.to_vec()))
     }
 
-    fn has(&self, attribute: u16) -> bool {
+    fn has_attribute(&self, attribute: u16) -> bool {
         attributes(&self.bytes) & attribute != 0
     }
 
-    fn long(&self, at: usize) -> i64 {
+    fn i64_field(&self, at: usize) -> i64 {
         i64::from_be_bytes(read(&self.bytes, at))
     }
 }

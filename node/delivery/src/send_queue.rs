@@ -218,6 +218,7 @@ impl<B: SealedBatch> SendQueue<B> {
         self.windows.retain(|_, window| !window.batches.is_empty());
     }
 
+    /// Returns the window of a partition that has a batch awaiting a response.
     fn unanswered(&mut self, to: ProducerPartition) -> Result<&mut Window<B>, OrderError> {
         self.windows
             .get_mut(&to)
@@ -237,6 +238,7 @@ impl<B: SealedBatch> SendQueue<B> {
         self.update(to);
     }
 
+    /// Removes a partition from its leader's list of ready partitions.
     fn unlist(&mut self, to: ProducerPartition) {
         if let Some(window) = self.windows.get_mut(&to)
             && std::mem::take(&mut window.is_listed)
@@ -261,7 +263,9 @@ impl<B: SealedBatch> SendQueue<B> {
                 window.is_listed = true;
                 self.ready.entry(leader).or_default().push_back(to);
             }
-            None => drop(self.unrouted.insert(to)),
+            None => {
+                self.unrouted.insert(to);
+            }
         }
     }
 }

@@ -309,6 +309,8 @@ impl<P: SourcePosition> FencedStartup<P> {
         }
     }
 
+    /// Returns why the shard must not start, given its newest position record: a later owner wrote
+    /// the record, or the coordinators know of a record that is missing.
     fn reason_to_stop(&self, newest: Option<&PositionEntry<P>>) -> Option<StartupStop> {
         match newest {
             Some(entry) if entry.epoch > self.epoch => Some(StartupStop::HigherEpoch(entry.epoch)),
@@ -343,8 +345,15 @@ impl<P: SourcePosition> FencedStartup<P> {
         }
     }
 
-    fn claim(&self, serial: u64, position: P, topics: Vec<TopicPin>) -> (State<P>, StartupStep<P>) {
-        let Some(serial) = serial.checked_add(1) else {
+    /// Returns the step that commits a claim. `previous_serial` is that of the shard's newest
+    /// position record, or 0 on the first start.
+    fn claim(
+        &self,
+        previous_serial: u64,
+        position: P,
+        topics: Vec<TopicPin>,
+    ) -> (State<P>, StartupStep<P>) {
+        let Some(serial) = previous_serial.checked_add(1) else {
             let fault = Fault::new(
                 FaultKind::TargetHistory,
                 format!("positions of shard {}", self.shard),

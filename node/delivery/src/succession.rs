@@ -38,13 +38,18 @@ pub struct ShardRecord {
 }
 
 impl ShardRecord {
-    fn hint(&self, topic_id: TopicId) -> PositionHint {
-        PositionHint {
-            topic_id,
-            partition: self.partition,
-            offset: 0,
-            serial: self.serial.min(2).saturating_sub(1),
-        }
+    /// Whether the shard's first position record is known to be committed. This record may itself
+    /// be aborted, but a shard writes a record only once it knows the outcome of the previous one.
+    fn proves_first_commit(&self) -> bool {
+        self.serial > 1
+    }
+
+    /// Returns the hint with which the new task reads the shard's position from the beginning of
+    /// its partition. A startup fails unless it finds a committed record with at least the hint's
+    /// serial, so that serial is 1 if the first record is known to be committed, and otherwise 0.
+    fn position_hint(&self, topic_id: TopicId) -> PositionHint {
+        let serial = u64::from(self.proves_first_commit());
+        PositionHint { topic_id, partition: self.partition, offset: 0, serial }
     }
 }
 
@@ -60,35 +65,45 @@ pub fn predecessor(
 ) -> Option<Predecessor> {
     let latest =
         records.iter().filter(|record| record.is_related).max_by_key(|record| record.written_at)?;
-    let mut own: BTreeMap<_, _> = records
+    let mut by_index: BTreeMap<u32, &ShardRecord> = records
         .iter()
         .filter(|record| record.cluster == latest.cluster && record.shard.task == latest.shard.task)
         .map(|record| (record.shard.index, record))
         .collect();
-    if !latest.has_same_name || own.values().any(|record| record.is_deleted) {
+    if !latest.has_same_name || by_index.values().any(|record| record.is_deleted) {
         return None;
     }
 
-    let (last, count) =
-        own.last_key_value().map(|(index, record)| (*index, record.lineage.shard_count))?;
-    let current = own.split_off(&(last + 1).checked_sub(count)?);
-    let is_whole = current.len() == count as usize
-        && current
-            .values()
-            .all(|record| record.lineage.shard_count == count && record.node == node.as_str());
-    // A shard writes a position record only once it knows the outcome of the previous record, so a
-    // serial above 1 proves that the shard's first record was committed. Until then, the shard's
-    // position depends on the records of the retired shards.
-    let has_inherited = own.is_empty() || current.values().all(|record| record.serial > 1);
+    // Resharding gives the new shards the next higher indexes. The current shards therefore have
+    // the highest `shard_count` indexes, and all lower indexes belong to retired shards.
+    let last_record = *by_index.values().next_back()?;
+    let shard_count = last_record.lineage.shard_count;
+    let first_current_index = (last_record.shard.index + 1).checked_sub(shard_count)?;
+    let current = by_index.split_off(&first_current_index);
+    let retired = by_index;
 
-    (is_whole && has_inherited).then_some(Predecessor {
+    let has_all_shards = current.len() == shard_count as usize
+        && current.values().all(|record| record.lineage.shard_count == shard_count);
+    let ran_on_node = current.values().all(|record| record.node == node.as_str());
+    // Until a shard has committed its first record, its position depends on the records of the
+    // retired shards.
+    let is_resharding =
+        !retired.is_empty() && current.values().any(|record| !record.proves_first_commit());
+    if !has_all_shards || !ran_on_node || is_resharding {
+        return None;
+    }
+
+    Some(Predecessor {
         cluster: latest.cluster.clone(),
         task: latest.shard.task.clone(),
         created_at_ms: latest.lineage.task_created_at_ms,
         revision: current.values().map(|record| record.lineage.revision).max()?,
         output_digest: latest.output_digest,
-        shards: current.iter().map(|(index, record)| (*index, record.hint(topic_id))).collect(),
-        retired: own.iter().map(|(index, record)| (*index, record.partition)).collect(),
+        shards: current
+            .iter()
+            .map(|(index, record)| (*index, record.position_hint(topic_id)))
+            .collect(),
+        retired: retired.iter().map(|(index, record)| (*index, record.partition)).collect(),
         partitions,
     })
 }

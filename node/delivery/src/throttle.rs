@@ -77,6 +77,7 @@ impl Bucket {
         })
     }
 
+    /// Returns the balance at `now`, after a refill of up to one second's worth of tokens.
     fn tokens(&self, now: Duration) -> i128 {
         let elapsed = now.saturating_sub(self.updated_at).as_nanos();
         let earned = i128::try_from(elapsed.saturating_mul(self.per_second.into()));
@@ -95,6 +96,7 @@ impl Bucket {
     }
 }
 
+/// Converts tokens to billionths of a token.
 fn nanos(tokens: u64) -> i128 {
     i128::try_from(u128::from(tokens) * NANOS).unwrap_or(i128::MAX)
 }

@@ -191,12 +191,15 @@ impl WritingShards {
             return ForeignRecords::Anywhere;
         };
         let first = if adopts_earlier { BTreeMap::new() } else { pinned.first_offsets.clone() };
-        let is_bounded = !adopts_earlier && pinned.first_offsets_at > WallTime::default();
+        let has_first_offsets = !adopts_earlier && pinned.first_offsets_at > WallTime::default();
         let mut other_writers =
             self.others.iter().filter(|other| other.has_topic(topic, pinned.id));
+        // Another writer's records can lie anywhere if it has written since this task began.
+        // Without first offsets, nothing separates this task's records from the earlier ones of
+        // another source either.
         let is_mixed_in = other_writers.any(|other| {
             other.written_at > own.created_at.max(pinned.first_offsets_at)
-                || (!is_bounded && other.source != own.source)
+                || (!has_first_offsets && other.source != own.source)
         });
         if is_mixed_in { ForeignRecords::Anywhere } else { ForeignRecords::Before(first) }
     }

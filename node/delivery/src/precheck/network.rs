@@ -18,7 +18,11 @@ pub fn check(link: DistantLink, rate_limit: ByteSize) -> PrecheckFinding {
     let value = buffer_bytes.map_or_else(|| "unknown".to_owned(), |bytes| bytes.to_string());
     let found = format!("round trip {} ms, {setting} {value}", round_trip.as_millis());
     let rate = buffer_bytes.unwrap_or(DEFAULT_BUFFER_BYTES) as f64 / round_trip.as_secs_f64();
-    if !(0.0..SUFFICIENT_RATE).contains(&rate) || (1.0..=rate).contains(&(rate_limit.0 as f64)) {
+    // The rate is negative for the buffer size -1, which leaves the size to the operating system.
+    let is_slow = (0.0..SUFFICIENT_RATE).contains(&rate);
+    // The rate limit 0 means that the task is unlimited.
+    let has_lower_rate_limit = (1.0..=rate).contains(&(rate_limit.0 as f64));
+    if !is_slow || has_lower_rate_limit {
         return PrecheckFinding::pass(found);
     }
     let buffer = if buffer_bytes.is_some() { "this" } else { "the default" };

@@ -29,17 +29,17 @@ impl PlannedOutput {
     /// of the database.
     #[must_use]
     pub fn check(&self, writers: &WritingShards, predecessors: &[ShardId]) -> CheckItem {
+        // An owner is a task of another cluster that has not been deleted. Only owners fail the
+        // check, and the other writers cause a warning.
         let mut owners = Vec::new();
-        let mut former = Vec::new();
+        let mut other_sources = Vec::new();
         let mut deleted = BTreeSet::new();
         for other in &writers.others {
-            let is_same_source = !self.source.differs_from(&other.source)
-                && (self.source.shares_host_with(&other.source) != Some(false)
-                    || self.slot == Some(other.shard.slot_name()));
+            let is_same_source = self.has_same_source_as(other);
             let mut shared = self.new_topics_of(other, writers);
             if !writers.is_owner(other) {
                 if !is_same_source && !shared.is_empty() {
-                    former.push(format!("{other} has written to {}", listed(&shared, ", ")));
+                    other_sources.push(format!("{other} has written to {}", listed(&shared, ", ")));
                 } else if self.misses_changes_after(other) && !shared.is_empty() {
                     deleted.insert(format!(
                         "the deleted {other} has written to {}",
@@ -59,12 +59,12 @@ impl PlannedOutput {
         // Remove duplicates, because the shards of one copy task have the same topics.
         owners.sort();
         owners.dedup();
-        former.sort();
-        former.dedup();
+        other_sources.sort();
+        other_sources.dedup();
 
-        let finding = if owners.is_empty() && !former.is_empty() {
+        let finding = if owners.is_empty() && !other_sources.is_empty() {
             PrecheckFinding::warn(
-                lines(&former),
+                lines(&other_sources),
                 "consumers will find that task's records in these topics too",
                 prefix_remedy(&self.source),
             )
@@ -81,6 +81,15 @@ impl PlannedOutput {
         finding.item(CheckItem::TOPIC_COLLISION)
     }
 
+    /// Whether `other` may read from the same source. A physical copy of a database has the same
+    /// system identifier, so a database on other hosts counts only if this task uses the slot of
+    /// `other`.
+    fn has_same_source_as(&self, other: &WritingShard) -> bool {
+        !self.source.differs_from(&other.source)
+            && (self.source.shares_host_with(&other.source) != Some(false)
+                || self.slot == Some(other.shard.slot_name()))
+    }
+
     /// Whether `other` is a deleted task of a database, whose slot this task does not continue.
     fn misses_changes_after(&self, other: &WritingShard) -> bool {
         other.is_deleted
@@ -88,6 +97,8 @@ impl PlannedOutput {
             && self.slot != Some(other.shard.slot_name())
     }
 
+    /// Returns the task's topics that `other` has written to, and that the task has not written to
+    /// yet.
     fn new_topics_of(&self, other: &WritingShard, writers: &WritingShards) -> Vec<String> {
         let shared = self.topics.iter().filter(|(name, id)| {
             other.has_topic(name, *id) && !writers.own.iter().any(|own| own.has_topic(name, *id))

@@ -59,6 +59,7 @@ impl BatchBuilder {
             headers.clone().fold((0, 0), |(count, bytes), (name, value)| {
                 (count + 1, bytes + nullable_size(Some(name)) + nullable_size(value))
             });
+        // The first byte holds the record's attributes.
         let size = 1
             + deltas.map(varint::size).iter().sum::<usize>()
             + nullable_size(key)
@@ -71,6 +72,7 @@ impl BatchBuilder {
         if self.count > 0 && end > self.max_bytes {
             return false;
         }
+        // Double the capacity, but not beyond the size limit unless this record needs it.
         if end > out.capacity() {
             out.reserve_exact((2 * out.capacity()).min(self.max_bytes).max(end) - out.len());
         }
@@ -121,11 +123,13 @@ impl BatchBuilder {
     }
 }
 
+/// Returns the number of bytes that [`put_nullable`] appends.
 #[inline]
 fn nullable_size(bytes: Option<&[u8]>) -> usize {
     bytes.map_or(1, |bytes| varint::size(bytes.len() as i64) + bytes.len())
 }
 
+/// Appends a byte string with a varint length prefix, which is -1 for null.
 #[inline]
 fn put_nullable(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     varint::write(out, bytes.map_or(-1, |bytes| bytes.len() as i64));

@@ -139,6 +139,8 @@ fn gzip(body: &[u8], effort: GzipEffort, out: &mut Vec<u8>) -> io::Result<()> {
     Ok(())
 }
 
+/// Appends the decoder's output to `out`. Reads at most one byte beyond [`MAX_BODY_BYTES`], which
+/// shows whether the body exceeds that limit.
 fn read_bounded(decoder: impl Read, out: &mut Vec<u8>) -> Result<(), BatchError> {
     decoder.take((MAX_BODY_BYTES - out.len()) as u64 + 1).read_to_end(out).map_err(malformed)?;
     if out.len() > MAX_BODY_BYTES { Err(BatchError::TooLarge) } else { Ok(()) }

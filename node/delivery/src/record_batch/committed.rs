@@ -24,6 +24,8 @@ pub struct CommittedFilter {
     /// The aborted transactions that begin after the batches seen so far, in descending order of
     /// their first offset.
     upcoming: Vec<AbortedTransaction>,
+    /// The producers that have begun an aborted transaction whose abort marker has not been seen
+    /// yet.
     aborting_producers: BTreeSet<i64>,
 }
 
@@ -45,18 +47,20 @@ impl CommittedFilter {
         {
             self.aborting_producers.insert(begun.producer);
         }
-        let producer = batch.long(field::PRODUCER_ID);
+        let producer = batch.i64_field(field::PRODUCER_ID);
         if batch.count() == 0 {
             return Ok(false);
         }
-        if !batch.has(CONTROL) {
-            return Ok(!(batch.has(TRANSACTIONAL) && self.aborting_producers.contains(&producer)));
+        if !batch.has_attribute(CONTROL) {
+            let is_aborted =
+                batch.has_attribute(TRANSACTIONAL) && self.aborting_producers.contains(&producer);
+            return Ok(!is_aborted);
         }
         let records = batch.records()?;
         let marker = records.iter().next().transpose()?;
-        if marker.and_then(|record| record.key?.get(2..4)).ok_or(BatchError::Malformed)?
-            == ABORT_TYPE
-        {
+        let marker_type =
+            marker.and_then(|record| record.key?.get(2..4)).ok_or(BatchError::Malformed)?;
+        if marker_type == ABORT_TYPE {
             self.aborting_producers.remove(&producer);
         }
         Ok(false)

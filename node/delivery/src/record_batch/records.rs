@@ -45,7 +45,7 @@ impl<'a> RecordHeaders<'a> {
     /// Iterates over the headers in order.
     pub fn iter(self) -> impl Iterator<Item = RecordHeader<'a>> + Clone {
         let mut rest = self.0;
-        std::iter::from_fn(move || header(&mut rest))
+        std::iter::from_fn(move || take_header(&mut rest))
     }
 }
 
@@ -57,13 +57,13 @@ impl BatchRecords<'_> {
         let mut remaining = self.batch.count();
         let mut offsets = self.batch.offsets();
         let base_offset = offsets.start;
-        let base_timestamp = self.batch.long(field::BASE_TIMESTAMP);
+        let base_timestamp = self.batch.i64_field(field::BASE_TIMESTAMP);
         let append_time = self.batch.has_log_append_time().then(|| self.batch.max_timestamp());
         std::iter::from_fn(move || {
             if remaining == 0 && rest.is_empty() {
                 return None;
             }
-            let next = record(&mut rest, base_offset, base_timestamp);
+            let next = take_record(&mut rest, base_offset, base_timestamp);
             let Some(next) =
                 next.filter(|record| remaining > 0 && offsets.contains(&record.offset))
             else {
@@ -86,33 +86,40 @@ impl BatchRecords<'_> {
     }
 }
 
-fn record<'a>(
+/// Removes the first record from `body`, and validates its headers. Returns `None` if the record is
+/// malformed.
+fn take_record<'a>(
     body: &mut &'a [u8],
     base_offset: i64,
     base_timestamp: i64,
 ) -> Option<BatchRecord<'a>> {
-    let (_attributes, mut rest) = nullable(body)??.split_first()?;
-    let timestamp = base_timestamp.wrapping_add(varint(&mut rest)?);
-    let offset = base_offset.checked_add(varint(&mut rest)?)?;
-    let key = nullable(&mut rest)?;
-    let value = nullable(&mut rest)?;
-    let count = usize::try_from(varint(&mut rest)?).ok()?;
+    let (_attributes, mut rest) = take_nullable(body)??.split_first()?;
+    let timestamp = base_timestamp.wrapping_add(take_varint(&mut rest)?);
+    let offset = base_offset.checked_add(take_varint(&mut rest)?)?;
+    let key = take_nullable(&mut rest)?;
+    let value = take_nullable(&mut rest)?;
+    let count = usize::try_from(take_varint(&mut rest)?).ok()?;
     let headers = RecordHeaders(rest);
-    (0..count).try_for_each(|_| header(&mut rest).map(drop))?;
+    for _ in 0..count {
+        take_header(&mut rest)?;
+    }
     rest.is_empty().then_some(BatchRecord { offset, timestamp, key, value, headers })
 }
 
-fn header<'a>(rest: &mut &'a [u8]) -> Option<RecordHeader<'a>> {
-    Some((nullable(rest)??, nullable(rest)?))
+/// Removes a header from `rest`. Returns `None` if it is malformed, which includes a null name.
+fn take_header<'a>(rest: &mut &'a [u8]) -> Option<RecordHeader<'a>> {
+    Some((take_nullable(rest)??, take_nullable(rest)?))
 }
 
-/// Reads a byte string with a varint length prefix. A negative length means null.
-fn nullable<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
-    let Ok(length) = usize::try_from(varint(rest)?) else { return Some(None) };
+/// Removes a byte string with a varint length prefix from `rest`. Returns `Some(None)` for a
+/// negative length, which means null, and `None` if the input is malformed.
+fn take_nullable<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+    let Ok(length) = usize::try_from(take_varint(rest)?) else { return Some(None) };
     rest.split_off(..length).map(Some)
 }
 
-fn varint(rest: &mut &[u8]) -> Option<i64> {
+/// Removes a zigzag varint from `rest`. See [`crate::varint`] for the format.
+fn take_varint(rest: &mut &[u8]) -> Option<i64> {
     let mut zigzag = 0_u64;
     for shift in (0..64).step_by(7) {
         let byte = *rest.split_off_first()?;

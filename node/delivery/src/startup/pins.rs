@@ -253,7 +253,9 @@ pub fn inherit_pins(
                     current.id = old.id;
                 }
             }
-            None => drop(others.entry(&old.name).or_insert(old)),
+            None => {
+                others.entry(&old.name).or_insert(old);
+            }
         }
     }
     Ok(observed.into_values().chain(others.into_values().cloned()).collect())
