@@ -49,38 +49,52 @@ pub fn read_steps(
     filter: CommittedFilter,
     position: &mut PartitionPosition,
 ) -> (Vec<FetchStep>, Result<(), BatchError>) {
-    let mut steps = Vec::new();
-    let mut skipped = None;
-    let outcome = read_batches(data, filter, position, &mut steps, &mut skipped);
+    let mut collector = StepCollector::default();
+    let outcome = collector.read_batches(data, filter, position);
+    let StepCollector { mut steps, skipped_to } = collector;
 
     if let [FetchStep::Records(only)] = steps.as_mut_slice() {
         only.is_alone = true;
     }
-    steps.extend(skipped.map(FetchStep::Skip));
+    steps.extend(skipped_to.map(FetchStep::Skip));
     (steps, outcome)
 }
 
-/// Adds a step for each visible batch past `position`, and advances `position`. `skipped` is left
-/// at the end of the last batch if that batch is not visible.
-fn read_batches(
-    mut data: Bytes,
-    mut filter: CommittedFilter,
-    position: &mut PartitionPosition,
-    steps: &mut Vec<FetchStep>,
-    skipped: &mut Option<PartitionPosition>,
-) -> Result<(), BatchError> {
-    while let Some(batch) = RecordBatch::take(&mut data)? {
-        let is_visible = filter.is_visible(&batch)?;
-        let offsets = batch.offsets().start.max(position.next)..batch.offsets().end;
-        if !offsets.is_empty() {
-            *position = PartitionPosition { next: offsets.end, leader_epoch: batch.leader_epoch() };
-            *skipped = (!is_visible).then_some(*position);
-            if is_visible {
-                steps.push(FetchStep::Records(BatchPart { batch, offsets, is_alone: false }));
+/// What has been read from a partition's data. It remains valid if a later batch is unreadable.
+#[derive(Default)]
+struct StepCollector {
+    /// A step for each batch with committed records.
+    steps: Vec<FetchStep>,
+    /// The position after the last batch, if that batch has no committed records.
+    skipped_to: Option<PartitionPosition>,
+}
+
+impl StepCollector {
+    /// Reads the batches after `position`, and advances `position` past them.
+    fn read_batches(
+        &mut self,
+        mut data: Bytes,
+        mut filter: CommittedFilter,
+        position: &mut PartitionPosition,
+    ) -> Result<(), BatchError> {
+        while let Some(batch) = RecordBatch::take(&mut data)? {
+            let is_visible = filter.is_visible(&batch)?;
+            let offsets = batch.offsets().start.max(position.next)..batch.offsets().end;
+            if !offsets.is_empty() {
+                *position =
+                    PartitionPosition { next: offsets.end, leader_epoch: batch.leader_epoch() };
+                self.skipped_to = (!is_visible).then_some(*position);
+                if is_visible {
+                    self.steps.push(FetchStep::Records(BatchPart {
+                        batch,
+                        offsets,
+                        is_alone: false,
+                    }));
+                }
             }
         }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Copies the batches out of a response that consists mostly of other data, such as aborted
@@ -130,7 +144,9 @@ pub fn divide(
                 if max_records.is_some_and(|max| records >= max)
                     || max_bytes.is_some_and(|max| bytes >= max)
                 {
-                    let head = std::mem::replace(&mut offsets.start, record.offset)..record.offset;
+                    // The group ends with the part of the batch before this record.
+                    let head = offsets.start..record.offset;
+                    offsets.start = record.offset;
                     if !head.is_empty() {
                         let part =
                             BatchPart { batch: batch.clone(), offsets: head, is_alone: false };

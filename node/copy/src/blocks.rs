@@ -36,6 +36,7 @@ pub struct BlockedTopics {
     bad_record: Option<TopicProblem>,
     /// Whether a block was added since the last call of `apply`.
     is_changed: bool,
+    /// The number of retries since one last succeeded. Each doubles the retry interval.
     rounds: u32,
 }
 
@@ -85,6 +86,8 @@ impl BlockedTopics {
         }
     }
 
+    /// Adds a block, unless an active block covers it or [`BLOCKS_MAX`] is reached. The new block
+    /// replaces the repairable blocks that it covers.
     fn insert(&mut self, new: TopicProblem) {
         let topic = new.topic.as_str();
         let partition = new.partition;
@@ -128,7 +131,8 @@ impl BlockedTopics {
 
     /// Records that the pipeline works with the current blocks.
     pub fn confirm(&mut self) {
-        if !std::mem::take(&mut self.retrying).is_empty() {
+        if !self.retrying.is_empty() {
+            self.retrying.clear();
             self.rounds = 0;
         }
         self.rechecked.clear();
@@ -172,6 +176,8 @@ impl BlockedTopics {
     }
 }
 
+/// Whether a change of ACLs or topic settings can remove the cause of a block, so that it is worth
+/// retrying.
 fn is_repairable(block: &TopicProblem) -> bool {
     matches!(
         block.fault.kind,
@@ -210,11 +216,9 @@ fn subject<'a>(fault: &'a Fault, layout: &'a CopyLayout) -> Option<(&'a str, Opt
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::ShardRank;
-
     use FaultKind::{Configuration, Encode, SourceBusy, SourceHistory, TargetDenied, TargetState};
     use tidewire_shared::documents::spec::TopicRule;
-    use tidewire_shared::{TopicId, TopicPosition};
+    use tidewire_shared::{ShardRank, TopicId, TopicPosition};
 
     use super::*;
     use crate::SourceTopic;

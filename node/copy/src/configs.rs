@@ -122,10 +122,11 @@ pub fn defer_compaction(
 ) {
     let has = |name: &str, value: &str| present.get(name).is_some_and(|current| current == value);
     let wanted = changes.get(CLEANUP_POLICY).and_then(Option::as_deref).unwrap_or_default();
-    if compacts(wanted)
-        && has(CLEANUP_POLICY, "delete")
-        && (has(RETENTION, "-1") || wanted.contains("delete"))
-    {
+    // Relaxing a topic sets the policy `delete`, and also removes the retention limits unless the
+    // policy already included deletion.
+    let is_relaxed =
+        has(CLEANUP_POLICY, "delete") && (has(RETENTION, "-1") || wanted.contains("delete"));
+    if compacts(wanted) && is_relaxed {
         changes.retain(|name, _| name != CLEANUP_POLICY && !name.starts_with("retention."));
     }
 }

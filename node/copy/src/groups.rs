@@ -240,6 +240,7 @@ impl GroupPartition {
             }
         });
         let offset = earlier.map_or(0, |earlier| earlier.target_offset).max(translation.offset);
+        // Metadata that a task has written describes a commit on the source, so it is not copied.
         let is_marked =
             source.metadata == SUPERSEDED_MARK || TranslatedOffset::from_mark(source).is_some();
         let metadata = if is_marked { String::new() } else { source.metadata.clone() };

@@ -25,6 +25,7 @@ struct Written {
 }
 
 impl Written {
+    /// Returns the compact form of a history, or `None` unless it has only a written translation.
     fn new(index: u32, history: CommitHistory) -> Option<Self> {
         let CommitHistory { written, pending: None, superseded: None, is_of_other_task } = history
         else {
@@ -68,7 +69,9 @@ impl PartitionHistories {
         let written = Written::new(index, history);
         match (self.position(index), written) {
             (Ok(position), Some(written)) => self.written[position] = written,
-            (Ok(position), None) => drop(self.written.remove(position)),
+            (Ok(position), None) => {
+                self.written.remove(position);
+            }
             (Err(position), Some(written)) => {
                 if self.written.len() == self.written.capacity() {
                     self.written.reserve_exact(GROWTH);

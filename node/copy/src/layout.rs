@@ -131,8 +131,8 @@ impl CopyLayout {
     /// # Errors
     /// See [`CopyLayout::new`].
     pub fn refreshed(&self, listed: &[SourceTopic]) -> Result<Self, Fault> {
-        let result = Self::new(&self.rules, listed, self.rank)?;
-        Ok(Self { cluster: self.cluster.clone(), blocked: self.blocked.clone(), ..result })
+        let layout = Self::new(&self.rules, listed, self.rank)?;
+        Ok(Self { cluster: self.cluster.clone(), blocked: self.blocked.clone(), ..layout })
     }
 
     /// Whether the rules select this topic name, whether or not the topic exists. The rules can
@@ -234,15 +234,15 @@ impl CopyLayout {
         targets: impl IntoIterator<Item = (&'c str, TopicId)>,
     ) -> Result<(), Fault> {
         for (name, id) in targets {
-            let result = self.find(name).filter(|topic| topic.source.id == id && id.is_known());
-            if let Some(result) = result {
+            let as_source = self.find(name).filter(|topic| topic.source.id == id && id.is_known());
+            if let Some(copied) = as_source {
                 return Err(Fault::new(
                     FaultKind::Configuration,
                     format!("topic {name}"),
                     format!(
                         "is both a target and a source of this task: copying it again as {} \
                          would create an endless loop",
-                        result.target
+                        copied.target
                     ),
                 )
                 .remedy(Remedy::apply(

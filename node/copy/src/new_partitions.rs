@@ -69,10 +69,8 @@ impl NewPartitions<'_> {
 
 #[cfg(test)]
 mod tests {
-    use tidewire_shared::ShardRank;
-
     use tidewire_shared::documents::spec::TopicRule;
-    use tidewire_shared::{FaultKind, TopicId};
+    use tidewire_shared::{FaultKind, ShardRank, TopicId};
 
     use super::*;
     use crate::SourceTopic;

@@ -1,4 +1,8 @@
 //! Maintains offset maps, and translates offsets with them (docs/adr/0035-record-an-offset-map.md).
+//!
+//! A map is a list of [`MapPoint`]s, each of which pairs a source offset with a target offset and
+//! has running totals. A *span* is the part of a map between two points, and a *pass* is the part
+//! between two backward rewinds. *Thinning* removes points, which merges their spans.
 
 mod content;
 mod losses;
@@ -28,6 +32,7 @@ pub(super) struct MapSpan {
 }
 
 impl MapSpan {
+    /// Returns the spans between consecutive points.
     pub(super) fn all(points: &[MapPoint]) -> impl Iterator<Item = Self> {
         points
             .iter()
@@ -47,14 +52,17 @@ impl MapSpan {
         self.start.target..self.end.target
     }
 
+    /// Returns the number of records that were written to the target.
     pub(super) fn copied(self) -> i64 {
         self.end.copied - self.start.copied
     }
 
+    /// Returns the number of source offsets that `onBadRecord` or a forward rewind has left out.
     pub(super) fn skipped(self) -> i64 {
         self.end.skipped - self.start.skipped
     }
 
+    /// Returns the number of target offsets that other producers or aborted transactions have used.
     pub(super) fn foreign(self) -> i64 {
         self.end.foreign - self.start.foreign
     }
@@ -102,6 +110,8 @@ pub fn open(stored: Option<&OffsetMap>, source: i64, target: i64) -> OffsetMap {
         Some(map) if is_current(stored, source) => map.clone(),
         _ => OffsetMap {
             points: Arc::new(vec![MapPoint { source, target, ..MapPoint::default() }]),
+            // A stored map without points belongs to a partition that has not been copied yet, so
+            // the target's records are not its copies.
             has_unmapped_past: target > 0 && !stored.is_some_and(|map| map.points.is_empty()),
             ..OffsetMap::default()
         },

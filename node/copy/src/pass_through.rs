@@ -92,8 +92,12 @@ impl PassRules<'_> {
         let codec = part.batch.codec();
         let stored = part.batch.size() as u64;
         let is_small = source.size() < self.merge_threshold(codec);
+        // A small batch is encoded again if it can share a batch with other records.
+        let is_worth_merging = is_small && (self.has_sent || !part.is_alone);
+        // The header does not tell whether all records have keys. They are checked below if the
+        // topic requires them.
         let is_passable = part.offsets == source.offsets()
-            && !(is_small && (self.has_sent || !part.is_alone))
+            && !is_worth_merging
             && self.codec.is_none_or(|demanded| demanded == codec)
             && self.limits.accepts_batch(stored)
             && self.accepts(true, source.max_timestamp());
@@ -122,11 +126,13 @@ impl PassRules<'_> {
             bytes += record.size();
         }
 
+        // Earlier measurements beyond the sampling budget do not postpone the next sample.
         sizes.measured = (sizes.measured).min(EXACT_BYTES + sizes.passed / SAMPLE_RATIO) + stored;
         sizes.latest = Some(Sample { codec, stored, bytes });
         Ok(Some(PassedBatch { batch, bytes }))
     }
 
+    /// Whether the target topic accepts a record with these properties, whatever its size.
     fn accepts(&self, has_key: bool, timestamp: i64) -> bool {
         self.limits.check(RecordShape { bytes: 0, has_key, timestamp }, self.now).is_none()
     }

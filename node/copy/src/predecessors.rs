@@ -65,10 +65,10 @@ impl PredecessorPositions {
             if !layout.owns(name, partition) {
                 continue;
             }
-            let known = self.record_for(name, partition);
-            let Some(before) = known.map(|record| &record.position) else { continue };
-            let Some(known) = before.topics.get(name) else { continue };
-            let Some(at) = known.partitions.get(&partition) else { continue };
+            let Some(record) = self.record_for(name, partition) else { continue };
+            let before = &record.position;
+            let Some(inherited) = before.topics.get(name) else { continue };
+            let Some(at) = inherited.partitions.get(&partition) else { continue };
 
             let other_cluster = clusters_differ(before.cluster.as_ref(), layout.cluster());
             if other_cluster && !layout.selects(name) {
@@ -84,24 +84,26 @@ impl PredecessorPositions {
             // If topic IDs disagree, the topic was recreated. Keep the old ID so that verification
             // fails.
             let id = current.map(|copied| copied.source.id);
-            if !topic.id.is_known() || (known.id.is_known() && id == Some(topic.id)) {
-                topic.id = known.id;
+            if !topic.id.is_known() || (inherited.id.is_known() && id == Some(topic.id)) {
+                topic.id = inherited.id;
             }
 
             // If target names disagree, neither target is complete. Keep the old name so that
             // verification fails.
             let target = current.map(|copied| copied.target.as_str());
             if topic.target.is_none()
-                || (known.target.is_some() && topic.target.as_deref() == target)
+                || (inherited.target.is_some() && topic.target.as_deref() == target)
             {
-                topic.target.clone_from(&known.target);
+                topic.target.clone_from(&inherited.target);
             }
 
             topic.partitions.insert(partition, *at);
-            topic.maps.extend(known.maps.get(&partition).map(|map| (partition, map.clone())));
-            topic.diverged.extend(known.diverged.get(&partition));
-            topic.missed_tombstones |= known.missed_tombstones;
-            let times = [topic.complete_at_ms, known.complete_at_ms];
+            topic.maps.extend(inherited.maps.get(&partition).map(|map| (partition, map.clone())));
+            topic.diverged.extend(inherited.diverged.get(&partition));
+            topic.missed_tombstones |= inherited.missed_tombstones;
+            // The topic is complete only as of the earliest time of its partitions. 0 means
+            // unknown.
+            let times = [topic.complete_at_ms, inherited.complete_at_ms];
             topic.complete_at_ms = times.into_iter().filter(|ms| *ms > 0).min().unwrap_or(0);
         }
         position

@@ -1,7 +1,8 @@
 //! Tracks the accepted and durable source offsets of a copy shard.
 //!
 //! A position is durable once its record is committed in the same transaction as the records that
-//! it covers. A restart resumes exactly there.
+//! it covers. A restart resumes exactly there. A position is *sealed* from when its record is built
+//! until that commit. A *slot* is the index of a partition among those that the shard reads.
 
 use std::collections::BTreeSet;
 
@@ -130,7 +131,8 @@ impl CopyProgress {
         }
         self.dirty |= next > at.next;
         let advanced = at.advanced_to(PartitionPosition { next, leader_epoch });
-        if std::mem::replace(at, advanced) != advanced {
+        if *at != advanced {
+            *at = advanced;
             self.changed_slots.insert(slot);
         }
         Ok(())
@@ -198,9 +200,10 @@ impl CopyProgress {
     /// # Errors
     /// [`FaultKind::Internal`] if nothing was sealed.
     pub fn committed(&mut self) -> Result<&KafkaPosition, Fault> {
-        if !std::mem::take(&mut self.is_sealed) {
+        if !self.is_sealed {
             return Err(internal("committed without a sealed position"));
         }
+        self.is_sealed = false;
         for number in std::mem::take(&mut self.changed_slots) {
             let slot = &mut self.slots[number];
             slot.durable = Some(slot.at.next);

@@ -35,7 +35,7 @@ pub fn verify_source(
         recorded_topics(layout, position)
             .try_for_each(|(name, recorded)| check_topic(layout, name, recorded))
     });
-    match checked.and_then(|()| starts(layout, position, facts)) {
+    match checked.and_then(|()| start_positions(layout, position, facts)) {
         Ok(starts) => SourceVerdict::Stream(starts),
         Err(fault) => SourceVerdict::Stop(fault),
     }
@@ -50,8 +50,10 @@ pub fn source_faults(
 ) -> Vec<Fault> {
     let topics = recorded_topics(layout, position)
         .filter_map(|(name, recorded)| check_topic(layout, name, recorded).err());
-    let partitions =
-        layout.partitions().zip(facts).filter_map(|(at, facts)| start(at, position, *facts).err());
+    let partitions = layout
+        .partitions()
+        .zip(facts)
+        .filter_map(|(at, facts)| start_position(at, position, *facts).err());
     topics.chain(partitions).collect()
 }
 
@@ -181,6 +183,7 @@ fn check_same_target(
     ))
 }
 
+/// Checks that a recorded topic still has its target, its ID, and all of the shard's partitions.
 fn check_topic(layout: &CopyLayout, name: &str, recorded: &TopicPosition) -> Result<(), Fault> {
     check_same_target(layout, name, recorded)?;
     let current = layout.find(name).map(|copied| &copied.source);
@@ -215,13 +218,13 @@ fn check_topic(layout: &CopyLayout, name: &str, recorded: &TopicPosition) -> Res
     }
 }
 
-fn starts(
+fn start_positions(
     layout: &CopyLayout,
     position: &KafkaPosition,
     facts: &[PartitionFacts],
 ) -> Result<Vec<SourcePartition>, Fault> {
     let pairs = layout.partitions().zip(facts);
-    let starts = pairs.map(|(at, facts)| start(at, position, *facts));
+    let starts = pairs.map(|(at, facts)| start_position(at, position, *facts));
     let starts = starts.collect::<Result<Vec<_>, _>>()?;
     if starts.len() == layout.partitions().count() {
         return Ok(starts);
@@ -233,7 +236,9 @@ fn starts(
     ))
 }
 
-fn start(
+/// Returns where to read a partition: at its recorded offset, or at its log start offset if it has
+/// none. Fails if the log does not continue from the recorded offset.
+fn start_position(
     at: CopiedPartition<'_>,
     position: &KafkaPosition,
     facts: PartitionFacts,

@@ -69,6 +69,8 @@ pub(super) fn shortfalls(
         return Vec::new();
     };
     let sync = task.effective_sync();
+    // A target whose policy is synchronized will be compacted like its source, even if it is not
+    // yet.
     let follows_policy =
         sync.enabled && source_policy.is_override && is_synced_config(CLEANUP_POLICY, &sync);
     let both_compact =
@@ -76,6 +78,8 @@ pub(super) fn shortfalls(
 
     let mut shortfalls = Vec::new();
     for Limit { name, kafka_default, cleanup } in LIMITS {
+        // A limit matters only if the target applies its kind of cleanup. If only the target
+        // deletes records, it needs the value -1, which means unlimited.
         let needed: Option<i64> = match cleanup {
             Cleanup::Compact if !both_compact => None,
             Cleanup::Delete if !target_policy.value.contains("delete") => None,

@@ -179,7 +179,9 @@ pub fn rewound(
         let Some(rule) = rule_of(rules, &requested.topic)? else { continue };
         let copy = rule.renamed(&requested.topic);
         if let Some(topic) = position.topics.get_mut(&requested.topic) {
-            if topic.target.replace(copy.clone()).is_some_and(|before| before != copy) {
+            let previous_target = topic.target.replace(copy.clone());
+            // The offset maps describe the previous target topic.
+            if previous_target.is_some_and(|previous| previous != copy) {
                 topic.maps.values_mut().for_each(|map| *map = OffsetMap::default());
             }
             topic.complete_at_ms = 0;
@@ -206,21 +208,23 @@ pub fn rewound(
 }
 
 impl PartitionMove {
-    fn apply(&self, known: &mut TopicPosition, id: TopicId) -> Result<String, Fault> {
+    /// Moves the partition in the position of its topic, and returns a summary line. `recorded_id`
+    /// is the topic's ID from before the rewind, because moving one partition updates the ID.
+    fn apply(&self, position: &mut TopicPosition, recorded_id: TopicId) -> Result<String, Fault> {
         let topic = &self.topic;
         let partition = self.partition;
-        let before = known.partitions.get(&partition).map_or(0, |known| known.next);
-        known.diverged.remove(&partition);
+        let before = position.partitions.get(&partition).map_or(0, |at| at.next);
+        position.diverged.remove(&partition);
 
         let Some(found) = self.found else {
-            known.partitions.remove(&partition);
-            known.maps.remove(&partition);
+            position.partitions.remove(&partition);
+            position.maps.remove(&partition);
             return Ok(format!(
                 "{topic}/{partition}: {before} → removed: the partition no longer exists"
             ));
         };
 
-        let recreated = id.differs_from(found.id);
+        let recreated = recorded_id.differs_from(found.id);
         if recreated && !self.whole_topic {
             let message = "was deleted and recreated, so the recorded offsets of all its partitions are \
                  invalid";
@@ -234,9 +238,9 @@ impl PartitionMove {
 
         let next = self.offset(found)?;
         // Adopting the ID is safe: a recreated topic is always rewound as a whole.
-        known.id = found.id;
-        known.partitions.insert(partition, PartitionPosition { next, leader_epoch: None });
-        known.maps.entry(partition).and_modify(|map| move_source(map, next, recreated));
+        position.id = found.id;
+        position.partitions.insert(partition, PartitionPosition { next, leader_epoch: None });
+        position.maps.entry(partition).and_modify(|map| move_source(map, next, recreated));
         Ok(format!(
             "{topic}/{partition}: {before} → {next}{}",
             describe_effect(recreated, before, next)

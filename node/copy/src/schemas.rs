@@ -27,13 +27,16 @@ pub enum SchemaName {
 }
 
 impl SchemaName {
-    /// Parses the schema ID at the beginning of a key or value. Rejects the ID 0, which no registry
-    /// assigns, but which the leading zero bytes of a small integer would produce.
+    /// Parses the schema ID at the beginning of a key or value: the magic byte 0, and four bytes.
+    /// Rejects the ID 0, which no registry assigns, but which the leading zero bytes of a small
+    /// integer would produce.
     fn in_payload(bytes: &[u8]) -> Option<Self> {
         let id = i32::from_be_bytes(*bytes.strip_prefix(&[0])?.first_chunk()?);
         (id > 0).then(|| Self::Id(id.unsigned_abs()))
     }
 
+    /// Parses the value of a header: the magic byte 1 and a GUID, or else a schema ID as in a
+    /// payload.
     fn in_header(bytes: &[u8]) -> Option<Self> {
         let guid = bytes.strip_prefix(&[1]).and_then(<[u8]>::first_chunk);
         guid.map(|bytes| Self::Guid(u128::from_be_bytes(*bytes)))
@@ -70,6 +73,8 @@ struct Names {
 }
 
 impl Names {
+    /// Adds a key or value. A schema that its header names takes precedence. A null without such a
+    /// header is not counted.
     fn add(&mut self, bytes: Option<&[u8]>, in_header: Option<SchemaName>) {
         let Some(name) = in_header.or_else(|| SchemaName::in_payload(bytes?)) else {
             self.balance -= i64::from(bytes.is_some());
@@ -93,6 +98,7 @@ impl Names {
             && self.all.last().is_some_and(|id| !unknown.contains(id))
     }
 
+    /// Whether most keys or values name a schema, and not all of those could be 64-bit numbers.
     fn looks_framed(&self) -> bool {
         self.has_non_number && self.balance > 0
     }

@@ -41,7 +41,10 @@ struct WatchedTopic {
     has_blocked_partition: bool,
     /// The time in the position, or the default if it has none.
     recorded_at: WallTime,
+    /// Whether the topic has been behind for longer than its retention, and so may have lost
+    /// tombstones.
     is_missed: bool,
+    /// The value of `is_missed` in the position.
     is_miss_recorded: bool,
 }
 
@@ -55,7 +58,8 @@ struct Completeness {
 }
 
 impl Completeness {
-    /// Returns for how long the partition has been behind.
+    /// Notes the partition's `unread` offsets, and returns for how long it has been behind. A
+    /// partition that has passed its goal is complete as of the time when that goal was seen.
     fn observe(&mut self, now: WallTime, unread: Range<i64>) -> Duration {
         let behind = if unread.is_empty() && self.goal.is_none() {
             Duration::ZERO
@@ -118,8 +122,9 @@ impl TombstoneWatch {
             let partitions = partitions.skip(topic.slots.start).take(topic.slots.len());
             let behind = partitions.map(|(slot, watch)| watch.observe(now, unread(slot))).max();
             let Some(retention) = topic.retention else { continue };
-            if behind.is_some_and(|behind| behind > retention) {
-                is_due |= !std::mem::replace(&mut topic.is_missed, true);
+            if !topic.is_missed && behind.is_some_and(|behind| behind > retention) {
+                topic.is_missed = true;
+                is_due = true;
             }
             is_due |= topic.needs_renewal(&self.partitions);
         }
@@ -170,6 +175,7 @@ impl TombstoneWatch {
 }
 
 impl WatchedTopic {
+    /// Whether the time in the position is so far behind that it should be recorded again.
     fn needs_renewal(&self, partitions: &[Completeness]) -> bool {
         let interval = self.retention.map_or(UNCOMPACTED_RENEWAL_INTERVAL, |retention| {
             (retention / RENEWALS_PER_RETENTION).max(MIN_RENEWAL_INTERVAL)
@@ -177,6 +183,7 @@ impl WatchedTopic {
         self.complete_at(partitions).since(self.recorded_at) > interval
     }
 
+    /// Returns the time up to which all of the topic's partitions in the shard have been read.
     fn complete_at(&self, partitions: &[Completeness]) -> WallTime {
         if self.has_blocked_partition && self.recorded_at != WallTime::default() {
             return self.recorded_at;

@@ -121,7 +121,8 @@ impl<S: CommittedLog, T: CommittedLog> Comparison<S, T> {
         Ok(self.tally.finish())
     }
 
-    /// Returns the source and target offsets of the nearest record that both sides have.
+    /// Returns the source and target offsets of the nearest record that both sides have. Reads both
+    /// logs in step, and looks each record up among the first `window` records of the other log.
     fn find_common_record(&mut self) -> Result<Option<(i64, i64)>, Fault> {
         let mut in_source = HashMap::new();
         let mut in_target = HashMap::new();

@@ -64,8 +64,8 @@ impl WaitingRecords {
                 *before.get(&key).filter(|wait| wait.durable == new.durable).unwrap_or(&new);
             let is_overdue = now.since(wait.since) >= PATIENCE;
             wait.is_passed_over |= is_overdue && is_pipeline_idle;
-            if ends.hold.is_some() || wait.is_passed_over || (is_overdue && ends.is_at_stable_end())
-            {
+            let is_behind_open_transaction = is_overdue && ends.is_at_stable_end();
+            if ends.hold.is_some() || wait.is_passed_over || is_behind_open_transaction {
                 obstructed.push((wait.since, ends));
             }
             self.0.insert(key, wait);
@@ -86,6 +86,8 @@ impl WaitingRecords {
 }
 
 impl PartitionEnds<'_> {
+    /// Whether all records below the last stable offset have been copied, so that only an open
+    /// transaction can hold back further ones.
     fn is_at_stable_end(&self) -> bool {
         self.durable >= self.stable
     }

@@ -108,6 +108,8 @@ fn finding(principal: &str, commands: BTreeSet<String>) -> CutoverFinding {
     CutoverFinding { name: format!("acls:{principal}"), fault, records: None }
 }
 
+/// Whether `rule` allows everything that `needed` allows. Only a prefixed or wildcard rule can
+/// cover a prefix.
 fn grants(rule: &Acl, needed: &Acl) -> bool {
     rule.allows
         && rule.applies_to(&needed.name)

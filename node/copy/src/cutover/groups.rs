@@ -1,4 +1,7 @@
 //! The findings about consumer groups.
+//!
+//! A group has *moved* in a partition once its consumers have committed an offset in the copy. The
+//! function that returns a finding is named after the finding's kind.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,6 +53,8 @@ impl GroupChecks<'_> {
         self.groups.iter().flat_map(|group| self.check(group)).flatten().collect()
     }
 
+    /// Returns the result of each check that applies to a group. Most checks concern only the
+    /// topics that are not cut over yet.
     fn check(&self, group: &ConsumerGroup) -> Vec<Option<CutoverFinding>> {
         if let Some(cause) = &group.fault
             && group.partitions.is_empty()
@@ -67,11 +72,11 @@ impl GroupChecks<'_> {
             })];
         }
 
-        let read = group.partitions.iter().filter(|(_, offsets)| offsets.source.is_some());
-        let (earlier, moving): (Offsets<'_>, Offsets<'_>) =
-            read.partition(|(at, _)| self.cut_over.contains(&at.0));
+        let on_source = group.partitions.iter().filter(|(_, offsets)| offsets.source.is_some());
+        let (cut_over, moving): (Offsets<'_>, Offsets<'_>) =
+            on_source.partition(|((topic, _), _)| self.cut_over.contains(topic));
         let mut findings =
-            vec![late_commit(group, &earlier), self.unsupported(group), self.orphaned(group)];
+            vec![late_commit(group, &cut_over), self.unsupported(group), self.orphaned(group)];
         if !moving.is_empty() {
             findings.extend([
                 not_synchronized(group, &moving),
@@ -87,6 +92,8 @@ impl GroupChecks<'_> {
         findings
     }
 
+    /// Reports a group whose type the client cannot describe, if its topics are unknown or it has
+    /// unread records.
     fn unsupported(&self, group: &ConsumerGroup) -> Option<CutoverFinding> {
         let (message, remedy) = if group.on_source != GroupMembership::Unknown {
             return None;
@@ -115,6 +122,8 @@ impl GroupChecks<'_> {
         Some(finding("unsupported", group, message.to_owned(), remedy))
     }
 
+    /// Reports a group that has lost its offsets on the source, while their translations remain on
+    /// the target.
     fn orphaned(&self, group: &ConsumerGroup) -> Option<CutoverFinding> {
         let offsets: Offsets<'_> = group
             .partitions
@@ -123,14 +132,15 @@ impl GroupChecks<'_> {
                 group.is_synchronized && partition.is_orphaned() && !self.cut_over.contains(topic)
             })
             .collect();
-        let (partitions, (at, _)) = select(&offsets, |_| true).zip(offsets.first())?;
+        let (partitions, ((first_topic, _), _)) =
+            list_partitions(&offsets, |_| true).zip(offsets.first())?;
         let message = format!(
             "no longer has offsets on the source in {partitions}, but still has their translations on the target"
         );
         let remedy = Remedy::run(
             "if the group should start by auto.offset.reset, delete its offsets in each \
              target topic",
-            self.command(group, "--delete-offsets", &at.0),
+            self.offsets_command(group, "--delete-offsets", first_topic),
         );
         Some(finding("orphaned", group, message, remedy))
     }
@@ -173,17 +183,19 @@ impl GroupChecks<'_> {
                 .any(|other| other.name.len() > group.len() && has_prefix(&other.name))
     }
 
+    /// Reports a group whose translated offsets lie after records that other producers wrote to the
+    /// target.
     fn skipped(&self, group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
         let offsets: Offsets<'_> = offsets
             .iter()
             .filter(|(_, partition)| !was_reset_to_skipped(partition))
             .copied()
             .collect();
-        let (count, partitions) = total(&offsets, |partition| partition.losses.skipped)?;
+        let (count, partitions) = sum_records(&offsets, |partition| partition.losses.skipped)?;
         let resets = offsets.iter().filter_map(|((topic, partition), offsets)| {
             let action =
                 format!("--reset-offsets --to-offset {} --execute", offsets.losses.first_skipped?);
-            Some(format!("{}:{partition}", self.command(group, &action, topic)))
+            Some(format!("{}:{partition}", self.offsets_command(group, &action, topic)))
         });
         let message = format!(
             "would skip {count} that this task did not write, in the copies of {partitions}"
@@ -201,25 +213,27 @@ impl GroupChecks<'_> {
         })
     }
 
+    /// Reports a group that has moved to offsets that are not known to continue those on the
+    /// source.
     fn moved(&self, group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
         let is_unexplained = |partition: &GroupPartition| {
             partition.has_moved() && !partition.has_moved_exactly(group.on_target)
         };
-        let (partitions, (at, _)) = select(offsets, is_unexplained)
+        let (partitions, ((first_topic, _), _)) = list_partitions(offsets, is_unexplained)
             .zip(offsets.iter().find(|(_, partition)| is_unexplained(partition)))?;
         let message = format!(
             "has offsets of its own in the copies of {partitions}, which are not known to continue those on the source"
         );
         let remedy = Remedy::run(
             "unless the group should start at those offsets, delete them in each target topic",
-            self.command(group, "--delete-offsets", &at.0),
+            self.offsets_command(group, "--delete-offsets", first_topic),
         );
         Some(finding("moved", group, message, remedy))
     }
 
     /// Returns the command that changes a group's offsets in the copy of a topic. The topic's name
     /// comes last, so that the caller can append `:PARTITION`.
-    fn command(&self, group: &ConsumerGroup, action: &str, topic: &str) -> String {
+    fn offsets_command(&self, group: &ConsumerGroup, action: &str, topic: &str) -> String {
         let copy = self.copy_of(topic).unwrap_or_default();
         let brokers = self.task.target.brokers.join(",");
         let kind = group.kind();
@@ -290,8 +304,9 @@ pub fn unsupported_client(group: &ConsumerGroup, client_ids: &[String]) -> Optio
     uses_kafka_go.then(|| finding("unsupported_client", group, message.to_owned(), remedy))
 }
 
+/// Reports a group that has not read source records which the target lacks.
 fn missed(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
-    let (count, partitions) = total(offsets, missed_records)?;
+    let (count, partitions) = sum_records(offsets, missed_records)?;
     let (at, first) =
         offsets.iter().find(|(_, partition)| missed_records(partition).records > 0)?;
     let message = format!(
@@ -321,7 +336,7 @@ fn missed_records(partition: &GroupPartition) -> RecordCount {
 }
 
 fn inexact(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
-    let partitions = select(offsets, |offsets| {
+    let partitions = list_partitions(offsets, |offsets| {
         !offsets.has_moved()
             && offsets
                 .translation
@@ -335,7 +350,8 @@ fn inexact(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFindin
 }
 
 fn not_synchronized(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
-    let partitions = select(offsets, |partition| !group.is_synchronized && !partition.has_moved())?;
+    let partitions =
+        list_partitions(offsets, |partition| !group.is_synchronized && !partition.has_moved())?;
     let prefix = if group.is_share { "share." } else { "" };
     let message = format!(
         "reads {partitions}, but is not in syncGroups, so {prefix}auto.offset.reset decides where it starts"
@@ -346,20 +362,22 @@ fn not_synchronized(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<Cuto
 /// Reports a group that has committed on the source since its topics were cut over.
 fn late_commit(group: &ConsumerGroup, offsets: &Offsets<'_>) -> Option<CutoverFinding> {
     let partitions =
-        select(offsets, |partition| group.is_synchronized && has_late_commit(partition))?;
-    let (at, _) = offsets.iter().find(|(_, partition)| has_late_commit(partition))?;
+        list_partitions(offsets, |partition| group.is_synchronized && has_late_commit(partition))?;
+    let ((first_topic, _), _) = offsets.iter().find(|(_, partition)| has_late_commit(partition))?;
     let message = format!(
         "has committed on the source in {partitions} since its offsets were last translated"
     );
     let remedy = Remedy::from("stop it on both clusters")
         .then(Remedy::run(
             "resume each topic",
-            format!("tidewire task resume <task> --topic {}", at.0),
+            format!("tidewire task resume <task> --topic {first_topic}"),
         ))
         .then("cut over again");
     Some(finding("late_commit", group, message, remedy))
 }
 
+/// Whether the source offset differs from the one that was translated last. Without a translation,
+/// the source offset counts as new unless the group has an offset on the target.
 fn has_late_commit(partition: &GroupPartition) -> bool {
     match partition.last_translation() {
         Some(last) => {
@@ -371,7 +389,7 @@ fn has_late_commit(partition: &GroupPartition) -> bool {
 
 /// Formats the partitions whose offsets satisfy `has` as a list for a message. Returns `None` if
 /// there are none.
-fn select(offsets: &Offsets<'_>, has: impl Fn(&GroupPartition) -> bool) -> Option<String> {
+fn list_partitions(offsets: &Offsets<'_>, has: impl Fn(&GroupPartition) -> bool) -> Option<String> {
     let names = offsets
         .iter()
         .filter(|(_, partition)| has(partition))
@@ -381,13 +399,13 @@ fn select(offsets: &Offsets<'_>, has: impl Fn(&GroupPartition) -> bool) -> Optio
 
 /// Sums `count` over the partitions, and lists the partitions that contribute to the sum. Returns
 /// `None` if the sum is zero.
-fn total(
+fn sum_records(
     offsets: &Offsets<'_>,
     count: impl Fn(&GroupPartition) -> RecordCount,
 ) -> Option<(RecordCount, String)> {
     let mut sum = RecordCount::default();
     offsets.iter().for_each(|(_, partition)| sum += count(partition));
-    Some((sum, select(offsets, |partition| count(partition).records > 0)?))
+    Some((sum, list_partitions(offsets, |partition| count(partition).records > 0)?))
 }
 
 fn finding(

@@ -1,5 +1,7 @@
 //! Translates an offset by comparing records, where the map cannot count them: after compaction or
 //! retention inside a thinned span, and in records that were copied without a map.
+//!
+//! The source records below the offset are *consumed*, and the others are *unread*.
 
 use std::collections::HashSet;
 
@@ -32,8 +34,9 @@ impl<L: RangeLog> Translator<'_, L> {
         // The result is inexact if the target has the next record more often than the unread
         // records do. The target's record may then be the copy of a consumed record that the source
         // has removed.
-        let is_unique =
-            rest.first().is_none_or(|next| count(rest, next) <= count(&logs.unread, next));
+        let is_unique = rest
+            .first()
+            .is_none_or(|next| occurrences(rest, next) <= occurrences(&logs.unread, next));
         let is_source_complete = i64::try_from(source.len()) == Ok(span.copied() + span.skipped());
         let is_trimmed =
             self.target.offsets().is_some_and(|offsets| offsets.start > span.start.target);
@@ -62,14 +65,13 @@ impl<L: RangeLog> Translator<'_, L> {
         if self.source.offsets().is_none_or(|source| offset < source.start) {
             return Ok(fallback);
         }
+        // Sample the last consumed and the first unread records, for their timestamps.
         let mut sample = Vec::new();
         for distance in LOOK_BACK {
-            if sample.is_empty() {
-                sample = read(
-                    &mut self.source,
-                    (offset - distance).max(start.source)..offset,
-                    READ_LIMIT,
-                )?;
+            let preceding = (offset - distance).max(start.source)..offset;
+            sample = read(&mut self.source, preceding, READ_LIMIT)?;
+            if !sample.is_empty() {
+                break;
             }
         }
         sample.extend(read(&mut self.source, offset..end.source, SAMPLE_RECORDS)?);
@@ -90,6 +92,8 @@ impl<L: RangeLog> Translator<'_, L> {
         let logs = RecordAlignment::new(&source, &target, offset);
         let (before, rest) = logs.target.split_at(logs.first_unread);
         let (index, is_exact) = match (logs.consumed.last(), logs.unread.first()) {
+            // The target has the first unread record. Continue there, or after the last copy of a
+            // consumed record if that is earlier.
             (_, Some(next)) if rest.first() == Some(next) => {
                 let is_adjacent = logs.consumed.is_empty() || logs.after_consumed == before.len();
                 let index = if logs.consumed.is_empty() {
@@ -99,9 +103,12 @@ impl<L: RangeLog> Translator<'_, L> {
                 };
                 (index, is_adjacent && rest == logs.unread)
             }
+            // All records are consumed. Continue after the last copy of the last one, unless the
+            // target has that record more often than the source, or not at all.
             (Some(last), None)
                 if is_complete
-                    && (1..=count(&logs.consumed, last)).contains(&count(before, last)) =>
+                    && (1..=occurrences(&logs.consumed, last))
+                        .contains(&occurrences(before, last)) =>
             {
                 let index = before
                     .iter()
@@ -109,6 +116,7 @@ impl<L: RangeLog> Translator<'_, L> {
                     .map_or(0, |index| index + 1);
                 (index, index == before.len())
             }
+            // Neither log has a record in the range.
             (None, None) if target.is_empty() => (0, true),
             _ => return Ok(fallback),
         };
@@ -131,6 +139,8 @@ struct RecordAlignment {
 
 impl RecordAlignment {
     fn new(source: &[LogRecord], target: &[LogRecord], offset: i64) -> Self {
+        // Ignore all timestamps if a broker has replaced one, or if one is 0, which librdkafka
+        // replaces.
         let keeps_timestamps =
             !source.iter().chain(target).any(|record| record.is_restamped || record.timestamp == 0);
         let (consumed, unread) =
@@ -159,6 +169,6 @@ fn fingerprints(records: &[LogRecord], keeps_timestamps: bool) -> Vec<RecordFing
     }
 }
 
-fn count(records: &[RecordFingerprint], wanted: &RecordFingerprint) -> usize {
+fn occurrences(records: &[RecordFingerprint], wanted: &RecordFingerprint) -> usize {
     records.iter().filter(|fingerprint| *fingerprint == wanted).count()
 }

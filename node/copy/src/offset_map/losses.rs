@@ -90,8 +90,11 @@ impl<L: RangeLog> Translator<'_, L> {
 
         // Records that the source has deleted too are not lost by moving to the target.
         let readable = self.source.offsets().map_or(offset, |source| offset.max(source.start));
-        let next_copy =
-            if readable == offset { translation } else { self.translate(readable)? }.next_copy;
+        let next_copy = if readable == offset {
+            translation.next_copy
+        } else {
+            self.translate(readable)?.next_copy
+        };
         let target_start = self.target.offsets().map_or(0, |target| target.start);
         losses.deleted = RecordCount::up_to(target_start.min(last.target) - next_copy);
 
@@ -165,7 +168,7 @@ impl<L: RangeLog> Translator<'_, L> {
             .filter(|span| span.skipped() > 0 && Some(span.start.target) < map.returned_until)
         {
             total += if span.copied() == 0 {
-                count(&mut self.source, span.source())?
+                count_records(&mut self.source, span.source())?
             } else {
                 RecordCount::up_to(span.skipped())
             };
@@ -195,12 +198,16 @@ impl<L: RangeLog> Translator<'_, L> {
         ))
     }
 
+    /// Counts the source records from `offset` on that have no copy: those before the map's first
+    /// point, and the skipped ones. The count is exact only for ranges without copies, which are
+    /// read.
     fn count_uncopied(&mut self, offset: i64) -> Result<RecordCount, Fault> {
         let first = self.first();
         let pass = self.pass_of(offset).first().map_or(0, |point| point.pass);
         let mut total = RecordCount::default();
+        // With an unmapped past, the records before the first point were copied without a map.
         if pass == first.pass && !self.map.has_unmapped_past {
-            total += count(&mut self.source, offset..first.source)?;
+            total += count_records(&mut self.source, offset..first.source)?;
         }
         for span in MapSpan::all(&self.map.points)
             .filter(|span| span.end.pass >= pass && span.skipped() > 0)
@@ -209,7 +216,7 @@ impl<L: RangeLog> Translator<'_, L> {
             total += if span.is_rewound() {
                 RecordCount::up_to(if span.end.pass > pass { span.skipped() } else { 0 })
             } else if span.copied() == 0 {
-                count(&mut self.source, unread)?
+                count_records(&mut self.source, unread)?
             } else {
                 let unread = available(&self.source, unread);
                 RecordCount::up_to(span.skipped().min(unread.end - unread.start))
@@ -232,7 +239,7 @@ impl<L: RangeLog> Translator<'_, L> {
         if !is_complete || unread.end - unread.start > SPAN_COUNT_LIMIT {
             return Ok(bound);
         }
-        if let Some((counted, _)) = self.foreign.get(&unread) {
+        if let Some((counted, _)) = self.foreign_counts.get(&unread) {
             return Ok(*counted);
         }
         let mut committed = 0;
@@ -243,10 +250,12 @@ impl<L: RangeLog> Translator<'_, L> {
         }
         let excess = committed.checked_sub(span.copied().unsigned_abs());
         let counted = excess.map_or(bound, |records| RecordCount { records, is_bound: false });
-        self.foreign.insert(span.target(), (counted, span.start.target));
+        self.foreign_counts.insert(span.target(), (counted, span.start.target));
         Ok(counted)
     }
 
+    /// Adds to `losses` the records of other producers below the target offset `translated`, which
+    /// a group that starts there never reads.
     fn count_skipped(
         &mut self,
         translated: i64,
@@ -255,14 +264,17 @@ impl<L: RangeLog> Translator<'_, L> {
     ) -> Result<(), Fault> {
         let map = self.map;
         let first = self.first();
+        // The target's records before the first point belong to other producers, unless they were
+        // copied without a map, or the task copies back to the original cluster.
         let has_own_past = map.has_unmapped_past || map.returned_until.is_some();
         let existing = (!has_own_past).then_some((0..first.target, None));
+        // Each range of target offsets comes with its span if copies lie in it too.
         let spans = MapSpan::all(&map.points).filter(|span| span.foreign() > 0);
         let ranges = spans.map(|span| (span.target(), (span.copied() > 0).then_some(span)));
 
         for (offsets, among_copies) in existing.into_iter().chain(ranges) {
             let offsets = available(&self.target, offsets.start..offsets.end.min(translated));
-            let (skipped, first) = match (among_copies, self.foreign.get(&offsets)) {
+            let (skipped, first) = match (among_copies, self.foreign_counts.get(&offsets)) {
                 _ if offsets.is_empty() => continue,
                 (Some(span), _) => {
                     let all = self.count_among_copies(span, is_compacted)?;
@@ -275,7 +287,7 @@ impl<L: RangeLog> Translator<'_, L> {
                 (None, Some(counted)) => *counted,
                 (None, None) => {
                     let counted = self.count_foreign(offsets.clone())?;
-                    *self.foreign.entry(offsets.clone()).or_insert(counted)
+                    *self.foreign_counts.entry(offsets.clone()).or_insert(counted)
                 }
             };
 
@@ -301,7 +313,9 @@ fn comparable_fingerprint(record: &LogRecord) -> RecordFingerprint {
     if record.is_restamped { record.fingerprint.without_timestamp() } else { record.fingerprint }
 }
 
-fn count(log: &mut impl RangeLog, offsets: Range<i64>) -> Result<RecordCount, Fault> {
+/// Counts the records that a log still has at `offsets`. From [`COUNT_LIMIT`] records on, returns
+/// the number of offsets as an upper bound.
+fn count_records(log: &mut impl RangeLog, offsets: Range<i64>) -> Result<RecordCount, Fault> {
     let offsets = available(log, offsets);
     Ok(match read(log, offsets.clone(), COUNT_LIMIT)?.len() {
         COUNT_LIMIT => RecordCount::up_to(offsets.end - offsets.start),

@@ -79,10 +79,12 @@ impl MapRecorder {
     /// then lost that record, and the transaction must not be committed.
     #[must_use]
     pub fn reused_offset(&self) -> Option<i64> {
-        let known = self.acknowledged.iter().filter(|offsets| offsets.start >= 0);
+        // An offset is negative if the broker did not report it.
+        let reported = self.acknowledged.iter().filter(|offsets| offsets.start >= 0);
         let first_end = self.map.points.last()?.target;
-        let earlier_ends = std::iter::once(first_end).chain(known.clone().map(|range| range.end));
-        let reused = known.zip(earlier_ends).filter(|(offsets, end)| offsets.start < *end);
+        let earlier_ends =
+            std::iter::once(first_end).chain(reported.clone().map(|range| range.end));
+        let reused = reported.zip(earlier_ends).filter(|(offsets, end)| offsets.start < *end);
         reused.map(|(offsets, _)| offsets.start).min()
     }
 
@@ -133,6 +135,7 @@ impl MapRecorder {
         let runs = std::mem::take(&mut self.runs);
         let mut at = *self.map.points.last()?;
         let mut markers = i64::from(self.map.has_pending_marker);
+        // Makes `to` the current point, and adds it to `points` unless nothing has changed.
         let mut advance = |to: MapPoint, at: &mut MapPoint| {
             points.extend((to != *at).then_some(to));
             *at = to;
@@ -146,11 +149,14 @@ impl MapRecorder {
             while at.source < offsets.end {
                 let batch =
                     self.acknowledged.pop_front().filter(|range| range.start >= at.target)?;
-                let foreign =
-                    at.foreign + (batch.start - at.target - std::mem::take(&mut markers)).max(0);
+                // The offsets before the batch are foreign, except for the commit marker of the
+                // previous transaction, which can precede only the first batch.
+                let foreign = at.foreign + (batch.start - at.target - markers).max(0);
+                markers = 0;
                 advance(MapPoint { target: batch.start, foreign, ..at }, &mut at);
 
                 let count = (batch.end - batch.start).min(offsets.end - at.source);
+                // Only the size of the whole run is known, so divide it evenly among the records.
                 let share = bytes / (offsets.end - at.source) * count;
                 let source = at.source + count;
                 let target = at.target + count;

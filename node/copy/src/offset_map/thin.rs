@@ -9,6 +9,8 @@ use super::MapSpan;
 /// The size up to which spans are merged. Translating an offset inside a span means reading it.
 const SPAN_RECORDS: i64 = 100_000;
 const SPAN_BYTES: i64 = 32 << 20;
+/// The first round of [`merge_by_age`] allows a span this many times smaller than its age.
+const AGE_PER_SIZE: i64 = 64;
 
 /// How many points a map keeps.
 #[derive(Clone, Copy, Debug)]
@@ -54,12 +56,15 @@ impl MapDetail {
 pub fn append(map: &mut OffsetMap, later: &[MapPoint], detail: MapDetail) {
     let points = Arc::make_mut(&mut map.points);
     points.extend_from_slice(later);
+    // Each step may lose more detail than the previous one, and merges only while the map has more
+    // points than the step's goal.
     merge(points, 2, is_implied);
     merge_by_age(points, detail.wanted, |span| span.is_plain() && is_bounded(span));
     merge_by_age(points, detail.limit, MapSpan::is_plain);
     merge_by_age(points, detail.limit, |_| true);
 }
 
+/// Whether a span is small enough to read for a translation.
 fn is_bounded(span: MapSpan) -> bool {
     span.copied() <= SPAN_RECORDS && span.end.bytes - span.start.bytes <= SPAN_BYTES
 }
@@ -67,6 +72,8 @@ fn is_bounded(span: MapSpan) -> bool {
 /// Removes the details of records that the target has deleted, given its log start offset.
 pub fn trim(map: &mut OffsetMap, target_start: i64) {
     let deleted = map.points.partition_point(|point| point.target < target_start);
+    // Keep the first point, which identifies the map, and the last point below the log start
+    // offset, which begins the span of the oldest remaining records.
     if deleted > 2 {
         Arc::make_mut(&mut map.points).drain(1..deleted - 1);
     }
@@ -81,17 +88,20 @@ fn is_implied(span: MapSpan) -> bool {
     }
 }
 
-/// Merges spans until `goal` points remain, first those that are smallest for their age.
+/// Merges spans until `goal` points remain, first those that are smallest for their age. Both are
+/// measured in records: the age of a span is the number of records that were copied after it. Each
+/// round allows spans that are four times as large, until only `may_merge` restricts them.
 fn merge_by_age(points: &mut Vec<MapPoint>, goal: usize, may_merge: impl Fn(MapSpan) -> bool) {
     let newest = points.last().map_or(0, |last| last.copied);
     let mut tolerance = 1_i64;
     while points.len() > goal {
-        let is_last_pass = tolerance > newest.saturating_mul(64);
+        let is_last_round = tolerance > newest.saturating_mul(AGE_PER_SIZE);
         merge(points, goal, |span| {
             let age = newest - span.end.copied + 1;
-            span.copied().saturating_mul(64) <= age.saturating_mul(tolerance) && may_merge(span)
+            span.copied().saturating_mul(AGE_PER_SIZE) <= age.saturating_mul(tolerance)
+                && may_merge(span)
         });
-        if is_last_pass || tolerance == i64::MAX {
+        if is_last_round || tolerance == i64::MAX {
             return;
         }
         tolerance = tolerance.saturating_mul(4);

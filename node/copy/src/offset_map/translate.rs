@@ -67,7 +67,7 @@ pub struct Translator<'m, L> {
     pub(super) target: L,
     /// Caches, for each counted range of the target, the number of other producers' records and the
     /// offset at which those records begin.
-    pub(super) foreign: HashMap<Range<i64>, (RecordCount, i64)>,
+    pub(super) foreign_counts: HashMap<Range<i64>, (RecordCount, i64)>,
 }
 
 /// A target offset from which a consumer misses no unread record.
@@ -80,7 +80,7 @@ pub(super) struct SafeOffset {
 impl<'m, L: RangeLog> Translator<'m, L> {
     /// Creates a translator for a map that has at least one point.
     pub fn new(map: &'m OffsetMap, source: L, target: L) -> Self {
-        Self { map, source, target, foreign: HashMap::new() }
+        Self { map, source, target, foreign_counts: HashMap::new() }
     }
 
     /// Returns the logs of the source and the target.
@@ -100,16 +100,18 @@ impl<'m, L: RangeLog> Translator<'m, L> {
 
         let index = pass.partition_point(|point| point.source < offset);
         let span = if index > 0 { MapSpan::all(pass).nth(index - 1) } else { None };
-        let (boundary, next_copy) = match span
-            .filter(|span| span.copied() > 0 && offset < span.end.source)
-        {
-            Some(span) => self.refine(span, offset).map(|boundary| (boundary, boundary.offset))?,
+        let among_copies = span.filter(|span| span.copied() > 0 && offset < span.end.source);
+        let (boundary, next_copy) = match among_copies {
+            Some(span) => {
+                self.translate_in_span(span, offset).map(|boundary| (boundary, boundary.offset))?
+            }
             None if index == 0 && pass.first() == Some(&first) && self.map.has_unmapped_past => {
                 self.search(None, first, offset).map(|boundary| (boundary, boundary.offset))?
             }
             None => between_copies(pass, index.min(pass.len().saturating_sub(1))),
         };
 
+        // After a later rewind, the target has further copies of records that may have been read.
         let is_repeated = pass.last() != Some(&last);
         let is_truncated = target.end < last.target;
         let precision = if !boundary.is_exact || is_repeated || is_truncated {
@@ -131,6 +133,8 @@ impl<'m, L: RangeLog> Translator<'m, L> {
             (boundary.offset + i64::from(is_drained)).max(target.start)
         };
 
+        // A group's offset on the target can predate the copy in two cases: the task copies back to
+        // the original cluster, or the target had records before the copy and has deleted them all.
         let replaces_until = match self.map.returned_until {
             Some(returned_until) => Some(returned_until.min(offset)),
             None => Some(first.target).filter(|offset_in_target| {
@@ -156,11 +160,13 @@ impl<'m, L: RangeLog> Translator<'m, L> {
         passes.rfind(|pass| pass[0].source <= offset).unwrap_or(first)
     }
 
-    /// Translates an offset inside a span that has copied records.
-    fn refine(&mut self, span: MapSpan, offset: i64) -> Result<SafeOffset, Fault> {
+    /// Translates an offset inside a span that has copied records. Counts the span's source records
+    /// below the offset, and passes as many records in the target. If the logs do not hold exactly
+    /// the span's copied records, compares their contents instead.
+    fn translate_in_span(&mut self, span: MapSpan, offset: i64) -> Result<SafeOffset, Fault> {
         let records = span.copied() + span.skipped().max(span.foreign());
         let is_readable = usize::try_from(records).is_ok_and(|records| records < READ_LIMIT);
-        let complete = |log: &mut L, offsets| {
+        let read_if_complete = |log: &mut L, offsets| {
             let records = if is_readable && span.is_plain() {
                 read(log, offsets, READ_LIMIT)?
             } else {
@@ -172,7 +178,7 @@ impl<'m, L: RangeLog> Translator<'m, L> {
         let consumed = if span.fills(span.source()) {
             usize::try_from(offset - span.start.source).ok()
         } else {
-            complete(&mut self.source, span.source())?
+            read_if_complete(&mut self.source, span.source())?
                 .map(|all| all.partition_point(|record| record.offset < offset))
         };
 
@@ -180,7 +186,7 @@ impl<'m, L: RangeLog> Translator<'m, L> {
             Some(count) if span.fills(span.target()) => {
                 i64::try_from(count).ok().map(|count| span.start.target + count)
             }
-            Some(count) => complete(&mut self.target, span.target())?
+            Some(count) => read_if_complete(&mut self.target, span.target())?
                 .map(|all| all.get(count).map_or(span.end.target, |record| record.offset)),
             None => None,
         };
@@ -198,12 +204,13 @@ impl<'m, L: RangeLog> Translator<'m, L> {
 /// returns the target offset of the next copy.
 fn between_copies(pass: &[MapPoint], index: usize) -> (SafeOffset, i64) {
     let copied = pass.get(index).map_or(0, |point| point.copied);
-    let equal = || pass.iter().filter(|point| point.copied == copied);
-    let foreign = equal().next().map_or(0, |point| point.foreign);
-    let offset = equal().rfind(|point| point.foreign == foreign).map_or(0, |point| point.target);
+    let with_same_copies = || pass.iter().filter(|point| point.copied == copied);
+    let foreign = with_same_copies().next().map_or(0, |point| point.foreign);
+    let offset =
+        with_same_copies().rfind(|point| point.foreign == foreign).map_or(0, |point| point.target);
     (
         SafeOffset { offset, is_exact: true },
-        equal().next_back().map_or(offset, |point| point.target),
+        with_same_copies().next_back().map_or(offset, |point| point.target),
     )
 }
 

@@ -47,6 +47,8 @@ impl<L: RangeLog> Translator<'_, L> {
             has_pending_marker: map.has_pending_marker && last.copied > 0,
             returned_until: map.returned_until.map(|until| until.min(last.target)),
         };
+        // If the lost points include a backward rewind, the task still has to continue from its
+        // offset.
         let rewound_to = lost.iter().map(|point| point.source).min();
         if let Some(source) = rewound_to.filter(|source| *source < last.source) {
             move_source(&mut truncated, source, false);
@@ -97,6 +99,8 @@ impl<L: RangeLog> Translator<'_, L> {
     }
 }
 
+/// Whether two records are equal. Ignores the timestamps if a broker has replaced that of the copy,
+/// or if the original has the timestamp 0, which librdkafka replaces.
 fn is_copy(original: &LogRecord, copy: &LogRecord) -> bool {
     if copy.is_restamped || original.timestamp == 0 {
         original.fingerprint.without_timestamp() == copy.fingerprint.without_timestamp()

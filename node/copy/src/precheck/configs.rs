@@ -27,7 +27,7 @@ pub(super) fn check(context: &CopyContext<'_>) -> PrecheckFinding {
             original.into_iter().flat_map(|original| check_planned(context, copied, original)),
         );
     }
-    problems.extend(unknown(context));
+    problems.extend(unknown_exclusions(context));
     if problems.is_empty() {
         let found = count(
             context.copies.len(),
@@ -85,7 +85,7 @@ const FAILS: &str = "the target topics would reject or remove records";
 const UNCLEAN: &str = "unclean.leader.election.enable";
 
 /// Reports `syncConfigs.exclude` entries that match no setting of any topic.
-fn unknown(context: &CopyContext<'_>) -> Option<SettingProblem> {
+fn unknown_exclusions(context: &CopyContext<'_>) -> Option<SettingProblem> {
     let clusters = [&context.facts.source, &context.facts.target];
     let topics = clusters.into_iter().flat_map(|end| end.topics.values().flatten().flatten());
     let known: BTreeSet<&String> =
@@ -172,8 +172,8 @@ fn record_problems(
             "compare their cleanup.policy and retention yourself, or grant the task's user DescribeConfigs",
         ));
     }
-    problems.extend(policy(task, name, original, copy));
-    problems.extend(retention(task, name, original, copy));
+    problems.extend(policy_problem(task, name, original, copy));
+    problems.extend(retention_problems(task, name, original, copy));
     problems.extend(timestamp_problems(task, name, original, copy));
     problems
 }
@@ -183,7 +183,7 @@ fn alter(task: &KafkaTask, topic: &str, setting: &str) -> Remedy {
 }
 
 /// Reports compaction that is enabled on only one of the two topics.
-fn policy(
+fn policy_problem(
     task: &KafkaTask,
     name: &str,
     original: &CopyTopicFacts,
@@ -216,7 +216,7 @@ fn policy(
 }
 
 /// Reports each limit under which the target topic retains less than the source.
-fn retention(
+fn retention_problems(
     task: &KafkaTask,
     topic: &str,
     original: &CopyTopicFacts,
@@ -286,7 +286,7 @@ fn timestamp_problems(
     }
 
     // The task raises these limits itself when a record needs it.
-    let limit = |setting| {
+    let fixed_limit = |setting| {
         let is_relaxable =
             may_relax(setting, &task.effective_sync()) && copy.allows(AclOperation::AlterConfigs);
         if is_relaxable { None } else { timestamp_limit(copy, setting) }
@@ -295,7 +295,7 @@ fn timestamp_problems(
 
     let ahead = timestamp_limit(original, AFTER);
     if let Some(target_ms) =
-        limit(AFTER).filter(|target_ms| ahead.is_none_or(|source_ms| source_ms > *target_ms))
+        fixed_limit(AFTER).filter(|target_ms| ahead.is_none_or(|source_ms| source_ms > *target_ms))
     {
         problems.push(SettingProblem::warn(
             format!(
@@ -310,7 +310,7 @@ fn timestamp_problems(
     let retention_ms = original
         .number("retention.ms")
         .filter(|retention_ms| *retention_ms >= 0 && deletes(original));
-    if let Some(target_ms) = limit(BEFORE)
+    if let Some(target_ms) = fixed_limit(BEFORE)
         .filter(|target_ms| retention_ms.is_none_or(|retention_ms| retention_ms > *target_ms))
     {
         problems.push(SettingProblem::warn(

@@ -69,25 +69,33 @@ fn remedy(loops: &Loops) -> &'static str {
 /// Describes the path of each topic that loops back to the task.
 fn loops(context: &CopyContext<'_>, edges: &[Edge<'_>]) -> Loops {
     let Some(ours) = edges.first() else { return Loops::default() };
-    let found = |topics: &mut dyn Iterator<Item = (String, String)>| {
-        let mut loops = Loops::default();
-        for (topic, copy) in topics {
-            let Some(path) = find_cycle(edges, ours.to, &copy) else { continue };
-            // This task writes the first and the last topic of a path.
-            loops.through_other_tasks |= path.len() > 2;
-            loops.paths.push(format!("{topic} to {}", path.join(" to ")));
-        }
-        loops
-    };
-    let there =
+    let existing =
         context.copies.iter().map(|copied| (copied.source.name.clone(), copied.target.clone()));
-    let loops = found(&mut { there });
+    let loops = loops_from(edges, ours.to, existing);
     if !loops.paths.is_empty() {
         // Prefer loops through existing topics to hypothetical ones.
         return loops;
     }
     let future_topics = future_topics(context, edges).into_iter();
-    found(&mut future_topics.map(|(name, copy)| (format!("{name} (if created)"), copy)))
+    let labeled = future_topics.map(|(name, copy)| (format!("{name} (if created)"), copy));
+    loops_from(edges, ours.to, labeled)
+}
+
+/// Searches for a loop from each of `topics`, which pairs the label of a source topic with the name
+/// of its copy in `target_cluster`.
+fn loops_from(
+    edges: &[Edge<'_>],
+    target_cluster: usize,
+    topics: impl Iterator<Item = (String, String)>,
+) -> Loops {
+    let mut loops = Loops::default();
+    for (topic, copy) in topics {
+        let Some(path) = find_cycle(edges, target_cluster, &copy) else { continue };
+        // This task writes the first and the last topic of a path.
+        loops.through_other_tasks |= path.len() > 2;
+        loops.paths.push(format!("{topic} to {}", path.join(" to ")));
+    }
+    loops
 }
 
 /// Returns topics that the task would select if they were created, with their target names.
@@ -148,16 +156,18 @@ impl CopyContext<'_> {
 fn edges<'a>(context: &'a CopyContext<'_>, match_by: MatchBy) -> Vec<Edge<'a>> {
     let facts = context.facts;
     let task = context.task;
-    let topics = same_topics(context);
+    let shares_topic_id = same_topics(context) == Some(true);
     let use_ids = match_by == MatchBy::Ids && context.cluster_ids_are_reliable();
     let mut clusters = Clusters::default();
     let mut number = |brokers: &[String], facts: Option<&EndpointFacts>, id: Option<&String>| {
         let addresses =
             facts.into_iter().flat_map(|end| &end.cluster).flat_map(|cluster| &cluster.addresses);
-        let one = (facts.is_some() && topics == Some(true)).then(|| "one cluster".to_owned());
+        // Only this task's source and target have facts. If they share a topic ID, they are the
+        // same cluster, so both get this alias.
+        let alias = (facts.is_some() && shares_topic_id).then(|| "one cluster".to_owned());
         let id = if use_ids { id.cloned() } else { None };
         let names = brokers.iter().chain(addresses).map(|name| name.to_ascii_lowercase());
-        clusters.number(names.chain(one).chain(id).collect())
+        clusters.number(names.chain(alias).chain(id).collect())
     };
     let from = number(&task.source.brokers, Some(&facts.source), facts.source.cluster_id());
     let to = number(&task.target.brokers, Some(&facts.target), facts.target.cluster_id());
@@ -181,9 +191,13 @@ fn find_cycle(edges: &[Edge<'_>], cluster: usize, copy: &str) -> Option<Vec<Stri
         topic: copy.to_owned(),
         path: vec![copy.to_owned()],
     }]);
-    let mut facts = BTreeSet::new();
+    let mut visited = BTreeSet::new();
     while let Some(at) = open.pop_front() {
-        if at.path.len() > MAX_HOPS || !facts.insert((at.cluster, at.topic.clone())) {
+        if at.path.len() > MAX_HOPS {
+            continue;
+        }
+        let is_first_visit = visited.insert((at.cluster, at.topic.clone()));
+        if !is_first_visit {
             continue;
         }
         for edge in edges.iter().filter(|edge| edge.from == at.cluster) {

@@ -15,13 +15,13 @@ pub(super) fn topics_match(context: &CopyContext<'_>) -> PrecheckFinding {
     if let Err(fault) = &context.facts.listed {
         return PrecheckFinding::from_fault(fault);
     }
-    let (absent, idle) = match unmatched(context) {
+    let (absent_names, unused_patterns) = match unmatched(context) {
         Ok(unmatched) => unmatched,
         Err(error) => return PrecheckFinding::from_fault(&error.into()),
     };
     let copies = &context.copies;
     if copies.is_empty() {
-        return no_topics_selected(context, &[absent, idle].concat());
+        return no_topics_selected(context, &[absent_names, unused_patterns].concat());
     }
     if let Some(finding) =
         illegal(copies).or_else(|| name_collisions(copies)).or_else(|| changed_targets(context))
@@ -29,19 +29,22 @@ pub(super) fn topics_match(context: &CopyContext<'_>) -> PrecheckFinding {
         return finding;
     }
 
-    if !absent.is_empty() {
+    if !absent_names.is_empty() {
         return PrecheckFinding::fail(
-            format!("{} at the source", count_of(&absent, "does not exist", "do not exist")),
+            format!("{} at the source", count_of(&absent_names, "does not exist", "do not exist")),
             "a missing topic is skipped until it is created, then copied from the beginning",
             "correct topics.match, or create the topic",
         )
         .overridable();
     }
-    if !idle.is_empty() {
+    if !unused_patterns.is_empty() {
         return PrecheckFinding::warn(
-            format!("no topic matches {}", listed(&idle, ", ")),
+            format!("no topic matches {}", listed(&unused_patterns, ", ")),
             "topics that appear later are copied from their beginning",
-            format!("correct topics.match if an existing topic should match{}", regex_hint(&idle)),
+            format!(
+                "correct topics.match if an existing topic should match{}",
+                regex_hint(&unused_patterns)
+            ),
         );
     }
     let partitions: u32 = copies.iter().map(|copied| copied.source.partitions).sum();
@@ -179,19 +182,21 @@ fn is_absent(context: &CopyContext<'_>, name: &str) -> bool {
 /// Returns the exact names that do not exist and the patterns that match no topic.
 fn unmatched(context: &CopyContext<'_>) -> Result<(Vec<String>, Vec<String>), MatchError> {
     let listed = context.facts.listed.as_deref().unwrap_or_default();
-    let mut absent = Vec::new();
-    let mut idle = Vec::new();
+    let mut absent_names = Vec::new();
+    let mut unused_patterns = Vec::new();
     for pattern in context.task.topics.iter().flat_map(|rule| &rule.topics) {
         match pattern {
             // `source_rights` reports topics that the principal may not describe.
-            NamePattern::Exact(name) if is_absent(context, name) => absent.push(name.clone()),
+            NamePattern::Exact(name) if is_absent(context, name) => absent_names.push(name.clone()),
             NamePattern::Exact(_) => {}
             NamePattern::Glob(_) | NamePattern::Regex(_)
                 if try_any(listed, |topic| {
                     Ok(!is_internal(&topic.name) && pattern.matches(&topic.name)?)
                 })? => {}
-            NamePattern::Glob(_) | NamePattern::Regex(_) => idle.push(pattern.to_string()),
+            NamePattern::Glob(_) | NamePattern::Regex(_) => {
+                unused_patterns.push(pattern.to_string())
+            }
         }
     }
-    Ok((absent, idle))
+    Ok((absent_names, unused_patterns))
 }

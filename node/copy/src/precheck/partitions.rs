@@ -53,16 +53,15 @@ pub(super) fn exist(context: &CopyContext<'_>) -> PrecheckFinding {
         return finding;
     }
 
-    let there = context.pairs().count();
     let missing = context.missing().count();
-    let there = count(there, "target topic exists", "target topics exist");
+    let existing = count(context.pairs().count(), "target topic exists", "target topics exist");
     if missing == 0 {
-        return PrecheckFinding::pass(there);
+        return PrecheckFinding::pass(existing);
     }
 
     let to_create: Vec<String> =
         context.missing().map(|(copied, _)| copied.target.clone()).collect();
-    let found = format!("{there}, {missing} will be created: {}", listed(&to_create, ", "));
+    let found = format!("{existing}, {missing} will be created: {}", listed(&to_create, ", "));
     let brokers = context.target_brokers();
     let fewer =
         context.missing().filter(|(copied, _)| copied.source.replicas as usize > brokers).count();
@@ -104,9 +103,9 @@ pub(super) fn partition_counts(context: &CopyContext<'_>) -> PrecheckFinding {
     for (copied, _, copy) in context.pairs() {
         let has = copy.partitions();
         let wanted = copied.source.partitions;
-        let here = counted(has as usize, "partition");
-        let there = &copied.source.name;
-        let found = format!("{} has {here}, {there} has {wanted}", copied.target);
+        let partitions = counted(has as usize, "partition");
+        let source = &copied.source.name;
+        let found = format!("{} has {partitions}, {source} has {wanted}", copied.target);
         match has.cmp(&wanted) {
             std::cmp::Ordering::Less => too_few.push((copied.target.clone(), found)),
             std::cmp::Ordering::Greater => too_many.push(found),

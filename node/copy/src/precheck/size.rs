@@ -19,8 +19,8 @@ const DEFAULT_MAX_BYTES: u64 = 1_048_588;
 pub(super) fn check(context: &CopyContext<'_>) -> PrecheckFinding {
     let task_limit = context.task.record_limit();
     let sync = context.task.effective_sync();
-    let mut over = Vec::new();
-    let mut small = Vec::new();
+    let mut above_task_limit = Vec::new();
+    let mut small_targets = Vec::new();
     let mut unknown = Vec::new();
     let mut remedies = Vec::new();
     let mut largest = 0;
@@ -40,7 +40,11 @@ pub(super) fn check(context: &CopyContext<'_>) -> PrecheckFinding {
 
         if task_limit.is_some_and(|limit| source > limit.saturating_add(BATCH_OVERHEAD)) {
             largest = largest.max(source);
-            over.push(format!("{} allows records up to {}", copied.source.name, ByteSize(source)));
+            above_task_limit.push(format!(
+                "{} allows records up to {}",
+                copied.source.name,
+                ByteSize(source)
+            ));
         }
 
         let required = task_limit.map_or(source, |limit| limit.min(source));
@@ -50,14 +54,20 @@ pub(super) fn check(context: &CopyContext<'_>) -> PrecheckFinding {
         if let Some(target) = copy.and_then(|copy| bytes(copy.number(MAX)))
             && target < required
         {
-            small.push(format!("{} accepts only up to {}", copied.target, ByteSize(target)));
+            small_targets.push(format!(
+                "{} accepts only up to {}",
+                copied.target,
+                ByteSize(target)
+            ));
             let setting = format!("{MAX}={source}");
             remedies.push(alter_config(&context.task.target.brokers, &copied.target, &setting));
         }
 
-        let given =
+        let gets_own_limit =
             is_synced_config(MAX, &sync) || context.task.new_topics.configs.contains_key(MAX);
-        if context.facts.target.is_missing(&copied.target) && !given && required > DEFAULT_MAX_BYTES
+        if context.facts.target.is_missing(&copied.target)
+            && !gets_own_limit
+            && required > DEFAULT_MAX_BYTES
         {
             unknown.push(format!(
                 "{} will be created with the target's default size limit",
@@ -66,11 +76,11 @@ pub(super) fn check(context: &CopyContext<'_>) -> PrecheckFinding {
         }
     }
 
-    if !over.is_empty() {
+    if !above_task_limit.is_empty() {
         remedies.insert(0, format!("set limits.recordBytes: {}", ByteSize(largest)).into());
     }
     let task_limit = task_limit.map(|limit| format!("limits.recordBytes is {}", ByteSize(limit)));
-    let found = [over, small].concat();
+    let found = [above_task_limit, small_targets].concat();
     if !found.is_empty() {
         return PrecheckFinding::fail(
             [listed(&found, "; ")].into_iter().chain(task_limit).collect::<Vec<_>>().join("; "),

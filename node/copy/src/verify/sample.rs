@@ -53,13 +53,17 @@ impl PartitionSample<'_> {
         let spans = self.comparable_spans();
         let first = spans.iter().find_map(|span| self.first_readable(*span, 0));
 
+        // The newest range begins near the end, but after the last skipped record. If all readable
+        // records are near the end, another range begins at the oldest one.
         let near_end = self.last().source - length;
         let mut last_spans =
             spans.iter().filter(|span| span.start().skipped == self.last().skipped);
         let newest = last_spans.find_map(|span| self.first_readable(*span, near_end));
         let oldest = first.filter(|first| first.source >= near_end);
+        // Two ranges begin at the newest spans in which other producers have written.
         let foreign = spans.iter().rev().filter(|span| span.foreign() > 0);
         let foreign = foreign.filter_map(|span| self.first_readable(*span, 0)).take(2);
+        // One range begins at a random source offset, or else at the start of that offset's span.
         let wanted = first.map(|first| {
             first.source
                 + (seed % (self.last().source - first.source).unsigned_abs().max(1)).cast_signed()
@@ -77,6 +81,8 @@ impl PartitionSample<'_> {
         starts.sort_unstable();
         let mut ranges = Vec::<SampleRange>::new();
         for start in starts {
+            // A range that is no excerpt reaches the end of the logs, and so includes all later
+            // ones.
             let is_covered = ranges
                 .last()
                 .is_some_and(|last| !last.is_excerpt || last.target.start == start.target);
@@ -115,16 +121,20 @@ impl PartitionSample<'_> {
     /// source offset `from`.
     fn first_readable(&self, span: MapSpan, from: i64) -> Option<MapPoint> {
         let start = span.start();
-        let unread =
+        let distance =
             (from.max(self.source.start) - start.source).max(self.target.start - start.target);
-        if unread <= 0 {
+        if distance <= 0 {
             return Some(start);
         }
+        // Offsets inside a span correspond only if each of them has a copied record.
         let point =
-            MapPoint { source: start.source + unread, target: start.target + unread, ..start };
-        (span.is_dense() && unread < span.copied()).then_some(point)
+            MapPoint { source: start.source + distance, target: start.target + distance, ..start };
+        (span.is_dense() && distance < span.copied()).then_some(point)
     }
 
+    /// Returns the range from `start` to the end of the logs if it has about `length` records at
+    /// most. Otherwise returns an excerpt of up to `length` offsets, which ends before the next
+    /// skipped record.
     fn range_from(&self, start: MapPoint, length: i64) -> SampleRange {
         let later = self.map.last_pass().iter().filter(|point| point.target >= start.target);
         let end = later.take_while(|point| point.skipped <= start.skipped).last().copied();
@@ -152,6 +162,8 @@ pub fn deleted_copies(map: &OffsetMap, first: i64, target_start: i64) -> u64 {
     let mut deleted = 0;
     for span in MapSpan::all(map.last_pass()).filter(|span| span.target().start >= own_start) {
         let target = span.target();
+        // For a lower bound, assume that the offsets without a copy were deleted first, and that
+        // each source offset before `first` has a copy.
         let other_offsets = target.end - target.start - span.copied();
         let gone = (target_start - target.start - other_offsets).clamp(0, span.copied());
         let earlier = (first - span.source().start).clamp(0, span.copied());

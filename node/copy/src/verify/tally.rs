@@ -1,4 +1,8 @@
 //! Decides which of the records that only one side has are differences, and counts them.
+//!
+//! Such a record is *allowed* if [`ComparisonAllowances`] explain it. It is *pending* if compaction
+//! explains it once a later record has the same key. A *gap* is a run of such records between two
+//! records that both sides have.
 
 use std::collections::HashMap;
 
@@ -95,6 +99,8 @@ struct Side {
 }
 
 impl Side {
+    /// Counts a record that only this side has as allowed, pending or unexplained. A tombstone
+    /// needs no later record, because compaction eventually removes the tombstone itself.
     fn add(&mut self, record: &LogRecord, gap: u64, is_allowed: bool) {
         let at = Unmatched { gap, offset: record.offset };
         let key = if self.other_is_compacted { record.key } else { None };
@@ -103,7 +109,9 @@ impl Side {
             _ if is_allowed => self.allowed += 1,
             Some(_) if record.is_tombstone => self.allowed += 1,
             Some(_) if self.pending.len() == PENDING_KEYS_MAX => self.is_overflowed = true,
-            Some(key) => drop(self.pending.insert(key, at)),
+            Some(key) => {
+                self.pending.insert(key, at);
+            }
             None => {
                 self.in_gap += 1;
                 self.first.get_or_insert(at);
@@ -163,6 +171,9 @@ impl PartitionTally {
             || self.first_match.is_some_and(|matched| source_forms(record).contains(&matched))
     }
 
+    /// Counts a record that the target lacks. Apart from compaction, that is allowed only at the
+    /// start of the logs: if the task began after the record, or if the target has deleted its
+    /// first records.
     pub(super) fn only_in_source(&mut self, record: &LogRecord) {
         self.source.supersede(record);
         let ComparisonAllowances {
@@ -174,17 +185,20 @@ impl PartitionTally {
         } = self.allowed;
         let is_allowed = if !self.is_at_start(record) {
             false
-        } else if record.offset < start || !is_target_trimmed {
-            record.offset < start
+        } else if record.offset < start {
+            true
+        } else if !is_target_trimmed {
+            false
         } else if expired_before.is_some_and(|limit| record.timestamp < limit) {
             true
-        } else {
+        } else if target_is_compacted {
             // The records of a compacted topic must be explained by their keys.
-            if !target_is_compacted {
-                self.outcome.deleted_early += 1;
-                self.outcome.first_deleted_early.get_or_insert(record.offset);
-            }
-            !target_is_compacted
+            false
+        } else {
+            // The caller decides whether an early deletion is a difference.
+            self.outcome.deleted_early += 1;
+            self.outcome.first_deleted_early.get_or_insert(record.offset);
+            true
         };
         if target_is_compacted && !is_allowed {
             self.outcome.newest_compacted =
@@ -193,6 +207,8 @@ impl PartitionTally {
         self.source.add(record, self.outcome.matched, is_allowed);
     }
 
+    /// Counts a record that the source lacks. Apart from compaction, that is allowed if another
+    /// producer may have written the record, or if the target may begin earlier than the source.
     pub(super) fn only_in_target(&mut self, record: &LogRecord) {
         let is_foreign = record.is_foreign
             || self.allowed.has_other_writers
@@ -220,6 +236,8 @@ impl PartitionTally {
         self.is_last_gap = true;
     }
 
+    /// Counts the unexplained records of the current gap. A missing and an extra record together
+    /// count as one different record.
     pub(super) fn close_gap(&mut self) {
         let missing = std::mem::take(&mut self.source.in_gap);
         let extra = std::mem::take(&mut self.target.in_gap);
@@ -238,6 +256,8 @@ impl PartitionTally {
         self.outcome.extra += extra - different;
     }
 
+    /// Returns the outcome, in which the records that are still pending count as missing or extra.
+    /// The first difference lies in the earliest gap that has an unexplained record.
     pub(super) fn finish(self) -> ComparisonOutcome {
         let Self { source, target, outcome, .. } = self;
         let firsts = [source.first_unexplained(), target.first_unexplained()];
