@@ -30,3 +30,8 @@ pub(crate) mod translate;
 mod truncation;
 pub(crate) mod verify;
 pub(crate) mod work_order;
+
+/// Returns the size of a record's key, value or header value, which is 0 for null.
+fn nullable_len(bytes: Option<&[u8]>) -> u64 {
+    bytes.map_or(0, <[u8]>::len) as u64
+}

@@ -14,6 +14,7 @@ use tidewire_kafka::topics::{ConfigChanges, KafkaAdmin};
 use tidewire_shared::documents::spec::{Compression, KafkaTask, Limits, SyncConfigs};
 use tidewire_shared::{ByteSize, Fault, FaultKind, Remedy, RetryClass, WallTime};
 
+use super::nullable_len;
 use super::slot::PartitionSlot;
 use super::state::CopyState;
 use crate::clock::differing_leader_time;
@@ -186,6 +187,8 @@ impl RecordAdmission {
 
             let TargetTopic { copied, limits, .. } = &self.topics[slot.target];
             let id = (slot.topic.clone(), slot.partition, record.offset);
+            // A record that is too large may fit once it is compressed, unless the brokers have
+            // already rejected it under the same limit.
             if matches!(violation, LimitViolation::TooLarge(_))
                 && codec != Some(Compression::None)
                 && self.state.lock().oversized.get(&id) != Some(&limits.max_bytes())
@@ -223,9 +226,10 @@ impl RecordAdmission {
     /// per batch, and returns whether it did.
     fn refresh_limits(&mut self, index: usize, batch_at: WallTime) -> Result<bool, Fault> {
         let topic = &mut self.topics[index];
-        if std::mem::replace(&mut topic.read_at, batch_at) == batch_at {
+        if topic.read_at == batch_at {
             return Ok(false);
         }
+        topic.read_at = batch_at;
         for (_, config) in self.target.all_configs(&[&topic.copied.target], REQUEST_TIMEOUT)? {
             // Keep the previous limits if the broker does not know the topic yet.
             if let Some(config) = config? {
@@ -265,7 +269,8 @@ impl RecordAdmission {
         }
     }
 
-    /// Applies the changes, and returns the topic's limits once the brokers report them.
+    /// Applies the changes, and returns the topic's limits once the brokers report them. Returns
+    /// `None`, and changes nothing, if that would disable compaction permanently.
     fn alter(
         &self,
         copied: &CopiedTopic,
@@ -308,10 +313,6 @@ impl RecordAdmission {
             "does not show its changed configuration yet",
         ))
     }
-}
-
-fn nullable_len(bytes: Option<&[u8]>) -> u64 {
-    bytes.map_or(0, <[u8]>::len) as u64
 }
 
 fn unknown_codec(slot: &PartitionSlot, offset: i64) -> Fault {

@@ -21,7 +21,8 @@ pub(crate) fn erase(spec: &KafkaTask, cluster: &ClusterId, task: &TaskId) -> Res
 /// Removes the commit histories of deleted target topics. Also removes each of this task's
 /// histories that no longer accounts for the group's current offset on the target.
 fn erase_histories(log: &mut CommitLog, target: &ClusterClient) -> Result<(), Fault> {
-    let topics = CurrentTopics::read(&target.topics, log.partitions().iter().map(|at| &*at.0))?;
+    let names = log.partitions().iter().map(|(topic, _)| topic.as_str());
+    let topics = CurrentTopics::read(&target.topics, names)?;
     let has_own = |name: &str| log.of(name).any(|(_, history)| !history.is_of_other_task);
     let groups: Vec<_> = log.groups().map(|name| (name.clone(), has_own(name))).collect();
     let has_any = groups.iter().any(|(_, has_own)| *has_own);
@@ -35,8 +36,9 @@ fn erase_histories(log: &mut CommitLog, target: &ClusterClient) -> Result<(), Fa
         }
         let obsolete = log.of(&name).filter(|&(at, history)| {
             let explains = offsets.get(at).is_some_and(|commit| history.explains(commit.offset));
-            let is_needed =
-                !topics.lacks(&at.0, TopicId::UNKNOWN) && (history.is_of_other_task || explains);
+            let (topic, _) = at;
+            let is_deleted = topics.lacks(topic, TopicId::UNKNOWN);
+            let is_needed = !is_deleted && (history.is_of_other_task || explains);
             !is_needed
         });
         let obsolete: Vec<_> = obsolete.map(|(at, _)| at.clone()).collect();

@@ -22,8 +22,15 @@ pub(super) struct TopicCodecs {
     codecs: Vec<Option<Compression>>,
     /// The names of the topics that are sampled when their first records arrive.
     pending: BTreeMap<usize, String>,
-    /// The topics whose sample has failed, and when they become pending again.
-    failed: Vec<(Instant, usize, String)>,
+    failed: Vec<FailedCodecSample>,
+}
+
+/// A topic whose codec could not be sampled.
+struct FailedCodecSample {
+    index: usize,
+    name: String,
+    /// When the topic becomes pending again.
+    retry_at: Instant,
 }
 
 impl TopicCodecs {
@@ -60,14 +67,18 @@ impl TopicCodecs {
         slots: &[PartitionSlot],
         telemetry: &ShardTelemetry,
     ) {
-        for (_, index, name) in self.failed.extract_if(.., |(at, ..)| *at <= Instant::now()) {
-            self.pending.insert(index, name);
+        for failed in self.failed.extract_if(.., |failed| failed.retry_at <= Instant::now()) {
+            self.pending.insert(failed.index, failed.name);
         }
         if self.pending.is_empty() {
             return;
         }
-        let topics = fetched.records().filter_map(|record| Some(slots.get(record.slot)?.target));
-        let due: Vec<_> = topics.filter_map(|topic| self.pending.remove_entry(&topic)).collect();
+        let mut due: Vec<(usize, String)> = Vec::new();
+        for record in fetched.records() {
+            if let Some(slot) = slots.get(record.slot) {
+                due.extend(self.pending.remove_entry(&slot.target));
+            }
+        }
         if due.is_empty() {
             return;
         }
@@ -85,7 +96,8 @@ impl TopicCodecs {
                     let effect =
                         format!("the codec of {name} is unknown, so its copy is not compressed");
                     telemetry.log.warn(&fault, &effect);
-                    self.failed.push((Instant::now() + RETRY_INTERVAL, index, name));
+                    let retry_at = Instant::now() + RETRY_INTERVAL;
+                    self.failed.push(FailedCodecSample { index, name, retry_at });
                 }
             }
         }

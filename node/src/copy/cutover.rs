@@ -13,7 +13,7 @@ use groups::{GroupInspection, SourceOffsets};
 use schemas::SchemaInspection;
 use tidewire_copy::cutover::{CutoverFinding, uncopied_topics};
 use tidewire_copy::offset_map::RecordCount;
-use tidewire_copy::{CopyLayout, target_of};
+use tidewire_copy::{CopyLayout, PartitionKey, target_of};
 use tidewire_kafka::IsolationLevel;
 use tidewire_kafka::topics::OffsetSpec;
 use tidewire_proto::cutover::v1::{self as pb, Partition};
@@ -27,8 +27,13 @@ use super::maps::{PartitionMaps, identify};
 use crate::runtime::target::REQUEST_TIMEOUT;
 use crate::timing::TIMING;
 
-/// The high watermark of each source partition, and whether a transaction is open in it.
-type Ends = BTreeMap<(String, u32), (i64, bool)>;
+/// The end of a source partition at one moment.
+struct ObservedEnd {
+    high_watermark: i64,
+    has_open_transaction: bool,
+}
+
+type Ends = BTreeMap<PartitionKey, ObservedEnd>;
 
 /// Inspects the selected partitions and their consumer groups. Blocks.
 pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFacts, Fault> {
@@ -36,10 +41,13 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     let started = Instant::now();
     let task = InspectedTask::new(cluster, task)?;
     let selection = TopicSelection::new(topics);
-    let before = task.layout(&selection).and_then(|layout| Ok((ends(&task, &layout)?, layout)));
-    let mut earlier = Ok(SourceOffsets::new());
+    // Read the source's end offsets twice, to find active producers. An unreachable source does not
+    // fail the step: its error becomes one of the facts.
+    let before =
+        task.layout(&selection).and_then(|layout| Ok((fetch_ends(&task, &layout)?, layout)));
+    let mut earlier_offsets = Ok(SourceOffsets::new());
     if watch && before.is_ok() {
-        earlier = groups::source_offsets(&task);
+        earlier_offsets = groups::source_offsets(&task);
         fault_point::reach("cutover_watch");
         std::thread::sleep(TIMING.cutover_watch);
     }
@@ -47,12 +55,14 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     if !translate.is_empty() {
         fault_point::reach("cutover_translate");
     }
-    let source = before.and_then(|(before, layout)| Ok((before, ends(&task, &layout)?, layout)));
+    let source =
+        before.and_then(|(before, layout)| Ok((before, fetch_ends(&task, &layout)?, layout)));
     let mut partitions = copied_partitions(&task, &selection, &copied)?;
     if let Ok((before, after, layout)) = &source {
         add_ends(&task, &copied, layout, [before, after], &mut partitions)?;
     }
-    selection.require_found(&partitions.keys().map(|at| at.0.as_str()).collect(), &copied)?;
+    selection
+        .require_found(&partitions.keys().map(|(topic, _)| topic.as_str()).collect(), &copied)?;
     let (layout, source_fault) = match source {
         Ok((_, _, layout)) => (Some(layout), None),
         Err(fault) => (None, Some(fault.into())),
@@ -71,14 +81,14 @@ pub(crate) fn inspect(cluster: &ClusterId, order: Cutover) -> Result<CutoverFact
     let groups = GroupInspection {
         task: &task,
         maps: &maps,
-        earlier: earlier.clone().unwrap_or_default(),
+        earlier: earlier_offsets.clone().unwrap_or_default(),
         translate,
         cut_over,
         clients: &clients,
         has_source: layout.is_some(),
     };
     let mut findings = groups.run(&mut facts);
-    facts.group_fault = facts.group_fault.or_else(|| earlier.err().map(Into::into));
+    facts.group_fault = facts.group_fault.or_else(|| earlier_offsets.err().map(Into::into));
     findings.extend(clients.acl_findings(&facts.groups));
     let clusters =
         TranslationClusters { from: layout.is_some().then_some(&task.source), to: &task.target };
@@ -111,15 +121,18 @@ fn add_ends(
     copied: &TopicPositions,
     layout: &CopyLayout,
     [before, after]: [&Ends; 2],
-    partitions: &mut BTreeMap<(String, u32), Partition>,
+    partitions: &mut BTreeMap<PartitionKey, Partition>,
 ) -> Result<(), Fault> {
-    for (at, (end, is_open)) in after {
-        let is_recreated = (layout.find(&at.0).zip(copied.get(&at.0)))
-            .is_some_and(|(now, known)| known.id.differs_from(now.source.id));
+    for (at, end) in after {
+        let (topic, _) = at;
+        let is_recreated = (layout.find(topic).zip(copied.get(topic)))
+            .is_some_and(|(current, recorded)| recorded.id.differs_from(current.source.id));
+        let has_advanced =
+            before.get(at).is_some_and(|earlier| earlier.high_watermark != end.high_watermark);
         let partition =
-            partitions.entry(at.clone()).or_insert(partition(task, copied, &at.0, at.1)?);
-        partition.end_offset = if is_recreated { None } else { Some(*end) };
-        partition.has_producer = *is_open || before.get(at).is_some_and(|before| before.0 != *end);
+            partitions.entry(at.clone()).or_insert(describe_partition(task, copied, at)?);
+        partition.end_offset = if is_recreated { None } else { Some(end.high_watermark) };
+        partition.has_producer = end.has_open_transaction || has_advanced;
     }
     Ok(())
 }
@@ -145,9 +158,10 @@ fn unreturned(
     maps: &PartitionMaps,
     cut_over: &BTreeSet<String>,
 ) -> Result<Vec<CutoverFinding>, Fault> {
-    let returned = maps
-        .iter()
-        .filter(|(at, mapped)| mapped.map.returned_until.is_some() && !cut_over.contains(&at.0));
+    let returned = maps.iter().filter(|((topic, _), mapped)| {
+        mapped.map.returned_until.is_some() && !cut_over.contains(topic)
+    });
+    // The count does not depend on an offset, but a lookup runs once for each of its offsets.
     let lookups = returned.map(|(at, mapped)| OffsetLookup {
         offsets: [0].into(),
         ..OffsetLookup::new(at.clone(), &mapped.target_topic, &mapped.map)
@@ -157,8 +171,8 @@ fn unreturned(
     clusters.fetch_bounds(&mut lookups)?;
     clusters.run(&mut lookups, &|| false, |translator, _, _| translator.count_unreturned());
     let mut counts = BTreeMap::<_, RecordCount>::new();
-    for OffsetLookup { from, results, .. } in lookups {
-        *counts.entry(from.0).or_default() += results?.into_values().next().unwrap_or_default();
+    for OffsetLookup { from: (topic, _), results, .. } in lookups {
+        *counts.entry(topic).or_default() += results?.into_values().next().unwrap_or_default();
     }
     Ok(counts
         .into_iter()
@@ -184,17 +198,18 @@ fn save_maps(
     task.store()?.save_cutover(maps, task.source.topics.cluster_id().as_ref(), &topics)
 }
 
-fn ends(task: &InspectedTask, layout: &CopyLayout) -> Result<Ends, Fault> {
+fn fetch_ends(task: &InspectedTask, layout: &CopyLayout) -> Result<Ends, Fault> {
     let names: Vec<_> =
         layout.partitions().map(|at| (at.copied.source.name.as_str(), at.partition)).collect();
     let fetch = |isolation| task.source.topics.all_offsets(&names, OffsetSpec::Latest(isolation));
     let high = fetch(IsolationLevel::Uncommitted)?;
     let stable = fetch(IsolationLevel::Committed)?;
-    let ends = names
-        .iter()
-        .zip(high.into_iter().zip(stable))
-        .map(|(at, (high, stable))| ((at.0.to_owned(), at.1), (high, stable < high)));
-    Ok(ends.collect())
+    let mut ends = Ends::new();
+    for (&(topic, number), (high, stable)) in names.iter().zip(high.into_iter().zip(stable)) {
+        let end = ObservedEnd { high_watermark: high, has_open_transaction: stable < high };
+        ends.insert((topic.to_owned(), number), end);
+    }
+    Ok(ends)
 }
 
 /// Returns the selected partitions that have a position and that the task still copies.
@@ -202,26 +217,27 @@ fn copied_partitions(
     task: &InspectedTask,
     selection: &TopicSelection,
     copied: &TopicPositions,
-) -> Result<BTreeMap<(String, u32), Partition>, Fault> {
+) -> Result<BTreeMap<PartitionKey, Partition>, Fault> {
     let selected = copied.iter().filter(|(topic, _)| {
         selection.includes(topic) && task.spec.topics.iter().any(|rule| rule.may_select(topic))
     });
     let keys = selected
         .flat_map(|(topic, known)| known.partitions.keys().map(|number| (topic.clone(), *number)));
-    keys.map(|at| Ok((at.clone(), partition(task, copied, &at.0, at.1)?))).collect()
+    keys.map(|at| Ok((at.clone(), describe_partition(task, copied, &at)?))).collect()
 }
 
-fn partition(
+/// Returns the facts about a partition that need no request to the source.
+fn describe_partition(
     task: &InspectedTask,
     copied: &TopicPositions,
-    topic: &str,
-    number: u32,
+    at: &PartitionKey,
 ) -> Result<Partition, Fault> {
+    let (topic, number) = at;
     Ok(Partition {
-        topic: topic.to_owned(),
-        partition: number,
+        topic: topic.clone(),
+        partition: *number,
         target_topic: target_of(&task.spec.topics, topic)?.unwrap_or_default(),
-        copied_offset: copied_offset(copied, topic, number),
+        copied_offset: copied_offset(copied, topic, *number),
         ..Partition::default()
     })
 }

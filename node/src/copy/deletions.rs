@@ -25,15 +25,18 @@ pub(super) struct Deletion {
     pub(super) records: u64,
 }
 
-/// Returns the early deletions in some `partitions`.
+/// Returns the early deletions in some `partitions`. A deletion is early if the source record is
+/// younger than the minimum retention of the target topic.
 pub(super) fn early_deletions<'m>(
     source: &KafkaAdmin,
     target: &KafkaAdmin,
     partitions: impl Iterator<Item = (&'m PartitionKey, &'m MappedPartition)>,
 ) -> Result<BTreeMap<PartitionKey, Deletion>, Fault> {
     let partitions: Vec<_> = partitions.collect();
-    let names: Vec<_> =
-        partitions.iter().map(|(at, mapped)| (mapped.target_topic.as_str(), at.1)).collect();
+    let names: Vec<_> = partitions
+        .iter()
+        .map(|((_, number), mapped)| (mapped.target_topic.as_str(), *number))
+        .collect();
     let starts = target.all_offsets(&names, OffsetSpec::Earliest)?;
     let trimmed = partitions.into_iter().zip(starts);
     let trimmed: Vec<_> =
@@ -57,11 +60,14 @@ pub(super) fn early_deletions<'m>(
     for ((at, mapped), start) in trimmed {
         let max_age = retention[&mapped.target_topic].saturating_sub(CLOCK_SKEW);
         if !max_age.is_zero()
-            && let Some(young) = first_retained(source, &at.0, at.1, max_age)?
-            && let records @ 1.. = deleted_copies(&mapped.map, young, start)
+            && let Some(first_young) = first_retained(source, at, max_age)?
+            && let records @ 1.. = deleted_copies(&mapped.map, first_young, start)
         {
-            let first =
-                mapped.map.last_pass().first().map_or(young, |point| young.max(point.source));
+            let first = mapped
+                .map
+                .last_pass()
+                .first()
+                .map_or(first_young, |point| first_young.max(point.source));
             deletions.insert(at.clone(), Deletion { first, records });
         }
     }
@@ -71,14 +77,18 @@ pub(super) fn early_deletions<'m>(
 /// Returns the first source offset whose record is younger than `age`.
 fn first_retained(
     source: &KafkaAdmin,
-    topic: &str,
-    partition: u32,
+    at: &PartitionKey,
     age: Duration,
 ) -> Result<Option<i64>, Fault> {
+    let (topic, partition) = at;
     let since_ms = (wall_now() - age).as_millis();
+    // An unlimited retention reaches back before 1970, and so covers every record.
     if since_ms <= 0 {
-        return Ok(source.all_offsets(&[(topic, partition)], OffsetSpec::Earliest)?.pop());
+        return Ok(source
+            .all_offsets(&[(topic.as_str(), *partition)], OffsetSpec::Earliest)?
+            .pop());
     }
-    let found = source.offsets_for_times(&[(topic, partition, since_ms)], REQUEST_TIMEOUT)?.pop();
+    let found =
+        source.offsets_for_times(&[(topic.as_str(), *partition, since_ms)], REQUEST_TIMEOUT)?.pop();
     Ok(found.transpose()?.flatten())
 }

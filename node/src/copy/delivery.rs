@@ -73,9 +73,9 @@ pub(crate) struct CopyWriter {
     /// committed.
     stopped_by: Option<Fault>,
     /// The metadata request count up to which the source topic IDs have been verified.
-    verified: u64,
+    verified_metadata_requests: u64,
     /// The highest metadata request count of any batch.
-    requests: u64,
+    metadata_requests: u64,
     telemetry: ShardTelemetry,
     pending: Pending,
     /// When the current batch arrived.
@@ -87,6 +87,7 @@ pub(crate) struct CopyWriter {
     last_report: Instant,
 }
 
+/// What the open transaction adds to the shard's state once it is committed.
 #[derive(Default)]
 struct Pending {
     counters: Counters,
@@ -118,8 +119,8 @@ impl CopyWriter {
             checks,
             watched_at: WallTime::default(),
             stopped_by: None,
-            verified: 0,
-            requests: 0,
+            verified_metadata_requests: 0,
+            metadata_requests: 0,
             telemetry,
             pending,
             batch_at: WallTime::default(),
@@ -238,7 +239,7 @@ impl RouteWriter for CopyWriter {
         writer: &mut TransactionWriter,
     ) -> Result<BatchOutcome, Fault> {
         let mut outcome = BatchOutcome::default();
-        self.requests = self.requests.max(batch.metadata_requests);
+        self.metadata_requests = self.metadata_requests.max(batch.metadata_requests);
         self.batch_at = wall_now();
         for (slot, end) in batch.end_offsets {
             if let Some(slot) = self.slots.get_mut(slot) {
@@ -278,9 +279,9 @@ impl RouteWriter for CopyWriter {
 
     fn seal(&mut self) -> Result<(), Fault> {
         // Records of a recreated topic must not be committed under the old topic's position.
-        if self.requests > self.verified {
+        if self.metadata_requests > self.verified_metadata_requests {
             self.checks.source.verify()?;
-            self.verified = self.requests;
+            self.verified_metadata_requests = self.metadata_requests;
         }
         let mut maps = Vec::new();
         for &number in self.progress.changed_slots() {
@@ -302,7 +303,8 @@ impl RouteWriter for CopyWriter {
         Some(SealedPosition { entry, changed_topics: &self.pending.changed_topics })
     }
 
-    /// Replaces the predicted offset maps that the brokers' acknowledgements contradict.
+    /// Replaces the predicted offset maps that the brokers' acknowledgements contradict. Returns
+    /// whether there were any, in which case the position record must be written again.
     fn amend(&mut self, sink: &mut Sink) -> Result<bool, Fault> {
         sink.wait_for_delivery()?;
         self.take_acknowledged(sink)?;
@@ -336,7 +338,8 @@ impl RouteWriter for CopyWriter {
         writer: &TransactionWriter,
     ) -> Result<(), Fault> {
         let pending = std::mem::take(&mut self.pending);
-        if pending.counters.restamped > 0 && !std::mem::replace(&mut self.logged_restamped, true) {
+        if pending.counters.restamped > 0 && !self.logged_restamped {
+            self.logged_restamped = true;
             self.telemetry.log.notice(
                 "some records have the timestamp 0, which librdkafka cannot write; they \
                  get the time of copying instead and are counted in counters.restamped",

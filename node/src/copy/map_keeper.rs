@@ -58,6 +58,7 @@ impl RecentMaps {
     /// Adds the points of a commit. `committed` is the map in its position record.
     pub(super) fn add(&self, slot: usize, points: &[MapPoint], committed: &OffsetMap) {
         let recent = &mut self.lock()[slot];
+        // The first point identifies a map. If it differs, the recorder has begun a new map.
         if recent.points.first() == committed.points.first() {
             append(recent, points, self.detail.for_recent());
             recent.has_pending_marker = committed.has_pending_marker;
@@ -228,6 +229,7 @@ impl DetailedMaps {
         for (partition, mut map) in self.maps.values_mut().zip(recent) {
             if map.points.last() != partition.map.points.last() {
                 add_details(&mut map, &partition.map);
+                // Appending no points only thins the map.
                 append(&mut map, &[], self.recent.detail);
                 partition.map = map;
             }
@@ -251,8 +253,10 @@ impl DetailedMaps {
         let store = open_store(&mut self.store, &self.spec, &self.ids, &mut self.maps)?;
         let mut due: Vec<_> =
             self.maps.iter_mut().filter(|(at, _)| changed.contains_key(at)).collect();
-        let names: Vec<_> =
-            due.iter().map(|(at, mapped)| (mapped.target_topic.as_str(), at.1)).collect();
+        let names: Vec<_> = due
+            .iter()
+            .map(|((_, number), mapped)| (mapped.target_topic.as_str(), *number))
+            .collect();
         let starts = self.target.topics.offsets(&names, OffsetSpec::Earliest, REQUEST_TIMEOUT)?;
         for ((_, partition), start) in due.iter_mut().zip(starts) {
             // Drop the points of records that the target has deleted. If the target's log start
@@ -275,7 +279,8 @@ fn open_store<'s>(
     let store = match open.take() {
         Some(store) => store,
         None => {
-            let store = MapStore::open(spec, &ids.0, &ids.1)?;
+            let (cluster, task) = ids;
+            let store = MapStore::open(spec, cluster, task)?;
             store.load(maps)?;
             store
         }

@@ -99,10 +99,12 @@ pub(super) fn identify(
 ) -> Result<TopicPairs, Fault> {
     let names: Vec<_> = topics.iter().map(|(_, name)| name.as_str()).collect();
     let mut pairs = TopicPairs::new();
-    for (found, (source, _)) in target.identify(&names, REQUEST_TIMEOUT)?.into_iter().zip(&topics) {
-        pairs.extend(
-            found.1?.map(|target| (source.0.clone(), [source.clone(), (target.name, target.id)])),
-        );
+    let responses = target.identify(&names, REQUEST_TIMEOUT)?;
+    for ((_, response), (source, _)) in responses.into_iter().zip(&topics) {
+        if let Some(copy) = response? {
+            let (source_name, _) = source;
+            pairs.insert(source_name.clone(), [source.clone(), (copy.name, copy.id)]);
+        }
     }
     Ok(pairs)
 }
@@ -157,7 +159,10 @@ impl MapStore {
             let details = details.and_then(|details| OffsetMap::try_from(details).ok());
             if let Some((partition, details)) = maps.get_mut(&at).zip(details) {
                 add_details(&mut partition.map, &details);
-                once_cut_over.extend(is_of_cutover.then_some(at.0));
+                if is_of_cutover {
+                    let (topic, _) = at;
+                    once_cut_over.insert(topic);
+                }
             }
         }
         Ok(once_cut_over)
@@ -183,8 +188,9 @@ impl MapStore {
         topics: &TopicPairs,
     ) -> Result<(), Fault> {
         let records = maps.iter().filter_map(|(at, partition)| {
+            let (source_name, _) = at;
             let [source, target] =
-                topics.get(&at.0)?.each_ref().map(|topic| Some(topic_pin(topic)));
+                topics.get(source_name)?.each_ref().map(|topic| Some(topic_pin(topic)));
             let map = Some((&partition.map).into());
             let source_cluster = source_cluster.cloned().unwrap_or_default();
             Some((at, pb::MapRecord { map, source_cluster, source, target }))
@@ -198,18 +204,22 @@ impl MapStore {
     pub(super) fn erase(&self, target: &KafkaAdmin) -> Result<(), Fault> {
         let Some(positions) = &self.positions else { return Ok(()) };
         let details = format!("{DETAILS}{}/", self.task);
+        // The target topic that each record names, by the record's key. Only a cutover names one.
         let mut copies = BTreeMap::new();
         positions.maps().read(
             |key| key.starts_with(&details) || key.starts_with(CUTOVER),
             |key, record| match record {
                 Some(record) => {
-                    drop(copies.insert(key.to_owned(), record.map.and_then(|map| map.target)))
+                    copies.insert(key.to_owned(), record.map.and_then(|map| map.target));
                 }
-                None => drop(copies.remove(key)),
+                None => {
+                    copies.remove(key);
+                }
             },
         )?;
         let current =
             CurrentTopics::read(target, copies.values().flatten().map(|topic| &*topic.name))?;
+        // Retain the keys to delete.
         copies.retain(|key, copy| {
             key.starts_with(DETAILS)
                 || copy
@@ -270,8 +280,9 @@ pub(super) fn returned_maps(
     let mut maps = Vec::new();
     for (at, map) in stored.into_values().flatten() {
         let map = OffsetMap::try_from(map).map_err(|error| {
+            let (topic, partition) = &at;
             let object =
-                format!("cutover record for {}/{} in the source's positions topic", at.0, at.1);
+                format!("cutover record for {topic}/{partition} in the source's positions topic");
             Fault::new(FaultKind::SourceState, object, error).remedy(
                 "set start to the offsets after the records that were cut over from the target",
             )
@@ -294,16 +305,23 @@ fn returning_map(
 ) -> Option<(PartitionKey, pb::OffsetMap)> {
     let original = record.source?;
     let copy = record.target?;
-    let [ours, our_target] = topics.get(&copy.name)?;
+    let [our_source, our_target] = topics.get(&copy.name)?;
+    let (_, our_target_id) = our_target;
+    // Equal topic IDs, which are compared below, show that the cluster is the same. Without a topic
+    // ID in the record, only the cluster IDs can show it.
     let is_same_cluster = match TopicId(original.id_high, original.id_low) {
         TopicId::UNKNOWN => target_cluster == Some(&record.source_cluster),
-        _ => our_target.1.is_known(),
+        _ => our_target_id.is_known(),
     };
     let map = record.map?;
-    if !is_same_cluster || !is_same_topic(&copy, ours) || !is_same_topic(&original, our_target) {
+    if !is_same_cluster
+        || !is_same_topic(&copy, our_source)
+        || !is_same_topic(&original, our_target)
+    {
         return None;
     }
-    Some(((copy.name, partition_of(key)?.1), map))
+    let (_, partition) = partition_of(key)?;
+    Some(((copy.name, partition), map))
 }
 
 fn is_same_topic(pin: &pb::TopicPin, topic: &TopicIdentity) -> bool {
@@ -321,6 +339,7 @@ fn of_source(fault: Fault) -> Fault {
     Fault { kind, object: format!("{} in the source cluster", fault.object), ..fault }
 }
 
+/// Returns the source partition of a record key, which ends with `/TOPIC/PARTITION`.
 fn partition_of(key: &str) -> Option<PartitionKey> {
     let mut parts = key.rsplit('/');
     let partition = parts.next()?.parse().ok()?;

@@ -82,6 +82,7 @@ pub(super) struct MonitorTimers {
 impl MonitorTimers {
     /// Starts the timers of a task that has this many topics.
     pub(super) fn start(topics: usize) -> Self {
+        // A task with many topics synchronizes them proportionally less often.
         let rounds = u32::try_from(topics.div_ceil(CONFIGS_PER_ROUND)).unwrap_or(u32::MAX).max(1);
         Self {
             started: Instant::now(),

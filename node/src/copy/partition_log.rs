@@ -13,12 +13,14 @@ use tidewire_kafka::{
 };
 use tidewire_shared::{Fault, FaultKind};
 
+use super::nullable_len;
+
 /// Receives a description of the current read. An error ends the read.
 pub(super) type ReadProgress<'a> = &'a dyn Fn(String) -> Result<(), Fault>;
 
 /// The most bytes that a record takes in a log beyond its contents. That maximum is reached if the
 /// record is alone in its batch.
-const RECORD_OVERHEAD_BYTES: usize = 200;
+const RECORD_OVERHEAD_BYTES: u64 = 200;
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long the broker may hold a fetch. It is short, because a new partition is fetched only after
 /// the pending fetch of the previous one.
@@ -79,6 +81,8 @@ impl<'a> ClusterReader<'a> {
 }
 
 impl PartitionLog<'_, '_> {
+    /// Polls until a record has been fetched or the range has ended. The consumer is taken out of
+    /// `cluster` during a poll, so that an error drops it.
     fn fetch(&mut self) -> Result<(), Fault> {
         let (topic, partition) = self.at;
         let deadline = Instant::now() + STALL_TIMEOUT;
@@ -100,15 +104,18 @@ impl PartitionLog<'_, '_> {
         Ok(())
     }
 
+    /// Returns what a comparison needs of a record. Also adds the record to the size of the range
+    /// and to the schema sample.
     fn summarize(&mut self, record: &SourceRecord<'_>) -> LogRecord {
         let SourceRecord { offset, timestamp, key, value, .. } = *record;
         let mut bytes = nullable_len(key) + nullable_len(value) + RECORD_OVERHEAD_BYTES;
+        // The headers are added to `bytes` while the fingerprint reads them.
         let headers = record
             .headers
             .iter()
-            .inspect(|(name, value)| bytes += name.len() + nullable_len(*value));
+            .inspect(|(name, value)| bytes += name.len() as u64 + nullable_len(*value));
         let fingerprint = RecordFingerprint::new(timestamp.millis(), key, value, headers);
-        self.cluster.bytes += bytes as u64;
+        self.cluster.bytes += bytes;
 
         let mut summary = LogRecord::new(offset, fingerprint, key, value.is_some());
         summary.is_restamped = matches!(timestamp, Timestamp::LogAppend(_));
@@ -133,10 +140,6 @@ impl PartitionLog<'_, '_> {
         Fault::new(FaultKind::SourceBusy, format!("topic {topic}, partition {partition}"), message)
             .remedy("check that the partition has a leader, then try again")
     }
-}
-
-fn nullable_len(bytes: Option<&[u8]>) -> usize {
-    bytes.map_or(0, <[u8]>::len)
 }
 
 impl CommittedLog for PartitionLog<'_, '_> {

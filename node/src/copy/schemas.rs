@@ -81,6 +81,8 @@ pub(super) fn topic_names(source: &KafkaAdmin) -> Result<BTreeSet<String>, Fault
     Ok(source.list_basic(READ_TIMEOUT)?.names())
 }
 
+/// Collects the schemas that some records of each topic name. The first records of a partition are
+/// read only up to where its last records begin, so that none is counted twice.
 pub(super) fn sample(
     source: &KafkaAdmin,
     topics: &[CopiedTopic],

@@ -266,14 +266,14 @@ impl<'a> KafkaStartup<'a> {
         let clients = self.clients().await?;
         let layout = self.layout.clone();
         let start = self.task.start.clone();
-        let known = Arc::clone(&inherited);
+        let predecessors = Arc::clone(&inherited);
         let (at_timestamp, target) = blocking(move || {
             let at_timestamp = match start {
                 KafkaStart::Timestamp(ms) => offsets_for_timestamp(&clients.source, &layout, ms)?,
                 KafkaStart::Earliest | KafkaStart::Latest | KafkaStart::Offsets(_) => Vec::new(),
             };
             let uncovered = target_partitions(&clients.target, &layout, |source, number| {
-                !known.covers(source, number)
+                !predecessors.covers(source, number)
             })?;
             Ok((at_timestamp, uncovered))
         })
@@ -403,6 +403,8 @@ impl RouteStartup for KafkaStartup<'_> {
 
         let (layout, described, log_lines) = blocking(move || {
             let mut layout = layout(&task.topics, &clients.source, rank, position.is_none())?;
+            // Block nothing on a first start without inherited positions, because a blocked topic
+            // would lose its configured start offsets.
             if inherited.as_ref().is_none_or(|inherited| !inherited.is_empty()) {
                 layout = without_blocks(layout, &state, &clients.target)?;
             }
@@ -442,9 +444,9 @@ impl RouteStartup for KafkaStartup<'_> {
 
         // A shard without partitions cannot detect the broker version, but it writes no records
         // either.
-        let old =
+        let is_legacy =
             described.iter().flat_map(|(_, facts)| facts).any(TopicFacts::is_on_legacy_brokers);
-        if described.is_empty() || old {
+        if described.is_empty() || is_legacy {
             self.target.idempotence = Idempotence::Off;
         }
 
@@ -463,11 +465,11 @@ impl RouteStartup for KafkaStartup<'_> {
         }
 
         let Some(known) = known else { return Ok(StartupFact::TopicsFetched(described)) };
-        let moved = adopt_cluster(&self.layout, &known);
-        if moved.is_none() && !has_new_partitions(&self.layout, &known) {
+        let adopted = adopt_cluster(&self.layout, &known);
+        if adopted.is_none() && !has_new_partitions(&self.layout, &known) {
             return Ok(StartupFact::TopicsFetched(described));
         }
-        let position = self.with_new_partitions(moved.unwrap_or(known)).await?;
+        let position = self.with_new_partitions(adopted.unwrap_or(known)).await?;
         Ok(StartupFact::PositionAmended(described, position))
     }
 

@@ -107,8 +107,9 @@ impl State {
         let has_truncations = !self.truncated_maps.is_empty();
         // Forget the truncated maps of the partitions that are copied again, because their maps are
         // about to grow.
-        self.truncated_maps.retain(|at, _| !layout.copies(&at.0, at.1));
-        self.blocks.mark_diverged(position) || has_truncations
+        self.truncated_maps.retain(|(topic, number), _| !layout.copies(topic, *number));
+        let has_new_divergence = self.blocks.mark_diverged(position);
+        has_new_divergence || has_truncations
     }
 }
 

@@ -54,13 +54,14 @@ pub(crate) fn run(
         let mut compacted =
             compacted_topics(clusters.to, lookups.iter().map(|lookup| lookup.to_topic))?;
         if let Some(from) = clusters.from {
-            compacted.extend(compacted_topics(from, lookups.iter().map(|lookup| &*lookup.from.0))?);
+            compacted.extend(compacted_topics(from, lookups.iter().map(OffsetLookup::topic))?);
         }
         clusters.run(
             &mut lookups,
             &|| started.elapsed() > READ_TIMEOUT,
             |translator, at, offset| {
-                let topics = [&at.0, &maps[at].target_topic];
+                let (from_topic, _) = at;
+                let topics = [from_topic, &maps[at].target_topic];
                 translator.assess(offset, topics.iter().any(|topic| compacted.contains(*topic)))
             },
         );
@@ -124,7 +125,7 @@ fn refuse_other_logs(
         });
         let fault = replaced
             .or_else(|| current.as_ref()?.fault(topic))
-            .or_else(|| recorded_divergence(topic, lookup.from.1, copy, known));
+            .or_else(|| recorded_divergence(topic, lookup.partition(), copy, known));
         if let Some(fault) = fault {
             lookup.results = Err(fault);
         }
@@ -137,9 +138,9 @@ fn source_and_target_topics(
     reverse: bool,
 ) -> (String, String) {
     if reverse {
-        (lookup.to_topic.to_owned(), lookup.from.0.clone())
+        (lookup.to_topic.to_owned(), lookup.topic().to_owned())
     } else {
-        (lookup.from.0.clone(), lookup.to_topic.to_owned())
+        (lookup.topic().to_owned(), lookup.to_topic.to_owned())
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) fn target_ends(
 ) -> Result<TargetOffsets, Fault> {
     let written = || maps.iter().filter(|(_, partition)| partition.target_end() > 0);
     let names: Vec<_> =
-        written().map(|(at, mapped)| (mapped.target_topic.as_str(), at.1)).collect();
+        written().map(|((_, number), mapped)| (mapped.target_topic.as_str(), *number)).collect();
     let ends = target.all_offsets(&names, OffsetSpec::Latest(IsolationLevel::Uncommitted))?;
     Ok(written().map(|(at, _)| at.clone()).zip(ends).collect())
 }

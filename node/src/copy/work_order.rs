@@ -172,6 +172,7 @@ fn search<'a>(
         copies
             .retain(|topic| previous.get(&topic.source.name) != Some(&Some(topic.target.clone())));
     }
+    // Only an existing target topic that the task has not copied to yet can have an unknown writer.
     let topics: Vec<_> = copies
         .iter()
         .filter_map(|topic| Some((topic.target.clone(), facts.target.topic(&topic.target)?.id)))

@@ -70,9 +70,9 @@ impl GroupInspection<'_> {
                 }
                 Err(fault) => (Vec::new(), Some(fault)),
             };
-            if fault.as_ref().is_none_or(|fault| fault.retry_class() != RetryClass::Other)
-                || started.elapsed() > RETRY_TIMEOUT
-            {
+            let is_worth_retrying =
+                fault.as_ref().is_some_and(|fault| fault.retry_class() == RetryClass::Other);
+            if !is_worth_retrying || started.elapsed() > RETRY_TIMEOUT {
                 facts.group_fault = fault.map(Into::into);
                 return findings;
             }
@@ -109,7 +109,8 @@ impl GroupInspection<'_> {
 
         let ends =
             facts.partitions.iter().map(|at| ((at.topic.clone(), at.partition), at.end_offset));
-        let ends: BTreeMap<_, _> = ends.filter(|(at, _)| !self.cut_over.contains(&at.0)).collect();
+        let ends: BTreeMap<_, _> =
+            ends.filter(|((topic, _), _)| !self.cut_over.contains(topic)).collect();
         let behind = groups.iter().filter(|group| is_behind(group, &ends));
         let has_unread: BTreeSet<_> = behind.map(|group| group.name.as_str()).collect();
         facts.groups = groups
@@ -147,7 +148,9 @@ impl GroupInspection<'_> {
         let moving: BTreeMap<_, _> = groups
             .iter()
             .filter(|group| !group.is_share)
-            .filter(|group| group.partitions.keys().any(|at| !self.cut_over.contains(&at.0)))
+            .filter(|group| {
+                group.partitions.keys().any(|(topic, _)| !self.cut_over.contains(topic))
+            })
             .map(|group| (&*group.name, group))
             .collect();
         if spec.delivery != Delivery::ExactlyOnce || moving.is_empty() {
@@ -197,6 +200,9 @@ impl GroupInspection<'_> {
         }))
     }
 
+    /// Describes a group for the leader, or returns `None` if it has no offset that concerns the
+    /// task. The group is consuming if it has committed during the step, or has members and unread
+    /// records.
     fn report(&self, group: &ConsumerGroup, has_unread: bool) -> Option<pb::Group> {
         let offsets = group.partitions.iter().filter_map(|((topic, partition), offsets)| {
             let state = match offsets.state(group.is_synchronized)? {

@@ -22,16 +22,22 @@ pub(super) fn findings(
     cut_over: &BTreeSet<String>,
 ) -> Vec<CutoverFinding> {
     let mut findings = Vec::new();
-    let mut unmarked = PartitionMaps::new();
-    for (at, partition) in maps.iter().filter(|(at, _)| !cut_over.contains(&at.0)) {
-        match recorded_divergence(&at.0, at.1, &partition.target_topic, &copied[&at.0]) {
-            Some(fault) => findings.push(CutoverFinding::truncated(&at.0, at.1, fault)),
-            None => drop(unmarked.insert(at.clone(), partition.clone())),
+    let mut undiverged = PartitionMaps::new();
+    for (at, partition) in maps {
+        let (topic, number) = at;
+        if cut_over.contains(topic) {
+            continue;
+        }
+        match recorded_divergence(topic, *number, &partition.target_topic, &copied[topic]) {
+            Some(fault) => findings.push(CutoverFinding::truncated(topic, *number, fault)),
+            None => {
+                undiverged.insert(at.clone(), partition.clone());
+            }
         }
     }
-    let checked = new_losses(clusters, copied, &unmarked).and_then(|losses| {
+    let checked = new_losses(clusters, copied, &undiverged).and_then(|losses| {
         findings.extend(losses);
-        deletions(clusters, &unmarked)
+        deletions(clusters, &undiverged)
     });
     match checked {
         Ok(deletions) => findings.extend(deletions),
@@ -40,6 +46,8 @@ pub(super) fn findings(
     findings
 }
 
+/// Returns a finding for each truncated target partition that the task's position does not mark as
+/// diverged yet.
 fn new_losses(
     clusters: TranslationClusters<'_>,
     copied: &TopicPositions,
@@ -60,6 +68,8 @@ fn new_losses(
     Ok(findings.collect())
 }
 
+/// Returns a finding for each target partition that has deleted copies too early. Finds none
+/// without the source.
 fn deletions(
     clusters: TranslationClusters<'_>,
     maps: &PartitionMaps,

@@ -76,6 +76,7 @@ impl CopyWriter {
         Ok(())
     }
 
+    /// Sends a batch whole if the target accepts it as it is, and otherwise record by record.
     fn copy_batch(
         &mut self,
         slot: usize,
@@ -129,7 +130,8 @@ impl CopyWriter {
     fn admit(&mut self, slot: usize, offsets: Range<i64>) -> Result<(), Fault> {
         self.progress.admit(slot, offsets.start)?;
         let slot = self.slots.get_mut(slot).ok_or_else(unknown_slot)?;
-        if std::mem::replace(&mut slot.at_end, false) {
+        if slot.at_end {
+            slot.at_end = false;
             self.behind += 1;
             self.behind_since.get_or_insert_with(Instant::now);
         }
@@ -159,13 +161,10 @@ impl CopyWriter {
             return Ok(());
         }
         if let RecordDecision::Reject(fault) = decision {
-            if self.checks.bad_records.handle(
-                slot,
-                record,
-                &fault,
-                writer,
-                &mut self.pending.counters,
-            )? {
+            let counters = &mut self.pending.counters;
+            let may_continue =
+                self.checks.bad_records.handle(slot, record, &fault, writer, counters)?;
+            if may_continue {
                 writer.ensure_open()?;
                 slot.recorder.skip(record.offset);
                 self.progress.accept(record.slot, offsets.end, record.leader_epoch)?;
@@ -224,7 +223,8 @@ impl CopyWriter {
         let slot = self.slots.get_mut(slot).ok_or_else(unknown_slot)?;
         self.progress_changed |= offset > slot.end;
         slot.end = slot.end.max(offset);
-        if !std::mem::replace(&mut slot.at_end, true) {
+        if !slot.at_end {
+            slot.at_end = true;
             self.behind -= 1;
         }
         if self.behind == 0 {

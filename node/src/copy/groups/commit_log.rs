@@ -55,6 +55,7 @@ impl CommitLog {
         Ok(log)
     }
 
+    /// Whether the histories are stored in the positions topic, and so survive a restart.
     pub(super) fn is_durable(&self) -> bool {
         self.section.is_some()
     }
@@ -64,7 +65,10 @@ impl CommitLog {
     pub(in crate::copy) fn refresh(&mut self) -> Result<BTreeSet<String>, Fault> {
         let Self { section, task, partitions, histories } = self;
         let Some(section) = section else { return Ok(BTreeSet::new()) };
-        let index = |key: &str| index_of(partitions, parse_key(key)?.1);
+        let index = |key: &str| {
+            let (_, at) = parse_key(key)?;
+            index_of(partitions, at)
+        };
         let mut changed = BTreeSet::new();
         section.read(
             |key| index(key).is_some(),
@@ -72,7 +76,8 @@ impl CommitLog {
                 let Some(((group, _), index)) = parse_key(key).zip(index(key)) else { return };
                 let stored = record.and_then(|record| record.commits);
                 let history = stored.map(|commits| from_wire(&commits, task)).unwrap_or_default();
-                if set(histories, group, index, history) && !changed.contains(group) {
+                let is_new = set(histories, group, index, history);
+                if is_new && !changed.contains(group) {
                     changed.insert(group.to_owned());
                 }
             },
@@ -179,6 +184,7 @@ fn to_wire(history: &CommitHistory, task: &str) -> pb::CommitHistory {
         let TranslatedOffset { source_offset, target_offset, is_exact } = offset?;
         Some(pb::TranslatedOffset { source_offset, target_offset, is_exact })
     });
+    // The other task's name is not kept in memory. An empty name differs from that of every task.
     let task = if history.is_of_other_task { String::new() } else { task.to_owned() };
     pb::CommitHistory { task, written, pending, superseded: history.superseded }
 }

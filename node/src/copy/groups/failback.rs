@@ -98,6 +98,7 @@ fn round(forward: &InspectedTask, reverse: &KafkaTask) -> Result<Vec<String>, Fa
     Ok(warnings)
 }
 
+/// Translates the offsets that consumers have committed on the target back to source offsets.
 fn translate(
     forward: &InspectedTask,
     groups: &[ConsumerGroup],
@@ -105,9 +106,15 @@ fn translate(
 ) -> Result<Translations, Fault> {
     let inverted: Vec<_> =
         maps.iter().map(|(at, mapped)| (at, &mapped.target_topic, invert(&mapped.map))).collect();
-    let lookups = inverted.iter().map(|(at, copy, map)| OffsetLookup {
-        offsets: groups.iter().filter_map(|group| group.partitions.get(at)?.consumed()).collect(),
-        ..OffsetLookup::new(((*copy).clone(), at.1), &at.0, map)
+    let lookups = inverted.iter().map(|(at, copy, map)| {
+        let (topic, number) = *at;
+        OffsetLookup {
+            offsets: groups
+                .iter()
+                .filter_map(|group| group.partitions.get(at)?.consumed())
+                .collect(),
+            ..OffsetLookup::new(((*copy).clone(), *number), topic, map)
+        }
     });
     let mut lookups: Vec<_> = lookups.filter(|lookup| !lookup.offsets.is_empty()).collect();
     let clusters = TranslationClusters { from: Some(&forward.target), to: &forward.source };
@@ -118,7 +125,7 @@ fn translate(
     });
     Ok(lookups
         .into_iter()
-        .map(|lookup| ((lookup.to_topic.to_owned(), lookup.from.1), lookup.results))
+        .map(|lookup| ((lookup.to_topic.to_owned(), lookup.partition()), lookup.results))
         .collect())
 }
 
@@ -148,7 +155,7 @@ fn return_group(
         let Some(&OffsetTranslation { offset, precision, .. }) = translation else { continue };
 
         let current = offsets.source.as_ref().map(|commit| commit.offset);
-        let topic = &at.0;
+        let (topic, _) = at;
         if precision == TranslationPrecision::Inexact {
             warning = Some(format!(
                 "cannot translate the offset of consumer group {name} back to topic {topic} exactly, so it may read records again"
@@ -173,6 +180,8 @@ fn return_group(
     }
 
     if !commits.is_empty() {
+        // Leave the group to the next round if a client has changed its source offsets since they
+        // were read.
         let now = origin.offsets(group)?;
         if commits.iter().any(|(at, _)| now.get(at) != group.partitions[at].source.as_ref()) {
             return Ok(warning);

@@ -28,9 +28,10 @@ pub(in crate::copy) struct OffsetLookup<'a, T> {
     pub(in crate::copy) to_topic: &'a str,
     pub(in crate::copy) map: &'a OffsetMap,
     pub(in crate::copy) offsets: BTreeSet<i64>,
-    /// The start and end offsets of `from`, then those of the partition in `to_topic`.
-    /// [`TranslationClusters::fetch_bounds`] fills them in.
-    pub(in crate::copy) bounds: [Option<Range<i64>>; 2],
+    /// The start and end offsets of `from`. [`TranslationClusters::fetch_bounds`] fills them in.
+    pub(in crate::copy) from_bounds: Option<Range<i64>>,
+    /// The start and end offsets of the partition in `to_topic`, likewise.
+    pub(in crate::copy) to_bounds: Option<Range<i64>>,
     pub(in crate::copy) results: Result<BTreeMap<i64, T>, Fault>,
 }
 
@@ -41,9 +42,20 @@ impl<'a, T> OffsetLookup<'a, T> {
             to_topic,
             map,
             offsets: BTreeSet::new(),
-            bounds: [None, None],
+            from_bounds: None,
+            to_bounds: None,
             results: Ok(BTreeMap::new()),
         }
+    }
+
+    /// Returns the topic that the offsets belong to.
+    pub(in crate::copy) fn topic(&self) -> &str {
+        &self.from.0
+    }
+
+    /// Returns the partition number, which is the same in both topics.
+    pub(in crate::copy) fn partition(&self) -> u32 {
+        self.from.1
     }
 }
 
@@ -56,29 +68,31 @@ pub(in crate::copy) struct TranslationClusters<'a> {
 }
 
 impl TranslationClusters<'_> {
-    /// Fetches the start and end offsets of each lookup's two partitions into `bounds`. If a
-    /// partition's offsets cannot be fetched, the error becomes the lookup's result.
+    /// Fetches the start and end offsets of each lookup's two partitions. If a partition's offsets
+    /// cannot be fetched, the error becomes the lookup's result.
     pub(in crate::copy) fn fetch_bounds<T>(
         self,
         lookups: &mut [OffsetLookup<'_, T>],
     ) -> Result<(), Fault> {
-        for (side, cluster) in [self.from, Some(self.to)].into_iter().enumerate() {
-            let Some(cluster) = cluster else { continue };
-            let names = lookups.iter().map(|lookup| {
-                (if side == 0 { lookup.from.0.as_str() } else { lookup.to_topic }, lookup.from.1)
-            });
-            let names: Vec<_> = names.collect();
-            let starts = cluster.topics.offsets(&names, OffsetSpec::Earliest, REQUEST_TIMEOUT)?;
-            let ends = cluster.topics.offsets(
-                &names,
-                OffsetSpec::Latest(IsolationLevel::Uncommitted),
-                REQUEST_TIMEOUT,
-            )?;
-            for ((lookup, start), end) in lookups.iter_mut().zip(starts).zip(ends) {
-                match start.and_then(|start| Ok(start..end?)) {
-                    Ok(bounds) => lookup.bounds[side] = Some(bounds),
+        if let Some(from) = self.from {
+            let names: Vec<_> =
+                lookups.iter().map(|lookup| (lookup.topic(), lookup.partition())).collect();
+            let fetched = log_bounds(from, &names)?;
+            for (lookup, bounds) in lookups.iter_mut().zip(fetched) {
+                match bounds {
+                    Ok(bounds) => lookup.from_bounds = Some(bounds),
                     Err(fault) => lookup.results = Err(fault),
                 }
+            }
+        }
+
+        let names: Vec<_> =
+            lookups.iter().map(|lookup| (lookup.to_topic, lookup.partition())).collect();
+        let fetched = log_bounds(self.to, &names)?;
+        for (lookup, bounds) in lookups.iter_mut().zip(fetched) {
+            match bounds {
+                Ok(bounds) => lookup.to_bounds = Some(bounds),
+                Err(fault) => lookup.results = Err(fault),
             }
         }
         Ok(())
@@ -96,28 +110,42 @@ impl TranslationClusters<'_> {
         let progress = |_| if is_cancelled() { Err(out_of_time()) } else { Ok(()) };
 
         in_parallel(lookups, THREADS, |lookups| {
-            let mut logs = (
-                ClusterLog::new(self.from.unwrap_or(self.to), &progress),
-                ClusterLog::new(self.to, &progress),
-            );
-            for OffsetLookup { from, to_topic, map, offsets, bounds, results } in lookups {
-                let Ok(known) = results else { continue };
-                logs.0.select(from.clone(), bounds[0].clone());
-                logs.1.select(((*to_topic).to_owned(), from.1), bounds[1].clone());
-                let mut translator = Translator::new(map, logs.0, logs.1);
+            // The log of a lost cluster has no bounds and is never read, so any client serves.
+            let mut from_log = ClusterLog::new(self.from.unwrap_or(self.to), &progress);
+            let mut to_log = ClusterLog::new(self.to, &progress);
+            for lookup in lookups {
+                let to = (lookup.to_topic.to_owned(), lookup.partition());
+                let OffsetLookup { from, map, offsets, from_bounds, to_bounds, results, .. } =
+                    lookup;
+                let Ok(translated) = results else { continue };
+                from_log.select(from.clone(), from_bounds.clone());
+                to_log.select(to, to_bounds.clone());
+                let mut translator = Translator::new(map, from_log, to_log);
 
-                let new = offsets.iter().filter(|offset| !known.contains_key(offset));
-                match new
+                let outcome = offsets
+                    .iter()
+                    .filter(|offset| !translated.contains_key(offset))
                     .map(|offset| Ok((*offset, translate(&mut translator, from, *offset)?)))
-                    .collect::<Result<Vec<_>, Fault>>()
-                {
-                    Ok(new) => known.extend(new),
+                    .collect::<Result<Vec<_>, Fault>>();
+                match outcome {
+                    Ok(new) => translated.extend(new),
                     Err(fault) => *results = Err(fault),
                 }
-                logs = translator.into_logs();
+                (from_log, to_log) = translator.into_logs();
             }
         });
     }
+}
+
+/// Fetches the log start offset and the high watermark of each partition, in the given order.
+fn log_bounds(
+    cluster: &ClusterClient,
+    partitions: &[(&str, u32)],
+) -> Result<Vec<Result<Range<i64>, Fault>>, Fault> {
+    let latest = OffsetSpec::Latest(IsolationLevel::Uncommitted);
+    let starts = cluster.topics.offsets(partitions, OffsetSpec::Earliest, REQUEST_TIMEOUT)?;
+    let ends = cluster.topics.offsets(partitions, latest, REQUEST_TIMEOUT)?;
+    Ok(starts.into_iter().zip(ends).map(|(start, end)| Ok(start?..end?)).collect())
 }
 
 fn out_of_time() -> Fault {
@@ -161,7 +189,8 @@ impl RangeLog for ClusterLog<'_> {
         {
             return Ok(records.clone());
         }
-        let mut log = self.reader.open((&self.at.0, self.at.1), offsets.clone())?;
+        let (topic, partition) = &self.at;
+        let mut log = self.reader.open((topic.as_str(), *partition), offsets.clone())?;
         let records = std::iter::from_fn(|| log.read().transpose())
             .take(limit)
             .collect::<Result<Vec<_>, _>>()?;
@@ -172,7 +201,8 @@ impl RangeLog for ClusterLog<'_> {
     }
 
     fn offset_at(&mut self, millis: i64) -> Result<Option<i64>, Fault> {
-        let at = [(self.at.0.as_str(), self.at.1, millis)];
+        let (topic, partition) = &self.at;
+        let at = [(topic.as_str(), *partition, millis)];
         self.cluster.topics.offsets_for_times(&at, REQUEST_TIMEOUT)?.remove(0)
     }
 }
@@ -206,7 +236,7 @@ pub(in crate::copy) fn distribute<T>(
         lookups.iter().map(|lookup| (&lookup.from, lookup)).collect();
     for group in groups.iter_mut().filter(|group| group.is_synchronized) {
         group.partitions.retain(|at, offsets| {
-            let Some(OffsetLookup { results: Ok(results), bounds, .. }) = by_partition.get(at)
+            let Some(OffsetLookup { results: Ok(results), from_bounds, .. }) = by_partition.get(at)
             else {
                 return false;
             };
@@ -219,7 +249,7 @@ pub(in crate::copy) fn distribute<T>(
             // before the offset that was last translated. That suggests a recreated source topic:
             // Kafka deletes a group's offsets together with their topic, so the missing offset does
             // not mean that the group wants to read the target topic again.
-            let source_end = bounds[0].as_ref().map(|bounds| bounds.end);
+            let source_end = from_bounds.as_ref().map(|bounds| bounds.end);
             !offsets.is_orphaned()
                 || offsets.own_commit().map(|commit| commit.source_offset) <= source_end
         });

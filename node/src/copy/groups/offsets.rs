@@ -59,8 +59,11 @@ impl GroupOffsets {
         store: &MapStore,
         maps: &PartitionMaps,
     ) -> Self {
-        let pairs =
-            || maps.iter().map(|(at, mapped)| (at.clone(), (mapped.target_topic.clone(), at.1)));
+        let pairs = || {
+            maps.iter().map(|((topic, number), mapped)| {
+                ((topic.clone(), *number), (mapped.target_topic.clone(), *number))
+            })
+        };
         Self {
             sync: sync.clone(),
             target: target.clone(),
@@ -189,7 +192,8 @@ impl GroupOffsets {
             if self.targets.contains_key(&at) {
                 group.partitions.entry(at).or_default().source = Some(commit);
             } else if self.reads_other_topics {
-                group.other_topics.entry(at.0).or_default();
+                let (topic, _) = at;
+                group.other_topics.entry(topic).or_default();
             }
         }
         Ok(())
@@ -203,7 +207,10 @@ impl GroupOffsets {
                     group.partitions.entry(source.clone()).or_default().target = Some(commit)
                 }
                 None => {
-                    drop(group.other_topics.entry(at.0).and_modify(|has_moved| *has_moved = true))
+                    let (topic, _) = &at;
+                    if let Some(has_moved) = group.other_topics.get_mut(topic) {
+                        *has_moved = true;
+                    }
                 }
             }
         }
@@ -274,6 +281,9 @@ impl GroupOffsets {
         self.record(updates.iter().map(|update| &*update.group))
     }
 
+    /// Decides which of a group's target offsets to set or remove, and updates its histories in
+    /// memory. A group with members on the target gets no changes, but an error if an offset would
+    /// have to change.
     fn plan<'g>(
         &self,
         group: &'g mut ConsumerGroup,
@@ -283,6 +293,8 @@ impl GroupOffsets {
         // Never remove the offsets of a share group. They can be removed only for a whole topic,
         // whose partitions may belong to several shards.
         let may_remove = mode != CommitMode::Cutover && !group.has_used_target() && !group.is_share;
+        // Without stored histories, only the commit metadata can identify the task's commits. A
+        // share group has no metadata.
         let marks_commits = !self.log.is_durable() && !group.is_share;
         // Never renew a share group's start offset. It does not expire, and setting it discards the
         // acknowledgements after it.
@@ -292,8 +304,8 @@ impl GroupOffsets {
         let keeps_history = group.on_source == GroupMembership::Unknown;
 
         let mut changes = Vec::new();
-        let mut is_different = false;
-        for (at, offsets) in group.partitions.iter_mut().filter(|(at, _)| includes(&at.0)) {
+        let mut has_outdated_offset = false;
+        for (at, offsets) in group.partitions.iter_mut().filter(|((topic, _), _)| includes(topic)) {
             offsets.history.written = offsets.last_translation();
             offsets.history.pending = None;
             if let Some((wanted, mut commit)) = offsets.wanted() {
@@ -303,7 +315,7 @@ impl GroupOffsets {
                 let is_written = (offsets.target.as_ref()).is_some_and(|current| {
                     (current.offset, &current.metadata) == (commit.offset, &commit.metadata)
                 });
-                is_different |=
+                has_outdated_offset |=
                     offsets.target.as_ref().is_none_or(|stored| stored.offset != commit.offset);
                 if is_written {
                     offsets.history =
@@ -315,7 +327,7 @@ impl GroupOffsets {
             } else if offsets.is_orphaned() {
                 if may_remove {
                     changes.push((at.clone(), None));
-                    is_different = true;
+                    has_outdated_offset = true;
                 }
             } else if offsets.source.is_none()
                 && !offsets.history.is_of_other_task
@@ -329,7 +341,7 @@ impl GroupOffsets {
             let object = format!("{} group {}", group.kind(), group.name);
             let fault = Fault::new(FaultKind::TargetState, object, "is in use by active consumers on the target")
                 .remedy("no action is needed if the consumers have moved to the target; otherwise stop them");
-            group.fault = is_different.then_some(fault);
+            group.fault = has_outdated_offset.then_some(fault);
             changes = Vec::new();
         }
         Update { group, changes }

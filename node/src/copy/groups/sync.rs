@@ -34,10 +34,19 @@ const GROUPS_PER_TURN: usize = 32;
 /// How many translations a round keeps for the next.
 const KEPT_TRANSLATIONS: usize = 10_000;
 
-/// The values that must stay the same for a cached translation to be reused: the offset map's first
-/// point, the `pass` of its last point, and the start offset of the target partition.
-type Basis = (Option<MapPoint>, Option<i64>, Option<i64>);
-type Translations = BTreeMap<PartitionKey, (Basis, BTreeMap<i64, OffsetTranslation>)>;
+/// The values that must stay the same for a cached translation to be reused.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct TranslationBasis {
+    /// The first point of the offset map, which identifies the map.
+    first_point: Option<MapPoint>,
+    /// The `pass` of the map's last point, which a backward rewind increases.
+    last_pass: Option<i64>,
+    /// The log start offset of the target partition.
+    target_start: Option<i64>,
+}
+
+/// The cached translations of each source partition, by source offset.
+type Translations = BTreeMap<PartitionKey, (TranslationBasis, BTreeMap<i64, OffsetTranslation>)>;
 /// The task log message about each group, by group name.
 type Messages = BTreeMap<String, String>;
 /// The error of each group, by group name. The key `None` holds an error that is not specific to a
@@ -106,6 +115,8 @@ impl GroupSync {
         }
     }
 
+    /// Starts a round: lists the synchronized groups, and chooses the next [`GROUPS_PER_TURN`] by
+    /// name to be checked even if they have not changed.
     pub(in crate::copy) fn begin(
         &mut self,
         store: &MapStore,
@@ -127,6 +138,8 @@ impl GroupSync {
         Ok(Round { unread: groups.into_iter(), turn, is_last_turn, ..Round::default() })
     }
 
+    /// Lists the source's groups. Consumer groups are listed every time, and the other types of
+    /// group only once per interval.
     fn list(&mut self) -> Result<GroupListing, Fault> {
         let interval = TIMING.group_listing;
         if let Some((_, others)) =
@@ -154,6 +167,8 @@ impl GroupSync {
         round: &mut Round,
         maps: &PartitionMaps,
     ) -> Result<Option<Vec<ConsumerGroup>>, Fault> {
+        // Read enough groups to fill a batch if each reads all partitions, and the same number in
+        // each thread.
         let count = (BATCH_OFFSETS / maps.len().max(1)).next_multiple_of(THREADS).max(THREADS);
         let mut groups: Vec<_> = round.unread.by_ref().take(count).collect();
         if groups.is_empty() {
@@ -164,8 +179,11 @@ impl GroupSync {
         };
 
         offsets.read_sources(&self.source, &mut groups);
-        let outages: Option<Vec<_>> = groups.iter().map(outage_of).collect();
-        if let Some(fault) = outages.and_then(|mut all| all.pop()) {
+        // End the round if none of the groups could be read because of a connection error.
+        let mut outages: Vec<_> = groups.iter().filter_map(outage_of).collect();
+        if outages.len() == groups.len()
+            && let Some(fault) = outages.pop()
+        {
             return Err(fault);
         }
 
@@ -185,6 +203,8 @@ impl GroupSync {
         offsets.read_targets(std::mem::take(&mut round.changed)).map(Some)
     }
 
+    /// Translates the source offsets of a batch of groups, and reuses the last round's translations
+    /// that are still valid.
     pub(in crate::copy) fn translate(
         &self,
         round: &mut Round,
@@ -196,8 +216,10 @@ impl GroupSync {
         let mut lookups = lookups_for(groups, maps);
         clusters.fetch_bounds(&mut lookups)?;
         for lookup in &mut lookups {
-            let earlier =
-                self.translated.get(&lookup.from).filter(|cached| cached.0 == basis(lookup));
+            let earlier = self
+                .translated
+                .get(&lookup.from)
+                .filter(|(cached_basis, _)| *cached_basis == basis(lookup));
             if let (Some((_, earlier)), Ok(results)) = (earlier, &mut lookup.results) {
                 results.extend(
                     lookup.offsets.iter().filter_map(|offset| earlier.get_key_value(offset)),
@@ -320,13 +342,13 @@ impl Round {
     }
 }
 
-fn basis<T>(lookup: &OffsetLookup<'_, T>) -> Basis {
+fn basis<T>(lookup: &OffsetLookup<'_, T>) -> TranslationBasis {
     let points = &lookup.map.points;
-    (
-        points.first().copied(),
-        points.last().map(|point| point.pass),
-        lookup.bounds[1].as_ref().map(|bounds| bounds.start),
-    )
+    TranslationBasis {
+        first_point: points.first().copied(),
+        last_pass: points.last().map(|point| point.pass),
+        target_start: lookup.to_bounds.as_ref().map(|bounds| bounds.start),
+    }
 }
 
 /// Returns the task log line for a permanent error. Returns `None` for a transient error, which is

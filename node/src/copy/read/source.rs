@@ -50,6 +50,8 @@ impl CopySource {
             }
             Self::Batch { fetcher, limits, pending } => {
                 if pending.len() == 0 {
+                    // Divide a response into groups of at most one second of the rate limits. The
+                    // rate 0 is unlimited.
                     let [records, bytes] = [limits.rows_per_second, limits.bytes_per_second.0]
                         .map(|rate| (rate > 0).then_some(rate));
                     let bytes = bytes.into_iter().chain(max_bytes).min();

@@ -230,6 +230,7 @@ impl CopyPipelineBuilder<'_> {
         }
 
         let topics = self.layout.topics_of_shard().map(|topic| topic.source.name.clone());
+        // The pipeline reads a topic whole if none of the shard's partitions of it is left out.
         let whole = topics.filter(|name| unread.iter().all(|partition| partition.topic != *name));
         let as_of = {
             let mut state = self.state.lock();

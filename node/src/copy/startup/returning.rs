@@ -61,6 +61,7 @@ impl KafkaStartup<'_> {
             let mut map = details.clone();
             let start = position.of(topic, *partition).map_or(0, |stored| stored.next);
             let next = map.points.last().map_or(start, |last| last.source.max(start));
+            // Thin the map to the few points that a position record holds.
             append(&mut map, &[], MapDetail::POSITION);
             move_source(&mut map, next, false);
             let known = position.topics.entry(topic.clone()).or_default();

@@ -193,13 +193,15 @@ async fn fetch_move_facts(
             .into_iter()
             .map(|topic| (topic.name.clone(), topic))
             .collect();
-        let requested = requested.into_iter().map(|moves| facts(&topics, &existing, moves));
+        let requested =
+            requested.into_iter().map(|moves| with_source_facts(&topics, &existing, moves));
         Ok((requested.collect::<Result<_, Fault>>()?, topics.cluster_id()))
     })
     .await
 }
 
-fn facts(
+/// Fills in `found` for each move whose partition still exists. Fails if a topic no longer exists.
+fn with_source_facts(
     topics: &KafkaAdmin,
     existing: &BTreeMap<String, SourceTopic>,
     mut moves: Vec<PartitionMove>,

@@ -27,22 +27,25 @@ impl KafkaStartup<'_> {
     ) -> Result<(), Fault> {
         let remaining = self.truncated_maps(position).await?;
         let state = &mut *self.state.lock();
-        state.truncated_maps.retain(|at, _| !self.layout.copies(&at.0, at.1));
+        state.truncated_maps.retain(|(topic, number), _| !self.layout.copies(topic, *number));
         let mut losses = Vec::new();
         for (at, MappedPartition { target_topic, mut map }) in remaining {
-            let Some(recorded) = position.of(&at.0, at.1) else { continue };
-            if let Some(fault) = lost_copies(&at.0, at.1, &target_topic, &map, recorded.next) {
+            let (topic, number) = &at;
+            let Some(recorded) = position.of(topic, *number) else { continue };
+            if let Some(fault) = lost_copies(topic, *number, &target_topic, &map, recorded.next) {
                 state.blocks.add(&fault, &self.layout);
                 losses.push((at.clone(), fault));
             }
+            // Thin the map to the few points that a position record holds.
             append(&mut map, &[], MapDetail::POSITION);
             state.truncated_maps.insert(at, map);
         }
-        state.reused_offsets.retain(|at, _| !self.layout.copies(&at.0, at.1));
+        state.reused_offsets.retain(|(topic, number), _| !self.layout.copies(topic, *number));
         self.layout = state.blocks.apply(std::mem::take(&mut self.layout));
         // A partition can remain unblocked, because the number of blocks is limited. Its loss then
         // fails the shard.
-        let unblocked = losses.into_iter().find(|(at, _)| self.layout.copies(&at.0, at.1));
+        let unblocked =
+            losses.into_iter().find(|((topic, number), _)| self.layout.copies(topic, *number));
         unblocked.map_or(Ok(()), |(_, fault)| Err(fault))
     }
 

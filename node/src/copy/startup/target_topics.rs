@@ -134,7 +134,8 @@ impl TargetPreparation<'_> {
         self.pinned.get(name).is_some_and(|pinned| facts.partitions < *pinned)
     }
 
-    /// Creates the missing topics. Tolerates another shard of the task creating them concurrently.
+    /// Creates the missing topics, and returns whether there were any. Tolerates another shard of
+    /// the task creating them concurrently.
     fn create_missing(
         &self,
         topics: &[&CopiedTopic],
@@ -220,6 +221,8 @@ impl TargetPreparation<'_> {
             .try_for_each(|(_, result)| result.map(drop))
     }
 
+    /// Expands the topics that have fewer partitions than their sources, unless they were
+    /// recreated. Returns whether there were any.
     fn add_partitions(
         &self,
         topics: &[&CopiedTopic],

@@ -47,6 +47,8 @@ pub(super) struct Logs {
 }
 
 impl CopyVerification<'_> {
+    /// Fetches the offsets of both logs. Fails if the partition has not been copied. The target's
+    /// end is read before the source's, so that the source range has the original of every copy.
     pub(super) fn logs(&self, partition: &ComparedPartition<'_>) -> Result<Logs, Fault> {
         let InspectedTask { source, target, .. } = self.task;
         let ComparedPartition { topic, number, .. } = *partition;
@@ -97,6 +99,8 @@ impl CopyVerification<'_> {
         Ok(parts)
     }
 
+    /// Compares a partition once: whole if it fits its share of `topic_bytes`, and otherwise in
+    /// sampled ranges. A sampled partition is also checked for copies that were deleted too early.
     fn compare_parts(
         &mut self,
         partition: &ComparedPartition<'_>,
@@ -145,6 +149,9 @@ impl CopyVerification<'_> {
         Ok(parts)
     }
 
+    /// Compares all records of both logs. The offset map tells where the copy began. Without that,
+    /// any source record before the first copy may predate a task that did not start at the
+    /// earliest offset.
     pub(super) fn compare_whole(
         &mut self,
         partition: &ComparedPartition<'_>,
@@ -179,6 +186,8 @@ impl CopyVerification<'_> {
         };
         let mut outcome = self.compare_range(partition, range, &map.points, allowed)?;
 
+        // Early deletions are differences, unless the target may have reached its
+        // `retention.bytes`.
         let size_limit = retention(partition.target, "retention.bytes");
         // After a cutover, applications such as Kafka Streams delete the records that they have
         // read.

@@ -29,11 +29,11 @@ pub(super) fn read_all(
     topics: &mut [SampledTopic],
 ) -> Result<Vec<String>, Fault> {
     let originals =
-        retained(&task.source.topics, topics.iter().map(|topic| topic.source.as_str()))?;
+        retained_ranges(&task.source.topics, topics.iter().map(|topic| topic.source.as_str()))?;
     // Also read the target, which may have copies of records that the source has deleted. Read only
     // the copied range, because other producers may have written before or after it.
     let mut copies =
-        retained(&task.target.topics, topics.iter().map(|topic| topic.target.as_str()))?;
+        retained_ranges(&task.target.topics, topics.iter().map(|topic| topic.target.as_str()))?;
     for (topic, PartitionRange { partition, offsets, .. }) in &mut copies {
         let mapped = maps.get(&(topics[*topic].source.clone(), *partition));
         let copied = mapped.and_then(|mapped| copied_range(&mapped.map)).unwrap_or_default();
@@ -63,7 +63,9 @@ pub(super) fn read_all(
     Ok(unread.into_iter().map(|topic| topics[topic].source.clone()).collect())
 }
 
-fn retained<'n>(
+/// Returns the offsets of all partitions of these topics, each with the index of its topic in
+/// `names`.
+fn retained_ranges<'n>(
     cluster: &KafkaAdmin,
     names: impl Iterator<Item = &'n str>,
 ) -> Result<Ranges, Fault> {
