@@ -69,7 +69,7 @@ mod tests {
 
     fn encode_error(sequence: u64) -> Option<Box<EncodeError>> {
         Some(Box::new(EncodeError {
-            table: TableName { schema: "public".into(), table: "notes".into() },
+            table: Some(TableName { schema: "public".into(), table: "notes".into() }),
             lsn: Lsn(16),
             sequence,
             key_hash: 7,

@@ -430,7 +430,7 @@ impl SourceObjects {
         let published = self.publications.observed().flat_map(|observed| &observed.tables);
         let tables = published.filter_map(|table| {
             let rule = self.tables.rule(&table.name)?;
-            let topic = self.tables.topic_of(rule).to_owned();
+            let topic = self.tables.topic_of(rule).unwrap_or_default().to_owned();
             let name = table.name.clone();
             let inserts = rule.operations.insert;
             let keys = self.keys.get(&table.oid).map_or_else(Vec::new, |keys| keys.unique.clone());

@@ -227,7 +227,10 @@ impl TableVerification<'_> {
             if requested.is_empty() || requested.contains(&name.to_string()) {
                 let table =
                     self.table(name, rule, &output_names[&rule.topic], oids.get(name).copied());
-                by_topic.entry(tables.topic_of(rule).to_owned()).or_default().push(table);
+                by_topic
+                    .entry(tables.topic_of(rule).unwrap_or_default().to_owned())
+                    .or_default()
+                    .push(table);
             }
         }
         Ok(by_topic)
@@ -244,7 +247,7 @@ impl TableVerification<'_> {
     ) -> VerifiedTable {
         let later = Remedy::run("check that the table is streaming", "tidewire task get <task>")
             .then("verify again");
-        let topic = self.objects.tables().topic_of(rule);
+        let topic = self.objects.tables().topic_of(rule).unwrap_or_default();
         // `in_topic` includes this table, so a second match is another table with the same name.
         let out_name = rule.out_name();
         let has_namesake = in_topic.iter().filter(|name| **name == out_name).count() > 1;

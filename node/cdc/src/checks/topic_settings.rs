@@ -57,7 +57,7 @@ pub fn compactable_topics(
 ) -> BTreeSet<String> {
     let mut by_topic = BTreeMap::<&str, Vec<&TableRule>>::new();
     for (_, rule) in tables.iter() {
-        by_topic.entry(tables.topic_of(rule)).or_default().push(rule);
+        by_topic.entry(tables.topic_of(rule).unwrap_or_default()).or_default().push(rule);
     }
 
     // Only a topic with a single table is compactable, because two tables can have equal keys.

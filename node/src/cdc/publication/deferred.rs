@@ -84,7 +84,7 @@ impl SourceObjects {
                 |table| {
                     let topic = self
                         .missing_topics
-                        .get(self.tables.topic_of(self.tables.rule(&table.name)?))?;
+                        .get(self.tables.topic_of(self.tables.rule(&table.name)?)?)?;
                     Some(UnpublishedTable {
                         oid: table.oid,
                         name: table.name.clone(),

@@ -85,7 +85,7 @@ impl SourceRewind<'_> {
         let tables = found.into_iter().filter_map(|facts| {
             let rule = rules.rule(&facts.name)?;
             Some(SourceTable {
-                topic: rules.topic_of(rule).to_owned(),
+                topic: rules.topic_of(rule).unwrap_or_default().to_owned(),
                 rule: Arc::new(rule.clone()),
                 facts,
             })

@@ -75,8 +75,10 @@ pub(super) async fn resolve(
 
     let pins: BTreeMap<_, _> = target.pins.iter().map(|pin| (pin.name.as_str(), pin)).collect();
     let named = tables.iter().filter(|(name, _)| tables.names_explicitly(name));
-    let required: BTreeSet<_> =
-        named.map(|(_, rule)| tables.topic_of(rule)).chain(task.auxiliary_topics()).collect();
+    let required: BTreeSet<_> = named
+        .filter_map(|(_, rule)| tables.topic_of(rule))
+        .chain(task.auxiliary_topics())
+        .collect();
     let optional = tables.topics().iter().filter(|name| {
         stored.is_some() && !pins.contains_key(name.as_str()) && !required.contains(name.as_str())
     });
@@ -168,7 +170,8 @@ fn lost_topics(
     let unrepairable = tables
         .iter()
         .filter(|(_, rule)| !is_repairable(task, rule, keyless, table_counts[&rule.topic] == 1));
-    let mut required: BTreeSet<_> = unrepairable.map(|(_, rule)| tables.topic_of(rule)).collect();
+    let mut required: BTreeSet<_> =
+        unrepairable.filter_map(|(_, rule)| tables.topic_of(rule)).collect();
     required.extend(task.auxiliary_topics().chain(demand.routed.iter().map(String::as_str)));
 
     let mut lost = BTreeMap::new();
@@ -184,7 +187,9 @@ fn lost_topics(
         }
     }
 
-    let are_all_lost = tables.iter().all(|(_, rule)| lost.contains_key(tables.topic_of(rule)));
+    let are_all_lost = tables
+        .iter()
+        .all(|(_, rule)| tables.topic_of(rule).is_some_and(|topic| lost.contains_key(topic)));
     // If no table could continue, let the deleted topics stop the task.
     if tables.iter().next().is_some() && are_all_lost {
         lost.clear();

@@ -292,7 +292,8 @@ impl EvidenceCollector<'_, '_> {
     /// is added as a row to keep, not as one to delete.
     fn add(&mut self, table: &VerifiedTable, mut difference: DifferingKey) -> Result<(), Fault> {
         let rule = self.rules.rule(&table.name).ok_or_else(ended)?;
-        self.deletes.apply(self.rules.topic_of(rule), &mut difference.correction)?;
+        self.deletes
+            .apply(self.rules.topic_of(rule).unwrap_or_default(), &mut difference.correction)?;
         self.evidence.entry(table.oid).or_default().add(&difference);
         Ok(())
     }

@@ -42,8 +42,10 @@ impl TopicComparison {
         may_be_exclusive: bool,
         group_size: usize,
     ) -> Self {
-        let in_topic: Vec<_> =
-            rules.iter().filter(|(_, rule)| rules.topic_of(rule) == window.topic).collect();
+        let in_topic: Vec<_> = rules
+            .iter()
+            .filter(|(_, rule)| rules.topic_of(rule).unwrap_or_default() == window.topic)
+            .collect();
         let is_exclusive = may_be_exclusive && in_topic.len() <= 1;
         let has_partition_by = in_topic.iter().any(|(_, rule)| !rule.partition_by.is_empty());
         let identity =

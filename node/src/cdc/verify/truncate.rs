@@ -128,7 +128,9 @@ impl TruncateReader {
             .names
             .iter()
             .filter(|(_, name)| {
-                self.rules.rule(name).is_some_and(|rule| self.rules.topic_of(rule) == window.topic)
+                self.rules.rule(name).is_some_and(|rule| {
+                    self.rules.topic_of(rule).unwrap_or_default() == window.topic
+                })
             })
             .map(|(oid, _)| *oid);
         let in_topic: BTreeSet<_> =

@@ -42,8 +42,7 @@ pub(crate) async fn define(
     let mut decoder = decoder(&mut reader, tables).await?;
 
     let wanted = order.tables.iter().filter_map(|oid| tables.rule(published.get(&TableOid(*oid))?));
-    let topics =
-        wanted.map(|rule| tables.topic_of(rule).to_owned()).filter(|topic| !topic.is_empty());
+    let topics = wanted.filter_map(|rule| tables.topic_of(rule)).map(str::to_owned);
     let mut policies = BTreeMap::new();
     if consumer == ConsumingSystem::Flink && changelog::is_enabled(task) {
         let settings = KafkaSettings::new(&task.target, task.limits.record_bytes)?;
@@ -64,7 +63,7 @@ pub(crate) async fn define(
         let chunk = reader.next(one_row).await?.ok_or_else(changed)?;
         decoder.decode_chunk(&chunk, &mut ChangeBatch::new())?;
 
-        let topic = tables.topic_of(rule);
+        let topic = tables.topic_of(rule).unwrap_or_default();
         let table = TableTopic {
             task,
             relation: decoder.chunk_relation().ok_or_else(changed)?,
@@ -110,7 +109,7 @@ async fn decoder(reader: &mut TableReader, tables: &TaskTables) -> Result<Change
 
 /// Whether a topic can have other records than the changes of one table.
 fn is_shared(topic: &str, task: &PostgresTask, tables: &TaskTables, others: &[String]) -> bool {
-    tables.iter().filter(|(_, rule)| tables.topic_of(rule) == topic).count() > 1
+    tables.iter().filter(|(_, rule)| tables.topic_of(rule).unwrap_or_default() == topic).count() > 1
         || task.auxiliary_topics().any(|other| other == topic)
         || may_write_to(others, topic)
 }

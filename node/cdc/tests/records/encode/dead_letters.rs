@@ -162,7 +162,10 @@ fn invalid_utf8_is_dead_lettered_as_hex() {
     assert!(letter["reason"].as_str().is_some_and(|it| it.contains("column note")), "{letter}");
     assert_eq!((out.counters.dead_letters, out.counters.insert, out.counters.update), (1, 2, 1));
     let rejection = out.first_rejection.as_ref().expect("the rejection is reported");
-    assert_eq!((rejection.table.table.as_str(), rejection.sequence), ("orders", 2));
+    assert_eq!(
+        (rejection.table.as_ref().unwrap().table.as_str(), rejection.sequence),
+        ("orders", 2)
+    );
 }
 
 #[test]
