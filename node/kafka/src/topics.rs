@@ -1,6 +1,7 @@
 //! An admin client for topic metadata, configurations, offsets, ACLs and consumer groups.
 
 mod acls;
+mod group_denials;
 mod groups;
 mod list;
 mod manage;
@@ -11,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use group_denials::GroupDenials;
 pub use groups::GroupOffset;
 pub use list::BrokerTopics;
 pub use manage::{CreationProgress, TopicOutcomes};
@@ -125,6 +127,7 @@ pub struct KafkaAdmin {
     client: Arc<NativeClient>,
     /// Client for consumer group offsets, created on first use.
     group_client: Mutex<Option<Arc<NativeClient>>>,
+    group_denials: Mutex<GroupDenials>,
     settings: KafkaSettings,
     leader_timeout: Duration,
     /// Earlier results of [`Self::describe`], by name.
@@ -139,11 +142,14 @@ impl KafkaAdmin {
     ///
     /// `Configuration`, naming the property that librdkafka rejects.
     pub fn new(settings: &KafkaSettings) -> Result<Self, Fault> {
-        let client = settings.client(ClientKind::Producer, &settings.admin())?;
-        let group_client = Mutex::default();
-        let settings = settings.clone();
-        let leader_timeout = offsets::LEADER_TIMEOUT;
-        Ok(Self { client, group_client, settings, leader_timeout, known_topics: BTreeMap::new() })
+        Ok(Self {
+            client: settings.client(ClientKind::Producer, &settings.admin())?,
+            group_client: Mutex::default(),
+            group_denials: Mutex::default(),
+            settings: settings.clone(),
+            leader_timeout: offsets::LEADER_TIMEOUT,
+            known_topics: BTreeMap::new(),
+        })
     }
 
     /// Makes [`Self::describe`] repeat these results for the topics that still have the same ID and

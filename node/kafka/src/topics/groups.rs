@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rdkafka::types::RDKafkaErrorCode as Code;
 use tidewire_copy::facts::AclOperation;
@@ -173,6 +173,11 @@ impl KafkaAdmin {
         request: impl Fn(&NativeClient, Duration) -> Result<T, KafkaError>,
     ) -> Result<T, Fault> {
         let cached = || self.group_client.lock().unwrap_or_else(PoisonError::into_inner);
+        let denials = || self.group_denials.lock().unwrap_or_else(PoisonError::into_inner);
+        if denials().is_paused(group, operation, Instant::now()) {
+            return Err(self.group_denial(group, operation));
+        }
+
         let mut remaining = timeout;
         let mut limit = FIRST_ATTEMPT_TIMEOUT;
         loop {
@@ -184,9 +189,15 @@ impl KafkaAdmin {
             };
 
             let error = match request(&client, limit.min(remaining)) {
-                Ok(response) => return Ok(response),
+                Ok(response) => {
+                    denials().clear(group, operation);
+                    return Ok(response);
+                }
                 Err(error) => error,
             };
+            if error.code == Code::GroupAuthorizationFailed {
+                denials().record(group, operation, Instant::now());
+            }
 
             // Discard the client, unless another thread has already replaced it.
             cached().take_if(|cached_client| Arc::ptr_eq(cached_client, &client));
@@ -278,14 +289,7 @@ impl KafkaAdmin {
         let side = self.settings.side();
         let object = format!("consumer group {group}");
         match error.code {
-            // Offsets are also written to the target, which needs Read. Read implies Describe.
-            Code::GroupAuthorizationFailed => {
-                let is_written = side == ClusterSide::Target && operation == AclOperation::Describe;
-                let needed = if is_written { AclOperation::Read } else { operation };
-                let denial =
-                    self.settings.lacks_rights(&[needed.as_str()], AclTarget::Group, group);
-                Fault { object, ..denial }
-            }
+            Code::GroupAuthorizationFailed => self.group_denial(group, operation),
             Code::TopicAuthorizationFailed => self.topic_denial(group, &["TOPIC"]),
             // A non-member can commit offsets only for an empty group.
             Code::UnknownMemberId
@@ -301,6 +305,15 @@ impl KafkaAdmin {
             Code::OperationTimedOut | Code::RequestTimedOut => self.fault(error),
             _ => error.fault_at(side, object),
         }
+    }
+
+    fn group_denial(&self, group: &str, operation: AclOperation) -> Fault {
+        // Offsets are also written to the target, which needs Read. Read implies Describe.
+        let is_written =
+            self.settings.side() == ClusterSide::Target && operation == AclOperation::Describe;
+        let needed = if is_written { AclOperation::Read } else { operation };
+        let denial = self.settings.lacks_rights(&[needed.as_str()], AclTarget::Group, group);
+        Fault { object: format!("consumer group {group}"), ..denial }
     }
 }
 
