@@ -11,7 +11,8 @@ use tidewire_shared::{Channel, Fault, Secret, SecretRef};
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum length of a failure reason, in characters.
 const MAX_REASON_CHARS: usize = 300;
-/// A shorter secret or part of a URL is not redacted from a failure reason.
+/// A shorter part of a URL is not redacted from a failure reason, because it is rarely a secret and
+/// often a common word.
 const MIN_REDACTED_BYTES: usize = 6;
 
 /// Whether another attempt can succeed.
@@ -114,12 +115,12 @@ impl ChannelSecrets {
         let after_host = tidewire_shared::documents::channel::origin(url)
             .and_then(|host| url.strip_prefix(host));
         let parts = after_host.unwrap_or(url).split(['/', '?', '&', '=', '#']);
-        let whole = [Some(url), after_host, exposed(&self.sign), exposed(&self.password)];
-        let mut strings: Vec<&str> = whole
+        let of_url = after_host.into_iter().chain(parts);
+        let mut strings: Vec<&str> = [Some(url), exposed(&self.sign), exposed(&self.password)]
             .into_iter()
             .flatten()
-            .chain(parts)
-            .filter(|text| text.len() >= MIN_REDACTED_BYTES)
+            .filter(|secret| !secret.is_empty())
+            .chain(of_url.filter(|part| part.len() >= MIN_REDACTED_BYTES))
             .collect();
         // Redact the longest first so that no fragment of a secret remains.
         strings.sort_by_key(|text| std::cmp::Reverse(text.len()));
@@ -134,6 +135,13 @@ fn exposed(secret: &Option<Secret>) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_password_is_redacted() {
+        let secrets =
+            ChannelSecrets { password: Some(Secret::new("pw1".to_owned())), ..Default::default() };
+        assert_eq!(DeliveryError::transient("pw1 is wrong").redact(&secrets).why, "*** is wrong");
+    }
 
     #[test]
     fn failure_reason_redacts_secrets() {
