@@ -116,8 +116,8 @@ pub(crate) async fn drop_stale_copies(
         match drop_copy(hosts, &host).await {
             Ok(Some(line)) => {
                 outcomes.push(Ok(line));
-                if let Some(inspected) =
-                    topology.others.iter_mut().find(|other| other.address == host.address)
+                let mut all_hosts = topology.others.iter_mut().chain([&mut topology.primary]);
+                if let Some(inspected) = all_hosts.find(|inspected| inspected.address == host.address)
                 {
                     inspected.slot = None;
                 }
